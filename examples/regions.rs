@@ -15,7 +15,7 @@ use weft::{
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
-const CARRIED: [&str; 4] = ["profiles", "shop", "sessions", "reports"];
+const FORWARDED_NAMESPACES: [&str; 4] = ["profiles", "shop", "sessions", "reports"];
 
 /// A region with a single peer, which is also its gateway.
 struct Region {
@@ -28,7 +28,7 @@ async fn region(name: &str, key: &Key, links: &[&str], hub: Option<&str>) -> Res
     let any_port = "127.0.0.1:0".parse()?;
     let mesh = Mesh::builder("shop").name(name).region(name).separate_regions().bind(any_port);
     let mesh = mesh.start().await?;
-    let mut gateway = Gateway::builder(&mesh).carry(CARRIED).listen(any_port);
+    let mut gateway = Gateway::builder(&mesh).carry(FORWARDED_NAMESPACES).listen(any_port);
     for other in links {
         gateway = gateway.link(*other, key.clone());
     }

@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_regular_files_of_a_bounded_length_are_read() {
+    fn read_text_accepts_only_regular_files_within_limit() {
         let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("file");
         std::fs::write(&path, "1234").expect("write file");

@@ -16,18 +16,18 @@ fn token(bytes: &[u8]) {
 }
 
 fn rpc_message(bytes: &[u8]) {
-    crate::rpc::any_question(bytes, crate::loading::any_load);
+    crate::rpc::fuzz_message(bytes, crate::loading::fuzz_load_messages);
 }
 
 /// Returns the fuzz targets for the decoders of `weft-proto` and of this crate.
 pub fn targets() -> impl Iterator<Item = Target> {
     let own = [
-        Target { name: "directory", make: || Box::new(crate::directory::any_sections()) },
-        Target { name: "holding", make: || Box::new(crate::replicated::any_message) },
+        Target { name: "directory", make: || Box::new(crate::directory::fuzz_sections()) },
+        Target { name: "holding", make: || Box::new(crate::replicated::fuzz_message) },
         #[cfg(feature = "regions")]
-        Target { name: "frame", make: || Box::new(crate::region::any_frame) },
+        Target { name: "frame", make: || Box::new(crate::region::fuzz_frame) },
         #[cfg(feature = "regions")]
-        Target { name: "asks", make: || Box::new(crate::region::any_asks) },
+        Target { name: "asks", make: || Box::new(crate::region::fuzz_gateway_request) },
         Target { name: "question", make: || Box::new(rpc_message) },
         Target { name: "token", make: || Box::new(token) },
     ];

@@ -21,27 +21,27 @@ use weft_cache::sync::{LOG, contain};
 /// twice while the subscriber is blocked.
 const EVENTS_MAX: usize = 4_096;
 /// How long the subscriber may block on one event before the status shows a warning.
-const LATE_WARNED: Duration = Duration::from_secs(10);
+const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Events lost so far.
-static LOST: Lost = Lost::none();
+static LOST: LossCounters = LossCounters::new();
 /// Lost events that have already been reported in a log line.
-static TOLD: Lost = Lost::none();
+static REPORTED: LossCounters = LossCounters::new();
 
 /// Counts of lost events by cause.
-struct Lost {
+struct LossCounters {
     /// The queue was full.
     full: AtomicU64,
     /// The subscriber panicked.
     panicked: AtomicU64,
 }
 
-impl Lost {
-    const fn none() -> Self {
+impl LossCounters {
+    const fn new() -> Self {
         Self { full: AtomicU64::new(0), panicked: AtomicU64::new(0) }
     }
 
-    fn read(&self) -> (u64, u64) {
+    fn get(&self) -> (u64, u64) {
         (self.full.load(Relaxed), self.panicked.load(Relaxed))
     }
 }
@@ -80,54 +80,54 @@ pub(crate) fn defer(level: tracing::Level, event: impl FnOnce() + Send + 'static
     if level > LevelFilter::current() && has_been_set() {
         return;
     }
-    call(event);
+    run_deferred(event);
 }
 
 /// Runs logging or tracing code of the application on the logging thread. Drops it if the queue is
 /// full.
-pub(crate) fn call(code: impl FnOnce() + Send + 'static) {
+pub(crate) fn run_deferred(task: impl FnOnce() + Send + 'static) {
     if LOG.waiting() < EVENTS_MAX {
-        LOG.leave(move || tell(code));
+        LOG.leave(move || dispatch_event(task));
     } else {
         LOST.full.fetch_add(1, Relaxed);
     }
 }
 
 /// Runs a queued event, then reports any lost events.
-fn tell(event: impl FnOnce()) {
+fn dispatch_event(event: impl FnOnce()) {
     if contain(event).is_err() {
         LOST.panicked.fetch_add(1, Relaxed);
         return;
     }
-    let (lost, told) = (LOST.read(), TOLD.read());
+    let (lost, reported) = (LOST.get(), REPORTED.get());
     // Wait until the queue is empty, so that a burst produces only one report.
-    if lost == told || LOG.waiting() > 0 {
+    if lost == reported || LOG.waiting() > 0 {
         return;
     }
-    let (full, panicked) = (lost.0 - told.0, lost.1 - told.1);
-    let line = || {
+    let (full, panicked) = (lost.0 - reported.0, lost.1 - reported.1);
+    let report = || {
         tracing::warn!(
             full,
             panicked,
             "log events were lost because the tracing subscriber was too slow or panicked"
         );
     };
-    if contain(line).is_ok() {
-        TOLD.full.store(lost.0, Relaxed);
-        TOLD.panicked.store(lost.1, Relaxed);
+    if contain(report).is_ok() {
+        REPORTED.full.store(lost.0, Relaxed);
+        REPORTED.panicked.store(lost.1, Relaxed);
     }
 }
 
 /// Returns the number of lost events by cause.
-pub(crate) fn lost() -> Vec<(&'static str, u64)> {
-    let (full, panicked) = LOST.read();
+pub(crate) fn lost_events() -> Vec<(&'static str, u64)> {
+    let (full, panicked) = LOST.get();
     vec![("full", full), ("panicked", panicked)]
 }
 
 /// Returns a status warning if the subscriber is stalled, since that cannot be logged.
 pub(crate) fn warning() -> Option<String> {
     let busy = LOG.busy();
-    (busy >= LATE_WARNED).then(|| {
+    (busy >= STALL_THRESHOLD).then(|| {
         format!(
             "the application's `tracing` subscriber has been blocked on one event for {} s; \
              logging is stalled, and new events are dropped once {EVENTS_MAX} are queued",
@@ -140,7 +140,7 @@ pub(crate) fn warning() -> Option<String> {
 ///
 /// If no subscriber has been set, the code runs as is: installing any dispatcher, even a no-op one,
 /// permanently stops `tracing` from forwarding events to the `log` crate.
-pub(crate) fn unheard<R>(run: impl FnOnce() -> R) -> R {
+pub(crate) fn suppressed<R>(run: impl FnOnce() -> R) -> R {
     if has_been_set() { dispatcher::with_default(&Dispatch::none(), run) } else { run() }
 }
 
@@ -157,9 +157,9 @@ mod tests {
     use super::*;
 
     /// A subscriber that records events, and blocks on `gate` or panics if the message asks it to.
-    struct Obedient {
+    struct ScriptedSubscriber {
         gate: Arc<Mutex<()>>,
-        heard: Arc<Mutex<Vec<String>>>,
+        events: Arc<Mutex<Vec<String>>>,
     }
 
     struct Line(String);
@@ -170,7 +170,7 @@ mod tests {
         }
     }
 
-    impl Subscriber for Obedient {
+    impl Subscriber for ScriptedSubscriber {
         fn enabled(&self, metadata: &Metadata<'_>) -> bool {
             metadata.target().starts_with("weft::log")
         }
@@ -192,38 +192,39 @@ mod tests {
             if line.0.contains("wait!") {
                 drop(self.gate.lock());
             }
-            self.heard.lock().unwrap().push(line.0);
+            self.events.lock().unwrap().push(line.0);
         }
     }
 
     #[test]
-    fn events_keep_what_they_say_and_what_is_lost_is_told_in_one_line() {
-        let (gate, heard) = (Arc::new(Mutex::new(())), Arc::new(Mutex::new(Vec::new())));
-        let subscriber = Obedient { gate: Arc::clone(&gate), heard: Arc::clone(&heard) };
+    fn events_keep_their_fields_and_losses_are_reported_once() {
+        let (gate, events) = (Arc::new(Mutex::new(())), Arc::new(Mutex::new(Vec::new())));
+        let subscriber =
+            ScriptedSubscriber { gate: Arc::clone(&gate), events: Arc::clone(&events) };
         tracing::subscriber::set_global_default(subscriber)
             .expect("no other test sets a global subscriber");
-        let until = |done: &dyn Fn() -> bool| {
-            let begin = Instant::now();
-            while !done() {
-                assert!(begin.elapsed() < Duration::from_secs(30), "{:?}", heard.lock().unwrap());
+        let wait_until = |condition: &dyn Fn() -> bool| {
+            let start = Instant::now();
+            while !condition() {
+                assert!(start.elapsed() < Duration::from_secs(30), "{:?}", events.lock().unwrap());
                 std::thread::yield_now();
             }
         };
-        let closed = gate.lock().unwrap();
+        let gate_guard = gate.lock().unwrap();
         let (peer, count) = ("ann".to_owned(), 3);
         info!(%peer, count, "wait!");
-        until(&|| LOG.waiting() == 0 && LOG.busy() > Duration::ZERO);
+        wait_until(&|| LOG.waiting() == 0 && LOG.busy() > Duration::ZERO);
         warn!("panic!");
-        let first = EVENTS_MAX - 1;
-        (0..first + 5).for_each(|number| error!(number));
-        assert_eq!(lost(), [("full", 5), ("panicked", 0)]);
-        drop(closed);
-        until(&|| heard.lock().unwrap().len() == first + 2);
+        let queued = EVENTS_MAX - 1;
+        (0..queued + 5).for_each(|number| error!(number));
+        assert_eq!(lost_events(), [("full", 5), ("panicked", 0)]);
+        drop(gate_guard);
+        wait_until(&|| events.lock().unwrap().len() == queued + 2);
 
-        let heard = heard.lock().unwrap();
-        assert_eq!(heard[0], "INFO weft::log::tests message=wait! peer=ann count=3");
-        assert_eq!(heard[1], "ERROR weft::log::tests number=0");
-        let last = &heard[first + 1];
+        let events = events.lock().unwrap();
+        assert_eq!(events[0], "INFO weft::log::tests message=wait! peer=ann count=3");
+        assert_eq!(events[1], "ERROR weft::log::tests number=0");
+        let last = &events[queued + 1];
         assert!(last.starts_with("WARN weft::log message=log events were lost"), "{last}");
         assert!(last.ends_with("full=5 panicked=1"), "{last}");
     }

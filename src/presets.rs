@@ -67,6 +67,6 @@ where
     Raw: Codec<V>,
 {
     let mesh = local_mesh(cluster).await?;
-    let held = mesh.replicated("shared", Raw).open().await?;
-    Ok((mesh, held))
+    let shared = mesh.replicated("shared", Raw).open().await?;
+    Ok((mesh, shared))
 }

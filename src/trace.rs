@@ -46,8 +46,8 @@ pub(crate) const fn note() -> Option<Arc<Note>> {
 /// Emits a child span of `trace` to record that this peer applied records from `origin`.
 #[cfg(feature = "opentelemetry")]
 pub(crate) fn applied(trace: Trace, origin: Origin, namespace: &str, kind: RecordKind) {
-    let (at, namespace) = (SystemTime::now(), namespace.to_owned());
-    log::call(move || {
+    let (start_time, namespace) = (SystemTime::now(), namespace.to_owned());
+    log::run_deferred(move || {
         let (id, span) = (TraceId::from_bytes(trace.id), SpanId::from_bytes(trace.span));
         let flags = TraceFlags::new(trace.flags);
         let publisher = SpanContext::new(id, span, flags, true, TraceState::default());
@@ -57,7 +57,7 @@ pub(crate) fn applied(trace: Trace, origin: Origin, namespace: &str, kind: Recor
             KeyValue::new("weft.origin", origin.to_string()),
         ];
         let span = SpanBuilder::from_name("weft apply").with_kind(SpanKind::Consumer);
-        let span = span.with_start_time(at).with_attributes(attributes);
+        let span = span.with_start_time(start_time).with_attributes(attributes);
         // Dropping the span ends it.
         drop(
             global::tracer("weft")

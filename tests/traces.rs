@@ -29,16 +29,16 @@ impl HttpClient for Client {
     ) -> Result<http::Response<Bytes>, HttpError> {
         let (parts, body) = request.into_parts();
         let request = http::Request::from_parts(parts, body.to_vec());
-        let answer = ureq::run(request)?;
-        Ok(answer.map(|_| Bytes::new()))
+        let response = ureq::run(request)?;
+        Ok(response.map(|_| Bytes::new()))
     }
 }
 
 /// Starts a mock OTLP/JSON collector. Returns its URL and the spans that it receives.
 async fn collector() -> (String, mpsc::Receiver<Value>) {
     let (spans, collected) = mpsc::channel(1_000);
-    let take = async |State(spans): State<mpsc::Sender<Value>>, Json(sent): Json<Value>| {
-        for resource in sent["resourceSpans"].as_array().into_iter().flatten() {
+    let handler = async |State(spans): State<mpsc::Sender<Value>>, Json(request): Json<Value>| {
+        for resource in request["resourceSpans"].as_array().into_iter().flatten() {
             for scope in resource["scopeSpans"].as_array().into_iter().flatten() {
                 for span in scope["spans"].as_array().into_iter().flatten() {
                     spans.try_send(span.clone()).expect("channel has capacity");
@@ -47,7 +47,7 @@ async fn collector() -> (String, mpsc::Receiver<Value>) {
         }
         Json(Value::Object(serde_json::Map::default()))
     };
-    let router = Router::new().route("/v1/traces", post(take)).with_state(spans);
+    let router = Router::new().route("/v1/traces", post(handler)).with_state(spans);
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}/v1/traces", listener.local_addr().expect("listener is bound"));
     tokio::spawn(async move { axum::serve(listener, router).await });
@@ -55,7 +55,7 @@ async fn collector() -> (String, mpsc::Receiver<Value>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_trace_goes_on_where_the_record_is_applied() {
+async fn trace_continues_on_the_applying_peer() {
     let (url, mut collected) = collector().await;
     let exporter = SpanExporter::builder().with_http().with_http_client(Client);
     let exporter = exporter.with_protocol(Protocol::HttpJson).with_endpoint(url).build();
@@ -76,9 +76,9 @@ async fn a_trace_goes_on_where_the_record_is_applied() {
 
     let span = global::tracer("shop").start("save user");
     let context = Context::current_with_span(span);
-    let saves = context.span().span_context().clone();
+    let save_span = context.span().span_context().clone();
     {
-        let _within = context.clone().attach();
+        let _guard = context.clone().attach();
         caches[0].invalidate("ann").try_now().expect("queue has capacity");
         caches[0].begin_write("bob").try_now().expect("queue has capacity").insert(7);
     }
@@ -105,8 +105,8 @@ async fn a_trace_goes_on_where_the_record_is_applied() {
         .await
         .expect("the collector receives a span");
     for span in &applied {
-        assert_eq!(span["traceId"], saves.trace_id().to_string(), "{span}");
-        assert_eq!(span["parentSpanId"], saves.span_id().to_string(), "{span}");
+        assert_eq!(span["traceId"], save_span.trace_id().to_string(), "{span}");
+        assert_eq!(span["parentSpanId"], save_span.span_id().to_string(), "{span}");
     }
     // Records that are applied together share one span.
     assert!(applied.len() <= 2, "{applied:#?}");

@@ -3,17 +3,17 @@
 //! [`targets`] also returns those of [`weft::hostile`], which describes the properties checked.
 
 use crate::config::{check_text, parse_keys};
-use crate::http::any_request;
+use crate::http::request_target;
 
 pub use weft::hostile::{Decoder, Target, section_kinds};
 
 /// Fuzzes the key file parser. An error must be one short line, so that it cannot echo the file.
 fn key_file(bytes: &[u8]) {
-    const SHOWN_MAX: usize = 100;
+    const ERROR_BYTES_MAX: usize = 100;
     if let Ok(text) = std::str::from_utf8(bytes)
-        && let Err(problem) = parse_keys(text)
+        && let Err(error) = parse_keys(text)
     {
-        assert!(!problem.contains('\n') && problem.len() <= SHOWN_MAX, "{problem}");
+        assert!(!error.contains('\n') && error.len() <= ERROR_BYTES_MAX, "{error}");
     }
 }
 
@@ -21,10 +21,10 @@ fn key_file(bytes: &[u8]) {
 #[doc(alias = "fuzz")]
 #[must_use]
 pub fn targets() -> Vec<Target> {
-    let own = [
+    let agent_targets = [
         Target { name: "config", make: || Box::new(check_text) },
-        Target { name: "http", make: || Box::new(any_request()) },
+        Target { name: "http", make: || Box::new(request_target()) },
         Target { name: "key-file", make: || Box::new(key_file) },
     ];
-    weft::hostile::targets().chain(own).collect()
+    weft::hostile::targets().chain(agent_targets).collect()
 }

@@ -31,13 +31,13 @@ const _: () = assert!(PAYLOAD_BYTES == PAYLOAD_BYTES_U16 as usize);
 /// Datagrams per second when measuring fan-out latency.
 const FANOUT_RATE: u64 = 1_000;
 /// A receiver that gets no datagram for this long assumes that the sender has stopped.
-const SILENCE: Duration = Duration::from_secs(1);
+const RECV_TIMEOUT: Duration = Duration::from_secs(1);
 /// First byte of the datagram that ends a measurement.
-const END_MARK: u8 = 0xff;
+const END_MARKER: u8 = 0xff;
 
 /// Results of the raw UDP baseline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Floor {
+pub(crate) struct Baseline {
     /// Latency from before `sendmmsg` to after `recv`, over all receivers.
     pub(crate) fanout_us: Quantiles,
     /// Send rate of one thread, with 64 datagrams of 64 bytes per call.
@@ -48,19 +48,19 @@ pub(crate) struct Floor {
     pub(crate) max_payload: usize,
 }
 
-impl Floor {
+impl Baseline {
     /// Returns the median of each measurement.
     #[must_use]
     pub(crate) fn median(rounds: &[Self]) -> Self {
-        let of =
+        let median_of =
             |value: fn(&Self) -> f64| stats::median(rounds.iter().map(value)).unwrap_or_default();
         let offload = rounds.iter().filter_map(|round| round.gso_packets_per_second);
         Self {
             fanout_us: Quantiles {
-                p50: of(|round| round.fanout_us.p50),
-                p99: of(|round| round.fanout_us.p99),
+                p50: median_of(|round| round.fanout_us.p50),
+                p99: median_of(|round| round.fanout_us.p99),
             },
-            sendmmsg_packets_per_second: of(|round| round.sendmmsg_packets_per_second),
+            sendmmsg_packets_per_second: median_of(|round| round.sendmmsg_packets_per_second),
             gso_packets_per_second: stats::median(offload),
             max_payload: DATAGRAM_BYTES_MAX,
         }
@@ -70,15 +70,15 @@ impl Floor {
 /// Measures fan-out latency and then send rates, each for about `duration`.
 pub(crate) fn measure(
     receivers: usize,
-    time: Duration,
+    duration: Duration,
     network: Option<&Network>,
-) -> anyhow::Result<Floor> {
-    let fanout_us = fanout(receivers, time, network)?;
+) -> anyhow::Result<Baseline> {
+    let fanout_us = fanout(receivers, duration, network)?;
     let drains = drains(receivers)?;
-    let to: Vec<SocketAddrV4> = drains.iter().map(|drain| drain.address).collect();
-    let sendmmsg_packets_per_second = flood_batched(&to, time / 2)?;
-    let gso_packets_per_second = flood_segmented(&to, time / 2)?;
-    Ok(Floor {
+    let destinations: Vec<SocketAddrV4> = drains.iter().map(|drain| drain.address).collect();
+    let sendmmsg_packets_per_second = flood_batched(&destinations, duration / 2)?;
+    let gso_packets_per_second = flood_segmented(&destinations, duration / 2)?;
+    Ok(Baseline {
         fanout_us,
         sendmmsg_packets_per_second,
         gso_packets_per_second,
@@ -87,7 +87,7 @@ pub(crate) fn measure(
 }
 
 /// A receiver process.
-struct Drain {
+struct ReceiverProcess {
     address: SocketAddrV4,
     output: BufReader<process::ChildStdout>,
     /// The process exits when this pipe closes.
@@ -95,9 +95,9 @@ struct Drain {
     _process: Process,
 }
 
-fn start(mode: &str, host: Option<&Host>) -> anyhow::Result<Drain> {
+fn start(mode: &str, host: Option<&Host>) -> anyhow::Result<ReceiverProcess> {
     let ip = address_of(host);
-    let mut command = fleet::own_command(&[CHILD_COMMAND, mode, &ip.to_string()])?;
+    let mut command = fleet::self_command(&[CHILD_COMMAND, mode, &ip.to_string()])?;
     let mut process = Process::start(&mut command, host)?;
     let (stdin, stdout) = process.take_pipes()?;
     let mut output = BufReader::new(stdout);
@@ -105,14 +105,14 @@ fn start(mode: &str, host: Option<&Host>) -> anyhow::Result<Drain> {
     output.read_line(&mut line)?;
     let port = line.trim().parse().context("a raw UDP baseline receiver did not start")?;
     let address = SocketAddrV4::new(ip, port);
-    Ok(Drain { address, output, _stdin: stdin, _process: process })
+    Ok(ReceiverProcess { address, output, _stdin: stdin, _process: process })
 }
 
 fn address_of(host: Option<&Host>) -> Ipv4Addr {
     host.map_or(Ipv4Addr::LOCALHOST, |host| host.ip)
 }
 
-fn drains(count: usize) -> anyhow::Result<Vec<Drain>> {
+fn drains(count: usize) -> anyhow::Result<Vec<ReceiverProcess>> {
     (0..count).map(|_| start(DRAIN, None)).collect()
 }
 
@@ -122,17 +122,17 @@ const LISTEN: &str = "listen";
 /// Measures fan-out latency. The sender runs on host 0 and the receivers on the following hosts.
 fn fanout(
     receivers: usize,
-    time: Duration,
+    duration: Duration,
     network: Option<&Network>,
 ) -> anyhow::Result<Quantiles> {
     let host = |number| network.map(|network| network.host(number));
-    let mut drains: Vec<Drain> =
+    let mut drains: Vec<ReceiverProcess> =
         (1..=receivers).map(|number| start(LISTEN, host(number))).collect::<Result<_, _>>()?;
-    let to: Vec<SocketAddrV4> = drains.iter().map(|drain| drain.address).collect();
-    let socket = network::at(host(0), || UdpSocket::bind((address_of(host(0)), 0)))?;
-    let count = FANOUT_RATE * time.as_millis().try_into().unwrap_or(u64::MAX) / 1_000;
+    let destinations: Vec<SocketAddrV4> = drains.iter().map(|drain| drain.address).collect();
+    let socket = network::run_on(host(0), || UdpSocket::bind((address_of(host(0)), 0)))?;
+    let count = FANOUT_RATE * duration.as_millis().try_into().unwrap_or(u64::MAX) / 1_000;
     // A separate thread enables precise timers without affecting the coordinator's.
-    thread::scope(|scope| scope.spawn(|| send_paced(&socket, &to, count)).join())
+    thread::scope(|scope| scope.spawn(|| send_paced(&socket, &destinations, count)).join())
         .map_err(|_| anyhow::anyhow!("the pacing thread panicked"))??;
     let mut latency = stats::histogram();
     for drain in &mut drains {
@@ -154,48 +154,48 @@ fn check_complete(latency: &Histogram<u64>, sent: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn send_paced(socket: &UdpSocket, to: &[SocketAddrV4], count: u64) -> io::Result<()> {
+fn send_paced(socket: &UdpSocket, destinations: &[SocketAddrV4], count: u64) -> io::Result<()> {
     sys::precise_timers();
     let pacer = Pacer::new(sys::monotonic_nanos(), FANOUT_RATE);
     let mut payload = [0; PAYLOAD_BYTES];
     for index in 0..count {
         pacer.wait(index);
         payload[1..9].copy_from_slice(&sys::monotonic_nanos().to_le_bytes());
-        sys::send_to_all(socket, to, &payload)?;
+        sys::send_to_all(socket, destinations, &payload)?;
     }
     pacer.wait(count);
-    payload[0] = END_MARK;
-    sys::send_to_all(socket, to, &payload).map(drop)
+    payload[0] = END_MARKER;
+    sys::send_to_all(socket, destinations, &payload).map(drop)
 }
 
 /// Calls `send` repeatedly and returns the datagrams sent per second.
-fn rate(time: Duration, mut send: impl FnMut() -> io::Result<usize>) -> io::Result<f64> {
+fn rate(duration: Duration, mut send: impl FnMut() -> io::Result<usize>) -> io::Result<f64> {
     let start = sys::monotonic_nanos();
     let mut sent = 0;
     loop {
         sent += send()?;
-        let passed = Duration::from_nanos(sys::monotonic_nanos() - start);
-        if passed >= time {
-            return Ok((sent as f64 / passed.as_secs_f64()).round());
+        let elapsed = Duration::from_nanos(sys::monotonic_nanos() - start);
+        if elapsed >= duration {
+            return Ok((sent as f64 / elapsed.as_secs_f64()).round());
         }
     }
 }
 
-fn flood_batched(to: &[SocketAddrV4], time: Duration) -> io::Result<f64> {
+fn flood_batched(destinations: &[SocketAddrV4], duration: Duration) -> io::Result<f64> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let all: Vec<SocketAddrV4> = to.iter().copied().cycle().take(BATCH_MAX).collect();
+    let batch: Vec<SocketAddrV4> = destinations.iter().copied().cycle().take(BATCH_MAX).collect();
     let payload = [0; PAYLOAD_BYTES];
-    rate(time, || sys::send_to_all(&socket, &all, &payload))
+    rate(duration, || sys::send_to_all(&socket, &batch, &payload))
 }
 
-fn flood_segmented(to: &[SocketAddrV4], time: Duration) -> io::Result<Option<f64>> {
+fn flood_segmented(destinations: &[SocketAddrV4], duration: Duration) -> io::Result<Option<f64>> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-    if sys::segment_sends(&socket, PAYLOAD_BYTES_U16).is_err() {
+    if sys::enable_segmentation(&socket, PAYLOAD_BYTES_U16).is_err() {
         return Ok(None);
     }
     let payload = [0; PAYLOAD_BYTES * BATCH_MAX];
-    let mut next = to.iter().cycle();
-    rate(time, || {
+    let mut next = destinations.iter().cycle();
+    rate(duration, || {
         let Some(address) = next.next() else { return Ok(0) };
         socket.send_to(&payload, address).map(|bytes| bytes / PAYLOAD_BYTES)
     })
@@ -228,13 +228,13 @@ fn listen(socket: &UdpSocket) -> io::Result<Vec<u64>> {
     let mut payload = [0; PAYLOAD_BYTES];
     loop {
         match socket.recv(&mut payload) {
-            Ok(_) if payload[0] == END_MARK => return Ok(latencies),
+            Ok(_) if payload[0] == END_MARKER => return Ok(latencies),
             Ok(_) => {
                 let now = sys::monotonic_nanos();
                 let mut sent = [0; 8];
                 sent.copy_from_slice(&payload[1..9]);
                 latencies.push(now.saturating_sub(u64::from_le_bytes(sent)));
-                socket.set_read_timeout(Some(SILENCE)).ok();
+                socket.set_read_timeout(Some(RECV_TIMEOUT)).ok();
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(latencies),
             Err(error) => return Err(error),
@@ -247,16 +247,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_ignores_an_outlier_and_a_missing_offload() {
-        let round = |p50, gso| Floor {
+    fn median_ignores_outlier_and_missing_offload() {
+        let round = |p50, gso| Baseline {
             fanout_us: Quantiles { p50, p99: 9.0 },
             sendmmsg_packets_per_second: 5.0,
             gso_packets_per_second: gso,
             max_payload: DATAGRAM_BYTES_MAX,
         };
-        let floor = Floor::median(&[round(7.0, None), round(900.0, None), round(6.0, None)]);
-        assert!((floor.fanout_us.p50 - 7.0).abs() < f64::EPSILON);
-        assert_eq!(floor.gso_packets_per_second, None);
-        assert_eq!(floor.max_payload, 1_472);
+        let baseline = Baseline::median(&[round(7.0, None), round(900.0, None), round(6.0, None)]);
+        assert!((baseline.fanout_us.p50 - 7.0).abs() < f64::EPSILON);
+        assert_eq!(baseline.gso_packets_per_second, None);
+        assert_eq!(baseline.max_payload, 1_472);
     }
 }

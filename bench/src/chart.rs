@@ -28,7 +28,7 @@ const LAYOUT: Layout = Layout {
     legend: 624.0,
 };
 /// Ticks of the x axis. The plot ends at the last one, because single records dominate beyond it.
-const SHARES: [(f64, &str); 6] = [
+const QUANTILES: [(f64, &str); 6] = [
     (0.0, "0 %"),
     (0.5, "50 %"),
     (0.9, "90 %"),
@@ -40,8 +40,8 @@ const SHARES: [(f64, &str); 6] = [
 const POINTS: u32 = 200;
 
 /// Returns a quantile's x position as its number of nines: 1 for 0.9, 2 for 0.99.
-fn across(share: f64) -> f64 {
-    -(1.0 - share).log10()
+fn nines(quantile: f64) -> f64 {
+    -(1.0 - quantile).log10()
 }
 
 /// Renders the panels as an SVG document.
@@ -55,7 +55,7 @@ fn decades(panel: &Panel) -> (i32, i32) {
     let measured = || panel.lines.iter().filter(|line| !line.latency_ns.is_empty());
     let decade = |nanos: u64| (nanos.max(1) as f64 / 1_000.0).log10();
     let low = measured().map(|line| decade(line.latency_ns.min())).fold(f64::INFINITY, f64::min);
-    let last = SHARES[SHARES.len() - 1].0;
+    let last = QUANTILES[QUANTILES.len() - 1].0;
     let high = measured()
         .map(|line| decade(line.latency_ns.value_at_quantile(last)))
         .fold(f64::NEG_INFINITY, f64::max);
@@ -71,31 +71,31 @@ fn draw(canvas: &mut Canvas<'_>, panel: &Panel) {
     let Layout { left, right, top, bottom, .. } = LAYOUT;
     let (low, high) = decades(panel);
     let span = f64::from(high - low);
-    let end = across(SHARES[SHARES.len() - 1].0);
-    let x = |share: f64| left + (right - left) * across(share) / end;
+    let end = nines(QUANTILES[QUANTILES.len() - 1].0);
+    let x = |quantile: f64| left + (right - left) * nines(quantile) / end;
     let y = |decade: f64| bottom - (bottom - top) * (decade - f64::from(low)) / span;
 
     canvas.title(&panel.title);
-    for (share, label) in SHARES {
-        canvas.x_grid(x(share));
-        canvas.x_label(x(share), label);
+    for (quantile, label) in QUANTILES {
+        canvas.x_grid(x(quantile));
+        canvas.x_label(x(quantile), label);
     }
     for decade in low..=high {
-        canvas.y_tick(y(f64::from(decade)), &micros(decade));
+        canvas.y_tick(y(f64::from(decade)), &decade_label(decade));
     }
     for (index, line) in panel.lines.iter().enumerate() {
         let points = (0..=POINTS).map(|point| {
-            let share = 1.0 - 10_f64.powf(-end * f64::from(point) / f64::from(POINTS));
-            let nanos = line.latency_ns.value_at_quantile(share).max(1) as f64;
+            let quantile = 1.0 - 10_f64.powf(-end * f64::from(point) / f64::from(POINTS));
+            let nanos = line.latency_ns.value_at_quantile(quantile).max(1) as f64;
             let decade = (nanos / 1_000.0).log10().clamp(f64::from(low), f64::from(high));
-            (x(share), y(decade))
+            (x(quantile), y(decade))
         });
         canvas.series(index, &line.name, points);
     }
 }
 
 /// Formats `10^decade` microseconds in a suitable unit.
-fn micros(decade: i32) -> String {
+fn decade_label(decade: i32) -> String {
     let (power, unit) = match decade {
         ..0 => (decade + 3, "ns"),
         0..3 => (decade, "us"),
@@ -113,7 +113,7 @@ mod tests {
     use crate::stats::histogram;
 
     #[test]
-    fn pictures_are_well_formed_whatever_is_in_them() {
+    fn chart_is_well_formed_with_empty_and_escaped_input() {
         let mut full = histogram();
         (1..10_000).for_each(|value| full.record(value * 1_000).expect("value should be in range"));
         let line = |name: &str, latency_ns: &Histogram<u64>| Line {
@@ -126,14 +126,17 @@ mod tests {
             panel(vec![line("nothing", &histogram())]),
             panel(Vec::new()),
         ];
-        let picture = svg(&panels);
-        assert_well_formed(&picture);
-        assert!(picture.contains("a &lt; b &amp; c") && picture.contains("1 us"));
+        let chart = svg(&panels);
+        assert_well_formed(&chart);
+        assert!(chart.contains("a &lt; b &amp; c") && chart.contains("1 us"));
         assert_well_formed(&svg(&[]));
     }
 
     #[test]
-    fn decades_have_names() {
-        assert_eq!([-1, 0, 2, 3, 7].map(micros), ["100 ns", "1 us", "100 us", "1 ms", "10 s"]);
+    fn decade_labels_use_suitable_units() {
+        assert_eq!(
+            [-1, 0, 2, 3, 7].map(decade_label),
+            ["100 ns", "1 us", "100 us", "1 ms", "10 s"]
+        );
     }
 }

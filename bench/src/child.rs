@@ -17,94 +17,94 @@ use anyhow::{Context, anyhow, bail};
 use crate::journal::{self, Entry};
 use crate::keys::{self, Key};
 use crate::pacer::Pacer;
-use crate::system::{self, Applied, Publisher, Stop};
-use crate::task::{ChildReport, Event, Order, Role, Task, say};
+use crate::system::{self, AppliedLog, Publisher, StopSignal};
+use crate::task::{ChildReport, Event, Instruction, Role, Task, emit};
 use crate::{stats, sys};
 
 /// Exit code of a child whose coordinator has exited. Nothing reads it.
-const ORPHANED: i32 = 3;
+const EXIT_ORPHANED: i32 = 3;
 /// Capacity of the instruction channel. A child receives only two instructions.
-const ORDERS_MAX: usize = 2;
+const INSTRUCTIONS_MAX: usize = 2;
 
 /// Runs the task, and reports any error to the coordinator as well as returning it.
 pub(crate) fn run(task: &Task) -> anyhow::Result<()> {
-    let orders = listen();
+    let instructions = spawn_stdin_reader();
     let outcome = match task.role {
-        Role::Publisher => publish(task, &orders),
-        Role::Receiver => receive(task, &orders),
-        Role::Idle => idle(task, &orders),
+        Role::Publisher => publish(task, &instructions),
+        Role::Receiver => receive(task, &instructions),
+        Role::Idle => idle(task, &instructions),
     };
     if let Err(error) = &outcome {
-        say(&Event::Failed { message: format!("{error:#}") });
+        emit(&Event::Failed { message: format!("{error:#}") });
     }
     outcome
 }
 
-fn listen() -> Channel<Order> {
-    let (sender, orders) = mpsc::sync_channel(ORDERS_MAX);
+fn spawn_stdin_reader() -> Channel<Instruction> {
+    let (sender, instructions) = mpsc::sync_channel(INSTRUCTIONS_MAX);
     thread::spawn(move || {
         for line in io::stdin().lock().lines() {
             let Ok(line) = line else { break };
-            if let Some(order) = Order::parse(&line) {
-                sender.send(order).ok();
+            if let Some(instruction) = Instruction::parse(&line) {
+                sender.send(instruction).ok();
             }
         }
-        process::exit(ORPHANED);
+        process::exit(EXIT_ORPHANED);
     });
-    orders
+    instructions
 }
 
-fn wait_for(orders: &Channel<Order>, wanted: Order) -> anyhow::Result<()> {
-    while orders.recv().context("the coordinator closed the command pipe")? != wanted {}
+fn wait_for(instructions: &Channel<Instruction>, expected: Instruction) -> anyhow::Result<()> {
+    while instructions.recv().context("the coordinator closed the command pipe")? != expected {}
     Ok(())
 }
 
-fn idle(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
+fn idle(task: &Task, instructions: &Channel<Instruction>) -> anyhow::Result<()> {
     let app = system::App::member(task, &[])?;
-    say(&Event::Ready);
-    wait_for(orders, Order::Go)?;
-    let wire = app.wire_probe()?;
-    let before = wire()?;
-    say(&Event::Armed);
-    wait_for(orders, Order::Finish)?;
-    let wire = Some(wire()?.since(before));
-    say(&Event::Report(ChildReport { wire, ..ChildReport::default() }));
+    emit(&Event::Ready);
+    wait_for(instructions, Instruction::Go)?;
+    let probe = app.wire_probe()?;
+    let before = probe()?;
+    emit(&Event::Armed);
+    wait_for(instructions, Instruction::Finish)?;
+    let traffic = Some(probe()?.since(before));
+    emit(&Event::Report(ChildReport { wire: traffic, ..ChildReport::default() }));
     Ok(())
 }
 
-fn publish(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
+fn publish(task: &Task, instructions: &Channel<Instruction>) -> anyhow::Result<()> {
     let keys = keys::generate(task.seed, task.records);
     let mut publisher = system::publisher(task, &keys)?;
-    let share = task.first..task.first + task.count;
-    let share = keys.get(share).context("the assigned key range is out of bounds")?.to_vec();
-    let calls = Arc::new(Calls::new(share.len()));
-    say(&Event::Ready);
-    wait_for(orders, Order::Go)?;
+    let assigned = task.first..task.first + task.count;
+    let assigned = keys.get(assigned).context("the assigned key range is out of bounds")?.to_vec();
+    let calls = Arc::new(CallLog::new(assigned.len()));
+    emit(&Event::Ready);
+    wait_for(instructions, Instruction::Go)?;
     // Publish on a separate thread, so that a blocked publisher can still report.
-    let worker = (Arc::clone(&calls), share.clone(), task.rate);
+    let worker = (Arc::clone(&calls), assigned.clone(), task.rate);
     let publishing = thread::Builder::new().name("publish".into()).spawn(move || {
-        let (calls, share, rate) = worker;
-        match publish_share(publisher.as_mut(), &share, rate, &calls) {
-            Ok(()) => say(&Event::Published),
-            Err(error) => say(&Event::Failed { message: format!("{error:#}") }),
+        let (calls, assigned, rate) = worker;
+        match publish_keys(publisher.as_mut(), &assigned, rate, &calls) {
+            Ok(()) => emit(&Event::Published),
+            Err(error) => emit(&Event::Failed { message: format!("{error:#}") }),
         }
         publisher
     })?;
     // The join handle keeps the publisher alive, because leaving the mesh right after publishing
     // could lose records.
-    wait_for(orders, Order::Finish)?;
+    wait_for(instructions, Instruction::Finish)?;
     let hasher = keys::hasher();
     let calls = calls.stop();
-    let entries: Vec<Entry> = share
+    let entries: Vec<Entry> = assigned
         .iter()
         .zip(&calls)
         .map(|(key, call)| Entry { hash: hasher.hash(key).0, at: call.started })
         .collect();
     journal::save(&task.journal, &entries)?;
     let mut costs = stats::histogram();
-    calls.iter().for_each(|call| costs.saturating_record(call.took));
+    calls.iter().for_each(|call| costs.saturating_record(call.duration));
     let publish_ns = Some(stats::quantiles(&costs, 1.0));
-    say(&Event::Report(ChildReport { publish_ns, ..ChildReport::default() }));
+    emit(&Event::Report(ChildReport { publish_ns, ..ChildReport::default() }));
     drop(publishing);
     Ok(())
 }
@@ -113,27 +113,32 @@ fn publish(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
 #[derive(Clone, Copy)]
 struct Call {
     started: u64,
-    took: u64,
+    duration: u64,
 }
 
 /// Timings of publish calls, written by the publishing thread and read by the reporting thread.
-struct Calls {
+struct CallLog {
     started: Vec<AtomicU64>,
-    took: Vec<AtomicU64>,
+    duration: Vec<AtomicU64>,
     done: AtomicUsize,
     stopped: AtomicBool,
 }
 
-impl Calls {
+impl CallLog {
     /// Preallocates and touches space for `count` calls, so that page faults are not measured.
     fn new(count: usize) -> Self {
-        let room = || (0..count).map(|_| AtomicU64::new(1)).collect();
-        Self { started: room(), took: room(), done: 0.into(), stopped: false.into() }
+        let preallocate = || (0..count).map(|_| AtomicU64::new(1)).collect();
+        Self {
+            started: preallocate(),
+            duration: preallocate(),
+            done: 0.into(),
+            stopped: false.into(),
+        }
     }
 
-    fn note(&self, index: usize, start: u64, end: u64) {
+    fn record(&self, index: usize, start: u64, end: u64) {
         self.started[index].store(start, Relaxed);
-        self.took[index].store(end - start, Relaxed);
+        self.duration[index].store(end - start, Relaxed);
         // Release: pairs with the load in `stop`, which must see the timings that this count
         // covers.
         self.done.store(index + 1, Release);
@@ -145,26 +150,26 @@ impl Calls {
         self.stopped.store(true, Relaxed);
         // Acquire: pairs with the store in `record`.
         let done = self.done.load(Acquire);
-        let calls = self.started.iter().zip(&self.took).take(done);
+        let calls = self.started.iter().zip(&self.duration).take(done);
         calls
-            .map(|(started, took)| Call {
+            .map(|(started, duration)| Call {
                 started: started.load(Relaxed),
-                took: took.load(Relaxed),
+                duration: duration.load(Relaxed),
             })
             .collect()
     }
 }
 
-fn publish_share(
+fn publish_keys(
     publisher: &mut dyn Publisher,
-    share: &[Key],
+    assigned: &[Key],
     rate: u64,
-    calls: &Calls,
+    calls: &CallLog,
 ) -> anyhow::Result<()> {
     sys::precise_timers();
     let mut now = sys::monotonic_nanos();
     let pacer = Pacer::new(now, rate);
-    for (index, key) in share.iter().enumerate() {
+    for (index, key) in assigned.iter().enumerate() {
         if calls.stopped.load(Relaxed) {
             return Ok(());
         }
@@ -178,36 +183,36 @@ fn publish_share(
         }
         // At full speed, one call's end is the next one's start, which saves a clock read.
         let end = sys::monotonic_nanos();
-        calls.note(index, now, end);
+        calls.record(index, now, end);
         now = end;
     }
     publisher.flush()
 }
 
-fn receive(task: &Task, orders: &Channel<Order>) -> anyhow::Result<()> {
+fn receive(task: &Task, instructions: &Channel<Instruction>) -> anyhow::Result<()> {
     let keys = keys::generate(task.seed, task.records);
     let mut receiver = system::receiver(task, &keys)?;
-    let wire = receiver.wire_probe()?;
-    let stop = Arc::new(Stop::default());
-    let mut applied = Applied::new(task.records);
+    let probe = receiver.traffic_probe()?;
+    let stop = Arc::new(StopSignal::default());
+    let mut applied = AppliedLog::new(task.records);
     let stopped = Arc::clone(&stop);
     let worker = thread::Builder::new().name("receive".into()).spawn(move || {
         let outcome = receiver.run(&mut applied, &stopped);
         if let Err(error) = &outcome {
-            say(&Event::Failed { message: format!("{error:#}") });
+            emit(&Event::Failed { message: format!("{error:#}") });
         }
-        outcome.map(|()| (applied, receiver.left()))
+        outcome.map(|()| (applied, receiver.cache_len()))
     })?;
-    say(&Event::Ready);
-    wait_for(orders, Order::Go)?;
-    let before = wire()?;
-    say(&Event::Armed);
-    wait_for(orders, Order::Finish)?;
-    let wire = Some(wire()?.since(before));
-    stop.now();
+    emit(&Event::Ready);
+    wait_for(instructions, Instruction::Go)?;
+    let before = probe()?;
+    emit(&Event::Armed);
+    wait_for(instructions, Instruction::Finish)?;
+    let traffic = Some(probe()?.since(before));
+    stop.set();
     let Ok(outcome) = worker.join() else { bail!("the receiving thread panicked") };
-    let (applied, left) = outcome.map_err(|error| anyhow!("receiver failed: {error:#}"))?;
+    let (applied, remaining) = outcome.map_err(|error| anyhow!("receiver failed: {error:#}"))?;
     journal::save(&task.journal, applied.entries())?;
-    say(&Event::Report(ChildReport { wire, left, publish_ns: None }));
+    emit(&Event::Report(ChildReport { wire: traffic, left: remaining, publish_ns: None }));
     Ok(())
 }

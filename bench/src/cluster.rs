@@ -15,19 +15,19 @@ use hdrhistogram::Histogram;
 use crate::fleet::Fleet;
 use crate::journal::{self, Entry};
 use crate::network::Network;
-use crate::report::{self, Figures, Lacking};
+use crate::report::{self, IncompleteReceiver, Measurements};
 use crate::server::{self, Server};
 use crate::stats;
 use crate::sys;
-use crate::task::{ChildReport, Event, Order, Quantiles, Role, System, Task, Wire};
+use crate::task::{ChildReport, Event, Instruction, Quantiles, Role, System, Task, Traffic};
 
 /// Connecting and filling a cache with a million keys takes a few seconds on a busy machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time to wait for duplicates, which arrive within a few round trips of the original.
-const SETTLE: Duration = Duration::from_millis(200);
+const DUPLICATE_WAIT: Duration = Duration::from_millis(200);
 
 /// Longer than any round trip between two regions.
-const JOINED: Duration = Duration::from_secs(1);
+const SUBSCRIPTION_WAIT: Duration = Duration::from_secs(1);
 
 /// The parameters of one run.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ pub(crate) struct RunSpec {
 
 /// The results of one run.
 pub(crate) struct Outcome {
-    pub(crate) figures: Figures,
+    pub(crate) measurements: Measurements,
     /// Publish-to-apply latency, with one sample per record and receiver.
     pub(crate) latency_ns: Histogram<u64>,
 }
@@ -85,43 +85,43 @@ pub(crate) fn run(
     }
     tasks.iter_mut().for_each(|task| task.regions.clone_from(&regions));
     let mut fleet = Fleet::start(&tasks, network)?;
-    let ready = Instant::now() + READY_TIMEOUT;
-    if !fleet.wait(tasks.len(), ready, |_, event| *event == Event::Ready)? {
+    let ready_deadline = Instant::now() + READY_TIMEOUT;
+    if !fleet.wait(tasks.len(), ready_deadline, |_, event| *event == Event::Ready)? {
         bail!("not every process was ready within {} s", READY_TIMEOUT.as_secs());
     }
     let receivers = fleet.count(Role::Receiver);
-    fleet.tell(Role::Idle, Order::Go)?; // gateways
-    fleet.tell(Role::Receiver, Order::Go)?;
+    fleet.send(Role::Idle, Instruction::Go)?; // gateways
+    fleet.send(Role::Receiver, Instruction::Go)?;
     let gateways = fleet.count(Role::Idle);
-    fleet.wait(receivers + gateways, ready, |_, event| *event == Event::Armed)?;
+    fleet.wait(receivers + gateways, ready_deadline, |_, event| *event == Event::Armed)?;
 
     if system.has_regions() {
         // Wait for the subscriptions to propagate between the regions.
-        thread::sleep(JOINED);
+        thread::sleep(SUBSCRIPTION_WAIT);
     }
     let mut pids = fleet.pids();
     pids.extend(servers.iter().map(Server::pid));
     let cpu_before = cpu_nanos(&pids);
-    fleet.tell(Role::Publisher, Order::Go)?;
+    fleet.send(Role::Publisher, Instruction::Go)?;
     let deadline = Instant::now() + spec.timeout;
-    let published = fleet.wait(spec.peers, deadline, |_, event| {
+    let completed = fleet.wait(spec.peers, deadline, |_, event| {
         matches!(event, Event::Published | Event::Complete)
     })?;
     let cpu_seconds = nanos_to_seconds(cpu_nanos(&pids).saturating_sub(cpu_before));
-    if !published {
+    if !completed {
         eprintln!(
             "\n{} did not deliver all records within {} s",
             system.name(),
             spec.timeout.as_secs()
         );
     }
-    thread::sleep(SETTLE);
+    thread::sleep(DUPLICATE_WAIT);
     let link_bytes = network.filter(|_| system.has_regions()).map(Network::take_link_bytes);
     let reports = fleet.finish()?;
     drop(fleet);
-    let mut outcome = assess(spec, &tasks, &reports, cpu_seconds)?;
-    outcome.figures.link_bytes_per_record =
-        link_bytes.map(|bytes| report::per_record(bytes, outcome.figures.records));
+    let mut outcome = evaluate(spec, &tasks, &reports, cpu_seconds)?;
+    outcome.measurements.link_bytes_per_record =
+        link_bytes.map(|bytes| report::per_record(bytes, outcome.measurements.records));
     Ok(outcome)
 }
 
@@ -135,7 +135,7 @@ fn regions(spec: &RunSpec, system: System) -> Vec<usize> {
 }
 
 /// Returns a gateway task for each region.
-fn gateways(spec: &RunSpec, like: &Task, link: SocketAddr) -> [Task; 2] {
+fn gateways(spec: &RunSpec, template: &Task, link: SocketAddr) -> [Task; 2] {
     [0, 1].map(|region| Task {
         role: Role::Idle,
         index: spec.peers + region,
@@ -143,17 +143,17 @@ fn gateways(spec: &RunSpec, like: &Task, link: SocketAddr) -> [Task; 2] {
         first: 0,
         count: 0,
         link: Some(link),
-        ..like.clone()
+        ..template.clone()
     })
 }
 
 fn tasks(spec: &RunSpec, system: System, addresses: &[SocketAddr], directory: &Path) -> Vec<Task> {
-    let share = |publisher: usize| publisher * spec.records / spec.publishers;
+    let first_key = |publisher: usize| publisher * spec.records / spec.publishers;
     (0..spec.peers)
         .map(|index| {
             let publishes = index < spec.publishers;
-            let first = if publishes { share(index) } else { 0 };
-            let count = if publishes { share(index + 1) - first } else { 0 };
+            let first = if publishes { first_key(index) } else { 0 };
+            let count = if publishes { first_key(index + 1) - first } else { 0 };
             Task {
                 system,
                 role: if publishes { Role::Publisher } else { Role::Receiver },
@@ -162,7 +162,7 @@ fn tasks(spec: &RunSpec, system: System, addresses: &[SocketAddr], directory: &P
                 records: spec.records,
                 first,
                 count,
-                rate: pace(spec.rate, spec.publishers),
+                rate: rate_per_publisher(spec.rate, spec.publishers),
                 seed: spec.seed,
                 addresses: addresses.to_vec(),
                 regions: Vec::new(),
@@ -174,7 +174,7 @@ fn tasks(spec: &RunSpec, system: System, addresses: &[SocketAddr], directory: &P
 }
 
 /// Divides the rate among the publishers. A nonzero rate never rounds down to 0 (full speed).
-fn pace(rate: u64, publishers: usize) -> u64 {
+fn rate_per_publisher(rate: u64, publishers: usize) -> u64 {
     if rate == 0 { 0 } else { (rate / publishers as u64).max(1) }
 }
 
@@ -187,56 +187,59 @@ fn nanos_to_seconds(nanos: u64) -> f64 {
     Duration::from_nanos(nanos).as_secs_f64()
 }
 
-fn assess(
+fn evaluate(
     spec: &RunSpec,
     tasks: &[Task],
     reports: &[ChildReport],
     cpu_seconds: f64,
 ) -> anyhow::Result<Outcome> {
-    let of = |role: Role| tasks.iter().zip(reports).filter(move |(task, _)| task.role == role);
+    let with_role =
+        |role: Role| tasks.iter().zip(reports).filter(move |(task, _)| task.role == role);
     let mut published: Vec<Entry> = Vec::with_capacity(spec.records);
-    for (task, _) in of(Role::Publisher) {
+    for (task, _) in with_role(Role::Publisher) {
         published
             .extend(journal::load(&task.journal).context("cannot read a publisher's journal")?);
     }
     let first = published.iter().map(|entry| entry.at).min().unwrap_or_default();
     published.sort_unstable();
 
-    let mut figures = Figures { cpu_seconds, ..Figures::default() };
+    let mut measurements = Measurements { cpu_seconds, ..Measurements::default() };
     let mut latency_ns = stats::histogram();
     let mut last = first;
-    let mut wire = Some(Wire::default());
+    let mut traffic = Some(Traffic::default());
     let mut receivers = 0;
-    for (task, report) in of(Role::Receiver) {
+    for (task, report) in with_role(Role::Receiver) {
         let mut applied =
             journal::load(&task.journal).context("cannot read a receiver's journal")?;
         let difference = journal::compare(&published, &mut applied, &mut latency_ns);
-        figures.lost += difference.lost;
-        figures.duplicates += difference.duplicates;
-        figures.extra += difference.extra;
-        figures.left_in_caches += report.left as u64;
+        measurements.lost += difference.lost;
+        measurements.duplicates += difference.duplicates;
+        measurements.extra += difference.extra;
+        measurements.left_in_caches += report.left as u64;
         if difference.lost > 0 {
-            figures.lacking.push(Lacking { receiver: task.index, records: difference.lost });
+            measurements
+                .lacking
+                .push(IncompleteReceiver { receiver: task.index, records: difference.lost });
         }
         last = last.max(difference.last_at);
-        wire = wire.zip(report.wire).map(|(sum, one)| report::add_wire(sum, one));
+        traffic = traffic.zip(report.wire).map(|(sum, other)| report::add_traffic(sum, other));
         receivers += 1;
     }
-    figures.peers = spec.peers;
-    figures.publishers = spec.publishers;
-    figures.records = published.len() as u64;
-    figures.unpublished = (spec.records - published.len()) as u64;
+    measurements.peers = spec.peers;
+    measurements.publishers = spec.publishers;
+    measurements.records = published.len() as u64;
+    measurements.unpublished = (spec.records - published.len()) as u64;
     // An applied key that is still cached was never removed, which would invalidate the run.
-    if figures.left_in_caches > figures.lost + figures.unpublished * receivers {
+    if measurements.left_in_caches > measurements.lost + measurements.unpublished * receivers {
         bail!("a receiver still caches keys that it reported as invalidated");
     }
-    figures.seconds = nanos_to_seconds(last - first);
-    figures.derive_rates(wire, receivers);
-    figures.latency_us = stats::latency(&latency_ns);
-    figures.publish_ns = of(Role::Publisher)
+    measurements.seconds = nanos_to_seconds(last - first);
+    measurements.derive_rates(traffic, receivers);
+    measurements.latency_us = stats::latency(&latency_ns);
+    measurements.publish_ns = with_role(Role::Publisher)
         .filter_map(|(_, report)| report.publish_ns)
         .reduce(|a, b| Quantiles { p50: a.p50.max(b.p50), p99: a.p99.max(b.p99) });
-    Ok(Outcome { figures, latency_ns })
+    Ok(Outcome { measurements, latency_ns })
 }
 
 #[cfg(test)]
@@ -255,20 +258,23 @@ mod tests {
     }
 
     #[test]
-    fn publishers_share_the_keys_without_a_gap() {
+    fn tasks_partition_keys_among_publishers() {
         let tasks = tasks(&spec(), System::Weft, &[], Path::new("/nowhere"));
-        let shares: Vec<_> = tasks.iter().map(|task| (task.first, task.count)).collect();
-        assert_eq!(shares, [(0, 33), (33, 33), (66, 34), (0, 0), (0, 0)]);
+        let ranges: Vec<_> = tasks.iter().map(|task| (task.first, task.count)).collect();
+        assert_eq!(ranges, [(0, 33), (33, 33), (66, 34), (0, 0), (0, 0)]);
         assert!(tasks[2].role == Role::Publisher && tasks[3].role == Role::Receiver);
     }
 
     #[test]
-    fn a_pace_stays_a_pace() {
-        assert_eq!([pace(0, 3), pace(2, 3), pace(9_000, 3)], [0, 1, 3_000]);
+    fn rate_per_publisher_never_rounds_to_zero() {
+        assert_eq!(
+            [rate_per_publisher(0, 3), rate_per_publisher(2, 3), rate_per_publisher(9_000, 3)],
+            [0, 1, 3_000]
+        );
     }
 
     #[test]
-    fn journals_become_figures() {
+    fn evaluate_computes_measurements_from_journals() {
         let directory = tempfile::tempdir().expect("create temporary directory");
         let spec = RunSpec { peers: 3, publishers: 1, records: 2, ..spec() };
         let tasks = tasks(&spec, System::Weft, &[], directory.path());
@@ -282,17 +288,17 @@ mod tests {
         ]) {
             journal::save(&task.journal, &entries(pairs)).expect("save journal");
         }
-        let wire = Wire { bytes_in: 10, packets_in: 1, bytes_out: 4, packets_out: 1 };
-        let report = |left| ChildReport { wire: Some(wire), left, publish_ns: None };
-        let outcome = assess(&spec, &tasks, &[report(0), report(0), report(1)], 0.5);
+        let traffic = Traffic { bytes_in: 10, packets_in: 1, bytes_out: 4, packets_out: 1 };
+        let report = |left| ChildReport { wire: Some(traffic), left, publish_ns: None };
+        let outcome = evaluate(&spec, &tasks, &[report(0), report(0), report(1)], 0.5);
         let outcome = outcome.expect("evaluation should succeed");
-        let figures = outcome.figures;
-        assert_eq!((figures.records, figures.lost, figures.untold), (2, 1, 0));
-        assert_eq!(figures.lacking, [Lacking { receiver: 2, records: 1 }]);
-        assert_eq!(figures.wire_bytes_per_record, Some(7.0));
-        assert!((figures.seconds - 0.500_001).abs() < 1e-9);
+        let measurements = outcome.measurements;
+        assert_eq!((measurements.records, measurements.lost, measurements.untold), (2, 1, 0));
+        assert_eq!(measurements.lacking, [IncompleteReceiver { receiver: 2, records: 1 }]);
+        assert_eq!(measurements.wire_bytes_per_record, Some(7.0));
+        assert!((measurements.seconds - 0.500_001).abs() < 1e-9);
         assert_eq!(outcome.latency_ns.len(), 3);
-        let kept = assess(&spec, &tasks, &[report(0), report(1), report(1)], 0.5);
-        assert!(kept.is_err(), "an applied key that is still cached should fail the run");
+        let still_cached = evaluate(&spec, &tasks, &[report(0), report(1), report(1)], 0.5);
+        assert!(still_cached.is_err(), "an applied key that is still cached should fail the run");
     }
 }

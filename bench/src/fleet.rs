@@ -15,7 +15,7 @@ use anyhow::{Context, bail};
 
 use crate::network::{Host, Network};
 use crate::sys;
-use crate::task::{ChildReport, Event, Order, Role, Task};
+use crate::task::{ChildReport, Event, Instruction, Role, Task};
 
 /// Hidden subcommand that runs a child process.
 pub(crate) const CHILD_COMMAND: &str = "child";
@@ -23,10 +23,10 @@ pub(crate) const CHILD_COMMAND: &str = "child";
 /// reader threads, which does not affect measurements.
 const EVENTS_MAX: usize = 64;
 /// Interval between checks for an interrupt while waiting.
-const INTERRUPT_CHECK: Duration = Duration::from_millis(50);
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Grace period between closing a child's stdin and killing it, in case it is still writing its
 /// journal.
-const END_TIMEOUT: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Writing a journal of a million records takes well under a second.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -38,9 +38,9 @@ pub(crate) struct Process {
 impl Process {
     /// Spawns `command`, on a simulated host if one is given.
     pub(crate) fn start(command: &mut Command, host: Option<&Host>) -> anyhow::Result<Self> {
-        sys::end_with_parent(command);
+        sys::kill_on_parent_exit(command);
         if let Some(host) = host {
-            host.place(command);
+            host.attach(command);
         }
         let child = command
             .spawn()
@@ -62,7 +62,7 @@ impl Process {
     }
 
     /// Returns whether the process has exited.
-    pub(crate) fn has_ended(&mut self) -> bool {
+    pub(crate) fn has_exited(&mut self) -> bool {
         !matches!(self.child.try_wait(), Ok(None))
     }
 }
@@ -75,7 +75,7 @@ impl Drop for Process {
 }
 
 /// Returns a command that runs the current executable with piped stdin and stdout.
-pub(crate) fn own_command(arguments: &[&str]) -> anyhow::Result<Command> {
+pub(crate) fn self_command(arguments: &[&str]) -> anyhow::Result<Command> {
     let mut command =
         Command::new(env::current_exe().context("cannot locate the current executable")?);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -118,10 +118,10 @@ impl Fleet {
     }
 
     /// Sends an instruction to all children with this role.
-    pub(crate) fn tell(&mut self, role: Role, order: Order) -> anyhow::Result<()> {
-        let listening = self.peers.iter_mut().filter(|peer| peer.role == role);
-        for stdin in listening.filter_map(|peer| peer.stdin.as_mut()) {
-            writeln!(stdin, "{}", order.word()).context("a child process exited early")?;
+    pub(crate) fn send(&mut self, role: Role, instruction: Instruction) -> anyhow::Result<()> {
+        let recipients = self.peers.iter_mut().filter(|peer| peer.role == role);
+        for stdin in recipients.filter_map(|peer| peer.stdin.as_mut()) {
+            writeln!(stdin, "{}", instruction.as_str()).context("a child process exited early")?;
         }
         Ok(())
     }
@@ -134,21 +134,21 @@ impl Fleet {
         &self,
         count: usize,
         deadline: Instant,
-        mut wanted: impl FnMut(usize, &Event) -> bool,
+        mut predicate: impl FnMut(usize, &Event) -> bool,
     ) -> anyhow::Result<bool> {
         let mut missing = count;
         while missing > 0 {
             if sys::interrupted() {
                 bail!("interrupted");
             }
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Ok(false);
             }
-            match self.events.recv_timeout(left.min(INTERRUPT_CHECK)) {
+            match self.events.recv_timeout(remaining.min(INTERRUPT_POLL_INTERVAL)) {
                 Ok((index, Event::Failed { message })) => bail!("process {index}: {message}"),
                 Ok((index, Event::Gone)) => bail!("process {index} exited early"),
-                Ok((index, event)) => missing -= usize::from(wanted(index, &event)),
+                Ok((index, event)) => missing -= usize::from(predicate(index, &event)),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => bail!("all child processes exited early"),
             }
@@ -159,16 +159,16 @@ impl Fleet {
     /// Instructs all children to finish, and returns their reports in task order.
     pub(crate) fn finish(&mut self) -> anyhow::Result<Vec<ChildReport>> {
         for role in [Role::Publisher, Role::Receiver, Role::Idle] {
-            self.tell(role, Order::Finish)?;
+            self.send(role, Instruction::Finish)?;
         }
         let mut reports = vec![ChildReport::default(); self.peers.len()];
         let deadline = Instant::now() + REPORT_TIMEOUT;
-        let all = self.wait(self.peers.len(), deadline, |index, event| {
+        let all_reported = self.wait(self.peers.len(), deadline, |index, event| {
             let Event::Report(report) = event else { return false };
             reports[index] = *report;
             true
         })?;
-        if !all {
+        if !all_reported {
             bail!("not every process reported its results within {} s", REPORT_TIMEOUT.as_secs());
         }
         Ok(reports)
@@ -180,9 +180,9 @@ impl Drop for Fleet {
         for peer in &mut self.peers {
             peer.stdin = None;
         }
-        let deadline = Instant::now() + END_TIMEOUT;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         for peer in &mut self.peers {
-            while !peer.process.has_ended() && Instant::now() < deadline {
+            while !peer.process.has_exited() && Instant::now() < deadline {
                 thread::sleep(Duration::from_millis(1));
             }
         }
@@ -195,7 +195,7 @@ fn start_peer(
     sender: &SyncSender<(usize, Event)>,
 ) -> anyhow::Result<Peer> {
     let text = serde_json::to_string(task)?;
-    let mut process = Process::start(&mut own_command(&[CHILD_COMMAND, &text])?, host)?;
+    let mut process = Process::start(&mut self_command(&[CHILD_COMMAND, &text])?, host)?;
     let (stdin, stdout) = process.take_pipes()?;
     let (sender, index) = (sender.clone(), task.index);
     thread::spawn(move || {

@@ -9,19 +9,19 @@ use serde::Serialize;
 
 use crate::fleet::Fleet;
 use crate::machine::Machine;
-use crate::task::{Event, Order, Role, System, Task, Wire};
+use crate::task::{Event, Instruction, Role, System, Task, Traffic};
 use crate::{machine, server, sys};
 
 /// Time allowed for the members to discover each other.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay before measuring, to exclude the cost of joining.
-const SETTLE: Duration = Duration::from_secs(2);
+const WARM_UP: Duration = Duration::from_secs(2);
 /// Interval between checks for an interrupt while sleeping.
-const INTERRUPT_CHECK: Duration = Duration::from_millis(50);
+const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Traffic and CPU usage of an idle mesh.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Idle {
+pub(crate) struct IdleCosts {
     /// Number of members.
     pub(crate) peers: usize,
     /// Duration of the measurement.
@@ -42,7 +42,7 @@ pub(crate) struct Idle {
 }
 
 /// Starts a mesh of `peers` members and measures it for `duration`.
-pub(crate) fn measure(peers: usize, time: Duration) -> anyhow::Result<Idle> {
+pub(crate) fn measure(peers: usize, duration: Duration) -> anyhow::Result<IdleCosts> {
     let addresses = server::free_udp_addresses(peers)?;
     let tasks: Vec<Task> = (0..peers)
         .map(|index| Task {
@@ -66,39 +66,39 @@ pub(crate) fn measure(peers: usize, time: Duration) -> anyhow::Result<Idle> {
     if !fleet.wait(peers, deadline, |_, event| *event == Event::Ready)? {
         bail!("not every member was ready within {} s", READY_TIMEOUT.as_secs());
     }
-    sleep(SETTLE)?;
-    fleet.tell(Role::Idle, Order::Go)?;
+    sleep(WARM_UP)?;
+    fleet.send(Role::Idle, Instruction::Go)?;
     fleet.wait(peers, Instant::now() + READY_TIMEOUT, |_, event| *event == Event::Armed)?;
     let pids = fleet.pids();
     let cpu = || -> Vec<u64> {
         pids.iter().map(|&pid| sys::cpu_nanos(pid).unwrap_or_default()).collect()
     };
     let (start, before) = (Instant::now(), cpu());
-    sleep(time)?;
+    sleep(duration)?;
     let (seconds, after) = (start.elapsed().as_secs_f64(), cpu());
-    let wires: Vec<Wire> =
+    let traffic: Vec<Traffic> =
         fleet.finish()?.iter().map(|report| report.wire.unwrap_or_default()).collect();
     let percent: Vec<f64> = before
         .iter()
         .zip(&after)
         .map(|(before, after)| Duration::from_nanos(after - before).as_secs_f64() / seconds * 100.0)
         .collect();
-    let bytes: Vec<f64> = wires.iter().map(|wire| wire.bytes_out as f64 / seconds).collect();
-    let packets: Vec<f64> = wires.iter().map(|wire| wire.packets_out as f64 / seconds).collect();
-    Ok(Idle {
+    let bytes: Vec<f64> = traffic.iter().map(|peer| peer.bytes_out as f64 / seconds).collect();
+    let packets: Vec<f64> = traffic.iter().map(|peer| peer.packets_out as f64 / seconds).collect();
+    Ok(IdleCosts {
         peers,
         seconds,
-        bytes_per_second_max: most(&bytes),
+        bytes_per_second_max: max(&bytes),
         bytes_per_second: mean(&bytes),
         packets_per_second: mean(&packets),
-        cpu_percent_max: most(&percent),
+        cpu_percent_max: max(&percent),
         cpu_percent: mean(&percent),
         machine: machine::describe(),
         commit: machine::commit(),
     })
 }
 
-impl Idle {
+impl IdleCosts {
     /// Renders the results as a human-readable table.
     #[must_use]
     pub(crate) fn table(&self) -> String {
@@ -118,18 +118,20 @@ impl Idle {
     }
 }
 
-fn sleep(time: Duration) -> anyhow::Result<()> {
-    let end = Instant::now() + time;
-    while Instant::now() < end {
+fn sleep(duration: Duration) -> anyhow::Result<()> {
+    let deadline = Instant::now() + duration;
+    while Instant::now() < deadline {
         if sys::interrupted() {
             bail!("interrupted");
         }
-        thread::sleep(end.saturating_duration_since(Instant::now()).min(INTERRUPT_CHECK));
+        thread::sleep(
+            deadline.saturating_duration_since(Instant::now()).min(INTERRUPT_POLL_INTERVAL),
+        );
     }
     Ok(())
 }
 
-fn most(values: &[f64]) -> f64 {
+fn max(values: &[f64]) -> f64 {
     values.iter().copied().fold(0.0, f64::max)
 }
 

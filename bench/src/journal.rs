@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_sets_have_no_difference_and_a_latency_each() {
+    fn matching_journals_yield_one_latency_per_record() {
         let published = entries(&[(1, 100), (2, 200), (3, 300)]);
         let mut applied = entries(&[(3, 330), (1, 110), (2, 220)]);
         let mut latency = histogram();
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_duplicates_and_extras_are_told_apart() {
+    fn compare_counts_lost_duplicate_and_extra_records() {
         let published = entries(&[(10, 0), (20, 0), (30, 0), (40, 0)]);
         let mut applied =
             entries(&[(5, 1), (10, 2), (10, 9), (15, 1), (30, 7), (30, 4), (30, 5), (99, 1)]);
@@ -128,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_applied_is_all_lost_and_nothing_published_is_all_extra() {
-        let some = entries(&[(1, 1), (2, 1)]);
-        assert_eq!(compare(&some, &mut [], &mut histogram()).lost, 2);
-        assert_eq!(compare(&[], &mut some.clone(), &mut histogram()).extra, 2);
+    fn compare_handles_empty_journals() {
+        let records = entries(&[(1, 1), (2, 1)]);
+        assert_eq!(compare(&records, &mut [], &mut histogram()).lost, 2);
+        assert_eq!(compare(&[], &mut records.clone(), &mut histogram()).extra, 2);
     }
 
     #[test]
-    fn a_journal_comes_back_as_written() {
+    fn journal_round_trips_and_rejects_truncation() {
         let directory = tempfile::tempdir().expect("create temporary directory");
         let path = directory.path().join("journal");
         let written = entries(&[(u64::MAX, 1), (0x0102_0304_0506_0708, u64::MAX)]);

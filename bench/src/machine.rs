@@ -48,9 +48,9 @@ pub(crate) fn commit() -> Option<String> {
 /// Returns the command line, without the program's directory.
 #[must_use]
 pub(crate) fn command() -> String {
-    let mut words: Vec<String> = env::args().collect();
-    if let Some(program) = words.first_mut() {
+    let mut args: Vec<String> = env::args().collect();
+    if let Some(program) = args.first_mut() {
         *program = "weft-bench".to_owned();
     }
-    words.join(" ")
+    args.join(" ")
 }

@@ -39,7 +39,7 @@ use crate::task::Task;
 
 /// Counts allocations during the cache memory benchmark.
 #[global_allocator]
-static ALLOCATOR: cache::Counting = cache::Counting;
+static ALLOCATOR: cache::CountingAllocator = cache::CountingAllocator;
 
 /// Records were lost.
 const EXIT_LOST: u8 = 1;

@@ -29,8 +29,8 @@ impl Pacer {
             return self.start;
         }
         let seconds = index / self.rate;
-        let rest = index % self.rate;
-        self.start + seconds * NANOS_PER_SECOND + rest * NANOS_PER_SECOND / self.rate
+        let remainder = index % self.rate;
+        self.start + seconds * NANOS_PER_SECOND + remainder * NANOS_PER_SECOND / self.rate
     }
 
     /// Sleeps until deadline `index`. Returns immediately if it has passed or the rate is 0.
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_do_not_drift() {
+    fn deadlines_do_not_drift() {
         let pacer = Pacer::new(500, 3);
         let due: Vec<u64> = (0..4).map(|index| pacer.due(index)).collect();
         assert_eq!(due, [500, 333_333_833, 666_667_166, 1_000_000_500]);
@@ -56,12 +56,12 @@ mod tests {
     }
 
     #[test]
-    fn no_rate_means_at_once() {
+    fn zero_rate_is_due_immediately() {
         assert_eq!(Pacer::new(7, 0).due(1_000_000), 7);
     }
 
     #[test]
-    fn waiting_is_never_short() {
+    fn wait_never_returns_early() {
         let start = sys::monotonic_nanos();
         let pacer = Pacer::new(start, 1_000);
         pacer.wait(5);

@@ -9,20 +9,20 @@ const WIDTH: usize = 30;
 pub(crate) struct Progress {
     total: usize,
     done: usize,
-    shown: bool,
+    visible: bool,
 }
 
 impl Progress {
     /// Creates a bar with `total` steps.
     #[must_use]
     pub(crate) fn new(total: usize) -> Self {
-        Self { total, done: 0, shown: io::stderr().is_terminal() }
+        Self { total, done: 0, visible: io::stderr().is_terminal() }
     }
 
     /// Shows the label of the step that is starting. The step is shown as done by the next call.
-    pub(crate) fn step(&mut self, what: &str) {
-        if self.shown {
-            let text = bar(self.done, self.total, what);
+    pub(crate) fn step(&mut self, label: &str) {
+        if self.visible {
+            let text = bar(self.done, self.total, label);
             write!(io::stderr(), "\r\x1b[K{text}").ok();
         }
         self.done += 1;
@@ -32,7 +32,7 @@ impl Progress {
 impl Progress {
     /// Erases the bar, so that results can be printed.
     pub(crate) fn clear(&self) {
-        if self.shown {
+        if self.visible {
             write!(io::stderr(), "\r\x1b[K").ok();
         }
     }
@@ -44,10 +44,10 @@ impl Drop for Progress {
     }
 }
 
-fn bar(done: usize, total: usize, what: &str) -> String {
+fn bar(done: usize, total: usize, label: &str) -> String {
     let filled = (done * WIDTH / total.max(1)).min(WIDTH);
     let (full, empty) = ("#".repeat(filled), ".".repeat(WIDTH - filled));
-    format!("[{full}{empty}] {done}/{total} {what}")
+    format!("[{full}{empty}] {done}/{total} {label}")
 }
 
 #[cfg(test)]
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bar_grows_and_never_overflows() {
+    fn bar_fills_proportionally_and_never_overflows() {
         assert_eq!(bar(1, 3, "x"), format!("[{}{}] 1/3 x", "#".repeat(10), ".".repeat(20)));
         assert!(bar(9, 3, "").starts_with(&format!("[{}]", "#".repeat(WIDTH))));
         assert!(bar(0, 0, "").starts_with(&format!("[{}]", ".".repeat(WIDTH))));

@@ -21,7 +21,7 @@ use crate::task::System;
 /// Time allowed for a server to start listening.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between connection attempts during startup.
-const START_CHECK: Duration = Duration::from_millis(10);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running server.
 pub(crate) struct Server {
@@ -45,92 +45,93 @@ impl Server {
         hosts: &[&Host],
     ) -> anyhow::Result<Vec<Self>> {
         let Some(name) = program(system) else { return Ok(Vec::new()) };
-        let path = find(name).with_context(|| missing(name))?;
+        let path = find(name).with_context(|| not_installed_message(name))?;
         let count = if system.has_regions() { 2 } else { 1 };
-        let places: Vec<Place<'_>> =
-            (0..count).map(|at| Place::new(hosts.get(at).copied())).collect::<Result<_, _>>()?;
+        let endpoints: Vec<Endpoints<'_>> = (0..count)
+            .map(|index| Endpoints::new(hosts.get(index).copied()))
+            .collect::<Result<_, _>>()?;
         let mut servers = Vec::new();
-        for (number, place) in places.iter().enumerate() {
+        for (number, endpoint) in endpoints.iter().enumerate() {
             let mut command = Command::new(&path);
             match system {
-                System::Redis => redis(&mut command, place.clients, directory),
-                System::Nats => nats(&mut command, place.clients, directory, "")?,
-                _ => joined_nats(&mut command, number, &places, directory)?,
+                System::Redis => redis(&mut command, endpoint.clients, directory),
+                System::Nats => nats(&mut command, endpoint.clients, directory, "")?,
+                _ => nats_with_gateway(&mut command, number, &endpoints, directory)?,
             }
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-            let mut process = Process::start(&mut command, place.host)?;
+            let mut process = Process::start(&mut command, endpoint.host)?;
             let deadline = Instant::now() + START_TIMEOUT;
-            while network::at(place.host, || TcpStream::connect(place.clients)).is_err() {
-                if process.has_ended() || Instant::now() > deadline {
-                    bail!("{name} did not start listening on {}", place.clients);
+            while network::run_on(endpoint.host, || TcpStream::connect(endpoint.clients)).is_err() {
+                if process.has_exited() || Instant::now() > deadline {
+                    bail!("{name} did not start listening on {}", endpoint.clients);
                 }
-                thread::sleep(START_CHECK);
+                thread::sleep(START_POLL_INTERVAL);
             }
-            servers.push(Self { address: place.clients, process });
+            servers.push(Self { address: endpoint.clients, process });
         }
         if system.has_regions() {
-            wait_until_joined(&places[0])?;
+            wait_until_linked(&endpoints[0])?;
         }
         Ok(servers)
     }
 }
 
 /// A server's host and its free ports for clients, other servers and HTTP monitoring.
-struct Place<'a> {
+struct Endpoints<'a> {
     host: Option<&'a Host>,
     clients: SocketAddr,
     servers: SocketAddr,
     monitor: SocketAddr,
 }
 
-impl<'a> Place<'a> {
+impl<'a> Endpoints<'a> {
     fn new(host: Option<&'a Host>) -> io::Result<Self> {
         let ip = host.map_or(Ipv4Addr::LOCALHOST, |host| host.ip);
-        network::at(host, || {
+        network::run_on(host, || {
             // Bind all three at the same time, so that the ports differ.
             let bind = || TcpListener::bind((ip, 0));
-            let all = [bind()?, bind()?, bind()?];
-            let [clients, servers, monitor] = all.each_ref().map(TcpListener::local_addr);
+            let listeners = [bind()?, bind()?, bind()?];
+            let [clients, servers, monitor] = listeners.each_ref().map(TcpListener::local_addr);
             Ok(Self { host, clients: clients?, servers: servers?, monitor: monitor? })
         })
     }
 }
 
 /// Configures one of two NATS servers that are linked by NATS gateways.
-fn joined_nats(
+fn nats_with_gateway(
     command: &mut Command,
     number: usize,
-    places: &[Place<'_>],
+    endpoints: &[Endpoints<'_>],
     directory: &Path,
 ) -> anyhow::Result<()> {
-    let (own, other) = (&places[number], &places[1 - number]);
-    let joined = format!(
+    let (local, remote) = (&endpoints[number], &endpoints[1 - number]);
+    let gateway_config = format!(
         "server_name: r{number}\nhttp: \"{}\"\ngateway {{\n  name: r{number}\n  listen: \"{}\"\n  \
          gateways: [{{name: r{}, url: \"nats://{}\"}}]\n}}\n",
-        own.monitor,
-        own.servers,
+        local.monitor,
+        local.servers,
         1 - number,
-        other.servers
+        remote.servers
     );
-    nats(command, own.clients, &directory.join(format!("r{number}")), &joined)
+    nats(command, local.clients, &directory.join(format!("r{number}")), &gateway_config)
 }
 
 /// Waits until the server has an outbound gateway connection.
-fn wait_until_joined(place: &Place<'_>) -> anyhow::Result<()> {
+fn wait_until_linked(endpoint: &Endpoints<'_>) -> anyhow::Result<()> {
     let deadline = Instant::now() + START_TIMEOUT;
     while Instant::now() < deadline {
-        let answer = network::at(place.host, || {
-            let mut stream = TcpStream::connect(place.monitor)?;
+        let response = network::run_on(endpoint.host, || {
+            let mut stream = TcpStream::connect(endpoint.monitor)?;
             stream.write_all(b"GET /gatewayz HTTP/1.0\r\n\r\n")?;
             io::read_to_string(stream)
         });
-        let answer = answer.unwrap_or_default();
-        let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+        let response = response.unwrap_or_default();
+        let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
         let status: serde_json::Value = serde_json::from_str(body).unwrap_or_default();
-        if status["outbound_gateways"].as_object().is_some_and(|others| !others.is_empty()) {
+        if status["outbound_gateways"].as_object().is_some_and(|gateways| !gateways.is_empty()) {
             return Ok(());
         }
-        thread::sleep(START_CHECK);
+        thread::sleep(START_POLL_INTERVAL);
     }
     bail!("the NATS gateways did not connect to each other")
 }
@@ -138,10 +139,10 @@ fn wait_until_joined(place: &Place<'_>) -> anyhow::Result<()> {
 /// Returns the reason why `system` cannot run on this machine, if there is one.
 #[must_use]
 pub(crate) fn unavailable(system: System) -> Option<String> {
-    program(system).filter(|name| find(name).is_none()).map(missing)
+    program(system).filter(|name| find(name).is_none()).map(not_installed_message)
 }
 
-fn missing(name: &str) -> String {
+fn not_installed_message(name: &str) -> String {
     format!("{name} is not installed (apt-get install {name})")
 }
 
@@ -166,11 +167,11 @@ fn nats(
     command: &mut Command,
     address: SocketAddr,
     directory: &Path,
-    more: &str,
+    extra_config: &str,
 ) -> anyhow::Result<()> {
     fs::create_dir_all(directory)?;
     let file = directory.join("nats.conf");
-    fs::write(&file, format!("max_pending: 4GB\nwrite_deadline: \"120s\"\n{more}"))?;
+    fs::write(&file, format!("max_pending: 4GB\nwrite_deadline: \"120s\"\n{extra_config}"))?;
     command.arg("-c").arg(file).args(["-a", &address.ip().to_string()]);
     command.args(["-p", &address.port().to_string()]);
     Ok(())
@@ -192,14 +193,14 @@ fn redis(command: &mut Command, address: SocketAddr, directory: &Path) {
 /// Returns an address with a free TCP port, on `host` or on loopback.
 pub(crate) fn free_tcp_address(host: Option<&Host>) -> io::Result<SocketAddr> {
     let ip = host.map_or(Ipv4Addr::LOCALHOST, |host| host.ip);
-    network::at(host, || TcpListener::bind((ip, 0))?.local_addr())
+    network::run_on(host, || TcpListener::bind((ip, 0))?.local_addr())
 }
 
 /// Returns loopback addresses with free UDP ports. They are bound at the same time, so they differ.
 pub(crate) fn free_udp_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
-    let held: Vec<UdpSocket> =
+    let sockets: Vec<UdpSocket> =
         (0..count).map(|_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))).collect::<Result<_, _>>()?;
-    held.iter().map(UdpSocket::local_addr).collect()
+    sockets.iter().map(UdpSocket::local_addr).collect()
 }
 
 #[cfg(test)]
@@ -207,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_are_all_different() {
+    fn free_udp_addresses_are_distinct() {
         let mut addresses = free_udp_addresses(20).expect("bind sockets");
         addresses.sort_unstable();
         addresses.dedup();
@@ -215,10 +216,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_said_with_its_cure() {
+    fn missing_server_message_includes_install_command() {
         assert_eq!(unavailable(System::Weft), None);
         assert_eq!(
-            missing("nats-server"),
+            not_installed_message("nats-server"),
             "nats-server is not installed (apt-get install nats-server)"
         );
     }

@@ -8,13 +8,13 @@ use crate::task::Quantiles;
 /// Significant digits kept of each latency, which limits the error to 0.1 %.
 const PRECISION_DIGITS: u8 = 3;
 /// One hour, which is longer than any run.
-const LONGEST_NANOS: u64 = 3_600 * 1_000_000_000;
+const LATENCY_NANOS_MAX: u64 = 3_600 * 1_000_000_000;
 pub(crate) const NANOS_PER_MICRO: f64 = 1_000.0;
 
 /// Returns an empty histogram for latencies of up to one hour, in nanoseconds.
 #[must_use]
 pub(crate) fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, LONGEST_NANOS, PRECISION_DIGITS)
+    Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, PRECISION_DIGITS)
         .expect("invariant: valid bounds and precision")
 }
 
@@ -25,12 +25,12 @@ pub(crate) fn rounded(value: f64, digits: i32) -> f64 {
 }
 
 /// Converts a count to `f64`. Exact up to 2^53.
-pub(crate) const fn real(count: u64) -> f64 {
+pub(crate) const fn to_f64(count: u64) -> f64 {
     count as f64
 }
 
 fn quantile(histogram: &Histogram<u64>, quantile: f64, unit: f64) -> f64 {
-    rounded(real(histogram.value_at_quantile(quantile)) / unit, 2)
+    rounded(to_f64(histogram.value_at_quantile(quantile)) / unit, 2)
 }
 
 /// Returns p50 and p99, divided by `unit`.
@@ -57,8 +57,13 @@ pub(crate) struct Latency {
 /// Summarises a histogram of nanoseconds.
 #[must_use]
 pub(crate) fn latency(histogram: &Histogram<u64>) -> Latency {
-    let at = |share| quantile(histogram, share, NANOS_PER_MICRO);
-    Latency { p50: at(0.5), p99: at(0.99), p999: at(0.999), max: at(1.0) }
+    let percentile = |fraction| quantile(histogram, fraction, NANOS_PER_MICRO);
+    Latency {
+        p50: percentile(0.5),
+        p99: percentile(0.99),
+        p999: percentile(0.999),
+        max: percentile(1.0),
+    }
 }
 
 /// Returns the median, or `None` if there are no values. For an even count, it is the mean of the
@@ -80,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn medians_are_in_the_middle() {
+    fn median_of_empty_odd_and_even_inputs() {
         assert_eq!(median([]), None);
         assert_eq!(median([3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median([4.0, 1.0, 2.0, 3.0]), Some(2.5));

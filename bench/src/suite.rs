@@ -13,12 +13,12 @@ use clap::ValueEnum as _;
 use clap::builder::ArgPredicate;
 use hdrhistogram::Histogram;
 
-use crate::baseline::{self, Floor};
+use crate::baseline::{self, Baseline};
 use crate::chart::{self, Line, Panel};
 use crate::cluster::{self, RunSpec};
-use crate::network::{Network, Way};
+use crate::network::{LinkConfig, Network};
 use crate::progress::Progress;
-use crate::report::{self, Compared, Figures, Report};
+use crate::report::{self, Compared, Measurements, Report};
 use crate::task::System;
 use crate::{Output, machine, server, stats};
 
@@ -32,7 +32,7 @@ const SECONDS_QUICK: u64 = 2;
 /// Odd, so that the median is the result of an actual run.
 const ROUNDS_DEFAULT: usize = 5;
 /// Duration of each of the two baseline measurements in a round.
-const FLOOR_TIME: Duration = Duration::from_secs(1);
+const BASELINE_DURATION: Duration = Duration::from_secs(1);
 /// The longest simulated one-way delay; no run could finish with more.
 const DELAY_MAX: Duration = Duration::from_secs(3_600);
 
@@ -134,7 +134,7 @@ fn delay(text: &str) -> Result<Duration, String> {
 
 /// One system's results over all rounds.
 struct Rounds {
-    figures: Vec<Figures>,
+    measurements: Vec<Measurements>,
     latency_ns: Histogram<u64>,
 }
 
@@ -148,51 +148,51 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     let skipped: BTreeMap<System, String> =
         systems.iter().filter_map(|&system| Some((system, server::unavailable(system)?))).collect();
     let hosts = usize::from(options.peers) + 2;
-    let way = Way { loss: options.loss / 100.0, megabits: options.bandwidth };
-    let network = options.network.map(|delay| Network::new(hosts, delay, way));
+    let link = LinkConfig { loss: options.loss / 100.0, megabits: options.bandwidth };
+    let network = options.network.map(|delay| Network::new(hosts, delay, link));
     let network = network.transpose()?;
     let directory = tempfile::Builder::new().prefix("weft-bench-").tempdir()?;
     let measured = systems.len() - skipped.len();
     let steps = options.rate.len() * options.rounds() * (measured + 1);
     let mut progress = Progress::new(steps);
-    let mut whole = true;
+    let mut complete = true;
     let mut panels = Vec::new();
     for &rate in &options.rate {
         let spec = options.spec(rate);
         let mut rounds: BTreeMap<System, Rounds> = BTreeMap::new();
-        let mut floors = Vec::new();
+        let mut baselines = Vec::new();
         for round in 1..=options.rounds() {
-            let step = |what: &str| format!("{} round {round}: {what}", title(rate));
+            let step = |label: &str| format!("{} round {round}: {label}", title(rate));
             progress.step(&step("floor"));
             let receivers = spec.peers - spec.publishers;
-            floors.push(baseline::measure(receivers, FLOOR_TIME, network.as_ref())?);
+            baselines.push(baseline::measure(receivers, BASELINE_DURATION, network.as_ref())?);
             for &system in systems.iter().filter(|system| !skipped.contains_key(system)) {
                 progress.step(&step(system.name()));
                 let outcome = cluster::run(&spec, system, directory.path(), network.as_ref())
                     .with_context(|| format!("{} at {}", system.name(), title(rate)))?;
                 let rounds = rounds.entry(system).or_insert_with(|| Rounds {
-                    figures: Vec::new(),
+                    measurements: Vec::new(),
                     latency_ns: stats::histogram(),
                 });
-                rounds.figures.push(outcome.figures);
+                rounds.measurements.push(outcome.measurements);
                 rounds.latency_ns.add(&outcome.latency_ns)?;
             }
         }
-        let mut report = summary(options, rate, &rounds, &skipped, &floors);
-        report.network = network.as_ref().map(Network::take_figures);
+        let mut report = build_report(options, rate, &rounds, &skipped, &baselines);
+        report.network = network.as_ref().map(Network::take_delay_stats);
         progress.clear();
         match options.output {
             Output::Table => println!("{}", report.table()),
             Output::Json => println!("{}", serde_json::to_string(&report)?),
         }
-        whole &= report.is_whole();
+        complete &= report.is_complete();
         panels.push(panel(rate, rounds));
     }
     if let Some(path) = &options.plot {
         fs::write(path, chart::svg(&panels))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    Ok(whole)
+    Ok(complete)
 }
 
 fn title(rate: u64) -> String {
@@ -210,34 +210,39 @@ fn panel(rate: u64, rounds: BTreeMap<System, Rounds>) -> Panel {
     Panel { title: format!("publish-to-apply latency, {}", title(rate)), lines }
 }
 
-fn summary(
+fn build_report(
     options: &Options,
     rate: u64,
     rounds: &BTreeMap<System, Rounds>,
     skipped: &BTreeMap<System, String>,
-    floors: &[Floor],
+    baselines: &[Baseline],
 ) -> Report {
-    let figures = |system| rounds.get(&system).and_then(|r: &Rounds| Figures::median(&r.figures));
+    let measurements =
+        |system| rounds.get(&system).and_then(|r: &Rounds| Measurements::median(&r.measurements));
     let mut peers_compared = BTreeMap::new();
     let others = System::value_variants().iter().copied().filter(|system| *system != System::Weft);
     for system in others {
-        if let Some(figures) = figures(system) {
-            peers_compared.insert(system.name(), Compared::Measured(Box::new(figures)));
+        if let Some(measurements) = measurements(system) {
+            peers_compared.insert(system.name(), Compared::Measured(Box::new(measurements)));
         } else if let Some(reason) = skipped.get(&system) {
             let skipped = reason.clone();
             peers_compared.insert(system.name(), Compared::Skipped { skipped });
         }
     }
-    let sealed = rounds.get(&System::WeftSealed).zip(rounds.get(&System::Weft));
+    let encrypted = rounds.get(&System::WeftSealed).zip(rounds.get(&System::Weft));
     let acked = rounds.get(&System::WeftAcked).zip(rounds.get(&System::Weft));
     Report {
         rate,
         rounds: options.rounds(),
-        sealed_share: sealed.and_then(|(of, by)| report::share(&of.figures, &by.figures)),
-        acked_share: acked.and_then(|(of, by)| report::acked_share(&of.figures, &by.figures)),
-        weft: figures(System::Weft),
+        sealed_share: encrypted.and_then(|(system, base)| {
+            report::throughput_ratio(&system.measurements, &base.measurements)
+        }),
+        acked_share: acked.and_then(|(system, base)| {
+            report::acked_latency_ratio(&system.measurements, &base.measurements)
+        }),
+        weft: measurements(System::Weft),
         peers_compared,
-        floor: Floor::median(floors),
+        floor: Baseline::median(baselines),
         network: None,
         machine: machine::describe(),
         commit: machine::commit(),
@@ -251,18 +256,18 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct Cli {
         #[command(flatten)]
         options: Options,
     }
 
-    fn options(words: &[&str]) -> Options {
-        let words = ["bench"].iter().chain(words);
-        Line::try_parse_from(words).expect("flags should parse").options
+    fn options(args: &[&str]) -> Options {
+        let args = ["bench"].iter().chain(args);
+        Cli::try_parse_from(args).expect("flags should parse").options
     }
 
     #[test]
-    fn without_flags_everything_is_measured() {
+    fn defaults_measure_all_rates_and_systems() {
         let options = options(&[]);
         assert_eq!(options.rate, [1_000, 10_000, 0]);
         assert_eq!(options.systems, [System::Weft, System::Nats, System::Redis]);
@@ -272,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_decide_how_much_is_published() {
+    fn flags_determine_record_count() {
         let quick = options(&["--quick", "--rate", "100,0"]);
         assert_eq!((quick.rounds(), quick.records(100), quick.records(0)), (1, 200, 200_000));
         let given = options(&["--records", "70", "--rounds", "2", "--quick"]);
@@ -282,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_has_a_pace_that_it_keeps_up_with() {
+    fn network_flag_lowers_default_rate() {
         let slow = options(&["--network", "250us"]);
         assert_eq!(
             (slow.network, &slow.rate[..]),
@@ -297,9 +302,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_installed_is_said_in_the_report() {
+    fn report_lists_skipped_systems() {
         let skipped = BTreeMap::from([(System::Nats, "not installed".to_owned())]);
-        let report = summary(&options(&["--quick"]), 0, &BTreeMap::new(), &skipped, &[]);
+        let report = build_report(&options(&["--quick"]), 0, &BTreeMap::new(), &skipped, &[]);
         let value = serde_json::to_value(report).expect("report should serialise");
         assert_eq!(value["peers_compared"]["nats"]["skipped"], "not installed");
         assert_eq!(value["peers_compared"].get("redis"), None);

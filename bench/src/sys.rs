@@ -23,8 +23,8 @@ pub(crate) const DATAGRAM_BYTES_MAX: usize = 1_472;
 
 fn nanos(time: libc::timespec) -> u64 {
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
-    let rest = u64::try_from(time.tv_nsec).unwrap_or_default();
-    seconds * NANOS_PER_SECOND + rest
+    let subsec_nanos = u64::try_from(time.tv_nsec).unwrap_or_default();
+    seconds * NANOS_PER_SECOND + subsec_nanos
 }
 
 fn read_clock(clock: libc::clockid_t) -> Option<u64> {
@@ -56,10 +56,10 @@ pub(crate) fn thread_cpu_nanos() -> u64 {
 }
 
 /// Sleeps until `deadline`, in nanoseconds on the monotonic clock.
-pub(crate) fn sleep_until(at: u64) {
+pub(crate) fn sleep_until(deadline: u64) {
     let time = libc::timespec {
-        tv_sec: libc::time_t::try_from(at / NANOS_PER_SECOND).unwrap_or(libc::time_t::MAX),
-        tv_nsec: libc::c_long::try_from(at % NANOS_PER_SECOND).unwrap_or(0),
+        tv_sec: libc::time_t::try_from(deadline / NANOS_PER_SECOND).unwrap_or(libc::time_t::MAX),
+        tv_nsec: libc::c_long::try_from(deadline % NANOS_PER_SECOND).unwrap_or(0),
     };
     let clock = libc::CLOCK_MONOTONIC;
     // SAFETY: `time` is valid for reads, and the remaining time is not written for absolute sleeps.
@@ -76,7 +76,7 @@ pub(crate) fn precise_timers() {
 }
 
 /// Makes the kernel kill the child when the thread that spawned it exits for any reason.
-pub(crate) fn end_with_parent(command: &mut Command) {
+pub(crate) fn kill_on_parent_exit(command: &mut Command) {
     // SAFETY: the closure only calls `prctl`, which is safe between fork and exec.
     unsafe {
         command.pre_exec(|| {
@@ -88,67 +88,69 @@ pub(crate) fn end_with_parent(command: &mut Command) {
 
 /// Gives the calling thread real-time priority, so that it preempts normal threads. Requires
 /// privileges.
-pub(crate) fn go_first() -> io::Result<()> {
-    let wish = libc::sched_param { sched_priority: 1 };
+pub(crate) fn set_realtime_priority() -> io::Result<()> {
+    let param = libc::sched_param { sched_priority: 1 };
     // SAFETY: `param` is valid for reads, and PID 0 means the calling thread.
-    done(unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const wish) })
+    check_status(unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const param) })
 }
 
-fn done(code: libc::c_int) -> io::Result<()> {
+fn check_status(code: libc::c_int) -> io::Result<()> {
     if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Moves the calling thread into a new network namespace, which contains only a loopback interface
 /// that is down. Requires privileges.
-pub(crate) fn enter_new_network() -> io::Result<()> {
+pub(crate) fn enter_new_netns() -> io::Result<()> {
     // SAFETY: this affects only the calling thread. Existing sockets stay in their namespace.
-    done(unsafe { libc::unshare(libc::CLONE_NEWNET) })
+    check_status(unsafe { libc::unshare(libc::CLONE_NEWNET) })
 }
 
 /// Moves the calling thread into an existing network namespace. Requires privileges.
-pub(crate) fn enter_network(network: BorrowedFd<'_>) -> io::Result<()> {
+pub(crate) fn enter_netns(namespace: BorrowedFd<'_>) -> io::Result<()> {
     // SAFETY: this affects only the calling thread. Existing sockets stay in their namespace.
-    done(unsafe { libc::setns(network.as_raw_fd(), libc::CLONE_NEWNET) })
+    check_status(unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) })
 }
 
 /// Configures `command` to run in a network namespace. The descriptor must remain open until the
 /// command is spawned.
-pub(crate) fn run_in_network(command: &mut Command, network: BorrowedFd<'_>) {
-    let network = network.as_raw_fd();
+pub(crate) fn run_in_netns(command: &mut Command, namespace: BorrowedFd<'_>) {
+    let namespace = namespace.as_raw_fd();
     // SAFETY: the closure only calls `setns`, which is safe between fork and exec and returns an
     // error if the descriptor is no longer a network namespace.
     unsafe {
-        command.pre_exec(move || done(libc::setns(network, libc::CLONE_NEWNET)));
+        command.pre_exec(move || check_status(libc::setns(namespace, libc::CLONE_NEWNET)));
     }
 }
 
 /// Attaches an open `/dev/net/tun` to a new interface in the calling thread's network namespace.
 /// Each read or write then transfers one IP packet. Requires privileges.
-pub(crate) fn open_interface(tun: &File, name: &str) -> io::Result<()> {
+pub(crate) fn attach_tun(tun: &File, name: &str) -> io::Result<()> {
     // SAFETY: all zeros is a valid `ifreq`.
     let mut request: libc::ifreq = unsafe { mem::zeroed() };
-    for (place, &byte) in request.ifr_name.iter_mut().zip(name.as_bytes().iter().take(15)) {
-        *place = libc::c_char::from_ne_bytes([byte]);
+    for (slot, &byte) in request.ifr_name.iter_mut().zip(name.as_bytes().iter().take(15)) {
+        *slot = libc::c_char::from_ne_bytes([byte]);
     }
     request.ifr_ifru.ifru_flags = (libc::IFF_TUN | libc::IFF_NO_PI) as libc::c_short;
     // SAFETY: `request` is valid for reads and writes, and its name is NUL-terminated.
-    done(unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })
+    check_status(unsafe { libc::ioctl(tun.as_raw_fd(), libc::TUNSETIFF, &raw mut request) })
 }
 
 /// Waits until a file is readable or the timeout expires. Returns the readiness of each file.
-pub(crate) fn wait_readable(files: &[File], most: Duration) -> io::Result<Vec<bool>> {
+pub(crate) fn wait_readable(files: &[File], timeout: Duration) -> io::Result<Vec<bool>> {
     let (events, revents) = (libc::POLLIN, 0);
-    let watch = |file: &File| libc::pollfd { fd: file.as_raw_fd(), events, revents };
-    let mut watched: Vec<libc::pollfd> = files.iter().map(watch).collect();
+    let poll_fd = |file: &File| libc::pollfd { fd: file.as_raw_fd(), events, revents };
+    let mut poll_fds: Vec<libc::pollfd> = files.iter().map(poll_fd).collect();
     let time = libc::timespec {
-        tv_sec: libc::time_t::try_from(most.as_secs()).unwrap_or(libc::time_t::MAX),
-        tv_nsec: most.subsec_nanos().into(),
+        tv_sec: libc::time_t::try_from(timeout.as_secs()).unwrap_or(libc::time_t::MAX),
+        tv_nsec: timeout.subsec_nanos().into(),
     };
-    let count = libc::nfds_t::try_from(watched.len()).unwrap_or(0);
+    let count = libc::nfds_t::try_from(poll_fds.len()).unwrap_or(0);
     // SAFETY: `poll_fds` has `count` valid elements, `time` is valid for reads, and the signal mask
     // may be null.
-    calls_done(unsafe { libc::ppoll(watched.as_mut_ptr(), count, &raw const time, ptr::null()) })?;
-    Ok(watched.iter().map(|one| one.revents != 0).collect())
+    check_count(unsafe {
+        libc::ppoll(poll_fds.as_mut_ptr(), count, &raw const time, ptr::null())
+    })?;
+    Ok(poll_fds.iter().map(|entry| entry.revents != 0).collect())
 }
 
 static INTERRUPTED: AtomicBool = AtomicBool::new(false);
@@ -175,7 +177,7 @@ pub(crate) fn interrupted() -> bool {
 
 /// Traffic counters of a TCP connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TcpVolume {
+pub(crate) struct TcpStats {
     /// Payload bytes received.
     pub(crate) bytes_in: u64,
     /// Segments received, including pure acknowledgements.
@@ -203,7 +205,7 @@ const _: () = assert!(mem::offset_of!(TcpInfo, bytes_received) == 128);
 const _: () = assert!(mem::offset_of!(TcpInfo, segs_in) == 140);
 
 /// Reads a TCP connection's traffic counters. Requires Linux 4.2 or later.
-pub(crate) fn tcp_volume(socket: BorrowedFd<'_>) -> io::Result<TcpVolume> {
+pub(crate) fn tcp_stats(socket: BorrowedFd<'_>) -> io::Result<TcpStats> {
     let mut info = MaybeUninit::<TcpInfo>::zeroed();
     let size = size_of::<TcpInfo>();
     let mut length = libc::socklen_t::try_from(size).unwrap_or(0);
@@ -228,7 +230,7 @@ pub(crate) fn tcp_volume(socket: BorrowedFd<'_>) -> io::Result<TcpVolume> {
             "the kernel does not report TCP segment counts",
         ));
     }
-    Ok(TcpVolume {
+    Ok(TcpStats {
         bytes_in: info.bytes_received,
         segments_in: u64::from(info.segs_in),
         bytes_out: info.bytes_acked,
@@ -245,7 +247,7 @@ fn raw_address(address: SocketAddrV4) -> libc::sockaddr_in {
     }
 }
 
-fn calls_done(count: libc::c_int) -> io::Result<usize> {
+fn check_count(count: libc::c_int) -> io::Result<usize> {
     usize::try_from(count).map_err(|_| io::Error::last_os_error())
 }
 
@@ -255,7 +257,7 @@ pub(crate) fn send_to_all(
     to: &[SocketAddrV4],
     payload: &[u8],
 ) -> io::Result<usize> {
-    let mut piece =
+    let mut iovec =
         libc::iovec { iov_base: payload.as_ptr().cast_mut().cast(), iov_len: payload.len() };
     let mut addresses: Vec<libc::sockaddr_in> = to.iter().copied().map(raw_address).collect();
     let mut messages: Vec<libc::mmsghdr> = addresses
@@ -265,7 +267,7 @@ pub(crate) fn send_to_all(
             let mut message: libc::mmsghdr = unsafe { mem::zeroed() };
             message.msg_hdr.msg_name = ptr::from_mut(address).cast();
             message.msg_hdr.msg_namelen = socket_address_length();
-            message.msg_hdr.msg_iov = &raw mut piece;
+            message.msg_hdr.msg_iov = &raw mut iovec;
             message.msg_hdr.msg_iovlen = 1;
             message
         })
@@ -273,7 +275,7 @@ pub(crate) fn send_to_all(
     let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
     // SAFETY: the messages point to `addresses` and `iovec`, which outlive the call. The kernel
     // only reads the payload.
-    calls_done(unsafe { libc::sendmmsg(socket.as_raw_fd(), messages.as_mut_ptr(), count, 0) })
+    check_count(unsafe { libc::sendmmsg(socket.as_raw_fd(), messages.as_mut_ptr(), count, 0) })
 }
 
 fn socket_address_length() -> libc::socklen_t {
@@ -281,7 +283,7 @@ fn socket_address_length() -> libc::socklen_t {
 }
 
 /// Enables UDP segmentation offload, which splits each send into datagrams of `bytes` bytes.
-pub(crate) fn segment_sends(socket: &UdpSocket, bytes: u16) -> io::Result<()> {
+pub(crate) fn enable_segmentation(socket: &UdpSocket, bytes: u16) -> io::Result<()> {
     let value = libc::c_int::from(bytes);
     // SAFETY: `value` is valid for reads of the given length.
     let code = unsafe {
@@ -293,7 +295,7 @@ pub(crate) fn segment_sends(socket: &UdpSocket, bytes: u16) -> io::Result<()> {
             libc::socklen_t::try_from(size_of_val(&value)).unwrap_or_default(),
         )
     };
-    done(code)
+    check_status(code)
 }
 
 /// Buffers for receiving [`BATCH_MAX`] datagrams with one `recvmmsg`.
@@ -310,17 +312,17 @@ impl Default for DatagramBatch {
 impl DatagramBatch {
     /// Waits for at least one datagram, then discards a batch of them. Returns their number.
     pub(crate) fn drain(&mut self, socket: &UdpSocket) -> io::Result<usize> {
-        let mut pieces: Vec<libc::iovec> = self
+        let mut iovecs: Vec<libc::iovec> = self
             .bytes
             .chunks_mut(DATAGRAM_BYTES_MAX)
             .map(|chunk| libc::iovec { iov_base: chunk.as_mut_ptr().cast(), iov_len: chunk.len() })
             .collect();
-        let mut messages: Vec<libc::mmsghdr> = pieces
+        let mut messages: Vec<libc::mmsghdr> = iovecs
             .iter_mut()
-            .map(|piece| {
+            .map(|iovec| {
                 // SAFETY: all zeros is a valid, empty `mmsghdr`.
                 let mut message: libc::mmsghdr = unsafe { mem::zeroed() };
-                message.msg_hdr.msg_iov = ptr::from_mut(piece);
+                message.msg_hdr.msg_iov = ptr::from_mut(iovec);
                 message.msg_hdr.msg_iovlen = 1;
                 message
             })
@@ -328,7 +330,7 @@ impl DatagramBatch {
         let count = u32::try_from(messages.len()).unwrap_or(u32::MAX);
         // SAFETY: the messages point to `iovecs`, which point to disjoint parts of `self.bytes`.
         // All of them outlive the call, and the timeout may be null.
-        calls_done(unsafe {
+        check_count(unsafe {
             libc::recvmmsg(
                 socket.as_raw_fd(),
                 messages.as_mut_ptr(),
@@ -356,12 +358,12 @@ mod tests {
     }
 
     #[test]
-    fn one_call_reaches_every_address_and_one_call_takes_many() {
+    fn batched_send_and_receive_transfer_multiple_datagrams() {
         let (sender, _) = udp();
-        let (first, first_at) = udp();
-        let (second, second_at) = udp();
-        let sent =
-            send_to_all(&sender, &[first_at, second_at, first_at], b"hello").expect("send batch");
+        let (first, first_addr) = udp();
+        let (second, second_addr) = udp();
+        let sent = send_to_all(&sender, &[first_addr, second_addr, first_addr], b"hello")
+            .expect("send batch");
         assert_eq!(sent, 3);
         assert_eq!(DatagramBatch::default().drain(&first).expect("receive batch"), 2);
         let mut bytes = [0; 16];
@@ -369,29 +371,29 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_cuts_a_large_send() {
+    fn segmentation_offload_splits_large_send() {
         let (sender, _) = udp();
-        let (receiver, at) = udp();
-        segment_sends(&sender, 10).expect("enable offload");
-        assert_eq!(sender.send_to(&[1; 35], at).expect("send datagram"), 35);
+        let (receiver, address) = udp();
+        enable_segmentation(&sender, 10).expect("enable offload");
+        assert_eq!(sender.send_to(&[1; 35], address).expect("send datagram"), 35);
         assert_eq!(DatagramBatch::default().drain(&receiver).expect("receive batch"), 4);
     }
 
     #[test]
-    fn a_connection_tells_what_it_carried() {
+    fn tcp_stats_count_received_bytes() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("bind listener");
         let mut client =
             TcpStream::connect(listener.local_addr().expect("get local address")).expect("connect");
         let (mut server, _) = listener.accept().expect("accept connection");
         client.write_all(&[7; 1_000]).expect("write payload");
         server.read_exact(&mut [0; 1_000]).expect("read");
-        let volume = tcp_volume(server.as_fd()).expect("read TCP counters");
-        assert_eq!(volume.bytes_in, 1_000);
-        assert!(volume.segments_in >= 1);
+        let stats = tcp_stats(server.as_fd()).expect("read TCP counters");
+        assert_eq!(stats.bytes_in, 1_000);
+        assert!(stats.segments_in >= 1);
     }
 
     #[test]
-    fn processor_time_is_told_for_live_processes_only() {
+    fn cpu_nanos_is_available_only_for_live_processes() {
         assert!(cpu_nanos(std::process::id()).is_some_and(|nanos| nanos > 0));
         assert_eq!(cpu_nanos(u32::MAX), None);
     }

@@ -124,17 +124,17 @@ impl Task {
 
 /// A message from the coordinator to a child.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Order {
+pub(crate) enum Instruction {
     /// Receivers sample their traffic counters, and publishers start publishing.
     Go,
     /// Write the journal, report and exit.
     Finish,
 }
 
-impl Order {
+impl Instruction {
     /// Returns the line that encodes this instruction.
     #[must_use]
-    pub(crate) const fn word(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Go => "go",
             Self::Finish => "finish",
@@ -144,7 +144,7 @@ impl Order {
     /// Parses a line of input.
     #[must_use]
     pub(crate) fn parse(line: &str) -> Option<Self> {
-        [Self::Go, Self::Finish].into_iter().find(|order| order.word() == line.trim())
+        [Self::Go, Self::Finish].into_iter().find(|instruction| instruction.as_str() == line.trim())
     }
 }
 
@@ -172,7 +172,7 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ChildReport {
     /// A receiver's traffic since [`Instruction::Go`], or `None` if it is unavailable.
-    pub(crate) wire: Option<Wire>,
+    pub(crate) wire: Option<Traffic>,
     /// Entries still in the cache.
     pub(crate) left: usize,
     /// Duration of a publish call, in nanoseconds.
@@ -181,7 +181,7 @@ pub(crate) struct ChildReport {
 
 /// Traffic of one process, including headers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Wire {
+pub(crate) struct Traffic {
     /// Bytes received.
     pub(crate) bytes_in: u64,
     /// Packets received.
@@ -192,7 +192,7 @@ pub(crate) struct Wire {
     pub(crate) packets_out: u64,
 }
 
-impl Wire {
+impl Traffic {
     /// Returns the traffic since the sample `before`.
     #[must_use]
     pub(crate) const fn since(self, before: Self) -> Self {
@@ -214,7 +214,7 @@ pub(crate) struct Quantiles {
 
 /// Sends an event to the coordinator. Ignores write errors, which mean that the coordinator has
 /// exited.
-pub(crate) fn say(event: &Event) {
+pub(crate) fn emit(event: &Event) {
     let mut line = serde_json::to_string(event).expect("invariant: events always serialise");
     line.push('\n');
     io::stdout().lock().write_all(line.as_bytes()).ok();
@@ -225,9 +225,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn orders_and_events_survive_the_pipe() {
-        assert_eq!(Order::parse("go\n"), Some(Order::Go));
-        assert_eq!(Order::parse("gone"), None);
+    fn instructions_and_events_round_trip() {
+        assert_eq!(Instruction::parse("go\n"), Some(Instruction::Go));
+        assert_eq!(Instruction::parse("gone"), None);
         let report = Event::Report(ChildReport { left: 3, ..ChildReport::default() });
         let line = serde_json::to_string(&report).expect("event should serialise");
         assert_eq!(serde_json::from_str::<Event>(&line).expect("event should parse"), report);

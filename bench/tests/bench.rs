@@ -39,13 +39,13 @@ mod netns {
     use super::*;
 
     #[test]
-    fn a_record_takes_no_less_than_the_way_from_host_to_host() {
+    fn latency_is_at_least_the_simulated_network_delay() {
         let flags = ["cluster", "--network", "5ms", "--peers", "3", "--systems", "weft"];
         let run = ["--rate", "100", "--seconds", "1", "--rounds", "1", "--output", "json"];
         let mut bench = Command::new(env!("CARGO_BIN_EXE_weft-bench"));
         let output = bench.args(flags).args(run).output().expect("run weft-bench");
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "{}: {complaint}", output.status);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{}: {stderr}", output.status);
         let report: Value =
             serde_json::from_slice(&output.stdout).expect("stdout should be one JSON report");
         assert_eq!((&report["records"], &report["lost"]), (&100.into(), &0.into()));

@@ -24,7 +24,7 @@ const TICK_SHIFT: u32 = 24;
 /// The clock's period is at most 10 ms. If the CPU that updates it is descheduled, recent Linux
 /// kernels hand the job to another CPU after five periods. Older kernels wait, but hypervisors
 /// rarely deschedule a CPU for more than 100 ms.
-pub(crate) const STANDSTILL_MAX: u32 = 16;
+pub(crate) const COARSE_STALL_MAX: u32 = 16;
 
 /// A point in time, in ticks since the cache was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,15 +96,15 @@ pub(crate) struct Clock {
     source: TimeSource,
     base: u64,
     /// The coarse clock's value when the precise clock was last published.
-    looked_at: AtomicU64,
+    last_coarse: AtomicU64,
     /// The most recently published precise time, in ticks. Never decreases.
-    seen: AtomicU32,
+    cached_tick: AtomicU32,
 }
 
 impl Clock {
     pub(crate) fn new(source: TimeSource) -> Self {
         let base = source.now().as_nanos();
-        Self { source, base, looked_at: AtomicU64::new(0), seen: AtomicU32::new(0) }
+        Self { source, base, last_coarse: AtomicU64::new(0), cached_tick: AtomicU32::new(0) }
     }
 
     /// Returns the precise time, in nanoseconds since the cache was created.
@@ -114,8 +114,8 @@ impl Clock {
     }
 
     /// Converts a time of the source to nanoseconds since the cache was created.
-    pub(crate) const fn since_base(&self, moment: u64) -> u64 {
-        moment.saturating_sub(self.base)
+    pub(crate) const fn since_base(&self, nanos: u64) -> u64 {
+        nanos.saturating_sub(self.base)
     }
 
     /// Returns the current time, accurately enough to compare it with `deadline`.
@@ -123,31 +123,31 @@ impl Clock {
     /// The result is precise if `deadline` is near. Otherwise it may lag by up to
     /// [`COARSE_STALL_MAX`], which cannot change the outcome of the comparison.
     #[inline]
-    pub(crate) fn now_for(&self, moment: Tick) -> Tick {
-        self.now_by(self.source.coarse(), moment)
+    pub(crate) fn now_for(&self, deadline: Tick) -> Tick {
+        self.now_with_coarse(self.source.coarse(), deadline)
     }
 
     /// Like [`now_for`](Self::now_for), but takes the coarse clock's value as a parameter.
     #[inline]
-    pub(crate) fn now_by(&self, coarse: Option<u64>, moment: Tick) -> Tick {
+    pub(crate) fn now_with_coarse(&self, coarse: Option<u64>, deadline: Tick) -> Tick {
         // Pairs with the Release store in `refresh`, so `cached_tick` is at least as recent as the
         // time published with this coarse value.
-        if coarse != Some(self.looked_at.load(Acquire)) {
-            return self.look(coarse);
+        if coarse != Some(self.last_coarse.load(Acquire)) {
+            return self.refresh(coarse);
         }
-        let seen = Tick(self.seen.load(Relaxed));
-        let is_near = moment > seen && moment.0 - seen.0 <= STANDSTILL_MAX;
-        if is_near { Tick::at(self.nanos()) } else { seen }
+        let cached_tick = Tick(self.cached_tick.load(Relaxed));
+        let is_near = deadline > cached_tick && deadline.0 - cached_tick.0 <= COARSE_STALL_MAX;
+        if is_near { Tick::at(self.nanos()) } else { cached_tick }
     }
 
     #[cold]
-    fn look(&self, coarse: Option<u64>) -> Tick {
+    fn refresh(&self, coarse: Option<u64>) -> Tick {
         let now = Tick::at(self.nanos());
         if let Some(coarse) = coarse {
             // `fetch_max`, because a thread that was preempted after reading the clock must not
             // overwrite a later time.
-            self.seen.fetch_max(now.0, Relaxed);
-            self.looked_at.store(coarse, Release);
+            self.cached_tick.fetch_max(now.0, Relaxed);
+            self.last_coarse.store(coarse, Release);
         }
         now
     }

@@ -10,9 +10,9 @@ use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 /// Number of stripes owned by a single thread. Most processes have fewer threads that read a cache.
-const OWN: usize = 56;
+const EXCLUSIVE_STRIPES: usize = 56;
 /// Number of stripes shared by all remaining threads.
-const SHARED: usize = 8;
+const SHARED_STRIPES: usize = 8;
 
 #[derive(Default)]
 struct Stripe {
@@ -21,23 +21,23 @@ struct Stripe {
 }
 
 /// The hit and miss counters of one cache.
-pub(super) struct Stripes(Box<[CachePadded<Stripe>; OWN + SHARED]>);
+pub(super) struct LookupCounters(Box<[CachePadded<Stripe>; EXCLUSIVE_STRIPES + SHARED_STRIPES]>);
 
-impl Stripes {
+impl LookupCounters {
     pub(super) fn new() -> Self {
         Self(Box::new(std::array::from_fn(|_| CachePadded::default())))
     }
 
     /// Counts a lookup. Called before the table is read, so that the store overlaps with the read.
     #[inline]
-    pub(super) fn look(&self, guard: &Guard) {
-        let stripe = number(guard);
+    pub(super) fn record_lookup(&self, guard: &Guard) {
+        let stripe = stripe_index(guard);
         add(&self.0[stripe].lookups, stripe);
     }
 
     /// Counts a miss for a lookup that has already been counted.
-    pub(super) fn miss(&self, guard: &Guard) {
-        let stripe = number(guard);
+    pub(super) fn record_miss(&self, guard: &Guard) {
+        let stripe = stripe_index(guard);
         add(&self.0[stripe].misses, stripe);
     }
 
@@ -51,7 +51,7 @@ impl Stripes {
 
 #[inline]
 fn add(count: &AtomicU64, stripe: usize) {
-    if stripe < OWN {
+    if stripe < EXCLUSIVE_STRIPES {
         count.store(count.load(Relaxed) + 1, Release);
     } else {
         count.fetch_add(1, Release);
@@ -60,7 +60,7 @@ fn add(count: &AtomicU64, stripe: usize) {
 
 /// Returns the stripe of the thread that holds `guard`.
 #[inline]
-fn number(guard: &Guard) -> usize {
+fn stripe_index(guard: &Guard) -> usize {
     let thread = guard.thread();
-    if thread < OWN { thread } else { OWN + thread % SHARED }
+    if thread < EXCLUSIVE_STRIPES { thread } else { EXCLUSIVE_STRIPES + thread % SHARED_STRIPES }
 }

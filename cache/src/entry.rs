@@ -71,8 +71,9 @@ impl<'a, V> Entry<'a, V> {
     /// Returns `None` for a stale value that is served after a soft invalidation.
     #[must_use]
     pub fn age(&self) -> Option<Duration> {
-        let filled = (self.node.expires() != Tick::STALE).then(|| self.node.filled().nanos())?;
-        Some(Duration::from_nanos(self.clock.nanos().saturating_sub(filled)))
+        let filled_at =
+            (self.node.expires() != Tick::STALE).then(|| self.node.filled_at().nanos())?;
+        Some(Duration::from_nanos(self.clock.nanos().saturating_sub(filled_at)))
     }
 
     /// Returns `true` if the fraction `part` (0 to 1) of the entry's time to live has elapsed.
@@ -81,13 +82,13 @@ impl<'a, V> Entry<'a, V> {
     /// time to live.
     #[must_use]
     pub fn has_passed(&self, part: f32) -> bool {
-        let (filled, until) = (self.node.filled(), self.node.until());
-        if until == Tick::NEVER {
+        let (filled_at, expires_max) = (self.node.filled_at(), self.node.expires_max());
+        if expires_max == Tick::NEVER {
             return false;
         }
         // The cast rounds down by less than a tick.
-        let due = (until.0.saturating_sub(filled.0) as f32 * part) as u32;
-        let due = filled.0.saturating_add(due);
+        let due = (expires_max.0.saturating_sub(filled_at.0) as f32 * part) as u32;
+        let due = filled_at.0.saturating_add(due);
         self.clock.now_for(Tick(due)).0 >= due
     }
 
@@ -99,9 +100,9 @@ impl<'a, V> Entry<'a, V> {
     #[must_use]
     pub fn expires_in(&self) -> Option<Duration> {
         let expires = self.node.expires();
-        let left = || expires.nanos().saturating_sub(self.clock.nanos());
+        let remaining = || expires.nanos().saturating_sub(self.clock.nanos());
         // An entry attached to a lease has a placeholder expiry that is years away.
-        (expires < Tick(u32::MAX - 1)).then(|| Duration::from_nanos(left()))
+        (expires < Tick(u32::MAX - 1)).then(|| Duration::from_nanos(remaining()))
     }
 
     /// Returns the number of the key's [`KeyPolicy`](super::KeyPolicy).
@@ -125,7 +126,7 @@ impl<'a, V> Entry<'a, V> {
     #[inline]
     #[must_use]
     pub fn version(&self) -> Version {
-        Version(self.node.born())
+        Version(self.node.fence_seq())
     }
 }
 

@@ -9,7 +9,7 @@ use super::raw::Zeroed;
 const WINDOW_NUMERATOR: usize = 3;
 const WINDOW_DENOMINATOR: usize = 2;
 /// Slots per entry of capacity. Somewhat larger than the window.
-const PLACES_PER_ENTRY: usize = 2;
+const SLOTS_PER_ENTRY: usize = 2;
 /// Time steps per window. At most half the range of the 16-bit timestamps.
 const STEPS: u32 = 1 << 14;
 
@@ -19,8 +19,8 @@ const STEPS: u32 = 1 << 14;
 /// if free. Time is measured in evictions.
 pub(super) struct Ghost {
     /// Allocated on the first eviction. While allocation fails, every key is treated as new.
-    places: Option<Zeroed<u32>>,
-    place_count: usize,
+    slots: Option<Zeroed<u32>>,
+    slot_count: usize,
     evictions: u64,
     /// Evictions per time step.
     step: u64,
@@ -33,34 +33,34 @@ impl Ghost {
         let step = window.div_ceil(STEPS as usize).max(1);
         // The cast is lossless: the value is at most `STEPS`.
         let window = (window / step).max(1) as u16;
-        let place_count = (PLACES_PER_ENTRY * capacity).next_multiple_of(2);
-        Self { places: None, place_count, evictions: 0, step: step as u64, window }
+        let slot_count = (SLOTS_PER_ENTRY * capacity).next_multiple_of(2);
+        Self { slots: None, slot_count, evictions: 0, step: step as u64, window }
     }
 
     /// Records an eviction, overwriting the older of the hash's two candidate slots.
-    pub(super) fn remember(&mut self, hash: u64) {
+    pub(super) fn insert(&mut self, hash: u64) {
         self.evictions += 1;
         let now = self.now();
-        let (first, second) = self.pair(hash);
-        if self.places.is_none() {
-            self.places = Zeroed::new(self.place_count).ok();
+        let (first, second) = self.candidate_slots(hash);
+        if self.slots.is_none() {
+            self.slots = Zeroed::new(self.slot_count).ok();
         }
-        let Some(places) = &mut self.places else { return };
-        let age = |place: u32| if place == 0 { u16::MAX } else { now.wrapping_sub(place as u16) };
-        let older = age(places[first]) >= age(places[second]);
-        places[if older { first } else { second }] = fingerprint(hash) | u32::from(now);
+        let Some(slots) = &mut self.slots else { return };
+        let age = |slot: u32| if slot == 0 { u16::MAX } else { now.wrapping_sub(slot as u16) };
+        let older = age(slots[first]) >= age(slots[second]);
+        slots[if older { first } else { second }] = fingerprint(hash) | u32::from(now);
     }
 
     /// Removes a hash, and returns `true` if it was evicted within the window.
-    pub(super) fn recall(&mut self, hash: u64) -> bool {
+    pub(super) fn take(&mut self, hash: u64) -> bool {
         let (now, wanted) = (self.now(), fingerprint(hash));
-        let (first, second) = self.pair(hash);
-        let Some(places) = &mut self.places else { return false };
-        for place in [first, second] {
-            let held = places[place];
+        let (first, second) = self.candidate_slots(hash);
+        let Some(slots) = &mut self.slots else { return false };
+        for slot in [first, second] {
+            let stored = slots[slot];
             // The lower 16 bits are the timestamp.
-            if held & !0xffff == wanted && now.wrapping_sub(held as u16) <= self.window {
-                places[place] = 0;
+            if stored & !0xffff == wanted && now.wrapping_sub(stored as u16) <= self.window {
+                slots[slot] = 0;
                 return true;
             }
         }
@@ -72,10 +72,10 @@ impl Ghost {
         (self.evictions / self.step) as u16
     }
 
-    fn pair(&self, hash: u64) -> (usize, usize) {
+    fn candidate_slots(&self, hash: u64) -> (usize, usize) {
         // The lower 32 bits of the hash are evenly distributed within a shard.
-        let place = ((u64::from(hash as u32) * self.place_count as u64) >> 32) as usize;
-        (place, place ^ 1)
+        let slot = ((u64::from(hash as u32) * self.slot_count as u64) >> 32) as usize;
+        (slot, slot ^ 1)
     }
 }
 

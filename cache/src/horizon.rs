@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_of_readers_moves_forward_and_never_reads_zero() {
+    fn boot_time_is_monotonic_and_nonzero() {
         let first = BootTime::now();
         let second = BootTime::now();
         assert!(first > BootTime::ZERO && second >= first);
@@ -127,7 +127,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn the_clock_of_readers_counts_suspend() {
+    fn boot_time_includes_suspend() {
         // `/proc/uptime` reports the seconds since boot, including time spent suspended.
         let before = BootTime::now().as_nanos();
         let uptime = std::fs::read_to_string("/proc/uptime").unwrap();
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_horizon_never_moves_back() {
+    fn horizon_never_moves_backwards() {
         let horizon = Horizon::unproven();
         assert_eq!(horizon.proven(), BootTime::ZERO);
         horizon.advance(BootTime::from_nanos(7));
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_alone_is_always_fresh() {
+    fn standalone_horizon_is_always_fresh() {
         let horizon = Horizon::alone();
         let age = BootTime::now().saturating_since(horizon.proven());
         assert_eq!(age, Duration::ZERO);

@@ -28,7 +28,7 @@ type Deferred = Box<dyn FnOnce()>;
 #[derive(Default)]
 struct Epoch {
     next: u64,
-    held: BTreeSet<u64>,
+    active: BTreeSet<u64>,
     /// Deferred work, each item with the guards that it waits for.
     deferred: Vec<(BTreeSet<u64>, Deferred)>,
 }
@@ -44,7 +44,7 @@ pub struct Guard(u64);
 pub fn pin() -> Guard {
     EPOCH.with_borrow_mut(|epoch| {
         epoch.next += 1;
-        epoch.held.insert(epoch.next);
+        epoch.active.insert(epoch.next);
         Guard(epoch.next)
     })
 }
@@ -58,7 +58,7 @@ impl Guard {
 
     pub fn defer<R>(&self, run: impl FnOnce() -> R + Send + 'static) {
         EPOCH.with_borrow_mut(|epoch| {
-            let waits_for = epoch.held.clone();
+            let waits_for = epoch.active.clone();
             epoch.deferred.push((waits_for, Box::new(move || drop(run()))));
         });
     }
@@ -70,10 +70,10 @@ impl Guard {
 impl Drop for Guard {
     fn drop(&mut self) {
         let due: Vec<Deferred> = EPOCH.with_borrow_mut(|epoch| {
-            epoch.held.remove(&self.0);
+            epoch.active.remove(&self.0);
             let mut due = Vec::new();
             for (waits_for, run) in std::mem::take(&mut epoch.deferred) {
-                if waits_for.is_disjoint(&epoch.held) {
+                if waits_for.is_disjoint(&epoch.active) {
                     due.push(run);
                 } else {
                     epoch.deferred.push((waits_for, run));
@@ -94,17 +94,17 @@ std::thread_local! {
     static DROPPING: Cell<Option<ThreadId>> = const { Cell::new(None) };
 }
 
-pub fn drop_later(load: impl Send + 'static) {
-    LEFT.with_borrow_mut(|left| left.push(Box::new(load)));
+pub fn drop_later(value: impl Send + 'static) {
+    LEFT.with_borrow_mut(|queued| queued.push(Box::new(value)));
 }
 
 /// Drops pending values, as the drop thread would. Returns `true` if there were any.
 pub fn drop_left() -> bool {
-    let left = LEFT.take();
-    let any = !left.is_empty();
-    let before = DROPPING.replace(Some(current().id()));
-    drop(left);
-    DROPPING.set(before);
+    let queued = LEFT.take();
+    let any = !queued.is_empty();
+    let previous = DROPPING.replace(Some(current().id()));
+    drop(queued);
+    DROPPING.set(previous);
     any
 }
 
@@ -130,8 +130,8 @@ pub fn contained(waker: &Waker) -> Waker {
     waker.clone()
 }
 
-pub fn drop_store_later(load: impl Send + 'static) {
-    drop_later(load);
+pub fn drop_store_later(value: impl Send + 'static) {
+    drop_later(value);
 }
 
 /// Does nothing, because thread creation never fails here.
@@ -184,5 +184,5 @@ pub fn reset() {
 
 /// Returns `true` if no guard is held and no deferred work is pending. Check this after each run.
 pub fn is_quiet() -> bool {
-    EPOCH.with_borrow(|epoch| epoch.held.is_empty() && epoch.deferred.is_empty())
+    EPOCH.with_borrow(|epoch| epoch.active.is_empty() && epoch.deferred.is_empty())
 }

@@ -24,9 +24,9 @@ use crate::sync::{INTERLEAVED, Mutex, MutexGuard, PoisonError};
 pub const LEASES_MAX: usize = if INTERLEAVED { 2 } else { 1 << 16 };
 /// Maximum number of expired leases that one call removes. This is more than a call can add, and
 /// takes tens of microseconds, which matters because the caller may be the event loop.
-const FORGOTTEN_PER_CALL: usize = 64;
+const PURGED_PER_CALL_MAX: usize = 64;
 /// Marks a tag as a lease tag, whose remaining bits are a slot index. Hashed tags use only 31 bits.
-const LEASE: u32 = 1 << 31;
+const LEASE_FLAG: u32 = 1 << 31;
 
 /// The reason a lease was not granted or renewed. Nothing was changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,8 +39,8 @@ pub enum LeaseRefused {
 
 #[derive(Clone, Copy)]
 struct Lease {
-    place: u32,
-    ends: Tick,
+    slot: u32,
+    expires: Tick,
     /// The lifetime given in the latest grant or renewal.
     lifetime: Duration,
 }
@@ -50,7 +50,7 @@ struct Lease {
 struct Table {
     by_name: BTreeMap<Arc<[u8]>, Lease>,
     /// Lease names, ordered by expiry and slot.
-    by_end: BTreeMap<(Tick, u32), Arc<[u8]>>,
+    by_expiry: BTreeMap<(Tick, u32), Arc<[u8]>>,
     /// Slots of removed leases, available for reuse.
     free: Vec<u32>,
 }
@@ -58,42 +58,42 @@ struct Table {
 /// The leases of one store.
 pub(super) struct Leases {
     /// Two words per slot: the lease's expiry tick, and the fence number of its grant.
-    places: Zeroed<AtomicU64>,
+    slots: Zeroed<AtomicU64>,
     table: Mutex<Table>,
     refused: AtomicU64,
 }
 
 /// Returns `true` if the tag refers to a lease. Lease tags come first in an entry's tags.
 pub const fn is_lease(tag: u32) -> bool {
-    tag & LEASE != 0
+    tag & LEASE_FLAG != 0
 }
 
 impl Leases {
     pub(super) fn new() -> Result<Self, NoMemory> {
-        let (places, table) = (Zeroed::new(2 * LEASES_MAX)?, Mutex::new(Table::default()));
-        Ok(Self { places, table, refused: AtomicU64::new(0) })
+        let (slots, table) = (Zeroed::new(2 * LEASES_MAX)?, Mutex::new(Table::default()));
+        Ok(Self { slots, table, refused: AtomicU64::new(0) })
     }
 
     /// Returns `true` if all leases that the entry is attached to are active.
     #[inline]
-    pub(super) fn hold<V>(&self, node: NodeRef<'_, V>, clock: &Clock) -> bool {
+    pub(super) fn are_active<V>(&self, node: NodeRef<'_, V>, clock: &Clock) -> bool {
         let mut leases = node.tags().iter().take_while(|&&tag| is_lease(tag));
-        leases.all(|&tag| self.is_alive(tag & !LEASE, node.born(), clock))
+        leases.all(|&tag| self.is_active(tag & !LEASE_FLAG, node.fence_seq(), clock))
     }
 
     /// Returns `true` if the lease in `slot` is active and was granted no later than `fence_seq`.
-    fn is_alive(&self, place: u32, born: u64, clock: &Clock) -> bool {
-        let (ends, began) = self.words(place);
+    fn is_active(&self, slot: u32, fence_seq: u64, clock: &Clock) -> bool {
+        let (expires, granted) = self.words(slot);
         // Pairs with the Release store in `renew`: a reader that sees a grant's expiry also sees
         // its fence number. The word holds a tick, so the cast is lossless.
-        let ends = Tick(ends.load(Acquire) as u32);
-        ends > clock.now_for(ends) && began.load(Relaxed) <= born
+        let expires = Tick(expires.load(Acquire) as u32);
+        expires > clock.now_for(expires) && granted.load(Relaxed) <= fence_seq
     }
 
     /// Returns the expiry word and the grant word of a slot.
-    fn words(&self, place: u32) -> (&AtomicU64, &AtomicU64) {
-        let first = 2 * place as usize;
-        (&self.places[first], &self.places[first + 1])
+    fn words(&self, slot: u32) -> (&AtomicU64, &AtomicU64) {
+        let first = 2 * slot as usize;
+        (&self.slots[first], &self.slots[first + 1])
     }
 
     /// Returns the number of grants and renewals rejected because the table was full.
@@ -106,28 +106,28 @@ impl Leases {
     }
 
     /// Grants or renews a lease. `next_seq` returns the fence number for a new grant.
-    pub(super) fn keep(
+    pub(super) fn renew(
         &self,
         name: &[u8],
         lifetime: Option<Duration>,
         clock: &Clock,
-        begin: impl Fn() -> u64,
+        next_seq: impl Fn() -> u64,
     ) -> Result<Duration, LeaseRefused> {
         let mut table = self.table();
         // Read the clock after locking, because acquiring the lock may have taken a while.
         let now = Duration::from_nanos(clock.nanos());
-        table.forget_ended(name, Tick(ticks(now)));
-        let held = table.by_name.get(name).copied();
-        let lifetime = lifetime.or_else(|| held.map(|lease| lease.lifetime));
+        table.purge_expired(name, Tick(ticks(now)));
+        let existing = table.by_name.get(name).copied();
+        let lifetime = lifetime.or_else(|| existing.map(|lease| lease.lifetime));
         let lifetime = lifetime.ok_or(LeaseRefused::Unknown)?;
-        let ends = Tick(ticks(now.saturating_add(unslewed(lifetime))));
-        let (name, lease) = if let Some(held) = held {
-            let name = table.by_end.remove(&(held.ends, held.place));
+        let expires = Tick(ticks(now.saturating_add(unslewed(lifetime))));
+        let (name, lease) = if let Some(existing) = existing {
+            let name = table.by_expiry.remove(&(existing.expires, existing.slot));
             // Renewals can be reordered in transit, so never shorten a lease.
-            let ends = ends.max(held.ends);
+            let expires = expires.max(existing.expires);
             (
                 name.expect("invariant: every lease is indexed by expiry"),
-                Lease { ends, lifetime, ..held },
+                Lease { expires, lifetime, ..existing },
             )
         } else {
             if table.by_name.len() == LEASES_MAX {
@@ -136,49 +136,49 @@ impl Leases {
             }
             // With an empty free list, all slots below `len` are in use. `len` is below
             // `LEASES_MAX`, so the cast is lossless.
-            let place = table.free.pop().unwrap_or(table.by_name.len() as u32);
-            self.words(place).1.store(begin(), Relaxed);
-            (name.into(), Lease { place, ends, lifetime })
+            let slot = table.free.pop().unwrap_or(table.by_name.len() as u32);
+            self.words(slot).1.store(next_seq(), Relaxed);
+            (name.into(), Lease { slot, expires, lifetime })
         };
         // Publish the expiry last. Pairs with the Acquire load in `is_active`. Until this store, a
         // newly assigned slot reads as an expired lease.
-        let (end, began) = self.words(lease.place);
-        end.store(lease.ends.0.into(), Release);
-        if held.is_some_and(|held| held.ends <= Tick::at(clock.nanos())) {
+        let (expiry, granted) = self.words(lease.slot);
+        expiry.store(lease.expires.0.into(), Release);
+        if existing.is_some_and(|existing| existing.expires <= Tick::at(clock.nanos())) {
             // This thread was preempted until after the old expiry, so a reader may already have
             // missed an attached entry. Start a new grant to keep those entries dead.
-            end.store(0, Release);
-            began.store(begin(), Relaxed);
-            end.store(lease.ends.0.into(), Release);
+            expiry.store(0, Release);
+            granted.store(next_seq(), Relaxed);
+            expiry.store(lease.expires.0.into(), Release);
         }
         table.by_name.insert(Arc::clone(&name), lease);
-        table.by_end.insert((lease.ends, lease.place), name);
+        table.by_expiry.insert((lease.expires, lease.slot), name);
         Ok(lifetime)
     }
 
-    pub(super) fn end(&self, name: &[u8]) {
+    pub(super) fn revoke(&self, name: &[u8]) {
         let mut table = self.table();
         if let Some(lease) = table.remove(name) {
             // Release: a reader that sees the revocation also sees the caller's earlier writes.
-            self.words(lease.place).0.store(0, Release);
+            self.words(lease.slot).0.store(0, Release);
         }
     }
 
     /// Revokes all leases.
-    pub(super) fn end_all(&self) {
+    pub(super) fn revoke_all(&self) {
         let mut table = self.table();
         for lease in table.by_name.values() {
-            self.words(lease.place).0.store(0, Release);
+            self.words(lease.slot).0.store(0, Release);
         }
-        let ended = std::mem::take(&mut *table);
+        let revoked = std::mem::take(&mut *table);
         drop(table);
-        drop(ended); // may be large, so drop it after unlocking
+        drop(revoked); // may be large, so drop it after unlocking
     }
 
     /// Returns the tag of a lease, if it has been active since fence number `since`.
     pub(super) fn tag(&self, name: &[u8], since: u64, clock: &Clock) -> Option<u32> {
-        let Lease { place, .. } = *self.table().by_name.get(name)?;
-        self.is_alive(place, since, clock).then_some(LEASE | place)
+        let Lease { slot, .. } = *self.table().by_name.get(name)?;
+        self.is_active(slot, since, clock).then_some(LEASE_FLAG | slot)
     }
 }
 
@@ -186,19 +186,19 @@ impl Table {
     /// Removes a lease and frees its slot.
     fn remove(&mut self, name: &[u8]) -> Option<Lease> {
         let lease = self.by_name.remove(name)?;
-        self.by_end.remove(&(lease.ends, lease.place));
-        self.free.push(lease.place);
+        self.by_expiry.remove(&(lease.expires, lease.slot));
+        self.free.push(lease.slot);
         Some(lease)
     }
 
     /// Removes the named lease if it has expired, and a bounded number of other expired leases.
-    fn forget_ended(&mut self, name: &[u8], now: Tick) {
-        if self.by_name.get(name).is_some_and(|lease| lease.ends <= now) {
+    fn purge_expired(&mut self, name: &[u8], now: Tick) {
+        if self.by_name.get(name).is_some_and(|lease| lease.expires <= now) {
             self.remove(name);
         }
-        for _ in 0..FORGOTTEN_PER_CALL {
-            let Some((&(ends, _), name)) = self.by_end.first_key_value() else { return };
-            if ends > now {
+        for _ in 0..PURGED_PER_CALL_MAX {
+            let Some((&(expires, _), name)) = self.by_expiry.first_key_value() else { return };
+            if expires > now {
                 return;
             }
             let name = Arc::clone(name);

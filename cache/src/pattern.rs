@@ -6,7 +6,7 @@ use thiserror::Error;
 use weft_proto::limits::PATTERN_BYTES_MAX;
 
 /// Matching steps allowed per byte of key and pattern. Non-adversarial patterns need two or three.
-const LOOKS: usize = 16;
+const STEPS_PER_BYTE: usize = 16;
 
 /// A glob pattern that matches keys.
 ///
@@ -100,27 +100,29 @@ impl Pattern {
     #[must_use]
     pub fn compare(&self, key: &[u8]) -> Option<bool> {
         let Some(key) = key.strip_prefix(&*self.prefix) else { return Some(false) };
-        let (mut step, mut at) = (0, 0);
-        let mut looks = LOOKS * (key.len() + self.rest.len());
+        let (mut step, mut offset) = (0, 0);
+        let mut budget = STEPS_PER_BYTE * (key.len() + self.rest.len());
         // Backtracking state: the step after the last `*`, and the key offset where it was tried.
         let mut retry = None;
-        while at < key.len() {
-            if looks == 0 {
+        while offset < key.len() {
+            if budget == 0 {
                 return None;
             }
-            looks -= 1;
+            budget -= 1;
             match self.rest.get(step) {
                 Some(Step::AnyBytes) => {
                     step += 1;
-                    retry = Some((step, at));
+                    retry = Some((step, offset));
                 }
-                Some(Step::AnyByte) => (step, at) = (step + 1, at + 1),
-                Some(Step::Byte(byte)) if *byte == key[at] => (step, at) = (step + 1, at + 1),
+                Some(Step::AnyByte) => (step, offset) = (step + 1, offset + 1),
+                Some(Step::Byte(byte)) if *byte == key[offset] => {
+                    (step, offset) = (step + 1, offset + 1)
+                }
                 // Only the last `*` needs to consume more, because earlier ones matched minimally.
                 _ => match &mut retry {
                     Some((after, from)) => {
                         *from += 1;
-                        (step, at) = (*after, *from);
+                        (step, offset) = (*after, *from);
                     }
                     None => return Some(false),
                 },

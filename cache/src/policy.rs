@@ -13,7 +13,7 @@ use crate::sync::atomic::{AtomicBool, AtomicU64};
 
 /// Number of policies per store. Policy 0 holds the store's own settings.
 const POLICIES: usize = 1 << u8::BITS;
-const WORDS: usize = 2;
+const WORDS_PER_POLICY: usize = 2;
 
 /// Policy settings applied when an entry is stored. `None` selects the store's setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -45,74 +45,76 @@ pub struct Times {
 pub(super) struct Policies {
     words: Zeroed<AtomicU64>,
     /// The store's settings, used for fields that a policy leaves unset.
-    usual: Times,
+    defaults: Times,
     /// Whether any policy has ever had a grace period.
-    graces: AtomicBool,
+    any_grace: AtomicBool,
     /// Whether any policy has ever extended an entry's expiry on a hit.
-    moves: AtomicBool,
+    any_extension: AtomicBool,
 }
 
 /// Packs two optional values into one word, encoding `None` as 0.
-fn word(low: Option<u32>, high: Option<u32>) -> u64 {
+fn pack(low: Option<u32>, high: Option<u32>) -> u64 {
     u64::from(low.unwrap_or(0)) | u64::from(high.unwrap_or(0)) << u32::BITS
 }
 
 impl Policies {
-    pub(super) fn new(usual: Times) -> Result<Self, NoMemory> {
-        let words = Zeroed::new(POLICIES * WORDS)?;
-        let [graces, moves] = [false; 2].map(AtomicBool::new);
-        let policies = Self { words, usual, graces, moves };
-        policies.set(0, &usual);
+    pub(super) fn new(defaults: Times) -> Result<Self, NoMemory> {
+        let words = Zeroed::new(POLICIES * WORDS_PER_POLICY)?;
+        let [any_grace, any_extension] = [false; 2].map(AtomicBool::new);
+        let policies = Self { words, defaults, any_grace, any_extension };
+        policies.set(0, &defaults);
         Ok(policies)
     }
 
     pub(super) fn set(&self, number: u8, times: &Times) {
         let Times { idle, grace, growth, refresh_ahead } = times;
         // An adaptive TTL overrides the default time to idle.
-        let usual_idle = self.usual.idle.filter(|_| growth.is_none());
-        let (idle, grace) = (idle.or(usual_idle), grace.or(self.usual.grace));
-        let growth = growth.or(self.usual.growth);
+        let default_idle = self.defaults.idle.filter(|_| growth.is_none());
+        let (idle, grace) = (idle.or(default_idle), grace.or(self.defaults.grace));
+        let growth = growth.or(self.defaults.growth);
         // Round up to one tick, because 0 means unset.
-        let ticked = |time: &Duration| ticks(*time).max(1);
+        let to_ticks = |time: &Duration| ticks(*time).max(1);
         let grace = grace.filter(|grace| !grace.is_zero());
-        let at = usize::from(number) * WORDS;
+        let index = usize::from(number) * WORDS_PER_POLICY;
         // Relaxed: a reader that runs between the two stores sees a mix of old and new settings.
-        self.words[at].store(word(idle.as_ref().map(ticked), grace.as_ref().map(ticked)), Relaxed);
-        let parts = word(growth.map(f32::to_bits), refresh_ahead.map(f32::to_bits));
-        self.words[at + 1].store(parts, Relaxed);
-        self.graces.fetch_or(grace.is_some(), Relaxed);
-        self.moves.fetch_or(idle.is_some() || growth.is_some(), Relaxed);
+        self.words[index]
+            .store(pack(idle.as_ref().map(to_ticks), grace.as_ref().map(to_ticks)), Relaxed);
+        let factors = pack(growth.map(f32::to_bits), refresh_ahead.map(f32::to_bits));
+        self.words[index + 1].store(factors, Relaxed);
+        self.any_grace.fetch_or(grace.is_some(), Relaxed);
+        self.any_extension.fetch_or(idle.is_some() || growth.is_some(), Relaxed);
     }
 
     /// Returns the time to idle in ticks, or 0 if there is none.
     pub(super) fn idle(&self, number: u8) -> u32 {
         // Truncation selects the lower half.
-        self.words[usize::from(number) * WORDS].load(Relaxed) as u32
+        self.words[usize::from(number) * WORDS_PER_POLICY].load(Relaxed) as u32
     }
 
     /// Returns the grace period in ticks, or 0 if there is none.
     pub(super) fn grace(&self, number: u8) -> u32 {
-        (self.words[usize::from(number) * WORDS].load(Relaxed) >> u32::BITS) as u32
+        (self.words[usize::from(number) * WORDS_PER_POLICY].load(Relaxed) >> u32::BITS) as u32
     }
 
     /// Returns `true` if any entry may be served after it has expired.
     pub(super) fn have_grace(&self) -> bool {
-        self.graces.load(Relaxed)
+        self.any_grace.load(Relaxed)
     }
 
     /// Returns `true` if a hit may extend an entry's expiry.
     #[inline]
-    pub(super) fn move_ends(&self) -> bool {
-        self.moves.load(Relaxed)
+    pub(super) fn extend_on_hit(&self) -> bool {
+        self.any_extension.load(Relaxed)
     }
 
     /// Returns the growth factor of the adaptive TTL, or 0 if there is none.
     pub(super) fn growth(&self, number: u8) -> f32 {
-        f32::from_bits(self.words[usize::from(number) * WORDS + 1].load(Relaxed) as u32)
+        f32::from_bits(self.words[usize::from(number) * WORDS_PER_POLICY + 1].load(Relaxed) as u32)
     }
 
     pub(super) fn refresh_ahead(&self, number: u8) -> Option<f32> {
-        let bits = (self.words[usize::from(number) * WORDS + 1].load(Relaxed) >> u32::BITS) as u32;
+        let bits = (self.words[usize::from(number) * WORDS_PER_POLICY + 1].load(Relaxed)
+            >> u32::BITS) as u32;
         (bits != 0).then(|| f32::from_bits(bits))
     }
 }

@@ -16,35 +16,35 @@ use std::collections::VecDeque;
 use std::{iter, mem};
 
 use super::ghost::Ghost;
-use super::raw::{Bucket, Fresh, Garbage, NodeRef, RetiredNodes, SLOTS, Tag, Word};
+use super::raw::{Bucket, Fingerprint, Garbage, NodeRef, OwnedNode, RetiredNodes, SLOTS, Word};
 use super::removal::RemovalCause;
 use crate::sync::Guard;
 
 /// The probationary queue holds `1 / PROBATION_DIVISOR` of the capacity.
-const NEWCOMERS_DIVISOR: usize = 20;
+const PROBATION_DIVISOR: usize = 20;
 /// Target number of entries per primary bucket. At this load, one bucket in twenty overflows its
 /// cache line and is linked to an overflow bucket.
 pub(super) const ENTRIES_PER_BUCKET: usize = 4;
 /// Primary buckets per overflow bucket. Provides somewhat more overflow buckets than evenly
 /// distributed hashes need.
-pub(super) const LINKED_DIVISOR: usize = 8;
+pub(super) const OVERFLOW_DIVISOR: usize = 8;
 /// Additional overflow buckets, for small shards.
-pub(super) const LINKED_MIN: usize = 4;
+pub(super) const OVERFLOW_MIN: usize = 4;
 /// Maximum length of a bucket chain. With random hashes, one chain in a billion needs more than
 /// three buckets. The limit keeps deliberately colliding keys from slowing down every lookup in the
 /// chain.
 pub(super) const CHAIN_MAX: usize = 3;
 /// Hits that a probationary entry needs to be promoted.
-const NEWCOMER_MARK_MIN: u32 = 2;
+const PROMOTION_HITS_MIN: u32 = 2;
 /// Maximum number of buckets that the CLOCK hand visits for one eviction. If all their entries were
 /// hit recently, the last one is evicted.
 const HAND_BUCKETS_MAX: usize = 256;
 /// Fixed-point scale of `ghost_hit_rate`: its value when every insertion is a ghost hit.
-const RETURNING_ALL: u32 = 1 << 16;
+const GHOST_RATE_SCALE: u32 = 1 << 16;
 /// Number of insertions over which `ghost_hit_rate` is smoothed.
-const RETURNING_MEMORY: u32 = 64;
+const GHOST_RATE_WINDOW: u32 = 64;
 /// Maximum number of nodes that one write frees. A write retires about one.
-const FREED_PER_CHANGE: usize = 2;
+const FREED_PER_WRITE: usize = 2;
 
 /// Per-shard statistics, updated under the shard's lock.
 #[derive(Clone, Copy, Default)]
@@ -62,17 +62,17 @@ pub(super) struct Counts {
 
 /// The position of an entry: a bucket index within the shard, and a slot.
 #[derive(Clone, Copy)]
-struct Place {
+struct Position {
     bucket: usize,
     slot: usize,
 }
 
 /// An element of the probationary queue.
-struct Newcomer {
+struct Probationer {
     word: Word,
     hash: u64,
     /// Index of the hash's primary bucket.
-    first: usize,
+    home: usize,
 }
 
 /// The state outside the shard's lock that a writer needs.
@@ -82,7 +82,7 @@ pub(super) struct WriteContext<'a, V> {
     pub(super) garbage: &'a Garbage<V>,
     pub(super) guard: &'a Guard,
     /// Whether entries have weights. If not, an entry can be removed without reading its node.
-    pub(super) weighs: bool,
+    pub(super) is_weighted: bool,
     /// Whether removals must compare the full hash, because there is no source from which to reload
     /// an entry removed by mistake.
     pub(super) is_exact: bool,
@@ -90,39 +90,39 @@ pub(super) struct WriteContext<'a, V> {
 
 /// The writer-side state of one table shard: occupancy, eviction order and retired nodes.
 pub(super) struct Shard<V> {
-    newcomers: VecDeque<Newcomer>,
-    newcomers_max: usize,
+    probation: VecDeque<Probationer>,
+    probation_max: usize,
     ghost: Ghost,
     /// Moving average of the fraction of insertions that were ghost hits.
-    returning: u32,
-    hand: Place,
+    ghost_hit_rate: u32,
+    hand: Position,
     /// Whether `skip_referenced` aged the last entry that it skipped.
-    ages: bool,
+    aged_last: bool,
     live: usize,
     /// Number of entries in the main set.
-    settled: usize,
+    main_len: usize,
     capacity: usize,
     /// Number of primary buckets, which precede the overflow buckets.
     primary: usize,
     /// Number of overflow buckets in use.
-    linked: usize,
+    overflow: usize,
     weight: u64,
     retired: RetiredNodes<V>,
     /// Nodes that no reader can access, which writers free incrementally.
-    freeing: Vec<Fresh<V>>,
+    freeing: Vec<OwnedNode<V>>,
     pub(super) counts: Counts,
 }
 
 /// Nodes that the caller frees after unlocking, to keep the critical section short.
 #[must_use = "drop it after unlocking"]
 pub(super) struct Freed<V> {
-    _nodes: [Option<Fresh<V>>; FREED_PER_CHANGE],
+    _nodes: [Option<OwnedNode<V>>; FREED_PER_WRITE],
 }
 
 /// Returns the number of primary buckets and the total number of buckets for a shard's capacity.
 pub(super) fn buckets_for(capacity: usize) -> (usize, usize) {
     let primary = capacity.div_ceil(ENTRIES_PER_BUCKET).max(1);
-    (primary, primary + primary / LINKED_DIVISOR + LINKED_MIN)
+    (primary, primary + primary / OVERFLOW_DIVISOR + OVERFLOW_MIN)
 }
 
 impl<V> Shard<V> {
@@ -134,19 +134,19 @@ impl<V> Shard<V> {
 impl<V: Send + Sync + 'static> Shard<V> {
     /// Creates a shard for at most `capacity` entries. `capacity` must be at least 1.
     pub(super) fn new(capacity: usize) -> Self {
-        let newcomers_max = (capacity / NEWCOMERS_DIVISOR).max(1);
+        let probation_max = (capacity / PROBATION_DIVISOR).max(1);
         Self {
-            newcomers: VecDeque::new(),
-            newcomers_max,
+            probation: VecDeque::new(),
+            probation_max,
             ghost: Ghost::new(capacity),
-            returning: 0,
-            hand: Place { bucket: 0, slot: 0 },
-            ages: false,
+            ghost_hit_rate: 0,
+            hand: Position { bucket: 0, slot: 0 },
+            aged_last: false,
             live: 0,
-            settled: 0,
+            main_len: 0,
             capacity,
             primary: buckets_for(capacity).0,
-            linked: 0,
+            overflow: 0,
             weight: 0,
             retired: RetiredNodes::new(),
             freeing: Vec::new(),
@@ -164,40 +164,40 @@ impl<V: Send + Sync + 'static> Shard<V> {
 
     /// Inserts a node, replacing any entry with the same key, and evicts if the shard is full.
     /// `home` is the index of the hash's primary bucket.
-    pub(super) fn put(&mut self, context: &WriteContext<'_, V>, first: usize, node: Fresh<V>) {
+    pub(super) fn put(&mut self, context: &WriteContext<'_, V>, home: usize, node: OwnedNode<V>) {
         let new = node.as_ref();
         let hash = new.hash();
-        let held = self.find(context, first, hash, new.key());
-        let old_weight = held.map_or(0, |(_, old)| u64::from(old.weight()));
+        let existing = self.find(context, home, hash, new.key());
+        let old_weight = existing.map_or(0, |(_, old)| u64::from(old.weight()));
         self.weight += u64::from(new.weight());
-        let (place, settled) = match held {
-            Some((place, _)) => {
+        let (position, is_main) = match existing {
+            Some((position, _)) => {
                 self.weight -= old_weight;
-                let bucket = &context.buckets[place.bucket];
-                bucket.found(place.slot);
-                (place, bucket.is_settled(place.slot))
+                let bucket = &context.buckets[position.bucket];
+                bucket.record_hit(position.slot);
+                (position, bucket.is_main(position.slot))
             }
             None => {
-                let place = self.free_place(context, first);
+                let position = self.allocate_slot(context, home);
                 self.live += 1;
-                let settles = self.has_room() || self.returns(context, hash);
-                context.buckets[place.bucket].set_mark(place.slot, 0);
-                context.buckets[place.bucket].set_settled(place.slot, settles);
-                self.settled += usize::from(settles);
-                (place, settles)
+                let is_main = self.has_spare_capacity() || self.should_readmit(context, hash);
+                context.buckets[position.bucket].set_mark(position.slot, 0);
+                context.buckets[position.bucket].set_main(position.slot, is_main);
+                self.main_len += usize::from(is_main);
+                (position, is_main)
             }
         };
-        let bucket = &context.buckets[place.bucket];
-        if let Some(old) = bucket.set(place.slot, Tag::of(hash), node) {
+        let bucket = &context.buckets[position.bucket];
+        if let Some(old) = bucket.set(position.slot, Fingerprint::from_hash(hash), node) {
             let old = (old, RemovalCause::Replaced);
             self.retired.push(old, old_weight, context.guard, context.garbage);
         }
-        if !settled {
+        if !is_main {
             // A replaced probationary entry is queued again. Its old queue element no longer
             // matches the slot and is skipped.
-            self.newcomers.push_back(Newcomer { word: bucket.word(place.slot), hash, first });
+            self.probation.push_back(Probationer { word: bucket.word(position.slot), hash, home });
         }
-        self.make_room(context);
+        self.enforce_capacity(context);
     }
 
     /// Removes every entry that may have this hash.
@@ -205,15 +205,15 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// Unless the context is exact, only fingerprints are compared, so about one removal in tens of
     /// thousands also removes an unrelated entry. Reading the full hash would cost more than the
     /// resulting misses.
-    pub(super) fn remove(&mut self, context: &WriteContext<'_, V>, first: usize, hash: u64) {
-        let tag = Tag::of(hash);
-        for bucket in chain(context.buckets, first) {
+    pub(super) fn remove(&mut self, context: &WriteContext<'_, V>, home: usize, hash: u64) {
+        let fingerprint = Fingerprint::from_hash(hash);
+        for bucket in chain(context.buckets, home) {
             for slot in 0..SLOTS {
                 let is_other = || {
                     context.is_exact
                         && bucket.node(slot, context.guard).is_some_and(|node| node.hash() != hash)
                 };
-                if bucket.has(slot, tag) && !is_other() {
+                if bucket.matches(slot, fingerprint) && !is_other() {
                     self.counts.invalidated += 1;
                     self.take(context, bucket, slot, RemovalCause::Invalidated);
                 }
@@ -225,14 +225,15 @@ impl<V: Send + Sync + 'static> Shard<V> {
     pub(super) fn for_each<'g>(
         &self,
         context: &WriteContext<'g, V>,
-        first: usize,
+        home: usize,
         hash: u64,
-        mut see: impl FnMut(NodeRef<'g, V>),
+        mut visit: impl FnMut(NodeRef<'g, V>),
     ) {
-        let tag = Tag::of(hash);
-        for bucket in chain(context.buckets, first) {
-            let tagged = (0..SLOTS).filter_map(|slot| bucket.tagged(slot, tag, context.guard));
-            tagged.filter(|node| node.hash() == hash).for_each(&mut see);
+        let fingerprint = Fingerprint::from_hash(hash);
+        for bucket in chain(context.buckets, home) {
+            let candidates = (0..SLOTS)
+                .filter_map(|slot| bucket.node_matching(slot, fingerprint, context.guard));
+            candidates.filter(|node| node.hash() == hash).for_each(&mut visit);
         }
     }
 
@@ -241,11 +242,11 @@ impl<V: Send + Sync + 'static> Shard<V> {
         &mut self,
         context: &WriteContext<'_, V>,
         bucket: usize,
-        why: impl Fn(NodeRef<'_, V>) -> Option<RemovalCause>,
+        removal_cause: impl Fn(NodeRef<'_, V>) -> Option<RemovalCause>,
     ) {
         let bucket = &context.buckets[bucket];
         for slot in 0..SLOTS {
-            if let Some(cause) = bucket.node(slot, context.guard).and_then(&why) {
+            if let Some(cause) = bucket.node(slot, context.guard).and_then(&removal_cause) {
                 self.counts.expired += 1;
                 self.take(context, bucket, slot, cause);
             }
@@ -255,9 +256,12 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// Evicts one entry, if there is one.
     pub(super) fn evict(&mut self, context: &WriteContext<'_, V>) {
         while self.live > 0 {
-            let queued = self.newcomers.len() > self.newcomers_max || self.settled == 0;
-            let evicted =
-                if queued { self.evict_newcomer(context) } else { self.evict_settled(context) };
+            let from_probation = self.probation.len() > self.probation_max || self.main_len == 0;
+            let evicted = if from_probation {
+                self.evict_probationary(context)
+            } else {
+                self.evict_main(context)
+            };
             if evicted {
                 self.counts.evictions += 1;
                 return;
@@ -275,44 +279,45 @@ impl<V: Send + Sync + 'static> Shard<V> {
         }
         let freed = Freed { _nodes: std::array::from_fn(|_| self.freeing.pop()) };
         // These nodes are probably not in the CPU cache, so prefetch them for the next write.
-        self.freeing.iter().rev().take(FREED_PER_CHANGE).for_each(Fresh::prefetch);
+        self.freeing.iter().rev().take(FREED_PER_WRITE).for_each(OwnedNode::prefetch);
         freed
     }
 
     /// Takes all nodes that are ready to be freed, and defers reclamation of the other retired
     /// nodes.
-    pub(super) fn free_all(&mut self, context: &WriteContext<'_, V>) -> Vec<Fresh<V>> {
-        self.retired.hand_over(context.guard, context.garbage);
+    pub(super) fn free_all(&mut self, context: &WriteContext<'_, V>) -> Vec<OwnedNode<V>> {
+        self.retired.flush(context.guard, context.garbage);
         mem::take(&mut self.freeing)
     }
 
     /// Returns the key's entry, even if it is dead.
-    pub(super) fn held<'g>(
+    pub(super) fn get<'g>(
         &self,
         context: &WriteContext<'g, V>,
-        first: usize,
+        home: usize,
         hash: u64,
         key: &[u8],
     ) -> Option<NodeRef<'g, V>> {
-        self.find(context, first, hash, key).map(|(_, node)| node)
+        self.find(context, home, hash, key).map(|(_, node)| node)
     }
 
     fn find<'g>(
         &self,
         context: &WriteContext<'g, V>,
-        first: usize,
+        home: usize,
         hash: u64,
         key: &[u8],
-    ) -> Option<(Place, NodeRef<'g, V>)> {
-        let tag = Tag::of(hash);
-        let mut bucket = first;
+    ) -> Option<(Position, NodeRef<'g, V>)> {
+        let fingerprint = Fingerprint::from_hash(hash);
+        let mut bucket = home;
         loop {
             for slot in 0..SLOTS {
-                if let Some(node) = context.buckets[bucket].tagged(slot, tag, context.guard)
+                if let Some(node) =
+                    context.buckets[bucket].node_matching(slot, fingerprint, context.guard)
                     && node.hash() == hash
                     && node.key() == key
                 {
-                    return Some((Place { bucket, slot }, node));
+                    return Some((Position { bucket, slot }, node));
                 }
             }
             bucket = context.buckets[bucket].next()?;
@@ -323,55 +328,55 @@ impl<V: Send + Sync + 'static> Shard<V> {
     ///
     /// If the chain is full, links an overflow bucket. If that is not possible, evicts the chain's
     /// least frequently hit entry.
-    fn free_place(&mut self, context: &WriteContext<'_, V>, first: usize) -> Place {
-        let mut bucket = first;
-        let mut least = None;
+    fn allocate_slot(&mut self, context: &WriteContext<'_, V>, home: usize) -> Position {
+        let mut bucket = home;
+        let mut coldest = None;
         for length in 1.. {
             let line = &context.buckets[bucket];
             for slot in 0..SLOTS {
-                let place = Place { bucket, slot };
+                let position = Position { bucket, slot };
                 if line.is_free(slot) {
-                    return place;
+                    return position;
                 }
                 let mark = line.mark(slot);
-                if least.is_none_or(|(other, _)| mark < other) {
-                    least = Some((mark, place));
+                if coldest.is_none_or(|(other, _)| mark < other) {
+                    coldest = Some((mark, position));
                 }
             }
             if let Some(next) = line.next() {
                 bucket = next;
                 continue;
             }
-            let next = self.primary + self.linked;
+            let next = self.primary + self.overflow;
             if length < CHAIN_MAX && next < context.buckets.len() {
-                self.linked += 1;
+                self.overflow += 1;
                 line.set_next(next);
-                return Place { bucket: next, slot: 0 };
+                return Position { bucket: next, slot: 0 };
             }
             break;
         }
-        let (_, place) = least.expect("invariant: a bucket has slots");
+        let (_, position) = coldest.expect("invariant: a bucket has slots");
         self.counts.evictions += 1;
-        self.take(context, &context.buckets[place.bucket], place.slot, RemovalCause::Evicted);
-        place
+        self.take(context, &context.buckets[position.bucket], position.slot, RemovalCause::Evicted);
+        position
     }
 
-    fn make_room(&mut self, context: &WriteContext<'_, V>) {
+    fn enforce_capacity(&mut self, context: &WriteContext<'_, V>) {
         while self.live > self.capacity {
             self.evict(context);
         }
         // The shard is within its capacity, so entries that leave the queue are promoted.
-        while self.newcomers.len() > self.newcomers_max {
-            if let Some((bucket, slot)) = self.next_newcomer(context) {
-                self.settle(bucket, slot);
+        while self.probation.len() > self.probation_max {
+            if let Some((bucket, slot)) = self.pop_probation(context) {
+                self.promote(bucket, slot);
             }
         }
     }
 
     /// Returns `true` if the free capacity exceeds the probationary queue's share, in which case
     /// new entries skip probation.
-    const fn has_room(&self) -> bool {
-        self.live + self.newcomers_max < self.capacity
+    const fn has_spare_capacity(&self) -> bool {
+        self.live + self.probation_max < self.capacity
     }
 
     /// Returns `true` if a new entry was evicted too early and should go straight to the main set.
@@ -379,28 +384,28 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// When most insertions are ghost hits, as in a cyclic scan larger than the cache, promoting
     /// them all would only make them evict each other. An entry is then promoted only if the hand
     /// finds an unreferenced entry to replace.
-    fn returns(&mut self, context: &WriteContext<'_, V>, hash: u64) -> bool {
-        let returns = self.ghost.recall(hash);
-        let now = if returns { RETURNING_ALL } else { 0 };
-        self.returning =
-            self.returning - self.returning / RETURNING_MEMORY + now / RETURNING_MEMORY;
-        let crowded = self.returning > RETURNING_ALL / 2 && self.live > self.capacity;
-        returns && !(crowded && self.settled > 0 && self.hand_passes(context))
+    fn should_readmit(&mut self, context: &WriteContext<'_, V>, hash: u64) -> bool {
+        let is_ghost_hit = self.ghost.take(hash);
+        let sample = if is_ghost_hit { GHOST_RATE_SCALE } else { 0 };
+        self.ghost_hit_rate = self.ghost_hit_rate - self.ghost_hit_rate / GHOST_RATE_WINDOW
+            + sample / GHOST_RATE_WINDOW;
+        let is_thrashing = self.ghost_hit_rate > GHOST_RATE_SCALE / 2 && self.live > self.capacity;
+        is_ghost_hit && !(is_thrashing && self.main_len > 0 && self.skip_referenced(context))
     }
 
     /// Advances the hand to the next main entry. If that entry is referenced, skips it and returns
     /// `true`. Every second skipped entry is aged.
-    fn hand_passes(&mut self, context: &WriteContext<'_, V>) -> bool {
+    fn skip_referenced(&mut self, context: &WriteContext<'_, V>) -> bool {
         for _ in 0..HAND_BUCKETS_MAX {
-            let Place { bucket: at, slot } = self.hand;
-            let bucket = &context.buckets[at];
-            if let Some(slot) = (slot..SLOTS).find(|&slot| bucket.is_settled(slot)) {
+            let Position { bucket: index, slot } = self.hand;
+            let bucket = &context.buckets[index];
+            if let Some(slot) = (slot..SLOTS).find(|&slot| bucket.is_main(slot)) {
                 let mark = bucket.mark(slot);
                 if mark == 0 {
                     return false;
                 }
-                self.ages = !self.ages;
-                bucket.set_mark(slot, mark - u32::from(self.ages));
+                self.aged_last = !self.aged_last;
+                bucket.set_mark(slot, mark - u32::from(self.aged_last));
                 self.hand.slot = slot + 1;
                 return true;
             }
@@ -409,19 +414,19 @@ impl<V: Send + Sync + 'static> Shard<V> {
         false
     }
 
-    const fn next_bucket(&self) -> Place {
-        Place { bucket: (self.hand.bucket + 1) % (self.primary + self.linked), slot: 0 }
+    const fn next_bucket(&self) -> Position {
+        Position { bucket: (self.hand.bucket + 1) % (self.primary + self.overflow), slot: 0 }
     }
 
     /// Pops the probationary queue, and returns the entry's position if it is still in the table.
-    fn next_newcomer<'d>(
+    fn pop_probation<'d>(
         &mut self,
         context: &WriteContext<'d, V>,
     ) -> Option<(&'d Bucket<V>, usize)> {
-        let Newcomer { word, first, .. } = self.newcomers.pop_front()?;
-        for bucket in chain(context.buckets, first) {
+        let Probationer { word, home, .. } = self.probation.pop_front()?;
+        for bucket in chain(context.buckets, home) {
             for slot in 0..SLOTS {
-                if bucket.word(slot) == word && !bucket.is_settled(slot) {
+                if bucket.word(slot) == word && !bucket.is_main(slot) {
                     return Some((bucket, slot));
                 }
             }
@@ -430,34 +435,36 @@ impl<V: Send + Sync + 'static> Shard<V> {
     }
 
     /// Evicts or promotes the oldest probationary entry. Returns `true` if it was evicted.
-    fn evict_newcomer(&mut self, context: &WriteContext<'_, V>) -> bool {
-        let Some(hash) = self.newcomers.front().map(|newcomer| newcomer.hash) else { return false };
-        let Some((bucket, slot)) = self.next_newcomer(context) else { return false };
-        if bucket.mark(slot) >= NEWCOMER_MARK_MIN {
-            self.settle(bucket, slot);
+    fn evict_probationary(&mut self, context: &WriteContext<'_, V>) -> bool {
+        let Some(hash) = self.probation.front().map(|queued_entry| queued_entry.hash) else {
+            return false;
+        };
+        let Some((bucket, slot)) = self.pop_probation(context) else { return false };
+        if bucket.mark(slot) >= PROMOTION_HITS_MIN {
+            self.promote(bucket, slot);
             return false;
         }
-        self.ghost.remember(hash);
+        self.ghost.insert(hash);
         self.take(context, bucket, slot, RemovalCause::Evicted);
         true
     }
 
-    fn settle(&mut self, bucket: &Bucket<V>, slot: usize) {
+    fn promote(&mut self, bucket: &Bucket<V>, slot: usize) {
         bucket.set_mark(slot, 0);
-        bucket.set_settled(slot, true);
-        self.settled += 1;
+        bucket.set_main(slot, true);
+        self.main_len += 1;
     }
 
     /// Runs the CLOCK hand to evict a main entry. Returns `false` if there is none.
-    fn evict_settled(&mut self, context: &WriteContext<'_, V>) -> bool {
-        let buckets = self.primary + self.linked;
-        let mut met = None;
+    fn evict_main(&mut self, context: &WriteContext<'_, V>) -> bool {
+        let buckets = self.primary + self.overflow;
+        let mut last_visited = None;
         let mut steps = 0;
-        while steps < HAND_BUCKETS_MAX || met.is_none() {
-            let Place { bucket: at, slot } = self.hand;
-            let bucket = &context.buckets[at];
+        while steps < HAND_BUCKETS_MAX || last_visited.is_none() {
+            let Position { bucket: index, slot } = self.hand;
+            let bucket = &context.buckets[index];
             for slot in slot..SLOTS {
-                if bucket.is_free(slot) || !bucket.is_settled(slot) {
+                if bucket.is_free(slot) || !bucket.is_main(slot) {
                     continue;
                 }
                 let mark = bucket.mark(slot);
@@ -467,16 +474,16 @@ impl<V: Send + Sync + 'static> Shard<V> {
                     return true;
                 }
                 bucket.set_mark(slot, mark - 1);
-                met = Some(Place { bucket: at, slot });
+                last_visited = Some(Position { bucket: index, slot });
             }
             self.hand = self.next_bucket();
             steps += 1;
-            if steps > buckets && met.is_none() {
+            if steps > buckets && last_visited.is_none() {
                 return false;
             }
         }
         // Every entry visited was referenced. Evict the last one, to bound the work.
-        let Some(Place { bucket, slot }) = met else { return false };
+        let Some(Position { bucket, slot }) = last_visited else { return false };
         self.take(context, &context.buckets[bucket], slot, RemovalCause::Evicted);
         true
     }
@@ -490,7 +497,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         cause: RemovalCause,
     ) {
         let mut weight = 0;
-        if context.weighs
+        if context.is_weighted
             && let Some(node) = bucket.node(slot, context.guard)
         {
             weight = u64::from(node.weight());
@@ -498,38 +505,38 @@ impl<V: Send + Sync + 'static> Shard<V> {
         }
         let Some(old) = bucket.take(slot) else { return };
         self.live -= 1;
-        self.settled -= usize::from(bucket.is_settled(slot));
-        bucket.set_settled(slot, false);
+        self.main_len -= usize::from(bucket.is_main(slot));
+        bucket.set_main(slot, false);
         bucket.set_mark(slot, 0);
         self.retired.push((old, cause), weight, context.guard, context.garbage);
     }
 
     #[cfg(any(test, feature = "interleaved"))]
     pub(super) fn check_invariants(&self, context: &WriteContext<'_, V>) {
-        let (mut live, mut settled, mut weight) = (0, 0, 0);
+        let (mut live, mut main_len, mut weight) = (0, 0, 0);
         for bucket in context.buckets {
             for slot in 0..SLOTS {
                 let Some(node) = bucket.node(slot, context.guard) else {
                     // The mark is not checked, because a reader may set it after the slot is freed.
-                    assert!(!bucket.is_settled(slot), "free slot is flagged as main");
+                    assert!(!bucket.is_main(slot), "free slot is flagged as main");
                     continue;
                 };
                 live += 1;
-                settled += usize::from(bucket.is_settled(slot));
+                main_len += usize::from(bucket.is_main(slot));
                 weight += u64::from(node.weight());
                 let word = bucket.word(slot);
-                let queued = self.newcomers.iter().any(|newcomer| newcomer.word == word);
-                assert!(bucket.is_settled(slot) || queued, "probationary entry is not queued");
+                let queued = self.probation.iter().any(|queued_entry| queued_entry.word == word);
+                assert!(bucket.is_main(slot) || queued, "probationary entry is not queued");
             }
         }
-        assert_eq!((live, settled), (self.live, self.settled));
-        assert!(!context.weighs || weight == self.weight);
-        assert!(self.live <= self.capacity && self.newcomers.len() <= self.newcomers_max);
+        assert_eq!((live, main_len), (self.live, self.main_len));
+        assert!(!context.is_weighted || weight == self.weight);
+        assert!(self.live <= self.capacity && self.probation.len() <= self.probation_max);
     }
 }
 
 /// Iterates over a primary bucket and its overflow buckets.
-fn chain<V>(buckets: &[Bucket<V>], first: usize) -> impl Iterator<Item = &Bucket<V>> {
+fn chain<V>(buckets: &[Bucket<V>], home: usize) -> impl Iterator<Item = &Bucket<V>> {
     let next = |bucket: &&Bucket<V>| bucket.next().map(|next| &buckets[next]);
-    iter::successors(Some(&buckets[first]), next)
+    iter::successors(Some(&buckets[home]), next)
 }

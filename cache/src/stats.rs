@@ -84,34 +84,34 @@ pub struct CacheStats {
 
 /// Load statistics, updated when a load finishes.
 #[derive(Default)]
-pub(super) struct LoadCounts {
+pub(super) struct LoadCounters {
     /// Histogram of load durations, with the buckets of [`Times`]. Atomics are used because a lock
     /// could stay locked forever in a forked child.
-    ended: [AtomicU64; Times::BOUNDS.len() + 1],
+    durations: [AtomicU64; Times::BOUNDS.len() + 1],
     nanos: AtomicU64,
     failed: AtomicU64,
     by_others: AtomicU64,
     stale: AtomicU64,
 }
 
-impl LoadCounts {
-    pub(super) fn ended(&self, failed: bool, after: Duration) {
-        self.ended[Times::place_of(after)].fetch_add(1, Relaxed);
-        self.nanos.fetch_add(u64::try_from(after.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+impl LoadCounters {
+    pub(super) fn record_load(&self, failed: bool, elapsed: Duration) {
+        self.durations[Times::place_of(elapsed)].fetch_add(1, Relaxed);
+        self.nanos.fetch_add(u64::try_from(elapsed.as_nanos()).unwrap_or(u64::MAX), Relaxed);
         self.failed.fetch_add(u64::from(failed), Relaxed);
     }
 
-    pub(super) fn showed_stale(&self) {
+    pub(super) fn record_stale(&self) {
         self.stale.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn was_by_other(&self) {
+    pub(super) fn record_peer_load(&self) {
         self.by_others.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn tell(&self, stats: &mut CacheStats) {
-        let Self { ended, nanos, failed, by_others, stale } = self;
-        let counts = std::array::from_fn(|at| ended[at].load(Relaxed));
+    pub(super) fn write_to(&self, stats: &mut CacheStats) {
+        let Self { durations, nanos, failed, by_others, stale } = self;
+        let counts = std::array::from_fn(|index| durations[index].load(Relaxed));
         stats.load_times = Times::of(counts, Duration::from_nanos(nanos.load(Relaxed)));
         stats.loads = stats.load_times.total().0;
         [stats.loads_failed, stats.loads_by_others, stats.stale] =

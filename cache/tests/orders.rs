@@ -56,9 +56,9 @@ impl Table {
     }
 
     /// Loads the slot, runs `between`, and then reads the node. The guard keeps the node alive.
-    fn read(&self, _guard: &Guard, meanwhile: impl FnOnce()) -> u32 {
+    fn read(&self, _guard: &Guard, between: impl FnOnce()) -> u32 {
         let node = self.slot.load(Acquire);
-        meanwhile();
+        between();
         self.nodes[node].0.with(|node| {
             // SAFETY: Loom fails the test if a write races with this read.
             unsafe { *node }
@@ -79,14 +79,14 @@ impl Table {
 }
 
 /// Runs `run` under every schedule with at most `preemptions` preemptions.
-fn every_order(preemptions: usize, run: impl Fn() + Send + Sync + 'static) {
+fn check_model(preemptions: usize, run: impl Fn() + Send + Sync + 'static) {
     let mut model = Builder::new();
     model.preemption_bound = Some(preemptions);
     model.check(run);
 }
 
 /// Asserts that two collections without readers free the replaced node.
-fn all_comes_back(collector: &Collector, table: &Table) {
+fn assert_reclaimed(collector: &Collector, table: &Table) {
     collector.collect();
     collector.collect();
     table.nodes[0].0.with(|node| {
@@ -100,8 +100,8 @@ fn collector() -> &'static Collector {
 }
 
 #[test]
-fn what_a_reader_found_is_not_given_back_while_it_reads() {
-    every_order(3, || {
+fn node_is_not_freed_while_a_reader_is_pinned() {
+    check_model(3, || {
         let (collector, table) = (collector(), Table::new());
         let reader = {
             let table = Arc::clone(&table);
@@ -116,13 +116,13 @@ fn what_a_reader_found_is_not_given_back_while_it_reads() {
         collector.collect();
         collector.collect();
         reader.join().expect("reader does not panic");
-        all_comes_back(collector, &table);
+        assert_reclaimed(collector, &table);
     });
 }
 
 #[test]
-fn a_guard_within_a_guard_stays_in_its_epoch() {
-    every_order(3, || {
+fn nested_guard_keeps_the_outer_epoch() {
+    check_model(3, || {
         let (collector, table) = (collector(), Table::new());
         let reader = {
             let table = Arc::clone(&table);
@@ -137,13 +137,13 @@ fn a_guard_within_a_guard_stays_in_its_epoch() {
         collector.collect();
         collector.collect();
         reader.join().expect("reader does not panic");
-        all_comes_back(collector, &table);
+        assert_reclaimed(collector, &table);
     });
 }
 
 #[test]
-fn a_reader_that_comes_back_is_safe_in_the_next_epoch_too() {
-    every_order(2, || {
+fn repinned_reader_is_protected_in_the_next_epoch() {
+    check_model(2, || {
         let (collector, table) = (collector(), Table::new());
         let reader = {
             let table = Arc::clone(&table);
@@ -161,18 +161,18 @@ fn a_reader_that_comes_back_is_safe_in_the_next_epoch_too() {
         collector.collect();
         collector.collect();
         reader.join().expect("reader does not panic");
-        all_comes_back(collector, &table);
+        assert_reclaimed(collector, &table);
     });
 }
 
 #[test]
-fn two_collections_without_readers_give_everything_back() {
-    every_order(3, || {
+fn two_collections_without_readers_free_everything() {
+    check_model(3, || {
         let (collector, table) = (collector(), Table::new());
         let other = thread::spawn(move || collector.collect());
         let slot = collector.register();
         Table::replace(&table, &slot.pin());
         other.join().expect("collector does not panic");
-        all_comes_back(collector, &table);
+        assert_reclaimed(collector, &table);
     });
 }

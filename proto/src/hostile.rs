@@ -47,7 +47,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "hello", make: || Box::new(hello) },
     Target { name: "swim", make: swim },
     Target { name: "keys", make: || Box::new(keys) },
-    Target { name: "stranger", make: stranger },
+    Target { name: "stranger", make: unverified_sender },
     Target { name: "byzantine", make: byzantine },
 ];
 
@@ -70,9 +70,9 @@ fn cluster() -> ClusterName {
 
 fn header(bytes: &[u8]) {
     let Ok((header, rest)) = Header::decode(bytes, VERSION, cluster().tag()) else { return };
-    let mut again = Vec::new();
-    header.encode(&mut again);
-    assert_eq!(again, bytes[..HEADER_BYTES], "header encoding must be canonical");
+    let mut encoded = Vec::new();
+    header.encode(&mut encoded);
+    assert_eq!(encoded, bytes[..HEADER_BYTES], "header encoding must be canonical");
     assert_eq!(rest.len(), bytes.len() - HEADER_BYTES);
 }
 
@@ -80,16 +80,16 @@ fn sections(bytes: &[u8]) {
     let mut reader = Reader::new(bytes);
     let Ok(origin) = packet::decode_prelude(&mut reader) else { return };
     while let Ok(Some(section)) = section::next(&mut reader) {
-        take(origin, &section);
+        decode_section(origin, &section);
     }
 }
 
 /// Decodes a section and discards the result. Decoding may fail, but must not panic.
-fn take(from: Origin, section: &Section<'_>) {
+fn decode_section(from: Origin, section: &Section<'_>) {
     match section.kind {
         Kind::Batch => {
             if let Ok(WholeBatch { head, archive }) = WholeBatch::take(section, from) {
-                open(&head, archive);
+                decode_batch(&head, archive);
             }
         }
         Kind::Fragment => drop(Fragment::take(section, from)),
@@ -115,7 +115,7 @@ fn take(from: Origin, section: &Section<'_>) {
     }
 }
 
-fn open(head: &BatchHead, wire: &[u8]) {
+fn decode_batch(head: &BatchHead, wire: &[u8]) {
     let BatchHead { first, count, base, raw_len, form, .. } = *head;
     let mut bytes = BodyBuffer::with_capacity(wire.len());
     bytes.extend_from_slice(wire);
@@ -140,21 +140,22 @@ fn batch(bytes: &[u8]) {
         return;
     };
     // Skip inputs that the section decoder would have rejected.
-    let sane = (1..=4_096).contains(&count) && raw_len as usize <= crate::limits::BATCH_BYTES_MAX;
-    if sane {
+    let is_valid =
+        (1..=4_096).contains(&count) && raw_len as usize <= crate::limits::BATCH_BYTES_MAX;
+    if is_valid {
         let origin = Origin { peer: PeerId(1), boot: Boot(1) };
         let (first, base) = (Seq(1), Hlc(0));
         let form = Form { lz4: flags & 1 != 0, noted: flags & 2 != 0 };
         let head = BatchHead { origin, first, count, base, raw_len, form, interval: None };
-        open(&head, reader.rest());
+        decode_batch(&head, reader.rest());
     }
 }
 
 fn hello(bytes: &[u8]) {
     if let Ok(hello) = Hello::decode(bytes) {
-        let mut again = Vec::new();
-        hello.encode(&mut again);
-        assert_eq!(Hello::decode(&again).as_ref(), Ok(&hello), "hello must round-trip");
+        let mut encoded = Vec::new();
+        hello.encode(&mut encoded);
+        assert_eq!(Hello::decode(&encoded).as_ref(), Ok(&hello), "hello must round-trip");
     }
 }
 
@@ -172,7 +173,7 @@ fn addr(last: u8) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, last], 7_946))
 }
 
-fn moment(millis: u64) -> Now {
+fn time_at(millis: u64) -> Now {
     Now {
         at: Instant::from_nanos(1_000_000_000) + Duration::from_millis(millis),
         wall: Wall::from_micros(1_800_000_000_000_000 + millis * 1_000),
@@ -188,7 +189,7 @@ fn member(name: &str, addr: SocketAddr, boot: u64) -> Membership {
         region: crate::id::Label::default(),
         zone: crate::id::Label::default(),
     };
-    Membership::new(identity, MemberConfig::lan(), 7, moment(0).at)
+    Membership::new(identity, MemberConfig::lan(), 7, time_at(0).at)
 }
 
 fn swim() -> Decoder {
@@ -199,7 +200,7 @@ fn swim() -> Decoder {
         if inputs.is_multiple_of(INPUTS_PER_NODE) {
             membership = fresh();
         }
-        let now = moment(u64::from(inputs % INPUTS_PER_NODE) * 10).at;
+        let now = time_at(u64::from(inputs % INPUTS_PER_NODE) * 10).at;
         // Rejecting the input is a valid outcome.
         let _ = membership.handle_packet(now, bytes);
         membership.handle_timeout(now);
@@ -213,7 +214,7 @@ fn swim() -> Decoder {
 
 fn victim(sender: SenderId) -> Node {
     let name = PeerName::new("victim").expect("invariant: the name is valid");
-    let boot = Boot(moment(0).wall.as_micros());
+    let boot = Boot(time_at(0).wall.as_micros());
     let mut config = NodeConfig::new(cluster(), name, addr(1), boot);
     config.keys = Keyring::new([Key::from_bytes(KEY)])
         .expect("invariant: a keyring has capacity for one key");
@@ -221,36 +222,36 @@ fn victim(sender: SenderId) -> Node {
     config.seed = 3;
     config.log_bytes = LOG_BYTES_MIN;
     config.multicast = true;
-    Node::new(config, moment(0))
+    Node::new(config, time_at(0))
 }
 
-fn drain(node: &mut Node, now: Now, packet: &mut Vec<u8>, mut sent: impl FnMut(&[u8])) {
+fn drain(node: &mut Node, now: Now, packet: &mut Vec<u8>, mut on_packet: impl FnMut(&[u8])) {
     while node.poll_output().is_some() {}
     while node.poll_transmit(now, packet).is_some() {
         assert!(packet.len() <= PACKET_BYTES_MAX, "oversized packet of {} bytes", packet.len());
-        sent(packet);
+        on_packet(packet);
     }
     while node.poll_output().is_some() {}
 }
 
 /// Fuzzes a node with datagrams from an unverified sender: garbage, forgeries and replayed packets.
-fn stranger() -> Decoder {
+fn unverified_sender() -> Decoder {
     let mut node = victim([9; 16]);
     let mut packet = Vec::new();
     let mut inputs = 0_u64;
     Box::new(move |bytes| {
         inputs += 1;
-        let now = moment(inputs);
+        let now = time_at(inputs);
         drain(&mut node, now, &mut packet, |_| {});
         node.handle_datagram(now, addr(66), Via::Unicast, bytes);
         assert!(node.poll_output().is_none(), "unverified input must produce no output");
-        let mut answered = 0;
+        let mut response_bytes = 0;
         // The earlier drain removed the node's own multicast hellos. Inputs are a millisecond apart
         // and no other hello is due, so every packet here is a response.
-        drain(&mut node, now, &mut packet, |packet| answered += packet.len());
+        drain(&mut node, now, &mut packet, |packet| response_bytes += packet.len());
         assert!(
-            answered <= bytes.len(),
-            "amplification: sent {answered} bytes in response to {}",
+            response_bytes <= bytes.len(),
+            "amplification: sent {response_bytes} bytes in response to {}",
             bytes.len()
         );
         assert_eq!((node.live_members(), node.senders()), (0, 0), "no sender may be admitted");
@@ -279,23 +280,23 @@ impl Byzantine {
     /// Creates the peer and joins it to the node, because many sections are only processed if they
     /// come from a live member.
     fn new() -> Self {
-        let ring = Keyring::new([Key::from_bytes(KEY)])
+        let keyring = Keyring::new([Key::from_bytes(KEY)])
             .expect("invariant: a keyring has capacity for one key");
         let peer = PeerName::new("byzantine").expect("invariant: the name is valid").id();
         let mut byzantine = Self {
             origin: Origin { peer, boot: Boot(7) },
-            gate: Gate::new(Self::SENDER, &cluster(), Suite::Aes256Gcm, ring),
+            gate: Gate::new(Self::SENDER, &cluster(), Suite::Aes256Gcm, keyring),
             counter: 0,
             node: victim([9; 16]),
             packet: Vec::new(),
             out: Vec::new(),
         };
-        byzantine.prove();
+        byzantine.complete_challenge();
         byzantine.join();
         byzantine
     }
 
-    fn say(&mut self, now: Now, sections: &[u8]) {
+    fn send(&mut self, now: Now, sections: &[u8]) {
         let (suite, key_id) = self.gate.method(None);
         let header = Header {
             version: VERSION,
@@ -316,42 +317,45 @@ impl Byzantine {
     }
 
     /// Completes the cookie challenge, as a real peer would.
-    fn prove(&mut self) {
+    fn complete_challenge(&mut self) {
         let mut padding = Vec::new();
         section::put(&mut padding, Kind::Directory, 0, 0, |out| out.resize(out.len() + 100, 0));
-        drain(&mut self.node, moment(0), &mut self.out, |_| {});
-        self.say(moment(0), &padding);
+        drain(&mut self.node, time_at(0), &mut self.out, |_| {});
+        self.send(time_at(0), &padding);
         let mut sent = Vec::new();
-        drain(&mut self.node, moment(0), &mut self.out, |packet| sent.push(packet.to_vec()));
+        drain(&mut self.node, time_at(0), &mut self.out, |packet| sent.push(packet.to_vec()));
         let packet = sent.first().expect("invariant: an unverified sender is challenged");
         let decoded = Header::decode(packet, VERSION, cluster().tag());
-        let (header, sealed) = decoded.expect("invariant: the node sends valid headers");
+        let (header, ciphertext) = decoded.expect("invariant: the node sends valid headers");
         let mut body = BodyBuffer::new();
-        let clear = &packet[..HEADER_BYTES];
-        let opened = self.gate.open(moment(0).at, addr(1), &header, clear, sealed, &mut body);
-        opened.expect("invariant: both sides have the key");
+        let header_bytes = &packet[..HEADER_BYTES];
+        let decrypted =
+            self.gate.open(time_at(0).at, addr(1), &header, header_bytes, ciphertext, &mut body);
+        decrypted.expect("invariant: both sides have the key");
         let mut reader = Reader::new(&body);
-        let asked = packet::decode_prelude(&mut reader).and_then(|_| section::next(&mut reader));
-        let section = asked.ok().flatten().expect("invariant: the packet contains a section");
+        let first_section =
+            packet::decode_prelude(&mut reader).and_then(|_| section::next(&mut reader));
+        let section =
+            first_section.ok().flatten().expect("invariant: the packet contains a section");
         let challenge = Challenge::take(&section).expect("invariant: the section is a challenge");
         let mut response = Vec::new();
         Response { cookie: challenge.cookie }.put(&mut response);
-        self.say(moment(0), &response);
+        self.send(time_at(0), &response);
         assert_eq!(self.node.senders(), 1, "sender must be verified");
     }
 
     fn join(&mut self) {
-        let mut own = member("byzantine", addr(66), self.origin.boot.0);
-        let victim = member("victim", addr(1), moment(0).wall.as_micros());
-        own.announce(moment(0).at, victim.identity());
-        while let Some(transmit) = own.poll_transmit() {
+        let mut membership = member("byzantine", addr(66), self.origin.boot.0);
+        let victim = member("victim", addr(1), time_at(0).wall.as_micros());
+        membership.announce(time_at(0).at, victim.identity());
+        while let Some(transmit) = membership.poll_transmit() {
             if let MemberBody::Swim(bytes) = transmit.body {
                 let mut swim = Vec::new();
                 section::put(&mut swim, Kind::Swim, 0, 0, |out| out.extend_from_slice(&bytes));
-                self.say(moment(0), &swim);
+                self.send(time_at(0), &swim);
             }
         }
-        drain(&mut self.node, moment(0), &mut self.out, |_| {});
+        drain(&mut self.node, time_at(0), &mut self.out, |_| {});
         assert_eq!(self.node.live_members(), 1, "peer must be a live member");
     }
 }
@@ -365,8 +369,8 @@ fn byzantine() -> Decoder {
         if inputs.is_multiple_of(INPUTS_PER_NODE) {
             (byzantine, inputs) = (Byzantine::new(), 1);
         }
-        let now = moment(u64::from(inputs) * 2);
-        byzantine.say(now, &bytes[..bytes.len().min(PACKET_BYTES_MAX - HEADER_BYTES - 32)]);
+        let now = time_at(u64::from(inputs) * 2);
+        byzantine.send(now, &bytes[..bytes.len().min(PACKET_BYTES_MAX - HEADER_BYTES - 32)]);
         let Byzantine { node, out, .. } = &mut byzantine;
         drain(node, now, out, |_| {});
         if inputs.is_multiple_of(16) {

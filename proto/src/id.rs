@@ -15,9 +15,9 @@ use crate::limits::{
 };
 
 /// Each kind of hash has its own seed, so equal peer and cluster names hash differently.
-const OF_PEERS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e70_6565);
-const OF_CLUSTERS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e63_6c75);
-const OF_KEYS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e6b_6579);
+const PEER_SECRETS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e70_6565);
+const CLUSTER_SECRETS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e63_6c75);
+const KEY_SECRETS: RapidSecrets = RapidSecrets::seed(0x7765_6674_2e6b_6579);
 
 /// The error returned for a name that is empty, too long, or not printable ASCII without spaces.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -122,14 +122,14 @@ impl PeerName {
     pub fn numbered(&self, number: u32) -> Self {
         const SUFFIX_BYTES: usize = 9;
         // Names are ASCII, so every index is a character boundary.
-        let kept = self.0.len().min(PEER_NAME_BYTES_MAX - SUFFIX_BYTES);
-        Self(format!("{}~{number:08x}", &self.0[..kept]).into())
+        let prefix_len = self.0.len().min(PEER_NAME_BYTES_MAX - SUFFIX_BYTES);
+        Self(format!("{}~{number:08x}", &self.0[..prefix_len]).into())
     }
 
     /// Returns the hash that identifies this peer on the wire.
     #[must_use]
     pub fn id(&self) -> PeerId {
-        PeerId(rapidhash_v3_seeded(self.0.as_bytes(), &OF_PEERS))
+        PeerId(rapidhash_v3_seeded(self.0.as_bytes(), &PEER_SECRETS))
     }
 }
 
@@ -137,7 +137,7 @@ impl ClusterName {
     /// Returns the tag in every packet's cleartext header. Packets with another tag are ignored.
     #[must_use]
     pub fn tag(&self) -> ClusterTag {
-        ClusterTag(rapidhash_v3_seeded(self.0.as_bytes(), &OF_CLUSTERS))
+        ClusterTag(rapidhash_v3_seeded(self.0.as_bytes(), &CLUSTER_SECRETS))
     }
 
     /// Returns the name of one region's mesh. The meshes of different regions are separate, but
@@ -157,7 +157,7 @@ impl ClusterName {
     /// Returns the mesh's key hasher, which depends only on the cluster name.
     #[must_use]
     pub fn key_hasher(&self) -> KeyHasher {
-        let seed = rapidhash_v3_seeded(self.common().as_bytes(), &OF_KEYS);
+        let seed = rapidhash_v3_seeded(self.common().as_bytes(), &KEY_SECRETS);
         KeyHasher { secrets: RapidSecrets::seed(seed) }
     }
 }

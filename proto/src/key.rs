@@ -154,7 +154,8 @@ impl FromStr for Key {
         }
         let mut bytes = Zeroizing::new([0; KEY_BYTES]);
         for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
-            let digit = |at: usize| char::from(pair[at]).to_digit(16).ok_or(KeyError::BadText);
+            let digit =
+                |index: usize| char::from(pair[index]).to_digit(16).ok_or(KeyError::BadText);
             *byte = u8::try_from(digit(0)? << 4 | digit(1)?).map_err(|_| KeyError::BadText)?;
         }
         Ok(Self::from_bytes(*bytes))
@@ -200,10 +201,10 @@ impl fmt::Debug for Root {
 
 fn extract(secret: &[u8], salt: &[u8]) -> Zeroizing<[u8; 32]> {
     let (mut prk, _) = Hkdf::<Sha256>::extract(Some(salt), secret);
-    let mut kept = Zeroizing::new([0; 32]);
-    kept.copy_from_slice(&prk);
+    let mut secret_key = Zeroizing::new([0; 32]);
+    secret_key.copy_from_slice(&prk);
     prk.as_mut_slice().zeroize();
-    kept
+    secret_key
 }
 
 fn expand(prk: &[u8; 32], info: &[u8], out: &mut [u8]) {
@@ -227,11 +228,11 @@ impl Keyring {
     /// # Errors
     /// Returns [`KeyError::Twice`] for a duplicate ID, or [`KeyError::Full`] for too many keys.
     pub fn new(keys: impl IntoIterator<Item = Key>) -> Result<Self, KeyError> {
-        let mut ring = Self::default();
+        let mut keyring = Self::default();
         for key in keys {
-            ring.add(key)?;
+            keyring.add(key)?;
         }
-        Ok(ring)
+        Ok(keyring)
     }
 
     /// Returns `true` if there are no keys, so packets are unencrypted.
@@ -277,8 +278,8 @@ impl Keyring {
     /// # Errors
     /// Returns [`KeyError::Unknown`] if the key is not in the keyring.
     pub fn use_key(&mut self, id: KeyId) -> Result<(), KeyError> {
-        let at = self.keys.iter().position(|key| key.id == id).ok_or(KeyError::Unknown(id))?;
-        self.keys[..=at].rotate_right(1);
+        let index = self.keys.iter().position(|key| key.id == id).ok_or(KeyError::Unknown(id))?;
+        self.keys[..=index].rotate_right(1);
         Ok(())
     }
 
@@ -287,11 +288,11 @@ impl Keyring {
     /// # Errors
     /// Returns [`KeyError::Unknown`] if the key is absent, or [`KeyError::InUse`] if it is primary.
     pub fn drop_key(&mut self, id: KeyId) -> Result<(), KeyError> {
-        let at = self.keys.iter().position(|key| key.id == id).ok_or(KeyError::Unknown(id))?;
-        if at == 0 {
+        let index = self.keys.iter().position(|key| key.id == id).ok_or(KeyError::Unknown(id))?;
+        if index == 0 {
             return Err(KeyError::InUse(id));
         }
-        self.keys.remove(at);
+        self.keys.remove(index);
         Ok(())
     }
 }
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn w40_ids_are_golden_and_text_comes_back() {
+    fn w40_key_id_matches_golden_value_and_text_round_trips() {
         assert_eq!(key(7).id().to_string(), "127547f7");
         let text = key(7).to_text();
         assert_eq!(&**text, "07".repeat(32));
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_that_are_no_keys_are_refused() {
+    fn parse_rejects_malformed_keys_and_ids() {
         let long = "07".repeat(33);
         for bad in ["", "07", &long, &"0g".repeat(32), &"é".repeat(32), &"+1".repeat(32)] {
             assert_eq!(bad.parse::<Key>(), Err(KeyError::BadText), "{bad}");
@@ -325,31 +326,31 @@ mod tests {
     }
 
     #[test]
-    fn a_key_never_shows_itself() {
-        let ring = Keyring::new([key(7), key(8)]).unwrap();
-        let shown = format!("{ring:?} {:?} {:?}", key(7), key(7).root("c"));
-        assert!(!shown.contains("07") && !shown.contains("7, 7"), "{shown}");
-        assert!(shown.contains(&key(7).id().to_string()), "{shown}");
+    fn debug_output_hides_key_material() {
+        let keyring = Keyring::new([key(7), key(8)]).unwrap();
+        let output = format!("{keyring:?} {:?} {:?}", key(7), key(7).root("c"));
+        assert!(!output.contains("07") && !output.contains("7, 7"), "{output}");
+        assert!(output.contains(&key(7).id().to_string()), "{output}");
     }
 
     #[test]
-    fn a_ring_seals_with_its_first_key() {
-        let mut ring = Keyring::new([key(1), key(2), key(3)]).unwrap();
+    fn keyring_encrypts_with_primary_key() {
+        let mut keyring = Keyring::new([key(1), key(2), key(3)]).unwrap();
         let id = |byte| key(byte).id();
-        assert_eq!(ring.add(key(2)), Err(KeyError::Twice(id(2))));
-        assert_eq!(ring.use_key(id(9)), Err(KeyError::Unknown(id(9))));
-        assert_eq!(ring.drop_key(id(1)), Err(KeyError::InUse(id(1))));
-        ring.use_key(id(3)).unwrap();
-        assert_eq!(ring.sealing(), Some(&key(3)));
-        assert_eq!(ring.ids().collect::<Vec<_>>(), [id(3), id(1), id(2)]);
-        ring.drop_key(id(1)).unwrap();
-        assert!(ring.find(id(1)).is_none());
+        assert_eq!(keyring.add(key(2)), Err(KeyError::Twice(id(2))));
+        assert_eq!(keyring.use_key(id(9)), Err(KeyError::Unknown(id(9))));
+        assert_eq!(keyring.drop_key(id(1)), Err(KeyError::InUse(id(1))));
+        keyring.use_key(id(3)).unwrap();
+        assert_eq!(keyring.sealing(), Some(&key(3)));
+        assert_eq!(keyring.ids().collect::<Vec<_>>(), [id(3), id(1), id(2)]);
+        keyring.drop_key(id(1)).unwrap();
+        assert!(keyring.find(id(1)).is_none());
         for byte in 10.. {
-            if let Err(error) = ring.add(key(byte)) {
+            if let Err(error) = keyring.add(key(byte)) {
                 assert_eq!(error, KeyError::Full);
                 break;
             }
         }
-        assert_eq!(ring.ids().count(), KEYS_MAX);
+        assert_eq!(keyring.ids().count(), KEYS_MAX);
     }
 }

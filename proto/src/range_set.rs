@@ -36,8 +36,8 @@ impl RangeSet {
     /// Returns `true` if `value` is in the set.
     #[must_use]
     pub fn contains(&self, value: u64) -> bool {
-        let at = self.ranges.partition_point(|&(_, hi)| hi < value);
-        self.ranges.get(at).is_some_and(|&(lo, _)| lo <= value)
+        let index = self.ranges.partition_point(|&(_, hi)| hi < value);
+        self.ranges.get(index).is_some_and(|&(lo, _)| lo <= value)
     }
 
     /// Returns the greatest number in the set.
@@ -89,16 +89,16 @@ impl RangeSet {
     /// Returns the parts of `lo..=hi` that are not in the set, in ascending order.
     pub fn gaps(&self, lo: u64, hi: u64) -> impl Iterator<Item = (u64, u64)> + '_ {
         let mut next = (lo <= hi).then_some(lo);
-        let mut at = self.ranges.partition_point(|&(_, end)| end < lo);
+        let mut index = self.ranges.partition_point(|&(_, end)| end < lo);
         std::iter::from_fn(move || {
             loop {
                 let from = next?;
-                let range = self.ranges.get(at).filter(|&&(start, _)| start <= hi);
+                let range = self.ranges.get(index).filter(|&&(start, _)| start <= hi);
                 let Some(&(start, end)) = range else {
                     next = None;
                     return Some((from, hi));
                 };
-                at += 1;
+                index += 1;
                 next = end.checked_add(1).filter(|&n| n <= hi);
                 if start > from {
                     return Some((from, start - 1));
@@ -128,7 +128,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_a_set_of_numbers(
+        fn range_set_matches_btree_set_model(
             inserts in prop::collection::vec((1_u64..200, 0_u64..20), 0..40),
             cut in 0_u64..100,
         ) {
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn adjacent_ranges_join_the_mark() {
+    fn take_adjacent_requires_contiguous_range() {
         let mut set = RangeSet::new();
         set.insert(5, 9);
         assert_eq!(set.take_adjacent(3), None);
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_greatest_number_ends_the_walk() {
+    fn gaps_terminates_at_u64_max() {
         let set = RangeSet::new();
         assert_eq!(
             set.gaps(u64::MAX - 1, u64::MAX).collect::<Vec<_>>(),

@@ -41,7 +41,7 @@ mod tests {
     use super::Rng;
 
     #[test]
-    fn draws_stay_below_and_reach_everything() {
+    fn below_stays_in_range_and_covers_all_values() {
         let mut rng = Rng::new(1);
         let mut seen = [false; 10];
         for _ in 0..1_000 {

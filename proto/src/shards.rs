@@ -82,13 +82,13 @@ impl ShardSet {
     /// Returns the shards that are in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
-        Self(std::array::from_fn(|at| self.0[at] | other.0[at]))
+        Self(std::array::from_fn(|index| self.0[index] | other.0[index]))
     }
 
     /// Returns the shards that are in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
-        Self(std::array::from_fn(|at| self.0[at] & other.0[at]))
+        Self(std::array::from_fn(|index| self.0[index] & other.0[index]))
     }
 
     /// Returns the shards in ascending order.
@@ -126,8 +126,8 @@ impl Touched {
         if shards.is_empty() {
             return;
         }
-        if let Some(held) = self.within.get_mut(namespace) {
-            *held = held.union(shards);
+        if let Some(existing) = self.within.get_mut(namespace) {
+            *existing = existing.union(shards);
         } else if self.within.len() >= TOUCHED_NAMESPACES_MAX {
             *self = Self::everything();
         } else if !self.is_everything() {
@@ -137,8 +137,8 @@ impl Touched {
 
     /// Like [`add`](Self::add), but takes a string. An invalid name makes the set cover everything.
     pub fn add_by_name(&mut self, name: &str, shards: &ShardSet) {
-        if let Some(held) = self.within.get_mut(name) {
-            *held = held.union(shards);
+        if let Some(existing) = self.within.get_mut(name) {
+            *existing = existing.union(shards);
         } else {
             match Namespace::new(name) {
                 Ok(namespace) => self.add(&namespace, shards),
@@ -164,8 +164,8 @@ impl Touched {
         let within = self
             .within
             .iter()
-            .map(|(namespace, held)| (namespace.clone(), held.intersection(shards)))
-            .filter(|(_, held)| !held.is_empty())
+            .map(|(namespace, existing)| (namespace.clone(), existing.intersection(shards)))
+            .filter(|(_, existing)| !existing.is_empty())
             .collect();
         Self { everywhere: self.everywhere.intersection(shards), within }
     }
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_knows_the_shards_of_the_hashes_put_into_it() {
+    fn shard_set_contains_shards_of_inserted_hashes() {
         let mut set = ShardSet::NONE;
         let hashes = [0, 1 << 40, 0xff << 40, 0x80 << 40, (0x80 << 40) | 1, 1 << 48];
         for hash in hashes {
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_namespaces_mean_all_of_them() {
+    fn touched_covers_everything_beyond_namespace_limit() {
         let mut touched = Touched::default();
         for n in 0..TOUCHED_NAMESPACES_MAX {
             touched.add(&name(n), &ShardSet::ALL);
@@ -259,18 +259,18 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_a_touched_make_up_the_whole() {
+    fn touched_is_restored_by_merging_its_parts() {
         let mut low = ShardSet::NONE;
         (0..100).for_each(|shard| low.insert(shard));
         let high = ShardSet::from_words(low.words().map(|word| !word));
-        let mut some = Touched::default();
-        some.add(&name(1), &low);
-        some.add(&name(2), &ShardSet::ALL);
-        for whole in [some, Touched::everything()] {
-            let mut parts = whole.restricted_to(&low);
-            parts.merge(&whole.restricted_to(&high));
+        let mut partial = Touched::default();
+        partial.add(&name(1), &low);
+        partial.add(&name(2), &ShardSet::ALL);
+        for original in [partial, Touched::everything()] {
+            let mut parts = original.restricted_to(&low);
+            parts.merge(&original.restricted_to(&high));
             parts.check_invariants();
-            assert_eq!(parts, whole);
+            assert_eq!(parts, original);
         }
     }
 }

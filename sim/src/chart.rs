@@ -26,7 +26,7 @@ const LAYOUT: Layout = Layout {
     legend: 552.0,
 };
 /// Number of intervals on the y axis.
-const STEPS: u32 = 4;
+const Y_INTERVALS: u32 = 4;
 
 /// Renders the panels as an SVG document.
 pub(crate) fn svg(panels: &[Panel]) -> String {
@@ -51,8 +51,8 @@ fn draw(canvas: &mut Canvas<'_>, panel: &Panel) {
     let y = |value: f64| bottom - (bottom - top) * value / y_max;
 
     canvas.title(panel.title);
-    for step in 0..=STEPS {
-        let value = y_max * f64::from(step) / f64::from(STEPS);
+    for step in 0..=Y_INTERVALS {
+        let value = y_max * f64::from(step) / f64::from(Y_INTERVALS);
         canvas.y_tick(y(value), &value.to_string());
     }
     for &(peers, _) in panel.lines.iter().take(1).flat_map(|line| &line.points) {
@@ -69,16 +69,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_point_lies_within_its_panel() {
+    fn points_are_scaled_to_the_panel() {
         let line = Line { name: "packets", points: vec![(5.0, 0.0), (50.0, 7.0), (500.0, 18.4)] };
-        let picture = svg(&[Panel { title: "idle", lines: vec![line] }]);
-        assert!(picture.contains("M60.0 244.0L300.0 172.6L540.0 56.3"), "{picture}");
-        assert!(picture.contains(">20<") && picture.contains(">500<"));
-        assert!(!picture.contains("NaN") && !picture.contains("inf"));
+        let chart = svg(&[Panel { title: "idle", lines: vec![line] }]);
+        assert!(chart.contains("M60.0 244.0L300.0 172.6L540.0 56.3"), "{chart}");
+        assert!(chart.contains(">20<") && chart.contains(">500<"));
+        assert!(!chart.contains("NaN") && !chart.contains("inf"));
     }
 
     #[test]
-    fn scales_end_at_round_numbers() {
+    fn y_axis_ends_at_round_number() {
         assert_eq!([0.3, 1.0, 1.1, 18.4, 51.0].map(round_up), [0.5, 1.0, 2.0, 20.0, 100.0]);
     }
 }

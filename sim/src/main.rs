@@ -21,7 +21,7 @@ use weft::sim::campaign::{self, CampaignResults, FailedSeed, Seeds};
 use weft::sim::random_run::Plan;
 use weft::sim::{Pair, Plant};
 
-use crate::output::{BROKEN, FAILED, Format};
+use crate::output::{EXIT_CHECK_FAILED, EXIT_ERROR, Format};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -53,7 +53,7 @@ Exit codes:
 )]
 struct Args {
     #[command(subcommand)]
-    other: Option<Other>,
+    other: Option<Command>,
     #[command(flatten)]
     runs: SeedArgs,
     /// Inject the named bug into all peers, and stop when it is detected
@@ -87,7 +87,7 @@ impl SeedArgs {
     fn seeds(&self, until_failure: bool) -> anyhow::Result<Seeds> {
         let cores = || std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Seeds {
-            from: self.from.map_or_else(fresh_seed, Ok)?,
+            from: self.from.map_or_else(random_seed, Ok)?,
             count: self.seeds,
             most: self.minutes.map(|minutes| Duration::from_secs(60 * minutes)),
             threads: self.threads.unwrap_or_else(cores),
@@ -98,7 +98,7 @@ impl SeedArgs {
 
 /// Alternatives to the default random runs.
 #[derive(Debug, Subcommand)]
-enum Other {
+enum Command {
     /// Measure the cost of meshes of several sizes, idle and under load
     Scale(scale::ScaleArgs),
     /// Simulate two to four regions joined by gateways; exit 1 if an invariant is violated
@@ -168,16 +168,16 @@ fn main() -> ExitCode {
     run(&Args::parse_from(args)).unwrap_or_else(|error| {
         // A failed write to stderr cannot be reported.
         drop(writeln!(std::io::stderr(), "weft-sim: {error:#}"));
-        ExitCode::from(FAILED)
+        ExitCode::from(EXIT_ERROR)
     })
 }
 
 fn run(args: &Args) -> anyhow::Result<ExitCode> {
     match &args.other {
-        Some(Other::Scale(args)) => return scale::run(args),
-        Some(Other::Regions(args)) => return regions::run(args),
-        Some(Other::Plants) => return plants::run(),
-        Some(Other::Receive { records }) => {
+        Some(Command::Scale(args)) => return scale::run(args),
+        Some(Command::Regions(args)) => return regions::run(args),
+        Some(Command::Plants) => return plants::run(),
+        Some(Command::Receive { records }) => {
             let mut pair = Pair::new();
             for _ in 0..*records {
                 pair.publish();
@@ -188,35 +188,40 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
         None => {}
     }
     let seeds = args.runs.seeds(args.plant.is_some())?;
-    let shown = Mutex::new(Instant::now());
-    let terminal = std::io::stderr().is_terminal();
+    let last_progress = Mutex::new(Instant::now());
+    let is_terminal = std::io::stderr().is_terminal();
     let results = campaign::run(&seeds, args.plant, |results| {
-        let Ok(mut last) = shown.try_lock() else { return };
-        if terminal && last.elapsed() > Duration::from_millis(200) {
+        let Ok(mut last) = last_progress.try_lock() else { return };
+        if is_terminal && last.elapsed() > Duration::from_millis(200) {
             *last = Instant::now();
             let (runs, failed) = (results.runs, results.failed.len());
             // Progress is best-effort, and a failed write to stderr cannot be reported.
             drop(write!(std::io::stderr(), "\r{runs} of {} runs, {failed} failed", seeds.count));
         }
     });
-    if terminal {
+    if is_terminal {
         drop(writeln!(std::io::stderr(), "\r{} of {} runs{:20}", results.runs, seeds.count, ""));
     }
     if seeds.count == 1 {
-        explain(seeds.from);
+        print_plan(seeds.from);
     }
-    let planted = args.plant.map_or_else(String::new, |plant| format!(" --plant {}", plant.name()));
-    complain(&results.failed, "", &planted);
+    let plant_flag =
+        args.plant.map_or_else(String::new, |plant| format!(" --plant {}", plant.name()));
+    print_failures(&results.failed, "", &plant_flag);
     let text = match args.output {
         Format::Table => table(&results),
         Format::Json => serde_json::to_string(&Document::new(&results))? + "\n",
     };
     output::write(&text)?;
-    Ok(if results.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })
+    Ok(if results.failed.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(EXIT_CHECK_FAILED)
+    })
 }
 
 /// Returns a random seed below 2^32, which is short enough to read out or retype.
-fn fresh_seed() -> anyhow::Result<u64> {
+fn random_seed() -> anyhow::Result<u64> {
     let mut bytes = [0; 4];
     getrandom::fill(&mut bytes).map_err(|error| {
         anyhow::anyhow!("cannot generate a random seed: {error}; pass one with --from")
@@ -225,7 +230,7 @@ fn fresh_seed() -> anyhow::Result<u64> {
 }
 
 /// Prints the mesh size and fault schedule of a seed to stderr.
-fn explain(seed: u64) {
+fn print_plan(seed: u64) {
     let plan = Plan::new(seed);
     let mut text = String::new();
     let multicast = if plan.multicast { "multicast" } else { "no multicast" };
@@ -240,7 +245,7 @@ fn explain(seed: u64) {
 
 /// Prints each failed seed's findings and the command that replays it. `command` is a subcommand
 /// followed by a space, or empty.
-fn complain(failed: &[FailedSeed], command: &str, options: &str) {
+fn print_failures(failed: &[FailedSeed], command: &str, options: &str) {
     let mut text = String::new();
     for FailedSeed { seed, findings } in failed {
         for finding in findings {

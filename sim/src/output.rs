@@ -5,9 +5,9 @@ use std::io::{self, Write as _};
 use anyhow::Context as _;
 
 /// An invariant check failed.
-pub(crate) const BROKEN: u8 = 1;
+pub(crate) const EXIT_CHECK_FAILED: u8 = 1;
 /// The simulation could not start, or its output could not be written.
-pub(crate) const FAILED: u8 = 4;
+pub(crate) const EXIT_ERROR: u8 = 4;
 
 /// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -6,7 +6,7 @@ use weft::sim::campaign;
 use weft::sim::{Plant, regions};
 
 use crate::SeedArgs;
-use crate::output::{self, BROKEN};
+use crate::output::{self, EXIT_CHECK_FAILED};
 
 /// Number of seeds within which each mesh bug must be detected.
 const SEEDS: u64 = 32;
@@ -14,21 +14,22 @@ const SEEDS: u64 = 32;
 const REGION_SEEDS: u64 = 1_000;
 
 pub(crate) fn run() -> anyhow::Result<ExitCode> {
-    let first = |seeds| SeedArgs { seeds, from: Some(0), minutes: None, threads: None }.seeds(true);
+    let first_seeds =
+        |seeds| SeedArgs { seeds, from: Some(0), minutes: None, threads: None }.seeds(true);
     let mut missed = 0;
-    let mut report = |name: &str, count: u64, is_found: bool| {
-        missed += usize::from(!is_found);
-        let result = if is_found { "found" } else { "NOT FOUND" };
+    let mut report = |name: &str, count: u64, detected: bool| {
+        missed += usize::from(!detected);
+        let result = if detected { "found" } else { "NOT FOUND" };
         output::write(&format!("{name:<20} {result} within {count} seeds\n"))
     };
-    for plant in Plant::ALL.into_iter().filter(|plant| !plant.is_scripted()) {
-        let results = campaign::run(&first(SEEDS)?, Some(plant), |_| {});
-        report(plant.name(), SEEDS, !results.failed.is_empty())?;
+    for bug in Plant::ALL.into_iter().filter(|bug| !bug.is_scripted()) {
+        let results = campaign::run(&first_seeds(SEEDS)?, Some(bug), |_| {});
+        report(bug.name(), SEEDS, !results.failed.is_empty())?;
     }
-    for (name, planted) in regions::PLANTS {
-        let is_found = !first(REGION_SEEDS)?
-            .play(|seed| regions::play(seed, planted, regions::Size::Small).is_empty());
-        report(name, REGION_SEEDS, is_found)?;
+    for (name, bug) in regions::PLANTS {
+        let detected = !first_seeds(REGION_SEEDS)?
+            .play(|seed| regions::play(seed, bug, regions::Size::Small).is_empty());
+        report(name, REGION_SEEDS, detected)?;
     }
-    Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })
+    Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }

@@ -9,8 +9,8 @@ use clap::Args;
 use weft::sim::campaign::FailedSeed;
 use weft::sim::regions::{PLANTS, Planted, Size, play};
 
-use crate::output::{self, BROKEN};
-use crate::{SeedArgs, complain};
+use crate::output::{self, EXIT_CHECK_FAILED};
+use crate::{SeedArgs, print_failures};
 
 #[derive(Debug, Args)]
 pub(crate) struct RegionsArgs {
@@ -25,31 +25,31 @@ pub(crate) struct RegionsArgs {
 }
 
 fn plant(text: &str) -> Result<(&'static str, Planted), String> {
-    let named = PLANTS.into_iter().find(|(name, _)| *name == text);
-    named.ok_or_else(|| {
+    let found = PLANTS.into_iter().find(|(name, _)| *name == text);
+    found.ok_or_else(|| {
         format!("unknown bug {text:?}; expected one of {}", PLANTS.map(|(name, _)| name).join(", "))
     })
 }
 
 pub(crate) fn run(args: &RegionsArgs) -> anyhow::Result<ExitCode> {
     let seeds = args.runs.seeds(args.plant.is_some())?;
-    let (name, planted) = args.plant.unwrap_or_default();
-    let (played, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
+    let (name, bug) = args.plant.unwrap_or_default();
+    let (completed, failed) = (AtomicU64::new(0), Mutex::new(Vec::new()));
     seeds.play(|seed| {
-        let findings = play(seed, planted, if args.small { Size::Small } else { Size::Whole });
-        played.fetch_add(1, Relaxed);
-        let is_well = findings.is_empty();
-        if !is_well {
+        let findings = play(seed, bug, if args.small { Size::Small } else { Size::Whole });
+        completed.fetch_add(1, Relaxed);
+        let passed = findings.is_empty();
+        if !passed {
             let mut failed = failed.lock().unwrap_or_else(PoisonError::into_inner);
             failed.push(FailedSeed { seed, findings });
         }
-        is_well
+        passed
     });
     let mut failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
     failed.sort_by_key(|failed| failed.seed);
     let options = if name.is_empty() { String::new() } else { format!(" --plant {name}") };
-    complain(&failed, if args.small { "regions --small " } else { "regions " }, &options);
-    let played = played.into_inner();
-    output::write(&format!("{played} multi-region runs, {} failed\n", failed.len()))?;
-    Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })
+    print_failures(&failed, if args.small { "regions --small " } else { "regions " }, &options);
+    let completed = completed.into_inner();
+    output::write(&format!("{completed} multi-region runs, {} failed\n", failed.len()))?;
+    Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }

@@ -16,12 +16,12 @@ use weft::sim::scale::{self, Idle, Kinds, Loaded};
 use weft_proto::event::Purpose;
 
 use crate::chart::{Line, Panel, svg};
-use crate::output::{self, BROKEN, Format};
+use crate::output::{self, EXIT_CHECK_FAILED, Format};
 
 /// Minimum fraction of deliveries that must succeed without repair.
-const FIRST_TRY_LEAST: f64 = 0.999;
+const FIRST_TRY_MIN: f64 = 0.999;
 /// Maximum packets per peer and batch.
-const PACKETS_MOST: f64 = 2.2;
+const PACKETS_MAX: f64 = 2.2;
 
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArgs {
@@ -109,16 +109,20 @@ pub(crate) fn run(args: &ScaleArgs) -> anyhow::Result<ExitCode> {
         Format::Json => serde_json::to_string(&document(args.seed, &idle, loaded.as_ref()))? + "\n",
     };
     output::write(&text)?;
-    let holds = |loaded: &Loaded| {
-        loaded.complete && loaded.first_try >= FIRST_TRY_LEAST && loaded.packets <= PACKETS_MOST
+    let meets_targets = |loaded: &Loaded| {
+        loaded.complete && loaded.first_try >= FIRST_TRY_MIN && loaded.packets <= PACKETS_MAX
     };
-    Ok(if loaded.as_ref().is_none_or(holds) { ExitCode::SUCCESS } else { ExitCode::from(BROKEN) })
+    Ok(if loaded.as_ref().is_none_or(meets_targets) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::from(EXIT_CHECK_FAILED)
+    })
 }
 
 /// Measures the sizes in parallel, one per core. The largest takes longest, so it starts first.
 fn measure(sizes: &[usize], seed: u64) -> Vec<Idle> {
-    let (left, rows) = (Mutex::new(sizes.to_vec()), Mutex::new(Vec::new()));
-    let next = || left.lock().unwrap_or_else(PoisonError::into_inner).pop();
+    let (pending, rows) = (Mutex::new(sizes.to_vec()), Mutex::new(Vec::new()));
+    let next = || pending.lock().unwrap_or_else(PoisonError::into_inner).pop();
     let work = || {
         while let Some(size) = next() {
             let row = scale::idle(size, seed);
@@ -182,7 +186,7 @@ fn table(idle: &[Idle], loaded: Option<&Loaded>) -> String {
             text,
             "{:>5} {:>4} {:>8.1} {:>9.0} {:>8.1} {:>8} {:>6} {p50:>6.2} s {p99:>6.2} s {first:>8.2} s {all:>5.2} s",
             row.peers,
-            key(row.sealed),
+            yes_no(row.sealed),
             row.packets,
             row.bytes,
             row.steps,
@@ -197,8 +201,8 @@ fn table(idle: &[Idle], loaded: Option<&Loaded>) -> String {
     text
 }
 
-const fn key(sealed: bool) -> &'static str {
-    if sealed { "yes" } else { "no" }
+const fn yes_no(value: bool) -> &'static str {
+    if value { "yes" } else { "no" }
 }
 
 fn write_loaded(row: &Loaded, text: &mut String) {
@@ -212,7 +216,7 @@ fn write_loaded(row: &Loaded, text: &mut String) {
          all batches delivered     {:>10}\n\
          other packets per second  {:>10.1}",
         row.peers,
-        key(row.sealed),
+        yes_no(row.sealed),
         row.batches,
         row.first_try * 100.0,
         row.packets,
@@ -226,9 +230,9 @@ fn write_loaded(row: &Loaded, text: &mut String) {
 }
 
 fn panels(idle: &[Idle]) -> Vec<Panel> {
-    let line = |name, of: &dyn Fn(&Idle) -> f64| Line {
+    let line = |name, metric: &dyn Fn(&Idle) -> f64| Line {
         name,
-        points: idle.iter().map(|row| (row.peers as f64, of(row))).collect(),
+        points: idle.iter().map(|row| (row.peers as f64, metric(row))).collect(),
     };
     vec![
         Panel {

@@ -12,13 +12,13 @@ thread_local! {
 }
 
 /// The system allocator with a per-thread allocation counter.
-struct Counting;
+struct CountingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 // SAFETY: every call is forwarded to the system allocator, and counting does not allocate.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // The counter may be unavailable while a thread exits. Those allocations do not matter.
         let _ = ALLOCATIONS.try_with(|count| count.set(count.get() + 1));
@@ -26,9 +26,9 @@ unsafe impl GlobalAlloc for Counting {
         unsafe { System.alloc(layout) }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
         // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
-        unsafe { System.dealloc(at, layout) }
+        unsafe { System.dealloc(ptr, layout) }
     }
 }
 
@@ -36,10 +36,10 @@ unsafe impl GlobalAlloc for Counting {
 const RECORDS: usize = 1_000;
 /// Maximum event loop iterations that may allocate because other work is due: a confirmation, a
 /// digest, a probe, or the handover of removed cache entries.
-const OTHER_TURNS_MAX: usize = 120;
+const ALLOCATING_ITERATIONS_MAX: usize = 120;
 
 #[test]
-fn a_lone_record_costs_its_receiver_no_allocation() {
+fn receiving_single_record_does_not_allocate() {
     let mut pair = Pair::new();
     let cached = pair.cached();
     let mut allocating = 0;
@@ -50,5 +50,8 @@ fn a_lone_record_costs_its_receiver_no_allocation() {
         allocating += usize::from(ALLOCATIONS.get() > before);
         assert_eq!(pair.cached(), cached, "record should have been applied");
     }
-    assert!(allocating <= OTHER_TURNS_MAX, "{allocating} of {RECORDS} iterations allocated");
+    assert!(
+        allocating <= ALLOCATING_ITERATIONS_MAX,
+        "{allocating} of {RECORDS} iterations allocated"
+    );
 }

@@ -50,7 +50,7 @@ impl<V> Load<V> {
     #[doc(alias("revalidate", "not_modified"))]
     #[must_use]
     pub fn unchanged(self) -> Option<Answer<V>> {
-        self.stale.map(|(value, tags)| Answer { value, kept: Kept::Tagged(tags, None) })
+        self.stale.map(|(value, tags)| Answer { value, mode: FillMode::Renewed(tags, None) })
     }
 }
 
@@ -60,78 +60,78 @@ impl<V> Load<V> {
 #[derive(Clone, Debug)]
 pub struct Answer<V> {
     pub(crate) value: V,
-    pub(crate) kept: Kept,
+    pub(crate) mode: FillMode,
 }
 
 impl<V> Answer<V> {
     /// Creates an answer with its own time to live, tags or leases.
     pub const fn with_options(value: V, options: EntryOptions) -> Self {
-        Self { value, kept: Kept::As(options) }
+        Self { value, mode: FillMode::Options(options) }
     }
 
     /// Sets the time to live of the value, unless the answer already has one.
     #[must_use]
     pub fn ttl(self, ttl: Duration) -> Self {
-        Self { kept: self.kept.or_ttl(ttl), ..self }
+        Self { mode: self.mode.or_ttl(ttl), ..self }
     }
 
     /// Converts the answer to the result type of a single-flight load.
-    pub(crate) fn brought(self) -> Brought<V, Kept> {
-        Brought { value: self.value, options: self.kept }
+    pub(crate) fn into_load_result(self) -> Brought<V, FillMode> {
+        Brought { value: self.value, options: self.mode }
     }
 
     /// Creates an answer that is returned to the waiting callers but not cached.
     pub const fn not_stored(value: V) -> Self {
-        Self { value, kept: Kept::Not }
+        Self { value, mode: FillMode::Uncached }
     }
 }
 
 impl<V> From<V> for Answer<V> {
     fn from(value: V) -> Self {
-        Self { value, kept: Kept::default() }
+        Self { value, mode: FillMode::default() }
     }
 }
 
 /// How a loaded value is stored.
 #[derive(Clone, Debug)]
-pub(crate) enum Kept {
+pub(crate) enum FillMode {
     /// Stored with the given options.
-    As(EntryOptions),
+    Options(EntryOptions),
     /// Stored with the tags of the value that it renews, and an optional time to live.
-    Tagged(Box<[u32]>, Option<Duration>),
+    Renewed(Box<[u32]>, Option<Duration>),
     /// Received from another peer, with its tags and remaining time to live. That peer's load began
     /// `age` before the local one.
-    Given { tags: Box<[u32]>, ttl: Option<Duration>, before: Duration },
+    Remote { tags: Box<[u32]>, ttl: Option<Duration>, age: Duration },
     /// Loaded by another peer that did not store it. It is not stored here either.
-    GivenAlone,
+    RemoteUncached,
     /// Returned to the waiting callers without being stored.
-    Not,
+    Uncached,
 }
 
-impl Kept {
+impl FillMode {
     /// Sets the time to live of a locally loaded value, unless it already has one.
     pub(crate) fn or_ttl(self, ttl: Duration) -> Self {
         match self {
-            Self::As(options) => Self::As(options.or_ttl(ttl)),
-            Self::Tagged(tags, own) => Self::Tagged(tags, own.or(Some(ttl))),
-            Self::Given { .. } | Self::GivenAlone | Self::Not => self,
+            Self::Options(options) => Self::Options(options.or_ttl(ttl)),
+            Self::Renewed(tags, existing) => Self::Renewed(tags, existing.or(Some(ttl))),
+            Self::Remote { .. } | Self::RemoteUncached | Self::Uncached => self,
         }
     }
 
     /// Returns `true` if the value has, or may have, tags.
     pub(super) fn has_tags(&self) -> bool {
         match self {
-            Self::As(options) => options.has_tags(),
-            Self::Tagged(tags, _) | Self::Given { tags, .. } => !tags.is_empty(),
+            Self::Options(options) => options.has_tags(),
+            Self::Renewed(tags, _) | Self::Remote { tags, .. } => !tags.is_empty(),
             // The other peer did not send the tags.
-            Self::GivenAlone => true,
-            Self::Not => false,
+            Self::RemoteUncached => true,
+            Self::Uncached => false,
         }
     }
 }
 
-impl Default for Kept {
+impl Default for FillMode {
     fn default() -> Self {
-        Self::As(EntryOptions::new())
+        Self::Options(EntryOptions::new())
     }
 }

@@ -11,9 +11,9 @@ use weft_proto::time::unslewed;
 use super::Shared;
 use super::config::{Config, Reopened, ReplicaConfig};
 use super::handle::Cache;
-use super::push::{Pushes, Versioned};
+use super::push::{PushState, Versioned};
 use crate::publish::Publisher;
-use crate::registry::{Registry, Space};
+use crate::registry::{NamespaceRef, Registry};
 use crate::types::{CacheError, Codec, Policy, Rules};
 
 /// Configures and creates a [`Cache`].
@@ -40,7 +40,7 @@ pub struct CacheBuilder<V> {
     /// The horizon for the staleness bound, if it is not the mesh's.
     horizon: Option<Arc<Horizon>>,
     is_local: bool,
-    pushes: Option<Pushes<V>>,
+    pushes: Option<PushState<V>>,
     registry: Arc<Registry>,
     publisher: Publisher,
 }
@@ -258,14 +258,14 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Injects a bug: granting a lease again revives the entries that were attached to it before it
     /// ended.
     #[cfg(feature = "planted")]
-    pub(crate) const fn leases_revive(mut self) -> Self {
+    pub(crate) const fn inject_lease_revival(mut self) -> Self {
         self.settings.leases_revive = true;
         self
     }
 
     /// Injects a bug: a pushed value also replaces newer versions.
     #[cfg(feature = "planted")]
-    pub(crate) const fn pushes_blind(mut self) -> Self {
+    pub(crate) const fn inject_unversioned_push(mut self) -> Self {
         self.settings.pushes_blind = true;
         self
     }
@@ -297,7 +297,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// fails if the value type or a setting differs; see [`CacheError::SettingMismatch`].
     pub fn build(self) -> Result<Cache<V>, CacheError> {
         let Self { mut settings, config, registry, mut publisher, is_local, pushes, .. } = self;
-        let space = Space::new(&self.namespace, config.full_keys == Some(true), is_local)?;
+        let namespace =
+            NamespaceRef::new(&self.namespace, config.full_keys == Some(true), is_local)?;
         let capacity = config.capacity.unwrap_or(settings.capacity);
         settings.capacity = capacity;
         (settings.ttl, settings.idle, settings.growth) = (config.ttl, config.idle, config.growth);
@@ -315,8 +316,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         }
         // Validate the policies before creating anything.
         Rules::default().set(config.policies.clone(), config.max_staleness.is_some(), |_, _| {})?;
-        let shows_stale = settings.keeps_stale || settings.grace.is_some();
-        if shows_stale && config.max_staleness.is_some() {
+        let serves_stale = settings.keeps_stale || settings.grace.is_some();
+        if serves_stale && config.max_staleness.is_some() {
             return Err(CacheError::StaleAndBounded);
         }
         let mut horizon = self.horizon.unwrap_or_else(|| Arc::clone(registry.horizon()));
@@ -329,26 +330,27 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
             // Saturates at 584 years, which is effectively unbounded.
             (u64::try_from(unslewed(max).as_nanos()).unwrap_or(u64::MAX), horizon)
         });
-        settings.restores = !is_local && registry.resumption().is_wanted();
-        let housekeepers = Arc::downgrade(&registry);
+        settings.restores = !is_local && registry.resumption().is_enabled();
+        let weak_registry = Arc::downgrade(&registry);
         settings.wake = Some(Arc::new(move || {
-            if let Some(registry) = housekeepers.upgrade() {
+            if let Some(registry) = weak_registry.upgrade() {
                 registry.wake_housekeeper();
             }
         }));
-        let own = Arc::clone(&registry);
-        let make = |space| {
+        let shared_registry = Arc::clone(&registry);
+        let create = |namespace| {
             let effective = config.clone().with_defaults(capacity);
-            let shared = Shared::new(settings, space, own, publisher, pushes, effective)?;
+            let shared =
+                Shared::new(settings, namespace, shared_registry, publisher, pushes, effective)?;
             shared
                 .set_policies(config.policies.clone())
                 .expect("invariant: the policies were validated above");
             Ok(shared)
         };
-        let cache = Cache::new(registry.cache(space, type_name::<V>(), make)?);
+        let cache = Cache::new(registry.cache(namespace, type_name::<V>(), create)?);
         let shared = &cache.shared;
         shared.config.check(Reopened(&self.namespace), &config, &shared.rules)?;
-        shared.registered.get_or_init(|| registry.time().now().as_nanos());
+        shared.registered_at.get_or_init(|| registry.time().now().as_nanos());
         registry.wake_housekeeper();
         Ok(cache)
     }
@@ -407,7 +409,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<Versioned<V>> {
         self.settings.version_of = Some(|value| value.version);
         self.settings.is_foreign = is_foreign::<V>();
         self.config.push = Some(codec.name().to_owned());
-        self.pushes = Some(Pushes::new(codec));
+        self.pushes = Some(PushState::new(codec));
         self
     }
 }

@@ -8,7 +8,7 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::types::{CacheError, Named, Rules};
+use crate::types::{CacheError, PolicyList, Rules};
 
 /// The comparable settings of a cache. `None` means unset.
 #[derive(Clone, Debug, Default)]
@@ -29,7 +29,7 @@ pub(crate) struct Config {
     pub(super) full_keys: Option<bool>,
     /// The name of the codec for pushed values.
     pub(super) push: Option<String>,
-    pub(super) policies: Named,
+    pub(super) policies: PolicyList,
     /// Set if the cache holds the decoded values of a replicated namespace.
     pub(super) replica: Option<ReplicaConfig>,
 }

@@ -13,8 +13,8 @@ use weft_proto::wire::note::Note;
 
 use super::handle::Cache;
 use super::write::Written;
-use crate::publish::{Call, EntryOptions, Outgoing, Place, Portion, Publishing, Room};
-use crate::registry::OwnChange;
+use crate::publish::{Call, EntryOptions, Outgoing, Portion, Publishing, Room, WriteSlot};
+use crate::registry::OwnedChangeGuard;
 use crate::trace;
 use crate::types::{GroupKey, PublishError, check_key};
 
@@ -85,13 +85,13 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginGroupWrite<
         if !shared.store.is_here() {
             return Err(PublishError::Closed);
         }
-        let place = shared.publisher.try_begin(keys.len())?;
+        let slot = shared.publisher.try_begin(keys.len())?;
         let (cache, ticket) = (self.cache.clone(), shared.store.begin_fill());
-        Ok(GroupWrite { cache, keys, ticket, place, open: true, note: trace::note() })
+        Ok(GroupWrite { cache, keys, ticket, slot, is_open: true, annotation: trace::note() })
     }
 
     fn room(&self) -> Option<Room> {
-        self.cache.shared.publisher.room()
+        self.cache.shared.publisher.wait_for_capacity()
     }
 }
 
@@ -125,10 +125,10 @@ pub struct GroupWrite<V: Clone + Send + Sync + 'static> {
     keys: Vec<GroupKey>,
     ticket: Ticket,
     /// The reserved publish queue slots. `None` in a standalone mesh and for a local cache.
-    place: Option<Place>,
+    slot: Option<WriteSlot>,
     /// Whether the write has yet to be completed or cancelled.
-    open: bool,
-    note: Option<Arc<Note>>,
+    is_open: bool,
+    annotation: Option<Arc<Note>>,
 }
 
 impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
@@ -147,16 +147,16 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         values: impl IntoIterator<Item = Option<V>>,
         options: &EntryOptions,
     ) -> Written {
-        let changing = OwnChange::begin(&self.cache.shared);
+        let change_guard = OwnedChangeGuard::begin(&self.cache.shared);
         let Self { cache, keys, ticket, .. } = &self;
         let store = &cache.shared.store;
         let mut values = values.into_iter();
         let next = |_: &GroupKey| values.next().flatten().map(|value| store.hold(value));
         let held: Vec<Option<Held<V>>> = keys.iter().map(next).collect();
         if cache.shared.rejects_values() {
-            self.remove();
+            self.remove_keys();
             let published = self.publish();
-            drop(changing);
+            drop(change_guard);
             // Drop the write first: the values' destructors must run last.
             drop(self);
             return if published { Written::Clogged } else { Written::Unpublished };
@@ -167,7 +167,7 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         });
         let store_all = |meta: EntryMeta<'_>| store.write_all(*ticket, changes.collect(), meta);
         let lease = |name: &[u8]| store.lease_tag(name, *ticket);
-        let written = Written::from(options.hashed(&cache.shared.publisher, lease, store_all));
+        let written = Written::from(options.with_meta(&cache.shared.publisher, lease, store_all));
         if self.publish() { written } else { Written::Unpublished }
     }
 
@@ -175,10 +175,10 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
     ///
     /// Call this only if the source has not changed and will not. If in doubt, drop the write.
     pub fn cancel(mut self) {
-        self.open = false;
+        self.is_open = false;
     }
 
-    fn remove(&self) {
+    fn remove_keys(&self) {
         let hashes: Vec<u64> = self.keys.iter().map(|(hash, _)| hash.0).collect();
         self.cache.shared.store.remove_all(&hashes);
     }
@@ -188,15 +188,18 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
     /// If that fails, removes all keys and returns `false`, because the cache would not receive
     /// later invalidations either.
     fn publish(&mut self) -> bool {
-        self.open = false;
-        let Some(place) = self.place.take() else { return true };
-        let record = self.cache.shared.space.group_record(&self.keys);
+        self.is_open = false;
+        let Some(slot) = self.slot.take() else { return true };
+        let record = self.cache.shared.namespace.group_record(&self.keys);
         let keys = self.keys.iter().map(|(_, key)| &key[..]);
-        let note =
-            self.cache.registry().scopes.for_keys(self.cache.namespace(), keys, self.note.take());
-        let published = place.push(Outgoing { note, ..record });
+        let annotation = self.cache.registry().scopes.for_keys(
+            self.cache.namespace(),
+            keys,
+            self.annotation.take(),
+        );
+        let published = slot.push(Outgoing { note: annotation, ..record });
         if !published {
-            self.remove();
+            self.remove_keys();
         }
         published
     }
@@ -204,9 +207,9 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
 
 impl<V: Clone + Send + Sync + 'static> Drop for GroupWrite<V> {
     fn drop(&mut self) {
-        if self.open {
-            let _changing = OwnChange::begin(&self.cache.shared);
-            self.remove();
+        if self.is_open {
+            let _change_guard = OwnedChangeGuard::begin(&self.cache.shared);
+            self.remove_keys();
             self.publish();
         }
     }

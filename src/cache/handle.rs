@@ -20,11 +20,11 @@ use weft_proto::wire::push::PushRecord;
 
 use super::Shared;
 use super::config::Config;
-use super::push::Pushes;
+use super::push::PushState;
 use super::reservation::{Reservation, Reservations};
-use crate::ops::{Invalidate, Lease, Named, Target};
+use crate::ops::{Invalidate, Lease, NamespaceOrCache, Target};
 use crate::publish::Publisher;
-use crate::registry::{AnyCache, Invalidation, Registry, Space};
+use crate::registry::{AnyCache, Invalidation, NamespaceRef, Registry};
 use crate::types::{Figure, Rules, check_key};
 
 /// A concurrent in-memory cache that stays coherent with the caches of the same name on other
@@ -305,14 +305,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// The metrics appear with the cache's own in [`Mesh::metrics`](crate::Mesh::metrics). This is
     /// meant for libraries that build on a cache. Each call replaces the previous callback.
     #[doc(alias = "register_metrics")]
-    pub fn show_figures(&self, figures: impl Fn() -> Vec<Figure> + Send + Sync + 'static) {
-        self.shared.figures.store(Some(Arc::new(Box::new(figures))));
+    pub fn show_figures(&self, callback: impl Fn() -> Vec<Figure> + Send + Sync + 'static) {
+        self.shared.custom_metrics.store(Some(Arc::new(Box::new(callback))));
     }
 
     /// Returns the name of the cache's namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {
-        self.shared.space.name.as_str()
+        self.shared.namespace.name.as_str()
     }
 
     /// Returns a number that is equal for all live handles of one cache, and only for those.
@@ -323,12 +323,12 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     }
 
     pub(crate) fn name(&self) -> &Namespace {
-        &self.shared.space.name
+        &self.shared.namespace.name
     }
 
     fn target(&self) -> Target<'_> {
-        let Shared { publisher, registry, space, .. } = &*self.shared;
-        Target { publisher, registry, space: Named::Cache(&*self.shared, space) }
+        let Shared { publisher, registry, namespace, .. } = &*self.shared;
+        Target { publisher, registry, namespace: NamespaceOrCache::Cache(&*self.shared, namespace) }
     }
 
     pub(crate) fn registry(&self) -> &Registry {
@@ -350,14 +350,14 @@ impl<V: Clone + Send + Sync + 'static> Clone for Cache<V> {
 
 impl<V: Clone + Send + Sync + 'static> Drop for Cache<V> {
     fn drop(&mut self) {
-        self.shared.leave();
+        self.shared.on_handle_drop();
     }
 }
 
 impl<V: Clone + Send + Sync + 'static> fmt::Debug for Cache<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Cache")
-            .field("namespace", &self.shared.space.name)
+            .field("namespace", &self.shared.namespace.name)
             .field("stats", &self.stats())
             .finish_non_exhaustive()
     }
@@ -366,18 +366,18 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Cache<V> {
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
     pub(super) fn new(
         settings: Settings<V>,
-        space: Space,
+        namespace: NamespaceRef,
         registry: Arc<Registry>,
         mut publisher: Publisher,
-        pushes: Option<Pushes<V>>,
+        pushes: Option<PushState<V>>,
         config: Config,
     ) -> Result<Self, NoMemory> {
         let rules = Arc::<Rules>::default();
-        let of = Arc::clone(&rules);
-        let policy_of = Some(Arc::new(move |key: &[u8]| of.key_policy(key)) as _);
+        let store_rules = Arc::clone(&rules);
+        let policy_of = Some(Arc::new(move |key: &[u8]| store_rules.key_policy(key)) as _);
         let store = Store::new(Settings { policy_of, ..settings })?;
         let (handles, flights) = (AtomicUsize::new(1), Flights::default());
-        let (registered, figures) = (OnceLock::new(), ArcSwapOption::empty());
+        let (registered_at, custom_metrics) = (OnceLock::new(), ArcSwapOption::empty());
         Ok(Self {
             store,
             handles,
@@ -385,21 +385,21 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             config,
             loader: Mutex::default(),
             flights,
-            space,
+            namespace,
             registry,
             publisher,
             pushes,
             rules,
-            registered,
-            loads_once: AtomicBool::new(false),
-            changing: AtomicUsize::new(0),
-            dropped_alone: AtomicU64::new(0),
-            figures,
+            registered_at,
+            shares_loads: AtomicBool::new(false),
+            unqueued_changes: AtomicUsize::new(0),
+            unshared_invalidation_at: AtomicU64::new(0),
+            custom_metrics,
         })
     }
 
     /// Releases one handle's share of the cache.
-    pub(super) fn leave(self: &Arc<Self>) {
+    pub(super) fn on_handle_drop(self: &Arc<Self>) {
         self.drop_handle();
         if !self.store.is_here() {
             // In a forked child the state may be partially updated, so leak it instead of running
@@ -412,7 +412,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     ///
     /// Check this after taking a fence ticket and before storing a value. See [`Registry::stop`].
     pub(super) fn is_stopped(&self) -> bool {
-        !self.space.is_local && self.registry.is_stopped()
+        !self.namespace.is_local && self.registry.is_stopped()
     }
 
     /// Returns `true` if no value may be stored now.
@@ -473,23 +473,23 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     }
 
     fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>) {
-        self.take_push(hash, push);
+        self.apply_push(hash, push);
     }
 
     fn begin_change(&self) -> bool {
-        let counts = self.loads_once.load(Relaxed);
-        if counts {
-            self.changing.fetch_add(1, SeqCst); // Pairs with the load in `RemoteLoader::fetch`.
+        let is_counted = self.shares_loads.load(Relaxed);
+        if is_counted {
+            self.unqueued_changes.fetch_add(1, SeqCst); // Pairs with the load in `RemoteLoader::fetch`.
         }
-        counts
+        is_counted
     }
 
     fn end_change(&self) {
-        self.changing.fetch_sub(1, SeqCst);
+        self.unqueued_changes.fetch_sub(1, SeqCst);
     }
 
-    fn drops_alone(&self) {
-        self.dropped_alone.fetch_max(self.registry.time().now().as_nanos(), Relaxed);
+    fn mark_local_invalidation(&self) {
+        self.unshared_invalidation_at.fetch_max(self.registry.time().now().as_nanos(), Relaxed);
     }
 
     fn keep_lease(
@@ -505,12 +505,12 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     }
 
     fn publishes(&self, key: &[u8]) -> bool {
-        !self.keeps_to_itself(key)
+        !self.is_local_key(key)
     }
 
     fn add_handle(&self) -> bool {
-        let more = |handles| (handles > 0).then_some(handles + 1);
-        self.handles.fetch_update(Relaxed, Relaxed, more).is_ok()
+        let increment = |handles| (handles > 0).then_some(handles + 1);
+        self.handles.fetch_update(Relaxed, Relaxed, increment).is_ok()
     }
 
     fn drop_handle(&self) {
@@ -528,8 +528,8 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
         self.store.stats()
     }
 
-    fn figures(&self) -> Vec<Figure> {
-        self.figures.load_full().map(|figures| figures()).unwrap_or_default()
+    fn custom_metrics(&self) -> Vec<Figure> {
+        self.custom_metrics.load_full().map(|figures| figures()).unwrap_or_default()
     }
 
     fn value_type(&self) -> &'static str {
@@ -537,7 +537,7 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     }
 
     fn is_local(&self) -> bool {
-        self.space.is_local
+        self.namespace.is_local
     }
 }
 
@@ -546,6 +546,6 @@ impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
         self.store.retire();
         // The codec's destructor is application code, and this may be the event loop's thread.
         self.pushes.take().into_iter().for_each(drop_later);
-        self.registry.forget(&self.space.name);
+        self.registry.unregister(&self.namespace.name);
     }
 }

@@ -8,7 +8,7 @@ use weft_cache::{EntryMeta, Store, Ticket};
 use weft_proto::id::KeyHash;
 
 use super::Shared;
-use super::answer::{Answer, Kept, Load};
+use super::answer::{Answer, FillMode, Load};
 use super::handle::Cache;
 use crate::types::{LoadError, check_key};
 
@@ -126,9 +126,10 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
             return Ok(found);
         }
-        let (of, owner): (Box<[u8]>, _) = (key.into(), Arc::clone(shared));
+        let (owned_key, owner): (Box<[u8]>, _) = (key.into(), Arc::clone(shared));
         // Look up the stale value only after the load has begun, so that the fence covers it.
-        let load = move || loader(load_of(&owner, hash, &of)).map_ok(Answer::brought);
+        let load =
+            move || loader(load_request(&owner, hash, &owned_key)).map_ok(Answer::into_load_result);
         Ok(flight::load(shared, hash, key, load).await?)
     }
 }
@@ -221,7 +222,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 
 impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
     type Value = V;
-    type Options = Kept;
+    type Options = FillMode;
 
     fn store(&self) -> &Store<V> {
         &self.store
@@ -231,30 +232,30 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         &self.flights
     }
 
-    fn fill(&self, began: Ticket, hash: KeyHash, key: &[u8], value: &V, kept: Kept) -> bool {
+    fn fill(&self, ticket: Ticket, hash: KeyHash, key: &[u8], value: &V, mode: FillMode) -> bool {
         // A value from another peer may predate the load, and so be too stale for callers that
         // joined late.
-        let is_older = matches!(&kept, Kept::Given { before, .. } if !before.is_zero());
-        let is_unsure = kept.has_tags() || is_older && self.store.is_bounded();
+        let predates_load = matches!(&mode, FillMode::Remote { age, .. } if !age.is_zero());
+        let needs_validation = mode.has_tags() || predates_load && self.store.is_bounded();
         if self.rejects_values() {
-            return is_unsure;
+            return needs_validation;
         }
-        let (value, mut began) = (value.clone(), began);
-        if let Kept::Given { before, .. } = &kept {
-            began = began.earlier(*before);
+        let (value, mut ticket) = (value.clone(), ticket);
+        if let FillMode::Remote { age, .. } = &mode {
+            ticket = ticket.earlier(*age);
         }
-        let store = |meta: EntryMeta<'_>| self.store.fill(began, hash, key, value, meta);
-        let lease = |name: &[u8]| self.store.lease_tag(name, began);
+        let store = |meta: EntryMeta<'_>| self.store.fill(ticket, hash, key, value, meta);
+        let lease = |name: &[u8]| self.store.lease_tag(name, ticket);
         // A rejected fill is not an error: the waiting callers still receive the value.
-        let _ = match kept {
-            Kept::Not => return false,
-            Kept::GivenAlone => return true,
-            Kept::As(options) => options.hashed(&self.publisher, lease, store),
-            Kept::Tagged(tags, ttl) | Kept::Given { tags, ttl, .. } => {
+        let _ = match mode {
+            FillMode::Uncached => return false,
+            FillMode::RemoteUncached => return true,
+            FillMode::Options(options) => options.with_meta(&self.publisher, lease, store),
+            FillMode::Renewed(tags, ttl) | FillMode::Remote { tags, ttl, .. } => {
                 store(EntryMeta { tags: &tags, ttl, refused: None })
             }
         };
-        is_unsure
+        needs_validation
     }
 }
 
@@ -269,13 +270,13 @@ impl<E> From<LoadFailure<E>> for LoadError<E> {
 }
 
 /// Creates the loader's request for `key`, including the cached value if there is one.
-pub(crate) fn load_of<V: Clone + Send + Sync + 'static>(
+pub(crate) fn load_request<V: Clone + Send + Sync + 'static>(
     shared: &Shared<V>,
     hash: KeyHash,
     key: &[u8],
 ) -> Load<V> {
-    let here = shared
+    let cached = shared
         .store
         .peek_stale(hash, key, |entry, _| (entry.value().clone(), Box::from(entry.tags())));
-    Load::new(key, here)
+    Load::new(key, cached)
 }

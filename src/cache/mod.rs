@@ -20,13 +20,13 @@ mod transaction;
 mod warm_restart;
 mod write;
 
-pub(crate) use self::answer::Kept;
+pub(crate) use self::answer::FillMode;
 pub use self::answer::{Answer, Load};
 pub use self::builder::CacheBuilder;
 pub(crate) use self::config::{Reopened, ReplicaConfig};
 pub use self::group::{BeginGroupWrite, GroupWrite};
 pub use self::handle::Cache;
-pub(crate) use self::load::load_of;
+pub(crate) use self::load::load_request;
 pub use self::load::{Loaded, Stale};
 pub use self::push::Versioned;
 pub use self::reservation::{Reservation, Reservations};
@@ -46,9 +46,9 @@ use weft_cache::Store;
 use weft_cache::flight::Flights;
 
 use self::config::Config;
-use self::push::Pushes;
+use self::push::PushState;
 use crate::publish::{Membership, Publisher};
-use crate::registry::{Registry, Space};
+use crate::registry::{NamespaceRef, Registry};
 use crate::types::{Figure, Rules};
 
 /// The state shared by all handles of one cache.
@@ -64,25 +64,25 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     /// The state shared by the namespace's loading caches, while there are any.
     pub(crate) loader: Mutex<Option<Weak<dyn Any + Send + Sync>>>,
     pub(crate) flights: Flights<V>,
-    pub(crate) space: Space,
+    pub(crate) namespace: NamespaceRef,
     registry: Arc<Registry>,
     publisher: Publisher,
     /// Set if written values are pushed along with their invalidations.
-    pushes: Option<Pushes<V>>,
+    pushes: Option<PushState<V>>,
     /// The per-key policies, shared with the table.
     pub(crate) rules: Arc<Rules>,
     /// A time by which the cache was in the registry, in nanoseconds since system boot.
-    registered: OnceLock<u64>,
+    registered_at: OnceLock<u64>,
     /// Whether the cache uses cluster-wide single-flight (`once_per_cluster`).
-    pub(crate) loads_once: AtomicBool,
+    pub(crate) shares_loads: AtomicBool,
     /// The number of changes that have been applied locally but not yet queued for publishing.
     /// Counted only if `shares_loads` is set.
-    pub(crate) changing: AtomicUsize,
+    pub(crate) unqueued_changes: AtomicUsize,
     /// When the cache last applied an invalidation that other peers may not have applied, in
     /// nanoseconds since system boot, or 0 if it never has.
-    pub(crate) dropped_alone: AtomicU64,
+    pub(crate) unshared_invalidation_at: AtomicU64,
     /// The callback that reports custom metrics alongside the cache's own.
-    figures: ArcSwapOption<Figures>,
+    custom_metrics: ArcSwapOption<MetricsCallback>,
 }
 
-type Figures = Box<dyn Fn() -> Vec<Figure> + Send + Sync>;
+type MetricsCallback = Box<dyn Fn() -> Vec<Figure> + Send + Sync>;

@@ -4,7 +4,7 @@ use weft_cache::Times;
 
 use super::Shared;
 use super::handle::Cache;
-use crate::types::{Named, Policy, PolicyError};
+use crate::types::{Policy, PolicyError, PolicyList};
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Replaces all of the cache's policies.
@@ -26,14 +26,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
-    pub(crate) fn set_policies(&self, policies: Named) -> Result<(), PolicyError> {
-        let set = |number, times: &Times| self.store.set_times(number, times);
+    pub(crate) fn set_policies(&self, policies: PolicyList) -> Result<(), PolicyError> {
+        let set = |index, times: &Times| self.store.set_times(index, times);
         self.rules.set(policies, self.store.is_bounded(), set)
     }
 
     /// Returns `true` if `key` has a local policy, so that single-key writes of it are not
     /// published.
-    pub(crate) fn keeps_to_itself(&self, key: &[u8]) -> bool {
-        self.rules.of(key).is_some_and(|(_, policy)| policy.is_local)
+    pub(crate) fn is_local_key(&self, key: &[u8]) -> bool {
+        self.rules.find(key).is_some_and(|(_, policy)| policy.is_local)
     }
 }

@@ -16,9 +16,9 @@ use crate::types::Codec;
 
 /// The maximum size of the values waiting to be decoded, including overhead. Further values are not
 /// stored.
-const WAITING_BYTES_MAX: usize = 16 << 20;
+const BACKLOG_BYTES_MAX: usize = 16 << 20;
 /// The overhead charged for each value that is waiting to be decoded.
-const WAITING_COST: usize = 256;
+const BACKLOG_OVERHEAD_BYTES: usize = 256;
 
 /// A value with its version at the source, for caches that [push](crate::CacheBuilder::push)
 /// values.
@@ -71,31 +71,31 @@ impl<V, C: Codec<V>> PushCodec<Versioned<V>> for C {
 }
 
 /// A cache's state for sending and receiving pushed values.
-pub(super) struct Pushes<V> {
+pub(super) struct PushState<V> {
     codec: Box<dyn PushCodec<V>>,
     /// The codec's name, cached so that the event loop can compare it without calling the codec.
     name: Box<str>,
-    waiting_bytes: AtomicUsize,
+    backlog_bytes: AtomicUsize,
 }
 
-impl<V> Pushes<V> {
+impl<V> PushState<V> {
     pub(super) fn new(codec: impl PushCodec<V> + 'static) -> Self {
         let name = codec.name().into();
-        Self { codec: Box::new(codec), name, waiting_bytes: AtomicUsize::new(0) }
+        Self { codec: Box::new(codec), name, backlog_bytes: AtomicUsize::new(0) }
     }
 
     /// Encodes the payload of a push record. Runs application code.
     ///
     /// Returns `None` if the codec fails or the payload is too long.
-    pub(super) fn text(&self, key: &[u8], value: &V) -> Option<Vec<u8>> {
+    pub(super) fn encode_record(&self, key: &[u8], value: &V) -> Option<Vec<u8>> {
         let (version, value) = self.codec.encode(value)?;
         PushRecord { key, version, codec: &self.name, value: &value }.text()
     }
 
     /// Reserves `bytes` in the decode backlog. Returns `false` if the backlog is full.
-    fn has_room(&self, bytes: usize) -> bool {
-        let more = |waiting| (waiting <= WAITING_BYTES_MAX).then_some(waiting + bytes);
-        self.waiting_bytes.fetch_update(Relaxed, Relaxed, more).is_ok()
+    fn try_reserve(&self, bytes: usize) -> bool {
+        let add = |backlog| (backlog <= BACKLOG_BYTES_MAX).then_some(backlog + bytes);
+        self.backlog_bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
     }
 }
 
@@ -104,19 +104,19 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     ///
     /// An older cached value is removed before this returns. The new one is decoded and stored
     /// asynchronously.
-    pub(super) fn take_push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>) {
+    pub(super) fn apply_push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>) {
         let &PushRecord { key, version, codec, value } = push;
         let Some(replacement) = self.store.outdate(hash, key, version) else { return };
-        let bytes = key.len() + value.len() + WAITING_COST;
-        let is_taken = |pushes: &Pushes<V>| *pushes.name == *codec && pushes.has_room(bytes);
-        if !self.pushes.as_ref().is_some_and(is_taken) {
+        let bytes = key.len() + value.len() + BACKLOG_OVERHEAD_BYTES;
+        let accepts = |pushes: &PushState<V>| *pushes.name == *codec && pushes.try_reserve(bytes);
+        if !self.pushes.as_ref().is_some_and(accepts) {
             return;
         }
         let (key, value): (Box<[u8]>, Box<[u8]>) = (key.into(), value.into());
         let shared = Arc::clone(&self);
-        self.registry().decode_soon(move || {
+        self.registry().schedule_decode(move || {
             let Some(pushes) = &shared.pushes else { return };
-            pushes.waiting_bytes.fetch_sub(bytes, Relaxed);
+            pushes.backlog_bytes.fetch_sub(bytes, Relaxed);
             if !shared.store.is_clogged()
                 && let Some(value) = pushes.codec.decode(version, &value)
             {

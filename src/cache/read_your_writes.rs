@@ -9,7 +9,7 @@ use crate::types::{Behind, ConsistencyToken};
 
 /// The longest wait for a token. A forged token may never be reached, and a record that has not
 /// arrived after this long is not expected to arrive.
-const PATIENCE_MAX: Duration = Duration::from_secs(60);
+const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Waits until this peer has applied the writes in `token`, then looks up `key`.
@@ -31,12 +31,12 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         &self,
         key: impl AsRef<[u8]>,
         token: &ConsistencyToken,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<V>, Behind> {
         let now = Duration::from_nanos(self.registry().time().now().as_nanos());
-        let deadline = now + patience.min(PATIENCE_MAX);
+        let deadline = now + timeout.min(TIMEOUT_MAX);
         let deadline = BootTime::from_nanos(u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX));
-        self.registry().token_requests().reach(token, deadline).await?;
+        self.registry().mailbox().reach(token, deadline).await?;
         Ok(self.get(key))
     }
 }

@@ -14,17 +14,17 @@ use crate::registry::AnyCache as _;
 use crate::types::check_key;
 
 /// The longest key that is stored without allocating. Most keys are shorter.
-const KEY_INLINE: usize = 40;
+const INLINE_KEY_BYTES: usize = 40;
 
 /// A key and the fence ticket taken when its load or write began.
-pub(super) struct Begun<V: Clone + Send + Sync + 'static> {
+pub(super) struct FencedKey<V: Clone + Send + Sync + 'static> {
     pub(super) shared: Arc<Shared<V>>,
-    pub(super) key: SmallVec<[u8; KEY_INLINE]>,
+    pub(super) key: SmallVec<[u8; INLINE_KEY_BYTES]>,
     pub(super) hash: KeyHash,
     pub(super) ticket: Ticket,
 }
 
-impl<V: Clone + Send + Sync + 'static> Begun<V> {
+impl<V: Clone + Send + Sync + 'static> FencedKey<V> {
     /// Takes a fence ticket for `key`, which must be within the length limit.
     pub(super) fn new(shared: &Arc<Shared<V>>, key: &[u8]) -> Self {
         // Count as a handle, so that the operation completes in the cache that its namespace refers
@@ -40,9 +40,9 @@ impl<V: Clone + Send + Sync + 'static> Begun<V> {
     }
 }
 
-impl<V: Clone + Send + Sync + 'static> Drop for Begun<V> {
+impl<V: Clone + Send + Sync + 'static> Drop for FencedKey<V> {
     fn drop(&mut self) {
-        self.shared.leave();
+        self.shared.on_handle_drop();
     }
 }
 
@@ -68,15 +68,15 @@ impl<V: Clone + Send + Sync + 'static> Drop for Begun<V> {
 /// ```
 #[must_use = "a reservation stores nothing until you call `fill`"]
 pub struct Reservation<V: Clone + Send + Sync + 'static> {
-    begun: Begun<V>,
+    fenced: FencedKey<V>,
     /// `false` if the key exceeds the length limit, in which case it is not retained.
-    fits: bool,
+    is_key_valid: bool,
 }
 
 impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     pub(super) fn new(shared: &Arc<Shared<V>>, key: &[u8]) -> Self {
-        let fits = check_key(key).is_ok();
-        Self { begun: Begun::new(shared, if fits { key } else { &[] }), fits }
+        let is_key_valid = check_key(key).is_ok();
+        Self { fenced: FencedKey::new(shared, if is_key_valid { key } else { &[] }), is_key_valid }
     }
 
     /// Stores the value in the local cache, and returns whether it was stored.
@@ -94,8 +94,8 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// Also returns `false` if a tag was invalidated after the reservation, the options are
     /// [invalid](EntryOptions::check), or a lease has not been active since the reservation.
     pub fn fill_with_options(self, value: V, options: &EntryOptions) -> bool {
-        let Begun { shared, key, hash, ticket } = &self.begun;
-        if !self.fits || shared.rejects_values() {
+        let FencedKey { shared, key, hash, ticket } = &self.fenced;
+        if !self.is_key_valid || shared.rejects_values() {
             // Drop the reservation first: the value's destructor must run last.
             let _value = shared.store.hold(value);
             drop(self);
@@ -104,7 +104,7 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
         let store =
             |meta: weft_cache::EntryMeta<'_>| shared.store.fill(*ticket, *hash, key, value, meta);
         let lease = |name: &[u8]| shared.store.lease_tag(name, *ticket);
-        options.hashed(&shared.publisher, lease, store).is_ok()
+        options.with_meta(&shared.publisher, lease, store).is_ok()
     }
 
     /// Returns `true` if [`fill`](Self::fill) would be rejected because the key was invalidated or
@@ -113,7 +113,7 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
     /// A fill can still be rejected after this returns `false`.
     #[must_use]
     pub fn is_overtaken(&self) -> bool {
-        !self.fits || self.begun.is_overtaken()
+        !self.is_key_valid || self.fenced.is_overtaken()
     }
 }
 
@@ -136,18 +136,18 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
 /// # Ok(()) }
 /// ```
 #[must_use = "reservations store nothing until you call `of` and `fill`"]
-pub struct Reservations<V: Clone + Send + Sync + 'static>(Begun<V>);
+pub struct Reservations<V: Clone + Send + Sync + 'static>(FencedKey<V>);
 
 impl<V: Clone + Send + Sync + 'static> Reservations<V> {
     pub(super) fn new(shared: &Arc<Shared<V>>) -> Self {
-        Self(Begun::new(shared, &[]))
+        Self(FencedKey::new(shared, &[]))
     }
 
     /// Returns a reservation for `key` that dates from when `self` was created.
     pub fn of(&self, key: impl AsRef<[u8]>) -> Reservation<V> {
-        let mut of_key = Reservation::new(&self.0.shared, key.as_ref());
-        of_key.begun.ticket = self.0.ticket;
-        of_key
+        let mut reservation = Reservation::new(&self.0.shared, key.as_ref());
+        reservation.fenced.ticket = self.0.ticket;
+        reservation
     }
 }
 
@@ -160,7 +160,7 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Reservations<V> {
 impl<V: Clone + Send + Sync + 'static> fmt::Debug for Reservation<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reservation")
-            .field("hash", &self.begun.hash)
+            .field("hash", &self.fenced.hash)
             .field("overtaken", &self.is_overtaken())
             .finish_non_exhaustive()
     }

@@ -27,7 +27,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     #[doc(alias = "iter")]
     pub fn scan(&self, prefix: impl AsRef<[u8]>) -> Scan<V> {
         let (cache, prefix) = (self.clone(), prefix.as_ref().into());
-        Scan { cache, prefix, found: VecDeque::new(), next: Some(0) }
+        Scan { cache, prefix, buffer: VecDeque::new(), next: Some(0) }
     }
 }
 
@@ -35,7 +35,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 pub struct Scan<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
     prefix: Box<[u8]>,
-    found: VecDeque<(Vec<u8>, V)>,
+    buffer: VecDeque<(Vec<u8>, V)>,
     /// The table position at which the scan resumes, or `None` once it is complete.
     next: Option<usize>,
 }
@@ -44,16 +44,16 @@ impl<V: Clone + Send + Sync + 'static> Iterator for Scan<V> {
     type Item = (Vec<u8>, V);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let Self { cache, prefix, found, next } = self;
+        let Self { cache, prefix, buffer, next } = self;
         let shared: &Arc<Shared<V>> = &cache.shared;
-        while found.is_empty() {
+        while buffer.is_empty() {
             *next = shared.store.scan((*next)?, |entry| {
                 if entry.key().starts_with(prefix) {
-                    found.push_back((entry.key().to_vec(), entry.value().clone()));
+                    buffer.push_back((entry.key().to_vec(), entry.value().clone()));
                 }
             });
         }
-        found.pop_front()
+        buffer.pop_front()
     }
 }
 

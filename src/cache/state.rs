@@ -40,14 +40,14 @@ impl CoherenceState {
     #[must_use]
     pub fn may_become(self, next: Self) -> bool {
         use CoherenceState::{Degraded, Exclusive, Invalid, Pending, Shared, Syncing};
-        let others: &[Self] = match self {
+        let successors: &[Self] = match self {
             Invalid => &[Pending, Shared, Exclusive],
             Pending => &[Invalid, Shared, Exclusive],
             Shared | Exclusive => &[Invalid, Pending, Degraded, Syncing],
             Degraded => &[Invalid, Syncing, Shared, Exclusive],
             Syncing => &[Invalid, Pending, Degraded, Shared, Exclusive],
         };
-        self == next || others.contains(&next)
+        self == next || successors.contains(&next)
     }
 }
 
@@ -64,11 +64,11 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         }
         let hash = shared.hash(key);
         let is_loading = shared.flights.has_any(&shared.store, hash, key);
-        let is_own = shared.space.is_local || shared.keeps_to_itself(key);
+        let is_local = shared.namespace.is_local || shared.is_local_key(key);
         match shared.store.peek_stale(hash, key, |_, is_stale| is_stale) {
             None if is_loading => CoherenceState::Pending,
             None => CoherenceState::Invalid,
-            Some(false) if is_own => CoherenceState::Exclusive,
+            Some(false) if is_local => CoherenceState::Exclusive,
             Some(false) => CoherenceState::Shared,
             Some(true) if is_loading => CoherenceState::Syncing,
             Some(true) => CoherenceState::Degraded,

@@ -45,7 +45,7 @@ pub enum TransactionError {
         namespace: String,
     },
     /// A condition did not hold. Read the key again and retry.
-    #[error("transaction conflict on key \"{}\": {}", .key.escape_ascii(), Found(*.version))]
+    #[error("transaction conflict on key \"{}\": {}", .key.escape_ascii(), ConflictReason(*.version))]
     Conflict {
         /// The key whose condition failed.
         key: Box<[u8]>,
@@ -70,9 +70,9 @@ pub enum TransactionError {
 }
 
 /// Formats a key's current version as the reason for a conflict.
-struct Found(Option<Version>);
+struct ConflictReason(Option<Version>);
 
-impl fmt::Display for Found {
+impl fmt::Display for ConflictReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.0.is_some() { "its version has changed" } else { "it has no value" })
     }
@@ -125,9 +125,9 @@ impl<V: Clone + Send + Sync + 'static> Transaction<'_, V> {
     /// [`TransactionError`] for the other cases. After any error the cache is unchanged.
     pub fn commit(self) -> Result<Version, TransactionError> {
         let Self { cache, conditions, keys, values } = self;
-        let (store, space) = (&cache.shared.store, &cache.shared.space);
-        if !space.is_local {
-            let namespace = space.name.as_str().to_owned();
+        let (store, namespace) = (&cache.shared.store, &cache.shared.namespace);
+        if !namespace.is_local {
+            let namespace = namespace.name.as_str().to_owned();
             return Err(TransactionError::NeedsStrong { namespace });
         }
         check_group(&keys)?;
@@ -141,7 +141,7 @@ impl<V: Clone + Send + Sync + 'static> Transaction<'_, V> {
         if store.is_clogged() {
             return Err(TransactionError::Clogged);
         }
-        let wanted: Vec<Condition<'_>> = conditions
+        let required: Vec<Condition<'_>> = conditions
             .iter()
             .map(|((hash, key), version)| Condition { hash: *hash, key, version: *version })
             .collect();
@@ -149,9 +149,9 @@ impl<V: Clone + Send + Sync + 'static> Transaction<'_, V> {
             let value = value.map(Held::into_value);
             Change { hash: *hash, key, value }
         });
-        store.commit(&wanted, changes.collect()).map_err(|why| match why {
-            NotCommitted::Condition { place, found } => {
-                TransactionError::Conflict { key: conditions[place].0.1.clone(), version: found }
+        store.commit(&required, changes.collect()).map_err(|error| match error {
+            NotCommitted::Condition { place: index, found } => {
+                TransactionError::Conflict { key: conditions[index].0.1.clone(), version: found }
             }
             NotCommitted::TooHeavy { weight, max } => TransactionError::TooHeavy { weight, max },
         })

@@ -24,8 +24,8 @@ use crate::log;
 use crate::mailbox::Request;
 use crate::registry::{Resumption, State};
 use crate::snapshot::{
-    BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, calendar, corrupt, invalid,
-    put_block,
+    BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, corrupt, invalid, put_block,
+    wall_clock,
 };
 use crate::types::Codec;
 
@@ -37,13 +37,13 @@ const FORMAT: Format =
     Format { name: "cache snapshot", magic: b"weft cache 1\n", trailer: TRAILER, version: 2 };
 
 /// How long a restore waits for this process to catch up on the invalidations that it missed.
-const PATIENCE: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The size of the largest entry that is saved: half the maximum block size.
 const ENTRY_BYTES_MAX: usize = 8 << 20;
 
 /// The stored time to live of an entry that does not expire.
-const NEVER: u64 = u64::MAX;
+const NO_EXPIRY: u64 = u64::MAX;
 
 /// Resumes from the positions that all usable `files` have reached, and returns them.
 pub(crate) fn resume_from(
@@ -51,17 +51,18 @@ pub(crate) fn resume_from(
     files: &[PathBuf],
     hasher: &KeyHasher,
 ) -> Option<Marks> {
-    let (mut least, mut too_old) = (None::<Marks>, Vec::new());
+    let (mut earliest, mut too_old) = (None::<Marks>, Vec::new());
     for file in files {
         atomic_file::remove_abandoned(file, FORMAT.magic);
         let blocks = Blocks::open(file, &FORMAT, hasher);
-        let problem = match blocks.and_then(|mut blocks| Head::read(&mut blocks)) {
-            Ok(Head { marks, at, .. }) if age(at) < AWAY_MAX => {
-                least = Some(least.map(|least| least.least(&marks)).unwrap_or(marks));
+        let problem = match blocks.and_then(|mut blocks| Header::read(&mut blocks)) {
+            Ok(Header { positions, saved_at, .. }) if age(saved_at) < AWAY_MAX => {
+                earliest =
+                    Some(earliest.map(|earliest| earliest.least(&positions)).unwrap_or(positions));
                 continue;
             }
-            Ok(head) => {
-                too_old.push(head.at);
+            Ok(header) => {
+                too_old.push(header.saved_at);
                 "it is more than 12 hours old, or dated in the future".to_owned()
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
@@ -72,7 +73,7 @@ pub(crate) fn resume_from(
     }
     // This runs once, before the mesh starts.
     let _ = resumption.too_old.set(too_old);
-    least.inspect(|marks| resumption.resume(marks.clone()))
+    earliest.inspect(|positions| resumption.resume(positions.clone()))
 }
 
 /// An error returned by [`Cache::restore_from`].
@@ -144,17 +145,18 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// - Any error from the file system.
     #[doc(alias("snapshot", "persist"))]
     pub fn save_to(&self, path: impl AsRef<Path>, codec: &impl Codec<V>) -> io::Result<u64> {
-        let (answer, marks) = oneshot::channel();
-        let asked = !self.shared.space.is_local
-            && self.registry().token_requests().ask(Request::Marks(answer));
-        let marks = asked.then(|| pollster::block_on(marks).ok()).flatten();
-        let marks = marks.ok_or(io::ErrorKind::Unsupported)?.ok_or(io::ErrorKind::NotConnected)?;
+        let (sender, positions) = oneshot::channel();
+        let sent = !self.shared.namespace.is_local
+            && self.registry().mailbox().send(Request::Positions(sender));
+        let positions = sent.then(|| pollster::block_on(positions).ok()).flatten();
+        let positions =
+            positions.ok_or(io::ErrorKind::Unsupported)?.ok_or(io::ErrorKind::NotConnected)?;
         let (path, hasher) = (path.as_ref(), self.shared.publisher.hasher());
         // The codec may differ: after a change of codec, the cache's previous file is useless.
         blocks::check_replaceable(path, &FORMAT, hasher, &self.shared.owner(), |_, _| Ok(()))?;
         atomic_file::remove_abandoned(path, FORMAT.magic);
         atomic_file::replace(path, |file| {
-            let saved = self.shared.save(file, codec, &marks)?;
+            let saved = self.shared.save(file, codec, &positions)?;
             // Leaving empties the cache, so keep the previous snapshot if the two overlapped.
             if self.shared.is_stopped() {
                 Err(io::ErrorKind::Unsupported.into())
@@ -211,93 +213,98 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         path: impl AsRef<Path>,
         codec: impl Codec<V>,
     ) -> Result<Restored, RestoreError> {
-        self.registry().resumption().reached(State::Hears);
+        self.registry().resumption().advance_to(State::Replaying);
         let (cache, path) = (self.clone(), path.as_ref().to_owned());
-        let (answer, restored) = oneshot::channel();
+        let (sender, restored) = oneshot::channel();
         let restore = move || {
             // The caller may have given up.
-            let ends = EndRestoring(&cache.shared);
-            let _ = answer.send(ends.0.restore(&path, &codec));
+            let guard = RestoreGuard(&cache.shared);
+            let _ = sender.send(guard.0.restore(&path, &codec));
         };
         // Use a separate thread, because restoring blocks on I/O and calls the application's codec.
         thread::Builder::new().name("weft-restore".to_owned()).spawn(restore)?;
-        let gone = || io::Error::other("cannot restore the snapshot: the codec panicked");
-        restored.await.map_err(|_| gone())?
+        let panicked = || io::Error::other("cannot restore the snapshot: the codec panicked");
+        restored.await.map_err(|_| panicked())?
     }
 }
 
 /// Ends the table's restore phase when dropped, even if the codec panics.
-struct EndRestoring<'a, V: Clone + Send + Sync + 'static>(&'a Shared<V>);
+struct RestoreGuard<'a, V: Clone + Send + Sync + 'static>(&'a Shared<V>);
 
-impl<V: Clone + Send + Sync + 'static> Drop for EndRestoring<'_, V> {
+impl<V: Clone + Send + Sync + 'static> Drop for RestoreGuard<'_, V> {
     fn drop(&mut self) {
         self.0.store.end_restoring();
     }
 }
 
 /// The first block of a file.
-struct Head {
+struct Header {
     /// The wall-clock time of the save.
-    at: Duration,
+    saved_at: Duration,
     codec: Vec<u8>,
-    marks: Marks,
+    positions: Marks,
 }
 
-fn put_marks(block: &mut Vec<u8>, marks: &BTreeMap<Origin, Seq>) {
-    block.put_u32(u32::try_from(marks.len()).unwrap_or(u32::MAX));
-    for (origin, seq) in marks {
+fn put_positions(block: &mut Vec<u8>, positions: &BTreeMap<Origin, Seq>) {
+    block.put_u32(u32::try_from(positions.len()).unwrap_or(u32::MAX));
+    for (origin, seq) in positions {
         block.put_u64(origin.peer.0);
         block.put_u64(origin.boot.0);
         block.put_u64(seq.0);
     }
 }
 
-impl Head {
+impl Header {
     fn write(&self) -> Vec<u8> {
         let mut block = vec![HEADER];
-        block.put_u64(u64::try_from(self.at.as_millis()).unwrap_or(u64::MAX));
+        block.put_u64(u64::try_from(self.saved_at.as_millis()).unwrap_or(u64::MAX));
         // Codec names are at most 32 bytes long.
         block.put_u8(u8::try_from(self.codec.len()).unwrap_or(u8::MAX));
         block.extend(&self.codec[..self.codec.len().min(u8::MAX.into())]);
-        put_marks(&mut block, &self.marks.applied);
-        put_marks(&mut block, &self.marks.forgotten);
+        put_positions(&mut block, &self.positions.applied);
+        put_positions(&mut block, &self.positions.forgotten);
         block
     }
 
     fn read(blocks: &mut Blocks<'_, impl io::Read + io::Seek>) -> io::Result<Self> {
         let block = blocks.next()?;
         let mut reader = Reader::new(&block[1..]);
-        let at = Duration::from_millis(reader.u64().map_err(corrupt)?);
+        let saved_at = Duration::from_millis(reader.u64().map_err(corrupt)?);
         let len = reader.u8().map_err(corrupt)?;
         let codec = reader.take(len.into()).map_err(corrupt)?.to_vec();
-        let mut marks = || {
+        let mut read_positions = || {
             let count = reader.u32().map_err(corrupt)?;
-            let mark = |_| {
+            let position = |_| {
                 let peer = PeerId(reader.u64().map_err(corrupt)?);
                 let boot = Boot(reader.u64().map_err(corrupt)?);
                 Ok((Origin { peer, boot }, Seq(reader.u64().map_err(corrupt)?)))
             };
-            (0..count).map(mark).collect::<io::Result<_>>()
+            (0..count).map(position).collect::<io::Result<_>>()
         };
-        let marks = Marks { applied: marks()?, forgotten: marks()? };
-        Ok(Self { at, codec, marks })
+        let positions = Marks { applied: read_positions()?, forgotten: read_positions()? };
+        Ok(Self { saved_at, codec, positions })
     }
 }
 
 /// Returns the time since `saved_at`. If the wall clock was set back, any time may have passed.
 fn age(saved_at: Duration) -> Duration {
-    calendar().checked_sub(saved_at).unwrap_or(Duration::MAX)
+    wall_clock().checked_sub(saved_at).unwrap_or(Duration::MAX)
 }
 
 /// In-memory variants of [`Cache::save_to`] and [`Cache::restore_from`] for the simulator, which
 /// has no files or wall clock.
 #[cfg(feature = "planted")]
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    pub(crate) fn save_into(&self, file: &mut Vec<u8>, codec: &impl Codec<V>, marks: &Marks) {
-        self.shared.save(file, codec, marks).expect("invariant: writing to a Vec cannot fail");
+    pub(crate) fn save_to_bytes(
+        &self,
+        file: &mut Vec<u8>,
+        codec: &impl Codec<V>,
+        positions: &Marks,
+    ) {
+        self.shared.save(file, codec, positions).expect("invariant: writing to a Vec cannot fail");
     }
 
-    pub(crate) fn take_back(
+    pub(crate) fn restore_from_bytes(
         &self,
         file: &[u8],
         codec: &impl Codec<V>,
@@ -305,14 +312,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ) -> Result<Restored, RestoreError> {
         let mut blocks =
             Blocks::read(io::Cursor::new(file), &FORMAT, self.shared.publisher.hasher())?;
-        Head::read(&mut blocks)?;
-        self.shared.take(&mut blocks, codec, age)
+        Header::read(&mut blocks)?;
+        self.shared.restore_entries(&mut blocks, codec, age)
     }
 }
 
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
     fn owner(&self) -> Owner {
-        Owner::new(self.space.name.as_str(), self.registry().token_requests().region())
+        Owner::new(self.namespace.name.as_str(), self.registry().mailbox().region())
     }
 
     /// Writes all entries, which reflect at least the records up to `positions`.
@@ -320,25 +327,29 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         &self,
         file: &mut impl io::Write,
         codec: &impl Codec<V>,
-        marks: &Marks,
+        positions: &Marks,
     ) -> io::Result<u64> {
         let hasher = self.publisher.hasher();
         file.write_all(FORMAT.magic)?;
-        let head = Head { at: calendar(), codec: codec.name().into(), marks: marks.clone() };
-        put_block(file, hasher, &head.write())?;
+        let header = Header {
+            saved_at: wall_clock(),
+            codec: codec.name().into(),
+            positions: positions.clone(),
+        };
+        put_block(file, hasher, &header.write())?;
         let (mut block, mut count, mut next) = (vec![ENTRIES], 0, Some(0));
         while let Some(from) = next {
             let mut found = Vec::new();
             next = self.store.scan(from, |entry| {
-                let hangs = entry.tags().first().is_some_and(|&tag| weft_cache::is_lease(tag));
+                let has_lease = entry.tags().first().is_some_and(|&tag| weft_cache::is_lease(tag));
                 // An entry without an age is stale.
-                let is_shared = !self.keeps_to_itself(entry.key());
-                if !hangs && is_shared && entry.age().is_some() {
+                let is_shared = !self.is_local_key(entry.key());
+                if !has_lease && is_shared && entry.age().is_some() {
                     let (key, tags) = (entry.key().to_vec(), entry.tags().to_vec());
                     found.push((key, tags, entry.expires_in(), entry.value().clone()));
                 }
             });
-            for (key, tags, left, value) in found {
+            for (key, tags, ttl, value) in found {
                 // The codec is application code, so call it outside the scan.
                 let encoded = codec.encode(&value).ok();
                 let Some(value) =
@@ -346,9 +357,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
                 else {
                     continue;
                 };
-                let left =
-                    left.map_or(NEVER, |left| u64::try_from(left.as_millis()).unwrap_or(NEVER));
-                block.put_u64(left);
+                let ttl = ttl
+                    .map_or(NO_EXPIRY, |ttl| u64::try_from(ttl.as_millis()).unwrap_or(NO_EXPIRY));
+                block.put_u64(ttl);
                 block.put_u8(u8::try_from(tags.len()).map_err(io::Error::other)?);
                 tags.iter().for_each(|&tag| block.put_u32(tag));
                 for bytes in [&key, &value] {
@@ -370,57 +381,63 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     /// Verifies the file, waits until this process has caught up, and restores the valid entries.
     fn restore(&self, path: &Path, codec: &impl Codec<V>) -> Result<Restored, RestoreError> {
         let mut blocks = Blocks::open(path, &FORMAT, self.publisher.hasher())?;
-        let head = Head::read(&mut blocks)?;
+        let header = Header::read(&mut blocks)?;
         self.owner().check(&blocks.trailer()?)?;
-        if head.codec != codec.name().as_bytes() {
-            let (theirs, ours) = (String::from_utf8_lossy(&head.codec), codec.name());
-            let problem = format!("snapshot was saved with codec {theirs:?}, not {ours:?}");
+        if header.codec != codec.name().as_bytes() {
+            let (saved_name, expected_name) =
+                (String::from_utf8_lossy(&header.codec), codec.name());
+            let problem =
+                format!("snapshot was saved with codec {saved_name:?}, not {expected_name:?}");
             return Err(invalid(&problem).into());
         }
         blocks.peek(|blocks| read_entries(blocks, |_| {}))?;
         let resumption = self.registry().resumption();
-        if resumption.too_old.get().is_some_and(|saved| saved.contains(&head.at)) {
+        if resumption.too_old.get().is_some_and(|saved| saved.contains(&header.saved_at)) {
             return Err(RestoreError::TooOld);
         }
-        if !resumption.covers(&head.marks) {
+        if !resumption.covers(&header.positions) {
             return Err(RestoreError::NotResumed);
         }
-        let began = Instant::now();
+        let start = Instant::now();
         while !resumption.wait(State::CaughtUp) {
-            if began.elapsed() > PATIENCE || !self.registry().token_requests().is_open() {
+            if start.elapsed() > CATCH_UP_TIMEOUT || !self.registry().mailbox().is_open() {
                 return Err(RestoreError::Unproven);
             }
         }
-        let age = age(head.at);
+        let age = age(header.saved_at);
         if age >= AWAY_MAX {
             return Err(RestoreError::TooOld);
         }
-        self.take(&mut blocks, codec, age)
+        self.restore_entries(&mut blocks, codec, age)
     }
 
     /// Stores the entries of a file that was saved `age` ago.
     ///
     /// Every record published between the save and this process's start must have been applied.
-    fn take(
+    fn restore_entries(
         &self,
         blocks: &mut Blocks<'_, impl io::Read + io::Seek>,
         codec: &impl Codec<V>,
         age: Duration,
     ) -> Result<Restored, RestoreError> {
-        let registered = self.registered.get().copied().unwrap_or_default();
-        if !self.registry().resumption().has_heard_all(self.space.name.as_str(), registered) {
+        let registered_at = self.registered_at.get().copied().unwrap_or_default();
+        if !self
+            .registry()
+            .resumption()
+            .has_missed_nothing(self.namespace.name.as_str(), registered_at)
+        {
             return Err(RestoreError::TooLate);
         }
-        let age_ms = u64::try_from(age.as_millis()).unwrap_or(NEVER);
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(NO_EXPIRY);
         let mut restored = 0;
         let read = read_entries(blocks, |SavedEntry { ttl_ms, tags, key, value }| {
             let ttl = match ttl_ms {
-                NEVER => None,
+                NO_EXPIRY => None,
                 ttl_ms if ttl_ms <= age_ms => return,
                 ttl_ms => Some(Duration::from_millis(ttl_ms - age_ms)),
             };
             let has_lease = tags.iter().any(|&tag| weft_cache::is_lease(tag));
-            if has_lease || self.keeps_to_itself(key) || self.store.is_clogged() {
+            if has_lease || self.is_local_key(key) || self.store.is_clogged() {
                 return;
             }
             let Ok(value) = codec.decode(value) else { return };

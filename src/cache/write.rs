@@ -20,9 +20,9 @@ use weft_proto::wire::record::RecordKind;
 
 use super::Shared;
 use super::handle::Cache;
-use super::reservation::Begun;
-use crate::publish::{Call, EntryOptions, Outgoing, Place, Portion, Publishing, Room};
-use crate::registry::OwnChange;
+use super::reservation::FencedKey;
+use crate::publish::{Call, EntryOptions, Outgoing, Portion, Publishing, Room, WriteSlot};
+use crate::registry::OwnedChangeGuard;
 use crate::trace;
 use crate::types::{PublishError, check_key, check_reason};
 
@@ -45,12 +45,12 @@ use crate::types::{PublishError, check_key, check_reason};
 pub struct BeginWrite<'a, V: Clone + Send + Sync + 'static, K> {
     shared: &'a Arc<Shared<V>>,
     key: K,
-    note: Option<Arc<Note>>,
+    annotation: Option<Arc<Note>>,
 }
 
 impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> {
     pub(super) fn new(shared: &'a Arc<Shared<V>>, key: K) -> Self {
-        Self { shared, key, note: trace::note() }
+        Self { shared, key, annotation: trace::note() }
     }
 
     /// Attaches a reason of at most 128 bytes, which watchers on all peers can read.
@@ -58,8 +58,8 @@ impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> 
     /// See [`Invalidate::reason`](crate::Invalidate::reason).
     pub fn reason(mut self, reason: impl AsRef<str>) -> Self {
         if !reason.as_ref().is_empty() {
-            let note = Arc::make_mut(self.note.get_or_insert_default());
-            note.reason = Some(reason.as_ref().into());
+            let annotation = Arc::make_mut(self.annotation.get_or_insert_default());
+            annotation.reason = Some(reason.as_ref().into());
         }
         self
     }
@@ -92,18 +92,18 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V
     fn attempt(&mut self, _portion: Portion) -> Result<Write<V>, PublishError> {
         let key = self.key.as_ref();
         check_key(key)?;
-        check_reason(self.note.as_deref())?;
+        check_reason(self.annotation.as_deref())?;
         if !self.shared.store.is_here() {
             return Err(PublishError::Closed);
         }
-        let stays = self.shared.keeps_to_itself(key);
-        let place = if stays { None } else { self.shared.publisher.try_begin(1)? };
-        let (begun, note) = (Begun::new(self.shared, key), self.note.clone());
-        Ok(Write { begun, place, open: true, cascade: false, note })
+        let is_local = self.shared.is_local_key(key);
+        let slot = if is_local { None } else { self.shared.publisher.try_begin(1)? };
+        let (fenced, annotation) = (FencedKey::new(self.shared, key), self.annotation.clone());
+        Ok(Write { fenced, slot, is_open: true, cascade: false, annotation })
     }
 
     fn room(&self) -> Option<Room> {
-        self.shared.publisher.room()
+        self.shared.publisher.wait_for_capacity()
     }
 }
 
@@ -132,15 +132,15 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
 /// queue.
 #[must_use = "dropping a write invalidates its key; call `insert` or `cancel`"]
 pub struct Write<V: Clone + Send + Sync + 'static> {
-    begun: Begun<V>,
+    fenced: FencedKey<V>,
     /// The reserved publish queue slot. `None` if the write is not published, as in a standalone
     /// mesh.
-    place: Option<Place>,
+    slot: Option<WriteSlot>,
     /// Whether the write has yet to be completed or cancelled.
-    open: bool,
+    is_open: bool,
     /// Whether the entries that depend on the key are invalidated too.
     cascade: bool,
-    note: Option<Arc<Note>>,
+    annotation: Option<Arc<Note>>,
 }
 
 /// The outcome of a [`Write`] or a [`GroupWrite`](crate::GroupWrite).
@@ -214,28 +214,28 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     ///
     /// The write is also overtaken if one of its tags was invalidated after it began.
     pub fn insert_with_options(mut self, value: V, options: &EntryOptions) -> Written {
-        let changing = OwnChange::begin(&self.begun.shared);
-        let Begun { shared, key, hash, ticket } = &self.begun;
+        let change_guard = OwnedChangeGuard::begin(&self.fenced.shared);
+        let FencedKey { shared, key, hash, ticket } = &self.fenced;
         if shared.rejects_values() {
             // Drop the write first: the value's destructor must run last.
             let _value = shared.store.hold(value);
             shared.store.remove(*hash);
             let is_stopped = shared.is_stopped();
             let published = self.publish(None) && !is_stopped;
-            drop(changing);
+            drop(change_guard);
             drop(self);
             return if published { Written::Clogged } else { Written::Unpublished };
         }
-        let has_room = self.place.as_ref().is_some_and(Place::takes_text);
-        let travels = has_room && !self.cascade && options.are_default();
+        let has_capacity = self.slot.as_ref().is_some_and(WriteSlot::accepts_text);
+        let can_push = has_capacity && !self.cascade && options.are_default();
         // Wrap the value so that it is dropped safely if the codec panics.
         let value = shared.store.hold(value);
-        let pushes = shared.pushes.as_ref().filter(|_| travels);
-        let push = pushes.and_then(|pushes| pushes.text(key, value.value()));
+        let pushes = shared.pushes.as_ref().filter(|_| can_push);
+        let push = pushes.and_then(|pushes| pushes.encode_record(key, value.value()));
         let value = value.into_value();
         let store = |meta: EntryMeta<'_>| shared.store.write(*ticket, *hash, key, value, meta);
         let lease = |name: &[u8]| shared.store.lease_tag(name, *ticket);
-        let written = Written::from(options.hashed(&shared.publisher, lease, store));
+        let written = Written::from(options.with_meta(&shared.publisher, lease, store));
         let push = push.filter(|_| written == Written::Stored);
         if self.publish(push) { written } else { Written::Unpublished }
     }
@@ -252,7 +252,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     ///
     /// Call this only if the source has not changed and will not. If in doubt, drop the write.
     pub fn cancel(mut self) {
-        self.open = false;
+        self.is_open = false;
     }
 
     /// Returns `true` if the write has been [overtaken](Written::Overtaken), so that
@@ -261,7 +261,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// A write can still be overtaken after this returns `false`.
     #[must_use]
     pub fn is_overtaken(&self) -> bool {
-        self.begun.is_overtaken()
+        self.fenced.is_overtaken()
     }
 
     /// Publishes the change, which must already have been applied locally. `push` is the payload
@@ -270,25 +270,25 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// If publishing fails, removes the key and returns `false`, because the cache would not
     /// receive later invalidations either.
     fn publish(&mut self, push: Option<Vec<u8>>) -> bool {
-        self.open = false;
-        let Begun { shared, key, hash, .. } = &self.begun;
+        self.is_open = false;
+        let FencedKey { shared, key, hash, .. } = &self.fenced;
         if self.cascade {
             shared.store.remove_tag(shared.publisher.dependents(*hash));
         }
-        let Some(place) = self.place.take() else { return true };
+        let Some(slot) = self.slot.take() else { return true };
         let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
         let record = match push {
-            Some(text) => shared.space.push_record(*hash, text),
-            None => Outgoing { kind, ..shared.space.record(*hash, key) },
+            Some(payload) => shared.namespace.push_record(*hash, payload),
+            None => Outgoing { kind, ..shared.namespace.record(*hash, key) },
         };
         let scopes = &shared.registry().scopes;
-        let note = scopes.for_one(
-            shared.space.name.as_str(),
+        let annotation = scopes.for_one(
+            shared.namespace.name.as_str(),
             (!self.cascade).then_some(&key[..]),
-            self.note.take(),
+            self.annotation.take(),
         );
-        let record = Outgoing { note, ..record };
-        let published = place.push(record);
+        let record = Outgoing { note: annotation, ..record };
+        let published = slot.push(record);
         if !published {
             shared.store.remove(*hash);
         }
@@ -298,9 +298,9 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
 
 impl<V: Clone + Send + Sync + 'static> Drop for Write<V> {
     fn drop(&mut self) {
-        if self.open {
-            let _changing = OwnChange::begin(&self.begun.shared);
-            self.begun.shared.store.remove(self.begun.hash);
+        if self.is_open {
+            let _change_guard = OwnedChangeGuard::begin(&self.fenced.shared);
+            self.fenced.shared.store.remove(self.fenced.hash);
             self.publish(None);
         }
     }
@@ -309,7 +309,7 @@ impl<V: Clone + Send + Sync + 'static> Drop for Write<V> {
 impl<V: Clone + Send + Sync + 'static> fmt::Debug for Write<V> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Write")
-            .field("hash", &self.begun.hash)
+            .field("hash", &self.fenced.hash)
             .field("overtaken", &self.is_overtaken())
             .finish_non_exhaustive()
     }

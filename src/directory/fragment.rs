@@ -10,10 +10,10 @@ use std::net::SocketAddr;
 
 /// Payload bytes per fragment. With its header, a fragment fits in the packet size that every
 /// network path supports.
-pub(super) const CHUNK_BYTES: usize = 456;
+pub(super) const FRAGMENT_BYTES: usize = 456;
 /// Maximum fragments per message. Enough for chitchat's largest message, which is 65,507 bytes plus
 /// a few bytes of framing.
-pub(super) const CHUNKS_MAX: usize = 144;
+pub(super) const FRAGMENTS_MAX: usize = 144;
 /// Maximum partial messages per sender. A sender runs several exchanges at once, and fragments may
 /// be reordered.
 const PARTIALS_PER_SOURCE_MAX: usize = 8;
@@ -21,24 +21,24 @@ const PARTIALS_PER_SOURCE_MAX: usize = 8;
 const PARTIALS_MAX: usize = 64;
 const HEADER_BYTES: usize = 6;
 /// Maximum size of a section: one fragment and its header.
-pub(crate) const SECTION_BYTES_MAX: usize = HEADER_BYTES + CHUNK_BYTES;
+pub(crate) const SECTION_BYTES_MAX: usize = HEADER_BYTES + FRAGMENT_BYTES;
 
-const _: () = assert!(CHUNKS_MAX * CHUNK_BYTES >= 65_507 + 4);
-const _: () = assert!(CHUNKS_MAX <= u8::MAX as usize);
+const _: () = assert!(FRAGMENTS_MAX * FRAGMENT_BYTES >= 65_507 + 4);
+const _: () = assert!(FRAGMENTS_MAX <= u8::MAX as usize);
 const _: () = assert!(PARTIALS_PER_SOURCE_MAX <= PARTIALS_MAX);
 
 /// Splits a message into sections. Returns `None` if it is empty or needs more than
 /// [`FRAGMENTS_MAX`] fragments.
 pub(super) fn split(id: u32, message: &[u8]) -> Option<Vec<Vec<u8>>> {
-    let total = u8::try_from(message.len().div_ceil(CHUNK_BYTES)).ok()?;
-    if total == 0 || usize::from(total) > CHUNKS_MAX {
+    let total = u8::try_from(message.len().div_ceil(FRAGMENT_BYTES)).ok()?;
+    if total == 0 || usize::from(total) > FRAGMENTS_MAX {
         return None;
     }
-    let sections = (0..total).zip(message.chunks(CHUNK_BYTES)).map(|(index, chunk)| {
-        let mut section = Vec::with_capacity(HEADER_BYTES + chunk.len());
+    let sections = (0..total).zip(message.chunks(FRAGMENT_BYTES)).map(|(index, payload)| {
+        let mut section = Vec::with_capacity(HEADER_BYTES + payload.len());
         section.extend_from_slice(&id.to_le_bytes());
         section.extend_from_slice(&[index, total]);
-        section.extend_from_slice(chunk);
+        section.extend_from_slice(payload);
         section
     });
     Some(sections.collect())
@@ -46,11 +46,11 @@ pub(super) fn split(id: u32, message: &[u8]) -> Option<Vec<Vec<u8>>> {
 
 /// The result of passing a section to the [`Reassembler`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Joined {
+pub(super) enum Reassembly {
     /// The fragment was buffered or is a duplicate.
-    Waiting,
+    Incomplete,
     /// The fragment completed this message.
-    Message(Vec<u8>),
+    Complete(Vec<u8>),
     /// The section was discarded because it is not a fragment or is inconsistent with earlier ones.
     Malformed,
 }
@@ -62,7 +62,7 @@ struct Partial {
     id: u32,
     /// One slot per fragment. Each is boxed separately, so that memory use is proportional to the
     /// data received.
-    chunks: Vec<Option<Box<[u8]>>>,
+    fragments: Vec<Option<Box<[u8]>>>,
     missing: usize,
 }
 
@@ -76,42 +76,47 @@ pub(super) struct Reassembler {
 
 impl Reassembler {
     /// Adds a section received from `from`.
-    pub(super) fn push(&mut self, from: SocketAddr, section: &[u8]) -> Joined {
-        let Some((header, chunk)) = section.split_first_chunk::<HEADER_BYTES>() else {
-            return Joined::Malformed;
+    pub(super) fn push(&mut self, from: SocketAddr, section: &[u8]) -> Reassembly {
+        let Some((header, payload)) = section.split_first_chunk::<HEADER_BYTES>() else {
+            return Reassembly::Malformed;
         };
         let [i0, i1, i2, i3, index, total] = *header;
         let id = u32::from_le_bytes([i0, i1, i2, i3]);
         let (index, total) = (usize::from(index), usize::from(total));
-        let whole = chunk.len() == CHUNK_BYTES;
-        let last = index + 1 == total;
-        if index >= total || total > CHUNKS_MAX || chunk.is_empty() || chunk.len() > CHUNK_BYTES {
-            return Joined::Malformed;
+        let is_full = payload.len() == FRAGMENT_BYTES;
+        let is_last = index + 1 == total;
+        if index >= total
+            || total > FRAGMENTS_MAX
+            || payload.is_empty()
+            || payload.len() > FRAGMENT_BYTES
+        {
+            return Reassembly::Malformed;
         }
-        if !last && !whole {
-            return Joined::Malformed;
+        if !is_last && !is_full {
+            return Reassembly::Malformed;
         }
         if total == 1 {
-            return Joined::Message(chunk.to_vec());
+            return Reassembly::Complete(payload.to_vec());
         }
-        let at = match self.partials.iter().position(|p| p.from == from && p.id == id) {
-            Some(at) => at,
-            None => self.open(from, id, total),
+        let position = match self.partials.iter().position(|p| p.from == from && p.id == id) {
+            Some(position) => position,
+            None => self.start_partial(from, id, total),
         };
-        let partial = &mut self.partials[at];
-        if partial.chunks.len() != total {
-            return Joined::Malformed;
+        let partial = &mut self.partials[position];
+        if partial.fragments.len() != total {
+            return Reassembly::Malformed;
         }
-        let slot = &mut partial.chunks[index];
+        let slot = &mut partial.fragments[index];
         if slot.is_none() {
-            *slot = Some(chunk.into());
+            *slot = Some(payload.into());
             partial.missing -= 1;
         }
         if partial.missing > 0 {
-            return Joined::Waiting;
+            return Reassembly::Incomplete;
         }
-        let done = self.partials.remove(at).expect("invariant: the index was found above");
-        Joined::Message(done.chunks.into_iter().flatten().flatten().collect())
+        let completed =
+            self.partials.remove(position).expect("invariant: the index was found above");
+        Reassembly::Complete(completed.fragments.into_iter().flatten().flatten().collect())
     }
 
     /// Returns the number of partial messages evicted since the last call.
@@ -120,9 +125,9 @@ impl Reassembler {
     }
 
     /// Starts a new partial message, evicting an old one if necessary, and returns its index.
-    fn open(&mut self, from: SocketAddr, id: u32, total: usize) -> usize {
-        let same = self.partials.iter().filter(|p| p.from == from).count();
-        if same >= PARTIALS_PER_SOURCE_MAX {
+    fn start_partial(&mut self, from: SocketAddr, id: u32, total: usize) -> usize {
+        let from_source = self.partials.iter().filter(|p| p.from == from).count();
+        if from_source >= PARTIALS_PER_SOURCE_MAX {
             let oldest = self.partials.iter().position(|p| p.from == from);
             self.partials.remove(oldest.expect("invariant: the source has partial messages"));
             self.evicted += 1;
@@ -130,7 +135,7 @@ impl Reassembler {
             self.partials.pop_front();
             self.evicted += 1;
         }
-        self.partials.push_back(Partial { from, id, chunks: vec![None; total], missing: total });
+        self.partials.push_back(Partial { from, id, fragments: vec![None; total], missing: total });
         self.partials.len() - 1
     }
 }
@@ -146,80 +151,90 @@ mod tests {
     }
 
     #[test]
-    fn lengths_at_the_edges_come_back_whole() {
-        for len in [1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, CHUNKS_MAX * CHUNK_BYTES] {
+    fn boundary_lengths_round_trip() {
+        for len in [
+            1,
+            FRAGMENT_BYTES - 1,
+            FRAGMENT_BYTES,
+            FRAGMENT_BYTES + 1,
+            FRAGMENTS_MAX * FRAGMENT_BYTES,
+        ] {
             let message: Vec<u8> = (0..len).map(|i| (i % 251) as u8).collect();
             let sections = split(7, &message).unwrap();
             assert!(sections.iter().all(|s| s.len() <= SECTION_BYTES_MAX));
-            let mut join = Reassembler::default();
-            let mut last = Joined::Waiting;
+            let mut reassembler = Reassembler::default();
+            let mut last = Reassembly::Incomplete;
             for section in sections.iter().rev() {
-                assert_eq!(last, Joined::Waiting);
-                last = join.push(addr(1), section);
+                assert_eq!(last, Reassembly::Incomplete);
+                last = reassembler.push(addr(1), section);
             }
-            assert_eq!(last, Joined::Message(message));
-            assert!(join.partials.is_empty());
+            assert_eq!(last, Reassembly::Complete(message));
+            assert!(reassembler.partials.is_empty());
         }
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn split_rejects_empty_and_oversized_messages() {
         assert_eq!(split(1, &[]), None);
-        assert_eq!(split(1, &vec![0; CHUNKS_MAX * CHUNK_BYTES + 1]), None);
+        assert_eq!(split(1, &vec![0; FRAGMENTS_MAX * FRAGMENT_BYTES + 1]), None);
     }
 
     #[test]
-    fn the_oldest_of_a_greedy_source_goes_first_and_others_stay() {
-        let mut join = Reassembler::default();
-        let message = vec![1; CHUNK_BYTES + 1];
+    fn per_source_limit_evicts_only_that_source() {
+        let mut reassembler = Reassembler::default();
+        let message = vec![1; FRAGMENT_BYTES + 1];
         let victim = split(1000, &message).unwrap();
-        assert_eq!(join.push(addr(2), &victim[0]), Joined::Waiting);
+        assert_eq!(reassembler.push(addr(2), &victim[0]), Reassembly::Incomplete);
         for id in 0..1000 {
-            join.push(addr(1), &split(id, &message).unwrap()[0]);
+            reassembler.push(addr(1), &split(id, &message).unwrap()[0]);
         }
-        assert_eq!(join.partials.len(), PARTIALS_PER_SOURCE_MAX + 1);
-        assert_eq!(join.take_evicted(), 1000 - PARTIALS_PER_SOURCE_MAX as u64);
-        assert_eq!(join.push(addr(2), &victim[1]), Joined::Message(message));
+        assert_eq!(reassembler.partials.len(), PARTIALS_PER_SOURCE_MAX + 1);
+        assert_eq!(reassembler.take_evicted(), 1000 - PARTIALS_PER_SOURCE_MAX as u64);
+        assert_eq!(reassembler.push(addr(2), &victim[1]), Reassembly::Complete(message));
     }
 
     #[test]
-    fn many_sources_are_bounded_in_all() {
-        let mut join = Reassembler::default();
+    fn total_limit_applies_across_sources() {
+        let mut reassembler = Reassembler::default();
         for port in 1..1000 {
-            join.push(addr(port), &split(1, &vec![1; 2 * CHUNK_BYTES]).unwrap()[0]);
+            reassembler.push(addr(port), &split(1, &vec![1; 2 * FRAGMENT_BYTES]).unwrap()[0]);
         }
-        assert_eq!(join.partials.len(), PARTIALS_MAX);
+        assert_eq!(reassembler.partials.len(), PARTIALS_MAX);
     }
 
     #[test]
-    fn a_chunk_that_contradicts_the_others_is_malformed() {
-        let mut join = Reassembler::default();
-        join.push(addr(1), &split(1, &vec![1; 2 * CHUNK_BYTES]).unwrap()[0]);
-        let other = split(1, &vec![2; 3 * CHUNK_BYTES]).unwrap();
-        assert_eq!(join.push(addr(1), &other[1]), Joined::Malformed);
+    fn inconsistent_fragment_is_malformed() {
+        let mut reassembler = Reassembler::default();
+        reassembler.push(addr(1), &split(1, &vec![1; 2 * FRAGMENT_BYTES]).unwrap()[0]);
+        let other = split(1, &vec![2; 3 * FRAGMENT_BYTES]).unwrap();
+        assert_eq!(reassembler.push(addr(1), &other[1]), Reassembly::Malformed);
         assert_eq!(
-            join.push(addr(1), &other[0][..10]),
-            Joined::Malformed,
+            reassembler.push(addr(1), &other[0][..10]),
+            Reassembly::Malformed,
             "short non-final fragment"
         );
-        assert_eq!(join.push(addr(1), &[0, 0, 0, 0, 5, 5, 1]), Joined::Malformed, "index == total");
         assert_eq!(
-            join.push(addr(1), &[0, 0, 0, 0, 0, 145, 1]),
-            Joined::Malformed,
+            reassembler.push(addr(1), &[0, 0, 0, 0, 5, 5, 1]),
+            Reassembly::Malformed,
+            "index == total"
+        );
+        assert_eq!(
+            reassembler.push(addr(1), &[0, 0, 0, 0, 0, 145, 1]),
+            Reassembly::Malformed,
             "too many fragments"
         );
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_harmless(
+        fn arbitrary_sections_respect_partial_limit(
             sections in prop::collection::vec(
                 (0_u16..20, prop::collection::vec(any::<u8>(), 0..40)), 0..200),
         ) {
-            let mut join = Reassembler::default();
+            let mut reassembler = Reassembler::default();
             for (port, section) in sections {
-                join.push(addr(port), &section);
-                prop_assert!(join.partials.len() <= PARTIALS_MAX);
+                reassembler.push(addr(port), &section);
+                prop_assert!(reassembler.partials.len() <= PARTIALS_MAX);
             }
         }
     }

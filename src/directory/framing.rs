@@ -18,11 +18,11 @@ const BAD_CLUSTER: u8 = 3;
 const NODE_DIGEST_BYTES: usize = 3 * 8;
 
 /// Returns `true` if the message has valid chitchat framing and is within the block limit.
-pub(super) fn admits(message: &[u8]) -> bool {
-    frame(message).is_some()
+pub(super) fn is_valid(message: &[u8]) -> bool {
+    check_framing(message).is_some()
 }
 
-fn frame(message: &[u8]) -> Option<()> {
+fn check_framing(message: &[u8]) -> Option<()> {
     let (&[m0, m1, version, kind], mut rest) = message.split_first_chunk::<4>()?;
     if [m0, m1] != MAGIC || version != VERSION {
         return None;
@@ -48,33 +48,33 @@ fn skip(rest: &mut &[u8], len: usize) -> Option<()> {
     Some(())
 }
 
-fn byte(rest: &mut &[u8]) -> Option<u8> {
+fn read_u8(rest: &mut &[u8]) -> Option<u8> {
     let (&first, tail) = rest.split_first()?;
     *rest = tail;
     Some(first)
 }
 
-fn length(rest: &mut &[u8]) -> Option<usize> {
+fn read_len(rest: &mut &[u8]) -> Option<usize> {
     let (&bytes, tail) = rest.split_first_chunk::<2>()?;
     *rest = tail;
     Some(usize::from(u16::from_le_bytes(bytes)))
 }
 
 fn skip_string(rest: &mut &[u8]) -> Option<()> {
-    let len = length(rest)?;
+    let len = read_len(rest)?;
     skip(rest, len)
 }
 
 fn skip_digest(rest: &mut &[u8]) -> Option<()> {
-    for _ in 0..length(rest)? {
+    for _ in 0..read_len(rest)? {
         skip_string(rest)?; // node name
         skip(rest, 8)?; // generation
-        let address = match byte(rest)? {
+        let address_len = match read_u8(rest)? {
             4 => 4,
             6 => 16,
             _ => return None,
         };
-        skip(rest, address + 2)?;
+        skip(rest, address_len + 2)?;
         skip(rest, NODE_DIGEST_BYTES)?;
     }
     Some(())
@@ -82,7 +82,7 @@ fn skip_digest(rest: &mut &[u8]) -> Option<()> {
 
 fn skip_blocks(rest: &mut &[u8]) -> Option<()> {
     for _ in 0..=BLOCKS_MAX {
-        match byte(rest)? {
+        match read_u8(rest)? {
             0 => return Some(()),
             1 | 2 => skip_string(rest)?,
             _ => return None,
@@ -107,27 +107,27 @@ mod tests {
     }
 
     #[test]
-    fn more_blocks_than_a_sender_makes_are_refused() {
-        assert!(admits(&ack_with_blocks(0)));
-        assert!(admits(&ack_with_blocks(BLOCKS_MAX)));
-        assert!(!admits(&ack_with_blocks(BLOCKS_MAX + 1)));
+    fn block_limit_is_enforced() {
+        assert!(is_valid(&ack_with_blocks(0)));
+        assert!(is_valid(&ack_with_blocks(BLOCKS_MAX)));
+        assert!(!is_valid(&ack_with_blocks(BLOCKS_MAX + 1)));
     }
 
     #[test]
-    fn other_frames_are_refused() {
-        assert!(!admits(b""));
-        assert!(!admits(&[MAGIC[0], MAGIC[1], 1, BAD_CLUSTER]), "unknown version");
-        assert!(!admits(&[MAGIC[0], MAGIC[1], VERSION, 9]), "unknown message kind");
-        assert!(!admits(&[MAGIC[0], MAGIC[1], VERSION, BAD_CLUSTER, 0]), "trailing bytes");
-        assert!(!admits(&[MAGIC[0], MAGIC[1], VERSION, SYN, 255, 255]), "truncated digest");
+    fn invalid_framing_is_rejected() {
+        assert!(!is_valid(b""));
+        assert!(!is_valid(&[MAGIC[0], MAGIC[1], 1, BAD_CLUSTER]), "unknown version");
+        assert!(!is_valid(&[MAGIC[0], MAGIC[1], VERSION, 9]), "unknown message kind");
+        assert!(!is_valid(&[MAGIC[0], MAGIC[1], VERSION, BAD_CLUSTER, 0]), "trailing bytes");
+        assert!(!is_valid(&[MAGIC[0], MAGIC[1], VERSION, SYN, 255, 255]), "truncated digest");
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_judged(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut message = vec![MAGIC[0], MAGIC[1], VERSION];
             message.extend(bytes);
-            let _ = admits(&message);
+            let _ = is_valid(&message);
         }
     }
 }

@@ -52,7 +52,7 @@ pub enum InvalidFact {
 }
 
 /// Validates a key or a node name, which have the same limits.
-pub(super) fn check_key(key: &str) -> Result<(), InvalidFact> {
+pub(super) fn validate_key(key: &str) -> Result<(), InvalidFact> {
     let printable = key.bytes().all(|byte| byte.is_ascii_graphic());
     if printable && !key.is_empty() && key.len() <= FACT_KEY_BYTES_MAX {
         return Ok(());
@@ -61,27 +61,27 @@ pub(super) fn check_key(key: &str) -> Result<(), InvalidFact> {
 }
 
 /// Validates an entry and inserts it into `entries`, which is unchanged on error.
-pub(super) fn put(
-    own: &mut BTreeMap<String, String>,
+pub(super) fn insert(
+    entries: &mut BTreeMap<String, String>,
     key: &str,
     value: &str,
 ) -> Result<(), InvalidFact> {
-    check_key(key)?;
+    validate_key(key)?;
     if value.len() > FACT_VALUE_BYTES_MAX {
         return Err(InvalidFact::ValueTooLong { key: key.to_owned(), len: value.len() });
     }
-    if own.len() >= FACTS_MAX && !own.contains_key(key) {
+    if entries.len() >= FACTS_MAX && !entries.contains_key(key) {
         return Err(InvalidFact::TooMany { key: key.to_owned() });
     }
-    own.insert(key.to_owned(), value.to_owned());
+    entries.insert(key.to_owned(), value.to_owned());
     Ok(())
 }
 
 /// An immutable snapshot of the metadata of all nodes.
 #[derive(Debug, Default)]
-pub(super) struct Book {
+pub(super) struct Snapshot {
     /// The newest generation of each node, by name.
-    pub(super) nodes: BTreeMap<String, Entry>,
+    pub(super) nodes: BTreeMap<String, NodeMetadata>,
     /// The number of node states in chitchat, including older generations.
     pub(super) states: usize,
     /// Total size of the keys and values in the newest generations, including deleted entries.
@@ -90,39 +90,39 @@ pub(super) struct Book {
 
 /// The metadata of one node.
 #[derive(Clone, Debug)]
-pub(super) struct Entry {
-    pub(super) facts: Arc<BTreeMap<String, String>>,
+pub(super) struct NodeMetadata {
+    pub(super) entries: Arc<BTreeMap<String, String>>,
     pub(super) addr: SocketAddr,
-    edition: Edition,
+    revision: Revision,
     bytes: usize,
 }
 
 /// Identifies the state of a node's metadata. Changes whenever the metadata does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Edition {
+struct Revision {
     generation: u64,
     max_version: u64,
     last_gc_version: u64,
 }
 
-impl Book {
+impl Snapshot {
     /// Builds the next snapshot from chitchat's state, reusing unchanged nodes.
-    pub(super) fn next(&self, states: &BTreeMap<ChitchatId, NodeState>) -> Self {
+    pub(super) fn updated(&self, states: &BTreeMap<ChitchatId, NodeState>) -> Self {
         let mut next = Self { states: states.len(), ..Self::default() };
         // States are sorted by name, then generation, so the newest generation is inserted last.
         for (id, state) in states {
-            let edition = Edition {
+            let revision = Revision {
                 generation: id.generation_id,
                 max_version: state.max_version(),
                 last_gc_version: state.last_gc_version(),
             };
             let entry = match self.nodes.get(&*id.node_id) {
                 Some(entry)
-                    if entry.edition == edition && entry.addr == id.gossip_advertise_addr =>
+                    if entry.revision == revision && entry.addr == id.gossip_advertise_addr =>
                 {
                     entry.clone()
                 }
-                _ => Entry::read(id, state, edition),
+                _ => NodeMetadata::from_state(id, state, revision),
             };
             next.bytes += entry.bytes;
             if let Some(older) = next.nodes.insert(id.node_id.to_string(), entry) {
@@ -133,19 +133,19 @@ impl Book {
     }
 
     /// Returns `true` if metadata has been received from a node at `addr`.
-    pub(super) fn knows(&self, addr: SocketAddr) -> bool {
-        self.nodes.values().any(|entry| entry.addr == addr && entry.edition.max_version > 0)
+    pub(super) fn has_metadata_from(&self, addr: SocketAddr) -> bool {
+        self.nodes.values().any(|entry| entry.addr == addr && entry.revision.max_version > 0)
     }
 }
 
-impl Entry {
-    fn read(id: &ChitchatId, state: &NodeState, edition: Edition) -> Self {
-        let facts: BTreeMap<String, String> =
+impl NodeMetadata {
+    fn from_state(id: &ChitchatId, state: &NodeState, revision: Revision) -> Self {
+        let entries: BTreeMap<String, String> =
             state.key_values().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
         let bytes = state
             .key_values_including_deleted()
             .map(|(key, versioned)| key.len() + versioned.value.len())
             .sum();
-        Self { facts: Arc::new(facts), addr: id.gossip_advertise_addr, edition, bytes }
+        Self { entries: Arc::new(entries), addr: id.gossip_advertise_addr, revision, bytes }
     }
 }

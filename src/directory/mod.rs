@@ -37,7 +37,7 @@ use tokio::task::JoinHandle;
 use self::fragment::SECTION_BYTES_MAX;
 pub(crate) use self::metadata::FACT_VALUE_BYTES_MAX;
 pub use self::metadata::InvalidFact;
-use self::shared::{Shared, Wishes};
+use self::shared::{Commands, Shared};
 pub(crate) use self::stats::DirectoryStats;
 use self::supervisor::Supervisor;
 
@@ -46,7 +46,7 @@ use self::supervisor::Supervisor;
 pub(crate) const GOSSIP_INTERVAL: Duration = Duration::from_secs(10);
 /// How long deleted entries and the metadata of silent peers are retained. With chitchat's default
 /// of one day, every restart during that day would enlarge each digest.
-const GRACE: Duration = Duration::from_secs(15 * 60);
+const GRACE_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// Maximum queued incoming sections: under 1 MiB, or seven messages of the maximum size. Further
 /// sections are dropped.
 const INBOX_SECTIONS_MAX: usize = 1024;
@@ -69,35 +69,35 @@ pub(crate) struct DirectoryConfig {
     /// The mesh name. Messages from other meshes are rejected.
     pub(crate) cluster: String,
     /// This peer's initial metadata.
-    pub(crate) facts: Vec<(String, String)>,
+    pub(crate) metadata: Vec<(String, String)>,
     /// Called when a section is ready to be sent.
     pub(crate) wake: Arc<dyn Fn() + Send + Sync>,
 }
 
 /// Timing parameters, which tests shorten.
 #[derive(Clone, Copy, Debug)]
-struct Tuning {
+struct Timing {
     gossip_interval: Duration,
     /// Initial delay before restarting a failed task. Doubles up to [`RESTART_BACKOFF_MAX`].
-    restart_wait: Duration,
+    restart_backoff: Duration,
 }
 
 /// Maximum restart delay. A member whose every message crashes the task causes one restart every
 /// five minutes.
-const RESTART_WAIT_MAX: Duration = Duration::from_secs(300);
+const RESTART_BACKOFF_MAX: Duration = Duration::from_secs(300);
 
-impl Default for Tuning {
+impl Default for Timing {
     fn default() -> Self {
-        Self { gossip_interval: GOSSIP_INTERVAL, restart_wait: Duration::from_secs(1) }
+        Self { gossip_interval: GOSSIP_INTERVAL, restart_backoff: Duration::from_secs(1) }
     }
 }
 
 /// Returns a fuzz target that passes each input through reassembly, the framing check and
 /// chitchat's decoder.
-pub(crate) fn any_sections() -> impl FnMut(&[u8]) {
+pub(crate) fn fuzz_sections() -> impl FnMut(&[u8]) {
     use chitchat::{ChitchatMessage, Deserializable as _};
 
-    let mut whole = fragment::Reassembler::default();
+    let mut reassembler = fragment::Reassembler::default();
     let mut port = 0;
     move |bytes| {
         port = (port + 1) % 100;
@@ -105,8 +105,8 @@ pub(crate) fn any_sections() -> impl FnMut(&[u8]) {
         if bytes.len() > SECTION_BYTES_MAX {
             return;
         }
-        if let fragment::Joined::Message(message) = whole.push(from, bytes)
-            && framing::admits(&message)
+        if let fragment::Reassembly::Complete(message) = reassembler.push(from, bytes)
+            && framing::is_valid(&message)
         {
             // Decoding may fail but must not panic. Message handling is not fuzzed, because it runs
             // in the supervised task.
@@ -139,20 +139,20 @@ impl Directory {
     ///
     /// Panics if called outside a Tokio runtime.
     pub(crate) fn start(config: DirectoryConfig) -> Result<Self, InvalidFact> {
-        Self::start_tuned(config, Tuning::default())
+        Self::start_with_timing(config, Timing::default())
     }
 
-    fn start_tuned(config: DirectoryConfig, tuning: Tuning) -> Result<Self, InvalidFact> {
-        metadata::check_key(&config.node_id)?;
-        let mut own = BTreeMap::new();
-        for (key, value) in &config.facts {
-            metadata::put(&mut own, key, value)?;
+    fn start_with_timing(config: DirectoryConfig, timing: Timing) -> Result<Self, InvalidFact> {
+        metadata::validate_key(&config.node_id)?;
+        let mut entries = BTreeMap::new();
+        for (key, value) in &config.metadata {
+            metadata::insert(&mut entries, key, value)?;
         }
-        let shared = Arc::new(Shared::new(Wishes::new(own)));
-        let (inbox, inbox_out) = mpsc::channel(INBOX_SECTIONS_MAX);
-        let (outbox_in, outbox) = mpsc::channel(OUTBOX_SECTIONS_MAX);
+        let shared = Arc::new(Shared::new(Commands::new(entries)));
+        let (inbox, inbox_rx) = mpsc::channel(INBOX_SECTIONS_MAX);
+        let (outbox_tx, outbox) = mpsc::channel(OUTBOX_SECTIONS_MAX);
         let (node_id, addr) = (config.node_id.clone(), config.addr);
-        let supervisor = Supervisor::new(config, tuning, Arc::clone(&shared), inbox_out, outbox_in);
+        let supervisor = Supervisor::new(config, timing, Arc::clone(&shared), inbox_rx, outbox_tx);
         let task = tokio::spawn(supervisor.run());
         Ok(Self {
             node_id,
@@ -199,14 +199,14 @@ impl Directory {
         if addr == self.addr {
             return;
         }
-        let taken = self.shared.wish(|wishes| {
-            let room = wishes.contacts.len() < CONTACTS_MAX;
-            if room && !wishes.contacts.contains(&addr) {
-                wishes.contacts.push_back(addr);
+        let accepted = self.shared.update_commands(|commands| {
+            let has_capacity = commands.contacts.len() < CONTACTS_MAX;
+            if has_capacity && !commands.contacts.contains(&addr) {
+                commands.contacts.push_back(addr);
             }
-            room
+            has_capacity
         });
-        if !taken {
+        if !accepted {
             self.shared.counters.contacts_refused.add(1);
         }
     }
@@ -214,23 +214,23 @@ impl Directory {
     /// Sets a metadata entry of this peer. Setting the current value again causes no traffic, and
     /// an invalid entry changes nothing.
     pub(crate) fn set(&self, key: &str, value: &str) -> Result<(), InvalidFact> {
-        self.shared.wish(|wishes| metadata::put(&mut wishes.own, key, value))
+        self.shared.update_commands(|commands| metadata::insert(&mut commands.metadata, key, value))
     }
 
     /// Returns the metadata of a peer's newest generation.
     ///
     /// The map is empty if none has been received, which does not imply that the peer is down.
     #[must_use]
-    pub(crate) fn facts(&self, node_id: &str) -> BTreeMap<String, String> {
+    pub(crate) fn metadata(&self, node_id: &str) -> BTreeMap<String, String> {
         if node_id == self.node_id {
-            return self.shared.wishes().own.clone();
+            return self.shared.commands().metadata.clone();
         }
         self.shared
-            .book
+            .snapshot
             .load()
             .nodes
             .get(node_id)
-            .map_or_else(BTreeMap::new, |entry| BTreeMap::clone(&entry.facts))
+            .map_or_else(BTreeMap::new, |entry| BTreeMap::clone(&entry.entries))
     }
 
     /// Returns the cumulative counters and the current size of the directory.
@@ -242,7 +242,7 @@ impl Directory {
     /// Stops the directory and waits for its tasks to finish, which takes at most about two
     /// seconds.
     pub(crate) async fn shutdown(&self) {
-        self.shared.wish(|wishes| wishes.stop = true);
+        self.shared.update_commands(|commands| commands.stop = true);
         let task = lock(&self.task).take();
         if let Some(task) = task {
             // An error means that the task panicked. The panic hook has reported it, and there is
@@ -254,7 +254,7 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        self.shared.wish(|wishes| wishes.stop = true);
+        self.shared.update_commands(|commands| commands.stop = true);
     }
 }
 

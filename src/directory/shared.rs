@@ -9,21 +9,21 @@ use arc_swap::ArcSwap;
 use tokio::sync::Notify;
 
 use super::lock;
-use super::metadata::Book;
+use super::metadata::Snapshot;
 use super::stats::{Counters, DirectoryStats};
 
 /// Commands from the handle, which the supervisor applies when it next wakes.
 #[derive(Debug)]
-pub(super) struct Wishes {
+pub(super) struct Commands {
     /// The desired metadata of this peer.
-    pub(super) own: BTreeMap<String, String>,
+    pub(super) metadata: BTreeMap<String, String>,
     pub(super) contacts: VecDeque<SocketAddr>,
     pub(super) stop: bool,
 }
 
-impl Wishes {
-    pub(super) fn new(own: BTreeMap<String, String>) -> Self {
-        Self { own, contacts: VecDeque::new(), stop: false }
+impl Commands {
+    pub(super) fn new(metadata: BTreeMap<String, String>) -> Self {
+        Self { metadata, contacts: VecDeque::new(), stop: false }
     }
 }
 
@@ -31,34 +31,34 @@ impl Wishes {
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) counters: Counters,
-    pub(super) book: ArcSwap<Book>,
+    pub(super) snapshot: ArcSwap<Snapshot>,
     /// Signaled when chitchat's state may have changed.
-    pub(super) moved: Notify,
-    wishes: Mutex<Wishes>,
-    pub(super) wished: Notify,
+    pub(super) state_changed: Notify,
+    commands: Mutex<Commands>,
+    pub(super) commands_changed: Notify,
     pub(super) message_id: AtomicU32,
 }
 
 impl Shared {
-    pub(super) fn new(wishes: Wishes) -> Self {
+    pub(super) fn new(commands: Commands) -> Self {
         Self {
             counters: Counters::default(),
-            book: ArcSwap::default(),
-            moved: Notify::new(),
-            wishes: Mutex::new(wishes),
-            wished: Notify::new(),
+            snapshot: ArcSwap::default(),
+            state_changed: Notify::new(),
+            commands: Mutex::new(commands),
+            commands_changed: Notify::new(),
             message_id: AtomicU32::new(0),
         }
     }
 
-    pub(super) fn wishes(&self) -> MutexGuard<'_, Wishes> {
-        lock(&self.wishes)
+    pub(super) fn commands(&self) -> MutexGuard<'_, Commands> {
+        lock(&self.commands)
     }
 
     /// Updates the commands and wakes the supervisor.
-    pub(super) fn wish<T>(&self, change: impl FnOnce(&mut Wishes) -> T) -> T {
-        let result = change(&mut self.wishes());
-        self.wished.notify_one();
+    pub(super) fn update_commands<T>(&self, update: impl FnOnce(&mut Commands) -> T) -> T {
+        let result = update(&mut self.commands());
+        self.commands_changed.notify_one();
         result
     }
 
@@ -68,7 +68,7 @@ impl Shared {
     }
 
     pub(super) fn stats(&self) -> DirectoryStats {
-        let book = self.book.load();
-        self.counters.read(book.nodes.len() as u64, book.bytes as u64)
+        let snapshot = self.snapshot.load();
+        self.counters.read(snapshot.nodes.len() as u64, snapshot.bytes as u64)
     }
 }

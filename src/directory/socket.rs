@@ -68,14 +68,14 @@ impl Socket for MeshSocket {
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         // Chitchat calls this after every message and gossip round, so its state may have changed.
-        self.shared.moved.notify_one();
+        self.shared.state_changed.notify_one();
         loop {
             // Cancel safe: there is no await point between dequeuing a message and returning it.
             let Some((from, bytes)) = self.messages.recv().await else {
                 anyhow::bail!("metadata gossip has stopped");
             };
             let counters = &self.shared.counters;
-            if !framing::admits(&bytes) {
+            if !framing::is_valid(&bytes) {
                 counters.messages_malformed.add(1);
                 continue;
             }

@@ -12,7 +12,7 @@ impl Counter {
         self.0.fetch_add(n, Ordering::Relaxed);
     }
 
-    fn read(&self) -> u64 {
+    fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
@@ -35,7 +35,7 @@ macro_rules! counters {
 
         impl Counters {
             pub(super) fn read(&self, nodes: u64, fact_bytes: u64) -> DirectoryStats {
-                DirectoryStats { $($name: self.$name.read(),)* nodes, fact_bytes }
+                DirectoryStats { $($name: self.$name.get(),)* nodes, fact_bytes }
             }
         }
     };

@@ -15,19 +15,19 @@ use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::fragment::{Joined, Reassembler};
+use super::fragment::{Reassembler, Reassembly};
 use super::shared::Shared;
 use super::socket::{MeshSocket, MeshTransport};
-use super::{CONTACTS_MAX, DirectoryConfig, GRACE, RESTART_WAIT_MAX, Tuning};
+use super::{CONTACTS_MAX, DirectoryConfig, GRACE_PERIOD, RESTART_BACKOFF_MAX, Timing};
 use crate::log;
 
 /// Minimum interval between contacts. Three per second keeps a starting mesh from flooding a
 /// joining peer.
-const CONTACT_SPACING: Duration = Duration::from_millis(334);
+const CONTACT_INTERVAL: Duration = Duration::from_millis(334);
 /// Maximum attempts to contact an unresponsive peer, after which gossip has to discover it.
-const CONTACT_TRIES_MAX: u8 = 5;
+const CONTACT_ATTEMPTS_MAX: u8 = 5;
 /// Minimum interval between snapshot rebuilds, regardless of the message rate.
-const BOOK_DELAY: Duration = Duration::from_millis(200);
+const SNAPSHOT_DELAY: Duration = Duration::from_millis(200);
 /// Maximum messages queued for chitchat (at most 1 MiB). Further messages are dropped.
 const MESSAGES_MAX: usize = 16;
 /// Maximum node states, including old generations. A larger digest would not fit in a message,
@@ -37,40 +37,40 @@ const STATES_MAX: usize = 1100;
 const BYTES_MAX: usize = 64 << 20;
 /// Timeout for stopping chitchat. It normally stops after the current message, so this only matters
 /// if it hangs.
-const STOP_WAIT: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Uptime after which the restart backoff is reset.
-const GOOD_LIFE: Duration = Duration::from_secs(600);
+const BACKOFF_RESET_UPTIME: Duration = Duration::from_secs(600);
 
 /// Retry state for a peer that is being contacted.
 #[derive(Clone, Copy, Debug)]
 struct Contact {
     due: Instant,
-    tries: u8,
+    attempts: u8,
 }
 
 /// The reason that a chitchat instance exited.
-enum Ended {
+enum Exit {
     Stopped,
-    Died(String),
+    Failed(String),
 }
 
 /// The task that runs chitchat and restarts it on failure.
 pub(super) struct Supervisor {
     config: DirectoryConfig,
-    tuning: Tuning,
+    timing: Timing,
     shared: Arc<Shared>,
     inbox: mpsc::Receiver<(SocketAddr, Vec<u8>)>,
     outbox: mpsc::Sender<(SocketAddr, Vec<u8>)>,
-    join: Reassembler,
+    reassembler: Reassembler,
     contacts: BTreeMap<SocketAddr, Contact>,
     /// The earliest time of the next contact, for rate limiting.
-    contact_from: Instant,
+    next_contact_allowed: Instant,
 }
 
 impl Supervisor {
     pub(super) fn new(
         config: DirectoryConfig,
-        tuning: Tuning,
+        timing: Timing,
         shared: Arc<Shared>,
         inbox: mpsc::Receiver<(SocketAddr, Vec<u8>)>,
         outbox: mpsc::Sender<(SocketAddr, Vec<u8>)>,
@@ -82,124 +82,124 @@ impl Supervisor {
         shared.message_id.store(first_id, Ordering::Relaxed);
         Self {
             config,
-            tuning,
+            timing,
             shared,
             inbox,
             outbox,
-            join: Reassembler::default(),
+            reassembler: Reassembler::default(),
             contacts: BTreeMap::new(),
-            contact_from: Instant::now(),
+            next_contact_allowed: Instant::now(),
         }
     }
 
     /// Runs until a stop is requested or the handle is dropped.
     pub(super) async fn run(mut self) {
-        let mut wait = self.tuning.restart_wait;
+        let mut backoff = self.timing.restart_backoff;
         let mut generation = self.config.boot;
         loop {
-            let born = Instant::now();
-            let reason = match self.live(generation).await {
-                Ended::Stopped => return,
-                Ended::Died(reason) => reason,
+            let started = Instant::now();
+            let reason = match self.run_instance(generation).await {
+                Exit::Stopped => return,
+                Exit::Failed(reason) => reason,
             };
-            if born.elapsed() >= GOOD_LIFE {
-                wait = self.tuning.restart_wait;
+            if started.elapsed() >= BACKOFF_RESET_UPTIME {
+                backoff = self.timing.restart_backoff;
             }
             self.shared.counters.restarts.add(1);
-            log::warn!(%reason, wait_ms = wait.as_millis(), "restarting member metadata gossip");
-            if self.rest(wait).await {
+            log::warn!(%reason, wait_ms = backoff.as_millis(), "restarting member metadata gossip");
+            if self.back_off(backoff).await {
                 return;
             }
-            wait = (wait * 2).min(RESTART_WAIT_MAX);
+            backoff = (backoff * 2).min(RESTART_BACKOFF_MAX);
             generation = generation.saturating_add(1);
-            self.contact_known();
+            self.recontact_known_peers();
         }
     }
 
     /// Sleeps for `backoff`. Returns `true` early if a stop is requested.
-    async fn rest(&self, wait: Duration) -> bool {
-        let until = Instant::now() + wait;
+    async fn back_off(&self, backoff: Duration) -> bool {
+        let deadline = Instant::now() + backoff;
         loop {
-            if self.shared.wishes().stop {
+            if self.shared.commands().stop {
                 return true;
             }
             tokio::select! {
-                () = self.shared.wished.notified() => {}
-                () = sleep_until(until) => return false,
+                () = self.shared.commands_changed.notified() => {}
+                () = sleep_until(deadline) => return false,
             }
         }
     }
 
     /// Clears the snapshot and schedules a contact with each peer in it, because a restarted
     /// chitchat knows no peers.
-    fn contact_known(&mut self) {
+    fn recontact_known_peers(&mut self) {
         let now = Instant::now();
-        let book = self.shared.book.swap(Arc::default());
-        for entry in book.nodes.values().filter(|entry| entry.addr != self.config.addr) {
+        let snapshot = self.shared.snapshot.swap(Arc::default());
+        for entry in snapshot.nodes.values().filter(|entry| entry.addr != self.config.addr) {
             if self.contacts.len() < CONTACTS_MAX {
-                self.contacts.insert(entry.addr, Contact { due: now, tries: 0 });
+                self.contacts.insert(entry.addr, Contact { due: now, attempts: 0 });
             }
         }
     }
 
     /// Runs one chitchat instance until it fails or is stopped.
-    async fn live(&mut self, generation: u64) -> Ended {
-        let (messages, messages_out) = mpsc::channel(MESSAGES_MAX);
+    async fn run_instance(&mut self, generation: u64) -> Exit {
+        let (messages, messages_rx) = mpsc::channel(MESSAGES_MAX);
         let transport = MeshTransport::new(MeshSocket {
             shared: Arc::clone(&self.shared),
-            messages: messages_out,
+            messages: messages_rx,
             outbox: self.outbox.clone(),
             wake: Arc::clone(&self.config.wake),
         });
         let chitchat =
             match spawn_chitchat(self.chitchat_config(generation), vec![], &transport).await {
                 Ok(chitchat) => chitchat,
-                Err(error) => return Ended::Died(error.to_string()),
+                Err(error) => return Exit::Failed(error.to_string()),
             };
         let died = chitchat.termination_watcher();
         tokio::pin!(died);
-        let mut book_at = None;
+        let mut snapshot_at = None;
         // Commands may have been issued before this instance started, so process them once up
         // front.
-        self.shared.wished.notify_one();
-        let ended = loop {
-            let contact_at = self.contact_at();
+        self.shared.commands_changed.notify_one();
+        let exit = loop {
+            let contact_at = self.next_contact_at();
             tokio::select! {
                 result = &mut died => {
-                    break Ended::Died(result.err().map_or_else(|| "task ended".to_owned(), |e| e.to_string()));
+                    break Exit::Failed(result.err().map_or_else(|| "task ended".to_owned(), |e| e.to_string()));
                 }
                 section = self.inbox.recv() => match section {
-                    Some((from, section)) => self.read(from, &section, &messages),
-                    None => break Ended::Stopped,
+                    Some((from, section)) => self.handle_section(from, &section, &messages),
+                    None => break Exit::Stopped,
                 },
-                () = self.shared.wished.notified() => {
-                    if self.shared.wishes().stop {
-                        break Ended::Stopped;
+                () = self.shared.commands_changed.notified() => {
+                    if self.shared.commands().stop {
+                        break Exit::Stopped;
                     }
-                    if let Err(reason) = self.take_wishes(&chitchat).await {
-                        break Ended::Died(reason);
-                    }
-                }
-                () = self.shared.moved.notified() => {
-                    book_at.get_or_insert_with(|| Instant::now() + BOOK_DELAY);
-                }
-                () = at(book_at) => {
-                    book_at = None;
-                    if let Err(reason) = self.write_book(&chitchat).await {
-                        break Ended::Died(reason);
+                    if let Err(reason) = self.apply_commands(&chitchat).await {
+                        break Exit::Failed(reason);
                     }
                 }
-                () = at(contact_at) => self.contact(&chitchat),
+                () = self.shared.state_changed.notified() => {
+                    snapshot_at.get_or_insert_with(|| Instant::now() + SNAPSHOT_DELAY);
+                }
+                () = sleep_until_opt(snapshot_at) => {
+                    snapshot_at = None;
+                    if let Err(reason) = self.publish_snapshot(&chitchat).await {
+                        break Exit::Failed(reason);
+                    }
+                }
+                () = sleep_until_opt(contact_at) => self.contact_next(&chitchat),
             }
         };
         // An error is either the failure that is already being reported or a hang. A hung task ends
         // when its queues close.
-        let _ = timeout(STOP_WAIT, chitchat.shutdown()).await;
-        ended
+        let _ = timeout(STOP_TIMEOUT, chitchat.shutdown()).await;
+        exit
     }
 
     fn chitchat_config(&self, generation: u64) -> ChitchatConfig {
-        let interval = self.tuning.gossip_interval;
+        let interval = self.timing.gossip_interval;
         ChitchatConfig {
             chitchat_id: ChitchatId::new(&*self.config.node_id, generation, self.config.addr),
             cluster_id: self.config.cluster.clone(),
@@ -214,15 +214,15 @@ impl Supervisor {
                 sampling_window_size: 32,
                 max_interval: interval * 6,
                 initial_interval: interval,
-                dead_node_grace_period: GRACE,
+                dead_node_grace_period: GRACE_PERIOD,
             },
-            marked_for_deletion_grace_period: GRACE,
+            marked_for_deletion_grace_period: GRACE_PERIOD,
             catchup_callback: None,
             extra_liveness_predicate: None,
         }
     }
 
-    fn read(
+    fn handle_section(
         &mut self,
         from: SocketAddr,
         section: &[u8],
@@ -230,27 +230,27 @@ impl Supervisor {
     ) {
         let counters = &self.shared.counters;
         counters.sections_in.add(1);
-        match self.join.push(from, section) {
-            Joined::Waiting => {}
-            Joined::Malformed => counters.sections_malformed.add(1),
-            Joined::Message(message) => {
+        match self.reassembler.push(from, section) {
+            Reassembly::Incomplete => {}
+            Reassembly::Malformed => counters.sections_malformed.add(1),
+            Reassembly::Complete(message) => {
                 if messages.try_send((from, message)).is_err() {
                     counters.messages_dropped.add(1);
                 }
             }
         }
-        counters.partials_evicted.add(self.join.take_evicted());
+        counters.partials_evicted.add(self.reassembler.take_evicted());
     }
 
-    async fn take_wishes(&mut self, chitchat: &ChitchatHandle) -> Result<(), String> {
-        let (own, contacts) = {
-            let mut wishes = self.shared.wishes();
-            (wishes.own.clone(), std::mem::take(&mut wishes.contacts))
+    async fn apply_commands(&mut self, chitchat: &ChitchatHandle) -> Result<(), String> {
+        let (metadata, contacts) = {
+            let mut commands = self.shared.commands();
+            (commands.metadata.clone(), std::mem::take(&mut commands.contacts))
         };
         let now = Instant::now();
         for addr in contacts {
             if self.contacts.len() < CONTACTS_MAX || self.contacts.contains_key(&addr) {
-                self.contacts.insert(addr, Contact { due: now, tries: 0 });
+                self.contacts.insert(addr, Contact { due: now, attempts: 0 });
             } else {
                 self.shared.counters.contacts_refused.add(1);
             }
@@ -260,55 +260,59 @@ impl Supervisor {
         let set = |chitchat: &mut chitchat::Chitchat| {
             catch_unwind(AssertUnwindSafe(|| {
                 let state = chitchat.self_node_state();
-                for (key, value) in &own {
+                for (key, value) in &metadata {
                     state.set(key, value);
                 }
             }))
             .map_err(|_| "cannot set this peer's metadata".to_owned())
         };
         chitchat.with_chitchat(set).await?;
-        self.shared.moved.notify_one();
+        self.shared.state_changed.notify_one();
         Ok(())
     }
 
-    async fn write_book(&self, chitchat: &ChitchatHandle) -> Result<(), String> {
-        let before = self.shared.book.load_full();
-        let book = chitchat.with_chitchat(|chitchat| before.next(chitchat.node_states())).await;
-        if book.states > STATES_MAX {
-            return Err(format!("{} node states exceed the limit of {STATES_MAX}", book.states));
-        }
-        if book.bytes > BYTES_MAX {
+    async fn publish_snapshot(&self, chitchat: &ChitchatHandle) -> Result<(), String> {
+        let previous = self.shared.snapshot.load_full();
+        let snapshot =
+            chitchat.with_chitchat(|chitchat| previous.updated(chitchat.node_states())).await;
+        if snapshot.states > STATES_MAX {
             return Err(format!(
-                "{} bytes of metadata exceed the limit of {BYTES_MAX}",
-                book.bytes
+                "{} node states exceed the limit of {STATES_MAX}",
+                snapshot.states
             ));
         }
-        self.shared.book.store(Arc::new(book));
+        if snapshot.bytes > BYTES_MAX {
+            return Err(format!(
+                "{} bytes of metadata exceed the limit of {BYTES_MAX}",
+                snapshot.bytes
+            ));
+        }
+        self.shared.snapshot.store(Arc::new(snapshot));
         Ok(())
     }
 
     /// Returns when the next contact is due.
-    fn contact_at(&self) -> Option<Instant> {
+    fn next_contact_at(&self) -> Option<Instant> {
         let due = self.contacts.values().map(|contact| contact.due).min()?;
-        Some(due.max(self.contact_from))
+        Some(due.max(self.next_contact_allowed))
     }
 
-    fn contact(&mut self, chitchat: &ChitchatHandle) {
+    fn contact_next(&mut self, chitchat: &ChitchatHandle) {
         let next = self.contacts.iter().min_by_key(|(_, contact)| contact.due);
-        let Some((&addr, &Contact { tries, .. })) = next else {
+        let Some((&addr, &Contact { attempts, .. })) = next else {
             return;
         };
         // Always make the first attempt, because the stored metadata may be from the peer's
         // previous generation.
-        let answered = tries > 0 && self.shared.book.load().knows(addr);
-        if answered || tries >= CONTACT_TRIES_MAX {
+        let responded = attempts > 0 && self.shared.snapshot.load().has_metadata_from(addr);
+        if responded || attempts >= CONTACT_ATTEMPTS_MAX {
             self.contacts.remove(&addr);
             return;
         }
         let now = Instant::now();
-        self.contact_from = now + CONTACT_SPACING;
-        let due = now + self.tuning.gossip_interval;
-        self.contacts.insert(addr, Contact { due, tries: tries + 1 });
+        self.next_contact_allowed = now + CONTACT_INTERVAL;
+        let due = now + self.timing.gossip_interval;
+        self.contacts.insert(addr, Contact { due, attempts: attempts + 1 });
         if chitchat.gossip(addr).is_err() {
             log::debug!(%addr, "peer not contacted: metadata gossip is stopping");
         }
@@ -316,9 +320,9 @@ impl Supervisor {
 }
 
 /// Sleeps until `deadline`, or forever if there is none.
-async fn at(when: Option<Instant>) {
-    match when {
-        Some(when) => sleep_until(when).await,
+async fn sleep_until_opt(deadline: Option<Instant>) {
+    match deadline {
+        Some(deadline) => sleep_until(deadline).await,
         None => std::future::pending().await,
     }
 }

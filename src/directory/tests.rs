@@ -8,8 +8,10 @@ use super::metadata::{FACT_VALUE_BYTES_MAX, FACTS_MAX};
 use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(30);
-const FAST: Tuning =
-    Tuning { gossip_interval: Duration::from_millis(50), restart_wait: Duration::from_millis(20) };
+const FAST: Timing = Timing {
+    gossip_interval: Duration::from_millis(50),
+    restart_backoff: Duration::from_millis(20),
+};
 
 fn addr(n: usize) -> SocketAddr {
     SocketAddr::from(([10, 0, 0, 1], 7000 + n as u16))
@@ -22,84 +24,84 @@ fn start(n: usize, facts: &[(&str, &str)]) -> Directory {
         boot: 1,
         addr: addr(n),
         cluster: "test".to_owned(),
-        facts,
+        metadata: facts,
         wake: Arc::new(|| {}),
     };
-    Directory::start_tuned(config, FAST).unwrap()
+    Directory::start_with_timing(config, FAST).unwrap()
 }
 
 /// An in-memory network, with one task per directory that forwards its sections and drops some.
 struct Net {
     nodes: Vec<Arc<Directory>>,
-    pumps: Vec<JoinHandle<()>>,
+    forwarders: Vec<JoinHandle<()>>,
 }
 
 impl Net {
     fn new(nodes: Vec<Directory>, loss_percent: u64) -> Self {
         let nodes: Vec<_> = nodes.into_iter().map(Arc::new).collect();
         let count = Arc::new(AtomicU64::new(0));
-        let pumps = (0..nodes.len())
+        let forwarders = (0..nodes.len())
             .map(|n| {
                 let (nodes, count) = (nodes.clone(), Arc::clone(&count));
                 tokio::spawn(async move {
                     while let Some((to, section)) = nodes[n].next_transmit().await {
                         // Hash the counter with an odd multiplier, so that every run has the same
                         // loss pattern.
-                        let dice =
+                        let roll =
                             count.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9) >> 7;
                         let to = usize::from(to.port()) - 7000;
-                        if dice % 100 >= loss_percent && to < nodes.len() {
+                        if roll % 100 >= loss_percent && to < nodes.len() {
                             nodes[to].handle(addr(n), &section);
                         }
                     }
                 })
             })
             .collect();
-        Self { nodes, pumps }
+        Self { nodes, forwarders }
     }
 
     async fn shutdown(self) {
         for node in &self.nodes {
             node.shutdown().await;
         }
-        for pump in self.pumps {
-            pump.await.unwrap();
+        for forwarder in self.forwarders {
+            forwarder.await.unwrap();
         }
     }
 }
 
-async fn wait_for(what: &str, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < DEADLINE, "timed out after {DEADLINE:?}: {what}");
+async fn wait_for(description: &str, mut condition: impl FnMut() -> bool) {
+    let start_time = Instant::now();
+    while !condition() {
+        assert!(start_time.elapsed() < DEADLINE, "timed out after {DEADLINE:?}: {description}");
         sleep(Duration::from_millis(5)).await;
     }
 }
 
 #[tokio::test]
-async fn five_directories_agree_despite_loss() {
+async fn metadata_converges_despite_loss() {
     let nodes = (0..5).map(|n| start(n, &[("role", "web"), ("zone", &format!("z{n}"))])).collect();
     let net = Net::new(nodes, 20);
     for node in &net.nodes[1..] {
         node.contact(addr(0));
     }
-    let agree = |key: &str, value: &dyn Fn(usize) -> String| {
+    let converged = |key: &str, value: &dyn Fn(usize) -> String| {
         net.nodes.iter().all(|node| {
-            (0..5).all(|n| node.facts(&format!("node-{n}")).get(key) == Some(&value(n)))
+            (0..5).all(|n| node.metadata(&format!("node-{n}")).get(key) == Some(&value(n)))
         })
     };
-    wait_for("initial metadata converges", || agree("zone", &|n| format!("z{n}"))).await;
+    wait_for("initial metadata converges", || converged("zone", &|n| format!("z{n}"))).await;
     for node in &net.nodes {
         node.set("role", "cache").unwrap();
     }
-    wait_for("updated metadata converges", || agree("role", &|_| "cache".to_owned())).await;
+    wait_for("updated metadata converges", || converged("role", &|_| "cache".to_owned())).await;
     let stats = net.nodes[0].stats();
     assert_eq!((stats.nodes, stats.restarts, stats.messages_malformed), (5, 0, 0));
     net.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_node_with_very_many_facts_arrives_whole() {
+async fn metadata_larger_than_one_message_is_replicated() {
     let net = Net::new(vec![start(0, &[]), start(1, &[])], 1);
     let mut random = 1_u64;
     for n in 0..200 {
@@ -115,17 +117,17 @@ async fn a_node_with_very_many_facts_arrives_whole() {
         net.nodes[0].set(&format!("fact-{n}"), &value).unwrap();
     }
     net.nodes[0].contact(addr(1));
-    wait_for("all entries arrive", || net.nodes[1].facts("node-0").len() == 200).await;
-    assert_eq!(net.nodes[1].facts("node-0"), net.nodes[0].facts("node-0"));
+    wait_for("all entries arrive", || net.nodes[1].metadata("node-0").len() == 200).await;
+    assert_eq!(net.nodes[1].metadata("node-0"), net.nodes[0].metadata("node-0"));
     assert!(net.nodes[1].stats().sections_in > 100);
     net.shutdown().await;
 }
 
 #[tokio::test]
-async fn garbage_is_counted_and_changes_nothing() {
+async fn malformed_input_is_counted_and_ignored() {
     let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[("role", "b")])], 0);
     net.nodes[0].contact(addr(1));
-    let known = || net.nodes[0].facts("node-1").contains_key("role");
+    let known = || net.nodes[0].metadata("node-1").contains_key("role");
     wait_for("metadata arrives", known).await;
 
     let node = &net.nodes[0];
@@ -144,29 +146,29 @@ async fn garbage_is_counted_and_changes_nothing() {
     .await;
     assert_eq!(node.stats().restarts, 0);
     net.nodes[1].set("role", "c").unwrap();
-    wait_for("gossip continues", || node.facts("node-1")["role"] == "c").await;
+    wait_for("gossip continues", || node.metadata("node-1")["role"] == "c").await;
     net.shutdown().await;
 }
 
 #[tokio::test]
-async fn a_message_that_kills_chitchat_is_survived() {
+async fn chitchat_restarts_after_panic_on_message() {
     let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[("role", "b")])], 0);
     net.nodes[0].contact(addr(1));
-    let known = || net.nodes[0].facts("node-1").contains_key("role");
+    let known = || net.nodes[0].metadata("node-1").contains_key("role");
     wait_for("metadata arrives", known).await;
 
     // Chitchat slices a key after its first byte, which panics on a multi-byte character.
-    let kill = ack(&[
+    let poison = ack(&[
         Op::Node { name: "node-0", generation: 1, addr: addr(0) },
-        Op::Fact { key: "\u{e9}", value: "x", version: 900 },
+        Op::KeyValue { key: "\u{e9}", value: "x", version: 900 },
     ]);
-    for section in fragment::split(1, &kill).unwrap() {
+    for section in fragment::split(1, &poison).unwrap() {
         net.nodes[0].handle(addr(9), &section);
     }
     wait_for("the restart is counted", || net.nodes[0].stats().restarts == 1).await;
     net.nodes[0].set("role", "again").unwrap();
     wait_for("gossip resumes in both directions", || {
-        known() && net.nodes[1].facts("node-0").get("role").is_some_and(|role| role == "again")
+        known() && net.nodes[1].metadata("node-0").get("role").is_some_and(|role| role == "again")
     })
     .await;
     assert_eq!(net.nodes[0].stats().restarts, 1);
@@ -174,13 +176,13 @@ async fn a_message_that_kills_chitchat_is_survived() {
 }
 
 #[tokio::test]
-async fn a_version_that_cannot_rise_is_survived() {
+async fn chitchat_restarts_after_version_overflow() {
     let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[])], 0);
     net.nodes[0].contact(addr(1));
-    wait_for("metadata arrives", || net.nodes[1].facts("node-0").contains_key("role")).await;
+    wait_for("metadata arrives", || net.nodes[1].metadata("node-0").contains_key("role")).await;
     let forged = ack(&[
         Op::Node { name: "node-0", generation: 1, addr: addr(0) },
-        Op::Fact { key: "role", value: "forged", version: u64::MAX },
+        Op::KeyValue { key: "role", value: "forged", version: u64::MAX },
     ]);
     for section in fragment::split(1, &forged).unwrap() {
         net.nodes[0].handle(addr(9), &section);
@@ -195,32 +197,34 @@ async fn a_version_that_cannot_rise_is_survived() {
         net.nodes[0].stats().restarts == 1
     })
     .await;
-    wait_for("gossip resumes", || net.nodes[1].facts("node-0").contains_key("count")).await;
-    assert_eq!(net.nodes[0].facts("node-0")["role"], "a");
-    assert_eq!(net.nodes[1].facts("node-0")["role"], "a");
+    wait_for("gossip resumes", || net.nodes[1].metadata("node-0").contains_key("count")).await;
+    assert_eq!(net.nodes[0].metadata("node-0")["role"], "a");
+    assert_eq!(net.nodes[1].metadata("node-0")["role"], "a");
     net.shutdown().await;
 }
 
 #[tokio::test]
-async fn another_cluster_learns_nothing() {
+async fn metadata_does_not_cross_clusters() {
     let other = DirectoryConfig {
         node_id: "node-1".to_owned(),
         boot: 1,
         addr: addr(1),
         cluster: "other".to_owned(),
-        facts: vec![],
+        metadata: vec![],
         wake: Arc::new(|| {}),
     };
-    let net =
-        Net::new(vec![start(0, &[("role", "a")]), Directory::start_tuned(other, FAST).unwrap()], 0);
+    let net = Net::new(
+        vec![start(0, &[("role", "a")]), Directory::start_with_timing(other, FAST).unwrap()],
+        0,
+    );
     net.nodes[0].contact(addr(1));
     wait_for("a response arrives", || net.nodes[0].stats().messages_in > 2).await;
-    assert!(net.nodes[1].facts("node-0").is_empty());
+    assert!(net.nodes[1].metadata("node-0").is_empty());
     net.shutdown().await;
 }
 
 #[tokio::test]
-async fn limits_are_kept() {
+async fn metadata_and_queue_limits_are_enforced() {
     let node = start(0, &[]);
     assert!(matches!(node.set("", "x"), Err(InvalidFact::Key { .. })));
     assert!(matches!(node.set("caf\u{e9}", "x"), Err(InvalidFact::Key { .. })));
@@ -251,7 +255,7 @@ async fn limits_are_kept() {
 /// One operation of a delta, in chitchat's encoding.
 enum Op<'a> {
     Node { name: &'a str, generation: u64, addr: SocketAddr },
-    Fact { key: &'a str, value: &'a str, version: u64 },
+    KeyValue { key: &'a str, value: &'a str, version: u64 },
     Raw(Vec<u8>),
 }
 
@@ -274,7 +278,7 @@ fn ack(ops: &[Op<'_>]) -> Vec<u8> {
                 block.extend_from_slice(&addr.port().to_le_bytes());
                 block.extend_from_slice(&[0; 16]); // last GC version, from version
             }
-            Op::Fact { key, value, version } => {
+            Op::KeyValue { key, value, version } => {
                 block.push(1);
                 text(&mut block, key);
                 text(&mut block, value);

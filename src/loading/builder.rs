@@ -11,8 +11,8 @@ use weft_proto::time::unslewed;
 
 use super::failures::Failures;
 use super::loader::{AnyLoader, Loader};
-use super::remote::Others;
-use super::{Loading, LoadingCache};
+use super::remote::RemoteLoader;
+use super::{LoaderState, LoadingCache};
 use crate::cache::{CacheBuilder, Reopened};
 use crate::types::{CacheError, Codec};
 
@@ -22,27 +22,27 @@ const HARD_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// The settings and load slots that all loading caches of one namespace share.
-pub(super) struct Terms<V> {
+pub(super) struct LoadSettings<V> {
     pub(super) soft_timeout: Option<Duration>,
     pub(super) hard_timeout: Duration,
     pub(super) retry_after: Duration,
     pub(super) refresh_ahead: Option<f32>,
-    pub(super) negative: Option<Negative<V>>,
+    pub(super) negative: Option<NegativeCaching<V>>,
     max_loads: usize,
     pub(super) permits: Semaphore,
     /// Set with `once_per_cluster`.
-    pub(super) others: Option<Others<V>>,
+    pub(super) remote: Option<RemoteLoader<V>>,
 }
 
 /// Negative caching: a predicate for values that mean "not found", and their time to live.
-pub(super) struct Negative<V> {
+pub(super) struct NegativeCaching<V> {
     pub(super) is_none: fn(&V) -> bool,
     pub(super) ttl: Duration,
 }
 
 /// Exists while the application has a loading cache for the namespace. Tasks do not keep it alive.
 pub(super) struct OpenLoader<V> {
-    terms: Arc<Terms<V>>,
+    settings: Arc<LoadSettings<V>>,
     /// The task that answers other peers. Its requests in progress hold cache handles, which must
     /// not keep the peer in the mesh after the application has dropped its own.
     responder: OnceLock<AbortHandle>,
@@ -64,7 +64,7 @@ pub struct LoadingBuilder<V> {
     hard_timeout: Option<Duration>,
     retry_after: Option<Duration>,
     refresh_ahead: Option<f32>,
-    negative: Option<Negative<V>>,
+    negative: Option<NegativeCaching<V>>,
     codec: Option<Box<dyn Codec<V>>>,
 }
 
@@ -128,8 +128,8 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     ///
     /// A failing source gets one request per key in this interval. Keys without a stale value are
     /// retried on the next fetch.
-    pub const fn retry_after(mut self, time: Duration) -> Self {
-        self.retry_after = Some(time);
+    pub const fn retry_after(mut self, interval: Duration) -> Self {
+        self.retry_after = Some(interval);
         self
     }
 
@@ -208,9 +208,9 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
             return Err(CacheError::RefreshAhead { part });
         }
         let cache = self.cache.build()?;
-        let bound = cache.shared.config.max_staleness.map(unslewed);
+        let max_staleness = cache.shared.config.max_staleness.map(unslewed);
         let timeout = hard_timeout.unwrap_or(HARD_TIMEOUT);
-        let requested = Arc::new(Terms {
+        let requested = Arc::new(LoadSettings {
             soft_timeout,
             hard_timeout: timeout,
             retry_after: retry_after.unwrap_or(RETRY_AFTER),
@@ -218,44 +218,44 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
             negative: self.negative,
             max_loads: slots,
             permits: Semaphore::new(slots),
-            others: self.codec.map(|codec| Others::new(codec, bound, timeout)),
+            remote: self.codec.map(|codec| RemoteLoader::new(codec, max_staleness, timeout)),
         });
         let mut slot = cache.shared.loader.lock().unwrap_or_else(PoisonError::into_inner);
         let open = slot.as_ref().and_then(|open| open.upgrade()?.downcast().ok());
         let open = open.unwrap_or_else(|| {
-            Arc::new(OpenLoader { terms: Arc::clone(&requested), responder: OnceLock::new() })
+            Arc::new(OpenLoader { settings: Arc::clone(&requested), responder: OnceLock::new() })
         });
         *slot = Some(Arc::<OpenLoader<V>>::downgrade(&open));
         drop(slot);
 
-        let (terms, name) = (Arc::clone(&open.terms), Reopened(cache.namespace()));
-        name.check("max_loads", Some(terms.max_loads), max_loads)?;
-        name.check("soft_timeout", terms.soft_timeout, soft_timeout)?;
-        name.check("hard_timeout", Some(terms.hard_timeout), hard_timeout)?;
-        name.check("retry_after", Some(terms.retry_after), retry_after)?;
-        name.check("refresh_ahead", terms.refresh_ahead, refresh_ahead)?;
-        name.check("negative_ttl", terms.negative_ttl(), requested.negative_ttl())?;
-        name.check("once_per_cluster", terms.codec_name(), requested.codec_name())?;
+        let (settings, name) = (Arc::clone(&open.settings), Reopened(cache.namespace()));
+        name.check("max_loads", Some(settings.max_loads), max_loads)?;
+        name.check("soft_timeout", settings.soft_timeout, soft_timeout)?;
+        name.check("hard_timeout", Some(settings.hard_timeout), hard_timeout)?;
+        name.check("retry_after", Some(settings.retry_after), retry_after)?;
+        name.check("refresh_ahead", settings.refresh_ahead, refresh_ahead)?;
+        name.check("negative_ttl", settings.negative_ttl(), requested.negative_ttl())?;
+        name.check("once_per_cluster", settings.codec_name(), requested.codec_name())?;
 
         let loading =
-            Loading { loader: self.loader, terms, failures: Failures::default(), runtime };
+            LoaderState { loader: self.loader, settings, failures: Failures::default(), runtime };
         let cache =
             LoadingCache { cache, loading: Arc::new(loading), open: Some(Arc::clone(&open)) };
         // A local cache does not share its values with other peers.
-        if open.terms.others.is_some() && !cache.shared.space.is_local {
+        if open.settings.remote.is_some() && !cache.shared.namespace.is_local {
             open.responder.get_or_init(|| cache.spawn_responder());
         }
         Ok(cache)
     }
 }
 
-impl<V: Clone + Send + Sync + 'static> Terms<V> {
+impl<V: Clone + Send + Sync + 'static> LoadSettings<V> {
     fn negative_ttl(&self) -> Option<Duration> {
         self.negative.as_ref().map(|negative| negative.ttl)
     }
 
     fn codec_name(&self) -> Option<&str> {
-        self.others.as_ref().map(Others::codec_name)
+        self.remote.as_ref().map(RemoteLoader::codec_name)
     }
 }
 
@@ -265,7 +265,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<Option<V>> {
     /// Defaults to the time to live of other values. Invalidating or writing the key removes the
     /// `None` immediately.
     pub fn negative_ttl(mut self, ttl: Duration) -> Self {
-        self.negative = Some(Negative { is_none: Option::is_none, ttl });
+        self.negative = Some(NegativeCaching { is_none: Option::is_none, ttl });
         self
     }
 }

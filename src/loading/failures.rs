@@ -11,13 +11,13 @@ const FAILURES_MAX: usize = 65_536;
 
 /// The backoff state of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lately {
+pub(super) enum RetryState {
     /// The last load succeeded, or there has been none.
-    Well,
+    Healthy,
     /// The last load failed, and the retry interval has not elapsed.
-    Failed,
+    BackingOff,
     /// The last load failed, and a retry is due.
-    Due,
+    RetryDue,
 }
 
 /// For each failed key, the time of its next retry in nanoseconds since system boot.
@@ -25,29 +25,29 @@ pub(super) enum Lately {
 pub(super) struct Failures(Mutex<HashMap<KeyHash, u64>>);
 
 impl Failures {
-    pub(super) fn of(&self, key: KeyHash, now: u64) -> Lately {
+    pub(super) fn state(&self, key: KeyHash, now: u64) -> RetryState {
         match self.lock().get(&key) {
-            None => Lately::Well,
-            Some(&until) if until > now => Lately::Failed,
-            Some(_) => Lately::Due,
+            None => RetryState::Healthy,
+            Some(&retry_at) if retry_at > now => RetryState::BackingOff,
+            Some(_) => RetryState::RetryDue,
         }
     }
 
     /// Records the outcome of a load.
-    pub(super) fn note(&self, key: KeyHash, failed: bool, now: u64, retry_after: Duration) {
-        let mut all = self.lock();
+    pub(super) fn record(&self, key: KeyHash, failed: bool, now: u64, retry_after: Duration) {
+        let mut retries = self.lock();
         if !failed {
-            if !all.is_empty() {
-                all.remove(&key);
+            if !retries.is_empty() {
+                retries.remove(&key);
             }
             return;
         }
-        if all.len() >= FAILURES_MAX {
-            all.retain(|_, until| *until > now);
+        if retries.len() >= FAILURES_MAX {
+            retries.retain(|_, retry_at| *retry_at > now);
         }
-        if all.len() < FAILURES_MAX {
-            let after = u64::try_from(retry_after.as_nanos()).unwrap_or(u64::MAX);
-            all.insert(key, now.saturating_add(after));
+        if retries.len() < FAILURES_MAX {
+            let delay = u64::try_from(retry_after.as_nanos()).unwrap_or(u64::MAX);
+            retries.insert(key, now.saturating_add(delay));
         }
     }
 

@@ -58,7 +58,7 @@ where
 
 /// The reason why a load failed.
 #[derive(Clone, Debug)]
-pub(super) enum Fault {
+pub(super) enum LoaderError {
     Source(Arc<dyn Error + Send + Sync>),
     TimedOut(Duration),
     Busy(Duration),
@@ -67,36 +67,36 @@ pub(super) enum Fault {
     NoAnswer,
 }
 
-pub(super) type Answered<V> = Result<Answer<V>, Fault>;
+pub(super) type LoadResult<V> = Result<Answer<V>, LoaderError>;
 pub(super) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A type-erased [`Loader`].
 pub(super) trait AnyLoader<V>: Send + Sync {
-    fn load(&self, load: Load<V>) -> BoxFuture<'_, Answered<V>>;
-    fn load_many(&self, loads: Vec<Load<V>>) -> BoxFuture<'_, Vec<Answered<V>>>;
+    fn load(&self, load: Load<V>) -> BoxFuture<'_, LoadResult<V>>;
+    fn load_many(&self, loads: Vec<Load<V>>) -> BoxFuture<'_, Vec<LoadResult<V>>>;
     /// Returns the maximum number of keys per `load_many` call, which is at least 1.
-    fn batch(&self) -> usize;
+    fn batch_size(&self) -> usize;
 }
 
 impl<V: Send + 'static, T: Loader<V>> AnyLoader<V> for T {
-    fn load(&self, load: Load<V>) -> BoxFuture<'_, Answered<V>> {
-        Box::pin(async move { Loader::load(self, load).await.map_err(failed) })
+    fn load(&self, load: Load<V>) -> BoxFuture<'_, LoadResult<V>> {
+        Box::pin(async move { Loader::load(self, load).await.map_err(source_error) })
     }
 
-    fn load_many(&self, loads: Vec<Load<V>>) -> BoxFuture<'_, Vec<Answered<V>>> {
+    fn load_many(&self, loads: Vec<Load<V>>) -> BoxFuture<'_, Vec<LoadResult<V>>> {
         Box::pin(async move {
             let answers = Loader::load_many(self, loads).await.into_iter();
-            answers.map(|answer| answer.map_err(failed)).collect()
+            answers.map(|answer| answer.map_err(source_error)).collect()
         })
     }
 
-    fn batch(&self) -> usize {
+    fn batch_size(&self) -> usize {
         T::BATCH.max(1)
     }
 }
 
-fn failed(error: impl Into<Box<dyn Error + Send + Sync>>) -> Fault {
-    Fault::Source(error.into().into())
+fn source_error(error: impl Into<Box<dyn Error + Send + Sync>>) -> LoaderError {
+    LoaderError::Source(error.into().into())
 }
 
 impl<V> fmt::Debug for dyn AnyLoader<V> {

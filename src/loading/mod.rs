@@ -22,8 +22,8 @@ mod waiting;
 pub use self::builder::LoadingBuilder;
 pub use self::loader::Loader;
 #[cfg(feature = "planted")]
-pub(crate) use self::remote::Others;
-pub(crate) use self::remote::any_load;
+pub(crate) use self::remote::RemoteLoader;
+pub(crate) use self::remote::fuzz_load_messages;
 
 use std::error::Error;
 use std::fmt;
@@ -41,15 +41,15 @@ use weft_cache::flight::{self, Brought, Landed, LoadFailure, Share};
 use weft_cache::{Entry, TimeSource};
 use weft_proto::id::KeyHash;
 
-use self::builder::{Negative, OpenLoader, Terms};
-use self::failures::{Failures, Lately};
-use self::loader::{Answered, AnyLoader, BoxFuture, Fault};
-use self::waiting::{Patience, Waiting};
-use crate::cache::{Answer, Cache, Kept, Load, Loaded, Shared, Stale, load_of};
+use self::builder::{LoadSettings, NegativeCaching, OpenLoader};
+use self::failures::{Failures, RetryState};
+use self::loader::{AnyLoader, BoxFuture, LoadResult, LoaderError};
+use self::waiting::{SoftTimeout, Waiter};
+use crate::cache::{Answer, Cache, FillMode, Load, Loaded, Shared, Stale, load_request};
 use crate::types::{KeyTooLong, check_key};
 
 /// An upper bound on timeouts: effectively infinite, but within the range of tokio's timers.
-const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3_600);
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// A read-through [`Cache`] that calls its [`Loader`] on a miss.
 ///
@@ -91,15 +91,15 @@ const FOR_EVER: Duration = Duration::from_secs(365 * 24 * 3_600);
 #[doc(alias("ReadThrough", "read_through"))]
 pub struct LoadingCache<V: Clone + Send + Sync + 'static> {
     cache: Cache<V>,
-    loading: Arc<Loading<V>>,
+    loading: Arc<LoaderState<V>>,
     /// `None` in the handles with which this peer answers other peers.
     open: Option<Arc<OpenLoader<V>>>,
 }
 
 /// The state that the clones of a loading cache share with their tasks.
-struct Loading<V> {
+struct LoaderState<V> {
     loader: Box<dyn AnyLoader<V>>,
-    terms: Arc<Terms<V>>,
+    settings: Arc<LoadSettings<V>>,
     failures: Failures,
     runtime: Handle,
 }
@@ -133,29 +133,29 @@ pub enum FetchError {
     NoAnswer,
 }
 
-impl From<LoadFailure<Fault>> for FetchError {
-    fn from(failure: LoadFailure<Fault>) -> Self {
+impl From<LoadFailure<LoaderError>> for FetchError {
+    fn from(failure: LoadFailure<LoaderError>) -> Self {
         match failure {
             LoadFailure::Panicked => Self::Panicked,
             LoadFailure::Recursive => Self::Recursive,
-            LoadFailure::Loader(fault) => match &*fault {
-                Fault::Source(error) => Self::Source(Arc::clone(error)),
-                Fault::TimedOut(after) => Self::TimedOut(*after),
-                Fault::Busy(after) => Self::Busy(*after),
-                Fault::Panicked => Self::Panicked,
-                Fault::NoAnswer => Self::NoAnswer,
+            LoadFailure::Loader(error) => match &*error {
+                LoaderError::Source(error) => Self::Source(Arc::clone(error)),
+                LoaderError::TimedOut(after) => Self::TimedOut(*after),
+                LoaderError::Busy(after) => Self::Busy(*after),
+                LoaderError::Panicked => Self::Panicked,
+                LoaderError::NoAnswer => Self::NoAnswer,
             },
         }
     }
 }
 
 /// A key in a batch, and the channel to the load that waits for its result.
-type Batched<V> = (KeyHash, Box<[u8]>, oneshot::Sender<Answered<V>>);
+type BatchEntry<V> = (KeyHash, Box<[u8]>, oneshot::Sender<LoadResult<V>>);
 
 /// The result of a lookup: a value that is available now, or a load to wait for.
-enum Begun<V> {
-    Has(Loaded<V>),
-    Waits(Waiting<V>),
+enum Lookup<V> {
+    Ready(Loaded<V>),
+    Pending(Waiter<V>),
 }
 
 impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
@@ -178,14 +178,14 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         check_key(key)?;
         let hash = self.cache.shared.hash(key);
         if !self.cache.shared.store.is_here() {
-            return self.fetch_alone(hash, key).await;
+            return self.fetch_in_fork(hash, key).await;
         }
-        match self.begin(hash, key, || self.join(hash, key, false))? {
-            Begun::Has(loaded) => Ok(loaded),
-            Begun::Waits(waiting) => {
-                let of_key =
-                    self.cache.shared.rules.of(key).and_then(|(_, policy)| policy.soft_timeout);
-                self.end(hash, key, waiting, &mut self.patience(of_key)).await
+        match self.start_fetch(hash, key, || self.join(hash, key, false))? {
+            Lookup::Ready(loaded) => Ok(loaded),
+            Lookup::Pending(waiter) => {
+                let key_override =
+                    self.cache.shared.rules.find(key).and_then(|(_, policy)| policy.soft_timeout);
+                self.finish_fetch(hash, key, waiter, &mut self.soft_timeout(key_override)).await
             }
         }
     }
@@ -198,36 +198,37 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         keys: impl IntoIterator<Item = K>,
     ) -> Vec<Result<V, FetchError>> {
         let keys: Vec<K> = keys.into_iter().collect();
-        let (mut results, mut waiting, mut batch) = (Vec::new(), Vec::new(), Vec::new());
-        let is_batched = self.loading.loader.batch() > 1 && self.loading.terms.others.is_none();
+        let (mut results, mut pending, mut batch) = (Vec::new(), Vec::new(), Vec::new());
+        let is_batched =
+            self.loading.loader.batch_size() > 1 && self.loading.settings.remote.is_none();
         for key in keys.iter().map(AsRef::as_ref) {
             let hash = self.cache.shared.hash(key);
             if !self.cache.shared.store.is_here() || check_key(key).is_err() {
                 results.push(self.fetch(key).await);
                 continue;
             }
-            let (answer, answered) = oneshot::channel::<Answered<V>>();
-            let begun = self.begin(hash, key, || {
+            let (sender, receiver) = oneshot::channel::<LoadResult<V>>();
+            let lookup = self.start_fetch(hash, key, || {
                 if !is_batched {
                     return self.join(hash, key, false);
                 }
-                let alone = self.load_here(hash, key);
+                let single_load = self.load_locally(hash, key);
                 let load = async move {
-                    match answered.await {
-                        Ok(answer) => answer,
+                    match receiver.await {
+                        Ok(result) => result,
                         // The batch did not handle this key.
-                        Err(_) => alone.await,
+                        Err(_) => single_load.await,
                     }
                 };
-                flight::join(&self.cache.shared, hash, key, self.ending(hash, key, load))
+                flight::join(&self.cache.shared, hash, key, self.track_outcome(hash, key, load))
             });
-            match begun {
-                Ok(Begun::Has(loaded)) => results.push(Ok(loaded.value)),
-                Ok(Begun::Waits(load)) => {
+            match lookup {
+                Ok(Lookup::Ready(loaded)) => results.push(Ok(loaded.value)),
+                Ok(Lookup::Pending(load)) => {
                     if load.is_new {
-                        batch.push((hash, Box::<[u8]>::from(key), answer));
+                        batch.push((hash, Box::<[u8]>::from(key), sender));
                     }
-                    waiting.push((results.len(), hash, key, load));
+                    pending.push((results.len(), hash, key, load));
                     results.push(Err(FetchError::NoAnswer));
                 }
                 Err(error) => results.push(Err(error)),
@@ -236,10 +237,10 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         if is_batched {
             self.load_batches(batch);
         }
-        let mut patience = self.patience(None);
-        for (place, hash, key, load) in waiting {
-            let loaded = self.end(hash, key, load, &mut patience).await;
-            results[place] = loaded.map(|loaded| loaded.value);
+        let mut soft_timeout = self.soft_timeout(None);
+        for (index, hash, key, load) in pending {
+            let loaded = self.finish_fetch(hash, key, load, &mut soft_timeout).await;
+            results[index] = loaded.map(|loaded| loaded.value);
         }
         results
     }
@@ -256,57 +257,66 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         check_key(key)?;
         let hash = self.cache.shared.hash(key);
         if !self.cache.shared.store.is_here() {
-            return self.fetch_alone(hash, key).await.map(|loaded| loaded.value);
+            return self.fetch_in_fork(hash, key).await.map(|loaded| loaded.value);
         }
         self.load_now(hash, key, true).await
     }
 
     /// Starts or joins a load of `key` and returns its result, ignoring any cached value.
-    async fn load_now(&self, hash: KeyHash, key: &[u8], is_anew: bool) -> Result<V, FetchError> {
-        let mut load = self.wait_for(self.join(hash, key, is_anew), false)?;
-        let Landed { value, is_overtaken } = load.ended().await?;
+    async fn load_now(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        force_reload: bool,
+    ) -> Result<V, FetchError> {
+        let mut load = self.wait_for(self.join(hash, key, force_reload), false)?;
+        let Landed { value, is_overtaken } = load.result().await?;
         if load.is_new || !is_overtaken {
             return Ok(value);
         }
         // The joined load may predate a tag invalidation. See `finish_fetch`.
-        let mut load = self.wait_for(self.join(hash, key, is_anew), false)?;
-        load.ended().await.map(|landed| landed.value)
+        let mut load = self.wait_for(self.join(hash, key, force_reload), false)?;
+        load.result().await.map(|landed| landed.value)
     }
 
-    fn patience(&self, of_key: Option<Duration>) -> Patience {
-        Patience { after: of_key.or(self.loading.terms.soft_timeout), timer: None, is_over: false }
+    fn soft_timeout(&self, key_override: Option<Duration>) -> SoftTimeout {
+        SoftTimeout {
+            duration: key_override.or(self.loading.settings.soft_timeout),
+            timer: None,
+            has_elapsed: false,
+        }
     }
 
     /// Looks up `key`, and starts or joins a load if necessary.
-    fn begin(
+    fn start_fetch(
         &self,
         hash: KeyHash,
         key: &[u8],
-        join: impl FnOnce() -> Share<V, Fault>,
-    ) -> Result<Begun<V>, FetchError> {
+        join: impl FnOnce() -> Share<V, LoaderError>,
+    ) -> Result<Lookup<V>, FetchError> {
         let Shared { store, .. } = &*self.cache.shared;
         let found = store.with_stale(hash, key, |entry, is_stale| {
-            let is_due = !is_stale && self.is_due(&entry);
-            (entry.value().clone(), is_stale, is_due)
+            let needs_refresh = !is_stale && self.needs_refresh(&entry);
+            (entry.value().clone(), is_stale, needs_refresh)
         });
         let has_stale = match found {
             None => false,
-            Some((value, false, is_due)) => {
-                if is_due {
-                    self.refresh_soon(hash, key);
+            Some((value, false, needs_refresh)) => {
+                if needs_refresh {
+                    self.refresh_in_background(hash, key);
                 }
-                return Ok(Begun::Has(Loaded { value, stale: None }));
+                return Ok(Lookup::Ready(Loaded { value, stale: None }));
             }
             Some((value, true, _)) => {
-                let is_tried = match self.lately(hash) {
-                    Lately::Well => false,
-                    Lately::Failed => true,
-                    Lately::Due => self.is_loading(hash, key),
+                let skip_load = match self.retry_state(hash) {
+                    RetryState::Healthy => false,
+                    RetryState::BackingOff => true,
+                    RetryState::RetryDue => self.is_loading(hash, key),
                 };
-                if is_tried {
+                if skip_load {
                     store.count_stale();
                     let stale = Some(Stale::SourceFailed);
-                    return Ok(Begun::Has(Loaded { value, stale }));
+                    return Ok(Lookup::Ready(Loaded { value, stale }));
                 }
                 true
             }
@@ -315,43 +325,43 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         // Another load may have completed between the miss and joining.
         if let Some(value) = store.peek(hash, key, |entry| entry.value().clone()) {
             share.leave();
-            return Ok(Begun::Has(Loaded { value, stale: None }));
+            return Ok(Lookup::Ready(Loaded { value, stale: None }));
         }
-        self.wait_for(share, has_stale).map(Begun::Waits)
+        self.wait_for(share, has_stale).map(Lookup::Pending)
     }
 
     /// Waits for a load. Falls back to a stale value if the load fails or the soft timeout elapses.
-    async fn end(
+    async fn finish_fetch(
         &self,
         hash: KeyHash,
         key: &[u8],
-        mut load: Waiting<V>,
-        patience: &mut Patience,
+        mut load: Waiter<V>,
+        soft_timeout: &mut SoftTimeout,
     ) -> Result<Loaded<V>, FetchError> {
         let runtime = &self.loading.runtime;
-        let mut may_be_older = !load.is_new;
+        let mut may_predate_call = !load.is_new;
         loop {
-            let ended = if load.has_stale {
-                match patience.race(runtime, load.ended()).await {
-                    Some(ended) => ended,
-                    None => match self.stale_now(hash, key, Stale::SourceSlow) {
+            let result = if load.has_stale {
+                match soft_timeout.race(runtime, load.result()).await {
+                    Some(result) => result,
+                    None => match self.fallback_value(hash, key, Stale::SourceSlow) {
                         Some(loaded) => return Ok(loaded),
-                        None => load.ended().await,
+                        None => load.result().await,
                     },
                 }
             } else {
-                load.ended().await
+                load.result().await
             };
-            match ended {
+            match result {
                 // One of the value's tags was invalidated, possibly before this caller joined.
                 // Retry once: the next load starts after that invalidation.
-                Ok(Landed { is_overtaken: true, .. }) if may_be_older => {
+                Ok(Landed { is_overtaken: true, .. }) if may_predate_call => {
                     load = self.wait_for(self.join(hash, key, false), load.has_stale)?;
-                    may_be_older = false;
+                    may_predate_call = false;
                 }
                 Ok(Landed { value, .. }) => return Ok(Loaded { value, stale: None }),
                 Err(error) => {
-                    return self.stale_now(hash, key, Stale::SourceFailed).ok_or(error);
+                    return self.fallback_value(hash, key, Stale::SourceFailed).ok_or(error);
                 }
             }
         }
@@ -359,7 +369,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
 
     /// Fetches `key` in a forked child, where the runtime's threads do not exist and load slots
     /// held at the time of the fork are never released.
-    async fn fetch_alone(&self, hash: KeyHash, key: &[u8]) -> Result<Loaded<V>, FetchError> {
+    async fn fetch_in_fork(&self, hash: KeyHash, key: &[u8]) -> Result<Loaded<V>, FetchError> {
         let shared = &self.cache.shared;
         if let Some(value) = shared.store.with(hash, key, |entry| entry.value().clone()) {
             return Ok(Loaded { value, stale: None });
@@ -372,15 +382,18 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     }
 
     /// Starts a background load, unless one is in flight or the key is backing off after a failure.
-    fn refresh_soon(&self, hash: KeyHash, key: &[u8]) {
+    fn refresh_in_background(&self, hash: KeyHash, key: &[u8]) {
         let store = &self.cache.shared.store;
-        if !store.is_here() || self.is_loading(hash, key) || self.lately(hash) == Lately::Failed {
+        if !store.is_here()
+            || self.is_loading(hash, key)
+            || self.retry_state(hash) == RetryState::BackingOff
+        {
             return;
         }
         let share = self.join(hash, key, false);
         // An in-flight load may have completed since the caller checked the entry.
-        let is_due = store.peek(hash, key, |entry| self.is_due(&entry));
-        if share.is_new() && is_due == Some(true) {
+        let needs_refresh = store.peek(hash, key, |entry| self.needs_refresh(&entry));
+        if share.is_new() && needs_refresh == Some(true) {
             self.loading.runtime.spawn(share.ended());
         } else {
             share.leave();
@@ -388,31 +401,35 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     }
 
     /// Returns `true` if `entry` is due for refresh-ahead.
-    fn is_due(&self, entry: &Entry<'_, V>) -> bool {
-        let of_key = match entry.policy() {
+    fn needs_refresh(&self, entry: &Entry<'_, V>) -> bool {
+        let key_override = match entry.policy() {
             0 => None,
             policy => self.cache.shared.store.refresh_ahead(policy),
         };
-        let refresh_ahead = of_key.or(self.loading.terms.refresh_ahead);
-        refresh_ahead.is_some_and(|part| entry.has_passed(part))
+        let refresh_ahead = key_override.or(self.loading.settings.refresh_ahead);
+        refresh_ahead.is_some_and(|fraction| entry.has_passed(fraction))
     }
 
     fn is_loading(&self, hash: KeyHash, key: &[u8]) -> bool {
-        self.cache.shared.flights.is_loading::<Fault>(&self.cache.shared.store, hash, key)
+        self.cache.shared.flights.is_loading::<LoaderError>(&self.cache.shared.store, hash, key)
     }
 
-    fn lately(&self, hash: KeyHash) -> Lately {
-        self.loading.failures.of(hash, self.cache.registry().time().now().as_nanos())
+    fn retry_state(&self, hash: KeyHash) -> RetryState {
+        self.loading.failures.state(hash, self.cache.registry().time().now().as_nanos())
     }
 
     /// Spawns a task that drives a load to completion, even if the caller that started it stops
     /// waiting.
-    fn wait_for(&self, share: Share<V, Fault>, has_stale: bool) -> Result<Waiting<V>, FetchError> {
+    fn wait_for(
+        &self,
+        share: Share<V, LoaderError>,
+        has_stale: bool,
+    ) -> Result<Waiter<V>, FetchError> {
         match share.wait() {
             Ok(_wait) => {
                 let is_new = share.is_new();
                 let load = self.loading.runtime.spawn(share.ended());
-                Ok(Waiting { load, is_new, has_stale, _wait })
+                Ok(Waiter { load, is_new, has_stale, _wait })
             }
             Err(_) => {
                 share.leave();
@@ -425,13 +442,13 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     ///
     /// This repeats the lookup, because the value may have been invalidated or its grace period may
     /// have ended since the load began.
-    fn stale_now(&self, hash: KeyHash, key: &[u8], why: Stale) -> Option<Loaded<V>> {
+    fn fallback_value(&self, hash: KeyHash, key: &[u8], reason: Stale) -> Option<Loaded<V>> {
         let store = &self.cache.shared.store;
         store.peek_stale(hash, key, |entry, is_stale| {
             if is_stale {
                 store.count_stale();
             }
-            Loaded { value: entry.value().clone(), stale: is_stale.then_some(why) }
+            Loaded { value: entry.value().clone(), stale: is_stale.then_some(reason) }
         })
     }
 
@@ -439,90 +456,104 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     ///
     /// A new load returns a value newer than the cached one. With `force_reload`, another peer's
     /// value is accepted only if it was loaded after this call.
-    fn join(&self, hash: KeyHash, key: &[u8], is_anew: bool) -> Share<V, Fault> {
+    fn join(&self, hash: KeyHash, key: &[u8], force_reload: bool) -> Share<V, LoaderError> {
         let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
-        let of: Box<[u8]> = key.into();
+        let owned_key: Box<[u8]> = key.into();
         let load = async move {
-            if let Some(others) = &loading.terms.others {
-                let age = || shared.store.peek(hash, &of, |entry| entry.age()).flatten();
+            if let Some(remote) = &loading.settings.remote {
+                let age = || shared.store.peek(hash, &owned_key, |entry| entry.age()).flatten();
                 // The other peer's copy may be only slightly younger, and due for a refresh too.
-                let max_age = if is_anew { Some(Duration::ZERO) } else { age().map(|age| age / 2) };
-                if let Some(answer) = others.ask(&shared, (hash, &of), max_age, sleep).await {
-                    return answer;
+                let max_age =
+                    if force_reload { Some(Duration::ZERO) } else { age().map(|age| age / 2) };
+                if let Some(sender) =
+                    remote.fetch(&shared, (hash, &owned_key), max_age, sleep).await
+                {
+                    return sender;
                 }
             }
-            loading.load(&shared, hash, &of).await
+            loading.load(&shared, hash, &owned_key).await
         };
-        flight::join(&self.cache.shared, hash, key, self.ending(hash, key, load))
+        flight::join(&self.cache.shared, hash, key, self.track_outcome(hash, key, load))
     }
 
     /// Returns a future that calls this peer's loader for one key.
-    fn load_here(&self, hash: KeyHash, key: &[u8]) -> impl Future<Output = Answered<V>> + use<V> {
+    fn load_locally(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+    ) -> impl Future<Output = LoadResult<V>> + use<V> {
         let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
         let key: Box<[u8]> = key.into();
         async move { loading.load(&shared, hash, &key).await }
     }
 
     /// Loads `keys` in batches, and sends each result to the load that waits for it.
-    fn load_batches(&self, mut keys: Vec<Batched<V>>) {
+    fn load_batches(&self, mut keys: Vec<BatchEntry<V>>) {
         while !keys.is_empty() {
-            let rest = keys.split_off(keys.len().min(self.loading.loader.batch()));
+            let rest = keys.split_off(keys.len().min(self.loading.loader.batch_size()));
             let batch = std::mem::replace(&mut keys, rest);
             let (loading, shared) = (Arc::clone(&self.loading), Arc::clone(&self.cache.shared));
             self.loading.runtime.spawn(async move {
-                let load = |(hash, key, _): &Batched<V>| load_of(&shared, *hash, key);
+                let load = |(hash, key, _): &BatchEntry<V>| load_request(&shared, *hash, key);
                 let loads = batch.iter().map(load).collect();
-                let loaded = loading.in_time(|loader| loader.load_many(loads));
+                let loaded = loading.with_hard_timeout(|loader| loader.load_many(loads));
                 // Unwind safety: any state left inconsistent belongs to the loader, which is simply
                 // called again.
                 let loaded = AssertUnwindSafe(loaded).catch_unwind().await;
-                let mut loaded = match loaded.unwrap_or(Err(Fault::Panicked)) {
+                let mut loaded = match loaded.unwrap_or(Err(LoaderError::Panicked)) {
                     // The default `load_many`. Dropping the senders makes each key load itself.
                     Ok(loaded) if loaded.is_empty() => return,
                     Ok(loaded) => Ok(loaded.into_iter()),
-                    Err(fault) => Err(fault),
+                    Err(error) => Err(error),
                 };
-                for (.., answer) in batch {
+                for (.., sender) in batch {
                     let loaded = match &mut loaded {
-                        Ok(loaded) => loaded.next().unwrap_or(Err(Fault::NoAnswer)),
-                        Err(fault) => Err(fault.clone()),
+                        Ok(loaded) => loaded.next().unwrap_or(Err(LoaderError::NoAnswer)),
+                        Err(error) => Err(error.clone()),
                     };
                     // The receiver is gone if the key's load has already ended.
-                    let _ = answer.send(loaded);
+                    let _ = sender.send(loaded);
                 }
             });
         }
     }
 
     /// Wraps `load` to record its outcome and to apply the time to live for negative caching.
-    fn ending(
+    fn track_outcome(
         &self,
         hash: KeyHash,
         key: &[u8],
-        load: impl Future<Output = Answered<V>> + Send + 'static,
-    ) -> impl FnOnce() -> BoxFuture<'static, Result<Brought<V, Kept>, Fault>> + Send + 'static {
+        load: impl Future<Output = LoadResult<V>> + Send + 'static,
+    ) -> impl FnOnce() -> BoxFuture<'static, Result<Brought<V, FillMode>, LoaderError>> + Send + 'static
+    {
         let (loading, time) = (Arc::clone(&self.loading), self.cache.registry().time());
-        let of_key = self.cache.shared.rules.of(key).and_then(|(_, policy)| policy.retry_after);
-        let retry_after = of_key.unwrap_or(loading.terms.retry_after);
+        let key_override =
+            self.cache.shared.rules.find(key).and_then(|(_, policy)| policy.retry_after);
+        let retry_after = key_override.unwrap_or(loading.settings.retry_after);
         move || {
             Box::pin(async move {
-                let mut outcome =
-                    Outcome { failures: &loading.failures, hash, time, retry_after, failed: true };
-                let Answer { value, mut kept } = load.await?;
+                let mut outcome = OutcomeGuard {
+                    failures: &loading.failures,
+                    hash,
+                    time,
+                    retry_after,
+                    failed: true,
+                };
+                let Answer { value, mut mode } = load.await?;
                 outcome.failed = false;
-                if let Some(Negative { is_none, ttl }) = &loading.terms.negative
+                if let Some(NegativeCaching { is_none, ttl }) = &loading.settings.negative
                     && is_none(&value)
                 {
-                    kept = kept.or_ttl(*ttl);
+                    mode = mode.or_ttl(*ttl);
                 }
-                Ok(Brought { value, options: kept })
+                Ok(Brought { value, options: mode })
             })
         }
     }
 }
 
 /// Records the outcome of a load when dropped, even if the load panics.
-struct Outcome<'a> {
+struct OutcomeGuard<'a> {
     failures: &'a Failures,
     hash: KeyHash,
     time: TimeSource,
@@ -530,31 +561,31 @@ struct Outcome<'a> {
     failed: bool,
 }
 
-impl Drop for Outcome<'_> {
+impl Drop for OutcomeGuard<'_> {
     fn drop(&mut self) {
         let now = self.time.now().as_nanos();
-        self.failures.note(self.hash, self.failed, now, self.retry_after);
+        self.failures.record(self.hash, self.failed, now, self.retry_after);
     }
 }
 
-impl<V: Clone + Send + Sync + 'static> Loading<V> {
+impl<V: Clone + Send + Sync + 'static> LoaderState<V> {
     /// Calls the loader for one key. The key's flight must have begun, so that the fence covers the
     /// stale value that the loader is given.
-    async fn load(&self, shared: &Shared<V>, hash: KeyHash, key: &[u8]) -> Answered<V> {
-        let load = load_of(shared, hash, key);
-        self.in_time(|loader| loader.load(load)).await?
+    async fn load(&self, shared: &Shared<V>, hash: KeyHash, key: &[u8]) -> LoadResult<V> {
+        let load = load_request(shared, hash, key);
+        self.with_hard_timeout(|loader| loader.load(load)).await?
     }
 
     /// Waits for a load slot and calls the loader, both within one hard timeout from now.
-    async fn in_time<'a, T>(
+    async fn with_hard_timeout<'a, T>(
         &'a self,
         load: impl FnOnce(&'a dyn AnyLoader<V>) -> BoxFuture<'a, T>,
-    ) -> Result<T, Fault> {
-        let most = self.terms.hard_timeout;
-        let deadline = Instant::now() + most.min(FOR_EVER);
-        let place = timeout_at(deadline, self.terms.permits.acquire()).await;
-        let _place = place.map_err(|_| Fault::Busy(most))?;
-        timeout_at(deadline, load(&*self.loader)).await.map_err(|_| Fault::TimedOut(most))
+    ) -> Result<T, LoaderError> {
+        let timeout = self.settings.hard_timeout;
+        let deadline = Instant::now() + timeout.min(TIMEOUT_MAX);
+        let permit = timeout_at(deadline, self.settings.permits.acquire()).await;
+        let _permit = permit.map_err(|_| LoaderError::Busy(timeout))?;
+        timeout_at(deadline, load(&*self.loader)).await.map_err(|_| LoaderError::TimedOut(timeout))
     }
 }
 

@@ -29,35 +29,35 @@ use weft_proto::id::{Boot, KeyHash, Origin, PeerId, Seq};
 use weft_proto::rng::mix;
 use weft_proto::wire::bytes::{Reader, Write as _};
 
-use super::failures::Lately;
-use super::loader::{Answered, Fault};
+use super::failures::RetryState;
+use super::loader::{LoadResult, LoaderError};
 use super::{FetchError, LoadingCache};
-use crate::cache::{Answer, Cache, Kept, Shared};
-use crate::mailbox::{Ask, Request, TokenRequests};
+use crate::cache::{Answer, Cache, FillMode, Shared};
+use crate::mailbox::{Mailbox, Request, RpcCall};
 use crate::registry::AnyCache as _;
-use crate::rpc::{Listener, NOBODY, Question, YOURSELF};
+use crate::rpc::{DECLINED, Listener, NO_HANDLER, RpcRequest};
 use crate::types::{Codec, ConsistencyToken, check_key};
 
 /// The number of unresponsive peers after which the requester loads the key itself.
-const SILENT_MAX: usize = 2;
+const UNRESPONSIVE_PEERS_MAX: usize = 2;
 /// How long a peer is skipped after it failed to respond or its load timed out.
-const SILENT_FOR: Duration = Duration::from_secs(10);
+const UNRESPONSIVE_BACKOFF: Duration = Duration::from_secs(10);
 /// How long a peer is skipped if it does not serve loads for the namespace.
-const NOBODY_FOR: Duration = Duration::from_secs(60);
+const NO_HANDLER_BACKOFF: Duration = Duration::from_secs(60);
 /// How long a peer is skipped after its load failed. It may use a different source, or a different
 /// network path to it.
-const FAILED_FOR: Duration = Duration::from_secs(1);
+const FAILURE_BACKOFF: Duration = Duration::from_secs(1);
 /// The number of requests that a cache serves concurrently.
-const ANSWERS_MAX: usize = 1_024;
+const CONCURRENT_REQUESTS_MAX: usize = 1_024;
 /// How long the responder may take to reach the request's consistency token.
-const CATCHES_UP: Duration = Duration::from_secs(2);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long after the hard timeout a response may still arrive. Covers several retransmissions.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
 /// How long to wait for the request's consistency token before loading locally. A new peer's first
 /// records, which the token covers, can be held back this long.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The precision with which a cache knows the age of a value.
-const EXACT: Duration = Duration::from_millis(50);
+const AGE_PRECISION: Duration = Duration::from_millis(50);
 /// The maximum length of the error message in a response.
 const ERROR_BYTES_MAX: usize = 1_024;
 
@@ -70,90 +70,91 @@ const FAILED: u8 = 3;
 /// treat it as silence and ask the next peer.
 const TIMED_OUT: u8 = 4;
 /// Encodes an unlimited age or time to live.
-const ANY: u64 = u64::MAX;
+const UNLIMITED: u64 = u64::MAX;
 
 /// A cache's state for requesting loads from other peers and serving theirs.
-pub(crate) struct Others<V> {
+pub(crate) struct RemoteLoader<V> {
     codec: Box<dyn Codec<V>>,
     /// The cache's staleness bound.
-    bound: Option<Duration>,
+    max_staleness: Option<Duration>,
     hard_timeout: Duration,
     /// The peers to skip, and until when, in nanoseconds since system boot.
-    silent: Mutex<BTreeMap<PeerId, u64>>,
+    backoffs: Mutex<BTreeMap<PeerId, u64>>,
     /// An injected bug: responds without waiting for the request's consistency token.
     #[cfg(feature = "planted")]
-    pub(crate) is_hasty: bool,
+    pub(crate) ignores_token: bool,
 }
 
 /// A request for the value of a key. Times are in nanoseconds.
 #[derive(Debug, PartialEq, Eq)]
-struct Wanted<'a> {
+struct LoadRequest<'a> {
     codec: &'a str,
     /// The maximum age, at the time of the request, of a value that is already cached.
-    max_age: u64,
+    max_cached_age: u64,
     /// The maximum age of any returned value, including the result of an in-flight load. Set if the
     /// requester has a staleness bound, or has applied an invalidation that other peers may not
     /// have.
-    since: u64,
+    max_result_age: u64,
     /// The records that the requester has applied.
     token: ConsistencyToken,
     key: &'a [u8],
 }
 
-impl<'a> Wanted<'a> {
-    fn bytes(&self) -> Vec<u8> {
+impl<'a> LoadRequest<'a> {
+    fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u8(u8::try_from(self.codec.len()).unwrap_or_default());
         out.extend_from_slice(self.codec.as_bytes());
-        out.put_u64(self.max_age);
-        out.put_u64(self.since);
+        out.put_u64(self.max_cached_age);
+        out.put_u64(self.max_result_age);
         out.put_u32(
-            u32::try_from(self.token.marks().len())
+            u32::try_from(self.token.positions().len())
                 .expect("invariant: the number of streams fits in a u32"),
         );
-        for (origin, seq) in self.token.marks() {
+        for (origin, seq) in self.token.positions() {
             [origin.peer.0, origin.boot.0, seq.0].into_iter().for_each(|word| out.put_u64(word));
         }
         out.extend_from_slice(self.key);
         out
     }
 
-    fn read(bytes: &'a [u8]) -> Result<Self, DropReason> {
+    fn decode(bytes: &'a [u8]) -> Result<Self, DropReason> {
         let mut reader = Reader::new(bytes);
         let len = reader.u8()?;
         let codec = std::str::from_utf8(reader.take(len.into())?);
-        let (max_age, since, marks) = (reader.u64()?, reader.u64()?, reader.u32()?);
-        let mark = |_| {
+        let (max_cached_age, max_result_age, positions) =
+            (reader.u64()?, reader.u64()?, reader.u32()?);
+        let position = |_| {
             let origin = Origin { peer: PeerId(reader.u64()?), boot: Boot(reader.u64()?) };
             Ok((origin, Seq(reader.u64()?)))
         };
-        let marks = (0..marks).map(mark).collect::<Result<Vec<_>, DropReason>>()?;
-        if !marks.is_sorted_by(|(one, _), (next, _)| one < next) {
+        let positions = (0..positions).map(position).collect::<Result<Vec<_>, DropReason>>()?;
+        if !positions.is_sorted_by(|(previous, _), (next, _)| previous < next) {
             return Err(DropReason::BadSection);
         }
-        let (codec, token) = (codec.unwrap_or_default(), ConsistencyToken::whole(marks));
-        Ok(Self { codec, max_age, since, token, key: reader.rest() })
+        let (codec, token) = (codec.unwrap_or_default(), ConsistencyToken::untruncated(positions));
+        Ok(Self { codec, max_cached_age, max_result_age, token, key: reader.rest() })
     }
 }
 
 /// A response that carries a value. Times are in nanoseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Given<'a> {
+struct ValueResponse<'a> {
     /// How long before the request arrived the value's load began.
-    before: u64,
+    age: u64,
     /// The remaining time to live.
-    left: u64,
+    ttl_nanos: u64,
     /// Whether the requester may store the value.
-    is_stored: bool,
+    is_cacheable: bool,
     tags: Vec<u32>,
     value: &'a [u8],
 }
 
-impl<'a> Given<'a> {
-    fn bytes(&self) -> Vec<u8> {
+impl<'a> ValueResponse<'a> {
+    fn encode(&self) -> Vec<u8> {
         let mut out = vec![VALUE];
-        [self.before, self.left].into_iter().for_each(|time| out.put_u64(time));
-        out.put_u8(u8::from(self.is_stored));
+        [self.age, self.ttl_nanos].into_iter().for_each(|time| out.put_u64(time));
+        out.put_u8(u8::from(self.is_cacheable));
         out.put_u8(
             u8::try_from(self.tags.len()).expect("invariant: an entry has at most TAGS_MAX tags"),
         );
@@ -163,21 +164,24 @@ impl<'a> Given<'a> {
     }
 
     /// Decodes the bytes that follow the [`VALUE`] byte.
-    fn read(bytes: &'a [u8]) -> Result<Self, DropReason> {
+    fn decode(bytes: &'a [u8]) -> Result<Self, DropReason> {
         let mut reader = Reader::new(bytes);
-        let (before, left) = (reader.u64()?, reader.u64()?);
-        let is_stored = reader.u8()? != 0;
+        let (age, ttl_nanos) = (reader.u64()?, reader.u64()?);
+        let is_cacheable = reader.u8()? != 0;
         let tags = (0..reader.u8()?).map(|_| reader.u32()).collect::<Result<_, _>>()?;
-        Ok(Self { before, left, is_stored, tags, value: reader.rest() })
+        Ok(Self { age, ttl_nanos, is_cacheable, tags, value: reader.rest() })
     }
 }
 
 fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(ANY)
+    u64::try_from(time.as_nanos()).unwrap_or(UNLIMITED)
 }
 
 /// Returns the output of `future`, or `None` if `timer` completes first.
-async fn before<T>(timer: impl Future<Output = ()>, future: impl Future<Output = T>) -> Option<T> {
+async fn with_timeout<T>(
+    timer: impl Future<Output = ()>,
+    future: impl Future<Output = T>,
+) -> Option<T> {
     match select(pin!(future), pin!(timer)).await {
         Either::Left((output, _)) => Some(output),
         Either::Right(_) => None,
@@ -188,7 +192,7 @@ async fn before<T>(timer: impl Future<Output = ()>, future: impl Future<Output =
 fn failure_response(error: &FetchError) -> Vec<u8> {
     match error {
         // These say nothing about the source, so the requester's own load may succeed.
-        FetchError::Busy(_) | FetchError::Recursive | FetchError::NoAnswer => YOURSELF.to_vec(),
+        FetchError::Busy(_) | FetchError::Recursive | FetchError::NoAnswer => DECLINED.to_vec(),
         FetchError::TimedOut(after) => {
             let mut response = vec![TIMED_OUT];
             response.put_u64(nanos(*after));
@@ -206,41 +210,41 @@ fn source_error(text: &str) -> Arc<dyn Error + Send + Sync> {
 }
 
 /// Guards a request to a peer. When dropped, marks the peer to be skipped for `backoff`.
-struct Asking<'a, V> {
-    others: &'a Others<V>,
+struct BackoffGuard<'a, V> {
+    remote: &'a RemoteLoader<V>,
     to: PeerId,
     time: &'a TimeSource,
-    silent_for: Duration,
+    backoff: Duration,
 }
 
-impl<V> Drop for Asking<'_, V> {
+impl<V> Drop for BackoffGuard<'_, V> {
     fn drop(&mut self) {
-        if !self.silent_for.is_zero() {
-            let until = self.time.now().as_nanos().saturating_add(nanos(self.silent_for));
-            self.others.silent().insert(self.to, until);
+        if !self.backoff.is_zero() {
+            let until = self.time.now().as_nanos().saturating_add(nanos(self.backoff));
+            self.remote.backoffs().insert(self.to, until);
         }
     }
 }
 
-impl<V> Others<V> {
-    fn silent(&self) -> MutexGuard<'_, BTreeMap<PeerId, u64>> {
-        self.silent.lock().unwrap_or_else(PoisonError::into_inner)
+impl<V> RemoteLoader<V> {
+    fn backoffs(&self) -> MutexGuard<'_, BTreeMap<PeerId, u64>> {
+        self.backoffs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<V: Clone + Send + Sync + 'static> Others<V> {
+impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
     pub(crate) fn new(
         codec: Box<dyn Codec<V>>,
-        bound: Option<Duration>,
+        max_staleness: Option<Duration>,
         hard_timeout: Duration,
     ) -> Self {
         Self {
             codec,
-            bound,
+            max_staleness,
             hard_timeout,
-            silent: Mutex::default(),
+            backoffs: Mutex::default(),
             #[cfg(feature = "planted")]
-            is_hasty: false,
+            ignores_token: false,
         }
     }
 
@@ -250,84 +254,90 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
 
     /// Returns the live peers that rank above this one for a key, highest first, except those that
     /// are being skipped.
-    fn in_turn(&self, requests: &TokenRequests, hash: KeyHash, now: BootTime) -> Vec<PeerId> {
-        let place = |peer: PeerId| mix(hash.0 ^ mix(peer.0));
-        let members = requests.members.load();
+    fn higher_ranked_peers(&self, mailbox: &Mailbox, hash: KeyHash, now: BootTime) -> Vec<PeerId> {
+        let rank = |peer: PeerId| mix(hash.0 ^ mix(peer.0));
+        let members = mailbox.members.load();
         let Some(own) = members.iter().find(|member| member.is_own) else { return Vec::new() };
-        let mut silent = self.silent();
-        silent.retain(|_, until| *until > now.as_nanos());
-        let comes_first = |peer| place(peer) > place(own.id) && !silent.contains_key(&peer);
-        let live = members.iter().filter(|member| member.confirms).map(|member| member.id);
-        let mut peers: Vec<PeerId> = live.filter(|&peer| comes_first(peer)).collect();
-        peers.sort_unstable_by_key(|&peer| Reverse(place(peer)));
+        let mut backoffs = self.backoffs();
+        backoffs.retain(|_, until| *until > now.as_nanos());
+        let is_candidate = |peer| rank(peer) > rank(own.id) && !backoffs.contains_key(&peer);
+        let live = members.iter().filter(|member| member.can_ack).map(|member| member.id);
+        let mut peers: Vec<PeerId> = live.filter(|&peer| is_candidate(peer)).collect();
+        peers.sort_unstable_by_key(|&peer| Reverse(rank(peer)));
         peers
     }
 
     /// Gets a key's value from another peer. Returns `None` if this peer should load it.
     ///
     /// Call this after the local flight has begun. `sleep` creates timers.
-    pub(super) async fn ask<S: Future<Output = ()>>(
+    pub(super) async fn fetch<S: Future<Output = ()>>(
         &self,
         shared: &Shared<V>,
         (hash, key): (KeyHash, &[u8]),
-        max_age: Option<Duration>,
+        max_cached_age: Option<Duration>,
         sleep: impl Fn(Duration) -> S,
-    ) -> Option<Answered<V>> {
-        let (requests, time) = (shared.registry().token_requests(), shared.registry().time());
-        let peers = self.in_turn(requests, hash, time.now());
-        if peers.is_empty() || shared.keeps_to_itself(key) {
+    ) -> Option<LoadResult<V>> {
+        let (mailbox, time) = (shared.registry().mailbox(), shared.registry().time());
+        let peers = self.higher_ranked_peers(mailbox, hash, time.now());
+        if peers.is_empty() || shared.is_local_key(key) {
             return None;
         }
-        let (codec, max_age) = (self.codec.name(), max_age.map_or(ANY, nanos));
+        let (codec, max_cached_age) = (self.codec.name(), max_cached_age.map_or(UNLIMITED, nanos));
         // A token cannot cover changes that have been applied locally but not yet queued. Pairs
         // with the increment in `Shared::begin_change`.
-        if shared.changing.load(SeqCst) > 0 {
+        if shared.unqueued_changes.load(SeqCst) > 0 {
             return None;
         }
-        let token = before(sleep(TOKEN_TIMEOUT.min(self.hard_timeout)), requests.issue_whole())
+        let token = with_timeout(sleep(TOKEN_TIMEOUT.min(self.hard_timeout)), mailbox.issue_full())
             .await?
             .ok()?;
-        let since = match shared.dropped_alone.load(Relaxed) {
-            0 => ANY,
-            dropped => time.now().as_nanos().saturating_sub(dropped),
+        let max_result_age = match shared.unshared_invalidation_at.load(Relaxed) {
+            0 => UNLIMITED,
+            invalidated_at => time.now().as_nanos().saturating_sub(invalidated_at),
         };
-        let since = self.bound.map_or(ANY, nanos).min(since);
-        let question = Wanted { codec, max_age, since, token, key }.bytes();
-        let mut silent = 0;
+        let max_result_age = self.max_staleness.map_or(UNLIMITED, nanos).min(max_result_age);
+        let request = LoadRequest { codec, max_cached_age, max_result_age, token, key }.encode();
+        let mut unresponsive = 0;
         for to in peers {
             // The backoff also applies if this future is dropped while it waits for the response.
-            let mut asking = Asking { others: self, to, time: &time, silent_for: SILENT_FOR };
-            let (answer, answered) = oneshot::channel();
-            let (namespace, question) = (shared.space.name.clone(), question.clone());
-            if !requests.ask(Request::Ask(Ask { to, namespace, question, answer })) {
+            let mut guard =
+                BackoffGuard { remote: self, to, time: &time, backoff: UNRESPONSIVE_BACKOFF };
+            let (response_tx, response_rx) = oneshot::channel();
+            let (namespace, request) = (shared.namespace.name.clone(), request.clone());
+            if !mailbox.send(Request::Call(RpcCall { to, namespace, request, reply: response_tx }))
+            {
                 return None;
             }
             // The event loop detects a dead responder. This timer catches one whose tasks are
             // stalled.
             let timer = sleep(self.hard_timeout.saturating_add(RESPONSE_MARGIN));
-            let answer =
-                before(timer, woken(answered)).await.and_then(Result::ok).unwrap_or_default();
-            asking.silent_for = Duration::ZERO;
-            match answer.split_first() {
-                Some((&VALUE, given)) => return self.take(shared, given).map(Ok),
+            let response = with_timeout(timer, woken(response_rx))
+                .await
+                .and_then(Result::ok)
+                .unwrap_or_default();
+            guard.backoff = Duration::ZERO;
+            match response.split_first() {
+                Some((&VALUE, body)) => return self.decode_value(shared, body).map(Ok),
                 Some((&FAILED, text)) => {
-                    asking.silent_for = FAILED_FOR;
-                    return Some(Err(Fault::Source(source_error(&String::from_utf8_lossy(text)))));
+                    guard.backoff = FAILURE_BACKOFF;
+                    return Some(Err(LoaderError::Source(source_error(&String::from_utf8_lossy(
+                        text,
+                    )))));
                 }
                 Some((&TIMED_OUT, limit)) => {
-                    asking.silent_for = SILENT_FOR;
+                    guard.backoff = UNRESPONSIVE_BACKOFF;
                     // With a longer timeout than the responder's, a local load may still finish.
                     let had_time = Reader::new(limit).u64().ok()? >= nanos(self.hard_timeout);
-                    return had_time.then_some(Err(Fault::TimedOut(self.hard_timeout)));
+                    return had_time.then_some(Err(LoaderError::TimedOut(self.hard_timeout)));
                 }
-                _ if answer == YOURSELF => return None,
-                _ if answer == NOBODY => asking.silent_for = NOBODY_FOR,
+                _ if response == DECLINED => return None,
+                _ if response == NO_HANDLER => guard.backoff = NO_HANDLER_BACKOFF,
                 _ => {
-                    asking.silent_for = SILENT_FOR;
-                    silent += 1;
+                    guard.backoff = UNRESPONSIVE_BACKOFF;
+                    unresponsive += 1;
                 }
             }
-            if silent == SILENT_MAX {
+            if unresponsive == UNRESPONSIVE_PEERS_MAX {
                 return None;
             }
         }
@@ -335,100 +345,105 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
     }
 
     /// Decodes a value response. Returns `None` if it is invalid or unusable on this peer.
-    fn take(&self, shared: &Shared<V>, given: &[u8]) -> Option<Answer<V>> {
-        let Given { before, left, is_stored, tags, value } = Given::read(given).ok()?;
+    fn decode_value(&self, shared: &Shared<V>, body: &[u8]) -> Option<Answer<V>> {
+        let ValueResponse { age, ttl_nanos, is_cacheable, tags, value } =
+            ValueResponse::decode(body).ok()?;
         // Lease identifiers are local to each peer.
         if tags.len() > TAGS_MAX || tags.iter().any(|&tag| is_lease(tag)) {
             return None;
         }
         let value = self.codec.decode(value).ok()?;
         shared.store.count_load_by_other();
-        let ttl = (left != ANY).then(|| Duration::from_nanos(left));
-        let before = Duration::from_nanos(before);
-        let kept = Kept::Given { tags: tags.into(), ttl, before };
-        Some(Answer { value, kept: if is_stored { kept } else { Kept::GivenAlone } })
+        let ttl = (ttl_nanos != UNLIMITED).then(|| Duration::from_nanos(ttl_nanos));
+        let age = Duration::from_nanos(age);
+        let kept = FillMode::Remote { tags: tags.into(), ttl, age };
+        Some(Answer { value, mode: if is_cacheable { kept } else { FillMode::RemoteUncached } })
     }
 
     /// Responds to another peer's request with the cached value, or with the result of `load`.
     ///
     /// `load` receives the key and whether it must bypass cached values.
-    pub(super) async fn answer<L>(
+    pub(super) async fn respond<L>(
         &self,
         shared: &Shared<V>,
-        question: Question,
+        request: RpcRequest,
         load: impl Fn(Box<[u8]>, bool) -> L,
     ) where
         L: Future<Output = Result<V, FetchError>>,
     {
         let now = || shared.registry().time().now().as_nanos();
-        let (bytes, arrived) = (question.bytes().to_vec(), now());
+        let (bytes, arrived) = (request.bytes().to_vec(), now());
         // A peer that sends requests is responsive again.
-        self.silent().remove(&question.asker());
-        let Ok(Wanted { codec, max_age, since, token, key }) = Wanted::read(&bytes) else {
+        self.backoffs().remove(&request.requester());
+        let Ok(LoadRequest { codec, max_cached_age, max_result_age, token, key }) =
+            LoadRequest::decode(&bytes)
+        else {
             return;
         };
         if codec != self.codec.name() || check_key(key).is_err() {
             return;
         }
-        let deadline = BootTime::from_nanos(arrived.saturating_add(nanos(CATCHES_UP)));
+        let deadline = BootTime::from_nanos(arrived.saturating_add(nanos(CATCH_UP_TIMEOUT)));
         #[cfg(feature = "planted")]
-        let token = if self.is_hasty { ConsistencyToken::default() } else { token };
-        let reached = shared.registry().token_requests().reach(&token, deadline).await;
-        if reached.is_err() || shared.keeps_to_itself(key) {
-            return question.answer(YOURSELF.to_vec());
+        let token = if self.ignores_token { ConsistencyToken::default() } else { token };
+        let reached = shared.registry().mailbox().reach(&token, deadline).await;
+        if reached.is_err() || shared.is_local_key(key) {
+            return request.respond(DECLINED.to_vec());
         }
         let hash = shared.hash(key);
-        let mut found = self.find(shared, (hash, key), arrived, max_age.min(since));
+        let mut found = self.find(shared, (hash, key), arrived, max_cached_age.min(max_result_age));
         // Ages are not precise enough to show that a load began within such a short limit.
-        if found.is_none() && since < nanos(EXACT) {
-            return question.answer(YOURSELF.to_vec());
+        if found.is_none() && max_result_age < nanos(AGE_PRECISION) {
+            return request.respond(DECLINED.to_vec());
         }
         // An in-flight load may have begun too early for the age limit, but the next one cannot.
-        for _ in 0..if since == ANY { 1 } else { 2 } {
+        for _ in 0..if max_result_age == UNLIMITED { 1 } else { 2 } {
             if found.is_some() {
                 break;
             }
-            let loaded = match load(key.into(), max_age == 0 || since != ANY).await {
-                Ok(loaded) => loaded,
-                Err(error) => return question.answer(failure_response(&error)),
-            };
-            found = self.find(shared, (hash, key), arrived, since);
-            if found.is_none() && since == ANY {
+            let loaded =
+                match load(key.into(), max_cached_age == 0 || max_result_age != UNLIMITED).await {
+                    Ok(loaded) => loaded,
+                    Err(error) => return request.respond(failure_response(&error)),
+                };
+            found = self.find(shared, (hash, key), arrived, max_result_age);
+            if found.is_none() && max_result_age == UNLIMITED {
                 // The value was not stored, because the loader said so or an invalidation overtook
                 // it.
-                let (before, left, is_stored) = (0, ANY, false);
-                let given = Given { before, left, is_stored, tags: Vec::new(), value: &[] };
-                found = Some((loaded, given));
+                let (age, ttl_nanos, is_cacheable) = (0, UNLIMITED, false);
+                let response =
+                    ValueResponse { age, ttl_nanos, is_cacheable, tags: Vec::new(), value: &[] };
+                found = Some((loaded, response));
             }
         }
-        let answer = found.and_then(|(value, given)| {
-            let hangs = given.tags.first().is_some_and(|&tag| is_lease(tag));
-            let value = self.codec.encode(&value).ok().filter(|_| !hangs)?;
-            Some(Given { value: &value, ..given }.bytes())
+        let encoded = found.and_then(|(value, response)| {
+            let has_lease = response.tags.first().is_some_and(|&tag| is_lease(tag));
+            let value = self.codec.encode(&value).ok().filter(|_| !has_lease)?;
+            Some(ValueResponse { value: &value, ..response }.encode())
         });
-        question.answer(answer.unwrap_or_else(|| YOURSELF.to_vec()));
+        request.respond(encoded.unwrap_or_else(|| DECLINED.to_vec()));
     }
 
-    /// Returns the cached value if its load began at most `max_age` before the request `arrived`.
+    /// Returns the cached value if its load began at most `max_cached_age` before the request `arrived`.
     fn find(
         &self,
         shared: &Shared<V>,
         (hash, key): (KeyHash, &[u8]),
         arrived: u64,
-        before: u64,
-    ) -> Option<(V, Given<'static>)> {
+        max_age: u64,
+    ) -> Option<(V, ValueResponse<'static>)> {
         let now = shared.registry().time().now().as_nanos();
         let found = shared.store.peek(hash, key, |entry| {
             let age = nanos(entry.age()?);
-            let began = now.saturating_sub(age);
-            let given = Given {
-                before: arrived.saturating_sub(began),
-                left: entry.expires_in().map_or(ANY, nanos),
-                is_stored: true,
+            let load_start = now.saturating_sub(age);
+            let response = ValueResponse {
+                age: arrived.saturating_sub(load_start),
+                ttl_nanos: entry.expires_in().map_or(UNLIMITED, nanos),
+                is_cacheable: true,
                 tags: entry.tags().to_vec(),
                 value: &[],
             };
-            (given.before <= before).then(|| (entry.value().clone(), given))
+            (response.age <= max_age).then(|| (entry.value().clone(), response))
         });
         found.flatten()
     }
@@ -436,8 +451,8 @@ impl<V: Clone + Send + Sync + 'static> Others<V> {
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Starts listening for other peers' load requests for this cache.
-    pub(crate) fn questions(&self) -> Listener {
-        self.shared.loads_once.store(true, Relaxed);
+    pub(crate) fn listen_for_loads(&self) -> Listener {
+        self.shared.shares_loads.store(true, Relaxed);
         self.registry().rpc().listen(self.namespace())
     }
 }
@@ -445,73 +460,81 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     /// Spawns the task that answers other peers. Aborting it cancels the requests in progress.
     pub(super) fn spawn_responder(&self) -> AbortHandle {
-        let mut asked = self.cache.questions();
+        let mut listener = self.cache.listen_for_loads();
         let (shared, loading) = (Arc::downgrade(&self.cache.shared), Arc::clone(&self.loading));
         let responder = self.loading.runtime.spawn(async move {
-            let mut answers = JoinSet::new();
-            while let Some(question) = asked.recv().await {
-                while answers.try_join_next().is_some() {}
-                if answers.len() >= ANSWERS_MAX {
-                    answers.join_next().await;
+            let mut tasks = JoinSet::new();
+            while let Some(request) = listener.recv().await {
+                while tasks.try_join_next().is_some() {}
+                if tasks.len() >= CONCURRENT_REQUESTS_MAX {
+                    tasks.join_next().await;
                 }
                 let Some(shared) = shared.upgrade().filter(|shared| shared.add_handle()) else {
                     return;
                 };
                 let cache =
                     Self { cache: Cache::new(shared), loading: Arc::clone(&loading), open: None };
-                answers.spawn(async move { cache.answer(question).await });
+                tasks.spawn(async move { cache.respond(request).await });
             }
         });
         responder.abort_handle()
     }
 
-    async fn answer(&self, question: Question) {
-        let Some(others) = &self.loading.terms.others else { return };
-        let load = |key: Box<[u8]>, is_anew| async move {
+    async fn respond(&self, request: RpcRequest) {
+        let Some(remote) = &self.loading.settings.remote else { return };
+        let load = |key: Box<[u8]>, force_reload| async move {
             let hash = self.cache.shared.hash(&key);
             // A request that was sent during the failed load may arrive only after the failure.
-            if self.lately(hash) == Lately::Failed {
+            if self.retry_state(hash) == RetryState::BackingOff {
                 let error = source_error("loading this key recently failed on another peer");
                 return Err(FetchError::Source(error));
             }
-            self.load_now(hash, &key, is_anew).await
+            self.load_now(hash, &key, force_reload).await
         };
-        others.answer(&self.cache.shared, question, load).await;
+        remote.respond(&self.cache.shared, request, load).await;
     }
 }
 
 /// Fuzz target: checks that any bytes that decode as a request or a response round-trip.
-pub(crate) fn any_load(bytes: &[u8]) {
-    if let Ok(wanted) = Wanted::read(bytes) {
-        assert_eq!(Wanted::read(&wanted.bytes()), Ok(wanted), "request must round-trip");
+pub(crate) fn fuzz_load_messages(bytes: &[u8]) {
+    if let Ok(request) = LoadRequest::decode(bytes) {
+        assert_eq!(LoadRequest::decode(&request.encode()), Ok(request), "request must round-trip");
     }
-    if let Ok(given) = Given::read(bytes) {
-        assert_eq!(Given::read(&given.bytes()[1..]), Ok(given), "response must round-trip");
+    if let Ok(response) = ValueResponse::decode(bytes) {
+        assert_eq!(
+            ValueResponse::decode(&response.encode()[1..]),
+            Ok(response),
+            "response must round-trip"
+        );
     }
 }
 
 /// Entry points for the simulator, which runs loads without a tokio runtime.
 #[cfg(feature = "planted")]
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    pub(crate) async fn ask_others(&self, others: &Others<V>, key: &[u8]) -> Option<Answer<V>> {
+    pub(crate) async fn load_from_peers(
+        &self,
+        remote: &RemoteLoader<V>,
+        key: &[u8],
+    ) -> Option<Answer<V>> {
         let never = |_| std::future::pending();
-        others.ask(&self.shared, (self.shared.hash(key), key), None, never).await?.ok()
+        remote.fetch(&self.shared, (self.shared.hash(key), key), None, never).await?.ok()
     }
 
     /// Returns the key that a load request asks for.
-    pub(crate) fn asked_for(question: &Question) -> Vec<u8> {
-        Wanted::read(question.bytes()).map(|wanted| wanted.key.to_vec()).unwrap_or_default()
+    pub(crate) fn requested_key(request: &RpcRequest) -> Vec<u8> {
+        LoadRequest::decode(request.bytes()).map(|request| request.key.to_vec()).unwrap_or_default()
     }
 
-    pub(crate) async fn answer_other<L>(
+    pub(crate) async fn respond_to_peer<L>(
         &self,
-        others: &Others<V>,
-        question: Question,
+        remote: &RemoteLoader<V>,
+        request: RpcRequest,
         load: impl Fn(Box<[u8]>, bool) -> L,
     ) where
         L: Future<Output = Result<V, FetchError>>,
     {
-        others.answer(&self.shared, question, load).await;
+        remote.respond(&self.shared, request, load).await;
     }
 }
 
@@ -520,18 +543,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn questions_and_values_come_back_as_they_were_sent_and_others_are_refused() {
-        let mark = (Origin { peer: PeerId(1), boot: Boot(2) }, Seq(3));
-        let marks = (0..40).map(|peer| (Origin { peer: PeerId(peer), ..mark.0 }, mark.1));
-        let token = ConsistencyToken::whole(marks.collect());
-        let wanted = Wanted { codec: "raw", max_age: 7, since: 8, token, key: b"ann" };
-        let bytes = wanted.bytes();
-        assert_eq!(Wanted::read(&bytes), Ok(wanted));
-        assert!((0..bytes.len() - 3).all(|cut| Wanted::read(&bytes[..cut]).is_err()));
-        let (before, left, is_stored) = (2, 3, true);
-        let given = Given { before, left, is_stored, tags: vec![4, 5], value: b"Ann" };
-        let bytes = given.bytes();
-        assert_eq!(Given::read(&bytes[1..]), Ok(given));
-        assert!((1..bytes.len() - 3).all(|cut| Given::read(&bytes[1..cut]).is_err()));
+    fn messages_round_trip_and_reject_truncation() {
+        let position = (Origin { peer: PeerId(1), boot: Boot(2) }, Seq(3));
+        let positions =
+            (0..40).map(|peer| (Origin { peer: PeerId(peer), ..position.0 }, position.1));
+        let token = ConsistencyToken::untruncated(positions.collect());
+        let request =
+            LoadRequest { codec: "raw", max_cached_age: 7, max_result_age: 8, token, key: b"ann" };
+        let bytes = request.encode();
+        assert_eq!(LoadRequest::decode(&bytes), Ok(request));
+        assert!((0..bytes.len() - 3).all(|len| LoadRequest::decode(&bytes[..len]).is_err()));
+        let (age, ttl_nanos, is_cacheable) = (2, 3, true);
+        let response =
+            ValueResponse { age, ttl_nanos, is_cacheable, tags: vec![4, 5], value: b"Ann" };
+        let bytes = response.encode();
+        assert_eq!(ValueResponse::decode(&bytes[1..]), Ok(response));
+        assert!((1..bytes.len() - 3).all(|len| ValueResponse::decode(&bytes[1..len]).is_err()));
     }
 }

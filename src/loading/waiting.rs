@@ -9,11 +9,11 @@ use tokio::time::sleep;
 use weft_cache::flight::{Landed, LoadFailure, Wait};
 
 use super::FetchError;
-use super::loader::Fault;
+use super::loader::LoaderError;
 
 /// One caller's handle to an in-flight load.
-pub(super) struct Waiting<V> {
-    pub(super) load: JoinHandle<Result<Landed<V>, LoadFailure<Fault>>>,
+pub(super) struct Waiter<V> {
+    pub(super) load: JoinHandle<Result<Landed<V>, LoadFailure<LoaderError>>>,
     /// Whether this caller started the load. If so, the task keeps running when the caller is
     /// cancelled.
     pub(super) is_new: bool,
@@ -23,14 +23,14 @@ pub(super) struct Waiting<V> {
     pub(super) _wait: Option<Wait>,
 }
 
-impl<V> Waiting<V> {
-    pub(super) async fn ended(&mut self) -> Result<Landed<V>, FetchError> {
+impl<V> Waiter<V> {
+    pub(super) async fn result(&mut self) -> Result<Landed<V>, FetchError> {
         // The task can only have been cancelled by the shutdown of its runtime.
         (&mut self.load).await.map_err(|_| FetchError::NoAnswer)?.map_err(FetchError::from)
     }
 }
 
-impl<V> Drop for Waiting<V> {
+impl<V> Drop for Waiter<V> {
     fn drop(&mut self) {
         if !self.is_new {
             self.load.abort();
@@ -39,38 +39,38 @@ impl<V> Drop for Waiting<V> {
 }
 
 /// Limits how long a caller waits for a load when a stale value is available.
-pub(super) struct Patience {
-    pub(super) after: Option<Duration>,
+pub(super) struct SoftTimeout {
+    pub(super) duration: Option<Duration>,
     /// Runs on the cache's runtime, because the caller's executor may have no timers.
     pub(super) timer: Option<JoinHandle<()>>,
-    pub(super) is_over: bool,
+    pub(super) has_elapsed: bool,
 }
 
-impl Patience {
+impl SoftTimeout {
     /// Returns the output of `future`, or `None` if the timeout elapses first.
     pub(super) async fn race<T>(
         &mut self,
         runtime: &Handle,
-        ended: impl Future<Output = T>,
+        future: impl Future<Output = T>,
     ) -> Option<T> {
-        let Some(after) = self.after else { return Some(ended.await) };
-        if self.is_over {
-            return ended.now_or_never();
+        let Some(duration) = self.duration else { return Some(future.await) };
+        if self.has_elapsed {
+            return future.now_or_never();
         }
         let timer =
-            self.timer.get_or_insert_with(|| runtime.spawn(async move { sleep(after).await }));
+            self.timer.get_or_insert_with(|| runtime.spawn(async move { sleep(duration).await }));
         tokio::select! {
             biased;
-            ended = ended => Some(ended),
+            output = future => Some(output),
             _ = timer => {
-                self.is_over = true;
+                self.has_elapsed = true;
                 None
             }
         }
     }
 }
 
-impl Drop for Patience {
+impl Drop for SoftTimeout {
     fn drop(&mut self) {
         self.timer.iter().for_each(JoinHandle::abort);
     }

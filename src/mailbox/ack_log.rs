@@ -18,7 +18,7 @@ const EVENTS_MAX: usize = 1_024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckResult {
     /// Enough acknowledgements arrived in time.
-    Met,
+    Satisfied,
     /// The wait timed out.
     Unconfirmed,
     /// The caller cancelled the wait.
@@ -31,7 +31,7 @@ pub(crate) enum AckResult {
 
 impl AckResult {
     pub(crate) const ALL: [(Self, &'static str); 5] = [
-        (Self::Met, "met"),
+        (Self::Satisfied, "met"),
         (Self::Unconfirmed, "unconfirmed"),
         (Self::Abandoned, "abandoned"),
         (Self::Refused, "refused"),
@@ -88,7 +88,7 @@ impl AckLog {
     }
 
     /// Broadcasts an event if there are subscribers.
-    pub(crate) fn tell(&self, event: impl FnOnce() -> AckEvent) {
+    pub(crate) fn emit(&self, event: impl FnOnce() -> AckEvent) {
         if self.events.receiver_count() > 0 {
             let _ = self.events.send(event());
         }

@@ -12,7 +12,7 @@ use super::ack_log::AckLog;
 
 /// The acknowledgements that a wait requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct Quorum {
     /// The number of peers, or `None` for every member that is live when the record gets its
     /// sequence number.
     pub(crate) peers: Option<usize>,
@@ -23,7 +23,7 @@ pub(crate) struct Wanted {
 /// A request to wait for acknowledgements.
 #[derive(Debug)]
 pub(crate) struct AckRequest {
-    pub(crate) wanted: Wanted,
+    pub(crate) quorum: Quorum,
     /// The peers that count, or `None` for all.
     pub(crate) targets: Option<Arc<Targets>>,
     /// The record's generation and sequence number, or `None` for the last record queued.
@@ -31,13 +31,13 @@ pub(crate) struct AckRequest {
     /// With high priority, the wait covers only high-priority records.
     pub(crate) priority: Priority,
     /// Measured from when the record gets its sequence number.
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     /// Whether the record itself requests acknowledgements.
     pub(crate) is_urgent: bool,
     /// Dropped if the wait is interrupted.
-    pub(crate) answer: oneshot::Sender<AckReport>,
+    pub(crate) reply: oneshot::Sender<AckReport>,
     /// Held until the wait ends.
-    pub(crate) place: AckPlace,
+    pub(crate) slot: AckSlot,
 }
 
 /// The result of an [`AckRequest`].
@@ -49,14 +49,14 @@ pub(crate) struct AckReport {
     pub(crate) by: Vec<(PeerName, Label, Duration)>,
     /// The name of each missing peer, and whether it is live.
     pub(crate) missing: Vec<(PeerName, bool)>,
-    pub(crate) is_met: bool,
+    pub(crate) is_satisfied: bool,
 }
 
 /// A permit for one acknowledgement wait, released on drop.
 #[derive(Debug)]
-pub(crate) struct AckPlace(pub(crate) Arc<AckLog>);
+pub(crate) struct AckSlot(pub(crate) Arc<AckLog>);
 
-impl Drop for AckPlace {
+impl Drop for AckSlot {
     fn drop(&mut self) {
         self.0.waiting.fetch_sub(1, Relaxed);
     }

@@ -24,7 +24,7 @@ use weft_proto::wire::note::Targets;
 
 pub use self::ack_log::{AckEvent, AckEvents};
 pub(crate) use self::ack_log::{AckLog, AckResult};
-pub(crate) use self::acks::{AckPlace, AckReport, AckRequest, Wanted};
+pub(crate) use self::acks::{AckReport, AckRequest, AckSlot, Quorum};
 use crate::types::{Behind, ConsistencyToken, PublishError};
 
 /// The maximum number of requests in the mailbox. Further ones are rejected.
@@ -37,13 +37,13 @@ pub(crate) enum Request {
     /// Issues a token that covers all records queued before this request.
     Issue(oneshot::Sender<ConsistencyToken>),
     /// Like `Issue`, but the token also covers everything that this peer has applied.
-    IssueWhole(oneshot::Sender<ConsistencyToken>),
+    IssueFull(oneshot::Sender<ConsistencyToken>),
     /// Sends an RPC request.
-    Ask(Ask),
+    Call(RpcCall),
     /// Sends the response to an incoming RPC request.
-    Answer(Of, Vec<u8>),
+    Respond(RpcId, Vec<u8>),
     /// Returns the applied position of each stream, or `None` while the peer is joining.
-    Marks(oneshot::Sender<Option<Marks>>),
+    Positions(oneshot::Sender<Option<Marks>>),
     /// Waits for acknowledgements of all records queued before this request.
     Ack(AckRequest),
     /// Calls `on_reached` once the token is reached, or drops it at the deadline.
@@ -51,7 +51,7 @@ pub(crate) enum Request {
         token: ConsistencyToken,
         /// Measured on the event loop's clock.
         deadline: BootTime,
-        reached: OnReached,
+        on_reached: OnReached,
     },
     /// Drops the sender at the deadline.
     Sleep(BootTime, oneshot::Sender<()>),
@@ -62,17 +62,17 @@ pub(crate) type OnReached = Box<dyn FnOnce() + Send>;
 
 /// An outgoing RPC request.
 #[derive(Debug)]
-pub(crate) struct Ask {
+pub(crate) struct RpcCall {
     /// The responder, which may be this peer.
     pub(crate) to: PeerId,
     pub(crate) namespace: Namespace,
-    pub(crate) question: Vec<u8>,
+    pub(crate) request: Vec<u8>,
     /// Dropped if the request fails.
-    pub(crate) answer: oneshot::Sender<Vec<u8>>,
+    pub(crate) reply: oneshot::Sender<Vec<u8>>,
 }
 
 /// The requester and its request ID.
-pub(crate) type Of = (Origin, u64);
+pub(crate) type RpcId = (Origin, u64);
 
 /// The details of a member that are needed to validate targets and acknowledgement quorums.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,11 +81,11 @@ pub(crate) struct KnownMember {
     pub(crate) zone: Label,
     pub(crate) is_own: bool,
     /// Whether the member can acknowledge records: it is live and is not this peer.
-    pub(crate) confirms: bool,
+    pub(crate) can_ack: bool,
 }
 
 /// The queue of requests that wait for the event loop.
-pub(crate) struct TokenRequests {
+pub(crate) struct Mailbox {
     requests: Mutex<Vec<Request>>,
     closed: AtomicBool,
     waker: OnceLock<Box<dyn Fn() + Send + Sync>>,
@@ -98,7 +98,7 @@ pub(crate) struct TokenRequests {
     home: Home,
 }
 
-impl TokenRequests {
+impl Mailbox {
     /// Creates a mailbox without an event loop. In a standalone mesh it stays that way, because
     /// every change is applied immediately.
     pub(crate) fn new() -> Self {
@@ -150,15 +150,15 @@ impl TokenRequests {
     }
 
     /// Returns the number of targeted peers that can acknowledge, and their zones.
-    pub(super) fn who_confirms(&self, targets: Option<&Targets>) -> (usize, BTreeSet<Label>) {
+    pub(super) fn ack_candidates(&self, targets: Option<&Targets>) -> (usize, BTreeSet<Label>) {
         let members = self.members.load();
-        let meant = |member: &&KnownMember| {
+        let is_candidate = |member: &&KnownMember| {
             let targeted = targets.is_none_or(|all| all.include(member.id, &member.zone));
-            member.confirms && targeted
+            member.can_ack && targeted
         };
-        let zones = members.iter().filter(meant).map(|member| member.zone.clone());
+        let zones = members.iter().filter(is_candidate).map(|member| member.zone.clone());
         (
-            members.iter().filter(meant).count(),
+            members.iter().filter(is_candidate).count(),
             zones.filter(|zone| !zone.as_str().is_empty()).collect(),
         )
     }
@@ -170,16 +170,16 @@ impl TokenRequests {
 
     /// Returns `true` if a known member is in `zone`. A standalone mesh accepts any zone.
     pub(super) fn knows_zone(&self, zone: &Label) -> bool {
-        let names = |member: &KnownMember| !zone.as_str().is_empty() && member.zone == *zone;
-        !self.has_loop() || self.members.load().iter().any(names)
+        let is_in_zone = |member: &KnownMember| !zone.as_str().is_empty() && member.zone == *zone;
+        !self.has_loop() || self.members.load().iter().any(is_in_zone)
     }
 
     /// Reserves a slot for an acknowledgement wait, before its record is published. Returns `None`
     /// if [`ACKS_MAX`] callers are waiting already.
-    pub(super) fn place_for_ack(&self) -> Option<AckPlace> {
-        let more = |acks| (acks < ACKS_MAX).then_some(acks + 1);
-        self.acks.waiting.fetch_update(Relaxed, Relaxed, more).ok()?;
-        Some(AckPlace(Arc::clone(&self.acks)))
+    pub(super) fn reserve_ack_slot(&self) -> Option<AckSlot> {
+        let increment = |acks| (acks < ACKS_MAX).then_some(acks + 1);
+        self.acks.waiting.fetch_update(Relaxed, Relaxed, increment).ok()?;
+        Some(AckSlot(Arc::clone(&self.acks)))
     }
 
     pub(crate) fn ack_log(&self) -> &AckLog {
@@ -206,10 +206,10 @@ impl TokenRequests {
     }
 
     /// Queues a request. Returns `false` if no event loop is running or the mailbox is full.
-    pub(crate) fn ask(&self, request: Request) -> bool {
+    pub(crate) fn send(&self, request: Request) -> bool {
         // These are bounded elsewhere: by a reserved slot, or by the incoming RPC that they answer.
-        let has_place = matches!(request, Request::Ack(_) | Request::Answer(..));
-        let max = if has_place { usize::MAX } else { REQUESTS_MAX };
+        let is_exempt = matches!(request, Request::Ack(_) | Request::Respond(..));
+        let max = if is_exempt { usize::MAX } else { REQUESTS_MAX };
         let Some(waker) = self.waker.get() else { return false };
         // In a fork, the lock may be held forever.
         if !self.is_here() {
@@ -232,24 +232,24 @@ impl TokenRequests {
     /// Fails with [`PublishError::Closed`] if the event loop has ended, and with
     /// [`PublishError::Backpressure`] if the mailbox is full.
     pub(crate) async fn issue(&self) -> Result<ConsistencyToken, PublishError> {
-        self.issue_by(Request::Issue).await
+        self.issue_with(Request::Issue).await
     }
 
     /// Like [`issue`](Self::issue), but also covers every record that this peer has applied,
     /// whatever its origin and age.
-    pub(super) async fn issue_whole(&self) -> Result<ConsistencyToken, PublishError> {
-        self.issue_by(Request::IssueWhole).await
+    pub(super) async fn issue_full(&self) -> Result<ConsistencyToken, PublishError> {
+        self.issue_with(Request::IssueFull).await
     }
 
-    async fn issue_by(
+    async fn issue_with(
         &self,
         request: fn(oneshot::Sender<ConsistencyToken>) -> Request,
     ) -> Result<ConsistencyToken, PublishError> {
         if self.waker.get().is_none() {
             return Ok(ConsistencyToken::default());
         }
-        let (answer, token) = oneshot::channel();
-        if !self.ask(request(answer)) {
+        let (reply, token) = oneshot::channel();
+        if !self.send(request(reply)) {
             return Err(if self.is_closed() {
                 PublishError::Closed
             } else {
@@ -262,11 +262,11 @@ impl TokenRequests {
 
     /// Sleeps for `duration` on the event loop's clock, which needs no async runtime. Never
     /// completes if the mailbox rejects the request.
-    pub(super) async fn sleep(&self, clock: &TimeSource, time: Duration) {
-        let end = Duration::from_nanos(clock.now().as_nanos()) + time;
-        let end = BootTime::from_nanos(u64::try_from(end.as_nanos()).unwrap_or(u64::MAX));
+    pub(super) async fn sleep(&self, clock: &TimeSource, duration: Duration) {
+        let deadline = Duration::from_nanos(clock.now().as_nanos()) + duration;
+        let deadline = BootTime::from_nanos(u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX));
         let (timer, elapsed) = oneshot::channel();
-        if !self.ask(Request::Sleep(end, timer)) {
+        if !self.send(Request::Sleep(deadline, timer)) {
             return std::future::pending().await;
         }
         let _ = woken(elapsed).await;
@@ -279,20 +279,20 @@ impl TokenRequests {
         token: &ConsistencyToken,
         deadline: BootTime,
     ) -> Result<(), Behind> {
-        if token.marks().is_empty() {
+        if token.positions().is_empty() {
             return Ok(());
         }
         let (caller, is_reached) = oneshot::channel();
         // The send fails if the caller has stopped waiting.
-        let reached = Box::new(move || caller.send(()).unwrap_or_default());
-        if !self.ask(Request::Reach { token: token.clone(), deadline, reached }) {
+        let on_reached = Box::new(move || caller.send(()).unwrap_or_default());
+        if !self.send(Request::Reach { token: token.clone(), deadline, on_reached }) {
             return Err(Behind);
         }
         woken(is_reached).await.map_err(|_| Behind)
     }
 }
 
-impl fmt::Debug for TokenRequests {
+impl fmt::Debug for Mailbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Mailbox").field("closed", &self.closed).finish_non_exhaustive()
     }
@@ -305,30 +305,30 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_asks_a_loop_that_has_ended_is_told_and_so_is_who_waits() {
-        let requests = Arc::new(TokenRequests::new());
-        requests.open(Box::new(|| {}));
-        let asker = Arc::clone(&requests);
-        let waits = tokio::spawn(async move { asker.issue().await });
-        while requests.requests.lock().unwrap().is_empty() {
+    async fn close_fails_pending_and_later_requests() {
+        let mailbox = Arc::new(Mailbox::new());
+        mailbox.open(Box::new(|| {}));
+        let caller = Arc::clone(&mailbox);
+        let pending = tokio::spawn(async move { caller.issue().await });
+        while mailbox.requests.lock().unwrap().is_empty() {
             tokio::task::yield_now().await;
         }
-        requests.close();
-        assert_eq!(waits.await.unwrap(), Err(PublishError::Closed));
-        assert_eq!(requests.issue().await, Err(PublishError::Closed));
+        mailbox.close();
+        assert_eq!(pending.await.unwrap(), Err(PublishError::Closed));
+        assert_eq!(mailbox.issue().await, Err(PublishError::Closed));
         let token = ConsistencyToken::new([(Origin { peer: PeerId(1), boot: Boot(1) }, Seq(1))]);
-        assert_eq!(requests.reach(&token, BootTime::from_nanos(u64::MAX)).await, Err(Behind));
+        assert_eq!(mailbox.reach(&token, BootTime::from_nanos(u64::MAX)).await, Err(Behind));
     }
 
     #[tokio::test]
-    async fn no_more_requests_wait_than_there_may_be() {
-        let requests = TokenRequests::new();
-        requests.open(Box::new(|| {}));
+    async fn full_mailbox_rejects_requests() {
+        let mailbox = Mailbox::new();
+        mailbox.open(Box::new(|| {}));
         for _ in 0..REQUESTS_MAX {
-            assert!(requests.ask(Request::Issue(oneshot::channel().0)));
+            assert!(mailbox.send(Request::Issue(oneshot::channel().0)));
         }
-        assert_eq!(requests.issue().await, Err(PublishError::Backpressure));
-        assert_eq!(requests.take().len(), REQUESTS_MAX);
-        assert!(requests.ask(Request::Issue(oneshot::channel().0)));
+        assert_eq!(mailbox.issue().await, Err(PublishError::Backpressure));
+        assert_eq!(mailbox.take().len(), REQUESTS_MAX);
+        assert!(mailbox.send(Request::Issue(oneshot::channel().0)));
     }
 }

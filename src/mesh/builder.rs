@@ -19,7 +19,7 @@ use super::readiness::Readiness;
 use crate::cache::resume_from;
 use crate::net::{self, AdvertiseError};
 use crate::registry::Registry;
-use crate::replicated::Spaces;
+use crate::replicated::ReplicaTable;
 use crate::run::seeds::InvalidSeed;
 use crate::run::{Multicast, Running, Settings, StartError, random_bytes};
 use crate::types::{Scope, Scopes};
@@ -80,7 +80,7 @@ pub struct MeshBuilder {
     socket_buffer: usize,
     packet_bytes_max: usize,
     portable: bool,
-    facts: Vec<(String, String)>,
+    metadata: Vec<(String, String)>,
     resume: Vec<PathBuf>,
     time: Option<TimeSource>,
 }
@@ -123,7 +123,7 @@ impl MeshBuilder {
             socket_buffer: SOCKET_BUFFER_DEFAULT,
             packet_bytes_max: PACKET_BYTES_MAX,
             portable: false,
-            facts: Vec::new(),
+            metadata: Vec::new(),
             resume: Vec::new(),
             time: None,
         }
@@ -381,7 +381,7 @@ impl MeshBuilder {
     #[doc(alias = "metadata")]
     #[must_use]
     pub fn fact(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
-        self.facts.push((key.into(), value.into()));
+        self.metadata.push((key.into(), value.into()));
         self
     }
 
@@ -440,7 +440,7 @@ impl MeshBuilder {
     pub async fn start(self) -> Result<Mesh, StartError> {
         let cluster = ClusterName::new(&self.cluster)?;
         let hasher = cluster.key_hasher();
-        net::at_forks(before_fork, after_fork, forked);
+        net::register_fork_handlers(before_fork, after_fork, forked);
         let profile = self.profile()?;
         let mut registry = if self.standalone {
             Registry::new(Horizon::alone()).with_time(self.time.clone().unwrap_or_default())
@@ -449,19 +449,19 @@ impl MeshBuilder {
         };
         registry.scopes = Scopes::new(self.scopes.clone());
         let registry = Arc::new(registry);
-        let spaces = Spaces::new(Arc::clone(&registry));
+        let replicas = ReplicaTable::new(Arc::clone(&registry));
         if self.standalone {
             let readiness = Readiness::default();
-            return Ok(Mesh::assemble(None, spaces, hasher, cluster, profile, readiness));
+            return Ok(Mesh::from_parts(None, replicas, hasher, cluster, profile, readiness));
         }
         let resume = resume_from(registry.resumption(), &self.resume, &hasher);
         let min_members = self.min_members;
         let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
         settings.node.resume = resume;
         let expects_peers = !settings.seeds.is_empty() || settings.multicast.is_some();
-        let running = Running::start(settings, Arc::clone(&spaces)).await?;
+        let running = Running::start(settings, Arc::clone(&replicas)).await?;
         let readiness = Readiness::new(expects_peers, min_members);
-        Ok(Mesh::assemble(Some(running), spaces, hasher, cluster, profile, readiness))
+        Ok(Mesh::from_parts(Some(running), replicas, hasher, cluster, profile, readiness))
     }
 
     fn profile(&self) -> Result<Profile, StartError> {
@@ -496,7 +496,7 @@ impl MeshBuilder {
             ("socket_buffer", self.socket_buffer != default.socket_buffer),
             ("packet_bytes_max", self.packet_bytes_max != default.packet_bytes_max),
             ("portable_io", self.portable),
-            ("fact", !self.facts.is_empty()),
+            ("fact", !self.metadata.is_empty()),
             ("resume", !self.resume.is_empty()),
         ];
         settings.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
@@ -514,9 +514,9 @@ impl MeshBuilder {
                 return Err(StartError::NoRegion);
             }
             cluster = cluster.of_region(&region);
-            registry.token_requests().set_region(region.clone());
+            registry.mailbox().set_region(region.clone());
         }
-        let within = |what, value, min, max| {
+        let check_range = |what, value, min, max| {
             if (min..=max).contains(&value) {
                 Ok(value)
             } else {
@@ -525,17 +525,17 @@ impl MeshBuilder {
         };
         let seeds: Result<Vec<_>, InvalidSeed> =
             self.seeds.iter().map(|seed| seed.parse()).collect();
-        let outside = |ip: IpAddr| !ip.is_loopback();
+        let is_external = |ip: IpAddr| !ip.is_loopback();
         let keys = Keyring::new(self.keys)?;
-        if outside(self.bind.ip()) && !self.insecure && keys.is_empty() {
+        if is_external(self.bind.ip()) && !self.insecure && keys.is_empty() {
             return Err(StartError::Insecure(self.bind));
         }
         if self.advertise.is_some_and(|addr| addr.ip().is_unspecified()) {
             return Err(AdvertiseError::Unspecified.into());
         }
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let mut facts = vec![("version".to_owned(), version)];
-        facts.extend(self.facts);
+        let mut metadata = vec![("version".to_owned(), version)];
+        metadata.extend(self.metadata);
         let name = PeerName::new(&profile.name)?;
         // The address and generation are placeholders, which are replaced at startup.
         let node = NodeConfig {
@@ -543,8 +543,8 @@ impl MeshBuilder {
             region,
             zone: profile.zone.clone(),
             horizon: self.horizon,
-            log_bytes: within("log_bytes", self.log_bytes, LOG_BYTES_MIN, 1 << 36)?,
-            packet_bytes_max: within(
+            log_bytes: check_range("log_bytes", self.log_bytes, LOG_BYTES_MIN, 1 << 36)?,
+            packet_bytes_max: check_range(
                 "packet_bytes_max",
                 self.packet_bytes_max,
                 PACKET_BYTES_SAFE,
@@ -558,11 +558,11 @@ impl MeshBuilder {
             advertise: self.advertise,
             seeds: seeds?,
             multicast: self.multicast,
-            queue_capacity: within("queue_capacity", self.queue_capacity, 16, 1 << 24)?,
-            watch_batches: within("watch_capacity", self.watch_batches, 16, 1 << 20)?,
-            socket_buffer: within("socket_buffer", self.socket_buffer, 4_096, 1 << 30)?,
+            queue_capacity: check_range("queue_capacity", self.queue_capacity, 16, 1 << 24)?,
+            watch_batches: check_range("watch_capacity", self.watch_batches, 16, 1 << 20)?,
+            socket_buffer: check_range("socket_buffer", self.socket_buffer, 4_096, 1 << 30)?,
             portable: self.portable,
-            facts,
+            metadata,
         })
     }
 }

@@ -46,7 +46,7 @@ impl Mesh {
     /// Returns a [`KeysError`] if the mesh is not encrypted, the keyring is full (four keys) or
     /// already contains the key, or the peer has left the mesh.
     pub async fn add_key(&self, key: Key) -> Result<(), KeysError> {
-        self.command_keys(KeyCommand::Add(key)).await
+        self.change_keys(KeyCommand::Add(key)).await
     }
 
     /// Makes `id` the key that encrypts this peer's outgoing packets.
@@ -59,7 +59,7 @@ impl Mesh {
     /// Returns a [`KeysError`] if the key is not in the keyring, this peer has left the mesh or
     /// some peers did not confirm. The error names those peers.
     pub async fn use_key(&self, id: KeyId) -> Result<(), KeysError> {
-        self.command_keys(KeyCommand::Use(id)).await
+        self.change_keys(KeyCommand::Use(id)).await
     }
 
     /// Removes the key `id` from this peer's keyring.
@@ -72,13 +72,13 @@ impl Mesh {
     /// Returns a [`KeysError`] if the key is unknown or in use here, this peer has left the mesh or
     /// some peers did not confirm. The error names those peers.
     pub async fn drop_key(&self, id: KeyId) -> Result<(), KeysError> {
-        self.command_keys(KeyCommand::Drop(id)).await
+        self.change_keys(KeyCommand::Drop(id)).await
     }
 
-    async fn command_keys(&self, command: KeyCommand) -> Result<(), KeysError> {
+    async fn change_keys(&self, command: KeyCommand) -> Result<(), KeysError> {
         let Some(running) = &self.inner.running else {
             return Err(KeyRefusal::Key(KeyError::NoKeys).into());
         };
-        running.keys(command).await.map_or(Err(KeysError::Left), |outcome| Ok(outcome?))
+        running.change_keys(command).await.map_or(Err(KeysError::Left), |outcome| Ok(outcome?))
     }
 }

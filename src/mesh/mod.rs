@@ -32,11 +32,12 @@ use crate::log;
 use crate::mailbox::AckEvents;
 pub use crate::net::{AdvertiseError, BindError, MulticastError};
 use crate::ops::{
-    AckError, Acked, Acks, Invalidate, Lease, Message, Missing, Named, Target, acks_of,
+    AckError, Acked, Acks, Invalidate, Lease, Message, Missing, NamespaceOrCache, Target,
+    query_acks,
 };
 use crate::publish::{Membership, Publisher};
 use crate::registry::Registry;
-use crate::replicated::{ReplicatedBuilder, ReplicatedState, Spaces};
+use crate::replicated::{ReplicaTable, ReplicatedBuilder, ReplicatedState};
 pub use crate::run::seeds::{InvalidSeed, SeedSpec};
 use crate::run::{LOOP_FAILED, Running};
 pub use crate::run::{Multicast, StartError};
@@ -90,7 +91,7 @@ struct Inner {
     cluster: ClusterName,
     hasher: KeyHasher,
     registry: Arc<Registry>,
-    spaces: Arc<Spaces>,
+    replicas: Arc<ReplicaTable>,
     publisher: Publisher,
     /// `None` in a standalone mesh.
     running: Option<Arc<Running>>,
@@ -144,9 +145,9 @@ impl Mesh {
         MeshBuilder::new(cluster.into(), true)
     }
 
-    fn assemble(
+    fn from_parts(
         running: Option<Running>,
-        spaces: Arc<Spaces>,
+        replicas: Arc<ReplicaTable>,
         hasher: KeyHasher,
         cluster: ClusterName,
         profile: Profile,
@@ -160,8 +161,8 @@ impl Mesh {
         let inner = Inner {
             cluster,
             hasher,
-            registry: Arc::clone(spaces.registry()),
-            spaces,
+            registry: Arc::clone(replicas.registry()),
+            replicas,
             publisher,
             running,
             started_at,
@@ -206,8 +207,8 @@ impl Mesh {
     where
         V: Clone + Send + Sync + 'static,
     {
-        let Inner { spaces, publisher, .. } = &*self.inner;
-        ReplicatedBuilder::new(namespace, Arc::new(codec), Arc::clone(spaces), publisher.clone())
+        let Inner { replicas, publisher, .. } = &*self.inner;
+        ReplicatedBuilder::new(namespace, Arc::new(codec), Arc::clone(replicas), publisher.clone())
     }
 
     /// Invalidates `key` in `namespace` on every peer.
@@ -280,12 +281,12 @@ impl Mesh {
     /// are forwarded, or `None` if no scope matches.
     #[must_use]
     pub fn scope_of(&self, namespace: &str, key: impl AsRef<[u8]>) -> Option<&Scope> {
-        self.inner.registry.scopes.of(namespace, key.as_ref())
+        self.inner.registry.scopes.find(namespace, key.as_ref())
     }
 
     fn target<'a>(&'a self, namespace: &'a str) -> Target<'a> {
         let Inner { publisher, registry, .. } = &*self.inner;
-        Target { publisher, registry, space: Named::Name(namespace) }
+        Target { publisher, registry, namespace: NamespaceOrCache::Name(namespace) }
     }
 
     /// Returns the name of the mesh.
@@ -320,7 +321,7 @@ impl Mesh {
     /// often. Call [`refresh`](Mesh::refresh) first for a current one.
     #[must_use]
     pub fn status(&self) -> Status {
-        self.inner.registry.look_after_threads();
+        self.inner.registry.restart_threads();
         let status =
             self.view().map_or_else(|| self.standalone_status(), |view| view.status.clone());
         let running = self.is_running();
@@ -351,20 +352,20 @@ impl Mesh {
     /// for current ones.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
-        self.inner.registry.look_after_threads();
+        self.inner.registry.restart_threads();
         let view = self.view().map(|view| view.metrics.clone());
         let metrics = view.unwrap_or_else(|| Metrics { members_live: 1, ..Metrics::default() });
         let HorizonStatus { age, among_reachable, .. } = self.horizon();
-        let (acks_waiting, acks) = self.inner.registry.token_requests().ack_log().counts();
+        let (acks_waiting, acks) = self.inner.registry.mailbox().ack_log().counts();
         let operations = *self.operations();
         Metrics {
             running: self.is_running(),
             caches: self.inner.registry.stats(),
-            figures: self.inner.registry.figures(),
-            held: self.held_figures(),
-            housekeeping_late: self.inner.registry.housekeeping_late(),
+            figures: self.inner.registry.custom_metrics(),
+            held: self.replicated_metrics(),
+            housekeeping_late: self.inner.registry.housekeeping_delay(),
             drop_panics: Registry::drop_panics(),
-            log_events_lost: log::lost(),
+            log_events_lost: log::lost_events(),
             acks,
             acks_waiting,
             operations: operations.by_result(),
@@ -382,9 +383,9 @@ impl Mesh {
         self.inner.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn held_figures(&self) -> Vec<ReplicatedMetrics> {
+    fn replicated_metrics(&self) -> Vec<ReplicatedMetrics> {
         let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
-        let figures = |(namespace, state): (String, ReplicatedState)| ReplicatedMetrics {
+        let to_metrics = |(namespace, state): (String, ReplicatedState)| ReplicatedMetrics {
             namespace,
             is_whole: state.is_whole,
             entries: count(state.entries),
@@ -393,7 +394,7 @@ impl Mesh {
             conflicts: state.conflicts,
             ignored: state.ignored,
         };
-        self.inner.spaces.states().into_iter().map(figures).collect()
+        self.inner.replicas.states().into_iter().map(to_metrics).collect()
     }
 
     /// Returns the horizon, a freshness watermark that bounds how stale this peer's caches are.
@@ -419,7 +420,7 @@ impl Mesh {
     /// Returns [`PublishError::Closed`] if the peer has left the mesh, or
     /// [`PublishError::Backpressure`] if too many token requests are pending.
     pub async fn token(&self) -> Result<ConsistencyToken, PublishError> {
-        self.inner.registry.token_requests().issue().await
+        self.inner.registry.mailbox().issue().await
     }
 
     /// Waits until `peers` other peers have applied everything this peer has published so far.
@@ -448,13 +449,13 @@ impl Mesh {
     /// Returns [`AckError::Interrupted`] if this peer has left the mesh or the record belongs to an
     /// earlier generation of it, or [`AckError::TooMany`] if too many requests are pending.
     pub async fn acks(&self, boot: u64, seq: u64) -> Result<(Acks, Vec<Missing>), AckError> {
-        acks_of(self.inner.registry.token_requests(), boot, seq).await
+        query_acks(self.inner.registry.mailbox(), boot, seq).await
     }
 
     /// Subscribes to events for acknowledgements that time out and for those that arrive late.
     #[must_use]
     pub fn ack_events(&self) -> AckEvents {
-        self.inner.registry.token_requests().ack_log().events()
+        self.inner.registry.mailbox().ack_log().events()
     }
 
     /// Declares that `peer` is permanently gone, so that the [horizon](Mesh::horizon) stops waiting
@@ -488,9 +489,10 @@ impl Mesh {
 
     /// Calls [`refresh`](Self::refresh), unless the current snapshot is more recent than `age`.
     pub async fn refresh_older(&self, age: Duration) {
-        let shown = self.inner.running.as_ref().map(|running| running.shared.view.load().made_at);
-        let younger = |at| Duration::from_nanos(monotonic_nanos().saturating_sub(at)) < age;
-        if !shown.is_some_and(younger) {
+        let built_at =
+            self.inner.running.as_ref().map(|running| running.shared.view.load().built_at);
+        let is_recent = |at| Duration::from_nanos(monotonic_nanos().saturating_sub(at)) < age;
+        if !built_at.is_some_and(is_recent) {
             self.refresh().await;
         }
     }
@@ -518,7 +520,7 @@ impl Mesh {
                 return Some(status);
             }
             // The loop may be sleeping for a second, unaware that the view is now being read.
-            running?.shared.wake.wake();
+            running?.shared.waker.wake();
             woken(changed?).await;
         }
     }
@@ -528,7 +530,7 @@ impl Mesh {
     /// Never completes in a standalone mesh.
     pub async fn closed(&self) {
         match &self.inner.running {
-            Some(running) => running.ended().await,
+            Some(running) => running.stopped().await,
             None => std::future::pending().await,
         }
     }
@@ -556,8 +558,8 @@ impl Mesh {
     }
 
     #[cfg(feature = "regions")]
-    pub(crate) fn spaces(&self) -> &Arc<Spaces> {
-        &self.inner.spaces
+    pub(crate) fn replicas(&self) -> &Arc<ReplicaTable> {
+        &self.inner.replicas
     }
 
     fn view(&self) -> Option<Arc<View>> {
@@ -601,7 +603,7 @@ impl Mesh {
     /// nothing. See `docs/guide/watching.md`.
     #[doc(alias = "subscribe")]
     pub async fn watch(&self, filter: WatchFilter) -> Watch {
-        let watch = Watch::begin(self.watchers().cloned(), filter, &self.inner.hasher).await;
+        let watch = Watch::start(self.watchers().cloned(), filter, &self.inner.hasher).await;
         watch.with_membership(self.membership())
     }
 
@@ -635,12 +637,12 @@ impl Mesh {
     /// affected, and in a standalone mesh everything keeps working.
     #[doc(alias("shutdown", "close"))]
     pub async fn leave(&self) -> LeaveReport {
-        let begun = Instant::now();
+        let start = Instant::now();
         self.inner.readiness.begin_leaving();
         let (confirmed, writes_under_way) = match &self.inner.running {
             Some(running) => (running.leave().await, running.shared.queue.writes()),
             None => (false, 0),
         };
-        LeaveReport { confirmed, writes_under_way, waited: begun.elapsed() }
+        LeaveReport { confirmed, writes_under_way, waited: start.elapsed() }
     }
 }

@@ -18,11 +18,11 @@ impl Profile {
     /// Logs and returns a warning if a mesh of this `kind` was given any `ignored` settings.
     ///
     /// These are not errors, so that one function can configure both kinds of mesh.
-    pub(super) fn warn(kind: &str, ignores: &[&str]) -> Option<String> {
-        if ignores.is_empty() {
+    pub(super) fn warn(kind: &str, ignored: &[&str]) -> Option<String> {
+        if ignored.is_empty() {
             return None;
         }
-        let warning = format!("a {kind} mesh ignores these settings: `{}`", ignores.join("`, `"));
+        let warning = format!("a {kind} mesh ignores these settings: `{}`", ignored.join("`, `"));
         let logged = warning.clone();
         log::warn!("{logged}");
         Some(warning)

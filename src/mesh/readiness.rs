@@ -14,12 +14,12 @@ use super::{Mesh, Status};
 
 /// The horizon age at which `reached` fails if a live member's records cannot arrive directly. This
 /// is about ten times as long as repair through other peers takes on a bad path.
-const STARVED_AFTER: Duration = Duration::from_secs(5);
+const HORIZON_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// Uptime after which a peer's assumption that it is the first member becomes permanent. Running
 /// seeds send a request at least every 19 seconds, so a key mismatch would have been noticed by
 /// then.
-const SURELY_FIRST_MS: u64 = 60_000;
+const FIRST_PEER_LATCH_MS: u64 = 60_000;
 
 /// The result of one readiness check, returned by [`Mesh::gates`].
 #[doc(alias = "readiness")]
@@ -73,7 +73,7 @@ impl Mesh {
     #[doc(alias = "health")]
     #[must_use]
     pub fn gates(&self) -> Vec<Gate> {
-        self.gates_of(&self.status())
+        self.gates_for(&self.status())
     }
 
     /// Waits until all [readiness checks](Self::gates) pass. Call it before serving traffic.
@@ -92,10 +92,10 @@ impl Mesh {
     /// # Ok(()) }
     /// ```
     pub async fn ready(&self) -> bool {
-        self.wait_for(|status| self.gates_of(status).iter().all(|gate| gate.open)).await.is_some()
+        self.wait_for(|status| self.gates_for(status).iter().all(|gate| gate.open)).await.is_some()
     }
 
-    fn gates_of(&self, status: &Status) -> Vec<Gate> {
+    fn gates_for(&self, status: &Status) -> Vec<Gate> {
         self.inner.readiness.gates(status)
     }
 }
@@ -122,35 +122,35 @@ impl Readiness {
     // Relaxed: the latches are independent flags that publish no other data.
     fn gates(&self, status: &Status) -> Vec<Gate> {
         // `members_alive` includes this peer.
-        let met = status.members_alive > 1;
-        let is_surely_first = status.is_first && status.uptime_ms > SURELY_FIRST_MS;
-        if met || !self.expects_peers || is_surely_first {
+        let has_peers = status.members_alive > 1;
+        let is_confirmed_first = status.is_first && status.uptime_ms > FIRST_PEER_LATCH_MS;
+        if has_peers || !self.expects_peers || is_confirmed_first {
             self.joined.store(true, Ordering::Relaxed);
         }
         let joined = status.is_first || self.joined.load(Ordering::Relaxed);
         let missing: u64 = status.streams.iter().filter(|s| s.alive).map(|s| s.missing).sum();
         // Missing records cannot be counted until the heads of the live members are known.
-        let heads_known = status.joined || !met;
+        let heads_known = status.joined || !has_peers;
         let has_all = joined && heads_known && missing == 0;
         if has_all {
             self.caught_up.store(true, Ordering::Relaxed);
         }
         let caught_up = joined && self.caught_up.load(Ordering::Relaxed);
-        let unheard = &status.unheard;
+        let blocked_peers = &status.unheard;
         // When other peers relay the records, some are missing at times, but only briefly.
-        let fresh = status.horizon.age.is_some_and(|age| age < STARVED_AFTER);
-        let reached = unheard.is_empty() || missing == 0 || fresh;
-        let blocked = format!(
+        let fresh = status.horizon.age.is_some_and(|age| age < HORIZON_AGE_MAX);
+        let reached = blocked_peers.is_empty() || missing == 0 || fresh;
+        let not_reached = format!(
             "records from {} cannot reach this peer; see the status warnings",
-            unheard.join(", ")
+            blocked_peers.join(", ")
         );
         let staying = status.running && !self.leaving.load(Ordering::Relaxed);
-        let going = if status.running {
+        let not_staying = if status.running {
             "the peer is leaving"
         } else {
             "the mesh's event loop has stopped"
         };
-        let behind = if joined && heads_known {
+        let not_caught_up = if joined && heads_known {
             format!("{missing} records missing")
         } else {
             "waiting to learn which records the other peers have".to_owned()
@@ -158,9 +158,9 @@ impl Readiness {
         let not_joined = status.shut_out.as_deref().unwrap_or("no other peer has responded yet");
         let mut gates = vec![
             Gate::new("joined", joined, not_joined),
-            Gate::new("caught-up", caught_up, &behind),
-            Gate::new("reached", reached, &blocked),
-            Gate::new("staying", staying, going),
+            Gate::new("caught-up", caught_up, &not_caught_up),
+            Gate::new("reached", reached, &not_reached),
+            Gate::new("staying", staying, not_staying),
         ];
         gates.extend(self.members_gate(status.members_alive));
         gates
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn who_can_not_be_reached_is_ready_only_while_others_pass_records_on() {
+    fn reached_gate_passes_only_while_blocked_records_are_relayed() {
         let mut status = status(|status| (status.members_alive, status.joined) = (2, true));
         let readiness = Readiness::new(true, 1);
         let reached = |status: &Status| open(&readiness.gates(status))[2];
@@ -247,13 +247,13 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_loop_is_not_ready() {
+    fn stopped_event_loop_is_not_ready() {
         let status = status(|status| status.running = false);
         assert_eq!(open(&Readiness::new(false, 1).gates(&status)), [true, true, true, false]);
     }
 
     #[test]
-    fn the_first_peer_stays_ready_as_the_second_comes() {
+    fn first_peer_stays_ready_when_a_second_joins() {
         let mut status = status(|status| (status.members_alive, status.is_first) = (1, true));
         let first = Readiness::new(true, 1);
         assert_eq!(open(&first.gates(&status)), [true; 4]);
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_peer_of_a_fleet_is_ready_while_nothing_tells_of_others() {
+    fn first_peer_is_ready_without_evidence_of_other_peers() {
         let mut status = status(|status| status.members_alive = 1);
         let first = Readiness::new(true, 1);
         assert_eq!(open(&first.gates(&status)), [false, false, true, true]);

@@ -8,14 +8,14 @@ use std::{net::SocketAddr, slice::ChunksExactMut};
 
 use quinn_udp::RecvMeta;
 
-use super::counters::Volume;
+use super::counters::Traffic;
 
 /// Maximum messages per receive call, which is the `recvmmsg` batch size of `quinn-udp`.
 pub(super) const SLOTS: usize = 32;
 
 /// Buffers passed to a receive call, unless the previous call filled all of its buffers. Each
 /// buffer adds overhead, and datagrams usually arrive one at a time.
-const SLOTS_AT_FIRST: usize = 4;
+const SLOTS_INITIAL: usize = 4;
 
 /// Size of each buffer. The largest UDP payload is 65,527 bytes and GRO never coalesces more than
 /// that, so a buffer of this size is never completely filled.
@@ -41,7 +41,7 @@ pub(crate) struct RecvArena {
     metas: [RecvMeta; SLOTS],
     messages: usize,
     /// The number of buffers to pass to the next receive call.
-    offered: usize,
+    batch_size: usize,
 }
 
 impl Default for RecvArena {
@@ -62,7 +62,7 @@ impl RecvArena {
             slot_bytes,
             metas: [RecvMeta::default(); SLOTS],
             messages: 0,
-            offered: SLOTS_AT_FIRST,
+            batch_size: SLOTS_INITIAL,
         }
     }
 
@@ -70,16 +70,16 @@ impl RecvArena {
     pub(crate) fn iter(&self) -> impl Iterator<Item = Received<'_>> {
         self.messages().flat_map(|(meta, bytes)| {
             // A message that fills its buffer exactly may have been truncated.
-            let cut = bytes.len() == self.slot_bytes;
+            let is_truncated = bytes.len() == self.slot_bytes;
             let stride = meta.stride;
-            let count = datagrams(meta, bytes);
+            let count = datagram_count(meta, bytes);
             (0..count).map(move |index| {
                 let start = index * stride;
                 let end = (start + stride).min(bytes.len());
                 Received {
                     from: meta.addr,
                     bytes: &bytes[start..end],
-                    truncated: cut && index + 1 == count,
+                    truncated: is_truncated && index + 1 == count,
                 }
             })
         })
@@ -97,11 +97,11 @@ impl RecvArena {
         fill: impl FnOnce(ChunksExactMut<'_, u8>, &mut [RecvMeta]) -> Result<usize, E>,
     ) -> Result<usize, E> {
         self.messages = 0;
-        let offered = std::mem::replace(&mut self.offered, SLOTS_AT_FIRST);
-        let slots = self.bytes[..offered * self.slot_bytes].chunks_exact_mut(self.slot_bytes);
-        let filled = fill(slots, &mut self.metas[..offered])?.min(offered);
-        if filled == offered {
-            self.offered = SLOTS;
+        let batch_size = std::mem::replace(&mut self.batch_size, SLOTS_INITIAL);
+        let slots = self.bytes[..batch_size * self.slot_bytes].chunks_exact_mut(self.slot_bytes);
+        let filled = fill(slots, &mut self.metas[..batch_size])?.min(batch_size);
+        if filled == batch_size {
+            self.batch_size = SLOTS;
         }
         for meta in &mut self.metas[..filled] {
             meta.addr = canonical(meta.addr);
@@ -112,14 +112,14 @@ impl RecvArena {
     }
 
     /// Returns the traffic of the last receive call and the number of truncated datagrams.
-    pub(super) fn volume(&self) -> (Volume, u64) {
-        let mut volume = Volume::default();
+    pub(super) fn traffic(&self) -> (Traffic, u64) {
+        let mut traffic = Traffic::default();
         let mut truncated = 0;
         for (meta, bytes) in self.messages() {
-            volume.add(meta.addr.ip(), datagrams(meta, bytes), bytes.len());
+            traffic.add(meta.addr.ip(), datagram_count(meta, bytes), bytes.len());
             truncated += u64::from(bytes.len() == self.slot_bytes);
         }
-        (volume, truncated)
+        (traffic, truncated)
     }
 
     fn messages(&self) -> impl Iterator<Item = (&RecvMeta, &[u8])> {
@@ -129,7 +129,7 @@ impl RecvArena {
 }
 
 /// Returns the number of datagrams in a message. An empty message is one empty datagram.
-fn datagrams(meta: &RecvMeta, bytes: &[u8]) -> usize {
+fn datagram_count(meta: &RecvMeta, bytes: &[u8]) -> usize {
     bytes.len().div_ceil(meta.stride.max(1)).max(1)
 }
 

@@ -45,10 +45,10 @@ impl Default for PortOptions {
 /// Linux doubles the requested size to allow for its own overhead. The granted sizes exclude that
 /// doubling, so that they are comparable with the requested ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Buffers {
-    pub(crate) recv_asked: usize,
+pub(crate) struct BufferSizes {
+    pub(crate) recv_requested: usize,
     pub(crate) recv_granted: usize,
-    pub(crate) send_asked: usize,
+    pub(crate) send_requested: usize,
     pub(crate) send_granted: usize,
 }
 
@@ -92,11 +92,11 @@ pub enum BindError {
 }
 
 impl BindError {
-    pub(super) fn at(step: &'static str, addr: SocketAddr) -> impl FnOnce(io::Error) -> Self {
+    pub(super) fn during(step: &'static str, addr: SocketAddr) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Other { addr, step, source }
     }
 
-    fn binding(addr: SocketAddr, source: io::Error) -> Self {
+    fn from_bind(addr: SocketAddr, source: io::Error) -> Self {
         match source.kind() {
             io::ErrorKind::AddrInUse => Self::InUse { addr },
             io::ErrorKind::AddrNotAvailable => Self::NotAvailable {
@@ -117,21 +117,21 @@ pub(super) fn open(
     addr: SocketAddr,
     options: &PortOptions,
     shared: bool,
-) -> Result<(Socket, Buffers), BindError> {
+) -> Result<(Socket, BufferSizes), BindError> {
     let socket = Socket::new(Domain::for_address(addr), Type::DGRAM, Some(Protocol::UDP))
-        .map_err(BindError::at("open", addr))?;
-    let buffers = prepare(&socket, addr, options, shared)
-        .map_err(BindError::at("set the options of", addr))?;
-    socket.bind(&addr.into()).map_err(|source| BindError::binding(addr, source))?;
+        .map_err(BindError::during("open", addr))?;
+    let buffers = configure(&socket, addr, options, shared)
+        .map_err(BindError::during("set the options of", addr))?;
+    socket.bind(&addr.into()).map_err(|source| BindError::from_bind(addr, source))?;
     Ok((socket, buffers))
 }
 
-fn prepare(
+fn configure(
     socket: &Socket,
     addr: SocketAddr,
     options: &PortOptions,
     shared: bool,
-) -> io::Result<Buffers> {
+) -> io::Result<BufferSizes> {
     socket.set_nonblocking(true)?;
     if shared {
         socket.set_reuse_address(true)?;
@@ -168,7 +168,7 @@ pub(crate) const fn is_dual_stack(addr: SocketAddr) -> bool {
 
 /// Requests the buffer sizes and reads back the granted ones, which are often smaller. Unless the
 /// process is privileged, the system limit (`net.core.rmem_max` on Linux) silently caps them.
-fn set_buffers(socket: &Socket, options: &PortOptions) -> io::Result<Buffers> {
+fn set_buffers(socket: &Socket, options: &PortOptions) -> io::Result<BufferSizes> {
     // Errors are ignored, because a failure is visible in the sizes read back.
     if sys::force_recv_buffer(socket, options.recv_buffer).is_err() {
         let _ = socket.set_recv_buffer_size(options.recv_buffer);
@@ -176,10 +176,10 @@ fn set_buffers(socket: &Socket, options: &PortOptions) -> io::Result<Buffers> {
     if sys::force_send_buffer(socket, options.send_buffer).is_err() {
         let _ = socket.set_send_buffer_size(options.send_buffer);
     }
-    Ok(Buffers {
-        recv_asked: options.recv_buffer,
+    Ok(BufferSizes {
+        recv_requested: options.recv_buffer,
         recv_granted: socket.recv_buffer_size()? / sys::BUFFER_OVERHEAD_FACTOR,
-        send_asked: options.send_buffer,
+        send_requested: options.send_buffer,
         send_granted: socket.send_buffer_size()? / sys::BUFFER_OVERHEAD_FACTOR,
     })
 }

@@ -74,7 +74,7 @@ pub(super) enum SendErrorKind {
 }
 
 impl SendErrorKind {
-    pub(super) fn of(error: &io::Error) -> Self {
+    pub(super) fn from_error(error: &io::Error) -> Self {
         match error.raw_os_error() {
             Some(libc::ECONNREFUSED | libc::ECONNRESET) => Self::Refused,
             Some(
@@ -114,7 +114,7 @@ impl SendErrors {
 
 /// The live counters behind [`Counters`].
 #[derive(Debug, Default)]
-pub(super) struct Tally {
+pub(super) struct AtomicCounters {
     packets_in: AtomicU64,
     bytes_in: AtomicU64,
     wire_bytes_in: AtomicU64,
@@ -137,13 +137,13 @@ pub(super) struct Tally {
 
 /// An amount of traffic, accumulated locally and added to the counters in one step.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Volume {
+pub(super) struct Traffic {
     pub(super) packets: u64,
     pub(super) bytes: u64,
     pub(super) wire_bytes: u64,
 }
 
-impl Volume {
+impl Traffic {
     /// Adds `packets` datagrams exchanged with `peer`, whose payloads total `bytes`.
     pub(super) fn add(&mut self, peer: IpAddr, packets: usize, bytes: usize) {
         let header = if peer.is_ipv4() { HEADER_BYTES_V4 } else { HEADER_BYTES_V6 };
@@ -153,41 +153,41 @@ impl Volume {
     }
 }
 
-impl Tally {
-    pub(super) fn received(&self, volume: Volume, truncated: u64) {
-        self.packets_in.fetch_add(volume.packets, Relaxed);
-        self.bytes_in.fetch_add(volume.bytes, Relaxed);
-        self.wire_bytes_in.fetch_add(volume.wire_bytes, Relaxed);
+impl AtomicCounters {
+    pub(super) fn record_received(&self, traffic: Traffic, truncated: u64) {
+        self.packets_in.fetch_add(traffic.packets, Relaxed);
+        self.bytes_in.fetch_add(traffic.bytes, Relaxed);
+        self.wire_bytes_in.fetch_add(traffic.wire_bytes, Relaxed);
         self.truncated.fetch_add(truncated, Relaxed);
     }
 
-    pub(super) fn recv_calls(&self, calls: u64) {
+    pub(super) fn record_recv_calls(&self, calls: u64) {
         self.calls_in.fetch_add(calls, Relaxed);
     }
 
-    pub(super) fn recv_error(&self) {
+    pub(super) fn record_recv_error(&self) {
         self.recv_errors.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn sent(&self, volume: Volume) {
-        self.packets_out.fetch_add(volume.packets, Relaxed);
-        self.bytes_out.fetch_add(volume.bytes, Relaxed);
-        self.wire_bytes_out.fetch_add(volume.wire_bytes, Relaxed);
+    pub(super) fn record_sent(&self, traffic: Traffic) {
+        self.packets_out.fetch_add(traffic.packets, Relaxed);
+        self.bytes_out.fetch_add(traffic.bytes, Relaxed);
+        self.wire_bytes_out.fetch_add(traffic.wire_bytes, Relaxed);
     }
 
-    pub(super) fn send_call(&self) {
+    pub(super) fn record_send_call(&self) {
         self.calls_out.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn blocked(&self) {
+    pub(super) fn record_blocked(&self) {
         self.blocked.fetch_add(1, Relaxed);
     }
 
-    pub(super) fn unsent(&self, destinations: usize) {
+    pub(super) fn record_unsent(&self, destinations: usize) {
         self.unsent.fetch_add(destinations as u64, Relaxed);
     }
 
-    pub(super) fn refused(&self, kind: SendErrorKind) {
+    pub(super) fn record_send_error(&self, kind: SendErrorKind) {
         match kind {
             SendErrorKind::Refused => &self.refused,
             SendErrorKind::Unreachable => &self.unreachable,

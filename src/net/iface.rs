@@ -9,8 +9,8 @@ use super::sys;
 
 /// Addresses reserved for documentation. No host uses them, so looking them up yields the default
 /// route.
-const ANYWHERE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1));
-const ANYWHERE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
+const ROUTE_PROBE_V4: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 1));
+const ROUTE_PROBE_V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
 
 /// An arbitrary port. Connecting a UDP socket sends no packets.
 const DISCARD_PORT: u16 = 9;
@@ -118,11 +118,11 @@ pub(crate) fn advertise_for(bind: SocketAddr) -> Result<SocketAddr, AdvertiseErr
         return Ok(bind);
     }
     // A socket bound to `[::]` also handles IPv4.
-    let facing = match bind.ip() {
-        IpAddr::V4(_) => facing(ANYWHERE_V4),
-        IpAddr::V6(_) => facing(ANYWHERE_V6).or_else(|| facing(ANYWHERE_V4)),
+    let source_ip = match bind.ip() {
+        IpAddr::V4(_) => source_ip_for(ROUTE_PROBE_V4),
+        IpAddr::V6(_) => source_ip_for(ROUTE_PROBE_V6).or_else(|| source_ip_for(ROUTE_PROBE_V4)),
     };
-    if let Some(ip) = facing {
+    if let Some(ip) = source_ip {
         return Ok(SocketAddr::new(ip, bind.port()));
     }
     let interfaces = interfaces().map_err(|source| AdvertiseError::List { bind, source })?;
@@ -135,7 +135,7 @@ pub(crate) fn advertise_for(bind: SocketAddr) -> Result<SocketAddr, AdvertiseErr
 /// `bind`, starting with the one that [`advertise_for`] selects.
 ///
 /// The list is empty while the host has no network.
-pub(crate) fn reachable_at(bind: SocketAddr) -> Vec<SocketAddr> {
+pub(crate) fn reachable_addresses(bind: SocketAddr) -> Vec<SocketAddr> {
     let found = if_addrs::get_if_addrs().unwrap_or_default();
     let usable = |ip: &IpAddr| is_reachable_by_others(*ip) && (bind.is_ipv6() || ip.is_ipv4());
     let mut found: Vec<IpAddr> = found.iter().map(if_addrs::Interface::ip).filter(usable).collect();
@@ -146,14 +146,14 @@ pub(crate) fn reachable_at(bind: SocketAddr) -> Vec<SocketAddr> {
 }
 
 /// Returns `true` if `ip` is assigned to this host.
-pub(crate) fn is_here(ip: IpAddr) -> bool {
+pub(crate) fn is_local_ip(ip: IpAddr) -> bool {
     let bound = UdpSocket::bind((ip, 0));
     !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
 /// Returns the source address of the route to `destination`, unless there is no route or other
 /// hosts cannot reach that address.
-pub(crate) fn facing(destination: IpAddr) -> Option<IpAddr> {
+pub(crate) fn source_ip_for(destination: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = match destination {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -166,7 +166,7 @@ pub(crate) fn facing(destination: IpAddr) -> Option<IpAddr> {
 
 /// Returns the first suitable address of an interface that is up, using loopback as a last resort.
 fn choose(bind: SocketAddr, interfaces: &[Interface]) -> Option<IpAddr> {
-    let of = |loopback: bool| {
+    let candidates = |loopback: bool| {
         interfaces
             .iter()
             .filter(move |interface| interface.is_up && interface.is_loopback == loopback)
@@ -179,7 +179,7 @@ fn choose(bind: SocketAddr, interfaces: &[Interface]) -> Option<IpAddr> {
         found.sort_by_key(|ip| ip.is_ipv4() != bind.is_ipv4());
         found.first().copied()
     };
-    prefer(of(false).collect()).or_else(|| prefer(of(true).collect()))
+    prefer(candidates(false).collect()).or_else(|| prefer(candidates(true).collect()))
 }
 
 /// Returns `false` for loopback and link-local addresses. A link-local address is only usable with
@@ -213,13 +213,13 @@ mod tests {
     }
 
     #[test]
-    fn a_bound_address_is_advertised_as_it_is() {
+    fn specific_address_is_advertised_unchanged() {
         let address = bind("127.0.0.1:7946");
         assert_eq!(advertise_for(address).expect("advertised address"), address);
     }
 
     #[test]
-    fn an_unspecified_address_is_never_advertised() {
+    fn unspecified_address_is_never_advertised() {
         for text in ["0.0.0.0:7946", "[::]:7946"] {
             let advertised = advertise_for(bind(text)).expect("advertised address");
             assert!(!advertised.ip().is_unspecified(), "{text} gave {advertised}");
@@ -228,9 +228,9 @@ mod tests {
     }
 
     #[test]
-    fn the_first_address_is_the_one_that_is_advertised_and_none_leads_nowhere() {
+    fn reachable_addresses_start_with_advertised_and_exclude_loopback() {
         for text in ["0.0.0.0:7946", "[::]:7946"] {
-            let all = reachable_at(bind(text));
+            let all = reachable_addresses(bind(text));
             assert!(all.iter().all(|addr| !addr.ip().is_loopback() && addr.port() == 7946));
             if let Some(first) = all.first() {
                 assert_eq!(*first, advertise_for(bind(text)).expect("advertised address"));
@@ -239,14 +239,14 @@ mod tests {
     }
 
     #[test]
-    fn the_choice_prefers_up_then_own_family_and_falls_back_to_loopback() {
+    fn choose_prefers_up_interface_and_own_family_over_loopback() {
         let lo = interface("lo", true, &["127.0.0.1", "::1"]);
         let down = interface("eth0", false, &["10.0.0.1"]);
         let link = interface("eth1", true, &["169.254.0.1", "fe80::1"]);
         let up = interface("eth2", true, &["10.0.0.3", "fd00::3"]);
         let all = [lo.clone(), down.clone(), link.clone(), up];
-        let chosen = |bind_to: &str, among: &[Interface]| {
-            choose(bind(bind_to), among).map(|ip| ip.to_string())
+        let chosen = |bind_to: &str, available: &[Interface]| {
+            choose(bind(bind_to), available).map(|ip| ip.to_string())
         };
         assert_eq!(chosen("0.0.0.0:1", &all).as_deref(), Some("10.0.0.3"));
         assert_eq!(chosen("[::]:1", &all).as_deref(), Some("fd00::3"));
@@ -257,9 +257,9 @@ mod tests {
     }
 
     #[test]
-    fn loopback_is_listed_once_with_all_its_addresses() {
+    fn loopback_is_listed_once() {
         let all = interfaces().expect("list interfaces");
-        let loopbacks: Vec<_> = all.iter().filter(|one| one.is_loopback).collect();
+        let loopbacks: Vec<_> = all.iter().filter(|interface| interface.is_loopback).collect();
         assert_eq!(loopbacks.len(), 1, "{}", describe(&all));
         assert!(describe(&all).contains("127.0.0.1"), "{}", describe(&all));
     }

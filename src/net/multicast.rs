@@ -18,7 +18,7 @@ use super::{
     bind::{BindError, PortOptions},
     counters::Counters,
     iface::{self, Interface},
-    udp::{Intake, UdpPort},
+    udp::{RecvBatch, UdpPort},
 };
 use crate::log;
 
@@ -111,7 +111,7 @@ impl MulticastPort {
     /// Each entry of `names` is an interface name or address. If it is empty, all non-loopback
     /// interfaces that are up and support multicast are selected. If there are none, loopback is
     /// used, on which Linux supports only IPv4 groups.
-    pub(crate) fn choose(
+    pub(crate) fn select_interfaces(
         group: SocketAddr,
         names: &[String],
     ) -> Result<Vec<Interface>, MulticastError> {
@@ -119,7 +119,7 @@ impl MulticastPort {
             return Err(MulticastError::NotAGroup { group });
         }
         let all = iface::interfaces().map_err(|source| MulticastError::List { group, source })?;
-        choose(group, names, &all)
+        select_interfaces(group, names, &all)
     }
 
     /// Joins `group` on the interfaces that [`select_interfaces`](Self::select_interfaces) returns.
@@ -130,12 +130,12 @@ impl MulticastPort {
         names: &[String],
         options: &PortOptions,
     ) -> Result<Self, MulticastError> {
-        let chosen = Self::choose(group, names)?;
+        let selected = Self::select_interfaces(group, names)?;
         let port = UdpPort::open(bind_addr(group), options, true)
             .map_err(|source| MulticastError::Bind { group, source })?;
         let mut joined =
             Self { port, group: MulticastGroup { addr: group, interfaces: Vec::new() } };
-        match joined.rejoin(chosen) {
+        match joined.rejoin(selected) {
             Err(error) if !names.is_empty() => Err(error),
             _ => Ok(joined),
         }
@@ -144,32 +144,35 @@ impl MulticastPort {
     /// Joins the group on `selected` and leaves it on all other interfaces.
     ///
     /// Interfaces that fail are logged and skipped, and the last such error is returned.
-    pub(crate) fn rejoin(&mut self, chosen: Vec<Interface>) -> Result<(), MulticastError> {
+    pub(crate) fn rejoin(&mut self, selected: Vec<Interface>) -> Result<(), MulticastError> {
         let group = self.group.addr;
-        let held = std::mem::take(&mut self.group.interfaces);
-        let is_among = |all: &[Interface], index| all.iter().any(|one| one.index == index);
-        for left in held.iter().filter(|one| !is_among(&chosen, one.index)) {
+        let previous = std::mem::take(&mut self.group.interfaces);
+        let contains_index =
+            |all: &[Interface], index| all.iter().any(|candidate| candidate.index == index);
+        for removed in
+            previous.iter().filter(|candidate| !contains_index(&selected, candidate.index))
+        {
             // Leave even if the interface is gone, because the membership still counts toward the
             // socket's limit.
-            let _ = leave_on(&self.port, group.ip(), left.index);
+            let _ = leave_on(&self.port, group.ip(), removed.index);
         }
-        let mut outcome = Ok(());
-        for interface in chosen {
-            let is_held = is_among(&held, interface.index);
+        let mut result = Ok(());
+        for interface in selected {
+            let is_joined = contains_index(&previous, interface.index);
             let joined =
-                if is_held { Ok(()) } else { join_on(&self.port, group.ip(), interface.index) };
+                if is_joined { Ok(()) } else { join_on(&self.port, group.ip(), interface.index) };
             match joined {
                 Ok(()) => self.group.interfaces.push(interface),
                 Err(source) => {
                     let interface = interface.name;
                     let error = MulticastError::Join { group, interface, source };
-                    let told = error.to_string();
-                    log::warn!(error = %told, "multicast is not available on an interface");
-                    outcome = Err(error);
+                    let message = error.to_string();
+                    log::warn!(error = %message, "multicast is not available on an interface");
+                    result = Err(error);
                 }
             }
         }
-        outcome
+        result
     }
 
     /// Returns `true` if the group is joined only on loopback, so that no other host receives it.
@@ -182,7 +185,7 @@ impl MulticastPort {
     }
 
     /// Receives datagrams without blocking. See [`UdpPort::try_recv`].
-    pub(crate) fn try_recv(&self, arena: &mut RecvArena) -> io::Result<Intake> {
+    pub(crate) fn try_recv(&self, arena: &mut RecvArena) -> io::Result<RecvBatch> {
         self.port.try_recv(arena)
     }
 
@@ -235,40 +238,46 @@ fn leave_on(port: &UdpPort, group: IpAddr, index: u32) -> io::Result<()> {
     }
 }
 
-fn choose(
+fn select_interfaces(
     group: SocketAddr,
     names: &[String],
     all: &[Interface],
 ) -> Result<Vec<Interface>, MulticastError> {
     if names.is_empty() {
-        let usable = |one: &&Interface| one.is_up && one.has_family(group.ip());
-        let mut chosen: Vec<Interface> = all
+        let usable = |candidate: &&Interface| candidate.is_up && candidate.has_family(group.ip());
+        let mut selected: Vec<Interface> = all
             .iter()
             .filter(usable)
-            .filter(|one| one.is_multicast && !one.is_loopback)
+            .filter(|candidate| candidate.is_multicast && !candidate.is_loopback)
             .cloned()
             .collect();
-        if chosen.is_empty() {
-            chosen = all.iter().filter(usable).filter(|one| one.is_loopback).cloned().collect();
+        if selected.is_empty() {
+            selected = all
+                .iter()
+                .filter(usable)
+                .filter(|candidate| candidate.is_loopback)
+                .cloned()
+                .collect();
         }
-        return Ok(chosen);
+        return Ok(selected);
     }
-    let mut chosen: Vec<Interface> = Vec::with_capacity(names.len());
+    let mut selected: Vec<Interface> = Vec::with_capacity(names.len());
     for name in names {
         let address: Option<IpAddr> = name.parse().ok();
-        let named = |one: &&Interface| {
-            one.name == *name || address.is_some_and(|ip| one.addresses.contains(&ip))
+        let matches_name = |candidate: &&Interface| {
+            candidate.name == *name || address.is_some_and(|ip| candidate.addresses.contains(&ip))
         };
-        let found = all.iter().find(named).ok_or_else(|| MulticastError::UnknownInterface {
-            group,
-            name: name.clone(),
-            interfaces: iface::describe(all),
-        })?;
+        let found =
+            all.iter().find(matches_name).ok_or_else(|| MulticastError::UnknownInterface {
+                group,
+                name: name.clone(),
+                interfaces: iface::describe(all),
+            })?;
         // An interface may be listed by both name and address. Use it once to avoid duplicate
         // datagrams.
-        if chosen.iter().all(|one| one.index != found.index) {
-            chosen.push(found.clone());
+        if selected.iter().all(|candidate| candidate.index != found.index) {
+            selected.push(found.clone());
         }
     }
-    Ok(chosen)
+    Ok(selected)
 }

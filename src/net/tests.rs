@@ -13,7 +13,7 @@ use super::*;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 /// Runs `test` with the native backend, then with the portable one.
-fn on_both_paths(test: impl Fn(PortOptions)) {
+fn with_each_backend(test: impl Fn(PortOptions)) {
     for portable in [false, true] {
         test(PortOptions { portable, ..PortOptions::default() });
     }
@@ -22,15 +22,15 @@ fn on_both_paths(test: impl Fn(PortOptions)) {
 /// Waits for datagrams and returns how many were received into the arena.
 fn recv(port: &UdpPort, arena: &mut RecvArena) -> usize {
     let waker = Waker::open(false).expect("open waker");
-    let until = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + DEADLINE;
     loop {
         match port.try_recv(arena) {
-            Ok(intake) => return intake.datagrams,
+            Ok(batch) => return batch.datagrams,
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock),
         }
-        let left = until.saturating_duration_since(Instant::now());
-        assert!(!left.is_zero(), "timed out waiting for a datagram");
-        waker.sleep(port, None, Some(left));
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        assert!(!remaining.is_zero(), "timed out waiting for a datagram");
+        waker.sleep(port, None, Some(remaining));
     }
 }
 
@@ -49,21 +49,21 @@ fn group(ip: &str) -> SocketAddr {
 
 /// Returns position-dependent bytes, which reveal shifted or reordered datagrams.
 fn pattern(len: usize) -> Vec<u8> {
-    (0..len).map(|at| (at.wrapping_mul(31) ^ (at >> 8)) as u8).collect()
+    (0..len).map(|index| (index.wrapping_mul(31) ^ (index >> 8)) as u8).collect()
 }
 
 /// Receives `count` datagrams, asserting that they come from `from` and are not truncated.
 fn collect(port: &UdpPort, arena: &mut RecvArena, from: SocketAddr, count: usize) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     while all.len() < count {
-        let told = recv(port, arena);
+        let reported = recv(port, arena);
         let before = all.len();
         for datagram in arena.iter() {
             assert_eq!(datagram.from, from);
             assert!(!datagram.truncated);
             all.push(datagram.bytes.to_vec());
         }
-        assert_eq!(all.len() - before, told);
+        assert_eq!(all.len() - before, reported);
     }
     all
 }
@@ -74,22 +74,27 @@ fn round_trip(from: &UdpPort, to: &[UdpPort], bytes: &[u8], segment: usize) {
     let mut arena = RecvArena::new();
     let dests: Vec<SocketAddr> = to.iter().map(UdpPort::local_addr).collect();
     let expected: Vec<&[u8]> = bytes.chunks(segment).collect();
-    let report = from.send_fan_all(&dests, bytes, segment, DEADLINE);
+    let report = from.send_fan_out(&dests, bytes, segment, DEADLINE);
     assert_eq!(report.completed, dests.len(), "{report:?}");
     assert_eq!(report.errors.total(), 0, "{report:?}");
     assert_eq!(report.datagrams, (expected.len() * dests.len()) as u64);
     for port in to {
-        let got = collect(port, &mut arena, from.local_addr(), expected.len());
-        assert!(got.iter().eq(&expected), "{} of {} datagrams", got.len(), expected.len());
+        let received = collect(port, &mut arena, from.local_addr(), expected.len());
+        assert!(
+            received.iter().eq(&expected),
+            "{} of {} datagrams",
+            received.len(),
+            expected.len()
+        );
     }
 }
 
 #[test]
-fn every_receiver_gets_every_datagram_byte_for_byte() {
-    on_both_paths(|options| {
-        for any in ["127.0.0.1:0", "[::1]:0"] {
-            let from = bind(any, &options);
-            let to: Vec<UdpPort> = (0..4).map(|_| bind(any, &options)).collect();
+fn fan_out_delivers_all_datagrams_intact() {
+    with_each_backend(|options| {
+        for bind_addr in ["127.0.0.1:0", "[::1]:0"] {
+            let from = bind(bind_addr, &options);
+            let to: Vec<UdpPort> = (0..4).map(|_| bind(bind_addr, &options)).collect();
             for count in 1..=100 {
                 round_trip(&from, &to, &pattern(count * 311), 311);
             }
@@ -98,8 +103,8 @@ fn every_receiver_gets_every_datagram_byte_for_byte() {
 }
 
 #[test]
-fn the_last_datagram_may_be_shorter_and_sizes_may_be_anything() {
-    on_both_paths(|options| {
+fn fan_out_handles_any_segment_size_and_short_tail() {
+    with_each_backend(|options| {
         let from = bind("127.0.0.1:0", &options);
         let to: Vec<UdpPort> = (0..2).map(|_| bind("127.0.0.1:0", &options)).collect();
         for (len, segment) in [
@@ -121,8 +126,8 @@ fn the_last_datagram_may_be_shorter_and_sizes_may_be_anything() {
 }
 
 #[test]
-fn more_destinations_than_one_call_takes_are_all_served() {
-    on_both_paths(|options| {
+fn fan_out_spans_multiple_system_calls() {
+    with_each_backend(|options| {
         let small = PortOptions { recv_buffer: 64 * 1024, ..options.clone() };
         let from = bind("127.0.0.1:0", &options);
         let to: Vec<UdpPort> = (0..150).map(|_| bind("127.0.0.1:0", &small)).collect();
@@ -132,8 +137,8 @@ fn more_destinations_than_one_call_takes_are_all_served() {
 }
 
 #[test]
-fn the_two_paths_understand_each_other() {
-    on_both_paths(|options| {
+fn native_and_portable_backends_interoperate() {
+    with_each_backend(|options| {
         let other = PortOptions { portable: !options.portable, ..options.clone() };
         let from = bind("127.0.0.1:0", &options);
         let to = [bind("127.0.0.1:0", &other)];
@@ -142,24 +147,24 @@ fn the_two_paths_understand_each_other() {
 }
 
 #[test]
-fn counters_count_datagrams_bytes_and_headers() {
-    on_both_paths(|options| {
-        for (any, header) in [("127.0.0.1:0", 28), ("[::1]:0", 48)] {
-            let from = bind(any, &options);
-            let to: Vec<UdpPort> = (0..3).map(|_| bind(any, &options)).collect();
+fn counters_track_datagrams_bytes_and_headers() {
+    with_each_backend(|options| {
+        for (bind_addr, header) in [("127.0.0.1:0", 28), ("[::1]:0", 48)] {
+            let from = bind(bind_addr, &options);
+            let to: Vec<UdpPort> = (0..3).map(|_| bind(bind_addr, &options)).collect();
             round_trip(&from, &to, &pattern(1_000 * 10 + 10), 1_000);
             let out = from.counters();
             assert_eq!(out.packets_out, 33);
             assert_eq!(out.bytes_out, 30_030);
             assert_eq!(out.wire_bytes_out, 30_030 + 33 * header);
-            let expected_calls = if from.capabilities().batches { 1 } else { 33 };
+            let expected_calls = if from.capabilities().batching { 1 } else { 33 };
             assert_eq!(out.calls_out, expected_calls);
             for port in &to {
-                let counted = port.counters();
-                assert_eq!(counted.packets_in, 11);
-                assert_eq!(counted.bytes_in, 10_010);
-                assert_eq!(counted.wire_bytes_in, 10_010 + 11 * header);
-                assert_eq!(counted.truncated, 0);
+                let counters = port.counters();
+                assert_eq!(counters.packets_in, 11);
+                assert_eq!(counters.bytes_in, 10_010);
+                assert_eq!(counters.wire_bytes_in, 10_010 + 11 * header);
+                assert_eq!(counters.truncated, 0);
                 assert_eq!(port.kernel_drops(), 0);
             }
         }
@@ -167,12 +172,12 @@ fn counters_count_datagrams_bytes_and_headers() {
 }
 
 #[test]
-fn joined_datagrams_come_apart_where_they_were_joined() {
-    on_both_paths(|options| {
+fn gro_messages_are_split_at_datagram_boundaries() {
+    with_each_backend(|options| {
         let from = bind("127.0.0.1:0", &options);
         let to = [bind("127.0.0.1:0", &options)];
         round_trip(&from, &to, &pattern(500 * 40 + 3), 500);
-        if from.capabilities().splits && to[0].capabilities().joins {
+        if from.capabilities().gso && to[0].capabilities().gro {
             // A single receive call shows that GRO was exercised.
             assert_eq!(to[0].counters().calls_in, 1);
         }
@@ -181,72 +186,72 @@ fn joined_datagrams_come_apart_where_they_were_joined() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_kernel_that_refuses_to_split_is_asked_once() {
-    on_both_paths(|options| {
+fn gso_is_disabled_after_first_failure() {
+    with_each_backend(|options| {
         let from = bind("127.0.0.1:0", &options);
         let to: Vec<UdpPort> = (0..3).map(|_| bind("127.0.0.1:0", &options)).collect();
-        sys::refuse_splitting(&from.socket).expect("set socket option");
+        sys::force_gso_failure(&from.socket).expect("set socket option");
         round_trip(&from, &to, &pattern(800 * 20 + 1), 800);
-        assert!(!from.capabilities().splits);
+        assert!(!from.capabilities().gso);
         let before = from.counters().calls_out;
         round_trip(&from, &to, &pattern(800 * 20), 800);
-        let expected = if from.capabilities().batches { 1 } else { 60 };
+        let expected = if from.capabilities().batching { 1 } else { 60 };
         assert_eq!(from.counters().calls_out - before, expected);
     });
 }
 
 #[test]
-fn empty_and_unsized_runs_are_taken_as_documented() {
-    on_both_paths(|options| {
+fn fan_out_handles_empty_input_and_out_of_range_segment_size() {
+    with_each_backend(|options| {
         let from = bind("127.0.0.1:0", &options);
         let to = [bind("127.0.0.1:0", &options)];
         let dests = [to[0].local_addr()];
-        let nothing = from.send_fan(&dests, &[], 100);
+        let nothing = from.try_send_fan_out(&dests, &[], 100);
         assert_eq!((nothing.datagrams, nothing.unsent), (0, 0));
-        assert_eq!(from.send_fan(&[], &[1, 2], 1).datagrams, 0);
-        let report = from.send_fan(&dests, b"one", 0);
+        assert_eq!(from.try_send_fan_out(&[], &[1, 2], 1).datagrams, 0);
+        let report = from.try_send_fan_out(&dests, b"one", 0);
         assert_eq!((report.completed, report.datagrams), (1, 1));
-        let report = from.send_fan(&dests, b"two", 1_000);
+        let report = from.try_send_fan_out(&dests, b"two", 1_000);
         assert_eq!((report.completed, report.datagrams), (1, 1));
         // An empty datagram has to be sent from a plain socket.
-        let stranger = std::net::UdpSocket::bind("127.0.0.1:0").expect("bind socket");
+        let plain_socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("bind socket");
         let mut arena = RecvArena::new();
-        let got = collect(&to[0], &mut arena, from.local_addr(), 2);
-        assert_eq!(got, [b"one", b"two"]);
-        stranger.send_to(&[], dests[0]).expect("sent");
-        let from = stranger.local_addr().expect("valid address");
+        let received = collect(&to[0], &mut arena, from.local_addr(), 2);
+        assert_eq!(received, [b"one", b"two"]);
+        plain_socket.send_to(&[], dests[0]).expect("sent");
+        let from = plain_socket.local_addr().expect("valid address");
         assert_eq!(collect(&to[0], &mut arena, from, 1), [b""]);
     });
 }
 
 #[test]
-fn a_datagram_longer_than_its_buffer_is_reported() {
-    on_both_paths(|options| {
+fn truncated_datagram_is_reported() {
+    with_each_backend(|options| {
         let from = bind("127.0.0.1:0", &options);
         let to = bind("127.0.0.1:0", &options);
         let mut arena = RecvArena::with_slot_bytes(1_000);
         for (len, truncated) in [(999, false), (1_001, true), (1, false), (60_000, true)] {
             let bytes = pattern(len);
-            assert_eq!(from.send_fan(&[to.local_addr()], &bytes, len).datagrams, 1);
+            assert_eq!(from.try_send_fan_out(&[to.local_addr()], &bytes, len).datagrams, 1);
             assert_eq!(recv(&to, &mut arena), 1);
-            let got: Vec<Received<'_>> = arena.iter().collect();
-            assert_eq!(got.len(), 1);
-            assert_eq!(got[0].truncated, truncated, "{len} bytes");
-            assert_eq!(got[0].bytes, &bytes[..len.min(1_000)]);
+            let received: Vec<Received<'_>> = arena.iter().collect();
+            assert_eq!(received.len(), 1);
+            assert_eq!(received[0].truncated, truncated, "{len} bytes");
+            assert_eq!(received[0].bytes, &bytes[..len.min(1_000)]);
         }
         assert_eq!(to.counters().truncated, 2);
     });
 }
 
 #[test]
-fn nothing_there_would_block() {
-    on_both_paths(|options| {
+fn try_recv_on_empty_socket_would_block() {
+    with_each_backend(|options| {
         let from = bind("127.0.0.1:0", &options);
         let to = bind("127.0.0.1:0", &options);
         let mut arena = RecvArena::new();
         // Repeat to catch readiness state that is lost between rounds.
         for round in 0..50_u8 {
-            assert_eq!(from.send_fan(&[to.local_addr()], &[round], 1).completed, 1);
+            assert_eq!(from.try_send_fan_out(&[to.local_addr()], &[round], 1).completed, 1);
             assert_eq!(recv(&to, &mut arena), 1);
             let error = to.try_recv(&mut arena).expect_err("socket should be empty");
             assert_eq!(error.kind(), std::io::ErrorKind::WouldBlock);
@@ -256,8 +261,8 @@ fn nothing_there_would_block() {
 }
 
 #[test]
-fn an_address_in_use_is_named() {
-    on_both_paths(|options| {
+fn bind_errors_name_the_address() {
+    with_each_backend(|options| {
         let first = bind("127.0.0.1:0", &options);
         let addr = first.local_addr();
         let error = UdpPort::bind(addr, options.clone()).expect_err("port should be in use");
@@ -266,9 +271,9 @@ fn an_address_in_use_is_named() {
         assert!(text.contains(&addr.to_string()) && text.contains("in use"), "{text}");
         assert!(!text.contains('\n'));
 
-        let nowhere = "203.0.113.7:7946".parse().expect("valid address");
+        let foreign_addr = "203.0.113.7:7946".parse().expect("valid address");
         let error =
-            UdpPort::bind(nowhere, options.clone()).expect_err("address should not be local");
+            UdpPort::bind(foreign_addr, options.clone()).expect_err("address should not be local");
         assert!(matches!(error, BindError::NotAvailable { .. }));
         let text = error.to_string();
         assert!(text.contains("203.0.113.7") && text.contains("127.0.0.1"), "{text}");
@@ -276,44 +281,44 @@ fn an_address_in_use_is_named() {
 }
 
 #[test]
-fn buffers_tell_what_was_asked_and_what_was_granted() {
-    on_both_paths(|options| {
+fn buffer_sizes_report_requested_and_granted() {
+    with_each_backend(|options| {
         let small = PortOptions { recv_buffer: 100_000, send_buffer: 90_000, ..options };
         let buffers = bind("127.0.0.1:0", &small).buffers();
-        assert_eq!((buffers.recv_asked, buffers.send_asked), (100_000, 90_000));
+        assert_eq!((buffers.recv_requested, buffers.send_requested), (100_000, 90_000));
         assert_eq!((buffers.recv_granted, buffers.send_granted), (100_000, 90_000));
     });
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-fn what_the_kernel_drops_is_counted() {
-    on_both_paths(|options| {
+fn kernel_drops_are_counted() {
+    with_each_backend(|options| {
         let small = PortOptions { recv_buffer: 4_096, ..options.clone() };
         let from = bind("127.0.0.1:0", &options);
         let to = bind("127.0.0.1:0", &small);
         let bytes = pattern(1_000 * 200);
-        let report = from.send_fan_all(&[to.local_addr()], &bytes, 1_000, DEADLINE);
+        let report = from.send_fan_out(&[to.local_addr()], &bytes, 1_000, DEADLINE);
         assert_eq!(report.datagrams, 200);
         assert!(to.kernel_drops() > 0);
     });
 }
 
 #[test]
-fn a_dead_destination_stops_nobody() {
-    on_both_paths(|options| {
+fn fan_out_continues_past_failed_destinations() {
+    with_each_backend(|options| {
         let from = bind("127.0.0.1:0", &options);
         let alive = [bind("127.0.0.1:0", &options), bind("127.0.0.1:0", &options)];
-        let gone = bind("127.0.0.1:0", &options).local_addr();
+        let closed_addr = bind("127.0.0.1:0", &options).local_addr();
         let port_zero: SocketAddr = "127.0.0.1:0".parse().expect("valid address");
         let broadcast: SocketAddr = "255.255.255.255:9".parse().expect("valid address");
         let other_family: SocketAddr = "[::1]:9".parse().expect("valid address");
         let dests = [
-            gone,
+            closed_addr,
             alive[0].local_addr(),
             port_zero,
             broadcast,
-            gone,
+            closed_addr,
             other_family,
             alive[1].local_addr(),
         ];
@@ -321,72 +326,72 @@ fn a_dead_destination_stops_nobody() {
         for (len, segment) in [(900, 900), (900 * 20 + 1, 900)] {
             let bytes = pattern(len);
             let expected: Vec<&[u8]> = bytes.chunks(segment).collect();
-            let report = from.send_fan_all(&dests, &bytes, segment, DEADLINE);
+            let report = from.send_fan_out(&dests, &bytes, segment, DEADLINE);
             assert_eq!((report.completed, report.unsent), (dests.len(), 0), "{report:?}");
             assert_eq!(report.errors.total(), 3, "{report:?}");
             assert_eq!((report.errors.denied, report.errors.other), (1, 2), "{report:?}");
             for port in &alive {
-                let got = collect(port, &mut arena, from.local_addr(), expected.len());
-                assert!(got.iter().eq(&expected));
+                let received = collect(port, &mut arena, from.local_addr(), expected.len());
+                assert!(received.iter().eq(&expected));
             }
         }
         assert_eq!(from.counters().errors.total(), 6);
         // A rejected destination must not be mistaken for missing GSO support.
-        assert_eq!(from.capabilities().splits, from.capabilities().batches);
+        assert_eq!(from.capabilities().gso, from.capabilities().batching);
         // ICMP errors from dead destinations must not surface as receive errors.
-        assert_eq!(alive[0].send_fan(&[from.local_addr()], b"back", 4).completed, 1);
-        let got = collect(&from, &mut arena, alive[0].local_addr(), 1);
-        assert_eq!(got, [b"back"]);
+        assert_eq!(alive[0].try_send_fan_out(&[from.local_addr()], b"back", 4).completed, 1);
+        let received = collect(&from, &mut arena, alive[0].local_addr(), 1);
+        assert_eq!(received, [b"back"]);
     });
 }
 
 #[test]
-fn a_datagram_above_the_mtu_is_refused_not_fragmented() {
-    on_both_paths(|options| {
+fn datagram_above_mtu_is_rejected_not_fragmented() {
+    with_each_backend(|options| {
         let from = bind("127.0.0.1:0", &options);
         let to = bind("127.0.0.1:0", &options);
         // Longer than any IPv4 datagram, so longer than loopback's MTU too.
-        let report = from.send_fan(&[to.local_addr()], &pattern(65_520), 65_520);
+        let report = from.try_send_fan_out(&[to.local_addr()], &pattern(65_520), 65_520);
         assert_eq!((report.completed, report.datagrams), (1, 0));
         assert_eq!(report.errors.too_large, 1);
     });
 }
 
 #[test]
-fn a_dual_stack_port_speaks_ipv4_and_ipv6() {
-    on_both_paths(|options| {
-        let both = bind("[::]:0", &options);
-        let port = both.local_addr().port();
+fn dual_stack_socket_handles_ipv4_and_ipv6() {
+    with_each_backend(|options| {
+        let dual_stack = bind("[::]:0", &options);
+        let port = dual_stack.local_addr().port();
         let mut arena = RecvArena::new();
-        for (own, other) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1")] {
-            let peer = bind(own, &options);
-            let reach = SocketAddr::new(other.parse().expect("valid address"), port);
-            assert_eq!(peer.send_fan(&[reach], b"ab", 1).datagrams, 2);
-            let got = collect(&both, &mut arena, peer.local_addr(), 2);
-            assert_eq!(got, [b"a", b"b"]);
-            assert_eq!(both.send_fan(&[peer.local_addr()], b"cd", 1).datagrams, 2);
-            assert_eq!(collect(&peer, &mut arena, reach, 2), [b"c", b"d"]);
+        for (bind_addr, other) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "::1")] {
+            let peer = bind(bind_addr, &options);
+            let dual_stack_addr = SocketAddr::new(other.parse().expect("valid address"), port);
+            assert_eq!(peer.try_send_fan_out(&[dual_stack_addr], b"ab", 1).datagrams, 2);
+            let received = collect(&dual_stack, &mut arena, peer.local_addr(), 2);
+            assert_eq!(received, [b"a", b"b"]);
+            assert_eq!(dual_stack.try_send_fan_out(&[peer.local_addr()], b"cd", 1).datagrams, 2);
+            assert_eq!(collect(&peer, &mut arena, dual_stack_addr, 2), [b"c", b"d"]);
         }
-        assert_eq!(both.counters().wire_bytes_in, 4 + 2 * 28 + 2 * 48);
+        assert_eq!(dual_stack.counters().wire_bytes_in, 4 + 2 * 28 + 2 * 48);
     });
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_group_on_loopback_reaches_everyone_who_joined() {
-    on_both_paths(|options| {
-        for (own, ip) in [
+fn multicast_on_loopback_reaches_all_members() {
+    with_each_backend(|options| {
+        for (bind_addr, ip) in [
             ("127.0.0.1:0", "239.255.77.1"),
             ("0.0.0.0:0", "239.255.77.2"),
             ("[::]:0", "239.255.77.3"),
         ] {
             let group = group(ip);
             let join = || {
-                let on = ["lo".to_owned()];
-                MulticastPort::join(group, &on, &options).expect("join group")
+                let interfaces = ["lo".to_owned()];
+                MulticastPort::join(group, &interfaces, &options).expect("join group")
             };
             let (first, second) = (join(), join());
-            let from = bind(own, &options);
+            let from = bind(bind_addr, &options);
             assert_eq!(first.group().interfaces().len(), 1);
             assert_eq!(first.group().addr(), group);
             let mut arena = RecvArena::new();
@@ -401,18 +406,18 @@ fn a_group_on_loopback_reaches_everyone_who_joined() {
                 );
                 assert_eq!(report.datagrams, expected.len() as u64);
                 for port in [&first, &second] {
-                    let mut got: Vec<Vec<u8>> = Vec::new();
-                    while got.len() < expected.len() {
+                    let mut received: Vec<Vec<u8>> = Vec::new();
+                    while received.len() < expected.len() {
                         recv(port.port(), &mut arena);
                         for datagram in arena.iter() {
                             assert_eq!(datagram.from.port(), from.local_addr().port());
                             if from.local_addr().ip().is_loopback() {
                                 assert_eq!(datagram.from, from.local_addr());
                             }
-                            got.push(datagram.bytes.to_vec());
+                            received.push(datagram.bytes.to_vec());
                         }
                     }
-                    assert!(got.iter().eq(&expected), "{group}");
+                    assert!(received.iter().eq(&expected), "{group}");
                 }
             }
             assert_eq!(first.counters().packets_in, 3 * expected.len() as u64);
@@ -424,13 +429,13 @@ fn a_group_on_loopback_reaches_everyone_who_joined() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn an_ipv6_group_is_joined_and_sent_to_or_the_missing_route_is_told() {
-    on_both_paths(|options| {
+fn ipv6_multicast_is_sent_or_reported_unreachable() {
+    with_each_backend(|options| {
         // Linux does not deliver IPv6 multicast on loopback and usually has no route for it, which
         // exercises error reporting. The second group is link-local, so it is bound differently.
         for ip in ["ff15::7701", "ff12::7701"] {
-            let on = ["lo".to_owned()];
-            let port = MulticastPort::join(group(ip), &on, &options).expect("join group");
+            let interfaces = ["lo".to_owned()];
+            let port = MulticastPort::join(group(ip), &interfaces, &options).expect("join group");
             let from = bind("[::1]:0", &options);
             let report = from.send_multicast(port.group(), b"one", 3);
             assert_eq!((report.completed, report.unsent), (1, 0));
@@ -441,37 +446,38 @@ fn an_ipv6_group_is_joined_and_sent_to_or_the_missing_route_is_told() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn one_group_does_not_hear_another() {
-    on_both_paths(|options| {
-        let on = ["lo".to_owned()];
+fn multicast_groups_on_one_port_are_isolated() {
+    with_each_backend(|options| {
+        let interfaces = ["lo".to_owned()];
         let first = group("239.255.77.10");
         let join = |ip: &str| {
             let group = SocketAddr::new(ip.parse().expect("valid address"), first.port());
-            MulticastPort::join(group, &on, &options).expect("join group")
+            MulticastPort::join(group, &interfaces, &options).expect("join group")
         };
-        let (ours, other) = (join("239.255.77.10"), join("239.255.77.11"));
+        let (subscribed, other) = (join("239.255.77.10"), join("239.255.77.11"));
         let from = bind("127.0.0.1:0", &options);
         let mut arena = RecvArena::new();
         assert_eq!(from.send_multicast(other.group(), b"theirs", 6).datagrams, 1);
-        assert_eq!(from.send_multicast(ours.group(), b"ours", 4).datagrams, 1);
+        assert_eq!(from.send_multicast(subscribed.group(), b"ours", 4).datagrams, 1);
         // Delivery is in order, so the other group's datagram would have arrived first.
-        assert_eq!(recv(ours.port(), &mut arena), 1);
-        assert_eq!(arena.iter().next().map(|one| one.bytes), Some(&b"ours"[..]));
+        assert_eq!(recv(subscribed.port(), &mut arena), 1);
+        assert_eq!(arena.iter().next().map(|datagram| datagram.bytes), Some(&b"ours"[..]));
         // A unicast datagram to the same port must not be received either.
         let unicast = SocketAddr::new("127.0.0.1".parse().expect("valid address"), first.port());
-        let _ = from.send_fan(&[unicast], b"stray", 5);
-        assert_eq!(from.send_multicast(ours.group(), b"again", 5).datagrams, 1);
-        assert_eq!(recv(ours.port(), &mut arena), 1);
-        assert_eq!(arena.iter().next().map(|one| one.bytes), Some(&b"again"[..]));
+        let _ = from.try_send_fan_out(&[unicast], b"stray", 5);
+        assert_eq!(from.send_multicast(subscribed.group(), b"again", 5).datagrams, 1);
+        assert_eq!(recv(subscribed.port(), &mut arena), 1);
+        assert_eq!(arena.iter().next().map(|datagram| datagram.bytes), Some(&b"again"[..]));
     });
 }
 
 #[test]
-fn a_group_that_cannot_be_joined_says_why() {
-    on_both_paths(|options| {
+fn multicast_join_errors_name_the_cause() {
+    with_each_backend(|options| {
         let group: SocketAddr = "239.255.77.1:47120".parse().expect("valid address");
-        let join = |group: SocketAddr, on: &str| {
-            MulticastPort::join(group, &[on.to_owned()], &options).expect_err("join should fail")
+        let join = |group: SocketAddr, interface: &str| {
+            MulticastPort::join(group, &[interface.to_owned()], &options)
+                .expect_err("join should fail")
         };
         let error = join(group, "eth77");
         assert!(matches!(error, MulticastError::UnknownInterface { .. }));

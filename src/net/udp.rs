@@ -12,25 +12,25 @@ use std::{
 
 use super::{
     arena::RecvArena,
-    bind::{self, BindError, Buffers, PortOptions},
-    counters::{Counters, Tally},
+    bind::{self, BindError, BufferSizes, PortOptions},
+    counters::{AtomicCounters, Counters},
     sys,
 };
 
 /// Maximum asynchronous send errors that one receive skips before returning one. Covers the errors
 /// that a burst of sends to dead addresses can queue between two receives.
-const PASSED_OVER_MAX: usize = 64;
+const SKIPPED_ERRORS_MAX: usize = 64;
 
 /// The offload features available on a socket.
 #[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Capabilities {
     /// Whether one system call can transfer many datagrams.
-    pub(super) batches: bool,
+    pub(super) batching: bool,
     /// Whether generic segmentation offload is enabled.
-    pub(super) splits: bool,
+    pub(super) gso: bool,
     /// Whether generic receive offload is enabled.
-    pub(super) joins: bool,
+    pub(super) gro: bool,
 }
 
 /// A bound UDP socket. It never fragments datagrams, and does not receive multicast groups that
@@ -38,13 +38,13 @@ pub(super) struct Capabilities {
 #[derive(Debug)]
 pub(crate) struct UdpPort {
     pub(super) socket: UdpSocket,
-    pub(super) path: sys::Path,
+    pub(super) backend: sys::Backend,
     /// Whether to use GSO. Cleared permanently if it turns out to be unsupported. Relaxed ordering
     /// suffices, because a stale value only causes one more failed attempt.
-    pub(super) may_split: AtomicBool,
-    pub(super) tally: Tally,
+    pub(super) gso_enabled: AtomicBool,
+    pub(super) stats: AtomicCounters,
     pub(super) local: SocketAddr,
-    buffers: Buffers,
+    buffers: BufferSizes,
 }
 
 impl UdpPort {
@@ -63,12 +63,19 @@ impl UdpPort {
         let (socket, buffers) = bind::open(addr, options, shared)?;
         let set_up = |socket: socket2::Socket| {
             let socket: UdpSocket = socket.into();
-            let path = sys::Path::open(&socket, options.portable)?;
+            let backend = sys::Backend::open(&socket, options.portable)?;
             let local = socket.local_addr()?;
-            let may_split = AtomicBool::new(path.splits());
-            Ok(Self { socket, path, may_split, tally: Tally::default(), local, buffers })
+            let gso_enabled = AtomicBool::new(backend.supports_gso());
+            Ok(Self {
+                socket,
+                backend,
+                gso_enabled,
+                stats: AtomicCounters::default(),
+                local,
+                buffers,
+            })
         };
-        set_up(socket).map_err(BindError::at("set up", addr))
+        set_up(socket).map_err(BindError::during("set up", addr))
     }
 
     /// Returns the bound address, including a port picked by the system.
@@ -77,7 +84,7 @@ impl UdpPort {
     }
 
     /// Returns the requested and granted socket buffer sizes.
-    pub(crate) const fn buffers(&self) -> Buffers {
+    pub(crate) const fn buffers(&self) -> BufferSizes {
         self.buffers
     }
 
@@ -89,15 +96,15 @@ impl UdpPort {
 
     /// Returns a snapshot of the counters.
     pub(crate) fn counters(&self) -> Counters {
-        self.tally.snapshot()
+        self.stats.snapshot()
     }
 
     #[cfg(test)]
     pub(super) fn capabilities(&self) -> Capabilities {
         Capabilities {
-            batches: self.path.is_batched(),
-            splits: self.may_split.load(Relaxed),
-            joins: self.path.joins(),
+            batching: self.backend.is_batched(),
+            gso: self.gso_enabled.load(Relaxed),
+            gro: self.backend.supports_gro(),
         }
     }
 
@@ -106,23 +113,25 @@ impl UdpPort {
     ///
     /// Returns `WouldBlock` if the socket is empty. Errors caused by earlier outgoing datagrams,
     /// such as a refused connection, are counted and skipped. Other socket errors are returned.
-    pub(crate) fn try_recv(&self, arena: &mut RecvArena) -> io::Result<Intake> {
-        let mut passed_over = 0;
+    pub(crate) fn try_recv(&self, arena: &mut RecvArena) -> io::Result<RecvBatch> {
+        let mut skipped_errors = 0;
         loop {
             arena.clear();
             let sys::RecvOutcome { messages, calls, is_drained } =
-                self.path.recv(&self.socket, arena);
-            self.tally.recv_calls(calls);
+                self.backend.recv(&self.socket, arena);
+            self.stats.record_recv_calls(calls);
             match messages {
                 Ok(_) => {
-                    let (volume, truncated) = arena.volume();
-                    self.tally.received(volume, truncated);
-                    let datagrams = usize::try_from(volume.packets).unwrap_or(usize::MAX);
-                    return Ok(Intake { datagrams, is_drained });
+                    let (traffic, truncated) = arena.traffic();
+                    self.stats.record_received(traffic, truncated);
+                    let datagrams = usize::try_from(traffic.packets).unwrap_or(usize::MAX);
+                    return Ok(RecvBatch { datagrams, is_drained });
                 }
-                Err(error) if is_about_earlier(&error) && passed_over < PASSED_OVER_MAX => {
-                    self.tally.recv_error();
-                    passed_over += 1;
+                Err(error)
+                    if is_async_send_error(&error) && skipped_errors < SKIPPED_ERRORS_MAX =>
+                {
+                    self.stats.record_recv_error();
+                    skipped_errors += 1;
                 }
                 Err(error) => return Err(error),
             }
@@ -132,7 +141,7 @@ impl UdpPort {
 
 /// The result of a successful receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Intake {
+pub(crate) struct RecvBatch {
     /// The number of datagrams now in the arena.
     pub(crate) datagrams: usize,
     /// Whether the socket is known to be empty.
@@ -140,7 +149,7 @@ pub(crate) struct Intake {
 }
 
 /// Returns `true` if a receive error is the network's response to an earlier outgoing datagram.
-fn is_about_earlier(error: &io::Error) -> bool {
+fn is_async_send_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::ConnectionRefused

@@ -21,7 +21,7 @@ use crate::log;
 /// The thread is running and has no pending wakeup.
 const AWAKE: u8 = 0;
 /// A wakeup is pending.
-const CALLED: u8 = 1;
+const NOTIFIED: u8 = 1;
 /// The thread is sleeping or about to sleep.
 const ASLEEP: u8 = 2;
 
@@ -49,7 +49,7 @@ impl Waker {
     pub(crate) fn wake(&self) {
         // AcqRel: publishes the caller's work. Pairs with the compare-exchange and the swap in
         // `sleep`.
-        if self.state.swap(CALLED, AcqRel) == ASLEEP {
+        if self.state.swap(NOTIFIED, AcqRel) == ASLEEP {
             self.event.set();
         }
     }
@@ -60,44 +60,44 @@ impl Waker {
     /// May return spuriously. Only one thread may call this method.
     pub(crate) fn sleep(
         &self,
-        one: &UdpPort,
-        other: Option<&MulticastPort>,
+        unicast: &UdpPort,
+        multicast: Option<&MulticastPort>,
         timeout: Option<Duration>,
     ) -> [bool; 2] {
-        let (one, other) = (&one.socket, other.map(|port| &port.port().socket));
+        let (unicast, multicast) = (&unicast.socket, multicast.map(|port| &port.port().socket));
         let may_sleep = timeout != Some(Duration::ZERO)
             && self.state.compare_exchange(AWAKE, ASLEEP, AcqRel, Acquire).is_ok();
         let timeout = if may_sleep { timeout } else { Some(Duration::ZERO) };
-        let watch = |socket| PollFd::new(socket, PollFlags::IN);
+        let readable = |socket| PollFd::new(socket, PollFlags::IN);
         let event = PollFd::from_borrowed_fd(self.event.as_fd(), PollFlags::IN);
-        let mut places = [event, watch(one), watch(other.unwrap_or(one))];
-        let watched = 2 + usize::from(other.is_some());
-        let is_heard = look(&mut places[..watched], timeout);
+        let mut fds = [event, readable(unicast), readable(multicast.unwrap_or(unicast))];
+        let fd_count = 2 + usize::from(multicast.is_some());
+        let is_ready = poll_fds(&mut fds[..fd_count], timeout);
         // AcqRel: pairs with the swap in `wake`, making the work of all earlier callers visible. A
         // later wakeup finds the thread awake and cancels its next sleep.
         self.state.swap(AWAKE, AcqRel);
-        if !is_heard {
+        if !is_ready {
             return [false; 2];
         }
-        let [is_set, one, other] = places.map(|place| !place.revents().is_empty());
+        let [is_set, unicast, multicast] = fds.map(|fd| !fd.revents().is_empty());
         if is_set {
             self.event.clear();
         }
-        [one, other]
+        [unicast, multicast]
     }
 }
 
 /// Waits until the socket is writable or `timeout` elapses. May return spuriously.
 pub(super) fn until_writable(socket: &UdpSocket, timeout: Duration) {
-    look(&mut [PollFd::new(socket, PollFlags::OUT)], Some(timeout));
+    poll_fds(&mut [PollFd::new(socket, PollFlags::OUT)], Some(timeout));
 }
 
 /// Polls `fds` and returns `true` if any is ready. Returns `false` on timeout or if interrupted by
 /// a signal.
-fn look(places: &mut [PollFd<'_>], timeout: Option<Duration>) -> bool {
+fn poll_fds(fds: &mut [PollFd<'_>], timeout: Option<Duration>) -> bool {
     // Treat a timeout that overflows `Timespec` as infinite.
     let timeout = timeout.and_then(|timeout| Timespec::try_from(timeout).ok());
-    match poll(places, timeout.as_ref()) {
+    match poll(fds, timeout.as_ref()) {
         Ok(count) => count > 0,
         Err(Errno::INTR) => false,
         Err(error) => {
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_called_before_sleeping_does_not_sleep() {
+    fn wake_before_sleep_cancels_sleep() {
         with_each_waker(|waker, port| {
             waker.wake();
             waker.wake();
@@ -142,21 +142,21 @@ mod tests {
     }
 
     #[test]
-    fn no_call_is_lost_however_it_meets_the_sleep() {
+    fn concurrent_wakeups_are_not_lost() {
         const CALLERS: usize = 3;
         const CALLS: usize = 20_000;
         with_each_waker(|waker, port| {
-            let left = AtomicUsize::new(0);
+            let enqueued = AtomicUsize::new(0);
             std::thread::scope(|scope| {
                 for _ in 0..CALLERS {
                     scope.spawn(|| {
                         for _ in 0..CALLS {
-                            left.fetch_add(1, Relaxed);
+                            enqueued.fetch_add(1, Relaxed);
                             waker.wake();
                         }
                     });
                 }
-                while left.load(Relaxed) < CALLERS * CALLS {
+                while enqueued.load(Relaxed) < CALLERS * CALLS {
                     waker.sleep(port, None, None);
                 }
             });
@@ -164,23 +164,23 @@ mod tests {
     }
 
     #[test]
-    fn what_rang_is_taken_back() {
+    fn sleep_clears_wake_event() {
         with_each_waker(|waker, port| {
             for _ in 0..100_000 {
                 waker.event.set();
                 waker.sleep(port, None, ZERO);
             }
             let event = PollFd::from_borrowed_fd(waker.event.as_fd(), PollFlags::IN);
-            assert!(!look(&mut [event], ZERO), "event should be cleared");
+            assert!(!poll_fds(&mut [event], ZERO), "event should be cleared");
         });
     }
 
     #[test]
-    fn a_datagram_ends_the_sleep_until_it_is_taken() {
+    fn socket_stays_readable_until_datagram_is_received() {
         with_each_waker(|waker, port| {
             assert_eq!(waker.sleep(port, None, ZERO), [false; 2]);
-            let other = UdpSocket::bind("127.0.0.1:0").expect("bind socket");
-            other.send_to(b"one", port.local_addr()).expect("sent");
+            let sender = UdpSocket::bind("127.0.0.1:0").expect("bind socket");
+            sender.send_to(b"one", port.local_addr()).expect("sent");
             assert_eq!(waker.sleep(port, None, None), [true, false]);
             assert_eq!(waker.sleep(port, None, None), [true, false]);
             port.socket.recv(&mut [0; 3]).expect("received");

@@ -18,17 +18,17 @@ use weft_proto::wire::note::{Priority, Targets};
 
 use super::refusal::Refusal;
 use crate::mailbox::{
-    ACKS_MAX, AckPlace, AckReport, AckRequest, AckResult, Request, TokenRequests, Wanted,
+    ACKS_MAX, AckReport, AckRequest, AckResult, AckSlot, Mailbox, Quorum, Request,
 };
 use crate::registry::Registry;
 use crate::types::PublishError;
 
-const PATIENCE_DEFAULT: Duration = Duration::from_secs(30);
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// Longer timeouts are clamped to this.
-const PATIENCE_MAX: Duration = Duration::from_secs(60 * 60);
+const TIMEOUT_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// A boxed future. The allocation is negligible next to a network round trip.
-type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A builder that waits until other peers have applied an invalidation or earlier records.
 ///
@@ -68,15 +68,15 @@ type Boxed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 #[doc(alias("acknowledgement", "quorum"))]
 #[must_use = "await it to wait for acknowledgements; dropping it does not cancel an invalidation"]
 pub struct Acked<'a> {
-    publish: Option<Boxed<'a, Result<(), PublishError>>>,
+    publish: Option<BoxFuture<'a, Result<(), PublishError>>>,
     /// Keeps `publish` from taking effect on drop after an error said that nothing was published.
     refusal: Refusal,
-    requests: Arc<TokenRequests>,
+    mailbox: Arc<Mailbox>,
     time: TimeSource,
-    wanted: Wanted,
+    quorum: Quorum,
     targets: Option<Arc<Targets>>,
     priority: Priority,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl<'a> Acked<'a> {
@@ -85,19 +85,19 @@ impl<'a> Acked<'a> {
         Self {
             publish: None,
             refusal: Refusal::default(),
-            requests: Arc::clone(registry.token_requests()),
+            mailbox: Arc::clone(registry.mailbox()),
             time: registry.time(),
-            wanted: Wanted { peers, zones: 0 },
+            quorum: Quorum { peers, zones: 0 },
             targets: None,
             priority: Priority::Normal,
-            patience: PATIENCE_DEFAULT,
+            timeout: TIMEOUT_DEFAULT,
         }
     }
 
     /// Makes the wait run `publish` first, and count only acknowledgements from `targets`.
-    pub(super) fn of(
+    pub(super) fn with_publish(
         self,
-        publish: Boxed<'a, Result<(), PublishError>>,
+        publish: BoxFuture<'a, Result<(), PublishError>>,
         refusal: Refusal,
         targets: Option<Arc<Targets>>,
         priority: Priority,
@@ -110,7 +110,7 @@ impl<'a> Acked<'a> {
     /// This applies in addition to the number of peers. A peer without a zone does not count
     /// towards it. The default is 0.
     pub const fn zones(mut self, zones: usize) -> Self {
-        self.wanted.zones = zones;
+        self.quorum.zones = zones;
         self
     }
 
@@ -125,7 +125,7 @@ impl<'a> Acked<'a> {
     /// expires, the call publishes no further keys. It fails with [`PublishError::Backpressure`] if
     /// it has published none, and otherwise with [`PublishError::Incomplete`].
     pub const fn timeout(mut self, timeout: Duration) -> Self {
-        self.patience = timeout;
+        self.timeout = timeout;
         self
     }
 
@@ -138,59 +138,59 @@ impl<'a> Acked<'a> {
     ///
     /// Returns [`AckError::TooFewPeers`], [`AckError::TooFewZones`] or [`AckError::ZeroTimeout`].
     pub fn check(&self) -> Result<(), AckError> {
-        self.refusal.follow(self.check_wanted())
+        self.refusal.set_if_err(self.check_quorum())
     }
 
-    fn check_wanted(&self) -> Result<(), AckError> {
-        if self.patience.is_zero() {
+    fn check_quorum(&self) -> Result<(), AckError> {
+        if self.timeout.is_zero() {
             return Err(AckError::ZeroTimeout);
         }
-        let (live, zones) = self.requests.who_confirms(self.targets.as_deref());
+        let (live, zones) = self.mailbox.ack_candidates(self.targets.as_deref());
         // A wait for all members needs at least one, unless the mesh is standalone.
-        let wanted = self.wanted.peers.unwrap_or_else(|| usize::from(self.requests.has_loop()));
-        if wanted > live {
-            return Err(AckError::TooFewPeers { wanted, live });
+        let required = self.quorum.peers.unwrap_or_else(|| usize::from(self.mailbox.has_loop()));
+        if required > live {
+            return Err(AckError::TooFewPeers { wanted: required, live });
         }
-        if self.wanted.zones > zones.len() {
+        if self.quorum.zones > zones.len() {
             let live = zones.iter().map(ToString::to_string).collect();
-            return Err(AckError::TooFewZones { wanted: self.wanted.zones, live });
+            return Err(AckError::TooFewZones { wanted: self.quorum.zones, live });
         }
         Ok(())
     }
 
     async fn run(self) -> Result<Acks, AckError> {
-        let place = self.check().and_then(|()| reserve_slot(&self.requests));
-        let place = place.inspect_err(|_| {
+        let slot = self.check().and_then(|()| reserve_slot(&self.mailbox));
+        let slot = slot.inspect_err(|_| {
             self.refusal.set();
-            self.requests.ack_log().count(AckResult::Refused);
+            self.mailbox.ack_log().count(AckResult::Refused);
         })?;
-        let Self { publish, refusal, requests, time, wanted, targets, priority, patience } = self;
-        let patience = patience.min(PATIENCE_MAX);
+        let Self { publish, refusal, mailbox, time, quorum, targets, priority, timeout } = self;
+        let timeout = timeout.min(TIMEOUT_MAX);
         let is_urgent = publish.is_some();
         if let Some(mut publish) = publish {
             match poll_immediate(&mut publish).await {
                 Some(published) => published?,
                 // The queue is full. Use the event loop's timer, which needs no async runtime.
-                None => match select(publish, pin!(requests.sleep(&time, patience))).await {
+                None => match select(publish, pin!(mailbox.sleep(&time, timeout))).await {
                     Either::Left((published, _)) => published?,
                     Either::Right((_, _publish)) => return Err(refusal.time_out().into()),
                 },
             }
         }
-        if !requests.has_loop() {
+        if !mailbox.has_loop() {
             return Ok(Acks::default()); // a standalone mesh has no other peers
         }
-        let (answer, report) = oneshot::channel();
+        let (reply, report) = oneshot::channel();
         let record = None;
         let request =
-            AckRequest { wanted, targets, record, priority, patience, is_urgent, answer, place };
-        if !requests.ask(Request::Ack(request)) {
+            AckRequest { quorum, targets, record, priority, timeout, is_urgent, reply, slot };
+        if !mailbox.send(Request::Ack(request)) {
             return Err(AckError::Interrupted);
         }
         let report = woken(report).await.map_err(|_| AckError::Interrupted)?;
-        let is_met = report.is_met;
-        let (acks, missing) = report.told();
-        if is_met { Ok(acks) } else { Err(AckError::Unconfirmed { acks, missing }) }
+        let is_satisfied = report.is_satisfied;
+        let (acks, missing) = report.into_acks();
+        if is_satisfied { Ok(acks) } else { Err(AckError::Unconfirmed { acks, missing }) }
     }
 }
 
@@ -198,33 +198,32 @@ impl<'a> Acked<'a> {
 ///
 /// Fails with [`AckError::Interrupted`] if `boot` is not this peer's current generation, or with
 /// [`AckError::TooMany`].
-pub(crate) async fn acks_of(
-    requests: &TokenRequests,
+pub(crate) async fn query_acks(
+    mailbox: &Mailbox,
     boot: u64,
     seq: u64,
 ) -> Result<(Acks, Vec<Missing>), AckError> {
-    let place = reserve_slot(requests)?;
-    let (answer, report) = oneshot::channel();
+    let slot = reserve_slot(mailbox)?;
+    let (reply, report) = oneshot::channel();
     // An unreachable quorum with a zero timeout reports the current state immediately.
-    let wanted = Wanted { peers: Some(usize::MAX), zones: 0 };
-    let (record, patience) = (Some((boot, Seq(seq))), Duration::ZERO);
+    let quorum = Quorum { peers: Some(usize::MAX), zones: 0 };
+    let (record, timeout) = (Some((boot, Seq(seq))), Duration::ZERO);
     // High priority, so that the query does not wait for queued normal records.
     let (targets, priority, is_urgent) = (None, Priority::High, false);
-    let request =
-        AckRequest { wanted, targets, record, priority, patience, is_urgent, answer, place };
-    if !requests.ask(Request::Ack(request)) {
+    let request = AckRequest { quorum, targets, record, priority, timeout, is_urgent, reply, slot };
+    if !mailbox.send(Request::Ack(request)) {
         return Err(AckError::Interrupted);
     }
-    Ok(woken(report).await.map_err(|_| AckError::Interrupted)?.told())
+    Ok(woken(report).await.map_err(|_| AckError::Interrupted)?.into_acks())
 }
 
-fn reserve_slot(mailbox: &TokenRequests) -> Result<AckPlace, AckError> {
-    mailbox.place_for_ack().ok_or(AckError::TooMany { max: ACKS_MAX })
+fn reserve_slot(mailbox: &Mailbox) -> Result<AckSlot, AckError> {
+    mailbox.reserve_ack_slot().ok_or(AckError::TooMany { max: ACKS_MAX })
 }
 
 impl<'a> IntoFuture for Acked<'a> {
     type Output = Result<Acks, AckError>;
-    type IntoFuture = Boxed<'a, Self::Output>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(self.run())
@@ -233,16 +232,16 @@ impl<'a> IntoFuture for Acked<'a> {
 
 impl fmt::Debug for Acked<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { wanted, patience, .. } = self;
+        let Self { quorum: wanted, timeout, .. } = self;
         f.debug_struct("Acked")
             .field("wanted", wanted)
-            .field("timeout", patience)
+            .field("timeout", timeout)
             .finish_non_exhaustive()
     }
 }
 
 impl AckReport {
-    fn told(self) -> (Acks, Vec<Missing>) {
+    fn into_acks(self) -> (Acks, Vec<Missing>) {
         let ack = |(peer, zone, after): (PeerName, Label, Duration)| Ack {
             peer: peer.to_string(),
             zone: zone.to_string(),
@@ -341,7 +340,7 @@ pub enum AckError {
     #[error(
         "published, but timed out waiting for acknowledgements: {} received; missing: {}",
         acks.by.len(),
-        Names(missing)
+        MissingList(missing)
     )]
     Unconfirmed {
         /// The acknowledgements that arrived in time.
@@ -359,17 +358,17 @@ pub enum AckError {
 }
 
 /// Formats missing peers for an error message.
-struct Names<'a>(&'a [Missing]);
+struct MissingList<'a>(&'a [Missing]);
 
-impl fmt::Display for Names<'_> {
+impl fmt::Display for MissingList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        const SHOWN: usize = 8;
-        for (at, missing) in self.0.iter().take(SHOWN).enumerate() {
+        const SHOWN_MAX: usize = 8;
+        for (index, missing) in self.0.iter().take(SHOWN_MAX).enumerate() {
             let (comma, down) =
-                (if at > 0 { ", " } else { "" }, if missing.is_live { "" } else { " (down)" });
+                (if index > 0 { ", " } else { "" }, if missing.is_live { "" } else { " (down)" });
             write!(f, "{comma}{}{down}", missing.peer)?;
         }
-        match self.0.len().saturating_sub(SHOWN) {
+        match self.0.len().saturating_sub(SHOWN_MAX) {
             0 if self.0.is_empty() => f.write_str("no known peer"),
             0 => Ok(()),
             more => write!(f, " and {more} more"),

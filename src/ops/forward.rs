@@ -10,11 +10,11 @@ use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use crate::publish::{Call, Outgoing, Portion, Publisher, Publishing, Room};
-use crate::registry::{AnyCache, Changing, Invalidation, Registry};
+use crate::registry::{AnyCache, ChangeGuard, Invalidation, Registry};
 use crate::types::PublishError;
 
 /// The pending call created by [`forward`].
-pub(crate) struct PassOn<'a> {
+pub(crate) struct Forward<'a> {
     registry: &'a Registry,
     publisher: &'a Publisher,
     records: VecDeque<Outgoing>,
@@ -23,28 +23,28 @@ pub(crate) struct PassOn<'a> {
 /// Publishes `records` in order, waiting while the queue is full.
 ///
 /// If this fails with [`PublishError::Closed`], some of the records may have been published.
-pub(crate) fn pass_on<'a>(
+pub(crate) fn forward<'a>(
     registry: &'a Registry,
     publisher: &'a Publisher,
     records: Vec<Outgoing>,
-) -> Publishing<PassOn<'a>> {
-    Publishing::new(PassOn { registry, publisher, records: records.into() })
+) -> Publishing<Forward<'a>> {
+    Publishing::new(Forward { registry, publisher, records: records.into() })
 }
 
-impl Call for PassOn<'_> {
+impl Call for Forward<'_> {
     type Done = ();
 
     fn attempt(&mut self, _: Portion) -> Result<(), PublishError> {
-        let mut open: Option<(&str, Option<Arc<dyn AnyCache>>)> = None;
-        let mut done = 0;
+        let mut current: Option<(&str, Option<Arc<dyn AnyCache>>)> = None;
+        let mut published = 0;
         let mut result = Ok(());
         for record in &self.records {
             let name = record.namespace.as_str();
-            if open.as_ref().is_none_or(|(held, _)| *held != name) {
-                open = Some((name, self.registry.cache_named(name)));
+            if current.as_ref().is_none_or(|(current_name, _)| *current_name != name) {
+                current = Some((name, self.registry.cache_named(name)));
             }
-            let cache = open.as_ref().and_then(|(_, cache)| cache.as_ref());
-            let _changing = cache.map(|cache| Changing::begin(&**cache));
+            let cache = current.as_ref().and_then(|(_, cache)| cache.as_ref());
+            let _changing = cache.map(|cache| ChangeGuard::begin(&**cache));
             let slots = match self.publisher.try_reserve(record.keys(), record.priority()) {
                 Ok(slots) => slots,
                 Err(error) => {
@@ -55,26 +55,26 @@ impl Call for PassOn<'_> {
             match cache {
                 // The record is only in transit through this region.
                 _ if record.note.as_ref().is_some_and(|note| note.targets.is_some()) => {}
-                Some(cache) => drop_here(cache, record),
-                None => self.registry.resumption().unheard_of(name),
+                Some(cache) => apply_locally(cache, record),
+                None => self.registry.resumption().mark_missed(name),
             }
             if let Some(mut slots) = slots {
                 slots.push(record.clone());
             }
-            done += 1;
+            published += 1;
         }
-        drop(open);
-        self.records.drain(..done);
+        drop(current);
+        self.records.drain(..published);
         result
     }
 
     fn room(&self) -> Option<Room> {
-        self.publisher.room()
+        self.publisher.wait_for_capacity()
     }
 }
 
 /// Applies a record to the local cache, as other peers will when they receive it.
-fn drop_here(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
+fn apply_locally(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
     let Outgoing { kind, hash, text, note, others, .. } = record;
     let soft = note.as_ref().is_some_and(|note| note.soft);
     match kind {
@@ -89,9 +89,9 @@ fn drop_here(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
         RecordKind::Cascade => cache.apply_as(soft, Invalidation::Cascade(*hash)),
         RecordKind::Value => {
             let value = text.as_deref().and_then(ValueRecord::read);
-            let is_of_one = value.is_some_and(|value| value.change != ValueChange::Clear);
+            let is_single_key = value.is_some_and(|value| value.change != ValueChange::Clear);
             let keys = [hash.0];
-            cache.apply(if is_of_one { Invalidation::Keys(&keys) } else { Invalidation::ALL });
+            cache.apply(if is_single_key { Invalidation::Keys(&keys) } else { Invalidation::ALL });
         }
         RecordKind::Push => match text.as_deref().and_then(PushRecord::read) {
             Some(push) => Arc::clone(cache).push(*hash, &push),

@@ -82,7 +82,7 @@ pub struct Lease<'a> {
 
 /// An operation on a lease.
 #[derive(Clone, Copy, Debug)]
-enum Change {
+enum Operation {
     Grant(Duration),
     KeepAlive,
     Revoke,
@@ -97,7 +97,7 @@ impl<'a> Lease<'a> {
     ///
     /// If the lease is already active, it stays active for at least `lifetime` from now.
     pub fn grant(&self, lifetime: Duration) -> LeaseCall<'a> {
-        self.call(Change::Grant(lifetime))
+        self.call(Operation::Grant(lifetime))
     }
 
     /// Renews the lease for its most recently granted lifetime, counted from now.
@@ -108,7 +108,7 @@ impl<'a> Lease<'a> {
     /// peer, or this process has no cache for the namespace. Use [`grant`](Self::grant) instead.
     #[doc(alias = "renew")]
     pub fn keep_alive(&self) -> LeaseCall<'a> {
-        self.call(Change::KeepAlive)
+        self.call(Operation::KeepAlive)
     }
 
     /// Ends the lease and removes its entries on all peers.
@@ -120,11 +120,11 @@ impl<'a> Lease<'a> {
     /// Like an [invalidation](crate::Invalidate#dropping-and-cancellation), a revocation takes
     /// effect even if it is dropped unfinished.
     pub fn revoke(&self) -> LeaseCall<'a> {
-        self.call(Change::Revoke)
+        self.call(Operation::Revoke)
     }
 
-    fn call(&self, change: Change) -> LeaseCall<'a> {
-        LeaseCall { target: self.target, name: self.name.clone(), change, is_finished: false }
+    fn call(&self, operation: Operation) -> LeaseCall<'a> {
+        LeaseCall { target: self.target, name: self.name.clone(), operation, is_finished: false }
     }
 }
 
@@ -159,7 +159,7 @@ impl fmt::Debug for Lease<'_> {
 pub struct LeaseCall<'a> {
     target: Target<'a>,
     name: Box<[u8]>,
-    change: Change,
+    operation: Operation,
     /// Whether the caller has the result.
     is_finished: bool,
 }
@@ -192,16 +192,16 @@ impl<'a> LeaseCall<'a> {
         &self,
         reserve: impl FnOnce() -> Result<Option<Slots<'a>>, PublishError>,
     ) -> Result<(), PublishError> {
-        let Self { target, name, change, .. } = self;
+        let Self { target, name, operation, .. } = self;
         check_tag(name)?;
-        let granted = match *change {
-            Change::Grant(lifetime) => Some(checked(lifetime)?),
-            Change::KeepAlive | Change::Revoke => None,
+        let granted = match *operation {
+            Operation::Grant(lifetime) => Some(validate_lifetime(lifetime)?),
+            Operation::KeepAlive | Operation::Revoke => None,
         };
-        target.within(|space, cache| {
+        target.with_namespace(|namespace, cache| {
             let slots = reserve()?;
-            let lifetime = match (change, cache) {
-                (Change::Revoke, cache) => {
+            let lifetime = match (operation, cache) {
+                (Operation::Revoke, cache) => {
                     if let Some(cache) = cache {
                         cache.apply(Invalidation::Lease(name));
                     }
@@ -213,7 +213,7 @@ impl<'a> LeaseCall<'a> {
             if let Some(mut slots) = slots {
                 let lifetime_ms = u32::try_from(lifetime.as_millis()).unwrap_or(u32::MAX);
                 let text = LeaseRecord { lifetime_ms, name }.text();
-                slots.push(space.broad_record(RecordKind::Lease, Some(&text)));
+                slots.push(namespace.broad_record(RecordKind::Lease, Some(&text)));
             }
             Ok(())
         })
@@ -246,14 +246,14 @@ impl Call for LeaseCall<'_> {
     }
 
     fn room(&self) -> Option<Room> {
-        self.target.publisher.room()
+        self.target.publisher.wait_for_capacity()
     }
 }
 
 impl Drop for LeaseCall<'_> {
     fn drop(&mut self) {
         if !self.is_finished
-            && matches!(self.change, Change::Revoke)
+            && matches!(self.operation, Operation::Revoke)
             && let Err(error) = self.revoke_dropped()
         {
             let namespace = self.target.namespace().to_owned();
@@ -267,7 +267,7 @@ impl Drop for LeaseCall<'_> {
 }
 
 /// Validates a lifetime and truncates it to whole milliseconds, as on the wire.
-fn checked(lifetime: Duration) -> Result<Duration, PublishError> {
+fn validate_lifetime(lifetime: Duration) -> Result<Duration, PublishError> {
     if (Duration::from_millis(1)..=LIFETIME_MAX).contains(&lifetime) {
         return Ok(lifetime - Duration::from_nanos(u64::from(lifetime.subsec_nanos()) % 1_000_000));
     }
@@ -294,6 +294,6 @@ impl<'a> IntoFuture for LeaseCall<'a> {
 
 impl fmt::Debug for LeaseCall<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LeaseCall").field("change", &self.change).finish_non_exhaustive()
+        f.debug_struct("LeaseCall").field("change", &self.operation).finish_non_exhaustive()
     }
 }

@@ -48,14 +48,14 @@ impl<'a> Message<'a> {
         registry: &Registry,
         namespace: &str,
         key: &[u8],
-        says: &[u8],
+        payload: &[u8],
     ) -> Self {
-        let text = message_text(key, says).ok_or(PublishError::MessageTooLong {
-            len: key.len() + says.len(),
+        let text = message_text(key, payload).ok_or(PublishError::MessageTooLong {
+            len: key.len() + payload.len(),
             max: MESSAGE_BYTES_MAX,
         });
         let record = text.and_then(|text| {
-            Ok(registry.space(namespace)?.broad_record(RecordKind::Message, Some(&text)))
+            Ok(registry.namespace(namespace)?.broad_record(RecordKind::Message, Some(&text)))
         });
         Self { publisher, record }
     }
@@ -94,7 +94,7 @@ impl Call for Message<'_> {
     }
 
     fn room(&self) -> Option<Room> {
-        self.publisher.room()
+        self.publisher.wait_for_capacity()
     }
 }
 

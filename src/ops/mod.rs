@@ -9,12 +9,12 @@ mod lease;
 mod message;
 mod refusal;
 
-pub(crate) use self::acks::acks_of;
+pub(crate) use self::acks::query_acks;
 pub use self::acks::{Ack, AckError, Acked, Acks, Missing};
 #[cfg(feature = "regions")]
-pub(crate) use self::forward::pass_on;
+pub(crate) use self::forward::forward;
 pub use self::invalidate::Invalidate;
-pub(crate) use self::invalidate::{Named, Target};
+pub(crate) use self::invalidate::{NamespaceOrCache, Target};
 pub use self::lease::{Lease, LeaseCall};
 pub use self::message::Message;
 #[cfg(feature = "regions")]

@@ -11,10 +11,10 @@ use crate::types::PublishError;
 /// The wrapper sets it when it tells its caller that publishing failed, so that dropping the
 /// invalidation publishes nothing more.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Refusal(Arc<Link>);
+pub(crate) struct Refusal(Arc<Shared>);
 
 #[derive(Debug, Default)]
-struct Link {
+struct Shared {
     is_refused: AtomicBool,
     /// Once the invalidation has had an effect, the error that describes it.
     effect: Mutex<Option<PublishError>>,
@@ -32,7 +32,7 @@ impl Refusal {
 
     /// Sets the flag if `check` failed, and clears it otherwise: the caller may have relaxed its
     /// requirements after an earlier failure.
-    pub(crate) fn follow<T, E>(&self, check: Result<T, E>) -> Result<T, E> {
+    pub(crate) fn set_if_err<T, E>(&self, check: Result<T, E>) -> Result<T, E> {
         self.0.is_refused.store(check.is_err(), Relaxed);
         check
     }

@@ -16,71 +16,71 @@ use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 use weft_proto::wire::note::Targets;
 
-use crate::mailbox::{AckEvent, AckLog, AckPlace, AckReport, AckRequest, AckResult, Wanted};
+use crate::mailbox::{AckEvent, AckLog, AckReport, AckRequest, AckResult, AckSlot, Quorum};
 
 /// The interval between scans for cancelled waits.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of timed-out records for which late acknowledgements are reported, and for how long.
-const LATE_MAX: usize = 1_024;
-const LATE_FOR: Duration = Duration::from_secs(10 * 60);
+const TIMED_OUT_MAX: usize = 1_024;
+const LATE_ACK_WINDOW: Duration = Duration::from_secs(10 * 60);
 
 /// The sequence number that a waiter waits for, and a unique ID.
-type Place = (Seq, u64);
+type WaiterKey = (Seq, u64);
 
 /// The pending acknowledgement waits of a peer.
 #[derive(Debug, Default)]
 pub(super) struct AckWaits {
-    waiting: BTreeMap<Place, Waiter>,
-    deadlines: BTreeSet<(Instant, Place)>,
+    waiting: BTreeMap<WaiterKey, Waiter>,
+    deadlines: BTreeSet<(Instant, WaiterKey)>,
     /// The members that were live when the latest wait began, sorted by ID.
     live: Arc<[PeerId]>,
     /// The stream that the sequence numbers belong to.
     origin: Option<Origin>,
     /// The last waiter ID assigned.
-    places: u64,
-    looked_at: Instant,
+    last_id: u64,
+    scanned_at: Instant,
     /// Records whose wait timed out.
-    late: BTreeMap<Seq, Late>,
+    timed_out: BTreeMap<Seq, TimedOut>,
 }
 
 /// A record whose wait timed out.
 #[derive(Debug)]
-struct Late {
-    since: Instant,
+struct TimedOut {
+    started_at: Instant,
     /// When the timeout was reported.
-    ended: Instant,
+    timed_out_at: Instant,
     missing: BTreeSet<PeerId>,
     log: Arc<AckLog>,
 }
 
 #[derive(Debug)]
 struct Waiter {
-    wanted: Wanted,
+    quorum: Quorum,
     /// The peers that count, or `None` for all.
     targets: Option<Arc<Targets>>,
     /// Whether the caller only queries the current state instead of waiting.
-    looks: bool,
-    since: Instant,
+    is_query: bool,
+    started_at: Instant,
     deadline: Instant,
     /// The members that were live when the wait began.
     live: Arc<[PeerId]>,
     /// The members that have not acknowledged yet, if the wait requires all of them.
-    awaited: BTreeSet<PeerId>,
-    by: Vec<(PeerName, Label, Duration)>,
+    outstanding: BTreeSet<PeerId>,
+    acks: Vec<(PeerName, Label, Duration)>,
     peers: BTreeSet<PeerId>,
     zones: BTreeSet<Label>,
-    answer: oneshot::Sender<AckReport>,
-    place: AckPlace,
+    reply: oneshot::Sender<AckReport>,
+    slot: AckSlot,
 }
 
 impl Waiter {
-    fn is_met(&self) -> bool {
-        let has_peers = match self.wanted.peers {
+    fn is_satisfied(&self) -> bool {
+        let has_peers = match self.quorum.peers {
             Some(peers) => self.peers.len() >= peers,
             // An empty set of live members does not satisfy a wait for all.
-            None => self.awaited.is_empty() && !self.live.is_empty(),
+            None => self.outstanding.is_empty() && !self.live.is_empty(),
         };
-        has_peers && self.zones.len() >= self.wanted.zones
+        has_peers && self.zones.len() >= self.quorum.zones
     }
 
     fn confirm(&mut self, now: Now, peer: PeerId, name: &PeerName, zone: &Label) {
@@ -88,29 +88,28 @@ impl Waiter {
         if !counts || !self.peers.insert(peer) {
             return;
         }
-        self.awaited.remove(&peer);
+        self.outstanding.remove(&peer);
         if !zone.as_str().is_empty() {
             self.zones.insert(zone.clone());
         }
-        self.by.push((name.clone(), zone.clone(), now.at.saturating_since(self.since)));
+        self.acks.push((name.clone(), zone.clone(), now.at.saturating_since(self.started_at)));
     }
 }
 
 impl AckWaits {
     pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_empty() && self.late.is_empty()
+        self.waiting.is_empty() && self.timed_out.is_empty()
     }
 
     /// Starts a wait for the record with sequence number `seq`.
     pub(super) fn begin(&mut self, node: &mut Node, now: Now, seq: Seq, request: AckRequest) {
-        self.follow(node);
+        self.reset_if_stream_changed(node);
         if self.is_idle() {
             // Discard acknowledgements that accumulated while idle, because their peers may be
             // gone. Those that still count are read below.
             drop(node.take_risen());
         }
-        let AckRequest { wanted, targets, record, patience, is_urgent, answer, place, .. } =
-            request;
+        let AckRequest { quorum, targets, record, timeout, is_urgent, reply, slot, .. } = request;
         if !self.live.iter().copied().eq(node.confirmations().map(|(peer, _)| peer)) {
             self.live = node.confirmations().map(|(peer, _)| peer).collect();
         }
@@ -118,38 +117,39 @@ impl AckWaits {
             None => Arc::clone(&self.live),
             Some(targets) => {
                 let zone = |peer| Some(&node.member(peer)?.zone);
-                let meant = |&peer: &PeerId| zone(peer).is_some_and(|z| targets.include(peer, z));
-                self.live.iter().copied().filter(meant).collect()
+                let is_targeted =
+                    |&peer: &PeerId| zone(peer).is_some_and(|z| targets.include(peer, z));
+                self.live.iter().copied().filter(is_targeted).collect()
             }
         };
         let waiter = Waiter {
-            wanted,
+            quorum,
             targets,
-            looks: record.is_some(),
-            since: now.at,
-            deadline: now.at + patience,
-            awaited: if wanted.peers.is_none() {
+            is_query: record.is_some(),
+            started_at: now.at,
+            deadline: now.at + timeout,
+            outstanding: if quorum.peers.is_none() {
                 live.iter().copied().collect()
             } else {
                 BTreeSet::new()
             },
             live,
-            by: Vec::new(),
+            acks: Vec::new(),
             peers: BTreeSet::new(),
             zones: BTreeSet::new(),
-            answer,
-            place,
+            reply,
+            slot,
         };
         let deadline = waiter.deadline;
-        self.places += 1;
-        let place = (seq, self.places);
-        self.deadlines.insert((deadline, place));
-        self.waiting.insert(place, waiter);
+        self.last_id += 1;
+        let key = (seq, self.last_id);
+        self.deadlines.insert((deadline, key));
+        self.waiting.insert(key, waiter);
         // Some peers may have acknowledged the record before the wait began.
         for (peer, _) in node.confirmations().filter(|&(_, upto)| upto >= seq) {
-            self.confirm(node, now, peer, place..=place);
+            self.confirm(node, now, peer, key..=key);
         }
-        self.end_those_met(place..=place);
+        self.complete_satisfied(key..=key);
         // An urgent batch already requests acknowledgements.
         if !self.waiting.is_empty() {
             node.ask_for_confirmations(now, !is_urgent);
@@ -161,34 +161,37 @@ impl AckWaits {
         if self.is_idle() {
             return;
         }
-        self.follow(node);
+        self.reset_if_stream_changed(node);
         for (peer, before, upto) in node.take_risen() {
             let range = (before.next(), 0)..=(upto, u64::MAX);
             self.confirm(node, now, peer, range.clone());
-            self.end_those_met(range);
+            self.complete_satisfied(range);
             self.confirm_late(node, now, peer, before.next()..=upto);
         }
-        let late = self.deadlines.iter().take_while(|&&(deadline, _)| deadline <= now.at);
-        let late: Vec<Place> = late.map(|&(_, place)| place).collect();
-        if !late.is_empty() {
+        let overdue = self.deadlines.iter().take_while(|&&(deadline, _)| deadline <= now.at);
+        let overdue: Vec<WaiterKey> = overdue.map(|&(_, key)| key).collect();
+        if !overdue.is_empty() {
             let live: BTreeSet<PeerId> = node.confirmations().map(|(peer, _)| peer).collect();
-            late.into_iter()
-                .for_each(|place| self.end(place, |waiter| missing(node, &live, waiter)));
+            overdue
+                .into_iter()
+                .for_each(|key| self.complete(key, |waiter| missing(node, &live, waiter)));
         }
-        if now.at >= self.looked_at + LOOK_EVERY {
-            self.looked_at = now.at;
+        if now.at >= self.scanned_at + SCAN_INTERVAL {
+            self.scanned_at = now.at;
             let deadlines = &mut self.deadlines;
-            self.waiting.retain(|&place, waiter| {
-                let waits = !waiter.answer.is_closed();
-                if !waits {
-                    deadlines.remove(&(waiter.deadline, place));
-                    waiter.place.0.count(AckResult::Abandoned);
+            self.waiting.retain(|&key, waiter| {
+                let is_waiting = !waiter.reply.is_closed();
+                if !is_waiting {
+                    deadlines.remove(&(waiter.deadline, key));
+                    waiter.slot.0.count(AckResult::Abandoned);
                 }
-                waits
+                is_waiting
             });
-            let is_told = |late: &Late| !late.missing.is_empty() && now.at < late.ended + LATE_FOR;
-            self.late.retain(|_, late| is_told(late));
-            self.excuse_those_that_left(node);
+            let is_retained = |entry: &TimedOut| {
+                !entry.missing.is_empty() && now.at < entry.timed_out_at + LATE_ACK_WINDOW
+            };
+            self.timed_out.retain(|_, entry| is_retained(entry));
+            self.remove_departed_members(node);
         }
         if !self.waiting.is_empty() {
             node.ask_for_confirmations(now, false);
@@ -196,88 +199,88 @@ impl AckWaits {
     }
 
     /// Stops waiting for members that have left the mesh, since they serve no more values.
-    fn excuse_those_that_left(&mut self, node: &Node) {
-        if self.waiting.values().all(|waiter| waiter.wanted.peers.is_some()) {
+    fn remove_departed_members(&mut self, node: &Node) {
+        if self.waiting.values().all(|waiter| waiter.quorum.peers.is_some()) {
             return;
         }
         let left = node.members().filter(|(_, state)| *state == MemberState::Left);
         let left: BTreeSet<PeerId> = left.map(|(member, _)| member.peer()).collect();
         for waiter in self.waiting.values_mut() {
-            waiter.awaited.retain(|peer| !left.contains(peer));
+            waiter.outstanding.retain(|peer| !left.contains(peer));
         }
-        self.end_those_met((Seq(0), 0)..=(Seq(u64::MAX), u64::MAX));
+        self.complete_satisfied((Seq(0), 0)..=(Seq(u64::MAX), u64::MAX));
     }
 
     /// Reports acknowledgements from `peer` for records whose wait has timed out.
     fn confirm_late(&mut self, node: &Node, now: Now, peer: PeerId, range: RangeInclusive<Seq>) {
         let boot = node.origin().boot.0;
-        for (seq, late) in self.late.range_mut(range) {
-            if late.missing.remove(&peer) {
-                late.log.count(AckResult::Late);
+        for (seq, entry) in self.timed_out.range_mut(range) {
+            if entry.missing.remove(&peer) {
+                entry.log.count(AckResult::Late);
                 let name = node.name_of(peer).map_or_else(|| peer.to_string(), ToString::to_string);
-                let after = now.at.saturating_since(late.since);
-                late.log.tell(|| AckEvent::Late { boot, seq: seq.0, peer: name, after });
+                let after = now.at.saturating_since(entry.started_at);
+                entry.log.emit(|| AckEvent::Late { boot, seq: seq.0, peer: name, after });
             }
         }
     }
 
     /// Discards all waits if this peer has started a new stream, in which their sequence numbers
     /// are meaningless. Callers see their channels close.
-    fn follow(&mut self, node: &Node) {
+    fn reset_if_stream_changed(&mut self, node: &Node) {
         if self.origin != Some(node.origin()) {
-            let places = self.places;
-            *self = Self { origin: Some(node.origin()), places, ..Self::default() };
+            let last_id = self.last_id;
+            *self = Self { origin: Some(node.origin()), last_id, ..Self::default() };
         }
     }
 
     /// Credits an acknowledgement from `peer` to the waiters in `range`.
-    fn confirm(&mut self, node: &Node, now: Now, peer: PeerId, range: RangeInclusive<Place>) {
+    fn confirm(&mut self, node: &Node, now: Now, peer: PeerId, range: RangeInclusive<WaiterKey>) {
         let Some(member) = node.member(peer) else { return };
         for (_, waiter) in self.waiting.range_mut(range) {
             waiter.confirm(now, peer, &member.name, &member.zone);
         }
     }
 
-    fn end_those_met(&mut self, range: RangeInclusive<Place>) {
-        let met = self.waiting.range(range).filter(|(_, waiter)| waiter.is_met());
-        let met: Vec<Place> = met.map(|(&place, _)| place).collect();
-        met.into_iter().for_each(|place| self.end(place, |_| Vec::new()));
+    fn complete_satisfied(&mut self, range: RangeInclusive<WaiterKey>) {
+        let satisfied = self.waiting.range(range).filter(|(_, waiter)| waiter.is_satisfied());
+        let satisfied: Vec<WaiterKey> = satisfied.map(|(&key, _)| key).collect();
+        satisfied.into_iter().for_each(|key| self.complete(key, |_| Vec::new()));
     }
 
-    fn end(&mut self, place: Place, missing: impl FnOnce(&Waiter) -> Vec<(PeerName, bool)>) {
-        let Some(waiter) = self.waiting.remove(&place) else { return };
-        self.deadlines.remove(&(waiter.deadline, place));
-        let (is_met, missing) = (waiter.is_met(), missing(&waiter));
-        let (boot, seq) = (self.origin.map_or(0, |origin| origin.boot.0), place.0);
-        if !waiter.looks {
-            let log = &waiter.place.0;
-            log.count(if is_met { AckResult::Met } else { AckResult::Unconfirmed });
-            if !is_met {
+    fn complete(&mut self, key: WaiterKey, missing: impl FnOnce(&Waiter) -> Vec<(PeerName, bool)>) {
+        let Some(waiter) = self.waiting.remove(&key) else { return };
+        self.deadlines.remove(&(waiter.deadline, key));
+        let (is_satisfied, missing) = (waiter.is_satisfied(), missing(&waiter));
+        let (boot, seq) = (self.origin.map_or(0, |origin| origin.boot.0), key.0);
+        if !waiter.is_query {
+            let log = &waiter.slot.0;
+            log.count(if is_satisfied { AckResult::Satisfied } else { AckResult::Unconfirmed });
+            if !is_satisfied {
                 let (seq, lacking) = (seq.0, missing.len());
                 crate::log::debug!(boot, seq, lacking, "a record was not acknowledged in time");
                 let names = || missing.iter().map(|(peer, _)| peer.to_string()).collect();
-                log.tell(|| AckEvent::Unconfirmed { boot, seq, missing: names() });
-                if self.late.len() == LATE_MAX {
-                    self.late.pop_first();
+                log.emit(|| AckEvent::Unconfirmed { boot, seq, missing: names() });
+                if self.timed_out.len() == TIMED_OUT_MAX {
+                    self.timed_out.pop_first();
                 }
-                let late = self.late.entry(place.0).or_insert_with(|| Late {
-                    since: waiter.since,
-                    ended: waiter.deadline,
+                let entry = self.timed_out.entry(key.0).or_insert_with(|| TimedOut {
+                    started_at: waiter.started_at,
+                    timed_out_at: waiter.deadline,
                     missing: BTreeSet::new(),
                     log: Arc::clone(log),
                 });
-                late.missing.extend(missing.iter().map(|(peer, _)| peer.id()));
+                entry.missing.extend(missing.iter().map(|(peer, _)| peer.id()));
             }
         }
-        let report = AckReport { boot, seq: seq.0, by: waiter.by, missing, is_met };
+        let report = AckReport { boot, seq: seq.0, by: waiter.acks, missing, is_satisfied };
         // The caller may have stopped waiting.
-        let _ = waiter.answer.send(report);
+        let _ = waiter.reply.send(report);
     }
 
     /// Returns the earliest timeout or the next periodic scan, if any wait is pending.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let patience = self.deadlines.first().map(|&(deadline, _)| deadline);
-        patience.map(|deadline| deadline.min(self.looked_at + LOOK_EVERY))
+        let earliest = self.deadlines.first().map(|&(deadline, _)| deadline);
+        earliest.map(|deadline| deadline.min(self.scanned_at + SCAN_INTERVAL))
     }
 }
 

@@ -30,26 +30,26 @@ impl Peer {
             return;
         }
         // Update replicas first, so that a cache miss cannot reload the old value from them.
-        if !self.holder.is_idle() {
+        if !self.replicas.is_idle() {
             // Times to live count from this reading. An earlier one would end them early.
-            self.holder.applied(&self.node, &self.arrivals, driver.now());
+            self.replicas.apply_remote(&self.node, &self.arrivals, driver.now());
         }
-        let (own, zone) = (self.node.origin().peer, &self.node.config().zone);
+        let (own_id, zone) = (self.node.origin().peer, &self.node.config().zone);
         let Self { registry, hasher, hashes, .. } = self;
-        let mut open: Option<(&str, Arc<dyn AnyCache>)> = None;
+        let mut current: Option<(&str, Arc<dyn AnyCache>)> = None;
         for arrival in &self.arrivals {
             // A lease renewed before this peer joined may have expired since. Skip such renewals
             // and wait for the next one.
             let is_past = self.node.is_past(arrival.origin, arrival.first);
-            let is_over = |text: &[u8]| is_past && LeaseRecord::only_keeps(text);
+            let is_stale_renewal = |text: &[u8]| is_past && LeaseRecord::only_keeps(text);
             arrival.body.for_each_run(|Run { namespace, kind, records, note }| {
                 if kind == RecordKind::Message {
                     return;
                 }
                 let targets = note.as_ref().and_then(|note| note.targets.as_ref());
-                let is_meant = targets.is_none_or(|targets| targets.include(own, zone));
+                let is_targeted = targets.is_none_or(|targets| targets.include(own_id, zone));
                 // During a warm restart, the record may have targeted the previous process.
-                if !is_meant && !registry.resumption().is_awaited() {
+                if !is_targeted && !registry.resumption().is_pending() {
                     return;
                 }
                 if let Some(reason) = note.as_ref().and_then(|note| note.reason.clone()) {
@@ -60,17 +60,17 @@ impl Peer {
                 if let Some(trace) = note.as_ref().and_then(|note| note.trace) {
                     trace::applied(trace, arrival.origin, namespace, kind);
                 }
-                let is_for_some = targets.is_some();
+                let has_targets = targets.is_some();
                 let (soft, group) = note.map_or((false, false), |note| (note.soft, note.group));
-                if open.as_ref().is_none_or(|(held, _)| *held != namespace) {
-                    drop_keys(open.take(), hashes);
-                    open = registry.cache_named(namespace).map(|cache| (namespace, cache));
+                if current.as_ref().is_none_or(|(name, _)| *name != namespace) {
+                    apply_pending_keys(current.take(), hashes);
+                    current = registry.cache_named(namespace).map(|cache| (namespace, cache));
                 }
-                let Some((_, cache)) = &open else {
-                    return registry.resumption().unheard_of(namespace);
+                let Some((_, cache)) = &current else {
+                    return registry.resumption().mark_missed(namespace);
                 };
-                if is_for_some {
-                    cache.drops_alone();
+                if has_targets {
+                    cache.mark_local_invalidation();
                 }
                 #[cfg(feature = "planted")]
                 if self.ignores_broad && kind != RecordKind::Key {
@@ -81,10 +81,10 @@ impl Peer {
                 }
                 match (kind, &records) {
                     (RecordKind::Value, Records::Texts(texts)) => {
-                        return drop_values(&**cache, texts, hasher, hashes);
+                        return invalidate_value_keys(&**cache, texts, hasher, hashes);
                     }
                     (RecordKind::Push, Records::Texts(texts)) => {
-                        return take_pushes(cache, texts, hasher, hashes);
+                        return apply_pushes(cache, texts, hasher, hashes);
                     }
                     _ => {}
                 }
@@ -112,29 +112,34 @@ impl Peer {
                     }
                     (_, Records::Texts(texts)) => {
                         let texts = texts.iter();
-                        let texts =
-                            texts.filter(|text| kind != RecordKind::Lease || !is_over(text));
+                        let texts = texts
+                            .filter(|text| kind != RecordKind::Lease || !is_stale_renewal(text));
                         texts.for_each(|text| cache.apply_text(soft, kind, text));
                     }
                 }
             });
         }
-        drop_keys(open.take(), hashes);
-        driver.note(&self.node, Event::Applied(&self.arrivals));
+        apply_pending_keys(current.take(), hashes);
+        driver.on_event(&self.node, Event::Applied(&self.arrivals));
         self.arrivals.clear();
     }
 }
 
 /// Applies the key hashes collected for one namespace to its cache, if there is one.
-fn drop_keys(open: Option<(&str, Arc<dyn AnyCache>)>, hashes: &mut Vec<u64>) {
-    if let Some((_, cache)) = open {
+fn apply_pending_keys(current: Option<(&str, Arc<dyn AnyCache>)>, hashes: &mut Vec<u64>) {
+    if let Some((_, cache)) = current {
         cache.apply(Invalidation::Keys(hashes));
     }
     hashes.clear();
 }
 
 /// Invalidates the keys that replicated value records change.
-fn drop_values(cache: &dyn AnyCache, texts: &[Vec<u8>], hasher: &KeyHasher, hashes: &mut Vec<u64>) {
+fn invalidate_value_keys(
+    cache: &dyn AnyCache,
+    texts: &[Vec<u8>],
+    hasher: &KeyHasher,
+    hashes: &mut Vec<u64>,
+) {
     for text in texts {
         match ValueRecord::read(text) {
             Some(value) if value.change != ValueChange::Clear => {
@@ -146,7 +151,7 @@ fn drop_values(cache: &dyn AnyCache, texts: &[Vec<u8>], hasher: &KeyHasher, hash
 }
 
 /// Passes pushed values to the cache, which invalidates or replaces their keys.
-fn take_pushes(
+fn apply_pushes(
     cache: &Arc<dyn AnyCache>,
     texts: &[Vec<u8>],
     hasher: &KeyHasher,
@@ -163,9 +168,9 @@ fn take_pushes(
             cache.apply(Invalidation::ALL);
             continue;
         };
-        let known = newest.entry(push.key).or_insert(push);
-        if known.version < push.version {
-            *known = push;
+        let latest = newest.entry(push.key).or_insert(push);
+        if latest.version < push.version {
+            *latest = push;
         }
     }
     newest.into_values().for_each(|push| Arc::clone(cache).push(hasher.hash(push.key), &push));

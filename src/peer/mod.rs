@@ -21,18 +21,18 @@ use weft_proto::time::{Instant, Now};
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
-use self::requests::Tokens;
+use self::requests::Requests;
 use crate::mailbox::KnownMember;
-use crate::publish::{PublishQueue, WRITES_PATIENCE};
+use crate::publish::{PublishQueue, WRITE_DRAIN_TIMEOUT};
 use crate::registry::{Discovery, Registry};
-use crate::replicated::{Holder, Published, Spaces};
+use crate::replicated::{Published, ReplicaService, ReplicaTable};
 use crate::rpc::serve_tokens;
 
 /// The maximum number of receive calls per port and iteration, each for up to 32 system buffers.
 /// Enough to drain a burst, but low enough that a flood cannot starve sending.
-const RECEIVES_PER_TURN: usize = 8;
+const RECEIVES_PER_STEP: usize = 8;
 /// The maximum number of records dequeued per iteration, which is a few milliseconds of work.
-const RECORDS_PER_TURN: usize = 16_384;
+const RECORDS_PER_STEP: usize = 16_384;
 
 /// The clock and I/O that a peer uses during an iteration.
 pub(crate) trait Driver {
@@ -41,7 +41,7 @@ pub(crate) trait Driver {
 
     /// Polls a port once and passes each datagram to `on_datagram`. Returns `false` if none was
     /// waiting.
-    fn receive(&mut self, via: Via, take: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool;
+    fn receive(&mut self, via: Via, on_datagram: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool;
 
     /// Sends a packet.
     fn send(&mut self, to: Destination, packet: &[u8]);
@@ -50,7 +50,7 @@ pub(crate) trait Driver {
     fn flush(&mut self) {}
 
     /// Reports an event. Its effect on the caches has already been applied.
-    fn note(&mut self, node: &Node, event: Event<'_>);
+    fn on_event(&mut self, node: &Node, event: Event<'_>);
 }
 
 /// An event that a peer reports to its [`Driver`].
@@ -77,15 +77,15 @@ pub(crate) struct Peer {
     pub(crate) node: Node,
     registry: Arc<Registry>,
     queue: Arc<PublishQueue>,
-    tokens: Tokens,
+    requests: Requests,
     hasher: KeyHasher,
     /// Drives the replicas of this process.
-    pub(crate) holder: Holder,
+    pub(crate) replicas: ReplicaService,
     pub(crate) discovery: Discovery,
     /// Whether the membership changed since the member list was last published to the mailbox.
     members_changed: bool,
     /// While the peer is leaving, the deadline for in-flight writes.
-    leaving: Option<Instant>,
+    leave_deadline: Option<Instant>,
     /// Injected bug: applies received records one iteration late, after their waiters were woken.
     #[cfg(feature = "planted")]
     pub(crate) applies_late: bool,
@@ -99,19 +99,23 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    pub(crate) fn new(node: Node, spaces: &Arc<Spaces>, queue: Arc<PublishQueue>) -> Self {
-        let registry = Arc::clone(spaces.registry());
+    pub(crate) fn new(
+        node: Node,
+        replica_table: &Arc<ReplicaTable>,
+        queue: Arc<PublishQueue>,
+    ) -> Self {
+        let registry = Arc::clone(replica_table.registry());
         serve_tokens(registry.rpc(), registry.time());
         Self {
             hasher: node.config().cluster.key_hasher(),
-            holder: Holder::new(spaces),
+            replicas: ReplicaService::new(replica_table),
             discovery: Discovery::default(),
             node,
             registry,
             queue,
-            tokens: Tokens::default(),
+            requests: Requests::default(),
             members_changed: false,
-            leaving: None,
+            leave_deadline: None,
             #[cfg(feature = "planted")]
             applies_late: false,
             #[cfg(feature = "planted")]
@@ -127,36 +131,36 @@ impl Peer {
     ///
     /// Call this when a packet arrives, when a record or request is queued, and at the
     /// [deadline](Self::deadline).
-    pub(crate) fn turn(&mut self, driver: &mut impl Driver) {
-        let moment = driver.now();
+    pub(crate) fn step(&mut self, driver: &mut impl Driver) {
+        let now = driver.now();
         #[cfg(feature = "planted")]
         self.apply_now(driver);
         // Must come first, so that a newly opened namespace sees every record from here on.
-        self.holder.look(&self.node, moment.at);
-        self.receive(moment, driver);
-        self.take_records(moment, driver);
+        self.replicas.begin_iteration(&self.node, now.at);
+        self.receive(now, driver);
+        self.dequeue_records(now, driver);
         // Called unconditionally, because checking for a due timer costs as much.
-        self.node.handle_timeout(moment);
-        self.take_outputs(moment.at, driver);
-        self.holder.drive(&mut self.node, &self.registry, moment.at);
-        self.tokens.drive_questions(&mut self.node, &self.registry, moment.at);
-        while let Some(to) = self.node.poll_transmit(moment, &mut self.packet) {
+        self.node.handle_timeout(now);
+        self.handle_outputs(now.at, driver);
+        self.replicas.drive(&mut self.node, &self.registry, now.at);
+        self.requests.drive_rpc(&mut self.node, &self.registry, now.at);
+        while let Some(to) = self.node.poll_transmit(now, &mut self.packet) {
             driver.send(to, &self.packet);
         }
         driver.flush();
         // Closing the last batch produces an output, and handling datagrams may have left others.
-        self.take_outputs(moment.at, driver);
-        self.discovery.update(&self.node, &self.registry, self.members_changed, moment);
-        for namespace in self.holder.take_unannounced() {
-            driver.note(&self.node, Event::Repaired(namespace));
+        self.handle_outputs(now.at, driver);
+        self.discovery.update(&self.node, &self.registry, self.members_changed, now);
+        for namespace in self.replicas.take_unannounced() {
+            driver.on_event(&self.node, Event::Repaired(namespace));
         }
         // The horizon covers everything that the node has output, so apply all outputs first.
         self.advance_horizon();
         if std::mem::take(&mut self.members_changed) {
-            self.registry.token_requests().set_members(known_members(&self.node));
+            self.registry.mailbox().set_members(known_members(&self.node));
         }
-        if !self.tokens.is_idle() {
-            self.tokens.serve(&mut self.node, driver.now());
+        if !self.requests.is_idle() {
+            self.requests.serve(&mut self.node, driver.now());
         }
     }
 
@@ -164,46 +168,46 @@ impl Peer {
     /// get [`WRITE_DRAIN_TIMEOUT`] to finish.
     pub(crate) fn leave(&mut self, now: Now) {
         self.queue.close();
-        self.leaving.get_or_insert(now.at + WRITES_PATIENCE);
+        self.leave_deadline.get_or_insert(now.at + WRITE_DRAIN_TIMEOUT);
     }
 
     /// Simulates process exit, failing all pending publishes and requests.
     #[cfg(feature = "sim")]
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn terminate(&mut self) {
         self.queue.end();
-        self.holder.end();
-        self.registry.token_requests().close();
-        self.tokens = Tokens::default();
+        self.replicas.stop();
+        self.registry.mailbox().close();
+        self.requests = Requests::default();
     }
 
     /// Returns the time at which the next timer is due.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         // Queued records wait for the send window to open, which needs no timer.
         let writes = self.queue.writes();
-        let writes = self.leaving.filter(|_| writes > 0 && self.queue.in_use() == writes);
-        let has_pieces = self.holder.is_publishing() && self.node.has_room();
-        let pieces = has_pieces.then_some(Instant::ZERO);
+        let writes = self.leave_deadline.filter(|_| writes > 0 && self.queue.in_use() == writes);
+        let has_fragments = self.replicas.is_publishing() && self.node.has_room();
+        let fragments = has_fragments.then_some(Instant::ZERO);
         let due = [
             self.node.poll_timeout(),
-            self.tokens.deadline(),
-            self.holder.deadline(),
+            self.requests.deadline(),
+            self.replicas.deadline(),
             writes,
-            pieces,
+            fragments,
         ];
         due.into_iter().flatten().min()
     }
 
-    fn receive(&mut self, moment: Now, driver: &mut impl Driver) {
+    fn receive(&mut self, now: Now, driver: &mut impl Driver) {
         for via in [Via::Unicast, Via::Multicast] {
-            for _ in 0..RECEIVES_PER_TURN {
+            for _ in 0..RECEIVES_PER_STEP {
                 let node = &mut self.node;
-                let mut take = |from, via, bytes: &[u8]| {
-                    node.handle_datagram(moment, from, via, bytes);
+                let mut on_datagram = |from, via, bytes: &[u8]| {
+                    node.handle_datagram(now, from, via, bytes);
                 };
-                if !driver.receive(via, &mut take) {
+                if !driver.receive(via, &mut on_datagram) {
                     break;
                 }
-                self.take_outputs(moment.at, driver);
+                self.handle_outputs(now.at, driver);
             }
         }
     }
@@ -214,47 +218,48 @@ impl Peer {
     /// The queue length is reported to the node first, because its responses to freshness queries
     /// must wait for those records. The clock and the length are read here, after all received
     /// packets have been handled.
-    fn take_records(&mut self, moment: Now, driver: &impl Driver) {
+    fn dequeue_records(&mut self, now: Now, driver: &impl Driver) {
         let queue = &self.queue;
         self.node.handle_queued(driver.now(), queue.queued());
-        self.tokens.accept(self.registry.token_requests(), || queue.queued());
-        let published = |is_last| self.tokens.published_fragment(is_last);
-        self.holder.publish_pieces(&mut self.node, moment, published);
-        for _ in 0..RECORDS_PER_TURN {
-            let has_room = |priority| {
+        self.requests.accept(self.registry.mailbox(), || queue.queued());
+        let published = |is_last| self.requests.on_fragment_published(is_last);
+        self.replicas.publish_fragments(&mut self.node, now, published);
+        for _ in 0..RECORDS_PER_STEP {
+            let can_publish = |priority| {
                 let is_urgent = priority == Priority::High;
-                self.node.has_room_for(priority) && (is_urgent || self.holder.has_room())
+                self.node.has_room_for(priority) && (is_urgent || self.replicas.has_capacity())
             };
-            let Some(record) = queue.pop(has_room) else {
+            let Some(record) = queue.pop(can_publish) else {
                 break;
             };
             let (priority, keys) = (record.priority(), record.keys());
             if record.kind == RecordKind::Value {
-                match self.holder.publish(&mut self.node, moment, record) {
-                    Published::Nothing => self.tokens.took(priority, 0),
-                    Published::Record => self.tokens.took(priority, 1),
-                    Published::Fragments => self.tokens.took_fragmented(priority),
+                match self.replicas.publish(&mut self.node, now, record) {
+                    Published::Rejected => self.requests.on_dequeued(priority, 0),
+                    Published::Record => self.requests.on_dequeued(priority, 1),
+                    Published::Fragments => self.requests.on_dequeued_fragmented(priority),
                 }
                 continue;
             }
             if record.others.is_empty() {
-                self.node.publish(moment, &record.record());
+                self.node.publish(now, &record.record());
             } else {
-                self.node.publish_group(moment, &record.records());
+                self.node.publish_group(now, &record.records());
             }
-            self.tokens.took(priority, keys);
+            self.requests.on_dequeued(priority, keys);
         }
-        let is_over = |until: Instant| until <= moment.at;
-        let is_done = |until| {
-            queue.is_done(is_over(until)) && (is_over(until) || !self.holder.is_publishing())
+        let has_expired = |deadline: Instant| deadline <= now.at;
+        let is_done = |deadline| {
+            queue.is_done(has_expired(deadline))
+                && (has_expired(deadline) || !self.replicas.is_publishing())
         };
-        if self.leaving.is_some_and(is_done) {
-            self.leaving = None;
-            self.node.leave(moment);
+        if self.leave_deadline.is_some_and(is_done) {
+            self.leave_deadline = None;
+            self.node.leave(now);
         }
     }
 
-    fn take_outputs(&mut self, now: Instant, driver: &mut impl Driver) {
+    fn handle_outputs(&mut self, now: Instant, driver: &mut impl Driver) {
         while let Some(output) = self.node.poll_output() {
             if let Output::Apply(arrival) = output {
                 self.arrivals.push(arrival);
@@ -265,33 +270,38 @@ impl Peer {
             let event = match output {
                 Output::Apply(_) => continue,
                 Output::Issued(arrival) => {
-                    if !self.holder.is_idle() {
-                        self.holder.issued(&self.registry, &arrival, driver.now());
+                    if !self.replicas.is_idle() {
+                        self.replicas.apply_local(&self.registry, &arrival, driver.now());
                     }
                     Event::Issued(arrival)
                 }
                 Output::Holding(from, bytes) => {
-                    let (node, said) = (&mut self.node, (from, &bytes[..]));
-                    if !self.tokens.heard(node, &self.registry, said, now) {
-                        self.holder.heard(node, &self.registry, said, driver.now().at);
+                    let (node, message) = (&mut self.node, (from, &bytes[..]));
+                    if !self.requests.handle_message(node, &self.registry, message, now) {
+                        self.replicas.handle_message(
+                            node,
+                            &self.registry,
+                            message,
+                            driver.now().at,
+                        );
                     }
                     continue;
                 }
                 Output::Flush(flush) => {
-                    let misses = flush.reason != FlushReason::Joined;
-                    self.registry.flush(&flush.now, misses);
-                    self.holder.flushed(&flush, now);
+                    let missed_records = flush.reason != FlushReason::Joined;
+                    self.registry.flush(&flush.now, missed_records);
+                    self.replicas.handle_flush(&flush, now);
                     Event::Flushed(flush)
                 }
                 Output::Member(event) => {
                     self.members_changed = true;
-                    self.holder.members_changed(&self.node, now);
+                    self.replicas.members_changed(&self.node, now);
                     Event::Member(event)
                 }
                 Output::Directory(from, bytes) => Event::Directory(from, bytes),
                 Output::Left(confirmed) => Event::Left(confirmed),
             };
-            driver.note(&self.node, event);
+            driver.on_event(&self.node, event);
         }
         self.apply_arrivals(driver);
     }
@@ -303,7 +313,7 @@ impl Peer {
             self.registry.horizon().advance(BootTime::from_nanos(proven.as_nanos()));
         }
         let resumption = self.registry.resumption();
-        if resumption.is_awaited() && self.node.has_caught_up() {
+        if resumption.is_pending() && self.node.has_caught_up() {
             resumption.caught_up();
         }
     }
@@ -311,11 +321,11 @@ impl Peer {
 
 /// Returns the members that can be named as targets or can acknowledge this peer's records.
 fn known_members(node: &Node) -> Vec<KnownMember> {
-    let own = node.origin().peer;
+    let own_id = node.origin().peer;
     let members = node.members().filter(|(_, state)| *state != MemberState::Left);
     let known = members.map(|(member, state)| {
         let (id, zone) = (member.peer(), member.zone.clone());
-        KnownMember { id, zone, is_own: id == own, confirms: state.is_live() && id != own }
+        KnownMember { id, zone, is_own: id == own_id, can_ack: state.is_live() && id != own_id }
     });
     known.collect()
 }

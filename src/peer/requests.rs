@@ -17,33 +17,33 @@ use weft_proto::wire::note::Priority;
 
 use super::ack_waits::AckWaits;
 use super::token_waits::TokenWaits;
-use crate::mailbox::{ACKS_MAX, AckRequest, Request, TokenRequests};
+use crate::mailbox::{ACKS_MAX, AckRequest, Mailbox, Request};
 use crate::registry::Registry;
-use crate::rpc::Questions;
-use crate::types::{ConsistencyToken, TOKEN_MARKS_MAX};
+use crate::rpc::Endpoint;
+use crate::types::{ConsistencyToken, TOKEN_POSITIONS_MAX};
 
 /// The number of sleepers at which cancelled ones are removed. Each of the others holds one of the
 /// [`ACKS_MAX`] acknowledgement slots, so a cleanup frees at least half.
 const SLEEPERS_MAX: usize = 2 * ACKS_MAX;
 /// A token includes the streams that advanced within this window: records that the writer may have
 /// seen but other peers may not have received yet.
-const SEEN_LATELY: Duration = Duration::from_secs(60);
+const RECENT_STREAM_WINDOW: Duration = Duration::from_secs(60);
 
 /// Mailbox requests that are still pending.
 #[derive(Default)]
-pub(crate) struct Tokens {
+pub(crate) struct Requests {
     /// Records taken from the queue since the start, by priority.
-    taken: [u64; Priority::COUNT],
+    dequeued: [u64; Priority::COUNT],
     /// The sequence numbers that they used: one for each key of a group, one for each fragment of a
     /// large write, and none for a refused write.
     numbered: u64,
     /// For each large write with unpublished fragments, the normal records taken before it.
     fragmented: VecDeque<u64>,
     /// Requests that wait for queued records, with one FIFO queue per priority.
-    asked: [AskedInTurn; Priority::COUNT],
+    deferred: [BarrierQueue; Priority::COUNT],
     acks: AckWaits,
-    questions: Questions,
-    marks: Vec<oneshot::Sender<Option<Marks>>>,
+    rpc: Endpoint,
+    position_requests: Vec<oneshot::Sender<Option<Marks>>>,
     token_waits: TokenWaits,
     /// Sleeping callers by deadline, then in order of arrival.
     sleepers: BTreeMap<(BootTime, u64), oneshot::Sender<()>>,
@@ -53,17 +53,17 @@ pub(crate) struct Tokens {
 /// The requests of one priority that wait for queued records. The first `ready` of them are served
 /// once the dequeued records have sequence numbers.
 #[derive(Debug, Default)]
-struct AskedInTurn {
-    all: Vec<(Mark, Asked)>,
+struct BarrierQueue {
+    entries: Vec<(Barrier, Deferred)>,
     ready: usize,
 }
 
-impl AskedInTurn {
-    fn mark_ready(&mut self, taken: &[u64; Priority::COUNT], numbered: u64) {
-        while let Some((mark, _)) = self.all.get_mut(self.ready)
-            && mark.queued.iter().zip(taken).all(|(queued, taken)| queued <= taken)
+impl BarrierQueue {
+    fn mark_ready(&mut self, dequeued: &[u64; Priority::COUNT], numbered: u64) {
+        while let Some((barrier, _)) = self.entries.get_mut(self.ready)
+            && barrier.queued.iter().zip(dequeued).all(|(queued, dequeued)| queued <= dequeued)
         {
-            mark.numbered = numbered;
+            barrier.numbered = numbered;
             self.ready += 1;
         }
     }
@@ -71,7 +71,7 @@ impl AskedInTurn {
 
 /// The position in the publish queue at which a request was made.
 #[derive(Clone, Copy, Debug)]
-struct Mark {
+struct Barrier {
     /// The total number of records to dequeue, by priority, before the request is ready.
     queued: [u64; Priority::COUNT],
     /// The number of sequence numbers used when the request became ready. This may include later
@@ -81,29 +81,29 @@ struct Mark {
 
 /// A request that is served once all earlier records have sequence numbers.
 #[derive(Debug)]
-enum Asked {
+enum Deferred {
     Token(oneshot::Sender<ConsistencyToken>),
-    WholeToken(oneshot::Sender<ConsistencyToken>),
+    FullToken(oneshot::Sender<ConsistencyToken>),
     Acks(AckRequest),
 }
 
-impl Tokens {
+impl Requests {
     /// Accounts for a dequeued record that uses `seq_count` sequence numbers.
-    pub(crate) fn took(&mut self, priority: Priority, numbers: usize) {
-        self.taken[priority as usize] += 1;
-        self.numbered += numbers as u64;
+    pub(crate) fn on_dequeued(&mut self, priority: Priority, seq_count: usize) {
+        self.dequeued[priority as usize] += 1;
+        self.numbered += seq_count as u64;
         self.mark_ready();
     }
 
     /// Accounts for a dequeued write that will be published in fragments. Requests made after it
     /// was queued wait for its last fragment.
-    pub(crate) fn took_fragmented(&mut self, priority: Priority) {
-        self.fragmented.push_back(self.taken[Priority::Normal as usize]);
-        self.took(priority, 0);
+    pub(crate) fn on_dequeued_fragmented(&mut self, priority: Priority) {
+        self.fragmented.push_back(self.dequeued[Priority::Normal as usize]);
+        self.on_dequeued(priority, 0);
     }
 
     /// Accounts for one published fragment of the oldest fragmented write.
-    pub(crate) fn published_fragment(&mut self, is_last: bool) {
+    pub(crate) fn on_fragment_published(&mut self, is_last: bool) {
         self.numbered += 1;
         if is_last {
             self.fragmented.pop_front();
@@ -112,20 +112,20 @@ impl Tokens {
     }
 
     fn mark_ready(&mut self) {
-        let mut published = self.taken;
+        let mut published = self.dequeued;
         self.fragmented
             .front()
             .into_iter()
             .for_each(|&at| published[Priority::Normal as usize] = at);
-        self.asked.iter_mut().for_each(|asked| asked.mark_ready(&published, self.numbered));
+        self.deferred.iter_mut().for_each(|queue| queue.mark_ready(&published, self.numbered));
     }
 
     /// Returns `true` if [`serve`](Self::serve) has nothing to do.
     pub(crate) fn is_idle(&self) -> bool {
-        self.asked.iter().all(|asked| asked.all.is_empty())
+        self.deferred.iter().all(|queue| queue.entries.is_empty())
             && self.token_waits.is_idle()
             && self.sleepers.is_empty()
-            && self.marks.is_empty()
+            && self.position_requests.is_empty()
             && self.acks.is_idle()
     }
 
@@ -133,37 +133,41 @@ impl Tokens {
     /// was queued before a request.
     pub(crate) fn accept(
         &mut self,
-        requests: &TokenRequests,
+        mailbox: &Mailbox,
         queued: impl FnOnce() -> [usize; Priority::COUNT],
     ) {
-        let requests = requests.take();
+        let requests = mailbox.take();
         if requests.is_empty() {
             return;
         }
         let queued = queued();
-        let queued = std::array::from_fn(|at| self.taken[at] + queued[at] as u64);
-        let mark = Mark { queued, numbered: 0 };
+        let queued = std::array::from_fn(|at| self.dequeued[at] + queued[at] as u64);
+        let barrier = Barrier { queued, numbered: 0 };
         for request in requests {
             match request {
-                Request::Issue(answer) => {
-                    self.asked[Priority::Normal as usize].all.push((mark, Asked::Token(answer)));
+                Request::Issue(reply) => {
+                    self.deferred[Priority::Normal as usize]
+                        .entries
+                        .push((barrier, Deferred::Token(reply)));
                 }
-                Request::IssueWhole(answer) => {
-                    let asked = Asked::WholeToken(answer);
-                    self.asked[Priority::Normal as usize].all.push((mark, asked));
+                Request::IssueFull(reply) => {
+                    let request = Deferred::FullToken(reply);
+                    self.deferred[Priority::Normal as usize].entries.push((barrier, request));
                 }
-                Request::Marks(answer) => self.marks.push(answer),
-                Request::Ask(ask) => self.questions.ask(ask),
-                Request::Answer(of, answer) => self.questions.answer(of, answer),
+                Request::Positions(reply) => self.position_requests.push(reply),
+                Request::Call(call) => self.rpc.call(call),
+                Request::Respond(id, reply) => self.rpc.respond(id, reply),
                 Request::Ack(request) => {
-                    let mut mark = mark;
+                    let mut barrier = barrier;
                     if request.priority == Priority::High {
-                        mark.queued[Priority::Normal as usize] = 0;
+                        barrier.queued[Priority::Normal as usize] = 0;
                     }
-                    self.asked[request.priority as usize].all.push((mark, Asked::Acks(request)));
+                    self.deferred[request.priority as usize]
+                        .entries
+                        .push((barrier, Deferred::Acks(request)));
                 }
-                Request::Reach { token, deadline, reached } => {
-                    self.token_waits.add(token, deadline, reached);
+                Request::Reach { token, deadline, on_reached } => {
+                    self.token_waits.add(token, deadline, on_reached);
                 }
                 Request::Sleep(deadline, timer) => self.sleep(deadline, timer),
             }
@@ -172,47 +176,48 @@ impl Tokens {
     }
 
     /// Drives outgoing and incoming RPCs. Call this before sending packets.
-    pub(crate) fn drive_questions(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
-        self.questions.drive(node, registry.rpc(), now);
+    pub(crate) fn drive_rpc(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
+        self.rpc.drive(node, registry.rpc(), now);
     }
 
     /// Handles a message from a member. Returns `false` if it is not an RPC message.
-    pub(crate) fn heard(
+    pub(crate) fn handle_message(
         &mut self,
         node: &mut Node,
         registry: &Registry,
-        said: (Origin, &[u8]),
+        message: (Origin, &[u8]),
         now: Instant,
     ) -> bool {
-        self.questions.heard(node, registry.rpc(), said, now)
+        self.rpc.handle_message(node, registry.rpc(), message, now)
     }
 
     /// Completes the requests that are ready. Call this after the node has numbered the dequeued
     /// records and its outputs have been applied.
     pub(crate) fn serve(&mut self, node: &mut Node, now: Now) {
-        if self.asked.iter().any(|asked| asked.ready > 0) {
-            let (mut token, mut whole) = (None, None);
-            let ready = self.asked.iter_mut();
-            let ready = ready.flat_map(|asked| asked.all.drain(..std::mem::take(&mut asked.ready)));
-            for (mark, asked) in ready {
-                match asked {
-                    Asked::Token(answer) => {
-                        let token = token.get_or_insert_with(|| token_of(node, now));
+        if self.deferred.iter().any(|queue| queue.ready > 0) {
+            let (mut token, mut full_token) = (None, None);
+            let ready = self.deferred.iter_mut();
+            let ready =
+                ready.flat_map(|queue| queue.entries.drain(..std::mem::take(&mut queue.ready)));
+            for (barrier, request) in ready {
+                match request {
+                    Deferred::Token(reply) => {
+                        let token = token.get_or_insert_with(|| issue_token(node, now));
                         // The caller may have stopped waiting.
-                        let _ = answer.send(token.clone());
+                        let _ = reply.send(token.clone());
                     }
-                    Asked::WholeToken(answer) => {
-                        let token = whole.get_or_insert_with(|| whole_token_of(node));
-                        let _ = answer.send(token.clone());
+                    Deferred::FullToken(reply) => {
+                        let token = full_token.get_or_insert_with(|| issue_full_token(node));
+                        let _ = reply.send(token.clone());
                     }
-                    Asked::Acks(request) => {
+                    Deferred::Acks(request) => {
                         // Earlier records may belong to a previous stream of this process. A wait
                         // for one of those fails, because its channel is dropped.
                         let own = node.origin();
                         let earlier = node.records_issued() - node.applied_of(own).0;
                         let seq = match request.record {
                             Some((boot, seq)) => (boot == own.boot.0).then_some(seq),
-                            None => mark.numbered.checked_sub(earlier).map(Seq),
+                            None => barrier.numbered.checked_sub(earlier).map(Seq),
                         };
                         if let Some(seq) = seq.filter(|&seq| seq > Seq(0) || earlier == 0) {
                             self.acks.begin(node, now, seq, request);
@@ -221,9 +226,9 @@ impl Tokens {
                 }
             }
         }
-        for answer in self.marks.drain(..) {
+        for reply in self.position_requests.drain(..) {
             // The caller may have given up.
-            let _ = answer.send(node.marks_to_resume());
+            let _ = reply.send(node.marks_to_resume());
         }
         self.acks.serve(node, now);
         self.token_waits.serve(node, now);
@@ -245,26 +250,26 @@ impl Tokens {
     /// Returns the earliest timeout of any pending request.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let sleeper = self.sleepers.keys().next().map(|(at, _)| Instant::from_nanos(at.as_nanos()));
-        let due =
-            [self.token_waits.deadline(), sleeper, self.acks.deadline(), self.questions.deadline()];
+        let due = [self.token_waits.deadline(), sleeper, self.acks.deadline(), self.rpc.deadline()];
         due.into_iter().flatten().min()
     }
 }
 
 /// Returns a token with this peer's head and its applied positions in recently active streams.
-fn token_of(node: &Node, now: Now) -> ConsistencyToken {
+fn issue_token(node: &Node, now: Now) -> ConsistencyToken {
     let own = node.origin();
-    let since = now.at - SEEN_LATELY;
-    let mut seen: Vec<_> = node.moved_lately(since).filter(|(_, mark)| mark.0 != own).collect();
+    let since = now.at - RECENT_STREAM_WINDOW;
+    let mut recent: Vec<_> =
+        node.moved_lately(since).filter(|(_, position)| position.0 != own).collect();
     // Most recent first: older records have had more time to reach every peer.
-    seen.sort_by_key(|&(at, _)| std::cmp::Reverse(at));
-    let seen = seen.into_iter().map(|(_, mark)| mark);
-    let all = std::iter::once((own, node.applied_of(own))).chain(seen);
-    ConsistencyToken::new(all.filter(|(_, seq)| seq.0 > 0).take(TOKEN_MARKS_MAX))
+    recent.sort_by_key(|&(at, _)| std::cmp::Reverse(at));
+    let recent = recent.into_iter().map(|(_, position)| position);
+    let positions = std::iter::once((own, node.applied_of(own))).chain(recent);
+    ConsistencyToken::new(positions.filter(|(_, seq)| seq.0 > 0).take(TOKEN_POSITIONS_MAX))
 }
 
 /// Returns a token for everything that the local caches reflect. Forgotten streams are omitted,
 /// because every live peer has applied them.
-fn whole_token_of(node: &Node) -> ConsistencyToken {
-    ConsistencyToken::whole(node.greatest_applied().collect())
+fn issue_full_token(node: &Node) -> ConsistencyToken {
+    ConsistencyToken::untruncated(node.greatest_applied().collect())
 }

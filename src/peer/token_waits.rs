@@ -15,38 +15,43 @@ use crate::types::ConsistencyToken;
 const WAITING_MAX: usize = 16_384;
 
 /// The stream position that a waiter needs, and a unique ID.
-type Place = (Origin, Seq, u64);
+type WaiterKey = (Origin, Seq, u64);
 
 struct Waiter {
     token: ConsistencyToken,
     deadline: BootTime,
-    reached: OnReached,
+    on_reached: OnReached,
 }
 
 /// The callers that are waiting for tokens.
 #[derive(Default)]
 pub(super) struct TokenWaits {
     /// Waiters that are due to be checked.
-    arrived: Vec<Waiter>,
+    unchecked: Vec<Waiter>,
     /// Waiters, each indexed by one position that has not been applied yet. Tokens are untrusted
     /// input, so the work must depend only on how many waiters an advance affects, not on their
     /// total.
-    waiting: BTreeMap<Place, Waiter>,
-    deadlines: BTreeSet<(BootTime, Place)>,
+    waiting: BTreeMap<WaiterKey, Waiter>,
+    deadlines: BTreeSet<(BootTime, WaiterKey)>,
     /// The number of checks so far, which also provides the unique IDs.
-    places: u64,
+    checks: u64,
 }
 
 impl TokenWaits {
     /// Adds a waiter, or drops it if [`WAITING_MAX`] are waiting already.
-    pub(super) fn add(&mut self, token: ConsistencyToken, deadline: BootTime, reached: OnReached) {
-        if self.waiting.len() + self.arrived.len() < WAITING_MAX {
-            self.arrived.push(Waiter { token, deadline, reached });
+    pub(super) fn add(
+        &mut self,
+        token: ConsistencyToken,
+        deadline: BootTime,
+        on_reached: OnReached,
+    ) {
+        if self.waiting.len() + self.unchecked.len() < WAITING_MAX {
+            self.unchecked.push(Waiter { token, deadline, on_reached });
         }
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.arrived.is_empty() && self.waiting.is_empty()
+        self.unchecked.is_empty() && self.waiting.is_empty()
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
@@ -59,46 +64,46 @@ impl TokenWaits {
             Advanced::Some(origins) => {
                 for origin in origins {
                     let applied = node.applied_of(origin);
-                    let there = (origin, Seq(0), 0)..=(origin, applied, u64::MAX);
-                    while let Some((&place, _)) = self.waiting.range(there.clone()).next() {
-                        let waiter = self.remove(place);
-                        self.arrived.extend(waiter);
+                    let reached_keys = (origin, Seq(0), 0)..=(origin, applied, u64::MAX);
+                    while let Some((&key, _)) = self.waiting.range(reached_keys.clone()).next() {
+                        let waiter = self.remove(key);
+                        self.unchecked.extend(waiter);
                     }
                 }
             }
             Advanced::All => {
                 self.deadlines.clear();
-                self.arrived.extend(std::mem::take(&mut self.waiting).into_values());
+                self.unchecked.extend(std::mem::take(&mut self.waiting).into_values());
             }
         }
-        for waiter in std::mem::take(&mut self.arrived) {
-            self.look(node, waiter);
+        for waiter in std::mem::take(&mut self.unchecked) {
+            self.check(node, waiter);
         }
-        let moment = BootTime::from_nanos(now.at.as_nanos());
-        while let Some(&(deadline, place)) = self.deadlines.first()
-            && deadline <= moment
+        let boot_time = BootTime::from_nanos(now.at.as_nanos());
+        while let Some(&(deadline, key)) = self.deadlines.first()
+            && deadline <= boot_time
         {
-            drop(self.remove(place));
+            drop(self.remove(key));
         }
     }
 
     /// Wakes the waiter if its token is reached, and otherwise indexes it by a missing position.
-    fn look(&mut self, node: &Node, waiter: Waiter) {
-        self.places += 1;
-        let mut marks = waiter.token.marks().iter();
-        match marks.find(|&&(origin, seq)| node.applied_of(origin) < seq) {
+    fn check(&mut self, node: &Node, waiter: Waiter) {
+        self.checks += 1;
+        let mut positions = waiter.token.positions().iter();
+        match positions.find(|&&(origin, seq)| node.applied_of(origin) < seq) {
             Some(&(origin, seq)) => {
-                let place = (origin, seq, self.places);
-                self.deadlines.insert((waiter.deadline, place));
-                self.waiting.insert(place, waiter);
+                let key = (origin, seq, self.checks);
+                self.deadlines.insert((waiter.deadline, key));
+                self.waiting.insert(key, waiter);
             }
-            None => (waiter.reached)(),
+            None => (waiter.on_reached)(),
         }
     }
 
-    fn remove(&mut self, place: Place) -> Option<Waiter> {
-        let waiter = self.waiting.remove(&place)?;
-        self.deadlines.remove(&(waiter.deadline, place));
+    fn remove(&mut self, key: WaiterKey) -> Option<Waiter> {
+        let waiter = self.waiting.remove(&key)?;
+        self.deadlines.remove(&(waiter.deadline, key));
         Some(waiter)
     }
 }
@@ -130,41 +135,44 @@ mod tests {
     }
 
     #[test]
-    fn tokens_that_never_come_true_are_not_looked_at_again() {
+    fn unreachable_tokens_are_not_rechecked() {
         let at = |nanos| Now { at: Instant::from_nanos(nanos), wall: Wall::from_micros(1) };
         let mut node = node(at(1));
         let own = node.origin();
         let mut tokens = TokenWaits::default();
-        let ask = |tokens: &mut TokenWaits, marks: Vec<(Origin, Seq)>, deadline| {
-            let (reached, is_reached) = oneshot::channel();
+        let add_waiter = |tokens: &mut TokenWaits, positions: Vec<(Origin, Seq)>, deadline| {
+            let (sender, is_reached) = oneshot::channel();
             let deadline = BootTime::from_nanos(deadline);
-            let reached = Box::new(move || reached.send(()).unwrap());
-            tokens.add(ConsistencyToken::new(marks), deadline, reached);
+            let on_reached = Box::new(move || sender.send(()).unwrap());
+            tokens.add(ConsistencyToken::new(positions), deadline, on_reached);
             is_reached
         };
         let mut forged: Vec<_> = (0..FORGED)
             .map(|number| {
                 // Half of the tokens name an existing stream.
                 let peer = if number % 2 == 0 { own.peer } else { PeerId(number) };
-                let mark = (Origin { peer, ..own }, Seq(u64::MAX));
-                ask(&mut tokens, vec![(own, Seq(0)), mark], 1_000 + number)
+                let position = (Origin { peer, ..own }, Seq(u64::MAX));
+                add_waiter(&mut tokens, vec![(own, Seq(0)), position], 1_000 + number)
             })
             .collect();
-        let mut honest = ask(&mut tokens, vec![(own, Seq(2)), (own, Seq(1))], 1_000_000);
+        let mut valid = add_waiter(&mut tokens, vec![(own, Seq(2)), (own, Seq(1))], 1_000_000);
         tokens.serve(&mut node, at(2));
-        let looks = tokens.places;
+        let checks_before = tokens.checks;
         for _ in 0..2 {
-            assert!(honest.try_recv().is_err());
+            assert!(valid.try_recv().is_err());
             publish(&mut node, at(3));
             tokens.serve(&mut node, at(3));
         }
-        assert_eq!(honest.try_recv(), Ok(()));
-        assert!(tokens.places <= looks + 2, "waiters for other positions should not be rechecked");
+        assert_eq!(valid.try_recv(), Ok(()));
+        assert!(
+            tokens.checks <= checks_before + 2,
+            "waiters for other positions should not be rechecked"
+        );
 
         assert_eq!(tokens.deadline(), Some(Instant::from_nanos(1_000)));
         tokens.serve(&mut node, at(1_000 + FORGED / 2 - 1));
-        let is_behind = |waits: &mut oneshot::Receiver<()>| {
-            waits.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+        let is_behind = |receiver: &mut oneshot::Receiver<()>| {
+            receiver.try_recv() == Err(oneshot::error::TryRecvError::Closed)
         };
         let behind = forged.iter_mut().map(is_behind).filter(|is_behind| *is_behind).count();
         assert_eq!(behind as u64, FORGED / 2);

@@ -35,16 +35,16 @@ pub trait Call: Sized {
 
     /// Performs the call, blocking the thread while the queue is full.
     fn block(mut self) -> Result<Self::Done, PublishError> {
-        let mut room = None;
+        let mut notified = None;
         loop {
             match self.attempt(Portion::Some) {
                 Err(PublishError::Backpressure) => {}
                 done => return done,
             }
-            match room.take() {
-                Some(room) => block_on(room),
+            match notified.take() {
+                Some(notified) => block_on(notified),
                 // Retry once after subscribing, in case capacity was freed in between.
-                None => room = self.room(),
+                None => notified = self.room(),
             }
         }
     }
@@ -57,12 +57,12 @@ pub trait Call: Sized {
 #[must_use = "await this future to get the result of the call"]
 pub struct Publishing<C> {
     call: C,
-    room: Option<Room>,
+    notified: Option<Room>,
 }
 
 impl<C> Publishing<C> {
     pub(crate) const fn new(call: C) -> Self {
-        Self { call, room: None }
+        Self { call, notified: None }
     }
 }
 
@@ -73,20 +73,20 @@ impl<C: Call> Future for Publishing<C> {
     type Output = Result<C::Done, PublishError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { call, room } = &mut *self;
+        let Self { call, notified } = &mut *self;
         loop {
             match call.attempt(Portion::Some) {
                 Err(PublishError::Backpressure) => {}
                 done => return Poll::Ready(done),
             }
-            match room {
-                Some(waits) => {
+            match notified {
+                Some(future) => {
                     let waker = contained(cx.waker()); // the event loop will call this waker
-                    ready!(Pin::new(waits).poll(&mut Context::from_waker(&waker)));
-                    *room = None;
+                    ready!(Pin::new(future).poll(&mut Context::from_waker(&waker)));
+                    *notified = None;
                 }
                 // Retry once after subscribing, in case capacity was freed in between.
-                None => *room = call.room(),
+                None => *notified = call.room(),
             }
         }
     }
@@ -94,6 +94,8 @@ impl<C: Call> Future for Publishing<C> {
 
 impl<C> fmt::Debug for Publishing<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Publishing").field("waits", &self.room.is_some()).finish_non_exhaustive()
+        f.debug_struct("Publishing")
+            .field("waits", &self.notified.is_some())
+            .finish_non_exhaustive()
     }
 }

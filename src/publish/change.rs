@@ -9,12 +9,12 @@ use tokio::sync::oneshot;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
     pub(crate) hashes: (u64, u64),
-    pub(crate) print: u64,
+    pub(crate) fingerprint: u64,
 }
 
 /// The outcome of a replicated write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Changed {
+pub(crate) enum WriteOutcome {
     /// The write was applied locally and is being replicated.
     Done,
     /// The key does not have the expected value. Nothing was changed.
@@ -22,9 +22,9 @@ pub(crate) enum Changed {
     /// The replica is full. Nothing was changed.
     Full,
     /// The write was applied locally, but only this many other replicas confirmed it in time.
-    Uncopied(usize),
+    UnderReplicated(usize),
     /// Only this many other peers replicate the namespace. Nothing was changed.
-    TooFewHolders(usize),
+    TooFewReplicas(usize),
 }
 
 /// The options and reply channel that accompany the record of a replicated write.
@@ -36,37 +36,37 @@ pub(crate) struct Change {
     pub(crate) keeps_deadline: bool,
     /// The number of other replicas that must confirm the write, and how long to wait for them.
     pub(crate) copies: usize,
-    pub(crate) patience: Duration,
+    pub(crate) timeout: Duration,
     /// Dropped if the event loop ends before the write completes.
-    waiting: Mutex<Option<oneshot::Sender<Changed>>>,
+    reply: Mutex<Option<oneshot::Sender<WriteOutcome>>>,
 }
 
 impl Change {
     pub(crate) fn new(
         (expects, keeps_deadline): (Option<Expected>, bool),
-        (copies, patience): (usize, Duration),
-    ) -> (Self, oneshot::Receiver<Changed>) {
-        let (waiting, outcome) = oneshot::channel();
-        let waiting = Mutex::new(Some(waiting));
-        (Self { expects, keeps_deadline, copies, patience, waiting }, outcome)
+        (copies, timeout): (usize, Duration),
+    ) -> (Self, oneshot::Receiver<WriteOutcome>) {
+        let (reply, outcome) = oneshot::channel();
+        let reply = Mutex::new(Some(reply));
+        (Self { expects, keeps_deadline, copies, timeout, reply }, outcome)
     }
 
     /// Creates an unconditional write whose outcome is not reported.
     pub(crate) fn unawaited() -> Self {
-        let (patience, waiting) = (Duration::ZERO, Mutex::new(None));
-        Self { expects: None, keeps_deadline: false, copies: 0, patience, waiting }
+        let (timeout, reply) = (Duration::ZERO, Mutex::new(None));
+        Self { expects: None, keeps_deadline: false, copies: 0, timeout, reply }
     }
 
     /// Returns `true` if the writer is still waiting for the outcome.
     pub(crate) fn is_awaited(&self) -> bool {
-        let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        waiting.as_ref().is_some_and(|waiting| !waiting.is_closed())
+        let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner);
+        reply.as_ref().is_some_and(|reply| !reply.is_closed())
     }
 
-    pub(crate) fn tell(&self, changed: Changed) {
-        let waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(waiting) = waiting {
-            let _ = waiting.send(changed); // the writer may have stopped waiting
+    pub(crate) fn complete(&self, outcome: WriteOutcome) {
+        let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(reply) = reply {
+            let _ = reply.send(outcome); // the writer may have stopped waiting
         }
     }
 }

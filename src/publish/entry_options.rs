@@ -10,7 +10,7 @@ use crate::types::{PublishError, check_tag};
 
 /// The size of the stack buffer for tag hashes. It exceeds the limit by one, so that the table can
 /// detect too many tags.
-const HASHED: usize = TAGS_MAX + 1;
+const TAG_HASHES_MAX: usize = TAGS_MAX + 1;
 
 /// A way to invalidate an entry other than by its key.
 #[derive(Clone, Debug)]
@@ -130,7 +130,7 @@ impl EntryOptions {
 
     /// Calls `store` with the options converted for the table. `lease` returns the tag of a lease,
     /// or `None` if it is not active.
-    pub(crate) fn hashed<R>(
+    pub(crate) fn with_meta<R>(
         &self,
         publisher: &Publisher,
         lease: impl Fn(&[u8]) -> Option<u32>,
@@ -141,10 +141,10 @@ impl EntryOptions {
             return store(EntryMeta { ttl: *ttl, tags: &[], refused: None });
         }
         let mut refused = bad_tag.map(|len| NotStored::TagLength { len });
-        let mut hashed = [0; HASHED];
-        let count = tags.len().min(HASHED);
-        for (place, tag) in hashed.iter_mut().zip(tags) {
-            *place = match tag {
+        let mut hashes = [0; TAG_HASHES_MAX];
+        let count = tags.len().min(TAG_HASHES_MAX);
+        for (slot, tag) in hashes.iter_mut().zip(tags) {
+            *slot = match tag {
                 Tag::Named(tag) => publisher.tag(tag),
                 Tag::Key(key) => publisher.dependents(publisher.hash(key)),
                 Tag::Lease(name) => lease(name).unwrap_or_else(|| {
@@ -153,6 +153,6 @@ impl EntryOptions {
                 }),
             };
         }
-        store(EntryMeta { ttl: *ttl, tags: &hashed[..count], refused })
+        store(EntryMeta { ttl: *ttl, tags: &hashes[..count], refused })
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use weft_proto::id::{KeyHash, KeyHasher};
 use weft_proto::wire::note::Priority;
 
-use super::queue::{Outgoing, Place, PublishQueue, Room, Slots};
+use super::queue::{Outgoing, PublishQueue, Room, Slots, WriteSlot};
 use crate::types::PublishError;
 
 /// Keeps the peer in the mesh. The peer leaves in the background when the last clone is dropped.
@@ -103,14 +103,14 @@ impl Publisher {
 
     /// Like [`try_reserve`](Self::try_reserve), for a write of `keys` keys. Can also fail with
     /// [`PublishError::TooManyWrites`].
-    pub(crate) fn try_begin(&self, keys: usize) -> Result<Option<Place>, PublishError> {
+    pub(crate) fn try_begin(&self, keys: usize) -> Result<Option<WriteSlot>, PublishError> {
         let Some(queue) = &self.queue else { return Ok(None) };
         Ok(Some(queue.try_begin(keys)?))
     }
 
     /// See [`PublishQueue::wait_for_capacity`].
-    pub(crate) fn room(&self) -> Option<Room> {
-        self.queue.as_ref().map(|queue| queue.room())
+    pub(crate) fn wait_for_capacity(&self) -> Option<Room> {
+        self.queue.as_ref().map(|queue| queue.wait_for_capacity())
     }
 
     #[inline]

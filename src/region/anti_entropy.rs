@@ -7,49 +7,58 @@ use std::io;
 use weft_proto::wire::record::RecordKind;
 
 use super::frame::Frame;
-use super::freshness::moment_of;
-use super::gaps::{Compared, Gaps};
-use super::import::{Importer, Neighbour, NotTaken};
-use crate::ops::pass_on;
-use crate::replicated::{Comparing, Failure, is_replicated};
+use super::freshness::watermark_from_echo;
+use super::gaps::{Gaps, RoundOutcome};
+use super::import::{ImportError, Importer, Neighbour};
+use crate::ops::forward;
+use crate::replicated::{CrossRegionRound, RoundFailure, is_replicated};
 
 /// A transport to the remote gateway's replica.
-pub(crate) trait OtherSide: Send {
+pub(crate) trait RemoteReplica: Send {
     /// Sends an anti-entropy request.
-    fn ask(&mut self, question: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
+    fn send(&mut self, request: Vec<u8>) -> impl Future<Output = io::Result<()>> + Send;
     /// Receives the next response message, or `None` if no more will arrive.
-    fn next(&mut self) -> impl Future<Output = Option<Vec<u8>>> + Send;
+    fn recv(&mut self) -> impl Future<Output = Option<Vec<u8>>> + Send;
 }
 
 impl Importer {
     /// Records in `gaps` that the import continues from a cursor instead of starting with a flush.
     pub(crate) fn resume(&self, gaps: &Gaps) {
-        gaps.resume(self.registry.time().now(), &self.carried.replicated(&self.spaces));
+        gaps.resume(self.registry.time().now(), &self.carried.replicated(&self.replicas));
     }
 
     /// Records in `gaps` what a frame reveals about missing values.
-    pub(super) fn note_gaps(&self, gaps: &Gaps, frame: &Frame<'_>) {
-        let is_carried = |name: &&&str| self.carried.has(name);
+    pub(super) fn track_gaps(&self, gaps: &Gaps, frame: &Frame<'_>) {
+        let is_carried = |name: &&&str| self.carried.contains(name);
         match frame {
-            Frame::Lacks(names) => names.iter().filter(is_carried).for_each(|name| gaps.open(name)),
-            Frame::Clear(names) => {
-                names.iter().filter(is_carried).for_each(|name| self.note_flush(gaps, name));
+            Frame::ValuesMissing(names) => {
+                names.iter().filter(is_carried).for_each(|name| gaps.open(name))
             }
-            Frame::Records(said)
-                if said.kind == RecordKind::Value as u8 && self.carried.has(said.namespace) =>
+            Frame::Flush(names) => {
+                names.iter().filter(is_carried).for_each(|name| self.track_flush(gaps, name));
+            }
+            Frame::Records(records)
+                if records.kind == RecordKind::Value as u8
+                    && self.carried.contains(records.namespace) =>
             {
-                gaps.values_arrived(said.namespace, is_replicated(&self.spaces, said.namespace));
+                gaps.values_arrived(
+                    records.namespace,
+                    is_replicated(&self.replicas, records.namespace),
+                );
             }
-            &Frame::Fresh { said, age, region: None, .. } => {
-                gaps.remote_caught_up(moment_of((said, age), self.registry.time().now()));
+            &Frame::Freshness { echo_ns, age_ns, region: None, .. } => {
+                gaps.remote_caught_up(watermark_from_echo(
+                    (echo_ns, age_ns),
+                    self.registry.time().now(),
+                ));
             }
             _ => {}
         }
     }
 
     /// Records that a flush has replaced records of a namespace, which may have included values.
-    pub(super) fn note_flush(&self, gaps: &Gaps, name: &str) {
-        if is_replicated(&self.spaces, name) {
+    pub(super) fn track_flush(&self, gaps: &Gaps, name: &str) {
+        if is_replicated(&self.replicas, name) {
             gaps.open(name);
         } else {
             // The round is retried, in case the application opens the namespace later.
@@ -58,16 +67,16 @@ impl Importer {
     }
 
     /// Runs an anti-entropy round for one namespace, and records its outcome in `gaps`.
-    pub(crate) async fn compare(
+    pub(crate) async fn run_anti_entropy(
         &self,
         from: &Neighbour,
         gaps: &Gaps,
         name: &str,
-        other: &mut impl OtherSide,
-    ) -> Result<Compared, NotTaken> {
-        let began = gaps.begin_round();
-        let outcome = self.run_round(from, name, other).await?;
-        gaps.end_round(name, began, outcome);
+        remote: &mut impl RemoteReplica,
+    ) -> Result<RoundOutcome, ImportError> {
+        let start = gaps.begin_round();
+        let outcome = self.run_round(from, name, remote).await?;
+        gaps.end_round(name, start, outcome);
         Ok(outcome)
     }
 
@@ -75,31 +84,34 @@ impl Importer {
         &self,
         from: &Neighbour,
         name: &str,
-        other: &mut impl OtherSide,
-    ) -> Result<Compared, NotTaken> {
-        let Self { spaces, publisher, carried, .. } = self;
-        let Some(mut comparing) =
-            Comparing::begin(spaces, publisher, name, carried.version_max).await
+        remote: &mut impl RemoteReplica,
+    ) -> Result<RoundOutcome, ImportError> {
+        let Self { replicas, publisher, carried, .. } = self;
+        let Some(mut round) =
+            CrossRegionRound::start(replicas, publisher, name, carried.version_max).await
         else {
-            return Ok(Compared::NotHeld);
+            return Ok(RoundOutcome::NoLocalReplica);
         };
         let mut count = 0;
         #[cfg(feature = "planted")]
-        let early = self.planted.seen_early;
+        let merges_early = self.planted.seen_early;
         #[cfg(not(feature = "planted"))]
-        let early = false;
-        while let Some(question) = comparing.ask() {
-            if other.ask(question).await.is_err() {
-                return Ok(Compared::InPart);
+        let merges_early = false;
+        while let Some(request) = round.next_request() {
+            if remote.send(request).await.is_err() {
+                return Ok(RoundOutcome::Interrupted);
             }
             loop {
-                let Some(answer) = other.next().await else { return Ok(Compared::InPart) };
-                let (texts, is_last) = comparing.heard(&answer);
+                let Some(response) = remote.recv().await else {
+                    return Ok(RoundOutcome::Interrupted);
+                };
+                let (texts, is_last) = round.handle_response(&response);
                 count += texts.len();
-                if early {
-                    comparing.learn();
+                if merges_early {
+                    round.merge_remote_context();
                 }
-                pass_on(&self.registry, &self.publisher, self.values(from, name, texts)).await?;
+                forward(&self.registry, &self.publisher, self.recovered_records(from, name, texts))
+                    .await?;
                 if is_last {
                     break;
                 }
@@ -107,16 +119,16 @@ impl Importer {
         }
         // Issuing a token waits until the recovered records are sequenced and applied locally. Only
         // then may the remote causal context be merged.
-        self.registry.token_requests().issue().await?;
-        if comparing.is_done() {
-            comparing.learn();
-            return Ok(Compared::Same(count));
+        self.registry.mailbox().issue().await?;
+        if round.is_done() {
+            round.merge_remote_context();
+            return Ok(RoundOutcome::Reconciled(count));
         }
-        Ok(match comparing.failure() {
-            Some(Failure::NoReplica) => Compared::NotHeldRemotely,
-            Some(Failure::Terms) => Compared::Disagree,
-            Some(Failure::Refused) => Compared::Refused,
-            None => Compared::InPart,
+        Ok(match round.failure() {
+            Some(RoundFailure::NoReplica) => RoundOutcome::NoRemoteReplica,
+            Some(RoundFailure::SchemaMismatch) => RoundOutcome::Incompatible,
+            Some(RoundFailure::Refused) => RoundOutcome::Refused,
+            None => RoundOutcome::Interrupted,
         })
     }
 }

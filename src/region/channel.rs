@@ -25,41 +25,41 @@ const MAGIC: &[u8] = b"weft link 2\n";
 /// The maximum plaintext size of a Noise message.
 const MESSAGE_BYTES: usize = 32 * 1024;
 /// The size of the authentication tag that encryption adds to each message.
-const SEAL_BYTES: usize = 16;
+const TAG_BYTES: usize = 16;
 /// The limit on unsent data in the kernel, which high-priority frames cannot overtake.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 /// The connection is considered dead after this long without incoming data.
-const SILENCE: Duration = Duration::from_secs(2);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn bad(why: impl std::fmt::Display) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, why.to_string())
+fn invalid_data(reason: impl std::fmt::Display) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
 }
 
 /// The write half of a connection.
 pub(super) struct Sender {
     noise: Arc<StatelessTransportState>,
-    messages: u64,
-    to: OwnedWriteHalf,
+    nonce: u64,
+    writer: OwnedWriteHalf,
 }
 
 /// The read half of a connection.
 pub(super) struct Receiver {
     noise: Arc<StatelessTransportState>,
-    messages: u64,
-    from: OwnedReadHalf,
-    heard: Instant,
+    nonce: u64,
+    reader: OwnedReadHalf,
+    last_read_at: Instant,
     /// Decoder and buffer for Noise messages, each with a two-byte length prefix.
-    sealed: (LengthDelimitedCodec, BytesMut),
+    ciphertext: (LengthDelimitedCodec, BytesMut),
     /// Decoder and buffer for the frames in the decrypted stream.
-    plain: (LengthDelimitedCodec, BytesMut),
+    plaintext: (LengthDelimitedCodec, BytesMut),
 }
 
 /// Tunes the socket for a long-distance link, keeping the host's defaults for options that it
 /// refuses.
 ///
 /// BBR paces by delivery rate, so packet loss does not slow the link down.
-fn set_up(stream: &TcpStream) -> io::Result<()> {
+fn configure_socket(stream: &TcpStream) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     let _ = socket2::SockRef::from(stream).set_tcp_congestion(b"bbr");
     #[cfg(target_os = "linux")]
@@ -71,20 +71,20 @@ fn set_up(stream: &TcpStream) -> io::Result<()> {
 pub(super) async fn dial(
     mut stream: TcpStream,
     cluster: &str,
-    (own, other): (&str, &str),
+    (local, remote): (&str, &str),
     key: &Key,
 ) -> io::Result<(Sender, Receiver)> {
-    set_up(&stream)?;
-    let names = format!("{own} {other}");
+    configure_socket(&stream)?;
+    let names = format!("{local} {remote}");
     let mut hello = MAGIC.to_vec();
-    hello.push(u8::try_from(names.len()).map_err(bad)?);
+    hello.push(u8::try_from(names.len()).map_err(invalid_data)?);
     hello.extend_from_slice(names.as_bytes());
     stream.write_all(&hello).await?;
     let prologue = prologue(cluster, &names);
-    let mut noise = builder(&key.of_link(), &prologue)?.build_initiator().map_err(bad)?;
+    let mut noise = builder(&key.of_link(), &prologue)?.build_initiator().map_err(invalid_data)?;
     write_handshake(&mut stream, &mut noise).await?;
     read_handshake(&mut stream, &mut noise).await?;
-    halves(stream, noise)
+    into_split(stream, noise)
 }
 
 /// Performs the handshake as the responder, and returns the remote region's name with the
@@ -92,34 +92,37 @@ pub(super) async fn dial(
 pub(super) async fn accept(
     mut stream: TcpStream,
     cluster: &str,
-    own: &str,
+    local: &str,
     key_of: impl FnOnce(&str) -> Option<Key>,
 ) -> io::Result<(String, Sender, Receiver)> {
-    set_up(&stream)?;
+    configure_socket(&stream)?;
     let mut head = [0; MAGIC.len() + 1];
     stream.read_exact(&mut head).await?;
     let (magic, len) = (&head[..MAGIC.len()], head[MAGIC.len()]);
     if magic != MAGIC {
-        return Err(bad("the remote side does not speak this version of the gateway protocol"));
+        return Err(invalid_data(
+            "the remote side does not speak this version of the gateway protocol",
+        ));
     }
     let mut names = vec![0; len.into()];
     stream.read_exact(&mut names).await?;
-    let names = String::from_utf8(names).map_err(bad)?;
-    let (other, meant) =
-        names.split_once(' ').ok_or_else(|| bad("the handshake does not name two regions"))?;
-    if meant != own || other == own {
-        return Err(bad(format!(
-            "region {other:?} dialled region {meant:?}, but reached a gateway of {own:?}"
+    let names = String::from_utf8(names).map_err(invalid_data)?;
+    let (remote, target) = names
+        .split_once(' ')
+        .ok_or_else(|| invalid_data("the handshake does not name two regions"))?;
+    if target != local || remote == local {
+        return Err(invalid_data(format!(
+            "region {remote:?} dialled region {target:?}, but reached a gateway of {local:?}"
         )));
     }
-    let key =
-        key_of(other).ok_or_else(|| bad(format!("no link to region {other:?} is configured")))?;
+    let key = key_of(remote)
+        .ok_or_else(|| invalid_data(format!("no link to region {remote:?} is configured")))?;
     let prologue = prologue(cluster, &names);
-    let mut noise = builder(&key.of_link(), &prologue)?.build_responder().map_err(bad)?;
+    let mut noise = builder(&key.of_link(), &prologue)?.build_responder().map_err(invalid_data)?;
     read_handshake(&mut stream, &mut noise).await?;
     write_handshake(&mut stream, &mut noise).await?;
-    let (sender, receiver) = halves(stream, noise)?;
-    Ok((other.to_owned(), sender, receiver))
+    let (sender, receiver) = into_split(stream, noise)?;
+    Ok((remote.to_owned(), sender, receiver))
 }
 
 fn prologue(cluster: &str, names: &str) -> Vec<u8> {
@@ -128,47 +131,59 @@ fn prologue(cluster: &str, names: &str) -> Vec<u8> {
 
 fn builder<'a>(secret: &'a [u8; 32], prologue: &'a [u8]) -> io::Result<Builder<'a>> {
     let pattern = PATTERN.parse().expect("invariant: Noise pattern is valid");
-    Builder::new(pattern).psk(0, secret).and_then(|builder| builder.prologue(prologue)).map_err(bad)
+    Builder::new(pattern)
+        .psk(0, secret)
+        .and_then(|builder| builder.prologue(prologue))
+        .map_err(invalid_data)
 }
 
 async fn write_handshake(stream: &mut TcpStream, noise: &mut HandshakeState) -> io::Result<()> {
     let mut message = [0; 256];
-    let len = noise.write_message(&[], &mut message[2..]).map_err(bad)?;
-    message[..2].copy_from_slice(&u16::try_from(len).map_err(bad)?.to_be_bytes());
+    let len = noise.write_message(&[], &mut message[2..]).map_err(invalid_data)?;
+    message[..2].copy_from_slice(&u16::try_from(len).map_err(invalid_data)?.to_be_bytes());
     stream.write_all(&message[..len + 2]).await
 }
 
 async fn read_handshake(stream: &mut TcpStream, noise: &mut HandshakeState) -> io::Result<()> {
     let mut message = [0; 256];
     let len = usize::from(stream.read_u16().await?);
-    let message = message.get_mut(..len).ok_or_else(|| bad("the handshake message is too long"))?;
+    let message =
+        message.get_mut(..len).ok_or_else(|| invalid_data("the handshake message is too long"))?;
     stream.read_exact(message).await?;
     noise
         .read_message(message, &mut [0; 256])
         .map(drop)
-        .map_err(|_| bad("handshake failed: the link key or cluster name differs"))
+        .map_err(|_| invalid_data("handshake failed: the link key or cluster name differs"))
 }
 
-fn halves(stream: TcpStream, noise: HandshakeState) -> io::Result<(Sender, Receiver)> {
-    let noise = Arc::new(noise.into_stateless_transport_mode().map_err(bad)?);
-    let ((from, to), heard) = (stream.into_split(), Instant::now());
-    let messages = LengthDelimitedCodec::builder().length_field_type::<u16>().new_codec();
-    let sealed = (messages, BytesMut::new());
-    let plain = (codec(), BytesMut::new());
-    let receiver = Receiver { noise: Arc::clone(&noise), messages: 0, from, heard, sealed, plain };
-    Ok((Sender { noise, messages: 0, to }, receiver))
+fn into_split(stream: TcpStream, noise: HandshakeState) -> io::Result<(Sender, Receiver)> {
+    let noise = Arc::new(noise.into_stateless_transport_mode().map_err(invalid_data)?);
+    let ((reader, writer), last_read_at) = (stream.into_split(), Instant::now());
+    let message_codec = LengthDelimitedCodec::builder().length_field_type::<u16>().new_codec();
+    let ciphertext = (message_codec, BytesMut::new());
+    let plaintext = (codec(), BytesMut::new());
+    let receiver = Receiver {
+        noise: Arc::clone(&noise),
+        nonce: 0,
+        reader,
+        last_read_at,
+        ciphertext,
+        plaintext,
+    };
+    Ok((Sender { noise, nonce: 0, writer }, receiver))
 }
 
 impl Sender {
     /// Encrypts and writes `frames`.
     pub(super) async fn send(&mut self, frames: &Frames) -> io::Result<()> {
-        let mut sealed = vec![0; 2 + MESSAGE_BYTES + SEAL_BYTES];
-        for plain in frames.0.chunks(MESSAGE_BYTES) {
-            let len = self.noise.write_message(self.messages, plain, &mut sealed[2..]);
-            let len = len.map_err(bad)?;
-            self.messages += 1;
-            sealed[..2].copy_from_slice(&u16::try_from(len).map_err(bad)?.to_be_bytes());
-            self.to.write_all(&sealed[..len + 2]).await?;
+        let mut ciphertext = vec![0; 2 + MESSAGE_BYTES + TAG_BYTES];
+        for plaintext in frames.0.chunks(MESSAGE_BYTES) {
+            let len = self.noise.write_message(self.nonce, plaintext, &mut ciphertext[2..]);
+            let len = len.map_err(invalid_data)?;
+            self.nonce += 1;
+            ciphertext[..2]
+                .copy_from_slice(&u16::try_from(len).map_err(invalid_data)?.to_be_bytes());
+            self.writer.write_all(&ciphertext[..len + 2]).await?;
         }
         Ok(())
     }
@@ -178,23 +193,27 @@ impl Receiver {
     /// Receives the next encoded frame. This method is cancel safe.
     pub(super) async fn next(&mut self) -> io::Result<BytesMut> {
         loop {
-            let (frames, plain) = &mut self.plain;
-            if let Some(frame) = frames.decode(plain)? {
+            let (frame_codec, plaintext) = &mut self.plaintext;
+            if let Some(frame) = frame_codec.decode(plaintext)? {
                 return Ok(frame);
             }
-            let (messages, sealed) = &mut self.sealed;
-            if let Some(message) = messages.decode(sealed)? {
-                let begin = plain.len();
-                plain.resize(begin + message.len(), 0);
-                let len = self.noise.read_message(self.messages, &message, &mut plain[begin..]);
-                plain.truncate(begin + len.map_err(|_| bad("a message failed authentication"))?);
-                self.messages += 1;
+            let (message_codec, ciphertext) = &mut self.ciphertext;
+            if let Some(message) = message_codec.decode(ciphertext)? {
+                let start = plaintext.len();
+                plaintext.resize(start + message.len(), 0);
+                let len = self.noise.read_message(self.nonce, &message, &mut plaintext[start..]);
+                plaintext.truncate(
+                    start + len.map_err(|_| invalid_data("a message failed authentication"))?,
+                );
+                self.nonce += 1;
                 continue;
             }
             // The read is polled before the deadline, so buffered data is returned even if the
             // caller was away for longer than the timeout.
-            let read = timeout_at(self.heard + SILENCE, self.from.read_buf(sealed)).await??;
-            self.heard = Instant::now();
+            let read =
+                timeout_at(self.last_read_at + IDLE_TIMEOUT, self.reader.read_buf(ciphertext))
+                    .await??;
+            self.last_read_at = Instant::now();
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -215,42 +234,42 @@ mod tests {
     ) -> (io::Result<(Sender, Receiver)>, io::Result<(String, Sender, Receiver)>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let [ours, theirs] = keys.map(|byte| Key::from_bytes([byte; 32]));
+        let [dial_key, accept_key] = keys.map(|byte| Key::from_bytes([byte; 32]));
         let dialled = async {
             let stream = TcpStream::connect(addr).await.unwrap();
-            dial(stream, "shop", names, &ours).await
+            dial(stream, "shop", names, &dial_key).await
         };
         let accepted = async {
             let stream = listener.accept().await.unwrap().0;
-            accept(stream, "shop", "us", |region| (region == "eu").then_some(theirs)).await
+            accept(stream, "shop", "us", |region| (region == "eu").then_some(accept_key)).await
         };
         tokio::join!(dialled, accepted)
     }
 
     #[tokio::test]
-    async fn frames_of_any_length_arrive_as_they_were_sent() {
+    async fn frames_of_any_length_round_trip() {
         let (dialled, accepted) = connect(("eu", "us"), [7, 7]).await;
-        let ((mut to, _), (region, _, mut from)) = (dialled.unwrap(), accepted.unwrap());
+        let ((mut writer, _), (region, _, mut reader)) = (dialled.unwrap(), accepted.unwrap());
         assert_eq!(region, "eu");
         let long = "x".repeat(200_000);
         let sends = async {
             for text in ["", "short", &long, "last"] {
                 let mut frames = Frames::default();
-                frames.put(&Frame::Position(text)).unwrap();
-                to.send(&frames).await.unwrap();
+                frames.push(&Frame::Checkpoint(text)).unwrap();
+                writer.send(&frames).await.unwrap();
             }
         };
         let receives = async {
             for text in ["", "short", &long, "last"] {
-                let frame = from.next().await.unwrap();
-                assert_eq!(postcard::from_bytes(&frame), Ok(Frame::Position(text)));
+                let frame = reader.next().await.unwrap();
+                assert_eq!(postcard::from_bytes(&frame), Ok(Frame::Checkpoint(text)));
             }
         };
         tokio::join!(sends, receives);
     }
 
     #[tokio::test]
-    async fn who_has_another_key_or_name_is_refused() {
+    async fn handshake_fails_with_wrong_key_or_region() {
         for (names, keys) in
             [(("eu", "us"), [7, 8]), (("ap", "us"), [7, 7]), (("eu", "ap"), [7, 7])]
         {

@@ -16,36 +16,36 @@ use weft_cache::{BootTime, Horizon};
 use weft_proto::id::{InvalidName, Label, PeerId, PeerName};
 use weft_proto::limits::LABEL_BYTES_MAX;
 
-use super::freshness::{Claims, Freshness};
-use super::progress::Inquiry;
-use super::shared_state::{Known, LiveGateway, NAMESPACE};
+use super::freshness::{Freshness, PendingWatermarks};
+use super::progress::StatusQuery;
+use super::shared_state::{LiveGateway, NAMESPACE, SharedState};
 use crate::cache::CacheBuilder;
 use crate::mesh::Mesh;
 use crate::replicated::ReplicatedError;
-use crate::rpc::ask;
+use crate::rpc::call;
 use crate::types::{Behind, ConsistencyToken};
 use crate::view::MemberState;
 
 /// The interval at which gateways are polled.
-pub(super) const ASK_EVERY: Duration = Duration::from_millis(250);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long one gateway may hold a request before the next is tried, in case it has stopped
 /// importing.
-const TRY_MAX: Duration = Duration::from_secs(10);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of members that are queried concurrently in the search for a gateway.
-const SEARCHED_AT_ONCE: usize = 8;
+const SEARCH_CONCURRENCY: usize = 8;
 
 /// A request from a peer to a gateway of its own region.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Asks<'a> {
+pub(super) enum GatewayRequest<'a> {
     /// Requests the replication lag of a region. The response is a [`Freshness`], if the lag is
     /// known.
     Age(&'a str),
     /// Waits until the records covered by a remote region's token have been imported. The response
     /// is a token of this region.
-    Arrival { token: &'a str, patience: Duration },
+    Arrival { token: &'a str, time_limit: Duration },
     /// Forwards a status query behind the records covered by a local token. The response is a
     /// [`Progress`](super::Progress).
-    Progress { token: &'a str, inquiry: Inquiry },
+    Progress { token: &'a str, query: StatusQuery },
     /// Requests a [full resynchronisation](Regions::resync) with a region.
     Resync(&'a str),
     /// Requests [`Regions::names`]. Gateways of `b31bfee` respond like any other peer, with `None`.
@@ -53,10 +53,14 @@ pub(super) enum Asks<'a> {
 }
 
 /// Fuzz target: arbitrary bytes either fail to decode or yield a request that round-trips.
-pub(crate) fn any_asks(bytes: &[u8]) {
-    if let Ok(asks) = postcard::from_bytes::<Asks<'_>>(bytes) {
-        let again = postcard::to_allocvec(&asks).expect("decoded request should encode");
-        assert_eq!(postcard::from_bytes::<Asks<'_>>(&again), Ok(asks), "request should round-trip");
+pub(crate) fn fuzz_gateway_request(bytes: &[u8]) {
+    if let Ok(request) = postcard::from_bytes::<GatewayRequest<'_>>(bytes) {
+        let encoded = postcard::to_allocvec(&request).expect("decoded request should encode");
+        assert_eq!(
+            postcard::from_bytes::<GatewayRequest<'_>>(&encoded),
+            Ok(request),
+            "request should round-trip"
+        );
     }
 }
 
@@ -82,7 +86,7 @@ pub(crate) fn any_asks(bytes: &[u8]) {
 #[derive(Clone)]
 pub struct Regions {
     pub(super) mesh: Mesh,
-    known: Known,
+    shared: SharedState,
     runtime: Handle,
 }
 
@@ -126,7 +130,7 @@ impl Mesh {
     /// Returns [`ReplicatedError`] if this peer cannot open the replicated namespace in which
     /// gateways share their state.
     pub async fn regions(&self) -> Result<Regions, ReplicatedError> {
-        Ok(Regions::new(self, Known::open(self).await?))
+        Ok(Regions::new(self, SharedState::open(self).await?))
     }
 
     /// Asks one gateway of this region for the [names of the other regions](Regions::names).
@@ -135,28 +139,28 @@ impl Mesh {
     /// shared state, so it suits an occasional check on many peers. Returns `None` if no gateway
     /// responds.
     pub async fn region_names(&self) -> Option<BTreeSet<String>> {
-        let live = self.members().into_iter().filter(|one| one.state == MemberState::Alive);
+        let live = self.members().into_iter().filter(|member| member.state == MemberState::Alive);
         let peers: Vec<_> =
-            live.filter_map(|one| Some(PeerName::new(&one.name).ok()?.id())).collect();
-        let answers = stream::iter(peers).map(|peer| ask_peer(self, peer, &Asks::Names));
-        answers.buffer_unordered(SEARCHED_AT_ONCE).filter_map(std::future::ready).next().await
+            live.filter_map(|member| Some(PeerName::new(&member.name).ok()?.id())).collect();
+        let responses =
+            stream::iter(peers).map(|peer| call_peer(self, peer, &GatewayRequest::Names));
+        responses.buffer_unordered(SEARCH_CONCURRENCY).filter_map(std::future::ready).next().await
     }
 }
 
 /// Sends a request to a peer. Returns `None` if it is not a gateway or has no result.
-async fn ask_peer<A: for<'a> Deserialize<'a>>(
+async fn call_peer<A: for<'a> Deserialize<'a>>(
     mesh: &Mesh,
     to: PeerId,
-    asks: &Asks<'_>,
+    request: &GatewayRequest<'_>,
 ) -> Option<A> {
-    let question = postcard::to_allocvec(asks).ok()?;
-    postcard::from_bytes(&ask(mesh.parts().0.token_requests(), to, NAMESPACE, question).await?)
-        .ok()?
+    let bytes = postcard::to_allocvec(request).ok()?;
+    postcard::from_bytes(&call(mesh.parts().0.mailbox(), to, NAMESPACE, bytes).await?).ok()?
 }
 
 impl Regions {
-    pub(super) fn new(mesh: &Mesh, known: Known) -> Self {
-        Self { mesh: mesh.clone(), known, runtime: Handle::current() }
+    pub(super) fn new(mesh: &Mesh, shared: SharedState) -> Self {
+        Self { mesh: mesh.clone(), shared, runtime: Handle::current() }
     }
 
     /// Returns a freshness watermark that follows whichever of `regions` is furthest behind.
@@ -180,8 +184,8 @@ impl Regions {
             regions.into_iter().map(Into::into).map(label).collect::<Result<_, _>>()?;
         let horizon = Arc::new(Horizon::unproven());
         let names = regions.iter().map(ToString::to_string).collect();
-        let follows = self.clone().follow(regions, Arc::downgrade(&horizon));
-        self.runtime.spawn(follows);
+        let task = self.clone().poll_horizon(regions, Arc::downgrade(&horizon));
+        self.runtime.spawn(task);
         Ok(RegionHorizon { horizon, names, mesh: self.mesh.clone() })
     }
 
@@ -197,50 +201,53 @@ impl Regions {
     pub async fn arrived_here(
         &self,
         token: &ConsistencyToken,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<ConsistencyToken, Behind> {
         let (registry, _) = self.mesh.parts();
         let Some(region) = token.region() else { return Ok(token.clone()) };
-        if registry.token_requests().region() == Some(region) {
+        if registry.mailbox().region() == Some(region) {
             return Ok(token.clone());
         }
         let text = token.to_string();
-        let asks = Asks::Arrival { token: &text, patience: patience.min(TRY_MAX) };
-        self.insist::<String>(region, &asks, patience).await?.parse().map_err(|_| Behind)
+        let request =
+            GatewayRequest::Arrival { token: &text, time_limit: timeout.min(ATTEMPT_TIMEOUT) };
+        self.call_with_retry::<String>(region, &request, timeout).await?.parse().map_err(|_| Behind)
     }
 
     /// Returns the names of the regions that are linked to this one, or were reachable from it
     /// within the last 24 hours.
     #[must_use]
     pub fn names(&self) -> BTreeSet<String> {
-        let gateways = self.known.gateways(&self.mesh, "").into_iter();
-        let linked = gateways.flat_map(|one| one.links.connected.into_iter().chain(one.links.cut));
-        linked.chain(self.known.routes(&self.mesh).into_keys()).collect()
+        let gateways = self.shared.gateways(&self.mesh, "").into_iter();
+        let linked = gateways.flat_map(|gateway| {
+            gateway.links.connected.into_iter().chain(gateway.links.disconnected)
+        });
+        linked.chain(self.shared.routes(&self.mesh).into_keys()).collect()
     }
 
     /// Returns the namespaces that at least one live gateway of this region forwards.
     #[must_use]
     pub fn carried(&self) -> BTreeSet<String> {
-        let gateways = self.known.gateways(&self.mesh, "").into_iter();
+        let gateways = self.shared.gateways(&self.mesh, "").into_iter();
         gateways.flat_map(|gateway| gateway.links.carried).collect()
     }
 
     /// Queries the gateways and returns the state of each [remote region](Self::names).
     pub async fn list(&self) -> Vec<KnownRegion> {
         let (gateways, routes) =
-            (self.known.gateways(&self.mesh, ""), self.known.routes(&self.mesh));
-        let known = self.names().into_iter().map(async |region| {
-            let is_connected = |one: &&LiveGateway| one.links.connected.contains(&region);
+            (self.shared.gateways(&self.mesh, ""), self.shared.routes(&self.mesh));
+        let states = self.names().into_iter().map(async |region| {
+            let is_connected = |gateway: &&LiveGateway| gateway.links.connected.contains(&region);
             let via = routes.get(&region).filter(|path| path.len() > 1);
             KnownRegion {
                 gateways: gateways.iter().filter(is_connected).count(),
-                age: self.freshness(&region).await.map(|known| known.age()),
+                age: self.freshness(&region).await.map(|freshness| freshness.age()),
                 via: via.map(|path| path[0].clone()),
-                is_paused: self.known.is_paused(&region),
+                is_paused: self.shared.is_paused(&region),
                 region,
             }
         });
-        join_all(known).await
+        join_all(states).await
     }
 
     /// Pauses importing from `region` if `paused` is true, and resumes it otherwise.
@@ -251,8 +258,8 @@ impl Regions {
     ///
     /// # Errors
     /// Returns [`ReplicatedError`] if the setting cannot be written to the gateways' shared state.
-    pub async fn pause(&self, region: &str, pauses: bool) -> Result<(), ReplicatedError> {
-        self.known.pause(region, pauses).await
+    pub async fn pause(&self, region: &str, paused: bool) -> Result<(), ReplicatedError> {
+        self.shared.set_paused(region, paused).await
     }
 
     /// Forces a full resynchronisation with `region`.
@@ -263,51 +270,57 @@ impl Regions {
     ///
     /// # Errors
     /// Returns [`Behind`] if no gateway imports from `region` within `timeout`.
-    pub async fn resync(&self, region: &str, patience: Duration) -> Result<(), Behind> {
-        self.insist::<bool>(region, &Asks::Resync(region), patience).await.map(drop)
+    pub async fn resync(&self, region: &str, timeout: Duration) -> Result<(), Behind> {
+        self.call_with_retry::<bool>(region, &GatewayRequest::Resync(region), timeout)
+            .await
+            .map(drop)
     }
 
     /// Returns the name of this peer's region.
-    pub(super) fn own(&self) -> &str {
-        self.mesh.parts().0.token_requests().region().unwrap_or_default()
+    pub(super) fn local_region(&self) -> &str {
+        self.mesh.parts().0.mailbox().region().unwrap_or_default()
     }
 
     pub(super) fn gateways(&self) -> impl Iterator<Item = PeerId> + use<> {
-        self.known.gateways(&self.mesh, "").into_iter().map(|gateway| gateway.peer)
+        self.shared.gateways(&self.mesh, "").into_iter().map(|gateway| gateway.peer)
     }
 
     /// Repeats a request until a gateway responds, because a failover may be in progress.
-    async fn insist<A: for<'a> Deserialize<'a>>(
+    async fn call_with_retry<A: for<'a> Deserialize<'a>>(
         &self,
         region: &str,
-        asks: &Asks<'_>,
-        patience: Duration,
+        request: &GatewayRequest<'_>,
+        time_limit: Duration,
     ) -> Result<A, Behind> {
-        let answered = async {
+        let attempts = async {
             loop {
-                if let Some(answer) = self.ask(region, asks).await {
-                    return answer;
+                if let Some(response) = self.call_any_gateway(region, request).await {
+                    return response;
                 }
-                sleep(ASK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(patience, answered).await.map_err(|_| Behind)
+        timeout(time_limit, attempts).await.map_err(|_| Behind)
     }
 
     /// Sends a request to one gateway.
-    pub(super) async fn ask_one<A: for<'a> Deserialize<'a>>(
+    pub(super) async fn call_gateway<A: for<'a> Deserialize<'a>>(
         &self,
         to: PeerId,
-        asks: &Asks<'_>,
+        request: &GatewayRequest<'_>,
     ) -> Option<A> {
-        ask_peer(&self.mesh, to, asks).await
+        call_peer(&self.mesh, to, request).await
     }
 
     /// Tries the gateways in election order for `region`, and returns the first response.
-    async fn ask<A: for<'a> Deserialize<'a>>(&self, region: &str, asks: &Asks<'_>) -> Option<A> {
-        for gateway in self.known.gateways(&self.mesh, region) {
-            if let Some(answer) = self.ask_one(gateway.peer, asks).await {
-                return Some(answer);
+    async fn call_any_gateway<A: for<'a> Deserialize<'a>>(
+        &self,
+        region: &str,
+        request: &GatewayRequest<'_>,
+    ) -> Option<A> {
+        for gateway in self.shared.gateways(&self.mesh, region) {
+            if let Some(response) = self.call_gateway(gateway.peer, request).await {
+                return Some(response);
             }
         }
         None
@@ -315,38 +328,39 @@ impl Regions {
 
     /// Queries all gateways, and returns the lowest lag reported for `region`.
     pub(super) async fn freshness(&self, region: &str) -> Option<Freshness> {
-        let asks = Asks::Age(region);
-        let gateways = self.known.gateways(&self.mesh, region).into_iter();
-        let answers = gateways.map(|gateway| self.ask_one::<Freshness>(gateway.peer, &asks));
-        join_all(answers).await.into_iter().flatten().min_by_key(Freshness::age)
+        let request = GatewayRequest::Age(region);
+        let gateways = self.shared.gateways(&self.mesh, region).into_iter();
+        let responses =
+            gateways.map(|gateway| self.call_gateway::<Freshness>(gateway.peer, &request));
+        join_all(responses).await.into_iter().flatten().min_by_key(Freshness::age)
     }
 
     /// Returns the lag of `region` as of the start of this call, once this peer has applied the
     /// records that it depends on.
     async fn age_of(&self, region: &str) -> Option<Duration> {
-        let known = self.freshness(region).await?;
-        known.reach(self.mesh.parts().0).await.map(|_| known.age())
+        let freshness = self.freshness(region).await?;
+        freshness.wait_for_records(self.mesh.parts().0).await.map(|_| freshness.age())
     }
 
     /// Advances `horizon` until it is dropped or the mesh stops.
-    async fn follow(self, regions: Vec<Label>, horizon: Weak<Horizon>) {
+    async fn poll_horizon(self, regions: Vec<Label>, horizon: Weak<Horizon>) {
         let (registry, _) = self.mesh.parts();
-        let mut claims = Claims::default();
+        let mut pending = PendingWatermarks::default();
         while self.mesh.is_running()
             && let Some(horizon) = horizon.upgrade()
         {
-            let asked = registry.time().now();
+            let requested_at = registry.time().now();
             let ages = join_all(regions.iter().map(|region| self.age_of(region.as_str()))).await;
             // Use the greatest lag, and only if the lag of every region is known.
-            let furthest = |most: Duration, age: Option<Duration>| Some(age?.max(most));
+            let furthest = |max: Duration, age: Option<Duration>| Some(age?.max(max));
             if let Some(age) = ages.into_iter().try_fold(Duration::ZERO, furthest) {
-                claims.hear((asked, registry.time().now()), age);
+                pending.push((requested_at, registry.time().now()), age);
             }
-            if let Some(moment) = claims.proven(registry.horizon().proven()) {
-                horizon.advance(moment);
+            if let Some(watermark) = pending.take_ready(registry.horizon().proven()) {
+                horizon.advance(watermark);
             }
             drop(horizon);
-            sleep(ASK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

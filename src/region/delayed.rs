@@ -16,45 +16,49 @@ use tokio::time::{Instant, sleep_until};
 const FRAMES_MAX: usize = 65_536;
 const BYTES_MAX: usize = 64 << 20;
 /// The bytes charged for each frame in addition to its length.
-const FRAME_COST: usize = 64;
+const FRAME_OVERHEAD_BYTES: usize = 64;
 
 /// A frame's deadline, its bytes, and its share of the queue's capacity.
-type Waiting = (Instant, Vec<u8>, Option<OwnedSemaphorePermit>);
+type Entry = (Instant, Vec<u8>, Option<OwnedSemaphorePermit>);
 
 /// The sending half of a link's delay queue.
 #[derive(Debug)]
-pub(super) struct Later {
+pub(super) struct DelaySender {
     lag: Duration,
-    waiting: Sender<Waiting>,
-    room: Arc<Semaphore>,
+    queue: Sender<Entry>,
+    capacity: Arc<Semaphore>,
 }
 
 /// The receiving half of a link's delay queue.
 #[derive(Debug)]
-pub(super) struct Due(Receiver<Waiting>);
+pub(super) struct DelayReceiver(Receiver<Entry>);
 
 /// Creates a FIFO queue that releases each frame `lag` after it was added.
-pub(super) fn later(lag: Duration) -> (Later, Due) {
-    let (waiting, due) = channel(FRAMES_MAX);
-    (Later { lag, waiting, room: Arc::new(Semaphore::new(BYTES_MAX)) }, Due(due))
+pub(super) fn delay_queue(lag: Duration) -> (DelaySender, DelayReceiver) {
+    let (queue, receiver) = channel(FRAMES_MAX);
+    (
+        DelaySender { lag, queue, capacity: Arc::new(Semaphore::new(BYTES_MAX)) },
+        DelayReceiver(receiver),
+    )
 }
 
-impl Later {
+impl DelaySender {
     /// Adds a frame, waiting for capacity if the queue is full.
     pub(super) async fn add(&self, frame: &[u8]) {
-        let bytes = u32::try_from((frame.len() + FRAME_COST).min(BYTES_MAX)).unwrap_or(u32::MAX);
-        let room = Arc::clone(&self.room).acquire_many_owned(bytes).await.ok();
+        let bytes =
+            u32::try_from((frame.len() + FRAME_OVERHEAD_BYTES).min(BYTES_MAX)).unwrap_or(u32::MAX);
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(bytes).await.ok();
         // Errors can be ignored: the receiving task normally outlives this sender.
-        let _ = self.waiting.send((Instant::now() + self.lag, frame.to_vec(), room)).await;
+        let _ = self.queue.send((Instant::now() + self.lag, frame.to_vec(), permit)).await;
     }
 }
 
-impl Due {
+impl DelayReceiver {
     /// Waits until the next frame is due, and returns it with whether the link has closed. Returns
     /// `None` once the queue is closed and empty.
     pub(super) async fn next(&mut self) -> Option<(Vec<u8>, bool)> {
-        let (due, frame, _room) = self.0.recv().await?;
-        sleep_until(due).await;
+        let (deadline, frame, _permit) = self.0.recv().await?;
+        sleep_until(deadline).await;
         Some((frame, self.0.is_closed()))
     }
 }
@@ -66,16 +70,22 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn frames_come_back_in_their_order_after_their_time_and_fill_it_up() {
+    async fn queue_is_bounded_and_releases_frames_in_order_after_lag() {
         let lag = Duration::from_secs(2);
-        let (began, (later, mut due)) = (Instant::now(), later(lag));
-        later.add(b"first").await;
-        later.add(&vec![0; BYTES_MAX - 3 * FRAME_COST]).await;
-        assert!(later.add(&[0; 2 * FRAME_COST]).now_or_never().is_none(), "queue should be full");
-        assert_eq!(due.next().await, Some((b"first".to_vec(), false)));
-        drop(later);
-        let last = due.next().await.map(|(frame, is_over)| (frame.len(), is_over));
-        assert_eq!((last, began.elapsed()), (Some((BYTES_MAX - 3 * FRAME_COST, true)), lag));
-        assert_eq!(due.next().await, None);
+        let (start, (sender, mut receiver)) = (Instant::now(), delay_queue(lag));
+        sender.add(b"first").await;
+        sender.add(&vec![0; BYTES_MAX - 3 * FRAME_OVERHEAD_BYTES]).await;
+        assert!(
+            sender.add(&[0; 2 * FRAME_OVERHEAD_BYTES]).now_or_never().is_none(),
+            "queue should be full"
+        );
+        assert_eq!(receiver.next().await, Some((b"first".to_vec(), false)));
+        drop(sender);
+        let last = receiver.next().await.map(|(frame, is_closed)| (frame.len(), is_closed));
+        assert_eq!(
+            (last, start.elapsed()),
+            (Some((BYTES_MAX - 3 * FRAME_OVERHEAD_BYTES, true)), lag)
+        );
+        assert_eq!(receiver.next().await, None);
     }
 }

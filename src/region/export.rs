@@ -14,13 +14,13 @@ use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::split_message;
 
 use super::frame::{Frame, Frames, Records};
-use super::values::{Told, Values};
-use super::{Carried, only_drops};
-use crate::replicated::{Spaces, with_remaining_ttl};
-use crate::watch::{AppliedBatch, AppliedRun, Part, RecordKind, Watch};
+use super::values::{Exported, ValueExporter};
+use super::{CarriedNamespaces, is_invalidation};
+use crate::replicated::{ReplicaTable, with_remaining_ttl};
+use crate::watch::{AppliedBatch, AppliedRun, Chunk, RecordKind, Watch};
 
 /// Encoding stops once this many bytes are ready to send, or the source is drained.
-const BYTES_AT_ONCE: usize = 64 * 1024;
+const SEND_BYTES_TARGET: usize = 64 * 1024;
 /// The number of records, and bytes of text, at which a frame is full.
 const RUN_RECORDS_MAX: usize = 4_096;
 const RUN_BYTES_MAX: usize = 256 * 1024;
@@ -28,33 +28,33 @@ const RUN_BYTES_MAX: usize = 256 * 1024;
 ///
 /// At full speed, the importing region's own writes would queue behind the backlog. The quota
 /// doubles periodically, so that it eventually exceeds any writer's rate.
-const PORTION_RECORDS: u64 = 256;
-pub(super) const PORTION_EVERY: Duration = Duration::from_millis(1);
-const PORTION_DOUBLES: Duration = Duration::from_secs(2);
+const CATCH_UP_RECORDS: u64 = 256;
+pub(super) const CATCH_UP_INTERVAL: Duration = Duration::from_millis(1);
+const CATCH_UP_DOUBLING_PERIOD: Duration = Duration::from_secs(2);
 /// The minimum time between checkpoints.
-const POSITION_PAUSE: Duration = Duration::from_millis(250);
+const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// A checkpoint waits until this many times its own size has been sent, to bound its overhead.
-const POSITION_PART: usize = 20;
+const CHECKPOINT_TRAFFIC_RATIO: usize = 20;
 /// A checkpoint is sent after this long even if there was too little traffic.
-const POSITION_LATE: Duration = Duration::from_secs(2);
+const CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 /// Extends that delay for each byte of the checkpoint, because it is replicated to all peers of the
 /// importing region.
-const POSITION_BYTE: Duration = Duration::from_micros(100);
+const CHECKPOINT_DELAY_PER_BYTE: Duration = Duration::from_micros(100);
 /// The time between checkpoints on an idle link. A gateway that started after a cursor was issued
 /// cannot know which writers came and went in between, so cursors must stay recent.
-const POSITION_IDLE: Duration = Duration::from_secs(10);
+const CHECKPOINT_IDLE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Accumulates records for one [`Frame::Records`].
 #[derive(Default)]
-struct Gathered {
+struct FrameBuilder {
     /// The first record's run, whose kind and annotations apply to the whole frame.
-    like: Option<AppliedRun>,
+    template: Option<AppliedRun>,
     hashes: Vec<u8>,
     texts: Vec<Option<Vec<u8>>>,
     bytes: usize,
 }
 
-impl Gathered {
+impl FrameBuilder {
     fn is_full(&self) -> bool {
         let records = self.texts.len() + self.hashes.len() / size_of::<u64>();
         records >= RUN_RECORDS_MAX || self.bytes >= RUN_BYTES_MAX
@@ -63,23 +63,26 @@ impl Gathered {
     /// Returns `true` if a record of `run` can be added. Either all keys in a frame have a text, or
     /// none does.
     fn fits(&self, run: &AppliedRun, text: Option<&Vec<u8>>) -> bool {
-        let same = |like: &AppliedRun| {
-            like.kind == run.kind
-                && like.namespace == run.namespace
-                && like.reason == run.reason
-                && like.region == run.region
-                && like.priority == run.priority
-                && like.via == run.via
-                && like.regions == run.regions
-                && (like.soft, like.is_group, run.is_group) == (run.soft, false, false)
+        let has_same_metadata = |template: &AppliedRun| {
+            template.kind == run.kind
+                && template.namespace == run.namespace
+                && template.reason == run.reason
+                && template.region == run.region
+                && template.priority == run.priority
+                && template.via == run.via
+                && template.regions == run.regions
+                && (template.soft, template.is_group, run.is_group) == (run.soft, false, false)
         };
-        let is_alike = if text.is_some() { self.hashes.is_empty() } else { self.texts.is_empty() };
+        let has_same_encoding =
+            if text.is_some() { self.hashes.is_empty() } else { self.texts.is_empty() };
         let has_hash = matches!(run.kind, RecordKind::Key | RecordKind::Cascade);
-        !self.is_full() && (is_alike || !has_hash) && self.like.as_ref().is_none_or(same)
+        !self.is_full()
+            && (has_same_encoding || !has_hash)
+            && self.template.as_ref().is_none_or(has_same_metadata)
     }
 
     fn add(&mut self, run: &AppliedRun, hash: u64, text: Option<&Vec<u8>>) {
-        self.like.get_or_insert_with(|| run.clone());
+        self.template.get_or_insert_with(|| run.clone());
         let has_hash = matches!(run.kind, RecordKind::Key | RecordKind::Cascade);
         if has_hash && text.is_none() {
             self.hashes.extend_from_slice(&hash.to_le_bytes());
@@ -90,19 +93,20 @@ impl Gathered {
     }
 
     /// Appends the frame to `out`, unless it is empty, and resets the builder.
-    fn end(&mut self, out: &mut Frames) -> io::Result<()> {
-        let Self { like, hashes, texts, .. } = std::mem::take(self);
-        let Some(like) = &like else { return Ok(()) };
-        let AppliedRun { namespace, kind, soft, is_group, reason, region, via, regions, .. } = like;
+    fn finish(&mut self, out: &mut Frames) -> io::Result<()> {
+        let Self { template, hashes, texts, .. } = std::mem::take(self);
+        let Some(template) = &template else { return Ok(()) };
+        let AppliedRun { namespace, kind, soft, is_group, reason, region, via, regions, .. } =
+            template;
         let texts = texts.iter().map(Option::as_deref).collect();
         let (soft, is_group, reason) = (*soft, *is_group, reason.as_deref());
         let kind = *kind as u8;
-        out.put(&Frame::Records(Records {
+        out.push(&Frame::Records(Records {
             namespace,
             kind,
             soft,
             is_group,
-            goes_ahead: like.priority == Priority::High,
+            is_high_priority: template.priority == Priority::High,
             reason,
             region: region.as_deref(),
             via: via.as_ref().map_or_else(Vec::new, names),
@@ -115,9 +119,10 @@ impl Gathered {
 
 /// Returns the number of records per [`CATCH_UP_INTERVAL`] for an export that has run for
 /// `elapsed`.
-fn portion(now: Duration) -> u64 {
-    let doublings = u32::try_from(now.as_secs() / PORTION_DOUBLES.as_secs()).unwrap_or(u32::MAX);
-    PORTION_RECORDS.saturating_mul(2_u64.saturating_pow(doublings))
+fn catch_up_quota(elapsed: Duration) -> u64 {
+    let doublings =
+        u32::try_from(elapsed.as_secs() / CATCH_UP_DOUBLING_PERIOD.as_secs()).unwrap_or(u32::MAX);
+    CATCH_UP_RECORDS.saturating_mul(2_u64.saturating_pow(doublings))
 }
 
 fn names(labels: &Arc<[Label]>) -> Vec<&str> {
@@ -127,7 +132,7 @@ fn names(labels: &Arc<[Label]>) -> Vec<&str> {
 /// A source of records for an [`Exporter`].
 pub(crate) trait Source {
     /// Returns the next part of the log, if one is ready.
-    fn next(&mut self) -> Option<Part>;
+    fn next(&mut self) -> Option<Chunk>;
     /// Returns the cursor after the last returned part, as text.
     fn cursor(&self) -> String;
     /// See [`Watch::catch_up`].
@@ -137,8 +142,8 @@ pub(crate) trait Source {
 }
 
 impl Source for Watch {
-    fn next(&mut self) -> Option<Part> {
-        self.try_part()
+    fn next(&mut self) -> Option<Chunk> {
+        self.try_next_chunk()
     }
 
     fn cursor(&self) -> String {
@@ -158,26 +163,26 @@ impl Source for Watch {
 #[derive(Debug)]
 pub(crate) struct Exporter {
     /// Whether the export started without a cursor and has yet to send the initial flush.
-    clears_all: bool,
+    needs_flush: bool,
     /// Whether anything was sent, or arrived from a third region, since the last checkpoint.
-    crossed: bool,
-    told_at: Option<Duration>,
-    told_bytes: u32,
+    has_traffic: bool,
+    checkpoint_at: Option<Duration>,
+    checkpoint_bytes: u32,
     /// The number of bytes sent since the last checkpoint.
-    sent: usize,
+    bytes_sent: usize,
     /// Frames that wait for earlier records to be sent, each with the value that
     /// [`Source::caught_up`] must reach first.
-    promises: VecDeque<(usize, Frames)>,
-    to: Label,
+    barriers: VecDeque<(usize, Frames)>,
+    destination: Label,
     /// Other regions whose records the destination imports through this one.
-    others: BTreeSet<String>,
-    values: Values,
+    relayed: BTreeSet<String>,
+    values: ValueExporter,
     /// This gateway's replicas, which know when each value expires.
-    spaces: Arc<Spaces>,
+    replicas: Arc<ReplicaTable>,
     /// Namespaces for which a [`Frame::ValuesMissing`] is due.
-    lacks: BTreeSet<Arc<str>>,
+    missing_values: BTreeSet<Arc<str>>,
     /// The total number of records exported.
-    pub(crate) records: u64,
+    pub(crate) records_exported: u64,
     #[cfg(feature = "planted")]
     pub(crate) planted: super::Planted,
 }
@@ -186,260 +191,275 @@ impl Exporter {
     /// Creates an exporter for the records of this region and of the `relayed` regions. `is_new`
     /// means that the destination has no cursor.
     pub(crate) fn new(
-        spaces: Arc<Spaces>,
-        to: Label,
-        others: BTreeSet<String>,
+        replicas: Arc<ReplicaTable>,
+        destination: Label,
+        relayed: BTreeSet<String>,
         is_new: bool,
     ) -> Self {
         Self {
-            clears_all: is_new,
-            crossed: true,
-            told_at: None,
-            told_bytes: 0,
-            sent: 0,
-            promises: VecDeque::new(),
-            to,
-            others,
-            values: Values::default(),
-            spaces,
-            lacks: BTreeSet::new(),
-            records: 0,
+            needs_flush: is_new,
+            has_traffic: true,
+            checkpoint_at: None,
+            checkpoint_bytes: 0,
+            bytes_sent: 0,
+            barriers: VecDeque::new(),
+            destination,
+            relayed,
+            values: ValueExporter::default(),
+            replicas,
+            missing_values: BTreeSet::new(),
+            records_exported: 0,
             #[cfg(feature = "planted")]
             planted: super::Planted::NONE,
         }
     }
 
     /// Queues `frames` to be sent after all records that have been published so far.
-    pub(crate) fn promise(&mut self, source: &mut impl Source, frames: Frames) {
+    pub(crate) fn push_barrier(&mut self, source: &mut impl Source, frames: Frames) {
         #[cfg(feature = "planted")]
         if self.planted.fresh_early {
-            return self.promises.push_back((0, frames));
+            return self.barriers.push_back((0, frames));
         }
-        self.promises.push_back((source.catch_up(), frames));
+        self.barriers.push_back((source.catch_up(), frames));
     }
 
     /// Encodes pending records into `out`, followed by any barriers and checkpoint that are due.
     /// Returns `true` if more records may be ready.
     ///
     /// `now` is the time since the export started.
-    pub(crate) fn say(
+    pub(crate) fn encode(
         &mut self,
-        carried: &Carried,
+        carried: &CarriedNamespaces,
         now: Duration,
         source: &mut impl Source,
         out: &mut Frames,
     ) -> io::Result<bool> {
-        let mut run = Gathered::default();
+        let mut builder = FrameBuilder::default();
         #[cfg(feature = "planted")]
-        if self.planted.position_early && self.due() <= now {
+        if self.planted.position_early && self.checkpoint_due() <= now {
             // Injected bug: the checkpoint precedes the records that it covers.
-            return self.say_position_first(carried, now, source, out);
+            return self.encode_checkpoint_first(carried, now, source, out);
         }
-        let most = if source.caught_up() == 0 { portion(now) } else { u64::MAX };
-        let enough = self.records.saturating_add(most);
-        while out.0.len() < BYTES_AT_ONCE
-            && self.records < enough
+        let quota = if source.caught_up() == 0 { catch_up_quota(now) } else { u64::MAX };
+        let records_limit = self.records_exported.saturating_add(quota);
+        while out.0.len() < SEND_BYTES_TARGET
+            && self.records_exported < records_limit
             && let Some(part) = source.next()
         {
-            self.say_part(carried, &part, &mut run, out)?;
+            self.encode_part(carried, &part, &mut builder, out)?;
         }
-        run.end(out)?;
-        let lacks = std::mem::take(&mut self.lacks);
-        if !lacks.is_empty() {
-            out.put(&Frame::Lacks(lacks.iter().map(|name| &**name).collect()))?;
+        builder.finish(out)?;
+        let missing_values = std::mem::take(&mut self.missing_values);
+        if !missing_values.is_empty() {
+            out.push(&Frame::ValuesMissing(missing_values.iter().map(|name| &**name).collect()))?;
         }
-        if std::mem::take(&mut self.clears_all) {
-            out.put(&Frame::Clear(carried.all()))?;
+        if std::mem::take(&mut self.needs_flush) {
+            out.push(&Frame::Flush(carried.all_names()))?;
         }
-        let is_more = out.0.len() >= BYTES_AT_ONCE || self.records >= enough;
-        self.sent += out.0.len();
-        self.crossed |= !out.0.is_empty();
-        while self.promises.front().is_some_and(|(upto, _)| *upto <= source.caught_up()) {
-            let said = self.promises.pop_front();
-            said.iter().for_each(|(_, frames)| out.0.extend_from_slice(&frames.0));
+        let has_more = out.0.len() >= SEND_BYTES_TARGET || self.records_exported >= records_limit;
+        self.bytes_sent += out.0.len();
+        self.has_traffic |= !out.0.is_empty();
+        while self.barriers.front().is_some_and(|(position, _)| *position <= source.caught_up()) {
+            let barrier = self.barriers.pop_front();
+            barrier.iter().for_each(|(_, frames)| out.0.extend_from_slice(&frames.0));
         }
-        if self.due() <= now {
-            let text = carried.mark(&source.cursor());
-            let is_late = self.deadline() <= now;
-            if is_late || self.sent >= POSITION_PART * text.len() {
-                out.put(&Frame::Position(&text))?;
-                self.crossed = false;
-                (self.told_at, self.sent) = (Some(now), 0);
-                self.told_bytes = u32::try_from(text.len()).unwrap_or(u32::MAX);
+        if self.checkpoint_due() <= now {
+            let text = carried.tag_cursor(&source.cursor());
+            let is_overdue = self.checkpoint_deadline() <= now;
+            if is_overdue || self.bytes_sent >= CHECKPOINT_TRAFFIC_RATIO * text.len() {
+                out.push(&Frame::Checkpoint(&text))?;
+                self.has_traffic = false;
+                (self.checkpoint_at, self.bytes_sent) = (Some(now), 0);
+                self.checkpoint_bytes = u32::try_from(text.len()).unwrap_or(u32::MAX);
             }
         }
-        Ok(is_more)
+        Ok(has_more)
     }
 
     /// Returns the earliest time for the next checkpoint.
-    fn due(&self) -> Duration {
-        let pause = if self.crossed { POSITION_PAUSE } else { POSITION_IDLE };
-        self.told_at.map_or(Duration::ZERO, |told_at| told_at + pause)
+    fn checkpoint_due(&self) -> Duration {
+        let interval =
+            if self.has_traffic { CHECKPOINT_INTERVAL_MIN } else { CHECKPOINT_IDLE_INTERVAL };
+        self.checkpoint_at.map_or(Duration::ZERO, |checkpoint_at| checkpoint_at + interval)
     }
 
     /// Returns the latest time for the next checkpoint.
-    pub(super) fn deadline(&self) -> Duration {
-        let late = POSITION_LATE + POSITION_BYTE * self.told_bytes;
-        let pause = if self.crossed { late } else { POSITION_IDLE };
-        self.told_at.map_or(Duration::ZERO, |told_at| told_at + pause)
+    pub(super) fn checkpoint_deadline(&self) -> Duration {
+        let delay = CHECKPOINT_DELAY + CHECKPOINT_DELAY_PER_BYTE * self.checkpoint_bytes;
+        let interval = if self.has_traffic { delay } else { CHECKPOINT_IDLE_INTERVAL };
+        self.checkpoint_at.map_or(Duration::ZERO, |checkpoint_at| checkpoint_at + interval)
     }
 
-    fn say_part(
+    fn encode_part(
         &mut self,
-        carried: &Carried,
-        part: &Part,
-        run: &mut Gathered,
+        carried: &CarriedNamespaces,
+        part: &Chunk,
+        builder: &mut FrameBuilder,
         out: &mut Frames,
     ) -> io::Result<()> {
-        let cleared = match part {
-            Part::Batch(batch, from) => return self.gather(carried, (batch, *from), run, out),
-            Part::Missing => carried.all(),
-            Part::Flushed(flushed) => match &flushed.namespaces {
-                None => carried.all(),
+        let to_flush = match part {
+            Chunk::Batch(batch, start) => {
+                return self.encode_batch(carried, (batch, *start), builder, out);
+            }
+            Chunk::Missing => carried.all_names(),
+            Chunk::Flushed(flushed) => match &flushed.namespaces {
+                None => carried.all_names(),
                 Some(some) => {
                     let names = some.iter().map(|flushed| &*flushed.name);
-                    names.filter(|name| carried.has(name)).collect()
+                    names.filter(|name| carried.contains(name)).collect()
                 }
             },
         };
         #[cfg(feature = "planted")]
         if self.planted.missing_ignored
-            || self.planted.youth_untold && matches!(part, Part::Flushed(_))
+            || self.planted.youth_untold && matches!(part, Chunk::Flushed(_))
         {
             return Ok(());
         }
-        run.end(out)?;
-        self.values.begin_anew();
-        if cleared.is_empty() { Ok(()) } else { out.put(&Frame::Clear(cleared)) }
+        builder.finish(out)?;
+        self.values.reset();
+        if to_flush.is_empty() { Ok(()) } else { out.push(&Frame::Flush(to_flush)) }
     }
 
     #[cfg(feature = "planted")]
-    fn say_position_first(
+    fn encode_checkpoint_first(
         &mut self,
-        carried: &Carried,
+        carried: &CarriedNamespaces,
         now: Duration,
         source: &mut impl Source,
         out: &mut Frames,
     ) -> io::Result<bool> {
-        self.told_at = Some(now);
-        let (mut later, mut run) = (Frames::default(), Gathered::default());
+        self.checkpoint_at = Some(now);
+        let (mut deferred, mut builder) = (Frames::default(), FrameBuilder::default());
         while let Some(part) = source.next() {
-            self.say_part(carried, &part, &mut run, &mut later)?;
+            self.encode_part(carried, &part, &mut builder, &mut deferred)?;
         }
-        run.end(&mut later)?;
-        out.put(&Frame::Position(&carried.mark(&source.cursor())))?;
-        out.0.extend_from_slice(&later.0);
-        self.promises.drain(..).for_each(|(_, frames)| out.0.extend_from_slice(&frames.0));
+        builder.finish(&mut deferred)?;
+        out.push(&Frame::Checkpoint(&carried.tag_cursor(&source.cursor())))?;
+        out.0.extend_from_slice(&deferred.0);
+        self.barriers.drain(..).for_each(|(_, frames)| out.0.extend_from_slice(&frames.0));
         Ok(false)
     }
 
     /// Returns `true` if the records of `run` are exported to the destination. Records never return
     /// to a region that they have passed through.
-    fn crosses(&self, carried: &Carried, run: &AppliedRun) -> bool {
-        let has_been = |region: &Label| {
-            *region == carried.here
+    fn should_export(&self, carried: &CarriedNamespaces, run: &AppliedRun) -> bool {
+        let has_visited = |region: &Label| {
+            *region == carried.local_region
                 || run.region.as_deref() == Some(region.as_str())
                 || run.via.as_ref().is_some_and(|via| via.contains(region))
         };
         // Any neighbour may be on the route to a destination region, now or after a link fails.
-        let goes_on = run.regions.as_ref().is_none_or(|regions| !regions.iter().all(has_been));
+        let has_destinations_left =
+            run.regions.as_ref().is_none_or(|regions| !regions.iter().all(has_visited));
         #[cfg(feature = "planted")]
-        let goes_on = goes_on && (self.is_named(run) || !self.planted.transit_refused);
+        let has_destinations_left =
+            has_destinations_left && (self.is_destination(run) || !self.planted.transit_refused);
         let is_wanted = match &run.region {
-            None => !run.is_for_some,
-            Some(from) => self.others.contains(&**from),
+            None => !run.is_targeted,
+            Some(source) => self.relayed.contains(&**source),
         };
-        goes_on && is_wanted && !has_been(&self.to) && carried.has(&run.namespace)
+        has_destinations_left
+            && is_wanted
+            && !has_visited(&self.destination)
+            && carried.contains(&run.namespace)
     }
 
-    fn is_named(&self, run: &AppliedRun) -> bool {
-        run.regions.as_ref().is_none_or(|regions| regions.contains(&self.to))
+    fn is_destination(&self, run: &AppliedRun) -> bool {
+        run.regions.as_ref().is_none_or(|regions| regions.contains(&self.destination))
     }
 
     /// Encodes the high-priority invalidations of `batch` ahead of the backlog.
     ///
     /// Cursors ignore this copy, so the records are sent again in stream order.
-    pub(crate) fn say_ahead(
+    pub(crate) fn encode_high_priority(
         &self,
-        carried: &Carried,
+        carried: &CarriedNamespaces,
         batch: &AppliedBatch,
         out: &mut Frames,
     ) -> io::Result<()> {
-        let goes_ahead = |run: &&AppliedRun| run.priority == Priority::High && only_drops(run.kind);
-        for run in batch.runs.iter().filter(goes_ahead).filter(|run| self.crosses(carried, run)) {
-            let mut ahead = Gathered::default();
-            for at in run.records.clone() {
-                let text = batch.keys.as_ref().and_then(|keys| keys[at].as_ref());
-                ahead.add(run, batch.hashes[at], text);
+        let is_high_priority =
+            |run: &&AppliedRun| run.priority == Priority::High && is_invalidation(run.kind);
+        for run in batch
+            .runs
+            .iter()
+            .filter(is_high_priority)
+            .filter(|run| self.should_export(carried, run))
+        {
+            let mut builder = FrameBuilder::default();
+            for index in run.records.clone() {
+                let text = batch.keys.as_ref().and_then(|keys| keys[index].as_ref());
+                builder.add(run, batch.hashes[index], text);
             }
-            ahead.end(out)?;
+            builder.finish(out)?;
         }
         Ok(())
     }
 
-    fn gather(
+    fn encode_batch(
         &mut self,
-        carried: &Carried,
-        (batch, from): (&AppliedBatch, usize),
-        run: &mut Gathered,
+        carried: &CarriedNamespaces,
+        (batch, start): (&AppliedBatch, usize),
+        builder: &mut FrameBuilder,
         out: &mut Frames,
     ) -> io::Result<()> {
         let mut records = 0;
-        for applied in &batch.runs {
+        for run in &batch.runs {
             // After a route change, the destination reads these records from its last cursor. A
             // recent cursor keeps that replay short.
-            self.crossed |= applied.region.as_deref().is_some_and(|of| of != self.to.as_str());
-            if applied.records.end <= from || !self.crosses(carried, applied) {
+            self.has_traffic |=
+                run.region.as_deref().is_some_and(|region| region != self.destination.as_str());
+            if run.records.end <= start || !self.should_export(carried, run) {
                 continue;
             }
-            let first = applied.records.start.max(from);
+            let first = run.records.start.max(start);
             // A pushed value goes only to its destination regions. Transit regions get an
             // invalidation of the key instead.
-            let unpushed = (applied.kind == RecordKind::Push && !self.is_named(applied))
-                .then(|| AppliedRun { kind: RecordKind::Key, ..applied.clone() });
-            for at in first..applied.records.end {
-                let text = batch.keys.as_ref().and_then(|keys| keys[at].as_ref());
-                let told = text.filter(|_| applied.kind == RecordKind::Value).map(|text| {
+            let as_invalidation = (run.kind == RecordKind::Push && !self.is_destination(run))
+                .then(|| AppliedRun { kind: RecordKind::Key, ..run.clone() });
+            for index in first..run.records.end {
+                let text = batch.keys.as_ref().and_then(|keys| keys[index].as_ref());
+                let exported = text.filter(|_| run.kind == RecordKind::Value).map(|text| {
                     let origin = Origin { peer: PeerId(batch.peer), boot: Boot(batch.boot) };
-                    let record = (origin, batch.first_seq + at as u64);
-                    match self.values.tell(&applied.namespace, record, text) {
-                        Told::Text(text) => with_remaining_ttl(
-                            &self.spaces,
+                    let record = (origin, batch.first_seq + index as u64);
+                    match self.values.export(&run.namespace, record, text) {
+                        Exported::Text(text) => with_remaining_ttl(
+                            &self.replicas,
                             &carried.hasher,
-                            &applied.namespace,
+                            &run.namespace,
                             text,
                         )
-                        .map_or(Told::Missing, Told::Text),
-                        told => told,
+                        .map_or(Exported::Missing, Exported::Text),
+                        exported => exported,
                     }
                 });
-                let text = match &told {
+                let text = match &exported {
                     None => text,
-                    Some(Told::Text(text)) => Some(text),
-                    Some(Told::Nothing) => continue,
-                    Some(Told::Missing) => {
-                        self.lacks.insert(Arc::clone(&applied.namespace));
+                    Some(Exported::Text(text)) => Some(text),
+                    Some(Exported::Pending) => continue,
+                    Some(Exported::Missing) => {
+                        self.missing_values.insert(Arc::clone(&run.namespace));
                         continue;
                     }
                 };
-                let (applied, hash, text) = match (&unpushed, text) {
+                let (run, hash, text) = match (&as_invalidation, text) {
                     (Some(key), Some(push)) => {
                         (key, carried.hasher.hash(split_message(push).0).0, None)
                     }
-                    _ => (applied, batch.hashes[at], text),
+                    _ => (run, batch.hashes[index], text),
                 };
-                let is_rest = applied.is_group && at > first;
-                if !is_rest && !run.fits(applied, text) {
-                    run.end(out)?;
+                let continues_group = run.is_group && index > first;
+                if !continues_group && !builder.fits(run, text) {
+                    builder.finish(out)?;
                 }
-                run.add(applied, hash, text);
+                builder.add(run, hash, text);
                 records += 1;
             }
-            if applied.is_group {
-                run.end(out)?;
+            if run.is_group {
+                builder.finish(out)?;
             }
         }
-        self.records += records;
+        self.records_exported += records;
         Ok(())
     }
 }

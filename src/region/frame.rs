@@ -11,7 +11,7 @@ use tokio_util::bytes::{Bytes, BytesMut};
 use tokio_util::codec::Decoder as _;
 use tokio_util::codec::{Encoder as _, LengthDelimitedCodec};
 
-use super::progress::{Inquiry, Progress};
+use super::progress::{Progress, StatusQuery};
 
 /// The maximum size of a frame. Fits a run of records, one more record of the maximum size, and
 /// their metadata.
@@ -22,49 +22,49 @@ pub(super) const FRAME_BYTES_MAX: usize = 2 << 20;
 pub(super) enum Frame<'a> {
     /// Asks the receiver to export its region's records after a cursor, or from now on if there is
     /// none. `relayed` names other regions whose records it should relay as well.
-    Want {
+    Subscribe {
         #[serde(borrow)]
         after: Option<&'a str>,
-        others: Vec<&'a str>,
+        relayed: Vec<&'a str>,
     },
     /// Records that were published in the sender's region, or relayed through it.
     Records(Records<'a>),
     /// Reports that records of these namespaces are unavailable, so the receiver must flush them.
-    Clear(Vec<&'a str>),
+    Flush(Vec<&'a str>),
     /// Reports that replicated values of these namespaces cannot be read from the log, so the
     /// receiver must run anti-entropy.
-    Lacks(Vec<&'a str>),
+    ValuesMissing(Vec<&'a str>),
     /// An anti-entropy request to the receiver's replica.
-    Compare(&'a [u8]),
+    AntiEntropyRequest(&'a [u8]),
     /// One message of the response to an anti-entropy request.
-    Compared(&'a [u8]),
+    AntiEntropyResponse(&'a [u8]),
     /// A cursor to resume from. All records before it have been sent.
-    Position(&'a str),
+    Checkpoint(&'a str),
     /// A keepalive with the sender's clock reading, in nanoseconds.
-    Alive(u64),
+    Heartbeat(u64),
     /// The response to a heartbeat, which echoes its clock reading.
     ///
     /// Everything that `region` published at least `age_ns` before `echo_ns` has been sent.
     /// `region` is `None` for the sender's own region.
-    Fresh { said: u64, age: u64, region: Option<&'a str>, carries: u64 },
+    Freshness { echo_ns: u64, age_ns: u64, region: Option<&'a str>, fingerprint: u64 },
     /// The sender's paths to other regions. Each path ends with its destination.
     Paths(Vec<Vec<&'a str>>),
     /// Requests a response once all records covered by a consistency token of the receiver's region
     /// have been sent.
-    Reach { number: u64, token: &'a str },
+    TokenRequest { id: u64, token: &'a str },
     /// The response to a token request.
     ///
     /// It holds only for the namespaces that the sender carries. As in the other frames that vouch
     /// for all preceding records, `fingerprint` identifies those namespaces.
-    Reached { number: u64, carries: u64 },
+    TokenResponse { id: u64, fingerprint: u64 },
     /// Requests the progress of all preceding records, in the receiver's region or in one that it
     /// relays to.
-    Tell { number: u64, carries: u64, inquiry: Inquiry },
+    StatusRequest { id: u64, fingerprint: u64, query: StatusQuery },
     /// The response to a status request. `progress` is `None` if the records do not reach the
     /// target region by this route.
-    Told { number: u64, progress: Option<Progress> },
+    StatusResponse { id: u64, progress: Option<Progress> },
     /// Stops the export, for example because another gateway of the sender's region has taken over.
-    Enough,
+    Unsubscribe,
 }
 
 /// A run of records with the same kind, namespace and annotations.
@@ -75,7 +75,7 @@ pub(super) struct Records<'a> {
     pub(super) kind: u8,
     pub(super) soft: bool,
     pub(super) is_group: bool,
-    pub(super) goes_ahead: bool,
+    pub(super) is_high_priority: bool,
     #[serde(borrow)]
     pub(super) reason: Option<&'a str>,
     /// The region in which the records were published, if it is not the sender's.
@@ -102,14 +102,14 @@ pub(crate) struct Frames(pub(super) BytesMut);
 
 impl Frames {
     /// Creates a buffer that contains one frame.
-    pub(super) fn one(frame: &Frame<'_>) -> io::Result<Self> {
+    pub(super) fn single(frame: &Frame<'_>) -> io::Result<Self> {
         let mut frames = Self::default();
-        frames.put(frame)?;
+        frames.push(frame)?;
         Ok(frames)
     }
 
     /// Encodes a frame and appends it to the buffer.
-    pub(super) fn put(&mut self, frame: &Frame<'_>) -> io::Result<()> {
+    pub(super) fn push(&mut self, frame: &Frame<'_>) -> io::Result<()> {
         let bytes = postcard::to_allocvec(frame).map_err(io::Error::other)?;
         codec().encode(Bytes::from(bytes), &mut self.0)
     }
@@ -117,42 +117,51 @@ impl Frames {
 
 /// Splits a buffer into individual frames, without their length prefixes.
 #[cfg(feature = "planted")]
-pub(crate) fn in_frames(mut frames: Frames) -> impl Iterator<Item = Vec<u8>> {
+pub(crate) fn split_frames(mut frames: Frames) -> impl Iterator<Item = Vec<u8>> {
     let mut codec = codec();
     std::iter::from_fn(move || codec.decode(&mut frames.0).ok().flatten().map(Vec::from))
 }
 
 /// Encodes a [`Frame::Freshness`] for the simulator.
 #[cfg(feature = "planted")]
-pub(crate) fn fresh(
-    carried: &super::Carried,
-    (said, age): (u64, u64),
+pub(crate) fn freshness_frame(
+    carried: &super::CarriedNamespaces,
+    (echo_ns, age_ns): (u64, u64),
     region: Option<&str>,
 ) -> Frames {
-    Frames::one(&Frame::Fresh { said, age, region, carries: carried.print() })
-        .expect("invariant: frame is within the size limit")
+    Frames::single(&Frame::Freshness {
+        echo_ns,
+        age_ns,
+        region,
+        fingerprint: carried.fingerprint(),
+    })
+    .expect("invariant: frame is within the size limit")
 }
 
 /// Encodes a [`Frame::StatusRequest`] for the simulator, which asks whether all preceding records
 /// are applied.
 #[cfg(feature = "planted")]
-pub(crate) fn inquiry() -> Frames {
-    let (passed, region, namespace, patience) = Default::default();
-    let inquiry = Inquiry { passed, region, namespace, stage: super::Stage::Applied, patience };
-    Frames::one(&Frame::Tell { number: 0, carries: 0, inquiry })
+pub(crate) fn status_request_frame() -> Frames {
+    let (path, region, namespace, time_limit) = Default::default();
+    let query = StatusQuery { path, region, namespace, stage: super::Stage::Applied, time_limit };
+    Frames::single(&Frame::StatusRequest { id: 0, fingerprint: 0, query })
         .expect("invariant: frame is within the size limit")
 }
 
 /// Returns `true` if `frame` decodes as a [`Frame::StatusRequest`].
 #[cfg(feature = "planted")]
-pub(crate) fn is_inquiry(frame: &[u8]) -> bool {
-    matches!(postcard::from_bytes(frame), Ok(Frame::Tell { .. }))
+pub(crate) fn is_status_request(frame: &[u8]) -> bool {
+    matches!(postcard::from_bytes(frame), Ok(Frame::StatusRequest { .. }))
 }
 
 /// Fuzz target: arbitrary bytes either fail to decode or yield a frame that round-trips.
-pub(crate) fn any_frame(bytes: &[u8]) {
+pub(crate) fn fuzz_frame(bytes: &[u8]) {
     if let Ok(frame) = postcard::from_bytes::<Frame<'_>>(bytes) {
-        let again = postcard::to_allocvec(&frame).expect("decoded frame should encode");
-        assert_eq!(postcard::from_bytes::<Frame<'_>>(&again), Ok(frame), "frame should round-trip");
+        let encoded = postcard::to_allocvec(&frame).expect("decoded frame should encode");
+        assert_eq!(
+            postcard::from_bytes::<Frame<'_>>(&encoded),
+            Ok(frame),
+            "frame should round-trip"
+        );
     }
 }

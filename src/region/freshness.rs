@@ -20,13 +20,13 @@ use crate::registry::Registry;
 use crate::types::{ConsistencyToken, PublishError};
 
 /// The maximum number of responses that wait for this peer's own horizon.
-const CLAIMS_MAX: usize = 1_024;
+const PENDING_MAX: usize = 1_024;
 /// How long a peer waits for the records that a response depends on. If they were lost with the
 /// gateway, the peer's watermark stalls for this long.
-const RECORDS_PATIENCE: Duration = Duration::from_secs(5);
+const RECORDS_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long tokens keep covering a previous importer's stream after a failover. By then every peer
 /// has applied those records, or has given up on them and flushed, which takes at most two minutes.
-const CARRIERS_KEPT: Duration = Duration::from_secs(180);
+const STREAM_RETENTION: Duration = Duration::from_secs(180);
 
 /// Adds 25% to an age measured on another host, because clocks run at different rates.
 pub(super) fn with_margin(age: Duration) -> Duration {
@@ -34,8 +34,8 @@ pub(super) fn with_margin(age: Duration) -> Duration {
 }
 
 /// Returns the time `age` before `time`, saturating at zero.
-pub(super) fn before(moment: BootTime, age: Duration) -> BootTime {
-    BootTime::from_nanos(moment.as_nanos().saturating_sub(nanos(age)))
+pub(super) fn time_before(time: BootTime, age: Duration) -> BootTime {
+    BootTime::from_nanos(time.as_nanos().saturating_sub(nanos(age)))
 }
 
 pub(super) fn nanos(time: Duration) -> u64 {
@@ -44,9 +44,9 @@ pub(super) fn nanos(time: Duration) -> u64 {
 
 /// Converts a remote gateway's response to a watermark on this host's clock. `echo_ns` is the clock
 /// reading that it echoed, and `age_ns` the age of its horizon.
-pub(super) fn moment_of((said, age): (u64, u64), now: BootTime) -> BootTime {
+pub(super) fn watermark_from_echo((echo_ns, age_ns): (u64, u64), now: BootTime) -> BootTime {
     // A reading from the future cannot be one that this host sent.
-    before(BootTime::from_nanos(said).min(now), with_margin(Duration::from_nanos(age)))
+    time_before(BootTime::from_nanos(echo_ns).min(now), with_margin(Duration::from_nanos(age_ns)))
 }
 
 /// Returns whether this peer can vouch for its region: it has a horizon, and no evidence of peers
@@ -62,9 +62,9 @@ pub(crate) fn covers_region(registry: &Registry) -> bool {
 
 /// Returns an age such that everything this region published that long ago is applied here, or
 /// `None` if this peer cannot [vouch for the region](covers_region).
-pub(crate) async fn age_here(registry: &Registry) -> Result<Option<Duration>, PublishError> {
+pub(crate) async fn local_age(registry: &Registry) -> Result<Option<Duration>, PublishError> {
     // No horizon covers records in this peer's publish queue, so wait until they are sequenced.
-    registry.token_requests().issue().await?;
+    registry.mailbox().issue().await?;
     let age = || registry.time().now().saturating_since(registry.horizon().proven());
     Ok(covers_region(registry).then(age))
 }
@@ -75,22 +75,22 @@ pub(crate) async fn age_here(registry: &Registry) -> Result<Option<Duration>, Pu
 /// A token over all writers would also wait for gaps in streams that are unrelated to other
 /// regions.
 #[derive(Debug, Default)]
-pub(crate) struct Carriers(Mutex<Vec<(Origin, Seq, BootTime)>>);
+pub(crate) struct ImportStreams(Mutex<Vec<(Origin, Seq, BootTime)>>);
 
-impl Carriers {
+impl ImportStreams {
     /// Adds stream positions that the import depends on, and returns a token that covers all of
     /// them.
-    pub(super) fn add(&self, marks: &[(Origin, Seq)], now: BootTime) -> ConsistencyToken {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|&(.., since)| now.saturating_since(since) < CARRIERS_KEPT);
-        for &(origin, seq) in marks.iter().rev() {
-            let known = all.iter().position(|&(other, ..)| other == origin);
-            let seq = known.map_or(seq, |at| all.remove(at).1.max(seq));
-            all.insert(0, (origin, seq, now));
+    pub(super) fn add(&self, positions: &[(Origin, Seq)], now: BootTime) -> ConsistencyToken {
+        let mut streams = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        streams.retain(|&(.., added_at)| now.saturating_since(added_at) < STREAM_RETENTION);
+        for &(origin, seq) in positions.iter().rev() {
+            let index = streams.iter().position(|&(other, ..)| other == origin);
+            let seq = index.map_or(seq, |at| streams.remove(at).1.max(seq));
+            streams.insert(0, (origin, seq, now));
         }
-        let token = ConsistencyToken::new(all.iter().map(|&(origin, seq, _)| (origin, seq)));
+        let token = ConsistencyToken::new(streams.iter().map(|&(origin, seq, _)| (origin, seq)));
         // Keep only as many streams as fit in a token.
-        all.truncate(token.marks().len());
+        streams.truncate(token.positions().len());
         token
     }
 }
@@ -100,32 +100,35 @@ impl Carriers {
 /// Everything that the region published before the watermark has been republished locally, and is
 /// covered by the token.
 #[derive(Debug, Default)]
-pub(crate) struct Moments(Mutex<BTreeMap<Label, (BootTime, ConsistencyToken)>>);
+pub(crate) struct Watermarks(Mutex<BTreeMap<Label, (BootTime, ConsistencyToken)>>);
 
-impl Moments {
+impl Watermarks {
     /// Advances the watermark of `region` from a freshness frame.
     ///
     /// The remote gateway was at most `age_ns` behind when it received the local clock reading
     /// `echo_ns`. `token` must cover all records that preceded the frame.
-    pub(super) fn hear(
+    pub(super) fn update(
         &self,
         region: Label,
-        (said, age): (u64, u64),
+        (echo_ns, age_ns): (u64, u64),
         token: ConsistencyToken,
         now: BootTime,
     ) {
-        let moment = moment_of((said, age), now);
-        let mut moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if moments.get(&region).is_none_or(|(known, _)| *known < moment) {
-            moments.insert(region, (moment, token));
+        let watermark = watermark_from_echo((echo_ns, age_ns), now);
+        let mut watermarks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if watermarks.get(&region).is_none_or(|(current, _)| *current < watermark) {
+            watermarks.insert(region, (watermark, token));
         }
     }
 
     /// Returns the replication lag of `region`, if it has a watermark.
     pub(super) fn freshness(&self, region: &str, now: BootTime) -> Option<Freshness> {
-        let moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (moment, token) = moments.get(region)?;
-        Some(Freshness { age_ns: nanos(now.saturating_since(*moment)), token: token.to_string() })
+        let watermarks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (watermark, token) = watermarks.get(region)?;
+        Some(Freshness {
+            age_ns: nanos(now.saturating_since(*watermark)),
+            token: token.to_string(),
+        })
     }
 }
 
@@ -145,10 +148,10 @@ impl Freshness {
 
     /// Waits until this peer has applied the records that the age depends on, and returns their
     /// token. Returns `None` if they do not arrive in time.
-    pub(crate) async fn reach(&self, registry: &Registry) -> Option<ConsistencyToken> {
+    pub(crate) async fn wait_for_records(&self, registry: &Registry) -> Option<ConsistencyToken> {
         let token = self.token.parse().ok()?;
-        let until = registry.time().now().as_nanos().saturating_add(nanos(RECORDS_PATIENCE));
-        registry.token_requests().reach(&token, BootTime::from_nanos(until)).await.ok()?;
+        let deadline_ns = registry.time().now().as_nanos().saturating_add(nanos(RECORDS_TIMEOUT));
+        registry.mailbox().reach(&token, BootTime::from_nanos(deadline_ns)).await.ok()?;
         Some(token)
     }
 }
@@ -156,26 +159,30 @@ impl Freshness {
 /// Watermarks reported by gateways, which take effect once this peer's own horizon has passed the
 /// time of the response.
 #[derive(Debug, Default)]
-pub(crate) struct Claims {
+pub(crate) struct PendingWatermarks {
     /// The arrival time of each response and the watermark that it reported, oldest first.
-    waiting: VecDeque<(BootTime, BootTime)>,
+    queue: VecDeque<(BootTime, BootTime)>,
 }
 
-impl Claims {
+impl PendingWatermarks {
     /// Queues a gateway's report that a remote region lags by `age`.
     ///
     /// The age is counted back from the request, but the gateway may have published the records as
     /// late as the response.
-    pub(crate) fn hear(&mut self, (asked, heard): (BootTime, BootTime), age: Duration) {
-        if self.waiting.len() < CLAIMS_MAX {
-            self.waiting.push_back((heard, before(asked, with_margin(age))));
+    pub(crate) fn push(
+        &mut self,
+        (requested_at, received_at): (BootTime, BootTime),
+        age: Duration,
+    ) {
+        if self.queue.len() < PENDING_MAX {
+            self.queue.push_back((received_at, time_before(requested_at, with_margin(age))));
         }
     }
 
     /// Removes the watermarks that have taken effect at `local_horizon`, and returns the latest.
-    pub(crate) fn proven(&mut self, own: BootTime) -> Option<BootTime> {
-        let holds = self.waiting.partition_point(|(heard, _)| *heard <= own);
-        self.waiting.drain(..holds).map(|(_, moment)| moment).max()
+    pub(crate) fn take_ready(&mut self, local_horizon: BootTime) -> Option<BootTime> {
+        let ready = self.queue.partition_point(|(received_at, _)| *received_at <= local_horizon);
+        self.queue.drain(..ready).map(|(_, watermark)| watermark).max()
     }
 }
 
@@ -186,12 +193,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_records_of_an_earlier_gateway_are_named_for_some_minutes() {
+    fn token_covers_previous_importer_until_retention_expires() {
         let mark = |peer, seq| (Origin { peer: PeerId(peer), boot: Boot(1) }, Seq(seq));
         let second = |at| BootTime::from_nanos(nanos(Duration::from_secs(at)));
-        let carriers = Carriers::default();
-        carriers.add(&[mark(1, 70), mark(2, 9)], second(0));
-        assert_eq!(carriers.add(&[mark(2, 5)], second(150)).marks(), [mark(2, 9), mark(1, 70)]);
-        assert_eq!(carriers.add(&[mark(2, 12)], second(200)).marks(), [mark(2, 12)]);
+        let streams = ImportStreams::default();
+        streams.add(&[mark(1, 70), mark(2, 9)], second(0));
+        assert_eq!(streams.add(&[mark(2, 5)], second(150)).positions(), [mark(2, 9), mark(1, 70)]);
+        assert_eq!(streams.add(&[mark(2, 12)], second(200)).positions(), [mark(2, 12)]);
     }
 }

@@ -20,19 +20,19 @@ pub(crate) struct Mark(u64);
 
 /// The outcome of an anti-entropy round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Compared {
+pub(crate) enum RoundOutcome {
     /// This region now has everything that the remote replica had. Counts the recovered records.
-    Same(usize),
+    Reconciled(usize),
     /// The round was interrupted.
-    InPart,
+    Interrupted,
     /// The remote replica uses a different codec or merge function.
-    Disagree,
+    Incompatible,
     /// The remote replica has values or versions that cannot be imported.
     Refused,
     /// This gateway has no replica.
-    NotHeld,
+    NoLocalReplica,
     /// The remote gateway has no synchronised replica.
-    NotHeldRemotely,
+    NoRemoteReplica,
 }
 
 #[derive(Debug, Default)]
@@ -54,11 +54,11 @@ struct Gap {
     first: Mark,
     last: Mark,
     /// Why the latest round failed.
-    failure: Option<Compared>,
+    failure: Option<RoundOutcome>,
 }
 
 impl State {
-    fn lose(&mut self, name: &str) -> &mut Gap {
+    fn record_loss(&mut self, name: &str) -> &mut Gap {
         self.now.0 += 1;
         let new = Gap { first: self.now, last: self.now, failure: None };
         let gap = self.open.entry(name.to_owned()).or_insert(new);
@@ -67,7 +67,7 @@ impl State {
     }
 
     fn lose_and_schedule(&mut self, name: &str) {
-        self.lose(name);
+        self.record_loss(name);
         self.due.insert(name.to_owned());
     }
 
@@ -83,16 +83,16 @@ impl Gaps {
         self.0.send_modify(|state| {
             state.resumed_at = Some(now);
             for name in names {
-                state.lose(name);
+                state.record_loss(name);
             }
         });
     }
 
     /// Records that the remote gateway has every record that its region published before
     /// `watermark`.
-    pub(super) fn remote_caught_up(&self, moment: BootTime) {
+    pub(super) fn remote_caught_up(&self, watermark: BootTime) {
         self.0.send_if_modified(|state| {
-            let has_caught_up = state.resumed_at.take_if(|at| *at <= moment).is_some();
+            let has_caught_up = state.resumed_at.take_if(|at| *at <= watermark).is_some();
             if has_caught_up {
                 state.due.extend(state.open.keys().cloned());
             }
@@ -148,20 +148,20 @@ impl Gaps {
     }
 
     /// Records the outcome of a round that began at `start`.
-    pub(super) fn end_round(&self, name: &str, began: Mark, outcome: Compared) {
+    pub(super) fn end_round(&self, name: &str, start: Mark, outcome: RoundOutcome) {
         self.0.send_modify(|state| match (outcome, state.open.get_mut(name)) {
-            (Compared::Same(_), gap) => {
+            (RoundOutcome::Reconciled(_), gap) => {
                 state.verified.insert(name.to_owned());
                 match gap {
-                    Some(gap) if gap.last > began => {
-                        (gap.first, gap.failure) = (gap.first.max(Mark(began.0 + 1)), None);
+                    Some(gap) if gap.last > start => {
+                        (gap.first, gap.failure) = (gap.first.max(Mark(start.0 + 1)), None);
                     }
                     _ => drop(state.open.remove(name)),
                 }
             }
             (failure, Some(gap)) => gap.failure = Some(failure),
-            (Compared::Disagree | Compared::Refused, None) => {
-                state.lose(name).failure = Some(outcome);
+            (RoundOutcome::Incompatible | RoundOutcome::Refused, None) => {
+                state.record_loss(name).failure = Some(outcome);
             }
             // A periodic round could not run, but nothing is known to be missing.
             (_, None) => {}
@@ -189,18 +189,18 @@ impl Gaps {
         let state = self.0.borrow();
         let warning = |(name, gap): (&String, &Gap)| {
             let cause = match gap.failure {
-                Some(Compared::NotHeld) => {
+                Some(RoundOutcome::NoLocalReplica) => {
                     "this gateway does not replicate the namespace; replicate it on every gateway"
                 }
-                Some(Compared::NotHeldRemotely) => {
+                Some(RoundOutcome::NoRemoteReplica) => {
                     "the remote gateway has no synchronised replica; replicate the namespace on \
                      every gateway"
                 }
-                Some(Compared::Disagree) => {
+                Some(RoundOutcome::Incompatible) => {
                     "that region uses a different codec or merge function; use the same in all \
                      regions"
                 }
-                Some(Compared::Refused) => {
+                Some(RoundOutcome::Refused) => {
                     "that region has values or versions that this gateway cannot import; check its \
                      version of Weft and its wall clocks"
                 }
@@ -222,16 +222,16 @@ impl Gaps {
 mod tests {
     use super::*;
 
-    const SUCCESS: Compared = Compared::Same(0);
+    const SUCCESS: RoundOutcome = RoundOutcome::Reconciled(0);
 
     #[test]
     fn gap_closes_only_for_losses_before_the_round() {
         let gaps = Gaps::default();
         gaps.open("carts");
-        let (early, began) = (gaps.mark(), gaps.begin_round());
+        let (early, start) = (gaps.mark(), gaps.begin_round());
         gaps.open("carts");
         assert!(gaps.is_closed(Some("users"), gaps.mark()) && !gaps.is_closed(None, early));
-        gaps.end_round("carts", began, SUCCESS);
+        gaps.end_round("carts", start, SUCCESS);
         assert!(gaps.is_closed(None, early) && !gaps.is_closed(None, gaps.mark()));
         gaps.end_round("carts", gaps.begin_round(), SUCCESS);
         assert!(gaps.is_closed(None, gaps.mark()) && gaps.warnings("eu").is_empty());
@@ -242,9 +242,9 @@ mod tests {
         let (gaps, at) = (Gaps::default(), BootTime::from_nanos);
         gaps.resume(at(10), &["carts"]);
         gaps.remote_caught_up(at(9));
-        let began = gaps.begin_round();
+        let start = gaps.begin_round();
         gaps.remote_caught_up(at(10));
-        gaps.end_round("carts", began, SUCCESS);
+        gaps.end_round("carts", start, SUCCESS);
         assert!(!gaps.is_closed(None, gaps.mark()));
         assert_eq!(gaps.take_due(), ["carts".to_owned()].into());
         gaps.end_round("carts", gaps.begin_round(), SUCCESS);

@@ -133,14 +133,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_key_is_refused_or_read_back(parts in prop::array::uniform5("[a-f:]{0,3}")) {
+        fn key_round_trips_unless_label_contains_colon(parts in prop::array::uniform5("[a-f:]{0,3}")) {
             let [cluster, region, partition, namespace, key] = &parts;
-            let made = FederatedKey::new(namespace, key)
+            let built = FederatedKey::new(namespace, key)
                 .and_then(|key| key.with_cluster(cluster)?.with_region(region)?.with_partition(partition));
-            prop_assert_eq!(made.is_err(), parts[..4].concat().contains(':'));
-            if let Ok(made) = made {
-                prop_assert_eq!(made.global_key(), parts.join(":"));
-                prop_assert_eq!(made.global_key().parse(), Ok(made));
+            prop_assert_eq!(built.is_err(), parts[..4].concat().contains(':'));
+            if let Ok(built) = built {
+                prop_assert_eq!(built.global_key(), parts.join(":"));
+                prop_assert_eq!(built.global_key().parse(), Ok(built));
             }
         }
     }

@@ -50,18 +50,20 @@ use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::VERSION_MAX;
 
 #[cfg(feature = "planted")]
-pub(crate) use self::anti_entropy::OtherSide;
-pub(crate) use self::client::any_asks;
+pub(crate) use self::anti_entropy::RemoteReplica;
+pub(crate) use self::client::fuzz_gateway_request;
 pub use self::client::{KnownRegion, RegionHorizon, Regions};
 #[cfg(feature = "planted")]
 pub(crate) use self::export::{Exporter, Source};
-pub(crate) use self::frame::any_frame;
+pub(crate) use self::frame::fuzz_frame;
 #[cfg(feature = "planted")]
-pub(crate) use self::frame::{Frames, fresh, in_frames, inquiry, is_inquiry};
+pub(crate) use self::frame::{
+    Frames, freshness_frame, is_status_request, split_frames, status_request_frame,
+};
 #[cfg(feature = "planted")]
-pub(crate) use self::freshness::{Claims, age_here, covers_region};
+pub(crate) use self::freshness::{PendingWatermarks, covers_region, local_age};
 #[cfg(feature = "planted")]
-pub(crate) use self::gaps::{Compared, Gaps};
+pub(crate) use self::gaps::{Gaps, RoundOutcome};
 pub use self::gateway::{Gateway, GatewayBuilder, GatewayError};
 #[cfg(feature = "planted")]
 pub(crate) use self::import::{Importer, Neighbour};
@@ -69,9 +71,9 @@ pub use self::key::{FederatedKey, InvalidFederatedKey};
 pub use self::operation::{Operation, OperationError, Wait};
 pub use self::progress::{InvalidStage, Progress, Stage};
 #[cfg(feature = "planted")]
-pub(crate) use self::shared_state::Known;
+pub(crate) use self::shared_state::SharedState;
 pub use self::status::{GatewayStatus, RegionStatus};
-use crate::replicated::{Spaces, is_replicated};
+use crate::replicated::{ReplicaTable, is_replicated};
 use crate::watch::Cursor;
 
 /// The greatest version of a replicated value that a gateway imports: the year 4199.
@@ -83,63 +85,67 @@ const IMPORTED_VERSION_MAX: u64 = VERSION_MAX / 2;
 
 /// The namespaces that a gateway forwards to and from other regions.
 #[derive(Debug)]
-pub(crate) struct Carried {
+pub(crate) struct CarriedNamespaces {
     /// The gateway's own region.
-    here: Label,
+    local_region: Label,
     names: BTreeSet<String>,
     hasher: KeyHasher,
     /// [`IMPORTED_VERSION_MAX`], unless the simulator lowers it to inject a bug.
     pub(crate) version_max: u64,
 }
 
-impl Carried {
-    pub(crate) const fn new(here: Label, names: BTreeSet<String>, hasher: KeyHasher) -> Self {
-        Self { here, names, hasher, version_max: IMPORTED_VERSION_MAX }
+impl CarriedNamespaces {
+    pub(crate) const fn new(
+        local_region: Label,
+        names: BTreeSet<String>,
+        hasher: KeyHasher,
+    ) -> Self {
+        Self { local_region, names, hasher, version_max: IMPORTED_VERSION_MAX }
     }
 
-    fn has(&self, name: &str) -> bool {
+    fn contains(&self, name: &str) -> bool {
         self.names.contains(name)
     }
 
     /// Returns the carried namespaces that this peer replicates.
-    fn replicated(&self, spaces: &Spaces) -> Vec<&str> {
-        self.names.iter().map(String::as_str).filter(|name| is_replicated(spaces, name)).collect()
+    fn replicated(&self, replicas: &ReplicaTable) -> Vec<&str> {
+        self.names.iter().map(String::as_str).filter(|name| is_replicated(replicas, name)).collect()
     }
 
     /// Prefixes `cursor` with the fingerprint of the carried namespaces.
     ///
     /// A cursor is valid only for the same set of namespaces: a gateway that carried fewer has
     /// skipped the records of the others.
-    fn mark(&self, cursor: &str) -> String {
-        format!("{:x}.{cursor}", self.print())
+    fn tag_cursor(&self, cursor: &str) -> String {
+        format!("{:x}.{cursor}", self.fingerprint())
     }
 
     /// Parses a [tagged cursor](Self::tag_cursor). Returns `None` if it is malformed or was issued
     /// for different namespaces.
-    pub(crate) fn read_mark(&self, text: &str) -> Option<Cursor> {
-        let (_, cursor) = text.split_once('.').filter(|_| self.is_own(text))?;
+    pub(crate) fn parse_cursor(&self, text: &str) -> Option<Cursor> {
+        let (_, cursor) = text.split_once('.').filter(|_| self.is_own_cursor(text))?;
         cursor.parse().ok()
     }
 
     /// Returns `true` if a tagged cursor was issued for exactly these namespaces.
-    fn is_own(&self, text: &str) -> bool {
-        let print = text.split_once('.').map_or("", |(print, _)| print);
-        u64::from_str_radix(print, 16) == Ok(self.print())
+    fn is_own_cursor(&self, text: &str) -> bool {
+        let fingerprint = text.split_once('.').map_or("", |(fingerprint, _)| fingerprint);
+        u64::from_str_radix(fingerprint, 16) == Ok(self.fingerprint())
     }
 
     /// Returns a hash of the namespace names, which gateways compare to detect mismatches.
-    fn print(&self) -> u64 {
-        self.hasher.hash(self.all().join(" ").as_bytes()).0
+    fn fingerprint(&self) -> u64 {
+        self.hasher.hash(self.all_names().join(" ").as_bytes()).0
     }
 
-    fn all(&self) -> Vec<&str> {
+    fn all_names(&self) -> Vec<&str> {
         self.names.iter().map(String::as_str).collect()
     }
 }
 
 /// Returns `true` if records of this kind only invalidate entries, so that they can safely be
 /// reordered or applied twice.
-const fn only_drops(kind: RecordKind) -> bool {
+const fn is_invalidation(kind: RecordKind) -> bool {
     !matches!(kind, RecordKind::Lease | RecordKind::Message | RecordKind::Value | RecordKind::Push)
 }
 

@@ -16,8 +16,8 @@ use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weft_proto::id::{Label, PeerName};
 
-use super::client::{ASK_EVERY, Asks, Regions};
-use super::progress::{Inquiry, Progress, Stage, first};
+use super::client::{GatewayRequest, POLL_INTERVAL, Regions};
+use super::progress::{Progress, Stage, StatusQuery, first_some};
 use crate::mesh::Mesh;
 use crate::ops::{Invalidate, Refusal};
 use crate::rpc::has_reached;
@@ -25,15 +25,15 @@ use crate::types::{ConsistencyToken, PublishError};
 use crate::view::OperationStats;
 
 /// The default timeout when waiting for an invalidation.
-const INVALIDATION_PATIENCE: Duration = Duration::from_secs(30);
+const INVALIDATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// The default timeout for other waits, which may cover large values.
-const PATIENCE: Duration = Duration::from_secs(60);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longer timeouts are clamped to this.
-const PATIENCE_MAX: Duration = Duration::from_secs(60 * 60);
+const TIMEOUT_MAX: Duration = Duration::from_secs(60 * 60);
 /// The minimum timeout of a status query: one round trip, plus the time a gateway waits for an
 /// unresponsive peer. If a link is far behind, each retry may take as long as all earlier attempts
 /// together.
-const LOOK: Duration = Duration::from_millis(2_500);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// The maximum number of concurrent waits per peer, which matches the number of requests a link
 /// serves. Further calls are refused before they publish.
 const PENDING_MAX: usize = 1_024;
@@ -146,7 +146,7 @@ pub struct Wait<'a> {
     named: Option<BTreeSet<String>>,
     stage: Stage,
     quorum: Option<usize>,
-    patience: Duration,
+    time_limit: Duration,
 }
 
 impl<'a, K: AsRef<[u8]> + Send + 'a> Invalidate<'a, K> {
@@ -166,7 +166,7 @@ impl<'a, K: AsRef<[u8]> + Send + 'a> Invalidate<'a, K> {
             refusal,
             namespace,
             scopes,
-            patience: INVALIDATION_PATIENCE,
+            time_limit: INVALIDATION_TIMEOUT,
             ..regions.wait(stage)
         }
     }
@@ -187,7 +187,7 @@ impl Regions {
             named: None,
             stage,
             quorum: None,
-            patience: PATIENCE,
+            time_limit: DEFAULT_TIMEOUT,
         }
     }
 
@@ -209,16 +209,16 @@ impl Regions {
     /// Returns [`OperationError::Foreign`] if `id` was issued in another region.
     pub async fn status(&self, id: &ConsistencyToken) -> Result<Operation, OperationError> {
         self.check_own(id)?;
-        let looks = self.names().into_iter().map(|region| async move {
-            let progress = self.pass_on(id, inquiry(&region, Stage::Applied)).await;
+        let queries = self.names().into_iter().map(|region| async move {
+            let progress = self.query_status(id, status_query(&region, Stage::Applied)).await;
             (region, progress)
         });
-        let (is_exported, looks) = join(self.is_exported(id), join_all(looks)).await;
-        let least = Progress::at(if is_exported { Stage::Exported } else { Stage::Sent });
-        let or_least = |(region, progress): (_, Option<_>)| {
-            (region, progress.unwrap_or_else(|| least.clone()))
+        let (is_exported, queries) = join(self.is_exported(id), join_all(queries)).await;
+        let fallback = Progress::at(if is_exported { Stage::Exported } else { Stage::Sent });
+        let or_fallback = |(region, progress): (_, Option<_>)| {
+            (region, progress.unwrap_or_else(|| fallback.clone()))
         };
-        Ok(Operation { id: id.clone(), regions: looks.into_iter().map(or_least).collect() })
+        Ok(Operation { id: id.clone(), regions: queries.into_iter().map(or_fallback).collect() })
     }
 
     /// Returns statistics on this peer's waits for other regions.
@@ -229,7 +229,9 @@ impl Regions {
 
     fn check_own(&self, id: &ConsistencyToken) -> Result<(), OperationError> {
         match id.region() {
-            Some(other) if other != self.own() => Err(OperationError::Foreign(other.to_owned())),
+            Some(other) if other != self.local_region() => {
+                Err(OperationError::Foreign(other.to_owned()))
+            }
             _ => Ok(()),
         }
     }
@@ -243,48 +245,53 @@ impl Regions {
     /// Returns [`OperationError::Publish`] if the peer has left the mesh or too many token requests
     /// are pending.
     pub async fn id(&self) -> Result<ConsistencyToken, OperationError> {
-        let began_as =
+        let original_id =
             PeerName::new(self.mesh.name()).expect("invariant: name was validated at startup").id();
-        Ok(self.mesh.token().await?.own_part(began_as))
+        Ok(self.mesh.token().await?.own_streams(original_id))
     }
 
     /// Returns `true` if any local gateway has applied the write.
     async fn is_exported(&self, id: &ConsistencyToken) -> bool {
-        let has = |peer| async move {
-            has_reached(self.mesh.parts().0.token_requests(), peer, id).await.then_some(())
+        let check_gateway = |peer| async move {
+            has_reached(self.mesh.parts().0.mailbox(), peer, id).await.then_some(())
         };
-        first(self.gateways().map(has).collect()).await.is_some()
+        first_some(self.gateways().map(check_gateway).collect()).await.is_some()
     }
 
     /// Asks the local gateways to forward `query` behind the records covered by a local `token`,
     /// and returns the first response.
-    pub(super) async fn pass_on(
+    pub(super) async fn query_status(
         &self,
         token: &ConsistencyToken,
-        inquiry: Inquiry,
+        query: StatusQuery,
     ) -> Option<Progress> {
-        let (token, patience) = (token.to_string(), inquiry.patience);
-        let asks = Asks::Progress { token: &token, inquiry };
-        let asked = self.gateways().map(|gateway| self.ask_one(gateway, &asks)).collect();
-        timeout(patience, first(asked)).await.ok()?
+        let (token, time_limit) = (token.to_string(), query.time_limit);
+        let request = GatewayRequest::Progress { token: &token, query };
+        let calls = self.gateways().map(|gateway| self.call_gateway(gateway, &request)).collect();
+        timeout(time_limit, first_some(calls)).await.ok()?
     }
 
     /// Polls a region until it reaches the stage in `query`, storing each response in `current`.
-    async fn pursue(&self, id: &ConsistencyToken, inquiry: Inquiry, known: &mut Progress) {
-        let began = Instant::now();
-        while known.stage < inquiry.stage {
-            let answer = if known.stage == Stage::Sent {
+    async fn poll_until_stage(
+        &self,
+        id: &ConsistencyToken,
+        query: StatusQuery,
+        current: &mut Progress,
+    ) {
+        let start = Instant::now();
+        while current.stage < query.stage {
+            let response = if current.stage == Stage::Sent {
                 self.is_exported(id).await.then(|| Progress::at(Stage::Exported))
             } else {
-                let patience = began.elapsed().max(LOOK);
-                self.look(id, Inquiry { patience, ..inquiry.clone() }, known).await
+                let time_limit = start.elapsed().max(QUERY_TIMEOUT);
+                self.query_once(id, StatusQuery { time_limit, ..query.clone() }, current).await
             };
-            let before = known.stage;
-            if let Some(progress) = answer {
-                *known = progress;
+            let previous = current.stage;
+            if let Some(progress) = response {
+                *current = progress;
             }
-            if known.stage <= before {
-                sleep(ASK_EVERY).await;
+            if current.stage <= previous {
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -293,33 +300,33 @@ impl Regions {
     ///
     /// If the response is delayed by a slow peer in the remote region, a second query advances
     /// `current` to [`Stage::Imported`], so that a timeout does not blame the link.
-    async fn look(
+    async fn query_once(
         &self,
         id: &ConsistencyToken,
-        inquiry: Inquiry,
-        known: &mut Progress,
+        query: StatusQuery,
+        current: &mut Progress,
     ) -> Option<Progress> {
-        let mut answer = pin!(self.pass_on(id, inquiry.clone()));
-        let is_unclear = (known.stage, inquiry.stage) == (Stage::Exported, Stage::Applied);
+        let mut response = pin!(self.query_status(id, query.clone()));
+        let may_be_imported = (current.stage, query.stage) == (Stage::Exported, Stage::Applied);
         let imported = async {
-            sleep(ASK_EVERY).await;
-            self.pass_on(id, Inquiry { stage: Stage::Imported, ..inquiry }).await
+            sleep(POLL_INTERVAL).await;
+            self.query_status(id, StatusQuery { stage: Stage::Imported, ..query }).await
         };
         tokio::select! {
-            answer = &mut answer => return answer,
-            Some(imported) = imported, if is_unclear => *known = imported,
+            response = &mut response => return response,
+            Some(imported) = imported, if may_be_imported => *current = imported,
         }
-        answer.await
+        response.await
     }
 }
 
-fn inquiry(region: &str, stage: Stage) -> Inquiry {
-    Inquiry {
-        passed: Vec::new(),
+fn status_query(region: &str, stage: Stage) -> StatusQuery {
+    StatusQuery {
+        path: Vec::new(),
         region: region.to_owned(),
         namespace: None,
         stage,
-        patience: LOOK,
+        time_limit: QUERY_TIMEOUT,
     }
 }
 
@@ -381,7 +388,7 @@ impl Wait<'_> {
     /// The default is 30 seconds for [`Invalidate::wait`] and 60 seconds otherwise. Values above
     /// one hour are treated as one hour. A zero timeout fails with [`OperationError::ZeroTimeout`].
     pub const fn timeout(mut self, timeout: Duration) -> Self {
-        self.patience = timeout;
+        self.time_limit = timeout;
         self
     }
 
@@ -396,17 +403,17 @@ impl Wait<'_> {
     /// [`OperationError::NotSentTo`], [`OperationError::NoRegions`], [`OperationError::StaysHere`]
     /// or [`OperationError::TooFewRegions`].
     pub fn check(&self) -> Result<BTreeSet<String>, OperationError> {
-        self.refusal.follow(self.awaited_regions())
+        self.refusal.set_if_err(self.awaited_regions())
     }
 
     fn awaited_regions(&self) -> Result<BTreeSet<String>, OperationError> {
-        if self.patience.is_zero() {
+        if self.time_limit.is_zero() {
             return Err(OperationError::ZeroTimeout);
         }
         // The carried namespaces are unknown while no gateway is alive.
         let carried = self.regions.carried();
-        let stays = |name: &&String| !carried.is_empty() && !carried.contains(*name);
-        if let Some(namespace) = self.namespace.as_ref().filter(stays) {
+        let is_uncarried = |name: &&String| !carried.is_empty() && !carried.contains(*name);
+        if let Some(namespace) = self.namespace.as_ref().filter(is_uncarried) {
             return Err(OperationError::NotCarried(namespace.clone()));
         }
         let mut awaited = self.named.clone().unwrap_or_else(|| {
@@ -417,7 +424,7 @@ impl Wait<'_> {
         if awaited.is_empty() {
             return Err(OperationError::NoRegions);
         }
-        awaited.remove(self.regions.own());
+        awaited.remove(self.regions.local_region());
         let receivers = |scope: &Option<Arc<[Label]>>| match scope {
             Some(to) => &awaited & &to.iter().map(ToString::to_string).collect(),
             None => awaited.clone(),
@@ -438,19 +445,19 @@ impl Wait<'_> {
 
     async fn run(self) -> Result<Operation, OperationError> {
         let awaited = self.check()?;
-        let Self { regions, mut id, refusal, namespace, stage, quorum, patience, .. } = self;
-        let (until, wanted) =
-            (Instant::now() + patience.min(PATIENCE_MAX), quorum.unwrap_or(awaited.len()));
-        let id = timeout_at(until, &mut id).await.map_err(|_| refusal.time_out())??;
-        let mut all: BTreeMap<_, _> =
+        let Self { regions, mut id, refusal, namespace, stage, quorum, time_limit, .. } = self;
+        let (deadline, wanted) =
+            (Instant::now() + time_limit.min(TIMEOUT_MAX), quorum.unwrap_or(awaited.len()));
+        let id = timeout_at(deadline, &mut id).await.map_err(|_| refusal.time_out())??;
+        let mut by_region: BTreeMap<_, _> =
             awaited.into_iter().map(|region| (region, Progress::at(Stage::Sent))).collect();
-        let pursued = FuturesUnordered::new();
-        for (region, known) in &mut all {
-            let inquiry = Inquiry { namespace: namespace.clone(), ..inquiry(region, stage) };
-            pursued.push(regions.pursue(&id, inquiry, known));
+        let polls = FuturesUnordered::new();
+        for (region, current) in &mut by_region {
+            let query = StatusQuery { namespace: namespace.clone(), ..status_query(region, stage) };
+            polls.push(regions.poll_until_stage(&id, query, current));
         }
-        let is_met = timeout_at(until, pursued.take(wanted).count()).await.is_ok();
-        let operation = Operation { id, regions: all };
+        let is_met = timeout_at(deadline, polls.take(wanted).count()).await.is_ok();
+        let operation = Operation { id, regions: by_region };
         if is_met { Ok(operation) } else { Err(OperationError::TimedOut(operation)) }
     }
 }
@@ -465,39 +472,39 @@ impl<'a> IntoFuture for Wait<'a> {
             if self.stage == Stage::Sent {
                 return self.run().await;
             }
-            let pending = Pending::begin(&self.regions.mesh).inspect_err(|_| self.refusal.set())?;
+            let slot = WaitSlot::acquire(&self.regions.mesh).inspect_err(|_| self.refusal.set())?;
             let result = self.run().await;
-            pending.end(&result);
+            slot.finish(&result);
             result
         })
     }
 }
 
 /// A guard that counts a wait towards [`PENDING_MAX`] and records its outcome in the statistics.
-struct Pending<'a> {
+struct WaitSlot<'a> {
     mesh: &'a Mesh,
-    since: Instant,
-    has_ended: bool,
+    start: Instant,
+    is_finished: bool,
 }
 
-impl<'a> Pending<'a> {
-    fn begin(mesh: &'a Mesh) -> Result<Self, OperationError> {
+impl<'a> WaitSlot<'a> {
+    fn acquire(mesh: &'a Mesh) -> Result<Self, OperationError> {
         let mut stats = mesh.operations();
         if stats.pending >= PENDING_MAX as u64 {
             stats.failed += 1;
             return Err(OperationError::TooMany { max: PENDING_MAX });
         }
         stats.pending += 1;
-        Ok(Self { mesh, since: Instant::now(), has_ended: false })
+        Ok(Self { mesh, start: Instant::now(), is_finished: false })
     }
 
-    fn end(mut self, result: &Result<Operation, OperationError>) {
-        self.has_ended = true;
+    fn finish(mut self, result: &Result<Operation, OperationError>) {
+        self.is_finished = true;
         let mut stats = self.mesh.operations();
         match result {
             Ok(_) => {
                 stats.met += 1;
-                stats.waited += self.since.elapsed();
+                stats.waited += self.start.elapsed();
             }
             Err(OperationError::TimedOut(_)) => stats.timed_out += 1,
             Err(_) => stats.failed += 1,
@@ -505,19 +512,19 @@ impl<'a> Pending<'a> {
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for WaitSlot<'_> {
     fn drop(&mut self) {
         let mut stats = self.mesh.operations();
         stats.pending -= 1;
-        stats.abandoned += u64::from(!self.has_ended);
+        stats.abandoned += u64::from(!self.is_finished);
     }
 }
 
 impl fmt::Display for Operation {
     /// Formats the progress by region, for example `ap exported, us imported (not at us-3)`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (region, Progress { stage, laggards, .. })) in self.regions.iter().enumerate() {
-            write!(f, "{}{region} {stage}", if at > 0 { ", " } else { "" })?;
+        for (index, (region, Progress { stage, laggards, .. })) in self.regions.iter().enumerate() {
+            write!(f, "{}{region} {stage}", if index > 0 { ", " } else { "" })?;
             if !laggards.is_empty() {
                 write!(f, " (not at {})", laggards.join(" "))?;
             }

@@ -9,9 +9,9 @@ use thiserror::Error;
 
 /// The maximum encoded size of a status request or response. Valid ones are never longer, so longer
 /// ones are ignored.
-pub(super) const INQUIRY_BYTES_MAX: usize = 4_096;
+pub(super) const QUERY_BYTES_MAX: usize = 4_096;
 /// The maximum length of each list of peers in a [`Progress`].
-pub(super) const NAMED_MAX: usize = 16;
+pub(super) const LISTED_PEERS_MAX: usize = 16;
 
 /// How far a write has propagated towards another region.
 ///
@@ -84,24 +84,24 @@ impl Progress {
 ///
 /// It is queued behind the write's records and follows the same route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Inquiry {
+pub(super) struct StatusQuery {
     /// The regions that have forwarded the query, starting with the writer's.
-    pub(super) passed: Vec<String>,
+    pub(super) path: Vec<String>,
     /// The target region.
     pub(super) region: String,
     /// The namespace of the write, if known.
     pub(super) namespace: Option<String>,
     /// The stage that the requester waits for. Later stages are not checked.
     pub(super) stage: Stage,
-    pub(super) patience: std::time::Duration,
+    pub(super) time_limit: std::time::Duration,
 }
 
 /// Runs `futures` concurrently and returns the first output that is `Some`.
-pub(super) async fn first<A>(asked: Vec<impl Future<Output = Option<A>>>) -> Option<A> {
-    let mut asked: stream::FuturesUnordered<_> = asked.into_iter().collect();
+pub(super) async fn first_some<A>(futures: Vec<impl Future<Output = Option<A>>>) -> Option<A> {
+    let mut futures: stream::FuturesUnordered<_> = futures.into_iter().collect();
     loop {
-        if let Some(answer) = asked.next().await? {
-            return Some(answer);
+        if let Some(output) = futures.next().await? {
+            return Some(output);
         }
     }
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) type Path = Vec<String>;
 
 /// The maximum number of hops in a route.
-const PATH_MAX: usize = 8;
+const HOPS_MAX: usize = 8;
 /// The maximum number of paths accepted from one neighbour.
 pub(super) const PATHS_MAX: usize = 64;
 
@@ -17,23 +17,23 @@ pub(super) const PATHS_MAX: usize = 64;
 ///
 /// Ties are broken by name, so that all gateways of a region choose the same path.
 pub(crate) fn routes(
-    own: &str,
+    local_region: &str,
     connected: &BTreeSet<String>,
-    told: &BTreeMap<String, Vec<Path>>,
+    advertised: &BTreeMap<String, Vec<Path>>,
 ) -> BTreeMap<String, Path> {
     let mut routes: BTreeMap<String, Path> =
         connected.iter().map(|region| (region.clone(), vec![region.clone()])).collect();
     for neighbour in connected {
-        for rest in told.get(neighbour).into_iter().flatten().take(PATHS_MAX) {
-            let Some(to) = rest.last() else { continue };
-            let passes = |region: &str| rest.iter().any(|one| one == region);
-            if passes(own) || passes(neighbour) || rest.len() >= PATH_MAX {
+        for rest in advertised.get(neighbour).into_iter().flatten().take(PATHS_MAX) {
+            let Some(destination) = rest.last() else { continue };
+            let contains = |region: &str| rest.iter().any(|hop| hop == region);
+            if contains(local_region) || contains(neighbour) || rest.len() >= HOPS_MAX {
                 continue;
             }
             let path: Path = [neighbour].into_iter().chain(rest).cloned().collect();
-            let known = routes.entry(to.clone()).or_insert_with(|| path.clone());
-            if (path.len(), &path) < (known.len(), &*known) {
-                *known = path;
+            let best = routes.entry(destination.clone()).or_insert_with(|| path.clone());
+            if (path.len(), &path) < (best.len(), &*best) {
+                *best = path;
             }
         }
     }
@@ -41,9 +41,13 @@ pub(crate) fn routes(
 }
 
 /// Returns the regions whose records are relayed by `neighbour`.
-pub(crate) fn through(routes: &BTreeMap<String, Path>, neighbour: &str) -> BTreeSet<String> {
-    let through = |path: &Path| path.len() > 1 && path[0] == neighbour;
-    routes.iter().filter(|(_, path)| through(path)).map(|(to, _)| to.clone()).collect()
+pub(crate) fn relayed_by(routes: &BTreeMap<String, Path>, neighbour: &str) -> BTreeSet<String> {
+    let is_relayed = |path: &Path| path.len() > 1 && path[0] == neighbour;
+    routes
+        .iter()
+        .filter(|(_, path)| is_relayed(path))
+        .map(|(destination, _)| destination.clone())
+        .collect()
 }
 
 #[cfg(test)]
@@ -55,38 +59,40 @@ mod tests {
     }
 
     /// Returns the routes of `local_region` after advertisements over `links` have converged.
-    fn settled(links: &[(&str, &str)], own: &str) -> BTreeMap<String, Path> {
-        let with = |region: &str| -> BTreeSet<String> {
-            let other = |&(one, two): &(&str, &str)| match region {
-                _ if one == region => Some(two.to_owned()),
-                _ if two == region => Some(one.to_owned()),
+    fn converged(links: &[(&str, &str)], local_region: &str) -> BTreeMap<String, Path> {
+        let neighbours = |region: &str| -> BTreeSet<String> {
+            let other = |&(left, right): &(&str, &str)| match region {
+                _ if left == region => Some(right.to_owned()),
+                _ if right == region => Some(left.to_owned()),
                 _ => None,
             };
             links.iter().filter_map(other).collect()
         };
-        let regions: BTreeSet<&str> = links.iter().flat_map(|&(one, two)| [one, two]).collect();
-        let mut told: BTreeMap<String, Vec<Path>> = BTreeMap::new();
-        for _ in 0..PATH_MAX {
+        let regions: BTreeSet<&str> =
+            links.iter().flat_map(|&(left, right)| [left, right]).collect();
+        let mut advertised: BTreeMap<String, Vec<Path>> = BTreeMap::new();
+        for _ in 0..HOPS_MAX {
             let all = regions.iter().map(|region| {
-                let paths = routes(region, &with(region), &told).into_values().collect();
+                let paths =
+                    routes(region, &neighbours(region), &advertised).into_values().collect();
                 ((*region).to_owned(), paths)
             });
-            told = all.collect();
+            advertised = all.collect();
         }
-        routes(own, &with(own), &told)
+        routes(local_region, &neighbours(local_region), &advertised)
     }
 
     #[test]
-    fn each_region_is_reached_by_the_shortest_way_and_never_through_oneself() {
-        let hub = settled(&[("eu", "hub"), ("us", "hub"), ("ap", "hub")], "eu");
+    fn routes_are_shortest_and_loop_free() {
+        let hub = converged(&[("eu", "hub"), ("us", "hub"), ("ap", "hub")], "eu");
         assert_eq!(hub["us"], names("hub us"));
-        assert_eq!(through(&hub, "hub"), ["ap", "us"].map(str::to_owned).into());
-        let ring = settled(&[("a", "b"), ("b", "c"), ("c", "d"), ("d", "a")], "a");
+        assert_eq!(relayed_by(&hub, "hub"), ["ap", "us"].map(str::to_owned).into());
+        let ring = converged(&[("a", "b"), ("b", "c"), ("c", "d"), ("d", "a")], "a");
         assert_eq!((&ring["b"], &ring["c"]), (&names("b"), &names("b c")));
-        let cut = settled(&[("b", "c"), ("c", "d"), ("d", "a")], "a");
-        assert_eq!((&cut["b"], &cut["c"]), (&names("d c b"), &names("d c")));
-        let mesh = settled(&[("a", "b"), ("b", "c"), ("c", "a")], "a");
-        assert!(through(&mesh, "b").is_empty() && through(&mesh, "c").is_empty());
+        let broken_ring = converged(&[("b", "c"), ("c", "d"), ("d", "a")], "a");
+        assert_eq!((&broken_ring["b"], &broken_ring["c"]), (&names("d c b"), &names("d c")));
+        let mesh = converged(&[("a", "b"), ("b", "c"), ("c", "a")], "a");
+        assert!(relayed_by(&mesh, "b").is_empty() && relayed_by(&mesh, "c").is_empty());
         assert!(!hub.contains_key("eu"));
     }
 }

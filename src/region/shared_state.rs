@@ -21,25 +21,25 @@ use crate::view::MemberState;
 /// The replicated namespace that stores the state.
 pub(super) const NAMESPACE: &str = "weft.regions";
 /// The time to live of a gateway's links, which it must refresh periodically.
-pub(super) const STANDS: Duration = Duration::from_secs(30);
+pub(super) const LINKS_TTL: Duration = Duration::from_secs(30);
 
 /// A handle to the state that the gateways of a region share.
 #[derive(Clone)]
-pub(crate) struct Known(Replicated<Vec<u8>>);
+pub(crate) struct SharedState(Replicated<Vec<u8>>);
 
 /// The links and namespaces that a gateway advertises to its region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Links {
     pub(super) connected: BTreeSet<String>,
     /// Regions that are configured or were recently reachable, but have no connection now.
-    pub(super) cut: BTreeSet<String>,
+    pub(super) disconnected: BTreeSet<String>,
     /// The namespaces that the gateway carries.
     pub(super) carried: BTreeSet<String>,
 }
 
 impl Links {
     fn has_any(&self) -> bool {
-        !(self.connected.is_empty() && self.cut.is_empty())
+        !(self.connected.is_empty() && self.disconnected.is_empty())
     }
 }
 
@@ -59,22 +59,25 @@ fn joined(names: &BTreeSet<String>) -> String {
     names.iter().map(String::as_str).collect::<Vec<_>>().join(" ")
 }
 
-impl Known {
+impl SharedState {
     pub(super) async fn open(mesh: &Mesh) -> Result<Self, ReplicatedError> {
         mesh.replicated(NAMESPACE, Raw).open().await.map(Self)
     }
 
     /// Wraps a replicated namespace that is already open.
     #[cfg(feature = "planted")]
-    pub(crate) const fn of(held: Replicated<Vec<u8>>) -> Self {
-        Self(held)
+    pub(crate) const fn from_replica(replica: Replicated<Vec<u8>>) -> Self {
+        Self(replica)
     }
 
-    pub(super) fn show_figures(&self, figures: impl Fn() -> Vec<Figure> + Send + Sync + 'static) {
-        self.0.show_figures(figures);
+    pub(super) fn register_metrics(
+        &self,
+        metrics: impl Fn() -> Vec<Figure> + Send + Sync + 'static,
+    ) {
+        self.0.show_figures(metrics);
     }
 
-    fn text(&self, key: String) -> String {
+    fn get_text(&self, key: String) -> String {
         let text = self.0.get(key).ok().flatten().unwrap_or_default();
         String::from_utf8(text).unwrap_or_default()
     }
@@ -85,21 +88,21 @@ impl Known {
         gateway: &str,
         links: &Links,
     ) -> Result<(), ReplicatedError> {
-        let lines = [&links.connected, &links.cut, &links.carried].map(joined);
+        let lines = [&links.connected, &links.disconnected, &links.carried].map(joined);
         let text = lines.join("\n");
-        self.0.set(links_key(gateway), &text.into_bytes()).ttl(STANDS).await
+        self.0.set(links_key(gateway), &text.into_bytes()).ttl(LINKS_TTL).await
     }
 
     /// Removes a gateway's links, so that its peer stops counting as a gateway.
-    pub(super) async fn forget(&self, gateway: &str) -> Result<(), ReplicatedError> {
+    pub(super) async fn remove_links(&self, gateway: &str) -> Result<(), ReplicatedError> {
         self.0.delete(links_key(gateway)).await
     }
 
     fn links(&self, gateway: &str) -> Links {
-        let text = self.text(links_key(gateway));
+        let text = self.get_text(links_key(gateway));
         let mut lines = text.lines().map(names);
-        let [connected, cut, carried] = from_fn(|_| lines.next().unwrap_or_default());
-        Links { connected, cut, carried }
+        let [connected, disconnected, carried] = from_fn(|_| lines.next().unwrap_or_default());
+        Links { connected, disconnected, carried }
     }
 
     /// Returns the live gateways of this region. Those connected to `region` come first, in
@@ -115,20 +118,20 @@ impl Known {
             else {
                 continue;
             };
-            let of_both = [region, &member.name].map(|name| hasher.hash(name.as_bytes()).0);
-            let place = (links.connected.contains(region), mix(of_both[0] ^ of_both[1]));
+            let hashes = [region, &member.name].map(|name| hasher.hash(name.as_bytes()).0);
+            let rank = (links.connected.contains(region), mix(hashes[0] ^ hashes[1]));
             let (peer, is_self) = (name.id(), member.is_self);
-            gateways.push((place, LiveGateway { name: member.name, peer, is_self, links }));
+            gateways.push((rank, LiveGateway { name: member.name, peer, is_self, links }));
         }
-        gateways.sort_unstable_by_key(|(place, _)| Reverse(*place));
+        gateways.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
         gateways.into_iter().map(|(_, gateway)| gateway).collect()
     }
 
     /// Stores the paths that a neighbour has advertised.
-    pub(super) async fn set_paths(&self, neighbour: &Label, rows: &[Vec<&str>]) {
-        let rows: Vec<String> = rows.iter().map(|row| row.join(" ")).collect();
-        let (key, text) = (paths_key(neighbour.as_str()), rows.join("\n"));
-        if self.text(key.clone()) != text {
+    pub(super) async fn set_paths(&self, neighbour: &Label, paths: &[Vec<&str>]) {
+        let paths: Vec<String> = paths.iter().map(|path| path.join(" ")).collect();
+        let (key, text) = (paths_key(neighbour.as_str()), paths.join("\n"));
+        if self.get_text(key.clone()) != text {
             // Errors can be ignored, because the neighbour repeats its advertisement.
             let _ = self.0.set(key, &text.into_bytes()).await;
         }
@@ -139,22 +142,26 @@ impl Known {
         let gateways = self.gateways(mesh, "").into_iter();
         let connected: BTreeSet<String> =
             gateways.flat_map(|gateway| gateway.links.connected).collect();
-        let told = connected.iter().map(|neighbour| {
-            let rows = self.text(paths_key(neighbour));
-            let row = |row: &str| row.split(' ').map(ToOwned::to_owned).collect();
-            (neighbour.clone(), rows.lines().map(row).collect())
+        let advertised = connected.iter().map(|neighbour| {
+            let paths = self.get_text(paths_key(neighbour));
+            let parse_path = |row: &str| row.split(' ').map(ToOwned::to_owned).collect();
+            (neighbour.clone(), paths.lines().map(parse_path).collect())
         });
-        let own = mesh.parts().0.token_requests().region().unwrap_or_default();
-        routes(own, &connected, &told.collect())
+        let local_region = mesh.parts().0.mailbox().region().unwrap_or_default();
+        routes(local_region, &connected, &advertised.collect())
     }
 
     /// Returns `true` if importing from `region` is paused.
     pub(super) fn is_paused(&self, region: &str) -> bool {
-        !self.text(paused_key(region)).is_empty()
+        !self.get_text(paused_key(region)).is_empty()
     }
 
-    pub(super) async fn pause(&self, region: &str, pauses: bool) -> Result<(), ReplicatedError> {
-        if pauses {
+    pub(super) async fn set_paused(
+        &self,
+        region: &str,
+        paused: bool,
+    ) -> Result<(), ReplicatedError> {
+        if paused {
             self.0.set(paused_key(region), &b"paused".to_vec()).await
         } else {
             self.0.delete(paused_key(region)).await
@@ -162,16 +169,16 @@ impl Known {
     }
 
     /// Returns the encoded checkpoint for `region`, or an empty string if there is none.
-    pub(super) fn position(&self, region: &Label) -> String {
-        self.text(position_key(region))
+    pub(super) fn checkpoint(&self, region: &Label) -> String {
+        self.get_text(checkpoint_key(region))
     }
 
-    pub(super) async fn set_position(
+    pub(super) async fn set_checkpoint(
         &self,
         region: &Label,
         text: String,
     ) -> Result<(), ReplicatedError> {
-        self.0.set(position_key(region), &text.into_bytes()).await
+        self.0.set(checkpoint_key(region), &text.into_bytes()).await
     }
 }
 
@@ -187,6 +194,6 @@ fn paused_key(region: &str) -> String {
     format!("paused {region}")
 }
 
-fn position_key(region: &Label) -> String {
+fn checkpoint_key(region: &Label) -> String {
     format!("position {region}")
 }

@@ -53,17 +53,17 @@ pub struct GatewayStatus {
 
 /// The live counters behind [`GatewayStatus`].
 #[derive(Debug, Default)]
-pub(super) struct Figures {
+pub(super) struct Counters {
     pub(super) exported: AtomicU64,
     pub(super) imported: AtomicU64,
     pub(super) cleared: AtomicU64,
 }
 
 impl GatewayStatus {
-    pub(super) fn figures(&self) -> Vec<Figure> {
+    pub(super) fn metrics(&self) -> Vec<Figure> {
         let Self { exported, imported, cleared, regions, unlike: _ } = self;
-        let cut = regions.iter().filter(|region| region.connections == 0).count();
-        let mut figures = vec![
+        let disconnected = regions.iter().filter(|region| region.connections == 0).count();
+        let mut metrics = vec![
             ("weft_gateway_exported_total", *exported, "Records sent to other regions."),
             ("weft_gateway_imported_total", *imported, "Records imported from other regions."),
             (
@@ -73,18 +73,18 @@ impl GatewayStatus {
             ),
             (
                 "weft_gateway_links_cut",
-                cut as u64,
+                disconnected as u64,
                 "Linked regions to which this gateway has no connection.",
             ),
         ];
         if let Some(age) = regions.iter().filter_map(|region| region.age).max() {
             let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            figures.push((
+            metrics.push((
                 "weft_gateway_behind_milliseconds",
                 age,
                 "Upper bound on the replication lag of the region that is furthest behind.",
             ));
         }
-        figures
+        metrics
     }
 }

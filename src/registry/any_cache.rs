@@ -50,7 +50,7 @@ pub(crate) trait AnyCache: Any + Send + Sync {
     /// Applies a remote write that carries the key's new value.
     fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>);
     /// Records that the next invalidation may not be applied on other peers.
-    fn drops_alone(&self);
+    fn mark_local_invalidation(&self);
     /// Starts a local change whose record is not queued yet. Returns `true` if the caller must call
     /// [`end_change`](Self::end_change).
     fn begin_change(&self) -> bool;
@@ -73,7 +73,7 @@ pub(crate) trait AnyCache: Any + Send + Sync {
     /// See [`CacheStats`].
     fn stats(&self) -> CacheStats;
     /// Returns the custom metrics of the layer that is built on this cache.
-    fn figures(&self) -> Vec<Figure>;
+    fn custom_metrics(&self) -> Vec<Figure>;
     /// Returns the name of the value type, for error messages.
     fn value_type(&self) -> &'static str;
     /// Returns `true` if the cache is not shared with other peers.
@@ -125,30 +125,30 @@ impl dyn AnyCache {
 
 /// A guard held from before a change is applied locally until its record is queued. No consistency
 /// token covers the change during that time.
-pub(crate) struct Changing<'a>(Option<&'a dyn AnyCache>);
+pub(crate) struct ChangeGuard<'a>(Option<&'a dyn AnyCache>);
 
-impl<'a> Changing<'a> {
+impl<'a> ChangeGuard<'a> {
     pub(crate) fn begin(cache: &'a dyn AnyCache) -> Self {
         Self(cache.begin_change().then_some(cache))
     }
 }
 
-impl Drop for Changing<'_> {
+impl Drop for ChangeGuard<'_> {
     fn drop(&mut self) {
         self.0.iter().for_each(|cache| cache.end_change());
     }
 }
 
 /// Like [`ChangeGuard`], but owns a reference to the cache.
-pub(crate) struct OwnChange(Option<Arc<dyn AnyCache>>);
+pub(crate) struct OwnedChangeGuard(Option<Arc<dyn AnyCache>>);
 
-impl OwnChange {
+impl OwnedChangeGuard {
     pub(crate) fn begin(cache: &Arc<impl AnyCache>) -> Self {
         Self(cache.begin_change().then(|| Arc::clone(cache) as Arc<dyn AnyCache>))
     }
 }
 
-impl Drop for OwnChange {
+impl Drop for OwnedChangeGuard {
     fn drop(&mut self) {
         self.0.iter().for_each(|cache| cache.end_change());
     }

@@ -57,7 +57,7 @@ impl Discovery {
             return;
         }
         let (before, own) = (self.silent.len(), node.config().addr);
-        let live = || node.members().filter(|(_, state)| state.is_live()).map(|(one, _)| one);
+        let live = || node.members().filter(|(_, state)| state.is_live()).map(|(member, _)| member);
         let mut has_met = self.last_met_at.is_none() && node.live_members() > 0;
         if is_changed {
             // A seed of another IP version is never contacted.

@@ -19,12 +19,12 @@ use super::Registry;
 use crate::log;
 
 /// The sleep time while there are no caches. Creating one wakes the thread.
-const ASLEEP: Duration = Duration::from_secs(3_600);
+const IDLE_SLEEP: Duration = Duration::from_secs(3_600);
 /// The interval between attempts to free entries of dropped caches that readers still pin.
-const REST_EVERY: Duration = Duration::from_secs(1);
+const RECLAIM_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause between two steps of a sweep. Sweeping reads a lot of memory, which slows other
 /// threads down.
-const BREATH: Duration = Duration::from_micros(500);
+const SWEEP_PAUSE: Duration = Duration::from_micros(500);
 
 /// The thread that sweeps the caches of a mesh and frees their memory.
 pub(crate) struct Housekeeper {
@@ -32,13 +32,13 @@ pub(crate) struct Housekeeper {
     /// When the next run is due, in nanoseconds since boot. Zero before the first wake-up.
     due: AtomicU64,
     /// Whether the last attempt to start the thread failed.
-    refused: AtomicBool,
+    spawn_failed: AtomicBool,
 }
 
 impl Housekeeper {
     /// Creates the housekeeper. The thread starts at the first wake-up.
     pub(super) const fn new() -> Self {
-        Self { thread: Worker::new(), due: AtomicU64::new(0), refused: AtomicBool::new(false) }
+        Self { thread: Worker::new(), due: AtomicU64::new(0), spawn_failed: AtomicBool::new(false) }
     }
 
     /// Wakes the thread, starting it if necessary.
@@ -47,28 +47,28 @@ impl Housekeeper {
         // until it has run.
         let _ = self.due.compare_exchange(0, BootTime::now().as_nanos(), Relaxed, Relaxed);
         let registry = Arc::downgrade(registry);
-        let woken = self.thread.wake("weft-housekeep", move || work(&registry));
-        let was_refused = self.refused.swap(woken.is_err(), Relaxed);
+        let woken = self.thread.wake("weft-housekeep", move || run(&registry));
+        let had_failed = self.spawn_failed.swap(woken.is_err(), Relaxed);
         if let Err(error) = woken
-            && !was_refused
+            && !had_failed
         {
             log::warn!(%error, "failed to start the cache housekeeping thread; will retry");
         }
     }
 
     /// Returns `true` if the thread could not be started.
-    pub(super) fn is_refused(&self) -> bool {
-        self.refused.load(Relaxed)
+    pub(super) fn has_spawn_failed(&self) -> bool {
+        self.spawn_failed.load(Relaxed)
     }
 
     /// Records when the next run is due.
-    fn is_due_in(&self, rest: Duration) {
-        let due = BootTime::now().as_nanos().saturating_add(rest.as_nanos() as u64);
+    fn set_due_in(&self, delay: Duration) {
+        let due = BootTime::now().as_nanos().saturating_add(delay.as_nanos() as u64);
         self.due.store(due, Relaxed);
     }
 
     /// Returns how long the next run is overdue.
-    pub(super) fn late(&self) -> Duration {
+    pub(super) fn overdue(&self) -> Duration {
         match self.due.load(Relaxed) {
             0 => Duration::ZERO,
             due => BootTime::now().saturating_since(BootTime::from_nanos(due)),
@@ -76,22 +76,22 @@ impl Housekeeper {
     }
 }
 
-fn work(registry: &Weak<Registry>) {
+fn run(registry: &Weak<Registry>) {
     loop {
-        let Some(held) = registry.upgrade() else {
+        let Some(strong) = registry.upgrade() else {
             if collect_rest() {
                 return;
             }
-            thread::park_timeout(REST_EVERY);
+            thread::park_timeout(RECLAIM_INTERVAL);
             continue;
         };
-        let rest = match held.housekeep() {
-            Some(rest) => rest.max(BREATH),
-            None if collect_rest() => ASLEEP,
-            None => REST_EVERY,
+        let delay = match strong.housekeep() {
+            Some(delay) => delay.max(SWEEP_PAUSE),
+            None if collect_rest() => IDLE_SLEEP,
+            None => RECLAIM_INTERVAL,
         };
-        if let Some(housekeeper) = held.housekeeper() {
-            housekeeper.is_due_in(rest);
+        if let Some(housekeeper) = strong.housekeeper() {
+            housekeeper.set_due_in(delay);
         }
         if fences_lost() {
             log::warn!(
@@ -100,8 +100,8 @@ fn work(registry: &Weak<Registry>) {
             );
         }
         // This may be the last reference, in which case the thread winds down.
-        drop(held);
-        thread::park_timeout(rest);
+        drop(strong);
+        thread::park_timeout(delay);
     }
 }
 
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operator_is_told_of_housekeeping_that_is_late() {
+    fn late_housekeeping_raises_a_warning() {
         let registry = Registry::new(Horizon::unproven());
         let housekeeper = registry.housekeeper().expect("the registry should have a housekeeper");
         let warns = |seconds: u64| {

@@ -35,28 +35,28 @@ use weft_cache::{CacheStats, Horizon, NoMemory, TimeSource};
 use weft_proto::id::Namespace;
 use weft_proto::shards::{ShardSet, Touched};
 
-pub(crate) use self::any_cache::{AnyCache, Changing, Invalidation, OwnChange};
+pub(crate) use self::any_cache::{AnyCache, ChangeGuard, Invalidation, OwnedChangeGuard};
 use self::discovery::Discovered;
 pub(crate) use self::discovery::Discovery;
 use self::housekeeper::Housekeeper;
-pub(crate) use self::namespace::Space;
+pub(crate) use self::namespace::NamespaceRef;
 pub(crate) use self::resumption::{Resumption, State};
-use crate::mailbox::TokenRequests;
+use crate::mailbox::Mailbox;
 use crate::rpc::Handlers;
 use crate::types::{CacheError, Figure, NAMESPACES_MAX, NamespaceError, Scopes};
 
 /// A housekeeping delay beyond this suggests that the thread has exited.
-const LATE_MIN: Duration = Duration::from_secs(1);
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Delays beyond this raise a warning. The background threads' own work is always much shorter.
-const LATE_WARNED: Duration = Duration::from_secs(10);
+const WARN_DELAY: Duration = Duration::from_secs(10);
 
 /// A registered cache and its namespace.
-struct Row {
-    space: Space,
+struct Entry {
+    namespace: NamespaceRef,
     cache: Weak<dyn AnyCache>,
 }
 
-impl Row {
+impl Entry {
     /// Returns the cache. Drop it outside the registry's lock, because it may be the last
     /// reference.
     fn cache(&self) -> Option<Arc<dyn AnyCache>> {
@@ -65,7 +65,7 @@ impl Row {
 }
 
 /// Ordered by name, so that iteration is deterministic.
-type Table = BTreeMap<Box<str>, Row>;
+type Table = BTreeMap<Box<str>, Entry>;
 
 /// The caches of one mesh in this process, by name, and the state that they share.
 pub(crate) struct Registry {
@@ -73,7 +73,7 @@ pub(crate) struct Registry {
     /// Whether the peer has stopped receiving invalidations for good.
     stopped: AtomicBool,
     horizon: Arc<Horizon>,
-    token_requests: Arc<TokenRequests>,
+    mailbox: Arc<Mailbox>,
     rpc: Arc<Handlers>,
     /// The rules that select the regions to which changes are forwarded.
     pub(crate) scopes: Scopes,
@@ -89,18 +89,18 @@ pub(crate) struct Registry {
     time: TimeSource,
     /// Decoding jobs that wait for the simulator to run them.
     #[cfg(feature = "sim")]
-    undecoded: Mutex<Vec<Box<dyn FnOnce() + Send>>>,
+    pending_decodes: Mutex<Vec<Box<dyn FnOnce() + Send>>>,
 }
 
 impl Registry {
     pub(crate) fn new(horizon: Horizon) -> Self {
-        let token_requests = Arc::new(TokenRequests::new());
+        let mailbox = Arc::new(Mailbox::new());
         Self {
             table: RwLock::default(),
             stopped: AtomicBool::new(false),
             horizon: Arc::new(horizon),
-            rpc: Arc::new(Handlers::new(Arc::clone(&token_requests))),
-            token_requests,
+            rpc: Arc::new(Handlers::new(Arc::clone(&mailbox))),
+            mailbox,
             scopes: Scopes::default(),
             discovered: ArcSwap::default(),
             gateway_warnings: ArcSwap::default(),
@@ -108,7 +108,7 @@ impl Registry {
             resumption: Resumption::default(),
             time: TimeSource::default(),
             #[cfg(feature = "sim")]
-            undecoded: Mutex::default(),
+            pending_decodes: Mutex::default(),
         }
     }
 
@@ -120,7 +120,7 @@ impl Registry {
     /// Creates a registry with a simulated clock. It starts no threads, so the caller must drive
     /// housekeeping and decoding.
     #[cfg(feature = "sim")]
-    pub(crate) fn driven(horizon: Horizon, time: TimeSource) -> Self {
+    pub(crate) fn simulated(horizon: Horizon, time: TimeSource) -> Self {
         let mut registry = Self::new(horizon);
         registry.housekeeper = None;
         registry.time = time;
@@ -128,10 +128,13 @@ impl Registry {
     }
 
     /// Schedules the decoding of an application value on the decoder thread.
-    pub(super) fn decode_soon(&self, decode: impl FnOnce() + Send + 'static) {
+    pub(super) fn schedule_decode(&self, decode: impl FnOnce() + Send + 'static) {
         #[cfg(feature = "sim")]
         if self.housekeeper.is_none() {
-            self.undecoded.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(decode));
+            self.pending_decodes
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .push(Box::new(decode));
             return;
         }
         DECODES.leave(decode);
@@ -141,7 +144,7 @@ impl Registry {
     #[cfg(feature = "sim")]
     pub(crate) fn decode(&self) {
         let waiting =
-            mem::take(&mut *self.undecoded.lock().unwrap_or_else(PoisonError::into_inner));
+            mem::take(&mut *self.pending_decodes.lock().unwrap_or_else(PoisonError::into_inner));
         waiting.into_iter().for_each(|decode| decode());
     }
 
@@ -154,8 +157,8 @@ impl Registry {
         &self.horizon
     }
 
-    pub(crate) const fn token_requests(&self) -> &Arc<TokenRequests> {
-        &self.token_requests
+    pub(crate) const fn mailbox(&self) -> &Arc<Mailbox> {
+        &self.mailbox
     }
 
     pub(crate) const fn rpc(&self) -> &Arc<Handlers> {
@@ -175,16 +178,16 @@ impl Registry {
 
     /// Restarts background threads that have exited or failed to start. Call this about once a
     /// second.
-    pub(crate) fn look_after_threads(self: &Arc<Self>) {
-        if self.housekeeping_late() > LATE_MIN {
+    pub(crate) fn restart_threads(self: &Arc<Self>) {
+        if self.housekeeping_delay() > RESTART_DELAY {
             self.wake_housekeeper();
         }
         ask_again_for_threads();
     }
 
     /// Returns how long housekeeping is overdue.
-    pub(crate) fn housekeeping_late(&self) -> Duration {
-        self.housekeeper.as_ref().map_or(Duration::ZERO, Housekeeper::late)
+    pub(crate) fn housekeeping_delay(&self) -> Duration {
+        self.housekeeper.as_ref().map_or(Duration::ZERO, Housekeeper::overdue)
     }
 
     pub(super) const fn housekeeper(&self) -> Option<&Housekeeper> {
@@ -199,21 +202,21 @@ impl Registry {
     /// Returns operator warnings about the gateway, forking and the background threads.
     pub(crate) fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::clone(&self.gateway_warnings.load());
-        if !self.token_requests.is_here() {
+        if !self.mailbox.is_here() {
             warnings.push(
                 "this is a fork of the process that joined the mesh: it cannot publish, and its \
                  caches receive no invalidations; start the mesh after forking"
                     .to_owned(),
             );
         }
-        let late = self.housekeeping_late();
-        let refused = self.housekeeper.as_ref().is_some_and(Housekeeper::is_refused);
-        if refused || late >= LATE_WARNED {
+        let delay = self.housekeeping_delay();
+        let refused = self.housekeeper.as_ref().is_some_and(Housekeeper::has_spawn_failed);
+        if refused || delay >= WARN_DELAY {
             let why = if refused { " because its thread could not be started" } else { "" };
             warnings.push(format!(
                 "cache housekeeping is {} s late{why}: the memory of expired and invalidated \
                  entries is not being reclaimed",
-                late.as_secs()
+                delay.as_secs()
             ));
         }
         let drops = drops_state();
@@ -224,7 +227,7 @@ impl Registry {
                     .to_owned(),
             );
         }
-        if drops.busy >= LATE_WARNED {
+        if drops.busy >= WARN_DELAY {
             warnings.push(format!(
                 "dropping removed values has taken {} s: a value's Drop blocks, and caches stop \
                  storing values when the backlog is full",
@@ -242,20 +245,20 @@ impl Registry {
 
     /// Returns this process's cache for a shared namespace, if it has one.
     pub(crate) fn cache_named(&self, name: &str) -> Option<Arc<dyn AnyCache>> {
-        self.read().get(name).filter(|row| !row.space.is_local)?.cache()
+        self.read().get(name).filter(|entry| !entry.namespace.is_local)?.cache()
     }
 
     /// Invalidates the entries that unrecoverable records may have affected.
     ///
     /// `missed_records` is `false` only for the flush after joining, when this peer knows the
     /// positions of the other peers.
-    pub(crate) fn flush(&self, touched: &Touched, misses: bool) {
+    pub(crate) fn flush(&self, touched: &Touched, missed_records: bool) {
         // The flush may affect namespaces whose caches have not been created yet.
-        let unheard =
+        let uncached =
             touched.within().filter(|(name, _)| self.cache_named(name.as_str()).is_none());
-        unheard.for_each(|(name, _)| self.resumption.unheard_of(name.as_str()));
+        uncached.for_each(|(name, _)| self.resumption.mark_missed(name.as_str()));
         if !touched.everywhere().is_empty() {
-            self.resumption.flushed(self.time.now().as_nanos());
+            self.resumption.mark_flushed(self.time.now().as_nanos());
         }
         for (name, cache) in self.caches() {
             if cache.is_local() {
@@ -266,8 +269,8 @@ impl Registry {
             let shards = shards.union(touched.everywhere());
             if !shards.is_empty() {
                 // Other peers may have the records that are missing here, or receive them later.
-                if misses {
-                    cache.drops_alone();
+                if missed_records {
+                    cache.mark_local_invalidation();
                 }
                 cache.apply(Invalidation::Shards(&shards));
             }
@@ -305,18 +308,18 @@ impl Registry {
     }
 
     /// Returns the custom metrics of every cache that has any.
-    pub(crate) fn figures(&self) -> Vec<(String, Vec<Figure>)> {
+    pub(crate) fn custom_metrics(&self) -> Vec<(String, Vec<Figure>)> {
         let caches = self.caches().into_iter();
-        let figures = caches.map(|(name, cache)| (name.to_string(), cache.figures()));
-        figures.filter(|(_, figures)| !figures.is_empty()).collect()
+        let metrics = caches.map(|(name, cache)| (name.to_string(), cache.custom_metrics()));
+        metrics.filter(|(_, figures)| !figures.is_empty()).collect()
     }
 
     /// Resolves a namespace name, whether or not this process has a cache for it.
-    pub(super) fn space(&self, name: &str) -> Result<Space, NamespaceError> {
-        if let Some(row) = self.read().get(name).filter(|row| !row.space.is_local) {
-            return Ok(row.space.clone());
+    pub(super) fn namespace(&self, name: &str) -> Result<NamespaceRef, NamespaceError> {
+        if let Some(entry) = self.read().get(name).filter(|entry| !entry.namespace.is_local) {
+            return Ok(entry.namespace.clone());
         }
-        Space::new(name, false, false)
+        NamespaceRef::new(name, false, false)
     }
 
     /// Returns the cache for `namespace`, or creates it with `make`. The settings in `namespace`
@@ -326,60 +329,60 @@ impl Registry {
     /// existing cache has a different value type or `local` setting.
     pub(super) fn cache<C: AnyCache>(
         &self,
-        space: Space,
+        namespace: NamespaceRef,
         value_type: &'static str,
-        make: impl FnOnce(Space) -> Result<C, NoMemory>,
+        make: impl FnOnce(NamespaceRef) -> Result<C, NoMemory>,
     ) -> Result<Arc<C>, CacheError> {
-        let name = space.name.clone();
-        let held = self.read().get(name.as_str()).and_then(Row::cache);
-        if let Some(held) = held
-            && held.add_handle()
+        let name = namespace.name.clone();
+        let existing = self.read().get(name.as_str()).and_then(Entry::cache);
+        if let Some(existing) = existing
+            && existing.add_handle()
         {
-            return typed(held, &space, value_type);
+            return downcast(existing, &namespace, value_type);
         }
         // Create the cache outside the lock: this is slow, and a failure drops its parts.
-        let made = Arc::new(make(space.clone())?);
-        let erased: Arc<dyn AnyCache> = Arc::<C>::clone(&made);
+        let created = Arc::new(make(namespace.clone())?);
+        let erased: Arc<dyn AnyCache> = Arc::<C>::clone(&created);
         let mut table = self.write();
-        match table.get(name.as_str()).and_then(Row::cache) {
-            Some(held) if held.add_handle() => {
+        match table.get(name.as_str()).and_then(Entry::cache) {
+            Some(existing) if existing.add_handle() => {
                 drop(table);
-                typed(held, &space, value_type) // another thread won the race
+                downcast(existing, &namespace, value_type) // another thread won the race
             }
             other => {
                 if table.len() >= NAMESPACES_MAX && !table.contains_key(name.as_str()) {
                     drop(table);
                     return Err(NamespaceError::TooMany { max: NAMESPACES_MAX }.into());
                 }
-                let row = Row { space, cache: Arc::downgrade(&erased) };
-                let replaced = table.insert(name.as_str().into(), row);
+                let entry = Entry { namespace, cache: Arc::downgrade(&erased) };
+                let replaced = table.insert(name.as_str().into(), entry);
                 drop(table);
                 if replaced.is_some() {
                     // The new cache has missed the records that its predecessor received.
-                    self.resumption.unheard_of(name.as_str());
+                    self.resumption.mark_missed(name.as_str());
                 }
                 // The old cache has no handles, but this temporary reference may be its last, so
                 // drop it outside the lock.
                 drop(other);
-                Ok(made)
+                Ok(created)
             }
         }
     }
 
     /// Unregisters a dropped cache, unless another one has already replaced it.
-    pub(super) fn forget(&self, name: &Namespace) {
+    pub(super) fn unregister(&self, name: &Namespace) {
         let mut table = self.write();
-        if table.get(name.as_str()).is_some_and(|row| row.cache.strong_count() == 0) {
+        if table.get(name.as_str()).is_some_and(|entry| entry.cache.strong_count() == 0) {
             table.remove(name.as_str());
             drop(table);
-            self.resumption.unheard_of(name.as_str());
+            self.resumption.mark_missed(name.as_str());
         }
     }
 
     fn caches(&self) -> Vec<(Namespace, Arc<dyn AnyCache>)> {
         let table = self.read();
-        let held = |row: &Row| Some((row.space.name.clone(), row.cache()?));
-        table.values().filter_map(held).collect()
+        let live_cache = |entry: &Entry| Some((entry.namespace.name.clone(), entry.cache()?));
+        table.values().filter_map(live_cache).collect()
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Table> {
@@ -400,20 +403,24 @@ impl fmt::Debug for Registry {
 
 /// Downcasts a cache whose handle count was just incremented. Releases the handle and fails if the
 /// value type or the `local` setting differs.
-fn typed<C: AnyCache>(
-    held: Arc<dyn AnyCache>,
-    space: &Space,
-    wanted: &'static str,
+fn downcast<C: AnyCache>(
+    existing: Arc<dyn AnyCache>,
+    namespace_ref: &NamespaceRef,
+    expected_type: &'static str,
 ) -> Result<Arc<C>, CacheError> {
-    let namespace = || space.name.as_str().to_owned();
-    let is_local = held.is_local();
-    if is_local != space.is_local {
-        held.drop_handle();
+    let namespace = || namespace_ref.name.as_str().to_owned();
+    let is_local = existing.is_local();
+    if is_local != namespace_ref.is_local {
+        existing.drop_handle();
         return Err(CacheError::Local { namespace: namespace(), is_local });
     }
-    let any: Arc<dyn Any + Send + Sync> = Arc::<dyn AnyCache>::clone(&held);
+    let any: Arc<dyn Any + Send + Sync> = Arc::<dyn AnyCache>::clone(&existing);
     any.downcast().map_err(|_| {
-        held.drop_handle();
-        CacheError::TypeMismatch { namespace: namespace(), held: held.value_type(), wanted }
+        existing.drop_handle();
+        CacheError::TypeMismatch {
+            namespace: namespace(),
+            held: existing.value_type(),
+            wanted: expected_type,
+        }
     })
 }

@@ -8,7 +8,7 @@ use crate::types::{GroupKey, NamespaceError};
 
 /// A namespace name, with the settings needed to build its records.
 #[derive(Clone, Debug)]
-pub(crate) struct Space {
+pub(crate) struct NamespaceRef {
     pub(crate) name: Namespace,
     /// Whether its records carry keys, not just hashes.
     carries_keys: bool,
@@ -16,7 +16,7 @@ pub(crate) struct Space {
     pub(crate) is_local: bool,
 }
 
-impl Space {
+impl NamespaceRef {
     /// Validates `name`.
     pub(crate) fn new(
         name: &str,

@@ -11,21 +11,21 @@ use weft_proto::event::Marks;
 use weft_proto::id::Origin;
 
 /// How long the event loop waits for the application to create the caches to restore.
-const CACHES_PATIENCE: Duration = Duration::from_secs(5);
+const CACHES_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval at which a blocked caller checks whether the mesh is still running.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of namespaces tracked in `missed`. Beyond it, all count as having missed
 /// records.
-const UNHEARD_MAX: usize = 1_024;
+const MISSED_MAX: usize = 1_024;
 
 /// The progress of a warm restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum State {
     /// The application is creating its caches. No records may be received yet.
     #[default]
-    Begins,
+    Starting,
     /// The peer is replaying the invalidations issued since the save.
-    Hears,
+    Replaying,
     CaughtUp,
 }
 
@@ -39,36 +39,36 @@ pub(crate) struct Resumption {
     state: Mutex<State>,
     changed: Condvar,
     /// Namespaces that received records while they had no cache. `None` stands for all namespaces.
-    unheard: Mutex<Option<BTreeSet<Box<str>>>>,
+    missed: Mutex<Option<BTreeSet<Box<str>>>>,
     /// The time of the first flush for records of unknown namespaces, or 0 if there was none.
-    flushed: AtomicU64,
+    first_flush_at: AtomicU64,
 }
 
 impl Resumption {
     /// Sets the positions to resume from. Call this before the peer starts.
     pub(crate) fn resume(&self, from: Marks) {
-        *self.unheard() = Some(BTreeSet::new());
+        *self.missed() = Some(BTreeSet::new());
         // Called once, when the mesh is started.
         let _ = self.from.set(from);
     }
 
-    pub(crate) fn is_wanted(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.from.get().is_some()
     }
 
     /// Returns `true` if the event loop has yet to report that it has caught up.
-    pub(crate) fn is_awaited(&self) -> bool {
-        self.is_wanted() && *self.state() != State::CaughtUp
+    pub(crate) fn is_pending(&self) -> bool {
+        self.is_enabled() && *self.state() != State::CaughtUp
     }
 
     /// Records that everything published before this process started has been applied.
     pub(crate) fn caught_up(&self) {
-        self.reached(State::CaughtUp);
+        self.advance_to(State::CaughtUp);
     }
 
-    pub(crate) fn reached(&self, state: State) {
-        let mut reached = self.state();
-        *reached = state.max(*reached);
+    pub(crate) fn advance_to(&self, state: State) {
+        let mut current = self.state();
+        *current = state.max(*current);
         self.changed.notify_all();
     }
 
@@ -77,34 +77,34 @@ impl Resumption {
     }
 
     /// Blocks for at most [`POLL_INTERVAL`]. Returns `true` if `target` has been reached.
-    pub(crate) fn wait(&self, wanted: State) -> bool {
-        let is_early = |state: &mut State| *state < wanted;
-        let waited = self.changed.wait_timeout_while(self.state(), LOOK_EVERY, is_early);
-        *waited.unwrap_or_else(PoisonError::into_inner).0 >= wanted
+    pub(crate) fn wait(&self, target: State) -> bool {
+        let is_early = |state: &mut State| *state < target;
+        let waited = self.changed.wait_timeout_while(self.state(), POLL_INTERVAL, is_early);
+        *waited.unwrap_or_else(PoisonError::into_inner).0 >= target
     }
 
     /// Blocks the event loop until the first restore begins, so that all caches exist before any
     /// record arrives. Gives up after [`CACHES_TIMEOUT`], or when `is_cancelled` returns `true`.
-    pub(crate) fn wait_for_caches(&self, is_over: impl Fn() -> bool) {
-        let began = Instant::now();
-        while self.is_wanted() && !is_over() && began.elapsed() < CACHES_PATIENCE {
-            if self.wait(State::Hears) {
+    pub(crate) fn wait_for_caches(&self, is_cancelled: impl Fn() -> bool) {
+        let start = Instant::now();
+        while self.is_enabled() && !is_cancelled() && start.elapsed() < CACHES_TIMEOUT {
+            if self.wait(State::Replaying) {
                 return;
             }
         }
-        self.reached(State::Hears);
+        self.advance_to(State::Replaying);
     }
 
     /// Records that `namespace` received a record while it had no cache.
-    pub(crate) fn unheard_of(&self, namespace: &str) {
-        if !self.is_wanted() {
+    pub(crate) fn mark_missed(&self, namespace: &str) {
+        if !self.is_enabled() {
             return;
         }
-        let mut unheard = self.unheard();
-        if unheard.as_ref().is_some_and(|names| names.len() >= UNHEARD_MAX) {
-            *unheard = None;
+        let mut missed = self.missed();
+        if missed.as_ref().is_some_and(|names| names.len() >= MISSED_MAX) {
+            *missed = None;
         }
-        if let Some(names) = &mut *unheard
+        if let Some(names) = &mut *missed
             && !names.contains(namespace)
         {
             names.insert(namespace.into());
@@ -112,35 +112,35 @@ impl Resumption {
     }
 
     /// Records a flush that may affect any namespace. Call this before flushing the caches.
-    pub(crate) fn flushed(&self, now: u64) {
+    pub(crate) fn mark_flushed(&self, now: u64) {
         // Only the event loop writes this field.
-        if self.flushed.load(Relaxed) == 0 {
-            self.flushed.store(now.max(1), Relaxed);
+        if self.first_flush_at.load(Relaxed) == 0 {
+            self.first_flush_at.store(now.max(1), Relaxed);
         }
     }
 
-    fn unheard(&self) -> MutexGuard<'_, Option<BTreeSet<Box<str>>>> {
-        self.unheard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn missed(&self) -> MutexGuard<'_, Option<BTreeSet<Box<str>>>> {
+        self.missed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns `true` if the cache that was registered at time `registered` has missed no record.
     /// Meaningful only after this process has caught up.
-    pub(crate) fn has_heard_all(&self, namespace: &str, registered: u64) -> bool {
-        let unheard = self.unheard();
-        let is_heard = unheard.as_ref().is_some_and(|names| !names.contains(namespace));
-        let flushed = self.flushed.load(Relaxed);
-        is_heard && (flushed == 0 || registered < flushed)
+    pub(crate) fn has_missed_nothing(&self, namespace: &str, registered: u64) -> bool {
+        let missed = self.missed();
+        let is_complete = missed.as_ref().is_some_and(|names| !names.contains(namespace));
+        let first_flush_at = self.first_flush_at.load(Relaxed);
+        is_complete && (first_flush_at == 0 || registered < first_flush_at)
     }
 
     /// Returns `true` if this process resumed at or before `positions`, so that it replays every
     /// record that a file saved at those positions lacks.
-    pub(crate) fn covers(&self, marks: &Marks) -> bool {
+    pub(crate) fn covers(&self, positions: &Marks) -> bool {
         let Some(from) = self.from.get() else { return false };
-        let reflected = |origin: &Origin| {
-            let applied = marks.applied.get(origin).max(marks.forgotten.get(origin));
+        let saved_position = |origin: &Origin| {
+            let applied = positions.applied.get(origin).max(positions.forgotten.get(origin));
             applied.copied().unwrap_or_default()
         };
         let streams = from.applied.iter().chain(&from.forgotten);
-        streams.into_iter().all(|(origin, &seq)| reflected(origin) >= seq)
+        streams.into_iter().all(|(origin, &seq)| saved_position(origin) >= seq)
     }
 }

@@ -9,17 +9,17 @@ use tokio::sync::{oneshot, watch};
 use weft_cache::sync::woken;
 use weft_proto::id::{Boot, Origin, PeerId};
 
-use super::causal_context::Noted;
-use super::crdt::Own;
+use super::causal_context::CausalState;
+use super::crdt::OwnShares;
 use super::error::ReplicatedError;
 use super::handle::{Inner, Replicated};
 use super::history::History;
 use super::maps::ReplicatedMaps;
 use super::merge::Merge;
-use super::namespace::{Space, Spaces, Standing};
+use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
 use super::snapshot::restore;
-use super::storage::Map;
-use super::write::Place;
+use super::storage::Storage;
+use super::write::LocalReplica;
 use crate::cache::{CacheBuilder, Reopened, ReplicaConfig};
 use crate::publish::Publisher;
 use crate::snapshot::Owner;
@@ -33,7 +33,7 @@ fn random() -> u64 {
 /// The default for [`ReplicatedBuilder::limit_bytes`].
 const LIMIT_BYTES_DEFAULT: usize = 256 << 20;
 /// The default for [`ReplicatedBuilder::ready_values`].
-const READY_VALUES_DEFAULT: usize = 16_384;
+const DECODED_VALUES_DEFAULT: usize = 16_384;
 /// The length limit for the name of a codec or merge function.
 const NAME_BYTES_MAX: usize = 32;
 
@@ -51,8 +51,8 @@ pub struct ReplicatedBuilder<V> {
     limit: Option<usize>,
     ready_values: Option<usize>,
     history: Option<(usize, usize)>,
-    restored: Option<PathBuf>,
-    spaces: Arc<Spaces>,
+    restore_path: Option<PathBuf>,
+    table: Arc<ReplicaTable>,
     publisher: Publisher,
 }
 
@@ -60,18 +60,18 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     pub(crate) fn new(
         name: &str,
         codec: Arc<dyn Codec<V>>,
-        spaces: Arc<Spaces>,
+        table: Arc<ReplicaTable>,
         publisher: Publisher,
     ) -> Self {
         Self {
             name: name.to_owned(),
             codec,
-            merge: Merge::Newest,
+            merge: Merge::LastWriterWins,
             limit: None,
             ready_values: None,
             history: None,
-            restored: None,
-            spaces,
+            restore_path: None,
+            table,
             publisher,
         }
     }
@@ -165,7 +165,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// Files of format version 2 record no namespace. Their values are restored, but they cannot
     /// delete values on other replicas.
     pub fn restore(mut self, path: impl Into<PathBuf>) -> Self {
-        self.restored = Some(path.into());
+        self.restore_path = Some(path.into());
         self
     }
 
@@ -187,7 +187,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// - [`ReplicatedError::Snapshot`] if the snapshot cannot be restored.
     /// - [`ReplicatedError::Over`] if the mesh has shut down.
     pub async fn open(self) -> Result<Replicated<V>, ReplicatedError> {
-        self.settle().await.map(Replicated::new)
+        self.open_and_sync().await.map(Replicated::new)
     }
 
     /// Opens the namespace as a collection of maps or sets, in which each key has fields.
@@ -199,100 +199,103 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// Same as [`open`](Self::open).
     pub async fn open_maps(mut self) -> Result<ReplicatedMaps<V>, ReplicatedError> {
         self.merge = Merge::Fields;
-        self.settle().await.map(ReplicatedMaps::new)
+        self.open_and_sync().await.map(ReplicatedMaps::new)
     }
 
-    async fn settle(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
-        let inner = if let Some(path) = self.restored.clone() {
+    async fn open_and_sync(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
+        let inner = if let Some(path) = self.restore_path.clone() {
             // Gigabytes may take seconds to read.
-            let (done, begun) = oneshot::channel();
+            let (sender, receiver) = oneshot::channel();
             let thread = std::thread::Builder::new().name("weft-restore".to_owned());
-            let started = thread.spawn(move || drop(done.send(self.begin_inner())));
+            let started = thread.spawn(move || drop(sender.send(self.open_inner())));
             started.map_err(|error| ReplicatedError::Snapshot { path, error })?;
-            woken(begun).await.map_err(|_| ReplicatedError::Over)??
+            woken(receiver).await.map_err(|_| ReplicatedError::Over)??
         } else {
-            self.begin_inner()?
+            self.open_inner()?
         };
-        let mut standing = inner.place.space().standing.subscribe();
-        let settled = woken(standing.wait_for(|standing| *standing != Standing::Copying)).await;
-        let settled = settled.map_or(Standing::Over, |standing| standing.clone());
-        inner.check(&settled)?;
+        let mut sync_state = inner.replica.shared().sync_state.subscribe();
+        let state =
+            woken(sync_state.wait_for(|sync_state| *sync_state != SyncState::Syncing)).await;
+        let state = state.map_or(SyncState::Stopped, |sync_state| sync_state.clone());
+        inner.check_sync_state(&state)?;
         Ok(inner)
     }
 
     /// Like [`open`](Self::open), but does not wait for synchronization.
     #[cfg(feature = "sim")]
-    pub(crate) fn begin(self) -> Result<Replicated<V>, ReplicatedError> {
-        self.begin_inner().map(Replicated::new)
+    pub(crate) fn open_unsynced(self) -> Result<Replicated<V>, ReplicatedError> {
+        self.open_inner().map(Replicated::new)
     }
 
     /// Like [`open_maps`](Self::open_maps), but does not wait for synchronization.
     #[cfg(feature = "planted")]
-    pub(crate) fn begin_maps(mut self) -> Result<ReplicatedMaps<V>, ReplicatedError> {
+    pub(crate) fn open_maps_unsynced(mut self) -> Result<ReplicatedMaps<V>, ReplicatedError> {
         self.merge = Merge::Fields;
-        self.begin_inner().map(ReplicatedMaps::new)
+        self.open_inner().map(ReplicatedMaps::new)
     }
 
     /// Returns the schema: the names of the codec and merge function, which replicas compare.
-    fn terms(&self) -> Result<String, ReplicatedError> {
-        let (codec, (word, merge)) = (self.codec.name(), self.merge.terms());
+    fn schema(&self) -> Result<String, ReplicatedError> {
+        let (codec, (kind, merge)) = (self.codec.name(), self.merge.schema());
         let max = NAME_BYTES_MAX;
         for name in [codec].into_iter().chain(merge) {
             if !(1..=max).contains(&name.len()) {
                 return Err(ReplicatedError::NameLength { len: name.len(), max });
             }
         }
-        Ok([codec, word, merge.unwrap_or_default()].concat())
+        Ok([codec, kind, merge.unwrap_or_default()].concat())
     }
 
-    fn begin_inner(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
-        let terms = self.terms()?;
+    fn open_inner(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
+        let schema = self.schema()?;
         let Self { name, codec, merge, limit, ready_values, history, .. } = self;
-        let Self { restored, spaces, publisher, .. } = self;
-        let registry = Arc::clone(spaces.registry());
-        let config = ReplicaConfig { history, restore: restored.clone() };
-        let history = history.filter(|_| matches!(merge, Merge::Newest));
+        let Self { restore_path, table, publisher, .. } = self;
+        let registry = Arc::clone(table.registry());
+        let config = ReplicaConfig { history, restore: restore_path.clone() };
+        let history = history.filter(|_| matches!(merge, Merge::LastWriterWins));
         let history = history.map(|(versions, bytes)| History::new(versions.max(1), bytes));
         let builder = CacheBuilder::new(&name, Arc::clone(&registry), publisher.clone());
-        let ready =
-            builder.default_capacity(READY_VALUES_DEFAULT).replica(ready_values, config).build()?;
-        let (is_alone, map) = (!publisher.has_queue(), Map::new(history));
-        let mut noted = Noted::default();
-        if let Some(path) = restored {
-            let (into, now) = ((&map, &*terms), registry.time().now().as_nanos());
-            let owner = Owner::new(&name, registry.token_requests().region());
-            noted = restore(&path, (publisher.hasher(), &owner), into, now)
+        let decoded = builder
+            .default_capacity(DECODED_VALUES_DEFAULT)
+            .replica(ready_values, config)
+            .build()?;
+        let (is_standalone, storage) = (!publisher.has_queue(), Storage::new(history));
+        let mut restored = CausalState::default();
+        if let Some(path) = restore_path {
+            let (target, now) = ((&storage, &*schema), registry.time().now().as_nanos());
+            let owner = Owner::new(&name, registry.mailbox().region());
+            restored = restore(&path, (publisher.hasher(), &owner), target, now)
                 .map_err(|error| ReplicatedError::Snapshot { path, error })?;
         }
-        let standing = if is_alone { Standing::Whole } else { Standing::Copying };
-        let make = || Space {
-            name: ready.name().clone(),
-            terms: terms.clone(),
+        let sync_state = if is_standalone { SyncState::Synced } else { SyncState::Syncing };
+        let create = || ReplicaShared {
+            name: decoded.name().clone(),
+            schema: schema.clone(),
             limit: limit.unwrap_or(LIMIT_BYTES_DEFAULT),
-            map,
-            standing: watch::Sender::new(standing),
-            holders: 0.into(),
+            storage,
+            sync_state: watch::Sender::new(sync_state),
+            replica_count: 0.into(),
             is_recovering: false.into(),
             conflicts: 0.into(),
             ignored: 0.into(),
-            own: Own { writer: random(), ..Own::default() }.into(),
+            own_shares: OwnShares { writer: random(), ..OwnShares::default() }.into(),
             // Random, because other replicas may later restore a snapshot of these writes.
-            alone_as: Origin { peer: PeerId(random()), boot: Boot(random()) },
-            alone: noted.greatest.into(),
-            restored: noted.into(),
-            learned: Mutex::default(),
-            asking: Mutex::default(),
-            saving: Mutex::default(),
+            standalone_origin: Origin { peer: PeerId(random()), boot: Boot(random()) },
+            standalone_version: restored.highest_version.into(),
+            restored_state: restored.into(),
+            imported_states: Mutex::default(),
+            state_requests: Mutex::default(),
+            snapshot_lock: Mutex::default(),
         };
-        let opened = spaces.open(ready.name(), make);
-        if opened.space.terms != terms {
-            let (peer, theirs) = ("this process".to_owned(), opened.space.terms.clone());
-            return Err(ReplicatedError::Terms { peer, theirs, ours: terms });
+        let guard = table.open(decoded.name(), create);
+        if guard.shared.schema != schema {
+            let (peer, theirs) = ("this process".to_owned(), guard.shared.schema.clone());
+            return Err(ReplicatedError::Terms { peer, theirs, ours: schema });
         }
-        Reopened(&name).check("limit_bytes", Some(opened.space.limit), limit)?;
+        Reopened(&name).check("limit_bytes", Some(guard.shared.limit), limit)?;
         publisher.wake();
-        let place = Place { opened, publisher, registry };
-        Ok(Arc::new(Inner { ready, codec, merge, place }))
+        let replica = LocalReplica { guard, publisher, registry };
+        Ok(Arc::new(Inner { decoded, codec, merge, replica }))
     }
 }
 

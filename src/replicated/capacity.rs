@@ -4,7 +4,7 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::causal_context::Dot;
 use super::entry::{ENTRY_BYTES, Entry, WRITER_BYTES};
-use super::namespace::Space;
+use super::namespace::ReplicaShared;
 
 /// The number of expired values that are removed at a time to free capacity.
 const EXPIRED_PER_STEP: usize = 64;
@@ -16,12 +16,12 @@ const EXPIRED_PER_STEP: usize = 64;
 /// accepted writes that are not stored yet, and `on_discard` is as for
 /// [`Storage::expire`](super::storage::Storage::expire).
 pub(super) fn admit(
-    space: &Space,
+    shared: &ReplicaShared,
     (hash, record): (u64, &ValueRecord<'_>),
-    (pending, now): (usize, u64),
-    mut forgotten: impl FnMut(Dot),
+    (pending_bytes, now): (usize, u64),
+    mut on_discard: impl FnMut(Dot),
 ) -> Option<usize> {
-    let (content, superseded) = match record.change {
+    let (content_len, superseded) = match record.change {
         ValueChange::Set { tags, value, .. } => (tags.as_bytes().len() + value.len(), None),
         ValueChange::Share { tags, field, value, replaced, .. } => {
             (tags.as_bytes().len() + field.len() + WRITER_BYTES + value.len(), Some(replaced))
@@ -31,13 +31,15 @@ pub(super) fn admit(
     let is_replaced = |entry: &&Entry| {
         let Dot { origin, seq } = entry.dot();
         superseded.is_none_or(|superseded| {
-            superseded.ranges().any(|(of, lo, hi)| of == origin && (lo..=hi).contains(&seq))
+            superseded
+                .ranges()
+                .any(|(range_origin, lo, hi)| range_origin == origin && (lo..=hi).contains(&seq))
         })
     };
-    let current = space.map.all((hash, hash), record.key, now);
+    let current = shared.storage.live_entries((hash, hash), record.key, now);
     let freed: usize = current.iter().filter(is_replaced).map(Entry::size).sum();
-    let growth = (ENTRY_BYTES + record.key.len() + content).saturating_sub(freed);
-    let fits = || growth == 0 || space.map.bytes() + pending + growth <= space.limit;
-    while !fits() && space.map.expire(now, EXPIRED_PER_STEP, &mut forgotten) {}
+    let growth = (ENTRY_BYTES + record.key.len() + content_len).saturating_sub(freed);
+    let fits = || growth == 0 || shared.storage.bytes() + pending_bytes + growth <= shared.limit;
+    while !fits() && shared.storage.expire(now, EXPIRED_PER_STEP, &mut on_discard) {}
     fits().then_some(growth)
 }

@@ -27,18 +27,18 @@ pub(super) struct Dot {
 
 /// The sequence numbers that a replica has seen, by stream.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Seen(BTreeMap<Origin, RangeSet>);
+pub(super) struct CausalContext(BTreeMap<Origin, RangeSet>);
 
 /// A replica's causal context, and the highest version that it knows.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Noted {
-    pub(super) seen: Seen,
-    pub(super) greatest: u64,
+pub(super) struct CausalState {
+    pub(super) context: CausalContext,
+    pub(super) highest_version: u64,
 }
 
-impl Seen {
+impl CausalContext {
     pub(super) fn contains(&self, dot: Dot) -> bool {
-        self.0.get(&dot.origin).is_some_and(|numbers| numbers.contains(dot.seq))
+        self.0.get(&dot.origin).is_some_and(|seqs| seqs.contains(dot.seq))
     }
 
     pub(super) fn insert(&mut self, (origin, lo, hi): RecordRange) {
@@ -48,58 +48,60 @@ impl Seen {
         {
             self.0.remove(&oldest);
         }
-        let numbers = self.0.entry(origin).or_default();
-        numbers.insert(lo, hi);
-        if numbers.ranges() > RANGES_MAX {
+        let seqs = self.0.entry(origin).or_default();
+        seqs.insert(lo, hi);
+        if seqs.ranges() > RANGES_MAX {
             let mut kept = RangeSet::new();
-            numbers.iter().take(RANGES_MAX / 2).for_each(|(lo, hi)| kept.insert(lo, hi));
-            *numbers = kept;
+            seqs.iter().take(RANGES_MAX / 2).for_each(|(lo, hi)| kept.insert(lo, hi));
+            *seqs = kept;
         }
     }
 
-    pub(super) fn note(&mut self, dot: Dot) {
+    pub(super) fn insert_dot(&mut self, dot: Dot) {
         if !self.contains(dot) {
             self.insert((dot.origin, dot.seq, dot.seq));
         }
     }
 
     /// Returns the parts of a range that were seen.
-    pub(super) fn within(&self, (origin, lo, hi): RecordRange) -> impl Iterator<Item = (u64, u64)> {
-        let all = self.0.get(&origin).into_iter().flat_map(RangeSet::iter);
-        all.map(move |(from, to)| (from.max(lo), to.min(hi))).filter(|(from, to)| from <= to)
+    pub(super) fn ranges_within(
+        &self,
+        (origin, lo, hi): RecordRange,
+    ) -> impl Iterator<Item = (u64, u64)> {
+        let ranges = self.0.get(&origin).into_iter().flat_map(RangeSet::iter);
+        ranges.map(move |(from, to)| (from.max(lo), to.min(hi))).filter(|(from, to)| from <= to)
     }
 
     /// Returns the first record in a range that was not seen.
     pub(super) fn first_gap(&self, (origin, lo, hi): RecordRange) -> Option<Dot> {
-        let gap = self.0.get(&origin).map_or(Some((lo, hi)), |seen| seen.gaps(lo, hi).next());
+        let gap = self.0.get(&origin).map_or(Some((lo, hi)), |seqs| seqs.gaps(lo, hi).next());
         gap.map(|(seq, _)| Dot { origin, seq })
     }
 
     /// Returns the seen sequence numbers of each generation of `peer`, oldest generation first.
-    pub(super) fn of(&self, peer: PeerId) -> impl Iterator<Item = (Origin, &RangeSet)> {
+    pub(super) fn generations_of(&self, peer: PeerId) -> impl Iterator<Item = (Origin, &RangeSet)> {
         let [first, last] = [u64::MIN, u64::MAX].map(|boot| Origin { peer, boot: Boot(boot) });
-        self.0.range(first..=last).map(|(&life, numbers)| (life, numbers))
+        self.0.range(first..=last).map(|(&origin, seqs)| (origin, seqs))
     }
 
     pub(super) fn merge(&mut self, other: Self) {
-        for (origin, numbers) in other.0 {
-            numbers.iter().for_each(|(lo, hi)| self.insert((origin, lo, hi)));
+        for (origin, seqs) in other.0 {
+            seqs.iter().for_each(|(lo, hi)| self.insert((origin, lo, hi)));
         }
     }
 
     /// Returns the ranges that start after `last`, ordered by stream and sequence number.
-    pub(super) fn after(&self, last: Option<Dot>) -> impl Iterator<Item = RecordRange> + '_ {
-        let of_last = last.and_then(|last| Some((last, self.0.get(&last.origin)?)));
-        let rest = of_last.into_iter().flat_map(|(last, numbers)| {
-            let behind = numbers.iter().filter(move |(lo, _)| *lo > last.seq);
-            behind.map(move |(lo, hi)| (last.origin, lo, hi))
+    pub(super) fn ranges_after(&self, last: Option<Dot>) -> impl Iterator<Item = RecordRange> + '_ {
+        let last_stream = last.and_then(|last| Some((last, self.0.get(&last.origin)?)));
+        let rest = last_stream.into_iter().flat_map(|(last, seqs)| {
+            let later = seqs.iter().filter(move |(lo, _)| *lo > last.seq);
+            later.map(move |(lo, hi)| (last.origin, lo, hi))
         });
         let from = last.map_or(Unbounded, |last| Excluded(last.origin));
-        let others = self.0.range((from, Unbounded));
+        let later_streams = self.0.range((from, Unbounded));
         rest.chain(
-            others.flat_map(|(&origin, numbers)| {
-                numbers.iter().map(move |(lo, hi)| (origin, lo, hi))
-            }),
+            later_streams
+                .flat_map(|(&origin, seqs)| seqs.iter().map(move |(lo, hi)| (origin, lo, hi))),
         )
     }
 }

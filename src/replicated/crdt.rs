@@ -11,59 +11,63 @@ use weft_proto::id::{KeyHasher, Origin};
 use weft_proto::rng::mix;
 use weft_proto::wire::value::{RecordRange, ValueChange};
 
-use super::causal_context::{Dot, Seen};
+use super::causal_context::{CausalContext, Dot};
 use super::entry::{Content, Entry, Stamp, is_same_value};
 use super::expiry;
-use super::storage::Map;
+use super::storage::Storage;
 
 /// The number of low hash bits that come from the field. The rest come from the key, so the fields
 /// of a key are adjacent.
 const FIELD_BITS: u32 = 20;
 /// The longest transit time within a mesh for which a merged write that keeps the deadline does not
 /// move it.
-pub(super) const UNDER_WAY: Duration = Duration::from_secs(2);
+pub(super) const MESH_TRANSIT_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the hash under which a field of a key is stored.
-pub(super) fn hash_of(hasher: &KeyHasher, key: u64, field: &[u8]) -> u64 {
-    let of_field = (1 << FIELD_BITS) - 1;
-    if field.is_empty() { key } else { key & !of_field | hasher.hash(field).0 & of_field }
+pub(super) fn field_hash(hasher: &KeyHasher, key_hash: u64, field: &[u8]) -> u64 {
+    let field_mask = (1 << FIELD_BITS) - 1;
+    if field.is_empty() {
+        key_hash
+    } else {
+        key_hash & !field_mask | hasher.hash(field).0 & field_mask
+    }
 }
 
 /// Returns the first and last hash that the fields of a key can have.
-pub(super) const fn hashes_of(key: u64) -> (u64, u64) {
-    let of_field = (1 << FIELD_BITS) - 1;
-    (key & !of_field, key | of_field)
+pub(super) const fn field_range(key_hash: u64) -> (u64, u64) {
+    let field_mask = (1 << FIELD_BITS) - 1;
+    (key_hash & !field_mask, key_hash | field_mask)
 }
 
 /// The shares that a writer builds on: its own, and those of its previous generations that this
 /// replica has completely.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Own {
+pub(super) struct OwnShares {
     /// The writer ID, which is unique within the namespace.
     pub(super) writer: u64,
     /// For each previous generation, the sequence number from which this replica has seen all of
     /// its records, so that no unseen one can arrive.
-    pub(super) before: BTreeMap<Origin, u64>,
+    pub(super) previous_generations: BTreeMap<Origin, u64>,
     /// See [`InjectedBugs::takes_all_shares`](super::InjectedBugs::takes_all_shares).
     #[cfg(feature = "planted")]
-    pub(super) takes_all: bool,
+    pub(super) takes_all_shares: bool,
 }
 
-impl Own {
-    pub(super) fn has(&self, entry: &Entry) -> bool {
+impl OwnShares {
+    pub(super) fn contains(&self, entry: &Entry) -> bool {
         #[cfg(feature = "planted")]
-        if self.takes_all {
+        if self.takes_all_shares {
             return true;
         }
         let is_complete = |from: &u64| entry.seq >= *from;
-        entry.content().share.ends_with(&self.writer.to_be_bytes())
-            || self.before.get(&entry.stamp.origin).is_some_and(is_complete)
+        entry.content().share_id.ends_with(&self.writer.to_be_bytes())
+            || self.previous_generations.get(&entry.stamp.origin).is_some_and(is_complete)
     }
 }
 
 /// Returns a fingerprint that changes when any of the entries changes.
-pub(crate) fn print_of(entries: &[Entry]) -> u64 {
-    entries.iter().fold(0, |all, entry| all ^ mix(entry.print()))
+pub(crate) fn fingerprint_of(entries: &[Entry]) -> u64 {
+    entries.iter().fold(0, |sum, entry| sum ^ mix(entry.fingerprint()))
 }
 
 /// Returns the records that set the entries, as sorted ranges.
@@ -86,42 +90,45 @@ pub(super) fn records_of(entries: &[Entry]) -> Vec<RecordRange> {
 /// Unless `should_add` is set, the superseded shares are removed but the new one is not added.
 /// `transit_max` is the longest time that the record may have been in transit.
 pub(super) fn apply(
-    map: &Map,
+    storage: &Storage,
     hasher: &KeyHasher,
     (hash, key): (u64, &[u8]),
     (stamp, seq): (Stamp, u64),
     change: ValueChange<'_>,
-    (takes, (now, under_way)): (bool, (u64, Duration)),
+    (should_add, (now, transit_max)): (bool, (u64, Duration)),
 ) -> Option<Dot> {
     let (hashes, replaced) = match change {
         ValueChange::Share { field, replaced, .. }
         | ValueChange::Remove { field: Some(field), replaced } => {
-            let hash = hash_of(hasher, hash, field);
+            let hash = field_hash(hasher, hash, field);
             ((hash, hash), replaced)
         }
-        ValueChange::Remove { field: None, replaced } => (hashes_of(hash), replaced),
+        ValueChange::Remove { field: None, replaced } => (field_range(hash), replaced),
         _ => return None,
     };
-    let mut superseded = Seen::default();
+    let mut superseded = CausalContext::default();
     replaced.ranges().for_each(|range| superseded.insert(range));
-    let (ValueChange::Share { lives_ms, tags, keeps_time, writer, field, value, .. }, true) =
-        (change, takes)
+    let (ValueChange::Share { lives_ms: ttl_ms, tags, keeps_time, writer, field, value, .. }, true) =
+        (change, should_add)
     else {
-        map.take(hashes, key, |entry| superseded.contains(entry.dot()));
+        storage.remove_if(hashes, key, |entry| superseded.contains(entry.dot()));
         return None;
     };
-    let share = [field, &writer.to_be_bytes()].concat();
-    let content = Content { key, share: &share, tags: tags.as_bytes(), value };
-    let new = Entry::new(hashes.0, stamp, seq, content, expiry::deadline(now, lives_ms));
-    map.edit(hashes.0, |bucket| {
-        let shares: Vec<&Entry> = bucket.iter().filter(|one| is_same_value(one, &new)).collect();
-        let ends = expiry::of_merged(&shares, &new, keeps_time.then_some(under_way), now);
+    let share_id = [field, &writer.to_be_bytes()].concat();
+    let content = Content { key, share_id: &share_id, tags: tags.as_bytes(), value };
+    let new = Entry::new(hashes.0, stamp, seq, content, expiry::deadline(now, ttl_ms));
+    storage.edit(hashes.0, |bucket| {
+        let shares: Vec<&Entry> =
+            bucket.iter().filter(|entry| is_same_value(entry, &new)).collect();
+        let deadline =
+            expiry::merged_deadline(&shares, &new, keeps_time.then_some(transit_max), now);
         bucket.retain(|entry| entry.key() != key || !superseded.contains(entry.dot()));
-        let previous = map.put_into(bucket, new.clone()).ok()?;
+        let previous = storage.put_into(bucket, new.clone()).ok()?;
         if new.find_in(bucket).is_some() {
-            let is_live = |entry: &Entry| !entry.is_gone && entry.ends > now;
-            let shares = bucket.iter_mut().filter(|one| is_live(one) && is_same_value(one, &new));
-            shares.for_each(|share| share.ends = ends);
+            let is_live = |entry: &Entry| !entry.is_tombstone && entry.deadline > now;
+            let shares =
+                bucket.iter_mut().filter(|entry| is_live(entry) && is_same_value(entry, &new));
+            shares.for_each(|share| share.deadline = deadline);
         }
         previous
     })
@@ -135,10 +142,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn however_long_a_share_was_under_way_from_another_region_it_ends_with_the_others() {
-        let (map, hasher) = (Map::new(None), ClusterName::new("shop").unwrap().key_hasher());
+    fn share_from_another_region_keeps_deadline_after_any_delay() {
+        let (storage, hasher) =
+            (Storage::new(None), ClusterName::new("shop").unwrap().key_hasher());
         let hash = hasher.hash(b"home").0;
-        let put = |writer, now, under_way| {
+        let put = |writer, now, transit_max| {
             let origin = Origin { peer: PeerId(writer), boot: Boot(1) };
             let change = ValueChange::Share {
                 lives_ms: 8_000,
@@ -150,19 +158,30 @@ mod tests {
                 replaced: RecordRanges::default(),
             };
             let stamp = Stamp { version: writer, origin };
-            apply(&map, &hasher, (hash, b"home"), (stamp, 1), change, (true, (now, under_way)));
-            map.all(hashes_of(hash), b"home", now).iter().map(|share| share.ends).max()
+            apply(
+                &storage,
+                &hasher,
+                (hash, b"home"),
+                (stamp, 1),
+                change,
+                (true, (now, transit_max)),
+            );
+            storage
+                .live_entries(field_range(hash), b"home", now)
+                .iter()
+                .map(|share| share.deadline)
+                .max()
         };
         let seconds = |time: u64| time * 1_000_000_000;
-        assert_eq!(put(1, 0, UNDER_WAY), Some(seconds(8)));
-        assert_eq!(put(2, seconds(1), UNDER_WAY), Some(seconds(8)));
+        assert_eq!(put(1, 0, MESH_TRANSIT_MAX), Some(seconds(8)));
+        assert_eq!(put(2, seconds(1), MESH_TRANSIT_MAX), Some(seconds(8)));
         assert_eq!(
             put(3, seconds(5), Duration::MAX),
             Some(seconds(8)),
             "an imported share keeps the deadline"
         );
         assert_eq!(
-            put(4, seconds(5), UNDER_WAY),
+            put(4, seconds(5), MESH_TRANSIT_MAX),
             Some(seconds(13)),
             "a late local share extends the deadline"
         );

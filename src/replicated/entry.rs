@@ -29,20 +29,20 @@ pub(crate) struct Entry {
     pub(super) hash: u64,
     /// The expiry time, in nanoseconds on this process's clock. A tombstone is discarded at this
     /// time.
-    pub(super) ends: u64,
+    pub(super) deadline: u64,
     /// The immutable header, followed by the bytes of the [`Content`].
-    written: ThinArc<Written, u8>,
+    data: ThinArc<EntryHeader, u8>,
 }
 
 /// The immutable header of an entry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Written {
+pub(crate) struct EntryHeader {
     pub(super) stamp: Stamp,
     /// The sequence number of the record that set the entry, in the stream of the stamp's origin.
     pub(super) seq: u64,
-    pub(super) is_gone: bool,
+    pub(super) is_tombstone: bool,
     key_len: u16,
-    share_len: u16,
+    share_id_len: u16,
     tags_len: u16,
 }
 
@@ -51,72 +51,79 @@ pub(crate) struct Written {
 pub(super) struct Content<'a> {
     pub(super) key: &'a [u8],
     /// The field followed by the writer ID, or empty if the entry is not a share.
-    pub(super) share: &'a [u8],
+    pub(super) share_id: &'a [u8],
     /// The tags, in the encoding of [`Tags`].
     pub(super) tags: &'a [u8],
     pub(super) value: &'a [u8],
 }
 
 impl Deref for Entry {
-    type Target = Written;
+    type Target = EntryHeader;
 
-    fn deref(&self) -> &Written {
-        &self.written.header.header
+    fn deref(&self) -> &EntryHeader {
+        &self.data.header.header
     }
 }
 
 impl Entry {
     /// Returns the entry that record `seq` sets.
-    pub(super) fn new(hash: u64, stamp: Stamp, seq: u64, content: Content<'_>, ends: u64) -> Self {
-        let Content { key, share, tags, value } = content;
-        let [key_len, share_len, tags_len] = [key, share, tags].map(|bytes| {
+    pub(super) fn new(
+        hash: u64,
+        stamp: Stamp,
+        seq: u64,
+        content: Content<'_>,
+        deadline: u64,
+    ) -> Self {
+        let Content { key, share_id, tags, value } = content;
+        let [key_len, share_id_len, tags_len] = [key, share_id, tags].map(|bytes| {
             u16::try_from(bytes.len()).expect("invariant: a record limits these lengths")
         });
-        let written = Written { stamp, seq, is_gone: false, key_len, share_len, tags_len };
-        let bytes = [key, share, tags, value].concat();
-        Self { hash, ends, written: ThinArc::from_header_and_slice(written, &bytes) }
+        let header =
+            EntryHeader { stamp, seq, is_tombstone: false, key_len, share_id_len, tags_len };
+        let bytes = [key, share_id, tags, value].concat();
+        Self { hash, deadline, data: ThinArc::from_header_and_slice(header, &bytes) }
     }
 
     /// Returns a tombstone for this entry, to be discarded at `deadline`.
-    pub(super) fn gone(&self, ends: u64) -> Self {
-        let written = Written { is_gone: true, tags_len: 0, ..**self };
-        let Content { key, share, .. } = self.content();
-        let name = [key, share].concat();
-        Self { hash: self.hash, ends, written: ThinArc::from_header_and_slice(written, &name) }
+    pub(super) fn to_tombstone(&self, deadline: u64) -> Self {
+        let header = EntryHeader { is_tombstone: true, tags_len: 0, ..**self };
+        let Content { key, share_id, .. } = self.content();
+        let name = [key, share_id].concat();
+        Self { hash: self.hash, deadline, data: ThinArc::from_header_and_slice(header, &name) }
     }
 
     /// Returns the size of the content in bytes.
     pub(super) fn len(&self) -> usize {
-        self.written.slice.len()
+        self.data.slice.len()
     }
 
     pub(super) fn content(&self) -> Content<'_> {
-        let bytes = &self.written.slice;
+        let bytes = &self.data.slice;
         let (key, rest) = bytes.split_at(self.key_len.into());
-        let (share, rest) = rest.split_at(self.share_len.into());
+        let (share_id, rest) = rest.split_at(self.share_id_len.into());
         let (tags, value) = rest.split_at(self.tags_len.into());
-        Content { key, share, tags, value }
+        Content { key, share_id, tags, value }
     }
 
     pub(super) fn key(&self) -> &[u8] {
-        &self.written.slice[..self.key_len.into()]
+        &self.data.slice[..self.key_len.into()]
     }
 
     /// Returns the key and the share ID, which together identify the entry.
     pub(super) fn name(&self) -> (&[u8], &[u8]) {
-        let Content { key, share, .. } = self.content();
-        (key, share)
+        let Content { key, share_id, .. } = self.content();
+        (key, share_id)
     }
 
     /// Returns the entry's sort key in storage and in messages.
-    pub(super) fn place(&self) -> (u64, (&[u8], &[u8])) {
+    pub(super) fn sort_key(&self) -> (u64, (&[u8], &[u8])) {
         (self.hash, self.name())
     }
 
     /// Returns the live entry of the same write in `bucket`, the sorted entries with its hash.
     pub(super) fn find_in<'a>(&self, bucket: &'a [Self]) -> Option<&'a Self> {
-        let at = bucket.binary_search_by(|one| one.name().cmp(&self.name())).ok()?;
-        Some(&bucket[at]).filter(|one| !one.is_gone && one.dot() == self.dot())
+        let index = bucket.binary_search_by(|entry| entry.name().cmp(&self.name())).ok()?;
+        Some(&bucket[index]).filter(|entry| !entry.is_tombstone && entry.dot() == self.dot())
     }
 
     pub(super) fn value(&self) -> &[u8] {
@@ -125,7 +132,7 @@ impl Entry {
 
     pub(super) fn has_tag(&self, tag: &[u8]) -> bool {
         let tags = Tags::read(self.content().tags).unwrap_or_default();
-        tags.iter().any(|one| one == tag)
+        tags.iter().any(|own_tag| own_tag == tag)
     }
 
     pub(super) fn dot(&self) -> Dot {
@@ -133,12 +140,12 @@ impl Entry {
     }
 
     /// Returns whether the entry is a value that has neither expired nor been cleared.
-    pub(super) fn is_there(&self, now: u64, cleared: u64) -> bool {
-        !self.is_gone && self.ends > now && self.stamp.version > cleared
+    pub(super) fn is_live(&self, now: u64, cleared_version: u64) -> bool {
+        !self.is_tombstone && self.deadline > now && self.stamp.version > cleared_version
     }
 
     /// Returns the entry's contribution to the fingerprint of its leaf.
-    pub(super) fn print(&self) -> u64 {
+    pub(super) fn fingerprint(&self) -> u64 {
         let Origin { peer, boot } = self.stamp.origin;
         mix(self.hash ^ mix(self.seq ^ mix(peer.0 ^ boot.0.rotate_left(29))))
     }
@@ -151,33 +158,33 @@ impl Entry {
 
 /// Returns the field of a share, which is empty outside maps.
 pub(super) fn field_of(entry: &Entry) -> &[u8] {
-    let name = entry.content().share;
-    &name[..name.len().saturating_sub(WRITER_BYTES)]
+    let share_id = entry.content().share_id;
+    &share_id[..share_id.len().saturating_sub(WRITER_BYTES)]
 }
 
 /// Returns whether two entries belong to one value: the same key and, in a map, the same field.
-pub(super) fn is_same_value(one: &Entry, other: &Entry) -> bool {
-    one.key() == other.key() && field_of(one) == field_of(other)
+pub(super) fn is_same_value(entry: &Entry, other: &Entry) -> bool {
+    entry.key() == other.key() && field_of(entry) == field_of(other)
 }
 
 /// Returns the writer ID of a share.
 #[cfg(feature = "regions")]
 pub(super) fn writer_of(entry: &Entry) -> Option<u64> {
-    entry.content().share.last_chunk().map(|writer| u64::from_be_bytes(*writer))
+    entry.content().share_id.last_chunk().map(|writer| u64::from_be_bytes(*writer))
 }
 
 /// Returns the sorted union of the entries' tags, truncated to [`TAGS_MAX`].
 pub(super) fn tags_of(entries: &[Entry]) -> Vec<Box<[u8]>> {
-    let of = |entry: &Entry| {
+    let entry_tags = |entry: &Entry| {
         Tags::read(entry.content().tags)
             .unwrap_or_default()
             .iter()
             .map(Box::from)
             .collect::<Vec<_>>()
     };
-    let mut all: Vec<Box<[u8]>> = entries.iter().flat_map(of).collect();
-    all.sort_unstable();
-    all.dedup();
-    all.truncate(TAGS_MAX);
-    all
+    let mut tags: Vec<Box<[u8]>> = entries.iter().flat_map(entry_tags).collect();
+    tags.sort_unstable();
+    tags.dedup();
+    tags.truncate(TAGS_MAX);
+    tags
 }

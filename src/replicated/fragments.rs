@@ -7,33 +7,33 @@ use weft_proto::wire::value::ValueChange;
 /// to come from another replica.
 const BYTES_MAX: usize = 16 << 20;
 /// The memory that a fragment takes in addition to its bytes.
-const PIECE_COST: usize = 64;
+const FRAGMENT_OVERHEAD_BYTES: usize = 64;
 
 /// A record text of which some fragments have arrived.
 #[derive(Debug)]
-struct Text {
+struct PartialText {
     /// The stream, and the ID of the text within it.
-    of: (Origin, u32),
-    pieces: Vec<Option<Box<[u8]>>>,
+    id: (Origin, u32),
+    fragments: Vec<Option<Box<[u8]>>>,
     /// The sequence number of the last fragment, once that has arrived.
-    last: u64,
+    last_seq: u64,
 }
 
-impl Text {
+impl PartialText {
     fn bytes(&self) -> usize {
-        self.pieces.iter().flatten().map(|text| text.len()).sum::<usize>()
-            + self.pieces.len() * PIECE_COST
+        self.fragments.iter().flatten().map(|fragment| fragment.len()).sum::<usize>()
+            + self.fragments.len() * FRAGMENT_OVERHEAD_BYTES
     }
 }
 
 /// Collects fragments until a record text is complete.
 #[derive(Debug, Default)]
-pub(crate) struct Pieces {
-    texts: Vec<Text>,
+pub(crate) struct Reassembler {
+    partials: Vec<PartialText>,
     bytes: usize,
 }
 
-impl Pieces {
+impl Reassembler {
     /// Adds the fragment from record `seq` of `origin`.
     ///
     /// If that completes a text, returns the sequence number of its last fragment and the text. The
@@ -43,28 +43,33 @@ impl Pieces {
         (origin, seq): (Origin, u64),
         change: &ValueChange<'_>,
     ) -> (Option<(u64, Vec<u8>)>, bool) {
-        let &ValueChange::Piece { number, place: (place, of), text } = change else {
+        let &ValueChange::Piece { number: text_id, place: (index, count), text } = change else {
             return (None, false);
         };
-        let (place, of, id) = (usize::from(place), usize::from(of), (origin, number));
-        let is_it = |one: &Text| one.of == id && one.pieces.len() == of;
-        let at = self.texts.iter().position(is_it).unwrap_or_else(|| {
-            self.texts.push(Text { of: id, pieces: vec![None; of], last: 0 });
-            self.bytes += of * PIECE_COST;
-            self.texts.len() - 1
+        let (index, count, text_key) = (usize::from(index), usize::from(count), (origin, text_id));
+        let matches =
+            |partial: &PartialText| partial.id == text_key && partial.fragments.len() == count;
+        let slot = self.partials.iter().position(matches).unwrap_or_else(|| {
+            self.partials.push(PartialText {
+                id: text_key,
+                fragments: vec![None; count],
+                last_seq: 0,
+            });
+            self.bytes += count * FRAGMENT_OVERHEAD_BYTES;
+            self.partials.len() - 1
         });
-        let into = &mut self.texts[at];
-        if into.pieces[place].is_none() {
+        let partial = &mut self.partials[slot];
+        if partial.fragments[index].is_none() {
             self.bytes += text.len();
-            into.pieces[place] = Some(text.into());
+            partial.fragments[index] = Some(text.into());
         }
-        if place + 1 == of {
-            into.last = seq;
+        if index + 1 == count {
+            partial.last_seq = seq;
         }
-        if into.pieces.iter().all(Option::is_some) {
-            let text = self.remove(at);
-            let pieces: Vec<_> = text.pieces.into_iter().flatten().collect();
-            return (Some((text.last, pieces.concat())), false);
+        if partial.fragments.iter().all(Option::is_some) {
+            let complete = self.remove(slot);
+            let fragments: Vec<_> = complete.fragments.into_iter().flatten().collect();
+            return (Some((complete.last_seq, fragments.concat())), false);
         }
         let is_full = self.bytes > BYTES_MAX;
         if is_full {
@@ -73,9 +78,9 @@ impl Pieces {
         (None, is_full)
     }
 
-    fn remove(&mut self, at: usize) -> Text {
-        let text = self.texts.remove(at);
-        self.bytes -= text.bytes();
-        text
+    fn remove(&mut self, slot: usize) -> PartialText {
+        let partial = self.partials.remove(slot);
+        self.bytes -= partial.bytes();
+        partial
     }
 }

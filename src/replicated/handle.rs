@@ -7,17 +7,17 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::try_join_all;
 
-use super::crdt::Own;
+use super::crdt::OwnShares;
 use super::entry::Entry;
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
 use super::history::{Past, time_of, version_at};
 use super::merge::Merge;
 use super::meta::ReplicatedMeta;
-use super::namespace::{ReplicatedState, Space, Standing};
+use super::namespace::{ReplicaShared, ReplicatedState, SyncState};
 use super::snapshot::Snapshot;
-use super::storage::{LEAVES, hashes_of};
-use super::write::{Made, Place, ReplicatedWrite, Shares, What};
+use super::storage::{LEAVES, leaf_range};
+use super::write::{LocalReplica, Operation, ReplicatedWrite, ShareUpdate, ShareWrite};
 use crate::cache::Cache;
 use crate::publish::{EntryOptions, Expected};
 use crate::snapshot::Owner;
@@ -28,10 +28,10 @@ use crate::types::Figure;
 /// The state that all clones of a handle share.
 pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
     /// A cache of decoded values, filled from the replica's storage.
-    pub(super) ready: Cache<V>,
+    pub(super) decoded: Cache<V>,
     pub(super) codec: Arc<dyn Codec<V>>,
     pub(super) merge: Merge<V>,
-    pub(super) place: Place,
+    pub(super) replica: LocalReplica,
 }
 
 /// A key-value namespace that is replicated in memory on every peer that opens it.
@@ -81,26 +81,28 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// - [`ReplicatedError::Over`] if the mesh has shut down.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, ReplicatedError> {
         let key = key.as_ref();
-        match self.inner.ready.get(key) {
+        match self.inner.decoded.get(key) {
             Some(value) => Ok(Some(value)),
-            None => self.look_up(key),
+            None => self.load(key),
         }
     }
 
     /// Handles a cache miss: decodes the value from storage and caches it.
-    fn look_up(&self, key: &[u8]) -> Result<Option<V>, ReplicatedError> {
+    fn load(&self, key: &[u8]) -> Result<Option<V>, ReplicatedError> {
         let inner = &*self.inner;
         // Reserve before reading storage, so that a value that changes concurrently is not cached.
-        let reservation = inner.ready.reserve(key);
+        let reservation = inner.decoded.reserve(key);
         let entries = inner.find(key)?;
-        let Some(value) = inner.read(&entries)? else {
-            inner.check(&inner.place.space().standing.borrow())?;
+        let Some(value) = inner.decode(&entries)? else {
+            inner.check_sync_state(&inner.replica.shared().sync_state.borrow())?;
             return Ok(None);
         };
         let mut options = EntryOptions::new();
-        let ends = entries.iter().map(|entry| entry.ends).min().filter(|&ends| ends != NEVER);
-        if let Some(ends) = ends {
-            options = options.ttl(Duration::from_nanos(ends.saturating_sub(inner.place.now())));
+        let deadline =
+            entries.iter().map(|entry| entry.deadline).min().filter(|&deadline| deadline != NEVER);
+        if let Some(deadline) = deadline {
+            options =
+                options.ttl(Duration::from_nanos(deadline.saturating_sub(inner.replica.now())));
         }
         reservation.fill_with_options(value.clone(), &options);
         Ok(Some(value))
@@ -119,10 +121,10 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         read: impl FnOnce(&V) -> R,
     ) -> Result<Option<R>, ReplicatedError> {
         let (key, mut read) = (key.as_ref(), Some(read));
-        let mut show = |value: &V| read.take().map(|read| read(value));
-        match self.inner.ready.with(key, |entry| show(entry.value())) {
+        let mut call_once = |value: &V| read.take().map(|read| read(value));
+        match self.inner.decoded.with(key, |entry| call_once(entry.value())) {
             Some(found) => Ok(found),
-            None => Ok(self.look_up(key)?.as_ref().and_then(show)),
+            None => Ok(self.load(key)?.as_ref().and_then(call_once)),
         }
     }
 
@@ -135,21 +137,25 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     pub fn set(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
         let inner = &*self.inner;
         let is_fold = match &inner.merge {
-            Merge::Newest | Merge::Fields => return self.reset(key, value),
+            Merge::LastWriterWins | Merge::Fields => return self.reset(key, value),
             Merge::Join(..) => false,
             Merge::Fold(..) => true,
         };
         let value = value.clone();
-        let make = move |there: &[Entry], own: &Own| {
+        let compute = move |current: &[Entry], own_shares: &OwnShares| {
             // A fold builds on this writer's shares only, so that no contribution counts twice.
-            let mine = there.iter().filter(|entry| !is_fold || own.has(entry));
-            let replaced: Vec<Entry> = mine.cloned().collect();
-            let (old, new) = (inner.read(&replaced)?, value.clone());
-            let merged = inner.merge.all(old.into_iter().chain([new]))?;
+            let absorbed = current.iter().filter(|entry| !is_fold || own_shares.contains(entry));
+            let replaced: Vec<Entry> = absorbed.cloned().collect();
+            let (old, new) = (inner.decode(&replaced)?, value.clone());
+            let merged = inner.merge.reduce(old.into_iter().chain([new]))?;
             let value = merged.map(|value| inner.codec.encode(&value)).transpose();
-            Ok(Made { value: value.map_err(ReplicatedError::Encode)?, replaced, is_merged: true })
+            Ok(ShareUpdate {
+                value: value.map_err(ReplicatedError::Encode)?,
+                replaced,
+                is_merged: true,
+            })
         };
-        inner.write(key.as_ref(), Ok(What::Shares(Shares::new(make))))
+        inner.write(key.as_ref(), Ok(Operation::Shares(ShareWrite::new(compute))))
     }
 
     /// Replaces the value of `key` without merging.
@@ -158,11 +164,11 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// awaited.
     pub fn reset(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
         let value = self.inner.codec.encode(value).map_err(ReplicatedError::Encode);
-        let what = value.map(|value| match self.inner.merge {
-            Merge::Newest => What::Set(value),
-            _ => What::Shares(Shares::instead_of_all(Some(value))),
+        let operation = value.map(|value| match self.inner.merge {
+            Merge::LastWriterWins => Operation::Set(value),
+            _ => Operation::Shares(ShareWrite::replace_all(Some(value))),
         });
-        self.inner.write(key.as_ref(), what)
+        self.inner.write(key.as_ref(), operation)
     }
 
     /// Deletes `key`. Deleting a missing key is not an error.
@@ -171,16 +177,16 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// write starts when it is awaited.
     #[doc(alias = "remove")]
     pub fn delete(&self, key: impl AsRef<[u8]>) -> ReplicatedWrite<'_> {
-        let what = match self.inner.merge {
-            Merge::Newest => What::Delete,
-            _ => What::Shares(Shares::instead_of_all(None)),
+        let operation = match self.inner.merge {
+            Merge::LastWriterWins => Operation::Delete,
+            _ => Operation::Shares(ShareWrite::replace_all(None)),
         };
-        self.inner.write(key.as_ref(), Ok(what))
+        self.inner.write(key.as_ref(), Ok(operation))
     }
 
     /// Deletes all keys on all replicas. The write starts when it is awaited.
     pub fn clear(&self) -> ReplicatedWrite<'_> {
-        self.inner.write(&[], Ok(What::Clear))
+        self.inner.write(&[], Ok(Operation::Clear))
     }
 
     /// Deletes the keys that have this [tag](ReplicatedWrite::tag) and returns their number.
@@ -193,10 +199,10 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// Fails if a deletion fails; see [`ReplicatedWrite`]. Some keys may already be deleted.
     pub async fn delete_tag(&self, tag: impl AsRef<[u8]>) -> Result<usize, ReplicatedError> {
         let (inner, tag) = (&*self.inner, tag.as_ref());
-        let (map, mut deleted) = (inner.place.map()?, 0);
+        let (storage, mut deleted) = (inner.replica.storage()?, 0);
         for leaf in 0..LEAVES {
             let mut keys = Vec::new();
-            map.walk(hashes_of(leaf), inner.place.now(), |_, entries| {
+            storage.walk(leaf_range(leaf), inner.replica.now(), |_, entries| {
                 let tagged = entries.iter().filter(|entry| entry.has_tag(tag));
                 keys.extend(tagged.map(|entry| entry.key().to_vec()));
                 true
@@ -227,15 +233,15 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         mut change: impl FnMut(Option<V>) -> Option<V>,
     ) -> Result<Option<V>, ReplicatedError> {
         let (inner, key) = (&*self.inner, key.as_ref());
-        let hash = inner.place.publisher.hash(key).0;
+        let hash = inner.replica.publisher.hash(key).0;
         loop {
             let found = inner.find(key)?;
-            let new = change(inner.read(&found)?);
+            let new = change(inner.decode(&found)?);
             let write = match &new {
-                Some(value) => self.reset(key, value).like(&found),
+                Some(value) => self.reset(key, value).inherit_from(&found),
                 None => self.delete(key),
             };
-            if write.expecting(Expected::of((hash, hash), &found)).run().await? {
+            if write.expecting(Expected::from_entries((hash, hash), &found)).run().await? {
                 return Ok(new);
             }
         }
@@ -251,13 +257,15 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     pub fn history(&self, key: impl AsRef<[u8]>) -> Result<Vec<Past<V>>, ReplicatedError> {
         let (inner, key) = (&*self.inner, key.as_ref());
         inner.check_running()?;
-        let history = inner.place.map()?.history();
-        let versions = history.map(|history| history.of(inner.place.publisher.hash(key).0, key));
-        let read = |entry: &Entry| {
-            let value = if entry.is_gone { None } else { inner.read(slice::from_ref(entry))? };
+        let history = inner.replica.storage()?.history();
+        let versions =
+            history.map(|history| history.versions_of(inner.replica.publisher.hash(key).0, key));
+        let decode = |entry: &Entry| {
+            let value =
+                if entry.is_tombstone { None } else { inner.decode(slice::from_ref(entry))? };
             Ok(Past { value, written_at: time_of(entry.stamp.version) })
         };
-        versions.unwrap_or_default().iter().map(read).collect()
+        versions.unwrap_or_default().iter().map(decode).collect()
     }
 
     /// Returns the value that `key` had at `time`, according to the writers' wall clocks.
@@ -272,8 +280,8 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         time: SystemTime,
     ) -> Result<Option<V>, ReplicatedError> {
         let (inner, key) = (&*self.inner, key.as_ref());
-        let hash = inner.place.publisher.hash(key).0;
-        let history = inner.place.map()?.history().ok_or(ReplicatedError::Forgotten)?;
+        let hash = inner.replica.publisher.hash(key).0;
+        let history = inner.replica.storage()?.history().ok_or(ReplicatedError::Forgotten)?;
         // The history may have evicted the current value, so check storage first.
         let mut found = inner.find(key)?;
         found.retain(|entry| entry.stamp.version <= version_at(time));
@@ -284,9 +292,9 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         // Convert `time` to the monotonic clock, and drop values that had expired by then.
         let ago = SystemTime::now().duration_since(time).unwrap_or_default();
         let then =
-            u64::try_from(ago.as_nanos()).map_or(0, |ago| inner.place.now().saturating_sub(ago));
-        found.retain(|entry| entry.ends > then);
-        inner.read(&found)
+            u64::try_from(ago.as_nanos()).map_or(0, |ago| inner.replica.now().saturating_sub(ago));
+        found.retain(|entry| entry.deadline > then);
+        inner.decode(&found)
     }
 
     /// Returns the metadata of the value of `key`, or `None` if there is no value.
@@ -296,7 +304,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// Returns [`ReplicatedError::Over`] if the mesh has shut down, or in a forked child process.
     pub fn meta(&self, key: impl AsRef<[u8]>) -> Result<Option<ReplicatedMeta>, ReplicatedError> {
         let entries = self.inner.find(key.as_ref())?;
-        Ok(ReplicatedMeta::of(&entries, self.inner.place.now()))
+        Ok(ReplicatedMeta::from_entries(&entries, self.inner.replica.now()))
     }
 
     /// Returns an iterator over batches of the entries whose keys start with `prefix`.
@@ -330,19 +338,19 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     ///
     /// Returns [`ReplicatedError::Over`] if the mesh has shut down.
     pub async fn snapshot(&self) -> Result<Snapshot, ReplicatedError> {
-        let Place { opened, publisher, registry } = &self.inner.place;
-        self.inner.check(&opened.space.standing.borrow())?;
-        let noted = self.inner.place.noted().await?;
-        let (opened, time) = (Arc::clone(opened), registry.time());
-        let owner = Owner::new(opened.space.name.as_str(), registry.token_requests().region());
-        Ok(Snapshot { opened, noted, owner, hasher: publisher.hasher().clone(), time })
+        let LocalReplica { guard, publisher, registry } = &self.inner.replica;
+        self.inner.check_sync_state(&guard.shared.sync_state.borrow())?;
+        let state = self.inner.replica.causal_state().await?;
+        let (guard, time) = (Arc::clone(guard), registry.time());
+        let owner = Owner::new(guard.shared.name.as_str(), registry.mailbox().region());
+        Ok(Snapshot { guard, state, owner, hasher: publisher.hasher().clone(), time })
     }
 
     /// Returns the number of entries in memory. Expired entries may count for a few more seconds,
     /// and a merged value counts once for each peer that wrote it.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.inner.place.space().map.len()
+        self.inner.replica.shared().storage.len()
     }
 
     /// Returns `true` if [`len`](Self::len) is zero.
@@ -354,19 +362,19 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// Returns the synchronization state and statistics of this replica.
     #[must_use]
     pub fn state(&self) -> ReplicatedState {
-        self.inner.place.space().state()
+        self.inner.replica.shared().state()
     }
 
     /// See [`Cache::show_figures`].
     #[cfg(feature = "regions")]
     pub(crate) fn show_figures(&self, figures: impl Fn() -> Vec<Figure> + Send + Sync + 'static) {
-        self.inner.ready.show_figures(figures);
+        self.inner.decoded.show_figures(figures);
     }
 
     /// Returns the name of the namespace.
     #[must_use]
     pub fn namespace(&self) -> &str {
-        self.inner.place.space().name.as_str()
+        self.inner.replica.shared().name.as_str()
     }
 }
 
@@ -390,20 +398,20 @@ impl<V: Clone + Send + Sync + 'static> Iterator for Pages<V> {
         let Self { inner, prefix, leaf } = self;
         let mut found = Vec::new();
         while found.is_empty() {
-            let map = inner.place.map().ok().filter(|_| *leaf < LEAVES)?;
-            map.walk(hashes_of(*leaf), inner.place.now(), |_, entries| {
-                let of_one_key = entries.chunk_by(|one, next| one.key() == next.key());
-                let wanted = of_one_key.filter(|entries| entries[0].key().starts_with(prefix));
-                found.extend(wanted.map(<[Entry]>::to_vec));
+            let storage = inner.replica.storage().ok().filter(|_| *leaf < LEAVES)?;
+            storage.walk(leaf_range(*leaf), inner.replica.now(), |_, entries| {
+                let by_key = entries.chunk_by(|entry, next| entry.key() == next.key());
+                let matching = by_key.filter(|entries| entries[0].key().starts_with(prefix));
+                found.extend(matching.map(<[Entry]>::to_vec));
                 true
             });
             *leaf += 1;
         }
-        let read = |entries: Vec<Entry>| {
-            let value = inner.check_running().and_then(|()| inner.read(&entries)).transpose()?;
+        let decode = |entries: Vec<Entry>| {
+            let value = inner.check_running().and_then(|()| inner.decode(&entries)).transpose()?;
             Some((entries[0].key().to_vec(), value))
         };
-        Some(found.into_iter().filter_map(read).collect())
+        Some(found.into_iter().filter_map(decode).collect())
     }
 }
 
@@ -416,44 +424,44 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Pages<V> {
 impl<V: Clone + Send + Sync + 'static> Inner<V> {
     /// Fails once the mesh has shut down, because the replica then misses other peers' writes.
     pub(super) fn check_running(&self) -> Result<(), ReplicatedError> {
-        if self.place.registry.is_stopped() { Err(ReplicatedError::Over) } else { Ok(()) }
+        if self.replica.registry.is_stopped() { Err(ReplicatedError::Over) } else { Ok(()) }
     }
 
     /// Returns the entries of a key.
     fn find(&self, key: &[u8]) -> Result<Vec<Entry>, ReplicatedError> {
         self.check_running()?;
-        let (map, hash) = (self.place.map()?, self.place.publisher.hash(key).0);
-        Ok(map.all((hash, hash), key, self.place.now()))
+        let (storage, hash) = (self.replica.storage()?, self.replica.publisher.hash(key).0);
+        Ok(storage.live_entries((hash, hash), key, self.replica.now()))
     }
 
     /// Decodes the entries of a key and merges them into one value.
-    fn read(&self, entries: &[Entry]) -> Result<Option<V>, ReplicatedError> {
+    fn decode(&self, entries: &[Entry]) -> Result<Option<V>, ReplicatedError> {
         let values = entries.iter().map(|entry| self.codec.decode(entry.value()));
         let values = values.collect::<Result<Vec<V>, _>>().map_err(ReplicatedError::Decode)?;
-        self.merge.all(values)
+        self.merge.reduce(values)
     }
 
     /// Returns the error that corresponds to a failed or stopped replica.
-    pub(super) fn check(&self, standing: &Standing) -> Result<(), ReplicatedError> {
-        let Space { terms, limit, .. } = self.place.space();
-        match standing {
-            Standing::Copying | Standing::Whole => Ok(()),
-            Standing::Disagrees { peer, terms: theirs } => {
-                let (peer, theirs, ours) = (peer.clone(), theirs.clone(), terms.clone());
+    pub(super) fn check_sync_state(&self, state: &SyncState) -> Result<(), ReplicatedError> {
+        let ReplicaShared { schema, limit, .. } = self.replica.shared();
+        match state {
+            SyncState::Syncing | SyncState::Synced => Ok(()),
+            SyncState::SchemaMismatch { peer, schema: theirs } => {
+                let (peer, theirs, ours) = (peer.clone(), theirs.clone(), schema.clone());
                 Err(ReplicatedError::Terms { peer, theirs, ours })
             }
-            Standing::TooSmall { peer, limit: theirs } => {
+            SyncState::LimitTooLow { peer, limit: theirs } => {
                 Err(ReplicatedError::Limit { peer: peer.clone(), theirs: *theirs, ours: *limit })
             }
-            Standing::Over => Err(ReplicatedError::Over),
+            SyncState::Stopped => Err(ReplicatedError::Over),
         }
     }
 
     pub(super) fn write<'a>(
         &'a self,
         key: &[u8],
-        what: Result<What<'a>, ReplicatedError>,
+        operation: Result<Operation<'a>, ReplicatedError>,
     ) -> ReplicatedWrite<'a> {
-        ReplicatedWrite::new(&self.place, key, what)
+        ReplicatedWrite::new(&self.replica, key, operation)
     }
 }

@@ -33,79 +33,79 @@ pub(super) fn version_at(time: SystemTime) -> u64 {
 }
 
 /// The memory of one slot in the queue, which counts even after its version was evicted.
-const PLACE_BYTES: usize = 32;
+const SLOT_BYTES: usize = 32;
 
 #[derive(Debug, Default)]
-struct Kept {
+struct HistoryState {
     /// The versions of all keys in arrival order. A slot is emptied when its key exceeds the
     /// version limit.
-    order: VecDeque<Option<Entry>>,
+    queue: VecDeque<Option<Entry>>,
     /// The number of the first slot in `queue`.
-    first: u64,
+    first_slot: u64,
     /// The slots of each key hash, oldest first.
     keys: HashMap<u64, VecDeque<u64>>,
     bytes: usize,
     /// The versions of recent `clear` operations.
     clears: VecDeque<u64>,
     /// The highest version that was evicted.
-    forgotten: u64,
+    evicted_version: u64,
     /// The version from which the history is complete. Other replicas may have exposed earlier
     /// versions that never reached this one.
-    begun: u64,
+    complete_from: u64,
 }
 
-impl Kept {
-    fn at(&self, place: u64) -> Option<&Entry> {
-        self.order.get(usize::try_from(place - self.first).ok()?)?.as_ref()
+impl HistoryState {
+    fn get(&self, slot: u64) -> Option<&Entry> {
+        self.queue.get(usize::try_from(slot - self.first_slot).ok()?)?.as_ref()
     }
 
     /// Returns the versions of a key, oldest first.
-    fn of(&self, hash: u64, key: &[u8]) -> Vec<Entry> {
-        let places = self.keys.get(&hash).into_iter().flatten();
-        let versions = places.filter_map(|&place| self.at(place)).filter(|one| one.key() == key);
+    fn versions_of(&self, hash: u64, key: &[u8]) -> Vec<Entry> {
+        let slots = self.keys.get(&hash).into_iter().flatten();
+        let versions = slots.filter_map(|&slot| self.get(slot)).filter(|entry| entry.key() == key);
         let mut versions: Vec<Entry> = versions.cloned().collect();
-        versions.sort_unstable_by_key(|one| one.stamp);
+        versions.sort_unstable_by_key(|entry| entry.stamp);
         versions
     }
 
-    fn forget(&mut self, entry: &Entry) {
+    fn account_eviction(&mut self, entry: &Entry) {
         self.bytes -= ENTRY_BYTES + entry.len();
-        self.forgotten = self.forgotten.max(entry.stamp.version);
+        self.evicted_version = self.evicted_version.max(entry.stamp.version);
     }
 
     fn pop(&mut self) {
-        self.bytes -= PLACE_BYTES;
-        let entry = self.order.pop_front().flatten();
+        self.bytes -= SLOT_BYTES;
+        let entry = self.queue.pop_front().flatten();
         if let Some(entry) = &entry {
-            self.forget(entry);
-            if let Some(places) = self.keys.get_mut(&entry.hash) {
-                places.pop_front();
-                if places.is_empty() {
+            self.account_eviction(entry);
+            if let Some(slots) = self.keys.get_mut(&entry.hash) {
+                slots.pop_front();
+                if slots.is_empty() {
                     self.keys.remove(&entry.hash);
                 }
             }
         }
-        self.first += 1;
+        self.first_slot += 1;
     }
 }
 
 #[derive(Debug)]
 pub(super) struct History {
-    versions: usize,
+    versions_max: usize,
     bytes_max: usize,
-    kept: Mutex<Kept>,
+    state: Mutex<HistoryState>,
     /// A copy of the size in `state`, readable without the lock.
     bytes: AtomicUsize,
 }
 
 impl History {
     /// Creates a history of up to `versions_max` versions per key and `bytes_max` bytes in total.
-    pub(super) fn new(versions: usize, bytes_max: usize) -> Self {
-        Self { versions, bytes_max, kept: Mutex::default(), bytes: AtomicUsize::new(0) }
+    pub(super) fn new(versions_max: usize, bytes_max: usize) -> Self {
+        Self { versions_max, bytes_max, state: Mutex::default(), bytes: AtomicUsize::new(0) }
     }
 
-    fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, HistoryState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the size of the history in bytes.
@@ -114,48 +114,48 @@ impl History {
     }
 
     /// Records a new version of a key.
-    pub(super) fn note(&self, entry: &Entry) {
-        let mut kept = self.kept();
-        let place = kept.first + kept.order.len() as u64;
-        let places = kept.keys.entry(entry.hash).or_default();
-        let (last, is_full) = (places.back().copied(), places.len() >= self.versions);
-        if last.and_then(|last| kept.at(last)).is_some_and(|last| last.dot() == entry.dot()) {
+    pub(super) fn record(&self, entry: &Entry) {
+        let mut state = self.lock();
+        let slot = state.first_slot + state.queue.len() as u64;
+        let slots = state.keys.entry(entry.hash).or_default();
+        let (last, is_full) = (slots.back().copied(), slots.len() >= self.versions_max);
+        if last.and_then(|last| state.get(last)).is_some_and(|last| last.dot() == entry.dot()) {
             return;
         }
-        let places = kept.keys.entry(entry.hash).or_default();
-        places.push_back(place);
-        let one_too_many = if is_full { places.pop_front() } else { None };
-        kept.order.push_back(Some(entry.clone()));
-        kept.bytes += PLACE_BYTES + ENTRY_BYTES + entry.len();
-        if let Some(place) = one_too_many {
-            let at = usize::try_from(place - kept.first).unwrap_or(usize::MAX);
-            let oldest = kept.order.get_mut(at).and_then(Option::take);
-            oldest.iter().for_each(|oldest| kept.forget(oldest));
+        let slots = state.keys.entry(entry.hash).or_default();
+        slots.push_back(slot);
+        let excess = if is_full { slots.pop_front() } else { None };
+        state.queue.push_back(Some(entry.clone()));
+        state.bytes += SLOT_BYTES + ENTRY_BYTES + entry.len();
+        if let Some(slot) = excess {
+            let index = usize::try_from(slot - state.first_slot).unwrap_or(usize::MAX);
+            let oldest = state.queue.get_mut(index).and_then(Option::take);
+            oldest.iter().for_each(|oldest| state.account_eviction(oldest));
         }
-        while kept.bytes > self.bytes_max || kept.order.front().is_some_and(Option::is_none) {
-            kept.pop();
+        while state.bytes > self.bytes_max || state.queue.front().is_some_and(Option::is_none) {
+            state.pop();
         }
-        self.bytes.store(kept.bytes, Relaxed);
+        self.bytes.store(state.bytes, Relaxed);
     }
 
     /// Marks the history as complete from `version` on.
-    pub(super) fn begin(&self, version: u64) {
-        let mut kept = self.kept();
-        kept.begun = kept.begun.max(version);
+    pub(super) fn mark_complete_from(&self, version: u64) {
+        let mut state = self.lock();
+        state.complete_from = state.complete_from.max(version);
     }
 
     /// Records that all values with this version or a lower one were deleted.
-    pub(super) fn note_clear(&self, version: u64) {
-        let mut kept = self.kept();
-        kept.clears.push_back(version);
-        if kept.clears.len() > CLEARS_MAX {
-            kept.clears.pop_front();
+    pub(super) fn record_clear(&self, version: u64) {
+        let mut state = self.lock();
+        state.clears.push_back(version);
+        if state.clears.len() > CLEARS_MAX {
+            state.clears.pop_front();
         }
     }
 
     /// Returns the versions of a key, newest first.
-    pub(super) fn of(&self, hash: u64, key: &[u8]) -> Vec<Entry> {
-        let mut versions = self.kept().of(hash, key);
+    pub(super) fn versions_of(&self, hash: u64, key: &[u8]) -> Vec<Entry> {
+        let mut versions = self.lock().versions_of(hash, key);
         versions.reverse();
         versions
     }
@@ -163,17 +163,21 @@ impl History {
     /// Returns the entry that a key had at `time`, or `Err` if the history may not reach back that
     /// far.
     pub(super) fn at(&self, hash: u64, key: &[u8], time: SystemTime) -> Result<Option<Entry>, ()> {
-        let (kept, then) = (self.kept(), version_at(time));
-        let newest = kept.of(hash, key).into_iter().rfind(|one| one.stamp.version <= then);
+        let (state, version_max) = (self.lock(), version_at(time));
+        let newest = state
+            .versions_of(hash, key)
+            .into_iter()
+            .rfind(|entry| entry.stamp.version <= version_max);
         match newest {
-            _ if then < kept.begun => Err(()),
-            None if then <= kept.forgotten => Err(()),
+            _ if version_max < state.complete_from => Err(()),
+            None if version_max <= state.evicted_version => Err(()),
             found => {
-                let cleared = kept.clears.iter().filter(|&&version| version <= then).max();
-                let is_there = |one: &Entry| {
-                    !one.is_gone && cleared.is_none_or(|&cleared| one.stamp.version > cleared)
+                let cleared = state.clears.iter().filter(|&&version| version <= version_max).max();
+                let is_live = |entry: &Entry| {
+                    !entry.is_tombstone
+                        && cleared.is_none_or(|&cleared| entry.stamp.version > cleared)
                 };
-                Ok(found.filter(is_there))
+                Ok(found.filter(is_live))
             }
         }
     }

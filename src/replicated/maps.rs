@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::crdt::{hash_of, hashes_of};
+use super::crdt::{field_hash, field_range};
 use super::entry::{Entry, field_of};
 use super::error::ReplicatedError;
 use super::handle::Inner;
 use super::namespace::ReplicatedState;
-use super::write::{Made, ReplicatedWrite, Shares, What};
+use super::write::{Operation, ReplicatedWrite, ShareUpdate, ShareWrite};
 
 /// A [replicated](crate::Replicated) namespace in which each key holds a map from fields to values.
 ///
@@ -60,11 +60,11 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
         field: impl AsRef<[u8]>,
     ) -> Result<Option<V>, ReplicatedError> {
         let (key, field) = (key.as_ref(), field.as_ref());
-        let publisher = &self.inner.place.publisher;
-        let hash = hash_of(publisher.hasher(), publisher.hash(key).0, field);
+        let publisher = &self.inner.replica.publisher;
+        let hash = field_hash(publisher.hasher(), publisher.hash(key).0, field);
         let entries = self.find(key, (hash, hash))?;
-        let newest = entries.iter().filter(|entry| field_of(entry) == field);
-        newest.max_by_key(|entry| entry.stamp).map(|entry| self.read(entry)).transpose()
+        let shares = entries.iter().filter(|entry| field_of(entry) == field);
+        shares.max_by_key(|entry| entry.stamp).map(|entry| self.decode(entry)).transpose()
     }
 
     /// Returns all fields of `key` with their values.
@@ -74,11 +74,11 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
     /// Same as [`get`](Self::get).
     pub fn fields(&self, key: impl AsRef<[u8]>) -> Result<BTreeMap<Vec<u8>, V>, ReplicatedError> {
         let key = key.as_ref();
-        let mut entries = self.find(key, hashes_of(self.inner.place.publisher.hash(key).0))?;
+        let mut entries = self.find(key, field_range(self.inner.replica.publisher.hash(key).0))?;
         // The newest entry of each field sorts last, so it overwrites the others in the map.
         entries.sort_unstable_by_key(|entry| entry.stamp);
-        let read = |entry: &Entry| Ok((field_of(entry).to_vec(), self.read(entry)?));
-        entries.iter().map(read).collect()
+        let decode = |entry: &Entry| Ok((field_of(entry).to_vec(), self.decode(entry)?));
+        entries.iter().map(decode).collect()
     }
 
     /// Sets a field of `key`. The write starts when it is awaited.
@@ -89,53 +89,53 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedMaps<V> {
         value: &V,
     ) -> ReplicatedWrite<'_> {
         let value = self.inner.codec.encode(value).map_err(ReplicatedError::Encode);
-        let what = value.map(|value| instead_of(field.as_ref().to_vec(), Some(value)));
-        self.inner.write(key.as_ref(), what)
+        let operation = value.map(|value| replace_field(field.as_ref().to_vec(), Some(value)));
+        self.inner.write(key.as_ref(), operation)
     }
 
     /// Removes a field of `key`. The write starts when it is awaited.
     pub fn remove(&self, key: impl AsRef<[u8]>, field: impl AsRef<[u8]>) -> ReplicatedWrite<'_> {
-        self.inner.write(key.as_ref(), Ok(instead_of(field.as_ref().to_vec(), None)))
+        self.inner.write(key.as_ref(), Ok(replace_field(field.as_ref().to_vec(), None)))
     }
 
     /// Deletes all fields of `key` that this peer has seen. The write starts when it is awaited.
     pub fn delete(&self, key: impl AsRef<[u8]>) -> ReplicatedWrite<'_> {
-        let all = Shares { field: None, ..Shares::instead_of_all(None) };
-        self.inner.write(key.as_ref(), Ok(What::Shares(all)))
+        let all = ShareWrite { field: None, ..ShareWrite::replace_all(None) };
+        self.inner.write(key.as_ref(), Ok(Operation::Shares(all)))
     }
 
     /// Deletes all keys on all replicas. The write starts when it is awaited.
     pub fn clear(&self) -> ReplicatedWrite<'_> {
-        self.inner.write(&[], Ok(What::Clear))
+        self.inner.write(&[], Ok(Operation::Clear))
     }
 
     /// Returns the synchronization state and statistics of this replica.
     #[must_use]
     pub fn state(&self) -> ReplicatedState {
-        self.inner.place.space().state()
+        self.inner.replica.shared().state()
     }
 
     fn find(&self, key: &[u8], hashes: (u64, u64)) -> Result<Vec<Entry>, ReplicatedError> {
         self.inner.check_running()?;
-        let place = &self.inner.place;
-        let entries = place.map()?.all(hashes, key, place.now());
+        let replica = &self.inner.replica;
+        let entries = replica.storage()?.live_entries(hashes, key, replica.now());
         if entries.is_empty() {
-            self.inner.check(&place.space().standing.borrow())?;
+            self.inner.check_sync_state(&replica.shared().sync_state.borrow())?;
         }
         Ok(entries)
     }
 
-    fn read(&self, entry: &Entry) -> Result<V, ReplicatedError> {
+    fn decode(&self, entry: &Entry) -> Result<V, ReplicatedError> {
         self.inner.codec.decode(entry.value()).map_err(ReplicatedError::Decode)
     }
 }
 
 /// Returns an operation that replaces all shares of a field with `value`, or removes the field.
-fn instead_of<'a>(field: Vec<u8>, value: Option<Vec<u8>>) -> What<'a> {
-    let of_field = field.clone();
-    let make = move |there: &[Entry], _: &_| {
-        let replaced = there.iter().filter(|entry| field_of(entry) == of_field).cloned().collect();
-        Ok(Made { value: value.clone(), replaced, is_merged: false })
+fn replace_field<'a>(field: Vec<u8>, value: Option<Vec<u8>>) -> Operation<'a> {
+    let target = field.clone();
+    let compute = move |current: &[Entry], _: &_| {
+        let replaced = current.iter().filter(|entry| field_of(entry) == target).cloned().collect();
+        Ok(ShareUpdate { value: value.clone(), replaced, is_merged: false })
     };
-    What::Shares(Shares { field: Some(field), make: Box::new(make) })
+    Operation::Shares(ShareWrite { field: Some(field), compute: Box::new(compute) })
 }

@@ -12,7 +12,7 @@ pub(super) type Combine<V> = Arc<dyn Fn(V, V) -> V + Send + Sync>;
 /// The strategy for resolving several writes to a key.
 pub(super) enum Merge<V> {
     /// Keeps the newest write.
-    Newest,
+    LastWriterWins,
     /// Merges all writes with a named function that tolerates reordering and duplicates.
     Join(&'static str, Combine<V>),
     /// Merges all writes with a named function, counting each exactly once.
@@ -24,9 +24,9 @@ pub(super) enum Merge<V> {
 impl<V> Merge<V> {
     /// Returns the parts of the schema that follow the codec name: the kind of merge, and the name
     /// of the function if there is one.
-    pub(super) const fn terms(&self) -> (&'static str, Option<&'static str>) {
+    pub(super) const fn schema(&self) -> (&'static str, Option<&'static str>) {
         match self {
-            Self::Newest => ("", None),
+            Self::LastWriterWins => ("", None),
             Self::Join(name, _) => (" join ", Some(name)),
             Self::Fold(name, _) => (" fold ", Some(name)),
             Self::Fields => (" maps", None),
@@ -36,7 +36,7 @@ impl<V> Merge<V> {
     /// Merges `values` into one, or returns `None` if there are none.
     ///
     /// The application's function runs on the calling thread, and a panic in it becomes an error.
-    pub(super) fn all(
+    pub(super) fn reduce(
         &self,
         values: impl IntoIterator<Item = V>,
     ) -> Result<Option<V>, ReplicatedError> {

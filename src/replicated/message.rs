@@ -17,86 +17,86 @@ use super::expiry::{NEVER, after};
 
 /// The number of fingerprints per message. This is also the number of groups, and of leaves per
 /// group.
-pub(super) const PRINTS: usize = 64;
+pub(super) const FINGERPRINTS_PER_MESSAGE: usize = 64;
 /// The size limit of a schema, which consists of a codec name, a merge kind and a merge name.
-pub(super) const TERMS_BYTES_MAX: usize = 80;
+pub(super) const SCHEMA_BYTES_MAX: usize = 80;
 /// The most hash ranges in one entries request.
-pub(super) const HASHES_MAX: usize = 16;
+pub(super) const HASH_RANGES_MAX: usize = 16;
 /// The size of the fixed fields of an encoded entry.
-const ENTRY_HEAD_BYTES: usize = 8 + 8 + 16 + 8 + 4 + 2 + 2 + 2 + 4;
+const ENTRY_HEADER_BYTES: usize = 8 + 8 + 16 + 8 + 4 + 2 + 2 + 2 + 4;
 /// The size of an entries response, excluding the entries and the namespace name.
-pub(super) const VALUES_HEAD_BYTES: usize = 1 + 1 + 4 + 5 + 8 + 8;
+pub(super) const ENTRIES_HEADER_BYTES: usize = 1 + 1 + 4 + 5 + 8 + 8;
 /// The size of a causal context response, excluding the ranges and the namespace name.
-pub(super) const SEEN_HEAD_BYTES: usize = 1 + 1 + 4 + 4 + 8 + 8 + 1;
+pub(super) const CONTEXT_HEADER_BYTES: usize = 1 + 1 + 4 + 4 + 8 + 8 + 1;
 
 /// A message between replicas.
 ///
 /// `round` identifies an anti-entropy round, and `instance` one opening of the namespace by the
 /// responder.
 #[derive(Clone, Debug)]
-pub(super) enum Says {
+pub(super) enum Message {
     /// Kind 0: the sender is a replica of the namespace.
-    Holds {
+    IsReplica {
         /// Whether the sender is synchronized.
-        is_whole: bool,
+        is_synced: bool,
         /// Whether the sender asks if the receiver is a replica.
-        asks: bool,
+        wants_reply: bool,
         /// Whether the sender restored a snapshot, and so may have values that no other replica
         /// has.
-        restored: bool,
+        is_restored: bool,
         /// The sender's size limit in bytes.
         limit: u64,
         /// The names of the sender's codec and merge function.
-        terms: String,
+        schema: String,
     },
     /// Kind 1: the sender is not a replica of the namespace.
-    Nothing,
+    NotReplica,
     /// Kind 9: the sender has reopened the namespace since it reported its causal context.
-    Over { round: u32 },
+    Reopened { round: u32 },
     /// Kind 2: requests the receiver's causal context, continuing after the given record.
-    AskSeen { round: u32, life: u32, after: Option<Dot> },
+    ContextRequest { round: u32, instance: u32, after: Option<Dot> },
     /// Kind 3: part of the sender's causal context, the highest version that it knows, and the
     /// version up to which all values are deleted.
-    Seen {
+    ContextResponse {
         round: u32,
-        life: u32,
-        greatest: u64,
-        cleared: u64,
+        instance: u32,
+        highest_version: u64,
+        cleared_version: u64,
         is_last: bool,
         ranges: Vec<RecordRange>,
     },
     /// Kind 4: requests the leaf fingerprints of each group in the bitmap `groups`. An empty bitmap
     /// requests the group fingerprints.
-    AskPrints { round: u32, life: u32, groups: u64 },
+    FingerprintRequest { round: u32, instance: u32, groups: u64 },
     /// Kind 5: the leaf fingerprints of `group`, or the group fingerprints if it is `None`.
-    Prints { round: u32, group: Option<u8>, prints: Vec<u32> },
+    FingerprintResponse { round: u32, group: Option<u8>, fingerprints: Vec<u32> },
     /// Kind 6: requests the entries in some hash ranges.
-    AskValues {
+    EntriesRequest {
         round: u32,
-        life: u32,
-        question: u32,
+        instance: u32,
+        request_id: u32,
         /// Whether to respond with small packets, because larger ones may not be arriving.
-        small: bool,
+        small_packets: bool,
         /// Where to resume, if the entries of the first hash are sent in fragments.
         offset: u32,
         hashes: Vec<(u64, u64)>,
     },
     /// Kind 7: all entries in a hash range, which may be only part of the requested ranges.
-    Values { round: u32, answers: Answers, hashes: (u64, u64), entries: Vec<Entry> },
+    EntriesResponse { round: u32, header: ResponseHeader, hashes: (u64, u64), entries: Vec<Entry> },
     /// Kind 10: asks whether the receiver has seen these records of the sender.
-    AskHas { lo: u64, hi: u64 },
+    AckRequest { lo: u64, hi: u64 },
     /// Kind 11: confirms that the sender has seen these records of the receiver's generation
     /// `boot`.
-    Has { boot: Boot, lo: u64, hi: u64 },
+    Ack { boot: Boot, lo: u64, hi: u64 },
     /// Kind 8: a fragment of the encoded entries with one hash, which do not fit in one packet.
-    Part {
+    EntriesFragment {
         round: u32,
-        answers: Answers,
+        header: ResponseHeader,
         hash: u64,
-        print: u64,
+        fingerprint: u64,
         offset: u32,
-        whole: u32,
-        bytes: Vec<u8>,
+        total_len: u32,
+        data: Vec<u8>,
     },
 }
 
@@ -104,22 +104,22 @@ pub(super) enum Says {
 ///
 /// Packets may be duplicated, so the requester uses this to send only one request per response.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Answers {
-    pub(super) question: u32,
+pub(super) struct ResponseHeader {
+    pub(super) request_id: u32,
     /// Whether this is the last message of the response.
     pub(super) is_last: bool,
     /// Whether the sender has not verified the deadline of one of the entries.
     pub(super) is_unverified: bool,
 }
 
-fn put_answers(out: &mut Vec<u8>, answers: Answers) {
-    out.put_u32(answers.question);
-    out.put_u8(u8::from(answers.is_last) | u8::from(answers.is_unverified) << 1);
+fn put_header(out: &mut Vec<u8>, header: ResponseHeader) {
+    out.put_u32(header.request_id);
+    out.put_u8(u8::from(header.is_last) | u8::from(header.is_unverified) << 1);
 }
 
-fn take_answers(reader: &mut Reader<'_>) -> Result<Answers, DropReason> {
-    let (question, flags) = (reader.u32()?, reader.u8()?);
-    Ok(Answers { question, is_last: flags & 1 != 0, is_unverified: flags & 2 != 0 })
+fn take_header(reader: &mut Reader<'_>) -> Result<ResponseHeader, DropReason> {
+    let (request_id, flags) = (reader.u32()?, reader.u8()?);
+    Ok(ResponseHeader { request_id, is_last: flags & 1 != 0, is_unverified: flags & 2 != 0 })
 }
 
 fn put_origin(out: &mut Vec<u8>, origin: Origin) {
@@ -132,60 +132,61 @@ fn take_origin(reader: &mut Reader<'_>) -> Result<Origin, DropReason> {
 }
 
 /// Returns an entry's remaining time to live in milliseconds, or 0 if it never expires.
-pub(super) fn lives_ms(entry: &Entry, now: u64) -> u32 {
-    let lives_ms = entry.ends.saturating_sub(now).div_ceil(1_000_000).clamp(1, u32::MAX.into());
+pub(super) fn remaining_ttl_ms(entry: &Entry, now: u64) -> u32 {
+    let ttl_ms = entry.deadline.saturating_sub(now).div_ceil(1_000_000).clamp(1, u32::MAX.into());
     // The cast is lossless after the clamp.
-    if entry.ends == NEVER { 0 } else { lives_ms as u32 }
+    if entry.deadline == NEVER { 0 } else { ttl_ms as u32 }
 }
 
 /// Appends an entry. The deadline is encoded as the remaining time, so clocks need not agree.
 pub(super) fn put_entry(out: &mut Vec<u8>, entry: &Entry, now: u64) {
-    let Content { key, share, tags, value } = entry.content();
+    let Content { key, share_id, tags, value } = entry.content();
     out.put_u64(entry.hash);
     out.put_u64(entry.stamp.version);
     put_origin(out, entry.stamp.origin);
     out.put_u64(entry.seq);
-    out.put_u32(lives_ms(entry, now));
-    for bytes in [key, share, tags] {
+    out.put_u32(remaining_ttl_ms(entry, now));
+    for bytes in [key, share_id, tags] {
         out.put_u16(u16::try_from(bytes.len()).expect("invariant: a record limits the length"));
     }
     out.put_u32(u32::try_from(value.len()).expect("invariant: a record limits the length"));
-    [key, share, tags, value].into_iter().for_each(|bytes| out.extend_from_slice(bytes));
+    [key, share_id, tags, value].into_iter().for_each(|bytes| out.extend_from_slice(bytes));
 }
 
 /// Returns the encoded size of an entry.
-pub(super) fn entry_bytes(entry: &Entry) -> usize {
-    ENTRY_HEAD_BYTES + entry.len()
+pub(super) fn encoded_len(entry: &Entry) -> usize {
+    ENTRY_HEADER_BYTES + entry.len()
 }
 
 /// Decodes a sorted list of entries.
 pub(super) fn take_entries(bytes: &[u8], now: u64) -> Result<Vec<Entry>, DropReason> {
-    take_old_entries(bytes, now, Duration::ZERO)
+    take_aged_entries(bytes, now, Duration::ZERO)
 }
 
 /// Decodes a sorted list of entries that was encoded `age` ago. Entries that have expired since
 /// then get the deadline `now`.
-pub(super) fn take_old_entries(
+pub(super) fn take_aged_entries(
     bytes: &[u8],
     now: u64,
-    passed: Duration,
+    age: Duration,
 ) -> Result<Vec<Entry>, DropReason> {
     let mut reader = Reader::new(bytes);
     let mut entries: Vec<Entry> = Vec::new();
     while !reader.is_empty() {
         let (hash, version) = (reader.u64()?, reader.u64()?);
         let (origin, seq) = (take_origin(&mut reader)?, reader.u64()?);
-        let lives_ms = reader.u32()?;
-        let [key_len, share_len, tags_len] = [reader.u16()?, reader.u16()?, reader.u16()?];
+        let ttl_ms = reader.u32()?;
+        let [key_len, share_id_len, tags_len] = [reader.u16()?, reader.u16()?, reader.u16()?];
         let value_len = reader.u32()?;
-        let [key, share, tags] = [key_len, share_len, tags_len].map(|len| reader.take(len.into()));
-        let (key, share, tags) = (key?, share?, tags?);
-        let content = Content { key, share, tags, value: reader.take(value_len as usize)? };
-        let lives = Duration::from_millis(lives_ms.into()).saturating_sub(passed);
-        let ends = if lives_ms == 0 { NEVER } else { after(now, lives) };
-        let entry = Entry::new(hash, Stamp { version, origin }, seq, content, ends);
-        let is_next = entries.last().is_none_or(|last| last.place() < entry.place());
-        if !is_next || Tags::read(tags).is_none() || !(1..=VERSION_MAX).contains(&version) {
+        let [key, share_id, tags] =
+            [key_len, share_id_len, tags_len].map(|len| reader.take(len.into()));
+        let (key, share_id, tags) = (key?, share_id?, tags?);
+        let content = Content { key, share_id, tags, value: reader.take(value_len as usize)? };
+        let ttl = Duration::from_millis(ttl_ms.into()).saturating_sub(age);
+        let deadline = if ttl_ms == 0 { NEVER } else { after(now, ttl) };
+        let entry = Entry::new(hash, Stamp { version, origin }, seq, content, deadline);
+        let is_sorted = entries.last().is_none_or(|last| last.sort_key() < entry.sort_key());
+        if !is_sorted || Tags::read(tags).is_none() || !(1..=VERSION_MAX).contains(&version) {
             return Err(DropReason::BadSection);
         }
         entries.push(entry);
@@ -193,228 +194,257 @@ pub(super) fn take_old_entries(
     Ok(entries)
 }
 
-impl Says {
+impl Message {
     /// Returns the round that a response belongs to.
     #[cfg(feature = "regions")]
     pub(super) const fn round(&self) -> Option<u32> {
         match self {
-            Self::Over { round }
-            | Self::Seen { round, .. }
-            | Self::Prints { round, .. }
-            | Self::Values { round, .. }
-            | Self::Part { round, .. } => Some(*round),
+            Self::Reopened { round }
+            | Self::ContextResponse { round, .. }
+            | Self::FingerprintResponse { round, .. }
+            | Self::EntriesResponse { round, .. }
+            | Self::EntriesFragment { round, .. } => Some(*round),
             _ => None,
         }
     }
 
     /// Returns whether the sender expects a response.
-    pub(super) const fn is_question(&self) -> bool {
+    pub(super) const fn is_request(&self) -> bool {
         matches!(
             self,
-            Self::Holds { asks: true, .. }
-                | Self::AskSeen { .. }
-                | Self::AskPrints { .. }
-                | Self::AskValues { .. }
-                | Self::AskHas { .. }
+            Self::IsReplica { wants_reply: true, .. }
+                | Self::ContextRequest { .. }
+                | Self::FingerprintRequest { .. }
+                | Self::EntriesRequest { .. }
+                | Self::AckRequest { .. }
         )
     }
 
     /// Encodes the message for the namespace `name`.
-    pub(super) fn bytes(&self, name: &str, now: u64) -> Vec<u8> {
+    pub(super) fn encode(&self, name: &str, now: u64) -> Vec<u8> {
         let mut out = Vec::new();
         out.put_u8(u8::try_from(name.len()).expect("invariant: namespace names are short"));
         out.extend_from_slice(name.as_bytes());
         match self {
-            Self::Holds { is_whole, asks, restored, limit, terms } => {
+            Self::IsReplica { is_synced, wants_reply, is_restored, limit, schema } => {
                 out.put_u8(0);
-                out.put_u8(u8::from(*is_whole) | u8::from(*asks) << 1 | u8::from(*restored) << 2);
+                out.put_u8(
+                    u8::from(*is_synced)
+                        | u8::from(*wants_reply) << 1
+                        | u8::from(*is_restored) << 2,
+                );
                 out.put_u64(*limit);
-                out.extend_from_slice(terms.as_bytes());
+                out.extend_from_slice(schema.as_bytes());
             }
-            Self::Nothing => out.put_u8(1),
-            Self::Over { round } => {
+            Self::NotReplica => out.put_u8(1),
+            Self::Reopened { round } => {
                 out.put_u8(9);
                 out.put_u32(*round);
             }
-            Self::AskSeen { round, life, after } => {
+            Self::ContextRequest { round, instance, after } => {
                 out.put_u8(2);
                 out.put_u32(*round);
-                out.put_u32(*life);
+                out.put_u32(*instance);
                 if let Some(Dot { origin, seq }) = after {
                     put_origin(&mut out, *origin);
                     out.put_u64(*seq);
                 }
             }
-            Self::Seen { round, life, greatest, cleared, is_last, ranges } => {
+            Self::ContextResponse {
+                round,
+                instance,
+                highest_version,
+                cleared_version,
+                is_last,
+                ranges,
+            } => {
                 out.put_u8(3);
                 out.put_u32(*round);
-                out.put_u32(*life);
-                out.put_u64(*greatest);
-                out.put_u64(*cleared);
+                out.put_u32(*instance);
+                out.put_u64(*highest_version);
+                out.put_u64(*cleared_version);
                 out.put_u8(u8::from(*is_last));
                 out.extend_from_slice(&RecordRanges::bytes(ranges));
             }
-            Self::AskPrints { round, life, groups } => {
+            Self::FingerprintRequest { round, instance, groups } => {
                 out.put_u8(4);
                 out.put_u32(*round);
-                out.put_u32(*life);
+                out.put_u32(*instance);
                 out.put_u64(*groups);
             }
-            Self::Prints { round, group, prints } => {
+            Self::FingerprintResponse { round, group, fingerprints } => {
                 out.put_u8(5);
                 out.put_u32(*round);
                 out.put_u8(group.unwrap_or(u8::MAX));
-                prints.iter().for_each(|&print| out.put_u32(print));
+                fingerprints.iter().for_each(|&fingerprint| out.put_u32(fingerprint));
             }
-            Self::AskValues { round, life, question, small, offset, hashes } => {
+            Self::EntriesRequest { round, instance, request_id, small_packets, offset, hashes } => {
                 out.put_u8(6);
                 out.put_u32(*round);
-                out.put_u32(*life);
-                out.put_u32(*question);
-                out.put_u8(u8::from(*small));
+                out.put_u32(*instance);
+                out.put_u32(*request_id);
+                out.put_u8(u8::from(*small_packets));
                 out.put_u32(*offset);
                 for (lo, hi) in hashes {
                     out.put_u64(*lo);
                     out.put_u64(*hi);
                 }
             }
-            Self::Values { round, answers, hashes: (lo, hi), entries } => {
+            Self::EntriesResponse { round, header, hashes: (lo, hi), entries } => {
                 out.put_u8(7);
                 out.put_u32(*round);
-                put_answers(&mut out, *answers);
+                put_header(&mut out, *header);
                 out.put_u64(*lo);
                 out.put_u64(*hi);
                 entries.iter().for_each(|entry| put_entry(&mut out, entry, now));
             }
-            Self::AskHas { lo, hi } => {
+            Self::AckRequest { lo, hi } => {
                 out.put_u8(10);
                 out.put_u64(*lo);
                 out.put_u64(*hi);
             }
-            Self::Has { boot, lo, hi } => {
+            Self::Ack { boot, lo, hi } => {
                 out.put_u8(11);
                 out.put_u64(boot.0);
                 out.put_u64(*lo);
                 out.put_u64(*hi);
             }
-            Self::Part { round, answers, hash, print, offset, whole, bytes } => {
+            Self::EntriesFragment { round, header, hash, fingerprint, offset, total_len, data } => {
                 out.put_u8(8);
                 out.put_u32(*round);
-                put_answers(&mut out, *answers);
+                put_header(&mut out, *header);
                 out.put_u64(*hash);
-                out.put_u64(*print);
+                out.put_u64(*fingerprint);
                 out.put_u32(*offset);
-                out.put_u32(*whole);
-                out.extend_from_slice(bytes);
+                out.put_u32(*total_len);
+                out.extend_from_slice(data);
             }
         }
         out
     }
 
     /// Decodes a message and the name of its namespace.
-    pub(super) fn read(bytes: &[u8], now: u64) -> Result<(&str, Self), DropReason> {
-        let bad = DropReason::BadSection;
+    pub(super) fn decode(bytes: &[u8], now: u64) -> Result<(&str, Self), DropReason> {
+        let malformed = DropReason::BadSection;
         let mut reader = Reader::new(bytes);
         let len = usize::from(reader.u8()?);
-        let name = std::str::from_utf8(reader.take(len)?).map_err(|_| bad)?;
+        let name = std::str::from_utf8(reader.take(len)?).map_err(|_| malformed)?;
         if !(1..=NAMESPACE_BYTES_MAX).contains(&len) {
-            return Err(bad);
+            return Err(malformed);
         }
-        let group = |byte: u8| match byte {
+        let parse_group = |byte: u8| match byte {
             u8::MAX => Ok(None),
-            byte if usize::from(byte) < PRINTS => Ok(Some(byte)),
-            _ => Err(bad),
+            byte if usize::from(byte) < FINGERPRINTS_PER_MESSAGE => Ok(Some(byte)),
+            _ => Err(malformed),
         };
-        let in_order = |(lo, hi): (u64, u64)| if lo <= hi { Ok((lo, hi)) } else { Err(bad) };
-        let says = match reader.u8()? {
+        let check_range =
+            |(lo, hi): (u64, u64)| if lo <= hi { Ok((lo, hi)) } else { Err(malformed) };
+        let message = match reader.u8()? {
             0 => {
                 let (flags, limit) = (reader.u8()?, reader.u64()?);
-                let terms = std::str::from_utf8(reader.rest()).map_err(|_| bad)?;
-                if terms.len() > TERMS_BYTES_MAX {
-                    return Err(bad);
+                let schema = std::str::from_utf8(reader.rest()).map_err(|_| malformed)?;
+                if schema.len() > SCHEMA_BYTES_MAX {
+                    return Err(malformed);
                 }
-                let [is_whole, asks, restored] = [1, 2, 4].map(|flag| flags & flag != 0);
-                Self::Holds { is_whole, asks, restored, limit, terms: terms.to_owned() }
+                let [is_synced, wants_reply, is_restored] = [1, 2, 4].map(|flag| flags & flag != 0);
+                Self::IsReplica {
+                    is_synced,
+                    wants_reply,
+                    is_restored,
+                    limit,
+                    schema: schema.to_owned(),
+                }
             }
-            1 => Self::Nothing,
+            1 => Self::NotReplica,
             2 => {
-                let (round, life) = (reader.u32()?, reader.u32()?);
-                let dot = |reader: &mut Reader<'_>| {
+                let (round, instance) = (reader.u32()?, reader.u32()?);
+                let take_dot = |reader: &mut Reader<'_>| {
                     Ok(Dot { origin: take_origin(reader)?, seq: reader.u64()? })
                 };
-                let after = if reader.is_empty() { None } else { Some(dot(&mut reader)?) };
-                Self::AskSeen { round, life, after }
+                let after = if reader.is_empty() { None } else { Some(take_dot(&mut reader)?) };
+                Self::ContextRequest { round, instance, after }
             }
             3 => {
-                let (round, life) = (reader.u32()?, reader.u32()?);
-                let (greatest, cleared) = (reader.u64()?, reader.u64()?);
-                if greatest.max(cleared) > VERSION_MAX {
-                    return Err(bad);
+                let (round, instance) = (reader.u32()?, reader.u32()?);
+                let (highest_version, cleared_version) = (reader.u64()?, reader.u64()?);
+                if highest_version.max(cleared_version) > VERSION_MAX {
+                    return Err(malformed);
                 }
                 let is_last = reader.u8()? != 0;
-                let ranges = RecordRanges::read(reader.rest()).ok_or(bad)?.ranges().collect();
-                Self::Seen { round, life, greatest, cleared, is_last, ranges }
+                let ranges = RecordRanges::read(reader.rest()).ok_or(malformed)?.ranges().collect();
+                Self::ContextResponse {
+                    round,
+                    instance,
+                    highest_version,
+                    cleared_version,
+                    is_last,
+                    ranges,
+                }
             }
-            4 => {
-                Self::AskPrints { round: reader.u32()?, life: reader.u32()?, groups: reader.u64()? }
-            }
+            4 => Self::FingerprintRequest {
+                round: reader.u32()?,
+                instance: reader.u32()?,
+                groups: reader.u64()?,
+            },
             5 => {
-                let (round, group) = (reader.u32()?, group(reader.u8()?)?);
-                let prints = (0..PRINTS).map(|_| reader.u32()).collect::<Result<_, _>>()?;
-                Self::Prints { round, group, prints }
+                let (round, group) = (reader.u32()?, parse_group(reader.u8()?)?);
+                let fingerprints = (0..FINGERPRINTS_PER_MESSAGE)
+                    .map(|_| reader.u32())
+                    .collect::<Result<_, _>>()?;
+                Self::FingerprintResponse { round, group, fingerprints }
             }
             6 => {
-                let (round, life, question) = (reader.u32()?, reader.u32()?, reader.u32()?);
-                let (small, offset) = (reader.u8()? != 0, reader.u32()?);
+                let (round, instance, request_id) = (reader.u32()?, reader.u32()?, reader.u32()?);
+                let (small_packets, offset) = (reader.u8()? != 0, reader.u32()?);
                 let mut hashes = Vec::new();
                 while !reader.is_empty() {
-                    hashes.push(in_order((reader.u64()?, reader.u64()?))?);
+                    hashes.push(check_range((reader.u64()?, reader.u64()?))?);
                 }
-                if hashes.len() > HASHES_MAX {
-                    return Err(bad);
+                if hashes.len() > HASH_RANGES_MAX {
+                    return Err(malformed);
                 }
-                Self::AskValues { round, life, question, small, offset, hashes }
+                Self::EntriesRequest { round, instance, request_id, small_packets, offset, hashes }
             }
             7 => {
-                let (round, answers) = (reader.u32()?, take_answers(&mut reader)?);
-                let hashes = in_order((reader.u64()?, reader.u64()?))?;
+                let (round, header) = (reader.u32()?, take_header(&mut reader)?);
+                let hashes = check_range((reader.u64()?, reader.u64()?))?;
                 let entries = take_entries(reader.rest(), now)?;
                 if entries.iter().any(|entry| !(hashes.0..=hashes.1).contains(&entry.hash)) {
-                    return Err(bad);
+                    return Err(malformed);
                 }
-                Self::Values { round, answers, hashes, entries }
+                Self::EntriesResponse { round, header, hashes, entries }
             }
-            8 => Self::Part {
+            8 => Self::EntriesFragment {
                 round: reader.u32()?,
-                answers: take_answers(&mut reader)?,
+                header: take_header(&mut reader)?,
                 hash: reader.u64()?,
-                print: reader.u64()?,
+                fingerprint: reader.u64()?,
                 offset: reader.u32()?,
-                whole: reader.u32()?,
-                bytes: reader.rest().to_vec(),
+                total_len: reader.u32()?,
+                data: reader.rest().to_vec(),
             },
-            9 => Self::Over { round: reader.u32()? },
+            9 => Self::Reopened { round: reader.u32()? },
             10 => {
-                let (lo, hi) = in_order((reader.u64()?, reader.u64()?))?;
-                Self::AskHas { lo, hi }
+                let (lo, hi) = check_range((reader.u64()?, reader.u64()?))?;
+                Self::AckRequest { lo, hi }
             }
             11 => {
                 let boot = Boot(reader.u64()?);
-                let (lo, hi) = in_order((reader.u64()?, reader.u64()?))?;
-                Self::Has { boot, lo, hi }
+                let (lo, hi) = check_range((reader.u64()?, reader.u64()?))?;
+                Self::Ack { boot, lo, hi }
             }
-            _ => return Err(bad),
+            _ => return Err(malformed),
         };
-        Ok((name, says))
+        Ok((name, message))
     }
 }
 
 /// Fuzz target: checks that any input either fails to decode or survives a round trip.
-pub(crate) fn any_message(bytes: &[u8]) {
-    if let Ok((name, says)) = Says::read(bytes, 0) {
-        let again = says.bytes(name, 0);
-        let (name_again, says_again) =
-            Says::read(&again, 0).expect("an encoded message should decode");
-        assert_eq!((name, format!("{says:?}")), (name_again, format!("{says_again:?}")));
+pub(crate) fn fuzz_message(bytes: &[u8]) {
+    if let Ok((name, message)) = Message::decode(bytes, 0) {
+        let encoded = message.encode(name, 0);
+        let (decoded_name, decoded) =
+            Message::decode(&encoded, 0).expect("an encoded message should decode");
+        assert_eq!((name, format!("{message:?}")), (decoded_name, format!("{decoded:?}")));
     }
 }

@@ -21,7 +21,7 @@ pub struct RecordId {
 }
 
 impl RecordId {
-    fn of(entry: &Entry) -> Self {
+    fn from_entry(entry: &Entry) -> Self {
         let Origin { peer, boot } = entry.stamp.origin;
         Self { peer: peer.0, boot: boot.0, seq: entry.seq }
     }
@@ -48,13 +48,14 @@ pub struct ReplicatedMeta {
 }
 
 impl ReplicatedMeta {
-    pub(super) fn of(entries: &[Entry], now: u64) -> Option<Self> {
+    pub(super) fn from_entries(entries: &[Entry], now: u64) -> Option<Self> {
         let newest = entries.iter().max_by_key(|entry| entry.stamp)?;
-        let ends = entries.iter().map(|entry| entry.ends).max().filter(|&ends| ends != NEVER);
+        let deadline =
+            entries.iter().map(|entry| entry.deadline).max().filter(|&deadline| deadline != NEVER);
         Some(Self {
             written_at: time_of(newest.stamp.version),
-            records: entries.iter().map(RecordId::of).collect(),
-            ends_in: ends.map(|ends| Duration::from_nanos(ends.saturating_sub(now))),
+            records: entries.iter().map(RecordId::from_entry).collect(),
+            ends_in: deadline.map(|deadline| Duration::from_nanos(deadline.saturating_sub(now))),
             tags: tags_of(entries).into_iter().map(Vec::from).collect(),
             bytes: entries.iter().map(|entry| entry.value().len()).sum(),
         })

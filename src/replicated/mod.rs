@@ -70,49 +70,49 @@ mod write;
 pub use self::builder::ReplicatedBuilder;
 #[cfg(feature = "regions")]
 pub(crate) use self::cross_region::{
-    Comparing, Failure, answer, is_replicated, with_remaining_ttl,
+    CrossRegionRound, RoundFailure, is_replicated, respond, with_remaining_ttl,
 };
 pub use self::error::ReplicatedError;
 #[cfg(feature = "regions")]
-pub(crate) use self::fragments::Pieces;
+pub(crate) use self::fragments::Reassembler;
 pub use self::handle::{Pages, Replicated};
 pub use self::history::Past;
 pub use self::maps::ReplicatedMaps;
 pub use self::merge::check_join;
-pub(crate) use self::message::any_message;
+pub(crate) use self::message::fuzz_message;
 pub use self::meta::{RecordId, ReplicatedMeta};
+pub(crate) use self::namespace::ReplicaTable;
 pub use self::namespace::ReplicatedState;
-pub(crate) use self::namespace::Spaces;
 #[cfg(feature = "regions")]
-pub(crate) use self::recovery_check::has_values;
-pub(crate) use self::service::{Holder, Published};
+pub(crate) use self::recovery_check::is_up_to_date;
+pub(crate) use self::service::{Published, ReplicaService};
 pub use self::snapshot::Snapshot;
 pub use self::write::ReplicatedWrite;
 
 /// Injected bugs, each of which disables one safeguard to prove that the checkers detect it.
 #[cfg(feature = "planted")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Planted {
+pub(crate) struct InjectedBugs {
     /// Adds unrecoverable records to the causal context.
-    pub(crate) gone_counts_as_seen: bool,
+    pub(crate) lost_counts_as_seen: bool,
     /// Ignores the remote causal context, so anti-entropy never removes a value.
-    pub(crate) no_context: bool,
+    pub(crate) ignores_remote_context: bool,
     /// Makes a writer fold other writers' shares into its own.
     pub(crate) takes_all_shares: bool,
     /// Adds the records that a peer applied before it opened the namespace to the causal context.
     pub(crate) adopted_counts_as_seen: bool,
     /// Stores a record's value even if the record is already in the causal context.
-    pub(crate) seen_not_asked: bool,
+    pub(crate) reapplies_seen_records: bool,
     /// Extends the remote causal context to records that the responder applies only after it has
     /// listed its entries.
-    pub(crate) seen_late: bool,
+    pub(crate) overstates_remote_context: bool,
     /// Merges the local causal context into the remote one.
-    pub(crate) seen_united: bool,
+    pub(crate) merges_contexts: bool,
     /// Makes anti-entropy copy values, but neither the highest version nor the last `clear`.
     pub(crate) clear_not_copied: bool,
     /// Makes a replica declare itself synchronized whenever it knows of no synchronized replica,
     /// without waiting for other members to respond.
-    pub(crate) whole_unasked: bool,
+    pub(crate) syncs_without_asking: bool,
     /// Counts the time to live of a late record from its arrival, and never verifies it.
     pub(crate) deadlines_unverified: bool,
 }

@@ -8,26 +8,26 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use tokio::sync::{oneshot, watch};
 use weft_proto::id::{Namespace, Origin};
 
-use super::causal_context::Noted;
-use super::crdt::Own;
+use super::causal_context::CausalState;
+use super::crdt::OwnShares;
 use super::history::History;
-use super::storage::Map;
+use super::storage::Storage;
 use crate::registry::Registry;
 
 /// The synchronization state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum SyncState {
     /// The replica is discovering other replicas or copying their values.
-    Copying,
+    Syncing,
     /// As far as the replica knows, it has all values. It stays in this state, and runs
     /// anti-entropy if it may have missed a write.
-    Whole,
+    Synced,
     /// Another replica uses a different codec or merge function.
-    Disagrees { peer: String, terms: String },
+    SchemaMismatch { peer: String, schema: String },
     /// A synchronized replica has a higher size limit, so its values may not fit here.
-    TooSmall { peer: String, limit: u64 },
+    LimitTooLow { peer: String, limit: u64 },
     /// The event loop has stopped.
-    Over,
+    Stopped,
 }
 
 /// The synchronization state and statistics of a replicated namespace on this peer.
@@ -59,17 +59,17 @@ pub struct ReplicatedState {
 
 /// The state of one replica that its handles share with the event loop.
 #[derive(Debug)]
-pub(super) struct Space {
+pub(super) struct ReplicaShared {
     pub(super) name: Namespace,
     /// The names of the codec and merge function, which must match on all replicas.
-    pub(super) terms: String,
+    pub(super) schema: String,
     /// The size limit in bytes, which counts keys, values and the overhead per entry. Local writes
     /// that would exceed it are rejected.
     pub(super) limit: usize,
-    pub(super) map: Map,
-    pub(super) standing: watch::Sender<Standing>,
+    pub(super) storage: Storage,
+    pub(super) sync_state: watch::Sender<SyncState>,
     /// The number of other live replicas.
-    pub(super) holders: AtomicU64,
+    pub(super) replica_count: AtomicU64,
     /// Whether another replica may have values that this one missed, until anti-entropy has run.
     /// Relaxed: a reader outside the event loop first exchanges a message with it.
     pub(super) is_recovering: AtomicBool,
@@ -78,90 +78,90 @@ pub(super) struct Space {
     /// See [`ReplicatedState::ignored`].
     pub(super) ignored: AtomicU64,
     /// The shares that this peer's merged writes build on.
-    pub(super) own: Mutex<Own>,
+    pub(super) own_shares: Mutex<OwnShares>,
     /// A random origin for the writes of a standalone mesh, which has no stream.
-    pub(super) alone_as: Origin,
+    pub(super) standalone_origin: Origin,
     /// The version of the last write in a standalone mesh, which is also its sequence number.
-    pub(super) alone: Mutex<u64>,
+    pub(super) standalone_version: Mutex<u64>,
     /// Locked while a snapshot is written.
-    pub(super) saving: Mutex<()>,
+    pub(super) snapshot_lock: Mutex<()>,
     /// The causal state read from a snapshot, until the event loop takes it.
-    pub(super) restored: Mutex<Noted>,
+    pub(super) restored_state: Mutex<CausalState>,
     /// Causal states from anti-entropy with other regions, until the event loop merges them.
-    pub(super) learned: Mutex<Vec<Noted>>,
+    pub(super) imported_states: Mutex<Vec<CausalState>>,
     /// Pending requests for the causal state, which the event loop owns.
-    pub(super) asking: Mutex<Vec<oneshot::Sender<Noted>>>,
+    pub(super) state_requests: Mutex<Vec<oneshot::Sender<CausalState>>>,
 }
 
-impl Space {
-    pub(super) fn is_whole(&self) -> bool {
-        *self.standing.borrow() == Standing::Whole
+impl ReplicaShared {
+    pub(super) fn is_synced(&self) -> bool {
+        *self.sync_state.borrow() == SyncState::Synced
     }
 
-    pub(super) fn own(&self) -> Own {
-        self.own.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub(super) fn own_shares(&self) -> OwnShares {
+        self.own_shares.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(super) fn state(&self) -> ReplicatedState {
         ReplicatedState {
-            is_whole: self.is_whole(),
-            entries: self.map.len(),
-            bytes: self.map.bytes(),
+            is_whole: self.is_synced(),
+            entries: self.storage.len(),
+            bytes: self.storage.bytes(),
             limit: self.limit,
-            holders: self.holders.load(Relaxed),
+            holders: self.replica_count.load(Relaxed),
             conflicts: self.conflicts.load(Relaxed),
             ignored: self.ignored.load(Relaxed),
-            history_bytes: self.map.history().map_or(0, History::bytes),
+            history_bytes: self.storage.history().map_or(0, History::bytes),
         }
     }
 }
 
 /// Keeps a replica open. All handles share one guard, and dropping it closes the replica.
 #[derive(Debug)]
-pub(super) struct Opened {
-    pub(super) space: Arc<Space>,
-    spaces: Arc<Spaces>,
+pub(super) struct ReplicaGuard {
+    pub(super) shared: Arc<ReplicaShared>,
+    table: Arc<ReplicaTable>,
 }
 
-impl Opened {
+impl ReplicaGuard {
     /// Makes the event loop revisit all open replicas on its next iteration.
     pub(super) fn touch(&self) {
-        self.spaces.touch();
+        self.table.touch();
     }
 }
 
-impl Drop for Opened {
+impl Drop for ReplicaGuard {
     fn drop(&mut self) {
-        let mut table = self.spaces.table();
+        let mut state = self.table.lock();
         // The namespace may already have been reopened with a new guard.
-        if table.opened.get(&self.space.name).is_some_and(|opened| opened.strong_count() == 0) {
-            table.opened.remove(&self.space.name);
+        if state.replicas.get(&self.shared.name).is_some_and(|guard| guard.strong_count() == 0) {
+            state.replicas.remove(&self.shared.name);
         }
-        drop(table);
-        self.spaces.changes.fetch_add(1, AcqRel);
+        drop(state);
+        self.table.change_count.fetch_add(1, AcqRel);
     }
 }
 
 /// The open replicas by namespace, and whether the event loop has stopped.
 #[derive(Debug, Default)]
-struct Table {
-    opened: BTreeMap<Namespace, Weak<Opened>>,
-    is_over: bool,
+struct TableState {
+    replicas: BTreeMap<Namespace, Weak<ReplicaGuard>>,
+    is_stopped: bool,
 }
 
 /// The table of a mesh's open replicas.
 #[derive(Debug)]
-pub(crate) struct Spaces {
+pub(crate) struct ReplicaTable {
     registry: Arc<Registry>,
-    table: Mutex<Table>,
+    state: Mutex<TableState>,
     /// Incremented when a replica is opened, closed or touched, so that the event loop can detect
     /// changes without locking.
-    changes: AtomicU64,
+    change_count: AtomicU64,
 }
 
-impl Spaces {
+impl ReplicaTable {
     pub(crate) fn new(registry: Arc<Registry>) -> Arc<Self> {
-        Arc::new(Self { registry, table: Mutex::default(), changes: AtomicU64::new(0) })
+        Arc::new(Self { registry, state: Mutex::default(), change_count: AtomicU64::new(0) })
     }
 
     /// Returns the registry that holds these namespaces' caches of decoded values.
@@ -169,69 +169,72 @@ impl Spaces {
         &self.registry
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, TableState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the open replica of a namespace, or opens the one that `create` returns.
     pub(super) fn open(
         self: &Arc<Self>,
         name: &Namespace,
-        make: impl FnOnce() -> Space,
-    ) -> Arc<Opened> {
-        let mut table = self.table();
-        if let Some(opened) = table.opened.get(name).and_then(Weak::upgrade) {
-            return opened;
+        create: impl FnOnce() -> ReplicaShared,
+    ) -> Arc<ReplicaGuard> {
+        let mut state = self.lock();
+        if let Some(guard) = state.replicas.get(name).and_then(Weak::upgrade) {
+            return guard;
         }
-        let opened = Arc::new(Opened { space: Arc::new(make()), spaces: Arc::clone(self) });
-        if table.is_over {
-            opened.space.standing.send_replace(Standing::Over);
+        let guard = Arc::new(ReplicaGuard { shared: Arc::new(create()), table: Arc::clone(self) });
+        if state.is_stopped {
+            guard.shared.sync_state.send_replace(SyncState::Stopped);
         }
-        table.opened.insert(name.clone(), Arc::downgrade(&opened));
-        drop(table);
-        self.changes.fetch_add(1, AcqRel);
-        opened
+        state.replicas.insert(name.clone(), Arc::downgrade(&guard));
+        drop(state);
+        self.change_count.fetch_add(1, AcqRel);
+        guard
     }
 
     /// Returns the replica of a namespace, if it is open.
     #[cfg(feature = "regions")]
-    pub(super) fn opened(&self, name: &str) -> Option<Arc<Opened>> {
-        self.table().opened.get(name).and_then(Weak::upgrade)
+    pub(super) fn get(&self, name: &str) -> Option<Arc<ReplicaGuard>> {
+        self.lock().replicas.get(name).and_then(Weak::upgrade)
     }
 
     /// Marks all current and future replicas as stopped, and fails pending requests for their
     /// causal state. Called when the event loop ends.
-    pub(super) fn end(&self) {
-        self.table().is_over = true;
-        for space in self.all() {
-            space.standing.send_replace(Standing::Over);
-            space.asking.lock().unwrap_or_else(PoisonError::into_inner).clear();
+    pub(super) fn stop(&self) {
+        self.lock().is_stopped = true;
+        for shared in self.all() {
+            shared.sync_state.send_replace(SyncState::Stopped);
+            shared.state_requests.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
     }
 
     fn touch(&self) {
-        self.changes.fetch_add(1, AcqRel);
+        self.change_count.fetch_add(1, AcqRel);
     }
 
-    pub(super) fn changes(&self) -> u64 {
-        self.changes.load(Acquire)
+    pub(super) fn change_count(&self) -> u64 {
+        self.change_count.load(Acquire)
     }
 
     /// Returns whether a synchronized replica of one of `names` may have missed values.
     pub(super) fn any_recovering(&self, names: &BTreeSet<&str>) -> bool {
-        let is_recovering = |space: &Space| space.is_whole() && space.is_recovering.load(Relaxed);
-        self.all().iter().any(|space| names.contains(space.name.as_str()) && is_recovering(space))
+        let is_recovering =
+            |shared: &ReplicaShared| shared.is_synced() && shared.is_recovering.load(Relaxed);
+        self.all()
+            .iter()
+            .any(|shared| names.contains(shared.name.as_str()) && is_recovering(shared))
     }
 
     /// Returns the name and state of each open replica.
     pub(crate) fn states(&self) -> Vec<(String, ReplicatedState)> {
-        self.all().iter().map(|space| (space.name.to_string(), space.state())).collect()
+        self.all().iter().map(|shared| (shared.name.to_string(), shared.state())).collect()
     }
 
-    pub(super) fn all(&self) -> Vec<Arc<Space>> {
+    pub(super) fn all(&self) -> Vec<Arc<ReplicaShared>> {
         // Release the lock before dropping the guards. If the last handle is dropped concurrently,
         // the guard's destructor runs here and takes the lock.
-        let opened: Vec<_> = self.table().opened.values().filter_map(Weak::upgrade).collect();
-        opened.iter().map(|opened| Arc::clone(&opened.space)).collect()
+        let guards: Vec<_> = self.lock().replicas.values().filter_map(Weak::upgrade).collect();
+        guards.iter().map(|guard| Arc::clone(&guard.shared)).collect()
     }
 }

@@ -23,17 +23,17 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::causal_context::Dot;
 use super::contiguous::Contiguous;
-use super::message::{Says, lives_ms};
-use super::namespace::Spaces;
-use super::replica::{Delivery, Holding};
-use crate::publish::{Change, Changed, Outgoing};
+use super::message::{Message, remaining_ttl_ms};
+use super::namespace::ReplicaTable;
+use super::replica::{Delivery, Replica};
+use crate::publish::{Change, Outgoing, WriteOutcome};
 use crate::registry::{Invalidation, Registry};
 
 /// A write that is published but has no sequence number yet.
-struct Write {
+struct InFlightWrite {
     change: Arc<Change>,
     hash: u64,
-    clears: bool,
+    is_clear: bool,
     /// The bytes that the write will add to the namespace.
     bytes: usize,
     /// The complete text, if the write was fragmented.
@@ -41,23 +41,23 @@ struct Write {
 }
 
 /// A write that is too large for one record and is being published in fragments.
-struct Long {
+struct FragmentedWrite {
     record: Outgoing,
-    write: Write,
+    write: InFlightWrite,
     /// The stream that the fragments are published in.
     origin: Origin,
     /// The ID of the text within that stream.
-    number: u32,
-    at: usize,
+    text_id: u32,
+    next_fragment: usize,
 }
 
 /// The most fragments that one event loop iteration publishes, in addition to other records.
-const PIECES_PER_TURN: usize = 4;
+const FRAGMENTS_PER_ITERATION: usize = 4;
 /// The most fragmented writes in progress. At this limit, the event loop stops taking ordinary
 /// records from the publish queue.
-const LONG_MAX: usize = 16;
+const FRAGMENTED_WRITES_MAX: usize = 16;
 /// How long after a repair or a suspension arriving records may be old.
-const CATCHING_UP_FOR: Duration = Duration::from_secs(1);
+const CATCH_UP_DURATION: Duration = Duration::from_secs(1);
 /// A longer interval between two iterations of the event loop means that it was suspended.
 const SUSPENDED_AFTER: Duration = Duration::from_secs(1);
 
@@ -65,7 +65,7 @@ const SUSPENDED_AFTER: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Published {
     /// The write was rejected, and gets no sequence number.
-    Nothing,
+    Rejected,
     /// The write gets one sequence number.
     Record,
     /// [`ReplicaService::publish_fragments`] publishes the write later, with a sequence number for
@@ -74,11 +74,11 @@ pub(crate) enum Published {
 }
 
 /// Drives all open replicas of a peer from the event loop.
-pub(crate) struct Holder {
-    spaces: Arc<Spaces>,
+pub(crate) struct ReplicaService {
+    table: Arc<ReplicaTable>,
     /// The table's change count when the event loop last read it.
-    known: u64,
-    holdings: BTreeMap<Namespace, Holding>,
+    last_change_count: u64,
+    replicas: BTreeMap<Namespace, Replica>,
     /// When each replica is due.
     schedule: BTreeSet<(Instant, Namespace)>,
     /// Namespaces whose caches have keys to invalidate.
@@ -86,71 +86,71 @@ pub(crate) struct Holder {
     /// Namespaces that anti-entropy has changed without a record for watchers.
     unannounced: Vec<Namespace>,
     contiguous: Contiguous,
-    last_turn: Instant,
+    last_iteration_at: Instant,
     catching_up_until: Instant,
     /// Writes that are published but have no sequence number yet, in publishing order.
-    writing: VecDeque<Write>,
+    in_flight: VecDeque<InFlightWrite>,
     /// Large writes that still have fragments to publish.
-    long: VecDeque<Long>,
-    longs: u32,
+    fragmented: VecDeque<FragmentedWrite>,
+    last_text_id: u32,
     #[cfg(feature = "planted")]
-    pub(crate) planted: super::Planted,
+    pub(crate) bugs: super::InjectedBugs,
 }
 
-impl Holder {
-    pub(crate) fn new(spaces: &Arc<Spaces>) -> Self {
-        super::recovery_check::serve(spaces);
+impl ReplicaService {
+    pub(crate) fn new(table: &Arc<ReplicaTable>) -> Self {
+        super::recovery_check::register(table);
         Self {
-            spaces: Arc::clone(spaces),
-            known: 0,
-            holdings: BTreeMap::new(),
+            table: Arc::clone(table),
+            last_change_count: 0,
+            replicas: BTreeMap::new(),
             schedule: BTreeSet::new(),
             changed: BTreeSet::new(),
             unannounced: Vec::new(),
             contiguous: Contiguous::new(),
-            last_turn: Instant::ZERO,
+            last_iteration_at: Instant::ZERO,
             catching_up_until: Instant::ZERO,
-            writing: VecDeque::new(),
-            long: VecDeque::new(),
-            longs: 0,
+            in_flight: VecDeque::new(),
+            fragmented: VecDeque::new(),
+            last_text_id: 0,
             #[cfg(feature = "planted")]
-            planted: super::Planted::default(),
+            bugs: super::InjectedBugs::default(),
         }
     }
 
     /// Begins an iteration of the event loop, and picks up namespaces that were opened or closed.
-    pub(crate) fn look(&mut self, node: &Node, now: Instant) {
-        if node.open_repairs() > 0 || now > self.last_turn + SUSPENDED_AFTER {
-            self.catching_up_until = now + CATCHING_UP_FOR;
+    pub(crate) fn begin_iteration(&mut self, node: &Node, now: Instant) {
+        if node.open_repairs() > 0 || now > self.last_iteration_at + SUSPENDED_AFTER {
+            self.catching_up_until = now + CATCH_UP_DURATION;
         }
-        self.last_turn = now;
-        let changes = self.spaces.changes();
-        if changes == self.known {
+        self.last_iteration_at = now;
+        let change_count = self.table.change_count();
+        if change_count == self.last_change_count {
             return;
         }
-        self.known = changes;
-        let spaces: BTreeMap<_, _> =
-            self.spaces.all().into_iter().map(|space| (space.name.clone(), space)).collect();
-        self.holdings.retain(|name, holding| {
-            let is_open = spaces.get(name).is_some_and(|space| Arc::ptr_eq(space, &holding.space));
+        self.last_change_count = change_count;
+        let open: BTreeMap<_, _> =
+            self.table.all().into_iter().map(|shared| (shared.name.clone(), shared)).collect();
+        self.replicas.retain(|name, replica| {
+            let is_open = open.get(name).is_some_and(|shared| Arc::ptr_eq(shared, &replica.shared));
             if !is_open {
-                self.schedule.remove(&(holding.scheduled, name.clone()));
+                self.schedule.remove(&(replica.scheduled_at, name.clone()));
             }
             is_open
         });
-        for (name, space) in spaces {
-            let holding = self.holdings.entry(name).or_insert_with_key(|name| {
+        for (name, shared) in open {
+            let replica = self.replicas.entry(name).or_insert_with_key(|name| {
                 #[cfg_attr(
                     not(feature = "planted"),
                     expect(unused_mut, reason = "mutated to inject bugs")
                 )]
-                let mut holding = Holding::new(space, node, &self.contiguous, now);
+                let mut replica = Replica::new(shared, node, &self.contiguous, now);
                 #[cfg(feature = "planted")]
-                holding.plant(self.planted, node);
-                self.schedule.insert((holding.scheduled, name.clone()));
-                holding
+                replica.inject_bugs(self.bugs, node);
+                self.schedule.insert((replica.scheduled_at, name.clone()));
+                replica
             });
-            holding.tell(&self.contiguous);
+            replica.exchange_causal_state(&self.contiguous);
         }
     }
 
@@ -158,12 +158,12 @@ impl Holder {
     pub(crate) fn drive(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
         let due = self.schedule.iter().take_while(|(at, _)| *at <= now);
         for name in due.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
-            self.update(name.as_str(), |holding, contiguous| {
-                holding.catch_up(contiguous);
-                holding.drive(node, now);
+            self.update(name.as_str(), |replica, contiguous| {
+                replica.catch_up(contiguous);
+                replica.drive(node, now);
             });
         }
-        self.show(registry);
+        self.invalidate_caches(registry);
     }
 
     /// Returns when the next timer is due.
@@ -173,7 +173,7 @@ impl Holder {
 
     /// Returns whether no namespace is open and no write is in flight.
     pub(crate) fn is_idle(&self) -> bool {
-        self.holdings.is_empty() && self.writing.is_empty()
+        self.replicas.is_empty() && self.in_flight.is_empty()
     }
 
     /// Returns the namespaces that anti-entropy has changed without a record for watchers.
@@ -183,41 +183,43 @@ impl Holder {
 
     /// Returns whether a large write still has fragments to publish.
     pub(crate) fn is_publishing(&self) -> bool {
-        !self.long.is_empty()
+        !self.fragmented.is_empty()
     }
 
     /// Returns whether the service can accept another write.
-    pub(crate) fn has_room(&self) -> bool {
-        self.long.len() < LONG_MAX
+    pub(crate) fn has_capacity(&self) -> bool {
+        self.fragmented.len() < FRAGMENTED_WRITES_MAX
     }
 
     /// Publishes further fragments of large writes. Other records may come between them.
     ///
     /// Calls `on_fragment` for each fragment, with whether it is the last one of its write.
-    pub(crate) fn publish_pieces(
+    pub(crate) fn publish_fragments(
         &mut self,
         node: &mut Node,
         now: Now,
-        mut published: impl FnMut(bool),
+        mut on_fragment: impl FnMut(bool),
     ) {
-        for _ in 0..PIECES_PER_TURN {
-            let Some(long) = self.long.front_mut() else { return };
-            if !node.has_room_for(long.record.priority()) {
+        for _ in 0..FRAGMENTS_PER_ITERATION {
+            let Some(front) = self.fragmented.front_mut() else { return };
+            if !node.has_room_for(front.record.priority()) {
                 return;
             }
-            if long.origin != node.origin() {
+            if front.origin != node.origin() {
                 // Fragments from different streams cannot be reassembled, so start over.
-                (long.origin, long.at) = (node.origin(), 0);
+                (front.origin, front.next_fragment) = (node.origin(), 0);
             }
-            let text = long.record.text.as_deref().unwrap_or_default();
-            let piece = ValueRecord::piece(text, long.number, long.at)
+            let text = front.record.text.as_deref().unwrap_or_default();
+            let fragment = ValueRecord::piece(text, front.text_id, front.next_fragment)
                 .expect("invariant: a valid text with a fragment left");
-            node.publish_more(now, &Record { text: Some(&piece), ..long.record.record() });
-            long.at += 1;
-            let is_last = long.at == ValueRecord::pieces(text.len());
-            published(is_last);
-            if is_last && let Some(Long { record, write, .. }) = self.long.pop_front() {
-                self.writing.push_back(Write { text: record.text, ..write });
+            node.publish_more(now, &Record { text: Some(&fragment), ..front.record.record() });
+            front.next_fragment += 1;
+            let is_last = front.next_fragment == ValueRecord::pieces(text.len());
+            on_fragment(is_last);
+            if is_last
+                && let Some(FragmentedWrite { record, write, .. }) = self.fragmented.pop_front()
+            {
+                self.in_flight.push_back(InFlightWrite { text: record.text, ..write });
             }
         }
     }
@@ -230,17 +232,23 @@ impl Holder {
         };
         let Some(write) = write else {
             node.skip(record.priority());
-            return Published::Nothing;
+            return Published::Rejected;
         };
         if record.text.as_ref().is_some_and(|text| text.len() > KEY_BYTES_MAX) {
-            self.longs = self.longs.wrapping_add(1);
-            let (origin, number) = (node.origin(), self.longs);
+            self.last_text_id = self.last_text_id.wrapping_add(1);
+            let (origin, text_id) = (node.origin(), self.last_text_id);
             node.skip(record.priority());
-            self.long.push_back(Long { record, write, origin, number, at: 0 });
+            self.fragmented.push_back(FragmentedWrite {
+                record,
+                write,
+                origin,
+                text_id,
+                next_fragment: 0,
+            });
             return Published::Fragments;
         }
         node.publish(now, &record.record());
-        self.writing.push_back(write);
+        self.in_flight.push_back(write);
         Published::Record
     }
 
@@ -252,72 +260,81 @@ impl Holder {
         now: Now,
         record: &mut Outgoing,
         change: Arc<Change>,
-    ) -> Option<Write> {
+    ) -> Option<InFlightWrite> {
         let (hash, text) = (record.hash.0, record.text.as_mut()?);
-        let holding = self.holdings.get_mut(&record.namespace)?;
+        let replica = self.replicas.get_mut(&record.namespace)?;
         let mut write = ValueRecord::read(text)?;
-        let refuse = |why| {
-            change.tell(why);
+        let reject = |outcome| {
+            change.complete(outcome);
             None
         };
-        if holding.has_new_name(node) && matches!(write.change, ValueChange::Share { .. }) {
-            return refuse(Changed::Conflict); // the writer retries under its new ID
+        if replica.check_renamed(node) && matches!(write.change, ValueChange::Share { .. }) {
+            return reject(WriteOutcome::Conflict); // the writer retries under its new ID
         }
-        if change.copies > 0 && change.copies > holding.count_of_holders() {
-            return refuse(Changed::TooFewHolders(holding.count_of_holders()));
+        if change.copies > 0 && change.copies > replica.replica_count() {
+            return reject(WriteOutcome::TooFewReplicas(replica.replica_count()));
         }
-        let (pending, at) = (&holding.pending, now.at.as_nanos());
+        let (pending, now_nanos) = (&replica.pending, now.at.as_nanos());
         if let Some(expected) = &change.expects {
-            let is_written = pending.clears > 0 || pending.hashes.contains_key(&hash);
-            if is_written || !expected.holds(&holding.space.map, write.key, at) {
-                return refuse(Changed::Conflict);
+            let has_pending_write = pending.clears > 0 || pending.hashes.contains_key(&hash);
+            if has_pending_write || !expected.is_met(&replica.shared.storage, write.key, now_nanos)
+            {
+                return reject(WriteOutcome::Conflict);
             }
         }
-        let Some(bytes) = holding.admit((hash, &write), now.at) else {
-            return refuse(Changed::Full);
+        let Some(bytes) = replica.admit((hash, &write), now.at) else {
+            return reject(WriteOutcome::Full);
         };
-        let clears = write.change == ValueChange::Clear;
+        let is_clear = write.change == ValueChange::Clear;
         // The write may have waited in the queue since its remaining time was computed.
         if change.keeps_deadline
-            && let ValueChange::Set { lives_ms: lives, .. }
-            | ValueChange::Share { lives_ms: lives, .. } = &mut write.change
+            && let ValueChange::Set { lives_ms: ttl_ms, .. }
+            | ValueChange::Share { lives_ms: ttl_ms, .. } = &mut write.change
         {
-            let current = holding.space.map.all((hash, hash), write.key, at);
-            *lives = current.iter().map(|entry| lives_ms(entry, at)).max().unwrap_or(*lives);
+            let current = replica.shared.storage.live_entries((hash, hash), write.key, now_nanos);
+            *ttl_ms = current
+                .iter()
+                .map(|entry| remaining_ttl_ms(entry, now_nanos))
+                .max()
+                .unwrap_or(*ttl_ms);
             *text = write.text()?.into();
         }
-        holding.pending.begin(hash, clears, bytes);
-        ValueRecord::stamp(text, holding.next_version(now, change.keeps_deadline));
-        Some(Write { change, hash, clears, bytes, text: None })
+        replica.pending.insert(hash, is_clear, bytes);
+        ValueRecord::stamp(text, replica.next_version(now, change.keeps_deadline));
+        Some(InFlightWrite { change, hash, is_clear, bytes, text: None })
     }
 
     /// Accepts a write from another region, which keeps its version.
-    fn accept_forwarded(&mut self, record: &Outgoing) -> Option<Write> {
-        let clears = ValueRecord::read(record.text.as_deref()?)?.change == ValueChange::Clear;
+    fn accept_forwarded(&mut self, record: &Outgoing) -> Option<InFlightWrite> {
+        let is_clear = ValueRecord::read(record.text.as_deref()?)?.change == ValueChange::Clear;
         let (change, hash) = (Arc::new(Change::unawaited()), record.hash.0);
-        if let Some(Holding { pending, .. }) = self.holdings.get_mut(&record.namespace) {
-            pending.begin(hash, clears, 0);
+        if let Some(Replica { pending, .. }) = self.replicas.get_mut(&record.namespace) {
+            pending.insert(hash, is_clear, 0);
         }
-        Some(Write { change, hash, clears, bytes: 0, text: None })
+        Some(InFlightWrite { change, hash, is_clear, bytes: 0, text: None })
     }
 
     /// Applies local records that have received their sequence numbers, and notifies the writers.
-    pub(crate) fn issued(&mut self, registry: &Registry, arrival: &Arrival, now: Now) {
+    pub(crate) fn apply_local(&mut self, registry: &Registry, arrival: &Arrival, now: Now) {
         let (delivery, mut done) = (self.delivery(arrival, true, now), Vec::new());
         self.for_each_run(arrival, |this, namespace, (lo, first), texts| {
             let origin = arrival.origin;
-            let ends = (first..).zip(texts).filter(|(_, text)| ValueRecord::ends_write(text));
-            let writes =
-                ends.map_while(|(seq, _)| Some((Dot { origin, seq }, this.writing.pop_front()?)));
+            let final_records =
+                (first..).zip(texts).filter(|(_, text)| ValueRecord::ends_write(text));
+            let writes = final_records
+                .map_while(|(seq, _)| Some((Dot { origin, seq }, this.in_flight.pop_front()?)));
             let mut writes: Vec<_> = writes.collect();
-            this.update(namespace, |holding, _| {
-                holding.catch_up_with((origin, lo, first - 1));
-                holding.apply(delivery, first, texts);
+            this.update(namespace, |replica, _| {
+                replica.catch_up_with((origin, lo, first - 1));
+                replica.apply(delivery, first, texts);
                 for (record, write) in writes.drain(..) {
-                    holding.pending.end(write.hash, write.clears, write.bytes);
-                    write.text.iter().for_each(|text| holding.apply_text(record, text, delivery));
+                    replica.pending.remove(write.hash, write.is_clear, write.bytes);
+                    write
+                        .text
+                        .iter()
+                        .for_each(|text| replica.apply_reassembled(record, text, delivery));
                     if write.change.copies > 0 {
-                        holding.wait_for_copies(record, write.change, now.at);
+                        replica.wait_for_acks(record, write.change, now.at);
                     } else {
                         done.push(write.change);
                     }
@@ -326,21 +343,21 @@ impl Holder {
             // Any writes that remain belong to a namespace that has been closed.
             done.extend(writes.into_iter().map(|(_, write)| write.change));
         });
-        self.show(registry);
-        done.iter().for_each(|change| change.tell(Changed::Done));
+        self.invalidate_caches(registry);
+        done.iter().for_each(|change| change.complete(WriteOutcome::Done));
     }
 
     /// Applies the records of other peers. The caller then invalidates their keys in the caches.
-    pub(crate) fn applied(&mut self, node: &Node, arrivals: &[Arrival], now: Now) {
+    pub(crate) fn apply_remote(&mut self, node: &Node, arrivals: &[Arrival], now: Now) {
         for arrival in arrivals {
             let is_past = node.is_past(arrival.origin, arrival.first);
             let delivery = Delivery { is_past, ..self.delivery(arrival, false, now) };
             self.for_each_run(arrival, |this, namespace, (lo, first), texts| {
-                this.update(namespace, |holding, _| {
-                    holding.catch_up_with((arrival.origin, lo, first - 1));
-                    holding.apply(delivery, first, texts);
-                    holding.changed.clear();
-                    holding.was_cleared = false;
+                this.update(namespace, |replica, _| {
+                    replica.catch_up_with((arrival.origin, lo, first - 1));
+                    replica.apply(delivery, first, texts);
+                    replica.changed_hashes.clear();
+                    replica.was_cleared = false;
                 });
             });
         }
@@ -349,7 +366,7 @@ impl Holder {
     fn delivery(&self, arrival: &Arrival, is_own: bool, now: Now) -> Delivery {
         let age_ms = now.wall.as_millis().wrapping_sub(arrival.base.millis()).cast_signed();
         let is_catching_up =
-            now.at < self.catching_up_until || now.at > self.last_turn + SUSPENDED_AFTER;
+            now.at < self.catching_up_until || now.at > self.last_iteration_at + SUSPENDED_AFTER;
         Delivery {
             origin: arrival.origin,
             is_own,
@@ -371,7 +388,9 @@ impl Holder {
         let lo = match self.contiguous.get(&origin) {
             Some(&(lo, hi)) if hi + 1 == seq => lo,
             Some(&(lo, hi)) => {
-                self.holdings.values_mut().for_each(|one| one.finish_range((origin, lo, hi)));
+                self.replicas
+                    .values_mut()
+                    .for_each(|replica| replica.finish_range((origin, lo, hi)));
                 seq
             }
             None => seq,
@@ -386,50 +405,50 @@ impl Holder {
         self.contiguous.insert(origin, (lo, seq - 1));
     }
 
-    pub(crate) fn flushed(&mut self, flush: &Flush, now: Instant) {
-        self.update_all(|holding| holding.flushed(flush, now));
+    pub(crate) fn handle_flush(&mut self, flush: &Flush, now: Instant) {
+        self.update_all(|replica| replica.handle_flush(flush, now));
     }
 
     pub(crate) fn members_changed(&mut self, node: &Node, now: Instant) {
         // Ending the ranges here keeps those of ended streams from accumulating.
         let ranges = take(&mut self.contiguous);
-        self.update_all(|holding| {
-            ranges.iter().for_each(|(&origin, &(lo, hi))| holding.finish_range((origin, lo, hi)));
-            holding.meet(node, now);
+        self.update_all(|replica| {
+            ranges.iter().for_each(|(&origin, &(lo, hi))| replica.finish_range((origin, lo, hi)));
+            replica.update_members(node, now);
         });
     }
 
     /// Handles a message from another replica.
-    pub(crate) fn heard(
+    pub(crate) fn handle_message(
         &mut self,
         node: &mut Node,
         registry: &Registry,
         (from, bytes): (Origin, &[u8]),
         now: Instant,
     ) {
-        let Ok((name, says)) = Says::read(bytes, now.as_nanos()) else { return };
-        if !self.holdings.contains_key(name) && says.is_question() {
-            node.send_holding(from.peer, &Says::Nothing.bytes(name, now.as_nanos()));
+        let Ok((name, message)) = Message::decode(bytes, now.as_nanos()) else { return };
+        if !self.replicas.contains_key(name) && message.is_request() {
+            node.send_holding(from.peer, &Message::NotReplica.encode(name, now.as_nanos()));
         }
-        self.update(name, |holding, contiguous| {
-            holding.catch_up(contiguous);
-            holding.heard(node, now, from, says);
+        self.update(name, |replica, contiguous| {
+            replica.catch_up(contiguous);
+            replica.handle_message(node, now, from, message);
         });
-        self.show(registry);
+        self.invalidate_caches(registry);
     }
 
     /// Changes a replica, if the namespace is open, and reschedules it.
-    fn update(&mut self, name: &str, change: impl FnOnce(&mut Holding, &Contiguous)) {
-        let Some(holding) = self.holdings.get_mut(name) else { return };
-        change(holding, &self.contiguous);
-        let (due, is_unannounced) = (holding.due(), holding.take_unannounced());
-        let name = &holding.space.name;
-        if due != holding.scheduled {
-            self.schedule.remove(&(holding.scheduled, name.clone()));
+    fn update(&mut self, name: &str, change: impl FnOnce(&mut Replica, &Contiguous)) {
+        let Some(replica) = self.replicas.get_mut(name) else { return };
+        change(replica, &self.contiguous);
+        let (due, is_unannounced) = (replica.next_wakeup(), replica.take_unannounced());
+        let name = &replica.shared.name;
+        if due != replica.scheduled_at {
+            self.schedule.remove(&(replica.scheduled_at, name.clone()));
             self.schedule.insert((due, name.clone()));
-            holding.scheduled = due;
+            replica.scheduled_at = due;
         }
-        if holding.was_cleared || !holding.changed.is_empty() {
+        if replica.was_cleared || !replica.changed_hashes.is_empty() {
             self.changed.insert(name.clone());
         }
         if is_unannounced {
@@ -437,37 +456,41 @@ impl Holder {
         }
     }
 
-    fn update_all(&mut self, mut change: impl FnMut(&mut Holding)) {
-        for name in self.holdings.keys().cloned().collect::<Vec<_>>() {
-            self.update(name.as_str(), |holding, _| change(holding));
+    fn update_all(&mut self, mut change: impl FnMut(&mut Replica)) {
+        for name in self.replicas.keys().cloned().collect::<Vec<_>>() {
+            self.update(name.as_str(), |replica, _| change(replica));
         }
     }
 
     /// Stops all replicas and fails the writes in flight. Called when the event loop ends.
-    pub(crate) fn end(&mut self) {
-        self.writing.clear();
-        self.long.clear();
-        self.spaces.end();
-        self.holdings.clear();
+    pub(crate) fn stop(&mut self) {
+        self.in_flight.clear();
+        self.fragmented.clear();
+        self.table.stop();
+        self.replicas.clear();
         self.schedule.clear();
     }
 
     /// Invalidates the changed keys in the caches of decoded values.
-    fn show(&mut self, registry: &Registry) {
+    fn invalidate_caches(&mut self, registry: &Registry) {
         while let Some(name) = self.changed.pop_first() {
-            let Some(holding) = self.holdings.get_mut(&name) else { continue };
-            let was_cleared = take(&mut holding.was_cleared);
+            let Some(replica) = self.replicas.get_mut(&name) else { continue };
+            let was_cleared = take(&mut replica.was_cleared);
             if let Some(cache) = registry.cache_named(name.as_str()) {
                 let all = Invalidation::ALL;
-                cache.apply(if was_cleared { all } else { Invalidation::Keys(&holding.changed) });
+                cache.apply(if was_cleared {
+                    all
+                } else {
+                    Invalidation::Keys(&replica.changed_hashes)
+                });
             }
-            holding.changed.clear();
+            replica.changed_hashes.clear();
         }
     }
 }
 
-impl Drop for Holder {
+impl Drop for ReplicaService {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
     }
 }

@@ -26,15 +26,15 @@ use weft_proto::rng::mix;
 use weft_proto::wire::bytes::{Reader, Write as _};
 use weft_proto::wire::value::RecordRanges;
 
-use super::causal_context::{Noted, Seen};
+use super::causal_context::{CausalContext, CausalState};
 use super::entry::Entry;
-use super::message::{put_entry, take_old_entries};
-use super::namespace::Opened;
-use super::storage::{LEAVES, Map};
+use super::message::{put_entry, take_aged_entries};
+use super::namespace::ReplicaGuard;
+use super::storage::{LEAVES, Storage};
 use crate::log;
 use crate::snapshot::{
-    BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, calendar, corrupt, invalid,
-    put_block,
+    BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, corrupt, invalid, put_block,
+    wall_clock,
 };
 
 const HEADER: u8 = 0;
@@ -52,8 +52,8 @@ const FORMAT: Format =
 #[derive(Debug)]
 #[must_use = "the snapshot is not saved until you call `write_to`"]
 pub struct Snapshot {
-    pub(super) opened: Arc<Opened>,
-    pub(super) noted: Noted,
+    pub(super) guard: Arc<ReplicaGuard>,
+    pub(super) state: CausalState,
     pub(super) owner: Owner,
     pub(super) hasher: KeyHasher,
     pub(super) time: TimeSource,
@@ -67,8 +67,9 @@ impl Snapshot {
     #[doc(alias("fingerprint", "checksum"))]
     #[must_use]
     pub fn print(&self) -> u64 {
-        let map = &self.opened.space.map;
-        (0..LEAVES).fold(self.noted.greatest, |all, leaf| mix(all ^ map.print(leaf)))
+        let storage = &self.guard.shared.storage;
+        (0..LEAVES)
+            .fold(self.state.highest_version, |sum, leaf| mix(sum ^ storage.leaf_fingerprint(leaf)))
     }
 
     /// Writes the snapshot to `path` and returns the number of values written.
@@ -83,13 +84,13 @@ impl Snapshot {
     ///   snapshot of another cluster, region, namespace, codec or merge function. It is left as is.
     /// - Any error from the file system.
     pub fn write_to(&self, path: impl AsRef<Path>) -> io::Result<u64> {
-        let (path, space) = (path.as_ref(), &self.opened.space);
+        let (path, shared) = (path.as_ref(), &self.guard.shared);
         // Otherwise a slow write could replace the file of a later one.
-        let _saving = space.saving.lock().unwrap_or_else(PoisonError::into_inner);
+        let _saving = shared.snapshot_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let mut is_legacy = false;
         blocks::check_replaceable(path, &FORMAT, &self.hasher, &self.owner, |header, trailer| {
             is_legacy = trailer.owner.is_none();
-            Header::decode(header, &space.terms).map(drop)
+            Header::decode(header, &shared.schema).map(drop)
         })?;
         if is_legacy {
             self.back_up_if_unrelated(path)?;
@@ -101,14 +102,14 @@ impl Snapshot {
     /// Keeps a copy of a version 2 file if most of its values are not in this replica, because it
     /// may then be the only snapshot of another namespace.
     fn back_up_if_unrelated(&self, path: &Path) -> io::Result<()> {
-        let (space, now) = (&self.opened.space, self.time.now().as_nanos());
+        let (shared, now) = (&self.guard.shared, self.time.now().as_nanos());
         let mut blocks = Blocks::open(path, &FORMAT, &self.hasher)?;
-        let header = Header::decode(&blocks.next()?, &space.terms)?;
+        let header = Header::decode(&blocks.next()?, &shared.schema)?;
         let (mut present, mut absent) = (0_u64, 0_u64);
         let read = read_body(&mut blocks, &header, now, |entry| {
             let mut is_present = false;
-            space.map.walk((entry.hash, entry.hash), now, |_, entries| {
-                is_present = entries.iter().any(|own| own.dot() == entry.dot());
+            shared.storage.walk((entry.hash, entry.hash), now, |_, entries| {
+                is_present = entries.iter().any(|local| local.dot() == entry.dot());
                 false
             });
             *if is_present { &mut present } else { &mut absent } += 1;
@@ -121,7 +122,7 @@ impl Snapshot {
         // An earlier attempt to save may have made it.
         if !backup.try_exists()? {
             fs::hard_link(path, &backup).or_else(|_| fs::copy(path, &backup).map(drop))?;
-            let (namespace, backup) = (space.name.to_string(), backup.display().to_string());
+            let (namespace, backup) = (shared.name.to_string(), backup.display().to_string());
             log::warn!(
                 namespace,
                 backup,
@@ -133,14 +134,18 @@ impl Snapshot {
     }
 
     fn write(&self, file: &mut impl io::Write) -> io::Result<u64> {
-        let (hasher, map) = (&self.hasher, &self.opened.space.map);
+        let (hasher, storage) = (&self.hasher, &self.guard.shared.storage);
         file.write_all(FORMAT.magic)?;
         // All remaining lifetimes are relative to the header's time, however long the save takes.
-        let (saved_at, now) = (calendar(), self.time.now().as_nanos());
-        let header = Header { saved_at, greatest: self.noted.greatest, cleared: map.cleared() };
-        put_block(file, hasher, &header.encode(&self.opened.space.terms))?;
+        let (saved_at, now) = (wall_clock(), self.time.now().as_nanos());
+        let header = Header {
+            saved_at,
+            highest_version: self.state.highest_version,
+            cleared_version: storage.cleared_version(),
+        };
+        put_block(file, hasher, &header.encode(&self.guard.shared.schema))?;
         let mut block = vec![CONTEXT];
-        for range in self.noted.seen.after(None) {
+        for range in self.state.context.ranges_after(None) {
             block.extend(RecordRanges::bytes(&[range]));
             if block.len() >= BLOCK_BYTES {
                 put_block(file, hasher, &block)?;
@@ -151,14 +156,14 @@ impl Snapshot {
         let (mut count, mut next) = (0, Some(0));
         while let Some(from) = next.take() {
             let mut blocks = vec![vec![ENTRIES]];
-            map.walk((from, u64::MAX), now, |hash, alike| {
-                for entry in alike {
+            storage.walk((from, u64::MAX), now, |hash, bucket| {
+                for entry in bucket {
                     if blocks.last().is_none_or(|block| block.len() >= BLOCK_BYTES) {
                         blocks.push(vec![ENTRIES]);
                     }
                     blocks.last_mut().into_iter().for_each(|block| put_entry(block, entry, now));
                 }
-                count += alike.len() as u64;
+                count += bucket.len() as u64;
                 let is_full = blocks[0].len() >= BLOCK_BYTES;
                 if is_full {
                     next = hash.checked_add(1);
@@ -177,34 +182,34 @@ struct Header {
     /// Wall-clock time.
     saved_at: Duration,
     /// The highest version that the replica knew.
-    greatest: u64,
+    highest_version: u64,
     /// The version of the last `clear`.
-    cleared: u64,
+    cleared_version: u64,
 }
 
 impl Header {
-    fn encode(&self, terms: &str) -> Vec<u8> {
+    fn encode(&self, schema: &str) -> Vec<u8> {
         let mut block = vec![HEADER];
         block.put_u64(u64::try_from(self.saved_at.as_millis()).unwrap_or(u64::MAX));
-        block.put_u64(self.greatest);
-        block.put_u64(self.cleared);
-        block.extend_from_slice(terms.as_bytes());
+        block.put_u64(self.highest_version);
+        block.put_u64(self.cleared_version);
+        block.extend_from_slice(schema.as_bytes());
         block
     }
 
     /// Fails if the file was written with a different `schema`.
-    fn decode(block: &[u8], terms: &str) -> io::Result<Self> {
+    fn decode(block: &[u8], schema: &str) -> io::Result<Self> {
         let mut reader = Reader::new(block.strip_prefix(&[HEADER]).ok_or_else(|| corrupt(()))?);
-        let mut number = || reader.u64().map_err(corrupt);
-        let saved_at = Duration::from_millis(number()?);
-        let (greatest, cleared) = (number()?, number()?);
-        if reader.rest() != terms.as_bytes() {
-            let theirs = String::from_utf8_lossy(reader.rest());
+        let mut read_u64 = || reader.u64().map_err(corrupt);
+        let saved_at = Duration::from_millis(read_u64()?);
+        let (highest_version, cleared_version) = (read_u64()?, read_u64()?);
+        if reader.rest() != schema.as_bytes() {
+            let found = String::from_utf8_lossy(reader.rest());
             return Err(invalid(&format!(
-                "the file was written with a different codec or merge function, {theirs:?}"
+                "the file was written with a different codec or merge function, {found:?}"
             )));
         }
-        Ok(Self { saved_at, greatest, cleared })
+        Ok(Self { saved_at, highest_version, cleared_version })
     }
 }
 
@@ -215,30 +220,30 @@ impl Header {
 pub(super) fn restore(
     path: &Path,
     (hasher, owner): (&KeyHasher, &Owner),
-    (map, terms): (&Map, &str),
+    (storage, schema): (&Storage, &str),
     now: u64,
-) -> io::Result<Noted> {
+) -> io::Result<CausalState> {
     atomic_file::remove_abandoned(path, FORMAT.magic);
     let mut blocks = match Blocks::open(path, &FORMAT, hasher) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Noted::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(CausalState::default()),
         blocks => blocks?,
     };
     let (header, trailer) = (blocks.next()?, blocks.trailer()?);
     owner.check(&trailer)?;
-    let header = Header::decode(&header, terms)?;
+    let header = Header::decode(&header, schema)?;
     let is_verified = trailer.owner.is_some();
     if is_verified {
-        map.clear(header.cleared);
+        storage.clear(header.cleared_version);
     }
-    let mut noted = read_body(&mut blocks, &header, now, |entry| {
-        let _ = map.put(entry); // Fails only if the file also has a newer write of the key.
+    let mut state = read_body(&mut blocks, &header, now, |entry| {
+        let _ = storage.put(entry); // Fails only if the file also has a newer write of the key.
     })?;
     if !is_verified {
-        noted.seen = Seen::default();
+        state.context = CausalContext::default();
         let file = path.display().to_string();
         log::info!(file, "snapshot records no namespace; restoring its values, not its deletions");
     }
-    Ok(noted)
+    Ok(state)
 }
 
 /// Reads the blocks after the header, and passes each unexpired entry to `visit`.
@@ -247,9 +252,12 @@ fn read_body(
     header: &Header,
     now: u64,
     mut visit: impl FnMut(Entry),
-) -> io::Result<Noted> {
-    let age = calendar().saturating_sub(header.saved_at);
-    let mut noted = Noted { seen: Seen::default(), greatest: header.greatest.max(header.cleared) };
+) -> io::Result<CausalState> {
+    let age = wall_clock().saturating_sub(header.saved_at);
+    let mut state = CausalState {
+        context: CausalContext::default(),
+        highest_version: header.highest_version.max(header.cleared_version),
+    };
     let mut count = 0;
     loop {
         let block = blocks.next()?;
@@ -257,19 +265,19 @@ fn read_body(
         match block[0] {
             CONTEXT => {
                 let ranges = RecordRanges::read(payload).ok_or_else(|| corrupt(()))?;
-                ranges.ranges().for_each(|range| noted.seen.insert(range));
+                ranges.ranges().for_each(|range| state.context.insert(range));
             }
             ENTRIES => {
-                for entry in take_old_entries(payload, now, age).map_err(corrupt)? {
+                for entry in take_aged_entries(payload, now, age).map_err(corrupt)? {
                     count += 1;
                     // The replica accepted writes while the file was written.
-                    noted.greatest = noted.greatest.max(entry.stamp.version);
-                    if entry.ends > now {
+                    state.highest_version = state.highest_version.max(entry.stamp.version);
+                    if entry.deadline > now {
                         visit(entry);
                     }
                 }
             }
-            TRAILER if Reader::new(payload).u64().map_err(corrupt)? == count => return Ok(noted),
+            TRAILER if Reader::new(payload).u64().map_err(corrupt)? == count => return Ok(state),
             other => return Err(corrupt(other)),
         }
     }

@@ -16,71 +16,76 @@ use weft_proto::wire::value::{
 };
 
 use super::capacity::admit;
-use super::causal_context::Noted;
-use super::crdt::{self, Own, hash_of, hashes_of, print_of, records_of};
+use super::causal_context::CausalState;
+use super::crdt::{self, OwnShares, field_hash, field_range, fingerprint_of, records_of};
 use super::entry::{Content, Entry, Stamp, tags_of};
 use super::error::ReplicatedError;
-use super::expiry::{self, NEVER, gone_until};
-use super::namespace::{Opened, Space, Standing};
-use super::storage::Map;
+use super::expiry::{self, NEVER, tombstone_deadline};
+use super::namespace::{ReplicaGuard, ReplicaShared, SyncState};
+use super::storage::Storage;
 use crate::publish::{
-    Call, Change, Changed, Expected, Outgoing, Portion, Publisher, Publishing, Room,
+    Call, Change, Expected, Outgoing, Portion, Publisher, Publishing, Room, WriteOutcome,
 };
 use crate::registry::{Invalidation, Registry};
 use crate::types::{PublishError, check_tag};
 
 /// The part of a handle that does not depend on the value type.
-pub(super) struct Place {
-    pub(super) opened: Arc<Opened>,
+pub(super) struct LocalReplica {
+    pub(super) guard: Arc<ReplicaGuard>,
     pub(super) publisher: Publisher,
     pub(super) registry: Arc<Registry>,
 }
 
-impl Place {
+impl LocalReplica {
     pub(super) fn now(&self) -> u64 {
         self.registry.time().now().as_nanos()
     }
 
-    pub(super) fn space(&self) -> &Space {
-        &self.opened.space
+    pub(super) fn shared(&self) -> &ReplicaShared {
+        &self.guard.shared
     }
 
     /// Returns the storage. Fails in a forked child process, where its locks may never be released.
-    pub(super) fn map(&self) -> Result<&Map, ReplicatedError> {
-        if self.publisher.is_here() { Ok(&self.space().map) } else { Err(ReplicatedError::Over) }
+    pub(super) fn storage(&self) -> Result<&Storage, ReplicatedError> {
+        if self.publisher.is_here() {
+            Ok(&self.shared().storage)
+        } else {
+            Err(ReplicatedError::Over)
+        }
     }
 
     /// Returns the replica's causal state, which the event loop owns.
-    pub(super) async fn noted(&self) -> Result<Noted, ReplicatedError> {
-        self.map()?;
-        let space = self.space();
+    pub(super) async fn causal_state(&self) -> Result<CausalState, ReplicatedError> {
+        self.storage()?;
+        let shared = self.shared();
         if !self.publisher.has_queue() {
-            let greatest = *space.alone.lock().unwrap_or_else(PoisonError::into_inner);
-            return Ok(Noted { greatest, ..Noted::default() });
+            let highest_version =
+                *shared.standalone_version.lock().unwrap_or_else(PoisonError::into_inner);
+            return Ok(CausalState { highest_version, ..CausalState::default() });
         }
-        let (asks, noted) = oneshot::channel();
-        space.asking.lock().unwrap_or_else(PoisonError::into_inner).push(asks);
+        let (sender, receiver) = oneshot::channel();
+        shared.state_requests.lock().unwrap_or_else(PoisonError::into_inner).push(sender);
         // Check after registering the request. If the event loop stops later, it drops the request.
-        if *space.standing.borrow() == Standing::Over {
+        if *shared.sync_state.borrow() == SyncState::Stopped {
             return Err(ReplicatedError::Over);
         }
-        self.opened.touch();
+        self.guard.touch();
         self.publisher.wake();
-        woken(noted).await.map_err(|_| ReplicatedError::Over)
+        woken(receiver).await.map_err(|_| ReplicatedError::Over)
     }
 
     /// Has the event loop merge `state` into the replica's causal state.
     #[cfg(feature = "regions")]
-    pub(super) fn learn(&self, noted: Noted) {
-        self.space().learned.lock().unwrap_or_else(PoisonError::into_inner).push(noted);
-        self.opened.touch();
+    pub(super) fn import_causal_state(&self, state: CausalState) {
+        self.shared().imported_states.lock().unwrap_or_else(PoisonError::into_inner).push(state);
+        self.guard.touch();
         self.publisher.wake();
     }
 
     /// Invalidates the cache of decoded values. A standalone mesh has no event loop to do that.
-    fn forget(&self, dropped: Invalidation<'_>) {
-        if let Some(cache) = self.registry.cache_named(self.space().name.as_str()) {
-            cache.apply(dropped);
+    fn invalidate_cache(&self, invalidation: Invalidation<'_>) {
+        if let Some(cache) = self.registry.cache_named(self.shared().name.as_str()) {
+            cache.apply(invalidation);
         }
     }
 
@@ -94,9 +99,9 @@ impl Place {
         hash: u64,
         key: &[u8],
         change: ValueChange<'_>,
-        (expects, copies): ((Option<Expected>, bool), (usize, Duration)),
+        (expects, acks): ((Option<Expected>, bool), (usize, Duration)),
     ) -> Result<bool, ReplicatedError> {
-        let (space, publisher) = (self.space(), &self.publisher);
+        let (shared, publisher) = (self.shared(), &self.publisher);
         let (field, value) = match change {
             ValueChange::Share { field, value, .. } => (field, value),
             ValueChange::Remove { field: Some(field), .. } => (field, &[][..]),
@@ -113,82 +118,91 @@ impl Place {
                 max: VALUE_BYTES_MAX,
             });
         };
-        let changed = if publisher.has_queue() {
-            let (change, outcome) = Change::new(expects, copies);
+        let outcome = if publisher.has_queue() {
+            let (change, receiver) = Change::new(expects, acks);
             let record = Outgoing {
                 kind: RecordKind::Value,
-                namespace: space.name.clone(),
+                namespace: shared.name.clone(),
                 hash: KeyHash(hash),
                 text: Some(text.into()),
                 note: None,
                 others: Box::default(),
                 change: Some(Arc::new(change)),
             };
-            Publishing::new(Queueing { publisher, record: Some(record) }).await?;
-            woken(outcome).await.map_err(|_| ReplicatedError::Over)?
+            Publishing::new(Enqueue { publisher, record: Some(record) }).await?;
+            woken(receiver).await.map_err(|_| ReplicatedError::Over)?
         } else {
-            if copies.0 > 0 {
-                return Err(ReplicatedError::TooFewHolders { wanted: copies.0, holders: 0 });
+            if acks.0 > 0 {
+                return Err(ReplicatedError::TooFewHolders { wanted: acks.0, holders: 0 });
             }
-            let changed = alone(space, publisher.hasher(), (hash, &text), expects, self.now());
-            let (clears, keys) = (change == ValueChange::Clear, [publisher.hash(key).0]);
-            self.forget(if clears { Invalidation::ALL } else { Invalidation::Keys(&keys) });
-            changed
+            let outcome =
+                apply_standalone(shared, publisher.hasher(), (hash, &text), expects, self.now());
+            let (is_clear, keys) = (change == ValueChange::Clear, [publisher.hash(key).0]);
+            self.invalidate_cache(if is_clear {
+                Invalidation::ALL
+            } else {
+                Invalidation::Keys(&keys)
+            });
+            outcome
         };
-        match changed {
-            Changed::Done => Ok(true),
-            Changed::Conflict => Ok(false),
-            Changed::Full => {
-                Err(ReplicatedError::Full { bytes: space.map.bytes(), limit: space.limit })
+        match outcome {
+            WriteOutcome::Done => Ok(true),
+            WriteOutcome::Conflict => Ok(false),
+            WriteOutcome::Full => {
+                Err(ReplicatedError::Full { bytes: shared.storage.bytes(), limit: shared.limit })
             }
-            Changed::Uncopied(holders) => {
-                Err(ReplicatedError::Uncopied { wanted: copies.0, holders })
+            WriteOutcome::UnderReplicated(holders) => {
+                Err(ReplicatedError::Uncopied { wanted: acks.0, holders })
             }
-            Changed::TooFewHolders(holders) => {
-                Err(ReplicatedError::TooFewHolders { wanted: copies.0, holders })
+            WriteOutcome::TooFewReplicas(holders) => {
+                Err(ReplicatedError::TooFewHolders { wanted: acks.0, holders })
             }
         }
     }
 }
 
 /// The operation that a write performs.
-pub(super) enum What<'a> {
+pub(super) enum Operation<'a> {
     Set(Vec<u8>),
     Delete,
     Clear,
-    Shares(Shares<'a>),
+    Shares(ShareWrite<'a>),
 }
 
 /// A write of shares. It is computed from the current shares, and recomputed if they change before
 /// it is published.
-pub(super) struct Shares<'a> {
+pub(super) struct ShareWrite<'a> {
     /// The field whose shares are written, or `None` for all fields.
     pub(super) field: Option<Vec<u8>>,
-    pub(super) make: Box<Make<'a>>,
+    pub(super) compute: Box<ComputeUpdate<'a>>,
 }
 
-impl<'a> Shares<'a> {
+impl<'a> ShareWrite<'a> {
     /// Returns a write to a key without fields.
     pub(super) fn new(
-        make: impl Fn(&[Entry], &Own) -> Result<Made, ReplicatedError> + Send + Sync + 'a,
+        compute: impl Fn(&[Entry], &OwnShares) -> Result<ShareUpdate, ReplicatedError>
+        + Send
+        + Sync
+        + 'a,
     ) -> Self {
-        Self { field: Some(Vec::new()), make: Box::new(make) }
+        Self { field: Some(Vec::new()), compute: Box::new(compute) }
     }
 
     /// Returns a write that replaces all current shares with `value`, or deletes them if it is
     /// `None`.
-    pub(super) fn instead_of_all(value: Option<Vec<u8>>) -> Self {
-        Self::new(move |there, _| {
-            Ok(Made { value: value.clone(), replaced: there.to_vec(), is_merged: false })
+    pub(super) fn replace_all(value: Option<Vec<u8>>) -> Self {
+        Self::new(move |current, _| {
+            Ok(ShareUpdate { value: value.clone(), replaced: current.to_vec(), is_merged: false })
         })
     }
 }
 
 /// Computes an update from the current shares and the set of shares that belong to this writer.
-type Make<'a> = dyn Fn(&[Entry], &Own) -> Result<Made, ReplicatedError> + Send + Sync + 'a;
+type ComputeUpdate<'a> =
+    dyn Fn(&[Entry], &OwnShares) -> Result<ShareUpdate, ReplicatedError> + Send + Sync + 'a;
 
 /// A new share, and the shares that it supersedes.
-pub(super) struct Made {
+pub(super) struct ShareUpdate {
     /// The encoded share, or `None` for a removal.
     pub(super) value: Option<Vec<u8>>,
     pub(super) replaced: Vec<Entry>,
@@ -198,10 +212,10 @@ pub(super) struct Made {
 }
 
 /// The default for [`ReplicatedWrite::timeout`].
-const COPIES_PATIENCE: Duration = Duration::from_secs(30);
+const ACK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 /// The most ranges of shares that one record removes.
-const REMOVED_MAX: usize = 1_024;
-const _: () = assert!(REMOVED_MAX * RecordRanges::RANGE_BYTES < u16::MAX as usize);
+const REMOVED_RANGES_MAX: usize = 1_024;
+const _: () = assert!(REMOVED_RANGES_MAX * RecordRanges::RANGE_BYTES < u16::MAX as usize);
 
 /// A pending write to a replicated namespace. Await it to perform the write.
 ///
@@ -224,27 +238,27 @@ const _: () = assert!(REMOVED_MAX * RecordRanges::RANGE_BYTES < u16::MAX as usiz
 #[doc(alias = "HeldWrite")]
 #[must_use = "nothing is written until the write is awaited"]
 pub struct ReplicatedWrite<'a> {
-    place: &'a Place,
+    replica: &'a LocalReplica,
     key: Box<[u8]>,
-    lives: Option<Duration>,
+    ttl: Option<Duration>,
     /// Whether `ttl` is what remains of the current value's time to live.
     keeps_deadline: bool,
     tags: Vec<Box<[u8]>>,
     /// The number of acknowledgements to wait for, and their timeout.
-    copies: (usize, Duration),
-    what: Result<What<'a>, ReplicatedError>,
+    acks: (usize, Duration),
+    operation: Result<Operation<'a>, ReplicatedError>,
     expects: Option<Expected>,
 }
 
 impl<'a> ReplicatedWrite<'a> {
     pub(super) fn new(
-        place: &'a Place,
+        replica: &'a LocalReplica,
         key: &[u8],
-        what: Result<What<'a>, ReplicatedError>,
+        operation: Result<Operation<'a>, ReplicatedError>,
     ) -> Self {
-        let (key, copies) = (key.into(), (0, COPIES_PATIENCE));
-        let (lives, keeps_deadline) = (None, false);
-        Self { place, key, lives, keeps_deadline, tags: Vec::new(), copies, what, expects: None }
+        let (key, acks) = (key.into(), (0, ACK_TIMEOUT_DEFAULT));
+        let (ttl, keeps_deadline) = (None, false);
+        Self { replica, key, ttl, keeps_deadline, tags: Vec::new(), acks, operation, expects: None }
     }
 
     /// Sets the time to live, in whole milliseconds up to 49 days.
@@ -253,7 +267,7 @@ impl<'a> ReplicatedWrite<'a> {
     /// value. With a time to live, a merged write sets the deadline of the whole value. The value
     /// has the same deadline on every replica, regardless of their wall clocks.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
-        self.lives = Some(ttl);
+        self.ttl = Some(ttl);
         self
     }
 
@@ -270,8 +284,8 @@ impl<'a> ReplicatedWrite<'a> {
     /// The write then survives as long as one of them runs. Only current replicas are asked. Fails
     /// with [`ReplicatedError::TooFewHolders`] if there are not enough of them, and with
     /// [`ReplicatedError::Uncopied`] after the [`timeout`](Self::timeout).
-    pub const fn acked(mut self, holders: usize) -> Self {
-        self.copies.0 = holders;
+    pub const fn acked(mut self, replicas: usize) -> Self {
+        self.acks.0 = replicas;
         self
     }
 
@@ -279,16 +293,17 @@ impl<'a> ReplicatedWrite<'a> {
     ///
     /// A timeout does not roll the write back.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
-        self.copies.1 = timeout;
+        self.acks.1 = timeout;
         self
     }
 
     /// Copies the remaining time to live and the tags of `entries`.
-    pub(super) fn like(mut self, entries: &[Entry]) -> Self {
-        let ends = entries.iter().map(|entry| entry.ends).max().filter(|&ends| ends != NEVER);
-        let left = ends.map(|ends| ends.saturating_sub(self.place.now()));
-        self.lives = left.map(Duration::from_nanos);
-        self.keeps_deadline = left.is_some();
+    pub(super) fn inherit_from(mut self, entries: &[Entry]) -> Self {
+        let deadline =
+            entries.iter().map(|entry| entry.deadline).max().filter(|&deadline| deadline != NEVER);
+        let remaining = deadline.map(|deadline| deadline.saturating_sub(self.replica.now()));
+        self.ttl = remaining.map(Duration::from_nanos);
+        self.keeps_deadline = remaining.is_some();
         self.tags = tags_of(entries);
         self
     }
@@ -301,44 +316,48 @@ impl<'a> ReplicatedWrite<'a> {
 
     /// Performs the write. Returns `false` if its precondition did not hold.
     pub(super) async fn run(self) -> Result<bool, ReplicatedError> {
-        let Self { place, key, lives, keeps_deadline, tags, copies, what, expects } = self;
-        let terms = ((expects, keeps_deadline), copies);
-        let (hash, hasher) = (place.publisher.hash(&key).0, place.publisher.hasher());
-        let Shares { field, make } = match what? {
-            What::Set(value) => {
-                let (lives_ms, tags) = (lives.map_or(Ok(0), millis)?, tags_bytes(&tags)?);
-                let change = ValueChange::Set { lives_ms, tags: own_tags(&tags), value: &value };
-                return place.write(hash, &key, change, terms).await;
+        let Self { replica, key, ttl, keeps_deadline, tags, acks, operation, expects } = self;
+        let options = ((expects, keeps_deadline), acks);
+        let (hash, hasher) = (replica.publisher.hash(&key).0, replica.publisher.hasher());
+        let ShareWrite { field, compute } = match operation? {
+            Operation::Set(value) => {
+                let (ttl_ms, tags) = (ttl.map_or(Ok(0), ttl_millis)?, encode_tags(&tags)?);
+                let change =
+                    ValueChange::Set { lives_ms: ttl_ms, tags: as_tags(&tags), value: &value };
+                return replica.write(hash, &key, change, options).await;
             }
-            What::Delete => {
-                return place.write(hash, &key, ValueChange::Delete, terms).await;
+            Operation::Delete => {
+                return replica.write(hash, &key, ValueChange::Delete, options).await;
             }
-            What::Clear => {
-                return place.write(hash, &key, ValueChange::Clear, terms).await;
+            Operation::Clear => {
+                return replica.write(hash, &key, ValueChange::Clear, options).await;
             }
-            What::Shares(shares) => shares,
+            Operation::Shares(shares) => shares,
         };
-        let one = field.as_ref().map(|field| hash_of(hasher, hash, field));
-        let hashes = one.map_or_else(|| hashes_of(hash), |hash| (hash, hash));
+        let single_hash = field.as_ref().map(|field| field_hash(hasher, hash, field));
+        let hashes = single_hash.map_or_else(|| field_range(hash), |hash| (hash, hash));
         loop {
-            let (own, now) = (place.space().own(), place.now());
-            let there = place.map()?.all(hashes, &key, now);
-            let made = make(&there, &own)?;
-            let replaced = records_of(&made.replaced);
+            let (own_shares, now) = (replica.shared().own_shares(), replica.now());
+            let current = replica.storage()?.live_entries(hashes, &key, now);
+            let update = compute(&current, &own_shares)?;
+            let replaced = records_of(&update.replaced);
             // Only a limited number of ranges fit in the record with the value. The rest are
             // removed afterwards, so readers may briefly see too many shares, but never too few.
-            let beside = made.value.as_ref().map_or(0, |_| replaced.len().min(REMOVED_MAX));
-            let (beside, rest) = replaced.split_at(beside);
+            let inline_count =
+                update.value.as_ref().map_or(0, |_| replaced.len().min(REMOVED_RANGES_MAX));
+            let (inline, rest) = replaced.split_at(inline_count);
             let mut expected = expects;
-            if let Some(value) = &made.value {
-                let expected = expected.take().unwrap_or_else(|| Expected::of(hashes, &there));
-                let (lives_ms, keeps_time, tags) = made.terms(&there, now, (lives, &tags))?;
+            if let Some(value) = &update.value {
+                let expected =
+                    expected.take().unwrap_or_else(|| Expected::from_entries(hashes, &current));
+                let (ttl_ms, keeps_time, tags) =
+                    update.ttl_and_tags(&current, now, (ttl, &tags))?;
                 let keeps_time = keeps_time || keeps_deadline;
-                let (writer, field) = (own.writer, field.as_deref().unwrap_or_default());
-                let (tags, replaced) = (own_tags(&tags), RecordRanges::bytes(beside));
-                let replaced = own_ranges(&replaced);
+                let (writer, field) = (own_shares.writer, field.as_deref().unwrap_or_default());
+                let (tags, replaced) = (as_tags(&tags), RecordRanges::bytes(inline));
+                let replaced = as_ranges(&replaced);
                 let change = ValueChange::Share {
-                    lives_ms,
+                    lives_ms: ttl_ms,
                     tags,
                     keeps_time,
                     writer,
@@ -346,19 +365,19 @@ impl<'a> ReplicatedWrite<'a> {
                     value,
                     replaced,
                 };
-                let terms = ((Some(expected), keeps_time), copies);
-                if !place.write(hashes.0, &key, change, terms).await? {
+                let options = ((Some(expected), keeps_time), acks);
+                if !replica.write(hashes.0, &key, change, options).await? {
                     if expects.is_some() {
                         return Ok(false);
                     }
                     continue;
                 }
             }
-            for some in rest.chunks(REMOVED_MAX) {
-                let replaced = RecordRanges::bytes(some);
-                let (field, replaced) = (field.as_deref(), own_ranges(&replaced));
+            for chunk in rest.chunks(REMOVED_RANGES_MAX) {
+                let replaced = RecordRanges::bytes(chunk);
+                let (field, replaced) = (field.as_deref(), as_ranges(&replaced));
                 let change = ValueChange::Remove { field, replaced };
-                if !place.write(hashes.0, &key, change, ((expected.take(), false), copies)).await? {
+                if !replica.write(hashes.0, &key, change, ((expected.take(), false), acks)).await? {
                     return Ok(false);
                 }
             }
@@ -367,37 +386,38 @@ impl<'a> ReplicatedWrite<'a> {
     }
 }
 
-impl Made {
+impl ShareUpdate {
     /// Returns the share's time to live in milliseconds, whether that keeps the current deadline,
     /// and its encoded tags. `overrides` is the time to live and the tags that the caller set.
-    fn terms(
+    fn ttl_and_tags(
         &self,
-        there: &[Entry],
+        current: &[Entry],
         now: u64,
-        given: (Option<Duration>, &[Box<[u8]>]),
+        overrides: (Option<Duration>, &[Box<[u8]>]),
     ) -> Result<(u32, bool, Vec<u8>), ReplicatedError> {
-        let ends = there.iter().map(|entry| entry.ends).max().filter(|&ends| ends != NEVER);
-        let left = ends.map(|ends| Duration::from_nanos(ends.saturating_sub(now)));
-        let left = left.filter(|_| self.is_merged && given.0.is_none());
-        let tags = if self.is_merged && given.1.is_empty() {
-            tags_bytes(&tags_of(&self.replaced))
+        let deadline =
+            current.iter().map(|entry| entry.deadline).max().filter(|&deadline| deadline != NEVER);
+        let remaining = deadline.map(|deadline| Duration::from_nanos(deadline.saturating_sub(now)));
+        let remaining = remaining.filter(|_| self.is_merged && overrides.0.is_none());
+        let tags = if self.is_merged && overrides.1.is_empty() {
+            encode_tags(&tags_of(&self.replaced))
         } else {
-            tags_bytes(given.1)
+            encode_tags(overrides.1)
         };
-        Ok((left.or(given.0).map_or(Ok(0), millis)?, left.is_some(), tags?))
+        Ok((remaining.or(overrides.0).map_or(Ok(0), ttl_millis)?, remaining.is_some(), tags?))
     }
 }
 
-fn own_tags(bytes: &[u8]) -> Tags<'_> {
+fn as_tags(bytes: &[u8]) -> Tags<'_> {
     Tags::read(bytes).expect("invariant: the tags were just encoded")
 }
 
-fn own_ranges(bytes: &[u8]) -> RecordRanges<'_> {
+fn as_ranges(bytes: &[u8]) -> RecordRanges<'_> {
     RecordRanges::read(bytes).expect("invariant: the ranges were just encoded")
 }
 
 /// Validates and encodes tags.
-fn tags_bytes(tags: &[Box<[u8]>]) -> Result<Vec<u8>, PublishError> {
+fn encode_tags(tags: &[Box<[u8]>]) -> Result<Vec<u8>, PublishError> {
     if tags.len() > TAGS_MAX {
         return Err(PublishError::TooManyTags { tags: tags.len(), max: TAGS_MAX });
     }
@@ -406,7 +426,7 @@ fn tags_bytes(tags: &[Box<[u8]>]) -> Result<Vec<u8>, PublishError> {
 }
 
 /// Returns a time to live in milliseconds, rounded up so that the value never expires early.
-fn millis(ttl: Duration) -> Result<u32, ReplicatedError> {
+fn ttl_millis(ttl: Duration) -> Result<u32, ReplicatedError> {
     let max = Duration::from_millis(u32::MAX.into());
     u32::try_from(ttl.as_nanos().div_ceil(1_000_000))
         .map(|millis| millis.max(1))
@@ -429,12 +449,12 @@ impl fmt::Debug for ReplicatedWrite<'_> {
 }
 
 /// A call that pushes one record onto the publish queue.
-struct Queueing<'a> {
+struct Enqueue<'a> {
     publisher: &'a Publisher,
     record: Option<Outgoing>,
 }
 
-impl Call for Queueing<'_> {
+impl Call for Enqueue<'_> {
     type Done = ();
 
     fn attempt(&mut self, _: Portion) -> Result<(), PublishError> {
@@ -446,7 +466,7 @@ impl Call for Queueing<'_> {
     }
 
     fn room(&self) -> Option<Room> {
-        self.publisher.room()
+        self.publisher.wait_for_capacity()
     }
 }
 
@@ -455,56 +475,65 @@ impl Call for Queueing<'_> {
 const EXPIRED_PER_WRITE: usize = 8;
 
 /// Applies a write in a standalone mesh.
-fn alone(
-    space: &Space,
+fn apply_standalone(
+    shared: &ReplicaShared,
     hasher: &KeyHasher,
-    (held_under, text): (u64, &[u8]),
+    (entry_hash, text): (u64, &[u8]),
     (expects, keeps_deadline): (Option<Expected>, bool),
     now: u64,
-) -> Changed {
-    let mut last = space.alone.lock().unwrap_or_else(PoisonError::into_inner);
+) -> WriteOutcome {
+    let mut last_version = shared.standalone_version.lock().unwrap_or_else(PoisonError::into_inner);
     let record = ValueRecord::read(text).expect("invariant: the caller just encoded the record");
     let ValueRecord { key, change, .. } = record;
-    if expects.is_some_and(|expected| !expected.holds(&space.map, key, now)) {
-        return Changed::Conflict;
+    if expects.is_some_and(|expected| !expected.is_met(&shared.storage, key, now)) {
+        return WriteOutcome::Conflict;
     }
-    space.map.expire(now, EXPIRED_PER_WRITE, drop);
-    if admit(space, (held_under, &record), (0, now), drop).is_none() {
-        return Changed::Full;
+    shared.storage.expire(now, EXPIRED_PER_WRITE, drop);
+    if admit(shared, (entry_hash, &record), (0, now), drop).is_none() {
+        return WriteOutcome::Full;
     }
-    let version = expiry::mark_version(*last + 1, keeps_deadline);
-    *last = version;
-    let stamp = Stamp { version, origin: space.alone_as };
+    let version = expiry::mark_version(*last_version + 1, keeps_deadline);
+    *last_version = version;
+    let stamp = Stamp { version, origin: shared.standalone_origin };
     let hash = hasher.hash(key).0;
-    let entry = |tags: Tags<'_>, value, ends| {
-        let content = Content { key, share: &[], tags: tags.as_bytes(), value };
-        Entry::new(hash, stamp, version, content, ends)
+    let entry = |tags: Tags<'_>, value, deadline| {
+        let content = Content { key, share_id: &[], tags: tags.as_bytes(), value };
+        Entry::new(hash, stamp, version, content, deadline)
     };
     match change {
-        ValueChange::Clear => space.map.clear(version),
-        ValueChange::Set { lives_ms, tags, value } => {
+        ValueChange::Clear => shared.storage.clear(version),
+        ValueChange::Set { lives_ms: ttl_ms, tags, value } => {
             // This write has the highest version, so it cannot lose.
-            let _ = space.map.put(entry(tags, value, expiry::deadline(now, lives_ms)));
+            let _ = shared.storage.put(entry(tags, value, expiry::deadline(now, ttl_ms)));
         }
         ValueChange::Delete => {
-            let _ = space.map.put(entry(Tags::default(), &[], NEVER).gone(gone_until(now)));
+            let _ = shared
+                .storage
+                .put(entry(Tags::default(), &[], NEVER).to_tombstone(tombstone_deadline(now)));
         }
         _ => {
-            let times = (now, crdt::UNDER_WAY);
-            crdt::apply(&space.map, hasher, (hash, key), (stamp, version), change, (true, times));
+            let times = (now, crdt::MESH_TRANSIT_MAX);
+            crdt::apply(
+                &shared.storage,
+                hasher,
+                (hash, key),
+                (stamp, version),
+                change,
+                (true, times),
+            );
         }
     }
-    Changed::Done
+    WriteOutcome::Done
 }
 
 impl Expected {
     /// Returns the precondition that `entries` are still the key's only entries in the hash range.
-    pub(super) fn of(hashes: (u64, u64), entries: &[Entry]) -> Self {
-        Self { hashes, print: print_of(entries) }
+    pub(super) fn from_entries(hashes: (u64, u64), entries: &[Entry]) -> Self {
+        Self { hashes, fingerprint: fingerprint_of(entries) }
     }
 
     /// Returns whether the precondition is met.
-    pub(super) fn holds(&self, map: &Map, key: &[u8], now: u64) -> bool {
-        print_of(&map.all(self.hashes, key, now)) == self.print
+    pub(super) fn is_met(&self, storage: &Storage, key: &[u8], now: u64) -> bool {
+        fingerprint_of(&storage.live_entries(self.hashes, key, now)) == self.fingerprint
     }
 }

@@ -11,257 +11,272 @@ use weft_proto::node::Node;
 use weft_proto::time::Instant;
 
 use super::handlers::Handlers;
-use super::message::{Part, Says};
-use super::{BYTES_MAX, YOURSELF};
-use crate::mailbox::{Ask, Of};
+use super::message::{Fragment, Message};
+use super::{BYTES_MAX, DECLINED};
+use crate::mailbox::{RpcCall, RpcId};
 
 /// The interval between polls or retransmissions. After `RETRIES_MAX` of them without a reply, the
 /// responder is considered gone.
-const AGAIN: Duration = Duration::from_millis(200);
-const TRIES_MAX: u32 = 5;
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const RETRIES_MAX: u32 = 5;
 /// How long a response is retained for retransmission.
-const KEPT: Duration = Duration::from_secs(2);
+const RETENTION: Duration = Duration::from_secs(2);
 /// Limits on the number of incoming requests, and on their total size including responses. Beyond
 /// them, the oldest responses are evicted first, and then new requests are declined.
-const HEARD_MAX: usize = 16_384;
-const HEARD_BYTES_MAX: usize = 64 << 20;
+const INCOMING_MAX: usize = 16_384;
+const INCOMING_BYTES_MAX: usize = 64 << 20;
 /// The number of response fragments sent per poll, and the maximum size of each.
-const PACKETS_AT_ONCE: usize = 16;
+const BURST_PACKETS: usize = 16;
 const PACKET_BYTES_MAX: usize = 4_096;
 
 /// An outgoing request that is waiting for its response.
 #[derive(Debug)]
-struct Asked {
-    ask: Ask,
-    got: Vec<u8>,
+struct Outgoing {
+    call: RpcCall,
+    received: Vec<u8>,
     /// Whether the responder has replied since the last poll or retransmission.
-    is_heard: bool,
+    has_replied: bool,
     /// Whether the responder is known to have the request.
-    is_known: bool,
-    tries: u32,
+    is_delivered: bool,
+    retries: u32,
     /// The response offset in the latest poll, from which the responder sends its next burst.
-    asked_up_to: usize,
-    due: Instant,
+    polled_offset: usize,
+    retry_at: Instant,
 }
 
 /// The state of an incoming request.
 #[derive(Debug)]
-enum Heard {
+enum Incoming {
     /// The request has been received in part.
-    Coming(Vec<u8>),
+    Receiving(Vec<u8>),
     /// A handler is processing the request, which has this many bytes.
-    Asked(usize),
-    Answered(Vec<u8>),
+    Handling(usize),
+    Responded(Vec<u8>),
 }
 
-impl Heard {
+impl Incoming {
     fn bytes(&self) -> usize {
         match self {
-            Self::Coming(bytes) | Self::Answered(bytes) => bytes.len(),
-            Self::Asked(bytes) => *bytes,
+            Self::Receiving(bytes) | Self::Responded(bytes) => bytes.len(),
+            Self::Handling(bytes) => *bytes,
         }
     }
 }
 
 /// The incoming and outgoing RPCs in flight on one peer.
 #[derive(Debug, Default)]
-pub(crate) struct Questions {
-    new: Vec<Ask>,
-    answers: Vec<(Of, Vec<u8>)>,
-    asked: BTreeMap<u64, Asked>,
+pub(crate) struct Endpoint {
+    new_calls: Vec<RpcCall>,
+    new_responses: Vec<(RpcId, Vec<u8>)>,
+    outgoing: BTreeMap<u64, Outgoing>,
     /// The last request ID assigned.
-    last: u64,
+    last_id: u64,
     /// The retry timers of outgoing requests.
-    due: BTreeSet<(Instant, u64)>,
-    heard: BTreeMap<Of, (Namespace, Heard)>,
-    heard_bytes: usize,
+    timers: BTreeSet<(Instant, u64)>,
+    incoming: BTreeMap<RpcId, (Namespace, Incoming)>,
+    incoming_bytes: usize,
     /// Completed and partly received requests with their eviction times, oldest first.
-    kept: VecDeque<(Instant, Of)>,
+    evictions: VecDeque<(Instant, RpcId)>,
 }
 
-impl Questions {
-    pub(crate) fn ask(&mut self, ask: Ask) {
-        self.new.push(ask);
+impl Endpoint {
+    pub(crate) fn call(&mut self, call: RpcCall) {
+        self.new_calls.push(call);
     }
 
-    pub(crate) fn answer(&mut self, of: Of, answer: Vec<u8>) {
-        self.answers.push((of, answer));
+    pub(crate) fn respond(&mut self, rpc_id: RpcId, response: Vec<u8>) {
+        self.new_responses.push((rpc_id, response));
     }
 
     /// Sends new requests and responses, and runs timers. Call this before sending packets.
     pub(crate) fn drive(&mut self, node: &mut Node, handlers: &Handlers, now: Instant) {
         let own = node.origin();
-        for ask in std::mem::take(&mut self.new) {
-            self.last = self.last.max(first_number(node)) + 1;
-            let due = now + AGAIN;
-            if ask.to == own.peer {
-                let (of, bytes) = ((own, self.last), ask.question.clone());
-                handlers.dispatch(&ask.namespace, of, bytes);
+        for call in std::mem::take(&mut self.new_calls) {
+            self.last_id = self.last_id.max(id_base(node)) + 1;
+            let retry_at = now + RETRY_INTERVAL;
+            if call.to == own.peer {
+                let (rpc_id, bytes) = ((own, self.last_id), call.request.clone());
+                handlers.dispatch(&call.namespace, rpc_id, bytes);
             } else {
-                say_question(node, self.last, &ask);
-                self.due.insert((due, self.last));
+                send_request(node, self.last_id, &call);
+                self.timers.insert((retry_at, self.last_id));
             }
-            let (got, is_heard, is_known, tries, asked_up_to) = (Vec::new(), false, false, 0, 0);
-            let asked = Asked { ask, got, is_heard, is_known, tries, asked_up_to, due };
-            self.asked.insert(self.last, asked);
+            let (received, has_replied, is_delivered, retries, polled_offset) =
+                (Vec::new(), false, false, 0, 0);
+            let pending = Outgoing {
+                call,
+                received,
+                has_replied,
+                is_delivered,
+                retries,
+                polled_offset,
+                retry_at,
+            };
+            self.outgoing.insert(self.last_id, pending);
         }
-        for (of, answer) in std::mem::take(&mut self.answers) {
-            if of.0 == own {
-                if let Some(asked) = self.asked.remove(&of.1) {
-                    let _ = asked.ask.answer.send(answer);
+        for (rpc_id, response) in std::mem::take(&mut self.new_responses) {
+            if rpc_id.0 == own {
+                if let Some(pending) = self.outgoing.remove(&rpc_id.1) {
+                    let _ = pending.call.reply.send(response);
                 }
                 continue;
             }
-            let Some((name, heard)) = self.heard.get_mut(&of) else { continue };
-            say_answer(node, of, name, &answer, 0);
-            self.heard_bytes = self.heard_bytes - heard.bytes() + answer.len();
-            *heard = Heard::Answered(answer);
-            self.kept.push_back((now + KEPT, of));
+            let Some((name, state)) = self.incoming.get_mut(&rpc_id) else { continue };
+            send_response(node, rpc_id, name, &response, 0);
+            self.incoming_bytes = self.incoming_bytes - state.bytes() + response.len();
+            *state = Incoming::Responded(response);
+            self.evictions.push_back((now + RETENTION, rpc_id));
         }
-        while let Some(&(until, of)) = self.kept.front()
-            && (until <= now || self.heard_bytes > HEARD_BYTES_MAX)
+        while let Some(&(until, rpc_id)) = self.evictions.front()
+            && (until <= now || self.incoming_bytes > INCOMING_BYTES_MAX)
         {
-            self.kept.pop_front();
-            self.forget(of);
+            self.evictions.pop_front();
+            self.evict(rpc_id);
         }
-        while let Some(&(due, number)) = self.due.first()
-            && due <= now
+        while let Some(&(retry_at, id)) = self.timers.first()
+            && retry_at <= now
         {
-            self.due.remove(&(due, number));
-            self.ask_again(node, number, now);
+            self.timers.remove(&(retry_at, id));
+            self.retry(node, id, now);
         }
     }
 
     /// Returns the time of the next retry.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.due.first().map(|&(due, _)| due)
+        self.timers.first().map(|&(due, _)| due)
     }
 
-    fn forget(&mut self, of: Of) {
+    fn evict(&mut self, rpc_id: RpcId) {
         // The request may have been received again and be with its handler.
-        if let Some((_, heard)) = self.heard.get(&of)
-            && !matches!(heard, Heard::Asked(_))
+        if let Some((_, state)) = self.incoming.get(&rpc_id)
+            && !matches!(state, Incoming::Handling(_))
         {
-            self.heard_bytes -= heard.bytes();
-            self.heard.remove(&of);
+            self.incoming_bytes -= state.bytes();
+            self.incoming.remove(&rpc_id);
         }
     }
 
-    fn ask_again(&mut self, node: &mut Node, number: u64, now: Instant) {
-        let Some(asked) = self.asked.get_mut(&number) else { return };
-        asked.tries = if asked.is_heard { 0 } else { asked.tries + 1 };
-        asked.is_heard = false;
+    fn retry(&mut self, node: &mut Node, id: u64, now: Instant) {
+        let Some(pending) = self.outgoing.get_mut(&id) else { return };
+        pending.retries = if pending.has_replied { 0 } else { pending.retries + 1 };
+        pending.has_replied = false;
         // The caller has given up, or the responder is unreachable.
-        if asked.ask.answer.is_closed() || asked.tries > TRIES_MAX {
-            self.asked.remove(&number);
+        if pending.call.reply.is_closed() || pending.retries > RETRIES_MAX {
+            self.outgoing.remove(&id);
             return;
         }
-        if asked.is_known {
-            asked.go_on(node, number);
+        if pending.is_delivered {
+            pending.poll(node, id);
         } else {
-            say_question(node, number, &asked.ask);
+            send_request(node, id, &pending.call);
         }
-        asked.due = now + AGAIN;
-        self.due.insert((asked.due, number));
+        pending.retry_at = now + RETRY_INTERVAL;
+        self.timers.insert((pending.retry_at, id));
     }
 
     /// Handles a message from a member. Returns `false` if it is not an RPC message.
-    pub(crate) fn heard(
+    pub(crate) fn handle_message(
         &mut self,
         node: &mut Node,
         handlers: &Handlers,
         (from, bytes): (Origin, &[u8]),
         now: Instant,
     ) -> bool {
-        let (name, says) = match Says::read(bytes) {
-            Ok(Some(says)) => says,
+        let (name, message) = match Message::decode(bytes) {
+            Ok(Some(message)) => message,
             Ok(None) => return false,
             Err(_) => return true,
         };
-        match says {
-            Says::Asks(part) => self.hear_question(node, handlers, (from, name, part), now),
-            Says::Answers(part) => self.hear_answer(node, from, part),
-            Says::Has { number, bytes } => match self.heard.get(&(from, number)) {
-                Some((_, heard)) => say_more(node, (from, number), &name, heard, bytes),
-                None => say(node, from.peer, &name, &Says::Unknown { number }),
+        match message {
+            Message::Request(fragment) => {
+                self.handle_request(node, handlers, (from, name, fragment), now)
+            }
+            Message::Response(fragment) => self.handle_response(node, from, fragment),
+            Message::Poll { id, bytes } => match self.incoming.get(&(from, id)) {
+                Some((_, state)) => send_progress(node, (from, id), &name, state, bytes),
+                None => send(node, from.peer, &name, &Message::Unknown { id }),
             },
-            Says::Unknown { number } => {
-                if let Some(asked) = self.asked.get_mut(&number)
-                    && asked.ask.to == from.peer
+            Message::Unknown { id } => {
+                if let Some(pending) = self.outgoing.get_mut(&id)
+                    && pending.call.to == from.peer
                 {
-                    (asked.is_known, asked.asked_up_to) = (false, 0);
-                    asked.got.clear();
+                    (pending.is_delivered, pending.polled_offset) = (false, 0);
+                    pending.received.clear();
                 }
             }
         }
         true
     }
 
-    fn hear_question(
+    fn handle_request(
         &mut self,
         node: &mut Node,
         handlers: &Handlers,
-        (from, name, part): (Origin, Namespace, Part<'_>),
+        (from, name, fragment): (Origin, Namespace, Fragment<'_>),
         now: Instant,
     ) {
-        let of = (from, part.number);
-        if !self.heard.contains_key(&of) {
-            while self.heard.len() >= HEARD_MAX
-                && let Some((_, oldest)) = self.kept.pop_front()
+        let rpc_id = (from, fragment.id);
+        if !self.incoming.contains_key(&rpc_id) {
+            while self.incoming.len() >= INCOMING_MAX
+                && let Some((_, oldest)) = self.evictions.pop_front()
             {
-                self.forget(oldest);
+                self.evict(oldest);
             }
-            if self.heard.len() >= HEARD_MAX || part.whole as usize > BYTES_MAX {
-                return say_answer(node, of, &name, YOURSELF, 0);
+            if self.incoming.len() >= INCOMING_MAX || fragment.total_len as usize > BYTES_MAX {
+                return send_response(node, rpc_id, &name, DECLINED, 0);
             }
-            if part.offset > 0 || !part.add_to(&mut Vec::new()) {
+            if fragment.offset > 0 || !fragment.append_to(&mut Vec::new()) {
                 return; // the requester will retransmit the first fragment
             }
-            self.heard.insert(of, (name.clone(), Heard::Coming(Vec::new())));
-            self.kept.push_back((now + KEPT, of));
+            self.incoming.insert(rpc_id, (name.clone(), Incoming::Receiving(Vec::new())));
+            self.evictions.push_back((now + RETENTION, rpc_id));
         }
-        let Some((_, heard)) = self.heard.get_mut(&of) else { return };
-        let Heard::Coming(got) = heard else { return say_more(node, of, &name, heard, 0) };
-        if part.add_to(got) {
-            self.heard_bytes += part.bytes.len();
+        let Some((_, state)) = self.incoming.get_mut(&rpc_id) else { return };
+        let Incoming::Receiving(received) = state else {
+            return send_progress(node, rpc_id, &name, state, 0);
+        };
+        if fragment.append_to(received) {
+            self.incoming_bytes += fragment.bytes.len();
         }
-        if got.is_empty() || got.len() < part.whole as usize {
+        if received.is_empty() || received.len() < fragment.total_len as usize {
             return;
         }
-        let bytes = std::mem::take(got);
-        *heard = Heard::Asked(bytes.len());
-        handlers.dispatch(&name, of, bytes);
+        let bytes = std::mem::take(received);
+        *state = Incoming::Handling(bytes.len());
+        handlers.dispatch(&name, rpc_id, bytes);
     }
 
-    fn hear_answer(&mut self, node: &mut Node, from: Origin, part: Part<'_>) {
-        let Some(asked) = self.asked.get_mut(&part.number) else { return };
-        if asked.ask.to != from.peer {
+    fn handle_response(&mut self, node: &mut Node, from: Origin, fragment: Fragment<'_>) {
+        let Some(pending) = self.outgoing.get_mut(&fragment.id) else { return };
+        if pending.call.to != from.peer {
             return;
         }
-        (asked.is_heard, asked.is_known) = (true, true);
-        if !part.add_to(&mut asked.got) {
+        (pending.has_replied, pending.is_delivered) = (true, true);
+        if !fragment.append_to(&mut pending.received) {
             return;
         }
-        if asked.got.len() < part.whole as usize {
-            if asked.got.len() >= asked.asked_up_to + PACKETS_AT_ONCE * part.bytes.len() {
-                asked.go_on(node, part.number);
+        if pending.received.len() < fragment.total_len as usize {
+            if pending.received.len()
+                >= pending.polled_offset + BURST_PACKETS * fragment.bytes.len()
+            {
+                pending.poll(node, fragment.id);
             }
             return;
         }
-        if let Some(asked) = self.asked.remove(&part.number) {
-            self.due.remove(&(asked.due, part.number));
+        if let Some(pending) = self.outgoing.remove(&fragment.id) {
+            self.timers.remove(&(pending.retry_at, fragment.id));
             // The caller may have given up.
-            let _ = asked.ask.answer.send(asked.got);
+            let _ = pending.call.reply.send(pending.received);
         }
     }
 }
 
-impl Asked {
+impl Outgoing {
     /// Polls for the rest of the response.
-    fn go_on(&mut self, node: &mut Node, number: u64) {
-        self.asked_up_to = self.got.len();
-        let bytes = u32::try_from(self.got.len()).expect("invariant: at most BYTES_MAX");
-        say(node, self.ask.to, &self.ask.namespace, &Says::Has { number, bytes });
+    fn poll(&mut self, node: &mut Node, id: u64) {
+        self.polled_offset = self.received.len();
+        let bytes = u32::try_from(self.received.len()).expect("invariant: at most BYTES_MAX");
+        send(node, self.call.to, &self.call.namespace, &Message::Poll { id, bytes });
     }
 }
 
@@ -269,49 +284,54 @@ impl Asked {
 ///
 /// Responses are addressed by peer name, so one meant for a previous process can arrive here. If
 /// its ID matched, it could be taken for the value of an unrelated key.
-fn first_number(node: &Node) -> u64 {
+fn id_base(node: &Node) -> u64 {
     let random = node.config().sender.first_chunk().expect("invariant: a sender ID has 16 bytes");
     u64::from_le_bytes(*random) >> 1
 }
 
 /// Sends a message, unreliably.
-fn say(node: &mut Node, to: PeerId, name: &Namespace, says: &Says<'_>) {
-    node.send_holding(to, &says.bytes(name.as_str()));
+fn send(node: &mut Node, to: PeerId, name: &Namespace, message: &Message<'_>) {
+    node.send_holding(to, &message.encode(name.as_str()));
 }
 
 /// Splits `payload` into fragments, starting at offset `from`.
-fn parts<'a>(
+fn fragments<'a>(
     node: &Node,
     to: PeerId,
-    number: u64,
-    text: &'a [u8],
+    id: u64,
+    payload: &'a [u8],
     from: usize,
-) -> impl Iterator<Item = Part<'a>> + use<'a> {
-    let most = node.holding_bytes_max(to).saturating_sub(Part::HEAD_BYTES);
-    let most = most.clamp(1, PACKET_BYTES_MAX);
-    let in_32 = |len: usize| u32::try_from(len).expect("invariant: at most BYTES_MAX");
-    let whole = in_32(text.len());
-    let chunks = text.get(from..).unwrap_or_default().chunks(most).enumerate();
-    chunks.map(move |(at, bytes)| Part { number, offset: in_32(from + at * most), whole, bytes })
+) -> impl Iterator<Item = Fragment<'a>> + use<'a> {
+    let fragment_len = node.holding_bytes_max(to).saturating_sub(Fragment::HEADER_BYTES);
+    let fragment_len = fragment_len.clamp(1, PACKET_BYTES_MAX);
+    let to_u32 = |len: usize| u32::try_from(len).expect("invariant: at most BYTES_MAX");
+    let total_len = to_u32(payload.len());
+    let chunks = payload.get(from..).unwrap_or_default().chunks(fragment_len).enumerate();
+    chunks.map(move |(index, bytes)| Fragment {
+        id,
+        offset: to_u32(from + index * fragment_len),
+        total_len,
+        bytes,
+    })
 }
 
-fn say_question(node: &mut Node, number: u64, ask: &Ask) {
-    for part in parts(node, ask.to, number, &ask.question, 0) {
-        say(node, ask.to, &ask.namespace, &Says::Asks(part));
+fn send_request(node: &mut Node, id: u64, call: &RpcCall) {
+    for fragment in fragments(node, call.to, id, &call.request, 0) {
+        send(node, call.to, &call.namespace, &Message::Request(fragment));
     }
 }
 
-fn say_answer(node: &mut Node, of: Of, name: &Namespace, answer: &[u8], from: usize) {
-    for part in parts(node, of.0.peer, of.1, answer, from).take(PACKETS_AT_ONCE) {
-        say(node, of.0.peer, name, &Says::Answers(part));
+fn send_response(node: &mut Node, rpc_id: RpcId, name: &Namespace, response: &[u8], from: usize) {
+    for fragment in fragments(node, rpc_id.0.peer, rpc_id.1, response, from).take(BURST_PACKETS) {
+        send(node, rpc_id.0.peer, name, &Message::Response(fragment));
     }
 }
 
 /// Sends the next fragments of the response, or an empty one if the response is not ready.
-fn say_more(node: &mut Node, of: Of, name: &Namespace, heard: &Heard, from: u32) {
-    if let Heard::Answered(answer) = heard {
-        return say_answer(node, of, name, answer, from as usize);
+fn send_progress(node: &mut Node, rpc_id: RpcId, name: &Namespace, state: &Incoming, from: u32) {
+    if let Incoming::Responded(response) = state {
+        return send_response(node, rpc_id, name, response, from as usize);
     }
-    let at_it = Part { number: of.1, offset: 0, whole: 0, bytes: &[] };
-    say(node, of.0.peer, name, &Says::Answers(at_it));
+    let in_progress = Fragment { id: rpc_id.1, offset: 0, total_len: 0, bytes: &[] };
+    send(node, rpc_id.0.peer, name, &Message::Response(in_progress));
 }

@@ -8,44 +8,44 @@ use tokio::sync::mpsc::error::TrySendError;
 use weft_cache::sync::{Home, woken};
 use weft_proto::id::{Namespace, PeerId};
 
-use super::{BYTES_MAX, NOBODY, YOURSELF};
-use crate::mailbox::{Of, Request, TokenRequests};
+use super::{BYTES_MAX, DECLINED, NO_HANDLER};
+use crate::mailbox::{Mailbox, Request, RpcId};
 
 /// The number of requests that a [`Listener`] buffers. Further ones get [`DECLINED`].
 const BACKLOG_MAX: usize = 1_024;
 
 /// A request from a peer. Dropping it responds with [`NO_HANDLER`].
 #[derive(Debug)]
-pub(crate) struct Question {
-    id: Of,
+pub(crate) struct RpcRequest {
+    id: RpcId,
     bytes: Vec<u8>,
-    mailbox: Arc<TokenRequests>,
+    mailbox: Arc<Mailbox>,
     has_responded: bool,
 }
 
-impl Question {
+impl RpcRequest {
     pub(crate) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    pub(crate) const fn asker(&self) -> PeerId {
+    pub(crate) const fn requester(&self) -> PeerId {
         self.id.0.peer
     }
 
     /// Sends the response, or [`DECLINED`] if it is longer than [`BYTES_MAX`].
-    pub(crate) fn answer(mut self, mut bytes: Vec<u8>) {
+    pub(crate) fn respond(mut self, mut bytes: Vec<u8>) {
         if bytes.len() > BYTES_MAX {
-            bytes = YOURSELF.to_vec();
+            bytes = DECLINED.to_vec();
         }
         self.has_responded = true;
-        self.mailbox.ask(Request::Answer(self.id, bytes));
+        self.mailbox.send(Request::Respond(self.id, bytes));
     }
 }
 
-impl Drop for Question {
+impl Drop for RpcRequest {
     fn drop(&mut self) {
         if !self.has_responded {
-            self.mailbox.ask(Request::Answer(self.id, NOBODY.to_vec()));
+            self.mailbox.send(Request::Respond(self.id, NO_HANDLER.to_vec()));
         }
     }
 }
@@ -53,31 +53,35 @@ impl Drop for Question {
 #[derive(Clone)]
 enum Handler {
     /// Runs on the event loop.
-    Inline(Arc<dyn Fn(Question) + Send + Sync>),
+    Inline(Arc<dyn Fn(RpcRequest) + Send + Sync>),
     /// Queues the request for a [`Listener`].
-    Queue(mpsc::Sender<Question>),
+    Queue(mpsc::Sender<RpcRequest>),
 }
 
 /// The RPC handlers of one peer, by name.
 pub(crate) struct Handlers {
     /// Holds one entry for each built-in service and each live listener.
     table: Mutex<BTreeMap<Box<str>, Handler>>,
-    mailbox: Arc<TokenRequests>,
+    mailbox: Arc<Mailbox>,
     home: Home,
 }
 
 impl Handlers {
-    pub(crate) fn new(mailbox: Arc<TokenRequests>) -> Self {
+    pub(crate) fn new(mailbox: Arc<Mailbox>) -> Self {
         Self { table: Mutex::default(), mailbox, home: Home::here() }
     }
 
-    pub(super) const fn mailbox(&self) -> &Arc<TokenRequests> {
+    pub(super) const fn mailbox(&self) -> &Arc<Mailbox> {
         &self.mailbox
     }
 
     /// Registers a permanent handler. It runs on the event loop, so it must neither block nor call
     /// application code.
-    pub(crate) fn register(&self, name: &str, handler: impl Fn(Question) + Send + Sync + 'static) {
+    pub(crate) fn register(
+        &self,
+        name: &str,
+        handler: impl Fn(RpcRequest) + Send + Sync + 'static,
+    ) {
         self.table().insert(name.into(), Handler::Inline(Arc::new(handler)));
     }
 
@@ -101,15 +105,15 @@ impl Handlers {
     }
 
     /// Passes a complete request to its handler.
-    pub(super) fn dispatch(&self, name: &Namespace, id: Of, bytes: Vec<u8>) {
+    pub(super) fn dispatch(&self, name: &Namespace, id: RpcId, bytes: Vec<u8>) {
         let mailbox = Arc::clone(&self.mailbox);
-        let request = Question { id, bytes, mailbox, has_responded: false };
+        let request = RpcRequest { id, bytes, mailbox, has_responded: false };
         let handler = self.table().get(name.as_str()).cloned();
         match handler {
             Some(Handler::Inline(handler)) => handler(request),
             Some(Handler::Queue(queue)) => {
                 if let Err(TrySendError::Full(request)) = queue.try_send(request) {
-                    request.answer(YOURSELF.to_vec());
+                    request.respond(DECLINED.to_vec());
                 }
             }
             None => drop(request),
@@ -123,19 +127,19 @@ impl Handlers {
 
 /// Receives the requests for one name.
 pub(crate) struct Listener {
-    requests: mpsc::Receiver<Question>,
+    requests: mpsc::Receiver<RpcRequest>,
     name: Box<str>,
     handlers: Arc<Handlers>,
 }
 
 impl Listener {
     /// Waits for the next request. Returns `None` once another listener has replaced this one.
-    pub(crate) async fn recv(&mut self) -> Option<Question> {
+    pub(crate) async fn recv(&mut self) -> Option<RpcRequest> {
         woken(self.requests.recv()).await
     }
 
     #[cfg(any(test, feature = "planted"))]
-    pub(crate) fn try_recv(&mut self) -> Result<Question, mpsc::error::TryRecvError> {
+    pub(crate) fn try_recv(&mut self) -> Result<RpcRequest, mpsc::error::TryRecvError> {
         self.requests.try_recv()
     }
 }
@@ -163,7 +167,7 @@ mod tests {
     use super::*;
 
     fn handlers() -> Arc<Handlers> {
-        let mailbox = Arc::new(TokenRequests::new());
+        let mailbox = Arc::new(Mailbox::new());
         mailbox.open(Box::new(|| {}));
         Arc::new(Handlers::new(mailbox))
     }
@@ -174,7 +178,7 @@ mod tests {
         let id = (Origin { peer: PeerId(1), boot: Boot(1) }, 7);
         handlers.dispatch(&Namespace::new(name).unwrap(), id, b"ping".to_vec());
         match handlers.mailbox.take().pop()? {
-            Request::Answer(_, response) => Some(response),
+            Request::Respond(_, response) => Some(response),
             _ => panic!("expected a response"),
         }
     }
@@ -183,12 +187,12 @@ mod tests {
     fn listener_receives_only_its_name_until_dropped() {
         let handlers = handlers();
         let mut users = handlers.listen("users");
-        assert_eq!(call(&handlers, "orders").unwrap(), NOBODY);
+        assert_eq!(call(&handlers, "orders").unwrap(), NO_HANDLER);
         assert_eq!(call(&handlers, "users"), None);
         assert_eq!(users.try_recv().unwrap().bytes(), b"ping");
         drop(users);
         assert!(handlers.table().is_empty());
-        assert_eq!(call(&handlers, "users").unwrap(), NOBODY);
+        assert_eq!(call(&handlers, "users").unwrap(), NO_HANDLER);
     }
 
     #[test]
@@ -205,7 +209,7 @@ mod tests {
         let handlers = handlers();
         handlers.register("weft.echo", |request| {
             let echo = request.bytes().to_vec();
-            request.answer(echo);
+            request.respond(echo);
         });
         drop(handlers.listen("weft.echo"));
         assert_eq!(call(&handlers, "weft.echo").unwrap(), b"ping");
@@ -216,6 +220,6 @@ mod tests {
         let handlers = handlers();
         let _users = handlers.listen("users");
         assert!((0..BACKLOG_MAX).all(|_| call(&handlers, "users").is_none()));
-        assert_eq!(call(&handlers, "users").unwrap(), YOURSELF);
+        assert_eq!(call(&handlers, "users").unwrap(), DECLINED);
     }
 }

@@ -17,35 +17,35 @@ use tokio::sync::oneshot;
 #[cfg(feature = "regions")]
 use weft_proto::id::{Namespace, PeerId};
 
-pub(crate) use self::endpoint::Questions;
-pub(crate) use self::handlers::{Handlers, Listener, Question};
-pub(crate) use self::message::any_question;
+pub(crate) use self::endpoint::Endpoint;
+pub(crate) use self::handlers::{Handlers, Listener, RpcRequest};
+pub(crate) use self::message::fuzz_message;
 #[cfg(feature = "regions")]
 pub(crate) use self::token_check::has_reached;
 pub(crate) use self::token_check::serve_tokens;
 #[cfg(feature = "regions")]
-use crate::mailbox::{Ask, Request, TokenRequests};
+use crate::mailbox::{Mailbox, Request, RpcCall};
 
 /// The maximum size of a request or a response.
 const BYTES_MAX: usize = 1 << 20;
 
 /// The response if no handler is registered, or the handler dropped the request.
-pub(crate) const NOBODY: &[u8] = &[0];
+pub(crate) const NO_HANDLER: &[u8] = &[0];
 /// The response if the handler cannot serve this request now.
-pub(crate) const YOURSELF: &[u8] = &[1];
+pub(crate) const DECLINED: &[u8] = &[1];
 /// The response of a check that succeeded.
-pub(crate) const REACHED: &[u8] = &[2];
+pub(crate) const CONFIRMED: &[u8] = &[2];
 
 /// Sends a request to the handler `name` on a peer. Returns `None` if the peer does not respond.
 #[cfg(feature = "regions")]
-pub(crate) async fn ask(
-    mailbox: &TokenRequests,
+pub(crate) async fn call(
+    mailbox: &Mailbox,
     to: PeerId,
     name: &str,
-    question: Vec<u8>,
+    request: Vec<u8>,
 ) -> Option<Vec<u8>> {
-    let (answer, answered) = oneshot::channel();
-    let ask = Ask { to, namespace: Namespace::new(name).ok()?, question, answer };
-    mailbox.ask(Request::Ask(ask));
-    weft_cache::sync::woken(answered).await.ok()
+    let (reply, response) = oneshot::channel();
+    let call = RpcCall { to, namespace: Namespace::new(name).ok()?, request, reply };
+    mailbox.send(Request::Call(call));
+    weft_cache::sync::woken(response).await.ok()
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use weft_cache::{BootTime, TimeSource};
 use weft_proto::time::Instant;
 
-use super::REACHED;
+use super::CONFIRMED;
 use super::handlers::Handlers;
 use crate::mailbox::Request;
 
@@ -24,17 +24,17 @@ pub(crate) fn serve_tokens(handlers: &Handlers, time: TimeSource) {
         let Some(token) = token else { return };
         let deadline = Instant::from_nanos(time.now().as_nanos()) + TIMEOUT;
         let deadline = BootTime::from_nanos(deadline.as_nanos());
-        let reached = Box::new(move || request.answer(REACHED.to_vec()));
-        mailbox.ask(Request::Reach { token, deadline, reached });
+        let on_reached = Box::new(move || request.respond(CONFIRMED.to_vec()));
+        mailbox.send(Request::Reach { token, deadline, on_reached });
     });
 }
 
 /// Returns whether `peer` confirms, within about [`TIMEOUT`], that it has reached `token`.
 #[cfg(feature = "regions")]
 pub(crate) async fn has_reached(
-    mailbox: &crate::mailbox::TokenRequests,
+    mailbox: &crate::mailbox::Mailbox,
     peer: weft_proto::id::PeerId,
     token: &crate::types::ConsistencyToken,
 ) -> bool {
-    super::ask(mailbox, peer, NAME, token.to_string().into()).await.as_deref() == Some(REACHED)
+    super::call(mailbox, peer, NAME, token.to_string().into()).await.as_deref() == Some(CONFIRMED)
 }

@@ -16,10 +16,10 @@ use crate::log;
 use crate::net::{self, MulticastPort};
 
 /// The time within which a running seed is expected to respond.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between logged warnings, so that packets from many addresses cannot flood the
 /// log.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The likely causes of discovery failures, as observed by this peer.
 #[derive(Debug, Default)]
@@ -29,25 +29,25 @@ pub(super) struct Diagnostics {
     warnings: Vec<String>,
     shut_out: Option<String>,
     is_first: bool,
-    looked_at: Instant,
+    updated_at: Instant,
     logged_at: Option<Instant>,
 }
 
 impl Diagnostics {
-    pub(super) fn seeds(&mut self, seeds: &[SocketAddr], own: SocketAddr) {
+    pub(super) fn set_seeds(&mut self, seeds: &[SocketAddr], own: SocketAddr) {
         self.seeds = seeds.iter().copied().filter(|seed| *seed != own).collect();
     }
 
     /// Returns when to update even if nothing happens: when the seed timeout expires, and then
     /// periodically while this peer is rejected, to notice when the rejections stop.
-    pub(super) fn due(&self, started_at: Instant) -> Option<Instant> {
-        let at = started_at + ANSWER_WITHIN;
-        let again = self.shut_out.is_some().then(|| self.looked_at + ANSWER_WITHIN);
-        if self.looked_at < at { Some(at) } else { again }
+    pub(super) fn deadline(&self, started_at: Instant) -> Option<Instant> {
+        let at = started_at + SEED_TIMEOUT;
+        let recheck = self.shut_out.is_some().then(|| self.updated_at + SEED_TIMEOUT);
+        if self.updated_at < at { Some(at) } else { recheck }
     }
 
     /// Recomputes the warnings, and logs them if any is new.
-    pub(super) fn look(
+    pub(super) fn update(
         &mut self,
         node: &Node,
         now: Now,
@@ -55,17 +55,17 @@ impl Diagnostics {
         bound: SocketAddr,
         multicast: Option<&MulticastPort>,
     ) {
-        self.looked_at = now.at;
-        let waited = now.at >= started_at + ANSWER_WITHIN;
+        self.updated_at = now.at;
+        let timed_out = now.at >= started_at + SEED_TIMEOUT;
         let is_alone = node.live_members() == 0;
-        let answered = node.answered(now).is_some();
-        let refused = refused(node, now);
-        let mut found = Vec::new();
-        if is_alone && waited && (answered || !self.seeds.is_empty()) {
-            found.push(why_alone(node, now, bound));
+        let has_response = node.answered(now).is_some();
+        let rejections = rejections(node, now);
+        let mut warnings = Vec::new();
+        if is_alone && timed_out && (has_response || !self.seeds.is_empty()) {
+            warnings.push(explain_isolation(node, now, bound));
         }
         if !bound.ip().is_loopback() && multicast.is_some_and(MulticastPort::is_local) {
-            found.push(
+            warnings.push(
                 "multicast reaches no other host: the group is joined only on loopback; it will be \
                  joined on another interface as soon as a multicast-capable one is up"
                     .to_owned(),
@@ -75,24 +75,24 @@ impl Diagnostics {
         // seed's packets are rejected, this peer is not the first member.
         self.shut_out = if !is_alone {
             None
-        } else if answered {
-            Some(why_alone(node, now, bound))
+        } else if has_response {
+            Some(explain_isolation(node, now, bound))
         } else {
-            let by_seed = refused.iter().find(|(from, _)| self.seeds.contains(from));
-            by_seed.map(|(_, why)| why.clone())
+            let by_seed = rejections.iter().find(|(from, _)| self.seeds.contains(from));
+            by_seed.map(|(_, reason)| reason.clone())
         };
-        self.is_first = is_alone && waited && self.shut_out.is_none();
-        found.extend(node.unreached(now).map(|Unreached { who, from, .. }| {
+        self.is_first = is_alone && timed_out && self.shut_out.is_none();
+        warnings.extend(node.unreached(now).map(|Unreached { who, from, .. }| {
             format!(
                 "{} sends requests from {from} but does not respond at its advertised address {}; \
                  correct its `advertise` setting",
                 who.name, who.addr
             )
         }));
-        found.extend(refused.into_iter().map(|(_, why)| why));
-        let is_news = found.iter().any(|warning| !self.warnings.contains(warning));
-        self.warnings = found;
-        if is_news && self.logged_at.is_none_or(|at| now.at >= at + LOG_EVERY) {
+        warnings.extend(rejections.into_iter().map(|(_, reason)| reason));
+        let has_new = warnings.iter().any(|warning| !self.warnings.contains(warning));
+        self.warnings = warnings;
+        if has_new && self.logged_at.is_none_or(|at| now.at >= at + LOG_INTERVAL) {
             self.logged_at = Some(now.at);
             self.warnings().for_each(|warning| log::warn!("{warning}"));
         }
@@ -115,16 +115,16 @@ impl Diagnostics {
 }
 
 /// Explains why this peer has no live members.
-fn why_alone(node: &Node, now: Now, bound: SocketAddr) -> String {
+fn explain_isolation(node: &Node, now: Now, bound: SocketAddr) -> String {
     let own = node.config().addr;
-    if !bound.ip().is_unspecified() && !net::is_here(bound.ip()) {
+    if !bound.ip().is_unspecified() && !net::is_local_ip(bound.ip()) {
         return format!(
             "this peer is bound to {bound}, which no local interface has any more; restart it, and \
              set `bind` to 0.0.0.0 or [::] if the host's addresses can change"
         );
     }
     let Some(Answered { by, from, to, .. }) = node.answered(now) else {
-        let itself = node.echoed(now).map_or_else(String::new, |from| {
+        let loop_hint = node.echoed(now).map_or_else(String::new, |from| {
             format!(
                 "; packets sent to {from} come back to this peer, as from a load balancer: use \
                  peer addresses as seeds, or a DNS name that lists them all"
@@ -132,7 +132,7 @@ fn why_alone(node: &Node, now: Now, bound: SocketAddr) -> String {
         });
         return format!(
             "no seed answers: check that the seeds are running, their addresses are correct and no \
-             firewall blocks UDP; a different key or cluster name shows in their warnings{itself}"
+             firewall blocks UDP; a different key or cluster name shows in their warnings{loop_hint}"
         );
     };
     if *to != own {
@@ -154,23 +154,23 @@ fn why_alone(node: &Node, now: Now, bound: SocketAddr) -> String {
 
 /// Returns the source of recent packets that were rejected before parsing, with a warning for each
 /// cause.
-fn refused(node: &Node, now: Now) -> Vec<(SocketAddr, String)> {
+fn rejections(node: &Node, now: Now) -> Vec<(SocketAddr, String)> {
     let has_keys = node.keys().is_some();
-    let key = node.refused_key(now).map(|(from, key)| (from, other_key(key, has_keys)));
+    let key = node.refused_key(now).map(|(from, key)| (from, describe_key_mismatch(key, has_keys)));
     let cluster = node.foreign_cluster(now).map(|from| {
         let own = &node.config().cluster;
         (from, format!("they belong to another cluster; this peer's cluster is \"{own}\""))
     });
     let version = node.other_version(now).map(|from| {
-        let why = "they use a protocol version that this peer does not support; all peers must run \
+        let reason = "they use a protocol version that this peer does not support; all peers must run \
                    the same or adjacent versions of Weft";
-        (from, why.to_owned())
+        (from, reason.to_owned())
     });
-    let told = |(from, why)| (from, format!("refused packets from {from}: {why}"));
-    key.into_iter().chain(cluster).chain(version).map(told).collect()
+    let to_warning = |(from, reason)| (from, format!("refused packets from {from}: {reason}"));
+    key.into_iter().chain(cluster).chain(version).map(to_warning).collect()
 }
 
-fn other_key(key: Option<KeyId>, has_keys: bool) -> String {
+fn describe_key_mismatch(key: Option<KeyId>, has_keys: bool) -> String {
     match (key, has_keys) {
         (None, _) => "they are unencrypted but this peer has a key; give the sender the key".into(),
         (Some(key), true) => {
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_that_leads_back_to_this_peer_is_named() {
+    fn seed_that_loops_back_to_this_peer_is_reported() {
         let [own, balancer] = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
         let at = |seconds: u64| Now {
             at: Instant::from_nanos(seconds * 1_000_000_000),
@@ -201,9 +201,9 @@ mod tests {
         let mut node = Node::new(NodeConfig::new(cluster, name, own, Boot(1)), at(1));
         node.set_seeds(at(1), vec![balancer]);
         let mut diagnostics = Diagnostics::default();
-        diagnostics.seeds(&[balancer], own);
+        diagnostics.set_seeds(&[balancer], own);
         let mut warnings = |node: &Node| {
-            diagnostics.look(node, at(20), at(1).at, own, None);
+            diagnostics.update(node, at(20), at(1).at, own, None);
             diagnostics.warnings().collect::<Vec<_>>().join("\n")
         };
         let text = "packets sent to 127.0.0.1:2 come back to this peer";

@@ -19,7 +19,7 @@ use super::keys::KeyChanges;
 use super::seeds::{Resolver, Seeds};
 use super::sockets::Sockets;
 use super::watchers::Watchers;
-use super::{COMMANDS_MAX, Command, End, Settings, Shared, now};
+use super::{COMMANDS_MAX, Command, Settings, Shared, ShutdownGuard, now};
 use crate::directory::Directory;
 use crate::log;
 use crate::net;
@@ -27,27 +27,27 @@ use crate::peer::Peer;
 use crate::view::Metrics;
 
 /// Interval between views while the state is changing and the view is being read.
-const VIEW_EVERY: Duration = Duration::from_millis(50);
+const VIEW_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between views that are not being read. Membership changes are published immediately.
-const VIEW_UNREAD_EVERY: Duration = Duration::from_secs(1);
+const UNREAD_VIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between checks that the cache housekeeping threads are running. The loop does
 /// not wake up just for this check.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const THREAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the loop keeps running after it announces its departure. The membership protocol
 /// repeats the announcement twice, the last time after 300 ms.
-const GOODBYE: Duration = Duration::from_millis(350);
+const LEAVE_LINGER: Duration = Duration::from_millis(350);
 
 /// Time limit for leaving: the node's two seconds, plus time to drain the publish queue and
 /// announce the departure. Anything unsent by then is lost.
-const LEAVE_WITHIN: Duration = Duration::from_secs(3);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of members and seeds whose route is looked up when the host's addresses change.
-const DIRECTIONS_MAX: usize = 16;
+const ROUTE_LOOKUPS_MAX: usize = 16;
 
 /// The state owned by the event loop thread.
 pub(crate) struct EventLoop {
     /// Declared first, so that a panic is reported before any other field is dropped.
-    _end: End,
+    _shutdown: ShutdownGuard,
     pub(super) settings: Settings,
     pub(super) peer: Peer,
     pub(super) io: Io,
@@ -58,7 +58,7 @@ pub(crate) struct EventLoop {
     interfaces: Interfaces,
     pub(super) warnings: Vec<String>,
     /// The warning about another peer with this peer's name, and when it was last raised.
-    pub(super) namesake: Option<(String, Instant)>,
+    pub(super) name_conflict: Option<(String, Instant)>,
     pub(super) seed_warnings: Vec<String>,
     pub(super) diagnostics: Diagnostics,
     pub(super) started_at: Instant,
@@ -66,11 +66,11 @@ pub(crate) struct EventLoop {
     /// The deadline for stopping. Set once the peer starts to leave.
     stop_at: Option<Instant>,
     key_changes: KeyChanges,
-    refreshes: Vec<oneshot::Sender<()>>,
-    view_at: Instant,
+    refresh_waiters: Vec<oneshot::Sender<()>>,
+    view_published_at: Instant,
     view_stale: bool,
     /// When to next check the cache housekeeping threads.
-    look_at: Instant,
+    next_thread_check: Instant,
 }
 
 impl EventLoop {
@@ -88,9 +88,9 @@ impl EventLoop {
     ) -> Self {
         let watchers = Watchers::new(Arc::clone(&shared.watchers), &node);
         let mut event_loop = Self {
-            _end: End(Arc::clone(&shared)),
+            _shutdown: ShutdownGuard(Arc::clone(&shared)),
             settings,
-            peer: Peer::new(node, &shared.spaces, Arc::clone(&shared.queue)),
+            peer: Peer::new(node, &shared.replicas, Arc::clone(&shared.queue)),
             io: Io::new(sockets, directory, watchers),
             shared,
             commands,
@@ -98,20 +98,20 @@ impl EventLoop {
             resolver,
             interfaces,
             warnings,
-            namesake: None,
+            name_conflict: None,
             seed_warnings: Vec::new(),
             diagnostics: Diagnostics::default(),
             started_at: now().at,
             confirmed: false,
             stop_at: None,
             key_changes: KeyChanges::default(),
-            refreshes: Vec::new(),
-            view_at: Instant::ZERO,
+            refresh_waiters: Vec::new(),
+            view_published_at: Instant::ZERO,
             view_stale: true,
-            look_at: Instant::ZERO,
+            next_thread_check: Instant::ZERO,
         };
-        event_loop.take_interfaces(now());
-        event_loop.use_seeds(now());
+        event_loop.poll_interfaces(now());
+        event_loop.update_seeds(now());
         event_loop.publish_view(now());
         event_loop
     }
@@ -122,36 +122,37 @@ impl EventLoop {
 
     /// Runs until the peer has left the mesh. Returns the background tasks for the caller to stop.
     pub(super) fn run(mut self) -> (Directory, Resolver) {
-        let is_over = || self.shared.leave.load(Ordering::Acquire) || self.commands.is_closed();
-        self.shared.registry.resumption().wait_for_caches(is_over);
+        let should_stop =
+            || self.shared.leave_requested.load(Ordering::Acquire) || self.commands.is_closed();
+        self.shared.registry.resumption().wait_for_caches(should_stop);
         loop {
-            let moment = now();
-            self.take_commands(moment);
-            self.take_interfaces(moment);
-            self.take_seeds(moment);
-            self.take_directory();
-            self.peer.turn(&mut self.io);
+            let time = now();
+            self.poll_commands(time);
+            self.poll_interfaces(time);
+            self.poll_seeds(time);
+            self.poll_directory();
+            self.peer.step(&mut self.io);
             for (to, bytes) in self.io.sockets.take_too_large() {
                 self.peer.node.handle_refused(now(), to, bytes);
             }
-            if self.io.watchers.answer(&self.peer.node, moment) {
-                self.shared.wake.wake();
+            if self.io.watchers.serve_requests(&self.peer.node, time) {
+                self.shared.waker.wake();
             }
-            self.take_news(moment);
+            self.handle_events(time);
             if self.stop_at.is_some_and(|at| at <= now().at) {
                 break;
             }
-            self.refresh_view(moment);
-            if self.look_at <= moment.at {
-                self.look_at = moment.at + LOOK_EVERY;
-                self.shared.registry.look_after_threads();
+            self.refresh_view(time);
+            if self.next_thread_check <= time.at {
+                self.next_thread_check = time.at + THREAD_CHECK_INTERVAL;
+                self.shared.registry.restart_threads();
             }
             self.sleep();
         }
         self.view_stale = true;
         self.publish_view(now());
         self.shared.confirmed.store(self.confirmed, Ordering::Release);
-        self.shared.end();
+        self.shared.shutdown();
         // Closing the command channel releases callers that wait for the loop to stop. They may
         // rebind the port or exit at once, so close the sockets first.
         drop(self.io.sockets);
@@ -159,9 +160,9 @@ impl EventLoop {
         (self.io.directory, self.resolver)
     }
 
-    fn take_commands(&mut self, moment: Now) {
-        if self.shared.leave.load(Ordering::Acquire) {
-            self.begin_leaving(moment);
+    fn poll_commands(&mut self, time: Now) {
+        if self.shared.leave_requested.load(Ordering::Acquire) {
+            self.begin_leaving(time);
         }
         // A caller that queues a command after this point also wakes the loop.
         let mut taken = 0;
@@ -169,12 +170,12 @@ impl EventLoop {
             match self.commands.try_recv() {
                 Ok(command) => {
                     taken += 1;
-                    self.handle_command(moment, command);
+                    self.handle_command(time, command);
                 }
                 Err(TryRecvError::Empty) => break,
                 Err(TryRecvError::Disconnected) => {
                     // The last handle was dropped.
-                    self.begin_leaving(moment);
+                    self.begin_leaving(time);
                     break;
                 }
             }
@@ -184,43 +185,43 @@ impl EventLoop {
         }
         if taken == COMMANDS_MAX {
             // The channel may have more commands, or may have been closed.
-            self.shared.wake.wake();
+            self.shared.waker.wake();
         }
-        if self.key_changes.look(&mut self.peer.node, moment.at) {
+        if self.key_changes.poll(&mut self.peer.node, time.at) {
             self.view_stale = true;
         }
     }
 
-    fn begin_leaving(&mut self, moment: Now) {
+    fn begin_leaving(&mut self, time: Now) {
         if self.stop_at.is_none() {
-            self.peer.leave(moment);
-            self.stop_at = Some(moment.at + LEAVE_WITHIN);
+            self.peer.leave(time);
+            self.stop_at = Some(time.at + LEAVE_TIMEOUT);
             let peer = self.peer.node.config().name.clone();
             log::info!(%peer, "leaving");
         }
     }
 
-    fn handle_command(&mut self, moment: Now, command: Command) {
+    fn handle_command(&mut self, time: Now, command: Command) {
         match command {
-            Command::Keys(command, answer) => {
-                self.key_changes.begin(&mut self.peer.node, moment.at, command, answer);
+            Command::Keys(command, reply) => {
+                self.key_changes.submit(&mut self.peer.node, time.at, command, reply);
             }
-            Command::Refresh(answer) => self.refreshes.push(answer),
+            Command::Refresh(reply) => self.refresh_waiters.push(reply),
             #[cfg(feature = "sim")]
             Command::Panic => panic!("panic injected by a test"),
-            Command::Forget(peer, answer) => {
-                let forgotten = self.peer.node.forget_peer(moment, &peer);
+            Command::Forget(peer, reply) => {
+                let forgotten = self.peer.node.forget_peer(time, &peer);
                 if forgotten > 0 {
                     log::warn!(%peer, forgotten, "peer forgotten by an operator");
                     self.view_stale = true;
                 }
                 // The caller may have stopped waiting.
-                let _ = answer.send(forgotten);
+                let _ = reply.send(forgotten);
             }
         }
     }
 
-    fn take_directory(&mut self) {
+    fn poll_directory(&mut self) {
         while let Some((to, bytes)) = self.io.directory.poll_transmit() {
             if !self.peer.node.send_directory(to, &bytes) {
                 break;
@@ -229,24 +230,24 @@ impl EventLoop {
     }
 
     /// Handles the events of the last iteration, other than their effects on the caches.
-    fn take_news(&mut self, moment: Now) {
-        self.view_stale |= std::mem::take(&mut self.io.is_news);
-        for event in std::mem::take(&mut self.io.members) {
-            self.note_member(moment, event);
+    fn handle_events(&mut self, time: Now) {
+        self.view_stale |= std::mem::take(&mut self.io.had_activity);
+        for event in std::mem::take(&mut self.io.member_events) {
+            self.handle_member_event(time, event);
         }
         if let Some(confirmed) = self.io.left.take() {
             // Other peers stop sending records to this one as soon as they see that it has left.
             self.shared.registry.stop();
             self.confirmed = confirmed;
             let alone = self.peer.node.live_members() == 0;
-            let last = moment.at + if alone { Duration::ZERO } else { GOODBYE };
-            self.stop_at = Some(self.stop_at.map_or(last, |at| at.min(last)));
+            let linger_until = time.at + if alone { Duration::ZERO } else { LEAVE_LINGER };
+            self.stop_at = Some(self.stop_at.map_or(linger_until, |at| at.min(linger_until)));
         }
     }
 
-    fn note_member(&mut self, moment: Now, event: MemberEvent) {
+    fn handle_member_event(&mut self, time: Now, event: MemberEvent) {
         self.view_stale = true;
-        self.view_at = Instant::ZERO;
+        self.view_published_at = Instant::ZERO;
         match event {
             MemberEvent::Up(identity) => {
                 self.io.directory.contact(identity.addr);
@@ -257,9 +258,10 @@ impl EventLoop {
             }
             MemberEvent::Left(identity) => log::info!(peer = %identity.name, "member left"),
             MemberEvent::Renamed { old, new } => {
-                let what = if old.boot == new.boot { "member moved" } else { "member restarted" };
+                let message =
+                    if old.boot == new.boot { "member moved" } else { "member restarted" };
                 self.io.directory.contact(new.addr);
-                log::info!(peer = %new.name, addr = %new.addr, "{what}");
+                log::info!(peer = %new.name, addr = %new.addr, "{message}");
             }
             MemberEvent::Moved { addr } => {
                 log::warn!(%addr, "this peer's advertised address changed");
@@ -268,14 +270,14 @@ impl EventLoop {
                 log::warn!(bump, "this peer had been declared down and has rejoined");
             }
             MemberEvent::NameConflict { other } => {
-                let (own, theirs) = (&self.peer.node.config().name, &other.name);
+                let (own, other_name) = (&self.peer.node.config().name, &other.name);
                 let warning = format!(
-                    "another live peer at {} has this peer's name {theirs}; give each peer a \
+                    "another live peer at {} has this peer's name {other_name}; give each peer a \
                      unique name",
                     other.addr
                 );
-                if own == theirs {
-                    self.namesake = Some((warning.clone(), moment.at));
+                if own == other_name {
+                    self.name_conflict = Some((warning.clone(), time.at));
                     log::error!("{warning}");
                 } else {
                     // The status shows this warning for as long as the other peer is live.
@@ -293,16 +295,17 @@ impl EventLoop {
         }
     }
 
-    fn take_interfaces(&mut self, moment: Now) {
+    fn poll_interfaces(&mut self, time: Now) {
         if let Some(addresses) = self.interfaces.changed_addresses() {
-            self.use_addresses(moment, addresses);
+            self.update_addresses(time, addresses);
         }
         if let Some(chosen) = self.interfaces.changed_multicast()
             && let Some(port) = &mut self.io.sockets.multicast
         {
             // Failures are already logged, and the status warns if multicast reaches no other host.
             let _ = port.rejoin(chosen);
-            let on: Vec<_> = port.group().interfaces().iter().map(|one| &*one.name).collect();
+            let on: Vec<_> =
+                port.group().interfaces().iter().map(|interface| &*interface.name).collect();
             let on = on.join(" ");
             log::info!(%on, "network interfaces changed; rejoined the multicast group");
             self.view_stale = true;
@@ -311,78 +314,78 @@ impl EventLoop {
 
     /// Passes the host's addresses to the node, ordered by how many members and seeds are routed
     /// from each.
-    fn use_addresses(&mut self, moment: Now, mut addresses: Vec<SocketAddr>) {
+    fn update_addresses(&mut self, time: Now, mut addresses: Vec<SocketAddr>) {
         let own = &self.peer.node.config().name;
         let others = self.peer.node.members().filter(|(identity, _)| identity.name != *own);
         let others = others.map(|(identity, _)| identity.addr.ip());
         let seeds = self.seeds.borrow().addrs.clone().into_iter().map(|seed| seed.ip());
-        let facing: Vec<IpAddr> =
-            others.chain(seeds).take(DIRECTIONS_MAX).filter_map(net::facing).collect();
+        let sources: Vec<IpAddr> =
+            others.chain(seeds).take(ROUTE_LOOKUPS_MAX).filter_map(net::source_ip_for).collect();
         let has_others =
             self.peer.node.members().count() > 1 || !self.seeds.borrow().addrs.is_empty();
-        if has_others && facing.is_empty() {
+        if has_others && sources.is_empty() {
             // The network is temporarily down: no remaining address has a route to any peer.
             return;
         }
-        let leading = |addr: &SocketAddr| facing.iter().filter(|ip| **ip == addr.ip()).count();
-        addresses.sort_by_key(|addr| Reverse(leading(addr)));
-        self.peer.node.set_addresses(moment, addresses);
+        let route_count = |addr: &SocketAddr| sources.iter().filter(|ip| **ip == addr.ip()).count();
+        addresses.sort_by_key(|addr| Reverse(route_count(addr)));
+        self.peer.node.set_addresses(time, addresses);
         self.view_stale = true;
     }
 
-    fn take_seeds(&mut self, moment: Now) {
+    fn poll_seeds(&mut self, time: Now) {
         // This cannot fail, because the resolver lives as long as the loop.
         if self.seeds.has_changed().unwrap_or(false) {
-            self.use_seeds(moment);
+            self.update_seeds(time);
         }
     }
 
-    fn use_seeds(&mut self, moment: Now) {
+    fn update_seeds(&mut self, time: Now) {
         let seeds = self.seeds.borrow_and_update().clone();
-        self.diagnostics.seeds(&seeds.addrs, self.peer.node.config().addr);
+        self.diagnostics.set_seeds(&seeds.addrs, self.peer.node.config().addr);
         let bound = self.io.sockets.port.local_addr();
         let is_own = |seed: &SocketAddr| {
-            let is_local = || bound.ip().is_unspecified() && net::is_here(seed.ip());
+            let is_local = || bound.ip().is_unspecified() && net::is_local_ip(seed.ip());
             *seed == bound || seed.port() == bound.port() && is_local()
         };
         let others = seeds.addrs.iter().copied().filter(|seed| !is_own(seed));
         self.peer.discovery.set_seeds(others.collect(), seeds.unresolved);
-        self.peer.node.set_seeds(moment, seeds.addrs);
+        self.peer.node.set_seeds(time, seeds.addrs);
         self.seed_warnings = seeds.warnings;
         self.view_stale = true;
     }
 
     /// Returns when to publish the next view, either because the current one is stale or because
     /// the diagnostics are due.
-    fn view_due(&self) -> Option<Instant> {
+    fn view_deadline(&self) -> Option<Instant> {
         // Relaxed: an outdated value only delays the next view.
         let read = self.shared.view_read.load(Ordering::Relaxed);
-        let every = if read { VIEW_EVERY } else { VIEW_UNREAD_EVERY };
-        let stale = self.view_stale.then(|| self.view_at + every);
-        stale.into_iter().chain(self.diagnostics.due(self.started_at)).min()
+        let interval = if read { VIEW_INTERVAL } else { UNREAD_VIEW_INTERVAL };
+        let stale = self.view_stale.then(|| self.view_published_at + interval);
+        stale.into_iter().chain(self.diagnostics.deadline(self.started_at)).min()
     }
 
-    fn refresh_view(&mut self, moment: Now) {
-        let due = self.view_due().is_some_and(|at| at <= moment.at);
-        if due || !self.refreshes.is_empty() {
-            self.publish_view(moment);
-            for answer in self.refreshes.drain(..) {
+    fn refresh_view(&mut self, time: Now) {
+        let due = self.view_deadline().is_some_and(|at| at <= time.at);
+        if due || !self.refresh_waiters.is_empty() {
+            self.publish_view(time);
+            for reply in self.refresh_waiters.drain(..) {
                 // The caller may have stopped waiting.
-                let _ = answer.send(());
+                let _ = reply.send(());
             }
         }
     }
 
-    fn publish_view(&mut self, moment: Now) {
+    fn publish_view(&mut self, time: Now) {
         let bound = self.io.sockets.port.local_addr();
         let multicast = self.io.sockets.multicast.as_ref();
-        self.diagnostics.look(&self.peer.node, moment, self.started_at, bound, multicast);
+        self.diagnostics.update(&self.peer.node, time, self.started_at, bound, multicast);
         self.announce_replicated();
-        let view = self.build_view(moment);
+        let view = self.build_view(time);
         self.shared.view_read.store(false, Ordering::Relaxed);
         self.shared.view.store(Arc::new(view));
         self.shared.view_changed.notify_waiters();
-        self.view_at = moment.at;
+        self.view_published_at = time.at;
         self.view_stale = false;
     }
 
@@ -415,7 +418,7 @@ impl EventLoop {
 
     /// Returns the earliest timer deadline.
     fn deadline(&self) -> Option<Instant> {
-        [self.peer.deadline(), self.view_due(), self.stop_at, self.key_changes.due()]
+        [self.peer.deadline(), self.view_deadline(), self.stop_at, self.key_changes.deadline()]
             .into_iter()
             .flatten()
             .min()
@@ -424,14 +427,14 @@ impl EventLoop {
     /// Sleeps until a datagram arrives, another thread wakes the loop or a timer expires.
     fn sleep(&mut self) {
         // Records that do not fit in the send window must not keep the loop awake.
-        let takes = |priority| self.peer.node.has_room_for(priority);
-        let timeout = if !self.shared.queue.prepare_sleep(takes) {
+        let can_send = |priority| self.peer.node.has_room_for(priority);
+        let timeout = if !self.shared.queue.prepare_sleep(can_send) {
             // More records are ready to publish, so poll the sockets without blocking.
             Some(Duration::ZERO)
         } else {
             self.deadline().map(|deadline| deadline.saturating_since(now().at))
         };
-        self.io.sockets.sleep(&self.shared.wake, timeout);
-        self.shared.queue.awake();
+        self.io.sockets.sleep(&self.shared.waker, timeout);
+        self.shared.queue.cancel_sleep();
     }
 }

@@ -14,7 +14,7 @@ use crate::net::{self, Interface, MulticastPort};
 
 /// Polling interval. A poll takes about 0.1 ms, and a new address is found before the other peers
 /// declare this one down.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The latest results of polling the network interfaces.
 pub(super) struct Interfaces {
@@ -30,7 +30,7 @@ impl Interfaces {
     ///
     /// `bind` is the bound address, if the peer may advertise any address of the host. `names`
     /// lists the interfaces for multicast, and is empty to use all of them.
-    pub(super) fn follow(
+    pub(super) fn start(
         bind: Option<SocketAddr>,
         multicast: Option<&MulticastPort>,
         names: Vec<String>,
@@ -38,58 +38,59 @@ impl Interfaces {
     ) -> Self {
         let addresses = bind.map(|bind| {
             // If the host has no address at all, keep the previous ones.
-            let look = move || Some(net::reachable_at(bind)).filter(|found| !found.is_empty());
-            let mut addresses = follow(net::reachable_at(bind), look, wake.clone());
+            let poll =
+                move || Some(net::reachable_addresses(bind)).filter(|addrs| !addrs.is_empty());
+            let mut addresses = spawn_poller(net::reachable_addresses(bind), poll, wake.clone());
             addresses.mark_changed(); // The node has not received the initial list yet.
             addresses
         });
         let multicast = multicast.map(|port| {
             let group = port.group().addr();
             // Ignore errors: a named interface that has disappeared may come back.
-            let look = move || MulticastPort::choose(group, &names).ok();
-            follow(port.group().interfaces().to_vec(), look, wake)
+            let poll = move || MulticastPort::select_interfaces(group, &names).ok();
+            spawn_poller(port.group().interfaces().to_vec(), poll, wake)
         });
         Self { addresses, multicast }
     }
 
     /// Returns the host's addresses if they have changed since the last call.
     pub(super) fn changed_addresses(&mut self) -> Option<Vec<SocketAddr>> {
-        news(&mut self.addresses)
+        take_changed(&mut self.addresses)
     }
 
     /// Returns the interfaces to join the group on if they have changed since the last call.
     pub(super) fn changed_multicast(&mut self) -> Option<Vec<Interface>> {
-        news(&mut self.multicast)
+        take_changed(&mut self.multicast)
     }
 }
 
 /// Spawns a task that calls `poll` periodically and publishes changes until the receiver is
 /// dropped.
-fn follow<T: PartialEq + Send + Sync + 'static>(
-    known: T,
-    look: impl Fn() -> Option<T> + Send + 'static,
+fn spawn_poller<T: PartialEq + Send + Sync + 'static>(
+    initial: T,
+    poll: impl Fn() -> Option<T> + Send + 'static,
     wake: impl Fn() + Send + 'static,
 ) -> watch::Receiver<T> {
-    let (publish, found) = watch::channel(known);
+    let (sender, receiver) = watch::channel(initial);
     tokio::spawn(async move {
-        while !publish.is_closed() {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let Some(found) = look() else { continue };
-            let replace = |known: &mut T| {
-                let is_news = *known != found;
-                *known = found;
-                is_news
+        while !sender.is_closed() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Some(latest) = poll() else { continue };
+            let replace = |current: &mut T| {
+                let changed = *current != latest;
+                *current = latest;
+                changed
             };
-            if publish.send_if_modified(replace) {
+            if sender.send_if_modified(replace) {
                 wake();
             }
         }
     });
-    found
+    receiver
 }
 
 /// Returns the current value if it has changed since the last call.
-fn news<T: Clone>(found: &mut Option<watch::Receiver<T>>) -> Option<T> {
-    let found = found.as_mut()?;
-    found.has_changed().unwrap_or(false).then(|| found.borrow_and_update().clone())
+fn take_changed<T: Clone>(receiver: &mut Option<watch::Receiver<T>>) -> Option<T> {
+    let receiver = receiver.as_mut()?;
+    receiver.has_changed().unwrap_or(false).then(|| receiver.borrow_and_update().clone())
 }

@@ -19,16 +19,23 @@ pub(super) struct Io {
     pub(super) directory: Directory,
     pub(super) watchers: Watchers,
     /// Whether a packet was received or a record was published in this iteration.
-    pub(super) is_news: bool,
+    pub(super) had_activity: bool,
     /// The membership events of this iteration.
-    pub(super) members: Vec<MemberEvent>,
+    pub(super) member_events: Vec<MemberEvent>,
     /// Set when the node has left the mesh, to whether a peer confirmed its head.
     pub(super) left: Option<bool>,
 }
 
 impl Io {
     pub(super) const fn new(sockets: Sockets, directory: Directory, watchers: Watchers) -> Self {
-        Self { sockets, directory, watchers, is_news: false, members: Vec::new(), left: None }
+        Self {
+            sockets,
+            directory,
+            watchers,
+            had_activity: false,
+            member_events: Vec::new(),
+            left: None,
+        }
     }
 }
 
@@ -37,12 +44,12 @@ impl Driver for Io {
         now()
     }
 
-    fn receive(&mut self, via: Via, take: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool {
+    fn receive(&mut self, via: Via, on_datagram: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool {
         if self.sockets.receive(via) == 0 {
             return false;
         }
-        self.sockets.received(via).for_each(|(from, bytes)| take(from, via, bytes));
-        self.is_news = true;
+        self.sockets.received(via).for_each(|(from, bytes)| on_datagram(from, via, bytes));
+        self.had_activity = true;
         true
     }
 
@@ -54,16 +61,16 @@ impl Driver for Io {
         self.sockets.flush();
     }
 
-    fn note(&mut self, node: &Node, event: Event<'_>) {
+    fn on_event(&mut self, node: &Node, event: Event<'_>) {
         match event {
             Event::Applied(arrivals) => self.watchers.applied(node, arrivals),
             Event::Issued(arrival) => {
-                self.is_news = true;
+                self.had_activity = true;
                 self.watchers.issued(node, &arrival);
             }
             Event::Flushed(flush) => self.watchers.flushed(node, &flush),
             Event::Repaired(namespace) => self.watchers.repaired(&namespace),
-            Event::Member(event) => self.members.push(event),
+            Event::Member(event) => self.member_events.push(event),
             Event::Directory(from, bytes) => self.directory.handle(from, &bytes),
             Event::Left(confirmed) => self.left = Some(confirmed),
         }

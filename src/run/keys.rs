@@ -12,62 +12,62 @@ use super::KeyCommand;
 
 /// How long to wait for peers to report their keys. A peer that has not responded by then is down
 /// or lacks the key.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between attempts. Each attempt repeats the request to peers that have not responded.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum number of pending changes. Operators make changes one at a time, so this is ample. An
 /// excess change is decided at once from the reports already received.
 const CHANGES_MAX: usize = 16;
 
-type Answer = oneshot::Sender<Result<(), KeyRefusal>>;
+type Reply = oneshot::Sender<Result<(), KeyRefusal>>;
 
 struct Change {
     command: KeyCommand,
-    until: Instant,
-    answer: Answer,
+    deadline: Instant,
+    reply: Reply,
 }
 
 /// Keyring changes that are waiting for responses from other peers.
 #[derive(Default)]
 pub(super) struct KeyChanges {
-    waiting: Vec<Change>,
-    look_at: Instant,
+    pending: Vec<Change>,
+    next_attempt: Instant,
 }
 
 impl KeyChanges {
     /// Queues a command, and requests the peers' keys if the command depends on them.
-    pub(super) fn begin(
+    pub(super) fn submit(
         &mut self,
         node: &mut Node,
         now: Instant,
         command: KeyCommand,
-        answer: Answer,
+        reply: Reply,
     ) {
-        let mut until = now;
-        if !matches!(command, KeyCommand::Add(_)) && self.waiting.len() < CHANGES_MAX {
+        let mut deadline = now;
+        if !matches!(command, KeyCommand::Add(_)) && self.pending.len() < CHANGES_MAX {
             node.ask_keys();
-            until = now + ANSWERS_WITHIN;
+            deadline = now + RESPONSE_TIMEOUT;
         }
-        self.waiting.push(Change { command, until, answer });
-        self.look_at = now;
+        self.pending.push(Change { command, deadline, reply });
+        self.next_attempt = now;
     }
 
     /// Returns the time of the next attempt, if any change is pending.
-    pub(super) fn due(&self) -> Option<Instant> {
-        (!self.waiting.is_empty()).then_some(self.look_at)
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        (!self.pending.is_empty()).then_some(self.next_attempt)
     }
 
     /// Attempts the pending changes if they are due. Returns `true` if any was completed or
     /// cancelled.
-    pub(super) fn look(&mut self, node: &mut Node, now: Instant) -> bool {
-        if self.due().is_none_or(|at| at > now) {
+    pub(super) fn poll(&mut self, node: &mut Node, now: Instant) -> bool {
+        if self.deadline().is_none_or(|at| at > now) {
             return false;
         }
-        self.look_at = now + LOOK_EVERY;
-        let before = self.waiting.len();
-        for change in std::mem::take(&mut self.waiting) {
+        self.next_attempt = now + RETRY_INTERVAL;
+        let before = self.pending.len();
+        for change in std::mem::take(&mut self.pending) {
             // The caller has stopped waiting, which cancels the change.
-            if change.answer.is_closed() {
+            if change.reply.is_closed() {
                 continue;
             }
             let outcome = match &change.command {
@@ -75,15 +75,15 @@ impl KeyChanges {
                 KeyCommand::Use(id) => node.use_key(*id),
                 KeyCommand::Drop(id) => node.drop_key(*id),
             };
-            let is_open =
+            let can_retry =
                 matches!(outcome, Err(KeyRefusal::Lacking { .. } | KeyRefusal::StillUsed { .. }));
-            if is_open && now < change.until {
-                self.waiting.push(change);
+            if can_retry && now < change.deadline {
+                self.pending.push(change);
             } else {
                 // The caller may have stopped waiting since the check above.
-                let _ = change.answer.send(outcome);
+                let _ = change.reply.send(outcome);
             }
         }
-        self.waiting.len() < before
+        self.pending.len() < before
     }
 }

@@ -12,17 +12,17 @@ const KEY: &str = "weft.replicated";
 impl EventLoop {
     /// Updates the metadata entry, unless the application has set it.
     pub(super) fn announce_replicated(&self) {
-        if self.settings.facts.iter().any(|(key, _)| key == KEY) {
+        if self.settings.metadata.iter().any(|(key, _)| key == KEY) {
             return;
         }
         let mut names = String::new();
-        for (name, _) in self.shared().spaces.states() {
+        for (name, _) in self.shared().replicas.states() {
             if !name.starts_with("weft.") && names.len() + name.len() <= FACT_VALUE_BYTES_MAX {
                 names.extend([&name, " "]);
             }
         }
         let names = names.trim_end();
-        let own = self.io.directory.facts(self.settings.node.name.as_str());
+        let own = self.io.directory.metadata(self.settings.node.name.as_str());
         if own.get(KEY).map_or("", String::as_str) != names {
             // Fails only if the application uses every entry. The announcement is advisory.
             let _ = self.io.directory.set(KEY, names);

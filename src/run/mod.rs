@@ -44,7 +44,7 @@ use crate::log;
 use crate::net::Waker;
 use crate::publish::PublishQueue;
 use crate::registry::Registry;
-use crate::replicated::Spaces;
+use crate::replicated::ReplicaTable;
 use crate::view::View;
 use crate::watch::Channel;
 
@@ -81,7 +81,7 @@ pub(crate) enum Command {
 pub(crate) struct Shared {
     pub(crate) queue: Arc<PublishQueue>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) spaces: Arc<Spaces>,
+    pub(crate) replicas: Arc<ReplicaTable>,
     pub(crate) view: ArcSwap<View>,
     /// Set when the current view has been read, which shortens the interval until the next one.
     pub(crate) view_read: AtomicBool,
@@ -89,12 +89,12 @@ pub(crate) struct Shared {
     pub(crate) view_changed: Arc<Notify>,
     pub(crate) watchers: Arc<Channel>,
     /// Wakes the event loop. Must be called after queueing work for it.
-    pub(crate) wake: Arc<Waker>,
+    pub(crate) waker: Arc<Waker>,
     /// Notified when the loop has freed slots in the command channel, or has stopped.
     pub(crate) commands_taken: Notify,
     /// Asks the loop to leave the mesh and stop. This is a flag because a command would have to
     /// wait while the channel is full.
-    pub(crate) leave: AtomicBool,
+    pub(crate) leave_requested: AtomicBool,
     /// Whether another peer confirmed this peer's head before the loop stopped.
     pub(crate) confirmed: AtomicBool,
     /// Whether the loop has stopped. The view is then final.
@@ -105,24 +105,24 @@ pub(crate) struct Shared {
 
 impl Shared {
     /// Stops the caches and notifies publishers, mailbox callers and watchers. Idempotent.
-    fn end(&self) {
+    fn shutdown(&self) {
         // Stop the caches first, so that a caller that observes `stopped` finds them empty.
         self.registry.stop();
         if self.stopped.swap(true, Ordering::AcqRel) {
             return;
         }
         self.queue.end();
-        self.registry.token_requests().close();
+        self.registry.mailbox().close();
         self.view_changed.notify_waiters();
         self.commands_taken.notify_waiters();
-        self.watchers.end();
+        self.watchers.close();
     }
 }
 
 /// Shuts down the shared state on drop, so that callers are notified even if the loop panics.
-struct End(Arc<Shared>);
+struct ShutdownGuard(Arc<Shared>);
 
-impl Drop for End {
+impl Drop for ShutdownGuard {
     fn drop(&mut self) {
         if !self.0.stopped.load(Ordering::Acquire) {
             // No more records will be applied, so the horizon cannot prove freshness.
@@ -131,7 +131,7 @@ impl Drop for End {
             self.0.failed.store(true, Ordering::Relaxed);
             log::error!("{LOOP_FAILED}");
         }
-        self.0.end();
+        self.0.shutdown();
     }
 }
 
@@ -156,22 +156,25 @@ impl Drop for Running {
         // The loop leaves the mesh when it finds the command channel closed, so close the channel
         // before waking it.
         self.commands = mpsc::channel(1).0;
-        self.shared.wake.wake();
+        self.shared.waker.wake();
     }
 }
 
 impl Running {
     /// Binds the sockets and starts the event loop on a dedicated thread.
-    pub(crate) async fn start(settings: Settings, spaces: Arc<Spaces>) -> Result<Self, StartError> {
-        let (started, is_started) = oneshot::channel();
-        let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
+    pub(crate) async fn start(
+        settings: Settings,
+        replicas: Arc<ReplicaTable>,
+    ) -> Result<Self, StartError> {
+        let (started_tx, started_rx) = oneshot::channel();
+        let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let thread = std::thread::Builder::new().name(format!("weft-{}", settings.node.name));
         thread
-            .spawn(move || startup::thread_main(settings, spaces, inbox, started))
+            .spawn(move || startup::thread_main(settings, replicas, receiver, started_tx))
             .map_err(StartError::Thread)?;
-        let ended =
+        let exited =
             |_| StartError::Thread(std::io::Error::other("the thread exited during startup"));
-        let shared = woken(is_started).await.map_err(ended)??;
+        let shared = woken(started_rx).await.map_err(exited)??;
         Ok(Self { shared, commands })
     }
 
@@ -180,7 +183,7 @@ impl Running {
     ///
     /// A command occupies a slot only from when it is queued until the loop receives it. Waiting
     /// callers reserve nothing, so a future that is never polled again cannot block other callers.
-    async fn command(&self, mut command: Command) -> bool {
+    async fn send_command(&self, mut command: Command) -> bool {
         while !self.is_stopped() {
             // Register before checking and sending. `shutdown` sets `stopped` before it notifies,
             // so neither a free slot nor a shutdown is missed.
@@ -190,11 +193,11 @@ impl Running {
             }
             match self.commands.try_send(command) {
                 Ok(()) => {
-                    self.shared.wake.wake();
+                    self.shared.waker.wake();
                     return true;
                 }
                 Err(TrySendError::Closed(_)) => break,
-                Err(TrySendError::Full(refused)) => command = refused,
+                Err(TrySendError::Full(unsent)) => command = unsent,
             }
             woken(taken).await;
         }
@@ -207,16 +210,16 @@ impl Running {
         if !self.shared.queue.is_here() {
             return false;
         }
-        self.shared.leave.store(true, Ordering::Release);
-        self.shared.wake.wake();
-        self.ended().await;
+        self.shared.leave_requested.store(true, Ordering::Release);
+        self.shared.waker.wake();
+        self.stopped().await;
         self.shared.confirmed.load(Ordering::Acquire)
     }
 
     /// Changes the keyring. Returns `None` if the loop has stopped.
-    pub(crate) async fn keys(&self, command: KeyCommand) -> Option<Result<(), KeyRefusal>> {
-        let (answer, outcome) = oneshot::channel();
-        if !self.command(Command::Keys(command, answer)).await {
+    pub(crate) async fn change_keys(&self, command: KeyCommand) -> Option<Result<(), KeyRefusal>> {
+        let (reply, outcome) = oneshot::channel();
+        if !self.send_command(Command::Keys(command, reply)).await {
             return None;
         }
         woken(outcome).await.ok()
@@ -225,14 +228,14 @@ impl Running {
     /// Makes the loop panic and waits for it to stop.
     #[cfg(feature = "sim")]
     pub(crate) async fn fail(&self) {
-        self.command(Command::Panic).await;
+        self.send_command(Command::Panic).await;
         self.commands.closed().await;
     }
 
     /// Waits until the view shows everything that happened before this call.
     pub(crate) async fn refresh(&self) {
-        let (answer, done) = oneshot::channel();
-        if self.command(Command::Refresh(answer)).await {
+        let (reply, done) = oneshot::channel();
+        if self.send_command(Command::Refresh(reply)).await {
             // If the loop stops first, its final view is the most recent one possible.
             let _ = woken(done).await;
         }
@@ -252,15 +255,15 @@ impl Running {
     /// Declares `peer` permanently gone. Returns the number of streams that were ended, or zero if
     /// the loop has stopped.
     pub(crate) async fn forget(&self, peer: PeerName) -> usize {
-        let (answer, forgotten) = oneshot::channel();
-        if !self.command(Command::Forget(peer, answer)).await {
+        let (reply, forgotten) = oneshot::channel();
+        if !self.send_command(Command::Forget(peer, reply)).await {
             return 0;
         }
         woken(forgotten).await.unwrap_or(0)
     }
 
     /// Waits until the loop has stopped, for any reason.
-    pub(crate) async fn ended(&self) {
+    pub(crate) async fn stopped(&self) {
         if !self.is_stopped() {
             woken(self.commands.closed()).await;
         }
@@ -307,15 +310,15 @@ mod tests {
         let registry = Arc::new(Registry::new(Horizon::unproven()));
         Arc::new(Shared {
             queue: Arc::new(PublishQueue::new(4, Box::new(|| {}))),
-            spaces: Spaces::new(Arc::clone(&registry)),
+            replicas: ReplicaTable::new(Arc::clone(&registry)),
             registry,
             view: ArcSwap::from_pointee(View::default()),
             view_read: AtomicBool::new(false),
             view_changed: Arc::default(),
             watchers: Arc::new(Channel::new(4, Box::new(|| {}))),
-            wake: Arc::new(Waker::open(false).expect("failed to open the waker")),
+            waker: Arc::new(Waker::open(false).expect("failed to open the waker")),
             commands_taken: Notify::new(),
-            leave: AtomicBool::new(false),
+            leave_requested: AtomicBool::new(false),
             confirmed: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
             failed: AtomicBool::new(false),
@@ -323,31 +326,35 @@ mod tests {
     }
 
     #[test]
-    fn callers_that_are_never_polled_again_hold_up_neither_others_nor_leaving() {
-        let (commands, mut inbox) = mpsc::channel(COMMANDS_MAX);
+    fn unpolled_callers_do_not_block_commands_or_leave() {
+        let (commands, mut receiver) = mpsc::channel(COMMANDS_MAX);
         let running = Running { shared: shared(), commands };
-        let mut held: Vec<_> = (0..2 * COMMANDS_MAX).map(|_| running.refresh().boxed()).collect();
-        assert!(held.iter_mut().all(|each| each.now_or_never().is_none()));
+        let mut pending: Vec<_> =
+            (0..2 * COMMANDS_MAX).map(|_| running.refresh().boxed()).collect();
+        assert!(pending.iter_mut().all(|future| future.now_or_never().is_none()));
         let mut other = running.refresh().boxed();
         assert!((&mut other).now_or_never().is_none());
         // Drain the channel as the event loop does.
-        while inbox.try_recv().is_ok() {}
+        while receiver.try_recv().is_ok() {}
         running.shared.commands_taken.notify_waiters();
         assert!((&mut other).now_or_never().is_none());
-        assert!(inbox.try_recv().is_ok(), "the waiting command should be queued");
+        assert!(receiver.try_recv().is_ok(), "the waiting command should be queued");
         assert!(running.leave().now_or_never().is_none(), "leave should wait for the loop to stop");
-        assert!(running.shared.leave.load(Ordering::Acquire), "the leave flag should be set");
-        drop(inbox);
+        assert!(
+            running.shared.leave_requested.load(Ordering::Acquire),
+            "the leave flag should be set"
+        );
+        drop(receiver);
         assert_eq!(running.leave().now_or_never(), Some(false), "no peer confirmed the head");
     }
 
     #[test]
-    fn however_the_loop_ends_publishers_and_watchers_are_told() {
+    fn loop_panic_notifies_publishers_and_watchers() {
         let shared = shared();
         let mut watcher = BatchWatch::new(Some(Arc::clone(&shared.watchers)));
-        let end = End(Arc::clone(&shared));
+        let guard = ShutdownGuard(Arc::clone(&shared));
         let event_loop = std::thread::spawn(move || {
-            let _end = end;
+            let _guard = guard;
             panic!("simulated event loop failure");
         });
         assert!(event_loop.join().is_err());

@@ -33,7 +33,7 @@ const FILE_BYTES_MAX: u64 = 128 * 1024;
 /// Maximum number of concurrent lookups. Each occupies a thread of the runtime's blocking pool.
 const LOOKUPS_MAX: usize = 8;
 /// Timeout of one lookup, longer than a resolver needs for two servers and a retry.
-const LOOKUP_WAIT: Duration = Duration::from_secs(10);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum length of a DNS name.
 const HOST_BYTES_MAX: usize = 253;
 
@@ -75,7 +75,8 @@ impl SeedSpec {
     /// Fails if the file cannot be read or has an invalid seed.
     #[doc(hidden)]
     pub fn check_file(path: &Path) -> Result<Option<String>, String> {
-        let text = read_text(path, FILE_BYTES_MAX).map_err(|error| unreadable(path, &error))?;
+        let text =
+            read_text(path, FILE_BYTES_MAX).map_err(|error| unreadable_warning(path, &error))?;
         let mut warnings = Vec::new();
         parse_lines(path, &text, &mut warnings);
         match warnings.into_iter().next() {
@@ -179,33 +180,33 @@ impl Resolver {
     /// Panics if called outside a tokio runtime.
     #[must_use]
     pub(crate) fn start(specs: Vec<SeedSpec>) -> Self {
-        Self::start_every(specs, RESOLVE_INTERVAL)
+        Self::with_interval(specs, RESOLVE_INTERVAL)
     }
 
-    fn start_every(specs: Vec<SeedSpec>, interval: Duration) -> Self {
-        let mut found = Found::default();
+    fn with_interval(specs: Vec<SeedSpec>, interval: Duration) -> Self {
+        let mut initial = Round::default();
         for spec in &specs {
             if let SeedSpec::Addr(addr) = spec {
-                found.addrs.insert(*addr);
+                initial.addrs.insert(*addr);
             } else {
-                found.unresolved.insert(spec.to_string());
+                initial.unresolved.insert(spec.to_string());
             }
         }
-        let (publish, seeds) = watch::channel(found.bounded());
+        let (sender, seeds) = watch::channel(initial.into_seeds());
         let task = tokio::spawn(async move {
             let mut state = State::default();
-            let changing = specs.iter().any(|spec| !matches!(spec, SeedSpec::Addr(_)));
+            let is_dynamic = specs.iter().any(|spec| !matches!(spec, SeedSpec::Addr(_)));
             loop {
-                let began = Instant::now();
-                let seeds = resolve_all(&mut state.known, &specs).await;
-                state.publish(&publish, seeds);
-                if changing {
+                let start = Instant::now();
+                let seeds = resolve_all(&mut state.last_good, &specs).await;
+                state.publish(&sender, seeds);
+                if is_dynamic {
                     tokio::select! {
-                        () = publish.closed() => return,
-                        () = sleep_until(began + interval) => {}
+                        () = sender.closed() => return,
+                        () = sleep_until(start + interval) => {}
                     }
                 } else {
-                    publish.closed().await;
+                    sender.closed().await;
                     return;
                 }
             }
@@ -237,26 +238,26 @@ impl Drop for Resolver {
 /// The resolver's state between rounds.
 #[derive(Default)]
 struct State {
-    known: Known,
+    last_good: LastGood,
     warned: BTreeSet<String>,
 }
 
 /// The last successful result for each name and file, used while newer attempts fail.
 #[derive(Default)]
-struct Known {
+struct LastGood {
     hosts: BTreeMap<(String, u16), Vec<SocketAddr>>,
     files: BTreeMap<PathBuf, Vec<SeedSpec>>,
 }
 
 impl State {
-    fn publish(&mut self, publish: &watch::Sender<Seeds>, seeds: Seeds) {
+    fn publish(&mut self, sender: &watch::Sender<Seeds>, seeds: Seeds) {
         let warned: BTreeSet<String> = seeds.warnings.iter().cloned().collect();
         for warning in warned.difference(&self.warned) {
             let warning = warning.clone();
             log::warn!("{warning}");
         }
         self.warned = warned;
-        publish.send_if_modified(|last| {
+        sender.send_if_modified(|last| {
             let changed = *last != seeds;
             *last = seeds;
             changed
@@ -266,14 +267,14 @@ impl State {
 
 /// The results accumulated during one round.
 #[derive(Default)]
-struct Found {
+struct Round {
     addrs: BTreeSet<SocketAddr>,
     unresolved: BTreeSet<String>,
     warnings: Vec<String>,
 }
 
-impl Found {
-    fn bounded(mut self) -> Seeds {
+impl Round {
+    fn into_seeds(mut self) -> Seeds {
         if self.addrs.len() > SEED_ADDRS_MAX {
             let count = self.addrs.len();
             self.warnings.push(format!(
@@ -289,30 +290,30 @@ impl Found {
 }
 
 /// Reads all seed files and resolves all names once.
-async fn resolve_all(known: &mut Known, specs: &[SeedSpec]) -> Seeds {
-    let mut found = Found::default();
+async fn resolve_all(last_good: &mut LastGood, specs: &[SeedSpec]) -> Seeds {
+    let mut round = Round::default();
     let mut hosts = BTreeSet::new();
     let mut from_files = Vec::new();
     for path in specs.iter().filter_map(|spec| match spec {
         SeedSpec::File(path) => Some(path),
         _ => None,
     }) {
-        from_files.extend(lines_of(path, known, &mut found.warnings).await);
-        if !known.files.contains_key(path) {
-            found.unresolved.insert(format!("file:{}", path.display()));
+        from_files.extend(read_seed_file(path, last_good, &mut round.warnings).await);
+        if !last_good.files.contains_key(path) {
+            round.unresolved.insert(format!("file:{}", path.display()));
         }
     }
     let all = specs.iter().filter(|spec| !matches!(spec, SeedSpec::File(_))).chain(&from_files);
     let count = all.clone().count();
     if count > SEED_SPECS_MAX {
-        found
+        round
             .warnings
             .push(format!("there are {count} seeds; the first {SEED_SPECS_MAX} are used"));
     }
     for spec in all.take(SEED_SPECS_MAX) {
         match spec {
             SeedSpec::Addr(addr) => {
-                found.addrs.insert(*addr);
+                round.addrs.insert(*addr);
             }
             SeedSpec::Host { host, port } => {
                 hosts.insert((host.clone(), *port));
@@ -320,37 +321,41 @@ async fn resolve_all(known: &mut Known, specs: &[SeedSpec]) -> Seeds {
             SeedSpec::File(_) => {} // Filtered out above, and a seed file cannot name another file.
         }
     }
-    known.hosts.retain(|host, _| hosts.contains(host));
-    look_up(hosts, known, &mut found).await;
-    found.warnings.sort();
-    found.bounded()
+    last_good.hosts.retain(|host, _| hosts.contains(host));
+    resolve_hosts(hosts, last_good, &mut round).await;
+    round.warnings.sort();
+    round.into_seeds()
 }
 
 /// Returns the seeds in a file, or its last known seeds if it cannot be read.
-async fn lines_of(path: &Path, known: &mut Known, warnings: &mut Vec<String>) -> Vec<SeedSpec> {
+async fn read_seed_file(
+    path: &Path,
+    last_good: &mut LastGood,
+    warnings: &mut Vec<String>,
+) -> Vec<SeedSpec> {
     let owned = path.to_owned();
     let read = tokio::task::spawn_blocking(move || read_text(&owned, FILE_BYTES_MAX)).await;
     match read.map_err(std::io::Error::other).and_then(|text| text) {
         Ok(text) => {
             let specs = parse_lines(path, &text, warnings);
-            known.files.insert(path.to_owned(), specs.clone());
+            last_good.files.insert(path.to_owned(), specs.clone());
             specs
         }
         Err(error) => {
-            warnings.push(unreadable(path, &error));
-            known.files.get(path).cloned().unwrap_or_default()
+            warnings.push(unreadable_warning(path, &error));
+            last_good.files.get(path).cloned().unwrap_or_default()
         }
     }
 }
 
-fn unreadable(path: &Path, error: &std::io::Error) -> String {
+fn unreadable_warning(path: &Path, error: &std::io::Error) -> String {
     format!("seed file {} cannot be read: {error}", path.display())
 }
 
 /// Returns the valid seeds in a file. Only the first invalid one gets a warning of its own.
 fn parse_lines(path: &Path, text: &str, warnings: &mut Vec<String>) -> Vec<SeedSpec> {
     let mut specs = Vec::new();
-    let mut bad = 0;
+    let mut invalid = 0;
     let seeds = text::entries(text)
         .flat_map(|(line, entry)| list::split(entry).into_iter().map(move |seed| (line, seed)));
     for (line, seed) in seeds {
@@ -366,56 +371,60 @@ fn parse_lines(path: &Path, text: &str, warnings: &mut Vec<String>) -> Vec<SeedS
             }
             Err(error) => error.to_string(),
         };
-        bad += 1;
-        if bad == 1 {
+        invalid += 1;
+        if invalid == 1 {
             warnings.push(format!("{}:{line}: {problem}", path.display()));
         }
     }
-    if specs.is_empty() && bad == 0 {
+    if specs.is_empty() && invalid == 0 {
         warnings.push(format!("seed file {} contains no seeds", path.display()));
     }
-    if bad > 1 {
-        warnings.push(format!("{}: {bad} entries are not valid seeds", path.display()));
+    if invalid > 1 {
+        warnings.push(format!("{}: {invalid} entries are not valid seeds", path.display()));
     }
     specs
 }
 
-async fn look_up(hosts: BTreeSet<(String, u16)>, known: &mut Known, found: &mut Found) {
+async fn resolve_hosts(
+    hosts: BTreeSet<(String, u16)>,
+    last_good: &mut LastGood,
+    round: &mut Round,
+) {
     let mut waiting = hosts.into_iter();
     let mut running = JoinSet::new();
     loop {
         while running.len() < LOOKUPS_MAX
             && let Some(host) = waiting.next()
         {
-            running.spawn(look_up_one(host));
+            running.spawn(resolve_host(host));
         }
         let Some(done) = running.join_next().await else {
             return;
         };
-        let Ok((host, answer)) = done else {
+        let Ok((host, result)) = done else {
             continue; // The lookup panicked, which the panic hook has already reported.
         };
-        match answer {
+        match result {
             Ok(addrs) => {
-                known.hosts.insert(host.clone(), addrs);
+                last_good.hosts.insert(host.clone(), addrs);
             }
             Err(problem) => {
-                found.warnings.push(format!("seed {}:{} {problem}", host.0, host.1));
+                round.warnings.push(format!("seed {}:{} {problem}", host.0, host.1));
             }
         }
-        if let Some(addrs) = known.hosts.get(&host) {
-            found.addrs.extend(addrs);
+        if let Some(addrs) = last_good.hosts.get(&host) {
+            round.addrs.extend(addrs);
         } else {
-            found.unresolved.insert(format!("{}:{}", host.0, host.1));
+            round.unresolved.insert(format!("{}:{}", host.0, host.1));
         }
     }
 }
 
-type Answer = ((String, u16), Result<Vec<SocketAddr>, String>);
+type LookupResult = ((String, u16), Result<Vec<SocketAddr>, String>);
 
-async fn look_up_one(host: (String, u16)) -> Answer {
-    let lookup = timeout(LOOKUP_WAIT, tokio::net::lookup_host(host.clone())).await;
-    let answer = match lookup {
+async fn resolve_host(host: (String, u16)) -> LookupResult {
+    let lookup = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(host.clone())).await;
+    let result = match lookup {
         Ok(Ok(addrs)) => {
             let mut addrs: Vec<SocketAddr> = addrs.collect();
             addrs.sort();
@@ -423,9 +432,9 @@ async fn look_up_one(host: (String, u16)) -> Answer {
             if addrs.is_empty() { Err("has no address".to_owned()) } else { Ok(addrs) }
         }
         Ok(Err(error)) => Err(format!("does not resolve: {error}")),
-        Err(_) => Err(format!("does not resolve within {} s", LOOKUP_WAIT.as_secs())),
+        Err(_) => Err(format!("does not resolve within {} s", LOOKUP_TIMEOUT.as_secs())),
     };
-    (host, answer)
+    (host, result)
 }
 
 #[cfg(test)]
@@ -438,13 +447,16 @@ mod tests {
         text.parse().unwrap()
     }
 
-    async fn settle(seeds: &mut watch::Receiver<Seeds>, done: impl FnMut(&Seeds) -> bool) -> Seeds {
-        let waited = timeout(Duration::from_secs(20), seeds.wait_for(done)).await;
-        waited.expect("timed out waiting for the seeds").unwrap().clone()
+    async fn wait_for(
+        seeds: &mut watch::Receiver<Seeds>,
+        done: impl FnMut(&Seeds) -> bool,
+    ) -> Seeds {
+        let result = timeout(Duration::from_secs(20), seeds.wait_for(done)).await;
+        result.expect("timed out waiting for the seeds").unwrap().clone()
     }
 
     #[test]
-    fn all_forms_parse_and_print_back() {
+    fn seed_spec_round_trips_through_text() {
         for text in ["10.0.0.1:7946", "[2001:db8::1]:7946", "seed.example.org:1", "file:/a/b c"] {
             assert_eq!(spec(text).to_string(), text);
         }
@@ -452,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_says_what_is_wrong_and_what_is_allowed() {
+    fn invalid_seed_error_names_problem_and_valid_forms() {
         for (text, problem) in [
             ("", "the port is missing"),
             ("file:", "the path is missing"),
@@ -478,12 +490,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn addresses_are_there_at_once_and_names_follow() {
+    async fn addresses_are_available_before_names_resolve() {
         let specs = vec![spec("127.0.0.9:1"), spec("127.0.0.9:1"), spec("localhost:7946")];
         let resolver = Resolver::start(specs);
         let mut seeds = resolver.watch();
         assert_eq!(seeds.borrow().addrs, [SocketAddr::from(([127, 0, 0, 9], 1))]);
-        let found = settle(&mut seeds, |seeds| seeds.addrs.len() > 1).await;
+        let found = wait_for(&mut seeds, |seeds| seeds.addrs.len() > 1).await;
         assert!(found.addrs.iter().any(|addr| addr.port() == 7946 && addr.ip().is_loopback()));
         assert!(found.warnings.is_empty(), "{found:?}");
         resolver.stop().await;
@@ -491,42 +503,43 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_does_not_resolve_warns_once_and_hurts_nobody() {
+    async fn unresolvable_name_warns_once_and_keeps_other_seeds() {
         // The system resolver rejects a label over 63 bytes without sending a query.
-        let bad = format!("{}.invalid:1", "x".repeat(64));
-        let specs = vec![spec("127.0.0.9:1"), spec(&bad)];
-        let resolver = Resolver::start_every(specs, Duration::from_millis(20));
+        let invalid = format!("{}.invalid:1", "x".repeat(64));
+        let specs = vec![spec("127.0.0.9:1"), spec(&invalid)];
+        let resolver = Resolver::with_interval(specs, Duration::from_millis(20));
         let mut seeds = resolver.watch();
-        let found = settle(&mut seeds, |seeds| !seeds.warnings.is_empty()).await;
+        let found = wait_for(&mut seeds, |seeds| !seeds.warnings.is_empty()).await;
         assert_eq!(found.addrs.len(), 1);
         assert!(found.warnings[0].contains("does not resolve"), "{found:?}");
-        assert_eq!(found.unresolved, [bad]);
+        assert_eq!(found.unresolved, [invalid]);
         let again = timeout(Duration::from_millis(200), seeds.changed()).await;
         assert!(again.is_err(), "an unchanged result should not be published again");
         resolver.stop().await;
     }
 
     #[tokio::test]
-    async fn a_file_is_read_again_and_its_last_content_outlives_it() {
+    async fn seed_file_is_reread_and_last_content_survives_deletion() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("seeds");
         let resolver =
-            Resolver::start_every(vec![SeedSpec::File(path.clone())], Duration::from_millis(20));
+            Resolver::with_interval(vec![SeedSpec::File(path.clone())], Duration::from_millis(20));
         let mut seeds = resolver.watch();
-        let found = settle(&mut seeds, |seeds| !seeds.warnings.is_empty()).await;
+        let found = wait_for(&mut seeds, |seeds| !seeds.warnings.is_empty()).await;
         assert!(found.warnings[0].contains("cannot be read"), "{found:?}");
 
         fs::write(&path, "# the mesh\n10.0.0.1:7946 # one\n\n [::1]:7946\n").unwrap();
-        let found = settle(&mut seeds, |seeds| seeds.addrs.len() == 2).await;
+        let found = wait_for(&mut seeds, |seeds| seeds.addrs.len() == 2).await;
         assert!(found.warnings.is_empty(), "{found:?}");
 
         fs::write(&path, "10.0.0.2:7946\nnonsense\nfile:/other\n").unwrap();
-        let found = settle(&mut seeds, |seeds| seeds.warnings.len() == 2).await;
+        let found = wait_for(&mut seeds, |seeds| seeds.warnings.len() == 2).await;
         assert_eq!(found.addrs, [SocketAddr::from(([10, 0, 0, 2], 7946))]);
         assert!(found.warnings.iter().any(|w| w.contains(":2: seed \"nonsense\"")), "{found:?}");
 
         fs::remove_file(&path).unwrap();
-        let found = settle(&mut seeds, |seeds| seeds.warnings[0].contains("cannot be read")).await;
+        let found =
+            wait_for(&mut seeds, |seeds| seeds.warnings[0].contains("cannot be read")).await;
         assert_eq!(found.addrs.len(), 1, "the last known seeds should be kept");
         resolver.stop().await;
     }
@@ -549,13 +562,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn too_many_seeds_are_cut_and_said() {
+    async fn excess_seeds_are_truncated_with_a_warning() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("seeds");
         let lines: String = (0..300).map(|n| format!("10.0.{}.{}:1\n", n / 250, n % 250)).collect();
         fs::write(&path, lines).unwrap();
         let resolver = Resolver::start(vec![SeedSpec::File(path)]);
-        let found = settle(&mut resolver.watch(), |seeds| !seeds.addrs.is_empty()).await;
+        let found = wait_for(&mut resolver.watch(), |seeds| !seeds.addrs.is_empty()).await;
         assert_eq!(found.addrs.len(), SEED_ADDRS_MAX);
         assert!(found.warnings[0].contains("300 seeds"), "{found:?}");
         resolver.stop().await;

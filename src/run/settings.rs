@@ -34,5 +34,5 @@ pub(crate) struct Settings {
     pub(crate) watch_batches: usize,
     pub(crate) socket_buffer: usize,
     pub(crate) portable: bool,
-    pub(crate) facts: Vec<(String, String)>,
+    pub(crate) metadata: Vec<(String, String)>,
 }

@@ -6,46 +6,46 @@ use std::time::Duration;
 use weft_proto::event::Via;
 use weft_proto::node::Destination;
 
-use crate::net::{Counters, MulticastPort, RecvArena, SEND_PATIENCE, SendReport, UdpPort, Waker};
+use crate::net::{Counters, MulticastPort, RecvArena, SEND_TIMEOUT, SendReport, UdpPort, Waker};
 use crate::view::{Metrics, Traffic};
 
 /// Maximum bytes in a [`SendBatch`], below the limit of one segmentation offload (GSO) call.
-const RUN_BYTES_MAX: usize = 60_000;
+const BATCH_BYTES_MAX: usize = 60_000;
 /// Maximum packets in a [`SendBatch`], which is the kernel's limit for segmentation offload.
-const RUN_PACKETS_MAX: usize = 64;
+const BATCH_PACKETS_MAX: usize = 64;
 
 /// Packets of equal size for one destination, sent in one system call. The last may be shorter.
 #[derive(Debug, Default)]
-struct Run {
+struct SendBatch {
     to: Option<Destination>,
     bytes: Vec<u8>,
-    size: usize,
+    segment_size: usize,
     packets: usize,
-    short: bool,
+    ends_short: bool,
 }
 
-impl Run {
-    fn takes(&self, to: &Destination, len: usize) -> bool {
+impl SendBatch {
+    fn accepts(&self, to: &Destination, len: usize) -> bool {
         self.to.as_ref() == Some(to)
-            && !self.short
-            && len <= self.size
-            && self.packets < RUN_PACKETS_MAX
-            && self.bytes.len() + len <= RUN_BYTES_MAX
+            && !self.ends_short
+            && len <= self.segment_size
+            && self.packets < BATCH_PACKETS_MAX
+            && self.bytes.len() + len <= BATCH_BYTES_MAX
     }
 
-    fn add(&mut self, packet: &[u8]) {
-        self.short = packet.len() < self.size;
+    fn push(&mut self, packet: &[u8]) {
+        self.ends_short = packet.len() < self.segment_size;
         self.bytes.extend_from_slice(packet);
         self.packets += 1;
     }
 
     fn start(&mut self, to: Destination, packet: &[u8]) {
         self.to = Some(to);
-        self.size = packet.len();
+        self.segment_size = packet.len();
         self.packets = 0;
         self.bytes.clear();
-        self.add(packet);
-        self.short = false;
+        self.push(packet);
+        self.ends_short = false;
     }
 }
 
@@ -58,7 +58,7 @@ pub(super) struct Sockets {
     multicast_arena: RecvArena,
     /// Whether each socket may be readable, indexed by [`Via`].
     ready: [bool; 2],
-    run: Run,
+    batch: SendBatch,
     /// Packets dropped because the send buffer stayed full. Repair recovers their records.
     unsent: u64,
     /// The destination and size of each packet that exceeded the interface's MTU.
@@ -73,7 +73,7 @@ impl Sockets {
             arena: RecvArena::new(),
             multicast_arena: RecvArena::new(),
             ready: [false; 2],
-            run: Run::default(),
+            batch: SendBatch::default(),
             unsent: 0,
             too_large: Vec::new(),
         }
@@ -83,9 +83,9 @@ impl Sockets {
     /// the last receive left datagrams unread.
     pub(super) fn sleep(&mut self, waker: &Waker, timeout: Option<Duration>) {
         let timeout = if self.ready == [false; 2] { timeout } else { Some(Duration::ZERO) };
-        let seen = waker.sleep(&self.port, self.multicast.as_ref(), timeout);
-        for (ready, seen) in self.ready.iter_mut().zip(seen) {
-            *ready |= seen;
+        let readable = waker.sleep(&self.port, self.multicast.as_ref(), timeout);
+        for (ready, readable) in self.ready.iter_mut().zip(readable) {
+            *ready |= readable;
         }
     }
 
@@ -95,14 +95,14 @@ impl Sockets {
         if !*ready {
             return 0;
         }
-        let got = match (via, &self.multicast) {
+        let result = match (via, &self.multicast) {
             (Via::Unicast, _) => self.port.try_recv(&mut self.arena),
             (Via::Multicast, Some(port)) => port.try_recv(&mut self.multicast_arena),
             (Via::Multicast, None) => return 0,
         };
         // The port counts errors, and they need no other handling.
-        *ready = got.as_ref().is_ok_and(|intake| !intake.is_drained);
-        got.map_or(0, |intake| intake.datagrams)
+        *ready = result.as_ref().is_ok_and(|intake| !intake.is_drained);
+        result.map_or(0, |intake| intake.datagrams)
     }
 
     /// Returns the datagrams read by the last call to `receive`.
@@ -116,21 +116,21 @@ impl Sockets {
 
     /// Adds a packet to the pending batch, after flushing the batch if the packet does not fit.
     pub(super) fn send(&mut self, to: Destination, packet: &[u8]) {
-        if self.run.takes(&to, packet.len()) {
-            self.run.add(packet);
+        if self.batch.accepts(&to, packet.len()) {
+            self.batch.push(packet);
             return;
         }
         self.flush();
-        self.run.start(to, packet);
+        self.batch.start(to, packet);
     }
 
     /// Sends the pending batch.
     pub(super) fn flush(&mut self) {
-        let Some(to) = self.run.to.take() else { return };
-        let (bytes, size) = (&self.run.bytes[..], self.run.size);
+        let Some(to) = self.batch.to.take() else { return };
+        let (bytes, size) = (&self.batch.bytes[..], self.batch.segment_size);
         let report: SendReport = match &to {
-            Destination::Many(addrs) => self.port.send_fan_all(addrs, bytes, size, SEND_PATIENCE),
-            Destination::One(addr) => self.port.send_fan_all(&[*addr], bytes, size, SEND_PATIENCE),
+            Destination::Many(addrs) => self.port.send_fan_out(addrs, bytes, size, SEND_TIMEOUT),
+            Destination::One(addr) => self.port.send_fan_out(&[*addr], bytes, size, SEND_TIMEOUT),
             Destination::Multicast => match &self.multicast {
                 Some(port) => self.port.send_multicast(port.group(), bytes, size),
                 None => return,

@@ -21,20 +21,20 @@ use crate::directory::{Directory, DirectoryConfig};
 use crate::log;
 use crate::net::{self, MulticastError, MulticastPort, PortOptions, UdpPort, Waker};
 use crate::publish::PublishQueue;
-use crate::replicated::Spaces;
+use crate::replicated::ReplicaTable;
 use crate::view::View;
 use crate::watch::Channel;
 
 /// Entry point of the event loop thread.
 pub(super) fn thread_main(
     settings: Settings,
-    spaces: Arc<Spaces>,
+    replicas: Arc<ReplicaTable>,
     commands: mpsc::Receiver<Command>,
     started: oneshot::Sender<Result<Arc<Shared>, StartError>>,
 ) {
     let opened = start_tasks().and_then(|(tasks, stop)| {
-        let _inside = tasks.enter();
-        EventLoop::open(settings, spaces, commands).map(|event_loop| (event_loop, stop))
+        let _guard = tasks.enter();
+        EventLoop::open(settings, replicas, commands).map(|event_loop| (event_loop, stop))
     });
     let (event_loop, stop) = match opened {
         Ok(opened) => opened,
@@ -50,7 +50,7 @@ pub(super) fn thread_main(
         let _ = stop.send(event_loop.run());
     } else {
         // The caller cancelled the start. Shut down explicitly, so that no failure is reported.
-        shared.end();
+        shared.shutdown();
     }
 }
 
@@ -71,7 +71,9 @@ fn start_tasks() -> Result<(Handle, oneshot::Sender<(Directory, Resolver)>), Sta
     let thread = std::thread::Builder::new().name("weft-tasks".to_owned());
     // chitchat calls the `tracing` subscriber directly, so its events are suppressed. The important
     // ones are covered by Weft's own warning and metrics.
-    thread.spawn(move || log::unheard(|| runtime.block_on(serve))).map_err(StartError::Thread)?;
+    thread
+        .spawn(move || log::suppressed(|| runtime.block_on(serve)))
+        .map_err(StartError::Thread)?;
     Ok((handle, stop))
 }
 
@@ -85,7 +87,7 @@ const fn reach(bind: SocketAddr) -> Reach {
 }
 
 /// Selects the faster cipher for this CPU. Every peer can decrypt both.
-fn suite() -> Suite {
+fn preferred_suite() -> Suite {
     #[cfg(target_arch = "x86_64")]
     // The features that the `aes` and `polyval` crates require for hardware acceleration.
     let has_aes = is_x86_feature_detected!("aes")
@@ -100,11 +102,11 @@ fn suite() -> Suite {
 }
 
 /// Returns the interfaces to use for multicast, or an empty list to use all of them.
-fn multicast_names(settings: &Settings) -> Vec<String> {
-    let named = settings.multicast.as_ref().map(|multicast| multicast.interfaces.clone());
-    match named.unwrap_or_default() {
+fn multicast_interfaces(settings: &Settings) -> Vec<String> {
+    let configured = settings.multicast.as_ref().map(|multicast| multicast.interfaces.clone());
+    match configured.unwrap_or_default() {
         // Packets from a loopback address never leave the host.
-        none if none.is_empty() && settings.bind.ip().is_loopback() => {
+        empty if empty.is_empty() && settings.bind.ip().is_loopback() => {
             vec![settings.bind.ip().to_string()]
         }
         names => names,
@@ -139,7 +141,7 @@ fn join_multicast(
 impl EventLoop {
     fn open(
         settings: Settings,
-        spaces: Arc<Spaces>,
+        replicas: Arc<ReplicaTable>,
         commands: mpsc::Receiver<Command>,
     ) -> Result<Self, StartError> {
         let options = PortOptions {
@@ -155,13 +157,13 @@ impl EventLoop {
             None => net::advertise_for(port.local_addr())?,
         };
         let mut warnings = Vec::new();
-        let names = multicast_names(&settings);
+        let names = multicast_interfaces(&settings);
         let multicast = join_multicast(&settings, &names, &options, &mut warnings)?;
-        let granted = port.buffers();
-        if granted.recv_granted < granted.recv_asked {
-            let (asked, got) = (granted.recv_asked, granted.recv_granted);
+        let buffers = port.buffers();
+        if buffers.recv_granted < buffers.recv_requested {
+            let (requested, granted) = (buffers.recv_requested, buffers.recv_granted);
             let warning = format!(
-                "the socket receive buffer is {got} bytes, less than the {asked} requested: large \
+                "the socket receive buffer is {granted} bytes, less than the {requested} requested: large \
                  bursts will be dropped and need repair; on Linux, raise net.core.rmem_max"
             );
             warnings.push(warning.clone());
@@ -173,35 +175,35 @@ impl EventLoop {
             boot: Boot(start.wall.as_micros()),
             reach: reach(settings.bind),
             sender: random_bytes()?,
-            suite: suite(),
+            suite: preferred_suite(),
             seed: u64::from_le_bytes(random_bytes()?),
-            socket_buffer: u32::try_from(granted.recv_granted).unwrap_or(u32::MAX),
+            socket_buffer: u32::try_from(buffers.recv_granted).unwrap_or(u32::MAX),
             multicast: multicast.is_some(),
             ..settings.node.clone()
         };
         let node = Node::new(config, start);
 
-        let wake = Arc::new(Waker::open(settings.portable).map_err(StartError::Thread)?);
-        let call = || {
-            let wake = Arc::clone(&wake);
-            move || wake.wake()
+        let waker = Arc::new(Waker::open(settings.portable).map_err(StartError::Thread)?);
+        let wake_fn = || {
+            let waker = Arc::clone(&waker);
+            move || waker.wake()
         };
-        let registry = Arc::clone(spaces.registry());
-        registry.token_requests().open(Box::new(call()));
-        let queue = Arc::new(PublishQueue::new(settings.queue_capacity, Box::new(call())));
-        let watchers = Arc::new(Channel::new(settings.watch_batches, Box::new(call())));
+        let registry = Arc::clone(replicas.registry());
+        registry.mailbox().open(Box::new(wake_fn()));
+        let queue = Arc::new(PublishQueue::new(settings.queue_capacity, Box::new(wake_fn())));
+        let watchers = Arc::new(Channel::new(settings.watch_batches, Box::new(wake_fn())));
         let shared = Arc::new(Shared {
             queue,
             registry,
-            spaces,
+            replicas,
             view: ArcSwap::from_pointee(View::default()),
             view_read: AtomicBool::new(false),
-            leave: AtomicBool::new(false),
+            leave_requested: AtomicBool::new(false),
             confirmed: AtomicBool::new(false),
             view_changed: Arc::default(),
             commands_taken: Notify::new(),
             watchers,
-            wake: Arc::clone(&wake),
+            waker: Arc::clone(&waker),
             stopped: AtomicBool::new(false),
             failed: AtomicBool::new(false),
         });
@@ -210,17 +212,18 @@ impl EventLoop {
             boot: start.wall.as_micros(),
             addr,
             cluster: settings.node.cluster.to_string(),
-            facts: settings.facts.clone(),
-            wake: Arc::new(call()),
+            metadata: settings.metadata.clone(),
+            wake: Arc::new(wake_fn()),
         })?;
         let bound = port.local_addr();
-        let free = (settings.advertise.is_none() && bound.ip().is_unspecified()).then_some(bound);
-        let interfaces = Interfaces::follow(free, multicast.as_ref(), names, call());
+        let wildcard =
+            (settings.advertise.is_none() && bound.ip().is_unspecified()).then_some(bound);
+        let interfaces = Interfaces::start(wildcard, multicast.as_ref(), names, wake_fn());
         let resolver = Resolver::start(settings.seeds.clone());
-        let (mut seeds, call) = (resolver.watch(), call());
+        let (mut seeds, wake) = (resolver.watch(), wake_fn());
         tokio::spawn(async move {
             while seeds.changed().await.is_ok() {
-                call();
+                wake();
             }
         });
         let sockets = Sockets::new(port, multicast);

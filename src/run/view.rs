@@ -23,7 +23,7 @@ use crate::view::{
 const STREAMS_LISTED_MAX: usize = 1_024;
 
 /// How long a name conflict warning lasts. An ongoing conflict is reported again every minute.
-const NAMESAKE_SHOWN: Duration = Duration::from_secs(150);
+const NAME_CONFLICT_WARNING_TTL: Duration = Duration::from_secs(150);
 
 impl EventLoop {
     pub(super) fn build_view(&self, now: Now) -> View {
@@ -35,7 +35,7 @@ impl EventLoop {
             .collect();
         let (status, metrics) = (self.status(now, &members), self.metrics());
         let made_at = monotonic_nanos();
-        View { made_at, status, metrics, members, horizon: self.horizon_status() }
+        View { built_at: made_at, status, metrics, members, horizon: self.horizon_status() }
     }
 
     /// Returns the name of `peer`, which may be an earlier generation of this peer, or its ID if
@@ -49,7 +49,7 @@ impl EventLoop {
     fn member(&self, identity: &Identity, state: State) -> Member {
         let is_self = identity.name == self.peer.node.config().name;
         // The directory lists this peer under the name that it was started with.
-        let known_as = if is_self { &self.settings.node.name } else { &identity.name };
+        let directory_name = if is_self { &self.settings.node.name } else { &identity.name };
         Member {
             name: identity.name.to_string(),
             addr: identity.addr,
@@ -65,7 +65,7 @@ impl EventLoop {
             is_self,
             round_trip_us: u64::try_from(self.peer.node.round_trip(identity.peer()).as_micros())
                 .unwrap_or(u64::MAX),
-            facts: self.io.directory.facts(known_as.as_str()),
+            facts: self.io.directory.metadata(directory_name.as_str()),
         }
     }
 
@@ -79,9 +79,9 @@ impl EventLoop {
         let streams = self.streams(&live);
         let buffers = self.io.sockets.port.buffers();
         let warnings = self.all_warnings(now, members);
-        let unheard =
+        let blocked =
             self.peer.node.path_faults().filter(|(_, fault)| *fault == PathFault::BlockedFrom);
-        let unheard = unheard.map(|(peer, _)| self.name_of(peer)).collect();
+        let blocked = blocked.map(|(peer, _)| self.name_of(peer)).collect();
         Status {
             name: config.name.to_string(),
             cluster: config.cluster.to_string(),
@@ -93,7 +93,7 @@ impl EventLoop {
             insecure: !self.io.sockets.port.local_addr().ip().is_loopback()
                 && self.peer.node.keys().is_none(),
             encryption: self.peer.node.suite(),
-            keys: self.peer.node.keys().map_or_else(Vec::new, |ring| ring.ids().collect()),
+            keys: self.peer.node.keys().map_or_else(Vec::new, |keyring| keyring.ids().collect()),
             multicast: self.io.sockets.multicast.as_ref().map(|port| MulticastStatus {
                 group: port.group().addr(),
                 heard_by: self.peer.node.multicast_receivers(now),
@@ -116,14 +116,14 @@ impl EventLoop {
             horizon: self.horizon_status(),
             flushes: self.flushes(),
             socket: SocketStatus {
-                recv_buffer_asked: buffers.recv_asked as u64,
+                recv_buffer_asked: buffers.recv_requested as u64,
                 recv_buffer_granted: buffers.recv_granted as u64,
-                send_buffer_asked: buffers.send_asked as u64,
+                send_buffer_asked: buffers.send_requested as u64,
                 send_buffer_granted: buffers.send_granted as u64,
                 kernel_drops: self.io.sockets.port.kernel_drops(),
                 packet_bytes: self.peer.node.packet_bytes() as u64,
             },
-            unheard,
+            unheard: blocked,
             warnings,
             // `Mesh::status` sets `running`.
             ..Status::default()
@@ -159,11 +159,11 @@ impl EventLoop {
             })
             .collect();
         // A peer that has issued nothing has no stream yet.
-        let mut silent = live.clone();
+        let mut without_stream = live.clone();
         for stream in streams.iter().filter(|stream| stream.alive) {
-            silent.remove(stream.peer.as_str());
+            without_stream.remove(stream.peer.as_str());
         }
-        streams.extend(silent.into_iter().map(|(peer, boot)| StreamStatus {
+        streams.extend(without_stream.into_iter().map(|(peer, boot)| StreamStatus {
             peer: peer.to_owned(),
             boot,
             floor: 1,
@@ -179,11 +179,12 @@ impl EventLoop {
     /// Returns the warnings that need an operator's attention.
     fn all_warnings(&self, now: Now, members: &[Member]) -> Vec<String> {
         let mut warnings = self.warnings.clone();
-        warnings.extend(self.lost_name(members));
+        warnings.extend(self.rename_warning(members));
         warnings.extend(self.seed_warnings.iter().cloned());
         warnings.extend(self.diagnostics.warnings());
-        let namesake = self.namesake.iter().filter(|(_, at)| now.at < *at + NAMESAKE_SHOWN);
-        warnings.extend(namesake.map(|(warning, _)| warning.clone()));
+        let conflict =
+            self.name_conflict.iter().filter(|(_, at)| now.at < *at + NAME_CONFLICT_WARNING_TTL);
+        warnings.extend(conflict.map(|(warning, _)| warning.clone()));
         warnings.extend(self.peer.node.quarantined(now).map(|peer| {
             format!(
                 "peer {} is quarantined for sending impossible sequence numbers or malformed \
@@ -205,12 +206,12 @@ impl EventLoop {
 
     /// Returns a warning if this peer was renamed after a name conflict and the peer that kept the
     /// name is still live.
-    fn lost_name(&self, members: &[Member]) -> Option<String> {
-        let (given, own) = (self.settings.node.name.as_str(), &self.peer.node.config().name);
-        let has_it = |member: &&Member| member.name == given && member.state.is_live();
-        let other = members.iter().find(has_it).filter(|_| own.as_str() != given)?;
+    fn rename_warning(&self, members: &[Member]) -> Option<String> {
+        let (configured, own) = (self.settings.node.name.as_str(), &self.peer.node.config().name);
+        let has_name = |member: &&Member| member.name == configured && member.state.is_live();
+        let other = members.iter().find(has_name).filter(|_| own.as_str() != configured)?;
         Some(format!(
-            "another live peer at {} has this peer's name {given}; give each peer a unique name \
+            "another live peer at {} has this peer's name {configured}; give each peer a unique name \
              (this peer continues as {own})",
             other.addr
         ))

@@ -15,17 +15,19 @@ use super::now;
 use crate::log;
 use crate::net::monotonic_nanos;
 use crate::view::Metrics;
-use crate::watch::{Channel, FlushCause, FlushedNamespace, Flushes, Unpacker, WatchBatch, read};
+use crate::watch::{
+    Channel, FlushCause, FlushHistory, FlushedNamespace, Unpacker, WatchBatch, read_page,
+};
 
 /// Maximum repair log requests served per iteration, which takes at most about two milliseconds.
 /// The rest wait for the next iteration.
-const ANSWERS_PER_TURN: usize = 4;
+const REQUESTS_PER_ITERATION_MAX: usize = 4;
 
 /// The event loop's side of the watch channel.
 pub(super) struct Watchers {
     channel: Arc<Channel>,
     unpacker: Unpacker,
-    flushes: Flushes,
+    flushes: FlushHistory,
     /// Pages read from the repair log.
     pages: u64,
     /// Requested records that the repair log did not have.
@@ -36,7 +38,7 @@ impl Watchers {
     pub(super) fn new(channel: Arc<Channel>, node: &Node) -> Self {
         let config = node.config();
         let (unpacker, flushes) =
-            (Unpacker::new(config.cluster.key_hasher()), Flushes::new(config.boot));
+            (Unpacker::new(config.cluster.key_hasher()), FlushHistory::new(config.boot));
         Self { channel, unpacker, flushes, pages: 0, missing: 0 }
     }
 
@@ -63,8 +65,8 @@ impl Watchers {
                 (FlushCause::Gone { origin, peer, boot, from: lo, to: hi }, reason)
             }
         };
-        let flushed = self.flushes.add(now(), cause, namespaces(&flush.whole), reason);
-        self.channel.tell(WatchBatch::Flushed(flushed));
+        let flushed = self.flushes.record(now(), cause, namespaces(&flush.whole), reason);
+        self.channel.broadcast(WatchBatch::Flushed(flushed));
     }
 
     /// Reports that anti-entropy changed values of a replicated namespace.
@@ -72,8 +74,8 @@ impl Watchers {
         let name = namespace.to_string();
         let reason = format!("repaired: anti-entropy changed values of {name}");
         let namespaces = Some(vec![FlushedNamespace { name, is_whole: true }]);
-        let flushed = self.flushes.add(now(), FlushCause::Repaired, namespaces, reason);
-        self.channel.tell(WatchBatch::Flushed(flushed));
+        let flushed = self.flushes.record(now(), FlushCause::Repaired, namespaces, reason);
+        self.channel.broadcast(WatchBatch::Flushed(flushed));
     }
 
     /// Reports batches from other peers that were applied together.
@@ -81,11 +83,11 @@ impl Watchers {
         if self.channel.watchers() == 0 {
             return;
         }
-        let mut later = BTreeSet::new();
+        let mut seen_origins = BTreeSet::new();
         let is_last: Vec<bool> =
-            arrivals.iter().rev().map(|arrival| later.insert(arrival.origin)).collect();
+            arrivals.iter().rev().map(|arrival| seen_origins.insert(arrival.origin)).collect();
         for (arrival, &is_last) in arrivals.iter().zip(is_last.iter().rev()) {
-            self.tell(node, arrival, is_last);
+            self.broadcast(node, arrival, is_last);
         }
     }
 
@@ -93,30 +95,30 @@ impl Watchers {
     pub(super) fn issued(&mut self, node: &Node, arrival: &Arrival) {
         if self.channel.watchers() > 0 {
             // The local stream has no gaps, and its later batches follow in order.
-            self.tell(node, arrival, false);
+            self.broadcast(node, arrival, false);
         }
     }
 
-    fn tell(&mut self, node: &Node, arrival: &Arrival, is_last: bool) {
+    fn broadcast(&mut self, node: &Node, arrival: &Arrival, is_last: bool) {
         // Read the clock here, because the iteration may have started milliseconds ago.
         let batch = self.unpacker.unpack(node, arrival, monotonic_nanos(), is_last);
-        self.channel.tell(WatchBatch::Applied(Arc::new(batch)));
+        self.channel.broadcast(WatchBatch::Applied(Arc::new(batch)));
     }
 
     /// Serves watchers' requests for missed records. Returns `true` if more requests may be
     /// waiting.
     ///
     /// Must be called only after every batch that the node has applied has been broadcast.
-    pub(super) fn answer(&mut self, node: &Node, now: Now) -> bool {
-        let asked = self.channel.take(ANSWERS_PER_TURN);
-        let count = asked.len();
-        for (question, answer) in asked {
-            let page = read(node, now, &mut self.unpacker, &self.flushes, question);
+    pub(super) fn serve_requests(&mut self, node: &Node, now: Now) -> bool {
+        let requests = self.channel.take_requests(REQUESTS_PER_ITERATION_MAX);
+        let count = requests.len();
+        for (request, reply) in requests {
+            let page = read_page(node, now, &mut self.unpacker, &self.flushes, request);
             self.pages += 1;
             self.missing += page.missing();
-            self.channel.answer(answer, page);
+            self.channel.respond(reply, page);
         }
-        count == ANSWERS_PER_TURN
+        count == REQUESTS_PER_ITERATION_MAX
     }
 
     /// Sets the watcher metrics.
@@ -129,11 +131,11 @@ impl Watchers {
 
 /// Returns the namespaces that a flush affects, or `None` if it affects all of them.
 fn namespaces(touched: &Touched) -> Option<Vec<FlushedNamespace>> {
-    let within = touched.within().map(|(name, shards)| FlushedNamespace {
+    let namespaces = touched.within().map(|(name, shards)| FlushedNamespace {
         name: name.to_string(),
         is_whole: shards.is_all(),
     });
-    touched.everywhere().is_empty().then(|| within.collect())
+    touched.everywhere().is_empty().then(|| namespaces.collect())
 }
 
 /// Describes the extent of a flush for log messages and flush reasons.
@@ -148,7 +150,7 @@ fn describe(touched: &Touched) -> String {
         .within()
         .map(|(name, shards)| match shards.len() {
             SHARDS => name.to_string(),
-            some => format!("{some}/{SHARDS} of {name}"),
+            count => format!("{count}/{SHARDS} of {name}"),
         })
         .collect();
     parts.join(", ")
@@ -161,16 +163,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flush_says_which_namespaces_went_and_whether_in_full() {
+    fn flush_lists_namespaces_and_whether_each_is_flushed_fully() {
         let mut touched = Touched::default();
         assert_eq!(namespaces(&touched), Some(Vec::new()));
-        let mut some = ShardSet::NONE;
-        some.insert(7);
-        touched.add_by_name("orders", &some);
+        let mut shards = ShardSet::NONE;
+        shards.insert(7);
+        touched.add_by_name("orders", &shards);
         touched.add_by_name("users", &ShardSet::ALL);
-        let said = namespaces(&touched).expect("only some namespaces should be flushed");
-        let said: Vec<_> = said.iter().map(|one| (&*one.name, one.is_whole)).collect();
-        assert_eq!(said, [("orders", false), ("users", true)]);
+        let flushed = namespaces(&touched).expect("only some namespaces should be flushed");
+        let flushed: Vec<_> =
+            flushed.iter().map(|namespace| (&*namespace.name, namespace.is_whole)).collect();
+        assert_eq!(flushed, [("orders", false), ("users", true)]);
         assert_eq!(describe(&touched), "1/256 of orders, users");
         assert_eq!(namespaces(&Touched::everything()), None);
     }

@@ -15,7 +15,7 @@ const LOG_AGE_SHORT: Duration = Duration::from_millis(500);
 /// The number of failed seeds to keep. Further failures tend to repeat the same bug.
 const FAILED_MAX: usize = 100;
 /// The number of 1 ms buckets in the horizon lag histogram. The last one also counts larger lags.
-const LAGS: usize = 10_000;
+const LAG_BUCKETS: usize = 10_000;
 
 /// The range of seeds to run, and the conditions for stopping early.
 #[derive(Clone, Debug)]
@@ -36,19 +36,19 @@ impl Seeds {
     /// Calls `play` with each seed, in parallel, and returns whether every call returned true.
     pub fn play(&self, play: impl Fn(u64) -> bool + Sync) -> bool {
         let next = AtomicU64::new(0);
-        let all_well = AtomicBool::new(true);
-        let began = Instant::now();
+        let all_passed = AtomicBool::new(true);
+        let start = Instant::now();
         let work = || {
             // Relaxed: these atomics guard no other data.
-            while (all_well.load(Ordering::Relaxed) || !self.until_failure)
-                && self.most.is_none_or(|most| began.elapsed() < most)
+            while (all_passed.load(Ordering::Relaxed) || !self.until_failure)
+                && self.most.is_none_or(|most| start.elapsed() < most)
             {
                 let index = next.fetch_add(1, Ordering::Relaxed);
                 if index >= self.count {
                     break;
                 }
                 if !play(self.from.wrapping_add(index)) {
-                    all_well.store(false, Ordering::Relaxed);
+                    all_passed.store(false, Ordering::Relaxed);
                 }
             }
         };
@@ -58,7 +58,7 @@ impl Seeds {
             }
             work();
         });
-        all_well.into_inner()
+        all_passed.into_inner()
     }
 }
 
@@ -106,13 +106,13 @@ impl CampaignResults {
     /// Returns the 99th percentile of the horizon lag sampled in healthy meshes.
     #[must_use]
     pub fn horizon_lag_p99(&self) -> Duration {
-        let looks: u64 = self.lags.iter().sum();
-        let mut left = looks - looks / 100;
-        let reached = self.lags.iter().position(|&count| {
-            left = left.saturating_sub(count);
-            left == 0
+        let samples: u64 = self.lags.iter().sum();
+        let mut remaining = samples - samples / 100;
+        let bucket = self.lags.iter().position(|&count| {
+            remaining = remaining.saturating_sub(count);
+            remaining == 0
         });
-        Duration::from_millis(reached.map_or(0, |at| at as u64 + 1))
+        Duration::from_millis(bucket.map_or(0, |index| index as u64 + 1))
     }
 
     fn add(&mut self, seed: u64, outcome: Outcome) {
@@ -126,9 +126,9 @@ impl CampaignResults {
         self.flushes[1] += outcome.flushes[1];
         self.bound_violations += outcome.bound_violations;
         self.tokens_broken += outcome.tokens_broken;
-        self.lags.resize(LAGS, 0);
+        self.lags.resize(LAG_BUCKETS, 0);
         for lag in outcome.lags {
-            self.lags[(lag as usize).min(LAGS - 1)] += 1;
+            self.lags[(lag as usize).min(LAG_BUCKETS - 1)] += 1;
         }
         self.stale_fills += outcome.stale_fills;
         self.healed_after_most = self.healed_after_most.max(outcome.healed_after);
@@ -150,14 +150,14 @@ pub fn play(seed: u64, plant: Option<Plant>) -> Outcome {
         Some(Plant::GoneIsSeen) => plan.log_age = Some(LOG_AGE_SHORT),
         _ => {}
     }
-    caught(|| random_run::run(plan))
+    catch_panic(|| random_run::run(plan))
         .unwrap_or_else(|finding| Outcome { findings: vec![finding], ..Outcome::default() })
 }
 
 /// Calls `run` and converts a panic into a finding.
 ///
 /// Asserting unwind safety is sound because any half-updated state is dropped with the run.
-pub(super) fn caught<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+pub(super) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
     catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
         let text = panic
             .downcast_ref::<String>()
@@ -179,11 +179,11 @@ pub fn run(
     let results = Mutex::new(CampaignResults::default());
     seeds.play(|seed| {
         let outcome = play(seed, plant);
-        let is_well = outcome.findings.is_empty();
+        let passed = outcome.findings.is_empty();
         let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
         results.add(seed, outcome);
         progress(&results);
-        is_well
+        passed
     });
     let mut results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
     results.failed.sort_by_key(|failed| failed.seed);

@@ -12,7 +12,7 @@ use crossbeam::atomic::AtomicCell;
 use weft_proto::time::{Instant, Now, Wall};
 
 /// The wall-clock time at the start of every simulation, in microseconds.
-const CALENDAR_START: u64 = 1_750_000_000_000_000;
+const WALL_CLOCK_START_US: u64 = 1_750_000_000_000_000;
 const MILLION: i64 = 1_000_000;
 
 /// A peer's clocks, shared between the driver, the process and its caches.
@@ -32,9 +32,9 @@ impl SharedClock {
     }
 
     /// Modifies the clock. Not atomic: only the simulation thread may call this.
-    pub(super) fn change(&self, change: impl FnOnce(&mut Clock)) {
+    pub(super) fn update(&self, f: impl FnOnce(&mut Clock)) {
         let mut clock = self.clock.load();
-        change(&mut clock);
+        f(&mut clock);
         self.clock.store(clock);
     }
 
@@ -44,8 +44,8 @@ impl SharedClock {
     }
 
     /// See [`Clock::true_time_of`].
-    pub(super) fn when(&self, at: Instant) -> u64 {
-        self.clock.load().when(at)
+    pub(super) fn true_time_of(&self, deadline: Instant) -> u64 {
+        self.clock.load().true_time_of(deadline)
     }
 }
 
@@ -53,9 +53,9 @@ impl SharedClock {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Clock {
     /// The true time of the last rate change.
-    since: u64,
+    base_true: u64,
     /// The monotonic clock's reading at `base_true`.
-    local: u64,
+    base_local: u64,
     /// How fast the monotonic clock runs relative to true time, in parts per million.
     drift_ppm: i64,
     /// How far the wall clock is ahead of true time, in microseconds.
@@ -65,53 +65,53 @@ pub(super) struct Clock {
 impl Clock {
     /// Creates clocks without drift or skew. The monotonic clock is offset by `origin`.
     pub(super) const fn new(true_now: u64, origin: u64) -> Self {
-        Self { since: true_now, local: origin + true_now, drift_ppm: 0, skew_us: 0 }
+        Self { base_true: true_now, base_local: origin + true_now, drift_ppm: 0, skew_us: 0 }
     }
 
     fn local_at(&self, true_now: u64) -> u64 {
-        let passed = true_now.saturating_sub(self.since).cast_signed();
+        let elapsed = true_now.saturating_sub(self.base_true).cast_signed();
         // Splitting off whole millions keeps the products small, and dividing by a constant is
         // cheap.
-        let (millions, rest) = (passed / MILLION, passed % MILLION);
+        let (millions, rest) = (elapsed / MILLION, elapsed % MILLION);
         let drifted = millions * self.drift_ppm + (rest * self.drift_ppm).div_euclid(MILLION);
-        self.local.saturating_add_signed(passed + drifted)
+        self.base_local.saturating_add_signed(elapsed + drifted)
     }
 
     /// Returns the clock readings at the given true time.
     pub(super) fn read(&self, true_now: u64) -> Now {
-        let calendar = CALENDAR_START + true_now / 1_000;
+        let wall_us = WALL_CLOCK_START_US + true_now / 1_000;
         Now {
             at: Instant::from_nanos(self.local_at(true_now)),
-            wall: Wall::from_micros(calendar.saturating_add_signed(self.skew_us)),
+            wall: Wall::from_micros(wall_us.saturating_add_signed(self.skew_us)),
         }
     }
 
     /// Returns the earliest true time at which the monotonic clock reads at least `deadline`.
-    pub(super) fn when(&self, at: Instant) -> u64 {
-        let ahead = at.as_nanos().saturating_sub(self.local);
+    pub(super) fn true_time_of(&self, deadline: Instant) -> u64 {
+        let ahead = deadline.as_nanos().saturating_sub(self.base_local);
         if ahead == 0 {
-            return self.since;
+            return self.base_true;
         }
         let (million, rate) = (MILLION.cast_unsigned(), (MILLION + self.drift_ppm).cast_unsigned());
         // Split the division to keep the products small, as in `local_at`.
         let ahead = (ahead / rate).saturating_mul(million) + ahead % rate * million / rate;
-        let mut when = self.since.saturating_add(ahead);
-        while self.local_at(when) < at.as_nanos() {
-            when += 1;
+        let mut true_time = self.base_true.saturating_add(ahead);
+        while self.local_at(true_time) < deadline.as_nanos() {
+            true_time += 1;
         }
-        when
+        true_time
     }
 
     /// Changes the rate of the monotonic clock from `true_now` on.
-    pub(super) fn drift(&mut self, true_now: u64, ppm: i64) {
-        (self.local, self.since) = (self.local_at(true_now), true_now);
+    pub(super) fn set_drift(&mut self, true_now: u64, ppm: i64) {
+        (self.base_local, self.base_true) = (self.local_at(true_now), true_now);
         self.drift_ppm = ppm;
     }
 
     /// Sets the wall clock's offset from true time.
-    pub(super) fn skew(&mut self, by: Duration, back: bool) {
-        let by = i64::try_from(by.as_micros()).unwrap_or(i64::MAX / 2);
-        self.skew_us = if back { -by } else { by };
+    pub(super) fn set_skew(&mut self, offset: Duration, behind: bool) {
+        let offset = i64::try_from(offset.as_micros()).unwrap_or(i64::MAX / 2);
+        self.skew_us = if behind { -offset } else { offset };
     }
 }
 
@@ -120,24 +120,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_due_when_its_time_has_come_and_not_before() {
+    fn deadline_maps_to_earliest_true_time_under_drift() {
         let mut clock = Clock::new(5, 1_000);
         for ppm in [-500, 0, 333, 200_000] {
-            clock.drift(1_000_000, ppm);
+            clock.set_drift(1_000_000, ppm);
             for ahead in [0, 1, 17, 1_000_000_007] {
-                let at = clock.read(1_000_000).at + Duration::from_nanos(ahead);
-                let when = clock.when(at);
-                assert!(clock.read(when).at >= at);
-                assert!(when == 1_000_000 || clock.read(when - 1).at < at);
+                let deadline = clock.read(1_000_000).at + Duration::from_nanos(ahead);
+                let true_time = clock.true_time_of(deadline);
+                assert!(clock.read(true_time).at >= deadline);
+                assert!(true_time == 1_000_000 || clock.read(true_time - 1).at < deadline);
             }
         }
     }
 
     #[test]
-    fn the_calendar_jumps_and_the_monotonic_clock_does_not() {
+    fn skew_moves_wall_clock_but_not_monotonic_clock() {
         let mut clock = Clock::new(0, 0);
         let before = clock.read(1_000);
-        clock.skew(Duration::from_secs(10), true);
+        clock.set_skew(Duration::from_secs(10), true);
         let after = clock.read(1_000);
         assert_eq!(before.at, after.at);
         assert_eq!(before.wall.as_micros() - after.wall.as_micros(), 10_000_000);

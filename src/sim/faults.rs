@@ -72,7 +72,7 @@ impl FaultKind {
     ];
 
     /// Returns the range from which the duration of this kind of fault is drawn.
-    fn lasts(self) -> std::ops::Range<Duration> {
+    fn duration_range(self) -> std::ops::Range<Duration> {
         let seconds =
             |low: f64, high: f64| Duration::from_secs_f64(low)..Duration::from_secs_f64(high);
         match self {
@@ -90,7 +90,7 @@ impl FaultKind {
     }
 
     /// Returns the maximum number of times that this kind of fault occurs in a run.
-    const fn times(self) -> u64 {
+    const fn occurrences_max(self) -> u64 {
         match self {
             Self::Loss | Self::Split | Self::OneWay | Self::Pause | Self::Restart => 3,
             Self::Reorder
@@ -129,17 +129,22 @@ pub struct Fault {
 
 /// Draws a schedule of `kinds` distinct fault kinds, each occurring one or more times between
 /// `from` and `to`. Some faults last until `to`.
-pub(super) fn draw(draw: &mut Draw, kinds: usize, from: Duration, to: Duration) -> Vec<Fault> {
+pub(super) fn draw_schedule(
+    rng: &mut Draw,
+    kinds: usize,
+    from: Duration,
+    to: Duration,
+) -> Vec<Fault> {
     let mut chosen = FaultKind::ALL.to_vec();
-    draw.shuffle(&mut chosen);
+    rng.shuffle(&mut chosen);
     chosen.truncate(kinds);
     let span = super::links::nanos(to - from);
     let mut faults = Vec::new();
     for kind in chosen {
-        for _ in 0..draw.within(1..kind.times() + 1) {
-            let begins = from + Duration::from_nanos(draw.within(0..span));
-            let ends = (begins + draw.time(kind.lasts())).min(to);
-            faults.push(Fault { kind, from: begins, to: ends, seed: draw.bits() });
+        for _ in 0..rng.within(1..kind.occurrences_max() + 1) {
+            let start = from + Duration::from_nanos(rng.within(0..span));
+            let end = (start + rng.time(kind.duration_range())).min(to);
+            faults.push(Fault { kind, from: start, to: end, seed: rng.bits() });
         }
     }
     faults

@@ -2,7 +2,7 @@
 
 use weft_proto::event::Planted;
 
-use crate::replicated::Planted as HeldPlanted;
+use crate::replicated::InjectedBugs as HeldPlanted;
 
 /// A bug that can be injected into simulated peers, to test the invariant checkers.
 #[doc(alias = "InjectedBug")]
@@ -174,27 +174,27 @@ impl Plant {
     /// Returns whether this bug affects only replicated namespaces.
     #[must_use]
     pub fn is_of_holders(self) -> bool {
-        Self::in_holder(Some(self)) != HeldPlanted::default()
+        Self::replica_switches(Some(self)) != HeldPlanted::default()
     }
 
     /// Returns the switches that inject `plant` into replicas.
-    pub(super) fn in_holder(plant: Option<Self>) -> HeldPlanted {
+    pub(super) fn replica_switches(plant: Option<Self>) -> HeldPlanted {
         HeldPlanted {
-            gone_counts_as_seen: plant == Some(Self::GoneIsSeen),
-            no_context: plant == Some(Self::SeenNotShown),
+            lost_counts_as_seen: plant == Some(Self::GoneIsSeen),
+            ignores_remote_context: plant == Some(Self::SeenNotShown),
             takes_all_shares: plant == Some(Self::SharesOfOthers),
             adopted_counts_as_seen: plant == Some(Self::AdoptedIsSeen),
-            seen_not_asked: plant == Some(Self::SeenNotAsked),
-            seen_late: plant == Some(Self::SeenLate),
-            seen_united: plant == Some(Self::SeenUnited),
+            reapplies_seen_records: plant == Some(Self::SeenNotAsked),
+            overstates_remote_context: plant == Some(Self::SeenLate),
+            merges_contexts: plant == Some(Self::SeenUnited),
             clear_not_copied: plant == Some(Self::ClearNotCopied),
-            whole_unasked: plant == Some(Self::WholeUnasked),
+            syncs_without_asking: plant == Some(Self::WholeUnasked),
             deadlines_unverified: false,
         }
     }
 
     /// Returns the switches that inject `plant` into the protocol state machine.
-    pub(super) fn in_node(plant: Option<Self>) -> Planted {
+    pub(super) fn node_switches(plant: Option<Self>) -> Planted {
         Planted {
             beacons_off: plant == Some(Self::BeaconsOff),
             digests_off: plant == Some(Self::DigestsOff),

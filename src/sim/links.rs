@@ -62,73 +62,73 @@ pub struct Fate {
 pub(super) struct Network {
     pub(super) links: Links,
     /// The `(from, to)` pairs that drop every packet.
-    cut: BTreeSet<(usize, usize)>,
+    blocked: BTreeSet<(usize, usize)>,
     /// Hosts that receive no multicast.
     pub(super) without_multicast: BTreeSet<usize>,
     /// The pairs with a reduced MTU.
-    narrow: BTreeMap<(usize, usize), usize>,
+    path_mtu: BTreeMap<(usize, usize), usize>,
     /// The pairs with extra latency.
-    slow: BTreeMap<(usize, usize), Duration>,
+    extra_delay: BTreeMap<(usize, usize), Duration>,
 }
 
 impl Network {
-    pub(super) fn cut(&mut self, from: usize, to: usize, is_cut: bool) {
-        if is_cut {
-            self.cut.insert((from, to));
+    pub(super) fn set_blocked(&mut self, from: usize, to: usize, is_blocked: bool) {
+        if is_blocked {
+            self.blocked.insert((from, to));
         } else {
-            self.cut.remove(&(from, to));
+            self.blocked.remove(&(from, to));
         }
     }
 
-    pub(super) fn narrow(&mut self, from: usize, to: usize, mtu: usize) {
-        self.narrow.insert((from, to), mtu);
+    pub(super) fn set_path_mtu(&mut self, from: usize, to: usize, mtu: usize) {
+        self.path_mtu.insert((from, to), mtu);
     }
 
-    pub(super) fn slow(&mut self, from: usize, to: usize, delay: Duration) {
-        self.slow.insert((from, to), delay);
+    pub(super) fn set_extra_delay(&mut self, from: usize, to: usize, delay: Duration) {
+        self.extra_delay.insert((from, to), delay);
     }
 
     /// Restores the default conditions, except for [`Links::multicast`].
-    pub(super) fn mend(&mut self) {
+    pub(super) fn heal(&mut self) {
         self.links = Links { multicast: self.links.multicast, ..Links::default() };
-        self.cut.clear();
+        self.blocked.clear();
         self.without_multicast.clear();
-        self.narrow.clear();
-        self.slow.clear();
+        self.path_mtu.clear();
+        self.extra_delay.clear();
     }
 
     /// Decides whether and when a packet of `len` bytes is delivered.
-    pub(super) fn fate(&self, draw: &mut Draw, from: usize, to: usize, bytes: usize) -> Fate {
+    pub(super) fn fate(&self, rng: &mut Draw, from: usize, to: usize, len: usize) -> Fate {
         let links = &self.links;
         let pair = (from, to);
-        let mtu = self.narrow.get(&pair).map_or(links.mtu, |&narrow| narrow.min(links.mtu));
-        if bytes > mtu || draw.chance(links.loss) || self.cut.contains(&pair) {
+        let mtu = self.path_mtu.get(&pair).map_or(links.mtu, |&mtu| mtu.min(links.mtu));
+        if len > mtu || rng.chance(links.loss) || self.blocked.contains(&pair) {
             return Fate::default();
         }
-        let mut fate = Fate { copies: [Some(self.travel(draw, pair)), None], damaged: None };
-        if draw.chance(links.doubled) {
-            fate.copies[1] = Some(self.travel(draw, pair));
+        let mut fate = Fate { copies: [Some(self.draw_latency(rng, pair)), None], damaged: None };
+        if rng.chance(links.doubled) {
+            fate.copies[1] = Some(self.draw_latency(rng, pair));
         }
-        if draw.chance(links.damaged) {
-            fate.damaged = Some(draw.below(bytes * 8));
+        if rng.chance(links.damaged) {
+            fate.damaged = Some(rng.below(len * 8));
         }
         fate
     }
 
-    fn travel(&self, draw: &mut Draw, pair: (usize, usize)) -> Duration {
+    fn draw_latency(&self, rng: &mut Draw, pair: (usize, usize)) -> Duration {
         let links = &self.links;
-        let jitter = draw.within(0..nanos(links.jitter) + 1);
-        let mut travel = links.delay + Duration::from_nanos(jitter);
-        if let Some(&slow) = self.slow.get(&pair) {
-            travel += slow;
+        let jitter = rng.within(0..nanos(links.jitter) + 1);
+        let mut latency = links.delay + Duration::from_nanos(jitter);
+        if let Some(&extra) = self.extra_delay.get(&pair) {
+            latency += extra;
         }
-        if draw.chance(links.held) {
-            travel += Duration::from_nanos(draw.within(0..nanos(links.held_by) + 1));
+        if rng.chance(links.held) {
+            latency += Duration::from_nanos(rng.within(0..nanos(links.held_by) + 1));
         }
-        travel
+        latency
     }
 }
 
-pub(super) fn nanos(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX / 2)
+pub(super) fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX / 2)
 }

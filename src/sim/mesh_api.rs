@@ -18,9 +18,10 @@ impl Sim {
     ///
     /// # Panics
     /// Panics if the namespace cannot be opened, for example because the name is invalid.
-    pub fn replicated(&mut self, at: PeerAt, name: &str, limit: usize) -> Replicated<Vec<u8>> {
-        let open = |builder: ReplicatedBuilder<_>| builder.limit_bytes(limit).begin();
-        self.hold(at, name, Raw, open).expect("cannot open the replicated namespace")
+    pub fn replicated(&mut self, peer: PeerAt, name: &str, limit: usize) -> Replicated<Vec<u8>> {
+        let open = |builder: ReplicatedBuilder<_>| builder.limit_bytes(limit).open_unsynced();
+        self.open_replicated_with(peer, name, Raw, open)
+            .expect("cannot open the replicated namespace")
     }
 
     /// Opens a replicated namespace like [`Sim::replicated`], restoring the snapshot at `path`.
@@ -29,27 +30,29 @@ impl Sim {
     /// Returns [`ReplicatedError`] if the namespace cannot be opened or the snapshot restored.
     pub fn replicated_from(
         &mut self,
-        at: PeerAt,
+        peer: PeerAt,
         name: &str,
         limit: usize,
         path: &Path,
     ) -> Result<Replicated<Vec<u8>>, ReplicatedError> {
-        let open = |builder: ReplicatedBuilder<_>| builder.limit_bytes(limit).restore(path).begin();
-        self.hold(at, name, Raw, open)
+        let open = |builder: ReplicatedBuilder<_>| {
+            builder.limit_bytes(limit).restore(path).open_unsynced()
+        };
+        self.open_replicated_with(peer, name, Raw, open)
     }
 
     /// Opens a replicated namespace at a peer. `open` configures the builder and opens it.
-    pub(super) fn hold<V: Clone + Send + Sync + 'static, R>(
+    pub(super) fn open_replicated_with<V: Clone + Send + Sync + 'static, R>(
         &mut self,
-        at: PeerAt,
+        peer: PeerAt,
         name: &str,
         codec: impl Codec<V>,
         open: impl FnOnce(ReplicatedBuilder<V>) -> R,
     ) -> R {
-        let process = &self.processes[at.0];
+        let process = &self.processes[peer.0];
         let (spaces, publisher) = (Arc::clone(&process.spaces), process.publisher.clone());
         let opened = open(ReplicatedBuilder::new(name, Arc::new(codec), spaces, publisher));
-        self.turn_soon(at);
+        self.schedule_now(peer);
         opened
     }
 
@@ -59,27 +62,27 @@ impl Sim {
     /// The future needs the peer's event loop to run, so advance virtual time between polls.
     pub fn token(
         &self,
-        at: PeerAt,
+        peer: PeerAt,
     ) -> impl Future<Output = Result<ConsistencyToken, PublishError>> + Send + 'static {
-        let requests = Arc::clone(self.processes[at.0].registry.token_requests());
+        let requests = Arc::clone(self.processes[peer.0].registry.mailbox());
         async move { requests.issue().await }
     }
 
     /// Publishes a message from a peer, like [`Mesh::publish`](crate::Mesh::publish).
     pub fn publish(
         &self,
-        at: PeerAt,
+        peer: PeerAt,
         namespace: &str,
         key: impl AsRef<[u8]>,
         message: impl AsRef<[u8]>,
     ) -> Message<'_> {
-        let Process { publisher, registry, .. } = &self.processes[at.0];
+        let Process { publisher, registry, .. } = &self.processes[peer.0];
         Message::new(publisher, registry, namespace, key.as_ref(), message.as_ref())
     }
 
     /// Waits until `peers` other peers have applied everything this peer has published, like
     /// [`Mesh::acked`](crate::Mesh::acked).
-    pub fn acked(&self, at: PeerAt, peers: usize) -> Acked<'static> {
-        Acked::new(&self.processes[at.0].registry, Some(peers))
+    pub fn acked(&self, peer: PeerAt, peers: usize) -> Acked<'static> {
+        Acked::new(&self.processes[peer.0].registry, Some(peers))
     }
 }

@@ -24,19 +24,19 @@ const PORT: u16 = 7_946;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Event {
     /// The packet in this slot of [`Transport::in_flight`] reaches its host.
-    Arrives(u32),
+    PacketArrival(u32),
     /// A process runs one event loop iteration.
     Turn(u32),
     /// A process that has left the mesh exits.
-    Gone(u32),
+    Exit(u32),
     /// A process rereads the addresses of its host.
-    Looks(u32),
+    RefreshAddresses(u32),
     /// Every process resolves its seeds again.
-    Resolves,
+    ResolveSeeds,
 }
 
 /// A packet in flight.
-pub(super) struct Flight {
+pub(super) struct InFlight {
     pub(super) host: usize,
     pub(super) datagram: Datagram,
 }
@@ -44,31 +44,31 @@ pub(super) struct Flight {
 /// The network and the event queue.
 ///
 /// They are separate from the processes, so that a process can send while it is mutably borrowed.
-pub(super) struct Wire {
+pub(super) struct Transport {
     pub(super) now: u64,
     /// A copy of `now` for the clocks of the processes.
     pub(super) shared_now: Arc<AtomicU64>,
     pub(super) network: Network,
     /// Events ordered by true time, then by the order in which they were scheduled.
-    pub(super) agenda: BinaryHeap<Reverse<(u64, u64, Event)>>,
-    pub(super) number: u64,
-    pub(super) flights: Vec<Option<Flight>>,
-    pub(super) free: Vec<u32>,
-    pub(super) draw: Draw,
+    pub(super) events: BinaryHeap<Reverse<(u64, u64, Event)>>,
+    pub(super) event_seq: u64,
+    pub(super) in_flight: Vec<Option<InFlight>>,
+    pub(super) free_slots: Vec<u32>,
+    pub(super) rng: Draw,
     pub(super) totals: Totals,
     /// The index of the process that runs on each host.
     pub(super) hosts: Vec<Option<usize>>,
     /// For each host, a counter of address changes that forms the second byte of its address.
-    pub(super) readdressed: Vec<u8>,
+    pub(super) address_epochs: Vec<u8>,
     pub(super) sent_by: Vec<u64>,
 }
 
-impl Wire {
+impl Transport {
     /// Returns the current address of a host.
     pub(super) fn addr(&self, host: usize) -> SocketAddr {
         let [high, low] = u16::try_from(host).unwrap_or(u16::MAX).to_be_bytes();
-        let number = self.readdressed.get(host).copied().unwrap_or_default();
-        SocketAddr::from((Ipv4Addr::new(10, number, high, low), PORT))
+        let epoch = self.address_epochs.get(host).copied().unwrap_or_default();
+        SocketAddr::from((Ipv4Addr::new(10, epoch, high, low), PORT))
     }
 
     /// Returns the host that currently has this address.
@@ -85,22 +85,22 @@ impl Wire {
         self.shared_now.store(self.now, Relaxed);
     }
 
-    pub(super) fn at(&mut self, when: u64, event: Event) {
-        self.number += 1;
-        self.agenda.push(Reverse((when.max(self.now), self.number, event)));
+    pub(super) fn schedule(&mut self, when: u64, event: Event) {
+        self.event_seq += 1;
+        self.events.push(Reverse((when.max(self.now), self.event_seq, event)));
     }
 
     /// Mixes `word` into the run's trace hash.
-    fn fold(&mut self, word: u64) {
+    fn trace(&mut self, word: u64) {
         let mixed = self.totals.trace ^ word;
         self.totals.trace = mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }
 
     /// Sends one packet to its receivers.
     pub(super) fn send(&mut self, from: usize, to: &Destination, packet: &[u8]) {
-        self.fold(self.now ^ (from as u64) << 48);
+        self.trace(self.now ^ (from as u64) << 48);
         // The trailing authentication tag or checksum depends on the whole packet.
-        self.fold(packet.last_chunk().map_or(0, |seal| u64::from_le_bytes(*seal)));
+        self.trace(packet.last_chunk().map_or(0, |tag| u64::from_le_bytes(*tag)));
         self.sent_by[from] += to.receivers();
         let packet = Rc::from(packet);
         match to {
@@ -125,9 +125,9 @@ impl Wire {
         self.totals.packets += 1;
         self.totals.bytes += packet.len() as u64;
         let Some(host) = self.host_of(to) else { return };
-        self.fold(host as u64);
-        let fate = self.network.fate(&mut self.draw, from, host, packet.len());
-        for travel in fate.copies.into_iter().flatten() {
+        self.trace(host as u64);
+        let fate = self.network.fate(&mut self.rng, from, host, packet.len());
+        for latency in fate.copies.into_iter().flatten() {
             let bytes = match fate.damaged {
                 Some(bit) => {
                     let mut bytes = packet.to_vec();
@@ -137,12 +137,12 @@ impl Wire {
                 None => Rc::clone(packet),
             };
             let datagram = Datagram { from: self.addr(from), via, bytes };
-            let slot = self.free.pop().unwrap_or_else(|| {
-                self.flights.push(None);
-                u32::try_from(self.flights.len() - 1).expect("in-flight packet count fits in u32")
+            let slot = self.free_slots.pop().unwrap_or_else(|| {
+                self.in_flight.push(None);
+                u32::try_from(self.in_flight.len() - 1).expect("in-flight packet count fits in u32")
             });
-            self.flights[slot as usize] = Some(Flight { host, datagram });
-            self.at(self.now + nanos(travel), Event::Arrives(slot));
+            self.in_flight[slot as usize] = Some(InFlight { host, datagram });
+            self.schedule(self.now + nanos(latency), Event::PacketArrival(slot));
         }
     }
 }

@@ -35,7 +35,7 @@ impl Note {
     /// Returns the peer and the batch, if this event is an issued or applied batch.
     pub(super) const fn records(&self) -> Option<(PeerAt, &Arrival)> {
         match self {
-            Self::Issued(at, arrival) | Self::Applied(at, arrival) => Some((*at, arrival)),
+            Self::Issued(peer, arrival) | Self::Applied(peer, arrival) => Some((*peer, arrival)),
             _ => None,
         }
     }

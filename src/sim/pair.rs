@@ -28,7 +28,7 @@ const START: u64 = 1_000_000_000;
 /// The time between the iterations of the two peers, which gives one record per millisecond.
 const STEP: Duration = Duration::from_micros(500);
 /// Enough iterations for the peers to join and finish path MTU discovery.
-const JOIN_TURNS: usize = 10_000;
+const JOIN_ITERATIONS: usize = 10_000;
 /// Enough records to fill a log of the minimum size, so that each further record evicts one.
 const FILL_RECORDS: usize = 10_000;
 /// The number of entries in the receiver's cache. Each record adds one and removes one.
@@ -41,12 +41,12 @@ const ENTRIES: u64 = 1_000;
 #[expect(missing_debug_implementations, reason = "`Process` does not implement `Debug`")]
 pub struct Pair {
     time: Arc<AtomicU64>,
-    publisher: Side,
-    receiver: Side,
+    publisher: Endpoint,
+    receiver: Endpoint,
     published: u64,
 }
 
-struct Side {
+struct Endpoint {
     process: Process,
     addr: SocketAddr,
     cache: Cache<u64>,
@@ -57,29 +57,29 @@ struct Side {
 #[derive(Default)]
 struct Packets {
     bytes: Vec<u8>,
-    ends: Vec<usize>,
+    end_offsets: Vec<usize>,
 }
 
 /// Drives one peer through one event loop iteration.
-struct Hands<'a> {
+struct PairDriver<'a> {
     now: Now,
-    other: SocketAddr,
+    remote: SocketAddr,
     inbox: &'a mut Packets,
     outbox: &'a mut Packets,
 }
 
-impl Driver for Hands<'_> {
+impl Driver for PairDriver<'_> {
     fn now(&self) -> Now {
         self.now
     }
 
-    fn receive(&mut self, via: Via, take: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool {
-        if via == Via::Multicast || self.inbox.ends.is_empty() {
+    fn receive(&mut self, via: Via, on_packet: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool {
+        if via == Via::Multicast || self.inbox.end_offsets.is_empty() {
             return false;
         }
         let mut start = 0;
-        for end in self.inbox.ends.drain(..) {
-            take(self.other, via, &self.inbox.bytes[start..end]);
+        for end in self.inbox.end_offsets.drain(..) {
+            on_packet(self.remote, via, &self.inbox.bytes[start..end]);
             start = end;
         }
         self.inbox.bytes.clear();
@@ -88,13 +88,13 @@ impl Driver for Hands<'_> {
 
     fn send(&mut self, _: Destination, packet: &[u8]) {
         self.outbox.bytes.extend_from_slice(packet);
-        self.outbox.ends.push(self.outbox.bytes.len());
+        self.outbox.end_offsets.push(self.outbox.bytes.len());
     }
 
-    fn note(&mut self, _: &Node, _: Event<'_>) {}
+    fn on_event(&mut self, _: &Node, _: Event<'_>) {}
 }
 
-impl Side {
+impl Endpoint {
     fn new(host: u8, time: &Arc<AtomicU64>) -> Self {
         let addr = SocketAddr::from(([10, 0, 0, host], 7_946));
         let clock = SharedClock::new(Arc::clone(time), Clock::new(START, 0));
@@ -114,10 +114,10 @@ impl Side {
         Self { process, addr, cache, inbox: Packets::default() }
     }
 
-    fn turn(&mut self, other: SocketAddr, outbox: &mut Packets) {
+    fn turn(&mut self, remote: SocketAddr, outbox: &mut Packets) {
         let Self { process, inbox, .. } = self;
         let now = process.clock.now();
-        process.peer.turn(&mut Hands { now, other, inbox, outbox });
+        process.peer.step(&mut PairDriver { now, remote, inbox, outbox });
     }
 }
 
@@ -129,20 +129,20 @@ impl Pair {
     #[must_use]
     pub fn new() -> Self {
         let time = Arc::new(AtomicU64::new(START));
-        let (publisher, mut receiver) = (Side::new(1, &time), Side::new(2, &time));
+        let (publisher, mut receiver) = (Endpoint::new(1, &time), Endpoint::new(2, &time));
         let now = receiver.process.clock.now();
         receiver.process.peer.node.set_seeds(now, vec![publisher.addr]);
         let mut pair = Self { time, publisher, receiver, published: 0 };
-        for _ in 0..JOIN_TURNS {
-            pair.take_publishers_turn();
-            pair.take_receivers_turn();
+        for _ in 0..JOIN_ITERATIONS {
+            pair.step_publisher();
+            pair.step_receiver();
         }
-        let live = |side: &Side| side.process.peer.node.live_members();
+        let live = |endpoint: &Endpoint| endpoint.process.peer.node.live_members();
         assert_eq!((live(&pair.publisher), live(&pair.receiver)), (1, 1), "the peers did not join");
         (0..ENTRIES).for_each(|key| pair.load(key));
         for _ in 0..FILL_RECORDS {
             pair.publish();
-            pair.take_receivers_turn();
+            pair.step_receiver();
         }
         pair
     }
@@ -156,14 +156,14 @@ impl Pair {
         let key = self.published.to_le_bytes();
         self.publisher.cache.invalidate(key).try_now().expect("the publish queue is full");
         self.published += 1;
-        self.take_publishers_turn();
+        self.step_publisher();
     }
 
     /// Runs one iteration of the receiver's event loop, which applies the pending record.
     // Not inlined, because the callgrind script selects this function by name.
     #[inline(never)]
     pub fn receive(&mut self) {
-        self.take_receivers_turn();
+        self.step_receiver();
     }
 
     /// Returns the number of entries in the receiver's cache, which is the same after each record.
@@ -172,13 +172,13 @@ impl Pair {
         self.receiver.cache.len()
     }
 
-    fn take_publishers_turn(&mut self) {
-        self.pass();
+    fn step_publisher(&mut self) {
+        self.advance_time();
         self.publisher.turn(self.receiver.addr, &mut self.receiver.inbox);
     }
 
-    fn take_receivers_turn(&mut self) {
-        self.pass();
+    fn step_receiver(&mut self) {
+        self.advance_time();
         self.receiver.turn(self.publisher.addr, &mut self.publisher.inbox);
     }
 
@@ -186,7 +186,7 @@ impl Pair {
         self.receiver.cache.reserve(key.to_le_bytes()).fill(key);
     }
 
-    fn pass(&self) {
+    fn advance_time(&self) {
         self.time.fetch_add(nanos(STEP), Relaxed);
     }
 }

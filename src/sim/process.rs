@@ -14,28 +14,28 @@ use weft_proto::time::Now;
 use super::clock::SharedClock;
 #[cfg(feature = "planted")]
 use super::injected_bugs::Plant;
-use super::network::Wire;
+use super::network::Transport;
 use super::options::{Note, PeerAt};
 use crate::peer::{Driver, Event, Peer};
 use crate::publish::{PublishQueue, Publisher};
 use crate::registry::Registry;
-use crate::replicated::Spaces;
+use crate::replicated::ReplicaTable;
 #[cfg(feature = "planted")]
 use weft_cache::BootTime;
 use weft_cache::{Horizon, TimeSource};
 
 /// The datagrams read per iteration, matching one receive call of the real event loop.
-const DATAGRAMS_PER_TURN: usize = 32;
+const DATAGRAMS_PER_ITERATION: usize = 32;
 /// The socket buffer overhead that the kernel charges per datagram, in bytes.
-const DATAGRAM_COST: usize = 512;
+const DATAGRAM_OVERHEAD_BYTES: usize = 512;
 /// How far [`Plant::HorizonOptimistic`] moves the horizon ahead.
 #[cfg(feature = "planted")]
-const OPTIMISM: Duration = Duration::from_secs(2);
+const HORIZON_ERROR: Duration = Duration::from_secs(2);
 /// The housekeeping interval of a process that has no caches yet.
-const NO_CACHES: Duration = Duration::from_secs(1);
+const IDLE_HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of iterations between full invariant checks, or the member count if that is larger,
 /// because their cost grows with it. The cheap checks run on every iteration.
-const COSTLY_EVERY: u64 = 256;
+const FULL_CHECK_INTERVAL: u64 = 256;
 
 /// A datagram in the socket buffer.
 pub(super) struct Datagram {
@@ -45,7 +45,7 @@ pub(super) struct Datagram {
 }
 
 /// A socket receive buffer.
-pub(super) struct Inbox {
+pub(super) struct SocketBuffer {
     datagrams: VecDeque<Datagram>,
     bytes: usize,
     pub(super) bytes_max: usize,
@@ -62,20 +62,20 @@ pub(super) struct Process {
     pub(super) paused: bool,
     pub(super) left: bool,
     /// The true time of its next scheduled iteration, if any.
-    pub(super) turn_at: Option<u64>,
+    pub(super) next_turn: Option<u64>,
     /// The true time before which no iteration runs.
     pub(super) busy_until: u64,
     /// The processing time per datagram. Zero except for slow consumers.
     pub(super) per_datagram: Duration,
     pub(super) registry: Arc<Registry>,
-    pub(super) spaces: Arc<Spaces>,
+    pub(super) spaces: Arc<ReplicaTable>,
     pub(super) queue: Arc<PublishQueue>,
     pub(super) publisher: Publisher,
-    pub(super) inbox: Inbox,
+    pub(super) socket: SocketBuffer,
     /// Injected bug: the horizon runs ahead of the freshness proofs.
     #[cfg(feature = "planted")]
-    optimistic: bool,
-    turns: u64,
+    horizon_optimistic: bool,
+    iterations: u64,
     /// The number of times that watchers were notified of changes made by anti-entropy.
     pub(super) repairs: u64,
     /// The true time of the next cache housekeeping pass.
@@ -83,35 +83,35 @@ pub(super) struct Process {
 }
 
 /// Drives a simulated peer through one event loop iteration.
-struct Hands<'a> {
-    at: PeerAt,
+struct SimDriver<'a> {
+    handle: PeerAt,
     host: usize,
     /// Constant, because an iteration takes no virtual time.
     now: Now,
-    inbox: &'a mut Inbox,
-    wire: &'a mut Wire,
+    socket: &'a mut SocketBuffer,
+    transport: &'a mut Transport,
     notes: &'a mut Vec<Note>,
-    taken: usize,
+    received: usize,
     left: bool,
     repairs: &'a mut u64,
 }
 
-impl Driver for Hands<'_> {
+impl Driver for SimDriver<'_> {
     fn now(&self) -> Now {
         self.now
     }
 
     /// Reads unicast and multicast datagrams from a single buffer, in arrival order.
-    fn receive(&mut self, via: Via, take: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool {
-        let before = self.taken;
+    fn receive(&mut self, via: Via, on_packet: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool {
+        let before = self.received;
         while via == Via::Unicast
-            && self.taken < DATAGRAMS_PER_TURN
-            && let Some(datagram) = self.inbox.pop()
+            && self.received < DATAGRAMS_PER_ITERATION
+            && let Some(datagram) = self.socket.pop()
         {
-            take(datagram.from, datagram.via, &datagram.bytes);
-            self.taken += 1;
+            on_packet(datagram.from, datagram.via, &datagram.bytes);
+            self.received += 1;
         }
-        self.taken > before
+        self.received > before
     }
 
     fn send(&mut self, to: Destination, packet: &[u8]) {
@@ -120,21 +120,22 @@ impl Driver for Hands<'_> {
             "sent an oversized packet of {} bytes",
             packet.len()
         );
-        self.wire.send(self.host, &to, packet);
+        self.transport.send(self.host, &to, packet);
     }
 
-    fn note(&mut self, _node: &Node, event: Event<'_>) {
-        let at = self.at;
+    fn on_event(&mut self, _node: &Node, event: Event<'_>) {
+        let handle = self.handle;
         match event {
             Event::Applied(arrivals) => {
-                self.notes.extend(arrivals.iter().map(|one| Note::Applied(at, one.clone())));
+                self.notes
+                    .extend(arrivals.iter().map(|arrival| Note::Applied(handle, arrival.clone())));
             }
-            Event::Issued(arrival) => self.notes.push(Note::Issued(at, arrival)),
-            Event::Flushed(flush) => self.notes.push(Note::Flushed(at, flush)),
-            Event::Member(event) => self.notes.push(Note::Member(at, event)),
+            Event::Issued(arrival) => self.notes.push(Note::Issued(handle, arrival)),
+            Event::Flushed(flush) => self.notes.push(Note::Flushed(handle, flush)),
+            Event::Member(event) => self.notes.push(Note::Member(handle, event)),
             Event::Left(confirmed) => {
                 self.left = true;
-                self.notes.push(Note::Left(at, confirmed));
+                self.notes.push(Note::Left(handle, confirmed));
             }
             Event::Repaired(_) => *self.repairs += 1,
             Event::Directory(..) => {}
@@ -142,10 +143,10 @@ impl Driver for Hands<'_> {
     }
 }
 
-impl Inbox {
+impl SocketBuffer {
     /// Queues a datagram. Returns false if the buffer is full.
     pub(super) fn push(&mut self, datagram: Datagram) -> bool {
-        let cost = datagram.bytes.len() + DATAGRAM_COST;
+        let cost = datagram.bytes.len() + DATAGRAM_OVERHEAD_BYTES;
         if self.bytes + cost > self.bytes_max {
             return false;
         }
@@ -156,7 +157,7 @@ impl Inbox {
 
     fn pop(&mut self) -> Option<Datagram> {
         let datagram = self.datagrams.pop_front()?;
-        self.bytes -= datagram.bytes.len() + DATAGRAM_COST;
+        self.bytes -= datagram.bytes.len() + DATAGRAM_OVERHEAD_BYTES;
         Some(datagram)
     }
 
@@ -175,15 +176,15 @@ impl Process {
         let hasher = config.cluster.key_hasher();
         let queue = Arc::new(PublishQueue::new(queue_records, Box::new(|| {})));
         let bytes_max = config.socket_buffer as usize;
-        let hand = Arc::clone(&clock);
-        let time = TimeSource::new(move || hand.now().at.as_nanos());
-        let registry = Arc::new(Registry::driven(Horizon::unproven(), time));
-        if let Some(marks) = &config.resume {
-            registry.resumption().resume(marks.clone());
+        let cache_clock = Arc::clone(&clock);
+        let time = TimeSource::new(move || cache_clock.now().at.as_nanos());
+        let registry = Arc::new(Registry::simulated(Horizon::unproven(), time));
+        if let Some(positions) = &config.resume {
+            registry.resumption().resume(positions.clone());
         }
         // No waker is needed: callers that request a token wake the loop with `Sim::wake`.
-        registry.token_requests().open(Box::new(|| {}));
-        let spaces = Spaces::new(Arc::clone(&registry));
+        registry.mailbox().open(Box::new(|| {}));
+        let spaces = ReplicaTable::new(Arc::clone(&registry));
         let node = Node::new(config, clock.now());
         Self {
             peer: Peer::new(node, &spaces, Arc::clone(&queue)),
@@ -193,17 +194,17 @@ impl Process {
             alive: true,
             paused: false,
             left: false,
-            turn_at: None,
+            next_turn: None,
             busy_until: 0,
             per_datagram: Duration::ZERO,
             registry,
             spaces,
             publisher: Publisher::new(Some(Arc::clone(&queue)), hasher),
             queue,
-            inbox: Inbox { datagrams: VecDeque::new(), bytes: 0, bytes_max },
+            socket: SocketBuffer { datagrams: VecDeque::new(), bytes: 0, bytes_max },
             #[cfg(feature = "planted")]
-            optimistic: false,
-            turns: 0,
+            horizon_optimistic: false,
+            iterations: 0,
             repairs: 0,
             housekeep_at: 0,
         }
@@ -211,51 +212,67 @@ impl Process {
 
     /// Injects the bugs that live outside the protocol state machine.
     #[cfg(feature = "planted")]
-    pub(super) fn plant(&mut self, plant: Option<Plant>) {
-        self.optimistic = plant == Some(Plant::HorizonOptimistic);
-        self.peer.applies_late = plant == Some(Plant::AppliesLate);
-        self.peer.ignores_broad = plant == Some(Plant::BroadIgnored);
-        self.peer.holder.planted = Plant::in_holder(plant);
+    pub(super) fn inject_bug(&mut self, bug: Option<Plant>) {
+        self.horizon_optimistic = bug == Some(Plant::HorizonOptimistic);
+        self.peer.applies_late = bug == Some(Plant::AppliesLate);
+        self.peer.ignores_broad = bug == Some(Plant::BroadIgnored);
+        self.peer.replicas.bugs = Plant::replica_switches(bug);
     }
 
     /// Resolves the seeds to their current addresses.
-    pub(super) fn resolve(&mut self, wire: &Wire) {
-        let seeds: Vec<_> = self.seeds.iter().map(|&host| wire.addr(host)).collect();
+    pub(super) fn resolve_seeds(&mut self, transport: &Transport) {
+        let seeds: Vec<_> = self.seeds.iter().map(|&host| transport.addr(host)).collect();
         self.peer.discovery.set_seeds(seeds.iter().copied().collect(), Vec::new());
         self.peer.node.set_seeds(self.clock.now(), seeds);
     }
 
     /// Terminates the process, which fails every call that is waiting for its event loop.
-    pub(super) fn end(&mut self) {
+    pub(super) fn terminate(&mut self) {
         self.alive = false;
-        self.peer.end();
+        self.peer.terminate();
     }
 
     /// Runs one event loop iteration, then cache housekeeping if it is due, then invariant checks.
-    pub(super) fn turn(&mut self, at: PeerAt, wire: &mut Wire, notes: &mut Vec<Note>) {
+    pub(super) fn turn(
+        &mut self,
+        handle: PeerAt,
+        transport: &mut Transport,
+        notes: &mut Vec<Note>,
+    ) {
         self.registry.decode();
-        let Self { peer, clock, inbox, host, repairs, .. } = self;
+        let Self { peer, clock, socket, host, repairs, .. } = self;
         let (host, now) = (*host, clock.now());
-        let mut hands = Hands { at, host, now, inbox, wire, notes, taken: 0, left: false, repairs };
-        peer.turn(&mut hands);
-        let (taken, left) = (hands.taken, hands.left);
+        let mut driver = SimDriver {
+            handle,
+            host,
+            now,
+            socket,
+            transport,
+            notes,
+            received: 0,
+            left: false,
+            repairs,
+        };
+        peer.step(&mut driver);
+        let (received, left) = (driver.received, driver.left);
         self.left |= left;
         #[cfg(feature = "planted")]
-        if self.optimistic
+        if self.horizon_optimistic
             && let Some(proven) = self.peer.node.horizon()
         {
-            let moment = (proven + OPTIMISM).min(self.clock.now().at);
-            self.registry.horizon().advance(BootTime::from_nanos(moment.as_nanos()));
+            let horizon = (proven + HORIZON_ERROR).min(self.clock.now().at);
+            self.registry.horizon().advance(BootTime::from_nanos(horizon.as_nanos()));
         }
-        let busy = self.per_datagram * u32::try_from(taken).unwrap_or(u32::MAX);
-        self.busy_until = wire.now + super::links::nanos(busy);
-        if wire.now >= self.housekeep_at {
-            let rest = self.registry.housekeep();
-            self.housekeep_at = wire.now + super::links::nanos(rest.unwrap_or(NO_CACHES));
+        let busy = self.per_datagram * u32::try_from(received).unwrap_or(u32::MAX);
+        self.busy_until = transport.now + super::links::nanos(busy);
+        if transport.now >= self.housekeep_at {
+            let interval = self.registry.housekeep();
+            self.housekeep_at =
+                transport.now + super::links::nanos(interval.unwrap_or(IDLE_HOUSEKEEPING_INTERVAL));
         }
-        self.turns += 1;
-        let every = COSTLY_EVERY.max(self.peer.node.live_members() as u64);
-        if self.turns.is_multiple_of(every) {
+        self.iterations += 1;
+        let interval = FULL_CHECK_INTERVAL.max(self.peer.node.live_members() as u64);
+        if self.iterations.is_multiple_of(interval) {
             self.peer.node.check_invariants();
             self.check_limits();
         } else {
@@ -270,7 +287,7 @@ impl Process {
         assert!(self.peer.node.summary_bytes() <= SUMMARY_BYTES_MAX, "too many summaries");
         let ([queued, _], capacity) = (self.queue.queued(), self.queue.limit());
         assert!(queued <= capacity, "queue has {queued} records; the limit is {capacity}");
-        assert!(self.inbox.bytes <= self.inbox.bytes_max, "the socket buffer exceeds its limit");
+        assert!(self.socket.bytes <= self.socket.bytes_max, "the socket buffer exceeds its limit");
         for (name, stats) in self.registry.stats() {
             assert!(stats.entries <= stats.capacity, "{name} has {} entries", stats.entries);
         }

@@ -19,7 +19,7 @@ use super::clock::{Clock, SharedClock};
 #[cfg(feature = "planted")]
 use super::injected_bugs::Plant;
 use super::links::{Links, Network, nanos};
-use super::network::{Event, Flight, Wire};
+use super::network::{Event, InFlight, Transport};
 use super::options::{Note, PeerAt, StartOptions, Totals};
 use super::process::Process;
 use super::rng::Draw;
@@ -34,13 +34,13 @@ const HOSTS_MAX: usize = 1 << 16;
 /// The largest initial offset of a process's monotonic clock: one hour.
 const CLOCK_ORIGIN_MAX: u64 = 3_600_000_000_000;
 /// How long a peer keeps announcing its departure after it has left, as the agent does.
-const GOODBYE: Duration = Duration::from_millis(350);
+const LEAVE_LINGER: Duration = Duration::from_millis(350);
 /// The delay until a process notices that its host has a new address.
-const LOOKS_WITHIN: Range<Duration> = Duration::from_millis(10)..Duration::from_secs(1);
+const ADDRESS_REFRESH_DELAY: Range<Duration> = Duration::from_millis(10)..Duration::from_secs(1);
 /// The delay until seed names resolve to a host's new address.
-const RESOLVES_WITHIN: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(30);
+const SEED_RESOLVE_DELAY: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(30);
 /// How often [`Sim::run_until`] checks its condition.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// A simulated mesh: peers, their caches and the network between them, in virtual time.
 ///
@@ -48,11 +48,11 @@ const LOOK_EVERY: Duration = Duration::from_millis(1);
 /// Methods that act on a process take its [`PeerAt`] handle, and network faults take
 /// [host numbers](Self::host). See the [module documentation](crate::sim) for an example.
 pub struct Sim {
-    wire: Wire,
+    transport: Transport,
     pub(super) processes: Vec<Process>,
     notes: Vec<Note>,
-    watched: bool,
-    draw: Draw,
+    records_notes: bool,
+    rng: Draw,
 }
 
 impl std::fmt::Debug for Sim {
@@ -68,26 +68,26 @@ impl Sim {
     /// Creates a simulation with no peers. All of its randomness derives from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let mut draw = Draw::new(seed);
+        let mut rng = Draw::new(seed);
         Self {
-            wire: Wire {
+            transport: Transport {
                 now: START,
                 shared_now: Arc::new(AtomicU64::new(START)),
                 network: Network::default(),
-                agenda: BinaryHeap::new(),
-                number: 0,
-                flights: Vec::new(),
-                free: Vec::new(),
-                draw: draw.fork(),
+                events: BinaryHeap::new(),
+                event_seq: 0,
+                in_flight: Vec::new(),
+                free_slots: Vec::new(),
+                rng: rng.fork(),
                 totals: Totals::default(),
                 hosts: Vec::new(),
-                readdressed: Vec::new(),
+                address_epochs: Vec::new(),
                 sent_by: Vec::new(),
             },
             processes: Vec::new(),
             notes: Vec::new(),
-            watched: false,
-            draw,
+            records_notes: false,
+            rng,
         }
     }
 
@@ -109,33 +109,36 @@ impl Sim {
     /// Panics if the name or zone is invalid, a process is already running on the host, or the host
     /// number is 65,536 or more.
     pub fn start_with(&mut self, options: StartOptions) -> PeerAt {
-        let host = options.host.unwrap_or(self.wire.hosts.len());
+        let host = options.host.unwrap_or(self.transport.hosts.len());
         assert!(host < HOSTS_MAX, "host {host} is out of range: the limit is {HOSTS_MAX} hosts");
-        while self.wire.hosts.len() <= host {
-            self.wire.hosts.push(None);
-            self.wire.readdressed.push(1);
-            self.wire.sent_by.push(0);
+        while self.transport.hosts.len() <= host {
+            self.transport.hosts.push(None);
+            self.transport.address_epochs.push(1);
+            self.transport.sent_by.push(0);
         }
-        assert!(self.wire.hosts[host].is_none(), "a process is already running on host {host}");
-        let mut clock = Clock::new(self.wire.now, self.draw.within(0..CLOCK_ORIGIN_MAX));
-        clock.skew(options.calendar_wrong.0, options.calendar_wrong.1);
-        let clock = SharedClock::new(Arc::clone(&self.wire.shared_now), clock);
+        assert!(
+            self.transport.hosts[host].is_none(),
+            "a process is already running on host {host}"
+        );
+        let mut clock = Clock::new(self.transport.now, self.rng.within(0..CLOCK_ORIGIN_MAX));
+        clock.set_skew(options.calendar_wrong.0, options.calendar_wrong.1);
+        let clock = SharedClock::new(Arc::clone(&self.transport.shared_now), clock);
         let now = clock.now();
         let name = PeerName::new(&options.name).expect("invalid peer name");
         let cluster = ClusterName::new(CLUSTER).expect("valid cluster name");
-        let boot = Boot(now.wall.as_micros());
-        let mut config = NodeConfig::new(cluster, name, self.wire.addr(host), boot);
+        let generation = Boot(now.wall.as_micros());
+        let mut config = NodeConfig::new(cluster, name, self.transport.addr(host), generation);
         config.zone = Label::new(&options.zone).expect("invalid zone name");
-        config.seed = self.draw.bits();
-        config.sender[..8].copy_from_slice(&self.draw.bits().to_le_bytes());
-        config.sender[8..].copy_from_slice(&self.draw.bits().to_le_bytes());
+        config.seed = self.rng.bits();
+        config.sender[..8].copy_from_slice(&self.rng.bits().to_le_bytes());
+        config.sender[8..].copy_from_slice(&self.rng.bits().to_le_bytes());
         config.log_bytes = options.log_bytes;
         config.log_age = options.log_age.unwrap_or(config.log_age);
         config.socket_buffer = options.socket_buffer;
-        config.multicast = self.wire.network.links.multicast;
+        config.multicast = self.transport.network.links.multicast;
         #[cfg(feature = "planted")]
         {
-            config.planted = Plant::in_node(options.plant);
+            config.planted = Plant::node_switches(options.plant);
             config.resume = options.resume;
         }
         if options.strict {
@@ -147,23 +150,23 @@ impl Sim {
         }
         let mut process = Process::new(config, host, clock, options.queue_records);
         #[cfg(feature = "planted")]
-        process.plant(options.plant);
-        process.peer.node.set_addresses(now, vec![self.wire.addr(host)]);
+        process.inject_bug(options.plant);
+        process.peer.node.set_addresses(now, vec![self.transport.addr(host)]);
         process.seeds = options.seeds.unwrap_or_else(|| vec![0, 1, 2]);
-        process.resolve(&self.wire);
-        let at = PeerAt(self.processes.len());
-        self.wire.hosts[host] = Some(at.0);
+        process.resolve_seeds(&self.transport);
+        let peer = PeerAt(self.processes.len());
+        self.transport.hosts[host] = Some(peer.0);
         self.processes.push(process);
-        self.turn_soon(at);
-        at
+        self.schedule_now(peer);
+        peer
     }
 
     /// Kills a process immediately. It sends nothing more, and packets in flight to it are lost.
-    pub fn crash(&mut self, at: PeerAt) {
-        let process = &mut self.processes[at.0];
+    pub fn crash(&mut self, peer: PeerAt) {
+        let process = &mut self.processes[peer.0];
         if process.alive {
-            process.end();
-            self.wire.hosts[process.host] = None;
+            process.terminate();
+            self.transport.hosts[process.host] = None;
         }
     }
 
@@ -171,61 +174,61 @@ impl Sim {
     ///
     /// Its process notices within 1 s. Seed names resolve to the new address within 30 s.
     pub fn readdress(&mut self, host: usize) {
-        self.wire.readdressed[host] = self.wire.readdressed[host].wrapping_add(1);
-        if let Some(index) = self.wire.hosts[host] {
-            let looks = self.wire.now + nanos(self.draw.time(LOOKS_WITHIN));
-            self.wire.at(looks, Event::Looks(index_of(PeerAt(index))));
+        self.transport.address_epochs[host] = self.transport.address_epochs[host].wrapping_add(1);
+        if let Some(index) = self.transport.hosts[host] {
+            let refresh_at = self.transport.now + nanos(self.rng.time(ADDRESS_REFRESH_DELAY));
+            self.transport.schedule(refresh_at, Event::RefreshAddresses(index_of(PeerAt(index))));
         }
-        let resolves = self.wire.now + nanos(self.draw.time(RESOLVES_WITHIN));
-        self.wire.at(resolves, Event::Resolves);
+        let resolve_at = self.transport.now + nanos(self.rng.time(SEED_RESOLVE_DELAY));
+        self.transport.schedule(resolve_at, Event::ResolveSeeds);
     }
 
     /// Suspends a process, as `SIGSTOP` does, or resumes it if `paused` is false.
     ///
     /// While it is suspended, its clocks keep running and packets queue in its socket buffer.
-    pub fn pause(&mut self, at: PeerAt, paused: bool) {
-        self.processes[at.0].paused = paused;
+    pub fn pause(&mut self, peer: PeerAt, paused: bool) {
+        self.processes[peer.0].paused = paused;
         if !paused {
-            self.turn_soon(at);
+            self.schedule_now(peer);
         }
     }
 
     /// Starts a graceful shutdown of a peer. The process exits once it has left the mesh.
-    pub fn leave(&mut self, at: PeerAt) {
-        let process = &mut self.processes[at.0];
+    pub fn leave(&mut self, peer: PeerAt) {
+        let process = &mut self.processes[peer.0];
         process.peer.leave(process.clock.now());
-        self.turn_soon(at);
+        self.schedule_now(peer);
     }
 
     /// Sets the time a peer spends on each received datagram. Zero by default.
-    pub fn slow_down(&mut self, at: PeerAt, per_datagram: Duration) {
-        self.processes[at.0].per_datagram = per_datagram;
+    pub fn slow_down(&mut self, peer: PeerAt, per_datagram: Duration) {
+        self.processes[peer.0].per_datagram = per_datagram;
     }
 
     /// Sets the drift of a peer's monotonic clock, in parts per million. Negative values slow it.
-    pub fn drift(&mut self, at: PeerAt, ppm: i64) {
-        let process = &mut self.processes[at.0];
-        process.clock.change(|clock| clock.drift(self.wire.now, ppm));
-        process.turn_at = None;
-        self.turn_soon(at);
+    pub fn drift(&mut self, peer: PeerAt, ppm: i64) {
+        let process = &mut self.processes[peer.0];
+        process.clock.update(|clock| clock.set_drift(self.transport.now, ppm));
+        process.next_turn = None;
+        self.schedule_now(peer);
     }
 
     /// Offsets a peer's wall clock from true time by `by`: backwards if `behind`, else forwards.
     #[doc(alias = "clock_skew")]
-    pub fn set_calendar_wrong(&mut self, at: PeerAt, by: Duration, behind: bool) {
-        self.processes[at.0].clock.change(|clock| clock.skew(by, behind));
+    pub fn set_calendar_wrong(&mut self, peer: PeerAt, by: Duration, behind: bool) {
+        self.processes[peer.0].clock.update(|clock| clock.set_skew(by, behind));
     }
 
     /// Gives a peer a list of members, as if it had read a list saved before a restart.
     pub fn teach(
         &mut self,
-        at: PeerAt,
+        peer: PeerAt,
         members: impl IntoIterator<Item = impl Into<Acquaintance>>,
     ) {
-        let process = &mut self.processes[at.0];
+        let process = &mut self.processes[peer.0];
         let now = process.clock.now();
         process.peer.node.learn_members(now, members);
-        self.turn_soon(at);
+        self.schedule_now(peer);
     }
 
     /// Returns a peer's cache for the namespace `name`, by default with a capacity of 10,000.
@@ -236,24 +239,24 @@ impl Sim {
     /// # Panics
     /// Panics if the name is invalid, or the peer has that namespace with another value type.
     #[must_use]
-    pub fn cache<V: Clone + Send + Sync + 'static>(&self, at: PeerAt, name: &str) -> Cache<V> {
-        self.cache_builder(at, name).build().expect("invalid namespace or mismatched value type")
+    pub fn cache<V: Clone + Send + Sync + 'static>(&self, peer: PeerAt, name: &str) -> Cache<V> {
+        self.cache_builder(peer, name).build().expect("invalid namespace or mismatched value type")
     }
 
     /// Returns a builder for a peer's cache, for settings that [`Sim::cache`] does not offer.
-    pub fn cache_builder<V>(&self, at: PeerAt, name: &str) -> CacheBuilder<V>
+    pub fn cache_builder<V>(&self, peer: PeerAt, name: &str) -> CacheBuilder<V>
     where
         V: Clone + Send + Sync + 'static,
     {
-        let process = &self.processes[at.0];
+        let process = &self.processes[peer.0];
         let registry = Arc::clone(&process.registry);
         CacheBuilder::new(name, registry, process.publisher.clone()).default_capacity(10_000)
     }
 
     /// Returns a peer's publish queue.
     #[cfg(feature = "planted")]
-    pub(super) fn queue(&self, at: PeerAt) -> &crate::publish::PublishQueue {
-        &self.processes[at.0].queue
+    pub(super) fn queue(&self, peer: PeerAt) -> &crate::publish::PublishQueue {
+        &self.processes[peer.0].queue
     }
 
     /// Tells a peer that the peer `name` is permanently gone, as `weft forget` does.
@@ -262,11 +265,11 @@ impl Sim {
     ///
     /// # Panics
     /// Panics if `name` is not a valid peer name.
-    pub fn forget(&mut self, at: PeerAt, name: &str) -> usize {
-        let process = &mut self.processes[at.0];
+    pub fn forget(&mut self, peer: PeerAt, name: &str) -> usize {
+        let process = &mut self.processes[peer.0];
         let name = PeerName::new(name).expect("invalid peer name");
         let forgotten = process.peer.node.forget_peer(process.clock.now(), &name);
-        self.turn_soon(at);
+        self.schedule_now(peer);
         forgotten
     }
 
@@ -274,53 +277,53 @@ impl Sim {
 
     /// Returns the network conditions that apply to all links, for modification.
     pub fn links_mut(&mut self) -> &mut Links {
-        &mut self.wire.network.links
+        &mut self.transport.network.links
     }
 
     /// Blocks packets from one host to another, in that direction only, or unblocks them if
     /// `is_cut` is false.
     pub fn cut(&mut self, from: usize, to: usize, is_cut: bool) {
-        self.wire.network.cut(from, to, is_cut);
+        self.transport.network.set_blocked(from, to, is_cut);
     }
 
     /// Partitions two groups of hosts in both directions, or reconnects them if `is_cut` is false.
     #[doc(alias = "partition")]
     pub fn split(&mut self, a: &[usize], b: &[usize], is_cut: bool) {
-        for &one in a {
-            for &other in b {
-                self.cut(one, other, is_cut);
-                self.cut(other, one, is_cut);
+        for &from in a {
+            for &to in b {
+                self.cut(from, to, is_cut);
+                self.cut(to, from, is_cut);
             }
         }
     }
 
     /// Silently drops packets larger than `mtu` bytes from one host to another.
     pub fn narrow(&mut self, from: usize, to: usize, mtu: usize) {
-        self.wire.network.narrow(from, to, mtu);
+        self.transport.network.set_path_mtu(from, to, mtu);
     }
 
     /// Sets the extra latency of packets from one host to another.
     pub fn delay(&mut self, from: usize, to: usize, by: Duration) {
-        self.wire.network.slow(from, to, by);
+        self.transport.network.set_extra_delay(from, to, by);
     }
 
     /// Heals the network: removes all partitions and restores the default [`Links`], except for
     /// [`Links::multicast`].
     #[doc(alias = "heal")]
     pub fn mend(&mut self) {
-        self.wire.network.mend();
+        self.transport.network.heal();
     }
 
     pub(crate) fn block_multicast(&mut self, host: usize, blocked: bool) {
         if blocked {
-            self.wire.network.without_multicast.insert(host);
+            self.transport.network.without_multicast.insert(host);
         } else {
-            self.wire.network.without_multicast.remove(&host);
+            self.transport.network.without_multicast.remove(&host);
         }
     }
 
-    pub(crate) fn resize_socket_buffer(&mut self, at: PeerAt, bytes: usize) {
-        self.processes[at.0].inbox.bytes_max = bytes;
+    pub(crate) fn resize_socket_buffer(&mut self, peer: PeerAt, bytes: usize) {
+        self.processes[peer.0].socket.bytes_max = bytes;
     }
 
     // Time.
@@ -328,13 +331,13 @@ impl Sim {
     /// Returns the current virtual time. A new simulation starts at 1 s.
     #[must_use]
     pub fn now(&self) -> Duration {
-        Duration::from_nanos(self.wire.now)
+        Duration::from_nanos(self.transport.now)
     }
 
     /// Returns the virtual time of the next scheduled event, if there is one.
     #[must_use]
     pub fn next_at(&self) -> Option<Duration> {
-        self.wire.agenda.peek().map(|Reverse((at, ..))| Duration::from_nanos(*at))
+        self.transport.events.peek().map(|Reverse((time, ..))| Duration::from_nanos(*time))
     }
 
     /// Advances virtual time by `time`, processing all events that become due.
@@ -345,10 +348,10 @@ impl Sim {
     /// Advances virtual time to `until`, processing all events that become due.
     pub fn run_to(&mut self, until: Duration) {
         self.wake_publishers();
-        while self.next_at().is_some_and(|at| at <= until) {
+        while self.next_at().is_some_and(|time| time <= until) {
             self.step();
         }
-        self.wire.advance(nanos(until));
+        self.transport.advance(nanos(until));
     }
 
     /// Advances virtual time until `done` returns true, checking it every virtual millisecond.
@@ -356,62 +359,62 @@ impl Sim {
     /// # Panics
     /// Panics if `done` is still false after the timeout `most`. The message includes `what`.
     pub fn run_until(&mut self, what: &str, most: Duration, done: impl Fn(&Self) -> bool) {
-        let end = self.now() + most;
+        let deadline = self.now() + most;
         while !done(self) {
-            assert!(self.now() < end, "timed out after {most:?} of virtual time: {what}");
-            self.run_for(LOOK_EVERY);
+            assert!(self.now() < deadline, "timed out after {most:?} of virtual time: {what}");
+            self.run_for(POLL_INTERVAL);
         }
     }
 
     /// Advances virtual time to the next scheduled event, if there is one, and processes it.
     pub fn step(&mut self) {
-        let Some(Reverse((at, _, event))) = self.wire.agenda.pop() else { return };
-        self.wire.advance(at);
+        let Some(Reverse((time, _, event))) = self.transport.events.pop() else { return };
+        self.transport.advance(time);
         match event {
-            Event::Arrives(slot) => self.arrive(slot),
+            Event::PacketArrival(slot) => self.deliver(slot),
             Event::Turn(index) => {
                 let process = &mut self.processes[index as usize];
-                if process.turn_at == Some(at) {
-                    process.turn_at = None;
+                if process.next_turn == Some(time) {
+                    process.next_turn = None;
                     if process.alive && !process.paused {
                         self.turn(PeerAt(index as usize));
                     }
                 }
             }
-            Event::Gone(index) => self.crash(PeerAt(index as usize)),
-            Event::Looks(index) => {
+            Event::Exit(index) => self.crash(PeerAt(index as usize)),
+            Event::RefreshAddresses(index) => {
                 let process = &mut self.processes[index as usize];
                 if process.alive {
                     let now = process.clock.now();
-                    process.peer.node.set_addresses(now, vec![self.wire.addr(process.host)]);
-                    self.turn_soon(PeerAt(index as usize));
+                    process.peer.node.set_addresses(now, vec![self.transport.addr(process.host)]);
+                    self.schedule_now(PeerAt(index as usize));
                 }
             }
-            Event::Resolves => {
+            Event::ResolveSeeds => {
                 for index in 0..self.processes.len() {
                     if self.processes[index].alive {
-                        self.processes[index].resolve(&self.wire);
-                        self.turn_soon(PeerAt(index));
+                        self.processes[index].resolve_seeds(&self.transport);
+                        self.schedule_now(PeerAt(index));
                     }
                 }
             }
         }
     }
 
-    fn arrive(&mut self, slot: u32) {
-        let flight = self.wire.flights[slot as usize].take();
-        let Flight { host, datagram } = flight.expect("packet is delivered only once");
-        self.wire.free.push(slot);
-        self.wire.totals.steps += 1;
-        let Some(index) = self.wire.hosts[host] else { return };
+    fn deliver(&mut self, slot: u32) {
+        let packet = self.transport.in_flight[slot as usize].take();
+        let InFlight { host, datagram } = packet.expect("packet is delivered only once");
+        self.transport.free_slots.push(slot);
+        self.transport.totals.steps += 1;
+        let Some(index) = self.transport.hosts[host] else { return };
         let process = &mut self.processes[index];
-        if !process.inbox.push(datagram) {
-            self.wire.totals.overflows += 1;
+        if !process.socket.push(datagram) {
+            self.transport.totals.overflows += 1;
         } else if !process.paused {
-            if process.busy_until <= self.wire.now {
+            if process.busy_until <= self.transport.now {
                 self.turn(PeerAt(index));
             } else {
-                self.turn_soon(PeerAt(index));
+                self.schedule_now(PeerAt(index));
             }
         }
     }
@@ -420,10 +423,10 @@ impl Sim {
     ///
     /// [`run_for`](Self::run_for) and [`run_to`](Self::run_to) do this for queued records;
     /// [`step`](Self::step) does not.
-    pub fn wake(&mut self, at: PeerAt) {
-        let process = &self.processes[at.0];
+    pub fn wake(&mut self, peer: PeerAt) {
+        let process = &self.processes[peer.0];
         if process.alive && !process.paused {
-            self.turn_soon(at);
+            self.schedule_now(peer);
         }
     }
 
@@ -435,40 +438,40 @@ impl Sim {
         }
     }
 
-    pub(super) fn turn_soon(&mut self, at: PeerAt) {
-        self.schedule(at, self.wire.now);
+    pub(super) fn schedule_now(&mut self, peer: PeerAt) {
+        self.schedule(peer, self.transport.now);
     }
 
     /// Schedules an iteration at `when`, or as soon afterwards as the peer is idle, unless an
     /// earlier one is already scheduled.
-    fn schedule(&mut self, at: PeerAt, when: u64) {
-        let process = &mut self.processes[at.0];
-        let when = when.max(process.busy_until).max(self.wire.now);
-        if process.turn_at.is_none_or(|set| when < set) {
-            process.turn_at = Some(when);
-            self.wire.at(when, Event::Turn(index_of(at)));
+    fn schedule(&mut self, peer: PeerAt, when: u64) {
+        let process = &mut self.processes[peer.0];
+        let when = when.max(process.busy_until).max(self.transport.now);
+        if process.next_turn.is_none_or(|scheduled| when < scheduled) {
+            process.next_turn = Some(when);
+            self.transport.schedule(when, Event::Turn(index_of(peer)));
         }
     }
 
     /// Runs one iteration of a peer's event loop and schedules the next.
-    fn turn(&mut self, at: PeerAt) {
-        self.wire.totals.steps += 1;
-        let process = &mut self.processes[at.0];
+    fn turn(&mut self, peer: PeerAt) {
+        self.transport.totals.steps += 1;
+        let process = &mut self.processes[peer.0];
         let had_left = process.left;
-        process.turn(at, &mut self.wire, &mut self.notes);
+        process.turn(peer, &mut self.transport, &mut self.notes);
         if process.left && !had_left {
             let alone = process.peer.node.live_members() == 0;
-            let stays = if alone { 0 } else { nanos(GOODBYE) };
-            self.wire.at(self.wire.now + stays, Event::Gone(index_of(at)));
+            let linger = if alone { 0 } else { nanos(LEAVE_LINGER) };
+            self.transport.schedule(self.transport.now + linger, Event::Exit(index_of(peer)));
         }
-        let more =
-            !process.inbox.is_empty() || process.queue.has(|p| process.peer.node.has_room_for(p));
-        let due = process.peer.deadline().map(|due| process.clock.when(due));
-        let next = if more { Some(self.wire.now) } else { due };
+        let has_work = !process.socket.is_empty()
+            || process.queue.has_ready(|p| process.peer.node.has_room_for(p));
+        let due = process.peer.deadline().map(|due| process.clock.true_time_of(due));
+        let next = if has_work { Some(self.transport.now) } else { due };
         if let Some(next) = next {
-            self.schedule(at, next);
+            self.schedule(peer, next);
         }
-        if !self.watched {
+        if !self.records_notes {
             self.notes.clear();
         }
     }
@@ -477,7 +480,7 @@ impl Sim {
 
     /// Starts recording peer events, which [`Sim::take_notes`] returns.
     pub fn watch(&mut self) {
-        self.watched = true;
+        self.records_notes = true;
     }
 
     /// Replaces the contents of `into` with the events recorded since the previous call.
@@ -488,32 +491,32 @@ impl Sim {
 
     /// Returns the protocol state machine of a process, for inspection.
     #[must_use]
-    pub fn node(&self, at: PeerAt) -> &Node {
-        &self.processes[at.0].peer.node
+    pub fn node(&self, peer: PeerAt) -> &Node {
+        &self.processes[peer.0].peer.node
     }
 
     /// Returns the number of the host on which a process was started.
     #[must_use]
-    pub fn host(&self, at: PeerAt) -> usize {
-        self.processes[at.0].host
+    pub fn host(&self, peer: PeerAt) -> usize {
+        self.processes[peer.0].host
     }
 
     /// Returns the number of hosts, including those with no running process.
     #[must_use]
     pub fn hosts(&self) -> usize {
-        self.wire.hosts.len()
+        self.transport.hosts.len()
     }
 
     /// Returns whether a process is running. A paused process counts as running.
     #[must_use]
-    pub fn is_alive(&self, at: PeerAt) -> bool {
-        self.processes[at.0].alive
+    pub fn is_alive(&self, peer: PeerAt) -> bool {
+        self.processes[peer.0].alive
     }
 
     /// Returns whether a process is [paused](Self::pause).
     #[must_use]
-    pub fn is_paused(&self, at: PeerAt) -> bool {
-        self.processes[at.0].paused
+    pub fn is_paused(&self, peer: PeerAt) -> bool {
+        self.processes[peer.0].paused
     }
 
     /// Returns the running processes, including paused ones.
@@ -526,50 +529,52 @@ impl Sim {
     #[doc(alias = "converged")]
     #[must_use]
     pub fn agree(&self) -> bool {
-        let live: BTreeSet<Origin> = self.live().map(|at| self.node(at).origin()).collect();
-        let counts = |at| self.node(at).joined() && self.node(at).live_members() + 1 == live.len();
+        let live: BTreeSet<Origin> = self.live().map(|peer| self.node(peer).origin()).collect();
+        let count_matches =
+            |peer| self.node(peer).joined() && self.node(peer).live_members() + 1 == live.len();
         // Counting is cheap, so it comes first.
         live.len() == 1
-            || self.live().all(counts) && self.live().all(|at| self.live_at(at).eq(&live))
+            || self.live().all(count_matches)
+                && self.live().all(|peer| self.live_view(peer).eq(&live))
     }
 
     /// Returns a peer's view of the live members, including itself.
-    pub(super) fn live_at(&self, at: PeerAt) -> BTreeSet<Origin> {
-        let members = self.node(at).members().filter(|(_, state)| state.is_live());
+    pub(super) fn live_view(&self, peer: PeerAt) -> BTreeSet<Origin> {
+        let members = self.node(peer).members().filter(|(_, state)| state.is_live());
         members.map(|(identity, _)| identity.origin()).collect()
     }
 
     /// Returns the current reading of a peer's monotonic clock.
     #[must_use]
-    pub fn clock_at(&self, at: PeerAt) -> Instant {
-        self.time_at(at).at
+    pub fn clock_at(&self, peer: PeerAt) -> Instant {
+        self.time_at(peer).at
     }
 
     /// Returns the readings of a peer's monotonic and wall clocks.
-    pub(super) fn time_at(&self, at: PeerAt) -> Now {
-        self.processes[at.0].clock.now()
+    pub(super) fn time_at(&self, peer: PeerAt) -> Now {
+        self.processes[peer.0].clock.now()
     }
 
     /// Returns the age of a peer's horizon (its freshness watermark), measured on its own clock.
     ///
     /// Returns `None` until the peer has established a horizon.
     #[must_use]
-    pub fn horizon_lag(&self, at: PeerAt) -> Option<Duration> {
-        let now = self.clock_at(at);
-        self.node(at).horizon().map(|proven| now.saturating_since(proven))
+    pub fn horizon_lag(&self, peer: PeerAt) -> Option<Duration> {
+        let now = self.clock_at(peer);
+        self.node(peer).horizon().map(|proven| now.saturating_since(proven))
     }
 
     /// Returns the number of packets a host has sent. A unicast packet counts once per receiver,
     /// and a multicast packet counts once.
     #[must_use]
     pub fn sent_by(&self, host: usize) -> u64 {
-        self.wire.sent_by[host]
+        self.transport.sent_by[host]
     }
 
     /// Returns counters for the whole simulation so far.
     #[must_use]
     pub fn totals(&self) -> Totals {
-        self.wire.totals
+        self.transport.totals
     }
 
     /// Checks the internal invariants and resource limits of every running process.
@@ -577,13 +582,13 @@ impl Sim {
     /// # Panics
     /// Panics if an invariant is violated or a limit is exceeded.
     pub fn check_invariants(&self) {
-        for at in self.live() {
-            self.node(at).check_invariants();
-            self.processes[at.0].check_limits();
+        for peer in self.live() {
+            self.node(peer).check_invariants();
+            self.processes[peer.0].check_limits();
         }
     }
 }
 
-fn index_of(at: PeerAt) -> u32 {
-    u32::try_from(at.0).expect("process count fits in u32")
+fn index_of(peer: PeerAt) -> u32 {
+    u32::try_from(peer.0).expect("process count fits in u32")
 }

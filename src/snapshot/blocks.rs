@@ -54,8 +54,8 @@ impl Owner {
     /// into regions or merged again.
     pub(crate) fn check(&self, trailer: &Trailer) -> io::Result<()> {
         let Some(Self { namespace, region }) = &trailer.owner else { return Ok(()) };
-        let foreign = |what, theirs, ours| {
-            Err(invalid(&format!("the file belongs to {what} {theirs:?}, not {ours:?}")))
+        let foreign = |what, found, expected| {
+            Err(invalid(&format!("the file belongs to {what} {found:?}, not {expected:?}")))
         };
         if *namespace != self.namespace {
             return foreign("namespace", namespace, &self.namespace);
@@ -105,7 +105,7 @@ impl Trailer {
 }
 
 /// Returns the wall-clock time, which unlike monotonic clocks survives a restart of the host.
-pub(crate) fn calendar() -> Duration {
+pub(crate) fn wall_clock() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 

@@ -17,11 +17,11 @@ pub use self::error::{
     CacheError, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, PublishError,
 };
 pub(crate) use self::error::{check_key, check_reason, check_tag};
-pub(crate) use self::policy::{Named, Rules};
 pub use self::policy::{Policy, PolicyError};
+pub(crate) use self::policy::{PolicyList, Rules};
 pub(crate) use self::scope::Scopes;
 pub use self::scope::{InvalidScope, Scope};
-pub(crate) use self::token::TOKEN_MARKS_MAX;
+pub(crate) use self::token::TOKEN_POSITIONS_MAX;
 pub use self::token::{Behind, ConsistencyToken, InvalidToken};
 
 /// A custom metric, as `(name, value, description)`. See [`Cache::show_figures`].

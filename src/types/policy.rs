@@ -70,8 +70,8 @@ impl Policy {
     }
 
     /// Overrides [`CacheBuilder::jitter`](crate::CacheBuilder::jitter).
-    pub const fn jitter(mut self, part: f32) -> Self {
-        self.jitter = Some(part);
+    pub const fn jitter(mut self, fraction: f32) -> Self {
+        self.jitter = Some(fraction);
         self
     }
 
@@ -84,8 +84,8 @@ impl Policy {
     }
 
     /// Overrides [`LoadingBuilder::refresh_ahead`](crate::LoadingBuilder::refresh_ahead).
-    pub const fn refresh_ahead(mut self, part: f32) -> Self {
-        self.refresh_ahead = Some(part);
+    pub const fn refresh_ahead(mut self, fraction: f32) -> Self {
+        self.refresh_ahead = Some(fraction);
         self
     }
 
@@ -114,11 +114,11 @@ impl Policy {
     }
 
     fn check(&self, pattern: &[u8]) -> Result<(), PolicyError> {
-        let is_part = |part: Option<f32>| part.is_none_or(|part| (0.0..=1.0).contains(&part));
+        let is_fraction = |value: Option<f32>| value.is_none_or(|part| (0.0..=1.0).contains(&part));
         let grows = self.growth.is_none_or(|(factor, _)| factor > 1.0 && factor.is_finite());
         let what = match () {
-            () if !is_part(self.jitter) => "jitter must be between 0 and 1",
-            () if !is_part(self.refresh_ahead) => "refresh_ahead must be between 0 and 1",
+            () if !is_fraction(self.jitter) => "jitter must be between 0 and 1",
+            () if !is_fraction(self.refresh_ahead) => "refresh_ahead must be between 0 and 1",
             () if !grows => "the time_to_live_grows factor must be finite and greater than 1",
             () => return Ok(()),
         };
@@ -177,7 +177,7 @@ pub enum PolicyError {
 struct Rule {
     text: Box<[u8]>,
     pattern: Pattern,
-    number: u8,
+    id: u8,
     policy: Policy,
 }
 
@@ -187,25 +187,25 @@ pub(crate) struct Rules {
     /// Most specific first. The lock is held briefly, and never while calling other code.
     rules: RwLock<Arc<[Rule]>>,
     /// The last ID assigned to each pattern, least recently used first. Locked before `rules`.
-    numbers: Mutex<Vec<(Box<[u8]>, u8)>>,
-    any: AtomicBool,
+    ids: Mutex<Vec<(Box<[u8]>, u8)>>,
+    has_rules: AtomicBool,
     home: Home,
 }
 
 impl Default for Rules {
     fn default() -> Self {
-        let (rules, numbers) = (RwLock::default(), Mutex::default());
-        Self { rules, numbers, any: AtomicBool::new(false), home: Home::here() }
+        let (rules, ids) = (RwLock::default(), Mutex::default());
+        Self { rules, ids, has_rules: AtomicBool::new(false), home: Home::here() }
     }
 }
 
 /// Patterns and their policies, as configured.
-pub(crate) type Named = Vec<(Box<[u8]>, Policy)>;
+pub(crate) type PolicyList = Vec<(Box<[u8]>, Policy)>;
 
 impl Rules {
     /// Returns the ID and policy that apply to `key`.
-    pub(crate) fn of(&self, key: &[u8]) -> Option<(u8, Policy)> {
-        if !self.any.load(Relaxed) {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<(u8, Policy)> {
+        if !self.has_rules.load(Relaxed) {
             return None;
         }
         let rules = if self.home.is_here() {
@@ -216,7 +216,7 @@ impl Rules {
         };
         // A pattern that is too expensive to match does not apply, so the key is still published.
         let rule = rules.iter().find(|rule| rule.pattern.compare(key) == Some(true))?;
-        Some((rule.number, rule.policy))
+        Some((rule.id, rule.policy))
     }
 
     /// Returns the policy that was set for exactly this pattern.
@@ -227,8 +227,8 @@ impl Rules {
 
     /// Returns the settings with which the table stores `key`.
     pub(crate) fn key_policy(&self, key: &[u8]) -> KeyPolicy {
-        self.of(key).map_or_else(KeyPolicy::default, |(number, policy)| KeyPolicy {
-            number,
+        self.find(key).map_or_else(KeyPolicy::default, |(id, policy)| KeyPolicy {
+            number: id,
             ttl: policy.ttl,
             ttl_max: policy.growth.map(|(_, max)| max),
             jitter: policy.jitter,
@@ -238,53 +238,53 @@ impl Rules {
     /// Replaces all policies. Calls `set_times` with the new timing settings of each affected ID.
     pub(crate) fn set(
         &self,
-        policies: Named,
+        policies: PolicyList,
         is_bounded: bool,
-        mut set: impl FnMut(u8, &Times),
+        mut set_times: impl FnMut(u8, &Times),
     ) -> Result<(), PolicyError> {
         if policies.len() > POLICIES_MAX {
             return Err(PolicyError::TooMany { policies: policies.len() });
         }
         let mut rules: Vec<Rule> = Vec::new();
         for (text, policy) in policies {
-            let named = || String::from_utf8_lossy(&text).into_owned();
+            let pattern_text = || String::from_utf8_lossy(&text).into_owned();
             let pattern = Pattern::new(&text)
-                .map_err(|error| PolicyError::Pattern { pattern: named(), error })?;
+                .map_err(|error| PolicyError::Pattern { pattern: pattern_text(), error })?;
             policy.check(&text)?;
             if is_bounded && policy.grace.is_some() {
-                return Err(PolicyError::StaleAndBounded { pattern: named() });
+                return Err(PolicyError::StaleAndBounded { pattern: pattern_text() });
             }
             if rules.iter().any(|rule| rule.text == text) {
-                return Err(PolicyError::Twice { pattern: named() });
+                return Err(PolicyError::Twice { pattern: pattern_text() });
             }
-            rules.push(Rule { text, pattern, number: 0, policy });
+            rules.push(Rule { text, pattern, id: 0, policy });
         }
         rules.sort_by_key(|rule| std::cmp::Reverse(rule.pattern.rank()));
-        let mut numbers = self.numbers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut ids = self.ids.lock().unwrap_or_else(PoisonError::into_inner);
         // Entries store their policy's ID. A pattern therefore keeps its ID, and IDs are reused for
         // other patterns as late as possible.
-        let (used, mut unused): (Vec<_>, Vec<_>) = mem::take(&mut *numbers)
+        let (used, mut unused): (Vec<_>, Vec<_>) = mem::take(&mut *ids)
             .into_iter()
             .partition(|(text, _)| rules.iter().any(|rule| rule.text == *text));
         for rule in &mut rules {
             let before = used.iter().find(|(text, _)| *text == rule.text);
-            rule.number = before.map_or(0, |(_, number)| *number);
+            rule.id = before.map_or(0, |(_, id)| *id);
         }
         let mut next = u8::try_from(used.len() + unused.len()).unwrap_or(u8::MAX);
-        for rule in rules.iter_mut().filter(|rule| rule.number == 0) {
-            rule.number = match next.checked_add(1) {
-                Some(number) => {
-                    next = number;
-                    number
+        for rule in rules.iter_mut().filter(|rule| rule.id == 0) {
+            rule.id = match next.checked_add(1) {
+                Some(id) => {
+                    next = id;
+                    id
                 }
                 None => unused.remove(0).1,
             };
         }
-        unused.iter().for_each(|(_, number)| set(*number, &Times::default()));
-        rules.iter().for_each(|rule| set(rule.number, &rule.policy.times()));
-        unused.extend(rules.iter().map(|rule| (rule.text.clone(), rule.number)));
-        *numbers = unused;
-        self.any.store(!rules.is_empty(), Relaxed);
+        unused.iter().for_each(|(_, id)| set_times(*id, &Times::default()));
+        rules.iter().for_each(|rule| set_times(rule.id, &rule.policy.times()));
+        unused.extend(rules.iter().map(|rule| (rule.text.clone(), rule.id)));
+        *ids = unused;
+        self.has_rules.store(!rules.is_empty(), Relaxed);
         *self.rules.write().unwrap_or_else(PoisonError::into_inner) = rules.into();
         Ok(())
     }

@@ -68,29 +68,30 @@ impl FromStr for Scope {
     type Err = InvalidScope;
 
     fn from_str(text: &str) -> Result<Self, InvalidScope> {
-        let bad = |why: &dyn fmt::Display| InvalidScope { text: text.into(), why: why.to_string() };
-        let (keys, regions) = text.rsplit_once('=').ok_or_else(|| bad(&"missing `=`"))?;
+        let invalid =
+            |why: &dyn fmt::Display| InvalidScope { text: text.into(), why: why.to_string() };
+        let (keys, regions) = text.rsplit_once('=').ok_or_else(|| invalid(&"missing `=`"))?;
         let keys = keys.trim();
         let (namespace, pattern) = keys.split_once(' ').unwrap_or((keys, ""));
         if namespace.contains('*') {
-            return Err(bad(&"separate the namespace and the pattern with a space"));
+            return Err(invalid(&"separate the namespace and the pattern with a space"));
         }
-        let namespace = Namespace::new(namespace).map_err(|error| bad(&error))?;
+        let namespace = Namespace::new(namespace).map_err(|error| invalid(&error))?;
         let pattern = (!pattern.is_empty()).then(|| Pattern::new(pattern.trim().as_bytes()));
-        let pattern = pattern.transpose().map_err(|error| bad(&error))?;
+        let pattern = pattern.transpose().map_err(|error| invalid(&error))?;
         let regions = match regions.trim() {
             "*" => None,
             names if names.contains([',', '*']) => {
-                return Err(bad(&"separate regions with spaces, or use a single `*` for all"));
+                return Err(invalid(&"separate regions with spaces, or use a single `*` for all"));
             }
             names => {
                 let labels: Result<Arc<[_]>, _> =
                     names.split_whitespace().map(Label::new).collect();
-                Some(labels.map_err(|error| bad(&error))?)
+                Some(labels.map_err(|error| invalid(&error))?)
             }
         };
         if regions.as_ref().is_some_and(|regions| regions.len() > TARGETS_MAX) {
-            return Err(bad(&format_args!("too many regions, the limit is {TARGETS_MAX}")));
+            return Err(invalid(&format_args!("too many regions, the limit is {TARGETS_MAX}")));
         }
         let note = regions.as_ref().map(|regions| {
             let sorted = BTreeSet::from_iter(regions.iter().cloned());
@@ -116,14 +117,14 @@ impl Scopes {
         Self(scopes)
     }
 
-    fn within(&self, namespace: &str) -> impl Iterator<Item = &Scope> {
+    fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Scope> {
         self.0.iter().filter(move |scope| scope.namespace() == namespace)
     }
 
     /// Returns the scope that applies to `key`. Returns `None` if a pattern is too expensive to
     /// match, so that the change goes to all regions.
-    pub(crate) fn of(&self, namespace: &str, key: &[u8]) -> Option<&Scope> {
-        for scope in self.within(namespace) {
+    pub(crate) fn find(&self, namespace: &str, key: &[u8]) -> Option<&Scope> {
+        for scope in self.in_namespace(namespace) {
             if scope.pattern.as_ref().map_or(Some(true), |pattern| pattern.compare(key))? {
                 return Some(scope);
             }
@@ -142,7 +143,7 @@ impl Scopes {
         if self.0.is_empty() {
             return note;
         }
-        noted(note, keys.into_iter().map(|key| self.of(namespace, key)))
+        with_regions(note, keys.into_iter().map(|key| self.find(namespace, key)))
     }
 
     /// Like [`for_keys`](Self::for_keys), for one key. `None` stands for a record that may affect
@@ -161,14 +162,14 @@ impl Scopes {
     }
 
     fn for_any(&self, namespace: &str, note: Option<Arc<Note>>) -> Option<Arc<Note>> {
-        let of_the_rest = self.within(namespace).find(|scope| scope.pattern.is_none());
-        noted(note, self.within(namespace).map(Some).chain([of_the_rest]))
+        let fallback = self.in_namespace(namespace).find(|scope| scope.pattern.is_none());
+        with_regions(note, self.in_namespace(namespace).map(Some).chain([fallback]))
     }
 }
 
 /// Adds the union of the scopes' regions to an annotation, unless it already names regions. A key
 /// without a scope goes to all regions.
-fn noted<'a>(
+fn with_regions<'a>(
     mut note: Option<Arc<Note>>,
     scopes: impl Iterator<Item = Option<&'a Scope>>,
 ) -> Option<Arc<Note>> {
@@ -204,12 +205,12 @@ mod tests {
         Scopes::new(texts.iter().map(|text| text.parse().unwrap()).collect())
     }
 
-    fn named(note: Option<Arc<Note>>) -> Option<String> {
+    fn region_names(note: Option<Arc<Note>>) -> Option<String> {
         Some(note?.regions.as_ref()?.iter().map(Label::as_str).collect::<Vec<_>>().join(" "))
     }
 
     #[test]
-    fn the_most_special_scope_decides_and_a_group_goes_wherever_one_of_its_keys_does() {
+    fn most_specific_scope_wins_and_groups_use_the_union() {
         let all = scopes(&["users=us", "users eu/* =", "users eu/vip/* = *", "users a=b = ap"]);
         for (keys, expected) in [
             ("ann", Some("us")),
@@ -219,7 +220,7 @@ mod tests {
             ("ann eu/vip/ann", None),
         ] {
             let note = all.for_keys("users", keys.split(' ').map(str::as_bytes), None);
-            assert_eq!(named(note).as_deref(), expected, "{keys}");
+            assert_eq!(region_names(note).as_deref(), expected, "{keys}");
         }
         assert_eq!(all.for_keys("prices", [&b"ann"[..]], None), None);
         let own = Some(Arc::new(Note { regions: Some([].into()), ..Note::default() }));
@@ -231,19 +232,19 @@ mod tests {
         let all = scopes(&["users = us ap"]);
         let [key, tag] = [Some(&b"ann"[..]), None].map(|key| all.for_one("users", key, None));
         assert!(Arc::ptr_eq(key.as_ref().unwrap(), tag.as_ref().unwrap()));
-        assert_eq!(named(key).as_deref(), Some("ap us"));
+        assert_eq!(region_names(key).as_deref(), Some("ap us"));
     }
 
     #[test]
-    fn a_tag_goes_wherever_any_key_may() {
-        let to = |texts| named(scopes(texts).for_any("users", None));
+    fn tag_uses_the_union_of_all_scopes() {
+        let to = |texts| region_names(scopes(texts).for_any("users", None));
         assert_eq!(to(&["users = us", "users ap/* = ap"]).as_deref(), Some("ap us"));
         assert_eq!(to(&["users ap/* = ap"]), None);
         assert_eq!(to(&["prices ="]), None);
     }
 
     #[test]
-    fn what_is_no_scope_is_refused() {
+    fn invalid_scopes_are_rejected() {
         let many = format!("users ={}", " us".repeat(TARGETS_MAX + 1));
         for text in
             ["users", "users/* =", "= us", "users * = us", "users = us,ap", "users = us *", &many]

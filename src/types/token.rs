@@ -16,11 +16,11 @@ use weft_proto::id::{Boot, Label, Origin, PeerId, Seq};
 
 /// The maximum number of positions in a token: the writer's own, and those of the most recently
 /// active streams. This keeps its text well below HTTP header limits.
-pub(crate) const TOKEN_MARKS_MAX: usize = 16;
+pub(crate) const TOKEN_POSITIONS_MAX: usize = 16;
 /// The prefix of a token's text. The digit is the format version.
 const PREFIX: &str = "w1-";
 /// The hexadecimal digits per position: peer, generation and sequence number.
-const MARK_DIGITS: usize = 48;
+const POSITION_DIGITS: usize = 48;
 
 /// An opaque token that provides read-your-writes consistency across peers.
 ///
@@ -57,14 +57,14 @@ pub struct ConsistencyToken {
 
 impl ConsistencyToken {
     /// Creates a token from the first [`TOKEN_POSITIONS_MAX`] positions.
-    pub(crate) fn new(marks: impl IntoIterator<Item = (Origin, Seq)>) -> Self {
-        Self { marks: marks.into_iter().take(TOKEN_MARKS_MAX).collect(), region: None }
+    pub(crate) fn new(positions: impl IntoIterator<Item = (Origin, Seq)>) -> Self {
+        Self { marks: positions.into_iter().take(TOKEN_POSITIONS_MAX).collect(), region: None }
     }
 
     /// Creates a token without truncating it, for sending to another peer. It may be too long for
     /// an HTTP header.
-    pub(crate) const fn whole(marks: Vec<(Origin, Seq)>) -> Self {
-        Self { marks, region: None }
+    pub(crate) const fn untruncated(positions: Vec<(Origin, Seq)>) -> Self {
+        Self { marks: positions, region: None }
     }
 
     /// Returns the region that issued the token, if
@@ -84,14 +84,14 @@ impl ConsistencyToken {
     /// Keeps only the positions of the issuing peer's own streams. `original_id` is the peer's ID
     /// at startup, since it may have been renamed.
     #[cfg(feature = "regions")]
-    pub(crate) fn own_part(mut self, began_as: PeerId) -> Self {
+    pub(crate) fn own_streams(mut self, original_id: PeerId) -> Self {
         let own = self.marks.first().map(|(origin, _)| origin.peer);
-        self.marks.retain(|(origin, _)| origin.peer == began_as || Some(origin.peer) == own);
+        self.marks.retain(|(origin, _)| origin.peer == original_id || Some(origin.peer) == own);
         self
     }
 
     /// Returns the stream positions that a reader must have applied.
-    pub(crate) fn marks(&self) -> &[(Origin, Seq)] {
+    pub(crate) fn positions(&self) -> &[(Origin, Seq)] {
         &self.marks
     }
 }
@@ -123,20 +123,21 @@ impl FromStr for ConsistencyToken {
         if region.as_ref().is_some_and(|region| region.as_str().is_empty()) {
             return Err(InvalidToken);
         }
-        let sane = digits.len() <= MARK_DIGITS * TOKEN_MARKS_MAX
-            && digits.len().is_multiple_of(MARK_DIGITS)
+        let is_well_formed = digits.len() <= POSITION_DIGITS * TOKEN_POSITIONS_MAX
+            && digits.len().is_multiple_of(POSITION_DIGITS)
             && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-        if !sane {
+        if !is_well_formed {
             return Err(InvalidToken);
         }
         let number =
             |at: usize| u64::from_str_radix(&digits[at..at + 16], 16).map_err(|_| InvalidToken);
-        let mark = |at: usize| {
+        let position = |at: usize| {
             let origin = Origin { peer: PeerId(number(at)?), boot: Boot(number(at + 16)?) };
             Ok((origin, Seq(number(at + 32)?)))
         };
-        let marks = (0..digits.len()).step_by(MARK_DIGITS).map(mark).collect::<Result<_, _>>()?;
-        Ok(Self { marks, region })
+        let positions =
+            (0..digits.len()).step_by(POSITION_DIGITS).map(position).collect::<Result<_, _>>()?;
+        Ok(Self { marks: positions, region })
     }
 }
 
@@ -155,23 +156,23 @@ mod tests {
 
     proptest! {
         #[test]
-        fn tokens_survive_as_text(marks in prop::collection::vec(any::<[u64; 3]>(), 0..30), region in "[a-z0-9][a-z0-9-]{0,20}|") {
+        fn token_round_trips_through_text(marks in prop::collection::vec(any::<[u64; 3]>(), 0..30), region in "[a-z0-9][a-z0-9-]{0,20}|") {
             let mark = |[peer, boot, seq]: [u64; 3]| {
                 (Origin { peer: PeerId(peer), boot: Boot(boot) }, Seq(seq))
             };
             let region = (!region.is_empty()).then(|| Label::new(region).expect("valid region name"));
             let token = ConsistencyToken { region, ..ConsistencyToken::new(marks.into_iter().map(mark)) };
-            prop_assert!(token.marks.len() <= TOKEN_MARKS_MAX);
+            prop_assert!(token.marks.len() <= TOKEN_POSITIONS_MAX);
             let text = token.to_string();
             prop_assert!(text.len() < 1_000 && text.is_ascii());
             prop_assert_eq!(text.parse::<ConsistencyToken>(), Ok(token));
         }
 
         #[test]
-        fn other_text_is_refused(text in "\\PC{0,100}", digits in "[0-9a-f]{0,2000}") {
+        fn malformed_text_is_rejected(text in "\\PC{0,100}", digits in "[0-9a-f]{0,2000}") {
             prop_assert!(text.parse::<ConsistencyToken>().is_err() || text == "w1-");
             let marks = format!("{PREFIX}{digits}");
-            let whole = digits.len() % MARK_DIGITS == 0 && digits.len() <= MARK_DIGITS * TOKEN_MARKS_MAX;
+            let whole = digits.len() % POSITION_DIGITS == 0 && digits.len() <= POSITION_DIGITS * TOKEN_POSITIONS_MAX;
             prop_assert_eq!(marks.parse::<ConsistencyToken>().is_ok(), whole);
         }
     }

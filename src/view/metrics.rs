@@ -138,8 +138,8 @@ macro_rules! metrics {
                     times: Vec::new(),
                 }),+];
                 families.extend(self.cache_families());
-                families.extend(self.held_families());
-                families.extend(self.times());
+                families.extend(self.replicated_families());
+                families.extend(self.histogram_families());
                 families.extend(self.deprecated_families(&families));
                 families
             }
@@ -296,13 +296,13 @@ impl Metrics {
         }
     }
 
-    fn held_families(&self) -> Vec<Family> {
+    fn replicated_families(&self) -> Vec<Family> {
         if self.held.is_empty() {
             return Vec::new();
         }
         let family = |kind, name, help, value: fn(&ReplicatedMetrics) -> u64| {
-            let sample = |held: &ReplicatedMetrics| {
-                (vec![("namespace", held.namespace.clone())], to_f64(value(held)))
+            let sample = |replica: &ReplicatedMetrics| {
+                (vec![("namespace", replica.namespace.clone())], to_f64(value(replica)))
             };
             let samples = self.held.iter().map(sample).collect();
             Family { name, help, kind, samples, times: Vec::new() }
@@ -312,33 +312,33 @@ impl Metrics {
             gauge(
                 "weft_held_whole",
                 "1 if this replica is synchronised (has every value it knows of), otherwise 0.",
-                |held| held.is_whole.into(),
+                |replica| replica.is_whole.into(),
             ),
-            gauge("weft_held_entries", "Values in this replica.", |held| held.entries),
+            gauge("weft_held_entries", "Values in this replica.", |replica| replica.entries),
             gauge(
                 "weft_held_bytes",
                 "Size of this replica in bytes, including keys and per-entry overhead.",
-                |held| held.bytes,
+                |replica| replica.bytes,
             ),
-            gauge("weft_held_limit_bytes", "Maximum size of this replica in bytes.", |held| {
-                held.limit
+            gauge("weft_held_limit_bytes", "Maximum size of this replica in bytes.", |replica| {
+                replica.limit
             }),
             family(
                 MetricKind::Counter,
                 "weft_held_conflicts_total",
                 "Concurrent writes by other peers that lost to a write by this peer.",
-                |held| held.conflicts,
+                |replica| replica.conflicts,
             ),
             family(
                 MetricKind::Counter,
                 "weft_held_ignored_total",
                 "Writes ignored because a newer write of the same key had been applied.",
-                |held| held.ignored,
+                |replica| replica.ignored,
             ),
         ]
     }
 
-    fn times(&self) -> Vec<Family> {
+    fn histogram_families(&self) -> Vec<Family> {
         let histogram = |name, help, times| Family {
             name,
             help,
@@ -358,10 +358,10 @@ impl Metrics {
                 vec![(Vec::new(), self.repair_times)],
             ),
         ];
-        let of_cache = |(namespace, stats): &(String, CacheStats)| {
+        let load_times = |(namespace, stats): &(String, CacheStats)| {
             (vec![("namespace", namespace.clone())], stats.load_times)
         };
-        let loads: Vec<_> = self.caches.iter().map(of_cache).collect();
+        let loads: Vec<_> = self.caches.iter().map(load_times).collect();
         if !loads.is_empty() {
             families.push(histogram("weft_cache_load_seconds", "Duration of cache loads.", loads));
         }
@@ -370,22 +370,22 @@ impl Metrics {
 
     fn cache_families(&self) -> Vec<Family> {
         let mut families: Vec<Family> = Vec::new();
-        let of_caches = self.caches.iter().flat_map(|(namespace, stats)| {
-            stats.figures().map(|figure| (namespace, figure)).into_iter()
+        let built_in = self.caches.iter().flat_map(|(namespace, stats)| {
+            stats.figures().map(|metric| (namespace, metric)).into_iter()
         });
-        let of_others = self.figures.iter().flat_map(|(namespace, figures)| {
-            figures.iter().map(move |figure| (namespace, *figure))
+        let registered = self.figures.iter().flat_map(|(namespace, figures)| {
+            figures.iter().map(move |metric| (namespace, *metric))
         });
-        for (namespace, (name, value, help)) in of_caches.chain(of_others) {
-            let at = families.iter().position(|family| family.name == name);
-            let at = at.unwrap_or_else(|| {
+        for (namespace, (name, value, help)) in built_in.chain(registered) {
+            let index = families.iter().position(|family| family.name == name);
+            let index = index.unwrap_or_else(|| {
                 let is_counter = name.ends_with("_total");
                 let kind = if is_counter { MetricKind::Counter } else { MetricKind::Gauge };
                 families.push(Family { name, help, kind, samples: Vec::new(), times: Vec::new() });
                 families.len() - 1
             });
             let labels = vec![("namespace", namespace.clone())];
-            families[at].samples.push((labels, to_f64(value)));
+            families[index].samples.push((labels, to_f64(value)));
         }
         families
     }

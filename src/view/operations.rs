@@ -44,7 +44,7 @@ impl OperationStats {
     pub fn success_rate(&self) -> f64 {
         match self.met + self.timed_out + self.failed {
             0 => 1.0,
-            ended => self.met as f64 / ended as f64,
+            finished => self.met as f64 / finished as f64,
         }
     }
 
@@ -92,11 +92,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_rule_is_kept_at_its_limit_and_broken_beyond_it() {
+    fn health_rules_pass_at_their_limits_and_fail_beyond() {
         let (rules, seconds) = (HealthRules::default(), Duration::from_secs);
         assert!(OperationStats::default().problems(&rules).is_empty());
         let waited = seconds(475);
-        let well = OperationStats {
+        let healthy = OperationStats {
             pending: 1_000,
             met: 95,
             timed_out: 3,
@@ -104,15 +104,15 @@ mod tests {
             abandoned: 50,
             waited,
         };
-        assert_eq!((well.success_rate(), well.mean_latency()), (0.95, seconds(5)));
-        assert!(well.problems(&rules).is_empty());
-        let ill =
-            OperationStats { pending: 1_001, met: 96, failed: 5, waited: seconds(528), ..well };
+        assert_eq!((healthy.success_rate(), healthy.mean_latency()), (0.95, seconds(5)));
+        assert!(healthy.problems(&rules).is_empty());
+        let unhealthy =
+            OperationStats { pending: 1_001, met: 96, failed: 5, waited: seconds(528), ..healthy };
         assert_eq!(
-            ill.problems(&rules),
+            unhealthy.problems(&rules),
             ["success rate is 92.3%", "1001 operations are pending", "mean latency is 5.5s"]
         );
-        let lately = ill.since(&well);
-        assert_eq!((lately.success_rate(), lately.mean_latency()), (0.25, seconds(53)));
+        let recent = unhealthy.since(&healthy);
+        assert_eq!((recent.success_rate(), recent.mean_latency()), (0.25, seconds(53)));
     }
 }

@@ -13,7 +13,7 @@ use super::metrics::Metrics;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct View {
     /// When the snapshot was built, on the clock of [`monotonic_nanos`](crate::monotonic_nanos).
-    pub(crate) made_at: u64,
+    pub(crate) built_at: u64,
     pub(crate) members: Vec<Member>,
     pub(crate) status: Status,
     pub(crate) metrics: Metrics,
@@ -288,11 +288,14 @@ mod as_text {
 
     use super::{KeyId, Suite};
 
-    pub(super) fn cipher<S: Serializer>(suite: &Option<Suite>, to: S) -> Result<S::Ok, S::Error> {
-        suite.map(Suite::label).serialize(to)
+    pub(super) fn cipher<S: Serializer>(
+        suite: &Option<Suite>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        suite.map(Suite::label).serialize(serializer)
     }
 
-    pub(super) fn ids<S: Serializer>(ids: &[KeyId], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(ids.iter().map(ToString::to_string))
+    pub(super) fn ids<S: Serializer>(ids: &[KeyId], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(ids.iter().map(ToString::to_string))
     }
 }

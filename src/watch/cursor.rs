@@ -23,7 +23,7 @@ const SEQ_MAX: u64 = u64::MAX - 1;
 pub(super) struct StreamId(u64);
 
 impl StreamId {
-    pub(super) const fn of(origin: Origin) -> Self {
+    pub(super) const fn from_origin(origin: Origin) -> Self {
         // Multiplying by any odd factor keeps generations distinct. This one also mixes them into
         // all bits.
         Self(origin.peer.0 ^ origin.boot.0.wrapping_mul(0x9e37_79b9_7f4a_7c15))
@@ -42,9 +42,9 @@ impl StreamId {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
     /// Wall-clock time in milliseconds. Streams forgotten before it have been fully delivered.
-    pub(super) at: u64,
+    pub(super) timestamp_ms: u64,
     /// The last delivered sequence number of each stream.
-    pub(super) marks: BTreeMap<StreamId, u64>,
+    pub(super) positions: BTreeMap<StreamId, u64>,
 }
 
 impl Cursor {
@@ -58,15 +58,15 @@ impl Cursor {
     #[must_use]
     pub fn with(mut self, peer: u64, boot: u64, seq: u64) -> Self {
         let origin = Origin { peer: PeerId(peer), boot: Boot(boot) };
-        self.marks.insert(StreamId::of(origin), seq.min(SEQ_MAX));
+        self.positions.insert(StreamId::from_origin(origin), seq.min(SEQ_MAX));
         self
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:x}", self.at)?;
-        self.marks.iter().try_for_each(|(id, seq)| write!(f, "{SEPARATOR}{:016x}{seq:x}", id.0))
+        write!(f, "{:x}", self.timestamp_ms)?;
+        self.positions.iter().try_for_each(|(id, seq)| write!(f, "{SEPARATOR}{:016x}{seq:x}", id.0))
     }
 }
 
@@ -78,10 +78,10 @@ impl fmt::Display for Cursor {
 )]
 pub struct InvalidCursor;
 
-fn number(digits: &str) -> Result<u64, InvalidCursor> {
+fn parse_hex(digits: &str) -> Result<u64, InvalidCursor> {
     // `from_str_radix` alone would accept a leading sign.
-    let sane = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
-    u64::from_str_radix(digits, 16).ok().filter(|_| sane).ok_or(InvalidCursor)
+    let is_hex = digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    u64::from_str_radix(digits, 16).ok().filter(|_| is_hex).ok_or(InvalidCursor)
 }
 
 impl FromStr for Cursor {
@@ -89,17 +89,17 @@ impl FromStr for Cursor {
 
     fn from_str(text: &str) -> Result<Self, InvalidCursor> {
         let mut parts = text.split(SEPARATOR);
-        let at = number(parts.next().unwrap_or_default())?;
-        let mut marks = BTreeMap::new();
+        let timestamp_ms = parse_hex(parts.next().unwrap_or_default())?;
+        let mut positions = BTreeMap::new();
         for part in parts {
             let (id, seq) = part.split_at_checked(ID_DIGITS).ok_or(InvalidCursor)?;
-            let seq = number(seq).ok().filter(|&seq| seq <= SEQ_MAX).ok_or(InvalidCursor)?;
-            marks.insert(StreamId(number(id)?), seq);
-            if marks.len() > STREAMS_MAX {
+            let seq = parse_hex(seq).ok().filter(|&seq| seq <= SEQ_MAX).ok_or(InvalidCursor)?;
+            positions.insert(StreamId(parse_hex(id)?), seq);
+            if positions.len() > STREAMS_MAX {
                 return Err(InvalidCursor);
             }
         }
-        Ok(Self { at, marks })
+        Ok(Self { timestamp_ms, positions })
     }
 }
 
@@ -111,14 +111,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_cursor_survives_as_text(at: u64, marks in prop::collection::btree_map(any::<u64>(), 0..=SEQ_MAX, 0..9)) {
+        fn cursor_round_trips_through_text(at: u64, marks in prop::collection::btree_map(any::<u64>(), 0..=SEQ_MAX, 0..9)) {
             let marks = marks.into_iter().map(|(id, seq)| (StreamId(id), seq)).collect();
-            let cursor = Cursor { at, marks };
+            let cursor = Cursor { timestamp_ms: at, positions: marks };
             prop_assert_eq!(cursor.to_string().parse(), Ok(cursor));
         }
 
         #[test]
-        fn any_text_is_a_cursor_or_refused(text in "[0-9a-fg+-]{0,80}|.*") {
+        fn arbitrary_text_round_trips_or_is_rejected(text in "[0-9a-fg+-]{0,80}|.*") {
             if let Ok(cursor) = text.parse::<Cursor>() {
                 prop_assert_eq!(cursor.to_string().parse(), Ok(cursor));
             }
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_cursor_is_refused() {
+    fn malformed_cursor_is_rejected() {
         assert_eq!("0".parse(), Ok(Cursor::default()));
         let id = "0123456789abcdef";
         assert!(format!("1-{id}1").parse::<Cursor>().is_ok());

@@ -29,7 +29,7 @@ pub struct AppliedRun {
     /// The priority with which the records were published.
     pub priority: Priority,
     /// Whether the records are addressed to specific peers rather than to all.
-    pub(crate) is_for_some: bool,
+    pub(crate) is_targeted: bool,
     /// The regions that the records passed through on their way here.
     #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "only read by gateways"))]
     pub(crate) via: Option<Arc<[Label]>>,
@@ -45,7 +45,7 @@ impl AppliedRun {
     /// records invalidate nothing here.
     #[must_use]
     pub const fn is_in_transit(&self) -> bool {
-        self.is_for_some && self.region.is_some()
+        self.is_targeted && self.region.is_some()
     }
 }
 
@@ -81,11 +81,11 @@ pub struct AppliedBatch {
     /// has one only if it was published with [`full_keys`](crate::CacheBuilder::full_keys).
     pub keys: Option<Vec<Option<Vec<u8>>>>,
     /// The region of this peer.
-    pub(super) here: Label,
+    pub(super) local_region: Label,
     pub(super) stream: StreamId,
     /// The stream's contiguous applied position when this batch was broadcast, or 0 if not
     /// reported. A watcher that is behind this position requests the rest from the log.
-    pub(super) held: u64,
+    pub(super) applied_through: u64,
 }
 
 impl AppliedBatch {

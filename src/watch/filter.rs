@@ -106,7 +106,7 @@ impl Keys {
     fn matches(&self, key: &[u8]) -> bool {
         match self {
             Self::All => true,
-            Self::One(wanted) => wanted == key,
+            Self::One(selected) => selected == key,
             Self::Prefix(prefix) => key.starts_with(prefix),
             Self::Pattern(pattern) => pattern.matches(key),
         }
@@ -115,7 +115,7 @@ impl Keys {
 
 /// A [`WatchFilter`] prepared for matching records.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct Matcher {
     namespace: Option<String>,
     keys: Keys,
     topic: Option<Topic>,
@@ -123,7 +123,7 @@ pub(super) struct Wanted {
     hash: u64,
 }
 
-impl Wanted {
+impl Matcher {
     /// Splits a filter into its matcher and its starting cursor.
     pub(super) fn new(filter: WatchFilter, hasher: &KeyHasher) -> (Self, Option<Cursor>) {
         let WatchFilter { namespace, keys, topic, after } = filter;
@@ -132,23 +132,25 @@ impl Wanted {
     }
 
     /// Returns `true` if a record may affect a key that the filter selects.
-    fn is_covered(&self, kind: RecordKind, hash: u64, text: Option<&[u8]>) -> bool {
-        let text_is = |covers: &dyn Fn(&[u8]) -> bool| text.is_none_or(covers);
+    fn may_match(&self, kind: RecordKind, hash: u64, payload: Option<&[u8]>) -> bool {
+        let payload_matches = |covers: &dyn Fn(&[u8]) -> bool| payload.is_none_or(covers);
         match (kind, &self.keys) {
             (_, Keys::All) => true,
             (RecordKind::Message | RecordKind::Value | RecordKind::Push, keys) => {
-                text_is(&|text| keys.matches(split_message(text).0))
+                payload_matches(&|payload| keys.matches(split_message(payload).0))
             }
             (RecordKind::Key, Keys::One(_)) => self.hash == hash,
-            (RecordKind::Key, keys) => text_is(&|key| keys.matches(key)),
-            (RecordKind::Prefix, Keys::One(key)) => text_is(&|prefix| key.starts_with(prefix)),
-            (RecordKind::Prefix, Keys::Prefix(wanted)) => {
-                text_is(&|prefix| prefix.starts_with(wanted) || wanted.starts_with(prefix))
+            (RecordKind::Key, keys) => payload_matches(&|key| keys.matches(key)),
+            (RecordKind::Prefix, Keys::One(key)) => {
+                payload_matches(&|prefix| key.starts_with(prefix))
             }
-            (RecordKind::Pattern, Keys::One(key)) => {
-                text_is(&|text| Pattern::new(text).map_or(true, |pattern| pattern.matches(key)))
-            }
-            (RecordKind::Lease, _) => text_is(&|text| !LeaseRecord::only_keeps(text)),
+            (RecordKind::Prefix, Keys::Prefix(selected)) => payload_matches(&|prefix| {
+                prefix.starts_with(selected) || selected.starts_with(prefix)
+            }),
+            (RecordKind::Pattern, Keys::One(key)) => payload_matches(&|payload| {
+                Pattern::new(payload).map_or(true, |pattern| pattern.matches(key))
+            }),
+            (RecordKind::Lease, _) => payload_matches(&|payload| !LeaseRecord::only_keeps(payload)),
             // The keys that other records cover cannot be determined here.
             _ => true,
         }
@@ -156,36 +158,36 @@ impl Wanted {
 
     /// Returns the first matching record of `batch` at or after index `from`.
     pub(super) fn find(&self, batch: &AppliedBatch, from: usize) -> Option<Applied> {
-        let begin = batch.runs.partition_point(|run| run.records.end <= from);
-        for run in &batch.runs[begin..] {
-            let region = run.region.as_deref().unwrap_or(batch.here.as_str());
-            let is_other = |topic: &Topic| !topic.matches(run.kind, region, &run.namespace);
+        let first_run = batch.runs.partition_point(|run| run.records.end <= from);
+        for run in &batch.runs[first_run..] {
+            let region = run.region.as_deref().unwrap_or(batch.local_region.as_str());
+            let is_excluded = |topic: &Topic| !topic.matches(run.kind, region, &run.namespace);
             if run.is_in_transit()
-                || self.topic.as_ref().is_some_and(is_other)
-                || self.namespace.as_deref().is_some_and(|wanted| *wanted != *run.namespace)
+                || self.topic.as_ref().is_some_and(is_excluded)
+                || self.namespace.as_deref().is_some_and(|selected| *selected != *run.namespace)
             {
                 continue;
             }
-            for at in run.records.start.max(from)..run.records.end {
-                let text = batch.keys.as_ref().and_then(|keys| keys[at].as_deref());
-                if !self.is_covered(run.kind, batch.hashes[at], text) {
+            for index in run.records.start.max(from)..run.records.end {
+                let payload = batch.keys.as_ref().and_then(|keys| keys[index].as_deref());
+                if !self.may_match(run.kind, batch.hashes[index], payload) {
                     continue;
                 }
-                let (key, message) = match text {
-                    Some(text) if run.kind == RecordKind::Message => {
-                        let (key, says) = split_message(text);
-                        (Some(key), Some(says))
+                let (key, message) = match payload {
+                    Some(payload) if run.kind == RecordKind::Message => {
+                        let (key, body) = split_message(payload);
+                        (Some(key), Some(body))
                     }
-                    Some(text) if run.kind == RecordKind::Value => {
-                        let value = ValueRecord::read(text);
+                    Some(payload) if run.kind == RecordKind::Value => {
+                        let value = ValueRecord::read(payload);
                         let set = value.and_then(|value| match value.change {
                             ValueChange::Set { value, .. } => Some(value),
                             _ => None,
                         });
                         (value.map(|value| value.key), set)
                     }
-                    Some(text) if run.kind == RecordKind::Push => {
-                        let push = PushRecord::read(text);
+                    Some(payload) if run.kind == RecordKind::Push => {
+                        let push = PushRecord::read(payload);
                         (push.map(|push| push.key), push.map(|push| push.value))
                     }
                     key => (key, None),
@@ -196,13 +198,13 @@ impl Wanted {
                     soft: run.soft,
                     reason: run.reason.as_deref().map(str::to_owned),
                     region: run.region.as_deref().map(str::to_owned),
-                    hash: batch.hashes[at],
+                    hash: batch.hashes[index],
                     key: key.map(<[u8]>::to_vec),
                     message: message.map(<[u8]>::to_vec),
                     origin: batch.origin_name.to_string(),
                     peer: batch.peer,
                     boot: batch.boot,
-                    seq: batch.first_seq + at as u64,
+                    seq: batch.first_seq + index as u64,
                     version: batch.version,
                     applied_at: batch.applied_at,
                     local: batch.local,
@@ -221,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_may_concern_a_wanted_key_is_let_through() {
+    fn key_filters_match_every_record_that_may_affect_the_key() {
         use RecordKind::{Cascade, Key, Lease, Message, Namespace, Pattern, Prefix, Tag};
         let hasher = ClusterName::new("test").unwrap().key_hasher();
         let message = |key: &[u8]| message_text(key, b"says").unwrap();
@@ -231,7 +233,7 @@ mod tests {
             WatchFilter::all().pattern("eu/*").unwrap(),
         ];
         let all = [true; 3];
-        for (kind, text, expected) in [
+        for (kind, payload, expected) in [
             (Key, Some(b"eu/1".to_vec()), all),
             (Key, Some(b"eu/2".to_vec()), [false, true, true]),
             (Key, Some(b"us/1".to_vec()), [false; 3]),
@@ -251,11 +253,11 @@ mod tests {
             (Message, Some(message(b"eu/2")), [false, true, true]),
             (Message, Some(message(b"us/1")), [false; 3]),
         ] {
-            let hash = text.as_deref().map_or(0, |text| hasher.hash(text).0);
-            let is_covered = |filter: &WatchFilter| {
-                Wanted::new(filter.clone(), &hasher).0.is_covered(kind, hash, text.as_deref())
+            let hash = payload.as_deref().map_or(0, |payload| hasher.hash(payload).0);
+            let may_match = |filter: &WatchFilter| {
+                Matcher::new(filter.clone(), &hasher).0.may_match(kind, hash, payload.as_deref())
             };
-            assert_eq!(filters.each_ref().map(is_covered), expected, "{kind:?} {text:?}");
+            assert_eq!(filters.each_ref().map(may_match), expected, "{kind:?} {payload:?}");
         }
     }
 }

@@ -14,23 +14,23 @@ use super::event::{FlushCause, Flushed, FlushedNamespace};
 
 /// The most recent flush of this process, kept for watchers that missed it.
 #[derive(Debug)]
-pub(crate) struct Flushes {
+pub(crate) struct FlushHistory {
     last: Arc<Flushed>,
     /// The time of the last flush, in milliseconds since the Unix epoch.
-    at: u64,
+    timestamp_ms: u64,
 }
 
-impl Flushes {
+impl FlushHistory {
     /// Creates the history with the start of the process as its first flush. The generation is the
     /// start time in microseconds.
     pub(crate) fn new(boot: Boot) -> Self {
         let (cause, reason) = (FlushCause::Joined, "joined".to_owned());
         let last = Flushed { cause, namespaces: None, reason, number: 0 };
-        Self { last: Arc::new(last), at: boot.0 / 1000 }
+        Self { last: Arc::new(last), timestamp_ms: boot.0 / 1000 }
     }
 
     /// Records a flush of `namespaces`, or of all namespaces if `None`, and returns its event.
-    pub(crate) fn add(
+    pub(crate) fn record(
         &mut self,
         now: Now,
         cause: FlushCause,
@@ -39,7 +39,7 @@ impl Flushes {
     ) -> Arc<Flushed> {
         let number = self.last.number + 1;
         self.last = Arc::new(Flushed { cause, namespaces, reason, number });
-        self.at = now.wall.as_millis();
+        self.timestamp_ms = now.wall.as_millis();
         Arc::clone(&self.last)
     }
 
@@ -48,24 +48,26 @@ impl Flushes {
     ///
     /// `last_seen` is the number of the last flush that the watcher received. On its first request,
     /// the timestamp of its `cursor` is used instead.
-    pub(super) fn beyond(
+    pub(super) fn missed_since(
         &self,
         last_seen: Option<u64>,
         cursor: Option<&Cursor>,
     ) -> (u64, Option<Arc<Flushed>>) {
         let number = self.last.number;
         let missed = match (last_seen, cursor) {
-            (Some(told), _) => number - told,
+            (Some(seen), _) => number - seen,
             // The cursor predates the last flush, and the number of missed flushes is unknown.
-            (None, Some(cursor)) if (1..=self.at).contains(&cursor.at) => u64::MAX,
+            (None, Some(cursor)) if (1..=self.timestamp_ms).contains(&cursor.timestamp_ms) => {
+                u64::MAX
+            }
             (None, _) => 0,
         };
-        let told = match missed {
+        let event = match missed {
             0 => None,
             1 => Some(Arc::clone(&self.last)),
             // The scope of earlier flushes is not retained, so report all namespaces.
             _ => Some(Arc::new(Flushed { namespaces: None, ..Flushed::clone(&self.last) })),
         };
-        (number, told)
+        (number, event)
     }
 }

@@ -33,17 +33,17 @@ pub use self::event::{
     WatchBatch, WatchEvent,
 };
 pub use self::filter::WatchFilter;
-pub(crate) use self::flushes::Flushes;
+pub(crate) use self::flushes::FlushHistory;
 use self::notifier::Notifier;
-pub(crate) use self::page::{Page, Question, read};
-pub(crate) use self::sequencer::Order;
+pub(crate) use self::page::{Page, PageRequest, read_page};
 #[cfg(feature = "regions")]
-pub(crate) use self::sequencer::Part;
+pub(crate) use self::sequencer::Chunk;
+pub(crate) use self::sequencer::Sequencer;
 pub use self::topic::InvalidTopic;
 pub(crate) use self::unpack::Unpacker;
 
 /// A watcher's page request and the channel for its response.
-pub(crate) type Asked = (Question, oneshot::Sender<Page>);
+pub(crate) type PendingRequest = (PageRequest, oneshot::Sender<Page>);
 
 /// State shared between the event loop and all watchers.
 pub(crate) struct Channel {
@@ -53,7 +53,7 @@ pub(crate) struct Channel {
     notifier: Notifier,
     /// Pending page requests, or `None` once the event loop has stopped. Each watcher has at most
     /// one request in flight, which bounds the queue.
-    questions: Mutex<Option<VecDeque<Asked>>>,
+    requests: Mutex<Option<VecDeque<PendingRequest>>>,
     /// Wakes the event loop.
     wake: Box<dyn Fn() + Send + Sync>,
 }
@@ -61,10 +61,10 @@ pub(crate) struct Channel {
 impl Channel {
     /// Creates a channel on which watchers can lag by `capacity` batches before they must read the
     /// log.
-    pub(crate) fn new(batches: usize, wake: Box<dyn Fn() + Send + Sync>) -> Self {
-        let questions = Mutex::new(Some(VecDeque::new()));
-        let (batches, notifier) = (broadcast::channel(batches).0, Notifier::new());
-        Self { batches, notifier, questions, wake }
+    pub(crate) fn new(capacity: usize, wake: Box<dyn Fn() + Send + Sync>) -> Self {
+        let requests = Mutex::new(Some(VecDeque::new()));
+        let (batches, notifier) = (broadcast::channel(capacity).0, Notifier::new());
+        Self { batches, notifier, requests, wake }
     }
 
     /// Returns the number of watchers.
@@ -73,87 +73,91 @@ impl Channel {
     }
 
     /// Sends a batch to all watchers. The cost is independent of their number and of their wakers.
-    pub(crate) fn tell(&self, batch: WatchBatch) {
+    pub(crate) fn broadcast(&self, batch: WatchBatch) {
         // Sending fails only if there are no watchers.
         let _ = self.batches.send(Some(batch));
         self.notifier.notify();
     }
 
     /// Dequeues up to `limit` requests, oldest first. Called by the event loop.
-    pub(crate) fn take(&self, most: usize) -> Vec<Asked> {
-        let mut questions = self.questions();
-        questions.as_mut().map_or_else(Vec::new, |all| all.drain(..all.len().min(most)).collect())
+    pub(crate) fn take_requests(&self, limit: usize) -> Vec<PendingRequest> {
+        let mut requests = self.requests();
+        requests
+            .as_mut()
+            .map_or_else(Vec::new, |queue| queue.drain(..queue.len().min(limit)).collect())
     }
 
     /// Sends a page to a watcher. Like [`broadcast`](Self::broadcast), it leaves waking to the
     /// notifier.
-    pub(crate) fn answer(&self, watcher: oneshot::Sender<Page>, page: Page) {
-        self.notifier.answer([(watcher, Some(page))]);
+    pub(crate) fn respond(&self, watcher: oneshot::Sender<Page>, page: Page) {
+        self.notifier.respond([(watcher, Some(page))]);
     }
 
     /// Closes the channel when the event loop stops. Notifies all watchers and fails pending
     /// requests.
-    pub(crate) fn end(&self) {
+    pub(crate) fn close(&self) {
         // Close the queue first, so that later subscribers see that the channel is closed.
-        let unanswered = self.questions().take();
-        self.notifier.answer(unanswered.into_iter().flatten().map(|(_, watcher)| (watcher, None)));
+        let pending = self.requests().take();
+        self.notifier.respond(pending.into_iter().flatten().map(|(_, watcher)| (watcher, None)));
         let _ = self.batches.send(None);
         self.notifier.notify();
     }
 
     /// Queues a page request. The returned receiver fails once the event loop has stopped.
-    fn ask(&self, question: Question) -> oneshot::Receiver<Page> {
-        let (sender, answer) = oneshot::channel();
-        let mut questions = self.questions();
-        if let Some(questions) = &mut *questions {
-            questions.push_back((question, sender));
+    fn request_page(&self, request: PageRequest) -> oneshot::Receiver<Page> {
+        let (sender, response) = oneshot::channel();
+        let mut requests = self.requests();
+        if let Some(requests) = &mut *requests {
+            requests.push_back((request, sender));
         }
-        drop(questions);
+        drop(requests);
         (self.wake)();
-        answer
+        response
     }
 
-    fn questions(&self) -> MutexGuard<'_, Option<VecDeque<Asked>>> {
-        self.questions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn requests(&self) -> MutexGuard<'_, Option<VecDeque<PendingRequest>>> {
+        self.requests.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// A subscription to the live batches of a [`Channel`].
-struct Batches {
-    told: broadcast::Receiver<Option<WatchBatch>>,
+struct Subscription {
+    receiver: broadcast::Receiver<Option<WatchBatch>>,
     channel: Arc<Channel>,
 }
 
-impl Batches {
+impl Subscription {
     /// Subscribes to future batches. Returns `None` if the event loop has stopped.
     fn subscribe(channel: Arc<Channel>) -> Option<Self> {
-        let told = channel.batches.subscribe();
-        let is_open = channel.questions().is_some();
-        is_open.then_some(Self { told, channel })
+        let receiver = channel.batches.subscribe();
+        let is_open = channel.requests().is_some();
+        is_open.then_some(Self { receiver, channel })
     }
 
     /// Returns the next batch without waiting, or `Some(None)` if the channel is closed.
     fn try_next(&mut self) -> Option<Option<WatchBatch>> {
-        receive(&mut self.told)
+        try_receive(&mut self.receiver)
     }
 
     async fn next(&mut self) -> Option<WatchBatch> {
         loop {
-            if let Some(told) = receive(&mut self.told) {
-                return told;
+            if let Some(batch) = try_receive(&mut self.receiver) {
+                return batch;
             }
             let notified = self.channel.notifier.listen();
-            if let Some(told) = receive(&mut self.told) {
-                return told;
+            if let Some(batch) = try_receive(&mut self.receiver) {
+                return batch;
             }
             woken(notified).await;
         }
     }
 }
 
-fn receive(told: &mut broadcast::Receiver<Option<WatchBatch>>) -> Option<Option<WatchBatch>> {
-    match told.try_recv() {
-        Ok(told) => Some(told),
+fn try_receive(
+    receiver: &mut broadcast::Receiver<Option<WatchBatch>>,
+) -> Option<Option<WatchBatch>> {
+    match receiver.try_recv() {
+        Ok(batch) => Some(batch),
         Err(TryRecvError::Lagged(missed)) => Some(Some(WatchBatch::Lagged(missed))),
         Err(TryRecvError::Closed) => Some(None),
         Err(TryRecvError::Empty) => None,
@@ -168,13 +172,13 @@ fn receive(told: &mut broadcast::Receiver<Option<WatchBatch>>) -> Option<Option<
 /// [`WatchBatch::Lagged`]. Use [`Watch`] for ordering, filtering and resumption.
 pub struct BatchWatch {
     /// `None` once the peer has left the mesh.
-    batches: Option<Batches>,
+    batches: Option<Subscription>,
     _membership: Option<Arc<dyn Send + Sync>>,
 }
 
 impl BatchWatch {
     pub(crate) fn new(channel: Option<Arc<Channel>>) -> Self {
-        Self { batches: channel.and_then(Batches::subscribe), _membership: None }
+        Self { batches: channel.and_then(Subscription::subscribe), _membership: None }
     }
 
     /// Makes this subscription keep the peer in the mesh.
@@ -192,11 +196,11 @@ impl BatchWatch {
     ///
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<WatchBatch> {
-        let told = self.batches.as_mut()?.next().await;
-        if told.is_none() {
+        let batch = self.batches.as_mut()?.next().await;
+        if batch.is_none() {
             self.batches = None;
         }
-        told
+        batch
     }
 }
 
@@ -227,7 +231,7 @@ impl BatchWatch {
 /// ```
 #[doc(alias("subscription", "change_feed"))]
 pub struct Watch {
-    order: Order,
+    sequencer: Sequencer,
     /// `None` once the peer has left the mesh.
     source: Option<Source>,
     _membership: Option<Arc<dyn Send + Sync>>,
@@ -235,26 +239,27 @@ pub struct Watch {
 
 /// A watcher's connection to the event loop.
 struct Source {
-    batches: Batches,
+    batches: Subscription,
     /// The response to the page request in flight, if any.
-    asked: Option<oneshot::Receiver<Page>>,
+    response: Option<oneshot::Receiver<Page>>,
 }
 
 impl Watch {
     /// Creates a watch, and waits for the event loop to establish its starting position.
-    pub(crate) async fn begin(
+    pub(crate) async fn start(
         channel: Option<Arc<Channel>>,
         filter: WatchFilter,
         hasher: &KeyHasher,
     ) -> Self {
         // Subscribe before the first request. Batches in between then arrive twice and are
         // deduplicated, rather than being missed.
-        let batches = channel.and_then(Batches::subscribe);
-        let source = batches.map(|batches| Source { batches, asked: None });
-        let mut watch = Self { order: Order::new(filter, hasher), source, _membership: None };
+        let batches = channel.and_then(Subscription::subscribe);
+        let source = batches.map(|batches| Source { batches, response: None });
+        let mut watch =
+            Self { sequencer: Sequencer::new(filter, hasher), source, _membership: None };
         // The first step sends the request, and the second receives the response.
-        watch.go_on().await;
-        watch.go_on().await;
+        watch.step().await;
+        watch.step().await;
         watch
     }
 
@@ -271,11 +276,11 @@ impl Watch {
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<WatchEvent> {
         loop {
-            if let Some(event) = self.order.next() {
+            if let Some(event) = self.sequencer.next() {
                 return Some(event);
             }
             self.source.as_ref()?;
-            self.go_on().await;
+            self.step().await;
         }
     }
 
@@ -284,50 +289,50 @@ impl Watch {
     /// Returns `None` in a standalone mesh, or if the peer left the mesh before the watch started.
     #[must_use]
     pub fn cursor(&self) -> Option<&Cursor> {
-        self.order.cursor()
+        self.sequencer.cursor()
     }
 
     /// Returns the next chunk of records if one is ready.
     #[cfg(feature = "regions")]
-    pub(crate) fn try_part(&mut self) -> Option<Part> {
+    pub(crate) fn try_next_chunk(&mut self) -> Option<Chunk> {
         loop {
-            if let Some(part) = self.order.next_part() {
-                return Some(part);
+            if let Some(chunk) = self.sequencer.next_chunk() {
+                return Some(chunk);
             }
             self.source.as_ref()?;
-            self.go_on().now_or_never()?;
+            self.step().now_or_never()?;
         }
     }
 
     /// See [`Sequencer::catch_up`].
     #[cfg(feature = "regions")]
     pub(crate) const fn catch_up(&mut self) -> usize {
-        self.order.catch_up()
+        self.sequencer.catch_up()
     }
 
     /// See [`Sequencer::caught_up`].
     #[cfg(feature = "regions")]
     pub(crate) const fn caught_up(&self) -> usize {
-        self.order.caught_up()
+        self.sequencer.caught_up()
     }
 
     /// Returns `true` if the log may have records that this watch has not read yet.
     #[cfg(feature = "regions")]
-    pub(crate) const fn is_reading_on(&self) -> bool {
-        self.order.is_behind()
+    pub(crate) const fn is_behind(&self) -> bool {
+        self.sequencer.is_behind()
     }
 
     /// Waits until a chunk may be ready. Returns `false` once the peer has left the mesh.
     #[cfg(feature = "regions")]
     pub(crate) async fn changed(&mut self) -> bool {
-        self.go_on().await;
+        self.step().await;
         self.source.is_some()
     }
 
     /// Performs one step: receives a page, receives a live batch, or sends a page request.
-    async fn go_on(&mut self) {
+    async fn step(&mut self) {
         let Some(source) = &mut self.source else { return };
-        if !source.go_on(&mut self.order).await {
+        if !source.step(&mut self.sequencer).await {
             self.source = None;
         }
     }
@@ -335,25 +340,25 @@ impl Watch {
 
 impl Source {
     /// Performs one step. Returns `false` once the peer has left the mesh.
-    async fn go_on(&mut self, order: &mut Order) -> bool {
-        if let Some(asked) = &mut self.asked {
-            let Ok(page) = woken(asked).await else { return false };
-            self.asked = None;
-            order.answer(page);
+    async fn step(&mut self, sequencer: &mut Sequencer) -> bool {
+        if let Some(response) = &mut self.response {
+            let Ok(page) = woken(response).await else { return false };
+            self.response = None;
+            sequencer.handle_page(page);
             return true;
         }
-        let told = if order.is_behind() { None } else { self.batches.try_next() };
-        let told = match told {
-            Some(told) => told,
+        let next = if sequencer.is_behind() { None } else { self.batches.try_next() };
+        let next = match next {
+            Some(next) => next,
             None => {
-                if let Some(question) = order.question() {
-                    self.asked = Some(self.batches.channel.ask(question));
+                if let Some(request) = sequencer.poll_request() {
+                    self.response = Some(self.batches.channel.request_page(request));
                     return true;
                 }
                 self.batches.next().await
             }
         };
-        told.map(|batch| order.take(batch)).is_some()
+        next.map(|batch| sequencer.handle_broadcast(batch)).is_some()
     }
 }
 

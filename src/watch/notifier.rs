@@ -20,7 +20,7 @@ use weft_cache::sync::Worker;
 use super::page::Page;
 
 /// A watcher's response channel and its page, or `None` to fail the request.
-pub(super) type Answer = (oneshot::Sender<Page>, Option<Page>);
+pub(super) type Response = (oneshot::Sender<Page>, Option<Page>);
 
 /// A handle to the thread that wakes watchers.
 pub(super) struct Notifier {
@@ -28,7 +28,7 @@ pub(super) struct Notifier {
     /// the thread one last time.
     work: Arc<Work>,
     /// Whether a watcher has started waiting since the last notification.
-    is_awaited: AtomicBool,
+    has_waiters: AtomicBool,
     thread: Worker,
 }
 
@@ -38,32 +38,33 @@ struct Work {
     watchers: Notify,
     /// Whether watchers need to be woken. Unparking the thread is not enough to signal this,
     /// because a waker that blocks may consume the unpark token.
-    is_called: AtomicBool,
+    wake_pending: AtomicBool,
     /// Undelivered responses, including those for watchers that have since been dropped.
-    answers: Mutex<Vec<Answer>>,
+    responses: Mutex<Vec<Response>>,
 }
 
 impl Work {
     /// Delivers responses and wakes watchers. Returns `false` if there was nothing to do.
-    fn go_on(&self) -> bool {
-        let answers = mem::take(&mut *self.answers.lock().unwrap_or_else(PoisonError::into_inner));
-        let has_answers = !answers.is_empty();
-        for (watcher, page) in answers {
+    fn run_once(&self) -> bool {
+        let responses =
+            mem::take(&mut *self.responses.lock().unwrap_or_else(PoisonError::into_inner));
+        let has_responses = !responses.is_empty();
+        for (watcher, page) in responses {
             // The watcher may have been dropped.
             let _ = page.map(|page| watcher.send(page));
         }
-        let is_called = self.is_called.swap(false, AcqRel); // Pairs with the store in `notify`.
-        if is_called {
+        let wake_pending = self.wake_pending.swap(false, AcqRel); // Pairs with the store in `notify`.
+        if wake_pending {
             self.watchers.notify_waiters();
         }
-        has_answers || is_called
+        has_responses || wake_pending
     }
 }
 
 impl Notifier {
     /// Creates a notifier. Its thread starts on first use.
     pub(super) fn new() -> Self {
-        Self { work: Arc::default(), is_awaited: AtomicBool::new(false), thread: Worker::new() }
+        Self { work: Arc::default(), has_waiters: AtomicBool::new(false), thread: Worker::new() }
     }
 
     /// Returns a future that completes on the next [`notify`](Self::notify).
@@ -72,7 +73,7 @@ impl Notifier {
     /// future.
     pub(super) fn listen(&self) -> Notified<'_> {
         let notified = self.work.watchers.notified();
-        self.is_awaited.store(true, Release); // Pairs with the swap in `notify`.
+        self.has_waiters.store(true, Release); // Pairs with the swap in `notify`.
         fence(SeqCst); // Pairs with the fence in `notify`.
         notified
     }
@@ -82,18 +83,18 @@ impl Notifier {
         // Pairs with the fence in `listen`: either this call sees the waiter, or the waiter sees
         // the data.
         fence(SeqCst);
-        if self.is_awaited.swap(false, AcqRel) {
-            self.work.is_called.store(true, Release); // Pairs with the swap in `run_once`.
+        if self.has_waiters.swap(false, AcqRel) {
+            self.work.wake_pending.store(true, Release); // Pairs with the swap in `run_once`.
             self.wake();
         }
     }
 
     /// Queues responses for delivery on the notifier thread.
-    pub(super) fn answer(&self, answers: impl IntoIterator<Item = Answer>) {
-        let mut waiting = self.work.answers.lock().unwrap_or_else(PoisonError::into_inner);
-        waiting.extend(answers);
-        let is_empty = waiting.is_empty();
-        drop(waiting);
+    pub(super) fn respond(&self, responses: impl IntoIterator<Item = Response>) {
+        let mut queue = self.work.responses.lock().unwrap_or_else(PoisonError::into_inner);
+        queue.extend(responses);
+        let is_empty = queue.is_empty();
+        drop(queue);
         if !is_empty {
             self.wake();
         }
@@ -102,11 +103,11 @@ impl Notifier {
     fn wake(&self) {
         let work = Arc::downgrade(&self.work);
         let run = move || {
-            while let Some(there) = work.upgrade() {
-                if there.go_on() {
+            while let Some(strong) = work.upgrade() {
+                if strong.run_once() {
                     continue;
                 }
-                drop(there);
+                drop(strong);
                 // If that was the last reference, dropping it may have run wakers that consumed the
                 // unpark token, so check again before parking.
                 if work.strong_count() > 0 {
@@ -116,7 +117,7 @@ impl Notifier {
         };
         if self.thread.wake("weft-watchers", run).is_err() {
             // The thread could not be spawned, so do the work inline. The next call tries again.
-            self.work.go_on();
+            self.work.run_once();
         }
     }
 }
@@ -130,35 +131,35 @@ mod tests {
 
     use super::*;
 
-    struct Calls<F>(F);
+    struct FnWaker<F>(F);
 
-    impl<F: Fn() + Send + Sync + 'static> Wake for Calls<F> {
+    impl<F: Fn() + Send + Sync + 'static> Wake for FnWaker<F> {
         fn wake(self: Arc<Self>) {
             (self.0)();
         }
     }
 
     #[test]
-    fn a_waker_that_parks_its_thread_takes_no_call_from_others() {
+    fn blocking_waker_does_not_lose_later_notification() {
         let notifier = Notifier::new();
-        let (enter, has_entered) = mpsc::sync_channel(1);
-        let (release, is_released) = mpsc::sync_channel::<()>(1);
-        let is_released = Mutex::new(is_released);
-        let blocks = Waker::from(Arc::new(Calls(move || {
-            enter.send(()).unwrap();
-            is_released.lock().unwrap().recv().unwrap();
+        let (entered_tx, entered_rx) = mpsc::sync_channel(1);
+        let (release_tx, release_rx) = mpsc::sync_channel::<()>(1);
+        let release_rx = Mutex::new(release_rx);
+        let blocking_waker = Waker::from(Arc::new(FnWaker(move || {
+            entered_tx.send(()).unwrap();
+            release_rx.lock().unwrap().recv().unwrap();
         })));
         let mut first = pin!(notifier.listen());
-        assert!(first.as_mut().poll(&mut Context::from_waker(&blocks)).is_pending());
+        assert!(first.as_mut().poll(&mut Context::from_waker(&blocking_waker)).is_pending());
         notifier.notify();
-        has_entered.recv().unwrap();
+        entered_rx.recv().unwrap();
 
-        let (tell, is_told) = mpsc::sync_channel(1);
-        let tells = Waker::from(Arc::new(Calls(move || tell.send(()).unwrap())));
+        let (woken_tx, woken_rx) = mpsc::sync_channel(1);
+        let signaling_waker = Waker::from(Arc::new(FnWaker(move || woken_tx.send(()).unwrap())));
         let mut second = pin!(notifier.listen());
-        assert!(second.as_mut().poll(&mut Context::from_waker(&tells)).is_pending());
+        assert!(second.as_mut().poll(&mut Context::from_waker(&signaling_waker)).is_pending());
         notifier.notify();
-        release.send(()).unwrap();
-        is_told.recv_timeout(Duration::from_secs(30)).expect("second watcher should be woken");
+        release_tx.send(()).unwrap();
+        woken_rx.recv_timeout(Duration::from_secs(30)).expect("second watcher should be woken");
     }
 }

@@ -12,45 +12,45 @@ use super::cursor::{Cursor, StreamId};
 #[cfg(feature = "regions")]
 use super::event::Flushed;
 use super::event::{AppliedBatch, WatchBatch, WatchEvent};
-use super::filter::{Wanted, WatchFilter};
-use super::page::{Missing, Page, Question, Told};
+use super::filter::{Matcher, WatchFilter};
+use super::page::{Item, Missing, Page, PageRequest};
 
 /// The sans-I/O state machine that orders the events of one watcher.
 #[derive(Debug)]
-pub(crate) struct Order {
-    wanted: Wanted,
+pub(crate) struct Sequencer {
+    matcher: Matcher,
     /// Advances with each delivered event.
     cursor: Cursor,
     /// Whether the watch started at this peer's current position rather than from a saved cursor.
-    begins_here: bool,
+    starts_at_head: bool,
     /// Whether `cursor` is valid, because the caller supplied it or the event loop has initialized
     /// it.
-    has_begun: bool,
+    is_initialized: bool,
     /// Whether the log may have records that have not been read.
     is_behind: bool,
     /// The last reported applied position of each stream. Any records between the cursor and this
     /// position must be read from the log.
-    held: BTreeMap<StreamId, u64>,
-    ready: VecDeque<Told>,
+    applied_through: BTreeMap<StreamId, u64>,
+    ready: VecDeque<Item>,
     /// The number of the last flush that was delivered or that preceded the start of the watch.
-    flushes: Option<u64>,
+    last_flush: Option<u64>,
     /// The number of page requests made so far.
-    questions: usize,
+    requests: usize,
     /// Page requests are made until `requests` reaches this number, regardless of live batches.
-    wanted_question: usize,
+    required_requests: usize,
     /// The number of the last request whose records have all been delivered, up to the end of the
     /// log.
     #[cfg(feature = "regions")]
     caught_up: usize,
     /// Injected bug: delivers batches in arrival order instead of sequence order.
     #[cfg(feature = "planted")]
-    pub(crate) tells_on_arrival: bool,
+    pub(crate) skips_ordering: bool,
 }
 
 /// An unfiltered unit of delivery, in the order of each stream.
 #[cfg(feature = "regions")]
 #[derive(Debug)]
-pub(crate) enum Part {
+pub(crate) enum Chunk {
     /// The records of a batch, starting at this index.
     Batch(Arc<AppliedBatch>, usize),
     /// A range of records that this peer's log does not have.
@@ -59,45 +59,45 @@ pub(crate) enum Part {
     Flushed(Arc<Flushed>),
 }
 
-impl Order {
+impl Sequencer {
     /// Creates a sequencer that starts after the filter's cursor or, without one, at the position
     /// in the first response.
     pub(crate) fn new(filter: WatchFilter, hasher: &KeyHasher) -> Self {
-        let (wanted, after) = Wanted::new(filter, hasher);
+        let (matcher, after) = Matcher::new(filter, hasher);
         Self {
-            wanted,
-            begins_here: after.is_none(),
-            has_begun: after.is_some(),
+            matcher,
+            starts_at_head: after.is_none(),
+            is_initialized: after.is_some(),
             cursor: after.unwrap_or_default(),
             is_behind: true,
-            held: BTreeMap::new(),
+            applied_through: BTreeMap::new(),
             ready: VecDeque::new(),
-            flushes: None,
-            questions: 0,
-            wanted_question: 0,
+            last_flush: None,
+            requests: 0,
+            required_requests: 0,
             #[cfg(feature = "regions")]
             caught_up: 0,
             #[cfg(feature = "planted")]
-            tells_on_arrival: false,
+            skips_ordering: false,
         }
     }
 
     /// Returns the current position, or `None` before it is initialized.
     pub(crate) fn cursor(&self) -> Option<&Cursor> {
-        self.has_begun.then_some(&self.cursor)
+        self.is_initialized.then_some(&self.cursor)
     }
 
     /// Returns `true` if a page must be requested before any more live batches are processed.
     pub(super) const fn is_behind(&self) -> bool {
-        self.is_behind || self.questions < self.wanted_question
+        self.is_behind || self.requests < self.required_requests
     }
 
     /// Forces a page request for all records applied so far, and returns its number. Those records
     /// have been delivered once [`caught_up`](Self::caught_up) reaches that number.
     #[cfg(feature = "regions")]
     pub(crate) const fn catch_up(&mut self) -> usize {
-        self.wanted_question = self.questions + 1;
-        self.wanted_question
+        self.required_requests = self.requests + 1;
+        self.required_requests
     }
 
     /// Returns the number of the last request up to which all records have been delivered.
@@ -108,33 +108,34 @@ impl Order {
 
     /// Returns the next event that matches the filter, if one is ready.
     pub(crate) fn next(&mut self) -> Option<WatchEvent> {
-        while let Some(told) = self.ready.pop_front() {
-            match told {
-                Told::Batch(batch, from) => {
-                    let at = usize::try_from(from - batch.first_seq).unwrap_or(usize::MAX);
-                    let event = self.wanted.find(&batch, at);
-                    let upto = event.as_ref().map_or_else(|| batch.last_seq(), |event| event.seq);
-                    self.cursor.marks.insert(batch.stream, upto);
+        while let Some(item) = self.ready.pop_front() {
+            match item {
+                Item::Batch(batch, from) => {
+                    let index = usize::try_from(from - batch.first_seq).unwrap_or(usize::MAX);
+                    let event = self.matcher.find(&batch, index);
+                    let last_seq =
+                        event.as_ref().map_or_else(|| batch.last_seq(), |event| event.seq);
+                    self.cursor.positions.insert(batch.stream, last_seq);
                     if let Some(event) = event {
-                        if upto < batch.last_seq() {
-                            self.ready.push_front(Told::Batch(batch, upto + 1));
+                        if last_seq < batch.last_seq() {
+                            self.ready.push_front(Item::Batch(batch, last_seq + 1));
                         }
                         return Some(WatchEvent::Applied(event));
                     }
                 }
-                Told::Missing(Missing { stream, name, origin, from, to }) => {
-                    self.cursor.marks.insert(stream, to);
+                Item::Missing(Missing { stream, name, origin, from, to }) => {
+                    self.cursor.positions.insert(stream, to);
                     let (peer, boot) = (origin.peer.0, origin.boot.0);
                     let origin = name.to_string();
                     return Some(WatchEvent::Lagged { origin, peer, boot, from, to });
                 }
-                Told::Flushed(flushed) => return Some(WatchEvent::Flushed(flushed)),
-                Told::Upto(at, done) => {
+                Item::Flushed(flushed) => return Some(WatchEvent::Flushed(flushed)),
+                Item::Checkpoint(timestamp_ms, finished) => {
                     // Update both together, because the timestamp implies that these streams were
                     // delivered.
-                    self.cursor.at = at;
-                    for stream in done {
-                        self.cursor.marks.remove(&stream);
+                    self.cursor.timestamp_ms = timestamp_ms;
+                    for stream in finished {
+                        self.cursor.positions.remove(&stream);
                     }
                 }
             }
@@ -144,24 +145,24 @@ impl Order {
 
     /// Like [`next`](Self::next), but returns many records at a time and ignores the filter.
     #[cfg(feature = "regions")]
-    pub(crate) fn next_part(&mut self) -> Option<Part> {
-        while let Some(told) = self.ready.pop_front() {
-            match told {
-                Told::Batch(batch, from) => {
-                    self.cursor.marks.insert(batch.stream, batch.last_seq());
+    pub(crate) fn next_chunk(&mut self) -> Option<Chunk> {
+        while let Some(item) = self.ready.pop_front() {
+            match item {
+                Item::Batch(batch, from) => {
+                    self.cursor.positions.insert(batch.stream, batch.last_seq());
                     let from = usize::try_from(from - batch.first_seq).unwrap_or(usize::MAX);
-                    return Some(Part::Batch(batch, from));
+                    return Some(Chunk::Batch(batch, from));
                 }
-                Told::Missing(Missing { stream, to, .. }) => {
-                    self.cursor.marks.insert(stream, to);
-                    return Some(Part::Missing);
+                Item::Missing(Missing { stream, to, .. }) => {
+                    self.cursor.positions.insert(stream, to);
+                    return Some(Chunk::Missing);
                 }
-                Told::Flushed(flushed) => return Some(Part::Flushed(flushed)),
-                Told::Upto(at, done) => {
-                    self.caught_up = self.questions;
-                    self.cursor.at = at;
-                    for stream in done {
-                        self.cursor.marks.remove(&stream);
+                Item::Flushed(flushed) => return Some(Chunk::Flushed(flushed)),
+                Item::Checkpoint(timestamp_ms, finished) => {
+                    self.caught_up = self.requests;
+                    self.cursor.timestamp_ms = timestamp_ms;
+                    for stream in finished {
+                        self.cursor.positions.remove(&stream);
                     }
                 }
             }
@@ -170,63 +171,65 @@ impl Order {
     }
 
     /// Handles a live broadcast. Call this only after [`next`](Self::next) has returned `None`.
-    pub(crate) fn take(&mut self, told: WatchBatch) {
-        match told {
-            WatchBatch::Applied(batch) => self.take_applied(batch),
+    pub(crate) fn handle_broadcast(&mut self, broadcast: WatchBatch) {
+        match broadcast {
+            WatchBatch::Applied(batch) => self.handle_applied(batch),
             WatchBatch::Flushed(flushed) => {
                 // Lost records appear in no batch, so only a page can move the cursor past them.
                 self.is_behind = true;
-                if self.flushes.is_none_or(|told| told < flushed.number) {
-                    self.flushes = Some(flushed.number);
-                    self.ready.push_back(Told::Flushed(flushed));
+                if self.last_flush.is_none_or(|seen| seen < flushed.number) {
+                    self.last_flush = Some(flushed.number);
+                    self.ready.push_back(Item::Flushed(flushed));
                 }
             }
             WatchBatch::Lagged(_) => self.is_behind = true,
         }
     }
 
-    fn take_applied(&mut self, batch: Arc<AppliedBatch>) {
+    fn handle_applied(&mut self, batch: Arc<AppliedBatch>) {
         #[cfg(feature = "planted")]
-        if self.tells_on_arrival {
+        if self.skips_ordering {
             let first = batch.first_seq;
-            return self.ready.push_back(Told::Batch(batch, first));
+            return self.ready.push_back(Item::Batch(batch, first));
         }
-        let Some(&mark) = self.cursor.marks.get(&batch.stream) else {
+        let Some(&position) = self.cursor.positions.get(&batch.stream) else {
             // Only the event loop knows where a new stream starts.
             self.is_behind = true;
             return;
         };
-        self.held.insert(batch.stream, batch.held);
-        if batch.first_seq <= mark + 1 && mark < batch.last_seq() {
-            self.ready.push_back(Told::Batch(batch, mark + 1));
+        self.applied_through.insert(batch.stream, batch.applied_through);
+        if batch.first_seq <= position + 1 && position < batch.last_seq() {
+            self.ready.push_back(Item::Batch(batch, position + 1));
         }
     }
 
     /// Returns the next page request, if one is needed. Call this only after all pending live
     /// batches have been handled.
-    pub(crate) fn question(&mut self) -> Option<Question> {
-        let marks = &self.cursor.marks;
-        self.held.retain(|stream, held| marks.get(stream).is_some_and(|mark| mark < held));
-        if !self.is_behind() && self.held.is_empty() {
+    pub(crate) fn poll_request(&mut self) -> Option<PageRequest> {
+        let positions = &self.cursor.positions;
+        self.applied_through.retain(|stream, applied_through| {
+            positions.get(stream).is_some_and(|position| position < applied_through)
+        });
+        if !self.is_behind() && self.applied_through.is_empty() {
             return None;
         }
-        self.questions += 1;
+        self.requests += 1;
         let cursor = self.cursor().cloned();
-        Some(Question {
+        Some(PageRequest {
             cursor,
-            begins_here: self.begins_here,
-            flushes: self.flushes,
-            number: self.questions,
+            starts_at_head: self.starts_at_head,
+            last_flush: self.last_flush,
+            number: self.requests,
         })
     }
 
     /// Handles the response to a page request.
-    pub(crate) fn answer(&mut self, page: Page) {
+    pub(crate) fn handle_page(&mut self, page: Page) {
         self.cursor = page.cursor;
-        self.has_begun = true;
-        self.flushes = Some(page.flushes);
-        self.is_behind = !page.is_whole;
-        self.held.clear();
-        self.ready.extend(page.told);
+        self.is_initialized = true;
+        self.last_flush = Some(page.last_flush);
+        self.is_behind = !page.is_complete;
+        self.applied_through.clear();
+        self.ready.extend(page.items);
     }
 }

@@ -22,13 +22,13 @@ pub(super) struct Topic(Vec<String>);
 impl Topic {
     pub(super) fn new(text: &str) -> Result<Self, InvalidTopic> {
         let words: Vec<&str> = text.split('.').collect();
-        let is_whole = match words.iter().position(|&word| word == "#") {
-            Some(at) => at + 1 == words.len(),
+        let is_complete = match words.iter().position(|&word| word == "#") {
+            Some(index) => index + 1 == words.len(),
             None => words.len() >= 3,
         };
-        let is_part = |word: &&str| word.len() > 1 && word.contains(['*', '#']);
-        if !is_whole
-            || words.iter().any(is_part)
+        let has_partial_wildcard = |word: &&str| word.len() > 1 && word.contains(['*', '#']);
+        if !is_complete
+            || words.iter().any(has_partial_wildcard)
             || ![INVALIDATION, REPLICATION, MESSAGE, "*", "#"].contains(&words[0])
         {
             return Err(InvalidTopic(text.to_owned()));
@@ -37,17 +37,18 @@ impl Topic {
     }
 
     pub(super) fn matches(&self, kind: RecordKind, region: &str, namespace: &str) -> bool {
-        let does = match kind {
+        let record_type = match kind {
             RecordKind::Value | RecordKind::Push => REPLICATION,
             RecordKind::Message => MESSAGE,
             _ => INVALIDATION,
         };
-        let mut words = [does, region, namespace].into_iter().flat_map(|part| part.split('.'));
-        for wanted in &self.0 {
-            if wanted == "#" {
+        let mut words =
+            [record_type, region, namespace].into_iter().flat_map(|part| part.split('.'));
+        for expected in &self.0 {
+            if expected == "#" {
                 return true;
             }
-            if !words.next().is_some_and(|word| wanted == "*" || wanted == word) {
+            if !words.next().is_some_and(|word| expected == "*" || expected == word) {
                 return false;
             }
         }
@@ -60,9 +61,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_star_is_one_word_and_a_hash_the_rest() {
+    fn star_matches_one_word_and_hash_matches_the_rest() {
         let matches =
-            |text| Topic::new(text).map(|it| it.matches(RecordKind::Tag, "eu", "shop.users"));
+            |text| Topic::new(text).map(|topic| topic.matches(RecordKind::Tag, "eu", "shop.users"));
         for text in ["#", "invalidation.#", "*.eu.shop.*", "invalidation.eu.shop.users.#"] {
             assert_eq!(matches(text), Ok(true), "{text}");
         }

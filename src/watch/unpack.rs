@@ -42,17 +42,17 @@ impl Unpacker {
         let mut keys = Vec::new();
         let hasher = &self.hasher;
         arrival.body.for_each_run(|Run { namespace, kind, note, records }| {
-            let begin = hashes.len();
+            let start = hashes.len();
             records.hashes_into(hasher, &mut hashes);
             if let Records::Texts(texts) = records {
-                keys.resize(begin, None);
+                keys.resize(start, None);
                 keys.extend(texts.into_iter().map(Some));
             }
             let Note { soft, reason, priority, group, targets, region, via, regions, .. } =
                 note.unwrap_or_default();
-            let (namespace, records) = (namespace.into(), begin..hashes.len());
+            let (namespace, records) = (namespace.into(), start..hashes.len());
             let region = region.map(|region| region.as_str().into());
-            let (is_group, is_for_some) = (group, targets.is_some());
+            let (is_group, is_targeted) = (group, targets.is_some());
             runs.push(AppliedRun {
                 namespace,
                 kind,
@@ -62,13 +62,13 @@ impl Unpacker {
                 priority,
                 via,
                 is_group,
-                is_for_some,
+                is_targeted,
                 regions,
                 records,
             });
         });
-        let keyed = !keys.is_empty();
-        if keyed {
+        let has_keys = !keys.is_empty();
+        if has_keys {
             keys.resize(hashes.len(), None);
         }
         let origin = arrival.origin;
@@ -82,10 +82,10 @@ impl Unpacker {
             local: origin == node.origin(),
             runs,
             hashes,
-            keys: keyed.then_some(keys),
-            here: node.config().region.clone(),
-            stream: StreamId::of(origin),
-            held: if is_last { node.held_of(origin).0 } else { 0 },
+            keys: has_keys.then_some(keys),
+            local_region: node.config().region.clone(),
+            stream: StreamId::from_origin(origin),
+            applied_through: if is_last { node.held_of(origin).0 } else { 0 },
         }
     }
 
@@ -94,8 +94,8 @@ impl Unpacker {
         if let Some(name) = self.names.get(&peer) {
             return Arc::clone(name);
         }
-        let own = (node.origin().peer == peer).then(|| node.config().name.as_str());
-        let Some(name) = own.or_else(|| node.name_of(peer).map(|name| name.as_str())) else {
+        let local_name = (node.origin().peer == peer).then(|| node.config().name.as_str());
+        let Some(name) = local_name.or_else(|| node.name_of(peer).map(|name| name.as_str())) else {
             // The peer is not currently a member. Do not cache the fallback, as its name may become
             // known.
             return peer.to_string().into();

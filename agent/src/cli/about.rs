@@ -41,6 +41,6 @@ pub(super) fn completions(args: &CompletionsArgs, cli: &Command) -> Result<ExitC
     // They also panic if a write fails, so they must not write to stdout.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut cli, "weft", &mut script);
-    output::put_raw(script)?;
+    output::print_raw(script)?;
     Ok(ExitCode::SUCCESS)
 }

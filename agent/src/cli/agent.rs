@@ -22,16 +22,16 @@ use crate::config::{
     AgentConfig, ConfigError, HttpListen, LinkKeys, SettingArgs, load_with_flags, read_keys,
     read_link_keys,
 };
-use crate::http::types::{encryption_word, multicast_words};
+use crate::http::types::{encryption_label, multicast_summary};
 use crate::http::{Admin, BearerToken, Listeners, Namespaces, announce_replicas, router, serve};
 use crate::telemetry::logs;
 
 /// Time that watchers get to receive the final event at shutdown. A watcher that is reading needs
 /// far less.
-const LAST_WORDS: Duration = Duration::from_millis(100);
+const WATCHER_DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Interval between scope checks, long enough for gateways that start with this agent to discover
 /// their routes.
-const SCOPES_CHECKED_EVERY: Duration = Duration::from_secs(60);
+const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Run a peer until SIGTERM or SIGINT.
 ///
@@ -74,10 +74,10 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(AGENT, format!("cannot start the runtime: {error}")))?;
-    let ended = runtime.block_on(live(config, keys, link_keys, token));
+    let result = runtime.block_on(run_peer(config, keys, link_keys, token));
     // A blocked DNS lookup must not delay the exit.
     runtime.shutdown_background();
-    ended
+    result
 }
 
 /// Reads the mesh keys, link keys and bearer token from their files or variables.
@@ -89,57 +89,57 @@ pub(super) fn read_secrets(
     Ok((keys, link_keys, config.http_token.read(BearerToken::new)?))
 }
 
-fn failed(message: String) -> Failure {
+fn agent_failure(message: String) -> Failure {
     Failure::new(AGENT, message)
 }
 
 /// Runs the peer and its admin API, from binding the ports to the end of shutdown.
-async fn live(
+async fn run_peer(
     config: AgentConfig,
     keys: Vec<Key>,
     link_keys: LinkKeys,
     token: Option<BearerToken>,
 ) -> Result<ExitCode, Failure> {
-    let mut signals =
-        Signals::listen().map_err(|error| failed(format!("cannot listen for signals: {error}")))?;
+    let mut signals = Signals::listen()
+        .map_err(|error| agent_failure(format!("cannot listen for signals: {error}")))?;
     let (listeners, mesh) = tokio::select! {
-        opened = open(&config, keys) => opened?,
-        signal = signals.wait_for_end() => {
+        result = bind_and_start(&config, keys) => result?,
+        signal = signals.wait_for_shutdown() => {
             info!(signal, "stopped by a signal during startup");
             return Ok(ExitCode::SUCCESS);
         }
     };
-    announce(&config, &mesh, listeners.as_ref());
+    log_startup(&config, &mesh, listeners.as_ref());
 
     let limit = usize::try_from(config.replicated_limit.value).unwrap_or(usize::MAX);
     let dir = config.replicated_dir.value.as_deref();
-    let held = Namespaces::open(&mesh, &config.replicated.value, limit, dir);
-    let admin = Admin::new(mesh.clone(), held.clone(), token);
+    let namespaces = Namespaces::open(&mesh, &config.replicated.value, limit, dir);
+    let admin = Admin::new(mesh.clone(), namespaces.clone(), token);
     let server = async {
         match listeners {
             Some(listeners) => serve(listeners, router(admin.clone())).await,
             None => std::future::pending().await,
         }
     };
-    let life = async {
+    let lifecycle = async {
         let stop = tokio::select! {
-            signal = signals.wait_for_end() => Stop::Signal(signal),
+            signal = signals.wait_for_shutdown() => Stop::Signal(signal),
             () = mesh.closed() => Stop::Failed("the mesh event loop stopped unexpectedly".into()),
-            error = connect(&config, &admin, &link_keys) => {
-                let why = error.source().map_or_else(String::new, |why| format!(": {why}"));
-                Stop::Failed(format!("cannot start the gateway: {error}{why}; see --gateway"))
+            error = run_gateway(&config, &admin, &link_keys) => {
+                let cause = error.source().map_or_else(String::new, |cause| format!(": {cause}"));
+                Stop::Failed(format!("cannot start the gateway: {error}{cause}; see --gateway"))
             }
-            never = tell_when_ready(&mesh, &held) => match never {},
+            never = notify_when_ready(&mesh, &namespaces) => match never {},
         };
-        let ended = shut_down(stop, &mesh, &held, &mut signals).await;
+        let result = shut_down(stop, &mesh, &namespaces, &mut signals).await;
         // A watcher that has not read the last event by then sees the connection close.
-        let _ = tokio::time::timeout(LAST_WORDS, admin.watchers_told()).await;
-        ended
+        let _ = tokio::time::timeout(WATCHER_DRAIN_TIMEOUT, admin.wait_for_watchers()).await;
+        result
     };
     tokio::select! {
         () = server => unreachable!("the server runs until it is dropped"),
         never = check_scopes(&config, &mesh) => match never {},
-        ended = life => ended,
+        result = lifecycle => result,
     }
 }
 
@@ -150,7 +150,7 @@ async fn check_scopes(config: &AgentConfig, mesh: &Mesh) -> Infallible {
         return std::future::pending().await;
     }
     loop {
-        tokio::time::sleep(SCOPES_CHECKED_EVERY).await;
+        tokio::time::sleep(SCOPE_CHECK_INTERVAL).await;
         let known = mesh.region_names().await.unwrap_or_default();
         let is_unknown =
             |name: &&str| *name != config.region.value.as_str() && !known.contains(*name);
@@ -163,14 +163,14 @@ async fn check_scopes(config: &AgentConfig, mesh: &Mesh) -> Infallible {
 }
 
 /// Runs the gateway if links are configured. Returns only if it fails to start.
-async fn connect(config: &AgentConfig, admin: &Admin, keys: &LinkKeys) -> GatewayError {
+async fn run_gateway(config: &AgentConfig, admin: &Admin, keys: &LinkKeys) -> GatewayError {
     if config.links.value.is_empty() {
         return std::future::pending().await;
     }
     match config.gateway_builder(admin.mesh(), keys).start().await {
         Ok(gateway) => {
             info!(listens = ?gateway.addr(), links = ?config.links.value, "gateway started");
-            admin.show_gateway(gateway);
+            admin.set_gateway(gateway);
             std::future::pending().await
         }
         Err(error) => error,
@@ -178,12 +178,15 @@ async fn connect(config: &AgentConfig, admin: &Admin, keys: &LinkKeys) -> Gatewa
 }
 
 /// Binds the admin API's listeners, then starts the mesh.
-async fn open(config: &AgentConfig, keys: Vec<Key>) -> Result<(Option<Listeners>, Mesh), Failure> {
+async fn bind_and_start(
+    config: &AgentConfig,
+    keys: Vec<Key>,
+) -> Result<(Option<Listeners>, Mesh), Failure> {
     let listeners = match config.http.value {
         HttpListen::Off => None,
         HttpListen::At(addr) => {
-            let opened = Listeners::open(addr).await;
-            Some(opened.map_err(|error| failed(error + "; see --http"))?)
+            let result = Listeners::open(addr).await;
+            Some(result.map_err(|error| agent_failure(error + "; see --http"))?)
         }
     };
     let builder = announce_replicas(config.mesh_builder(keys), &config.replicated.value);
@@ -205,7 +208,7 @@ fn start_failure(error: &StartError) -> Failure {
 }
 
 /// Logs the peer's identity and addresses, and warns about each insecure setting in effect.
-fn announce(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>) {
+fn log_startup(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>) {
     let status = mesh.status();
     let http = listeners
         .and_then(|listeners| listeners.addr().ok())
@@ -216,8 +219,8 @@ fn announce(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>) {
         name = status.name,
         addr = %status.addr,
         http,
-        multicast = multicast_words(status.multicast),
-        encryption = encryption_word(status.encryption),
+        multicast = multicast_summary(status.multicast),
+        encryption = encryption_label(status.encryption),
         keys = ?status.keys,
         seeds = ?config.seeds.value,
         "peer started"
@@ -238,9 +241,9 @@ fn announce(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>) {
 }
 
 /// Notifies systemd once the peer is ready. Never returns.
-async fn tell_when_ready(mesh: &Mesh, held: &Namespaces) -> Infallible {
+async fn notify_when_ready(mesh: &Mesh, namespaces: &Namespaces) -> Infallible {
     if mesh.ready().await {
-        held.whole().await;
+        namespaces.wait_synchronised().await;
         info!("ready");
         notify("READY=1");
     }

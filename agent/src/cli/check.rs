@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::client::{Client, ClientArgs, TimeoutArgs};
-use super::exit::{self, EXIT_CODES_HELP, Failure, NO};
+use super::exit::{self, EXIT_CODES_HELP, Failure, NEGATIVE};
 use super::output::printable;
 use crate::http::types::HealthDocument;
 
@@ -31,13 +31,13 @@ pub(super) struct CheckArgs {
 }
 
 pub(super) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
-    let answer = Client::new(&args.client, args.timeout.timeout)?.get_any("/readyz")?;
-    let ok = answer.read::<HealthDocument>()?.ok;
-    answer.print(args.client.output, list)?;
-    Ok(if ok { ExitCode::SUCCESS } else { exit::code(NO) })
+    let response = Client::new(&args.client, args.timeout.timeout)?.get_any("/readyz")?;
+    let ok = response.read::<HealthDocument>()?.ok;
+    response.print(args.client.output, render)?;
+    Ok(if ok { ExitCode::SUCCESS } else { exit::code(NEGATIVE) })
 }
 
-fn list(health: &HealthDocument) -> String {
+fn render(health: &HealthDocument) -> String {
     let mut out = String::from(if health.ok { "ready\n" } else { "not ready\n" });
     let gates =
         health.gates.iter().map(|gate| (&*gate.name, gate.reason.as_deref().unwrap_or("ok")));

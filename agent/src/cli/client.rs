@@ -15,10 +15,10 @@ use ureq::{Agent, Body, RequestBuilder};
 
 use super::exit::{AGENT, CONFIG, Failure, UNREACHABLE, USAGE};
 use super::output::{self, Format, printable};
-use super::unix_socket::LocalConnector;
+use super::unix_socket::UnixConnector;
 use crate::config::{Secret, read_secret, secret_file_name};
 use crate::http::types::{ErrorBody, SCHEMA};
-use crate::http::{BODY_BYTES_MAX, BearerToken, HEAD_BYTES_MAX, KEEPALIVE_EVERY, URI_BYTES_MAX};
+use crate::http::{BODY_BYTES_MAX, BearerToken, HEAD_BYTES_MAX, KEEPALIVE_INTERVAL, URI_BYTES_MAX};
 
 /// The longest DNS name with a port.
 const AUTHORITY_BYTES_MAX: usize = 253 + ":65535".len();
@@ -26,7 +26,7 @@ const AUTHORITY_BYTES_MAX: usize = 253 + ":65535".len();
 const STANDARD_HEADERS_BYTES: usize = 2 * 1024;
 
 /// Size limit of a response, far above what an agent sends: a status with 1,000 streams is 200 KB.
-const ANSWER_BYTES_MAX: u64 = 64 * 1024 * 1024;
+const RESPONSE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Number of missed keepalives after which a watch stream is considered dead.
 const KEEPALIVES_MISSED_MAX: u32 = 3;
@@ -77,14 +77,14 @@ pub(super) struct TimeoutArgs {
 
 /// Which agent a command asks, and for how long.
 #[derive(Debug, Args)]
-pub(super) struct Asked {
+pub(super) struct ConnectionArgs {
     #[command(flatten)]
     pub(super) client: ClientArgs,
     #[command(flatten)]
     pub(super) timeout: TimeoutArgs,
 }
 
-impl Asked {
+impl ConnectionArgs {
     pub(super) fn client(&self) -> Result<Client, Failure> {
         Client::new(&self.client, self.timeout.timeout)
     }
@@ -133,12 +133,12 @@ fn check_size(part: &str, bytes: usize, bytes_max: usize) -> Result<(), Failure>
 
 /// A response from the agent: the HTTP status and the JSON body.
 #[derive(Debug)]
-pub(super) struct Answer {
+pub(super) struct ApiResponse {
     pub(super) status: u16,
     pub(super) document: Value,
 }
 
-impl Answer {
+impl ApiResponse {
     /// Deserializes the body.
     pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_value(self.document.clone())
@@ -155,7 +155,7 @@ impl Answer {
             Format::Json => format!("{}\n", self.document),
             Format::Table => table(&self.read()?),
         };
-        output::put_as(format, &text).map(|_| ())
+        output::print_as(format, &text).map(|_| ())
     }
 }
 
@@ -169,27 +169,27 @@ pub(super) struct Client {
 impl Client {
     /// Creates a client whose requests must complete within `timeout`.
     pub(super) fn new(args: &ClientArgs, timeout: Duration) -> Result<Self, Failure> {
-        let config = config().timeout_global(Some(timeout)).build();
-        Self::with(args, config)
+        let config = base_config().timeout_global(Some(timeout)).build();
+        Self::with_config(args, config)
     }
 
     /// Creates a client for unbounded streams. The response must start within `timeout`, and
     /// keepalives must continue to arrive.
     pub(super) fn streaming(args: &ClientArgs, timeout: Duration) -> Result<Self, Failure> {
-        let config = config()
+        let config = base_config()
             .timeout_connect(Some(timeout))
             .timeout_recv_response(Some(timeout))
-            .timeout_per_read(Some(KEEPALIVE_EVERY * KEEPALIVES_MISSED_MAX))
+            .timeout_per_read(Some(KEEPALIVE_INTERVAL * KEEPALIVES_MISSED_MAX))
             .build();
-        Self::with(args, config)
+        Self::with_config(args, config)
     }
 
-    fn with(args: &ClientArgs, config: ureq::config::Config) -> Result<Self, Failure> {
+    fn with_config(args: &ClientArgs, config: ureq::config::Config) -> Result<Self, Failure> {
         let token = token(args).map_err(|problem| Failure::new(CONFIG, problem))?;
         let http = if token.is_some() {
             config.new_agent()
         } else {
-            let connector = LocalConnector.chain(TcpConnector::default());
+            let connector = UnixConnector.chain(TcpConnector::default());
             Agent::with_parts(config, connector, DefaultResolver::default())
         };
         Ok(Self { http, base: args.agent.clone(), token })
@@ -203,23 +203,23 @@ impl Client {
     }
 
     /// Sends a `GET` for a path and query, and fails on an error response.
-    pub(super) fn get(&self, target: &str) -> Result<Answer, Failure> {
-        accepted(self.get_any(target)?)
+    pub(super) fn get(&self, target: &str) -> Result<ApiResponse, Failure> {
+        check_response(self.get_any(target)?)
     }
 
     /// Like [`get`](Self::get), but also returns error responses.
-    pub(super) fn get_any(&self, target: &str) -> Result<Answer, Failure> {
-        self.answer(self.authorised(self.http.get(self.url(target)?)).call())
+    pub(super) fn get_any(&self, target: &str) -> Result<ApiResponse, Failure> {
+        self.read_response(self.authorised(self.http.get(self.url(target)?)).call())
     }
 
-    pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<Answer, Failure> {
+    pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<ApiResponse, Failure> {
         let bytes = serde_json::to_vec(body).expect("invariant: request types serialise");
         check_size("body", bytes.len(), BODY_BYTES_MAX)?;
-        let sent = self
+        let result = self
             .authorised(self.http.post(self.url(path)?))
             .header("content-type", "application/json")
             .send(&bytes);
-        accepted(self.answer(sent)?)
+        check_response(self.read_response(result)?)
     }
 
     /// Sends a `GET` and returns the response body as a stream.
@@ -234,7 +234,7 @@ impl Client {
         if response.status().is_success() {
             return Ok(response.into_body());
         }
-        accepted(self.answer(Ok(response))?)?;
+        check_response(self.read_response(Ok(response))?)?;
         unreachable!("`check_response` rejects every error status")
     }
 
@@ -243,13 +243,16 @@ impl Client {
         Ok(format!("{}{target}", self.base))
     }
 
-    fn answer(&self, sent: Result<Response<Body>, ureq::Error>) -> Result<Answer, Failure> {
-        let mut response = sent.map_err(|error| self.unreachable(&error))?;
+    fn read_response(
+        &self,
+        result: Result<Response<Body>, ureq::Error>,
+    ) -> Result<ApiResponse, Failure> {
+        let mut response = result.map_err(|error| self.unreachable(&error))?;
         let status = response.status().as_u16();
         let bytes = response
             .body_mut()
             .with_config()
-            .limit(ANSWER_BYTES_MAX)
+            .limit(RESPONSE_BYTES_MAX)
             .read_to_vec()
             .map_err(|error| self.unreachable(&error))?;
         let document = serde_json::from_slice(&bytes).map_err(|_| {
@@ -257,7 +260,7 @@ impl Client {
                 format!("{} returned HTTP {status} without JSON; check --agent", self.base);
             Failure::new(AGENT, message)
         })?;
-        Ok(Answer { status, document })
+        Ok(ApiResponse { status, document })
     }
 
     fn unreachable(&self, error: &ureq::Error) -> Failure {
@@ -291,22 +294,23 @@ fn token(args: &ClientArgs) -> Result<Option<BearerToken>, String> {
     }
 }
 
-fn config() -> ureq::config::ConfigBuilder<ureq::typestate::AgentScope> {
+fn base_config() -> ureq::config::ConfigBuilder<ureq::typestate::AgentScope> {
     // The agent is on this host or a nearby one, so web proxy settings do not apply.
     Agent::config_builder().http_status_as_error(false).proxy(None).max_redirects(0)
 }
 
 /// Rejects a response that has an error status or an unsupported schema version.
-fn accepted(answer: Answer) -> Result<Answer, Failure> {
-    let Answer { status, document } = &answer;
+fn check_response(response: ApiResponse) -> Result<ApiResponse, Failure> {
+    let ApiResponse { status, document } = &response;
     if !(200..300).contains(status) {
-        let reason = answer.read::<ErrorBody>().map_or_else(|_| document.to_string(), |e| e.error);
+        let reason =
+            response.read::<ErrorBody>().map_or_else(|_| document.to_string(), |e| e.error);
         let reason = printable(&reason);
         let hint = if *status == UNAUTHORIZED { "; pass --token-file" } else { "" };
         return Err(Failure::new(AGENT, format!("the agent returned {status}: {reason}{hint}")));
     }
     match document.get("schema").and_then(Value::as_u64) {
-        Some(schema) if schema == u64::from(SCHEMA) => Ok(answer),
+        Some(schema) if schema == u64::from(SCHEMA) => Ok(response),
         schema => {
             let found = schema.map_or_else(|| "none".to_owned(), |schema| schema.to_string());
             let message = format!(
@@ -323,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls() {
+    fn base_url_accepts_urls_hosts_and_ports() {
         assert_eq!(base_url("http://127.0.0.1:1/"), Ok("http://127.0.0.1:1".into()));
         assert_eq!(base_url("[::1]:7980"), Ok("http://[::1]:7980".into()));
         for short in ["7980", ":7980", "http://:7980/", " HTTP://127.0.0.1:7980\r"] {
@@ -340,18 +344,20 @@ mod tests {
     }
 
     #[test]
-    fn foreign_schemas_are_refused_in_words() {
-        let answer = |status, text| {
+    fn error_status_and_unknown_schema_are_reported() {
+        let check = |status, text| {
             let document = serde_json::from_str(text).expect("JSON");
-            accepted(Answer { status, document }).map(|_| ()).map_err(|f| (f.code, f.message))
+            check_response(ApiResponse { status, document })
+                .map(|_| ())
+                .map_err(|f| (f.code, f.message))
         };
-        assert_eq!(answer(200, "{\"schema\":1}"), Ok(()));
-        let (code, message) = answer(200, "{\"schema\":2}").expect_err("unsupported schema");
+        assert_eq!(check(200, "{\"schema\":1}"), Ok(()));
+        let (code, message) = check(200, "{\"schema\":2}").expect_err("unsupported schema");
         assert_eq!(code, AGENT);
         assert!(message.contains("schema 2, but this client supports 1"), "{message}");
-        let (_, message) = answer(503, "{\"error\":\"queue full\"}").expect_err("error status");
+        let (_, message) = check(503, "{\"error\":\"queue full\"}").expect_err("error status");
         assert_eq!(message, "the agent returned 503: queue full");
-        let (_, message) = answer(401, "{\"error\":\"no token\"}").expect_err("error status");
+        let (_, message) = check(401, "{\"error\":\"no token\"}").expect_err("error status");
         assert_eq!(message, "the agent returned 401: no token; pass --token-file");
     }
 }

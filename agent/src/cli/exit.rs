@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 /// The command ran, but its result is negative, such as "not ready" or "not found".
-pub(super) const NO: u8 = 1;
+pub(super) const NEGATIVE: u8 = 1;
 /// The command line is invalid.
 pub(super) const USAGE: u8 = 2;
 /// The agent is unreachable.

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::client::{Client, ClientArgs, TimeoutArgs};
-use super::exit::{EXIT_CODES_HELP, Failure, NO, code};
-use crate::http::types::{ForgetAnswer, ForgetRequest, Unforgotten};
+use super::exit::{EXIT_CODES_HELP, Failure, NEGATIVE, code};
+use crate::http::types::{ForgetRequest, ForgetResponse, NotForgottenReason};
 
 /// Stop waiting for a peer that is permanently gone.
 ///
@@ -37,17 +37,19 @@ pub(super) struct ForgetArgs {
 pub(super) fn run(args: &ForgetArgs) -> Result<ExitCode, Failure> {
     let client = Client::new(&args.client, args.timeout.timeout)?;
     let response = client.post("/v1/forget", &ForgetRequest { peer: args.peer.clone() })?;
-    let answer: ForgetAnswer = response.read()?;
+    let body: ForgetResponse = response.read()?;
     let peer = &args.peer;
-    response.print(args.client.output, |answer: &ForgetAnswer| match answer.reason {
-        None if answer.forgotten == 1 => "1 stream forgotten\n".to_owned(),
-        None => format!("{} streams forgotten\n", answer.forgotten),
-        Some(Unforgotten::Live) => format!("nothing forgotten: {peer} is alive\n"),
-        Some(Unforgotten::Over) => {
+    response.print(args.client.output, |body: &ForgetResponse| match body.reason {
+        None if body.forgotten == 1 => "1 stream forgotten\n".to_owned(),
+        None => format!("{} streams forgotten\n", body.forgotten),
+        Some(NotForgottenReason::Live) => format!("nothing forgotten: {peer} is alive\n"),
+        Some(NotForgottenReason::Over) => {
             format!("nothing to forget: {peer} has left or was already forgotten\n")
         }
-        Some(Unforgotten::Unknown) => format!("nothing forgotten: {peer} is not a known peer\n"),
+        Some(NotForgottenReason::Unknown) => {
+            format!("nothing forgotten: {peer} is not a known peer\n")
+        }
     })?;
-    let is_over = matches!(answer.reason, None | Some(Unforgotten::Over));
-    Ok(if is_over { ExitCode::SUCCESS } else { code(NO) })
+    let is_forgotten = matches!(body.reason, None | Some(NotForgottenReason::Over));
+    Ok(if is_forgotten { ExitCode::SUCCESS } else { code(NEGATIVE) })
 }

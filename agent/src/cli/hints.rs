@@ -14,12 +14,12 @@ pub(super) const USE_PATTERN: &str = "use --pattern to match several keys";
 ///
 /// `?` is not reported, because it is common in keys that are URLs.
 pub(super) fn wildcard(
-    what: &str,
+    argument: &str,
     values: impl IntoIterator<Item = impl AsRef<str>>,
     remedy: &str,
 ) -> Option<String> {
     let value = values.into_iter().find(|value| value.as_ref().contains('*'))?;
-    Some(format!("the `*` in {what} {} is literal; {remedy}", excerpt(value.as_ref())))
+    Some(format!("the `*` in {argument} {} is literal; {remedy}", excerpt(value.as_ref())))
 }
 
 /// Returns a warning about the first value of `flag` that looks like a comma-separated list.

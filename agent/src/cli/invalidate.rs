@@ -9,14 +9,14 @@ use serde::Serialize;
 use weft::{Stage, Wait};
 
 use super::client::{Client, ClientArgs, list};
-use super::exit::{self, EXIT_CODES_HELP, Failure, NO, USAGE};
+use super::exit::{self, EXIT_CODES_HELP, Failure, NEGATIVE, USAGE};
 use super::key_list::KeyListArgs;
 use super::op::{self, WaitArgs};
 use super::output::{self, Format};
 use super::{hints, namespace};
 use crate::http::types::{
-    AcksAnswer, InvalidateAnswer, InvalidateRequest, MissingLine, OperationAnswer,
-    OperationRequest, PriorityName, WaitRequest,
+    AcksReport, InvalidateRequest, InvalidateResponse, MissingRow, OperationRequest,
+    OperationResponse, PriorityName, WaitRequest,
 };
 use crate::http::{ACK_TIMEOUT_MAX, BODY_BYTES_MAX, INVALIDATE_KEYS_MAX};
 
@@ -27,7 +27,7 @@ const ACKED_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// JSON overhead per key: two quotes and a comma.
 const JSON_BYTES_PER_KEY: usize = 3;
 /// Space reserved for the rest of the request: field names, namespace, reason and target lists.
-const JSON_BYTES_AROUND: usize = 64 * 1024;
+const JSON_ENVELOPE_BYTES: usize = 64 * 1024;
 
 /// Invalidate cache entries on all peers.
 ///
@@ -171,14 +171,17 @@ impl InvalidateArgs {
 #[derive(Serialize)]
 struct Report {
     #[serde(flatten)]
-    answer: InvalidateAnswer,
+    answer: InvalidateResponse,
     namespaces: Vec<String>,
 }
 
 pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
     if args.acked.is_some() && args.wait.timeout() > ACKED_TIMEOUT_MAX {
-        let most = ACKED_TIMEOUT_MAX.as_secs();
-        return Err(Failure::new(USAGE, format!("--timeout must be at most {most}s with --acked")));
+        let max_secs = ACKED_TIMEOUT_MAX.as_secs();
+        return Err(Failure::new(
+            USAGE,
+            format!("--timeout must be at most {max_secs}s with --acked"),
+        ));
     }
     let (namespaces, wait) = (args.namespaces()?, args.wait.request()?);
     if wait.is_some() && namespaces.len() > 1 {
@@ -191,40 +194,42 @@ pub(super) fn run(args: &InvalidateArgs) -> Result<ExitCode, Failure> {
         namespaces,
         request: args.request()?,
         bytes: 0,
-        total: InvalidateAnswer::new(0),
+        total: InvalidateResponse::new(0),
         wildcard: None,
         id: None,
         destinations: BTreeSet::new(),
     };
-    sender.publish(args).map_err(|failure| after(sender.total.published, failure))?;
+    sender
+        .publish(args)
+        .map_err(|failure| with_published_count(sender.total.published, failure))?;
     if let Some(wait) = wait {
         let operation = sender.wait(args, wait);
         sender.total.operation =
-            operation.map_err(|failure| after(sender.total.published, failure))?;
+            operation.map_err(|failure| with_published_count(sender.total.published, failure))?;
     }
-    let Sender { total: mut answer, namespaces, wildcard, .. } = sender;
-    let empty = (answer.published == 0).then(|| "stdin contained no keys".to_owned());
-    answer.warnings.extend(empty.into_iter().chain(wildcard).chain(args.warnings()));
-    answer.warnings.iter().for_each(|warning| output::warn(warning));
-    let has_enough = answer.acks.as_ref().is_none_or(|acks| acks.enough)
-        && !answer.operation.as_ref().is_some_and(OperationAnswer::is_late);
+    let Sender { total: mut response, namespaces, wildcard, .. } = sender;
+    let empty = (response.published == 0).then(|| "stdin contained no keys".to_owned());
+    response.warnings.extend(empty.into_iter().chain(wildcard).chain(args.warnings()));
+    response.warnings.iter().for_each(|warning| output::warn(warning));
+    let has_enough = response.acks.as_ref().is_none_or(|acks| acks.enough)
+        && !response.operation.as_ref().is_some_and(OperationResponse::timed_out);
     let text = match args.client.output {
         Format::Table => {
-            let acks = answer.acks.as_ref().map_or(String::new(), who);
-            let operation = answer.operation.as_ref().map_or(String::new(), op::table);
-            format!("{} published{acks}\n{operation}", answer.published)
+            let acks = response.acks.as_ref().map_or(String::new(), describe_acks);
+            let operation = response.operation.as_ref().map_or(String::new(), op::table);
+            format!("{} published{acks}\n{operation}", response.published)
         }
         Format::Json => {
-            let json = serde_json::to_string(&Report { answer, namespaces });
+            let json = serde_json::to_string(&Report { answer: response, namespaces });
             json.expect("invariant: the report serialises") + "\n"
         }
     };
-    output::put_as(args.client.output, &text)?;
-    Ok(if has_enough { ExitCode::SUCCESS } else { exit::code(NO) })
+    output::print_as(args.client.output, &text)?;
+    Ok(if has_enough { ExitCode::SUCCESS } else { exit::code(NEGATIVE) })
 }
 
 /// Appends the number of invalidations already published to a failure's message.
-fn after(published: usize, mut failure: Failure) -> Failure {
+fn with_published_count(published: usize, mut failure: Failure) -> Failure {
     if published > 0 {
         failure.message += &format!(" (after {published} were published)");
     }
@@ -234,23 +239,23 @@ fn after(published: usize, mut failure: Failure) -> Failure {
 /// Returns how long the agent may wait for acknowledgements, leaving it time to respond before
 /// `timeout`.
 pub(super) fn ack_timeout_ms(timeout: Duration) -> u64 {
-    let most = timeout.mul_f64(0.8).min(ACK_TIMEOUT_MAX);
-    u64::try_from(most.as_millis()).unwrap_or(u64::MAX).max(1)
+    let ack_timeout = timeout.mul_f64(0.8).min(ACK_TIMEOUT_MAX);
+    u64::try_from(ack_timeout.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
 /// Describes which peers have and have not acknowledged the invalidation.
-fn who(acks: &AcksAnswer) -> String {
-    let by =
+fn describe_acks(acks: &AcksReport) -> String {
+    let confirmed =
         acks.by.iter().map(|ack| format!("{} after {:.1} ms", ack.peer, ack.after_us as f64 / 1e3));
-    let by = by.collect::<Vec<_>>().join(", ");
-    let down = |missing: &MissingLine| if missing.live { "" } else { " (down)" };
+    let confirmed = confirmed.collect::<Vec<_>>().join(", ");
+    let down = |missing: &MissingRow| if missing.live { "" } else { " (down)" };
     let missing = acks.missing.iter().map(|missing| format!("{}{}", missing.peer, down(missing)));
     let missing = missing.collect::<Vec<_>>().join(", ");
-    match (by.is_empty(), missing.is_empty()) {
+    match (confirmed.is_empty(), missing.is_empty()) {
         (true, true) => String::new(),
-        (false, true) => format!("; applied by {by}"),
+        (false, true) => format!("; applied by {confirmed}"),
         (true, false) => format!("; not confirmed by {missing}"),
-        (false, false) => format!("; applied by {by}; not confirmed by {missing}"),
+        (false, false) => format!("; applied by {confirmed}; not confirmed by {missing}"),
     }
 }
 
@@ -262,7 +267,7 @@ struct Sender {
     /// An upper bound on the size of the batched keys in JSON.
     bytes: usize,
     /// The combined responses. `acks` is from the first request with too few, or else the last.
-    total: InvalidateAnswer,
+    total: InvalidateResponse,
     /// A warning about the first key that looks like a pattern.
     wildcard: Option<String>,
     /// The ID of the last operation, which covers the earlier ones.
@@ -293,14 +298,14 @@ impl Sender {
         &self,
         args: &InvalidateArgs,
         wait: WaitRequest,
-    ) -> Result<Option<OperationAnswer>, Failure> {
+    ) -> Result<Option<OperationResponse>, Failure> {
         if self.id.is_none() {
             return Ok(None);
         }
         let awaited = Wait::combine(self.destinations.iter().cloned(), wait.quorum.is_some());
         if awaited.is_empty() {
             let problem = "cannot reach a quorum: no region receives all of the keys";
-            return Err(Failure::new(NO, problem));
+            return Err(Failure::new(NEGATIVE, problem));
         }
         let regions = awaited.into_iter().collect();
         let wait = WaitRequest { regions, namespace: Some(self.request.namespace.clone()), ..wait };
@@ -311,7 +316,8 @@ impl Sender {
     fn add(&mut self, key: Vec<u8>) -> Result<(), Failure> {
         let bytes = key.len() * JSON_BYTES_PER_BYTE_MAX + JSON_BYTES_PER_KEY;
         let count = self.request.keys.len() + self.request.keys_hex.len();
-        if count == INVALIDATE_KEYS_MAX || self.bytes + bytes > BODY_BYTES_MAX - JSON_BYTES_AROUND {
+        if count == INVALIDATE_KEYS_MAX || self.bytes + bytes > BODY_BYTES_MAX - JSON_ENVELOPE_BYTES
+        {
             self.flush()?;
         }
         self.bytes += bytes;
@@ -335,8 +341,8 @@ impl Sender {
     fn send(&mut self) -> Result<(), Failure> {
         for namespace in self.namespaces.clone() {
             self.request.namespace = namespace;
-            let answer = self.client.post("/v1/invalidate", &self.request)?.read()?;
-            self.record(answer);
+            let response = self.client.post("/v1/invalidate", &self.request)?.read()?;
+            self.record(response);
         }
         let InvalidateRequest { keys, keys_hex, tags, prefixes, patterns, .. } = &mut self.request;
         [keys, keys_hex, tags, prefixes, patterns].into_iter().for_each(Vec::clear);
@@ -344,16 +350,16 @@ impl Sender {
         Ok(())
     }
 
-    fn record(&mut self, answer: InvalidateAnswer) {
-        if let Some(OperationAnswer { id, regions, .. }) = answer.operation {
+    fn record(&mut self, response: InvalidateResponse) {
+        if let Some(OperationResponse { id, regions, .. }) = response.operation {
             self.id = Some(id);
             self.destinations.insert(regions.into_keys().collect());
         }
-        self.total.published += answer.published;
+        self.total.published += response.published;
         if self.total.acks.as_ref().is_none_or(|acks| acks.enough) {
-            self.total.acks = answer.acks;
+            self.total.acks = response.acks;
         }
-        for warning in answer.warnings {
+        for warning in response.warnings {
             if !self.total.warnings.contains(&warning) {
                 self.total.warnings.push(warning);
             }

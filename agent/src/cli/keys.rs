@@ -10,14 +10,14 @@ use clap::{Args, Subcommand};
 use weft::text::{may_be_secret, trim};
 use weft::{Key, new_key};
 
-use super::client::{Asked, Client};
+use super::client::{Client, ConnectionArgs};
 use super::exit::{AGENT, CONFIG, EXIT_CODES_HELP, Failure, USAGE};
 use super::output;
 use crate::config::{Secret, parse_keys, read_secret, secret_file_name};
 use crate::http::types::{AddKeyRequest, KeyIdRequest, KeysDocument};
 
 /// Time that the agent waits for other peers to report which keys they have.
-const PEERS_ANSWER: Duration = Duration::from_secs(2);
+const PEER_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Size limit of stdin, which fits several keys with comments.
 const INPUT_BYTES_MAX: u64 = 64 * 1024;
 
@@ -54,7 +54,7 @@ enum KeysCommand {
     #[command(after_long_help = example("weft keys list"))]
     List {
         #[command(flatten)]
-        connection: Asked,
+        connection: ConnectionArgs,
     },
     /// Add keys to an agent's keyring, skipping those it already has.
     #[command(after_long_help = example("weft keys add new.key"))]
@@ -62,7 +62,7 @@ enum KeysCommand {
         /// Key file with one key per line, or `-` for stdin
         file: PathBuf,
         #[command(flatten)]
-        connection: Asked,
+        connection: ConnectionArgs,
     },
     /// Encrypt outgoing packets with a key; fails unless every live peer has it.
     #[command(after_long_help = example("weft keys use 127547f7"))]
@@ -70,7 +70,7 @@ enum KeysCommand {
         /// Key ID, as shown by `weft keys list`
         id: String,
         #[command(flatten)]
-        connection: Asked,
+        connection: ConnectionArgs,
     },
     /// Remove a key from an agent's keyring; fails if a live peer still uses it.
     #[command(after_long_help = example("weft keys drop 0a1b2c3d"))]
@@ -78,7 +78,7 @@ enum KeysCommand {
         /// Key ID, as shown by `weft keys list`
         id: String,
         #[command(flatten)]
-        connection: Asked,
+        connection: ConnectionArgs,
     },
 }
 
@@ -105,23 +105,23 @@ pub(super) fn run(args: &KeysArgs) -> Result<ExitCode, Failure> {
     }
 }
 
-fn client(connection: &Asked) -> Result<Client, Failure> {
-    Client::new(&connection.client, connection.timeout.timeout.max(2 * PEERS_ANSWER))
+fn client(connection: &ConnectionArgs) -> Result<Client, Failure> {
+    Client::new(&connection.client, connection.timeout.timeout.max(2 * PEER_QUERY_TIMEOUT))
 }
 
-fn add(file: &Path, connection: &Asked) -> Result<ExitCode, Failure> {
+fn add(file: &Path, connection: &ConnectionArgs) -> Result<ExitCode, Failure> {
     let problem = |problem| Failure::new(CONFIG, format!("{}: {problem}", secret_file_name(file)));
-    let secret = if file == Path::new("-") { read_input() } else { read_secret(file) };
+    let secret = if file == Path::new("-") { read_stdin() } else { read_secret(file) };
     let keys = secret.and_then(|secret| parse_keys(secret.text())).map_err(problem)?;
     let agent = client(connection)?;
-    let mut answer = agent.get("/v1/keys")?;
+    let mut response = agent.get("/v1/keys")?;
     for key in &keys {
-        let known = answer.read::<KeysDocument>()?.keys;
+        let known = response.read::<KeysDocument>()?.keys;
         if !known.contains(&key.id().to_string()) {
-            answer = agent.post("/v1/keys/add", &request(key))?;
+            response = agent.post("/v1/keys/add", &request(key))?;
         }
     }
-    answer.print(connection.client.output, table)?;
+    response.print(connection.client.output, table)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -129,18 +129,18 @@ fn request(key: &Key) -> AddKeyRequest {
     AddKeyRequest { key: key.to_text().to_string() }
 }
 
-fn read_input() -> Result<Secret, String> {
+fn read_stdin() -> Result<Secret, String> {
     Secret::read(std::io::stdin(), INPUT_BYTES_MAX)
 }
 
-fn change(what: &str, id: &str, connection: &Asked) -> Result<ExitCode, Failure> {
+fn change(action: &str, id: &str, connection: &ConnectionArgs) -> Result<ExitCode, Failure> {
     // The agent's error would repeat a key that was given in place of its ID.
     if may_be_secret(id) {
         return Err(Failure::new(USAGE, "expected a key ID, as shown by `weft keys list`"));
     }
     let request = KeyIdRequest { id: trim(id).to_owned() };
-    let answer = client(connection)?.post(&format!("/v1/keys/{what}"), &request)?;
-    answer.print(connection.client.output, table)?;
+    let response = client(connection)?.post(&format!("/v1/keys/{action}"), &request)?;
+    response.print(connection.client.output, table)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -148,13 +148,13 @@ fn table(document: &KeysDocument) -> String {
     if document.keys.is_empty() {
         return "no keys: packets are not encrypted\n".to_owned();
     }
-    let line = |(at, id): (usize, &String)| {
-        let used = if at == 0 {
+    let line = |(index, id): (usize, &String)| {
+        let role = if index == 0 {
             format!("  encrypts outgoing packets, {}", document.encryption)
         } else {
             String::new()
         };
-        format!("{id}{used}\n")
+        format!("{id}{role}\n")
     };
     document.keys.iter().enumerate().map(line).collect()
 }

@@ -9,7 +9,7 @@ use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure};
 use super::namespace::NamespaceArg;
 use crate::http::LeaseRequest;
-use crate::http::types::InvalidateAnswer;
+use crate::http::types::InvalidateResponse;
 
 /// Grant, renew or revoke a lease.
 ///
@@ -51,9 +51,9 @@ pub(super) fn run(args: &LeaseArgs) -> Result<ExitCode, Failure> {
         lifetime_ms: u64::try_from(lifetime).unwrap_or(u64::MAX),
     };
     let client = Client::new(&args.client, args.timeout.timeout)?;
-    let answer = client.post("/v1/lease", &request)?;
+    let response = client.post("/v1/lease", &request)?;
     let done = if args.revoke { "revoked\n" } else { "granted\n" };
-    answer.print(args.client.output, |_: &InvalidateAnswer| done.to_owned())?;
+    response.print(args.client.output, |_: &InvalidateResponse| done.to_owned())?;
     args.namespace.warn_if_default();
     Ok(ExitCode::SUCCESS)
 }

@@ -46,9 +46,9 @@ fn table(document: &Members) -> String {
         ("RTT MS", Align::Right),
     ]);
     for member in &document.members {
-        let this = if member.is_self { " (this)" } else { "" };
+        let self_marker = if member.is_self { " (this)" } else { "" };
         table.row([
-            format!("{}{this}", member.name),
+            format!("{}{self_marker}", member.name),
             member.addr.to_string(),
             member.state.clone(),
             member.region.clone(),
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_for_people() {
+    fn members_render_as_a_table() {
         let json = r#"{"schema":1,"later":true,"members":[
             {"name":"a","addr":"127.0.0.1:7946","region":"eu","zone":"","boot":3,"state":"alive","self":true},
             {"name":"bb","addr":"127.0.0.1:7947","region":"eu","zone":"z","boot":12,"state":"suspect","self":false,"round_trip_us":1250}]}"#;

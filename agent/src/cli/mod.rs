@@ -111,7 +111,7 @@ enum Command {
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse_from(std::env::args_os()) {
         Ok(cli) => cli,
-        Err(error) => return refuse(&error),
+        Err(error) => return report_parse_error(&error),
     };
     match run(cli.command) {
         Ok(code) => code,
@@ -127,7 +127,7 @@ fn report(failure: &Failure) -> ExitCode {
 
 /// Handles a clap error. Help and version go to stdout with exit code 0. A usage error is reported
 /// on one line, like any other failure.
-fn refuse(error: &clap::Error) -> ExitCode {
+fn report_parse_error(error: &clap::Error) -> ExitCode {
     use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if error.use_stderr() && error.kind() != DisplayHelpOnMissingArgumentOrSubcommand {
         return report(&Failure::new(exit::USAGE, one_line(&error.render().to_string())));
@@ -140,8 +140,11 @@ fn refuse(error: &clap::Error) -> ExitCode {
 /// Condenses clap's multi-line message to one line, dropping the usage that `--help` also shows.
 fn one_line(text: &str) -> String {
     let mut line = String::new();
-    let rest = |part: &&str| !part.starts_with("Usage:") && !part.starts_with("For more info");
-    for part in text.lines().map(str::trim).take_while(rest).filter(|part| !part.is_empty()) {
+    let is_before_usage =
+        |part: &&str| !part.starts_with("Usage:") && !part.starts_with("For more info");
+    for part in
+        text.lines().map(str::trim).take_while(is_before_usage).filter(|part| !part.is_empty())
+    {
         let separator = if part.starts_with("tip: ") { "; " } else { " " };
         line.push_str(if line.is_empty() { "" } else { separator });
         line.push_str(part.strip_prefix("error: ").unwrap_or(part));

@@ -42,7 +42,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_and_abstract_names() {
+    fn send_supports_paths_and_abstract_names() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("bind");

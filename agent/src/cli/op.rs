@@ -7,14 +7,14 @@ use clap::Args;
 use weft::Stage;
 
 use super::client::{Client, ClientArgs, list};
-use super::exit::{EXIT_CODES_HELP, Failure, NO, code};
+use super::exit::{EXIT_CODES_HELP, Failure, NEGATIVE, code};
 use super::output::printable;
 use super::table::{Align, Table};
 use crate::config::duration::parse_timeout;
-use crate::http::types::{OperationAnswer, OperationRequest, WaitRequest};
+use crate::http::types::{OperationRequest, OperationResponse, WaitRequest};
 
 /// Default time for the agent to respond, excluding the time it waits for other regions.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Show or wait for the progress of a write in other regions.
@@ -63,12 +63,12 @@ pub(super) struct WaitArgs {
 impl WaitArgs {
     /// Returns the time available for acknowledgements from the agent's own region.
     pub(super) fn ack_timeout(&self) -> Duration {
-        self.timeout.unwrap_or(ANSWER_TIMEOUT)
+        self.timeout.unwrap_or(RESPONSE_TIMEOUT)
     }
 
     /// Returns the timeout of a request that does not wait for other regions.
     pub(super) fn timeout(&self) -> Duration {
-        self.timeout.filter(|_| self.wait.is_none()).unwrap_or(ANSWER_TIMEOUT)
+        self.timeout.filter(|_| self.wait.is_none()).unwrap_or(RESPONSE_TIMEOUT)
     }
 
     pub(super) fn request(&self) -> Result<Option<WaitRequest>, Failure> {
@@ -85,26 +85,31 @@ impl WaitArgs {
 
     /// Returns a client whose timeout exceeds the time the agent waits for other regions.
     pub(super) fn client(&self, args: &ClientArgs) -> Result<Client, Failure> {
-        let waits = self.wait.map_or(Duration::ZERO, |_| self.timeout.unwrap_or(WAIT_TIMEOUT));
-        Client::new(args, self.timeout().saturating_add(waits))
+        let wait_time = self.wait.map_or(Duration::ZERO, |_| self.timeout.unwrap_or(WAIT_TIMEOUT));
+        Client::new(args, self.timeout().saturating_add(wait_time))
     }
 }
 
 pub(super) fn run(args: &OpArgs) -> Result<ExitCode, Failure> {
     let id = args.id.clone();
     let request = OperationRequest { id, wait: args.wait.request()? };
-    let answer = args.wait.client(&args.client)?.post("/v1/operations", &request)?;
-    answer.print(args.client.output, table)?;
-    Ok(if answer.read::<OperationAnswer>()?.is_late() { code(NO) } else { ExitCode::SUCCESS })
+    let response = args.wait.client(&args.client)?.post("/v1/operations", &request)?;
+    response.print(args.client.output, table)?;
+    Ok(if response.read::<OperationResponse>()?.timed_out() {
+        code(NEGATIVE)
+    } else {
+        ExitCode::SUCCESS
+    })
 }
 
-pub(super) fn table(operation: &OperationAnswer) -> String {
-    let mut table = Table::new(["REGION", "STAGE", "NOT YET AT"].map(|head| (head, Align::Left)));
+pub(super) fn table(operation: &OperationResponse) -> String {
+    let mut table = Table::new(["REGION", "STAGE", "NOT YET AT"].map(|title| (title, Align::Left)));
     for (region, progress) in &operation.regions {
         let down = progress.down.iter().map(|peer| format!("{peer} (down)"));
         let missing: Vec<_> = progress.laggards.iter().cloned().chain(down).collect();
         table.row([region.clone(), progress.stage.to_string(), printable(&missing.join(", "))]);
     }
-    let late = if operation.is_late() { "timed out; the write is still propagating\n" } else { "" };
-    format!("operation {}\n{}{late}", operation.id, table.render())
+    let timeout_notice =
+        if operation.timed_out() { "timed out; the write is still propagating\n" } else { "" };
+    format!("operation {}\n{}{timeout_notice}", operation.id, table.render())
 }

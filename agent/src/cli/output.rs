@@ -21,33 +21,33 @@ pub(super) enum Format {
 
 /// Prints `text` and returns a successful exit code.
 pub(super) fn write(text: &str) -> Result<ExitCode, Failure> {
-    put(text)?;
+    print(text)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Whether stdout still has a reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reader {
-    There,
-    Gone,
+pub(super) enum PipeState {
+    Open,
+    Closed,
 }
 
 /// Writes and flushes human-readable text.
-pub(super) fn put(text: &str) -> Result<Reader, Failure> {
-    put_as(Format::Table, text)
+pub(super) fn print(text: &str) -> Result<PipeState, Failure> {
+    print_as(Format::Table, text)
 }
 
 /// Writes and flushes text that is in `format`, escaping it if stdout is a terminal.
-pub(super) fn put_as(format: Format, text: &str) -> Result<Reader, Failure> {
-    if io::stdout().is_terminal() { put_raw(for_terminal(format, text)) } else { put_raw(text) }
+pub(super) fn print_as(format: Format, text: &str) -> Result<PipeState, Failure> {
+    if io::stdout().is_terminal() { print_raw(for_terminal(format, text)) } else { print_raw(text) }
 }
 
 /// Writes and flushes exactly these bytes, even to a terminal.
-pub(super) fn put_raw(text: impl AsRef<[u8]>) -> Result<Reader, Failure> {
+pub(super) fn print_raw(text: impl AsRef<[u8]>) -> Result<PipeState, Failure> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_ref()).and_then(|()| stdout.flush()) {
-        Ok(()) => Ok(Reader::There),
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Reader::Gone),
+        Ok(()) => Ok(PipeState::Open),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(PipeState::Closed),
         Err(error) => Err(Failure::new(AGENT, format!("cannot write to stdout: {error}"))),
     }
 }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_characters_do_not_reach_the_terminal() {
+    fn printable_escapes_control_characters() {
         assert_eq!(printable("a\u{1b}[2Jb\n\u{9b}ü"), "a\\u{1b}[2Jb\\n\\u{9b}ü");
     }
 }

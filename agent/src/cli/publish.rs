@@ -10,7 +10,7 @@ use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure, USAGE};
 use super::namespace::NamespaceArg;
 use crate::http::MessageRequest;
-use crate::http::types::InvalidateAnswer;
+use crate::http::types::InvalidateResponse;
 
 /// Publish a message to the watchers of a key.
 ///
@@ -51,8 +51,8 @@ pub(super) fn run(args: &PublishArgs) -> Result<ExitCode, Failure> {
         request.message_hex = Some(hex::encode(&message));
     }
     let client = Client::new(&args.client, args.timeout.timeout)?;
-    let answer = client.post("/v1/publish", &request)?;
-    answer.print(args.client.output, |_: &InvalidateAnswer| "published\n".to_owned())?;
+    let response = client.post("/v1/publish", &request)?;
+    response.print(args.client.output, |_: &InvalidateResponse| "published\n".to_owned())?;
     args.namespace.warn_if_default();
     Ok(ExitCode::SUCCESS)
 }

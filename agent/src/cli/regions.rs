@@ -4,13 +4,13 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 
-use super::client::Asked;
+use super::client::ConnectionArgs;
 use super::exit::{EXIT_CODES_HELP, Failure};
 use super::namespace::NamespaceArg;
 use super::output::printable;
 use super::query::Target;
 use super::table::{Align, Table};
-use crate::http::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest, WhyAnswer};
+use crate::http::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest, WhyResponse};
 
 /// List the other regions and their replication lag.
 ///
@@ -26,7 +26,7 @@ use crate::http::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest
 ))]
 pub(super) struct RegionsArgs {
     #[command(flatten)]
-    connection: Asked,
+    connection: ConnectionArgs,
 }
 
 /// Pause, resume or resync the link from another region.
@@ -47,7 +47,7 @@ pub(super) struct LinkArgs {
     /// Name of the other region
     region: String,
     #[command(flatten)]
-    connection: Asked,
+    connection: ConnectionArgs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -72,7 +72,7 @@ pub(super) struct WhyArgs {
     /// Key to look up
     key: String,
     #[command(flatten)]
-    connection: Asked,
+    connection: ConnectionArgs,
 }
 
 pub(super) fn list(RegionsArgs { connection }: &RegionsArgs) -> Result<ExitCode, Failure> {
@@ -84,28 +84,31 @@ pub(super) fn link(
     LinkArgs { action, region, connection }: &LinkArgs,
 ) -> Result<ExitCode, Failure> {
     let (client, region, paused) = (connection.client()?, region.clone(), *action == Action::Pause);
-    let answer = match action {
+    let response = match action {
         Action::Resync => client.post("/v1/regions/resync", &ResyncRequest { region }),
         Action::Pause | Action::Resume => {
             client.post("/v1/regions/pause", &PauseRequest { region, paused })
         }
     };
-    answer?.print(connection.client.output, table)?;
+    response?.print(connection.client.output, table)?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) fn why(WhyArgs { namespace, key, connection }: &WhyArgs) -> Result<ExitCode, Failure> {
     let target = Target::new("/v1/why").param("namespace", namespace.name()).key("key", &**key)?;
-    let answer = connection.client()?.get(target.as_str())?;
+    let response = connection.client()?.get(target.as_str())?;
     namespace.warn_if_default();
-    answer.print(connection.client.output, |WhyAnswer { why, regions, .. }: &WhyAnswer| {
-        let why = printable(why);
-        if regions.is_empty() {
-            format!("not forwarded to any known region: {why}\n")
-        } else {
-            format!("forwarded to these regions: {why}\n{}", rows(regions))
-        }
-    })?;
+    response.print(
+        connection.client.output,
+        |WhyResponse { why, regions, .. }: &WhyResponse| {
+            let why = printable(why);
+            if regions.is_empty() {
+                format!("not forwarded to any known region: {why}\n")
+            } else {
+                format!("forwarded to these regions: {why}\n{}", rows(regions))
+            }
+        },
+    )?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -143,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_for_people() {
+    fn regions_render_as_a_table() {
         let json = r#"{"schema":1,"later":true,"regions":[
             {"region":"ap","gateways":0,"age_ms":null,"paused":false},
             {"region":"sa","gateways":0,"age_ms":2500,"via":"us","paused":false},

@@ -85,7 +85,7 @@ async fn save_and_leave(mesh: &Mesh, namespaces: &Namespaces, signals: &mut Sign
     };
     tokio::select! {
         biased;
-        signal = signals.wait_for_end() => {
+        signal = signals.wait_for_shutdown() => {
             warn!(signal, "second signal received; exiting immediately");
             true
         }

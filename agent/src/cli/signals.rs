@@ -26,7 +26,7 @@ impl Signals {
     }
 
     /// Waits for SIGTERM or SIGINT and returns the signal's name.
-    pub(super) async fn wait_for_end(&mut self) -> &'static str {
+    pub(super) async fn wait_for_shutdown(&mut self) -> &'static str {
         loop {
             tokio::select! {
                 _ = self.terminate.recv() => return "SIGTERM",

@@ -46,13 +46,13 @@ pub(super) struct StatusArgs {
 
 pub(super) fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
     let client = Client::new(&args.client, args.timeout.timeout)?;
-    client.get("/v1/status")?.print(args.client.output, screen)?;
+    client.get("/v1/status")?.print(args.client.output, render)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn screen(status: &StatusDocument) -> String {
+fn render(status: &StatusDocument) -> String {
     let mut out = String::new();
-    write_screen(&mut out, status).expect("invariant: writing to a String cannot fail");
+    write_status(&mut out, status).expect("invariant: writing to a String cannot fail");
     out
 }
 
@@ -64,18 +64,18 @@ pub(super) fn closed_gates(status: &StatusDocument) -> String {
     reasons.collect::<Vec<_>>().join(", ")
 }
 
-fn write_screen(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
+fn write_status(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
     let ready =
         if status.ready { "yes".to_owned() } else { format!("no: {}", closed_gates(status)) };
-    let place = [status.region.as_str(), status.zone.as_str()]
+    let location = [status.region.as_str(), status.zone.as_str()]
         .map(|label| if label.is_empty() { "-" } else { label })
         .join(" / ");
     let uptime_s = status.uptime_ms / 1000;
     let socket = &status.socket;
-    let mut line = |what: &str, value: String| writeln!(out, "{what:<14}{}", printable(&value));
+    let mut line = |title: &str, value: String| writeln!(out, "{title:<14}{}", printable(&value));
     line("peer", format!("{} at {}, boot {}", status.name, status.addr, status.boot))?;
     line("cluster", status.cluster.clone())?;
-    line("region / zone", place)?;
+    line("region / zone", location)?;
     line("version", format!("{}, up {uptime_s} s", status.version))?;
     line("ready", ready)?;
     line("members", format!("{} alive", status.members_alive))?;
@@ -86,7 +86,7 @@ fn write_screen(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
         line("gateway", format!("listens at {addr}"))?;
     }
     for link in &status.links {
-        line("link", link_words(link))?;
+        line("link", describe_link(link))?;
     }
     line("published", format!("{} records", status.head))?;
     line("queue", format!("{} of {} records", status.queue.records, status.queue.capacity))?;
@@ -128,39 +128,39 @@ fn horizon(status: &StatusDocument) -> String {
         || "not established yet".to_owned(),
         |age| format!("{}.{:03} s ago", age / 1_000, age % 1_000),
     );
-    let among = if horizon.among_reachable { ", among reachable peers" } else { "" };
+    let coverage = if horizon.among_reachable { ", among reachable peers" } else { "" };
     let late = horizon.age_ms.is_none_or(|age| age >= HORIZON_LATE_MS);
-    let held = horizon.held_back_by.as_ref().filter(|_| late);
-    let held = held.map(|peer| format!(", waits for {peer}")).unwrap_or_default();
+    let waiting_for = horizon.held_back_by.as_ref().filter(|_| late);
+    let waiting_for = waiting_for.map(|peer| format!(", waits for {peer}")).unwrap_or_default();
     let policy = if horizon.policy.is_empty() { "unknown" } else { &horizon.policy };
-    format!("{age} ({policy}{among}{held})")
+    format!("{age} ({policy}{coverage}{waiting_for})")
 }
 
 /// Describes a link to another region: its connections, its lag, and whether this gateway imports.
-fn link_words(link: &Link) -> String {
+fn describe_link(link: &Link) -> String {
     let Link { region, connections, imports, age_ms, carries_others, paused, trouble } = link;
     let behind = age_ms.map(|age| format!(", {}.{:03} s behind", age / 1_000, age % 1_000));
     let behind = behind.unwrap_or_default();
     if *connections == 0 {
-        let why = trouble.as_ref().map(|why| format!(" ({why})")).unwrap_or_default();
-        return format!("{region}: not connected{why}{behind}");
+        let reason = trouble.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+        return format!("{region}: not connected{reason}{behind}");
     }
     let imports = match (paused, imports) {
         (true, _) => "paused",
         (false, true) => "imports",
         (false, false) => "does not import",
     };
-    let others = if *carries_others { "; the gateways forward different namespaces" } else { "" };
-    format!("{region}: {connections} connected, {imports}{behind}{others}")
+    let mismatch = if *carries_others { "; the gateways forward different namespaces" } else { "" };
+    format!("{region}: {connections} connected, {imports}{behind}{mismatch}")
 }
 
 fn encryption(status: &StatusDocument) -> String {
     match (status.keys.split_first(), status.insecure) {
-        (Some((used, [])), _) => {
-            format!("{} with key {used}", status.encryption)
+        (Some((primary, [])), _) => {
+            format!("{} with key {primary}", status.encryption)
         }
-        (Some((used, others)), _) => {
-            format!("{} with key {used}, accepts {} too", status.encryption, others.join(", "))
+        (Some((primary, others)), _) => {
+            format!("{} with key {primary}, accepts {} too", status.encryption, others.join(", "))
         }
         (None, true) => "off (insecure)".to_owned(),
         (None, false) => "off".to_owned(),
@@ -182,7 +182,7 @@ fn streams(status: &StatusDocument) -> Table<8> {
         table.row([
             stream.peer.clone(),
             stream.boot.to_string(),
-            state_of(stream),
+            stream_state(stream),
             stream.applied.to_string(),
             stream.head.to_string(),
             stream.missing.to_string(),
@@ -193,7 +193,7 @@ fn streams(status: &StatusDocument) -> Table<8> {
     table
 }
 
-fn state_of(stream: &Stream) -> String {
+fn stream_state(stream: &Stream) -> String {
     // Older agents report only whether the peer is alive.
     let known = matches!(stream.state.as_str(), "down" | "left" | "restarted");
     let state = if known { stream.state.as_str() } else { "gone" };
@@ -202,8 +202,8 @@ fn state_of(stream: &Stream) -> String {
 }
 
 fn flushes(status: &StatusDocument) -> String {
-    let happened = status.flushes.iter().filter(|(_, times)| **times > 0);
-    let parts: Vec<String> = happened.map(|(why, times)| format!("{times} {why}")).collect();
+    let nonzero = status.flushes.iter().filter(|(_, count)| **count > 0);
+    let parts: Vec<String> = nonzero.map(|(reason, count)| format!("{count} {reason}")).collect();
     if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
 }
 
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_screen() {
+    fn status_renders_as_text() {
         let json = r#"{"schema":1,"version":"9.9.9","name":"a","cluster":"c","addr":"127.0.0.1:7946","boot":1,
             "region":"eu","zone":"","insecure":false,"multicast":"off","uptime_ms":61234,"ready":false,
             "gates":[{"name":"joined","open":true},{"name":"caught-up","open":false,"reason":"5 records missing"}],
@@ -229,7 +229,7 @@ mod tests {
             "warnings":["small receive buffer"]}"#;
         let status: StatusDocument = serde_json::from_str(json).expect("valid");
         assert_eq!(
-            screen(&status),
+            render(&status),
             "\
 peer          a at 127.0.0.1:7946, boot 1
 cluster       c

@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_are_even() {
+    fn columns_are_aligned() {
         let mut table = Table::new([("NAME", Align::Left), ("HEAD", Align::Right)]);
         table.row(["a".into(), "12345".into()]);
         table.row(["longer\n".into(), String::new()]);

@@ -7,12 +7,12 @@ fn parse(line: &str) -> Result<Cli, clap::Error> {
 }
 
 #[test]
-fn definitions_are_consistent() {
+fn clap_definitions_are_consistent() {
     Cli::command().debug_assert();
 }
 
 #[test]
-fn lines_that_must_parse() {
+fn valid_command_lines_parse() {
     for line in [
         "weft agent",
         "weft agent --name a --seed a:1 --seed file:/x --insecure --http off --log-format json",
@@ -69,7 +69,7 @@ fn help_examples_parse() {
 }
 
 #[test]
-fn lines_that_must_not() {
+fn invalid_command_lines_are_usage_errors() {
     for line in [
         "weft",
         "weft invalidate",
@@ -138,7 +138,7 @@ fn every_long_help_lists_the_exit_codes() {
 }
 
 #[test]
-fn short_help_is_a_page() {
+fn short_help_fits_in_60_lines() {
     for sub in Cli::command().get_subcommands() {
         let lines = sub.clone().render_help().to_string().lines().count();
         assert!(lines <= 60, "{} has {lines} lines", sub.get_name());

@@ -17,20 +17,20 @@ use crate::http::socket_name;
 /// Connects to the Unix socket that corresponds to one of the resolved addresses. If there is none,
 /// the next connector in the chain uses TCP.
 #[derive(Debug)]
-pub(super) struct LocalConnector;
+pub(super) struct UnixConnector;
 
-impl Connector for LocalConnector {
-    type Out = LocalTransport;
+impl Connector for UnixConnector {
+    type Out = UnixTransport;
 
     fn connect(
         &self,
         details: &ConnectionDetails<'_>,
         _: Option<()>,
-    ) -> Result<Option<LocalTransport>, Error> {
+    ) -> Result<Option<UnixTransport>, Error> {
         let mut found = None;
         for addr in details.addrs.iter() {
             let Some(name) = socket_name(*addr) else { continue };
-            match connect(&name, left(details.timeout)?) {
+            match connect(&name, remaining(details.timeout)?) {
                 Ok(stream) if belongs_to_listener(&stream, addr.port()) => {
                     found = Some(stream);
                     break;
@@ -44,7 +44,7 @@ impl Connector for LocalConnector {
         }
         let (input, output) =
             (details.config.input_buffer_size(), details.config.output_buffer_size());
-        Ok(found.map(|stream| LocalTransport { stream, buffers: LazyBuffers::new(input, output) }))
+        Ok(found.map(|stream| UnixTransport { stream, buffers: LazyBuffers::new(input, output) }))
     }
 }
 
@@ -52,9 +52,9 @@ impl Connector for LocalConnector {
 ///
 /// If the listener's backlog is full, `connect` blocks until the write timeout. Without one, it
 /// would block forever on a stopped process.
-fn connect(name: &str, patience: Option<Duration>) -> io::Result<UnixStream> {
+fn connect(name: &str, timeout: Option<Duration>) -> io::Result<UnixStream> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-    socket.set_write_timeout(patience)?;
+    socket.set_write_timeout(timeout)?;
     socket.connect(&SockAddr::unix(format!("\0{name}"))?)?;
     Ok(OwnedFd::from(socket).into())
 }
@@ -71,25 +71,25 @@ fn belongs_to_listener(stream: &UnixStream, port: u16) -> bool {
 
 /// Returns the UIDs that listen on `port`, given the contents of `/proc/net/tcp` or `tcp6`.
 fn listeners(table: &str, port: u16) -> impl Iterator<Item = u32> {
-    const LISTENS: &str = "0A";
+    const TCP_LISTEN: &str = "0A";
     let port = format!(":{port:04X}");
     table.lines().filter_map(move |line| {
         let mut fields = line.split_whitespace();
         let (local, state) = (fields.nth(1)?, fields.nth(1)?);
         let uid = fields.nth(3)?;
-        (local.ends_with(&port) && state == LISTENS).then(|| uid.parse().ok()).flatten()
+        (local.ends_with(&port) && state == TCP_LISTEN).then(|| uid.parse().ok()).flatten()
     })
 }
 
 /// A connection to an agent on this host.
 #[derive(Debug)]
-pub(super) struct LocalTransport {
+pub(super) struct UnixTransport {
     stream: UnixStream,
     buffers: LazyBuffers,
 }
 
 /// Returns the remaining time, `None` for no timeout, or an error if the timeout has expired.
-fn left(timeout: NextTimeout) -> Result<Option<Duration>, Error> {
+fn remaining(timeout: NextTimeout) -> Result<Option<Duration>, Error> {
     if timeout.after.is_not_happening() {
         return Ok(None);
     }
@@ -100,33 +100,33 @@ fn left(timeout: NextTimeout) -> Result<Option<Duration>, Error> {
     }
 }
 
-fn failed(error: io::Error, reason: Timeout) -> Error {
+fn map_io_error(error: io::Error, reason: Timeout) -> Error {
     match error.kind() {
         io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut => Error::Timeout(reason),
         _ => Error::Io(error),
     }
 }
 
-impl Transport for LocalTransport {
+impl Transport for UnixTransport {
     fn buffers(&mut self) -> &mut dyn Buffers {
         &mut self.buffers
     }
 
     fn transmit_output(&mut self, amount: usize, timeout: NextTimeout) -> Result<(), Error> {
         let timeout = timeout.for_write();
-        self.stream.set_write_timeout(left(timeout)?)?;
+        self.stream.set_write_timeout(remaining(timeout)?)?;
         let output = &self.buffers.output()[..amount];
-        self.stream.write_all(output).map_err(|error| failed(error, timeout.reason))
+        self.stream.write_all(output).map_err(|error| map_io_error(error, timeout.reason))
     }
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
         let timeout = timeout.for_read();
-        self.stream.set_read_timeout(left(timeout)?)?;
+        self.stream.set_read_timeout(remaining(timeout)?)?;
         let input = self.buffers.input_append_buf();
         let amount = loop {
             match self.stream.read(input) {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                read => break read.map_err(|error| failed(error, timeout.reason))?,
+                read => break read.map_err(|error| map_io_error(error, timeout.reason))?,
             }
         };
         self.buffers.input_appended(amount);
@@ -135,9 +135,9 @@ impl Transport for LocalTransport {
 
     fn is_open(&mut self) -> bool {
         // An idle connection must have nothing to read. Pending bytes or EOF make it unusable.
-        let silent = self.stream.set_nonblocking(true).is_ok()
+        let is_idle = self.stream.set_nonblocking(true).is_ok()
             && matches!(self.stream.read(&mut [0]), Err(error) if error.kind() == io::ErrorKind::WouldBlock);
-        silent && self.stream.set_nonblocking(false).is_ok()
+        is_idle && self.stream.set_nonblocking(false).is_ok()
     }
 }
 
@@ -146,13 +146,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_listens_at_a_port_is_read_from_the_kernels_table() {
+    fn listeners_are_parsed_from_proc_net_tcp() {
         let table =
             "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid
    0: 0100007F:1F2C 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000        0 1
    1: 0100007F:1F2C 0100007F:C001 01 00000000:00000000 00:00000000 00000000  1001        0 2
    2: 00000000:1F2D 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 3";
-        let at = |port| listeners(table, port).collect::<Vec<_>>();
-        assert_eq!((at(7980), at(7981), at(7982)), (vec![1000], vec![0], vec![]));
+        let uids_on = |port| listeners(table, port).collect::<Vec<_>>();
+        assert_eq!((uids_on(7980), uids_on(7981), uids_on(7982)), (vec![1000], vec![0], vec![]));
     }
 }

@@ -7,30 +7,30 @@ use std::time::Duration;
 use clap::Args;
 use weft_proto::wire::value::VALUE_BYTES_MAX;
 
-use super::client::{Asked, Client};
-use super::exit::{self, AGENT, EXIT_CODES_HELP, Failure, NO, USAGE};
+use super::client::{Client, ConnectionArgs};
+use super::exit::{self, AGENT, EXIT_CODES_HELP, Failure, NEGATIVE, USAGE};
 use super::invalidate::ack_timeout_ms;
-use super::output::{self, Format, Reader};
+use super::output::{self, Format, PipeState};
 use super::query::Target;
 use super::{hints, namespace};
-use crate::http::types::{DeleteRequest, SetRequest, ValueAnswer, ValueLine, WrittenAnswer};
+use crate::http::types::{DeleteRequest, SetRequest, ValueLine, ValueResponse, WriteResponse};
 
 /// Which namespace, and of which agent.
 #[derive(Debug, Args)]
-struct Place {
+struct ReplicaArgs {
     /// Namespace that the agent replicates (see `weft agent --replicated`)
     #[arg(short, long, value_name = "NAME", value_parser = namespace::parse_one)]
     namespace: String,
     #[command(flatten)]
-    connection: Asked,
+    connection: ConnectionArgs,
 }
 
-impl Place {
+impl ReplicaArgs {
     fn target(&self, path: &str) -> Target {
         Target::new(path).param("namespace", &*self.namespace)
     }
 
-    fn is_for_people(&self) -> bool {
+    fn is_table_output(&self) -> bool {
         self.connection.client.output == Format::Table
     }
 }
@@ -43,7 +43,7 @@ impl Place {
 #[command(after_long_help = format!("Examples:\n  weft get -n carts ann\n  weft get -n pictures logo --raw > logo.png\n\n{EXIT_CODES_HELP}"))]
 pub(super) struct GetArgs {
     #[command(flatten)]
-    replica: Place,
+    replica: ReplicaArgs,
     /// Key to read
     #[arg(value_name = "KEY")]
     key: String,
@@ -54,22 +54,22 @@ pub(super) struct GetArgs {
 
 pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
     let target = args.replica.target("/v1/values").key("key", &*args.key)?;
-    let answer = args.replica.connection.client()?.get(target.as_str())?;
-    let found: ValueAnswer = answer.read()?;
-    if !found.found && args.replica.is_for_people() {
-        return Ok(exit::code(NO));
+    let response = args.replica.connection.client()?.get(target.as_str())?;
+    let body: ValueResponse = response.read()?;
+    if !body.found && args.replica.is_table_output() {
+        return Ok(exit::code(NEGATIVE));
     }
     if args.raw {
-        let bytes = found.value.map(String::into_bytes);
-        let digits = found.value_hex.as_deref().and_then(|digits| hex::decode(digits).ok());
-        output::put_raw(bytes.or(digits).unwrap_or_default())?;
-        return Ok(if found.found { ExitCode::SUCCESS } else { exit::code(NO) });
+        let bytes = body.value.map(String::into_bytes);
+        let decoded = body.value_hex.as_deref().and_then(|digits| hex::decode(digits).ok());
+        output::print_raw(bytes.or(decoded).unwrap_or_default())?;
+        return Ok(if body.found { ExitCode::SUCCESS } else { exit::code(NEGATIVE) });
     }
-    answer.print(args.replica.connection.client.output, |answer: &ValueAnswer| {
-        let text = answer.value.as_deref().or(answer.value_hex.as_deref());
+    response.print(args.replica.connection.client.output, |response: &ValueResponse| {
+        let text = response.value.as_deref().or(response.value_hex.as_deref());
         format!("{}\n", text.unwrap_or_default())
     })?;
-    Ok(if found.found { ExitCode::SUCCESS } else { exit::code(NO) })
+    Ok(if body.found { ExitCode::SUCCESS } else { exit::code(NEGATIVE) })
 }
 
 /// Set a replicated value.
@@ -86,7 +86,7 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
 ))]
 pub(super) struct SetArgs {
     #[command(flatten)]
-    replica: Place,
+    replica: ReplicaArgs,
     /// Key to write
     #[arg(value_name = "KEY")]
     key: String,
@@ -134,20 +134,21 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
         Ok(text) => request.value_hex = Some(hex::encode(text.as_bytes())),
         Err(error) => request.value_hex = Some(hex::encode(error.as_bytes())),
     }
-    let answer = args.replica.connection.client()?.post("/v1/values/set", &request)?;
-    let done: WrittenAnswer = answer.read()?;
-    answer.print(args.replica.connection.client.output, |answer: &WrittenAnswer| {
-        match answer.acked_only {
-            Some(holders) => {
-                format!("set, but only {holders} of the other replicas confirmed it in time\n")
+    let response = args.replica.connection.client()?.post("/v1/values/set", &request)?;
+    let written: WriteResponse = response.read()?;
+    response.print(
+        args.replica.connection.client.output,
+        |response: &WriteResponse| match response.acked_only {
+            Some(replicas) => {
+                format!("set, but only {replicas} of the other replicas confirmed it in time\n")
             }
             None => "set\n".to_owned(),
-        }
-    })?;
+        },
+    )?;
     if let Some(warning) = hints::comma("--tag", &args.tags, "repeat the flag for each tag") {
         output::warn(&warning);
     }
-    Ok(if done.acked_only.is_none() { ExitCode::SUCCESS } else { exit::code(NO) })
+    Ok(if written.acked_only.is_none() { ExitCode::SUCCESS } else { exit::code(NEGATIVE) })
 }
 
 /// Delete replicated values.
@@ -164,7 +165,7 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
 ))]
 pub(super) struct DeleteArgs {
     #[command(flatten)]
-    replica: Place,
+    replica: ReplicaArgs,
     /// Keys to delete
     #[arg(value_name = "KEY", required_unless_present_any = ["all", "tag"], conflicts_with_all = ["all", "tag"])]
     keys: Vec<String>,
@@ -180,9 +181,9 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
     let (namespace, keys) = (args.replica.namespace.clone(), args.keys.clone());
     let (all, tag) = (args.all, args.tag.clone());
     let request = DeleteRequest { namespace, keys, all, tag, ..DeleteRequest::default() };
-    let answer = args.replica.connection.client()?.post("/v1/values/delete", &request)?;
-    answer
-        .print(args.replica.connection.client.output, |_: &WrittenAnswer| "deleted\n".to_owned())?;
+    let response = args.replica.connection.client()?.post("/v1/values/delete", &request)?;
+    response
+        .print(args.replica.connection.client.output, |_: &WriteResponse| "deleted\n".to_owned())?;
     let key = hints::wildcard("key", &args.keys, "use --tag or --all to delete several values");
     let tag = hints::wildcard("--tag", &args.tag, "tags are matched exactly");
     let list = hints::comma("--tag", &args.tag, "run the command once for each tag");
@@ -204,7 +205,7 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
 ))]
 pub(super) struct DumpArgs {
     #[command(flatten)]
-    replica: Place,
+    replica: ReplicaArgs,
     /// Print only keys with this prefix
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     prefix: String,
@@ -221,19 +222,20 @@ pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
         output::warn(&warning);
     }
     for line in BufReader::new(body.into_reader()).lines() {
-        let broken = |error| Failure::new(AGENT, format!("the dump is incomplete: {error}"));
-        let line = line.map_err(broken)?;
-        let shown = if args.replica.is_for_people() {
-            let odd = |error| Failure::new(AGENT, format!("invalid agent response: {error}"));
+        let incomplete = |error| Failure::new(AGENT, format!("the dump is incomplete: {error}"));
+        let line = line.map_err(incomplete)?;
+        let rendered = if args.replica.is_table_output() {
+            let invalid = |error| Failure::new(AGENT, format!("invalid agent response: {error}"));
             let ValueLine { key, key_hex, value, value_hex } =
-                serde_json::from_str(&line).map_err(odd)?;
+                serde_json::from_str(&line).map_err(invalid)?;
             let (key, value) = (key.or(key_hex), value.or(value_hex));
             let text = |text: Option<String>| output::printable(&text.unwrap_or_default());
             format!("{}\t{}\n", text(key), text(value))
         } else {
             format!("{line}\n")
         };
-        if output::put_as(args.replica.connection.client.output, &shown)? == Reader::Gone {
+        if output::print_as(args.replica.connection.client.output, &rendered)? == PipeState::Closed
+        {
             break;
         }
     }

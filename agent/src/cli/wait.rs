@@ -7,16 +7,16 @@ use clap::Args;
 use clap::builder::RangedU64ValueParser;
 
 use super::client::{Client, ClientArgs};
-use super::exit::{EXIT_CODES_HELP, Failure, NO};
+use super::exit::{EXIT_CODES_HELP, Failure, NEGATIVE};
 use super::output::printable;
 use super::status::closed_gates;
 use crate::http::types::StatusDocument;
 
 /// Polling interval. The command polls because the agent may not have started yet.
-const POLL: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Timeout of a single request, so that a stopped agent cannot use up the whole deadline.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Wait until an agent is ready, has converged, or sees enough peers.
 ///
@@ -54,36 +54,41 @@ pub(super) struct WaitArgs {
 
 pub(super) fn run(args: &WaitArgs) -> Result<ExitCode, Failure> {
     let deadline = Instant::now() + args.timeout;
-    let mut known = None;
+    let mut last_failure = None;
     loop {
-        let asked = Instant::now();
-        let patience = deadline.saturating_duration_since(asked).clamp(POLL, ASK_TIMEOUT);
-        match Client::new(&args.client, patience)?.get("/v1/status") {
-            Ok(answer) => match lacking(args, &answer.read()?) {
+        let sent_at = Instant::now();
+        let timeout =
+            deadline.saturating_duration_since(sent_at).clamp(POLL_INTERVAL, REQUEST_TIMEOUT);
+        match Client::new(&args.client, timeout)?.get("/v1/status") {
+            Ok(response) => match unmet_condition(args, &response.read()?) {
                 None => {
-                    answer.print::<StatusDocument>(args.client.output, summary)?;
+                    response.print::<StatusDocument>(args.client.output, summary)?;
                     return Ok(ExitCode::SUCCESS);
                 }
-                Some(lacking) => {
-                    known = Some(Failure::new(NO, printable(&format!("timeout: {lacking}"))));
+                Some(condition) => {
+                    last_failure =
+                        Some(Failure::new(NEGATIVE, printable(&format!("timeout: {condition}"))));
                 }
             },
             // The overall deadline cut this request short. Keep the earlier, more informative
             // failure.
-            Err(_) if known.is_some() && asked.elapsed() >= patience && patience < ASK_TIMEOUT => {}
-            Err(failure) => known = Some(failure),
+            Err(_)
+                if last_failure.is_some()
+                    && sent_at.elapsed() >= timeout
+                    && timeout < REQUEST_TIMEOUT => {}
+            Err(failure) => last_failure = Some(failure),
         }
-        if Instant::now() + POLL >= deadline
-            && let Some(known) = known
+        if Instant::now() + POLL_INTERVAL >= deadline
+            && let Some(last_failure) = last_failure
         {
-            return Err(known);
+            return Err(last_failure);
         }
-        std::thread::sleep(POLL);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
 /// Describes the first unmet condition and its possible causes, or returns `None` if all are met.
-fn lacking(args: &WaitArgs, status: &StatusDocument) -> Option<String> {
+fn unmet_condition(args: &WaitArgs, status: &StatusDocument) -> Option<String> {
     let missing: u64 = status.streams.iter().map(|stream| stream.missing).sum();
     let wants_ready = args.ready || (args.members.is_none() && !args.converged);
     if let Some(members) = args.members.filter(|members| status.members_alive < *members) {

@@ -8,7 +8,7 @@ use weft::Cursor;
 
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{AGENT, EXIT_CODES_HELP, Failure, UNREACHABLE};
-use super::output::{self, Format, Reader, printable};
+use super::output::{self, Format, PipeState, printable};
 use super::query::Target;
 use super::{hints, namespace};
 use crate::http::types::{SCHEMA, WatchLine};
@@ -82,23 +82,23 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
         if args.count.is_some_and(|count| applied >= count) {
             return Ok(ExitCode::SUCCESS);
         }
-        let line = line.map_err(|error| args.gone(applied, &format!(": {error}")))?;
+        let line = line.map_err(|error| args.connection_lost(applied, &format!(": {error}")))?;
         let parsed = serde_json::from_str(&line)
             .map_err(|error| Failure::new(AGENT, format!("invalid agent response: {error}")))?;
-        let hides = args.namespace.is_none() && is_internal(&parsed);
-        applied += u64::from(!hides && matches!(parsed, WatchLine::Applied(_)));
-        let shown = match args.client.output {
+        let is_hidden = args.namespace.is_none() && is_internal(&parsed);
+        applied += u64::from(!is_hidden && matches!(parsed, WatchLine::Applied(_)));
+        let rendered = match args.client.output {
             Format::Json => Some(line),
-            Format::Table if hides => None,
-            Format::Table => sentence(&parsed),
+            Format::Table if is_hidden => None,
+            Format::Table => render_line(&parsed),
         };
-        if let Some(shown) = shown
-            && output::put_as(args.client.output, &format!("{shown}\n"))? == Reader::Gone
+        if let Some(rendered) = rendered
+            && output::print_as(args.client.output, &format!("{rendered}\n"))? == PipeState::Closed
         {
             return Ok(ExitCode::SUCCESS);
         }
         match parsed {
-            WatchLine::End if args.count.is_some() => return Err(args.gone(applied, "")),
+            WatchLine::End if args.count.is_some() => return Err(args.connection_lost(applied, "")),
             WatchLine::End => return Ok(ExitCode::SUCCESS),
             WatchLine::Hello { schema, .. } if schema != SCHEMA => {
                 let message =
@@ -116,7 +116,7 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
             _ => {}
         }
     }
-    Err(args.gone(applied, ""))
+    Err(args.connection_lost(applied, ""))
 }
 
 impl WatchArgs {
@@ -135,12 +135,12 @@ impl WatchArgs {
     }
 
     /// Returns the failure for a stream that ended prematurely.
-    fn gone(&self, applied: u64, why: &str) -> Failure {
-        let seen = match self.count {
+    fn connection_lost(&self, applied: u64, cause: &str) -> Failure {
+        let progress = match self.count {
             Some(count) => format!(" after {applied} of {count} records"),
             None => String::new(),
         };
-        Failure::new(UNREACHABLE, format!("lost the connection to the agent{seen}{why}"))
+        Failure::new(UNREACHABLE, format!("lost the connection to the agent{progress}{cause}"))
     }
 }
 
@@ -150,19 +150,20 @@ fn is_internal(line: &WatchLine) -> bool {
 }
 
 /// Renders a line as human-readable text. Returns `None` for lines that are not displayed.
-fn sentence(line: &WatchLine) -> Option<String> {
+fn render_line(line: &WatchLine) -> Option<String> {
     let text = match line {
         WatchLine::Applied(record) => {
-            let what = match (&record.key, &record.key_hex) {
+            let subject = match (&record.key, &record.key_hex) {
                 _ if record.kind == "namespace" => "all keys".to_owned(),
                 (Some(text), _) => format!("{} {text}", record.kind),
                 (None, Some(hex)) => format!("{} 0x{hex}", record.kind),
                 (None, None) => format!("{} #{}", record.kind, record.hash),
             };
-            let said = record.reason.as_ref().or(record.message.as_ref());
-            let why = said.map_or_else(String::new, |why| format!(": {why}"));
-            let from = record.region.as_ref().map_or_else(String::new, |of| format!(" from {of}"));
-            format!("{}/{} {} {what}{from}{why}", record.origin, record.seq, record.namespace)
+            let detail = record.reason.as_ref().or(record.message.as_ref());
+            let detail = detail.map_or_else(String::new, |why| format!(": {why}"));
+            let from =
+                record.region.as_ref().map_or_else(String::new, |region| format!(" from {region}"));
+            format!("{}/{} {} {subject}{from}{detail}", record.origin, record.seq, record.namespace)
         }
         WatchLine::Flushed(flushed) => format!("flushed: {}", flushed.reason),
         WatchLine::Lagged { missed, origin, from, to, .. } => {
@@ -179,27 +180,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sentences() {
-        let shown = |json: &str| sentence(&serde_json::from_str(json).expect("valid"));
+    fn watch_lines_render_as_text() {
+        let rendered = |json: &str| render_line(&serde_json::from_str(json).expect("valid"));
         let applied = r#"{"type":"applied","namespace":"users","kind":"key","hash":"00000000000000ff",
             "origin":"a","boot":1,"seq":7,"applied_at_ns":1,"local":false}"#;
-        assert_eq!(shown(applied).as_deref(), Some("a/7 users key #00000000000000ff"));
+        assert_eq!(rendered(applied).as_deref(), Some("a/7 users key #00000000000000ff"));
         let is_hidden = |json: &str| is_internal(&serde_json::from_str(json).expect("valid"));
         assert!(!is_hidden(applied) && is_hidden(&applied.replace("users", "weft.regions")));
-        let whole = applied.replace("\"kind\":\"key\"", "\"kind\":\"namespace\"");
-        assert_eq!(shown(&whole).as_deref(), Some("a/7 users all keys"));
+        let all_keys = applied.replace("\"kind\":\"key\"", "\"kind\":\"namespace\"");
+        assert_eq!(rendered(&all_keys).as_deref(), Some("a/7 users all keys"));
         let tag = r#""kind":"tag","key":"sale","reason":"it is over""#;
         let tag = applied.replace(r#""kind":"key""#, tag);
-        assert_eq!(shown(&tag).as_deref(), Some("a/7 users tag sale: it is over"));
+        assert_eq!(rendered(&tag).as_deref(), Some("a/7 users tag sale: it is over"));
         assert_eq!(
-            shown(r#"{"type":"lagged","missed":3,"origin":"a","boot":1,"from":5,"to":7}"#)
+            rendered(r#"{"type":"lagged","missed":3,"origin":"a","boot":1,"from":5,"to":7}"#)
                 .as_deref(),
             Some("lagged: 3 records of a missed, 5 to 7")
         );
-        for more in ["", r#","cause":"gone","namespaces":[{"name":"users","whole":false}]"#] {
-            let line = format!(r#"{{"type":"flushed","reason":"gone: some"{more}}}"#);
-            assert_eq!(shown(&line).as_deref(), Some("flushed: gone: some"));
+        for extra_fields in ["", r#","cause":"gone","namespaces":[{"name":"users","whole":false}]"#]
+        {
+            let line = format!(r#"{{"type":"flushed","reason":"gone: some"{extra_fields}}}"#);
+            assert_eq!(rendered(&line).as_deref(), Some("flushed: gone: some"));
         }
-        assert_eq!(shown(r#"{"type":"keepalive"}"#), None);
+        assert_eq!(rendered(r#"{"type":"keepalive"}"#), None);
     }
 }

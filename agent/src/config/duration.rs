@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn duration_ranges_depend_on_the_use() {
+    fn duration_limits_depend_on_the_parser() {
         assert!(parse("0").is_ok() && parse("365d").is_ok() && parse("366d").is_err());
         assert!(parse_timeout("0s").is_err() && parse_timeout("1ms").is_ok());
         assert_eq!(parse_ttl("4294967295ms"), Ok(TTL_MAX));

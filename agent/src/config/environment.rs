@@ -78,8 +78,8 @@ fn misspelling(name: &str) -> Option<String> {
     // A name can also have a word too many (`BIND_ADDR`) or too few (`TOKEN_FILE`).
     let extends = |known: &&str| typed.strip_prefix(*known).is_some_and(|s| s.starts_with('_'));
     let shortens = |known: &&str| known.strip_suffix(&*typed).is_some_and(|s| s.ends_with('_'));
-    let meant = suggest::closest(&typed, known())
+    let suggestion = suggest::closest(&typed, known())
         .or_else(|| known().filter(extends).max_by_key(|known| known.len()))
         .or_else(|| known().find(shortens))?;
-    Some(format!("ignoring unknown variable {}; did you mean {PREFIX}{meant}?", excerpt(name)))
+    Some(format!("ignoring unknown variable {}; did you mean {PREFIX}{suggestion}?", excerpt(name)))
 }

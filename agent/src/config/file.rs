@@ -55,7 +55,7 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
             let problem = format!("{setting} and {alias} are the same setting: remove {alias}");
             return Err(ConfigError::BadValue { origin, problem });
         }
-        let raw = shaped(setting, value, &origin)?;
+        let raw = to_raw(setting, value, &origin)?;
         if let (DeValue::Array(_), Raw::List(items)) = (value.get_ref(), &raw)
             && !matches!(setting, settings::SCOPE | settings::SEED)
             && let Some(item) = items.iter().find(|item| item.contains(','))
@@ -72,16 +72,16 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
 }
 
 /// Converts a TOML value, checking that its type matches the shape of `setting`.
-fn shaped(
+fn to_raw(
     setting: Setting,
     value: &Spanned<DeValue<'_>>,
     origin: &SettingSource,
 ) -> Result<Raw, ConfigError> {
-    let wrong = |wants, found: &DeValue<'_>| ConfigError::WrongType {
+    let wrong_type = |wants, found: &DeValue<'_>| ConfigError::WrongType {
         origin: origin.clone(),
         setting,
         wants,
-        found: described(found),
+        found: describe_type(found),
     };
     let value = value.get_ref();
     match (setting.shape, value) {
@@ -92,18 +92,18 @@ fn shaped(
         (Shape::List, DeValue::Array(items)) => {
             let strings = items.iter().map(|item| match item.get_ref() {
                 DeValue::String(text) => Ok(text.to_string()),
-                other => Err(wrong("an array of strings only", other)),
+                other => Err(wrong_type("an array of strings only", other)),
             });
             Ok(Raw::List(strings.collect::<Result<_, _>>()?))
         }
-        (Shape::Text, found) => Err(wrong("a string", found)),
-        (Shape::Number, found) => Err(wrong("an integer", found)),
-        (Shape::Switch, found) => Err(wrong("true or false", found)),
-        (Shape::List, found) => Err(wrong("an array of strings", found)),
+        (Shape::Text, found) => Err(wrong_type("a string", found)),
+        (Shape::Number, found) => Err(wrong_type("an integer", found)),
+        (Shape::Switch, found) => Err(wrong_type("true or false", found)),
+        (Shape::List, found) => Err(wrong_type("an array of strings", found)),
     }
 }
 
-fn described(value: &DeValue<'_>) -> String {
+fn describe_type(value: &DeValue<'_>) -> String {
     let kind = value.type_str();
     let article = if kind.starts_with(['a', 'i']) { "an" } else { "a" };
     format!("{article} {kind}")

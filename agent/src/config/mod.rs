@@ -45,8 +45,8 @@ const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
 
 /// Loads the configuration from `flags`, the process environment and the file that either names.
 pub(crate) fn load_with_flags(flags: &SettingArgs) -> Result<AgentConfig, ConfigError> {
-    let named = std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
-    let file = flags.config.clone().or_else(|| named.map(PathBuf::from));
+    let from_env = std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
+    let file = flags.config.clone().or_else(|| from_env.map(PathBuf::from));
     load(&flags.layer()?, process_environment(), file.as_deref())
 }
 
@@ -67,9 +67,9 @@ pub(crate) fn process_environment() -> impl Iterator<Item = (String, String)> {
 pub(crate) fn check_text(bytes: &[u8]) {
     let text = weft::text::decode(bytes).unwrap_or_else(|_| String::from_utf8_lossy(bytes).into());
     let layer = file::parse("weft.toml", &text);
-    let refused = layer.and_then(|layer| resolve(&[&layer])).err();
-    let said = refused.map_or_else(String::new, |error| error.to_string());
-    assert!(!said.contains('\n'), "error message must be a single line: {said}");
+    let rejection = layer.and_then(|layer| resolve(&[&layer])).err();
+    let message = rejection.map_or_else(String::new, |error| error.to_string());
+    assert!(!message.contains('\n'), "error message must be a single line: {message}");
     let _ = parse_keys(&text);
 }
 

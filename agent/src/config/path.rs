@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use super::schema::SettingSource;
 
-/// `PATH_MAX` on Linux. It also bounds the messages that contain a path.
+/// `HOPS_MAX` on Linux. It also bounds the messages that contain a path.
 const PATH_BYTES_MAX: usize = 4096;
 
 /// The kind of object that a path setting names.

@@ -61,7 +61,7 @@ pub(super) fn list(field: &Sourced<Vec<String>>) -> Entry {
 /// Prints whether a secret is set, and never the secret itself.
 pub(super) fn secret(field: &Sourced<SecretConfig>) -> Entry {
     let comment = match &field.value {
-        SecretConfig::Given(_) => "set, not shown",
+        SecretConfig::Inline(_) => "set, not shown",
         SecretConfig::File(_) => "read from a file",
         SecretConfig::None => "none",
     };

@@ -106,16 +106,16 @@ impl<'a> Resolver<'a> {
     /// Setting both is an error.
     pub(super) fn secret(
         &self,
-        text: Setting,
+        inline: Setting,
         file: Setting,
     ) -> Result<Sourced<SecretConfig>, ConfigError> {
-        let given = match self.find(text) {
+        let from_env = match self.find(inline) {
             None => None,
             Some(Sourced {
                 value: Raw::Text(secret),
                 origin: origin @ SettingSource::Environment(_),
             }) => {
-                let value = SecretConfig::Given(Secret::new(secret));
+                let value = SecretConfig::Inline(Secret::new(secret));
                 Some(Sourced { value, origin: origin.clone() })
             }
             Some(Sourced { origin, .. }) => {
@@ -127,16 +127,16 @@ impl<'a> Resolver<'a> {
             }
         };
         let none = SecretConfig::None;
-        let named = self.text_or(file, none, |path| {
+        let from_file = self.text_or(file, none, |path| {
             self.path(file, path.as_ref(), PathKind::File).map(SecretConfig::File)
         })?;
-        match given {
-            Some(given) if named.value != SecretConfig::None => Err(ConfigError::BadValue {
-                origin: given.origin,
-                problem: format!("conflicts with {}: set only one of them", named.origin),
+        match from_env {
+            Some(from_env) if from_file.value != SecretConfig::None => Err(ConfigError::BadValue {
+                origin: from_env.origin,
+                problem: format!("conflicts with {}: set only one of them", from_file.origin),
             }),
-            Some(given) => Ok(given),
-            None => Ok(named),
+            Some(from_env) => Ok(from_env),
+            None => Ok(from_file),
         }
     }
 

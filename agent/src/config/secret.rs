@@ -31,8 +31,8 @@ impl Secret {
     }
 
     /// Reads and decodes text. Input of more than `bytes_max` bytes is refused, not truncated.
-    pub(crate) fn read(from: impl Read, bytes_max: u64) -> Result<Self, String> {
-        match text::read_to_string(from, bytes_max) {
+    pub(crate) fn read(reader: impl Read, bytes_max: u64) -> Result<Self, String> {
+        match text::read_to_string(reader, bytes_max) {
             Ok(text) => Ok(Self(Zeroizing::new(text))),
             Err(TextError::Io(error)) => Err(format!("cannot read: {error}")),
             Err(error) => Err(error.to_string()),
@@ -55,7 +55,7 @@ impl fmt::Debug for Secret {
 pub(crate) enum SecretConfig {
     None,
     /// The value of an environment variable.
-    Given(Secret),
+    Inline(Secret),
     /// A file that is read at startup.
     File(PathBuf),
 }
@@ -69,7 +69,7 @@ impl Sourced<SecretConfig> {
         let origin = self.origin.clone();
         match &self.value {
             SecretConfig::None => Ok(None),
-            SecretConfig::Given(secret) => parse(secret.text())
+            SecretConfig::Inline(secret) => parse(secret.text())
                 .map(Some)
                 .map_err(|problem| ConfigError::BadValue { origin, problem }),
             SecretConfig::File(path) => {
@@ -86,13 +86,13 @@ impl Sourced<SecretConfig> {
 /// Reads the mesh keys. The first one encrypts outgoing packets. Returns an empty list if
 /// encryption is not configured.
 pub(crate) fn read_keys(secret: &Sourced<SecretConfig>) -> Result<Vec<Key>, ConfigError> {
-    let ring = |text: &str| {
+    let parse_keyring = |text: &str| {
         let keys = parse_keys(text)?;
         // Rejects duplicate keys and too many keys.
         Keyring::new(keys.clone()).map_err(|error| error.to_string())?;
         Ok(keys)
     };
-    Ok(secret.read(ring)?.unwrap_or_default())
+    Ok(secret.read(parse_keyring)?.unwrap_or_default())
 }
 
 /// Parses one key per line, skipping blank lines and `#` comments.
@@ -114,7 +114,7 @@ fn parse_key(line: usize, text: &str) -> Result<Key, String> {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct LinkKeys {
     /// The key for links that have no entry in `by_region`.
-    usual: Option<Key>,
+    fallback: Option<Key>,
     by_region: BTreeMap<String, Key>,
 }
 
@@ -131,19 +131,19 @@ impl LinkKeys {
                 return Err(format!("line {line}: invalid region name; use REGION KEY, or KEY"));
             }
             let key = parse_key(line, key)?;
-            let before = match region {
+            let previous = match region {
                 Some(region) => keys.by_region.insert(region.to_owned(), key),
-                None => keys.usual.replace(key),
+                None => keys.fallback.replace(key),
             };
-            if before.is_some() {
+            if previous.is_some() {
                 return Err(format!("line {line}: duplicate key entry for the same links"));
             }
         }
         Ok(keys)
     }
 
-    pub(crate) fn of(&self, region: &str) -> Option<&Key> {
-        self.by_region.get(region).or(self.usual.as_ref())
+    pub(crate) fn get(&self, region: &str) -> Option<&Key> {
+        self.by_region.get(region).or(self.fallback.as_ref())
     }
 }
 
@@ -152,12 +152,13 @@ impl LinkKeys {
 pub(crate) fn read_link_keys(
     secret: &Sourced<SecretConfig>,
     links: &[String],
-    of_mesh: Option<&Key>,
+    mesh_key: Option<&Key>,
 ) -> Result<LinkKeys, ConfigError> {
     let read = secret.read(LinkKeys::parse)?;
-    let keys = read.unwrap_or_else(|| LinkKeys { usual: of_mesh.cloned(), ..LinkKeys::default() });
+    let keys =
+        read.unwrap_or_else(|| LinkKeys { fallback: mesh_key.cloned(), ..LinkKeys::default() });
     let regions = links.iter().map(|link| link.split('=').next().unwrap_or_default());
-    if let Some(region) = regions.into_iter().find(|region| keys.of(region).is_none()) {
+    if let Some(region) = regions.into_iter().find(|region| keys.get(region).is_none()) {
         let problem = format!("no key for the link to {region:?}: add one to the link key file");
         return Err(ConfigError::BadValue { origin: secret.origin.clone(), problem });
     }
@@ -168,10 +169,11 @@ pub(crate) fn read_link_keys(
 /// key.
 pub(super) fn link_key_warning(secret: &Sourced<SecretConfig>, links: &[String]) -> Option<String> {
     let keys = secret.read(LinkKeys::parse).ok()??;
-    let plain = |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_lowercase();
+    let normalize =
+        |name: &str| name.trim_matches(|c: char| c.is_ascii_punctuation()).to_lowercase();
     let regions = links.iter().filter_map(|link| link.split('=').next());
     regions.filter(|region| !keys.by_region.contains_key(*region)).find_map(|region| {
-        let entry = keys.by_region.keys().find(|entry| plain(entry) == plain(region))?;
+        let entry = keys.by_region.keys().find(|entry| normalize(entry) == normalize(region))?;
         let origin = &secret.origin;
         Some(format!("{origin}: the key for {entry:?} is not used; did you mean {region:?}?"))
     })
@@ -211,7 +213,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_stand_on_lines_with_remarks() {
+    fn parse_keys_skips_comments_and_blank_lines() {
         let (a, b) = ("01".repeat(32), "02".repeat(32));
         let text = format!("# the mesh\n{a} # since May\n\n  {b}\n");
         let keys = parse_keys(&text).expect("two keys");
@@ -223,18 +225,18 @@ mod tests {
     }
 
     #[test]
-    fn a_link_has_its_own_key_or_the_usual_one() {
+    fn link_key_falls_back_to_the_default_entry() {
         let [a, b] = ["01", "02"].map(|byte| byte.repeat(32));
         let keys = LinkKeys::parse(&format!("{a}\nus  {b} # over the ocean\n")).expect("two keys");
-        let of = |region| keys.of(region).cloned();
-        assert_eq!((of("ap"), of("us")), (a.parse().ok(), b.parse().ok()));
-        assert_eq!(LinkKeys::parse(&format!("us {a}")).expect("one key").of("ap"), None);
-        let twice = LinkKeys::parse(&format!("us {a}\nus {b}")).expect_err("duplicate entry");
-        assert!(twice.starts_with("line 2: ") && !twice.contains("02"), "{twice}");
+        let key_for = |region| keys.get(region).cloned();
+        assert_eq!((key_for("ap"), key_for("us")), (a.parse().ok(), b.parse().ok()));
+        assert_eq!(LinkKeys::parse(&format!("us {a}")).expect("one key").get("ap"), None);
+        let error = LinkKeys::parse(&format!("us {a}\nus {b}")).expect_err("duplicate entry");
+        assert!(error.starts_with("line 2: ") && !error.contains("02"), "{error}");
     }
 
     #[test]
-    fn more_than_fits_is_refused_and_not_cut() {
+    fn oversized_secret_is_rejected_not_truncated() {
         assert_eq!(Secret::read(&b"1234"[..], 4), Ok(Secret::new("1234")));
         let error = Secret::read(&b"12345"[..], 4).expect_err("too long");
         assert_eq!(error, "exceeds the limit of 4 bytes");
@@ -242,15 +244,15 @@ mod tests {
 
     #[cfg(unix)]
     #[test]
-    fn files_that_others_may_touch_are_refused() {
+    fn secret_file_with_loose_permissions_is_rejected() {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().expect("create temp dir");
         let path = dir.path().join("key");
         std::fs::write(&path, "secret").expect("write file");
-        for (mode, fine) in [(0o600, true), (0o440, true), (0o644, false), (0o660, false)] {
+        for (mode, is_accepted) in [(0o600, true), (0o440, true), (0o644, false), (0o660, false)] {
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode))
                 .expect("set permissions");
-            assert_eq!(read_secret(&path).is_ok(), fine, "mode {mode:o}");
+            assert_eq!(read_secret(&path).is_ok(), is_accepted, "mode {mode:o}");
         }
         assert!(read_secret(dir.path()).is_err() && read_secret(&dir.path().join("no")).is_err());
     }

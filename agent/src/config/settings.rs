@@ -373,50 +373,51 @@ pub(crate) struct AgentConfig {
 impl AgentConfig {
     /// Parses each setting from the first layer that sets it. Does not check combinations.
     pub(super) fn from_layers(layers: &[&Layer]) -> Result<Self, ConfigError> {
-        let from = Resolver::new(layers);
+        let resolver = Resolver::new(layers);
         Ok(Self {
-            cluster: from.text(CLUSTER, CLUSTER_DEFAULT, |text| {
+            cluster: resolver.text(CLUSTER, CLUSTER_DEFAULT, |text| {
                 ClusterName::new(text).map_err(|error| error.to_string())
             })?,
-            name: from.text_or(NAME, None, |text| {
+            name: resolver.text_or(NAME, None, |text| {
                 PeerName::new(text).map(Some).map_err(|error| error.to_string())
             })?,
-            region: from.text_or(REGION, Label::default(), value::label)?,
-            zone: from.text_or(ZONE, Label::default(), value::label)?,
-            separate_regions: from.switch(SEPARATE_REGIONS),
-            bind: from.text_or(BIND, BIND_DEFAULT, value::address)?,
-            advertise: from.text_or(ADVERTISE, None, |text| value::reachable(text).map(Some))?,
-            seeds: from.list(SEED, |text| from.seed(SEED, text))?,
-            min_members: from.text_or(MIN_MEMBERS, 1, value::member_count)?,
-            multicast: from.text_or(MULTICAST, MulticastConfig::Off, value::multicast)?,
-            multicast_interfaces: from.list(MULTICAST_INTERFACE, value::interface)?,
-            keys: from.secret(KEY, KEY_FILE)?,
-            insecure: from.switch(INSECURE),
-            horizon: from.text_or(HORIZON, HorizonPolicy::default(), value::horizon)?,
-            replicated: from.list(REPLICATED, value::namespace)?,
-            replicated_dir: from.text_or(REPLICATED_DIR, None, |path| {
-                from.path(REPLICATED_DIR, path.as_ref(), PathKind::SnapshotDirectory).map(Some)
+            region: resolver.text_or(REGION, Label::default(), value::label)?,
+            zone: resolver.text_or(ZONE, Label::default(), value::label)?,
+            separate_regions: resolver.switch(SEPARATE_REGIONS),
+            bind: resolver.text_or(BIND, BIND_DEFAULT, value::address)?,
+            advertise: resolver
+                .text_or(ADVERTISE, None, |text| value::reachable(text).map(Some))?,
+            seeds: resolver.list(SEED, |text| resolver.seed(SEED, text))?,
+            min_members: resolver.text_or(MIN_MEMBERS, 1, value::member_count)?,
+            multicast: resolver.text_or(MULTICAST, MulticastConfig::Off, value::multicast)?,
+            multicast_interfaces: resolver.list(MULTICAST_INTERFACE, value::interface)?,
+            keys: resolver.secret(KEY, KEY_FILE)?,
+            insecure: resolver.switch(INSECURE),
+            horizon: resolver.text_or(HORIZON, HorizonPolicy::default(), value::horizon)?,
+            replicated: resolver.list(REPLICATED, value::namespace)?,
+            replicated_dir: resolver.text_or(REPLICATED_DIR, None, |path| {
+                resolver.path(REPLICATED_DIR, path.as_ref(), PathKind::SnapshotDirectory).map(Some)
             })?,
-            replicated_limit: from.text_or(
+            replicated_limit: resolver.text_or(
                 REPLICATED_LIMIT,
                 REPLICATED_LIMIT_DEFAULT,
                 value::size,
             )?,
-            gateway: from.text_or(GATEWAY, None, |text| {
+            gateway: resolver.text_or(GATEWAY, None, |text| {
                 value::address(value::without_scheme(text, "tcp")).map(Some)
             })?,
-            links: from.list(LINK, value::link)?,
-            carries: from.list(CARRY, value::namespace)?,
-            scopes: from.list(SCOPE, value::scope)?,
-            source_lag: from.text_or(SOURCE_LAG, Duration::ZERO, duration::parse)?,
-            link_key: from.secret(LINK_KEY, LINK_KEY_FILE)?,
-            http: from.text_or(HTTP, HttpListen::At(HTTP_DEFAULT), value::http)?,
-            http_token: from.secret(HTTP_TOKEN, HTTP_TOKEN_FILE)?,
-            http_insecure: from.switch(HTTP_INSECURE),
-            log: from.text(LOG, LOG_DEFAULT, value::log_filter)?,
-            log_format: from
+            links: resolver.list(LINK, value::link)?,
+            carries: resolver.list(CARRY, value::namespace)?,
+            scopes: resolver.list(SCOPE, value::scope)?,
+            source_lag: resolver.text_or(SOURCE_LAG, Duration::ZERO, duration::parse)?,
+            link_key: resolver.secret(LINK_KEY, LINK_KEY_FILE)?,
+            http: resolver.text_or(HTTP, HttpListen::At(HTTP_DEFAULT), value::http)?,
+            http_token: resolver.secret(HTTP_TOKEN, HTTP_TOKEN_FILE)?,
+            http_insecure: resolver.switch(HTTP_INSECURE),
+            log: resolver.text(LOG, LOG_DEFAULT, value::log_filter)?,
+            log_format: resolver
                 .text_or(LOG_FORMAT, LogFormat::Text, |text| text.to_ascii_lowercase().parse())?,
-            warnings: from.into_warnings(),
+            warnings: resolver.into_warnings(),
         })
     }
 
@@ -460,8 +461,10 @@ impl AgentConfig {
         gateway = gateway.source_lag(self.source_lag.value);
         for link in &self.links.value {
             let (region, addr) = link.split_once('=').unwrap_or((link, ""));
-            gateway =
-                keys.of(region).into_iter().fold(gateway, |one, key| one.link(region, key.clone()));
+            gateway = keys
+                .get(region)
+                .into_iter()
+                .fold(gateway, |builder, key| builder.link(region, key.clone()));
             if !addr.is_empty() {
                 gateway = gateway.dial(region, addr);
             }

@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn close_keys_are_suggested_and_far_ones_are_not() {
+    fn hint_suggests_close_keys_and_otherwise_lists_all() {
         assert_eq!(hint("seeds"), "did you mean \"seed\"?");
         assert_eq!(hint("log_format"), "did you mean \"log-format\"?");
         assert_eq!(hint("held_dir"), "did you mean \"replicated-dir\"?");

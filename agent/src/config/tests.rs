@@ -16,7 +16,7 @@ fn flag(setting: Setting, value: &str) -> Layer {
 }
 
 /// Loads `text` as the only configuration source and returns the error message.
-fn refusal(text: &str) -> String {
+fn error_for(text: &str) -> String {
     let layer = match file::parse("weft.toml", text) {
         Ok(layer) => layer,
         Err(error) => return error.to_string(),
@@ -25,7 +25,7 @@ fn refusal(text: &str) -> String {
 }
 
 #[test]
-fn flags_win_over_environment_over_file_over_defaults() {
+fn precedence_is_flags_environment_file_defaults() {
     let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
     writeln!(file, "cluster = \"from-file\"\n\nregion = \"file\"\nzone = \"file\"").expect("write");
     let flags = flag(settings::ZONE, "flag");
@@ -41,7 +41,7 @@ fn flags_win_over_environment_over_file_over_defaults() {
 }
 
 #[test]
-fn lists_come_from_one_source_only() {
+fn lists_are_not_merged_across_sources() {
     let layer = file::parse("f", "seed = [\"a:1\", \"b:2\"]").expect("valid");
     let vars = environment::read(env(&[("WEFT_SEED", " c:3 , 10.0.0.1:4,")])).expect("valid");
     let config = resolve(&[&vars, &layer]).expect("valid");
@@ -49,13 +49,13 @@ fn lists_come_from_one_source_only() {
 }
 
 #[test]
-fn an_empty_variable_is_not_set() {
+fn empty_variable_counts_as_unset() {
     let vars = environment::read(env(&[("WEFT_ADVERTISE", ""), ("WEFT_INSECURE", " ")]));
     assert_eq!(vars.expect("valid"), Layer::default());
 }
 
 #[test]
-fn file_mistakes_name_file_line_and_key() {
+fn file_errors_name_file_line_and_key() {
     let cases = [
         (
             "bind = \"127.0.0.1:1\"\nbnd = 1\n",
@@ -94,7 +94,7 @@ fn file_mistakes_name_file_line_and_key() {
         ),
     ];
     for (text, expected) in cases {
-        assert_eq!(refusal(text), expected);
+        assert_eq!(error_for(text), expected);
     }
     // The rest of these messages comes from the modules that parse the values.
     for (text, parts) in [
@@ -102,23 +102,23 @@ fn file_mistakes_name_file_line_and_key() {
         ("log-format = \"xml\"", ["\"xml\"", "json"]),
         ("log = \"loud=\"", ["\"loud=\"", "TARGET=LEVEL"]),
     ] {
-        let message = refusal(text);
+        let message = error_for(text);
         assert!(message.starts_with("weft.toml:1: "), "{message}");
         assert!(parts.iter().all(|part| message.contains(part)), "{message}");
     }
 }
 
 #[test]
-fn broken_toml_is_one_line() {
-    let message = refusal("cluster = \"a\"\nbind = \n");
+fn toml_syntax_error_is_a_single_line() {
+    let message = error_for("cluster = \"a\"\nbind = \n");
     assert!(message.starts_with("weft.toml:2: not valid TOML: "), "{message}");
     assert!(!message.contains('\n'));
-    let twice = refusal("zone = \"a\"\nzone = \"b\"\n");
+    let twice = error_for("zone = \"a\"\nzone = \"b\"\n");
     assert!(twice.starts_with("weft.toml:2: not valid TOML: duplicate key"), "{twice}");
 }
 
 #[test]
-fn a_missing_file_is_named() {
+fn missing_file_error_names_the_path() {
     let path = Path::new("/nonexistent/weft.toml");
     let error = load(&Layer::default(), env(&[]), Some(path)).expect_err("missing");
     assert_eq!(
@@ -128,7 +128,7 @@ fn a_missing_file_is_named() {
 }
 
 #[test]
-fn bad_flags_and_variables_are_named_by_their_source() {
+fn flag_and_variable_errors_name_their_source() {
     let error = load(&flag(settings::BIND, "x"), env(&[]), None).expect_err("bad");
     assert!(error.to_string().starts_with("--bind: \"x\" is not an address"), "{error}");
     let error = load(&Layer::default(), env(&[("WEFT_INSECURE", "maybe")]), None).expect_err("bad");
@@ -136,15 +136,15 @@ fn bad_flags_and_variables_are_named_by_their_source() {
 }
 
 #[test]
-fn secrets_come_from_the_environment_or_a_file_and_are_not_shown() {
+fn inline_secrets_require_the_environment_and_are_redacted() {
     let secret = "0b".repeat(32);
-    assert!(refusal(&format!("key = \"{secret}\"")).contains("key-file"));
-    assert!(refusal("http-token = \"0123456789abcdef\"").contains("http-token-file"));
+    assert!(error_for(&format!("key = \"{secret}\"")).contains("key-file"));
+    assert!(error_for("http-token = \"0123456789abcdef\"").contains("http-token-file"));
     let vars = env(&[("WEFT_KEY", &secret), ("WEFT_BIND", "10.0.0.5:7946")]);
     let config = load(&Layer::default(), vars.clone(), None).expect("a key allows the address");
     assert_eq!(read_keys(&config.keys).expect("valid").len(), 1);
-    let shown = format!("{config:?} {}", print(&config, true));
-    assert!(!shown.contains("0b0b") && shown.contains("set, not shown"), "{shown}");
+    let output = format!("{config:?} {}", print(&config, true));
+    assert!(!output.contains("0b0b") && output.contains("set, not shown"), "{output}");
     let both =
         load(&flag(settings::KEY_FILE, "/k"), vars, None).expect_err("key and key file conflict");
     assert!(both.to_string().starts_with("WEFT_KEY: conflicts with --key-file"), "{both}");
@@ -160,7 +160,7 @@ fn secrets_come_from_the_environment_or_a_file_and_are_not_shown() {
 }
 
 #[test]
-fn secrets_come_from_files_that_the_environment_names() {
+fn secret_files_can_be_named_in_the_environment() {
     use std::os::unix::fs::PermissionsExt as _;
     let secret = |text: &str, mode: u32| {
         let mut file = tempfile::NamedTempFile::new().expect("a temporary file");
@@ -171,7 +171,7 @@ fn secrets_come_from_files_that_the_environment_names() {
     };
     let key = secret(&"0b".repeat(32), 0o600);
     let token = secret("0123456789abcdef\n", 0o640);
-    let read_by_all = secret(&"0c".repeat(32), 0o644);
+    let world_readable = secret(&"0c".repeat(32), 0o644);
     let path = |file: &tempfile::NamedTempFile| file.path().display().to_string();
     let vars = env(&[
         ("WEFT_KEY_FILE", &path(&key)),
@@ -182,7 +182,7 @@ fn secrets_come_from_files_that_the_environment_names() {
     let config = load(&Layer::default(), vars, None).expect("key and token allow both addresses");
     assert_eq!(read_keys(&config.keys).expect("valid"), ["0b".repeat(32).parse().expect("a key")]);
     assert!(config.http_token.read(crate::http::BearerToken::new).expect("valid").is_some());
-    let vars = env(&[("WEFT_KEY_FILE", &path(&read_by_all))]);
+    let vars = env(&[("WEFT_KEY_FILE", &path(&world_readable))]);
     let config = load(&Layer::default(), vars, None).expect("key files are not read on load");
     let error = read_keys(&config.keys).expect_err("file is world-readable").to_string();
     assert!(error.starts_with("WEFT_KEY_FILE: ") && error.contains("chmod 600"), "{error}");
@@ -190,14 +190,14 @@ fn secrets_come_from_files_that_the_environment_names() {
 }
 
 #[test]
-fn an_open_admin_interface_has_to_be_asked_for() {
-    assert!(refusal("http = \"0.0.0.0:7980\"").contains("http-insecure"));
+fn unauthenticated_admin_api_requires_http_insecure() {
+    assert!(error_for("http = \"0.0.0.0:7980\"").contains("http-insecure"));
     let layer = file::parse("f", "http = \"0.0.0.0:7980\"\nhttp-insecure = true").expect("valid");
     assert!(resolve(&[&layer]).is_ok());
 }
 
 #[test]
-fn printed_configuration_reads_back_the_same() {
+fn printed_configuration_round_trips() {
     let text = "cluster = \"c\"\nname = \"web-1\"\nbind = \"10.0.0.5:1\"\ninsecure = true\n\
                 seed = [\"a:1\"]\nhttp = \"off\"\nadvertise = \"10.0.0.5:7\"\nregion = \"eu\"";
     let once = resolve(&[&file::parse("f", text).expect("valid")]).expect("valid");
@@ -233,15 +233,15 @@ fn alias_keys_and_variables_set_the_replicated_settings() {
     let text =
         "replicated = [\"a\", \"b\"]\nreplicated-dir = \"/d\"\nreplicated-limit = \"2MiB\"\n";
     for text in [text.to_owned(), text.replace("replicated", "held")] {
-        let shown = printed(file::parse("f", &text).expect("valid"));
-        assert!(shown.contains(&text.replace("held", "replicated")), "{shown}");
-        assert_eq!(printed(file::parse("f", &shown).expect("valid")), shown);
+        let output = printed(file::parse("f", &text).expect("valid"));
+        assert!(output.contains(&text.replace("held", "replicated")), "{output}");
+        assert_eq!(printed(file::parse("f", &output).expect("valid")), output);
     }
     for prefix in ["WEFT_REPLICATED", "WEFT_HELD"] {
         let vars = [("", "a,b"), ("_DIR", "/d"), ("_LIMIT", "2MiB")]
             .map(|(suffix, value)| (format!("{prefix}{suffix}"), value.to_owned()));
-        let shown = printed(environment::read(vars).expect("valid"));
-        assert!(shown.contains(text), "{shown}");
+        let output = printed(environment::read(vars).expect("valid"));
+        assert!(output.contains(text), "{output}");
     }
 }
 
@@ -264,7 +264,7 @@ fn alias_has_the_precedence_of_its_source() {
 fn alias_and_primary_name_conflict_in_one_source() {
     for text in ["held = []\nreplicated = []", "replicated = []\nheld = []"] {
         let expected = "weft.toml:2: replicated and held are the same setting: remove held";
-        assert_eq!(refusal(text), expected);
+        assert_eq!(error_for(text), expected);
     }
     let (primary, alias) = ("WEFT_REPLICATED_DIR", "WEFT_HELD_DIR");
     for (first, second) in [(primary, alias), (alias, primary)] {
@@ -296,8 +296,8 @@ fn sizes_have_a_unit_and_a_range() {
         assert_eq!(limit(text).ok(), Some(bytes), "{text}");
         assert_eq!(value::size(&value::format_size(bytes)), Ok(bytes));
     }
-    for wrong in ["", "512", "0MiB", "-1GiB", "1025GiB", "4194304GiB", "1,5GB", "2XB", "infGB"] {
-        let refusal = limit(wrong).expect_err(wrong).to_string();
-        assert!(refusal.starts_with("f:1: ") && refusal.contains("1024GiB"), "{refusal}");
+    for invalid in ["", "512", "0MiB", "-1GiB", "1025GiB", "4194304GiB", "1,5GB", "2XB", "infGB"] {
+        let message = limit(invalid).expect_err(invalid).to_string();
+        assert!(message.starts_with("f:1: ") && message.contains("1024GiB"), "{message}");
     }
 }

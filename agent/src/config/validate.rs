@@ -29,13 +29,13 @@ fn link_warning(config: &AgentConfig) -> Option<String> {
 /// Rejects a non-loopback address without a key or token, unless the matching `insecure` setting
 /// explicitly allows it.
 fn check_exposure(config: &AgentConfig) -> Result<(), ConfigError> {
-    let exposed = |origin: &SettingSource, problem: String| {
+    let reject = |origin: &SettingSource, problem: String| {
         Err(ConfigError::BadValue { origin: origin.clone(), problem })
     };
     let bind = &config.bind;
-    let in_clear = config.keys.value == SecretConfig::None;
-    if !bind.value.ip().is_loopback() && in_clear && !config.insecure.value {
-        return exposed(
+    let is_unencrypted = config.keys.value == SecretConfig::None;
+    if !bind.value.ip().is_loopback() && is_unencrypted && !config.insecure.value {
+        return reject(
             &bind.origin,
             format!(
                 "{} is not a loopback address and packets are not encrypted: set a key \
@@ -44,10 +44,12 @@ fn check_exposure(config: &AgentConfig) -> Result<(), ConfigError> {
             ),
         );
     }
-    let open = config.http_token.value == SecretConfig::None;
+    let is_unauthenticated = config.http_token.value == SecretConfig::None;
     match config.http.value {
-        HttpListen::At(addr) if open && !addr.ip().is_loopback() && !config.http_insecure.value => {
-            exposed(
+        HttpListen::At(addr)
+            if is_unauthenticated && !addr.ip().is_loopback() && !config.http_insecure.value =>
+        {
+            reject(
                 &config.http.origin,
                 format!(
                     "{addr} is not a loopback address and the admin API has no bearer \
@@ -63,12 +65,12 @@ fn check_exposure(config: &AgentConfig) -> Result<(), ConfigError> {
 /// Checks that the cross-region settings are consistent, and that a gateway has a link, a namespace
 /// to forward and a key.
 fn check_regions(config: &AgentConfig) -> Result<(), ConfigError> {
-    let missing = |origin: &SettingSource, problem: &str| {
+    let reject = |origin: &SettingSource, problem: &str| {
         Err(ConfigError::BadValue { origin: origin.clone(), problem: problem.to_owned() })
     };
     let has_region = !config.region.value.as_str().is_empty();
     if config.separate_regions.value && !has_region {
-        return missing(
+        return reject(
             &config.separate_regions.origin,
             "separate regions require a region for this peer: add --region",
         );
@@ -77,43 +79,43 @@ fn check_regions(config: &AgentConfig) -> Result<(), ConfigError> {
         .scopes()
         .any(|scope| config.replicated.value.iter().any(|name| name == scope.namespace()))
     {
-        return missing(
+        return reject(
             &config.scopes.origin,
             "a replicated namespace cannot have a scope: every region stores all its values",
         );
     }
     let AgentConfig { links, gateway, carries, .. } = config;
     if links.value.is_empty() {
-        let alone = "a gateway requires a link: add --link REGION or --link REGION=HOST:PORT";
+        let no_link = "a gateway requires a link: add --link REGION or --link REGION=HOST:PORT";
         return match (&gateway.value, carries.value.is_empty()) {
-            (Some(_), _) => missing(&gateway.origin, alone),
-            (None, false) => missing(&carries.origin, alone),
+            (Some(_), _) => reject(&gateway.origin, no_link),
+            (None, false) => reject(&carries.origin, no_link),
             (None, true) => Ok(()),
         };
     }
     if !has_region {
-        return missing(&links.origin, "links require a region for this peer: add --region");
+        return reject(&links.origin, "links require a region for this peer: add --region");
     }
-    let own = config.region.value.as_str();
-    let is_own = |link: &String| link.split('=').next() == Some(own);
-    if links.value.iter().any(is_own) {
-        return missing(&links.origin, "cannot link to this peer's own region");
+    let local_region = config.region.value.as_str();
+    let is_local = |link: &String| link.split('=').next() == Some(local_region);
+    if links.value.iter().any(is_local) {
+        return reject(&links.origin, "cannot link to this peer's own region");
     }
     if gateway.value.is_none() && links.value.iter().all(|link| !link.contains('=')) {
-        let never = "no link can connect: add an address (REGION=HOST:PORT) or --gateway";
-        return missing(&links.origin, never);
+        let no_address = "no link can connect: add an address (REGION=HOST:PORT) or --gateway";
+        return reject(&links.origin, no_address);
     }
     if !config.separate_regions.value {
-        return missing(
+        return reject(
             &links.origin,
             "links require one mesh per region: add --separate-regions on every peer",
         );
     }
     if carries.value.is_empty() {
-        return missing(&links.origin, "no namespace to forward: add --carry NAMESPACE");
+        return reject(&links.origin, "no namespace to forward: add --carry NAMESPACE");
     }
     if config.link_key.value == SecretConfig::None && config.keys.value == SecretConfig::None {
-        return missing(&links.origin, "links require a key: add --link-key-file");
+        return reject(&links.origin, "links require a key: add --link-key-file");
     }
     Ok(())
 }

@@ -71,7 +71,7 @@ pub(crate) fn abridge(message: &str) -> Cow<'_, str> {
     if message.len() <= MESSAGE_BYTES_MAX {
         return message.into();
     }
-    let is_boundary = |at: &usize| message.is_char_boundary(*at);
+    let is_boundary = |index: &usize| message.is_char_boundary(*index);
     let start = &message[..(0..=KEPT_BYTES).rfind(is_boundary).unwrap_or_default()];
     let end = &message[(message.len() - KEPT_BYTES..).find(is_boundary).unwrap_or_default()..];
     format!("{start} [...] {end}").into()

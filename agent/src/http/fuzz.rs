@@ -20,7 +20,7 @@ use super::state::{Admin, Namespaces};
 /// Returns a fuzz target that treats each input as everything a client sends on one connection.
 ///
 /// For any input, the connection must end, and the response must be empty or HTTP.
-pub(crate) fn any_request() -> impl FnMut(&[u8]) {
+pub(crate) fn request_target() -> impl FnMut(&[u8]) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -28,34 +28,34 @@ pub(crate) fn any_request() -> impl FnMut(&[u8]) {
     let mesh = runtime
         .block_on(Mesh::standalone("test").start())
         .expect("failed to start a standalone mesh");
-    let held = Namespaces::open(&mesh, &[], 0, None);
-    let router = router(Admin::new(mesh, held, None));
+    let namespaces = Namespaces::open(&mesh, &[], 0, None);
+    let router = router(Admin::new(mesh, namespaces, None));
     move |bytes| {
-        let answers = TowerToHyperService::new(router.clone());
+        let router_service = TowerToHyperService::new(router.clone());
         // A trusted connection can reach every route.
         let connection = Connection::new(true, None);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(Arc::clone(&connection));
-            answers.call(request)
+            router_service.call(request)
         });
-        let answer = runtime.block_on(async {
+        let response = runtime.block_on(async {
             let (mut client, server) = UnixStream::pair().expect("failed to create a socket pair");
-            let served = http1::Builder::new()
+            let server_side = http1::Builder::new()
                 .max_header_size(HEAD_BYTES_MAX)
                 .max_buf_size(READ_BUFFER_BYTES_MAX)
                 .max_headers(HEADERS_MAX)
                 .serve_connection(TokioIo::new(server), service);
-            let asked = async {
+            let client_side = async {
                 // The server may close the connection early when it rejects a request.
                 let _ = client.write_all(bytes).await;
                 let _ = client.shutdown().await;
-                let mut answer = Vec::new();
-                let _ = client.read_to_end(&mut answer).await;
-                answer
+                let mut response = Vec::new();
+                let _ = client.read_to_end(&mut response).await;
+                response
             };
-            let (_, answer) = tokio::join!(served, asked);
-            answer
+            let (_, response) = tokio::join!(server_side, client_side);
+            response
         });
-        assert!(answer.is_empty() || answer.starts_with(b"HTTP/1."), "{answer:?}");
+        assert!(response.is_empty() || response.starts_with(b"HTTP/1."), "{response:?}");
     }
 }

@@ -25,8 +25,8 @@ use tokio::time::timeout;
 
 use super::body::discard;
 use super::error::ApiError;
-use super::limits::{KNOWN_REQUESTS_MAX, REQUEST_TIMEOUT, URI_BYTES_MAX};
-use super::serve::{Busy, Connection};
+use super::limits::{AUTHENTICATED_REQUESTS_MAX, REQUEST_TIMEOUT, URI_BYTES_MAX};
+use super::serve::{BusyGuard, Connection};
 use super::token::BearerToken;
 
 /// The access rule of a route. A client with the token, or a trusted local user, passes every rule.
@@ -44,14 +44,14 @@ pub(super) enum Access {
 /// Enforces access rules, the limit on authenticated requests and the request timeout.
 pub(super) struct Guard {
     token: Option<BearerToken>,
-    known: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
 }
 
 /// An authenticated request in flight. Occupies a request slot and protects its connection from
 /// eviction until dropped.
 #[derive(Debug)]
-pub(super) struct Known {
-    _busy: Busy,
+pub(super) struct AuthenticatedRequest {
+    _busy: BusyGuard,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -61,35 +61,35 @@ pub(super) struct Known {
 pub(super) struct ExtraTime(Arc<OnceLock<Duration>>);
 
 impl ExtraTime {
-    pub(super) fn allow(&self, extra: Duration) {
+    pub(super) fn extend(&self, extra: Duration) {
         self.0.get_or_init(|| extra);
     }
 }
 
 impl Guard {
     pub(super) fn new(token: Option<BearerToken>) -> Arc<Self> {
-        Arc::new(Self { token, known: Arc::new(Semaphore::new(KNOWN_REQUESTS_MAX)) })
+        Arc::new(Self { token, slots: Arc::new(Semaphore::new(AUTHENTICATED_REQUESTS_MAX)) })
     }
 
     /// Validates and authorises a request, then runs its handler under the request timeout.
     ///
     /// The timeout ends when the response starts, so it does not limit streaming bodies.
-    pub(super) async fn pass(
+    pub(super) async fn handle(
         self: Arc<Self>,
         access: Access,
         mut request: Request,
         next: Next,
     ) -> Response {
-        let known = match check(&request).and_then(|()| self.admit(access, &request)) {
-            Ok(known) => known.map(Arc::new),
+        let authenticated = match check(&request).and_then(|()| self.authorize(access, &request)) {
+            Ok(authenticated) => authenticated.map(Arc::new),
             Err(error) => {
                 discard(request.into_body()).await;
                 return error.into_response();
             }
         };
-        if let Some(known) = &known {
+        if let Some(authenticated) = &authenticated {
             // Streaming responses keep a clone, because they outlive the handler.
-            request.extensions_mut().insert(Arc::clone(known));
+            request.extensions_mut().insert(Arc::clone(authenticated));
         }
         let extra = ExtraTime::default();
         request.extensions_mut().insert(extra.clone());
@@ -105,16 +105,23 @@ impl Guard {
     }
 
     /// Applies the access rule. Returns `None` if an unauthenticated request is allowed.
-    fn admit(&self, access: Access, request: &Request) -> Result<Option<Known>, ApiError> {
+    fn authorize(
+        &self,
+        access: Access,
+        request: &Request,
+    ) -> Result<Option<AuthenticatedRequest>, ApiError> {
         let connection = request.extensions().get::<Arc<Connection>>();
-        let has_token = self.token.as_ref().is_some_and(|token| token.is_in(request.headers()));
-        if let Some(connection) = connection.filter(|each| each.trusted || has_token) {
-            let permit = Arc::clone(&self.known).try_acquire_owned().map_err(|_| {
+        let has_token = self.token.as_ref().is_some_and(|token| token.matches(request.headers()));
+        if let Some(connection) = connection.filter(|connection| connection.trusted || has_token) {
+            let permit = Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
                 ApiError::unavailable(format!(
-                    "too many requests in flight (limit {KNOWN_REQUESTS_MAX}); retry later"
+                    "too many requests in flight (limit {AUTHENTICATED_REQUESTS_MAX}); retry later"
                 ))
             })?;
-            return Ok(Some(Known { _busy: Busy::new(Arc::clone(connection)), _permit: permit }));
+            return Ok(Some(AuthenticatedRequest {
+                _busy: BusyGuard::new(Arc::clone(connection)),
+                _permit: permit,
+            }));
         }
         let is_allowed = match access {
             Access::Public => true,
@@ -125,21 +132,23 @@ impl Guard {
             return Ok(None);
         }
         let path = request.uri().path();
-        let lacks = match self.token {
+        let reason = match self.token {
             Some(_) if request.headers().contains_key(AUTHORIZATION) => {
                 "the bearer token does not match the agent's token"
             }
             Some(_) => "a bearer token is required: send `Authorization: Bearer TOKEN`",
             None => "a bearer token is required, but the agent has none configured",
         };
-        let socket =
-            connection.and_then(|each| each.socket.as_ref()).map_or_else(String::new, |name| {
+        let socket = connection.and_then(|connection| connection.socket.as_ref()).map_or_else(
+            String::new,
+            |name| {
                 format!(
                     "; root and the agent's own user can use the Unix socket instead: \
                  curl --abstract-unix-socket {name} http://localhost{path}"
                 )
-            });
-        Err(ApiError::new(StatusCode::UNAUTHORIZED, format!("{lacks}{socket}")))
+            },
+        );
+        Err(ApiError::new(StatusCode::UNAUTHORIZED, format!("{reason}{socket}")))
     }
 }
 
@@ -162,7 +171,7 @@ fn check(request: &Request) -> Result<(), ApiError> {
         return Err(ApiError::new(StatusCode::URI_TOO_LONG, message));
     }
     // The extractors would silently replace invalid UTF-8 with other characters.
-    if !request.uri().path_and_query().is_none_or(|uri| is_text(uri.as_str())) {
+    if !request.uri().path_and_query().is_none_or(|uri| is_valid_utf8(uri.as_str())) {
         return Err(ApiError::bad_request(
             "the URL is not valid percent-encoded UTF-8; pass binary keys in key_hex",
         ));
@@ -171,7 +180,7 @@ fn check(request: &Request) -> Result<(), ApiError> {
 }
 
 /// Returns whether every percent escape is well formed and the decoded bytes are UTF-8.
-fn is_text(uri: &str) -> bool {
+fn is_valid_utf8(uri: &str) -> bool {
     let mut parts = uri.split('%');
     let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
     for part in parts {
@@ -222,13 +231,13 @@ fn is_address_or_localhost(authority: &str) -> bool {
         Some((host, port)) => (host, Some(port)),
         None => (authority, None),
     };
-    let named = host.eq_ignore_ascii_case("localhost");
-    (named || host.parse::<IpAddr>().is_ok()) && is_port(port, "")
+    let is_localhost = host.eq_ignore_ascii_case("localhost");
+    (is_localhost || host.parse::<IpAddr>().is_ok()) && is_port(port, "")
 }
 
 /// Returns whether `port` is a valid port number or, without a port, whether `trailing` is empty.
-fn is_port(port: Option<&str>, otherwise: &str) -> bool {
-    port.map_or_else(|| otherwise.is_empty(), |port| port.parse::<u16>().is_ok())
+fn is_port(port: Option<&str>, trailing: &str) -> bool {
+    port.map_or_else(|| trailing.is_empty(), |port| port.parse::<u16>().is_ok())
 }
 
 #[cfg(test)]
@@ -236,19 +245,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_that_are_no_text_are_told_from_those_that_are() {
+    fn uri_must_be_percent_encoded_utf8() {
         for good in ["/", "/v1/watch?key=a%20b+c", "/?key=%EF%BF%BD", "/?key=%c3%a9%25"] {
-            assert!(is_text(good), "{good}");
+            assert!(is_valid_utf8(good), "{good}");
         }
         for bad in
             ["/?key=%ff", "/%c3", "/?key=%c3x%a9", "/?key=%", "/?key=%2", "/?key=%zz", "/%+1"]
         {
-            assert!(!is_text(bad), "{bad}");
+            assert!(!is_valid_utf8(bad), "{bad}");
         }
     }
 
     #[test]
-    fn hosts() {
+    fn host_must_be_ip_address_or_localhost() {
         for good in ["127.0.0.1", "127.0.0.1:7980", "localhost:1", "LocalHost", "[::1]:80", "[::1]"]
         {
             assert!(is_address_or_localhost(good), "{good}");
@@ -271,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn origins() {
+    fn origin_must_match_host() {
         let check = |origin: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(HOST, "127.0.0.1:7980".parse().expect("valid header value"));

@@ -11,17 +11,17 @@ pub(super) const CONNECTIONS_MAX: usize = 128;
 
 /// Maximum number of authenticated requests in flight; further requests get 503. Their connections
 /// cannot be evicted, so some slots must remain for unauthenticated clients such as health checks.
-pub(super) const KNOWN_REQUESTS_MAX: usize = 96;
+pub(super) const AUTHENTICATED_REQUESTS_MAX: usize = 96;
 
 /// Maximum number of open watch streams; further requests get 503. Lower than
 /// [`AUTHENTICATED_REQUESTS_MAX`], so that watchers cannot lock an operator out.
 pub(super) const WATCHES_MAX: usize = 32;
-const _: () = assert!(WATCHES_MAX < KNOWN_REQUESTS_MAX);
+const _: () = assert!(WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 
 /// Maximum number of requests waiting for other regions; further requests get 503. Even together
 /// with watch streams, they cannot lock an operator out.
 pub(super) const WAITS_MAX: usize = 48;
-const _: () = assert!(WAITS_MAX + WATCHES_MAX < KNOWN_REQUESTS_MAX);
+const _: () = assert!(WAITS_MAX + WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 
 /// The longest wait for other regions, in addition to [`REQUEST_TIMEOUT`]. Clients that need longer
 /// repeat the request.
@@ -90,7 +90,7 @@ const _: () = assert!(
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Interval between keepalive events on an idle watch stream.
-pub(crate) const KEEPALIVE_EVERY: Duration = Duration::from_secs(15);
+pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Maximum length of a watch cursor, reached at about 1,000 streams. A longer one is omitted
 /// because it must fit into [`HEAD_BYTES_MAX`]; a client that reconnects then starts over.
@@ -98,10 +98,10 @@ pub(super) const CURSOR_BYTES_MAX: usize = 24 * 1024;
 const _: () = assert!(CURSOR_BYTES_MAX < URI_BYTES_MAX);
 
 /// Maximum size of a message from a WebSocket client. Such messages are ignored.
-pub(super) const SOCKET_MESSAGE_BYTES_MAX: usize = 4 * 1024;
+pub(super) const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 4 * 1024;
 
 /// Target size of a chunk of events. Larger chunks would only delay their first event.
 pub(super) const WATCH_CHUNK_BYTES: usize = 16 * 1024;
 
 /// Delay after a failed `accept`, for example when file descriptors are exhausted.
-pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tracing::warn;
 
-use super::limits::ACCEPT_PAUSE;
+use super::limits::ACCEPT_BACKOFF;
 
 /// Returns the name of the Unix socket for an interface at `addr`, if it has one.
 pub(crate) fn socket_name(addr: SocketAddr) -> Option<String> {
@@ -23,7 +23,7 @@ pub(crate) fn socket_name(addr: SocketAddr) -> Option<String> {
 }
 
 /// Returns the address of the Unix socket for an interface at `addr`, if it has one.
-pub(super) fn local_name(addr: SocketAddr) -> Option<LocalAddr> {
+pub(super) fn unix_addr(addr: SocketAddr) -> Option<LocalAddr> {
     #[cfg(target_os = "linux")]
     if let Some(name) = socket_name(addr) {
         use std::os::linux::net::SocketAddrExt as _;
@@ -41,23 +41,23 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 /// The bound TCP and Unix listeners of the admin interface.
 pub(crate) struct Listeners {
     tcp: TcpListener,
-    local: Option<UnixListener>,
+    unix: Option<UnixListener>,
 }
 
 impl Listeners {
     /// Binds the TCP address and, if it has one, its Unix socket. The error names the address.
     pub(crate) async fn open(addr: SocketAddr) -> Result<Self, String> {
-        let failed = |at: SocketAddr, error: io::Error| {
+        let bind_error = |at: SocketAddr, error: io::Error| {
             format!("cannot listen on {at} for the admin interface: {error}")
         };
-        let tcp = TcpListener::bind(addr).await.map_err(|error| failed(addr, error))?;
+        let tcp = TcpListener::bind(addr).await.map_err(|error| bind_error(addr, error))?;
         // The port may have been chosen by the system.
-        let addr = tcp.local_addr().map_err(|error| failed(addr, error))?;
-        let local = match local_name(addr) {
-            Some(name) => Some(bind_local(&name).map_err(|error| failed(addr, error))?),
+        let addr = tcp.local_addr().map_err(|error| bind_error(addr, error))?;
+        let unix = match unix_addr(addr) {
+            Some(name) => Some(bind_unix(&name).map_err(|error| bind_error(addr, error))?),
             None => None,
         };
-        Ok(Self { tcp, local })
+        Ok(Self { tcp, unix })
     }
 
     /// Returns the bound TCP address.
@@ -76,7 +76,7 @@ impl Listeners {
         loop {
             let accepted = tokio::select! {
                 accepted = self.tcp.accept() => accepted.map(|(stream, _)| boxed(stream, false)),
-                accepted = accept_local(self.local.as_ref()) => accepted.map(|stream| {
+                accepted = accept_unix(self.unix.as_ref()) => accepted.map(|stream| {
                     let trusted = is_trusted(&stream);
                     boxed(stream, trusted)
                 }),
@@ -85,7 +85,7 @@ impl Listeners {
                 Ok(accepted) => return accepted,
                 Err(error) => {
                     warn!(%error, "admin interface cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -96,13 +96,13 @@ fn boxed(stream: impl Stream, trusted: bool) -> (Box<dyn Stream>, bool) {
     (Box::new(stream), trusted)
 }
 
-fn bind_local(name: &LocalAddr) -> io::Result<UnixListener> {
+fn bind_unix(name: &LocalAddr) -> io::Result<UnixListener> {
     let listener = std::os::unix::net::UnixListener::bind_addr(name)?;
     listener.set_nonblocking(true)?;
     UnixListener::from_std(listener)
 }
 
-async fn accept_local(listener: Option<&UnixListener>) -> io::Result<UnixStream> {
+async fn accept_unix(listener: Option<&UnixListener>) -> io::Result<UnixStream> {
     match listener {
         Some(listener) => listener.accept().await.map(|(stream, _)| stream),
         None => std::future::pending().await,
@@ -111,16 +111,16 @@ async fn accept_local(listener: Option<&UnixListener>) -> io::Result<UnixStream>
 
 /// The overflow UID, which the kernel reports for every user that is not mapped into the agent's
 /// user namespace.
-const UNKNOWN_UID: u32 = 65_534;
+const OVERFLOW_UID: u32 = 65_534;
 
 /// Returns whether the client runs as root or as the agent's own user.
 fn is_trusted(stream: &UnixStream) -> bool {
-    let own = rustix::process::geteuid().as_raw();
-    stream.peer_cred().is_ok_and(|peer| may_change(peer.uid(), own))
+    let own_uid = rustix::process::geteuid().as_raw();
+    stream.peer_cred().is_ok_and(|peer| is_trusted_uid(peer.uid(), own_uid))
 }
 
-const fn may_change(uid: u32, own: u32) -> bool {
-    uid == 0 || (uid == own && uid != UNKNOWN_UID)
+const fn is_trusted_uid(uid: u32, own_uid: u32) -> bool {
+    uid == 0 || (uid == own_uid && uid != OVERFLOW_UID)
 }
 
 #[cfg(test)]
@@ -128,15 +128,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_root_and_the_agents_own_user_need_no_token() {
-        assert!(may_change(0, 1000) && may_change(1000, 1000) && may_change(0, 0));
-        assert!(!may_change(1001, 1000) && !may_change(1000, 0));
-        assert!(!may_change(UNKNOWN_UID, UNKNOWN_UID), "the overflow UID must not be trusted");
+    fn only_root_and_own_user_are_trusted() {
+        assert!(is_trusted_uid(0, 1000) && is_trusted_uid(1000, 1000) && is_trusted_uid(0, 0));
+        assert!(!is_trusted_uid(1001, 1000) && !is_trusted_uid(1000, 0));
+        assert!(
+            !is_trusted_uid(OVERFLOW_UID, OVERFLOW_UID),
+            "the overflow UID must not be trusted"
+        );
     }
 
     #[test]
-    fn only_loopback_has_a_socket_of_its_own() {
-        let name = |addr: &str| local_name(addr.parse().expect("valid address")).is_some();
+    fn unix_socket_exists_only_for_loopback() {
+        let name = |addr: &str| unix_addr(addr.parse().expect("valid address")).is_some();
         assert_eq!(name("127.0.0.1:7980"), cfg!(target_os = "linux"));
         assert!(!name("10.0.0.5:7980") && !name("0.0.0.0:7980"));
     }

@@ -29,9 +29,9 @@ mod tests;
 
 pub(crate) use self::error::abridge;
 #[cfg(feature = "cli")]
-pub(crate) use self::fuzz::any_request;
+pub(crate) use self::fuzz::request_target;
 pub(crate) use self::limits::{
-    ACK_TIMEOUT_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, INVALIDATE_KEYS_MAX, KEEPALIVE_EVERY,
+    ACK_TIMEOUT_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, INVALIDATE_KEYS_MAX, KEEPALIVE_INTERVAL,
     URI_BYTES_MAX,
 };
 pub(crate) use self::listen::{Listeners, socket_name};

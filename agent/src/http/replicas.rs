@@ -26,7 +26,7 @@ pub(super) fn find_replica(mesh: &Mesh, namespace: &str) -> Option<String> {
     let members = mesh.members();
     if members.is_empty() {
         // A standalone mesh has no member metadata.
-        let replicates = mesh.metrics().held.iter().any(|each| each.namespace == namespace);
+        let replicates = mesh.metrics().held.iter().any(|replica| replica.namespace == namespace);
         return replicates.then(|| mesh.name().to_owned());
     }
     let replicates = |member: &Member| {

@@ -19,11 +19,11 @@ use tracing::debug;
 use weft::monotonic_nanos;
 
 use super::limits::{
-    CONNECTIONS_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, HEADERS_MAX, KNOWN_REQUESTS_MAX,
+    AUTHENTICATED_REQUESTS_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, HEADERS_MAX,
     READ_BUFFER_BYTES_MAX, WRITE_TIMEOUT,
 };
 use super::listen::{Listeners, Stream};
-use super::write_timeout::Timed;
+use super::write_timeout::WriteTimeout;
 
 /// Per-connection state, attached to each request as an extension.
 #[derive(Debug)]
@@ -53,16 +53,16 @@ impl Connection {
 
 /// Protects a connection from eviction until dropped.
 #[derive(Debug)]
-pub(super) struct Busy(Arc<Connection>);
+pub(super) struct BusyGuard(Arc<Connection>);
 
-impl Busy {
+impl BusyGuard {
     pub(super) fn new(connection: Arc<Connection>) -> Self {
         connection.busy.store(true, Ordering::Relaxed);
         Self(connection)
     }
 }
 
-impl Drop for Busy {
+impl Drop for BusyGuard {
     fn drop(&mut self) {
         self.0.served_at.store(monotonic_nanos(), Ordering::Relaxed);
         self.0.busy.store(false, Ordering::Relaxed);
@@ -80,10 +80,10 @@ pub(crate) async fn serve(listeners: Listeners, router: Router) {
         while tasks.try_join_next().is_some() {}
         connections.retain(|(_, task)| !task.is_finished());
         if connections.len() >= CONNECTIONS_MAX {
-            give_way(&mut connections);
+            evict_idle(&mut connections);
         }
         let connection = Connection::new(trusted, socket.clone());
-        let task = tasks.spawn(converse(stream, Arc::clone(&connection), router.clone()));
+        let task = tasks.spawn(serve_connection(stream, Arc::clone(&connection), router.clone()));
         connections.push((connection, task));
         // Yield, so that a flood of new connections cannot starve the existing ones.
         tokio::task::yield_now().await;
@@ -91,32 +91,33 @@ pub(crate) async fn serve(listeners: Listeners, router: Router) {
 }
 
 /// Closes the least recently served connection that is not busy.
-fn give_way(connections: &mut Vec<(Arc<Connection>, AbortHandle)>) {
+fn evict_idle(connections: &mut Vec<(Arc<Connection>, AbortHandle)>) {
     // Guarantees that at least one connection can be evicted.
-    const { assert!(KNOWN_REQUESTS_MAX < CONNECTIONS_MAX) };
-    let idle = connections.iter().enumerate().filter(|(_, (each, _))| !each.is_busy());
-    let oldest = idle.min_by_key(|(_, (each, _))| each.served_at.load(Ordering::Relaxed));
-    if let Some((at, _)) = oldest {
-        connections.swap_remove(at).1.abort();
+    const { assert!(AUTHENTICATED_REQUESTS_MAX < CONNECTIONS_MAX) };
+    let idle = connections.iter().enumerate().filter(|(_, (connection, _))| !connection.is_busy());
+    let oldest =
+        idle.min_by_key(|(_, (connection, _))| connection.served_at.load(Ordering::Relaxed));
+    if let Some((index, _)) = oldest {
+        connections.swap_remove(index).1.abort();
     }
 }
 
-async fn converse(stream: Box<dyn Stream>, connection: Arc<Connection>, router: Router) {
-    let answers = TowerToHyperService::new(router);
+async fn serve_connection(stream: Box<dyn Stream>, connection: Arc<Connection>, router: Router) {
+    let router_service = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&connection));
-        answers.call(request)
+        router_service.call(request)
     });
-    let served = http1::Builder::new()
+    let result = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEAD_TIMEOUT)
         .max_header_size(HEAD_BYTES_MAX)
         .max_buf_size(READ_BUFFER_BYTES_MAX)
         .max_headers(HEADERS_MAX)
-        .serve_connection(TokioIo::new(Timed::new(stream, WRITE_TIMEOUT)), service)
+        .serve_connection(TokioIo::new(WriteTimeout::new(stream, WRITE_TIMEOUT)), service)
         .with_upgrades()
         .await;
-    if let Err(error) = served {
+    if let Err(error) = result {
         debug!(%error, "admin connection ended");
     }
 }

@@ -26,9 +26,9 @@ impl BearerToken {
     /// Validates a token, ignoring surrounding whitespace.
     pub(crate) fn new(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        let sane = (TOKEN_BYTES_MIN..=TOKEN_BYTES_MAX).contains(&text.len())
+        let is_valid = (TOKEN_BYTES_MIN..=TOKEN_BYTES_MAX).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_graphic());
-        if !sane {
+        if !is_valid {
             return Err(format!(
                 "a bearer token must be {TOKEN_BYTES_MIN} to {TOKEN_BYTES_MAX} printable ASCII \
                  characters without spaces"
@@ -43,11 +43,11 @@ impl BearerToken {
     }
 
     /// Returns whether `headers` contain this token. Timing reveals only the token's length.
-    pub(super) fn is_in(&self, headers: &HeaderMap) -> bool {
+    pub(super) fn matches(&self, headers: &HeaderMap) -> bool {
         let mut values = headers.get_all(AUTHORIZATION).iter();
         let (Some(value), None) = (values.next(), values.next()) else { return false };
-        let Some((scheme, given)) = value.as_bytes().split_at_checked(7) else { return false };
-        scheme.eq_ignore_ascii_case(b"bearer ") && bool::from(given.ct_eq(self.0.as_bytes()))
+        let Some((scheme, presented)) = value.as_bytes().split_at_checked(7) else { return false };
+        scheme.eq_ignore_ascii_case(b"bearer ") && bool::from(presented.ct_eq(self.0.as_bytes()))
     }
 }
 
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_whole_token_opens() {
+    fn only_exact_token_is_accepted() {
         let token = BearerToken::new(" 0123456789abcdef\n").expect("valid token");
-        let is_in = |value: &'static str| {
+        let matches = |value: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(AUTHORIZATION, value.parse().expect("valid header value"));
-            token.is_in(&headers)
+            token.matches(&headers)
         };
-        assert!(is_in("Bearer 0123456789abcdef") && is_in("bearer 0123456789abcdef"));
+        assert!(matches("Bearer 0123456789abcdef") && matches("bearer 0123456789abcdef"));
         for bad in [
             "",
             "Bearer",
@@ -74,9 +74,9 @@ mod tests {
             "Basic 0123456789abcdef",
             "0123456789abcdef",
         ] {
-            assert!(!is_in(bad), "{bad}");
+            assert!(!matches(bad), "{bad}");
         }
-        assert!(!token.is_in(&HeaderMap::new()));
+        assert!(!token.matches(&HeaderMap::new()));
         assert_eq!(format!("{token:?}"), "BearerToken(..)");
         assert!(
             BearerToken::new("short").is_err() && BearerToken::new("0123456789 abcdefgh").is_err()

@@ -21,7 +21,7 @@ const BLOCK_WORDS: usize = 6;
 const BLOCK_HASHES_MAX: u64 = 1 << 20;
 /// Large enough to write a burst of events in one system call, and small enough for the L2 cache.
 const APPLIED_BUFFER_BYTES: usize = 256 * 1024;
-const WORD: usize = size_of::<u64>();
+const WORD_BYTES: usize = size_of::<u64>();
 
 pub(super) const KIND_APPLIED: u64 = 1;
 const KIND_FLUSHED: u64 = 2;
@@ -41,7 +41,7 @@ impl PublishedWriter {
     /// Returns an error if the file already exists or cannot be written.
     pub fn create(path: &Path, origin: Origin) -> io::Result<Self> {
         let mut file = File::create_new(path)?;
-        file.write_all(&bytes_of(&[PUBLISHED_MAGIC, origin.peer, origin.boot]))?;
+        file.write_all(&encode_words(&[PUBLISHED_MAGIC, origin.peer, origin.boot]))?;
         Ok(Self { file })
     }
 
@@ -50,9 +50,9 @@ impl PublishedWriter {
     /// # Errors
     /// Returns an error if the write fails. The journal is unreliable after that.
     pub fn record(&mut self, published: Published) -> io::Result<()> {
-        let mut entry = [0; PUBLISHED_ENTRY_WORDS * WORD];
-        entry[..WORD].copy_from_slice(&published.hash.to_le_bytes());
-        entry[WORD..].copy_from_slice(&published.called_at.to_le_bytes());
+        let mut entry = [0; PUBLISHED_ENTRY_WORDS * WORD_BYTES];
+        entry[..WORD_BYTES].copy_from_slice(&published.hash.to_le_bytes());
+        entry[WORD_BYTES..].copy_from_slice(&published.called_at.to_le_bytes());
         self.file.write_all(&entry)
     }
 }
@@ -73,7 +73,7 @@ impl AppliedWriter {
     /// Returns an error if the file already exists or cannot be written.
     pub fn create(path: &Path) -> io::Result<Self> {
         let mut file = File::create_new(path)?;
-        file.write_all(&bytes_of(&[APPLIED_MAGIC]))?;
+        file.write_all(&encode_words(&[APPLIED_MAGIC]))?;
         Ok(Self { file, buffer: Vec::with_capacity(APPLIED_BUFFER_BYTES) })
     }
 
@@ -89,7 +89,7 @@ impl AppliedWriter {
         hashes: &[u64],
     ) -> io::Result<()> {
         let count = hashes.len() as u64;
-        self.block([KIND_APPLIED, count, origin.peer, origin.boot, first_seq, at])?;
+        self.push_block([KIND_APPLIED, count, origin.peer, origin.boot, first_seq, at])?;
         for hash in hashes {
             self.buffer.extend_from_slice(&hash.to_le_bytes());
         }
@@ -101,7 +101,7 @@ impl AppliedWriter {
     /// # Errors
     /// Returns an error if the buffer was full and could not be written.
     pub fn flushed(&mut self) -> io::Result<()> {
-        self.block([KIND_FLUSHED, 0, 0, 0, 0, 0])
+        self.push_block([KIND_FLUSHED, 0, 0, 0, 0, 0])
     }
 
     /// Appends the number of records that the watcher missed.
@@ -109,14 +109,14 @@ impl AppliedWriter {
     /// # Errors
     /// Returns an error if the buffer was full and could not be written.
     pub fn lagged(&mut self, records: u64) -> io::Result<()> {
-        self.block([KIND_LAGGED, 0, 0, 0, records, 0])
+        self.push_block([KIND_LAGGED, 0, 0, 0, records, 0])
     }
 
-    fn block(&mut self, head: [u64; BLOCK_WORDS]) -> io::Result<()> {
+    fn push_block(&mut self, head: [u64; BLOCK_WORDS]) -> io::Result<()> {
         if self.buffer.len() >= APPLIED_BUFFER_BYTES {
             self.write_buffer()?;
         }
-        self.buffer.extend_from_slice(&bytes_of(&head));
+        self.buffer.extend_from_slice(&encode_words(&head));
         Ok(())
     }
 
@@ -125,7 +125,7 @@ impl AppliedWriter {
     /// # Errors
     /// Returns an error if the write fails.
     pub fn flush(&mut self, now: u64) -> io::Result<()> {
-        self.buffer.extend_from_slice(&bytes_of(&[KIND_UP_TO, 0, 0, 0, 0, now]));
+        self.buffer.extend_from_slice(&encode_words(&[KIND_UP_TO, 0, 0, 0, 0, now]));
         self.write_buffer()
     }
 
@@ -159,9 +159,9 @@ impl Tail {
     /// # Errors
     /// Returns an error if the file cannot be read or was not written by a [`PublishedWriter`].
     pub fn published(&mut self, mut each: impl FnMut(Origin, Published)) -> io::Result<()> {
-        let words = self.read_on(PUBLISHED_HEADER_WORDS, PUBLISHED_MAGIC)?;
+        let words = self.read_pending(PUBLISHED_HEADER_WORDS, PUBLISHED_MAGIC)?;
         let &[_, peer, boot] = self.header.as_slice() else { return Ok(()) };
-        let (entries, _torn) = words.as_chunks::<PUBLISHED_ENTRY_WORDS>();
+        let (entries, _partial) = words.as_chunks::<PUBLISHED_ENTRY_WORDS>();
         for &[hash, called_at] in entries {
             each(Origin { peer, boot }, Published { hash, called_at });
         }
@@ -174,7 +174,7 @@ impl Tail {
     /// # Errors
     /// Returns an error if the file cannot be read or was not written by an [`AppliedWriter`].
     pub fn observed(&mut self, mut each: impl FnMut(Observed)) -> io::Result<()> {
-        let words = self.read_on(APPLIED_HEADER_WORDS, APPLIED_MAGIC)?;
+        let words = self.read_pending(APPLIED_HEADER_WORDS, APPLIED_MAGIC)?;
         let mut rest = words.as_slice();
         while let Some((&[kind, count, peer, boot, first_seq, at], body)) = rest.split_first_chunk()
         {
@@ -195,13 +195,13 @@ impl Tail {
             });
             rest = after;
         }
-        self.pending.drain(..(words.len() - rest.len()) * WORD);
+        self.pending.drain(..(words.len() - rest.len()) * WORD_BYTES);
         Ok(())
     }
 
     /// Reads to the current end of the file, and returns the complete pending words after the
     /// header.
-    fn read_on(&mut self, header_words: usize, magic: u64) -> io::Result<Vec<u64>> {
+    fn read_pending(&mut self, header_words: usize, magic: u64) -> io::Result<Vec<u64>> {
         if self.file.is_none() {
             match File::open(&self.path) {
                 Ok(file) => self.file = Some(file),
@@ -212,14 +212,14 @@ impl Tail {
         if let Some(file) = &mut self.file {
             file.read_to_end(&mut self.pending)?;
         }
-        let mut words = words_of(&self.pending);
+        let mut words = decode_words(&self.pending);
         if self.header.is_empty() {
             if words.len() < header_words {
                 return Ok(Vec::new());
             }
             let entries = words.split_off(header_words);
             self.header = std::mem::replace(&mut words, entries);
-            self.pending.drain(..header_words * WORD);
+            self.pending.drain(..header_words * WORD_BYTES);
         }
         if self.header.first() == Some(&magic) {
             Ok(words)
@@ -228,20 +228,20 @@ impl Tail {
         }
     }
 
-    fn corrupt(&self, what: &str) -> io::Error {
+    fn corrupt(&self, reason: &str) -> io::Error {
         let path = self.path.display();
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("{path} is not a journal: it has {what}"),
+            format!("{path} is not a journal: it has {reason}"),
         )
     }
 }
 
-pub(super) fn bytes_of(words: &[u64]) -> Vec<u8> {
+pub(super) fn encode_words(words: &[u64]) -> Vec<u8> {
     words.iter().flat_map(|word| word.to_le_bytes()).collect()
 }
 
-fn words_of(bytes: &[u8]) -> Vec<u64> {
-    let (words, _torn) = bytes.as_chunks::<WORD>();
+fn decode_words(bytes: &[u8]) -> Vec<u64> {
+    let (words, _partial) = bytes.as_chunks::<WORD_BYTES>();
     words.iter().map(|word| u64::from_le_bytes(*word)).collect()
 }

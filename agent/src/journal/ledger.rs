@@ -37,22 +37,22 @@ struct SeqSet {
 impl SeqSet {
     /// Inserts `seq`, which must be between 1 and [`SEQ_MAX`]. Returns `false` if it was present.
     fn insert(&mut self, seq: u64) -> bool {
-        let (word, bit) = Self::place(seq);
+        let (word, bit) = Self::position(seq);
         if word >= self.words.len() {
             self.words.resize(word + 1, 0);
         }
-        let fresh = self.words[word] & bit == 0;
+        let is_new = self.words[word] & bit == 0;
         self.words[word] |= bit;
-        self.len += u64::from(fresh);
-        fresh
+        self.len += u64::from(is_new);
+        is_new
     }
 
     fn extend(&mut self, other: &Self) {
         if self.words.len() < other.words.len() {
             self.words.resize(other.words.len(), 0);
         }
-        for (mine, theirs) in self.words.iter_mut().zip(&other.words) {
-            *mine |= theirs;
+        for (word, other_word) in self.words.iter_mut().zip(&other.words) {
+            *word |= other_word;
         }
         self.len = self.words.iter().map(|bits| u64::from(bits.count_ones())).sum();
     }
@@ -65,9 +65,9 @@ impl SeqSet {
     }
 
     /// Returns the numbers that are in `self` but not in `other`, in ascending order.
-    fn minus<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = u64> + 'a {
-        self.words.iter().enumerate().flat_map(|(index, mine)| {
-            let mut bits = mine & !other.words.get(index).copied().unwrap_or(0);
+    fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = u64> + 'a {
+        self.words.iter().enumerate().flat_map(|(index, word)| {
+            let mut bits = word & !other.words.get(index).copied().unwrap_or(0);
             std::iter::from_fn(move || {
                 let lowest = (bits != 0).then(|| bits.trailing_zeros())?;
                 bits &= bits - 1;
@@ -76,7 +76,7 @@ impl SeqSet {
         })
     }
 
-    fn place(seq: u64) -> (usize, u64) {
+    fn position(seq: u64) -> (usize, u64) {
         let index = seq - 1;
         // The word index is at most `SEQ_MAX / 64`, which fits in any `usize`.
         ((index / 64) as usize, 1 << (index % 64))
@@ -94,17 +94,17 @@ struct Unmatched {
 
 /// The journal entries and counters of one process.
 #[derive(Clone, Debug)]
-struct LifeBook {
+struct ProcessState {
     name: String,
     alive: bool,
     /// The time from which the process must apply records. `None` until it has joined.
-    owed_from: Option<u64>,
+    required_from: Option<u64>,
     origin: Option<Origin>,
     published: Vec<Published>,
     applied: BTreeMap<Origin, SeqSet>,
     unmatched: Vec<Unmatched>,
     /// Every record applied before this time is in `applied`.
-    up_to: u64,
+    complete_until: u64,
     latencies: Vec<u64>,
     duplicates: u64,
     wrong: u64,
@@ -193,17 +193,17 @@ impl Verdict {
 /// [`LifeVerdict::before_join`].
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
-    lives: Vec<LifeBook>,
+    processes: Vec<ProcessState>,
     by_origin: BTreeMap<Origin, LifeId>,
 }
 
 impl Ledger {
     /// Registers a process of the peer `name` and returns its ID.
     pub fn add(&mut self, name: &str, owed: Owed) -> LifeId {
-        self.lives.push(LifeBook {
+        self.processes.push(ProcessState {
             name: name.to_owned(),
             alive: true,
-            owed_from: match owed {
+            required_from: match owed {
                 Owed::Everything => Some(0),
                 Owed::FromJoin => None,
             },
@@ -211,52 +211,52 @@ impl Ledger {
             published: Vec::new(),
             applied: BTreeMap::new(),
             unmatched: Vec::new(),
-            up_to: 0,
+            complete_until: 0,
             latencies: Vec::new(),
             duplicates: 0,
             wrong: 0,
             flushes: 0,
             lagged: 0,
         });
-        LifeId(self.lives.len() - 1)
+        LifeId(self.processes.len() - 1)
     }
 
     /// Sets the time at which a process joined. It must apply all records published from then on.
     pub fn joined(&mut self, life: LifeId, at: u64) {
-        self.lives[life.0].owed_from.get_or_insert(at);
+        self.processes[life.0].required_from.get_or_insert(at);
     }
 
     /// Marks a process as killed, so it is no longer required to apply any record.
     pub fn killed(&mut self, life: LifeId) {
-        self.lives[life.0].alive = false;
+        self.processes[life.0].alive = false;
     }
 
     /// Adds a publish call of `life`, whose stream is `origin`. Calls must be added in order.
     pub fn published(&mut self, life: LifeId, origin: Origin, published: Published) {
-        let book = &mut self.lives[life.0];
-        if book.origin.is_none() {
-            book.origin = Some(origin);
+        let process = &mut self.processes[life.0];
+        if process.origin.is_none() {
+            process.origin = Some(origin);
             self.by_origin.insert(origin, life);
         }
-        book.published.push(published);
+        process.published.push(published);
     }
 
     /// Adds an event that the watcher of `life` received.
     pub fn observed(&mut self, life: LifeId, observed: Observed) {
-        let book = &mut self.lives[life.0];
+        let process = &mut self.processes[life.0];
         match observed {
-            Observed::UpTo(at) => book.up_to = at,
-            Observed::Flushed => book.flushes += 1,
-            Observed::Lagged(records) => book.lagged += records,
+            Observed::UpTo(at) => process.complete_until = at,
+            Observed::Flushed => process.flushes += 1,
+            Observed::Lagged(records) => process.lagged += records,
             Observed::Applied { origin, first_seq, at, hashes } => {
-                let seen = book.applied.entry(origin).or_default();
+                let applied_seqs = process.applied.entry(origin).or_default();
                 for (hash, seq) in hashes.into_iter().zip(first_seq..=u64::MAX) {
                     if !(1..=SEQ_MAX).contains(&seq) {
-                        book.wrong += 1;
-                    } else if seen.insert(seq) {
-                        book.unmatched.push(Unmatched { origin, seq, hash, at });
+                        process.wrong += 1;
+                    } else if applied_seqs.insert(seq) {
+                        process.unmatched.push(Unmatched { origin, seq, hash, at });
                     } else {
-                        book.duplicates += 1;
+                        process.duplicates += 1;
                     }
                 }
             }
@@ -266,36 +266,38 @@ impl Ledger {
     /// Returns the number of publish calls added so far for `life`.
     #[must_use]
     pub fn published_by(&self, life: LifeId) -> u64 {
-        self.lives[life.0].published.len() as u64
+        self.processes[life.0].published.len() as u64
     }
 
     /// Returns the publish-to-apply latencies of `life` since the previous call, in nanoseconds.
     ///
     /// Excludes its own records and those published before it joined.
     pub fn latencies(&mut self, life: LifeId) -> Vec<u64> {
-        self.settle(life);
-        std::mem::take(&mut self.lives[life.0].latencies)
+        self.match_pending(life);
+        std::mem::take(&mut self.processes[life.0].latencies)
     }
 
     /// Matches the records that `life` applied with the publish calls known so far.
-    fn settle(&mut self, life: LifeId) {
-        let mut unmatched = std::mem::take(&mut self.lives[life.0].unmatched);
-        unmatched.retain(|record| !self.matches(life, *record));
-        self.lives[life.0].unmatched = unmatched;
+    fn match_pending(&mut self, life: LifeId) {
+        let mut unmatched = std::mem::take(&mut self.processes[life.0].unmatched);
+        unmatched.retain(|record| !self.try_match(life, *record));
+        self.processes[life.0].unmatched = unmatched;
     }
 
     /// Checks a record against its publish call. Returns `false` if it cannot be checked yet.
-    fn matches(&mut self, life: LifeId, record: Unmatched) -> bool {
-        let Some(owed_from) = self.lives[life.0].owed_from else { return false };
+    fn try_match(&mut self, life: LifeId, record: Unmatched) -> bool {
+        let Some(required_from) = self.processes[life.0].required_from else { return false };
         let Some(&publisher) = self.by_origin.get(&record.origin) else { return false };
         // `observed` ensures that `seq` is between 1 and `SEQ_MAX`.
         let index = (record.seq - 1) as usize;
-        let Some(&published) = self.lives[publisher.0].published.get(index) else { return false };
-        let book = &mut self.lives[life.0];
+        let Some(&published) = self.processes[publisher.0].published.get(index) else {
+            return false;
+        };
+        let process = &mut self.processes[life.0];
         if published.hash != record.hash || published.called_at > record.at {
-            book.wrong += 1;
-        } else if publisher != life && published.called_at >= owed_from {
-            book.latencies.push(record.at - published.called_at);
+            process.wrong += 1;
+        } else if publisher != life && published.called_at >= required_from {
+            process.latencies.push(record.at - published.called_at);
         }
         true
     }
@@ -303,29 +305,29 @@ impl Ledger {
     /// Compares all entries added so far and returns the results.
     #[must_use]
     pub fn verdict(&mut self) -> Verdict {
-        for index in 0..self.lives.len() {
-            self.settle(LifeId(index));
+        for index in 0..self.processes.len() {
+            self.match_pending(LifeId(index));
         }
         let mut verdict = Verdict::default();
-        for (index, book) in self.lives.iter().enumerate() {
-            let own = book.origin;
-            let others = book.applied.iter().filter(|(origin, _)| Some(**origin) != own);
+        for (index, process) in self.processes.iter().enumerate() {
+            let own_origin = process.origin;
+            let others = process.applied.iter().filter(|(origin, _)| Some(**origin) != own_origin);
             verdict.lives.push(LifeVerdict {
-                name: book.name.clone(),
-                alive: book.alive,
-                published: book.published.len() as u64,
-                applied: others.map(|(_, seen)| seen.len).sum(),
-                duplicates: book.duplicates,
-                wrong: book.wrong + self.unpublished(LifeId(index)),
-                flushes: book.flushes,
-                lagged: book.lagged,
+                name: process.name.clone(),
+                alive: process.alive,
+                published: process.published.len() as u64,
+                applied: others.map(|(_, applied_seqs)| applied_seqs.len).sum(),
+                duplicates: process.duplicates,
+                wrong: process.wrong + self.count_unpublished(LifeId(index)),
+                flushes: process.flushes,
+                lagged: process.lagged,
                 missing: 0,
                 behind: 0,
                 before_join: 0,
             });
         }
         for (&origin, &publisher) in &self.by_origin {
-            self.judge_stream(origin, publisher, &mut verdict);
+            self.check_stream(origin, publisher, &mut verdict);
         }
         verdict
     }
@@ -334,52 +336,52 @@ impl Ledger {
     ///
     /// A killed publisher is allowed one extra record, because it may have died between the return
     /// of the call and the journal write.
-    fn unpublished(&self, life: LifeId) -> u64 {
+    fn count_unpublished(&self, life: LifeId) -> u64 {
         let impossible = |record: &&Unmatched| match self.by_origin.get(&record.origin) {
             None => true,
             Some(publisher) => {
-                let book = &self.lives[publisher.0];
-                let known = book.published.len() as u64;
-                record.seq > known + u64::from(!book.alive)
+                let process = &self.processes[publisher.0];
+                let known = process.published.len() as u64;
+                record.seq > known + u64::from(!process.alive)
             }
         };
-        self.lives[life.0].unmatched.iter().filter(impossible).count() as u64
+        self.processes[life.0].unmatched.iter().filter(impossible).count() as u64
     }
 
     /// Adds the published, unsent and lost records of one stream to `verdict`.
-    fn judge_stream(&self, origin: Origin, publisher: LifeId, verdict: &mut Verdict) {
-        let from = &self.lives[publisher.0];
-        let mut issued = SeqSet::up_to(from.published.len());
-        let mut held = SeqSet::default();
-        for book in self.lives.iter().filter(|book| book.alive) {
-            if let Some(seen) = book.applied.get(&origin) {
-                held.extend(seen);
+    fn check_stream(&self, origin: Origin, publisher: LifeId, verdict: &mut Verdict) {
+        let source = &self.processes[publisher.0];
+        let mut issued = SeqSet::up_to(source.published.len());
+        let mut surviving = SeqSet::default();
+        for process in self.processes.iter().filter(|process| process.alive) {
+            if let Some(applied_seqs) = process.applied.get(&origin) {
+                surviving.extend(applied_seqs);
             }
         }
-        let required = if from.alive {
-            issued.extend(&held);
+        let required = if source.alive {
+            issued.extend(&surviving);
             &issued
         } else {
-            verdict.untold += issued.minus(&held).count() as u64;
-            issued.extend(&held);
-            &held
+            verdict.untold += issued.difference(&surviving).count() as u64;
+            issued.extend(&surviving);
+            &surviving
         };
         verdict.published += issued.len;
 
-        let none = SeqSet::default();
-        for (index, book) in self.lives.iter().enumerate() {
-            if !book.alive || LifeId(index) == publisher {
+        let empty = SeqSet::default();
+        for (index, process) in self.processes.iter().enumerate() {
+            if !process.alive || LifeId(index) == publisher {
                 continue;
             }
-            let seen = book.applied.get(&origin).unwrap_or(&none);
-            for seq in required.minus(seen) {
-                let called_at = self.called_at(from, origin, seq);
-                if book.owed_from.is_some_and(|owed_from| owed_from <= called_at) {
+            let applied_seqs = process.applied.get(&origin).unwrap_or(&empty);
+            for seq in required.difference(applied_seqs) {
+                let called_at = self.called_at(source, origin, seq);
+                if process.required_from.is_some_and(|required_from| required_from <= called_at) {
                     verdict.lives[index].missing += 1;
-                    verdict.lives[index].behind += u64::from(called_at < book.up_to);
+                    verdict.lives[index].behind += u64::from(called_at < process.complete_until);
                     verdict.lost += 1;
                     if verdict.examples.len() < EXAMPLES_MAX {
-                        verdict.examples.push((book.name.clone(), origin, seq));
+                        verdict.examples.push((process.name.clone(), origin, seq));
                     }
                 } else {
                     verdict.lives[index].before_join += 1;
@@ -392,12 +394,12 @@ impl Ledger {
     ///
     /// If the publisher's journal lacks the record, returns an upper bound: the earliest time at
     /// which any process applied it.
-    fn called_at(&self, from: &LifeBook, origin: Origin, seq: u64) -> u64 {
-        if let Some(published) = from.published.get((seq - 1) as usize) {
+    fn called_at(&self, source: &ProcessState, origin: Origin, seq: u64) -> u64 {
+        if let Some(published) = source.published.get((seq - 1) as usize) {
             return published.called_at;
         }
-        let all = self.lives.iter().flat_map(|life| &life.unmatched);
-        let same = all.filter(|record| record.origin == origin && record.seq == seq);
-        same.map(|record| record.at).min().unwrap_or(u64::MAX)
+        let unmatched = self.processes.iter().flat_map(|life| &life.unmatched);
+        let matching = unmatched.filter(|record| record.origin == origin && record.seq == seq);
+        matching.map(|record| record.at).min().unwrap_or(u64::MAX)
     }
 }

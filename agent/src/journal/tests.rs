@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
 
-use super::file::{KIND_APPLIED, bytes_of};
+use super::file::{KIND_APPLIED, encode_words};
 use super::*;
 
 const A: Origin = Origin { peer: 0xa, boot: 1 };
@@ -20,30 +20,35 @@ fn called_at(seq: u64) -> u64 {
     seq * 100
 }
 
-fn publish(ledger: &mut Ledger, life: LifeId, origin: Origin, count: u64) {
+fn publish(ledger: &mut Ledger, process: LifeId, origin: Origin, count: u64) {
     for seq in 1..=count {
         let call = Published { hash: hash(seq), called_at: called_at(seq) };
-        ledger.published(life, origin, call);
+        ledger.published(process, origin, call);
     }
 }
 
-fn apply(ledger: &mut Ledger, life: LifeId, origin: Origin, seqs: impl IntoIterator<Item = u64>) {
+fn apply(
+    ledger: &mut Ledger,
+    process: LifeId,
+    origin: Origin,
+    seqs: impl IntoIterator<Item = u64>,
+) {
     for first_seq in seqs {
         let at = called_at(first_seq) + 7;
         let hashes = vec![hash(first_seq)];
-        ledger.observed(life, Observed::Applied { origin, first_seq, at, hashes });
+        ledger.observed(process, Observed::Applied { origin, first_seq, at, hashes });
     }
 }
 
 /// Returns a ledger of three processes, all of which have applied 200 records of the first.
 fn healthy() -> (Ledger, [LifeId; 3]) {
     let mut ledger = Ledger::default();
-    let lives = ["a", "b", "c"].map(|name| ledger.add(name, Owed::Everything));
-    publish(&mut ledger, lives[0], A, 200);
-    for life in lives {
-        apply(&mut ledger, life, A, 1..=200);
+    let processes = ["a", "b", "c"].map(|name| ledger.add(name, Owed::Everything));
+    publish(&mut ledger, processes[0], A, 200);
+    for process in processes {
+        apply(&mut ledger, process, A, 1..=200);
     }
-    (ledger, lives)
+    (ledger, processes)
 }
 
 fn observations(tail: &mut Tail) -> Vec<Observed> {
@@ -59,7 +64,7 @@ fn publications(tail: &mut Tail) -> Vec<(Origin, Published)> {
 }
 
 #[test]
-fn journals_come_back_as_they_were_written() {
+fn applied_journal_round_trips() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("applied");
     let mut tail = Tail::new(path.clone());
@@ -80,7 +85,7 @@ fn journals_come_back_as_they_were_written() {
 }
 
 #[test]
-fn publish_calls_are_on_disk_when_they_are_noted() {
+fn published_entries_are_readable_immediately() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("published");
     let mut writer = PublishedWriter::create(&path, B).unwrap();
@@ -93,15 +98,15 @@ fn publish_calls_are_on_disk_when_they_are_noted() {
 }
 
 #[test]
-fn a_torn_end_waits_for_the_rest_at_every_cut() {
+fn tail_resumes_after_truncation_at_any_offset() {
     let dir = tempfile::tempdir().unwrap();
-    let whole = dir.path().join("whole");
-    let mut writer = AppliedWriter::create(&whole).unwrap();
+    let complete = dir.path().join("whole");
+    let mut writer = AppliedWriter::create(&complete).unwrap();
     writer.applied(A, 1, 10, &[1, 2]).unwrap();
     writer.applied(A, 3, 20, &[3]).unwrap();
     writer.flush(30).unwrap();
-    let bytes = fs::read(&whole).unwrap();
-    let expected = observations(&mut Tail::new(whole));
+    let bytes = fs::read(&complete).unwrap();
+    let expected = observations(&mut Tail::new(complete));
     assert_eq!(expected.len(), 3);
 
     for cut in 0..bytes.len() {
@@ -118,7 +123,7 @@ fn a_torn_end_waits_for_the_rest_at_every_cut() {
 }
 
 #[test]
-fn a_torn_publish_call_is_left_out() {
+fn tail_withholds_partial_published_entry() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("published");
     let mut writer = PublishedWriter::create(&path, A).unwrap();
@@ -129,7 +134,7 @@ fn a_torn_publish_call_is_left_out() {
 }
 
 #[test]
-fn other_files_are_refused() {
+fn tail_rejects_wrong_magic_and_oversized_block() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("published");
     PublishedWriter::create(&path, A).unwrap();
@@ -138,7 +143,7 @@ fn other_files_are_refused() {
 
     let path = dir.path().join("huge");
     AppliedWriter::create(&path).unwrap();
-    append(&path, &bytes_of(&[KIND_APPLIED, u64::MAX, 0, 0, 1, 0]));
+    append(&path, &encode_words(&[KIND_APPLIED, u64::MAX, 0, 0, 1, 0]));
     assert!(Tail::new(path).observed(|_| {}).is_err(), "the block is too long");
 }
 
@@ -147,20 +152,20 @@ fn append(path: &Path, bytes: &[u8]) {
 }
 
 #[test]
-fn a_healthy_mesh_has_lost_nothing() {
-    let (mut ledger, lives) = healthy();
+fn complete_delivery_reports_no_loss() {
+    let (mut ledger, processes) = healthy();
     let verdict = ledger.verdict();
     assert_eq!((verdict.published, verdict.lost, verdict.untold), (200, 0, 0));
     assert_eq!((verdict.wrong(), verdict.duplicates(), verdict.lagged()), (0, 0, 0));
-    let applied: Vec<u64> = verdict.lives.iter().map(|life| life.applied).collect();
+    let applied: Vec<u64> = verdict.lives.iter().map(|process| process.applied).collect();
     assert_eq!(applied, [0, 200, 200], "own records are not counted as applied");
-    assert_eq!(ledger.latencies(lives[1]), [7; 200]);
-    assert!(ledger.latencies(lives[1]).is_empty(), "latencies are returned only once");
-    assert!(ledger.latencies(lives[0]).is_empty(), "own records have no latency");
+    assert_eq!(ledger.latencies(processes[1]), [7; 200]);
+    assert!(ledger.latencies(processes[1]).is_empty(), "latencies are returned only once");
+    assert!(ledger.latencies(processes[0]).is_empty(), "own records have no latency");
 }
 
 #[test]
-fn a_planted_loss_is_found() {
+fn injected_loss_is_detected() {
     let mut ledger = Ledger::default();
     let [a, b, c] = ["a", "b", "c"].map(|name| ledger.add(name, Owed::Everything));
     publish(&mut ledger, a, A, 200);
@@ -169,22 +174,22 @@ fn a_planted_loss_is_found() {
     let verdict = ledger.verdict();
     assert_eq!(verdict.lost, 3);
     assert_eq!((verdict.lives[1].missing, verdict.lives[2].missing), (3, 0));
-    let named: Vec<u64> = verdict.examples.iter().map(|(_, _, seq)| *seq).collect();
-    assert_eq!(named, [64, 65, 200]);
+    let example_seqs: Vec<u64> = verdict.examples.iter().map(|(_, _, seq)| *seq).collect();
+    assert_eq!(example_seqs, [64, 65, 200]);
 
     apply(&mut ledger, b, A, [64, 65, 200]);
     assert_eq!(ledger.verdict().lost, 0, "the loss was repaired");
 }
 
 #[test]
-fn what_a_live_publisher_issued_is_owed_even_if_nobody_has_it() {
+fn record_of_live_publisher_is_required_even_if_never_applied() {
     let (mut ledger, [a, ..]) = healthy();
     ledger.published(a, A, Published { hash: 1, called_at: 1_000_000 });
     assert_eq!(ledger.verdict().lost, 2);
 }
 
 #[test]
-fn what_only_the_killed_knew_is_untold_and_what_a_survivor_knows_is_owed() {
+fn record_of_killed_publisher_is_required_only_if_a_survivor_applied_it() {
     let mut ledger = Ledger::default();
     let [a, b, c] = ["a", "b", "c"].map(|name| ledger.add(name, Owed::Everything));
     publish(&mut ledger, a, A, 10);
@@ -202,7 +207,7 @@ fn what_only_the_killed_knew_is_untold_and_what_a_survivor_knows_is_owed() {
 }
 
 #[test]
-fn a_kill_between_return_and_journal_is_one_record_and_owed_to_all() {
+fn killed_publisher_may_have_one_unjournalled_record() {
     let (mut ledger, [a, b, c]) = healthy();
     ledger.killed(a);
     apply(&mut ledger, b, A, [201]);
@@ -217,7 +222,7 @@ fn a_kill_between_return_and_journal_is_one_record_and_owed_to_all() {
 }
 
 #[test]
-fn the_dead_are_owed_nothing() {
+fn killed_process_is_not_required_to_apply_records() {
     let (mut ledger, [a, _, c]) = healthy();
     ledger.killed(c);
     for _ in 0..5 {
@@ -228,7 +233,7 @@ fn the_dead_are_owed_nothing() {
 }
 
 #[test]
-fn a_joiner_is_owed_what_came_after_it_joined() {
+fn late_joiner_must_apply_only_records_published_after_joining() {
     let (mut ledger, _) = healthy();
     let late = ledger.add("d", Owed::FromJoin);
     apply(&mut ledger, late, A, 120..=149);
@@ -247,13 +252,13 @@ fn a_joiner_is_owed_what_came_after_it_joined() {
 }
 
 #[test]
-fn a_restarted_peer_is_another_stream() {
+fn restarted_peer_has_a_separate_stream() {
     let (mut ledger, [a, b, c]) = healthy();
     ledger.killed(a);
-    let again = ledger.add("a", Owed::FromJoin);
-    ledger.joined(again, called_at(200) + 1);
+    let restarted = ledger.add("a", Owed::FromJoin);
+    ledger.joined(restarted, called_at(200) + 1);
     let second = Origin { boot: 2, ..A };
-    publish(&mut ledger, again, second, 3);
+    publish(&mut ledger, restarted, second, 3);
     apply(&mut ledger, b, second, 1..=3);
     apply(&mut ledger, c, second, 1..=2);
     let verdict = ledger.verdict();
@@ -262,28 +267,28 @@ fn a_restarted_peer_is_another_stream() {
 }
 
 #[test]
-fn contradictions_and_repetitions_are_counted() {
+fn duplicate_and_unpublished_records_are_counted() {
     let (mut ledger, [_, b, c]) = healthy();
     apply(&mut ledger, b, A, [5]);
     assert_eq!(ledger.verdict().duplicates(), 1);
 
-    let strange = |origin, first_seq, hash, at| Observed::Applied {
+    let applied_event = |origin, first_seq, hash, at| Observed::Applied {
         origin,
         first_seq,
         at,
         hashes: vec![hash],
     };
-    ledger.observed(c, strange(A, 0, 0, 1));
-    ledger.observed(c, strange(A, u64::MAX, 0, 1));
+    ledger.observed(c, applied_event(A, 0, 0, 1));
+    ledger.observed(c, applied_event(A, u64::MAX, 0, 1));
     assert_eq!(ledger.verdict().wrong(), 2, "sequence numbers out of range");
-    ledger.observed(c, strange(B, 1, 0, 1));
+    ledger.observed(c, applied_event(B, 1, 0, 1));
     assert_eq!(ledger.verdict().wrong(), 3, "unknown stream");
-    ledger.observed(c, strange(A, 201, 0, 1));
+    ledger.observed(c, applied_event(A, 201, 0, 1));
     assert_eq!(ledger.verdict().wrong(), 4, "unpublished record");
 }
 
 #[test]
-fn another_key_or_another_time_than_published_is_wrong() {
+fn mismatched_key_or_time_counts_as_wrong() {
     let mut ledger = Ledger::default();
     let [a, b] = ["a", "b"].map(|name| ledger.add(name, Owed::Everything));
     publish(&mut ledger, a, A, 3);
@@ -300,7 +305,7 @@ fn another_key_or_another_time_than_published_is_wrong() {
 }
 
 #[test]
-fn the_order_in_which_journals_are_read_does_not_matter() {
+fn verdict_is_independent_of_journal_order() {
     let mut ledger = Ledger::default();
     let [a, b] = ["a", "b"].map(|name| ledger.add(name, Owed::Everything));
     apply(&mut ledger, b, A, (1..=100).rev());
@@ -311,19 +316,19 @@ fn the_order_in_which_journals_are_read_does_not_matter() {
 }
 
 #[test]
-fn behind_counts_only_what_the_journal_could_have_had() {
+fn behind_counts_only_records_published_before_last_flush() {
     let mut ledger = Ledger::default();
     let [a, b] = ["a", "b"].map(|name| ledger.add(name, Owed::Everything));
     publish(&mut ledger, a, A, 100);
     apply(&mut ledger, b, A, 1..=50);
     assert_eq!(ledger.verdict().lives[1].behind, 0, "the journal was never flushed");
     ledger.observed(b, Observed::UpTo(called_at(60) + 1));
-    let life = ledger.verdict().lives[1].clone();
-    assert_eq!((life.behind, life.missing), (10, 50));
+    let process = ledger.verdict().lives[1].clone();
+    assert_eq!((process.behind, process.missing), (10, 50));
 }
 
 #[test]
-fn a_watcher_that_lagged_is_told_of() {
+fn watcher_lag_and_flushes_are_reported() {
     let (mut ledger, [_, b, _]) = healthy();
     ledger.observed(b, Observed::Lagged(4));
     ledger.observed(b, Observed::Flushed);

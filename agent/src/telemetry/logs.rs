@@ -31,11 +31,11 @@ impl FromStr for LogFormat {
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
 fn filter(directives: &str) -> Result<EnvFilter, String> {
-    let known = directives.split(',').all(|part| {
+    let levels_valid = directives.split(',').all(|part| {
         let level = part.rsplit_once('=').map_or(part, |(_, level)| level);
         LEVELS.contains(&level.trim().to_ascii_lowercase().as_str())
     });
-    let parsed = known.then(|| EnvFilter::builder().parse(directives).ok()).flatten();
+    let parsed = levels_valid.then(|| EnvFilter::builder().parse(directives).ok()).flatten();
     parsed.ok_or_else(|| {
         format!(
             "\"{directives}\" is not a log filter: expected a level (off, error, warn, info, \
@@ -70,7 +70,7 @@ pub(crate) fn start(directives: &str, format: LogFormat) -> Result<WorkerGuard, 
         // Otherwise a failed write to stderr is reported on stderr, which panics if it fails too.
         .log_internal_errors(false);
     let started = match format {
-        LogFormat::Text => builder.with_ansi(colours()).try_init(),
+        LogFormat::Text => builder.with_ansi(use_colour()).try_init(),
         LogFormat::Json => builder.json().flatten_event(true).try_init(),
     };
     // Only tests start a second agent in one process. It shares the first agent's subscriber.
@@ -79,9 +79,9 @@ pub(crate) fn start(directives: &str, format: LogFormat) -> Result<WorkerGuard, 
 }
 
 /// Returns whether stderr is a terminal and `NO_COLOR` is unset or empty (see no-color.org).
-fn colours() -> bool {
-    let set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    std::io::stderr().is_terminal() && !set("NO_COLOR")
+fn use_colour() -> bool {
+    let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    std::io::stderr().is_terminal() && !is_set("NO_COLOR")
 }
 
 #[cfg(test)]
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn misspelt_levels_are_refused() {
+    fn filter_with_misspelt_level_is_rejected() {
         for good in ["info", "WARN", "off", "info,weft::run=debug", "weft_proto=trace,warn"] {
             assert_eq!(check_filter(good), Ok(()));
         }

@@ -25,7 +25,7 @@ pub(crate) fn families() -> Vec<Family> {
             times: Vec::new(),
         });
     };
-    if let Some((cpu_seconds, threads)) = stat(&read("/proc/self/stat")) {
+    if let Some((cpu_seconds, threads)) = parse_stat(&read("/proc/self/stat")) {
         add(
             "process_cpu_seconds_total",
             "Total user and system CPU time, in seconds.",
@@ -54,7 +54,7 @@ fn read(path: &str) -> String {
 }
 
 /// Parses `/proc/self/stat` into CPU seconds and the number of threads.
-fn stat(text: &str) -> Option<(f64, f64)> {
+fn parse_stat(text: &str) -> Option<(f64, f64)> {
     // The command name may contain spaces and parentheses; the fields after it cannot.
     let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
     let number = |index: usize| fields.get(index)?.parse::<u32>().ok();
@@ -73,10 +73,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_survives_odd_command_names() {
+    fn stat_parses_command_name_with_parentheses() {
         let text = "42 (a) b) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 7 0 100";
-        assert_eq!(stat(text), Some((2.0, 7.0)));
-        assert_eq!(stat("nonsense"), None);
+        assert_eq!(parse_stat(text), Some((2.0, 7.0)));
+        assert_eq!(parse_stat("nonsense"), None);
     }
 
     #[test]

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn families_render_as_prometheus_reads_them() {
+    fn families_render_with_escaped_help_and_labels() {
         let families = [
             Family {
                 name: "a_total",
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn histograms_count_up_to_each_bound() {
+    fn histogram_buckets_are_cumulative() {
         let mut times = Times::default();
         times.note(Duration::from_millis(2));
         times.note(Duration::from_secs(100));
@@ -168,16 +168,16 @@ mod tests {
     }
 
     #[test]
-    fn odd_floats_have_the_formats_names() {
-        let spelled = |value| Number(value).to_string();
-        assert_eq!(spelled(f64::NAN), "NaN");
-        assert_eq!(spelled(f64::INFINITY), "+Inf");
-        assert_eq!(spelled(f64::NEG_INFINITY), "-Inf");
-        assert_eq!(spelled(3.0), "3");
+    fn non_finite_floats_use_prometheus_spelling() {
+        let display = |value| Number(value).to_string();
+        assert_eq!(display(f64::NAN), "NaN");
+        assert_eq!(display(f64::INFINITY), "+Inf");
+        assert_eq!(display(f64::NEG_INFINITY), "-Inf");
+        assert_eq!(display(3.0), "3");
     }
 
     #[test]
-    fn nothing_renders_as_nothing() {
+    fn empty_input_renders_empty_string() {
         assert_eq!(render(&[]), "");
     }
 }

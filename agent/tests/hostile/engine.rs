@@ -20,9 +20,9 @@ thread_local! {
 }
 
 /// Wraps the system allocator and tracks live and peak bytes per thread.
-pub(crate) struct Counting;
+pub(crate) struct CountingAllocator;
 
-fn grew(bytes: usize) {
+fn record_allocation(bytes: usize) {
     // The thread-locals are unavailable during thread exit, when the count is not needed.
     let _ = LIVE.try_with(|live| {
         live.set(live.get().wrapping_add(bytes));
@@ -31,24 +31,24 @@ fn grew(bytes: usize) {
 }
 
 // SAFETY: every call is forwarded to `System`, and the counting does not allocate.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        grew(layout.size());
+        record_allocation(layout.size());
         // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         unsafe { System.alloc(layout) }
     }
 
-    unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
         let _ = LIVE.try_with(|live| live.set(live.get().saturating_sub(layout.size())));
         // SAFETY: the caller upholds the contract of `GlobalAlloc::dealloc`.
-        unsafe { System.dealloc(at, layout) }
+        unsafe { System.dealloc(ptr, layout) }
     }
 }
 
 /// A small deterministic random number generator, so that a seed reproduces its inputs.
-pub(crate) struct Dice(u64);
+pub(crate) struct SplitMix64(u64);
 
-impl Dice {
+impl SplitMix64 {
     pub(crate) const fn new(seed: u64) -> Self {
         Self(seed)
     }
@@ -67,14 +67,14 @@ impl Dice {
 
 /// Reads the samples of a fuzz target from its corpus directory.
 pub(crate) fn corpus(target: &Target) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target.name);
-    let entries = std::fs::read_dir(&folder).unwrap_or_else(|e| panic!("{folder:?}: {e}"));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target.name);
+    let entries = std::fs::read_dir(&dir).unwrap_or_else(|e| panic!("{dir:?}: {e}"));
     let mut paths: Vec<_> = entries.map(|entry| entry.expect("read corpus entry").path()).collect();
     paths.sort();
     paths.iter().map(|path| std::fs::read(path).expect("read corpus file")).collect()
 }
 
-const ODD_NUMBERS: [u64; 12] = [
+const BOUNDARY_VALUES: [u64; 12] = [
     0,
     1,
     0x7f,
@@ -90,47 +90,47 @@ const ODD_NUMBERS: [u64; 12] = [
 ];
 
 /// Generates an input in `out`: usually a corpus sample with a few mutations.
-pub(crate) fn input(dice: &mut Dice, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
+pub(crate) fn generate_input(rng: &mut SplitMix64, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
     out.clear();
-    match dice.below(16) {
+    match rng.below(16) {
         0 => {
-            let len = dice.below(300);
-            out.extend((0..len).map(|_| dice.next().to_le_bytes()[0]));
+            let len = rng.below(300);
+            out.extend((0..len).map(|_| rng.next().to_le_bytes()[0]));
         }
-        _ => out.extend_from_slice(&corpus[dice.below(corpus.len())]),
+        _ => out.extend_from_slice(&corpus[rng.below(corpus.len())]),
     }
-    for _ in 0..dice.below(5) {
-        change(dice, corpus, out);
+    for _ in 0..rng.below(5) {
+        mutate(rng, corpus, out);
     }
     out.truncate(INPUT_BYTES_MAX);
 }
 
-fn change(dice: &mut Dice, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
-    let at = dice.below(out.len());
-    match dice.below(8) {
-        0 | 1 if !out.is_empty() => out[at] ^= 1 << dice.below(8),
-        2 if !out.is_empty() => out[at] = dice.next().to_le_bytes()[0],
-        3 => out.truncate(at),
+fn mutate(rng: &mut SplitMix64, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
+    let offset = rng.below(out.len());
+    match rng.below(8) {
+        0 | 1 if !out.is_empty() => out[offset] ^= 1 << rng.below(8),
+        2 if !out.is_empty() => out[offset] = rng.next().to_le_bytes()[0],
+        3 => out.truncate(offset),
         4 => {
             // Write a boundary value at an aligned offset, where an integer field is likely.
-            let (width, odd) = ([1, 2, 4, 8][dice.below(4)], ODD_NUMBERS[dice.below(12)]);
-            let at = at & !(width - 1);
-            if let Some(place) = out.get_mut(at..at + width) {
-                place.copy_from_slice(&odd.to_le_bytes()[..width]);
+            let (width, value) = ([1, 2, 4, 8][rng.below(4)], BOUNDARY_VALUES[rng.below(12)]);
+            let offset = offset & !(width - 1);
+            if let Some(field) = out.get_mut(offset..offset + width) {
+                field.copy_from_slice(&value.to_le_bytes()[..width]);
             }
         }
         5 => {
-            let other = &corpus[dice.below(corpus.len())];
-            let from = dice.below(other.len());
-            out.truncate(at);
+            let other = &corpus[rng.below(corpus.len())];
+            let from = rng.below(other.len());
+            out.truncate(offset);
             out.extend_from_slice(&other[from..]);
         }
         6 => {
-            let end = at + dice.below(out.len() - at.min(out.len()));
-            let part = out[at..end].to_vec();
+            let end = offset + rng.below(out.len() - offset.min(out.len()));
+            let part = out[offset..end].to_vec();
             out.extend_from_slice(&part);
         }
-        _ => out.insert(at, dice.next().to_le_bytes()[0]),
+        _ => out.insert(offset, rng.next().to_le_bytes()[0]),
     }
 }
 
@@ -139,14 +139,19 @@ fn change(dice: &mut Dice, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
 /// # Panics
 ///
 /// Panics with the target's name and the input if the target panics or exceeds the heap limit.
-pub(crate) fn give(target: &Target, decoder: &mut Decoder, input: &[u8]) {
+pub(crate) fn check_input(target: &Target, decoder: &mut Decoder, input: &[u8]) {
     let before = LIVE.get();
     PEAK.set(before);
     let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| decoder(input)));
-    let held = PEAK.get().saturating_sub(before);
+    let heap_growth = PEAK.get().saturating_sub(before);
     let hex = || hex::encode(input);
     assert!(outcome.is_ok(), "{}: panicked on input {}", target.name, hex());
-    assert!(held <= INPUT_HEAP_MAX, "{}: allocated {held} bytes for input {}", target.name, hex());
+    assert!(
+        heap_growth <= INPUT_HEAP_MAX,
+        "{}: allocated {heap_growth} bytes for input {}",
+        target.name,
+        hex()
+    );
 }
 
 /// Statistics of a fuzzing run.
@@ -159,13 +164,13 @@ pub(crate) struct Report {
 /// Runs a new instance of `target` on `inputs` generated inputs.
 pub(crate) fn run(target: &Target, seed: u64, inputs: u64) -> Report {
     let corpus = corpus(target);
-    let (mut dice, mut decoder, mut bytes) = (Dice::new(seed), (target.make)(), Vec::new());
-    let (begin, mut slowest) = (Instant::now(), Duration::ZERO);
+    let (mut rng, mut decoder, mut bytes) = (SplitMix64::new(seed), (target.make)(), Vec::new());
+    let (start, mut slowest) = (Instant::now(), Duration::ZERO);
     for _ in 0..inputs {
-        input(&mut dice, &corpus, &mut bytes);
-        let one = Instant::now();
-        give(target, &mut decoder, &bytes);
-        slowest = slowest.max(one.elapsed());
+        generate_input(&mut rng, &corpus, &mut bytes);
+        let input_start = Instant::now();
+        check_input(target, &mut decoder, &bytes);
+        slowest = slowest.max(input_start.elapsed());
     }
-    Report { inputs, time: begin.elapsed(), slowest }
+    Report { inputs, time: start.elapsed(), slowest }
 }

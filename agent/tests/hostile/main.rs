@@ -10,29 +10,29 @@ mod engine;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-use engine::{Counting, Dice, corpus, give, input, run};
+use engine::{CountingAllocator, SplitMix64, check_input, corpus, generate_input, run};
 use weft_agent::hostile::{section_kinds, targets};
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Inputs per target in CI. The HTTP target gets fewer, because a connection costs a hundred times
 /// as much as a packet.
 const CASES: u32 = 3_000;
-const CONNECTIONS: u32 = 300;
+const HTTP_CASES: u32 = 300;
 /// The total number of inputs of a long run, across all targets.
 const LONG_RUN_INPUTS: u64 = 100_000_000;
 /// In a long run, one in this many inputs goes to the HTTP target.
-const CONNECTION_SHARE: u64 = 400;
+const HTTP_SHARE: u64 = 400;
 
 #[test]
-fn the_corpus_is_replayed_and_has_samples_for_every_decoder() {
+fn corpus_exists_and_replays_for_every_target() {
     for target in targets() {
         let samples = corpus(&target);
         assert!(!samples.is_empty(), "{} has no samples", target.name);
         let mut decoder = (target.make)();
         for sample in samples.iter().chain(samples.iter().rev()) {
-            give(&target, &mut decoder, sample);
+            check_input(&target, &mut decoder, sample);
         }
     }
 }
@@ -49,37 +49,38 @@ fn kinds(mut body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn the_corpus_has_samples_of_every_kind_of_section() {
+fn corpus_covers_every_section_kind() {
     // A body starts with a 16-byte prelude, which the `byzantine` target adds to its inputs itself.
     for (name, prelude) in [("sections", 16), ("byzantine", 0)] {
         let target =
             targets().into_iter().find(|target| target.name == name).expect("the target exists");
         let samples = corpus(&target);
-        let there: Vec<u8> = samples.iter().flat_map(|sample| kinds(&sample[prelude..])).collect();
-        let lacking: Vec<u8> = section_kinds().filter(|kind| !there.contains(kind)).collect();
-        assert!(lacking.is_empty(), "{name} has no sample of the kinds {lacking:?}");
+        let present: Vec<u8> =
+            samples.iter().flat_map(|sample| kinds(&sample[prelude..])).collect();
+        let missing: Vec<u8> = section_kinds().filter(|kind| !present.contains(kind)).collect();
+        assert!(missing.is_empty(), "{name} has no sample of the kinds {missing:?}");
     }
 }
 
 #[test]
-fn any_bytes_are_harmless_to_every_decoder() {
+fn arbitrary_input_is_safe_for_every_target() {
     for target in targets() {
         let samples = corpus(&target);
-        let cases = if target.name == "http" { CONNECTIONS } else { CASES };
+        let cases = if target.name == "http" { HTTP_CASES } else { CASES };
         let config =
             ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(cases) };
         let bytes = prop_oneof![
             1 => prop::collection::vec(any::<u8>(), 0..1_500),
             9 => any::<u64>().prop_map(move |seed| {
                 let mut bytes = Vec::new();
-                input(&mut Dice::new(seed), &samples, &mut bytes);
+                generate_input(&mut SplitMix64::new(seed), &samples, &mut bytes);
                 bytes
             }),
         ];
         let decoder = std::cell::RefCell::new((target.make)());
         TestRunner::new(config)
             .run(&bytes, |bytes| {
-                give(&target, &mut decoder.borrow_mut(), &bytes);
+                check_input(&target, &mut decoder.borrow_mut(), &bytes);
                 Ok(())
             })
             .unwrap_or_else(|error| panic!("{}: {error}", target.name));
@@ -88,17 +89,20 @@ fn any_bytes_are_harmless_to_every_decoder() {
 
 #[test]
 #[ignore = "long-running; see the module documentation"]
-fn a_long_run_over_all_decoders() {
+fn long_run_of_every_target() {
     let setting = |name: &str| std::env::var(name).ok().and_then(|text| text.parse::<u64>().ok());
-    let all = setting("WEFT_FUZZ_INPUTS").unwrap_or(LONG_RUN_INPUTS);
+    let total_inputs = setting("WEFT_FUZZ_INPUTS").unwrap_or(LONG_RUN_INPUTS);
     let seed = setting("WEFT_FUZZ_SEED").unwrap_or(1);
     let targets = targets();
-    let packets = targets.len() as u64 - 1;
+    let other_targets = targets.len() as u64 - 1;
     let mut done = 0;
     for target in &targets {
-        let connections = all / CONNECTION_SHARE;
-        let inputs =
-            if target.name == "http" { connections } else { (all - connections) / packets };
+        let http_inputs = total_inputs / HTTP_SHARE;
+        let inputs = if target.name == "http" {
+            http_inputs
+        } else {
+            (total_inputs - http_inputs) / other_targets
+        };
         let report = run(target, seed, inputs);
         done += report.inputs;
         println!(

@@ -18,18 +18,18 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-use crate::netns::{Host, inside};
+use crate::netns::{Host, in_namespace};
 
 /// Time allowed for an agent to log its addresses, on a machine that is busy with other tests.
-const START_WAIT: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout of an admin request.
-const HTTP_WAIT: Duration = Duration::from_secs(5);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of trailing log lines that are printed when a test fails.
 const LOG_LINES_MAX: usize = 200;
 /// Marks the line that an agent logs once all of its sockets are bound.
 const STARTED: &str = " peer started ";
 /// Response size limit. The status of a 20-member mesh is about 10 kB.
-const ANSWER_BYTES_MAX: u64 = 16 << 20;
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 /// An agent's command line and environment. Reusable, to restart the agent after a kill.
 #[derive(Clone, Debug)]
@@ -72,7 +72,7 @@ impl AgentSpec {
     #[must_use]
     pub(crate) fn with(mut self, flag: &str, value: impl ToString) -> Self {
         match self.args.iter().position(|arg| arg == flag) {
-            Some(at) if at + 1 < self.args.len() => self.args[at + 1] = value.to_string(),
+            Some(index) if index + 1 < self.args.len() => self.args[index + 1] = value.to_string(),
             _ => self.args.extend([flag.to_owned(), value.to_string()]),
         }
         self
@@ -108,7 +108,7 @@ struct Log {
     mesh: Option<SocketAddr>,
     http: Option<SocketAddr>,
     tail: VecDeque<String>,
-    ended: bool,
+    closed: bool,
 }
 
 /// A running agent.
@@ -138,13 +138,14 @@ impl Agent {
         let stderr = child.stderr.take().expect("stderr is piped");
         let log = Arc::<(Mutex<Log>, Condvar)>::default();
         let writer = Arc::clone(&log);
-        std::thread::spawn(move || follow(stderr, &writer));
+        std::thread::spawn(move || read_log(stderr, &writer));
 
         let (state, changed) = &*log;
-        let waiting = |log: &mut Log| !log.ended && (log.mesh.is_none() || log.http.is_none());
+        let waiting = |log: &mut Log| !log.closed && (log.mesh.is_none() || log.http.is_none());
         let guard = state.lock().expect("lock is not poisoned");
-        let (guard, _) =
-            changed.wait_timeout_while(guard, START_WAIT, waiting).expect("lock is not poisoned");
+        let (guard, _) = changed
+            .wait_timeout_while(guard, START_TIMEOUT, waiting)
+            .expect("lock is not poisoned");
         let found = guard.mesh.zip(guard.http);
         let tail: Vec<&str> = guard.tail.iter().map(String::as_str).collect();
         let Some((mesh, http)) = found else {
@@ -221,10 +222,10 @@ impl Agent {
     }
 
     /// Like [`Agent::get`], but over TCP and without a bearer token.
-    pub(crate) fn get_as_stranger(&self, path: &str) -> io::Result<String> {
-        let mut stream = TcpStream::connect_timeout(&self.http, HTTP_WAIT)?;
-        stream.set_read_timeout(Some(HTTP_WAIT))?;
-        self.ask(&mut stream, "GET", path, "")
+    pub(crate) fn get_unauthenticated(&self, path: &str) -> io::Result<String> {
+        let mut stream = TcpStream::connect_timeout(&self.http, HTTP_TIMEOUT)?;
+        stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
+        self.send_request(&mut stream, "GET", path, "")
     }
 
     /// Sends a GET request and returns a reader for the streaming response body.
@@ -241,7 +242,7 @@ impl Agent {
 
     /// Returns the body of a successful request, or an error with the status and the body.
     pub(crate) fn request(&self, method: &str, path: &str, body: &str) -> io::Result<String> {
-        self.ask(&mut self.connect()?, method, path, body)
+        self.send_request(&mut self.connect()?, method, path, body)
     }
 
     fn connect(&self) -> io::Result<UnixStream> {
@@ -249,15 +250,15 @@ impl Agent {
         let name = LocalAddr::from_abstract_name(format!("weft/{}", self.http))?;
         let connect = || UnixStream::connect_addr(&name);
         let stream = match &self.spec.namespace {
-            Some(namespace) => inside(namespace, connect)?,
+            Some(namespace) => in_namespace(namespace, connect)?,
             None => connect()?,
         };
-        stream.set_read_timeout(Some(HTTP_WAIT))?;
-        stream.set_write_timeout(Some(HTTP_WAIT))?;
+        stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
+        stream.set_write_timeout(Some(HTTP_TIMEOUT))?;
         Ok(stream)
     }
 
-    fn ask(
+    fn send_request(
         &self,
         stream: &mut (impl io::Read + io::Write),
         method: &str,
@@ -272,11 +273,11 @@ impl Agent {
             self.http,
             body.len()
         )?;
-        let mut answer = String::new();
-        stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer)?;
-        let (head, body) = answer
+        let mut response = String::new();
+        stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response)?;
+        let (head, body) = response
             .split_once("\r\n\r\n")
-            .ok_or_else(|| invalid(format!("not an HTTP response: {answer:?}")))?;
+            .ok_or_else(|| invalid(format!("not an HTTP response: {response:?}")))?;
         let status = head.split(' ').nth(1).unwrap_or_default();
         if !status.starts_with('2') {
             return Err(invalid(format!("{method} {path}: {status}: {body}")));
@@ -297,21 +298,21 @@ impl Agent {
     /// Sends SIGTERM and waits for the process to exit.
     ///
     /// Panics with the agent's log on timeout.
-    pub(crate) fn terminate(mut self, within: Duration) -> ExitStatus {
+    pub(crate) fn terminate(mut self, timeout: Duration) -> ExitStatus {
         self.signal(libc::SIGTERM);
-        let begin = Instant::now();
+        let start = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("poll the child") {
                 return status;
             }
-            assert!(begin.elapsed() < within, "still running after {within:?}:\n{}", self.log());
-            std::thread::sleep(POLL);
+            assert!(start.elapsed() < timeout, "still running after {timeout:?}:\n{}", self.log());
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// Kills the process with SIGKILL and returns its spec, for a restart.
     pub(crate) fn kill(mut self) -> AgentSpec {
-        self.end();
+        self.kill_and_reap();
         self.spec.clone()
     }
 
@@ -325,7 +326,7 @@ impl Agent {
         signal(&self.child, number);
     }
 
-    fn end(&mut self) {
+    fn kill_and_reap(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
@@ -333,7 +334,7 @@ impl Agent {
 
 impl Drop for Agent {
     fn drop(&mut self) {
-        self.end();
+        self.kill_and_reap();
         if std::thread::panicking() {
             eprintln!("--- log of {:?}\n{}", self.spec.args, self.log());
         }
@@ -341,7 +342,7 @@ impl Drop for Agent {
 }
 
 /// Polling interval. The admin API responds in well under a millisecond.
-pub(crate) const POLL: Duration = Duration::from_millis(20);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends a signal to a child process that has not been reaped.
 pub(crate) fn signal(child: &Child, number: i32) {
@@ -352,7 +353,7 @@ pub(crate) fn signal(child: &Child, number: i32) {
 }
 
 /// Reads the log until the agent closes it.
-fn follow(stderr: ChildStderr, log: &(Mutex<Log>, Condvar)) {
+fn read_log(stderr: ChildStderr, log: &(Mutex<Log>, Condvar)) {
     let (state, changed) = log;
     for line in BufReader::new(stderr).lines().map_while(Result::ok) {
         let mut log = state.lock().expect("lock is not poisoned");
@@ -366,7 +367,7 @@ fn follow(stderr: ChildStderr, log: &(Mutex<Log>, Condvar)) {
         log.tail.push_back(line);
         changed.notify_all();
     }
-    state.lock().expect("lock is not poisoned").ended = true;
+    state.lock().expect("lock is not poisoned").closed = true;
     changed.notify_all();
 }
 
@@ -382,6 +383,6 @@ fn json(body: &str) -> io::Result<Value> {
     serde_json::from_str(body).map_err(|e| invalid(format!("{e}: {body:?}")))
 }
 
-fn invalid(what: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, what)
+fn invalid(message: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const HEADER_BYTES: i64 = 8;
 
 /// The system allocator, with optional per-thread accounting.
-pub(crate) struct Counting;
+pub(crate) struct CountingAllocator;
 
 /// Number of threads that are counting.
-static COUNTS: AtomicUsize = AtomicUsize::new(0);
+static COUNTING_THREADS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     /// Whether counting is enabled on this thread.
@@ -27,20 +27,20 @@ thread_local! {
 
 /// Counts the current thread's allocations until dropped. At most one may exist per thread.
 #[derive(Debug)]
-pub(crate) struct Count {
+pub(crate) struct AllocationCounter {
     /// The counter uses thread-local state, so it must not move to another thread.
-    _here: PhantomData<*const ()>,
+    _not_send: PhantomData<*const ()>,
 }
 
-impl Count {
+impl AllocationCounter {
     /// Starts counting from zero.
     #[must_use]
     pub(crate) fn start() -> Self {
         BYTES.set(0);
         HERE.set(true);
         // Relaxed, here and below: a thread only needs to observe its own updates.
-        COUNTS.fetch_add(1, Ordering::Relaxed);
-        Self { _here: PhantomData }
+        COUNTING_THREADS.fetch_add(1, Ordering::Relaxed);
+        Self { _not_send: PhantomData }
     }
 
     /// Returns the net bytes allocated since the start, which is negative if older blocks were
@@ -50,16 +50,16 @@ impl Count {
     }
 }
 
-impl Drop for Count {
+impl Drop for AllocationCounter {
     fn drop(&mut self) {
-        COUNTS.fetch_sub(1, Ordering::Relaxed);
+        COUNTING_THREADS.fetch_sub(1, Ordering::Relaxed);
         HERE.set(false);
     }
 }
 
 #[inline]
 fn count(block: *mut u8, sign: i64) {
-    if COUNTS.load(Ordering::Relaxed) > 0 && !block.is_null() && HERE.get() {
+    if COUNTING_THREADS.load(Ordering::Relaxed) > 0 && !block.is_null() && HERE.get() {
         // SAFETY: `block` came from the system allocator and has not been freed.
         let usable = unsafe { libc::malloc_usable_size(block.cast()) };
         // Blocks are far smaller than 2^63 bytes.
@@ -69,7 +69,7 @@ fn count(block: *mut u8, sign: i64) {
 
 // SAFETY: every call is forwarded to the system allocator unchanged, and counting does not modify
 // any block.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`.
         let block = unsafe { System.alloc(layout) };

@@ -15,29 +15,29 @@ const BUSY_COLUMNS: [usize; 6] = [0, 1, 2, 5, 6, 7];
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// CPU counters at the start of a measurement interval.
-pub(crate) struct Others {
-    began: Instant,
+pub(crate) struct BackgroundLoad {
+    start: Instant,
     busy: f64,
-    own: f64,
+    process: f64,
 }
 
-impl Others {
+impl BackgroundLoad {
     /// Starts an interval. Returns `None` if the counters cannot be read.
     #[must_use]
-    pub(crate) fn watch() -> Option<Self> {
-        Some(Self { began: Instant::now(), busy: busy_seconds()?, own: own_seconds()? })
+    pub(crate) fn start() -> Option<Self> {
+        Some(Self { start: Instant::now(), busy: busy_seconds()?, process: process_seconds()? })
     }
 
     /// Returns the fraction of all cores that other processes have used during the interval.
     #[must_use]
     pub(crate) fn share(&self) -> Option<f64> {
         let cores = thread::available_parallelism().map_or(1, usize::from) as f64;
-        let (busy, own) = (busy_seconds()? - self.busy, own_seconds()? - self.own);
-        Some(((busy - own) / cores / self.began.elapsed().as_secs_f64()).clamp(0.0, 1.0))
+        let (busy, process) = (busy_seconds()? - self.busy, process_seconds()? - self.process);
+        Some(((busy - process) / cores / self.start.elapsed().as_secs_f64()).clamp(0.0, 1.0))
     }
 }
 
-fn own_seconds() -> Option<f64> {
+fn process_seconds() -> Option<f64> {
     sys::cpu_nanos(std::process::id()).map(|nanos| nanos as f64 / 1e9)
 }
 
@@ -56,10 +56,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn idle_time_and_guests_are_not_counted_as_work() {
+    fn busy_ticks_exclude_idle_and_guest_time() {
         let stat = "cpu  1 2 4 1000 1000 8 16 32 1000 1000\ncpu0 9 9 9 9 9 9 9 9 9 9\n";
         assert_eq!(busy_ticks(stat), Some(63.0));
         assert_eq!(busy_ticks("cpu 1 2 3\n"), None);
-        assert!(Others::watch().and_then(|others| others.share()).is_some());
+        assert!(BackgroundLoad::start().and_then(|load| load.share()).is_some());
     }
 }

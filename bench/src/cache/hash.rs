@@ -12,11 +12,11 @@ pub(super) const CLUSTER: &str = "bench";
 
 /// Builds [`WeftHasher`]s. Holds only a reference, so that copying it adds no cost to a read.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SameHash {
+pub(crate) struct BuildWeftHasher {
     keyed: &'static KeyHasher,
 }
 
-impl SameHash {
+impl BuildWeftHasher {
     /// Returns the hash function of [`CLUSTER`]. Each call leaks a few bytes, and a run makes only
     /// a few dozen calls.
     #[must_use]
@@ -27,28 +27,28 @@ impl SameHash {
 
     /// Hashes `key` as Weft does.
     #[inline]
-    pub(super) fn of(self, key: &[u8]) -> u64 {
+    pub(super) fn hash_key(self, key: &[u8]) -> u64 {
         self.keyed.hash(key).0
     }
 }
 
-impl BuildHasher for SameHash {
-    type Hasher = OneHash;
+impl BuildHasher for BuildWeftHasher {
+    type Hasher = WeftHasher;
 
     #[inline]
-    fn build_hasher(&self) -> OneHash {
-        OneHash { keyed: self.keyed, hash: 0 }
+    fn build_hasher(&self) -> WeftHasher {
+        WeftHasher { keyed: self.keyed, hash: 0 }
     }
 }
 
 /// Hasher for a single key.
 #[derive(Debug)]
-pub(crate) struct OneHash {
+pub(crate) struct WeftHasher {
     keyed: &'static KeyHasher,
     hash: u64,
 }
 
-impl Hasher for OneHash {
+impl Hasher for WeftHasher {
     #[inline]
     fn write(&mut self, bytes: &[u8]) {
         // The benchmark's keys are written in one call. The rotation handles multiple writes.
@@ -74,10 +74,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_map_hashes_a_key_as_weft_does() {
-        let same = SameHash::new();
+    fn build_hasher_matches_weft_key_hash() {
+        let hasher = BuildWeftHasher::new();
         let key: Box<[u8]> = Box::from(*b"twenty-four bytes of key");
-        assert_eq!(same.hash_one(&key), same.of(b"twenty-four bytes of key"));
-        assert_eq!(same.hash_one(7_u64), same.of(&7_u64.to_le_bytes()));
+        assert_eq!(hasher.hash_one(&key), hasher.hash_key(b"twenty-four bytes of key"));
+        assert_eq!(hasher.hash_one(7_u64), hasher.hash_key(&7_u64.to_le_bytes()));
     }
 }

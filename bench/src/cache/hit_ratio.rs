@@ -12,7 +12,7 @@ use std::thread;
 use anyhow::anyhow;
 use serde::Serialize;
 
-use super::contender::{self, Capacity, Entrant, Kind};
+use super::contender::{self, Capacity, ContenderSpec, Kind};
 use super::policy;
 use super::trace::Trace;
 use crate::sys;
@@ -26,7 +26,7 @@ pub(crate) const S3FIFO: &str = "s3fifo-simulated";
 
 /// Results of replaying one trace at one capacity.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Replayed {
+pub(crate) struct ReplayResult {
     /// The trace's name.
     pub(crate) trace: String,
     /// Capacity as a percentage of the trace's distinct keys.
@@ -41,7 +41,7 @@ pub(crate) struct Replayed {
     pub(crate) resident: BTreeMap<String, usize>,
 }
 
-impl Replayed {
+impl ReplayResult {
     /// Returns a label such as `OLTP@1%`.
     #[must_use]
     pub(crate) fn label(&self) -> String {
@@ -50,8 +50,10 @@ impl Replayed {
 
     /// Returns whether a contender exceeded its capacity by more than 1 %.
     #[must_use]
-    pub(crate) fn holds_too_much(&self, name: &str) -> bool {
-        self.resident.get(name).is_some_and(|&held| held > self.capacity + self.capacity / 100)
+    pub(crate) fn exceeds_capacity(&self, name: &str) -> bool {
+        self.resident
+            .get(name)
+            .is_some_and(|&resident| resident > self.capacity + self.capacity / 100)
     }
 }
 
@@ -60,11 +62,11 @@ struct Job<'a> {
     result: usize,
     trace: &'a Trace,
     capacity: usize,
-    who: Who,
+    subject: Subject,
 }
 
 #[derive(Clone, Copy)]
-enum Who {
+enum Subject {
     Simulated(&'static str, Policy),
     Contender(usize),
 }
@@ -82,9 +84,10 @@ pub(crate) fn measure(
     traces: &[Trace],
     percents: &[f64],
     step: &(dyn Fn(&str) + Sync),
-) -> anyhow::Result<Vec<Replayed>> {
-    let entrants: Vec<Entrant<u64, u64>> = contender::all();
-    let bounded = |entrant: &Entrant<u64, u64>| matches!(entrant.kind, Kind::Ours | Kind::Peer);
+) -> anyhow::Result<Vec<ReplayResult>> {
+    let specs: Vec<ContenderSpec<u64, u64>> = contender::all();
+    let bounded =
+        |spec: &ContenderSpec<u64, u64>| matches!(spec.kind, Kind::Weft | Kind::Competitor);
     let (mut results, mut jobs) = (Vec::new(), Vec::new());
     for trace in traces {
         for &percent in percents {
@@ -92,17 +95,18 @@ pub(crate) fn measure(
             let result = results.len();
             let name = trace.name.clone();
             let accesses = trace.accesses.len();
-            results.push(Replayed {
+            results.push(ReplayResult {
                 trace: name,
                 percent,
                 capacity,
                 accesses,
                 ..Default::default()
             });
-            let contenders = (0..entrants.len()).filter(|&index| bounded(&entrants[index]));
-            let whos = SIMULATED.map(|(name, policy)| Who::Simulated(name, policy)).into_iter();
-            let job = |who| Job { result, trace, capacity, who };
-            jobs.extend(whos.chain(contenders.map(Who::Contender)).map(job));
+            let contenders = (0..specs.len()).filter(|&index| bounded(&specs[index]));
+            let simulated =
+                SIMULATED.map(|(name, policy)| Subject::Simulated(name, policy)).into_iter();
+            let job = |subject| Job { result, trace, capacity, subject };
+            jobs.extend(simulated.chain(contenders.map(Subject::Contender)).map(job));
         }
     }
     // Workers pop the longest jobs first, so that no long job is left running alone at the end.
@@ -117,7 +121,7 @@ pub(crate) fn measure(
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
                 while let Some(job) = next() {
-                    if let Err(error) = replay(&job, &entrants, &done, step) {
+                    if let Err(error) = replay(&job, &specs, &done, step) {
                         *failed.lock().expect("lock should not be poisoned") = Some(error);
                     }
                 }
@@ -133,19 +137,19 @@ pub(crate) fn measure(
 
 fn replay(
     job: &Job<'_>,
-    entrants: &[Entrant<u64, u64>],
-    done: &Mutex<Vec<Replayed>>,
+    specs: &[ContenderSpec<u64, u64>],
+    done: &Mutex<Vec<ReplayResult>>,
     step: &(dyn Fn(&str) + Sync),
 ) -> anyhow::Result<()> {
     if sys::interrupted() {
         return Err(anyhow!("interrupted"));
     }
     let accesses = &job.trace.accesses;
-    let (name, hits, resident) = match job.who {
-        Who::Simulated(name, policy) => (name, policy(accesses, job.capacity), None),
-        Who::Contender(index) => {
-            let Entrant { name, make, .. } = entrants[index];
-            let cache = make(Capacity { entries: job.capacity, undivided: true })?;
+    let (name, hits, resident) = match job.subject {
+        Subject::Simulated(name, policy) => (name, policy(accesses, job.capacity), None),
+        Subject::Contender(index) => {
+            let ContenderSpec { name, build: make, .. } = specs[index];
+            let cache = make(Capacity { entries: job.capacity, single_shard: true })?;
             let hits = cache.replay(accesses, u64::from, &0);
             let mut keys: Vec<u64> = accesses.iter().copied().map(u64::from).collect();
             keys.sort_unstable();
@@ -163,8 +167,8 @@ fn replay(
 
 /// Returns each contender's mean hit ratio over all traces at one capacity.
 #[must_use]
-pub(crate) fn mean(replayed: &[Replayed], percent: f64) -> BTreeMap<String, f64> {
-    let rows: Vec<_> = replayed.iter().filter(|row| row.percent == percent).collect();
+pub(crate) fn mean(replays: &[ReplayResult], percent: f64) -> BTreeMap<String, f64> {
+    let rows: Vec<_> = replays.iter().filter(|row| row.percent == percent).collect();
     let mut sums = BTreeMap::new();
     for (name, ratio) in rows.iter().flat_map(|row| &row.ratios) {
         *sums.entry(name.clone()).or_default() += ratio / rows.len() as f64;
@@ -177,18 +181,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_contender_stays_at_or_below_the_optimum_where_it_keeps_to_its_size() {
+    fn contenders_within_capacity_do_not_beat_optimum() {
         let accesses: Vec<u32> = (0..30_000_u32).map(|n| n.wrapping_mul(n) % 997).collect();
         let trace = Trace::new("squares".into(), accesses);
-        let replayed = measure(&[trace], &[10.0, 50.0], &|_| {}).expect("replay should succeed");
-        assert_eq!(replayed.len(), 2);
-        for row in &replayed {
+        let replays = measure(&[trace], &[10.0, 50.0], &|_| {}).expect("replay should succeed");
+        assert_eq!(replays.len(), 2);
+        for row in &replays {
             assert_eq!(row.ratios.len(), SIMULATED.len() + 7);
             for (name, &ratio) in &row.ratios {
-                let kept = row.resident.get(name).is_none_or(|&held| held <= row.capacity);
-                assert!(!kept || ratio <= row.ratios[OPTIMUM] + 1e-9, "{name}: {row:?}");
+                let within_capacity =
+                    row.resident.get(name).is_none_or(|&resident| resident <= row.capacity);
+                assert!(!within_capacity || ratio <= row.ratios[OPTIMUM] + 1e-9, "{name}: {row:?}");
             }
         }
-        assert!(mean(&replayed, 10.0)[OPTIMUM] < mean(&replayed, 50.0)[OPTIMUM]);
+        assert!(mean(&replays, 10.0)[OPTIMUM] < mean(&replays, 50.0)[OPTIMUM]);
     }
 }

@@ -7,7 +7,7 @@
 use anyhow::{bail, ensure};
 use serde::Serialize;
 
-use super::allocator::Count;
+use super::allocator::AllocationCounter;
 use super::contender::{self, Capacity, Kind};
 use super::workload;
 use crate::sys;
@@ -17,7 +17,7 @@ const PAYLOAD_BYTES: f64 = 16.0;
 
 /// Memory overhead of one contender.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Weighed {
+pub(crate) struct MemoryUsage {
     /// The contender's name.
     #[serde(skip)]
     pub(crate) name: &'static str,
@@ -32,34 +32,34 @@ pub(crate) fn measure(
     seed: u64,
     entries: usize,
     step: &dyn Fn(&str),
-) -> anyhow::Result<Vec<Weighed>> {
+) -> anyhow::Result<Vec<MemoryUsage>> {
     let keys = workload::number_keys(seed, entries);
-    let mut weighed = Vec::new();
-    for entrant in contender::all::<u64, u64>() {
-        if entrant.name == "driver" {
+    let mut usages = Vec::new();
+    for spec in contender::all::<u64, u64>() {
+        if spec.name == "driver" {
             continue;
         }
         if sys::interrupted() {
             bail!("interrupted");
         }
-        step(entrant.name);
-        let count = Count::start();
-        let capacity = Capacity { entries: entries + entries / 20, undivided: false };
-        let mut cache = (entrant.make)(capacity)?;
+        step(spec.name);
+        let counter = AllocationCounter::start();
+        let capacity = Capacity { entries: entries + entries / 20, single_shard: false };
+        let mut cache = (spec.build)(capacity)?;
         cache.preload(&keys, &keys);
-        cache.settle();
+        cache.run_pending_tasks();
         let resident = cache.resident(&keys);
-        let bytes = count.bytes() as f64;
-        drop(count);
-        ensure!(resident > 0, "{} has no entries after being filled", entrant.name);
+        let bytes = counter.bytes() as f64;
+        drop(counter);
+        ensure!(resident > 0, "{} has no entries after being filled", spec.name);
         ensure!(
-            entrant.kind != Kind::Ours || resident * 10 >= entries * 9,
+            spec.kind != Kind::Weft || resident * 10 >= entries * 9,
             "weft kept only {resident} of {entries} entries, although all fit its capacity"
         );
         let bytes = bytes / resident as f64 - PAYLOAD_BYTES;
-        weighed.push(Weighed { name: entrant.name, bytes, resident });
+        usages.push(MemoryUsage { name: spec.name, bytes, resident });
     }
-    Ok(weighed)
+    Ok(usages)
 }
 
 #[cfg(test)]
@@ -67,9 +67,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_plain_map_of_numbers_takes_what_its_table_takes() {
-        let weighed = measure(1, 20_000, &|_| {}).expect("measurement should succeed");
-        let plain = weighed
+    fn hash_map_overhead_matches_its_table_size() {
+        let usages = measure(1, 20_000, &|_| {}).expect("measurement should succeed");
+        let plain = usages
             .iter()
             .find(|row| row.name == contender::PLAIN)
             .expect("HashMap should have a row");
@@ -78,6 +78,6 @@ mod tests {
         // takes 16 bytes plus one control byte.
         let table = 32_768.0 * 17.0 / 20_000.0 - PAYLOAD_BYTES;
         assert!((plain.bytes - table).abs() < 1.0, "measured {}, expected {table}", plain.bytes);
-        assert!(weighed.iter().all(|row| row.bytes > 1.0 && row.bytes < 2_000.0), "{weighed:?}");
+        assert!(usages.iter().all(|row| row.bytes > 1.0 && row.bytes < 2_000.0), "{usages:?}");
     }
 }

@@ -34,14 +34,14 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use self::background::Others;
-use self::results::{Results, Setting};
-use self::scenario::Part;
-use self::speed::{Effort, Material};
+use self::background::BackgroundLoad;
+use self::results::{Results, RunSettings};
+use self::scenario::Scenario;
+use self::speed::{Dataset, RunConfig};
 use crate::progress::Progress;
 use crate::{Output, machine};
 
-pub(crate) use self::allocator::Counting;
+pub(crate) use self::allocator::CountingAllocator;
 
 /// Odd, so that the median is the result of an actual round.
 const ROUNDS_DEFAULT: u16 = 5;
@@ -74,7 +74,7 @@ const ACCESSES_QUICK: usize = 60_000;
 pub(crate) struct Options {
     /// Comma-separated scenarios to run [default: all; hit_ratio only with --traces].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "NAME")]
-    only: Vec<Part>,
+    only: Vec<Scenario>,
     /// Number of rounds; results are medians [default: 5].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: Option<u16>,
@@ -117,22 +117,23 @@ fn percent(text: &str) -> Result<f64, String> {
 }
 
 /// Throughput scenarios with string keys.
-const WITH_TEXT: [Part; 7] = [
-    Part::HotBorrow,
-    Part::HotClone,
-    Part::ZipfResident,
-    Part::Mixed95,
-    Part::Mixed80,
-    Part::Storm,
-    Part::TtlCost,
+const STRING_KEY_SCENARIOS: [Scenario; 7] = [
+    Scenario::HotBorrow,
+    Scenario::HotClone,
+    Scenario::ZipfResident,
+    Scenario::Mixed95,
+    Scenario::Mixed80,
+    Scenario::Storm,
+    Scenario::TtlCost,
 ];
 /// Throughput scenarios with integer keys.
-const WITH_NUMBERS: [Part; 3] = [Part::HotBorrowU64, Part::HotCloneU64, Part::ZipfResidentU64];
+const INTEGER_KEY_SCENARIOS: [Scenario; 3] =
+    [Scenario::HotBorrowU64, Scenario::HotCloneU64, Scenario::ZipfResidentU64];
 
 impl Options {
-    fn runs(&self, part: Part) -> bool {
-        self.only.contains(&part)
-            || self.only.is_empty() && (part != Part::HitRatio || self.traces.is_some())
+    fn is_selected(&self, scenario: Scenario) -> bool {
+        self.only.contains(&scenario)
+            || self.only.is_empty() && (scenario != Scenario::HitRatio || self.traces.is_some())
     }
 
     fn keys(&self) -> usize {
@@ -140,13 +141,13 @@ impl Options {
         self.keys.unwrap_or(default) as usize
     }
 
-    fn effort(&self) -> Effort {
+    fn run_config(&self) -> RunConfig {
         let rounds = if self.quick { ROUNDS_QUICK } else { ROUNDS_DEFAULT };
         let slice = if self.quick { SLICE_MS_QUICK } else { SLICE_MS_DEFAULT };
         let mut threads: Vec<usize> = self.threads.iter().copied().map(usize::from).collect();
         threads.sort_unstable();
         threads.dedup();
-        Effort {
+        RunConfig {
             rounds: usize::from(self.rounds.unwrap_or(rounds)),
             slice: Duration::from_millis(self.slice_ms.unwrap_or(slice)),
             threads,
@@ -159,8 +160,8 @@ impl Options {
 /// benchmark cannot lose records.
 pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     // Fail on an invalid directory before spending time on measurements.
-    if let Some(folder) = &options.plot {
-        chart::prepare(folder)?;
+    if let Some(directory) = &options.plot {
+        chart::prepare(directory)?;
     }
     let traces = traces(options)?;
     let results = measure(options, &traces)?;
@@ -168,61 +169,61 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
         Output::Table => print!("{}", results.table()),
         Output::Json => println!("{}", results.json()?),
     }
-    if let Some(folder) = &options.plot {
-        chart::write(&results, folder)?;
+    if let Some(directory) = &options.plot {
+        chart::write(&results, directory)?;
     }
     Ok(true)
 }
 
 /// Loads the access traces, or none if the hit ratio scenario is not selected.
 fn traces(options: &Options) -> anyhow::Result<Vec<trace::Trace>> {
-    if !options.runs(Part::HitRatio) {
+    if !options.is_selected(Scenario::HitRatio) {
         return Ok(Vec::new());
     }
-    let Some(folder) = &options.traces else {
+    let Some(directory) = &options.traces else {
         bail!("hit_ratio requires --traces DIR, a directory of NAME.u32.zst files");
     };
-    trace::load_all(folder, options.quick.then_some(ACCESSES_QUICK))
+    trace::load_all(directory, options.quick.then_some(ACCESSES_QUICK))
 }
 
 fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results> {
-    let effort = options.effort();
-    let others = Others::watch();
+    let config = options.run_config();
+    let background = BackgroundLoad::start();
     let mut results = Results {
-        setting: setting(options, &effort),
+        setting: setting(options, &config),
         speed: Vec::new(),
-        bytes: Vec::new(),
-        own: None,
+        memory: Vec::new(),
+        costs: None,
         hits: Vec::new(),
         targets: Vec::new(),
     };
     // Measure memory first, before other scenarios allocate.
-    if options.runs(Part::BytesPerEntry) {
+    if options.is_selected(Scenario::BytesPerEntry) {
         let progress = RefCell::new(Progress::new(10));
-        let step = |what: &str| progress.borrow_mut().step(&format!("bytes_per_entry {what}"));
-        results.bytes = memory::measure(options.seed, options.keys(), &step)?;
+        let step = |label: &str| progress.borrow_mut().step(&format!("bytes_per_entry {label}"));
+        results.memory = memory::measure(options.seed, options.keys(), &step)?;
     }
-    if options.runs(Part::OwnCosts) {
-        let progress = RefCell::new(Progress::new(4 * effort.rounds));
-        let step = |what: &str| progress.borrow_mut().step(&format!("own_costs {what}"));
-        results.own = Some(weft_ops::measure(&effort, &step)?);
+    if options.is_selected(Scenario::OwnCosts) {
+        let progress = RefCell::new(Progress::new(4 * config.rounds));
+        let step = |label: &str| progress.borrow_mut().step(&format!("own_costs {label}"));
+        results.costs = Some(weft_ops::measure(&config, &step)?);
     }
-    speed_parts(options, &effort, &mut results)?;
-    if options.runs(Part::HitRatio) {
+    measure_speed(options, &config, &mut results)?;
+    if options.is_selected(Scenario::HitRatio) {
         results.hits = hit_ratios(options, traces)?;
     }
-    results.setting.others_cpu_share = others.and_then(|others| others.share());
+    results.setting.others_cpu_share = background.and_then(|background| background.share());
     results.targets = targets::check(&results);
     Ok(results)
 }
 
-fn setting(options: &Options, effort: &Effort) -> Setting {
-    Setting {
+fn setting(options: &Options, config: &RunConfig) -> RunSettings {
+    RunSettings {
         command: machine::command(),
         commit: machine::commit(),
         machine: machine::describe(),
-        rounds: effort.rounds,
-        slice_ms: u64::try_from(effort.slice.as_millis()).unwrap_or(u64::MAX),
+        rounds: config.rounds,
+        slice_ms: u64::try_from(config.slice.as_millis()).unwrap_or(u64::MAX),
         keys: options.keys(),
         key_bytes: types::TEXT_BYTES,
         value_bytes: types::BLOCK_BYTES,
@@ -234,30 +235,34 @@ fn setting(options: &Options, effort: &Effort) -> Setting {
 
 /// Runs the selected throughput scenarios. The step count is an upper bound, so the progress bar
 /// may end early.
-fn speed_parts(options: &Options, effort: &Effort, results: &mut Results) -> anyhow::Result<()> {
-    let wanted = |parts: &[Part]| -> Vec<Part> {
-        parts.iter().copied().filter(|&part| options.runs(part)).collect()
+fn measure_speed(
+    options: &Options,
+    config: &RunConfig,
+    results: &mut Results,
+) -> anyhow::Result<()> {
+    let selected = |scenarios: &[Scenario]| -> Vec<Scenario> {
+        scenarios.iter().copied().filter(|&scenario| options.is_selected(scenario)).collect()
     };
-    let (text, numbers) = (wanted(&WITH_TEXT), wanted(&WITH_NUMBERS));
+    let (text, numbers) = (selected(&STRING_KEY_SCENARIOS), selected(&INTEGER_KEY_SCENARIOS));
     let contenders = contender::legend().len();
-    let parts = text.len() + numbers.len();
-    if parts == 0 {
+    let scenario_count = text.len() + numbers.len();
+    if scenario_count == 0 {
         return Ok(());
     }
-    let progress = RefCell::new(Progress::new(parts * contenders * (effort.rounds + 1)));
-    let step = |what: &str| progress.borrow_mut().step(what);
+    let progress = RefCell::new(Progress::new(scenario_count * contenders * (config.rounds + 1)));
+    let step = |label: &str| progress.borrow_mut().step(label);
     let values = workload::blocks(options.keys());
-    let mut material = Material { keys: Vec::new(), values };
+    let mut dataset = Dataset { keys: Vec::new(), values };
     if !text.is_empty() {
-        material.keys = workload::text_keys(options.seed, options.keys());
+        dataset.keys = workload::text_keys(options.seed, options.keys());
     }
-    for part in text {
-        results.speed.push((part, speed::measure(part, &material, effort, &step)?));
+    for scenario in text {
+        results.speed.push((scenario, speed::measure(scenario, &dataset, config, &step)?));
     }
     let keys = workload::number_keys(options.seed, options.keys());
-    let material = Material { keys, values: material.values };
-    for part in numbers {
-        results.speed.push((part, speed::measure(part, &material, effort, &step)?));
+    let dataset = Dataset { keys, values: dataset.values };
+    for scenario in numbers {
+        results.speed.push((scenario, speed::measure(scenario, &dataset, config, &step)?));
     }
     Ok(())
 }
@@ -265,12 +270,12 @@ fn speed_parts(options: &Options, effort: &Effort, results: &mut Results) -> any
 fn hit_ratios(
     options: &Options,
     traces: &[trace::Trace],
-) -> anyhow::Result<Vec<hit_ratio::Replayed>> {
+) -> anyhow::Result<Vec<hit_ratio::ReplayResult>> {
     let rows = contender::legend().len() - 1;
     let progress = Mutex::new(Progress::new(traces.len() * options.sizes.len() * rows));
-    let step = |what: &str| {
+    let step = |label: &str| {
         if let Ok(mut progress) = progress.lock() {
-            progress.step(&format!("hit_ratio {what}"));
+            progress.step(&format!("hit_ratio {label}"));
         }
     };
     hit_ratio::measure(traces, &options.sizes, &step)

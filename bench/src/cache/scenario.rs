@@ -5,7 +5,7 @@ use clap::ValueEnum;
 /// A scenario that can be run on its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 #[value(rename_all = "snake_case")]
-pub(crate) enum Part {
+pub(crate) enum Scenario {
     /// Read one hot 24-byte string key without cloning the value.
     HotBorrow,
     /// Read one hot 24-byte string key and clone the value.
@@ -36,7 +36,7 @@ pub(crate) enum Part {
     HitRatio,
 }
 
-impl Part {
+impl Scenario {
     /// Returns the name used in the output.
     #[must_use]
     pub(crate) fn name(self) -> &'static str {

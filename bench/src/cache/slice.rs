@@ -16,21 +16,21 @@ use hdrhistogram::Histogram;
 
 use super::contender::Contender;
 use super::types::{Key, Value};
-use super::workload::{Sequence, WRITE_MARK};
+use super::workload::{Sequence, WRITE_FLAG};
 use crate::sys;
 
 /// Operations between checks of the stop flag. A batch takes a few microseconds.
-const RUN: usize = 1_024;
+const BATCH: usize = 1_024;
 /// One in this many operations is timed. Prime, to avoid aliasing with patterns in the workload.
 const SAMPLE_EVERY: usize = 37;
 /// Longer latencies are clamped to this value.
 const LATENCY_NANOS_MAX: u64 = 10_000_000_000;
 /// Maximum removals between two clock reads.
-const REMOVES_AT_ONCE: u64 = 4;
+const REMOVE_BURST_MAX: u64 = 4;
 
 /// The operation that a slice repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Work {
+pub(crate) enum Operation {
     /// Read without cloning.
     Borrow,
     /// Read and clone the value's handle.
@@ -47,9 +47,9 @@ pub(crate) struct Plan<'a, K: Key, V: Value> {
     pub(crate) sequence: &'a Sequence,
     /// The first thread's starting position in the sequence.
     pub(crate) start: usize,
-    pub(crate) work: Work,
+    pub(crate) operation: Operation,
     pub(crate) threads: usize,
-    pub(crate) time: Duration,
+    pub(crate) duration: Duration,
     /// Whether to time single operations. Hot-key reads are so fast that timing lowers their
     /// throughput.
     pub(crate) timed: bool,
@@ -57,7 +57,7 @@ pub(crate) struct Plan<'a, K: Key, V: Value> {
 
 /// The results of one slice.
 #[derive(Clone, Debug)]
-pub(crate) struct Slice {
+pub(crate) struct SliceResult {
     /// Millions of operations per second, summed over all threads.
     pub(crate) mops: f64,
     pub(crate) operations: u64,
@@ -66,10 +66,10 @@ pub(crate) struct Slice {
     pub(crate) reads: u64,
     pub(crate) hits: u64,
     /// Latencies of single operations, if they were timed.
-    pub(crate) nanos: Histogram<u64>,
+    pub(crate) latency_ns: Histogram<u64>,
 }
 
-impl Slice {
+impl SliceResult {
     /// Returns the CPU nanoseconds per operation.
     #[must_use]
     pub(crate) fn cpu_per_operation(&self) -> f64 {
@@ -79,15 +79,15 @@ impl Slice {
 
 /// The results of a slice with concurrent removals.
 #[derive(Clone, Debug)]
-pub(crate) struct Storm {
-    pub(crate) reader: Slice,
+pub(crate) struct StormResult {
+    pub(crate) reader: SliceResult,
     /// Millions of removals per second.
-    pub(crate) removes: f64,
+    pub(crate) removes_mops: f64,
 }
 
 /// Returns an empty histogram for latencies in nanoseconds.
 #[must_use]
-pub(crate) fn nanos() -> Histogram<u64> {
+pub(crate) fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_NANOS_MAX, 3).expect("invariant: the bounds are valid")
 }
 
@@ -98,7 +98,7 @@ type Outcome = Option<bool>;
 pub(super) fn run<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     contender: &C,
     plan: &Plan<'_, K, V>,
-) -> Slice {
+) -> SliceResult {
     let stop = CachePadded::new(AtomicBool::new(false));
     let ready = Barrier::new(plan.threads + 1);
     thread::scope(|scope| {
@@ -108,53 +108,53 @@ pub(super) fn run<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
                 let start = plan.start + thread * plan.sequence.len() / plan.threads;
                 scope.spawn(move || {
                     ready.wait();
-                    work(contender, plan, start, stop)
+                    run_thread(contender, plan, start, stop)
                 })
             })
             .collect();
         ready.wait();
-        thread::sleep(plan.time);
+        thread::sleep(plan.duration);
         // Relaxed: the threads only need to see the flag eventually.
         stop.store(true, Ordering::Relaxed);
-        let parts =
+        let results =
             threads.into_iter().map(|thread| thread.join().expect("worker thread panicked"));
-        parts.reduce(add).expect("invariant: a plan has at least one thread")
+        results.reduce(merge).expect("invariant: a plan has at least one thread")
     })
 }
 
-fn add(mut sum: Slice, part: Slice) -> Slice {
-    sum.mops += part.mops;
-    sum.operations += part.operations;
-    sum.cpu_nanos += part.cpu_nanos;
-    sum.reads += part.reads;
-    sum.hits += part.hits;
-    sum.nanos.add(part.nanos).expect("invariant: the histograms have the same bounds");
+fn merge(mut sum: SliceResult, other: SliceResult) -> SliceResult {
+    sum.mops += other.mops;
+    sum.operations += other.operations;
+    sum.cpu_nanos += other.cpu_nanos;
+    sum.reads += other.reads;
+    sum.hits += other.hits;
+    sum.latency_ns.add(other.latency_ns).expect("invariant: the histograms have the same bounds");
     sum
 }
 
 /// Runs one thread's loop. Each operation has its own monomorphised loop.
-fn work<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
+fn run_thread<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     contender: &C,
     plan: &Plan<'_, K, V>,
     start: usize,
     stop: &AtomicBool,
-) -> Slice {
+) -> SliceResult {
     let (keys, values, sequence) = (plan.keys, plan.values, plan.sequence);
-    let place = |step| sequence.at(step);
-    match plan.work {
-        Work::Borrow => spin(plan.timed, start, stop, |step| {
-            let key = black_box(&keys[place(step) as usize]);
+    let access_at = |step| sequence.at(step);
+    match plan.operation {
+        Operation::Borrow => run_loop(plan.timed, start, stop, |step| {
+            let key = black_box(&keys[access_at(step) as usize]);
             Some(black_box(contender.borrow(key)).is_some())
         }),
-        Work::Clone => spin(plan.timed, start, stop, |step| {
-            let key = black_box(&keys[place(step) as usize]);
+        Operation::Clone => run_loop(plan.timed, start, stop, |step| {
+            let key = black_box(&keys[access_at(step) as usize]);
             Some(black_box(contender.cloned(key)).is_some())
         }),
-        Work::GetOrInsert => spin(plan.timed, start, stop, |step| {
-            let drawn = place(step);
-            let index = (drawn & !WRITE_MARK) as usize;
+        Operation::GetOrInsert => run_loop(plan.timed, start, stop, |step| {
+            let access = access_at(step);
+            let index = (access & !WRITE_FLAG) as usize;
             let key = black_box(&keys[index]);
-            if drawn & WRITE_MARK != 0 {
+            if access & WRITE_FLAG != 0 {
                 contender.overwrite(key, &values[index]);
                 return None;
             }
@@ -168,46 +168,46 @@ fn work<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
 }
 
 #[inline]
-fn spin(
+fn run_loop(
     timed: bool,
     start: usize,
     stop: &AtomicBool,
     operation: impl Fn(usize) -> Outcome,
-) -> Slice {
+) -> SliceResult {
     let (mut operations, mut reads, mut hits) = (0_usize, 0, 0);
-    let mut nanos = nanos();
+    let mut latency_ns = latency_histogram();
     let mut count = |outcome: Outcome| {
         reads += u64::from(outcome.is_some());
         hits += u64::from(outcome == Some(true));
     };
-    let (began, cpu_began) = (Instant::now(), sys::thread_cpu_nanos());
+    let (started_at, cpu_start) = (Instant::now(), sys::thread_cpu_nanos());
     // Run at least one batch, even if the slice ended before this thread was scheduled.
     loop {
         let first = start + operations;
         if timed {
-            for step in first..first + RUN {
+            for step in first..first + BATCH {
                 if step % SAMPLE_EVERY == 0 {
                     let before = Instant::now();
                     count(operation(step));
-                    nanos.saturating_record(nanos_since(before));
+                    latency_ns.saturating_record(nanos_since(before));
                 } else {
                     count(operation(step));
                 }
             }
         } else {
-            for step in first..first + RUN {
+            for step in first..first + BATCH {
                 count(operation(step));
             }
         }
-        operations += RUN;
+        operations += BATCH;
         if stop.load(Ordering::Relaxed) {
             break;
         }
     }
-    let seconds = began.elapsed().as_secs_f64();
-    let cpu_nanos = sys::thread_cpu_nanos() - cpu_began;
+    let seconds = started_at.elapsed().as_secs_f64();
+    let cpu_nanos = sys::thread_cpu_nanos() - cpu_start;
     let mops = operations as f64 / seconds / 1e6;
-    Slice { mops, operations: operations as u64, cpu_nanos, reads, hits, nanos }
+    SliceResult { mops, operations: operations as u64, cpu_nanos, reads, hits, latency_ns }
 }
 
 #[inline]
@@ -220,7 +220,7 @@ pub(super) fn storm<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
     contender: &C,
     plan: &Plan<'_, K, V>,
     removes_per_second: u64,
-) -> Storm {
+) -> StormResult {
     let stop = CachePadded::new(AtomicBool::new(false));
     let ready = Barrier::new(2);
     thread::scope(|scope| {
@@ -229,34 +229,34 @@ pub(super) fn storm<K: Key, V: Value, C: Contender<K, V> + ?Sized>(
             // Start half a sequence away, so that keys are not removed just before the reader needs
             // them.
             let start = plan.start + plan.sequence.len() / 2;
-            let at = |step| &plan.keys[(plan.sequence.at(start + step) & !WRITE_MARK) as usize];
+            let key_at = |step| &plan.keys[(plan.sequence.at(start + step) & !WRITE_FLAG) as usize];
             ready.wait();
-            paced(removes_per_second, stop, |step| contender.remove(black_box(at(step))))
+            paced(removes_per_second, stop, |step| contender.remove(black_box(key_at(step))))
         });
         let timer = scope.spawn(move || {
-            thread::sleep(plan.time);
+            thread::sleep(plan.duration);
             stop.store(true, Ordering::Relaxed);
         });
         ready.wait();
-        let reader = work(contender, plan, plan.start, stop);
+        let reader = run_thread(contender, plan, plan.start, stop);
         timer.join().expect("timer thread panicked");
-        Storm { reader, removes: remover.join().expect("remover thread panicked") }
+        StormResult { reader, removes_mops: remover.join().expect("remover thread panicked") }
     })
 }
 
 /// Calls `action` at up to `per_second` calls per second. Returns the achieved rate in millions per
 /// second.
 fn paced(per_second: u64, stop: &AtomicBool, action: impl Fn(usize)) -> f64 {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut done = 0_u64;
     loop {
-        let elapsed = began.elapsed().as_secs_f64();
+        let elapsed = started_at.elapsed().as_secs_f64();
         if stop.load(Ordering::Relaxed) {
             return done as f64 / elapsed / 1e6;
         }
         // The count stays below about 10^9, which both types represent exactly.
         let due = (elapsed * per_second as f64) as u64;
-        for _ in 0..due.saturating_sub(done).min(REMOVES_AT_ONCE) {
+        for _ in 0..due.saturating_sub(done).min(REMOVE_BURST_MAX) {
             action(done as usize);
             done += 1;
         }
@@ -266,12 +266,12 @@ fn paced(per_second: u64, stop: &AtomicBool, action: impl Fn(usize)) -> f64 {
 /// Returns the median cost of two clock reads, which is included in every timed operation.
 #[must_use]
 pub(crate) fn timer_nanos() -> u64 {
-    let mut nanos = nanos();
+    let mut latency_ns = latency_histogram();
     for _ in 0..100_000 {
         let before = Instant::now();
-        nanos.saturating_record(nanos_since(before));
+        latency_ns.saturating_record(nanos_since(before));
     }
-    nanos.value_at_quantile(0.5)
+    latency_ns.value_at_quantile(0.5)
 }
 
 #[cfg(test)]
@@ -279,12 +279,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_paced_thread_never_runs_ahead_of_its_pace() {
+    fn paced_never_exceeds_its_rate() {
         let stop = AtomicBool::new(false);
-        let (began, count) = (Instant::now(), std::cell::Cell::new(0_u64));
+        let (started_at, count) = (Instant::now(), std::cell::Cell::new(0_u64));
         paced(100_000, &stop, |_| {
             count.set(count.get() + 1);
-            let allowed = began.elapsed().as_secs_f64() * 100_000.0;
+            let allowed = started_at.elapsed().as_secs_f64() * 100_000.0;
             assert!(count.get() as f64 <= allowed + 1.0);
             stop.store(count.get() >= 500, Ordering::Relaxed);
         });
@@ -292,16 +292,16 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_is_counted_and_one_in_37_timed() {
+    fn loop_counts_every_operation_and_samples_one_in_37() {
         let stop = AtomicBool::new(false);
         let steps = std::cell::Cell::new(0_u64);
-        let slice = spin(true, 0, &stop, |step| {
+        let slice = run_loop(true, 0, &stop, |step| {
             steps.set(steps.get() + 1);
-            stop.store(step >= 36 * RUN, Ordering::Relaxed);
+            stop.store(step >= 36 * BATCH, Ordering::Relaxed);
             [None, Some(false), Some(true), Some(true)][step % 4]
         });
-        assert_eq!(steps.get(), 37 * RUN as u64);
+        assert_eq!(steps.get(), 37 * BATCH as u64);
         assert_eq!((slice.reads, slice.hits), (steps.get() * 3 / 4, steps.get() / 2));
-        assert_eq!(slice.nanos.len(), RUN as u64);
+        assert_eq!(slice.latency_ns.len(), BATCH as u64);
     }
 }

@@ -6,9 +6,9 @@
 use serde::Serialize;
 
 use super::contender::{PLAIN, WEFT, WITH_MAX_STALENESS, WITH_TTL};
-use super::hit_ratio::{self, Replayed};
+use super::hit_ratio::{self, ReplayResult};
 use super::results::{Results, Row, RowKind};
-use super::scenario::Part;
+use super::scenario::Scenario;
 
 /// Maximum amount by which Weft's hit ratio may be below moka's.
 const BELOW_MOKA_MAX: f64 = 0.003;
@@ -45,21 +45,33 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    fn at_least(what: impl Into<String>, needed: f64, measured: f64) -> Self {
-        Self { what: what.into(), needed, at_least: true, measured, holds: measured >= needed }
+    fn at_least(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
+        Self {
+            what: description.into(),
+            needed: threshold,
+            at_least: true,
+            measured,
+            holds: measured >= threshold,
+        }
     }
 
-    fn at_most(what: impl Into<String>, needed: f64, measured: f64) -> Self {
-        Self { what: what.into(), needed, at_least: false, measured, holds: measured <= needed }
+    fn at_most(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
+        Self {
+            what: description.into(),
+            needed: threshold,
+            at_least: false,
+            measured,
+            holds: measured <= threshold,
+        }
     }
 
     /// Formats the target as a table row.
     #[must_use]
     pub(crate) fn line(&self) -> String {
-        let Self { what, needed, measured, .. } = self;
+        let Self { what: description, needed: threshold, measured, .. } = self;
         let (verdict, bound) =
             (if self.holds { "pass" } else { "FAIL" }, if self.at_least { ">=" } else { "<=" });
-        format!("  {verdict}  {measured:>9.3} {bound} {needed:<8} {what}\n")
+        format!("  {verdict}  {measured:>9.3} {bound} {threshold:<8} {description}\n")
     }
 }
 
@@ -67,24 +79,25 @@ impl Target {
 #[must_use]
 pub(crate) fn check(results: &Results) -> Vec<Target> {
     let mut targets = Vec::new();
-    let with = |part| results.rows(part).and_then(Rows::new);
-    targets.extend(with(Part::HotBorrow).map(|rows| hot_borrow(&rows)).unwrap_or_default());
-    targets.extend(with(Part::HotClone).and_then(|rows| hot_clone(&rows)));
-    targets.extend(with(Part::ZipfResident).map(|rows| zipf(&rows)).unwrap_or_default());
-    for part in [Part::Mixed95, Part::Mixed80] {
-        targets.extend(with(part).map(|rows| mixed(part, &rows)).unwrap_or_default());
+    let rows_of = |scenario| results.rows(scenario).and_then(Rows::new);
+    targets.extend(rows_of(Scenario::HotBorrow).map(|rows| hot_borrow(&rows)).unwrap_or_default());
+    targets.extend(rows_of(Scenario::HotClone).and_then(|rows| hot_clone(&rows)));
+    targets.extend(rows_of(Scenario::ZipfResident).map(|rows| zipf(&rows)).unwrap_or_default());
+    for scenario in [Scenario::Mixed95, Scenario::Mixed80] {
+        targets.extend(rows_of(scenario).map(|rows| mixed(scenario, &rows)).unwrap_or_default());
     }
-    targets.extend(with(Part::TtlCost).map(|rows| checks(&rows)).unwrap_or_default());
-    targets.extend(with(Part::Storm).map(|rows| storm(&rows)).unwrap_or_default());
+    targets
+        .extend(rows_of(Scenario::TtlCost).map(|rows| hit_check_costs(&rows)).unwrap_or_default());
+    targets.extend(rows_of(Scenario::Storm).map(|rows| storm(&rows)).unwrap_or_default());
     targets.extend(
-        results.bytes.iter().filter(|row| row.name == WEFT).map(|row| {
+        results.memory.iter().filter(|row| row.name == WEFT).map(|row| {
             Target::at_most("bytes per entry beyond key and value", BYTES_MAX, row.bytes)
         }),
     );
-    targets.extend(results.own.iter().flat_map(|own| {
+    targets.extend(results.costs.iter().flat_map(|weft| {
         [
-            Target::at_most("own_costs: us to create a cache", CACHE_US_MAX, own.cache_us),
-            Target::at_most("own_costs: us to invalidate a tag", TAG_US_MAX, own.tag_us),
+            Target::at_most("own_costs: us to create a cache", CACHE_US_MAX, weft.cache_us),
+            Target::at_most("own_costs: us to invalidate a tag", TAG_US_MAX, weft.tag_us),
         ]
     }));
     targets.extend(hit_ratios(&results.hits));
@@ -99,113 +112,115 @@ struct Rows<'a> {
 
 impl<'a> Rows<'a> {
     fn new(all: &'a [(&'static str, Row)]) -> Option<Self> {
-        let weft = named(all, WEFT)?;
+        let weft = find_row(all, WEFT)?;
         Some(Self { weft, all })
     }
 
     fn row(&self, name: &str) -> Option<&'a Row> {
-        named(self.all, name)
+        find_row(self.all, name)
     }
 
-    fn peers(&self) -> impl Iterator<Item = &'a Row> {
+    fn competitors(&self) -> impl Iterator<Item = &'a Row> {
         self.all.iter().map(|(_, row)| row).filter(|row| row.kind == RowKind::Peer)
     }
 
     /// Returns Weft's throughput divided by that of the named contender.
-    fn against(&self, name: &str, threads: usize) -> Option<f64> {
+    fn ratio_to(&self, name: &str, threads: usize) -> Option<f64> {
         Some(self.weft.mops(threads)? / self.row(name)?.mops(threads)?)
     }
 
     /// Returns Weft's throughput divided by that of the fastest eligible competitor.
-    fn against_best(&self, threads: usize, admits: impl Fn(&Row) -> bool) -> Option<f64> {
-        let peers = self.peers().filter(|row| admits(row)).filter_map(|row| row.mops(threads));
-        let best = peers.fold(0.0, f64::max);
+    fn ratio_to_best(&self, threads: usize, is_eligible: impl Fn(&Row) -> bool) -> Option<f64> {
+        let competitors =
+            self.competitors().filter(|row| is_eligible(row)).filter_map(|row| row.mops(threads));
+        let best = competitors.fold(0.0, f64::max);
         (best > 0.0).then_some(self.weft.mops(threads)? / best)
     }
 }
 
-fn named<'a>(rows: &'a [(&'static str, Row)], name: &str) -> Option<&'a Row> {
+fn find_row<'a>(rows: &'a [(&'static str, Row)], name: &str) -> Option<&'a Row> {
     rows.iter().find(|(row, _)| *row == name).map(|(_, row)| row)
 }
 
 fn hot_borrow(rows: &Rows<'_>) -> Vec<Target> {
-    let against = |needed, name: &str| {
-        let measured = rows.against(name, 2)?;
-        Some(Target::at_least(format!("hot_borrow: weft / {name}"), needed, measured))
+    let ratio_to = |threshold, name: &str| {
+        let measured = rows.ratio_to(name, 2)?;
+        Some(Target::at_least(format!("hot_borrow: weft / {name}"), threshold, measured))
     };
     let scaling = || {
         let ratio = rows.weft.mops(2)? / rows.weft.mops(1)?;
         Some(Target::at_least("hot_borrow: weft, 2 threads / 1 thread", 1.9, ratio))
     };
-    [against(0.65, PLAIN), against(3.0, "quick_cache"), against(10.0, "moka"), scaling()]
+    [ratio_to(0.65, PLAIN), ratio_to(3.0, "quick_cache"), ratio_to(10.0, "moka"), scaling()]
         .into_iter()
         .flatten()
         .collect()
 }
 
 fn hot_clone(rows: &Rows<'_>) -> Option<Target> {
-    let measured = rows.against_best(2, |_| true)?;
+    let measured = rows.ratio_to_best(2, |_| true)?;
     Some(Target::at_least("hot_clone: weft / fastest competitor", 1.2, measured))
 }
 
 fn zipf(rows: &Rows<'_>) -> Vec<Target> {
-    let plain = rows.against(PLAIN, 1).map(|measured| {
+    let plain = rows.ratio_to(PLAIN, 1).map(|measured| {
         Target::at_least(format!("zipf_resident, 1 thread: weft / {PLAIN}"), 0.7, measured)
     });
-    let best = rows.against_best(1, |_| true).map(|measured| {
+    let best = rows.ratio_to_best(1, |_| true).map(|measured| {
         Target::at_least("zipf_resident, 1 thread: weft / fastest competitor", 1.0, measured)
     });
     plain.into_iter().chain(best).collect()
 }
 
-fn mixed(part: Part, rows: &Rows<'_>) -> Vec<Target> {
-    let name = part.name();
+fn mixed(scenario: Scenario, rows: &Rows<'_>) -> Vec<Target> {
+    let name = scenario.name();
     let moka = rows.row("moka").and_then(|row| row.hit_ratio);
     // A competitor is eligible if it stays within its capacity and matches moka's hit ratio.
-    let admits = |row: &Row| {
-        let reaches =
-            moka.zip(row.hit_ratio).is_none_or(|(moka, own)| own >= moka - BELOW_MOKA_MAX);
-        row.keeps_to_capacity() && reaches
+    let is_eligible = |row: &Row| {
+        let matches_moka =
+            moka.zip(row.hit_ratio).is_none_or(|(moka, weft)| weft >= moka - BELOW_MOKA_MAX);
+        row.is_within_capacity() && matches_moka
     };
     let quick = rows
-        .against("quick_cache", 2)
+        .ratio_to("quick_cache", 2)
         .map(|ratio| Target::at_least(format!("{name}: weft / quick_cache"), 1.0, ratio));
-    let best = rows.against_best(2, admits).map(|ratio| {
+    let best = rows.ratio_to_best(2, is_eligible).map(|ratio| {
         Target::at_least(
             format!("{name}: weft / fastest competitor within its capacity"),
             0.9,
             ratio,
         )
     });
-    let hits = rows.weft.hit_ratio.zip(moka).map(|(own, moka)| {
-        Target::at_least(format!("{name}: hit ratio, weft - moka"), -BELOW_MOKA_MAX, own - moka)
+    let hits = rows.weft.hit_ratio.zip(moka).map(|(weft, moka)| {
+        Target::at_least(format!("{name}: hit ratio, weft - moka"), -BELOW_MOKA_MAX, weft - moka)
     });
-    let held = rows.weft.resident.map(|held| {
-        let share = held as f64 / rows.weft.capacity as f64;
+    let resident = rows.weft.resident.map(|resident| {
+        let share = resident as f64 / rows.weft.capacity as f64;
         Target::at_most(format!("{name}: weft's resident entries / capacity"), 1.005, share)
     });
-    [quick, best, hits, held].into_iter().flatten().collect()
+    [quick, best, hits, resident].into_iter().flatten().collect()
 }
 
 fn storm(rows: &Rows<'_>) -> Vec<Target> {
     let speed = rows
-        .against_best(1, |_| true)
+        .ratio_to_best(1, |_| true)
         .map(|ratio| Target::at_least("storm: weft's reader / fastest competitor's", 0.85, ratio));
-    let own = rows.weft.p999_ns.map(|nanos| nanos as f64);
+    let weft = rows.weft.p999_ns.map(|nanos| nanos as f64);
     let tail =
-        own.map(|nanos| Target::at_most("storm: weft's p99.9, ns", STORM_P999_NS_MAX, nanos));
-    let peers = rows.peers().filter_map(|row| row.p999_ns).min().map(|nanos| nanos as f64);
-    let best = own.zip(peers).map(|(own, best)| {
-        Target::at_most("storm: weft's p99.9 / best competitor's p99.9", 1.0, own / best)
+        weft.map(|nanos| Target::at_most("storm: weft's p99.9, ns", STORM_P999_NS_MAX, nanos));
+    let best_competitor =
+        rows.competitors().filter_map(|row| row.p999_ns).min().map(|nanos| nanos as f64);
+    let best = weft.zip(best_competitor).map(|(weft, best)| {
+        Target::at_most("storm: weft's p99.9 / best competitor's p99.9", 1.0, weft / best)
     });
-    let pace = rows.weft.removes_mops.map(|mops| {
+    let removal_rate = rows.weft.removes_mops.map(|mops| {
         Target::at_least("storm: removals concurrent with weft's reader, Mops/s", 0.99, mops)
     });
-    [speed, tail, best, pace].into_iter().flatten().collect()
+    [speed, tail, best, removal_rate].into_iter().flatten().collect()
 }
 
 /// Returns the targets for the single-threaded cost that expiry and staleness checks add to a hit.
-fn checks(rows: &Rows<'_>) -> Vec<Target> {
+fn hit_check_costs(rows: &Rows<'_>) -> Vec<Target> {
     // Compare CPU time, because other load would hide a few nanoseconds of elapsed time.
     let nanos = |row: &Row| row.cpu_ns.get("1").copied();
     let added = |name: &str, max| {
@@ -220,39 +235,41 @@ fn checks(rows: &Rows<'_>) -> Vec<Target> {
     targets.into_iter().flatten().collect()
 }
 
-fn hit_ratios(replayed: &[Replayed]) -> Vec<Target> {
-    let mut percents: Vec<f64> = replayed.iter().map(|row| row.percent).collect();
+fn hit_ratios(replays: &[ReplayResult]) -> Vec<Target> {
+    let mut percents: Vec<f64> = replays.iter().map(|row| row.percent).collect();
     percents.sort_by(f64::total_cmp);
     percents.dedup();
     let mut targets = Vec::new();
     for percent in percents {
-        let mean = hit_ratio::mean(replayed, percent);
-        let Some(own) = mean.get(WEFT) else { continue };
-        for (policy, theirs) in POLICIES.iter().filter_map(|name| Some((name, mean.get(*name)?))) {
-            let what = format!("hit_ratio at {percent} %, mean of traces: weft - {policy}");
-            targets.push(Target::at_least(what, 0.0, own - theirs));
+        let mean = hit_ratio::mean(replays, percent);
+        let Some(weft) = mean.get(WEFT) else { continue };
+        for (policy, competitor) in
+            POLICIES.iter().filter_map(|name| Some((name, mean.get(*name)?)))
+        {
+            let description = format!("hit_ratio at {percent} %, mean of traces: weft - {policy}");
+            targets.push(Target::at_least(description, 0.0, weft - competitor));
         }
     }
-    targets.extend(worst(replayed, "best policy", |_, _| true));
-    let within = |row: &Replayed, name: &str| !row.holds_too_much(name);
-    targets.extend(worst(replayed, "best policy within its capacity", within));
+    targets.extend(worst_trace(replays, "best policy", |_, _| true));
+    let within = |row: &ReplayResult, name: &str| !row.exceeds_capacity(name);
+    targets.extend(worst_trace(replays, "best policy within its capacity", within));
     targets
 }
 
 /// Returns the target for Weft's largest deficit, over all traces, against the best eligible
 /// policy.
-fn worst(
-    replayed: &[Replayed],
-    whom: &str,
-    counts: impl Fn(&Replayed, &str) -> bool,
+fn worst_trace(
+    replays: &[ReplayResult],
+    reference: &str,
+    is_eligible: impl Fn(&ReplayResult, &str) -> bool,
 ) -> Option<Target> {
-    let behind = |row: &Replayed| {
-        let policies = POLICIES.iter().filter(|name| counts(row, name));
+    let difference = |row: &ReplayResult| {
+        let policies = POLICIES.iter().filter(|name| is_eligible(row, name));
         let best = policies.filter_map(|name| row.ratios.get(*name)).copied().reduce(f64::max)?;
         Some((row.ratios.get(WEFT)? - best, row.label()))
     };
-    let (behind, label) =
-        replayed.iter().filter_map(behind).min_by(|(a, _), (b, _)| a.total_cmp(b))?;
-    let what = format!("hit_ratio: weft - {whom}, on the worst trace ({label})");
-    Some(Target::at_least(what, -BELOW_BEST_MAX, behind))
+    let (difference, label) =
+        replays.iter().filter_map(difference).min_by(|(a, _), (b, _)| a.total_cmp(b))?;
+    let description = format!("hit_ratio: weft - {reference}, on the worst trace ({label})");
+    Some(Target::at_least(description, -BELOW_BEST_MAX, difference))
 }

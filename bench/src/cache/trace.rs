@@ -39,18 +39,21 @@ impl Trace {
 }
 
 /// Loads all traces in a directory, sorted by name and truncated to `accesses_max` accesses.
-pub(crate) fn load_all(folder: &Path, accesses_max: Option<usize>) -> anyhow::Result<Vec<Trace>> {
+pub(crate) fn load_all(
+    directory: &Path,
+    accesses_max: Option<usize>,
+) -> anyhow::Result<Vec<Trace>> {
     let mut names = Vec::new();
     for entry in
-        fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?
+        fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?
     {
         let name = entry?.file_name();
         names.extend(name.to_str().and_then(|name| name.strip_suffix(SUFFIX)).map(str::to_owned));
     }
-    ensure!(!names.is_empty(), "{} has no files named *{SUFFIX}", folder.display());
+    ensure!(!names.is_empty(), "{} has no files named *{SUFFIX}", directory.display());
     names.sort();
     let load = |name: String| {
-        let path = folder.join(format!("{name}{SUFFIX}"));
+        let path = directory.join(format!("{name}{SUFFIX}"));
         let accesses = load(&path, accesses_max.unwrap_or(ACCESSES_MAX))
             .with_context(|| format!("cannot read {}", path.display()))?;
         if accesses_max.is_none() && accesses.len() == ACCESSES_MAX {
@@ -83,39 +86,39 @@ fn load(path: &Path, accesses_max: usize) -> anyhow::Result<Vec<u32>> {
 mod tests {
     use super::*;
 
-    fn write(folder: &Path, name: &str, bytes: &[u8]) {
-        let packed = zstd::encode_all(bytes, 1).expect("compress trace");
-        fs::write(folder.join(name), packed).expect("write trace");
+    fn write(directory: &Path, name: &str, bytes: &[u8]) {
+        let compressed = zstd::encode_all(bytes, 1).expect("compress trace");
+        fs::write(directory.join(name), compressed).expect("write trace");
     }
 
     #[test]
-    fn traces_are_read_as_they_were_written_and_cut_where_asked() {
-        let folder = tempfile::tempdir().expect("create temporary directory");
+    fn load_all_round_trips_and_truncates() {
+        let directory = tempfile::tempdir().expect("create temporary directory");
         let numbers = [5_u32, 7, 5, u32::MAX];
-        write(folder.path(), "b.u32.zst", &numbers.map(u32::to_le_bytes).concat());
-        write(folder.path(), "a.u32.zst", &1_u32.to_le_bytes());
-        fs::write(folder.path().join("README.md"), "no trace").expect("write file");
-        let traces = load_all(folder.path(), None).expect("load traces");
+        write(directory.path(), "b.u32.zst", &numbers.map(u32::to_le_bytes).concat());
+        write(directory.path(), "a.u32.zst", &1_u32.to_le_bytes());
+        fs::write(directory.path().join("README.md"), "no trace").expect("write file");
+        let traces = load_all(directory.path(), None).expect("load traces");
         let [a, b] = &traces[..] else { panic!("{traces:?}") };
         assert_eq!((&a.name[..], &a.accesses[..]), ("a", &[1][..]));
         assert_eq!((&b.accesses[..], b.distinct), (&numbers[..], 3));
-        let cut = load_all(folder.path(), Some(2)).expect("load truncated traces");
-        assert_eq!(cut[1].accesses, [5, 7]);
+        let truncated = load_all(directory.path(), Some(2)).expect("load truncated traces");
+        assert_eq!(truncated[1].accesses, [5, 7]);
     }
 
     #[test]
-    fn what_is_no_trace_is_an_error_that_names_the_file() {
-        let folder = tempfile::tempdir().expect("create temporary directory");
-        let complaint =
-            || format!("{:#}", load_all(folder.path(), None).expect_err("loading should fail"));
-        assert!(complaint().contains("no files named *.u32.zst"));
-        write(folder.path(), "odd.u32.zst", &[1, 2, 3, 4, 5]);
+    fn invalid_trace_error_names_the_file() {
+        let directory = tempfile::tempdir().expect("create temporary directory");
+        let error_message =
+            || format!("{:#}", load_all(directory.path(), None).expect_err("loading should fail"));
+        assert!(error_message().contains("no files named *.u32.zst"));
+        write(directory.path(), "odd.u32.zst", &[1, 2, 3, 4, 5]);
         assert!(
-            complaint().contains("odd.u32.zst: the trace length is not a multiple of 4 bytes"),
+            error_message().contains("odd.u32.zst: the trace length is not a multiple of 4 bytes"),
             "{}",
-            complaint()
+            error_message()
         );
-        fs::write(folder.path().join("odd.u32.zst"), b"not zstd").expect("write file");
-        assert!(complaint().contains("odd.u32.zst"));
+        fs::write(directory.path().join("odd.u32.zst"), b"not zstd").expect("write file");
+        assert!(error_message().contains("odd.u32.zst"));
     }
 }

@@ -21,23 +21,23 @@ pub(crate) type Block = Arc<[u8]>;
 /// A key type that every contender can use.
 pub(crate) trait Key: Copy + Eq + Hash + Send + Sync + 'static {
     /// The type that a cache stores.
-    type Owned: Borrow<Self::Look> + Clone + Eq + Hash + Send + Sync + 'static;
+    type Owned: Borrow<Self::Lookup> + Clone + Eq + Hash + Send + Sync + 'static;
     /// The borrowed type used for lookups.
-    type Look: Eq + Hash + ?Sized;
+    type Lookup: Eq + Hash + ?Sized;
     /// The byte representation, for caches with byte-string keys.
     type Bytes<'a>: AsRef<[u8]>;
 
     /// Returns an owned copy to insert.
     fn owned(&self) -> Self::Owned;
     /// Borrows the key for a lookup.
-    fn look(&self) -> &Self::Look;
+    fn lookup(&self) -> &Self::Lookup;
     /// Returns the key's bytes.
     fn bytes(&self) -> Self::Bytes<'_>;
 }
 
 impl Key for Text {
     type Owned = Box<[u8]>;
-    type Look = [u8];
+    type Lookup = [u8];
     type Bytes<'a> = &'a [u8];
 
     #[inline]
@@ -46,7 +46,7 @@ impl Key for Text {
     }
 
     #[inline]
-    fn look(&self) -> &[u8] {
+    fn lookup(&self) -> &[u8] {
         self
     }
 
@@ -58,7 +58,7 @@ impl Key for Text {
 
 impl Key for u64 {
     type Owned = Self;
-    type Look = Self;
+    type Lookup = Self;
     type Bytes<'a> = [u8; 8];
 
     #[inline]
@@ -67,7 +67,7 @@ impl Key for u64 {
     }
 
     #[inline]
-    fn look(&self) -> &Self {
+    fn lookup(&self) -> &Self {
         self
     }
 

@@ -10,7 +10,7 @@ use crate::keys::{self, SplitMix};
 /// Zipf exponent: the key of rank r is accessed with probability proportional to r^-0.99.
 pub(crate) const SKEW: f64 = 0.99;
 /// Set in steps that overwrite the key instead of reading it.
-pub(crate) const WRITE_MARK: u32 = 1 << 31;
+pub(crate) const WRITE_FLAG: u32 = 1 << 31;
 /// Approximate sequence length per key. It is several times what any contender consumes in a slice.
 const STEPS_PER_KEY: usize = 4;
 /// Length of a single-key sequence, which fits in the L1 cache.
@@ -33,12 +33,12 @@ impl Sequence {
     /// steps overwrite.
     #[must_use]
     pub(crate) fn zipf(seed: u64, keys: usize, writes: f64) -> Self {
-        let places = shuffled(seed, keys);
+        let indices = shuffled(seed, keys);
         let zipf = Zipf::new(keys, SKEW);
         let mut random = SplitMix(seed);
         let steps = (0..(keys * STEPS_PER_KEY).next_power_of_two()).map(|_| {
-            let place = places[zipf.draw(&mut random)];
-            if unit(&mut random) < writes { place | WRITE_MARK } else { place }
+            let index = indices[zipf.sample(&mut random)];
+            if uniform(&mut random) < writes { index | WRITE_FLAG } else { index }
         });
         Self { steps: steps.collect() }
     }
@@ -59,15 +59,15 @@ impl Sequence {
 fn shuffled(seed: u64, count: usize) -> Vec<u32> {
     let count = u32::try_from(count).expect("invariant: the key count fits in a u32");
     let mut random = SplitMix(!seed);
-    let mut places: Vec<u32> = (0..count).collect();
-    for last in (1..places.len()).rev() {
-        places.swap(last, (random.next() % (last as u64 + 1)) as usize);
+    let mut indices: Vec<u32> = (0..count).collect();
+    for last in (1..indices.len()).rev() {
+        indices.swap(last, (random.next() % (last as u64 + 1)) as usize);
     }
-    places
+    indices
 }
 
 /// Returns a uniform random number in [0, 1).
-fn unit(random: &mut SplitMix) -> f64 {
+fn uniform(random: &mut SplitMix) -> f64 {
     (random.next() >> 11) as f64 / (1_u64 << 53) as f64
 }
 
@@ -100,9 +100,9 @@ impl Zipf {
         (1.0 + area * (1.0 - self.skew)).powf(1.0 / (1.0 - self.skew))
     }
 
-    fn draw(&self, random: &mut SplitMix) -> usize {
+    fn sample(&self, random: &mut SplitMix) -> usize {
         loop {
-            let area = self.high + unit(random) * (self.low - self.high);
+            let area = self.high + uniform(random) * (self.low - self.high);
             let x = self.area_inverse(area);
             let rank = x.round().clamp(1.0, self.ranks);
             if rank - x <= self.squeeze || area >= self.area(rank + 0.5) - rank.powf(-self.skew) {
@@ -137,30 +137,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranks_come_as_often_as_zipf_says() {
+    fn zipf_frequencies_match_distribution() {
         const RANKS: usize = 1_000;
         const DRAWS: usize = 400_000;
         let (zipf, mut random) = (Zipf::new(RANKS, SKEW), SplitMix(3));
         let mut counts = [0_u32; RANKS];
-        (0..DRAWS).for_each(|_| counts[zipf.draw(&mut random)] += 1);
+        (0..DRAWS).for_each(|_| counts[zipf.sample(&mut random)] += 1);
         let weight = |rank: usize| (rank as f64 + 1.0).powf(-SKEW);
         let total: f64 = (0..RANKS).map(weight).sum();
         for rank in [0, 1, 2, 9, 99] {
             let expected = DRAWS as f64 * weight(rank) / total;
-            let off = (f64::from(counts[rank]) - expected).abs();
+            let deviation = (f64::from(counts[rank]) - expected).abs();
             // The tolerance is five standard deviations, and the seed is fixed.
-            assert!(off < 5.0 * expected.sqrt(), "rank {rank}: {} of {expected}", counts[rank]);
+            assert!(
+                deviation < 5.0 * expected.sqrt(),
+                "rank {rank}: {} of {expected}",
+                counts[rank]
+            );
         }
     }
 
     #[test]
-    fn sequences_repeat_stay_within_the_keys_and_mark_their_share_of_writes() {
+    fn sequence_wraps_stays_in_range_and_marks_writes() {
         let sequence = Sequence::zipf(5, 1_000, 0.2);
         assert_eq!(sequence.len(), 4_096);
         assert_eq!(sequence.at(17), sequence.at(17 + sequence.len()));
         let steps = || (0..sequence.len()).map(|step| sequence.at(step));
-        assert!(steps().all(|step| step & !WRITE_MARK < 1_000));
-        let writes = steps().filter(|step| step & WRITE_MARK != 0).count();
+        assert!(steps().all(|step| step & !WRITE_FLAG < 1_000));
+        let writes = steps().filter(|step| step & WRITE_FLAG != 0).count();
         assert!((700..950).contains(&writes), "{writes}");
         let hot = Sequence::hot();
         assert!((0..5_000).all(|step| hot.at(step) == 0));

@@ -15,13 +15,13 @@ use tokio::task::block_in_place;
 use tokio::time::sleep;
 use weft::{Cache, Gateway, Mesh};
 
-use super::{ANY_PORT, GATEWAYS, PATIENCE, SETTLES, join, link_key};
+use super::{ANY_PORT, GATEWAYS, SETTLE_TIME, TIMEOUT, join, link_key};
 use crate::stats;
 
 /// Hidden subcommand that runs a gateway process.
 pub(crate) const CHILD_COMMAND: &str = "gateway-child";
 /// How long delivery times are measured after the kill.
-const WATCHED: Duration = Duration::from_secs(5);
+const OBSERVATION_TIME: Duration = Duration::from_secs(5);
 
 /// The role of the gateway to kill.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,14 +29,14 @@ pub(super) enum Victim {
     /// The importing gateway of the two in `us`.
     Importing,
     /// The exporting gateway of the two in `eu`.
-    Serving,
+    Exporting,
     /// The only gateway of an intermediate region. Another region provides a second route.
     Hub,
 }
 
 /// Outage durations over a series of trials.
 #[derive(Debug, Serialize)]
-pub(super) struct Gaps {
+pub(super) struct Outages {
     pub(super) median_ms: f64,
     pub(super) worst_ms: f64,
     /// Number of trials in which an unchanged cache entry was flushed.
@@ -67,7 +67,8 @@ pub(crate) fn child(task: &str) -> anyhow::Result<()> {
     let mut gateway = Gateway::builder(&mesh).carry(["users"]).listen(ANY_PORT);
     for (other, addrs) in links {
         gateway = gateway.link(&other, link_key());
-        gateway = addrs.iter().fold(gateway, |one, addr| one.dial(&other, addr.to_string()));
+        gateway =
+            addrs.iter().fold(gateway, |builder, addr| builder.dial(&other, addr.to_string()));
     }
     let gateway = runtime.block_on(gateway.start())?;
     for _ in io::stdin().lines().map_while(Result::ok) {
@@ -87,9 +88,9 @@ impl Process {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg(CHILD_COMMAND).arg(serde_json::to_string(task)?);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let answers =
+        let stdout =
             BufReader::new(child.stdout.take().context("the gateway process has no pipe")?);
-        Ok(Self(child, answers))
+        Ok(Self(child, stdout))
     }
 
     fn status(&mut self) -> anyhow::Result<Status> {
@@ -134,19 +135,19 @@ impl Region {
 
 /// Invalidates a key in `from` and returns the time until it disappears from `to`, with a
 /// resolution of 1-2 ms.
-async fn cross(from: &Cache<()>, to: &Cache<()>, key: u64) -> anyhow::Result<Duration> {
-    let (key, began) = (key.to_be_bytes(), Instant::now());
+async fn delivery_time(from: &Cache<()>, to: &Cache<()>, key: u64) -> anyhow::Result<Duration> {
+    let (key, start) = (key.to_be_bytes(), Instant::now());
     // If the fill is rejected, this returns immediately and the caller tries the next key.
     to.reserve(key).fill(());
     from.invalidate(key).await?;
     while to.get(key).is_some() {
         ensure!(
-            began.elapsed() < PATIENCE,
-            "an invalidation did not reach the other region within {PATIENCE:?}"
+            start.elapsed() < TIMEOUT,
+            "an invalidation did not reach the other region within {TIMEOUT:?}"
         );
         sleep(Duration::from_millis(1)).await;
     }
-    Ok(began.elapsed())
+    Ok(start.elapsed())
 }
 
 /// Kills a gateway `after` the start of the measurement. Returns the longest delivery time and
@@ -164,43 +165,43 @@ async fn trial(victim: Victim, after: Duration) -> anyhow::Result<(Duration, boo
         us = Region::start("us", GATEWAYS, &[("eu", &eu.addrs)]).await?;
         hubs = Vec::new();
     }
-    sleep(SETTLES).await;
+    sleep(SETTLE_TIME).await;
     let (from, to) = (eu.peers[0].cache("users")?, us.peers[0].cache("users")?);
-    cross(&from, &to, 0).await?;
+    delivery_time(&from, &to, 0).await?;
     ensure!(
         to.reserve("kept").fill(()),
         "cannot fill the cache: the regions have not finished connecting"
     );
     let gateways = match victim {
         Victim::Importing => &mut us.gateways,
-        Victim::Serving => &mut eu.gateways,
+        Victim::Exporting => &mut eu.gateways,
         // Of two routes, the one with the first region name is used.
         Victim::Hub => &mut hubs[0].gateways,
     };
-    let has_carried = |status: Status| status.imported + status.exported > 0;
-    let busy = gateways.iter_mut().position(|one| one.status().is_ok_and(has_carried));
-    let busy = gateways.remove(busy.context("no gateway forwarded the test record")?);
+    let has_forwarded = |status: Status| status.imported + status.exported > 0;
+    let active = gateways.iter_mut().position(|gateway| gateway.status().is_ok_and(has_forwarded));
+    let active = gateways.remove(active.context("no gateway forwarded the test record")?);
     std::thread::spawn(move || {
         std::thread::sleep(after);
-        drop(busy);
+        drop(active);
     });
-    let (began, mut longest) = (Instant::now(), Duration::ZERO);
-    for key in (1..u64::MAX).take_while(|_| began.elapsed() < after + WATCHED) {
-        longest = longest.max(cross(&from, &to, key).await?);
+    let (start, mut longest) = (Instant::now(), Duration::ZERO);
+    for key in (1..u64::MAX).take_while(|_| start.elapsed() < after + OBSERVATION_TIME) {
+        longest = longest.max(delivery_time(&from, &to, key).await?);
     }
     Ok((longest, to.get("kept").is_none()))
 }
 
 /// Runs `trials` trials sequentially.
-pub(super) async fn measure(victim: Victim, trials: u32) -> anyhow::Result<Gaps> {
-    let (mut gaps, mut flushes) = (Vec::new(), 0);
+pub(super) async fn measure(victim: Victim, trials: u32) -> anyhow::Result<Outages> {
+    let (mut outages, mut flushes) = (Vec::new(), 0);
     for number in 1..=trials {
         // Kill the gateway at a different phase of the gateways' timers in each trial.
-        let (gap, is_flushed) =
+        let (outage, is_flushed) =
             trial(victim, Duration::from_secs(1) * number / (trials + 1)).await?;
-        gaps.push(gap.as_secs_f64() * 1e3);
+        outages.push(outage.as_secs_f64() * 1e3);
         flushes += u32::from(is_flushed);
     }
-    let worst_ms = gaps.iter().copied().fold(0.0, f64::max);
-    Ok(Gaps { median_ms: stats::median(gaps).unwrap_or_default(), worst_ms, flushes })
+    let worst_ms = outages.iter().copied().fold(0.0, f64::max);
+    Ok(Outages { median_ms: stats::median(outages).unwrap_or_default(), worst_ms, flushes })
 }

@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{interval, sleep};
 use weft::{Gateway, Key, Mesh, Raw, Replicated, Stage};
 
-use self::failover::{Gaps, Victim};
+use self::failover::{Outages, Victim};
 use crate::Output;
 use crate::summary::{self, Summary};
 
@@ -42,17 +42,17 @@ const PEERS: usize = 4;
 const GATEWAYS: usize = 2;
 /// Background writes in the lagging region per tick. The last write of each burst awaits an
 /// acknowledgement.
-const PACED_AT_ONCE: u64 = 50;
-const PACED_EVERY: Duration = Duration::from_millis(5);
-const PACED_FOR: Duration = Duration::from_secs(5);
+const WRITE_BURST: u64 = 50;
+const WRITE_INTERVAL: Duration = Duration::from_millis(5);
+const WRITE_DURATION: Duration = Duration::from_secs(5);
 /// Time for a standby gateway to learn everything that the active one knows.
-const SETTLES: Duration = Duration::from_secs(15);
-const CALM: Duration = Duration::from_secs(20);
-const PATIENCE: Duration = Duration::from_secs(120);
+const SETTLE_TIME: Duration = Duration::from_secs(15);
+const HORIZON_SAMPLE_TIME: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const LIMIT_BYTES: usize = 8 << 30;
 
 #[derive(Debug, Serialize)]
-struct Figures {
+struct Results {
     entries: u64,
     /// Records per second that a region imported after its link was resumed.
     caught_up_per_second: f64,
@@ -62,14 +62,14 @@ struct Figures {
     /// p99 lag of a peer's horizon for the other region.
     horizon_p99_ms: f64,
     /// The longest time without a record from the other region after a gateway was killed, by role.
-    importing_killed: Gaps,
-    serving_killed: Gaps,
-    hub_killed: Gaps,
+    importing_killed: Outages,
+    serving_killed: Outages,
+    hub_killed: Outages,
     /// 100-byte values per second copied into an empty region.
     copied_per_second: f64,
 }
 
-impl Summary for Figures {
+impl Summary for Results {
     fn title(&self) -> String {
         format!("{} records and values, two regions of {PEERS} peers", self.entries)
     }
@@ -130,11 +130,12 @@ impl Region {
     }
 
     /// Starts a gateway on peer `index` that listens and dials the gateways of `other`.
-    async fn add_gateway(&mut self, place: usize, other: &Self) -> anyhow::Result<()> {
-        let gateway = Gateway::builder(&self.meshes[place]).carry(["users", "carts"]);
+    async fn add_gateway(&mut self, index: usize, other: &Self) -> anyhow::Result<()> {
+        let gateway = Gateway::builder(&self.meshes[index]).carry(["users", "carts"]);
         let gateway = gateway.link(other.name, link_key());
         let addrs = other.gateways.iter().filter_map(Gateway::addr);
-        let gateway = addrs.fold(gateway, |one, addr| one.dial(other.name, addr.to_string()));
+        let gateway =
+            addrs.fold(gateway, |builder, addr| builder.dial(other.name, addr.to_string()));
         self.gateways.push(gateway.listen(ANY_PORT).start().await?);
         Ok(())
     }
@@ -144,7 +145,7 @@ impl Region {
         &self.meshes[PEERS - 1]
     }
 
-    fn imports(&self) -> bool {
+    fn is_importing(&self) -> bool {
         self.gateways.iter().flat_map(|gateway| gateway.status().regions).any(|link| link.imports)
     }
 }
@@ -153,94 +154,95 @@ impl Region {
 /// key of each burst. Returns the p99 latency of those writes in microseconds.
 async fn write_p99<T>(mesh: &Mesh, done: impl Future<Output = T>) -> anyhow::Result<(f64, T)> {
     let mut done = pin!(done);
-    let (mut times, mut ticks, mut number) = (Histogram::<u64>::new(3)?, interval(PACED_EVERY), 0);
+    let (mut latencies, mut ticks, mut number) =
+        (Histogram::<u64>::new(3)?, interval(WRITE_INTERVAL), 0);
     let users = mesh.cache::<u64>("own")?;
     loop {
         tokio::select! {
             biased;
-            done = &mut done => return Ok((times.value_at_quantile(0.99) as f64, done)),
+            done = &mut done => return Ok((latencies.value_at_quantile(0.99) as f64, done)),
             _ = ticks.tick() => {}
         }
-        for _ in 1..PACED_AT_ONCE {
+        for _ in 1..WRITE_BURST {
             number += 1;
             users.invalidate(u64::to_be_bytes(number)).await?;
         }
-        let began = Instant::now();
+        let start = Instant::now();
         users.invalidate(b"acked").acked(1).await?;
-        times.record(u64::try_from(began.elapsed().as_micros())?)?;
+        latencies.record(u64::try_from(start.elapsed().as_micros())?)?;
     }
 }
 
-async fn arrived(from: &Region, to: &Region) -> anyhow::Result<()> {
+async fn wait_until_imported(from: &Region, to: &Region) -> anyhow::Result<()> {
     let regions = from.peer().regions().await?;
-    regions.wait(Stage::Imported).in_regions([to.name]).timeout(PATIENCE).await?;
+    regions.wait(Stage::Imported).in_regions([to.name]).timeout(TIMEOUT).await?;
     Ok(())
 }
 
 /// Returns the p99 lag, in milliseconds, of `observer`'s horizon for `source` while both are idle.
-async fn horizon_p99(of: &Region, at: &Region) -> anyhow::Result<f64> {
-    let horizon = at.peer().regions().await?.horizon([of.name])?;
-    sleep(SETTLES).await;
-    let (mut ages, began) = (Histogram::<u64>::new(3)?, Instant::now());
-    while began.elapsed() < CALM {
+async fn horizon_p99(source: &Region, observer: &Region) -> anyhow::Result<f64> {
+    let horizon = observer.peer().regions().await?.horizon([source.name])?;
+    sleep(SETTLE_TIME).await;
+    let (mut ages, start) = (Histogram::<u64>::new(3)?, Instant::now());
+    while start.elapsed() < HORIZON_SAMPLE_TIME {
         let age = horizon.age().context("the other region has no horizon yet")?;
         ages.record(u64::try_from(age.as_millis())?)?;
-        sleep(PACED_EVERY).await;
+        sleep(WRITE_INTERVAL).await;
     }
     Ok(ages.value_at_quantile(0.99) as f64)
 }
 
 async fn open(region: &Region) -> anyhow::Result<Vec<Replicated<Vec<u8>>>> {
-    let mut all = Vec::new();
+    let mut replicas = Vec::new();
     for mesh in &region.meshes {
-        all.push(mesh.replicated("carts", Raw).limit_bytes(LIMIT_BYTES).open().await?);
+        replicas.push(mesh.replicated("carts", Raw).limit_bytes(LIMIT_BYTES).open().await?);
     }
-    Ok(all)
+    Ok(replicas)
 }
 
 /// Returns the rate, in values per second, at which all peers of an empty region receive a copy.
 async fn copy_rate(from: &Region, to: &mut Region, entries: u64) -> anyhow::Result<f64> {
     to.gateways.clear();
-    let (here, value) = (open(from).await?, vec![7; 100]);
+    let (sources, value) = (open(from).await?, vec![7; 100]);
     for first in (0..entries).step_by(1_000) {
         let mut writes = JoinSet::new();
         for key in first..entries.min(first + 1_000) {
-            let (held, value) = (here[PEERS - 1].clone(), value.clone());
-            writes.spawn(async move { held.set(key.to_be_bytes(), &value).await });
+            let (replica, value) = (sources[PEERS - 1].clone(), value.clone());
+            writes.spawn(async move { replica.set(key.to_be_bytes(), &value).await });
         }
         while let Some(written) = writes.join_next().await {
             written??;
         }
     }
-    let there = open(to).await?;
-    let began = Instant::now();
+    let targets = open(to).await?;
+    let start = Instant::now();
     to.add_gateway(0, from).await?;
-    while there.iter().any(|held| held.len() as u64 != entries) {
-        if began.elapsed() > PATIENCE {
-            let lengths: Vec<_> = there.iter().map(Replicated::len).collect();
+    while targets.iter().any(|replica| replica.len() as u64 != entries) {
+        if start.elapsed() > TIMEOUT {
+            let lengths: Vec<_> = targets.iter().map(Replicated::len).collect();
             bail!("the replicas have {lengths:?} values, expected {entries} each");
         }
         sleep(Duration::from_millis(10)).await;
     }
-    Ok(entries as f64 / began.elapsed().as_secs_f64())
+    Ok(entries as f64 / start.elapsed().as_secs_f64())
 }
 
-async fn measure(options: &Options) -> anyhow::Result<Figures> {
+async fn measure(options: &Options) -> anyhow::Result<Results> {
     let entries = options.entries;
     let (mut eu, mut us) = (Region::start("eu").await?, Region::start("us").await?);
-    for place in 0..GATEWAYS {
-        eu.add_gateway(place, &us).await?;
+    for index in 0..GATEWAYS {
+        eu.add_gateway(index, &us).await?;
     }
-    for place in 0..GATEWAYS {
-        us.add_gateway(place, &eu).await?;
+    for index in 0..GATEWAYS {
+        us.add_gateway(index, &eu).await?;
     }
-    arrived(&eu, &us).await?;
+    wait_until_imported(&eu, &us).await?;
     let horizon_p99_ms = horizon_p99(&eu, &us).await?;
 
-    let (write_p99_us, ()) = write_p99(us.peer(), sleep(PACED_FOR)).await?;
+    let (write_p99_us, ()) = write_p99(us.peer(), sleep(WRITE_DURATION)).await?;
     let regions = us.peer().regions().await?;
     regions.pause("eu", true).await?;
-    while us.imports() {
+    while us.is_importing() {
         sleep(Duration::from_millis(10)).await;
     }
     let users = eu.peer().cache::<u64>("users")?;
@@ -249,19 +251,21 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
         users.invalidate_keys(&keys).await?;
     }
     eu.peer().acked(PEERS - 1).await?;
-    let began = Instant::now();
+    let start = Instant::now();
     regions.pause("eu", false).await?;
-    let (catching_up_write_p99_us, caught_up) =
-        write_p99(us.peer(), async { arrived(&eu, &us).await.map(|()| began.elapsed()) }).await?;
+    let (catching_up_write_p99_us, caught_up) = write_p99(us.peer(), async {
+        wait_until_imported(&eu, &us).await.map(|()| start.elapsed())
+    })
+    .await?;
     let caught_up_per_second = entries as f64 / caught_up?.as_secs_f64();
 
     // The trials mostly wait, so they can run concurrently.
-    let [importing, serving, hub] = [Victim::Importing, Victim::Serving, Victim::Hub]
+    let [importing, serving, hub] = [Victim::Importing, Victim::Exporting, Victim::Hub]
         .map(|victim| tokio::spawn(failover::measure(victim, options.takeovers)));
     let (importing_killed, serving_killed) = (importing.await??, serving.await??);
     let hub_killed = hub.await??;
     let copied_per_second = copy_rate(&eu, &mut us, entries).await?;
-    Ok(Figures {
+    Ok(Results {
         entries,
         caught_up_per_second,
         write_p99_us,

@@ -37,7 +37,7 @@ pub(crate) struct Options {
 }
 
 /// Number of peers other than the writer.
-const OTHERS: usize = 4;
+const OTHER_PEERS: usize = 4;
 /// Number of concurrent writer tasks.
 const WRITERS: u64 = 1_024;
 /// Number of keys that the latency measurements cycle through.
@@ -45,14 +45,14 @@ const HOT_KEYS: u64 = 1_000;
 /// Reads per round.
 const READS: u64 = 5_000_000;
 /// Writes per tick when measuring write latency.
-const PACED_AT_ONCE: u64 = 20;
-const PACED_EVERY: Duration = Duration::from_millis(2);
-const PACED_FOR: Duration = Duration::from_secs(5);
+const WRITE_BURST: u64 = 20;
+const WRITE_INTERVAL: Duration = Duration::from_millis(2);
+const WRITE_DURATION: Duration = Duration::from_secs(5);
 /// Size limit of the replicated namespace.
 const LIMIT_BYTES: usize = 8 << 30;
 
 #[derive(Debug, Serialize)]
-struct Figures {
+struct Results {
     entries: u64,
     value_bytes: u16,
     /// Invalidation rate, measured until all other peers have applied them.
@@ -74,7 +74,7 @@ struct Figures {
     entry_bytes: f64,
 }
 
-impl Summary for Figures {
+impl Summary for Results {
     fn title(&self) -> String {
         format!("{} values of {} bytes", self.entries, self.value_bytes)
     }
@@ -110,7 +110,7 @@ async fn join(name: &str, seed: Option<&Mesh>) -> anyhow::Result<Mesh> {
 }
 
 /// Opens the replicated namespace and waits until it is synchronised.
-async fn hold(mesh: &Mesh) -> anyhow::Result<Replicated<Vec<u8>>> {
+async fn open_replica(mesh: &Mesh) -> anyhow::Result<Replicated<Vec<u8>>> {
     Ok(mesh.replicated("carts", Raw).limit_bytes(LIMIT_BYTES).open().await?)
 }
 
@@ -128,7 +128,7 @@ async fn rate<F>(
 where
     F: Future<Output = anyhow::Result<()>> + Send,
 {
-    let (begin, next) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+    let (start, next) = (Instant::now(), Arc::new(AtomicU64::new(0)));
     let mut writers = Vec::new();
     for _ in 0..WRITERS {
         let (next, write) = (Arc::clone(&next), write.clone());
@@ -145,43 +145,43 @@ where
     for writer in writers {
         writer.await??;
     }
-    mesh.acked(OTHERS).await?;
-    Ok(count as f64 / begin.elapsed().as_secs_f64())
+    mesh.acked(OTHER_PEERS).await?;
+    Ok(count as f64 / start.elapsed().as_secs_f64())
 }
 
 /// Writes 10,000 values per second until `done`. Returns the p99 latency in microseconds, measured
 /// from each write's scheduled time.
 async fn write_p99<T>(
-    held: &Replicated<Vec<u8>>,
+    values: &Replicated<Vec<u8>>,
     value: &[u8],
     done: impl Future<Output = T>,
 ) -> anyhow::Result<(f64, T)> {
     let mut done = pin!(done);
-    let mut times = Histogram::<u64>::new(3)?;
-    let (mut writes, mut ticks) = (JoinSet::new(), tokio::time::interval(PACED_EVERY));
+    let mut latencies = Histogram::<u64>::new(3)?;
+    let (mut writes, mut ticks) = (JoinSet::new(), tokio::time::interval(WRITE_INTERVAL));
     let mut number = 0;
     let done = loop {
         tokio::select! {
             done = &mut done => break done,
             time = writes.join_next(), if !writes.is_empty() => {
                 let time: anyhow::Result<Duration> = time.context("no write is in flight")??;
-                times.record(u64::try_from(time?.as_micros())?)?;
+                latencies.record(u64::try_from(time?.as_micros())?)?;
             }
-            due = ticks.tick() => for _ in 0..PACED_AT_ONCE {
+            due = ticks.tick() => for _ in 0..WRITE_BURST {
                 number = (number + 1) % HOT_KEYS;
-                let (held, value) = (held.clone(), value.to_vec());
+                let (values, value) = (values.clone(), value.to_vec());
                 writes.spawn(async move {
-                    held.set(key(number), &value).await?;
+                    values.set(key(number), &value).await?;
                     Ok(due.elapsed())
                 });
             },
         }
     };
-    Ok((times.value_at_quantile(0.99) as f64, done))
+    Ok((latencies.value_at_quantile(0.99) as f64, done))
 }
 
 /// Returns the resident set size of this process in bytes.
-fn resident() -> anyhow::Result<f64> {
+fn resident_bytes() -> anyhow::Result<f64> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line
@@ -191,11 +191,11 @@ fn resident() -> anyhow::Result<f64> {
 }
 
 /// Returns the memory that one additional replica uses for the values.
-async fn copy_bytes(seed: &Mesh) -> anyhow::Result<f64> {
+async fn replica_bytes(seed: &Mesh) -> anyhow::Result<f64> {
     let mesh = join("weighed", Some(seed)).await?;
-    let before = resident()?;
-    let _copy = hold(&mesh).await?;
-    let bytes = resident()? - before;
+    let before = resident_bytes()?;
+    let _replica = open_replica(&mesh).await?;
+    let bytes = resident_bytes()? - before;
     mesh.leave().await;
     Ok(bytes)
 }
@@ -203,23 +203,23 @@ async fn copy_bytes(seed: &Mesh) -> anyhow::Result<f64> {
 /// Returns the nanoseconds per read in the fastest of five rounds.
 fn read_time(mut read: impl FnMut(u64)) -> f64 {
     let round = |read: &mut dyn FnMut(u64)| {
-        let begin = Instant::now();
+        let start = Instant::now();
         (0..READS).for_each(|number| read(number % HOT_KEYS));
-        begin.elapsed().as_secs_f64() * 1e9 / READS as f64
+        start.elapsed().as_secs_f64() * 1e9 / READS as f64
     };
     (0..5).map(|_| round(&mut read)).fold(f64::MAX, f64::min)
 }
 
-async fn measure(options: &Options) -> anyhow::Result<Figures> {
+async fn measure(options: &Options) -> anyhow::Result<Results> {
     let first = join("first", None).await?;
     let mut others = Vec::new();
-    for number in 0..OTHERS {
+    for number in 0..OTHER_PEERS {
         others.push(join(&format!("other-{number}"), Some(&first)).await?);
     }
-    let held = hold(&first).await?;
-    let mut copies = Vec::new();
+    let values = open_replica(&first).await?;
+    let mut replicas = Vec::new();
     for other in &others {
-        copies.push(hold(other).await?);
+        replicas.push(open_replica(other).await?);
     }
     let users = Arc::new(first.cache::<Arc<[u8]>>("users")?);
     let entries = options.entries;
@@ -229,34 +229,34 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
         async move { Ok(cache.invalidate(key(number)).await?) }
     })
     .await?;
-    let (writes, value) = (held.clone(), vec![7; options.bytes.into()]);
+    let (writes, value) = (values.clone(), vec![7; options.bytes.into()]);
     let writes_per_second = rate(&first, entries, move |number| {
-        let (held, value) = (writes.clone(), value.clone());
-        async move { Ok(held.set(key(number), &value).await?) }
+        let (values, value) = (writes.clone(), value.clone());
+        async move { Ok(values.set(key(number), &value).await?) }
     })
     .await?;
-    if let Some(lacks) = copies.iter().find(|copy| copy.len() as u64 != entries) {
-        bail!("a replica has only {} of {entries} values", lacks.len());
+    if let Some(incomplete) = replicas.iter().find(|replica| replica.len() as u64 != entries) {
+        bail!("a replica has only {} of {entries} values", incomplete.len());
     }
     // Measure before dropping any replica, because its memory could be reused or released during
     // the measurement.
-    let own = f64::from(options.bytes) + size_of::<u64>() as f64;
-    let entry_bytes = copy_bytes(&first).await? / entries as f64 - own;
+    let payload_bytes = f64::from(options.bytes) + size_of::<u64>() as f64;
+    let entry_bytes = replica_bytes(&first).await? / entries as f64 - payload_bytes;
     // The remaining measurements keep only one of the other peers.
-    drop(copies);
+    drop(replicas);
     for other in others.drain(1..) {
         other.leave().await;
     }
     let value = vec![7; options.bytes.into()];
     let redis =
-        tokio::task::spawn_blocking(move || redis::writes_per_second(entries, &value, OTHERS));
+        tokio::task::spawn_blocking(move || redis::writes_per_second(entries, &value, OTHER_PEERS));
     let redis_writes_per_second = redis.await??;
     let third = join("third", Some(&first)).await?;
-    let begin = Instant::now();
-    let copy = hold(&third).await?;
-    let copied_per_second = entries as f64 / begin.elapsed().as_secs_f64();
-    if copy.len() as u64 != entries {
-        bail!("the joining replica copied only {} of {entries} values", copy.len());
+    let start = Instant::now();
+    let replica = open_replica(&third).await?;
+    let copied_per_second = entries as f64 / start.elapsed().as_secs_f64();
+    if replica.len() as u64 != entries {
+        bail!("the joining replica copied only {} of {entries} values", replica.len());
     }
     let value: Arc<[u8]> = vec![7; options.bytes.into()].into();
     for number in 0..HOT_KEYS {
@@ -264,18 +264,18 @@ async fn measure(options: &Options) -> anyhow::Result<Figures> {
     }
     // Cloning a `Vec` allocates, unlike cloning the cache's `Arc`, so borrow the replicated value.
     let cache_read_ns = read_time(|number| drop(black_box(users.get(key(number)))));
-    let read_ns = read_time(|number| drop(black_box(held.with(key(number), Vec::len))));
+    let read_ns = read_time(|number| drop(black_box(values.with(key(number), Vec::len))));
     let value = vec![7; options.bytes.into()];
-    let (write_p99_us, ()) = write_p99(&held, &value, tokio::time::sleep(PACED_FOR)).await?;
-    drop(copy);
+    let (write_p99_us, ()) = write_p99(&values, &value, tokio::time::sleep(WRITE_DURATION)).await?;
+    drop(replica);
     third.leave().await;
     let fourth = join("fourth", Some(&first)).await?;
-    let (copying_write_p99_us, copy) = write_p99(&held, &value, hold(&fourth)).await?;
-    drop(copy?);
+    let (copying_write_p99_us, replica) = write_p99(&values, &value, open_replica(&fourth)).await?;
+    drop(replica?);
     for mesh in others.into_iter().chain([fourth, first]) {
         mesh.leave().await;
     }
-    Ok(Figures {
+    Ok(Results {
         entries,
         value_bytes: options.bytes,
         invalidations_per_second,

@@ -10,7 +10,7 @@ use crate::server::{Server, unavailable};
 use crate::task::System;
 
 /// Commands sent before reading their responses.
-const AT_ONCE: u64 = 1_000;
+const PIPELINE_DEPTH: u64 = 1_000;
 
 struct Client {
     stream: BufReader<TcpStream>,
@@ -28,7 +28,7 @@ impl Client {
     }
 
     /// Reads a single-line response.
-    fn answer(&mut self) -> anyhow::Result<String> {
+    fn read_response(&mut self) -> anyhow::Result<String> {
         let mut line = String::new();
         self.stream.read_line(&mut line)?;
         if line.is_empty() || line.starts_with('-') {
@@ -37,19 +37,19 @@ impl Client {
         Ok(line.trim_end().to_owned())
     }
 
-    fn ask(&mut self, words: &[&[u8]]) -> anyhow::Result<String> {
+    fn request(&mut self, args: &[&[u8]]) -> anyhow::Result<String> {
         let mut command = Vec::new();
-        put(&mut command, words);
+        encode_command(&mut command, args);
         self.send(&command)?;
-        self.answer()
+        self.read_response()
     }
 }
 
-fn put(out: &mut Vec<u8>, words: &[&[u8]]) {
-    out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
-    for word in words {
-        out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-        out.extend_from_slice(word);
+fn encode_command(out: &mut Vec<u8>, args: &[&[u8]]) {
+    out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
+    for arg in args {
+        out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        out.extend_from_slice(arg);
         out.extend_from_slice(b"\r\n");
     }
 }
@@ -69,36 +69,36 @@ pub(crate) fn writes_per_second(
         let mut server = Server::start(System::Redis, directory.path(), &[])?;
         server.pop().context("no Redis server was started")
     };
-    let first = start()?;
-    let others = (0..replicas).map(|_| start()).collect::<anyhow::Result<Vec<_>>>()?;
-    let port = first.address.port().to_string();
-    for other in &others {
-        let words = [&b"REPLICAOF"[..], b"127.0.0.1", port.as_bytes()];
-        Client::connect(other.address)?.ask(&words)?;
+    let primary = start()?;
+    let replica_servers = (0..replicas).map(|_| start()).collect::<anyhow::Result<Vec<_>>>()?;
+    let port = primary.address.port().to_string();
+    for replica in &replica_servers {
+        let args = [&b"REPLICAOF"[..], b"127.0.0.1", port.as_bytes()];
+        Client::connect(replica.address)?.request(&args)?;
     }
-    let mut client = Client::connect(first.address)?;
-    let wanted = format!(":{replicas}");
-    let all = replicas.to_string();
+    let mut client = Client::connect(primary.address)?;
+    let all_acked = format!(":{replicas}");
+    let replica_count = replicas.to_string();
     let wait = |client: &mut Client| {
-        client.ask(&[b"SET", b"mark", b"1"])?;
-        client.ask(&[b"WAIT", all.as_bytes(), b"1000"])
+        client.request(&[b"SET", b"mark", b"1"])?;
+        client.request(&[b"WAIT", replica_count.as_bytes(), b"1000"])
     };
-    while wait(&mut client)? != wanted {}
-    let begin = Instant::now();
+    while wait(&mut client)? != all_acked {}
+    let started_at = Instant::now();
     let mut commands = Vec::new();
     let mut sent = 0;
     while sent < count {
-        let some = AT_ONCE.min(count - sent);
+        let batch_len = PIPELINE_DEPTH.min(count - sent);
         commands.clear();
-        for number in sent..sent + some {
-            put(&mut commands, &[b"SET", &number.to_be_bytes(), value]);
+        for number in sent..sent + batch_len {
+            encode_command(&mut commands, &[b"SET", &number.to_be_bytes(), value]);
         }
         client.send(&commands)?;
-        for _ in 0..some {
-            client.answer()?;
+        for _ in 0..batch_len {
+            client.read_response()?;
         }
-        sent += some;
+        sent += batch_len;
     }
-    while wait(&mut client)? != wanted {}
-    Ok(Some(count as f64 / begin.elapsed().as_secs_f64()))
+    while wait(&mut client)? != all_acked {}
+    Ok(Some(count as f64 / started_at.elapsed().as_secs_f64()))
 }

@@ -8,22 +8,22 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use crate::baseline::Floor;
+use crate::baseline::Baseline;
 use crate::machine::Machine;
 use crate::network;
-use crate::stats::{Latency, NANOS_PER_MICRO, median, real, rounded};
-use crate::task::{Quantiles, Wire};
+use crate::stats::{Latency, NANOS_PER_MICRO, median, rounded, to_f64};
+use crate::task::{Quantiles, Traffic};
 
 /// Returns the bytes per record.
 #[must_use]
 pub(crate) fn per_record(bytes: u64, records: u64) -> f64 {
-    rounded(real(bytes) / real(records.max(1)), 2)
+    rounded(to_f64(bytes) / to_f64(records.max(1)), 2)
 }
 
 /// Returns the combined traffic of two processes.
 #[must_use]
-pub(crate) const fn add_wire(a: Wire, b: Wire) -> Wire {
-    Wire {
+pub(crate) const fn add_traffic(a: Traffic, b: Traffic) -> Traffic {
+    Traffic {
         bytes_in: a.bytes_in + b.bytes_in,
         packets_in: a.packets_in + b.packets_in,
         bytes_out: a.bytes_out + b.bytes_out,
@@ -33,7 +33,7 @@ pub(crate) const fn add_wire(a: Wire, b: Wire) -> Wire {
 
 /// A receiver that missed records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Lacking {
+pub(crate) struct IncompleteReceiver {
     /// The process index.
     pub(crate) receiver: usize,
     /// Number of missing records.
@@ -42,7 +42,7 @@ pub(crate) struct Lacking {
 
 /// One system's results for one run, or the medians of several runs.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Figures {
+pub(crate) struct Measurements {
     /// Number of processes, excluding servers.
     pub(crate) peers: usize,
     /// Number of publishing processes.
@@ -65,7 +65,7 @@ pub(crate) struct Figures {
     pub(crate) extra: u64,
     /// The receivers that missed records.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) lacking: Vec<Lacking>,
+    pub(crate) lacking: Vec<IncompleteReceiver>,
     /// Keys still in receivers' caches at the end.
     pub(crate) left_in_caches: u64,
     /// Publish-to-apply latency over all records and receivers.
@@ -89,35 +89,39 @@ pub(crate) struct Figures {
     pub(crate) publish_ns: Option<Quantiles>,
 }
 
-impl Figures {
+impl Measurements {
     /// Computes the throughput and the per-record costs from the counts.
-    pub(crate) fn derive_rates(&mut self, wire: Option<Wire>, receivers: u64) {
-        let records = real(self.records.max(1));
-        if self.seconds > 0.0 && self.is_whole() {
+    pub(crate) fn derive_rates(&mut self, traffic: Option<Traffic>, receivers: u64) {
+        let records = to_f64(self.records.max(1));
+        if self.seconds > 0.0 && self.is_complete() {
             self.records_per_second = rounded(records / self.seconds, 1);
         }
         self.cpu_us_per_record = rounded(self.cpu_seconds * 1e6 / records, 3);
-        let received = records * real(receivers.max(1));
-        let per_record = |count: u64, digits| rounded(real(count) / received, digits);
-        self.wire_bytes_per_record = wire.map(|wire| per_record(wire.bytes_in + wire.bytes_out, 3));
-        self.wire_bytes_received_per_record = wire.map(|wire| per_record(wire.bytes_in, 3));
+        let received = records * to_f64(receivers.max(1));
+        let per_record = |count: u64, digits| rounded(to_f64(count) / received, digits);
+        self.wire_bytes_per_record =
+            traffic.map(|traffic| per_record(traffic.bytes_in + traffic.bytes_out, 3));
+        self.wire_bytes_received_per_record =
+            traffic.map(|traffic| per_record(traffic.bytes_in, 3));
         self.packets_per_record =
-            wire.map(|wire| per_record(wire.packets_in + wire.packets_out, 5));
+            traffic.map(|traffic| per_record(traffic.packets_in + traffic.packets_out, 5));
     }
 
     /// Combines rounds by taking the median of each measurement and the sum of each error count.
     #[must_use]
     pub(crate) fn median(rounds: &[Self]) -> Option<Self> {
-        let some = |value: fn(&Self) -> Option<f64>| median(rounds.iter().filter_map(value));
-        let of = |value: fn(&Self) -> f64| median(rounds.iter().map(value)).unwrap_or_default();
+        let optional_median =
+            |value: fn(&Self) -> Option<f64>| median(rounds.iter().filter_map(value));
+        let median_of =
+            |value: fn(&Self) -> f64| median(rounds.iter().map(value)).unwrap_or_default();
         let sum = |value: fn(&Self) -> u64| rounds.iter().map(value).sum();
         let first = rounds.first()?;
         Some(Self {
             peers: first.peers,
             publishers: first.publishers,
             records: first.records,
-            seconds: of(|run| run.seconds),
-            records_per_second: of(|run| run.records_per_second),
+            seconds: median_of(|run| run.seconds),
+            records_per_second: median_of(|run| run.records_per_second),
             lost: sum(|run| run.lost),
             unpublished: sum(|run| run.unpublished),
             untold: sum(|run| run.untold),
@@ -126,54 +130,56 @@ impl Figures {
             lacking: rounds.iter().flat_map(|run| run.lacking.clone()).collect(),
             left_in_caches: sum(|run| run.left_in_caches),
             latency_us: Latency {
-                p50: of(|run| run.latency_us.p50),
-                p99: of(|run| run.latency_us.p99),
-                p999: of(|run| run.latency_us.p999),
-                max: of(|run| run.latency_us.max),
+                p50: median_of(|run| run.latency_us.p50),
+                p99: median_of(|run| run.latency_us.p99),
+                p999: median_of(|run| run.latency_us.p999),
+                max: median_of(|run| run.latency_us.max),
             },
-            wire_bytes_per_record: some(|run| run.wire_bytes_per_record),
-            wire_bytes_received_per_record: some(|run| run.wire_bytes_received_per_record),
-            link_bytes_per_record: some(|run| run.link_bytes_per_record),
-            packets_per_record: some(|run| run.packets_per_record),
-            cpu_seconds: of(|run| run.cpu_seconds),
-            cpu_us_per_record: of(|run| run.cpu_us_per_record),
-            publish_ns: some(|run| run.publish_ns.map(|cost| cost.p50))
-                .zip(some(|run| run.publish_ns.map(|cost| cost.p99)))
+            wire_bytes_per_record: optional_median(|run| run.wire_bytes_per_record),
+            wire_bytes_received_per_record: optional_median(|run| {
+                run.wire_bytes_received_per_record
+            }),
+            link_bytes_per_record: optional_median(|run| run.link_bytes_per_record),
+            packets_per_record: optional_median(|run| run.packets_per_record),
+            cpu_seconds: median_of(|run| run.cpu_seconds),
+            cpu_us_per_record: median_of(|run| run.cpu_us_per_record),
+            publish_ns: optional_median(|run| run.publish_ns.map(|cost| cost.p50))
+                .zip(optional_median(|run| run.publish_ns.map(|cost| cost.p99)))
                 .map(|(p50, p99)| Quantiles { p50, p99 }),
         })
     }
 
     /// Returns whether every record was published and reached every receiver.
     #[must_use]
-    pub(crate) const fn is_whole(&self) -> bool {
+    pub(crate) const fn is_complete(&self) -> bool {
         self.lost == 0 && self.untold == 0 && self.unpublished == 0
     }
 }
 
 /// Returns the median over rounds of `system`'s throughput divided by `base`'s.
 #[must_use]
-pub(crate) fn share(of: &[Figures], by: &[Figures]) -> Option<f64> {
-    let pairs = of.iter().zip(by).filter(|(_, by)| by.records_per_second > 0.0);
-    let shares = pairs.map(|(of, by)| of.records_per_second / by.records_per_second);
-    Some(rounded(median(shares)?, 4))
+pub(crate) fn throughput_ratio(system: &[Measurements], base: &[Measurements]) -> Option<f64> {
+    let pairs = system.iter().zip(base).filter(|(_, base)| base.records_per_second > 0.0);
+    let ratios = pairs.map(|(system, base)| system.records_per_second / base.records_per_second);
+    Some(rounded(median(ratios)?, 4))
 }
 
 /// Returns the median over rounds of `system`'s p50 time until all receivers acknowledge a record,
 /// divided by `base`'s p50 publish-to-apply latency.
 #[must_use]
-pub(crate) fn acked_share(of: &[Figures], by: &[Figures]) -> Option<f64> {
-    let pairs = of.iter().zip(by).filter(|(_, by)| by.latency_us.p50 > 0.0);
-    let share = |(of, by): (&Figures, &Figures)| {
-        Some(of.publish_ns?.p50 / NANOS_PER_MICRO / by.latency_us.p50)
+pub(crate) fn acked_latency_ratio(system: &[Measurements], base: &[Measurements]) -> Option<f64> {
+    let pairs = system.iter().zip(base).filter(|(_, base)| base.latency_us.p50 > 0.0);
+    let ratio = |(system, base): (&Measurements, &Measurements)| {
+        Some(system.publish_ns?.p50 / NANOS_PER_MICRO / base.latency_us.p50)
     };
-    Some(rounded(median(pairs.filter_map(share))?, 2))
+    Some(rounded(median(pairs.filter_map(ratio))?, 2))
 }
 
 /// The results of a compared system, or the reason why it was skipped.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Compared {
-    Measured(Box<Figures>),
+    Measured(Box<Measurements>),
     Skipped { skipped: String },
 }
 
@@ -186,7 +192,7 @@ pub(crate) struct Report {
     pub(crate) rounds: usize,
     /// Weft's results, flattened into the top level. `None` if Weft was not selected.
     #[serde(flatten)]
-    pub(crate) weft: Option<Figures>,
+    pub(crate) weft: Option<Measurements>,
     /// The results of the other systems, by name.
     pub(crate) peers_compared: BTreeMap<&'static str, Compared>,
     /// Median over rounds of encrypted throughput divided by unencrypted throughput. `None` unless
@@ -198,10 +204,10 @@ pub(crate) struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) acked_share: Option<f64>,
     /// The raw UDP baseline, measured in the same rounds.
-    pub(crate) floor: Floor,
+    pub(crate) floor: Baseline,
     /// Delay statistics of the simulated network. `None` on loopback.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) network: Option<network::Figures>,
+    pub(crate) network: Option<network::DelayStats>,
     pub(crate) machine: Machine,
     /// The commit this was built from, if known.
     pub(crate) commit: Option<String>,
@@ -212,10 +218,10 @@ pub(crate) struct Report {
 impl Report {
     /// Returns whether every system delivered every record.
     #[must_use]
-    pub(crate) fn is_whole(&self) -> bool {
-        self.weft.as_ref().is_none_or(Figures::is_whole)
+    pub(crate) fn is_complete(&self) -> bool {
+        self.weft.as_ref().is_none_or(Measurements::is_complete)
             && self.peers_compared.values().all(|compared| match compared {
-                Compared::Measured(figures) => figures.is_whole(),
+                Compared::Measured(measurements) => measurements.is_complete(),
                 Compared::Skipped { .. } => true,
             })
     }
@@ -224,22 +230,22 @@ impl Report {
     #[must_use]
     pub(crate) fn table(&self) -> String {
         let mut text = String::new();
-        let pace = match self.rate {
+        let rate_label = match self.rate {
             0 => "full speed".to_owned(),
-            rate => format!("{} records/s", thousands(real(rate))),
+            rate => format!("{} records/s", thousands(to_f64(rate))),
         };
         let rounds = match self.rounds {
             1 => "1 round".to_owned(),
             count => format!("medians of {count} rounds"),
         };
-        writeln!(text, "{pace}, {rounds}").ok();
+        writeln!(text, "{rate_label}, {rounds}").ok();
         writeln!(text, "{TABLE_HEAD}").ok();
-        if let Some(figures) = &self.weft {
-            row(&mut text, "weft", figures);
+        if let Some(measurements) = &self.weft {
+            row(&mut text, "weft", measurements);
         }
         for (name, compared) in &self.peers_compared {
             match compared {
-                Compared::Measured(figures) => row(&mut text, name, figures),
+                Compared::Measured(measurements) => row(&mut text, name, measurements),
                 Compared::Skipped { skipped } => {
                     writeln!(text, "{name:<12} skipped: {skipped}").ok();
                 }
@@ -260,14 +266,14 @@ impl Report {
             )
             .ok();
         }
-        let floor = &self.floor;
+        let baseline = &self.floor;
         writeln!(
             text,
             "floor       raw UDP fan-out p50 {} us, p99 {} us; {} packets/s with sendmmsg, {} with offload",
-            floor.fanout_us.p50,
-            floor.fanout_us.p99,
-            thousands(floor.sendmmsg_packets_per_second),
-            floor.gso_packets_per_second.map_or_else(|| "none".into(), thousands),
+            baseline.fanout_us.p50,
+            baseline.fanout_us.p99,
+            thousands(baseline.sendmmsg_packets_per_second),
+            baseline.gso_packets_per_second.map_or_else(|| "none".into(), thousands),
         )
         .ok();
         if let Some(network) = &self.network {
@@ -285,37 +291,38 @@ impl Report {
 const TABLE_HEAD: &str = "system        records/s    p50 us    p99 us  p99.9 us    max us  B/record  \
                           packets/record  cpu us/record  publish ns p50/p99    lost  duplicates";
 
-fn row(text: &mut String, name: &str, figures: &Figures) {
-    let latency = &figures.latency_us;
-    let shown = |value: Option<f64>, digits: usize| {
+fn row(text: &mut String, name: &str, measurements: &Measurements) {
+    let latency = &measurements.latency_us;
+    let format_optional = |value: Option<f64>, digits: usize| {
         value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
     };
-    let publish = figures.publish_ns.map_or_else(
+    let publish = measurements.publish_ns.map_or_else(
         || "-".to_owned(),
         |cost| format!("{}/{}", thousands(cost.p50), thousands(cost.p99)),
     );
     writeln!(
         text,
         "{name:<12}{:>11}{:>10.1}{:>10.1}{:>10.1}{:>10.0}{:>10}{:>16}{:>15.2}{publish:>20}{:>8}{:>12}",
-        thousands(figures.records_per_second),
+        thousands(measurements.records_per_second),
         latency.p50,
         latency.p99,
         latency.p999,
         latency.max,
-        shown(figures.wire_bytes_per_record, 1),
-        shown(figures.packets_per_record, 4),
-        figures.cpu_us_per_record,
-        figures.lost,
-        figures.duplicates,
+        format_optional(measurements.wire_bytes_per_record, 1),
+        format_optional(measurements.packets_per_record, 4),
+        measurements.cpu_us_per_record,
+        measurements.lost,
+        measurements.duplicates,
     )
     .ok();
-    if let Some(bytes) = figures.link_bytes_per_record {
+    if let Some(bytes) = measurements.link_bytes_per_record {
         writeln!(text, "       {bytes:.2} bytes per record between regions").ok();
     }
-    if figures.unpublished > 0 {
-        writeln!(text, "       incomplete: {} keys were not published", figures.unpublished).ok();
+    if measurements.unpublished > 0 {
+        writeln!(text, "       incomplete: {} keys were not published", measurements.unpublished)
+            .ok();
     }
-    for Lacking { receiver, records } in &figures.lacking {
+    for IncompleteReceiver { receiver, records } in &measurements.lacking {
         writeln!(text, "       incomplete: process {receiver} is missing {records} records").ok();
     }
 }

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use crate::journal::Entry;
 use crate::keys::Key;
-use crate::task::{self, Event, System, Task, Wire};
+use crate::task::{self, Event, System, Task, Traffic};
 
 pub(crate) use weft::App;
 
@@ -28,20 +28,20 @@ pub(crate) trait Publisher: Send {
 }
 
 /// Returns a process's cumulative traffic counters.
-pub(crate) type WireProbe = Box<dyn Fn() -> anyhow::Result<Wire>>;
+pub(crate) type TrafficProbe = Box<dyn Fn() -> anyhow::Result<Traffic>>;
 
 /// The receiving side of a system.
 pub(crate) trait Receiver: Send {
     /// Returns a probe with which another thread can read this receiver's traffic.
-    fn wire_probe(&self) -> anyhow::Result<WireProbe>;
+    fn traffic_probe(&self) -> anyhow::Result<TrafficProbe>;
 
     /// Applies invalidations and records them in `applied` until `stop` is set.
     ///
     /// Fails if the connection is lost or the receiver detects that it missed records.
-    fn run(&mut self, applied: &mut Applied, stop: &Stop) -> anyhow::Result<()>;
+    fn run(&mut self, applied: &mut AppliedLog, stop: &StopSignal) -> anyhow::Result<()>;
 
     /// Returns the number of entries still in the cache.
-    fn left(&self) -> usize;
+    fn cache_len(&self) -> usize;
 }
 
 /// Connects a publisher to the task's system.
@@ -63,27 +63,27 @@ pub(crate) fn receiver(task: &Task, keys: &[Key]) -> anyhow::Result<Box<dyn Rece
 }
 
 /// A receiver's journal. Emits [`Event::Complete`] when the expected number of records has arrived.
-pub(crate) struct Applied {
+pub(crate) struct AppliedLog {
     entries: Vec<Entry>,
     expected: usize,
-    told: bool,
+    completion_emitted: bool,
 }
 
-impl Applied {
+impl AppliedLog {
     /// Preallocates and touches space for `expected` records, plus headroom for unexpected ones.
     #[must_use]
     pub(crate) fn new(expected: usize) -> Self {
         let mut entries = vec![Entry { hash: 1, at: 1 }; expected + expected / 8];
         entries.clear();
-        Self { entries, expected, told: false }
+        Self { entries, expected, completion_emitted: false }
     }
 
     /// Appends records that had been applied by time `at`.
-    pub(crate) fn note(&mut self, hashes: &[u64], at: u64) {
+    pub(crate) fn record(&mut self, hashes: &[u64], at: u64) {
         self.entries.extend(hashes.iter().map(|&hash| Entry { hash, at }));
-        if !self.told && self.entries.len() >= self.expected {
-            self.told = true;
-            task::say(&Event::Complete);
+        if !self.completion_emitted && self.entries.len() >= self.expected {
+            self.completion_emitted = true;
+            task::emit(&Event::Complete);
         }
     }
 
@@ -96,14 +96,14 @@ impl Applied {
 
 /// A shutdown signal for a receiver thread.
 #[derive(Default)]
-pub(crate) struct Stop {
+pub(crate) struct StopSignal {
     flag: AtomicBool,
     notify: Notify,
 }
 
-impl Stop {
+impl StopSignal {
     /// Sets the signal permanently.
-    pub(crate) fn now(&self) {
+    pub(crate) fn set(&self) {
         // Relaxed: the flag does not publish any other data.
         self.flag.store(true, Ordering::Relaxed);
         self.notify.notify_one();

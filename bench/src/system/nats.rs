@@ -14,31 +14,32 @@ const CONNECT: &str = r#"CONNECT {"verbose":false,"pedantic":false,"lang":"weft-
 /// Connects a publisher.
 pub(super) fn publisher(task: &Task, keys: &[Key]) -> anyhow::Result<TcpPublisher<Nats>> {
     let mut stream = tcp::connect(task)?;
-    tcp::greet(&mut stream, format!("{CONNECT}\r\nPING\r\n").as_bytes(), b"PONG\r\n")?;
+    tcp::handshake(&mut stream, format!("{CONNECT}\r\nPING\r\n").as_bytes(), b"PONG\r\n")?;
     TcpPublisher::new(task, keys, stream)
 }
 
 /// Connects a subscriber and waits until the server has registered its subscription.
 pub(super) fn subscriber(task: &Task, keys: &[Key]) -> anyhow::Result<TcpSubscriber<Nats>> {
     let mut stream = tcp::connect(task)?;
-    let words = format!("{CONNECT}\r\nSUB {NAMESPACE} 1\r\nPING\r\n");
-    tcp::greet(&mut stream, words.as_bytes(), b"PONG\r\n")?;
+    let request = format!("{CONNECT}\r\nSUB {NAMESPACE} 1\r\nPING\r\n");
+    tcp::handshake(&mut stream, request.as_bytes(), b"PONG\r\n")?;
     TcpSubscriber::new(task, keys, stream)
 }
 
 impl Protocol for Nats {
     fn decode(bytes: &[u8]) -> anyhow::Result<Option<(usize, Frame<'_>)>> {
-        let Some((line, head)) = tcp::line(bytes) else { return Ok(None) };
+        let Some((line, header_len)) = tcp::line(bytes) else { return Ok(None) };
         if line.starts_with(b"MSG ") {
             let digits = line.iter().rposition(|&byte| byte == b' ').map_or(0, |at| at + 1);
-            let end = head + tcp::number(&line[digits..])?;
-            let whole = end + b"\r\n".len();
-            return Ok((bytes.len() >= whole).then(|| (whole, Frame::Message(&bytes[head..end]))));
+            let end = header_len + tcp::number(&line[digits..])?;
+            let frame_len = end + b"\r\n".len();
+            return Ok((bytes.len() >= frame_len)
+                .then(|| (frame_len, Frame::Message(&bytes[header_len..end]))));
         }
         if line.starts_with(b"-ERR") {
             anyhow::bail!("NATS returned an error: {}", String::from_utf8_lossy(line));
         }
-        Ok(Some((head, if line == b"PING" { Frame::Ping } else { Frame::Other })))
+        Ok(Some((header_len, if line == b"PING" { Frame::Ping } else { Frame::Other })))
     }
 
     fn encode(key: &Key, out: &mut Vec<u8>) {
@@ -56,14 +57,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_published_in_one_frame() {
+    fn encode_writes_one_pub_frame() {
         let mut out = Vec::new();
         Nats::encode(b"abcdefghijklmno", &mut out);
         assert_eq!(out, b"PUB bench 15\r\nabcdefghijklmno\r\n");
     }
 
     #[test]
-    fn errors_and_bad_lengths_are_not_passed_over() {
+    fn decode_rejects_errors_and_invalid_lengths() {
         assert!(Nats::decode(b"-ERR 'Slow Consumer'\r\n").is_err());
         assert!(Nats::decode(b"MSG bench 1 x\r\n").is_err());
         let info = Nats::decode(b"INFO {}\r\n+OK\r\n").expect("frame should decode");

@@ -14,7 +14,7 @@ pub(super) struct Redis;
 /// Connects a publisher.
 pub(super) fn publisher(task: &Task, keys: &[Key]) -> anyhow::Result<TcpPublisher<Redis>> {
     let mut stream = tcp::connect(task)?;
-    tcp::greet(&mut stream, b"*1\r\n$4\r\nPING\r\n", b"+PONG\r\n")?;
+    tcp::handshake(&mut stream, b"*1\r\n$4\r\nPING\r\n", b"+PONG\r\n")?;
     TcpPublisher::new(task, keys, stream)
 }
 
@@ -22,8 +22,8 @@ pub(super) fn publisher(task: &Task, keys: &[Key]) -> anyhow::Result<TcpPublishe
 pub(super) fn subscriber(task: &Task, keys: &[Key]) -> anyhow::Result<TcpSubscriber<Redis>> {
     let mut stream = tcp::connect(task)?;
     let length = NAMESPACE.len();
-    let words = format!("*2\r\n$9\r\nSUBSCRIBE\r\n${length}\r\n{NAMESPACE}\r\n");
-    tcp::greet(&mut stream, words.as_bytes(), b":1\r\n")?;
+    let request = format!("*2\r\n$9\r\nSUBSCRIBE\r\n${length}\r\n{NAMESPACE}\r\n");
+    tcp::handshake(&mut stream, request.as_bytes(), b":1\r\n")?;
     TcpSubscriber::new(task, keys, stream)
 }
 
@@ -32,21 +32,21 @@ const PARTS_MAX: usize = 3;
 
 impl Protocol for Redis {
     fn decode(bytes: &[u8]) -> anyhow::Result<Option<(usize, Frame<'_>)>> {
-        let Some((head, mut at)) = tcp::line(bytes) else { return Ok(None) };
-        match head.split_first() {
+        let Some((header, mut offset)) = tcp::line(bytes) else { return Ok(None) };
+        match header.split_first() {
             Some((b'*', count)) => {
                 let mut parts: [&[u8]; PARTS_MAX] = [b""; PARTS_MAX];
                 for part in parts.iter_mut().take(tcp::number(count)?) {
-                    let Some((text, length)) = bulk(&bytes[at..])? else { return Ok(None) };
+                    let Some((text, length)) = bulk(&bytes[offset..])? else { return Ok(None) };
                     *part = text;
-                    at += length;
+                    offset += length;
                 }
                 let [kind, _, payload] = parts;
                 let frame = if kind == b"message" { Frame::Message(payload) } else { Frame::Other };
-                Ok(Some((at, frame)))
+                Ok(Some((offset, frame)))
             }
-            Some((b':' | b'+', _)) => Ok(Some((at, Frame::Other))),
-            _ => bail!("unexpected Redis response: {}", String::from_utf8_lossy(head)),
+            Some((b':' | b'+', _)) => Ok(Some((offset, Frame::Other))),
+            _ => bail!("unexpected Redis response: {}", String::from_utf8_lossy(header)),
         }
     }
 
@@ -64,15 +64,15 @@ impl Protocol for Redis {
 /// Parses a bulk string or an integer. Returns it with its encoded length, or `None` if it is
 /// incomplete.
 fn bulk(bytes: &[u8]) -> anyhow::Result<Option<(&[u8], usize)>> {
-    let Some((head, start)) = tcp::line(bytes) else { return Ok(None) };
-    match head.split_first() {
+    let Some((header, start)) = tcp::line(bytes) else { return Ok(None) };
+    match header.split_first() {
         Some((b'$', length)) => {
             let end = start + tcp::number(length)?;
-            let whole = end + b"\r\n".len();
-            Ok((bytes.len() >= whole).then(|| (&bytes[start..end], whole)))
+            let frame_len = end + b"\r\n".len();
+            Ok((bytes.len() >= frame_len).then(|| (&bytes[start..end], frame_len)))
         }
         Some((b':', digits)) => Ok(Some((digits, start))),
-        _ => bail!("unexpected Redis response: {}", String::from_utf8_lossy(head)),
+        _ => bail!("unexpected Redis response: {}", String::from_utf8_lossy(header)),
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_published_in_one_frame() {
+    fn encode_writes_one_publish_command() {
         let mut out = Vec::new();
         Redis::encode(b"abcdefghijklmno", &mut out);
         assert_eq!(
@@ -91,16 +91,16 @@ mod tests {
     }
 
     #[test]
-    fn messages_answers_and_pieces_are_told_apart() {
+    fn decode_distinguishes_messages_replies_and_partial_frames() {
         let message = b"*3\r\n$7\r\nmessage\r\n$5\r\nbench\r\n$3\r\na\nb\r\n:4\r\n";
-        let whole = message.len() - 4;
+        let frame_len = message.len() - 4;
         let decoded = Redis::decode(message).expect("message should decode");
-        assert_eq!(decoded, Some((whole, Frame::Message(b"a\nb"))));
-        for cut in 0..whole {
+        assert_eq!(decoded, Some((frame_len, Frame::Message(b"a\nb"))));
+        for len in 0..frame_len {
             assert_eq!(
-                Redis::decode(&message[..cut]).expect("prefix should not be an error"),
+                Redis::decode(&message[..len]).expect("prefix should not be an error"),
                 None,
-                "truncated at {cut}"
+                "truncated at {len}"
             );
         }
         assert_eq!(Redis::decode(b":4\r\n").expect("reply should decode"), Some((4, Frame::Other)));

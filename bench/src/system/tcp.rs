@@ -16,10 +16,10 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use weft_proto::id::KeyHasher;
 
-use super::{App, Applied, Publisher, Receiver, Stop, WireProbe};
+use super::{App, AppliedLog, Publisher, Receiver, StopSignal, TrafficProbe};
 use crate::keys::{self, Key};
 use crate::sys;
-use crate::task::{Task, Wire};
+use crate::task::{Task, Traffic};
 
 /// Size of the read buffer, which holds a few thousand messages.
 const READ_BYTES: usize = 256 * 1024;
@@ -28,11 +28,11 @@ const READ_BYTES: usize = 256 * 1024;
 const WRITE_BYTES: usize = 64 * 1024;
 /// Removals that share one timestamp. At about 100 ns each, the error stays below the resolution of
 /// the results and the cost of reading the clock becomes negligible.
-const STAMP_EVERY: usize = 64;
+const TIMESTAMP_BATCH: usize = 64;
 /// Interval at which an idle receiver checks the stop signal.
-const STOP_CHECK: Duration = Duration::from_millis(50);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time allowed for the server to respond to the handshake.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size of the IPv4 header plus the TCP header with timestamps.
 const SEGMENT_HEADER_BYTES: u64 = 20 + 20 + 12;
 
@@ -61,7 +61,7 @@ pub(super) trait Protocol: Send + 'static {
 pub(super) fn connect(task: &Task) -> anyhow::Result<TcpStream> {
     let server =
         task.addresses.get(task.region(task.index)).context("no server address for this region")?;
-    let stream = TcpStream::connect_timeout(server, GREETING_TIMEOUT)
+    let stream = TcpStream::connect_timeout(server, HANDSHAKE_TIMEOUT)
         .with_context(|| format!("cannot connect to {server}"))?;
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -69,17 +69,21 @@ pub(super) fn connect(task: &Task) -> anyhow::Result<TcpStream> {
 
 /// Sends `request` and reads until the received data ends with `response`. The server must send
 /// nothing after it.
-pub(super) fn greet(stream: &mut TcpStream, words: &[u8], answer: &[u8]) -> anyhow::Result<()> {
-    stream.set_read_timeout(Some(GREETING_TIMEOUT))?;
-    stream.write_all(words)?;
-    let mut heard = Vec::new();
-    while !heard.ends_with(answer) {
+pub(super) fn handshake(
+    stream: &mut TcpStream,
+    request: &[u8],
+    response: &[u8],
+) -> anyhow::Result<()> {
+    stream.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
+    stream.write_all(request)?;
+    let mut received = Vec::new();
+    while !received.ends_with(response) {
         let mut chunk = [0; 1024];
         let count = stream.read(&mut chunk).context("cannot read the server's greeting")?;
         if count == 0 {
-            bail!("the server closed the connection: {}", String::from_utf8_lossy(&heard));
+            bail!("the server closed the connection: {}", String::from_utf8_lossy(&received));
         }
-        heard.extend_from_slice(&chunk[..count]);
+        received.extend_from_slice(&chunk[..count]);
     }
     stream.set_read_timeout(None)?;
     Ok(())
@@ -97,20 +101,20 @@ pub(super) struct TcpPublisher<P> {
 impl<P: Protocol> TcpPublisher<P> {
     /// Wraps a connection that has completed its handshake.
     pub(super) fn new(task: &Task, keys: &[Key], stream: TcpStream) -> anyhow::Result<Self> {
-        let app = App::alone(task, keys)?;
+        let app = App::standalone(task, keys)?;
         let pinged = Arc::new(AtomicBool::new(false));
-        let answers = stream.try_clone()?;
+        let responses = stream.try_clone()?;
         let ping = Arc::clone(&pinged);
         // Drain responses in the background, because the server stops reading if they pile up.
         thread::Builder::new()
             .name("answers".into())
-            .spawn(move || read_answers::<P>(answers, &ping))?;
+            .spawn(move || drain_responses::<P>(responses, &ping))?;
         let out = Vec::with_capacity(WRITE_BYTES * 2);
         Ok(Self { app, stream, out, pinged, protocol: PhantomData })
     }
 }
 
-fn read_answers<P: Protocol>(mut stream: TcpStream, pinged: &AtomicBool) {
+fn drain_responses<P: Protocol>(mut stream: TcpStream, pinged: &AtomicBool) {
     let mut buffer = Buffer::default();
     while let Ok(true) = buffer.fill(&mut stream) {
         let ping = buffer.frames::<P>(|frame| {
@@ -153,29 +157,29 @@ pub(super) struct TcpSubscriber<P> {
 impl<P: Protocol> TcpSubscriber<P> {
     /// Wraps a connection that has subscribed.
     pub(super) fn new(task: &Task, keys: &[Key], stream: TcpStream) -> anyhow::Result<Self> {
-        let app = App::alone(task, keys)?;
+        let app = App::standalone(task, keys)?;
         Ok(Self { app, stream, hasher: keys::hasher(), protocol: PhantomData })
     }
 }
 
 impl<P: Protocol> Receiver for TcpSubscriber<P> {
-    fn wire_probe(&self) -> anyhow::Result<WireProbe> {
+    fn traffic_probe(&self) -> anyhow::Result<TrafficProbe> {
         let stream = self.stream.try_clone()?;
         Ok(Box::new(move || {
-            let volume = sys::tcp_volume(stream.as_fd())?;
-            Ok(Wire {
-                bytes_in: volume.bytes_in + volume.segments_in * SEGMENT_HEADER_BYTES,
-                packets_in: volume.segments_in,
-                bytes_out: volume.bytes_out + volume.segments_out * SEGMENT_HEADER_BYTES,
-                packets_out: volume.segments_out,
+            let stats = sys::tcp_stats(stream.as_fd())?;
+            Ok(Traffic {
+                bytes_in: stats.bytes_in + stats.segments_in * SEGMENT_HEADER_BYTES,
+                packets_in: stats.segments_in,
+                bytes_out: stats.bytes_out + stats.segments_out * SEGMENT_HEADER_BYTES,
+                packets_out: stats.segments_out,
             })
         }))
     }
 
-    fn run(&mut self, applied: &mut Applied, stop: &Stop) -> anyhow::Result<()> {
-        self.stream.set_read_timeout(Some(STOP_CHECK))?;
+    fn run(&mut self, applied: &mut AppliedLog, stop: &StopSignal) -> anyhow::Result<()> {
+        self.stream.set_read_timeout(Some(STOP_POLL_INTERVAL))?;
         let mut buffer = Buffer::default();
-        let mut hashes = Vec::with_capacity(STAMP_EVERY);
+        let mut hashes = Vec::with_capacity(TIMESTAMP_BATCH);
         while !stop.is_set() {
             match buffer.fill(&mut self.stream) {
                 Ok(true) => {}
@@ -192,8 +196,8 @@ impl<P: Protocol> Receiver for TcpSubscriber<P> {
                         .local()
                         .expect("key should be within the length limit");
                     hashes.push(self.hasher.hash(key).0);
-                    if hashes.len() == STAMP_EVERY {
-                        applied.note(&hashes, sys::monotonic_nanos());
+                    if hashes.len() == TIMESTAMP_BATCH {
+                        applied.record(&hashes, sys::monotonic_nanos());
                         hashes.clear();
                     }
                 }
@@ -201,7 +205,7 @@ impl<P: Protocol> Receiver for TcpSubscriber<P> {
                 Frame::Other => {}
             })?;
             if !hashes.is_empty() {
-                applied.note(&hashes, sys::monotonic_nanos());
+                applied.record(&hashes, sys::monotonic_nanos());
                 hashes.clear();
             }
             if pinged {
@@ -211,7 +215,7 @@ impl<P: Protocol> Receiver for TcpSubscriber<P> {
         Ok(())
     }
 
-    fn left(&self) -> usize {
+    fn cache_len(&self) -> usize {
         self.app.cache.len()
     }
 }
@@ -241,17 +245,17 @@ impl Buffer {
     }
 
     /// Passes each complete frame to `on_frame` and keeps the remaining bytes.
-    fn frames<P: Protocol>(&mut self, mut take: impl FnMut(Frame<'_>)) -> anyhow::Result<()> {
-        let mut done = 0;
-        while let Some((length, frame)) = P::decode(&self.bytes[done..self.filled])? {
-            take(frame);
-            done += length;
+    fn frames<P: Protocol>(&mut self, mut on_frame: impl FnMut(Frame<'_>)) -> anyhow::Result<()> {
+        let mut consumed = 0;
+        while let Some((length, frame)) = P::decode(&self.bytes[consumed..self.filled])? {
+            on_frame(frame);
+            consumed += length;
         }
-        if done == 0 && self.filled == self.bytes.len() {
+        if consumed == 0 && self.filled == self.bytes.len() {
             bail!("the server sent a frame of more than {READ_BYTES} bytes");
         }
-        self.bytes.copy_within(done..self.filled, 0);
-        self.filled -= done;
+        self.bytes.copy_within(consumed..self.filled, 0);
+        self.filled -= consumed;
         Ok(())
     }
 }
@@ -277,32 +281,33 @@ mod tests {
     use super::*;
 
     /// A reader that returns at most 7 bytes per call.
-    struct Pieces<'a>(&'a [u8]);
+    struct ChunkedReader<'a>(&'a [u8]);
 
-    impl Read for Pieces<'_> {
-        fn read(&mut self, to: &mut [u8]) -> std::io::Result<usize> {
-            let count = self.0.len().min(7).min(to.len());
-            to[..count].copy_from_slice(&self.0[..count]);
+    impl Read for ChunkedReader<'_> {
+        fn read(&mut self, buf: &mut [u8]) -> std::io::Result<usize> {
+            let count = self.0.len().min(7).min(buf.len());
+            buf[..count].copy_from_slice(&self.0[..count]);
             self.0 = &self.0[count..];
             Ok(count)
         }
     }
 
     #[test]
-    fn frames_come_whole_however_the_bytes_are_cut() {
-        let mut pieces = Pieces(b"MSG bench 1 3\r\nabc\r\nPING\r\nMSG bench 1 4\r\n\r\n\r\n\r\n");
+    fn buffer_reassembles_frames_split_across_reads() {
+        let mut reader =
+            ChunkedReader(b"MSG bench 1 3\r\nabc\r\nPING\r\nMSG bench 1 4\r\n\r\n\r\n\r\n");
         let mut buffer = Buffer::default();
-        let mut heard = Vec::new();
-        while buffer.fill(&mut pieces).expect("read") {
+        let mut received = Vec::new();
+        while buffer.fill(&mut reader).expect("read") {
             buffer
                 .frames::<Nats>(|frame| match frame {
-                    Frame::Message(key) => heard.push(key.to_vec()),
-                    Frame::Ping => heard.push(b"ping".to_vec()),
+                    Frame::Message(key) => received.push(key.to_vec()),
+                    Frame::Ping => received.push(b"ping".to_vec()),
                     Frame::Other => {}
                 })
                 .expect("frames should decode");
         }
-        assert_eq!(heard, [b"abc".to_vec(), b"ping".to_vec(), b"\r\n\r\n".to_vec()]);
+        assert_eq!(received, [b"abc".to_vec(), b"ping".to_vec(), b"\r\n\r\n".to_vec()]);
         assert_eq!(buffer.filled, 0);
     }
 }

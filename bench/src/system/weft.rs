@@ -17,18 +17,18 @@ use weft::{
     BatchWatch, Cache, Gateway, Key as MeshKey, Mesh, RecordKind, Status, WatchBatch, WatchFilter,
 };
 
-use super::{Applied, Publisher, Receiver, Stop, WireProbe};
+use super::{AppliedLog, Publisher, Receiver, StopSignal, TrafficProbe};
 use crate::keys::{CLUSTER, Key, NAMESPACE};
-use crate::task::{Role, System, Task, Wire};
+use crate::task::{Role, System, Task, Traffic};
 
 /// Time allowed for the members to discover each other.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 /// Cache capacity per key. Without headroom, unevenly filled shards would evict some keys.
-const ROOM_PER_KEY: usize = 2;
+const CAPACITY_PER_KEY: usize = 2;
 /// Interval between journal updates. The mesh's thread has already removed the keys and recorded
 /// the time. Waking a second thread per packet would load the measured cores with work that neither
 /// real applications nor the other clients do.
-const JOURNAL_EVERY: Duration = Duration::from_millis(10);
+const JOURNAL_INTERVAL: Duration = Duration::from_millis(10);
 /// Cluster key of an encrypted mesh. It is not secret, because it is used only locally during a
 /// run.
 const MESH_KEY: [u8; 32] = *b"measured, not kept secret: a key";
@@ -36,7 +36,7 @@ const MESH_KEY: [u8; 32] = *b"measured, not kept secret: a key";
 const REGIONS: [&str; 2] = ["eu", "us"];
 /// In larger regions, publishers start with empty caches and do not wait for the link, because one
 /// machine cannot handle all of them doing so at once.
-const FILLED_MAX: usize = 50;
+const PREFILL_PEERS_MAX: usize = 50;
 /// Watchers on one receiver of `weft-watched`. Models a busy gateway whose clients each watch one
 /// order.
 const WATCHERS: usize = 10_000;
@@ -54,10 +54,10 @@ pub(crate) struct App {
 
 impl App {
     /// Creates an application with a standalone mesh.
-    pub(super) fn alone(task: &Task, keys: &[Key]) -> anyhow::Result<Self> {
+    pub(super) fn standalone(task: &Task, keys: &[Key]) -> anyhow::Result<Self> {
         let runtime = runtime()?;
         let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start())?;
-        Self::with(task, keys, mesh, runtime)
+        Self::with_filled_cache(task, keys, mesh, runtime)
     }
 
     /// Joins the mesh and waits until all other members are visible.
@@ -69,14 +69,16 @@ impl App {
         } else {
             runtime()?
         };
-        let own = *task.addresses.get(task.index).context("no address for this member")?;
+        let local_addr = *task.addresses.get(task.index).context("no address for this member")?;
         let region = task.region(task.index);
-        let is_near = |(index, _): &(usize, _)| task.region(*index) == region;
-        let members = task.addresses.iter().enumerate().filter(is_near).map(|(_, address)| address);
-        let (count, others) = (members.clone().count(), members.filter(|address| **address != own));
+        let in_region = |(index, _): &(usize, _)| task.region(*index) == region;
+        let members =
+            task.addresses.iter().enumerate().filter(in_region).map(|(_, address)| address);
+        let (count, others) =
+            (members.clone().count(), members.filter(|address| **address != local_addr));
         let mut builder = Mesh::builder(CLUSTER)
             .name(format!("bench-{}", task.index))
-            .bind(own)
+            .bind(local_addr)
             .seeds(others.map(ToString::to_string))
             // Any address other than loopback belongs to the isolated simulated network.
             .insecure(true)
@@ -89,34 +91,39 @@ impl App {
         }
         if task.system != System::WeftRegions {
             let mesh = runtime.block_on(builder.start())?;
-            let mut app = Self::with(task, keys, mesh, runtime)?;
+            let mut app = Self::with_filled_cache(task, keys, mesh, runtime)?;
             if task.system == System::WeftGateway && task.index + 1 == task.peers {
                 app._gateway = Some(app.runtime.block_on(idle_gateway(&app.mesh))?);
             }
             app.wait_for_others(task.peers)?;
             return Ok(app);
         }
-        let [own, other] = if region == 0 { REGIONS } else { [REGIONS[1], REGIONS[0]] };
-        let mesh = runtime.block_on(builder.region(own).separate_regions().start())?;
+        let [local_region, other] = if region == 0 { REGIONS } else { [REGIONS[1], REGIONS[0]] };
+        let mesh = runtime.block_on(builder.region(local_region).separate_regions().start())?;
         let gateway = is_gateway.then(|| gateway(task, &mesh, other));
-        let gateway = gateway.map(|starts| runtime.block_on(starts)).transpose()?;
-        if task.role == Role::Publisher && count > FILLED_MAX {
-            let app = Self::with(task, &[], mesh, runtime)?;
+        let gateway = gateway.map(|starting| runtime.block_on(starting)).transpose()?;
+        if task.role == Role::Publisher && count > PREFILL_PEERS_MAX {
+            let app = Self::with_filled_cache(task, &[], mesh, runtime)?;
             return app.wait_for_others(count).map(|()| app);
         }
         // Establishing a link flushes the forwarded namespaces once, so wait for it before filling
         // the cache.
-        runtime.block_on(async { timeout(JOIN_TIMEOUT, linked(&mesh, other)).await })??;
-        let mut app = Self::with(task, keys, mesh, runtime)?;
+        runtime.block_on(async { timeout(JOIN_TIMEOUT, wait_for_link(&mesh, other)).await })??;
+        let mut app = Self::with_filled_cache(task, keys, mesh, runtime)?;
         app._gateway = gateway;
         app.wait_for_others(count)?;
         Ok(app)
     }
 
-    fn with(task: &Task, keys: &[Key], mesh: Mesh, runtime: Runtime) -> anyhow::Result<Self> {
+    fn with_filled_cache(
+        task: &Task,
+        keys: &[Key],
+        mesh: Mesh,
+        runtime: Runtime,
+    ) -> anyhow::Result<Self> {
         let cache = mesh
             .cache_builder::<u64>(NAMESPACE)
-            .capacity(task.records.max(1) * ROOM_PER_KEY)
+            .capacity(task.records.max(1) * CAPACITY_PER_KEY)
             .build()?;
         for (value, key) in (0..).zip(keys) {
             if !cache.reserve(key).fill(value) {
@@ -133,9 +140,10 @@ impl App {
     /// delay publishing for a second while they look for an older member, and that delay is also
     /// over on return.
     fn wait_for_others(&self, peers: usize) -> anyhow::Result<()> {
-        let all = self.mesh.wait_for(|status| status.members_alive >= peers && status.joined);
-        let waited = self.runtime.block_on(async { timeout(JOIN_TIMEOUT, all).await });
-        if matches!(waited, Ok(Some(_))) {
+        let all_joined =
+            self.mesh.wait_for(|status| status.members_alive >= peers && status.joined);
+        let result = self.runtime.block_on(async { timeout(JOIN_TIMEOUT, all_joined).await });
+        if matches!(result, Ok(Some(_))) {
             return Ok(());
         }
         let Status { members_alive, joined, .. } = self.mesh.status();
@@ -145,12 +153,12 @@ impl App {
     }
 
     /// Returns a probe for this member's traffic. It must be called outside of any tokio runtime.
-    pub(crate) fn wire_probe(&self) -> anyhow::Result<WireProbe> {
+    pub(crate) fn wire_probe(&self) -> anyhow::Result<TrafficProbe> {
         let (mesh, runtime) = (self.mesh.clone(), runtime()?);
         Ok(Box::new(move || {
             runtime.block_on(mesh.refresh());
             let metrics = mesh.metrics();
-            Ok(Wire {
+            Ok(Traffic {
                 bytes_in: metrics.packet_bytes.received,
                 packets_in: metrics.packets.received,
                 bytes_out: metrics.packet_bytes.sent,
@@ -179,10 +187,10 @@ async fn idle_gateway(mesh: &Mesh) -> anyhow::Result<Gateway> {
 }
 
 /// Waits until the mesh has a horizon for the other region.
-async fn linked(mesh: &Mesh, other: &str) -> anyhow::Result<()> {
+async fn wait_for_link(mesh: &Mesh, other: &str) -> anyhow::Result<()> {
     let horizon = mesh.regions().await?.horizon([other])?;
     while horizon.age().is_none() {
-        tokio::time::sleep(JOURNAL_EVERY).await;
+        tokio::time::sleep(JOURNAL_INTERVAL).await;
     }
     Ok(())
 }
@@ -239,29 +247,29 @@ impl MeshReceiver {
 }
 
 impl Receiver for MeshReceiver {
-    fn wire_probe(&self) -> anyhow::Result<WireProbe> {
+    fn traffic_probe(&self) -> anyhow::Result<TrafficProbe> {
         self.app.wire_probe()
     }
 
-    fn run(&mut self, applied: &mut Applied, stop: &Stop) -> anyhow::Result<()> {
+    fn run(&mut self, applied: &mut AppliedLog, stop: &StopSignal) -> anyhow::Result<()> {
         let watch = &mut self.watch;
         self.app.runtime.block_on(async {
             let mut stopped = pin!(stop.wait());
             loop {
                 // Drain the queue, then sleep. Batches carry their own timestamps, so this adds no
                 // latency.
-                while let Some(batch) = ready(watch.next()).await {
-                    note(batch, applied)?;
+                while let Some(batch) = now_or_never(watch.next()).await {
+                    record_batch(batch, applied)?;
                 }
                 tokio::select! {
-                    () = tokio::time::sleep(JOURNAL_EVERY) => {}
+                    () = tokio::time::sleep(JOURNAL_INTERVAL) => {}
                     () = &mut stopped => return Ok(()),
                 }
             }
         })
     }
 
-    fn left(&self) -> usize {
+    fn cache_len(&self) -> usize {
         self.app.cache.len()
     }
 }
@@ -270,7 +278,7 @@ impl Receiver for MeshReceiver {
 /// once all are subscribed.
 fn watch_keys(mesh: &Mesh, keys: &[Key]) -> anyhow::Result<()> {
     let (mesh, keys, runtime) = (mesh.clone(), keys.to_vec(), runtime()?);
-    let (sender, all_watch) = mpsc::sync_channel(1);
+    let (sender, subscribed) = mpsc::sync_channel(1);
     let watch = move || {
         runtime.block_on(async {
             let mut watchers = JoinSet::new();
@@ -283,11 +291,11 @@ fn watch_keys(mesh: &Mesh, keys: &[Key]) -> anyhow::Result<()> {
         });
     };
     thread::Builder::new().name("watchers".into()).spawn(watch)?;
-    all_watch.recv().context("the watchers stopped before they were ready")
+    subscribed.recv().context("the watchers stopped before they were ready")
 }
 
 /// Returns the output of `future` if it is ready immediately.
-async fn ready<T>(future: impl Future<Output = T>) -> Option<T> {
+async fn now_or_never<T>(future: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
         value = future => Some(value),
@@ -295,16 +303,16 @@ async fn ready<T>(future: impl Future<Output = T>) -> Option<T> {
     }
 }
 
-fn note(batch: Option<WatchBatch>, applied: &mut Applied) -> anyhow::Result<()> {
+fn record_batch(batch: Option<WatchBatch>, applied: &mut AppliedLog) -> anyhow::Result<()> {
     match batch {
         Some(WatchBatch::Applied(batch)) => {
             // Skip the records of the gateways' own namespace.
             for run in batch.runs.iter().filter(|run| &*run.namespace == NAMESPACE) {
                 if run.kind != RecordKind::Key {
-                    let why = run.reason.as_deref().unwrap_or("no reason was given");
-                    bail!("the cache was cleared: {why}");
+                    let reason = run.reason.as_deref().unwrap_or("no reason was given");
+                    bail!("the cache was cleared: {reason}");
                 }
-                applied.note(&batch.hashes[run.records.clone()], batch.applied_at);
+                applied.record(&batch.hashes[run.records.clone()], batch.applied_at);
             }
         }
         Some(WatchBatch::Flushed(flushed)) => bail!("the cache was flushed: {}", flushed.reason),

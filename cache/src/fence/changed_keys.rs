@@ -10,19 +10,19 @@ use crate::sync::{Mutex, MutexGuard, PoisonError};
 
 /// Maximum number of recorded hashes (20 MB). Beyond it, the fence's bucket stamps are used
 /// instead.
-const NOTED_MAX: usize = 1 << 20;
+const HASHES_MAX: usize = 1 << 20;
 
 /// The hashes of the keys invalidated or written since the store was created, recorded until the
 /// restore ends.
-pub(crate) struct Noted {
-    is_wanted: AtomicBool,
+pub(crate) struct ChangedKeys {
+    is_recording: AtomicBool,
     /// `None` after an overflow, or once recording has stopped.
     hashes: Mutex<Option<HashSet<u64>>>,
 }
 
-impl Noted {
+impl ChangedKeys {
     pub(crate) fn new() -> Self {
-        Self { is_wanted: AtomicBool::new(true), hashes: Mutex::new(Some(HashSet::new())) }
+        Self { is_recording: AtomicBool::new(true), hashes: Mutex::new(Some(HashSet::new())) }
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<HashSet<u64>>> {
@@ -30,13 +30,13 @@ impl Noted {
     }
 
     /// Records a hash. The caller must hold the lock of its shard.
-    pub(crate) fn add(&self, hash: KeyHash) {
-        if !self.is_wanted.load(Acquire) {
+    pub(crate) fn insert(&self, hash: KeyHash) {
+        if !self.is_recording.load(Acquire) {
             return;
         }
         let mut hashes = self.lock();
-        if hashes.as_ref().is_some_and(|hashes| hashes.len() >= NOTED_MAX) {
-            self.is_wanted.store(false, Release);
+        if hashes.as_ref().is_some_and(|hashes| hashes.len() >= HASHES_MAX) {
+            self.is_recording.store(false, Release);
             *hashes = None;
         }
         if let Some(hashes) = &mut *hashes {
@@ -45,15 +45,15 @@ impl Noted {
     }
 
     /// Returns whether the hash was recorded, or `None` if the set is no longer complete.
-    pub(crate) fn has(&self, hash: KeyHash) -> Option<bool> {
-        let is_wanted = self.is_wanted.load(Acquire);
-        self.lock().as_ref().filter(|_| is_wanted).map(|hashes| hashes.contains(&hash.0))
+    pub(crate) fn contains(&self, hash: KeyHash) -> Option<bool> {
+        let is_recording = self.is_recording.load(Acquire);
+        self.lock().as_ref().filter(|_| is_recording).map(|hashes| hashes.contains(&hash.0))
     }
 
     /// Stops recording, and frees the hashes.
     pub(crate) fn stop(&self) {
-        if self.is_wanted.load(Relaxed) {
-            self.is_wanted.store(false, Release);
+        if self.is_recording.load(Relaxed) {
+            self.is_recording.store(false, Release);
             let hashes = self.lock().take();
             drop(hashes);
         }

@@ -38,9 +38,9 @@ use crate::raw::{NoMemory, NodeRef, Zeroed, prefetch};
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use crate::sync::{Home, INTERLEAVED, Mutex, MutexGuard, PoisonError};
-use pending::{Full, Unswept};
+use pending::{Full, PendingInvalidations};
 
-pub(super) use changed_keys::Noted;
+pub(super) use changed_keys::ChangedKeys;
 
 /// Number of hash bits that select a fence bucket.
 const BUCKET_BITS: u32 = if INTERLEAVED { 4 } else { 16 };
@@ -58,10 +58,10 @@ const TAG_BUCKETS: usize = if INTERLEAVED { 4 } else { 1 << 16 };
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "the ticket is needed to store the result of the load or write"]
 pub struct Ticket {
-    pub(super) n0: u64,
+    pub(super) seq: u64,
     /// The start time, in nanoseconds since the cache was created. Precise only if the store has a
     /// staleness bound.
-    pub(super) began: u64,
+    pub(super) started_at: u64,
 }
 
 impl Ticket {
@@ -69,31 +69,31 @@ impl Ticket {
     /// invalidation this cache has applied so far.
     pub const fn earlier(self, by: Duration) -> Self {
         // The cast truncates only durations of centuries.
-        Self { began: self.began.saturating_sub(by.as_nanos() as u64), ..self }
+        Self { started_at: self.started_at.saturating_sub(by.as_nanos() as u64), ..self }
     }
 }
 
 /// The fence number of one invalidation, or of a batch of invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Mark(pub(super) u64);
+pub(super) struct FenceSeq(pub(super) u64);
 
 /// The fence number at the start of a sweep. The sweep handles all bulk invalidations up to it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Swept(u64);
+pub(super) struct SweepStart(u64);
 
 /// A guard that blocks bulk invalidations.
-pub(super) struct HeldOff<'a> {
+pub(super) struct BulkGuard<'a> {
     fence: &'a Fence,
-    unswept: MutexGuard<'a, Unswept>,
+    pending: MutexGuard<'a, PendingInvalidations>,
 }
 
-impl HeldOff<'_> {
+impl BulkGuard<'_> {
     /// Returns `true` if an earlier bulk invalidation covers the entry.
     pub(super) fn covers<V>(&self, node: NodeRef<'_, V>) -> bool {
-        let (born, unswept) = (node.born(), &self.unswept);
-        node.tags().iter().any(|&tag| unswept.tag_since(tag, born))
-            || unswept.key_since(node.key(), born)
-            || self.fence.area_since(KeyHash(node.hash()), born)
+        let (fence_seq, pending) = (node.fence_seq(), &self.pending);
+        node.tags().iter().any(|&tag| pending.tag_since(tag, fence_seq))
+            || pending.key_since(node.key(), fence_seq)
+            || self.fence.hash_shard_since(KeyHash(node.hash()), fence_seq)
     }
 }
 
@@ -103,23 +103,23 @@ pub(super) struct Fence {
     counter: Arc<CachePadded<AtomicU64>>,
     /// The number of the latest bulk invalidation that is not yet swept, or 0 if there is none.
     /// Kept off the counter's cache line because every hit reads it.
-    due: CachePadded<AtomicU64>,
+    latest_unswept: CachePadded<AtomicU64>,
     /// All entries covered by invalidations up to this number have been swept.
-    settled: AtomicU64,
+    swept_through: AtomicU64,
     buckets: Zeroed<AtomicU64>,
-    areas: Zeroed<AtomicU64>,
+    hash_shards: Zeroed<AtomicU64>,
     tags: Zeroed<AtomicU64>,
     /// The number of the latest prefix or pattern invalidation.
-    spelt: AtomicU64,
+    latest_prefix: AtomicU64,
     /// Bulk invalidations take their numbers under this lock, so a starting sweep sees all of them
     /// that have a number up to its own.
-    unswept: Mutex<Unswept>,
+    pending: Mutex<PendingInvalidations>,
     /// Number of times that too many pending tags or prefixes caused a full invalidation.
     overflows: AtomicU64,
     /// Number of patterns widened to their prefix because too many were pending.
     patterns_widened: AtomicU64,
     /// The exact set of changed keys, if the store will restore a snapshot.
-    pub(super) noted: Option<Noted>,
+    pub(super) changed_keys: Option<ChangedKeys>,
     home: Home,
 }
 
@@ -131,28 +131,28 @@ pub(super) fn bucket(hash: KeyHash) -> usize {
 
 impl Fence {
     pub(super) fn new() -> Result<Self, NoMemory> {
-        Self::counting(Arc::new(CachePadded::new(AtomicU64::new(0))))
+        Self::with_counter(Arc::new(CachePadded::new(AtomicU64::new(0))))
     }
 
     /// Creates a second fence for the same entries. The two share a counter, so their numbers are
     /// comparable.
-    pub(super) fn beside(&self) -> Result<Self, NoMemory> {
-        Self::counting(Arc::clone(&self.counter))
+    pub(super) fn sibling(&self) -> Result<Self, NoMemory> {
+        Self::with_counter(Arc::clone(&self.counter))
     }
 
-    fn counting(counter: Arc<CachePadded<AtomicU64>>) -> Result<Self, NoMemory> {
+    fn with_counter(counter: Arc<CachePadded<AtomicU64>>) -> Result<Self, NoMemory> {
         Ok(Self {
             counter,
-            due: CachePadded::new(AtomicU64::new(0)),
-            settled: AtomicU64::new(0),
+            latest_unswept: CachePadded::new(AtomicU64::new(0)),
+            swept_through: AtomicU64::new(0),
             buckets: Zeroed::new(BUCKETS)?,
-            areas: Zeroed::new(SHARDS)?,
+            hash_shards: Zeroed::new(SHARDS)?,
             tags: Zeroed::new(TAG_BUCKETS)?,
-            spelt: AtomicU64::new(0),
-            unswept: Mutex::new(Unswept::default()),
+            latest_prefix: AtomicU64::new(0),
+            pending: Mutex::new(PendingInvalidations::default()),
             overflows: AtomicU64::new(0),
             patterns_widened: AtomicU64::new(0),
-            noted: None,
+            changed_keys: None,
             home: Home::here(),
         })
     }
@@ -161,19 +161,19 @@ impl Fence {
     ///
     /// The Acquire load pairs with [`advance`](Self::advance): a load that sees an invalidation's
     /// number reads the source afterwards, and sees the change that caused the invalidation.
-    pub(super) fn begin(&self, began: u64) -> Ticket {
-        Ticket { n0: self.counter.load(Acquire), began }
+    pub(super) fn begin(&self, started_at: u64) -> Ticket {
+        Ticket { seq: self.counter.load(Acquire), started_at }
     }
 
     /// Like [`begin`](Self::begin), but the ticket's number is unique.
-    pub(super) fn begin_apart(&self, began: u64) -> Ticket {
-        Ticket { n0: self.advance().0, began }
+    pub(super) fn begin_unique(&self, started_at: u64) -> Ticket {
+        Ticket { seq: self.advance().0, started_at }
     }
 
     /// Takes the number for an invalidation or a batch of invalidations. Loads that started earlier
     /// have lower tickets. The Release half pairs with the load in [`begin`](Self::begin).
-    pub(super) fn advance(&self) -> Mark {
-        Mark(self.counter.fetch_add(1, AcqRel) + 1)
+    pub(super) fn advance(&self) -> FenceSeq {
+        FenceSeq(self.counter.fetch_add(1, AcqRel) + 1)
     }
 
     /// Stamps the bucket of `hash`. The caller must hold the lock of its shard, so no
@@ -185,12 +185,12 @@ impl Fence {
     /// so it may predate this change and must be rejected.
     ///
     /// The Release store pairs with the load in [`overtaken`](Self::overtaken).
-    pub(super) fn stamp(&self, hash: KeyHash, mark: Mark) {
+    pub(super) fn stamp(&self, hash: KeyHash, seq: FenceSeq) {
         let stamp = &self.buckets[bucket(hash)];
-        let mark = if stamp.load(Relaxed) <= mark.0 { mark } else { self.advance() };
-        stamp.store(mark.0, Release);
-        if let Some(noted) = &self.noted {
-            noted.add(hash);
+        let seq = if stamp.load(Relaxed) <= seq.0 { seq } else { self.advance() };
+        stamp.store(seq.0, Release);
+        if let Some(changed_keys) = &self.changed_keys {
+            changed_keys.insert(hash);
         }
     }
 
@@ -200,87 +200,90 @@ impl Fence {
     }
 
     /// Invalidates hash shards. Their entries are dead when this returns.
-    pub(super) fn invalidate_areas(&self, chosen: &ShardSet) {
-        let _unswept = self.unswept();
-        let mark = self.advance();
-        self.stamp_areas(chosen, mark);
-        self.due.store(mark.0, Release);
+    pub(super) fn invalidate_hash_shards(&self, shards: &ShardSet) {
+        let _pending = self.pending();
+        let seq = self.advance();
+        self.stamp_hash_shards(shards, seq);
+        self.latest_unswept.store(seq.0, Release);
     }
 
     /// Like [`invalidate_hash_shards`](Self::invalidate_hash_shards), but for a forked child. Skips
     /// the lock, which only orders invalidations against sweeps, and a child never sweeps.
-    pub(super) fn forsake(&self, chosen: &ShardSet) {
-        let mark = self.advance();
-        self.stamp_areas(chosen, mark);
-        self.due.store(mark.0, Release);
+    pub(super) fn invalidate_after_fork(&self, shards: &ShardSet) {
+        let seq = self.advance();
+        self.stamp_hash_shards(shards, seq);
+        self.latest_unswept.store(seq.0, Release);
     }
 
     /// Invalidates a tag. Entries with the tag are dead when this returns.
     ///
     /// Returns `false` if the pending set is filling up and the next sweep should not wait.
     pub(super) fn invalidate_tag(&self, tag: u32) -> bool {
-        let mut unswept = self.unswept();
-        let mark = self.advance();
-        self.tags[tag as usize % TAG_BUCKETS].store(mark.0, Release);
-        let added = unswept.add_tag(tag, mark.0);
-        self.added(unswept, mark, added)
+        let mut pending = self.pending();
+        let seq = self.advance();
+        self.tags[tag as usize % TAG_BUCKETS].store(seq.0, Release);
+        let added = pending.add_tag(tag, seq.0);
+        self.publish_bulk(pending, seq, added)
     }
 
     /// Invalidates a key prefix. Matching entries are dead when this returns. The result is the
     /// same as for [`invalidate_tag`](Self::invalidate_tag).
     pub(super) fn invalidate_prefix(&self, prefix: &[u8]) -> bool {
-        self.invalidate_spelt(|unswept, mark| unswept.add_prefix(prefix, mark))
+        self.invalidate_by_key(|pending, seq| pending.add_prefix(prefix, seq))
     }
 
     /// Like [`invalidate_prefix`](Self::invalidate_prefix), but for a pattern.
     pub(super) fn invalidate_pattern(&self, pattern: &Pattern) -> bool {
-        self.invalidate_spelt(|unswept, mark| {
-            if unswept.add_pattern(pattern, mark) {
+        self.invalidate_by_key(|pending, seq| {
+            if pending.add_pattern(pattern, seq) {
                 return Ok(());
             }
             self.patterns_widened.fetch_add(1, Relaxed);
-            unswept.add_prefix(pattern.prefix(), mark)
+            pending.add_prefix(pattern.prefix(), seq)
         })
     }
 
-    fn invalidate_spelt(&self, add: impl FnOnce(&mut Unswept, u64) -> Result<(), Full>) -> bool {
-        let mut unswept = self.unswept();
-        let mark = self.advance();
-        self.spelt.store(mark.0, Release);
-        let added = add(&mut unswept, mark.0);
-        self.added(unswept, mark, added)
+    fn invalidate_by_key(
+        &self,
+        add: impl FnOnce(&mut PendingInvalidations, u64) -> Result<(), Full>,
+    ) -> bool {
+        let mut pending = self.pending();
+        let seq = self.advance();
+        self.latest_prefix.store(seq.0, Release);
+        let added = add(&mut pending, seq.0);
+        self.publish_bulk(pending, seq, added)
     }
 
     /// Publishes a bulk invalidation. If it did not fit in the pending set, invalidates everything.
-    fn added(
+    fn publish_bulk(
         &self,
-        mut unswept: MutexGuard<'_, Unswept>,
-        mark: Mark,
+        mut pending: MutexGuard<'_, PendingInvalidations>,
+        seq: FenceSeq,
         added: Result<(), Full>,
     ) -> bool {
-        let covered = added.is_err().then(|| {
-            self.stamp_areas(&ShardSet::ALL, mark);
+        let discarded = added.is_err().then(|| {
+            self.stamp_hash_shards(&ShardSet::ALL, seq);
             self.overflows.fetch_add(1, Relaxed);
-            std::mem::take(&mut *unswept)
+            std::mem::take(&mut *pending)
         });
         // Store this last. Pairs with the Acquire load in `is_dead`, so a reader that sees it also
         // sees the stamps above.
-        self.due.store(mark.0, Release);
-        let has_room = !unswept.is_crowded();
-        drop(unswept);
-        drop(covered); // may be large, and readers may be waiting for the lock
-        has_room
+        self.latest_unswept.store(seq.0, Release);
+        let can_wait = !pending.is_half_full();
+        drop(pending);
+        drop(discarded); // may be large, and readers may be waiting for the lock
+        can_wait
     }
 
     /// Blocks bulk invalidations until the guard is dropped. Take it after any shard locks, which
     /// is the order that readers use.
-    pub(super) fn hold_off(&self) -> HeldOff<'_> {
-        HeldOff { fence: self, unswept: self.unswept() }
+    pub(super) fn block_bulk(&self) -> BulkGuard<'_> {
+        BulkGuard { fence: self, pending: self.pending() }
     }
 
-    fn stamp_areas(&self, chosen: &ShardSet, mark: Mark) {
-        for area in chosen.iter() {
-            self.areas[area].store(mark.0, Release);
+    fn stamp_hash_shards(&self, shards: &ShardSet, seq: FenceSeq) {
+        for hash_shard in shards.iter() {
+            self.hash_shards[hash_shard].store(seq.0, Release);
         }
     }
 
@@ -296,11 +299,11 @@ impl Fence {
 
     /// Starts a sweep. Pass the result to [`end_sweep`](Self::end_sweep) once every entry has been
     /// visited.
-    pub(super) fn sweep_begins(&self) -> Swept {
-        let mut unswept = self.unswept();
-        let began = self.counter.load(Relaxed);
-        unswept.sweep_begins(began);
-        Swept(began)
+    pub(super) fn begin_sweep(&self) -> SweepStart {
+        let mut pending = self.pending();
+        let seq = self.counter.load(Relaxed);
+        pending.begin_sweep(seq);
+        SweepStart(seq)
     }
 
     /// Forgets the invalidations that a finished sweep has handled.
@@ -308,14 +311,14 @@ impl Fence {
     /// The sweep must have removed every entry that was dead when it started, and all readers that
     /// found such an entry must have unpinned, because a reader checks the fence after finding an
     /// entry.
-    pub(super) fn sweep_ended(&self, swept: Swept) {
-        let mut unswept = self.unswept();
-        let forgotten = unswept.sweep_ended(swept.0);
-        self.settled.fetch_max(swept.0, Relaxed);
-        if self.due.load(Relaxed) <= swept.0 {
-            self.due.store(0, Relaxed);
+    pub(super) fn end_sweep(&self, start: SweepStart) {
+        let mut pending = self.pending();
+        let forgotten = pending.end_sweep(start.0);
+        self.swept_through.fetch_max(start.0, Relaxed);
+        if self.latest_unswept.load(Relaxed) <= start.0 {
+            self.latest_unswept.store(0, Relaxed);
         }
-        drop(unswept);
+        drop(pending);
         drop(forgotten);
     }
 
@@ -325,27 +328,26 @@ impl Fence {
     /// returned before this call is seen.
     #[inline]
     pub(super) fn is_dead<V>(&self, node: NodeRef<'_, V>) -> bool {
-        self.due.load(Acquire) > node.born() && self.covered(node)
+        self.latest_unswept.load(Acquire) > node.fence_seq() && self.is_covered(node)
     }
 
     #[cold]
-    fn covered<V>(&self, node: NodeRef<'_, V>) -> bool {
-        let born = node.born();
+    fn is_covered<V>(&self, node: NodeRef<'_, V>) -> bool {
+        let fence_seq = node.fence_seq();
         // Swept invalidations have no entries left. One that covers this entry cannot count as
         // swept yet, because ending the sweep waits for this reader.
-        let since = self.settled.load(Relaxed).max(born);
+        let since = self.swept_through.load(Relaxed).max(fence_seq);
         // A forked child must not block on the lock. If it is taken, treat the entry as dead.
-        let unswept = || {
-            if self.home.is_here() { Some(self.unswept()) } else { self.unswept.try_lock().ok() }
+        let pending = || {
+            if self.home.is_here() { Some(self.pending()) } else { self.pending.try_lock().ok() }
         };
-        let tagged = self.bucket_of_tags_since(node.tags(), since)
-            && unswept()
-                .is_none_or(|held| node.tags().iter().any(|&tag| held.tag_since(tag, since)));
+        let tagged = self.tag_bucket_since(node.tags(), since)
+            && pending().is_none_or(|set| node.tags().iter().any(|&tag| set.tag_since(tag, since)));
         tagged
-            || (self.spelt.load(Acquire) > since
-                && unswept().is_none_or(|held| held.key_since(node.key(), since)))
+            || (self.latest_prefix.load(Acquire) > since
+                && pending().is_none_or(|set| set.key_since(node.key(), since)))
             // Check this last: an overflow of the pending set turns its contents into these stamps.
-            || self.area_since(KeyHash(node.hash()), born)
+            || self.hash_shard_since(KeyHash(node.hash()), fence_seq)
     }
 
     /// Returns `true` if the hash was invalidated after `ticket` was taken.
@@ -354,27 +356,28 @@ impl Fence {
     /// Without the lock, it still reports every invalidation that returned before this call,
     /// because the Acquire loads pair with the Release stores of the stamps.
     pub(super) fn overtaken(&self, hash: KeyHash, ticket: Ticket) -> bool {
-        self.buckets[bucket(hash)].load(Acquire) > ticket.n0 || self.area_since(hash, ticket.n0)
+        self.buckets[bucket(hash)].load(Acquire) > ticket.seq
+            || self.hash_shard_since(hash, ticket.seq)
     }
 
     /// Returns `true` if a tag, prefix or pattern that covers a load's entry was invalidated after
     /// `ticket` was taken.
     pub(super) fn covers(&self, key: &[u8], tags: &[u32], ticket: Ticket) -> bool {
-        self.bucket_of_tags_since(tags, ticket.n0)
-            || (self.spelt.load(Acquire) > ticket.n0
-                && self.unswept().key_since_load(key, ticket.n0))
+        self.tag_bucket_since(tags, ticket.seq)
+            || (self.latest_prefix.load(Acquire) > ticket.seq
+                && self.pending().key_since_load(key, ticket.seq))
     }
 
     /// Returns `true` if the hash shard of `hash` was invalidated after `since`.
-    pub(super) fn area_since(&self, hash: KeyHash, since: u64) -> bool {
-        self.areas[shard_of(hash)].load(Acquire) > since
+    pub(super) fn hash_shard_since(&self, hash: KeyHash, since: u64) -> bool {
+        self.hash_shards[shard_of(hash)].load(Acquire) > since
     }
 
-    fn bucket_of_tags_since(&self, tags: &[u32], since: u64) -> bool {
+    fn tag_bucket_since(&self, tags: &[u32], since: u64) -> bool {
         tags.iter().any(|&tag| self.tags[tag as usize % TAG_BUCKETS].load(Acquire) > since)
     }
 
-    fn unswept(&self) -> MutexGuard<'_, Unswept> {
-        self.unswept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn pending(&self) -> MutexGuard<'_, PendingInvalidations> {
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -16,9 +16,9 @@ use crate::sync::INTERLEAVED;
 const TAGS_MAX: usize = if INTERLEAVED { 3 } else { 1 << 20 };
 /// Memory budget for prefixes, including swept ones that are kept for in-flight loads. Allows a
 /// burst of 10,000 prefixes of up to 300 bytes.
-const PREFIX_BYTES_MAX: usize = if INTERLEAVED { 3 * PREFIX_COST } else { 4 << 20 };
+const PREFIX_BYTES_MAX: usize = if INTERLEAVED { 3 * PREFIX_OVERHEAD } else { 4 << 20 };
 /// Per-prefix overhead of the tree and the allocator, in bytes.
-const PREFIX_COST: usize = 64;
+const PREFIX_OVERHEAD: usize = 64;
 /// Maximum number of pending patterns. A hit is compared with each of them. Further patterns are
 /// widened to their literal prefix.
 const PATTERNS_MAX: usize = if INTERLEAVED { 1 } else { 64 };
@@ -32,13 +32,13 @@ pub(super) struct Full;
 
 /// Invalidated tags, prefixes and patterns, kept until a sweep has removed the entries they cover.
 #[derive(Default)]
-pub(super) struct Unswept {
+pub(super) struct PendingInvalidations {
     /// The latest fence number of each tag invalidated since the last sweep started.
     tags: BTreeMap<u32, u64>,
     /// Tags invalidated before the last sweep started, whose entries it is removing.
     sweeping: BTreeMap<u32, u64>,
     /// The fence number at which the last sweep started.
-    begun: u64,
+    last_sweep_start: u64,
     /// The latest fence number of each prefix. A new prefix replaces those that start with it, so
     /// the longest prefix of a key has the highest number of all that cover the key.
     prefixes: BTreeMap<Box<[u8]>, u64>,
@@ -52,18 +52,18 @@ pub(super) struct Unswept {
     forgotten: u64,
 }
 
-impl Unswept {
-    pub(super) fn add_tag(&mut self, tag: u32, mark: u64) -> Result<(), Full> {
+impl PendingInvalidations {
+    pub(super) fn add_tag(&mut self, tag: u32, seq: u64) -> Result<(), Full> {
         if self.tags.len() + self.sweeping.len() >= TAGS_MAX {
             return Err(Full);
         }
-        self.tags.insert(tag, mark);
+        self.tags.insert(tag, seq);
         Ok(())
     }
 
-    pub(super) fn add_prefix(&mut self, prefix: &[u8], mark: u64) -> Result<(), Full> {
-        let covered = |held: &[u8]| held.starts_with(prefix).then(|| Box::from(held));
-        while let Some(covered) = self.from(prefix).and_then(covered) {
+    pub(super) fn add_prefix(&mut self, prefix: &[u8], seq: u64) -> Result<(), Full> {
+        let covered = |stored: &[u8]| stored.starts_with(prefix).then(|| Box::from(stored));
+        while let Some(covered) = self.first_from(prefix).and_then(covered) {
             self.prefixes.remove(&covered);
             self.prefix_bytes -= cost(&covered);
         }
@@ -73,49 +73,49 @@ impl Unswept {
         if self.prefix_bytes + cost(prefix) > PREFIX_BYTES_MAX {
             return Err(Full);
         }
-        self.prefixes.insert(prefix.into(), mark);
+        self.prefixes.insert(prefix.into(), seq);
         self.prefix_bytes += cost(prefix);
         Ok(())
     }
 
     /// Adds a pattern. Returns `false` if too many are pending, in which case the caller must add
     /// its prefix instead.
-    pub(super) fn add_pattern(&mut self, pattern: &Pattern, mark: u64) -> bool {
-        self.patterns.retain(|(held, _)| held != pattern);
+    pub(super) fn add_pattern(&mut self, pattern: &Pattern, seq: u64) -> bool {
+        self.patterns.retain(|(stored, _)| stored != pattern);
         if self.patterns_unswept() >= PATTERNS_MAX {
             return false;
         }
         if self.patterns.len() >= PATTERNS_KEPT_MAX {
             // The oldest pattern is already swept, because more are kept than can be pending.
-            let (_, mark) = self.patterns.remove(0);
-            self.forgotten = self.forgotten.max(mark);
+            let (_, seq) = self.patterns.remove(0);
+            self.forgotten = self.forgotten.max(seq);
         }
-        self.patterns.push((pattern.clone(), mark));
+        self.patterns.push((pattern.clone(), seq));
         true
     }
 
     /// Returns `true` if any limit is half used, so the next sweep should not wait.
-    pub(super) fn is_crowded(&self) -> bool {
+    pub(super) fn is_half_full(&self) -> bool {
         self.tags.len() > TAGS_MAX / 2
             || self.prefix_bytes > PREFIX_BYTES_MAX / 2
             || self.patterns_unswept() > PATTERNS_MAX / 2
     }
 
     fn patterns_unswept(&self) -> usize {
-        self.patterns.iter().rev().take_while(|&&(_, mark)| mark > self.swept).count()
+        self.patterns.iter().rev().take_while(|&&(_, seq)| seq > self.swept).count()
     }
 
     /// Returns `true` if the tag was invalidated after `since`. Valid only for existing entries,
     /// because swept tags are forgotten.
     pub(super) fn tag_since(&self, tag: u32, since: u64) -> bool {
-        let after = |tags: &BTreeMap<u32, u64>| tags.get(&tag).is_some_and(|&mark| mark > since);
+        let after = |tags: &BTreeMap<u32, u64>| tags.get(&tag).is_some_and(|&seq| seq > since);
         after(&self.tags) || after(&self.sweeping)
     }
 
     /// Returns `true` if a prefix or pattern that matches `key` was invalidated after `since`. Like
     /// [`tag_since`](Self::tag_since), valid only for existing entries.
     pub(super) fn key_since(&self, key: &[u8], since: u64) -> bool {
-        let mut later = self.patterns.iter().rev().take_while(|&&(_, mark)| mark > since);
+        let mut later = self.patterns.iter().rev().take_while(|&&(_, seq)| seq > since);
         self.prefix_since(key, since) || later.any(|(pattern, _)| pattern.matches(key))
     }
 
@@ -123,12 +123,12 @@ impl Unswept {
         let mut rest = key;
         // The greatest stored prefix that sorts at or before `rest` shares at least as many leading
         // bytes with `rest` as any stored prefix of `rest` does.
-        while let Some((held, &mark)) =
+        while let Some((stored, &seq)) =
             self.prefixes.range::<[u8], _>((Unbounded, Included(rest))).next_back()
         {
-            let common = held.iter().zip(rest).take_while(|(a, b)| a == b).count();
-            if common == held.len() {
-                return mark > since;
+            let common = stored.iter().zip(rest).take_while(|(a, b)| a == b).count();
+            if common == stored.len() {
+                return seq > since;
             }
             rest = &rest[..common];
         }
@@ -137,51 +137,55 @@ impl Unswept {
 
     /// Like [`key_since`](Self::key_since), but for a load. Assumes that any discarded invalidation
     /// newer than the load covered its key.
-    pub(super) fn key_since_load(&self, key: &[u8], began: u64) -> bool {
-        self.forgotten > began || self.key_since(key, began)
+    pub(super) fn key_since_load(&self, key: &[u8], start_seq: u64) -> bool {
+        self.forgotten > start_seq || self.key_since(key, start_seq)
     }
 
     /// Starts a sweep that will remove the entries covered by all current invalidations, whose
     /// numbers are at most `start_seq`.
-    pub(super) fn sweep_begins(&mut self, began: u64) {
-        self.begun = began;
+    pub(super) fn begin_sweep(&mut self, start_seq: u64) {
+        self.last_sweep_start = start_seq;
         self.sweeping.append(&mut self.tags);
     }
 
     /// Ends a sweep, after which no invalidation up to `start_seq` covers an entry. Returns the
     /// swept tags, which may be many and should be dropped after unlocking.
-    pub(super) fn sweep_ended(&mut self, began: u64) -> BTreeMap<u32, u64> {
-        self.swept = self.swept.max(began);
+    pub(super) fn end_sweep(&mut self, start_seq: u64) -> BTreeMap<u32, u64> {
+        self.swept = self.swept.max(start_seq);
         // Keep swept prefixes for in-flight loads as long as half of the budget is free.
         if self.prefix_bytes > PREFIX_BYTES_MAX / 2 {
             self.forget_swept();
         }
         // If two sweeps overlap, the one that started last clears the tags of both.
-        if self.begun > began { BTreeMap::new() } else { mem::take(&mut self.sweeping) }
+        if self.last_sweep_start > start_seq {
+            BTreeMap::new()
+        } else {
+            mem::take(&mut self.sweeping)
+        }
     }
 
     /// Discards swept prefixes to free space. In-flight loads may then be rejected unnecessarily.
     fn forget_swept(&mut self) {
         let (swept, forgotten, bytes) = (self.swept, &mut self.forgotten, &mut self.prefix_bytes);
-        self.prefixes.retain(|prefix, &mut mark| {
-            let stays = mark > swept;
-            if !stays {
-                *forgotten = mark.max(*forgotten);
+        self.prefixes.retain(|prefix, &mut seq| {
+            let keep = seq > swept;
+            if !keep {
+                *forgotten = seq.max(*forgotten);
                 *bytes -= cost(prefix);
             }
-            stays
+            keep
         });
     }
 
     /// Returns the first stored prefix that sorts at or after `prefix`.
-    fn from(&self, prefix: &[u8]) -> Option<&[u8]> {
+    fn first_from(&self, prefix: &[u8]) -> Option<&[u8]> {
         self.prefixes
             .range::<[u8], _>((Included(prefix), Unbounded))
             .next()
-            .map(|(held, _)| &**held)
+            .map(|(stored, _)| &**stored)
     }
 }
 
 const fn cost(prefix: &[u8]) -> usize {
-    prefix.len() + PREFIX_COST
+    prefix.len() + PREFIX_OVERHEAD
 }

@@ -39,30 +39,30 @@ impl LoadId {
     pub(super) async fn run<T>(self, load: impl Future<Output = T>) -> Option<T> {
         let mut load = pin!(load);
         std::future::poll_fn(|context| {
-            let _polled = Polled::enter(self);
+            let _scope = PollScope::enter(self);
             // Unwind safety: any inconsistent state belongs to the load, which is never polled
             // again.
-            let polled = catch_unwind(AssertUnwindSafe(|| load.as_mut().poll(context)));
-            polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
+            let result = catch_unwind(AssertUnwindSafe(|| load.as_mut().poll(context)));
+            result.map_or(Poll::Ready(None), |polled| polled.map(Some))
         })
         .await
     }
 }
 
 /// A guard that marks a load as being polled by this thread.
-struct Polled {
-    before: Option<LoadId>,
+struct PollScope {
+    previous: Option<LoadId>,
 }
 
-impl Polled {
+impl PollScope {
     fn enter(load: LoadId) -> Self {
-        Self { before: POLLED.with(|polled| polled.replace(Some(load))) }
+        Self { previous: POLLED.with(|current| current.replace(Some(load))) }
     }
 }
 
-impl Drop for Polled {
+impl Drop for PollScope {
     fn drop(&mut self) {
-        POLLED.with(|polled| polled.set(self.before));
+        POLLED.with(|current| current.set(self.previous));
     }
 }
 
@@ -73,46 +73,46 @@ pub struct Recursive;
 /// An edge in the wait-for graph, removed when this is dropped.
 #[derive(Debug)]
 pub struct Wait {
-    who: LoadId,
-    whom: LoadId,
+    waiter: LoadId,
+    target: LoadId,
 }
 
 impl Wait {
     /// Records that the caller is about to wait for `target`. Returns `None` if the caller is not
     /// itself a load.
-    pub(super) fn begin(whom: LoadId) -> Result<Option<Self>, Recursive> {
-        let Some(who) = POLLED.with(Cell::get) else { return Ok(None) };
+    pub(super) fn begin(target: LoadId) -> Result<Option<Self>, Recursive> {
+        let Some(waiter) = POLLED.with(Cell::get) else { return Ok(None) };
         let mut waits = lock();
-        if leads_to(&waits, whom, who) {
+        if is_reachable(&waits, target, waiter) {
             return Err(Recursive);
         }
-        waits.entry(who).or_default().push(whom);
-        Ok(Some(Self { who, whom }))
+        waits.entry(waiter).or_default().push(target);
+        Ok(Some(Self { waiter, target }))
     }
 }
 
 impl Drop for Wait {
     fn drop(&mut self) {
         let mut waits = lock();
-        let Some(whom) = waits.get_mut(&self.who) else { return };
-        if let Some(place) = whom.iter().position(|load| *load == self.whom) {
-            whom.swap_remove(place);
+        let Some(targets) = waits.get_mut(&self.waiter) else { return };
+        if let Some(index) = targets.iter().position(|load| *load == self.target) {
+            targets.swap_remove(index);
         }
-        if whom.is_empty() {
-            waits.remove(&self.who);
+        if targets.is_empty() {
+            waits.remove(&self.waiter);
         }
     }
 }
 
 /// Returns `true` if `from` is `to`, or transitively waits for it.
-fn leads_to(waits: &BTreeMap<LoadId, Vec<LoadId>>, from: LoadId, to: LoadId) -> bool {
-    let (mut seen, mut next) = (BTreeSet::from([from]), vec![from]);
-    while let Some(load) = next.pop() {
+fn is_reachable(waits: &BTreeMap<LoadId, Vec<LoadId>>, from: LoadId, to: LoadId) -> bool {
+    let (mut visited, mut stack) = (BTreeSet::from([from]), vec![from]);
+    while let Some(load) = stack.pop() {
         if load == to {
             return true;
         }
         let awaited = waits.get(&load).into_iter().flatten();
-        next.extend(awaited.filter(|load| seen.insert(**load)));
+        stack.extend(awaited.filter(|load| visited.insert(**load)));
     }
     false
 }

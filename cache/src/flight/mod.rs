@@ -30,15 +30,15 @@ use crate::{Held, Store, Ticket};
 
 /// Number of shards in the table of in-flight loads. Contention is low, because a miss locks a
 /// shard twice, briefly, and its load takes far longer.
-const PARTS: usize = 16;
+const SHARDS: usize = 16;
 
 /// The result of a load: its value and whether it was overtaken. Waiters share the value through
 /// [`Held`], so none of them runs its destructor by accident. The error's type is part of the
 /// [`FlightKey`].
-type LoadResult<V> = Result<(Arc<Held<V>>, bool), Failed>;
+type LoadResult<V> = Result<(Arc<Held<V>>, bool), LoadError>;
 
 #[derive(Clone)]
-enum Failed {
+enum LoadError {
     Loader(Arc<dyn Any + Send + Sync>),
     Panicked,
 }
@@ -62,20 +62,20 @@ impl<E> From<Recursive> for LoadFailure<E> {
 
 /// The key of a load and the type of its error. Callers with a different error type could not
 /// receive the error, so they run a separate load.
-type Name = (Arc<[u8]>, TypeId);
+type FlightKey = (Arc<[u8]>, TypeId);
 
 /// An in-flight load that callers can join.
 struct Flight<V: Send + Sync + 'static> {
     id: LoadId,
-    began: Ticket,
+    ticket: Ticket,
     load: WeakSharedFuture<LoadResult<V>>,
 }
 
-type Part<V> = HashMap<Name, Flight<V>>;
+type FlightShard<V> = HashMap<FlightKey, Flight<V>>;
 
 /// The in-flight loads of one namespace.
 pub struct Flights<V: Send + Sync + 'static> {
-    parts: [Mutex<Part<V>>; PARTS],
+    shards: [Mutex<FlightShard<V>>; SHARDS],
 }
 
 /// A cache that supports single-flight loading. Each load keeps the cache alive while it runs.
@@ -96,7 +96,7 @@ pub trait Loads: Send + Sync + 'static {
     /// is the case if it has tags, which they could not check, or is older than the load.
     fn fill(
         &self,
-        began: Ticket,
+        ticket: Ticket,
         hash: KeyHash,
         key: &[u8],
         value: &Self::Value,
@@ -106,19 +106,19 @@ pub trait Loads: Send + Sync + 'static {
 
 /// Removes a load from the table when dropped, which happens when the load finishes or loses its
 /// last waiter.
-struct Place<C: Loads> {
+struct Registration<C: Loads> {
     cache: Arc<C>,
-    part: usize,
-    name: Name,
+    shard: usize,
+    flight_key: FlightKey,
     id: LoadId,
 }
 
-impl<C: Loads> Drop for Place<C> {
+impl<C: Loads> Drop for Registration<C> {
     fn drop(&mut self) {
-        let mut table = self.cache.flights().part(self.part);
+        let mut table = self.cache.flights().shard(self.shard);
         // A newer load may have replaced this one.
-        if table.get(&self.name).is_some_and(|flight| flight.id == self.id) {
-            table.remove(&self.name);
+        if table.get(&self.flight_key).is_some_and(|flight| flight.id == self.id) {
+            table.remove(&self.flight_key);
         }
     }
 }
@@ -142,14 +142,14 @@ where
 {
     if !cache.store().is_here() {
         let loaded = alone((Arc::as_ptr(cache).addr(), hash), loader).await;
-        return loaded.map(|brought| brought.into().value);
+        return loaded.map(|output| output.into().value);
     }
     // Keep the loader for a retry, in case this caller joins another load.
     let loader = Arc::new(Mutex::new(Some(loader)));
     loop {
-        let ours = Arc::clone(&loader);
+        let loader_slot = Arc::clone(&loader);
         let load = async move || {
-            let loader = ours.lock().unwrap_or_else(PoisonError::into_inner).take();
+            let loader = loader_slot.lock().unwrap_or_else(PoisonError::into_inner).take();
             loader.expect("invariant: only the load that runs takes it")().await
         };
         let share = join(cache, hash, key, load);
@@ -159,7 +159,7 @@ where
             return Ok(found);
         }
         let (is_new, wait) = (share.is_new(), share.wait()?);
-        share.load.ended().await;
+        share.load.wait().await;
         drop(wait);
         match share.output()? {
             // One of the value's tags was invalidated, possibly before this caller joined. Retry.
@@ -227,7 +227,7 @@ impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
     /// # Errors
     /// Returns [`LoadFailure`] if the load did not produce a value.
     pub async fn ended(self) -> Result<Landed<V>, LoadFailure<E>> {
-        self.load.ended().await;
+        self.load.wait().await;
         self.output()
     }
 
@@ -238,8 +238,8 @@ impl<V: Clone + Send + Sync + 'static, E: Send + Sync + 'static> Share<V, E> {
                     .map_or_else(|held| held.value().clone(), Held::into_value);
                 Ok(Landed { value, is_overtaken })
             }
-            Err(Failed::Panicked) => Err(LoadFailure::Panicked),
-            Err(Failed::Loader(error)) => {
+            Err(LoadError::Panicked) => Err(LoadFailure::Panicked),
+            Err(LoadError::Loader(error)) => {
                 let error =
                     error.downcast().expect("invariant: the flight key includes the error type");
                 Err(LoadFailure::Loader(error))
@@ -258,17 +258,17 @@ thread_local! {
 ///
 /// After a fork, inherited loads never finish and the tables may stay locked. Deadlock detection is
 /// limited to a load that requests its own key.
-pub async fn alone<V, F, L, E>(what: (usize, KeyHash), loader: F) -> Result<V, LoadFailure<E>>
+pub async fn alone<V, F, L, E>(load_key: (usize, KeyHash), loader: F) -> Result<V, LoadFailure<E>>
 where
     F: FnOnce() -> L,
     L: Future<Output = Result<V, E>>,
 {
-    if ALONE.with(|polled| polled.borrow().contains(&what)) {
+    if ALONE.with(|polled| polled.borrow().contains(&load_key)) {
         return Err(LoadFailure::Recursive);
     }
     let mut load = pin!(LoadId::new().run(async { loader().await }));
     let loaded = std::future::poll_fn(|context| {
-        ALONE.with(|polled| polled.borrow_mut().push(what));
+        ALONE.with(|polled| polled.borrow_mut().push(load_key));
         // `run` catches the loader's panics, so the pop below always runs.
         let polled = load.as_mut().poll(context);
         ALONE.with(|polled| polled.borrow_mut().pop());
@@ -292,61 +292,69 @@ where
     B: Into<Brought<C::Value, C::Options>>,
     E: Send + Sync + 'static,
 {
-    let part = part_of(hash);
-    let name: Name = (key.into(), TypeId::of::<E>());
-    let mut table = cache.flights().part(part);
-    if let Some(flight) = table.get(&name)
-        && cache.store().is_current(hash, key, flight.began)
+    let shard = shard_of(hash);
+    let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
+    let mut table = cache.flights().shard(shard);
+    if let Some(flight) = table.get(&flight_key)
+        && cache.store().is_current(hash, key, flight.ticket)
         && let Some(load) = flight.load.upgrade()
     {
         return Share { id: flight.id, is_new: false, load, error: PhantomData };
     }
-    let (id, began) = (LoadId::new(), cache.store().begin_fill());
-    let place = Place { cache: Arc::clone(cache), part, name: name.clone(), id };
+    let (id, ticket) = (LoadId::new(), cache.store().begin_fill());
+    let registration =
+        Registration { cache: Arc::clone(cache), shard, flight_key: flight_key.clone(), id };
     let load = async move {
-        let place = place;
-        let brought = loader().await;
-        let store = place.cache.store();
-        store.loads.ended(brought.is_err(), store.since(began));
-        let brought = brought.map_err(|error| Failed::Loader(Arc::new(error)))?;
-        let Brought { value, options } = brought.into();
+        let registration = registration;
+        let output = loader().await;
+        let store = registration.cache.store();
+        store.loads.record_load(output.is_err(), store.elapsed_since(ticket));
+        let output = output.map_err(|error| LoadError::Loader(Arc::new(error)))?;
+        let Brought { value, options } = output.into();
         let value = store.hold(value);
         // Waiters get the value even if the store rejects it.
-        let is_unsure = place.cache.fill(began, hash, &place.name.0, value.value(), options);
-        let (cache, key) = (Arc::clone(&place.cache), Arc::clone(&place.name.0));
+        let must_be_stored = registration.cache.fill(
+            ticket,
+            hash,
+            &registration.flight_key.0,
+            value.value(),
+            options,
+        );
+        let (cache, key) =
+            (Arc::clone(&registration.cache), Arc::clone(&registration.flight_key.0));
         // No caller can join after this. Callers that joined after one of the value's tags was
         // invalidated must not use the value.
-        drop(place);
-        let is_overtaken = is_unsure && !cache.store().holds(hash, &key, began);
+        drop(registration);
+        let is_overtaken = must_be_stored && !cache.store().holds(hash, &key, ticket);
         Ok((Arc::new(value), is_overtaken))
     };
     let owner = Arc::clone(cache);
     let load = async move {
         id.run(load).await.unwrap_or_else(|| {
-            owner.store().loads.ended(true, owner.store().since(began));
-            Err(Failed::Panicked)
+            owner.store().loads.record_load(true, owner.store().elapsed_since(ticket));
+            Err(LoadError::Panicked)
         })
     };
     let load = SharedFuture::new(load);
-    table.insert(name, Flight { id, began, load: load.downgrade() });
+    table.insert(flight_key, Flight { id, ticket, load: load.downgrade() });
     Share { id, is_new: true, load, error: PhantomData }
 }
 
 /// Returns the table shard of a hash. Any even distribution will do.
-const fn part_of(hash: KeyHash) -> usize {
+const fn shard_of(hash: KeyHash) -> usize {
     // The remainder is below `SHARDS`, so the cast is lossless.
-    (hash.0 % PARTS as u64) as usize
+    (hash.0 % SHARDS as u64) as usize
 }
 
 impl<V: Send + Sync + 'static> Default for Flights<V> {
     fn default() -> Self {
-        Self { parts: std::array::from_fn(|_| Mutex::default()) }
+        Self { shards: std::array::from_fn(|_| Mutex::default()) }
     }
 }
 
 impl<V: Send + Sync + 'static> Flights<V> {
-    fn part(&self, part: usize) -> MutexGuard<'_, Part<V>> {
-        self.parts[part].lock().unwrap_or_else(PoisonError::into_inner)
+    fn shard(&self, shard: usize) -> MutexGuard<'_, FlightShard<V>> {
+        self.shards[shard].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns `true` if the key has an in-flight load with error type `E` that a new caller could
@@ -356,23 +364,22 @@ impl<V: Send + Sync + 'static> Flights<V> {
         if !store.is_here() {
             return false;
         }
-        let name: Name = (key.into(), TypeId::of::<E>());
-        let table = self.part(part_of(hash));
-        table.get(&name).is_some_and(|flight| store.is_current(hash, key, flight.began))
+        let flight_key: FlightKey = (key.into(), TypeId::of::<E>());
+        let table = self.shard(shard_of(hash));
+        table.get(&flight_key).is_some_and(|flight| store.is_current(hash, key, flight.ticket))
     }
 
     /// Like [`is_loading`](Self::is_loading), but for any error type. Scans the in-flight loads.
     pub fn has_any(&self, store: &Store<V>, hash: KeyHash, key: &[u8]) -> bool {
         store.is_here()
-            && self
-                .part(part_of(hash))
-                .iter()
-                .any(|((of, _), flight)| **of == *key && store.is_current(hash, key, flight.began))
+            && self.shard(shard_of(hash)).iter().any(|((loading_key, _), flight)| {
+                **loading_key == *key && store.is_current(hash, key, flight.ticket)
+            })
     }
 
     /// Returns the number of in-flight loads.
     pub fn count(&self) -> usize {
-        (0..PARTS).map(|part| self.part(part).len()).sum()
+        (0..SHARDS).map(|shard| self.shard(shard).len()).sum()
     }
 }
 

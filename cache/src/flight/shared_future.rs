@@ -25,9 +25,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// The callers waiting for the future to make progress. Serves as the future's waker.
 #[derive(Default)]
-struct Waiting(Mutex<Wakers>);
+struct Waiters(Mutex<Wakers>);
 
-impl Wake for Waiting {
+impl Wake for Waiters {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -41,20 +41,20 @@ impl Wake for Waiting {
 enum Progress<T> {
     Pending(Pin<Box<dyn Future<Output = T> + Send>>),
     /// A caller has taken the future and is polling it.
-    Polled,
-    Ended(T),
+    Polling,
+    Done(T),
 }
 
 struct State<T> {
     progress: Progress<T>,
     /// Callers that arrived during another caller's poll.
-    turned_away: Wakers,
+    contended: Wakers,
 }
 
 struct Shared<T> {
     state: Mutex<State<T>>,
     /// A separate allocation, because the future keeps a reference to it as its waker.
-    waiting: Arc<Waiting>,
+    waiters: Arc<Waiters>,
     callers: AtomicU64,
 }
 
@@ -71,12 +71,12 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
     /// Shares `future`, which must not panic.
     pub(super) fn new(future: impl Future<Output = T> + Send + 'static) -> Self {
         let progress = Progress::Pending(Box::pin(future));
-        let state = Mutex::new(State { progress, turned_away: Wakers::new() });
-        let waiting = Arc::default();
-        Self::of(Arc::new(Shared { state, waiting, callers: AtomicU64::new(0) }))
+        let state = Mutex::new(State { progress, contended: Wakers::new() });
+        let waiters = Arc::default();
+        Self::from_shared(Arc::new(Shared { state, waiters, callers: AtomicU64::new(0) }))
     }
 
-    fn of(shared: Arc<Shared<T>>) -> Self {
+    fn from_shared(shared: Arc<Shared<T>>) -> Self {
         let caller = shared.callers.fetch_add(1, Ordering::Relaxed);
         Self { shared, caller }
     }
@@ -86,48 +86,48 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
     }
 
     /// Drives the future until it completes.
-    pub(super) async fn ended(&self) {
+    pub(super) async fn wait(&self) {
         std::future::poll_fn(|context| self.poll(context)).await;
     }
 
     fn poll(&self, context: &Context<'_>) -> Poll<()> {
-        let Shared { state, waiting, .. } = &*self.shared;
+        let Shared { state, waiters, .. } = &*self.shared;
         let waker = contained(context.waker());
-        let mut now = lock(state);
-        let mut future = match mem::replace(&mut now.progress, Progress::Polled) {
+        let mut locked = lock(state);
+        let mut future = match mem::replace(&mut locked.progress, Progress::Polling) {
             Progress::Pending(future) => future,
-            Progress::Polled => {
-                let before = now.turned_away.insert(self.caller, waker);
-                drop(now);
-                drop(before);
+            Progress::Polling => {
+                let previous = locked.contended.insert(self.caller, waker);
+                drop(locked);
+                drop(previous);
                 return Poll::Pending;
             }
-            ended @ Progress::Ended(_) => {
-                now.progress = ended;
+            done @ Progress::Done(_) => {
+                locked.progress = done;
                 return Poll::Ready(());
             }
         };
-        drop(now);
+        drop(locked);
 
         // Register before polling, because the future may wake immediately.
-        let before = lock(&waiting.0).insert(self.caller, waker);
-        drop(before);
-        let wakes = Waker::from(Arc::clone(waiting));
-        let progress = match future.as_mut().poll(&mut Context::from_waker(&wakes)) {
+        let previous = lock(&waiters.0).insert(self.caller, waker);
+        drop(previous);
+        let shared_waker = Waker::from(Arc::clone(waiters));
+        let progress = match future.as_mut().poll(&mut Context::from_waker(&shared_waker)) {
             Poll::Pending => Progress::Pending(future),
             Poll::Ready(output) => {
                 quietly(|| drop(future));
-                Progress::Ended(output)
+                Progress::Done(output)
             }
         };
-        let has_ended = matches!(progress, Progress::Ended(_));
-        let mut now = lock(state);
-        now.progress = progress;
-        let turned_away = mem::take(&mut now.turned_away);
-        drop(now);
-        turned_away.into_values().for_each(Waker::wake);
-        if has_ended {
-            wakes.wake();
+        let is_done = matches!(progress, Progress::Done(_));
+        let mut locked = lock(state);
+        locked.progress = progress;
+        let contended = mem::take(&mut locked.contended);
+        drop(locked);
+        contended.into_values().for_each(Waker::wake);
+        if is_done {
+            shared_waker.wake();
             return Poll::Ready(());
         }
         Poll::Pending
@@ -137,12 +137,12 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
     /// clones.
     pub(super) fn output(mut self) -> T {
         let is_last = Arc::get_mut(&mut self.shared).is_some();
-        let mut now = lock(&self.shared.state);
-        let Progress::Ended(output) = mem::replace(&mut now.progress, Progress::Polled) else {
+        let mut locked = lock(&self.shared.state);
+        let Progress::Done(output) = mem::replace(&mut locked.progress, Progress::Polling) else {
             unreachable!("invariant: the future has completed")
         };
         if !is_last {
-            now.progress = Progress::Ended(output.clone());
+            locked.progress = Progress::Done(output.clone());
         }
         output
     }
@@ -150,15 +150,15 @@ impl<T: Clone + Send + 'static> SharedFuture<T> {
 
 impl<T> Drop for SharedFuture<T> {
     fn drop(&mut self) {
-        let waker = lock(&self.shared.waiting.0).remove(&self.caller);
+        let waker = lock(&self.shared.waiters.0).remove(&self.caller);
         drop(waker);
-        let waker = lock(&self.shared.state).turned_away.remove(&self.caller);
+        let waker = lock(&self.shared.state).contended.remove(&self.caller);
         drop(waker);
     }
 }
 
 impl<T: Clone + Send + 'static> WeakSharedFuture<T> {
     pub(super) fn upgrade(&self) -> Option<SharedFuture<T>> {
-        self.0.upgrade().map(SharedFuture::of)
+        self.0.upgrade().map(SharedFuture::from_shared)
     }
 }

@@ -9,16 +9,16 @@ use std::task::{Context, Poll, Wake, Waker};
 use super::shared_future::SharedFuture;
 
 #[derive(Default)]
-struct Count(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Count {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
 }
 
 #[test]
-fn who_found_it_busy_hears_that_it_is_free_though_the_other_never_comes_back() {
+fn contended_waiter_is_woken_when_the_poller_is_cancelled() {
     let ((enter, entered), (leave, left)) = (mpsc::sync_channel(1), mpsc::sync_channel(1));
     let mut first = true;
     let shared = SharedFuture::new(poll_fn(move |context| {
@@ -33,11 +33,11 @@ fn who_found_it_busy_hears_that_it_is_free_though_the_other_never_comes_back() {
     let other = shared.downgrade().upgrade().unwrap();
     let polls_once = std::thread::spawn(move || {
         let shared = shared;
-        let mut wait = pin!(shared.ended());
+        let mut wait = pin!(shared.wait());
         assert!(wait.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     });
     entered.recv().unwrap();
-    let (count, mut wait) = (Arc::new(Count::default()), Box::pin(other.ended()));
+    let (count, mut wait) = (Arc::new(WakeCounter::default()), Box::pin(other.wait()));
     let waker = Waker::from(Arc::clone(&count));
     assert!(wait.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     leave.send(()).unwrap();
@@ -49,9 +49,9 @@ fn who_found_it_busy_hears_that_it_is_free_though_the_other_never_comes_back() {
 }
 
 /// An executor that drops its task as soon as it is woken.
-struct Ends(Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>);
+struct DropOnWake(Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>);
 
-impl Wake for Ends {
+impl Wake for DropOnWake {
     fn wake(self: Arc<Self>) {
         let task = self.0.lock().unwrap().take();
         drop(task);
@@ -59,28 +59,29 @@ impl Wake for Ends {
 }
 
 #[test]
-fn a_waker_may_drop_the_caller_that_it_wakes() {
+fn waker_may_drop_the_task_it_wakes() {
     let source = Arc::new(Mutex::new((false, None::<Waker>)));
-    let asked = Arc::clone(&source);
+    let polled_source = Arc::clone(&source);
     let load = SharedFuture::new(poll_fn(move |context| {
-        let mut source = asked.lock().unwrap();
+        let mut source = polled_source.lock().unwrap();
         source.1 = Some(context.waker().clone());
         if source.0 { Poll::Ready(()) } else { Poll::Pending }
     }));
     for _ in 0..2 {
         let caller = load.downgrade().upgrade().unwrap();
-        let task = Arc::new(Ends(Mutex::new(Some(Box::pin(async move { caller.ended().await })))));
+        let task =
+            Arc::new(DropOnWake(Mutex::new(Some(Box::pin(async move { caller.wait().await })))));
         let waker = Waker::from(Arc::clone(&task));
-        let mut waits = task.0.lock().unwrap();
-        let waits = waits.as_mut().unwrap().as_mut();
-        assert!(waits.poll(&mut Context::from_waker(&waker)).is_pending());
+        let mut future = task.0.lock().unwrap();
+        let future = future.as_mut().unwrap().as_mut();
+        assert!(future.poll(&mut Context::from_waker(&waker)).is_pending());
     }
-    let wakes = {
+    let source_waker = {
         let mut source = source.lock().unwrap();
         source.0 = true;
         source.1.take().unwrap()
     };
-    wakes.wake();
-    let mut wait = pin!(load.ended());
+    source_waker.wake();
+    let mut wait = pin!(load.wait());
     assert!(wait.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready());
 }

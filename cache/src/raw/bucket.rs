@@ -11,7 +11,7 @@ use crate::sync::Guard;
 use crate::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use crate::sync::atomic::{AtomicPtr, AtomicU32};
 
-use super::node::{Fresh, Node, NodeRef};
+use super::node::{Node, NodeRef, OwnedNode};
 use super::retired::Retired;
 
 /// Slots per bucket. Together with the marks and links, they fill a 64-byte cache line.
@@ -21,8 +21,8 @@ pub(crate) const MARK_MAX: u32 = 3;
 const MARK_BITS: usize = 2;
 /// Bit position of the fingerprint in a pointer. On Rust's 64-bit platforms, user-space addresses
 /// fit in 48 bits unless a process explicitly opts in to a larger address space.
-const TAG_SHIFT: u32 = 48;
-const ADDRESS_MASK: usize = (1 << TAG_SHIFT) - 1;
+const FINGERPRINT_SHIFT: u32 = 48;
+const ADDRESS_MASK: usize = (1 << FINGERPRINT_SHIFT) - 1;
 /// Bit position of the overflow link in `links`. The lower bits hold one main-set flag per slot. A
 /// link of 0 means none.
 const NEXT_SHIFT: u32 = 8;
@@ -31,14 +31,14 @@ const BUCKETS_MAX: usize = 1 << (u32::BITS - NEXT_SHIFT);
 
 /// The upper 16 bits of a hash, stored in the upper bits of a slot. Never zero.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Tag(usize);
+pub(crate) struct Fingerprint(usize);
 
-impl Tag {
+impl Fingerprint {
     #[inline]
-    pub(crate) fn of(hash: u64) -> Self {
+    pub(crate) fn from_hash(hash: u64) -> Self {
         // The assertion guarantees that the cast is lossless.
         const { assert!(usize::BITS == 64, "fingerprints need the upper 16 bits of a 64-bit pointer") };
-        Self((hash >> TAG_SHIFT) as usize | 1)
+        Self((hash >> FINGERPRINT_SHIFT) as usize | 1)
     }
 }
 
@@ -62,22 +62,22 @@ impl<V> Bucket<V> {
 
     /// Returns `true` if the slot has this fingerprint.
     #[inline]
-    pub(crate) fn has(&self, slot: usize, tag: Tag) -> bool {
+    pub(crate) fn matches(&self, slot: usize, fingerprint: Fingerprint) -> bool {
         // Relaxed: the value is only compared. A reader reloads it before dereferencing.
-        self.slots[slot].load(Relaxed).addr() >> TAG_SHIFT == tag.0
+        self.slots[slot].load(Relaxed).addr() >> FINGERPRINT_SHIFT == fingerprint.0
     }
 
     /// Returns the slot's node if it has this fingerprint.
     #[inline]
-    pub(crate) fn tagged<'g>(
+    pub(crate) fn node_matching<'g>(
         &self,
         slot: usize,
-        tag: Tag,
+        fingerprint: Fingerprint,
         _guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
         // Pairs with the Release half of the swap in `set`, so the node is fully initialised.
         let word = self.slots[slot].load(Acquire);
-        if word.addr() >> TAG_SHIFT != tag.0 {
+        if word.addr() >> FINGERPRINT_SHIFT != fingerprint.0 {
             return None;
         }
         let node = NonNull::new(word.map_addr(|addr| addr & ADDRESS_MASK))?;
@@ -104,10 +104,15 @@ impl<V> Bucket<V> {
     }
 
     /// Stores a node in a slot and returns the previous one.
-    pub(crate) fn set(&self, slot: usize, tag: Tag, node: Fresh<V>) -> Option<Retired<V>> {
+    pub(crate) fn set(
+        &self,
+        slot: usize,
+        fingerprint: Fingerprint,
+        node: OwnedNode<V>,
+    ) -> Option<Retired<V>> {
         let node = node.into_raw().as_ptr();
         assert!(node.addr() <= ADDRESS_MASK, "addresses of more than 48 bits are not supported");
-        let word = node.map_addr(|addr| addr | tag.0 << TAG_SHIFT);
+        let word = node.map_addr(|addr| addr | fingerprint.0 << FINGERPRINT_SHIFT);
         // Release publishes the new node. Acquire makes the old node, which another thread may have
         // written, visible.
         Self::retired(self.slots[slot].swap(word, AcqRel))
@@ -135,7 +140,7 @@ impl<V> Bucket<V> {
             let Some(retired) = self.take(slot) else { continue };
             // SAFETY: The table is being dropped and is not borrowed, so no reader can hold a node
             // that was still linked.
-            drop(unsafe { retired.into_fresh() });
+            drop(unsafe { retired.into_owned() });
         }
     }
 
@@ -147,7 +152,7 @@ impl<V> Bucket<V> {
 
     /// Increments the slot's access mark. Does not write if the mark is saturated.
     #[inline]
-    pub(crate) fn found(&self, slot: usize) {
+    pub(crate) fn record_hit(&self, slot: usize) {
         let marks = self.marks.load(Relaxed);
         if marks >> (slot * MARK_BITS) & MARK_MAX < MARK_MAX {
             self.marks.store(marks + (1 << (slot * MARK_BITS)), Relaxed);
@@ -160,13 +165,13 @@ impl<V> Bucket<V> {
     }
 
     /// Returns `true` if the slot's entry is in the main set, and `false` if it is probationary.
-    pub(crate) fn is_settled(&self, slot: usize) -> bool {
+    pub(crate) fn is_main(&self, slot: usize) -> bool {
         self.links.load(Relaxed) >> slot & 1 != 0
     }
 
-    pub(crate) fn set_settled(&self, slot: usize, settled: bool) {
+    pub(crate) fn set_main(&self, slot: usize, is_main: bool) {
         let others = self.links.load(Relaxed) & !(1 << slot);
-        self.links.store(others | u32::from(settled) << slot, Relaxed);
+        self.links.store(others | u32::from(is_main) << slot, Relaxed);
     }
 
     /// Returns the index, within the shard, of this bucket's overflow bucket.

@@ -17,21 +17,21 @@ mod node;
 mod retired;
 mod zeroed;
 
-pub(super) use bucket::{Bucket, SLOTS, Tag, Word};
-pub(super) use node::{Fresh, Header, NodeRef};
-pub(super) use retired::{Garbage, RetiredNodes, STORES_LEAVING_MAX};
+pub(super) use bucket::{Bucket, Fingerprint, SLOTS, Word};
+pub(super) use node::{Header, NodeRef, OwnedNode};
+pub(super) use retired::{Garbage, RetiredNodes, STORE_BACKLOG_MAX};
 pub use zeroed::NoMemory;
 pub(super) use zeroed::Zeroed;
 
 /// Prefetches the cache line at `address`.
-pub(super) fn prefetch<T>(place: *const T) {
+pub(super) fn prefetch<T>(address: *const T) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY: A prefetch is only a hint and does not dereference the pointer. Every x86-64 CPU
     // supports the instruction.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        _mm_prefetch::<_MM_HINT_T0>(place.cast());
+        _mm_prefetch::<_MM_HINT_T0>(address.cast());
     }
     #[cfg(not(all(target_arch = "x86_64", not(miri))))]
-    let _ = place;
+    let _ = address;
 }

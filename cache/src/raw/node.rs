@@ -29,13 +29,13 @@ const POLICY_SHIFT: u32 = KEY_LEN_BITS + TAG_COUNT_BITS;
 pub(crate) struct Header {
     pub(crate) hash: u64,
     /// The fence number at the start of the value's load or write.
-    pub(crate) born: u64,
+    pub(crate) fence_seq: u64,
     /// The start time of the load or write.
-    pub(crate) filled: Tick,
+    pub(crate) filled_at: Tick,
     /// When the entry expires. Hits extend this if there is a time to idle or an adaptive TTL.
     pub(crate) expires: Tick,
     /// The latest time to which `expires` may be extended.
-    pub(crate) until: Tick,
+    pub(crate) expires_max: Tick,
     pub(crate) weight: u32,
     /// The number of the key's policy.
     pub(crate) policy: u8,
@@ -46,10 +46,10 @@ pub(crate) struct Header {
 #[repr(C)]
 pub(super) struct Node<V> {
     hash: u64,
-    until: Tick,
+    expires_max: Tick,
     weight: u32,
-    born: u64,
-    filled: AtomicU32,
+    fence_seq: u64,
+    filled_at: AtomicU32,
     lengths: u32,
     expires: AtomicU32,
     value: V,
@@ -58,11 +58,11 @@ pub(super) struct Node<V> {
 impl<V> Node<V> {
     /// Returns the offset of the tags and the layout of the entire allocation.
     fn layout(tags: usize, key: usize) -> (usize, Layout) {
-        let fits = "invariant: keys are at most 64 KiB and tags are few";
-        let tail = Layout::array::<u32>(tags).expect(fits);
-        let (whole, offset) = Layout::new::<Self>().extend(tail).expect(fits);
-        let (whole, _) = whole.extend(Layout::array::<u8>(key).expect(fits)).expect(fits);
-        (offset, whole)
+        let message = "invariant: keys are at most 64 KiB and tags are few";
+        let tail = Layout::array::<u32>(tags).expect(message);
+        let (layout, offset) = Layout::new::<Self>().extend(tail).expect(message);
+        let (layout, _) = layout.extend(Layout::array::<u8>(key).expect(message)).expect(message);
+        (offset, layout)
     }
 
     const fn key_len(lengths: u32) -> usize {
@@ -79,16 +79,16 @@ impl<V> Node<V> {
 ///
 /// Dropping it frees the node. The drop never panics, even if the value's destructor does, because
 /// nodes are dropped in batches.
-pub(crate) struct Fresh<V> {
+pub(crate) struct OwnedNode<V> {
     node: NonNull<Node<V>>,
     owns: PhantomData<Node<V>>,
 }
 
 // SAFETY: Like a `Box`, an `OwnedNode` is the only pointer to its node, so it can be sent to
 // another thread if `V` can.
-unsafe impl<V: Send> Send for Fresh<V> {}
+unsafe impl<V: Send> Send for OwnedNode<V> {}
 
-impl<V> Fresh<V> {
+impl<V> OwnedNode<V> {
     /// Allocates a node.
     ///
     /// # Panics
@@ -106,18 +106,19 @@ impl<V> Fresh<V> {
         let Some(node) = NonNull::new(memory.cast::<Node<V>>()) else {
             alloc::handle_alloc_error(layout)
         };
-        let Header { hash, born, filled, expires, until, weight, .. } = header;
-        let (filled, expires) = (AtomicU32::new(filled.0), AtomicU32::new(expires.0));
-        let whole = Node { hash, until, weight, born, filled, lengths, expires, value };
+        let Header { hash, fence_seq, filled_at, expires, expires_max, weight, .. } = header;
+        let (filled_at, expires) = (AtomicU32::new(filled_at.0), AtomicU32::new(expires.0));
+        let head =
+            Node { hash, expires_max, weight, fence_seq, filled_at, lengths, expires, value };
         // SAFETY: The allocation is exclusively owned. Its layout has space for a `Node`, for
         // `tags.len()` aligned `u32`s at `offset`, and for `key.len()` bytes after them. The
         // sources are live borrows, so they cannot overlap the new allocation.
         unsafe {
-            node.as_ptr().write(whole);
+            node.as_ptr().write(head);
             let tail = memory.add(offset);
             ptr::copy_nonoverlapping(tags.as_ptr(), tail.cast::<u32>(), tags.len());
-            let text = tail.add(size_of_val(tags));
-            ptr::copy_nonoverlapping(key.as_ptr(), text, key.len());
+            let key_ptr = tail.add(size_of_val(tags));
+            ptr::copy_nonoverlapping(key.as_ptr(), key_ptr, key.len());
         }
         Self { node, owns: PhantomData }
     }
@@ -149,7 +150,7 @@ impl<V> Fresh<V> {
     }
 }
 
-impl<V> Drop for Fresh<V> {
+impl<V> Drop for OwnedNode<V> {
     fn drop(&mut self) {
         let node = self.node.as_ptr();
         // SAFETY: The node is exclusively owned, either by the contract of `from_raw` or because it
@@ -201,8 +202,8 @@ impl<'g, V> NodeRef<'g, V> {
     }
 
     #[inline]
-    pub(crate) fn born(self) -> u64 {
-        self.node().born
+    pub(crate) fn fence_seq(self) -> u64 {
+        self.node().fence_seq
     }
 
     #[inline]
@@ -211,13 +212,13 @@ impl<'g, V> NodeRef<'g, V> {
     }
 
     #[inline]
-    pub(crate) fn filled(self) -> Tick {
-        Tick(self.node().filled.load(Relaxed))
+    pub(crate) fn filled_at(self) -> Tick {
+        Tick(self.node().filled_at.load(Relaxed))
     }
 
     #[inline]
-    pub(crate) fn until(self) -> Tick {
-        self.node().until
+    pub(crate) fn expires_max(self) -> Tick {
+        self.node().expires_max
     }
 
     #[inline]
@@ -238,15 +239,15 @@ impl<'g, V> NodeRef<'g, V> {
     pub(crate) fn mark_stale(self) {
         let expires = self.expires();
         if expires != Tick::STALE {
-            self.node().filled.store(expires.0, Relaxed);
+            self.node().filled_at.store(expires.0, Relaxed);
             self.node().expires.store(Tick::STALE.0, Relaxed);
         }
     }
 
     /// Extends the expiry from `expires` to `extended`, unless another thread has changed it.
-    pub(crate) fn postpone(self, expires: Tick, later: Tick) {
+    pub(crate) fn extend_expiry(self, expires: Tick, extended: Tick) {
         // If another thread wins the race, its value is equally valid.
-        let _ = self.node().expires.compare_exchange(expires.0, later.0, Relaxed, Relaxed);
+        let _ = self.node().expires.compare_exchange(expires.0, extended.0, Relaxed, Relaxed);
     }
 
     #[inline]

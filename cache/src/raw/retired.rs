@@ -14,7 +14,7 @@ use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::{Guard, Home, INTERLEAVED, SegQueue, drop_later, quietly, stores_leaving};
 
-use super::node::{Fresh, Node};
+use super::node::{Node, OwnedNode};
 use crate::removal::{Listener, Removal, RemovalCause};
 
 /// Number of nodes that are retired together. Larger batches cost less per node, but each of up to
@@ -23,12 +23,12 @@ const BATCH: usize = if INTERLEAVED { 1 } else { 32 };
 /// Lower bound on the drop backlog's limit, regardless of the store's capacity. It exceeds the
 /// burst that the collector can release at once, and the number of values that a caller can replace
 /// while a destructor waits for a lock that the caller holds.
-const LEAVING_MIN: u64 = 1 << 16;
+const BACKLOG_MIN: u64 = 1 << 16;
 /// Backlog size below which the weight limit is not applied. It only needs to cover one burst.
-const LEAVING_WEIGHED_MIN: u64 = 1 << 12;
+const WEIGHTED_BACKLOG_MIN: u64 = 1 << 12;
 /// Maximum number of dropped caches whose contents may wait for the drop thread. Exceeding it means
 /// that the application keeps creating caches while a destructor blocks.
-pub(crate) const STORES_LEAVING_MAX: usize = 1 << 10;
+pub(crate) const STORE_BACKLOG_MAX: usize = 1 << 10;
 
 /// An unlinked node that readers may still hold. It must be passed to [`RetiredNodes`], because
 /// dropping it leaks the node.
@@ -48,15 +48,15 @@ impl<V> Retired<V> {
 
     /// # Safety
     /// No reader may still hold the node.
-    pub(super) unsafe fn into_fresh(self) -> Fresh<V> {
+    pub(super) unsafe fn into_owned(self) -> OwnedNode<V> {
         // SAFETY: The contract of `new` gives the pointer's origin and unique ownership, and the
         // caller guarantees that no reader remains.
-        unsafe { Fresh::from_raw(self.0) }
+        unsafe { OwnedNode::from_raw(self.0) }
     }
 }
 
 /// A store's removed nodes that no reader can access, and the accounting of its drop backlog.
-pub(crate) struct Garbage<V>(Arc<Heap<V>>);
+pub(crate) struct Garbage<V>(Arc<GarbageInner<V>>);
 
 impl<V> Clone for Garbage<V> {
     fn clone(&self) -> Self {
@@ -64,43 +64,43 @@ impl<V> Clone for Garbage<V> {
     }
 }
 
-struct Heap<V> {
+struct GarbageInner<V> {
     /// Whether values are dropped on the drop thread instead of by writers.
     is_foreign: bool,
     /// Limits on the number and the total weight of values waiting for the drop thread.
-    leaving_max: u64,
-    leaving_weight_max: Option<u64>,
-    listener: Foreign<Listener<V>>,
+    backlog_max: u64,
+    backlog_weight_max: Option<u64>,
+    listener: DeferredDrop<Listener<V>>,
     home: Home,
     /// Batches for writers to free. Bounded by the number of retired nodes, and so by the number of
     /// insertions.
-    batches: SegQueue<Vec<Fresh<V>>>,
+    batches: SegQueue<Vec<OwnedNode<V>>>,
     /// The number and the total weight of values waiting for the drop thread.
-    leaving: AtomicU64,
-    leaving_weight: AtomicU64,
+    backlog: AtomicU64,
+    backlog_weight: AtomicU64,
 }
 
 /// An application object that, like a value, is dropped on the drop thread.
-struct Foreign<T> {
-    what: Option<T>,
-    leave: fn(T),
+struct DeferredDrop<T> {
+    item: Option<T>,
+    dispose: fn(T),
 }
 
-impl<T> Drop for Foreign<T> {
+impl<T> Drop for DeferredDrop<T> {
     fn drop(&mut self) {
-        self.what.take().into_iter().for_each(self.leave);
+        self.item.take().into_iter().for_each(self.dispose);
     }
 }
 
 /// Removed entries that are passed to the listener when the drop thread drops this batch.
-struct Untold<V> {
-    nodes: Vec<(Fresh<V>, RemovalCause)>,
-    heap: Arc<Heap<V>>,
+struct Notifications<V> {
+    nodes: Vec<(OwnedNode<V>, RemovalCause)>,
+    inner: Arc<GarbageInner<V>>,
 }
 
-impl<V> Drop for Untold<V> {
+impl<V> Drop for Notifications<V> {
     fn drop(&mut self) {
-        let Some(listener) = &self.heap.listener.what else { return };
+        let Some(listener) = &self.inner.listener.item else { return };
         for (node, cause) in self.nodes.drain(..) {
             let entry = node.as_ref();
             let removal = Removal { key: entry.key(), value: entry.value(), cause };
@@ -110,19 +110,19 @@ impl<V> Drop for Untold<V> {
 }
 
 /// An item in the drop thread's queue, which is subtracted from the backlog when it is dropped.
-struct Leaving<V, T> {
-    what: Option<T>,
+struct QueuedDrop<V, T> {
+    item: Option<T>,
     values: u64,
     weight: u64,
-    heap: Arc<Heap<V>>,
+    inner: Arc<GarbageInner<V>>,
 }
 
-impl<V, T> Drop for Leaving<V, T> {
+impl<V, T> Drop for QueuedDrop<V, T> {
     fn drop(&mut self) {
         // Update the counters even if the destructor panics.
-        quietly(|| self.what = None);
-        self.heap.leaving.fetch_sub(self.values, Relaxed);
-        self.heap.leaving_weight.fetch_sub(self.weight, Relaxed);
+        quietly(|| self.item = None);
+        self.inner.backlog.fetch_sub(self.values, Relaxed);
+        self.inner.backlog_weight.fetch_sub(self.weight, Relaxed);
     }
 }
 
@@ -136,67 +136,72 @@ impl<V: Send + Sync + 'static> Garbage<V> {
         (capacity, weight_max): (usize, Option<u64>),
         listener: Option<Listener<V>>,
     ) -> Self {
-        Self(Arc::new(Heap {
+        Self(Arc::new(GarbageInner {
             is_foreign,
-            leaving_max: LEAVING_MIN.max(capacity as u64),
-            leaving_weight_max: weight_max,
-            listener: Foreign { what: listener, leave: drop_later },
+            backlog_max: BACKLOG_MIN.max(capacity as u64),
+            backlog_weight_max: weight_max,
+            listener: DeferredDrop { item: listener, dispose: drop_later },
             home: Home::here(),
             batches: SegQueue::new(),
-            leaving: AtomicU64::new(0),
-            leaving_weight: AtomicU64::new(0),
+            backlog: AtomicU64::new(0),
+            backlog_weight: AtomicU64::new(0),
         }))
     }
 
     /// Returns `true` if the drop backlog is full because destructors are blocked or slow. Always
     /// returns `true` in a forked child.
     pub(crate) fn is_clogged(&self) -> bool {
-        let heap = &*self.0;
-        if !heap.home.is_here() {
+        let inner = &*self.0;
+        if !inner.home.is_here() {
             return true;
         }
-        if !heap.is_foreign {
+        if !inner.is_foreign {
             return false;
         }
-        let (values, weight) = self.leaving();
-        let is_heavy = values > LEAVING_WEIGHED_MIN
-            && heap.leaving_weight_max.is_some_and(|weight_max| weight > weight_max);
-        values > heap.leaving_max || is_heavy || stores_leaving() > STORES_LEAVING_MAX
+        let (values, weight) = self.backlog();
+        let is_heavy = values > WEIGHTED_BACKLOG_MIN
+            && inner.backlog_weight_max.is_some_and(|weight_max| weight > weight_max);
+        values > inner.backlog_max || is_heavy || stores_leaving() > STORE_BACKLOG_MAX
     }
 
     /// Returns `true` if the store has a removal listener.
-    pub(crate) fn tells(&self) -> bool {
-        self.0.listener.what.is_some()
+    pub(crate) fn has_listener(&self) -> bool {
+        self.0.listener.item.is_some()
     }
 
     /// Takes a batch for a writer to free.
     #[inline]
-    pub(crate) fn pop(&self) -> Option<Vec<Fresh<V>>> {
+    pub(crate) fn pop(&self) -> Option<Vec<OwnedNode<V>>> {
         self.0.batches.pop()
     }
 
     /// Returns the number and the total weight of values waiting for the drop thread.
-    pub(crate) fn leaving(&self) -> (u64, u64) {
-        (self.0.leaving.load(Relaxed), self.0.leaving_weight.load(Relaxed))
+    pub(crate) fn backlog(&self) -> (u64, u64) {
+        (self.0.backlog.load(Relaxed), self.0.backlog_weight.load(Relaxed))
     }
 
     /// Drops `item`, inline or on the drop thread. It contains `values` values with a total of
     /// `weight`.
-    pub(crate) fn discard<T: Send + 'static>(&self, what: T, values: u64, weight: u64) {
+    pub(crate) fn discard<T: Send + 'static>(&self, item: T, values: u64, weight: u64) {
         if !self.0.is_foreign {
-            return drop(what);
+            return drop(item);
         }
-        self.0.leaving.fetch_add(values, Relaxed);
-        self.0.leaving_weight.fetch_add(weight, Relaxed);
-        let heap = Arc::clone(&self.0);
-        drop_later(Leaving { what: Some(what), values, weight, heap });
+        self.0.backlog.fetch_add(values, Relaxed);
+        self.0.backlog_weight.fetch_add(weight, Relaxed);
+        let inner = Arc::clone(&self.0);
+        drop_later(QueuedDrop { item: Some(item), values, weight, inner });
     }
 
-    fn take(&self, batch: impl ExactSizeIterator<Item = (Fresh<V>, RemovalCause)>, weight: u64) {
+    fn reclaim(
+        &self,
+        batch: impl ExactSizeIterator<Item = (OwnedNode<V>, RemovalCause)>,
+        weight: u64,
+    ) {
         let values = batch.len() as u64;
-        if self.tells() {
-            let untold = Untold { nodes: batch.collect(), heap: Arc::clone(&self.0) };
-            return self.discard(untold, values, weight);
+        if self.has_listener() {
+            let notifications =
+                Notifications { nodes: batch.collect(), inner: Arc::clone(&self.0) };
+            return self.discard(notifications, values, weight);
         }
         let batch: Vec<_> = batch.map(|(node, _)| node).collect();
         if self.0.is_foreign {
@@ -228,12 +233,12 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         self.retired.push(node);
         self.weight += weight;
         if self.retired.len() >= BATCH {
-            self.hand_over(guard, garbage);
+            self.flush(guard, garbage);
         }
     }
 
     /// Defers the current batch until all active readers have unpinned.
-    pub(crate) fn hand_over(&mut self, guard: &Guard, garbage: &Garbage<V>) {
+    pub(crate) fn flush(&mut self, guard: &Guard, garbage: &Garbage<V>) {
         if self.retired.is_empty() {
             return;
         }
@@ -241,11 +246,12 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         let weight = std::mem::take(&mut self.weight);
         let garbage = garbage.clone();
         guard.defer(move || {
-            let free = batch.into_iter();
+            let nodes = batch.into_iter();
             // SAFETY: Each node was unlinked before this closure was deferred, and the closure runs
             // only after all guards held at that time are dropped. Guards created later cannot have
             // reached the nodes, which were already unlinked.
-            garbage.take(free.map(|(node, cause)| (unsafe { node.into_fresh() }, cause)), weight);
+            garbage
+                .reclaim(nodes.map(|(node, cause)| (unsafe { node.into_owned() }, cause)), weight);
         });
     }
 }
@@ -255,7 +261,7 @@ impl<V> Drop for RetiredNodes<V> {
         for (node, _) in self.retired.drain(..) {
             // SAFETY: `RetiredNodes` is dropped only with its table, which is no longer borrowed,
             // so there are no readers.
-            drop(unsafe { node.into_fresh() });
+            drop(unsafe { node.into_owned() });
         }
     }
 }

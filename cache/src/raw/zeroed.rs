@@ -76,32 +76,32 @@ impl<T: Zeroable> Zeroed<T> {
     pub(crate) fn new(count: usize) -> Result<Self, NoMemory> {
         let layout = Layout::array::<T>(count).map_err(|_| NoMemory { bytes: usize::MAX })?;
         let bytes = layout.size();
-        let none = NoMemory { bytes };
-        let (first, memory) = if bytes < MAPPED_MIN || cfg!(miri) {
+        let error = NoMemory { bytes };
+        let (base, memory) = if bytes < MAPPED_MIN || cfg!(miri) {
             assert!(bytes > 0, "invariant: tables are not empty");
             // SAFETY: The layout is not zero-sized, as asserted above.
-            let first = NonNull::new(unsafe { alloc::alloc_zeroed(layout) }).ok_or(none)?;
-            (first, Memory::Allocated(layout))
+            let base = NonNull::new(unsafe { alloc::alloc_zeroed(layout) }).ok_or(error)?;
+            (base, Memory::Allocated(layout))
         } else {
             // Where supported, do not reserve swap for pages that may never be written.
             let mut mapped =
-                MmapOptions::new().len(bytes).no_reserve_swap().map_anon().map_err(|_| none)?;
+                MmapOptions::new().len(bytes).no_reserve_swap().map_anon().map_err(|_| error)?;
             // With huge pages, the first entry in each range of half a million could commit 2 MB.
             #[cfg(target_os = "linux")]
             let _ = mapped.advise(memmap2::Advice::NoHugePage);
-            let first = NonNull::new(mapped.as_mut_ptr()).ok_or(none)?;
-            (first, Memory::Mapped(mapped))
+            let base = NonNull::new(mapped.as_mut_ptr()).ok_or(error)?;
+            (base, Memory::Mapped(mapped))
         };
         const { assert!(align_of::<T>() <= 4_096, "alignment must not exceed the page size") };
-        let first = first.cast::<T>();
+        let base = base.cast::<T>();
         if INTERLEAVED {
-            for number in 0..count {
+            for index in 0..count {
                 // SAFETY: The pointer is in bounds and aligned, and the memory is exclusively
                 // owned.
-                unsafe { first.add(number).write(T::zero()) };
+                unsafe { base.add(index).write(T::zero()) };
             }
         }
-        Ok(Self { items: NonNull::slice_from_raw_parts(first, count), memory })
+        Ok(Self { items: NonNull::slice_from_raw_parts(base, count), memory })
     }
 }
 

@@ -11,11 +11,11 @@
 
 use weft_proto::id::KeyHash;
 
-use super::ownership::Given;
+use super::ownership::Incoming;
 use super::{Store, lock};
 use crate::entry::{Entry, EntryMeta, Version};
 use crate::error::{NotStored, TooHeavy};
-use crate::fence::{Mark, Ticket};
+use crate::fence::{FenceSeq, Ticket};
 use crate::raw::NodeRef;
 use crate::shard::{Freed, Shard, WriteContext};
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -24,7 +24,7 @@ use crate::sync::{Guard, INTERLEAVED, MutexGuard, pin};
 
 /// Optimistic attempts of a multi-key read before it locks the shards. Conflicts are frequent (one
 /// read in a few) only when group writes run back to back.
-const TRIES: usize = if INTERLEAVED { 2 } else { 8 };
+const OPTIMISTIC_READS_MAX: usize = if INTERLEAVED { 2 } else { 8 };
 
 /// A change to one key in an atomic multi-key operation.
 pub struct Change<'a, V> {
@@ -68,23 +68,23 @@ pub enum NotCommitted {
 
 /// Seqlock counters: the numbers of started and finished group writes.
 #[derive(Default)]
-pub(super) struct Groups {
-    begun: AtomicU64,
-    ended: AtomicU64,
+pub(super) struct GroupSeqLock {
+    started: AtomicU64,
+    finished: AtomicU64,
 }
 
-impl Groups {
+impl GroupSeqLock {
     /// Runs `change` so that multi-key reads see all or none of it. The caller must hold the locks
     /// of all affected shards.
-    fn as_one<R>(&self, change: impl FnOnce() -> R) -> R {
+    fn atomically<R>(&self, change: impl FnOnce() -> R) -> R {
         // Relaxed is enough: the slots are written with Release after this, so a reader that sees a
         // changed slot also sees this increment.
-        self.begun.fetch_add(1, Relaxed);
-        let changed = change();
+        self.started.fetch_add(1, Relaxed);
+        let result = change();
         // Pairs with the Acquire load in `find_all`: a reader that counts this group sees all of
         // its changes.
-        self.ended.fetch_add(1, Release);
-        changed
+        self.finished.fetch_add(1, Release);
+        result
     }
 }
 
@@ -103,28 +103,29 @@ impl<V: Send + Sync + 'static> LockedShards<'_, V> {
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>, usize) -> R,
     ) -> R {
         let Self { store, guard, shards } = self;
-        let number = store.shard_of(hash);
-        let place = shards.binary_search_by_key(&number, |&(number, _)| number);
-        let (_, shard) = &mut shards[place.expect("invariant: every shard of the group is locked")];
-        let (context, first) = (store.context(number, guard), store.first_of(hash));
-        store.change_locked(shard, &context, |shard, context| change(shard, context, first))
+        let index = store.shard_of(hash);
+        let position = shards.binary_search_by_key(&index, |&(index, _)| index);
+        let (_, shard) =
+            &mut shards[position.expect("invariant: every shard of the group is locked")];
+        let (context, home) = (store.context(index, guard), store.home_bucket(hash));
+        store.with_locked_shard(shard, &context, |shard, context| change(shard, context, home))
     }
 
     /// Removes the entries with this hash, and fences out its in-flight loads and writes.
-    fn remove(&mut self, hash: KeyHash, mark: Mark) {
+    fn remove(&mut self, hash: KeyHash, seq: FenceSeq) {
         let store = self.store;
-        self.change(hash, |shard, context, first| {
-            store.fence.stamp(hash, mark);
-            shard.remove(context, first, hash.0);
+        self.change(hash, |shard, context, home| {
+            store.fence.stamp(hash, seq);
+            shard.remove(context, home, hash.0);
         });
     }
 }
 
 /// A change whose value has been weighed.
-struct Weighed<'a, V: Send + Sync + 'static> {
+struct WeighedChange<'a, V: Send + Sync + 'static> {
     hash: KeyHash,
     key: &'a [u8],
-    given: Option<Given<'a, V>>,
+    incoming: Option<Incoming<'a, V>>,
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
@@ -138,9 +139,9 @@ impl<V: Send + Sync + 'static> Store<V> {
         let guard = pin();
         let found = self.find_all(keys, &guard);
         let counted = found.into_iter().map(|node| {
-            self.stripes.look(&guard);
+            self.counters.record_lookup(&guard);
             if node.is_none() {
-                self.stripes.miss(&guard);
+                self.counters.record_miss(&guard);
             }
             node.map(|node| read(Entry::new(node, &self.clock)))
         });
@@ -154,13 +155,13 @@ impl<V: Send + Sync + 'static> Store<V> {
     ) -> Vec<Option<NodeRef<'g, V>>> {
         let find =
             || -> Vec<_> { keys.iter().map(|&(hash, key)| self.find(hash, key, guard)).collect() };
-        for _ in 0..TRIES {
+        for _ in 0..OPTIMISTIC_READS_MAX {
             // Pairs with the Release increment in `atomically`.
-            let ended = self.groups.ended.load(Acquire);
+            let finished = self.groups.finished.load(Acquire);
             let found = find();
             // Pairs with the Release writes of the slots. See `atomically`.
             fence(Acquire);
-            if self.groups.begun.load(Relaxed) == ended {
+            if self.groups.started.load(Relaxed) == finished {
                 return found;
             }
         }
@@ -177,11 +178,11 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.is_here() {
             return self.apply(hashes);
         }
-        let mark = self.fence.advance();
+        let seq = self.fence.advance();
         let guard = pin();
         let hashes = || hashes.iter().map(|&hash| KeyHash(hash));
         let mut shards = self.lock_shards(hashes(), &guard);
-        self.groups.as_one(|| hashes().for_each(|hash| shards.remove(hash, mark)));
+        self.groups.atomically(|| hashes().for_each(|hash| shards.remove(hash, seq)));
     }
 
     /// Completes a multi-key write atomically. Take `ticket` before changing the source.
@@ -199,27 +200,27 @@ impl<V: Send + Sync + 'static> Store<V> {
         let weighed = self.weigh_all(changes).map_err(NotStored::from);
         let weighed = weighed.and_then(|weighed| meta.check().map(|()| weighed));
         let weighed = weighed.inspect_err(|_| self.remove_all(&hashes))?;
-        let mark = self.fence.advance();
+        let seq = self.fence.advance();
         let guard = pin();
         let _freed = {
             let mut shards = self.lock_shards(weighed.iter().map(|change| change.hash), &guard);
-            let is_late = |change: &Weighed<'_, V>| {
+            let is_overtaken = |change: &WeighedChange<'_, V>| {
                 self.fence.overtaken(change.hash, ticket)
                     || self.fence.covers(change.key, meta.tags, ticket)
             };
-            if weighed.iter().any(is_late) {
-                self.groups.as_one(|| {
+            if weighed.iter().any(is_overtaken) {
+                self.groups.atomically(|| {
                     for change in &weighed {
-                        shards.remove(change.hash, mark);
+                        shards.remove(change.hash, seq);
                         shards
                             .change(change.hash, |shard, _, _| shard.counts.writes_overtaken += 1);
                     }
                 });
                 return Err(NotStored::Overtaken);
             }
-            self.replace(&mut shards, weighed, meta, ticket, (mark, false))
+            self.replace(&mut shards, weighed, meta, ticket, (seq, false))
         };
-        self.shed_weight_of(&hashes);
+        self.enforce_weight_after_group(&hashes);
         Ok(())
     }
 
@@ -243,23 +244,24 @@ impl<V: Send + Sync + 'static> Store<V> {
             let written = weighed.iter().map(|change| change.hash);
             let mut shards = self.lock_shards(conditioned.chain(written), &guard);
             // Order bulk invalidations entirely before or after the transaction.
-            let broad = self.fence.hold_off();
+            let bulk = self.fence.block_bulk();
             for (place, &Condition { hash, key, version }) in conditions.iter().enumerate() {
-                let found = shards.change(hash, |shard, context, first| {
-                    let held = shard.held(context, first, hash.0, key);
-                    let held = held.filter(|&node| !self.is_over(node) && !broad.covers(node));
-                    held.map(|node| Version(node.born()))
+                let found = shards.change(hash, |shard, context, home| {
+                    let current = shard.get(context, home, hash.0, key);
+                    let current =
+                        current.filter(|&node| !self.is_expired(node) && !bulk.covers(node));
+                    current.map(|node| Version(node.fence_seq()))
                 });
                 if found != version {
                     return Err(NotCommitted::Condition { place, found });
                 }
             }
-            let mark = self.fence.advance();
-            let ticket = Ticket { n0: mark.0, began: self.moment() };
+            let seq = self.fence.advance();
+            let ticket = Ticket { seq: seq.0, started_at: self.now_nanos() };
             let meta = EntryMeta::default();
-            (Version(mark.0), self.replace(&mut shards, weighed, meta, ticket, (mark, true)))
+            (Version(seq.0), self.replace(&mut shards, weighed, meta, ticket, (seq, true)))
         };
-        self.shed_weight_of(&hashes);
+        self.enforce_weight_after_group(&hashes);
         Ok(version)
     }
 
@@ -271,33 +273,33 @@ impl<V: Send + Sync + 'static> Store<V> {
     fn replace(
         &self,
         shards: &mut LockedShards<'_, V>,
-        changes: Vec<Weighed<'_, V>>,
+        changes: Vec<WeighedChange<'_, V>>,
         meta: EntryMeta<'_>,
         ticket: Ticket,
-        (mark, in_place): (Mark, bool),
+        (seq, in_place): (FenceSeq, bool),
     ) -> Vec<Freed<V>> {
-        self.groups.as_one(|| {
-            for Weighed { hash, given, .. } in &changes {
-                shards.change(*hash, |shard, context, first| {
-                    self.fence.stamp(*hash, mark);
-                    if in_place && given.is_some() {
+        self.groups.atomically(|| {
+            for WeighedChange { hash, incoming, .. } in &changes {
+                shards.change(*hash, |shard, context, home| {
+                    self.fence.stamp(*hash, seq);
+                    if in_place && incoming.is_some() {
                         return;
                     }
                     let invalidated = shard.counts.invalidated;
-                    shard.remove(context, first, hash.0);
-                    if given.is_some() {
+                    shard.remove(context, home, hash.0);
+                    if incoming.is_some() {
                         // A replaced entry does not count as invalidated.
                         shard.counts.invalidated = invalidated;
                     }
                 });
             }
-            let put = |Weighed { hash, key, given }: Weighed<'_, V>| {
-                let given = given?;
-                let weight = given.weight;
-                let node = self.node(hash, key, given.take(), meta, weight, ticket);
-                Some(shards.change(hash, |shard, context, first| {
+            let put = |WeighedChange { hash, key, incoming }: WeighedChange<'_, V>| {
+                let incoming = incoming?;
+                let weight = incoming.weight;
+                let node = self.new_node(hash, key, incoming.take(), meta, weight, ticket);
+                Some(shards.change(hash, |shard, context, home| {
                     shard.counts.writes += 1;
-                    shard.put(context, first, node);
+                    shard.put(context, home, node);
                     shard.free_some(context)
                 }))
             };
@@ -308,23 +310,23 @@ impl<V: Send + Sync + 'static> Store<V> {
     fn weigh_all<'a>(
         &'a self,
         changes: Vec<Change<'a, V>>,
-    ) -> Result<Vec<Weighed<'a, V>>, TooHeavy> {
+    ) -> Result<Vec<WeighedChange<'a, V>>, TooHeavy> {
         // Wrap every value before calling the weigher, which may panic.
-        let take = |Change { hash, key, value }| {
-            let given = value.map(|value| Given::new(value, &self.garbage));
-            Weighed { hash, key, given }
+        let wrap = |Change { hash, key, value }| {
+            let incoming = value.map(|value| Incoming::new(value, &self.garbage));
+            WeighedChange { hash, key, incoming }
         };
-        let mut weighed: Vec<_> = changes.into_iter().map(take).collect();
-        let mut all = 0;
-        for Weighed { key, given, .. } in &mut weighed {
-            if let Some(given) = given {
-                all += u64::from(self.weigh(key, given)?);
+        let mut weighed: Vec<_> = changes.into_iter().map(wrap).collect();
+        let mut total_weight = 0;
+        for WeighedChange { key, incoming, .. } in &mut weighed {
+            if let Some(incoming) = incoming {
+                total_weight += u64::from(self.weigh(key, incoming)?);
             }
         }
         // If the values do not fit together, eviction would break up the group.
         match &self.settings.weigher {
-            Some((_, max)) if all > *max => {
-                Err(TooHeavy { weight: u32::try_from(all).unwrap_or(u32::MAX), max: *max })
+            Some((_, max)) if total_weight > *max => {
+                Err(TooHeavy { weight: u32::try_from(total_weight).unwrap_or(u32::MAX), max: *max })
             }
             _ => Ok(weighed),
         }
@@ -336,17 +338,17 @@ impl<V: Send + Sync + 'static> Store<V> {
         hashes: impl Iterator<Item = KeyHash>,
         guard: &'a Guard,
     ) -> LockedShards<'a, V> {
-        let mut numbers: Vec<usize> = hashes.map(|hash| self.shard_of(hash)).collect();
-        numbers.sort_unstable();
-        numbers.dedup();
-        let shards = numbers.into_iter().map(|number| (number, lock(&self.shards[number])));
+        let mut indices: Vec<usize> = hashes.map(|hash| self.shard_of(hash)).collect();
+        indices.sort_unstable();
+        indices.dedup();
+        let shards = indices.into_iter().map(|index| (index, lock(&self.shards[index])));
         LockedShards { store: self, guard, shards: shards.collect() }
     }
 
     /// Enforces the weight limit after a group write.
-    fn shed_weight_of(&self, hashes: &[u64]) {
+    fn enforce_weight_after_group(&self, hashes: &[u64]) {
         if let Some(&last) = hashes.last() {
-            self.shed_weight(self.shard_of(KeyHash(last)));
+            self.enforce_weight(self.shard_of(KeyHash(last)));
         }
     }
 }

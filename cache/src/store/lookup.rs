@@ -11,11 +11,11 @@ use super::{Store, lock};
 use crate::clock::Tick;
 use crate::entry::Entry;
 use crate::horizon::BootTime;
-use crate::raw::{Bucket, NodeRef, SLOTS, Tag};
+use crate::raw::{Bucket, Fingerprint, NodeRef, SLOTS};
 use crate::sync::{Guard, pin};
 
 /// Buckets that a scan visits under one epoch guard: a few hundred entries.
-const STEP_BUCKETS: usize = 64;
+const SCAN_STEP_BUCKETS: usize = 64;
 
 impl<V: Send + Sync + 'static> Store<V> {
     /// Looks up a key and calls `read` with its entry. Returns `None` on a miss.
@@ -29,10 +29,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         read: impl FnOnce(Entry<'_, V>) -> R,
     ) -> Option<R> {
         let guard = pin();
-        self.stripes.look(&guard);
+        self.counters.record_lookup(&guard);
         let found = self.find(hash, key, &guard);
         if found.is_none() {
-            self.stripes.miss(&guard);
+            self.counters.record_miss(&guard);
         }
         found.map(|node| read(Entry::new(node, &self.clock)))
     }
@@ -68,7 +68,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
         let proven = self.clock.since_base(proven.as_nanos());
         let node = self.find_any(hash, key, guard)?;
-        let age = now.saturating_sub(proven.max(node.filled().nanos()));
+        let age = now.saturating_sub(proven.max(node.filled_at().nanos()));
         (age <= *max_nanos).then_some(node)
     }
 
@@ -86,8 +86,8 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns `true` if the entry was loaded no earlier than `oldest`, a result of
     /// [`oldest_allowed`](Self::oldest_allowed).
-    pub(super) fn is_young(&self, node: NodeRef<'_, V>, oldest: u64) -> bool {
-        oldest == 0 || node.filled().nanos() >= oldest
+    pub(super) fn is_fresh_enough(&self, node: NodeRef<'_, V>, oldest: u64) -> bool {
+        oldest == 0 || node.filled_at().nanos() >= oldest
     }
 
     #[inline(always)]
@@ -98,7 +98,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
         let (bucket, slot, node) = self.find_entry(hash, key, guard)?;
-        self.use_it(bucket, slot, node)
+        self.access(bucket, slot, node)
     }
 
     /// Returns a key's entry and its position, even if the entry is dead.
@@ -109,12 +109,12 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<(&'g Bucket<V>, usize, NodeRef<'g, V>)> {
-        let tag = Tag::of(hash.0);
+        let fingerprint = Fingerprint::from_hash(hash.0);
         let base = self.shard_of(hash) * self.stride;
-        let mut bucket = &self.buckets[base + self.first_of(hash)];
+        let mut bucket = &self.buckets[base + self.home_bucket(hash)];
         let mut slot = 0;
         loop {
-            while slot < SLOTS && !bucket.has(slot, tag) {
+            while slot < SLOTS && !bucket.matches(slot, fingerprint) {
                 slot += 1;
             }
             if slot == SLOTS {
@@ -122,8 +122,8 @@ impl<V: Send + Sync + 'static> Store<V> {
                 slot = 0;
                 continue;
             }
-            if let Some(node) = bucket.tagged(slot, tag, guard)
-                && same(node.key(), key)
+            if let Some(node) = bucket.node_matching(slot, fingerprint, guard)
+                && keys_equal(node.key(), key)
             {
                 return Some((bucket, slot, node));
             }
@@ -133,7 +133,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns the entry and records a hit on it, unless it is dead.
     #[inline]
-    fn use_it<'g>(
+    fn access<'g>(
         &self,
         bucket: &Bucket<V>,
         slot: usize,
@@ -142,51 +142,51 @@ impl<V: Send + Sync + 'static> Store<V> {
         let expires = node.expires();
         if expires != Tick::NEVER {
             let now = self.clock.now_for(expires);
-            if expires <= now || !self.leases.hold(node, &self.clock) {
+            if expires <= now || !self.leases.are_active(node, &self.clock) {
                 return None;
             }
-            self.postpone(node, expires, now);
+            self.extend_expiry(node, expires, now);
         }
         if self.fence.is_dead(node) {
             return None;
         }
-        bucket.found(slot);
+        bucket.record_hit(slot);
         Some(node)
     }
 
     /// Extends the expiry of an entry with a time to idle or an adaptive TTL after a hit.
-    fn postpone(&self, node: NodeRef<'_, V>, expires: Tick, now: Tick) {
-        if !self.policies.move_ends() {
+    fn extend_expiry(&self, node: NodeRef<'_, V>, expires: Tick, now: Tick) {
+        if !self.policies.extend_on_hit() {
             return;
         }
-        let (until, policy) = (node.until(), node.policy());
-        if expires == until {
+        let (expires_max, policy) = (node.expires_max(), node.policy());
+        if expires == expires_max {
             return;
         }
-        let later = match self.policies.idle(policy) {
+        let extended = match self.policies.idle(policy) {
             0 => {
-                let life = expires.0.saturating_sub(node.filled().0).max(1) as f32;
+                let lifetime = expires.0.saturating_sub(node.filled_at().0).max(1) as f32;
                 // The cast rounds down by less than a tick.
-                node.filled().0.saturating_add((life * self.policies.growth(policy)) as u32)
+                node.filled_at().0.saturating_add((lifetime * self.policies.growth(policy)) as u32)
             }
             idle => now.0.saturating_add(idle),
         };
-        let later = Tick(later).min(until);
-        if later > expires {
-            node.postpone(expires, later);
+        let extended = Tick(extended).min(expires_max);
+        if extended > expires {
+            node.extend_expiry(expires, extended);
         }
     }
 
     pub(super) fn is_dead(&self, node: NodeRef<'_, V>) -> bool {
-        self.is_over(node) || self.fence.is_dead(node)
+        self.is_expired(node) || self.fence.is_dead(node)
     }
 
     /// Returns `true` if the entry, or a lease that it is attached to, has expired.
-    pub(super) fn is_over(&self, node: NodeRef<'_, V>) -> bool {
+    pub(super) fn is_expired(&self, node: NodeRef<'_, V>) -> bool {
         let expires = node.expires();
         // An entry attached to a lease always has an expiry, possibly a distant one.
         expires != Tick::NEVER
-            && (self.has_expired(expires) || !self.leases.hold(node, &self.clock))
+            && (self.has_expired(expires) || !self.leases.are_active(node, &self.clock))
     }
 
     pub(super) fn has_expired(&self, expires: Tick) -> bool {
@@ -203,13 +203,13 @@ impl<V: Send + Sync + 'static> Store<V> {
         let next_shard = (shard + 1) * self.stride;
         // Skip empty shards, to avoid touching uncommitted memory.
         let is_empty = bucket == 0 && self.is_here() && lock(&self.shards[shard]).is_empty();
-        let end = if is_empty { next_shard } else { next_shard.min(from + STEP_BUCKETS) };
+        let end = if is_empty { next_shard } else { next_shard.min(from + SCAN_STEP_BUCKETS) };
         let guard = pin();
         let oldest = self.oldest_allowed();
         for bucket in self.buckets[from..end].iter().filter(|_| !is_empty) {
             let nodes = (0..SLOTS).filter_map(|slot| bucket.node(slot, &guard));
-            let is_shown = |node: &_| !self.is_dead(*node) && self.is_young(*node, oldest);
-            nodes.filter(is_shown).for_each(|node| show(Entry::new(node, &self.clock)));
+            let is_visible = |node: &_| !self.is_dead(*node) && self.is_fresh_enough(*node, oldest);
+            nodes.filter(is_visible).for_each(|node| show(Entry::new(node, &self.clock)));
         }
         (end < self.buckets.len()).then_some(end)
     }
@@ -218,7 +218,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 /// Compares two keys inline, word by word. For most keys, calling `memcmp` would take longer than
 /// the comparison itself.
 #[inline]
-fn same(a: &[u8], b: &[u8]) -> bool {
+fn keys_equal(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
         return false;
     }

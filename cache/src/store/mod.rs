@@ -24,29 +24,29 @@ use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
 
 use crate::clock::{Clock, Tick, ticks};
-use crate::counters::Stripes;
+use crate::counters::LookupCounters;
 use crate::entry::EntryMeta;
 use crate::error::{NotStored, TooHeavy};
-use crate::fence::{self, Fence, Noted, Ticket};
+use crate::fence::{self, ChangedKeys, Fence, Ticket};
 use crate::lease::{LeaseRefused, Leases, is_lease};
 use crate::pattern::Pattern;
 use crate::policy::{KeyPolicy, Policies, Times};
-use crate::raw::{Bucket, Fresh, Garbage, Header, NoMemory, Zeroed, prefetch};
+use crate::raw::{Bucket, Garbage, Header, NoMemory, OwnedNode, Zeroed, prefetch};
 use crate::settings::{CAPACITY_MAX, Settings};
 use crate::shard::{Shard, WriteContext, buckets_for};
-use crate::stats::{CacheStats, LoadCounts};
+use crate::stats::{CacheStats, LoadCounters};
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
 use crate::sync::{Guard, Home, INTERLEAVED, Mutex, MutexGuard, PoisonError, pin};
-use group::Groups;
-use ownership::Given;
-use sweep::Sweep;
+use group::GroupSeqLock;
+use ownership::Incoming;
+use sweep::SweepState;
 
 pub use group::{Change, Condition, NotCommitted};
 pub use ownership::Held;
 pub use push::Replacement;
 #[cfg(all(test, not(feature = "interleaved")))]
-pub(crate) use sweep::FREE_EVERY;
+pub(crate) use sweep::FREE_INTERVAL;
 
 /// Number of shards in a large store. Several times the number of concurrent writers, to keep
 /// contention low.
@@ -65,7 +65,7 @@ pub struct Store<V> {
     fence: Fence,
     /// A second fence that records only hard invalidations, if the store keeps stale values. See
     /// `stale`.
-    hard: Option<Fence>,
+    hard_fence: Option<Fence>,
     clock: Clock,
     leases: Leases,
     policies: Policies,
@@ -77,17 +77,17 @@ pub struct Store<V> {
     primary: usize,
     shard_capacity: usize,
     garbage: Garbage<V>,
-    stripes: Stripes,
-    groups: CachePadded<Groups>,
+    counters: LookupCounters,
+    groups: CachePadded<GroupSeqLock>,
     /// Total weight of all entries.
     weight: CachePadded<AtomicU64>,
     /// Round-robin cursor that selects the shard to evict from when the store is overweight.
-    giver: AtomicU64,
+    eviction_cursor: AtomicU64,
     settings: Settings<V>,
     /// Whether an entry with an expiry was ever stored.
-    mortal: AtomicBool,
-    sweep: Mutex<Sweep>,
-    pub(super) loads: LoadCounts,
+    any_expiry: AtomicBool,
+    sweep: Mutex<SweepState>,
+    pub(super) loads: LoadCounters,
     home: Home,
 }
 
@@ -106,7 +106,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let weight_max = settings.weigher.as_ref().map(|(_, max)| *max);
         let shard = || CachePadded::new(Mutex::new(Shard::new(shard_capacity)));
         let mut fence = Fence::new()?;
-        fence.noted = settings.restores.then(Noted::new);
+        fence.changed_keys = settings.restores.then(ChangedKeys::new);
         let listener = settings.listener.take();
         settings.is_foreign |= listener.is_some();
         let garbage = Garbage::new(settings.is_foreign, (capacity, weight_max), listener);
@@ -114,7 +114,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let (idle, grace) = (settings.idle, settings.grace);
         let times = Times { idle, grace, growth, refresh_ahead: None };
         Ok(Self {
-            hard: settings.keeps_stale.then(|| fence.beside()).transpose()?,
+            hard_fence: settings.keeps_stale.then(|| fence.sibling()).transpose()?,
             fence,
             clock: Clock::new(settings.time.clone()),
             leases: Leases::new()?,
@@ -125,14 +125,14 @@ impl<V: Send + Sync + 'static> Store<V> {
             primary,
             shard_capacity,
             garbage,
-            stripes: Stripes::new(),
+            counters: LookupCounters::new(),
             groups: CachePadded::default(),
             weight: CachePadded::new(AtomicU64::new(0)),
-            giver: AtomicU64::new(0),
+            eviction_cursor: AtomicU64::new(0),
             settings,
-            mortal: AtomicBool::new(false),
-            sweep: Mutex::new(Sweep::default()),
-            loads: LoadCounts::default(),
+            any_expiry: AtomicBool::new(false),
+            sweep: Mutex::new(SweepState::default()),
+            loads: LoadCounters::default(),
             home: Home::here(),
         })
     }
@@ -154,37 +154,37 @@ impl<V: Send + Sync + 'static> Store<V> {
         value: V,
         meta: EntryMeta<'_>,
     ) -> Result<(), NotStored> {
-        let mut given = Given::new(value, &self.garbage);
-        let weight = self.check(key, &mut given, meta).inspect_err(|_| self.remove(hash))?;
-        let node = self.node(hash, key, given.take(), meta, weight, ticket);
-        let mark = self.fence.advance();
-        let (stored, _freed) = self.change(hash, |shard, context, first| {
+        let mut incoming = Incoming::new(value, &self.garbage);
+        let weight = self.validate(key, &mut incoming, meta).inspect_err(|_| self.remove(hash))?;
+        let node = self.new_node(hash, key, incoming.take(), meta, weight, ticket);
+        let seq = self.fence.advance();
+        let (stored, _freed) = self.with_shard_of(hash, |shard, context, home| {
             let overtaken = self.fence.overtaken(hash, ticket);
-            self.fence.stamp(hash, mark);
+            self.fence.stamp(hash, seq);
             if overtaken || self.fence.covers(key, meta.tags, ticket) {
                 shard.counts.writes_overtaken += 1;
-                shard.remove(context, first, hash.0);
+                shard.remove(context, home, hash.0);
                 return (Err(node), None);
             }
             shard.counts.writes += 1;
-            shard.put(context, first, node);
+            shard.put(context, home, node);
             (Ok(()), Some(shard.free_some(context)))
         });
-        self.shed_weight(self.shard_of(hash));
-        stored.map_err(|node| self.overtook(node, weight))
+        self.enforce_weight(self.shard_of(hash));
+        stored.map_err(|node| self.reject_overtaken(node, weight))
     }
 
     /// Invalidates every entry with this hash. In-flight loads of the hash will not be stored.
     pub fn remove(&self, hash: KeyHash) {
         if !self.is_here() {
-            let mut around = ShardSet::NONE;
-            around.insert(shard_of(hash));
-            return self.flush(&around);
+            let mut hash_shards = ShardSet::NONE;
+            hash_shards.insert(shard_of(hash));
+            return self.flush(&hash_shards);
         }
-        let mark = self.fence.advance();
-        self.change(hash, |shard, context, first| {
-            self.fence.stamp(hash, mark);
-            shard.remove(context, first, hash.0);
+        let seq = self.fence.advance();
+        self.with_shard_of(hash, |shard, context, home| {
+            self.fence.stamp(hash, seq);
+            shard.remove(context, home, hash.0);
         });
     }
 
@@ -200,7 +200,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             }
             return;
         }
-        let mark = self.fence.advance();
+        let seq = self.fence.advance();
         let mut sorted = hashes.to_vec();
         let shard_of = |hash| self.shard_of(KeyHash(hash));
         sorted.sort_unstable_by_key(|&hash| shard_of(hash));
@@ -208,10 +208,10 @@ impl<V: Send + Sync + 'static> Store<V> {
             // Prefetch the whole group first. The lookups are independent, so their cache misses
             // can overlap.
             group.iter().for_each(|&hash| self.prefetch(KeyHash(hash)));
-            self.change(KeyHash(group[0]), |shard, context, _| {
+            self.with_shard_of(KeyHash(group[0]), |shard, context, _| {
                 for &hash in group {
-                    self.fence.stamp(KeyHash(hash), mark);
-                    shard.remove(context, self.first_of(KeyHash(hash)), hash);
+                    self.fence.stamp(KeyHash(hash), seq);
+                    shard.remove(context, self.home_bucket(KeyHash(hash)), hash);
                 }
             });
         }
@@ -227,9 +227,9 @@ impl<V: Send + Sync + 'static> Store<V> {
         let is_here = self.is_here();
         let invalidate = |fence: &Fence| {
             if is_here {
-                fence.invalidate_areas(flushed)
+                fence.invalidate_hash_shards(flushed)
             } else {
-                fence.forsake(flushed)
+                fence.invalidate_after_fork(flushed)
             }
             true
         };
@@ -274,24 +274,24 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// The main fence goes first. A load that starts between the two steps predates the hard
     /// fence's stamp, but its value is still current.
     fn invalidate(&self, invalidate: impl Fn(&Fence) -> bool) {
-        let can_wait = invalidate(&self.fence) & self.hard.as_ref().is_none_or(&invalidate);
+        let can_wait = invalidate(&self.fence) & self.hard_fence.as_ref().is_none_or(&invalidate);
         if self.is_here() {
-            self.want_sweep(can_wait);
+            self.request_sweep(can_wait);
         }
     }
 
     /// Returns a fence ticket. Call this before a load reads the source or a write changes it.
     pub fn begin_fill(&self) -> Ticket {
-        let began = self.moment();
+        let started_at = self.now_nanos();
         if self.settings.has_versions {
-            return self.fence.begin_apart(began);
+            return self.fence.begin_unique(started_at);
         }
-        self.fence.begin(began)
+        self.fence.begin(started_at)
     }
 
     /// Returns the time since `ticket` was taken.
-    pub(super) fn since(&self, began: Ticket) -> Duration {
-        Duration::from_nanos(self.clock.nanos().saturating_sub(began.began))
+    pub(super) fn elapsed_since(&self, ticket: Ticket) -> Duration {
+        Duration::from_nanos(self.clock.nanos().saturating_sub(ticket.started_at))
     }
 
     /// Stores a loaded value, unless the key was invalidated after the load began.
@@ -308,10 +308,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         value: V,
         meta: EntryMeta<'_>,
     ) -> Result<(), NotStored> {
-        let mut given = Given::new(value, &self.garbage);
-        let weight = self.check(key, &mut given, meta)?;
+        let mut incoming = Incoming::new(value, &self.garbage);
+        let weight = self.validate(key, &mut incoming, meta)?;
         let is_overtaken = || self.fence.overtaken(hash, ticket);
-        self.fill_unless(ticket, (hash, key), given, (meta, weight), is_overtaken)
+        self.fill_unless(ticket, (hash, key), incoming, (meta, weight), is_overtaken)
     }
 
     /// Stores a value unless it is fenced out. `is_overtaken` is called under the shard's lock, and
@@ -320,22 +320,22 @@ impl<V: Send + Sync + 'static> Store<V> {
         &self,
         ticket: Ticket,
         (hash, key): (KeyHash, &[u8]),
-        given: Given<'_, V>,
+        incoming: Incoming<'_, V>,
         (meta, weight): (EntryMeta<'_>, u32),
         is_overtaken: impl FnOnce() -> bool,
     ) -> Result<(), NotStored> {
-        let node = self.node(hash, key, given.take(), meta, weight, ticket);
-        let (stored, _freed) = self.change(hash, |shard, context, first| {
+        let node = self.new_node(hash, key, incoming.take(), meta, weight, ticket);
+        let (stored, _freed) = self.with_shard_of(hash, |shard, context, home| {
             if is_overtaken() || self.fence.covers(key, meta.tags, ticket) {
                 shard.counts.fills_refused += 1;
                 return (Err(node), None);
             }
             shard.counts.fills += 1;
-            shard.put(context, first, node);
+            shard.put(context, home, node);
             (Ok(()), Some(shard.free_some(context)))
         });
-        self.shed_weight(self.shard_of(hash));
-        stored.map_err(|node| self.overtook(node, weight))
+        self.enforce_weight(self.shard_of(hash));
+        stored.map_err(|node| self.reject_overtaken(node, weight))
     }
 
     /// Returns `true` if the key was invalidated after `ticket` was taken. Tags are not considered.
@@ -350,7 +350,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let is_fresh = self.settings.max_staleness.as_ref().is_none_or(|(max_nanos, horizon)| {
             let now = self.clock.nanos();
             let proven = self.clock.since_base(horizon.proven().as_nanos());
-            now.saturating_sub(proven.max(ticket.began)) <= *max_nanos
+            now.saturating_sub(proven.max(ticket.started_at)) <= *max_nanos
         });
         is_fresh && !self.overtaken(hash, key, ticket)
     }
@@ -389,9 +389,11 @@ impl<V: Send + Sync + 'static> Store<V> {
     pub fn holds(&self, hash: KeyHash, key: &[u8], ticket: Ticket) -> bool {
         // Avoid a normal lookup, which would extend the entry's expiry.
         let (oldest, guard) = (self.oldest_allowed(), pin());
-        let held = self.find_entry(hash, key, &guard).map(|(.., node)| node);
-        held.is_some_and(|node| {
-            node.born() == ticket.n0 && self.is_young(node, oldest) && !self.is_dead(node)
+        let current = self.find_entry(hash, key, &guard).map(|(.., node)| node);
+        current.is_some_and(|node| {
+            node.fence_seq() == ticket.seq
+                && self.is_fresh_enough(node, oldest)
+                && !self.is_dead(node)
         })
     }
 
@@ -416,7 +418,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.is_here() {
             return Err(LeaseRefused::Unknown);
         }
-        self.leases.keep(name, lifetime, &self.clock, || self.next_life())
+        self.leases.renew(name, lifetime, &self.clock, || self.next_lease_seq())
     }
 
     /// Revokes a lease. All attached entries are invalid when this returns.
@@ -424,7 +426,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.is_here() {
             return self.clear();
         }
-        self.leases.end(name);
+        self.leases.revoke(name);
     }
 
     /// Revokes all leases. Used when lease records may have been missed.
@@ -432,7 +434,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.is_here() {
             return;
         }
-        self.leases.end_all();
+        self.leases.revoke_all();
     }
 
     /// Returns the tag that attaches a value to a lease, for the load or write with this `ticket`.
@@ -440,11 +442,11 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Returns `None` unless the lease has been active since the ticket was taken. A value read
     /// before the current grant may be one that the previous expiry was meant to invalidate.
     pub fn lease_tag(&self, name: &[u8], ticket: Ticket) -> Option<u32> {
-        self.leases.tag(name, ticket.n0, &self.clock)
+        self.leases.tag(name, ticket.seq, &self.clock)
     }
 
     /// Returns the fence number for a new lease grant.
-    fn next_life(&self) -> u64 {
+    fn next_lease_seq(&self) -> u64 {
         #[cfg(feature = "planted")]
         if self.settings.leases_revive {
             return 0;
@@ -466,14 +468,14 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Returns the store's statistics, summed shard by shard.
     pub fn stats(&self) -> CacheStats {
         let capacity = (self.shard_capacity * self.shards.len()) as u64;
-        let (hits, misses) = self.stripes.hits_and_misses();
+        let (hits, misses) = self.counters.hits_and_misses();
         let weight = self.weight.load(Relaxed);
         let mut stats = CacheStats { capacity, hits, misses, weight, ..CacheStats::default() };
-        (stats.leaving, _) = self.garbage.leaving();
+        (stats.leaving, _) = self.garbage.backlog();
         stats.overflows = self.fence.overflows();
         stats.patterns_widened = self.fence.patterns_widened();
         stats.leases_refused = self.leases.refused();
-        self.loads.tell(&mut stats);
+        self.loads.write_to(&mut stats);
         for shard in self.shards_to_count() {
             stats.entries += shard.len() as u64;
             stats.writes += shard.counts.writes;
@@ -492,12 +494,12 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns the current time in nanoseconds. It is precise only if a staleness bound depends on
     /// it.
-    fn moment(&self) -> u64 {
+    fn now_nanos(&self) -> u64 {
         let is_exact = self.settings.max_staleness.is_some();
         if is_exact { self.clock.nanos() } else { self.clock.now_for(Tick::NEVER).nanos() }
     }
 
-    fn node(
+    fn new_node(
         &self,
         hash: KeyHash,
         key: &[u8],
@@ -505,76 +507,78 @@ impl<V: Send + Sync + 'static> Store<V> {
         meta: EntryMeta<'_>,
         weight: u32,
         ticket: Ticket,
-    ) -> Fresh<V> {
+    ) -> OwnedNode<V> {
         // Readers check leases only for entries that have an expiry, so a leased entry needs one.
-        let hangs = meta.tags.first().is_some_and(|&tag| is_lease(tag));
-        let of_key = self.settings.policy_of.as_ref().map(|policy_of| policy_of(key));
-        let of_key = of_key.unwrap_or_default();
-        let (expires, until) = self.lifetime(hash, ticket, (meta.ttl, hangs), &of_key);
-        let (born, filled) = (ticket.n0, Tick::at(ticket.began));
-        let policy = of_key.number;
-        let header = Header { hash: hash.0, born, filled, expires, until, weight, policy };
-        Fresh::new(header, meta.tags, key, value)
+        let is_leased = meta.tags.first().is_some_and(|&tag| is_lease(tag));
+        let key_policy = self.settings.policy_of.as_ref().map(|policy_of| policy_of(key));
+        let key_policy = key_policy.unwrap_or_default();
+        let (expires, expires_max) =
+            self.compute_expiry(hash, ticket, (meta.ttl, is_leased), &key_policy);
+        let (fence_seq, filled_at) = (ticket.seq, Tick::at(ticket.started_at));
+        let policy = key_policy.number;
+        let header =
+            Header { hash: hash.0, fence_seq, filled_at, expires, expires_max, weight, policy };
+        OwnedNode::new(header, meta.tags, key, value)
     }
 
     /// Returns the expiry of an entry stored now, and the latest time to which hits may extend it.
-    fn lifetime(
+    fn compute_expiry(
         &self,
         hash: KeyHash,
         ticket: Ticket,
-        (own_ttl, hangs): (Option<Duration>, bool),
+        (own_ttl, is_leased): (Option<Duration>, bool),
         policy: &KeyPolicy,
     ) -> (Tick, Tick) {
         let ttl = own_ttl.or(policy.ttl).or(self.settings.ttl);
-        let ttl = ttl.or_else(|| hangs.then_some(Duration::MAX));
+        let ttl = ttl.or_else(|| is_leased.then_some(Duration::MAX));
         let idle = self.policies.idle(policy.number);
         if ttl.is_none() && idle == 0 {
             return (Tick::NEVER, Tick::NEVER);
         }
-        if !self.is_mortal() {
-            self.mortal.store(true, Relaxed);
+        if !self.has_expiring_entries() {
+            self.any_expiry.store(true, Relaxed);
         }
         let now = Duration::from_nanos(self.clock.nanos());
         let after = |time: Duration| Tick(ticks(now.saturating_add(time)).min(u32::MAX - 1));
         let jitter = policy.jitter.unwrap_or(self.settings.jitter);
-        let ends = |ttl: Duration| {
+        let jittered_expiry = |ttl: Duration| {
             // Any well-mixed value will do. An `f32` represents 24 bits exactly.
-            let mixed = (hash.0 ^ ticket.n0).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
-            let part = jitter * (mixed as f32 / (1_u32 << 24) as f32);
-            let whole = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
+            let mixed = (hash.0 ^ ticket.seq).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
+            let fraction = jitter * (mixed as f32 / (1_u32 << 24) as f32);
+            let ttl_nanos = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
             // The cast loses less than a nanosecond. The reduction exceeds the TTL only by
             // rounding.
-            let cut = (whole as f64 * f64::from(part)) as u64;
-            after(Duration::from_nanos(whole.saturating_sub(cut)))
+            let reduction = (ttl_nanos as f64 * f64::from(fraction)) as u64;
+            after(Duration::from_nanos(ttl_nanos.saturating_sub(reduction)))
         };
-        let first = ttl.map_or(Tick::NEVER, ends);
-        let grown = policy.ttl_max.or_else(|| self.settings.growth.map(|(_, max)| max));
+        let initial = ttl.map_or(Tick::NEVER, jittered_expiry);
+        let adaptive_max = policy.ttl_max.or_else(|| self.settings.growth.map(|(_, max)| max));
         // The adaptive TTL applies neither to an entry with its own TTL nor to one with a time to
         // idle.
-        let grown = grown.filter(|_| own_ttl.is_none() && ttl.is_some() && idle == 0);
-        let until = grown.map_or(first, |max| ends(max).max(first));
+        let adaptive_max = adaptive_max.filter(|_| own_ttl.is_none() && ttl.is_some() && idle == 0);
+        let expires_max = adaptive_max.map_or(initial, |max| jittered_expiry(max).max(initial));
         if idle == 0 {
-            return (first, until);
+            return (initial, expires_max);
         }
         let idle = Tick(after(Duration::ZERO).0.saturating_add(idle).min(u32::MAX - 1));
-        (idle.min(until), until)
+        (idle.min(expires_max), expires_max)
     }
 
     /// Validates the metadata and returns the value's weight.
-    fn check(
+    fn validate(
         &self,
         key: &[u8],
-        given: &mut Given<'_, V>,
+        incoming: &mut Incoming<'_, V>,
         meta: EntryMeta<'_>,
     ) -> Result<u32, NotStored> {
         meta.check()?;
-        Ok(self.weigh(key, given)?)
+        Ok(self.weigh(key, incoming)?)
     }
 
-    fn weigh(&self, key: &[u8], given: &mut Given<'_, V>) -> Result<u32, TooHeavy> {
+    fn weigh(&self, key: &[u8], incoming: &mut Incoming<'_, V>) -> Result<u32, TooHeavy> {
         let Some((weigher, max)) = &self.settings.weigher else { return Ok(0) };
-        let weight = weigher(key, given.value());
-        given.weight = weight;
+        let weight = weigher(key, incoming.value());
+        incoming.weight = weight;
         if u64::from(weight) > *max {
             return Err(TooHeavy { weight, max: *max });
         }
@@ -585,13 +589,14 @@ impl<V: Send + Sync + 'static> Store<V> {
     ///
     /// Shards are visited round-robin, so there is no per-shard limit. The entry just stored in
     /// `written_shard` is evicted last.
-    fn shed_weight(&self, own: usize) {
+    fn enforce_weight(&self, written_shard: usize) {
         let Some((_, max)) = &self.settings.weigher else { return };
         while self.weight.load(Relaxed) > *max {
             // The remainder is a shard index, so the cast is lossless.
-            let giver = (self.giver.fetch_add(1, Relaxed) % self.shards.len() as u64) as usize;
-            self.change_shard(giver, |shard, context| {
-                if giver != own || shard.len() > 1 {
+            let victim =
+                (self.eviction_cursor.fetch_add(1, Relaxed) % self.shards.len() as u64) as usize;
+            self.with_shard(victim, |shard, context| {
+                if victim != written_shard || shard.len() > 1 {
                     shard.evict(context);
                 }
             });
@@ -601,55 +606,55 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Runs `change` on the locked shard of `hash`, passing the index of its primary bucket.
     /// Anything that `change` returns is dropped after unlocking.
     #[inline]
-    fn change<R>(
+    fn with_shard_of<R>(
         &self,
         hash: KeyHash,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>, usize) -> R,
     ) -> R {
-        let first = self.first_of(hash);
-        self.change_shard(self.shard_of(hash), |shard, context| change(shard, context, first))
+        let home = self.home_bucket(hash);
+        self.with_shard(self.shard_of(hash), |shard, context| change(shard, context, home))
     }
 
-    fn change_shard<R>(
+    fn with_shard<R>(
         &self,
-        number: usize,
+        index: usize,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
     ) -> R {
         let guard = pin();
-        let context = self.context(number, &guard);
-        let mut shard = lock(&self.shards[number]);
-        self.change_locked(&mut shard, &context, change)
+        let context = self.context(index, &guard);
+        let mut shard = lock(&self.shards[index]);
+        self.with_locked_shard(&mut shard, &context, change)
     }
 
     #[inline]
-    fn context<'a>(&'a self, number: usize, guard: &'a Guard) -> WriteContext<'a, V> {
-        let buckets = &self.buckets[number * self.stride..][..self.stride];
-        let weighs = self.settings.weigher.is_some();
+    fn context<'a>(&'a self, index: usize, guard: &'a Guard) -> WriteContext<'a, V> {
+        let buckets = &self.buckets[index * self.stride..][..self.stride];
+        let is_weighted = self.settings.weigher.is_some();
         let is_exact = self.settings.has_versions;
-        WriteContext { buckets, garbage: &self.garbage, guard, weighs, is_exact }
+        WriteContext { buckets, garbage: &self.garbage, guard, is_weighted, is_exact }
     }
 
     #[inline]
-    fn change_locked<R>(
+    fn with_locked_shard<R>(
         &self,
         shard: &mut Shard<V>,
         context: &WriteContext<'_, V>,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
     ) -> R {
         let before = shard.weight();
-        let changed = change(shard, context);
-        if context.weighs {
+        let result = change(shard, context);
+        if context.is_weighted {
             // A decrease wraps around, which gives the correct sum.
             self.weight.fetch_add(shard.weight().wrapping_sub(before), Relaxed);
         }
-        changed
+        result
     }
 
     /// Prefetches the memory that a change to this hash will touch.
     pub fn prefetch(&self, hash: KeyHash) {
-        let number = self.shard_of(hash);
-        prefetch(&raw const self.shards[number]);
-        prefetch(&raw const self.buckets[number * self.stride + self.first_of(hash)]);
+        let index = self.shard_of(hash);
+        prefetch(&raw const self.shards[index]);
+        prefetch(&raw const self.buckets[index * self.stride + self.home_bucket(hash)]);
         self.fence.prefetch(hash);
     }
 
@@ -660,7 +665,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns the index of the hash's primary bucket within its shard.
     #[inline]
-    fn first_of(&self, hash: KeyHash) -> usize {
+    fn home_bucket(&self, hash: KeyHash) -> usize {
         // Multiply-shift range reduction of the lower 32 bits. The product is below `primary *
         // 2^32`, so the result is below `primary`.
         ((u64::from(hash.0 as u32) * self.primary as u64) >> u32::BITS) as usize
@@ -670,8 +675,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.shards.len()
     }
 
-    fn is_mortal(&self) -> bool {
-        self.mortal.load(Relaxed)
+    fn has_expiring_entries(&self) -> bool {
+        self.any_expiry.load(Relaxed)
     }
 
     fn wake(&self) {
@@ -683,8 +688,8 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Checks the store's internal invariants, and panics if one is violated.
     #[cfg(any(test, feature = "interleaved"))]
     pub fn check_invariants(&self) {
-        for number in 0..self.shards.len() {
-            self.change_shard(number, |shard, context| shard.check_invariants(context));
+        for index in 0..self.shards.len() {
+            self.with_shard(index, |shard, context| shard.check_invariants(context));
         }
     }
 }

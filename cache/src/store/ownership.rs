@@ -11,24 +11,24 @@ use std::mem;
 
 use super::{Shards, Store, lock};
 use crate::error::NotStored;
-use crate::raw::{Bucket, Fresh, Garbage, STORES_LEAVING_MAX, Zeroed};
+use crate::raw::{Bucket, Garbage, OwnedNode, STORE_BACKLOG_MAX, Zeroed};
 use crate::settings::Weigher;
 use crate::sync::{ask_again_for_threads, drop_store_later, quietly, stores_leaving};
 
 /// Maximum number of entries that are freed inline when a cache is dropped, if that runs no
 /// application code. Takes about 0.1 ms, which matters because the caller may be the event loop.
-const RETIRED_AT_ONCE_MAX: usize = 1 << 10;
+const INLINE_FREE_MAX: usize = 1 << 10;
 
 /// A value that is being inserted. If it is not stored, it is dropped on the drop thread.
 #[must_use = "the value has not been stored yet"]
-pub(super) struct Given<'a, V: Send + Sync + 'static> {
+pub(super) struct Incoming<'a, V: Send + Sync + 'static> {
     value: Option<V>,
     /// The value's weight, or 0 until it has been weighed.
     pub(super) weight: u32,
     garbage: &'a Garbage<V>,
 }
 
-impl<'a, V: Send + Sync + 'static> Given<'a, V> {
+impl<'a, V: Send + Sync + 'static> Incoming<'a, V> {
     pub(super) fn new(value: V, garbage: &'a Garbage<V>) -> Self {
         Self { value: Some(value), weight: 0, garbage }
     }
@@ -43,7 +43,7 @@ impl<'a, V: Send + Sync + 'static> Given<'a, V> {
     }
 }
 
-impl<V: Send + Sync + 'static> Drop for Given<'_, V> {
+impl<V: Send + Sync + 'static> Drop for Incoming<'_, V> {
     fn drop(&mut self) {
         if let Some(value) = self.value.take() {
             self.garbage.discard(value, 1, self.weight.into());
@@ -98,7 +98,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Discards a node that was overtaken before it could be stored, and returns the error to
     /// report.
-    pub(super) fn overtook(&self, node: Fresh<V>, weight: u32) -> NotStored {
+    pub(super) fn reject_overtaken(&self, node: OwnedNode<V>, weight: u32) -> NotStored {
         self.garbage.discard(node, 1, weight.into());
         NotStored::Overtaken
     }
@@ -106,7 +106,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Sends the store's application values and large allocations to the drop thread. Call this
     /// when dropping the store, which may happen on any thread.
     pub fn retire(&mut self) {
-        if self.garbage.tells() {
+        if self.garbage.has_listener() {
             // Notify the listener of earlier removals.
             self.free();
         }
@@ -114,8 +114,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let is_plain = !self.settings.is_foreign && weigher.is_none();
         // Free inline if another cache's destructors are blocking the drop thread, so that memory
         // is not held indefinitely.
-        if is_plain && (self.len() <= RETIRED_AT_ONCE_MAX || stores_leaving() > STORES_LEAVING_MAX)
-        {
+        if is_plain && (self.len() <= INLINE_FREE_MAX || stores_leaving() > STORE_BACKLOG_MAX) {
             return;
         }
         let (buckets, shards) = (mem::take(&mut self.buckets), mem::take(&mut self.shards));
@@ -145,10 +144,10 @@ impl<V> Drop for Store<V> {
 /// Frees all entries of a store that is being dropped.
 fn free_entries<V>(buckets: &mut [Bucket<V>], shards: &Shards<V>) {
     let stride = buckets.len() / shards.len().max(1);
-    for (number, shard) in shards.iter().enumerate() {
+    for (index, shard) in shards.iter().enumerate() {
         // Skip empty shards, because touching their buckets would commit memory.
         if !lock(shard).is_empty() {
-            buckets[number * stride..][..stride].iter_mut().for_each(Bucket::free);
+            buckets[index * stride..][..stride].iter_mut().for_each(Bucket::free);
         }
     }
 }

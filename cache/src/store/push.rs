@@ -11,20 +11,20 @@ use std::cmp::Ordering::{Greater, Less};
 use weft_proto::id::KeyHash;
 
 use super::Store;
-use super::ownership::Given;
+use super::ownership::Incoming;
 use crate::clock::Tick;
 use crate::error::NotStored;
 use crate::fence::Ticket;
-use crate::raw::{Fresh, Header};
+use crate::raw::{Header, OwnedNode};
 
 /// Permission to store a pushed value in place of the older value that was removed.
 #[derive(Clone, Copy, Debug)]
 #[must_use = "the older value was removed; pass this to `Store::push` to store the new one"]
 pub struct Replacement {
     ticket: Ticket,
-    filled: Tick,
+    filled_at: Tick,
     expires: Tick,
-    until: Tick,
+    expires_max: Tick,
     policy: u8,
 }
 
@@ -39,33 +39,33 @@ impl<V: Send + Sync + 'static> Store<V> {
             self.remove(hash);
             return None;
         };
-        self.change(hash, |shard, context, first| {
+        self.with_shard_of(hash, |shard, context, home| {
             // Earlier bulk invalidations are checked against the entry here. Later ones are checked
             // against the ticket in `push`.
-            let others = self.fence.hold_off();
-            let mark = self.fence.advance();
-            self.fence.stamp(hash, mark);
+            let bulk = self.fence.block_bulk();
+            let seq = self.fence.advance();
+            self.fence.stamp(hash, seq);
             shard.counts.pushed += 1;
-            let held = shard.held(context, first, hash.0, key);
-            let held = held.filter(|&node| !self.is_over(node) && !others.covers(node));
-            drop(others);
-            let compared = held.map(|node| version_of(node.value()).cmp(&version));
+            let current = shard.get(context, home, hash.0, key);
+            let current = current.filter(|&node| !self.is_expired(node) && !bulk.covers(node));
+            drop(bulk);
+            let ordering = current.map(|node| version_of(node.value()).cmp(&version));
             #[cfg(feature = "planted")]
-            let compared = compared.map(|is| if self.settings.pushes_blind { Less } else { is });
-            if compared == Some(Greater) {
+            let ordering = ordering.map(|is| if self.settings.pushes_blind { Less } else { is });
+            if ordering == Some(Greater) {
                 return None;
             }
             // The new value might have the same tags, and one of them may be invalidated before it
             // arrives.
-            let older = held.filter(|node| compared == Some(Less) && node.tags().is_empty());
+            let older = current.filter(|node| ordering == Some(Less) && node.tags().is_empty());
             let replacement = older.map(|node| Replacement {
-                ticket: Ticket { n0: mark.0, began: 0 },
-                filled: node.filled(),
+                ticket: Ticket { seq: seq.0, started_at: 0 },
+                filled_at: node.filled_at(),
                 expires: node.expires(),
-                until: node.until(),
+                expires_max: node.expires_max(),
                 policy: node.policy(),
             });
-            shard.remove(context, first, hash.0);
+            shard.remove(context, home, hash.0);
             replacement
         })
     }
@@ -81,26 +81,27 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         value: V,
     ) -> Result<(), NotStored> {
-        let Replacement { ticket, filled, expires, until, policy } = replacement;
-        let mut given = Given::new(value, &self.garbage);
-        let weight = self.weigh(key, &mut given)?;
-        let born = ticket.n0;
-        let header = Header { hash: hash.0, born, filled, expires, until, weight, policy };
-        let node = Fresh::new(header, &[], key, given.take());
-        let (stored, _freed) = self.change(hash, |shard, context, first| {
+        let Replacement { ticket, filled_at, expires, expires_max, policy } = replacement;
+        let mut incoming = Incoming::new(value, &self.garbage);
+        let weight = self.weigh(key, &mut incoming)?;
+        let fence_seq = ticket.seq;
+        let header =
+            Header { hash: hash.0, fence_seq, filled_at, expires, expires_max, weight, policy };
+        let node = OwnedNode::new(header, &[], key, incoming.take());
+        let (stored, _freed) = self.with_shard_of(hash, |shard, context, home| {
             // A value that was loaded or written in the meantime is at least as new.
-            let held = shard.held(context, first, hash.0, key);
-            if held.is_some_and(|held| !self.is_dead(held))
+            let current = shard.get(context, home, hash.0, key);
+            if current.is_some_and(|current| !self.is_dead(current))
                 || self.fence.overtaken(hash, ticket)
                 || self.fence.covers(key, &[], ticket)
             {
                 return (Err(node), None);
             }
             shard.counts.replaced += 1;
-            shard.put(context, first, node);
+            shard.put(context, home, node);
             (Ok(()), Some(shard.free_some(context)))
         });
-        self.shed_weight(self.shard_of(hash));
-        stored.map_err(|node| self.overtook(node, weight))
+        self.enforce_weight(self.shard_of(hash));
+        stored.map_err(|node| self.reject_overtaken(node, weight))
     }
 }

@@ -9,14 +9,14 @@ use std::time::Duration;
 use weft_proto::id::KeyHash;
 
 use super::Store;
-use super::ownership::Given;
+use super::ownership::Incoming;
 use crate::entry::EntryMeta;
 use crate::error::NotStored;
 use crate::fence::Ticket;
 use crate::sync::pin;
 
 /// How long changed keys are recorded if the restore is never ended.
-pub(super) const NOTED_FOR: Duration = Duration::from_secs(300);
+pub(super) const RESTORE_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl<V: Send + Sync + 'static> Store<V> {
     /// Stores an entry from a previous process, unless the key is already cached or was invalidated
@@ -34,7 +34,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         value: V,
         meta: EntryMeta<'_>,
     ) -> Result<(), NotStored> {
-        let mut given = Given::new(value, &self.garbage);
+        let mut incoming = Incoming::new(value, &self.garbage);
         // This lookup is not an access, so it must not reset the time to idle.
         let guard = pin();
         let found = self.find_entry(hash, key, &guard);
@@ -42,19 +42,21 @@ impl<V: Send + Sync + 'static> Store<V> {
             return Err(NotStored::Overtaken);
         }
         drop(guard);
-        let weight = self.check(key, &mut given, meta)?;
-        let first = Ticket { n0: 0, began: 0 };
-        let is_noted = || self.fence.noted.as_ref().and_then(|noted| noted.has(hash));
-        self.fill_unless(first, (hash, key), given, (meta, weight), || match is_noted() {
-            Some(is_noted) => is_noted || self.fence.area_since(hash, 0),
-            None => self.fence.overtaken(hash, first),
+        let weight = self.validate(key, &mut incoming, meta)?;
+        let ticket = Ticket { seq: 0, started_at: 0 };
+        let has_changed = || {
+            self.fence.changed_keys.as_ref().and_then(|changed_keys| changed_keys.contains(hash))
+        };
+        self.fill_unless(ticket, (hash, key), incoming, (meta, weight), || match has_changed() {
+            Some(has_changed) => has_changed || self.fence.hash_shard_since(hash, 0),
+            None => self.fence.overtaken(hash, ticket),
         })
     }
 
     /// Ends the restore, and stops recording invalidated keys.
     pub fn end_restoring(&self) {
-        if let Some(noted) = &self.fence.noted {
-            noted.stop();
+        if let Some(changed_keys) = &self.fence.changed_keys {
+            changed_keys.stop();
         }
     }
 }

@@ -25,22 +25,22 @@ use crate::sync::{Guard, pin};
 
 /// The start of a sweep, on the main fence and on the hard fence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Swept {
-    all: fence::Swept,
-    hard: Option<fence::Swept>,
+pub(super) struct SweepStarts {
+    all: fence::SweepStart,
+    hard: Option<fence::SweepStart>,
 }
 
 impl<V: Send + Sync + 'static> Store<V> {
     /// Softly invalidates the keys with these hashes.
     pub fn soften(&self, hashes: &[u64]) {
-        if !self.softens() {
+        if !self.can_soften() {
             return self.apply(hashes);
         }
-        let mark = self.fence.advance();
+        let seq = self.fence.advance();
         for &hash in hashes {
-            self.change(KeyHash(hash), |shard, context, first| {
-                self.fence.stamp(KeyHash(hash), mark);
-                shard.for_each(context, first, hash, |node| {
+            self.with_shard_of(KeyHash(hash), |shard, context, home| {
+                self.fence.stamp(KeyHash(hash), seq);
+                shard.for_each(context, home, hash, |node| {
                     if !self.has_expired(node.expires()) {
                         node.mark_stale();
                     }
@@ -57,40 +57,40 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Softly invalidates all entries that have the tag.
     pub fn soften_tag(&self, tag: u32) {
-        if !self.softens() {
+        if !self.can_soften() {
             return self.remove_tag(tag);
         }
-        self.want_sweep(self.fence.invalidate_tag(tag));
+        self.request_sweep(self.fence.invalidate_tag(tag));
     }
 
     /// Softly invalidates all entries whose keys begin with `prefix`.
     pub fn soften_prefix(&self, prefix: &[u8]) {
-        if !self.softens() {
+        if !self.can_soften() {
             return self.remove_prefix(prefix);
         }
-        self.want_sweep(self.fence.invalidate_prefix(prefix));
+        self.request_sweep(self.fence.invalidate_prefix(prefix));
     }
 
     /// Softly invalidates all entries whose keys match `pattern`.
     pub fn soften_pattern(&self, pattern: &Pattern) {
-        if !self.softens() {
+        if !self.can_soften() {
             return self.remove_pattern(pattern);
         }
-        self.want_sweep(self.fence.invalidate_pattern(pattern));
+        self.request_sweep(self.fence.invalidate_pattern(pattern));
     }
 
     /// Softly invalidates all entries.
     pub fn soften_all(&self) {
-        if !self.softens() {
+        if !self.can_soften() {
             return self.clear();
         }
-        self.fence.invalidate_areas(&ShardSet::ALL);
-        self.want_sweep(true);
+        self.fence.invalidate_hash_shards(&ShardSet::ALL);
+        self.request_sweep(true);
     }
 
     /// Returns `true` if soft invalidations keep values. In a forked child they are always hard.
-    fn softens(&self) -> bool {
-        self.hard.is_some() && self.is_here()
+    fn can_soften(&self) -> bool {
+        self.hard_fence.is_some() && self.is_here()
     }
 
     /// Like [`with`](Self::with), but also passes a stale entry to `read`, with the flag `true`.
@@ -103,22 +103,22 @@ impl<V: Send + Sync + 'static> Store<V> {
         read: impl FnOnce(Entry<'_, V>, bool) -> R,
     ) -> Option<R> {
         let guard = pin();
-        self.stripes.look(&guard);
+        self.counters.record_lookup(&guard);
         let found = self.find(hash, key, &guard);
         if found.is_none() {
-            self.stripes.miss(&guard);
+            self.counters.record_miss(&guard);
         }
         self.read_stale(found, (hash, key), &guard, read)
     }
 
     /// Counts a stale value served in place of a fresh one.
     pub fn count_stale(&self) {
-        self.loads.showed_stale();
+        self.loads.record_stale();
     }
 
     /// Counts a load whose value was supplied by another peer.
     pub fn count_load_by_other(&self) {
-        self.loads.was_by_other();
+        self.loads.record_peer_load();
     }
 
     /// Like [`with_stale`](Self::with_stale), but does not count a hit or a miss.
@@ -153,65 +153,67 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        if !self.shows_stale() || self.settings.max_staleness.is_some() {
+        if !self.serves_stale() || self.settings.max_staleness.is_some() {
             return None;
         }
         let (bucket, slot, node) = self.find_entry(hash, key, guard)?;
-        self.is_shown(node).then(|| {
+        self.is_servable(node).then(|| {
             // Count a hit, or the entry would be evicted first even though it has no replacement
             // yet.
-            bucket.found(slot);
+            bucket.record_hit(slot);
             node
         })
     }
 
-    fn shows_stale(&self) -> bool {
-        self.hard.is_some() || self.policies.have_grace()
+    fn serves_stale(&self) -> bool {
+        self.hard_fence.is_some() || self.policies.have_grace()
     }
 
     /// Returns `true` if the entry may be served, at least as a stale value.
-    fn is_shown(&self, node: NodeRef<'_, V>) -> bool {
+    fn is_servable(&self, node: NodeRef<'_, V>) -> bool {
         let expires = node.expires();
-        let mut ends = if expires == Tick::STALE { node.filled() } else { expires };
-        if ends != Tick::NEVER {
+        let mut deadline = if expires == Tick::STALE { node.filled_at() } else { expires };
+        if deadline != Tick::NEVER {
             let grace = self.policies.grace(node.policy());
-            ends = Tick(ends.0.saturating_add(grace).min(u32::MAX - 1));
+            deadline = Tick(deadline.0.saturating_add(grace).min(u32::MAX - 1));
         }
         // Without a separate hard fence, every invalidation is hard.
-        let hard = self.hard.as_ref().unwrap_or(&self.fence);
-        !self.has_expired(ends) && self.leases.hold(node, &self.clock) && !hard.is_dead(node)
+        let hard = self.hard_fence.as_ref().unwrap_or(&self.fence);
+        !self.has_expired(deadline)
+            && self.leases.are_active(node, &self.clock)
+            && !hard.is_dead(node)
     }
 
     /// Returns `true` if the sweep should remove the entry. An invalidated entry that may still be
     /// served is marked as stale instead.
-    pub(super) fn is_to_go(&self, node: NodeRef<'_, V>) -> bool {
+    pub(super) fn should_sweep(&self, node: NodeRef<'_, V>) -> bool {
         if !self.is_dead(node) {
             return false;
         }
-        let stays = self.shows_stale() && self.is_shown(node);
-        if stays && self.fence.is_dead(node) {
+        let keep = self.serves_stale() && self.is_servable(node);
+        if keep && self.fence.is_dead(node) {
             node.mark_stale();
         }
-        !stays
+        !keep
     }
 
     /// Returns the removal cause of a dead entry.
-    pub(super) fn cause(&self, node: NodeRef<'_, V>) -> RemovalCause {
-        let is_over = node.expires() != Tick::STALE && self.is_over(node);
-        if is_over { RemovalCause::Expired } else { RemovalCause::Invalidated }
+    pub(super) fn removal_cause(&self, node: NodeRef<'_, V>) -> RemovalCause {
+        let is_expired = node.expires() != Tick::STALE && self.is_expired(node);
+        if is_expired { RemovalCause::Expired } else { RemovalCause::Invalidated }
     }
 
     /// See [`Fence::begin_sweep`].
-    pub(super) fn sweep_begins(&self) -> Swept {
-        let hard = self.hard.as_ref().map(Fence::sweep_begins);
-        Swept { all: self.fence.sweep_begins(), hard }
+    pub(super) fn begin_sweep(&self) -> SweepStarts {
+        let hard = self.hard_fence.as_ref().map(Fence::begin_sweep);
+        SweepStarts { all: self.fence.begin_sweep(), hard }
     }
 
     /// See [`Fence::end_sweep`].
-    pub(super) fn sweep_ended(&self, swept: Swept) {
-        self.fence.sweep_ended(swept.all);
-        if let (Some(hard), Some(swept)) = (&self.hard, swept.hard) {
-            hard.sweep_ended(swept);
+    pub(super) fn end_sweep(&self, start: SweepStarts) {
+        self.fence.end_sweep(start.all);
+        if let (Some(hard), Some(start)) = (&self.hard_fence, start.hard) {
+            hard.end_sweep(start);
         }
     }
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Store;
-use super::restore::NOTED_FOR;
-use super::stale::Swept;
+use super::restore::RESTORE_TIMEOUT;
+use super::stale::SweepStarts;
 use crate::clock::Tick;
 use crate::sync::atomic::AtomicBool;
 use crate::sync::atomic::Ordering::{Acquire, Release};
@@ -21,66 +21,66 @@ const STEP_BUCKETS: usize = 64;
 const STEPS_PER_CALL: usize = 64;
 /// Interval between sweeps while entries can expire. Under continuous invalidation, the pause after
 /// a sweep equals that sweep's duration, capped at this value.
-const SWEEP_EVERY: Duration = Duration::from_secs(5);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before the driver is woken again for a sweep that was already requested, in case its
 /// thread has exited.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const WAKE_RETRY: Duration = Duration::from_secs(1);
 /// Interval at which removed entries are freed when there are no writes.
-pub(crate) const FREE_EVERY: Duration = Duration::from_secs(1);
+pub(crate) const FREE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval for checking whether the readers that were pinned at the end of a sweep have unpinned.
-const SETTLE_EVERY: Duration = Duration::from_millis(16);
+const READER_POLL_INTERVAL: Duration = Duration::from_millis(16);
 /// Number of collections after which deferred work runs, if no other guard is held.
 const EPOCHS: usize = 2;
 
 /// The sweep state of one store. Times of type `u64` are nanoseconds since the store was created.
 #[derive(Default)]
-pub(super) struct Sweep {
+pub(super) struct SweepState {
     /// When an invalidation requested a sweep, if one is outstanding.
-    wanted: Option<u64>,
+    requested_at: Option<u64>,
     /// The earliest time at which a requested sweep may start.
-    rests_until: u64,
-    under_way: Option<UnderWay>,
+    not_before: u64,
+    in_progress: Option<SweepCursor>,
     /// The last finished sweep, until no reader can hold an entry that it removed and the fence has
     /// been notified.
-    ended: Option<Ended>,
+    finished: Option<FinishedSweep>,
     /// When the last sweep finished, or when the first check found none to be needed.
-    rested: Option<Tick>,
+    idle_since: Option<Tick>,
 }
 
 #[derive(Clone, Copy)]
-struct UnderWay {
-    began: Swept,
+struct SweepCursor {
+    start: SweepStarts,
     /// Start time, in nanoseconds since the store was created.
-    since: u64,
+    started_at: u64,
     shard: usize,
     bucket: usize,
 }
 
 /// The work that remains after a sweep.
-enum Settled {
+enum NextStep {
     /// No work remains.
-    All,
+    Idle,
     /// Another sweep is due after this delay.
-    Wanted(Duration),
+    SweepAfter(Duration),
     /// Readers may still hold entries that the sweep removed.
-    Read,
+    AwaitReaders,
 }
 
 /// A finished sweep that is waiting for readers to unpin.
-struct Ended {
-    began: Swept,
-    unread: Arc<AtomicBool>,
+struct FinishedSweep {
+    start: SweepStarts,
+    readers_done: Arc<AtomicBool>,
 }
 
-impl Ended {
+impl FinishedSweep {
     /// Starts waiting for readers. All swept entries must already be unlinked.
-    fn now(began: Swept) -> Self {
-        let unread = Arc::new(AtomicBool::new(false));
-        let told = Arc::clone(&unread);
+    fn new(start: SweepStarts) -> Self {
+        let readers_done = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&readers_done);
         let guard = pin();
         // Pairs with the Acquire load in `complete_sweep`.
-        guard.defer(move || told.store(true, Release));
-        Self { began, unread }
+        guard.defer(move || flag.store(true, Release));
+        Self { start, readers_done }
     }
 }
 
@@ -88,45 +88,45 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Does up to about a millisecond of maintenance, and returns the delay until the next call.
     pub fn housekeep(&self) -> Duration {
         if !self.is_here() {
-            return SWEEP_EVERY;
+            return SWEEP_INTERVAL;
         }
         if self.sweep_some() {
             return Duration::ZERO;
         }
         self.free();
-        if Duration::from_nanos(self.clock.nanos()) > NOTED_FOR {
+        if Duration::from_nanos(self.clock.nanos()) > RESTORE_TIMEOUT {
             self.end_restoring();
         }
-        match self.settle_sweep() {
-            Settled::Wanted(rest) => rest,
-            Settled::All => FREE_EVERY,
-            Settled::Read => SETTLE_EVERY,
+        match self.complete_sweep() {
+            NextStep::SweepAfter(pause) => pause,
+            NextStep::Idle => FREE_INTERVAL,
+            NextStep::AwaitReaders => READER_POLL_INTERVAL,
         }
     }
 
     /// Notifies the fence of a finished sweep once its readers have unpinned.
-    fn settle_sweep(&self) -> Settled {
+    fn complete_sweep(&self) -> NextStep {
         let mut sweep = self.sweep();
-        let ended = sweep.ended.take_if(|ended| ended.unread.load(Acquire));
-        let settled = match (&sweep.ended, sweep.wanted) {
-            (Some(_), _) => Settled::Read,
+        let finished = sweep.finished.take_if(|finished| finished.readers_done.load(Acquire));
+        let next = match (&sweep.finished, sweep.requested_at) {
+            (Some(_), _) => NextStep::AwaitReaders,
             (None, Some(_)) => {
-                let rest = sweep.rests_until.saturating_sub(self.clock.nanos());
-                Settled::Wanted(Duration::from_nanos(rest))
+                let pause = sweep.not_before.saturating_sub(self.clock.nanos());
+                NextStep::SweepAfter(Duration::from_nanos(pause))
             }
-            (None, None) => Settled::All,
+            (None, None) => NextStep::Idle,
         };
         drop(sweep);
-        if let Some(ended) = ended {
-            self.sweep_ended(ended.began);
+        if let Some(finished) = finished {
+            self.end_sweep(finished.start);
         }
-        settled
+        next
     }
 
     /// Frees removed entries that no reader can still access.
     pub fn free(&self) {
-        for number in 0..self.shard_count() {
-            let freed = self.change_shard(number, |shard, context| shard.free_all(context));
+        for index in 0..self.shard_count() {
+            let freed = self.with_shard(index, |shard, context| shard.free_all(context));
             drop(freed);
         }
         for _ in 0..EPOCHS {
@@ -139,87 +139,88 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Requests a sweep after a bulk invalidation. If `can_wait` is `false` because the pending set
     /// is filling up, the pause after the previous sweep ends early.
-    pub(super) fn want_sweep(&self, can_wait: bool) {
+    pub(super) fn request_sweep(&self, can_wait: bool) {
         let now = self.clock.nanos();
         let mut sweep = self.sweep();
-        let asked =
-            sweep.wanted.is_some_and(|then| now.saturating_sub(then) < ASK_AGAIN.as_nanos() as u64);
-        let is_cut_short = !can_wait && sweep.rests_until > now;
-        if is_cut_short {
-            sweep.rests_until = now;
+        let is_requested = sweep.requested_at.is_some_and(|requested_at| {
+            now.saturating_sub(requested_at) < WAKE_RETRY.as_nanos() as u64
+        });
+        let is_expedited = !can_wait && sweep.not_before > now;
+        if is_expedited {
+            sweep.not_before = now;
         }
-        if !asked {
-            sweep.wanted = Some(now);
+        if !is_requested {
+            sweep.requested_at = Some(now);
         }
         drop(sweep);
-        if !asked || is_cut_short {
+        if !is_requested || is_expedited {
             self.wake();
         }
     }
 
     /// Runs a bounded part of a sweep, if one is due. Returns `true` if more work remains.
     fn sweep_some(&self) -> bool {
-        let Some(mut at) = self.sweep_due() else { return false };
+        let Some(mut cursor) = self.sweep_due() else { return false };
         for _ in 0..STEPS_PER_CALL {
-            if at.shard == self.shard_count() {
-                let ended = Ended::now(at.began);
+            if cursor.shard == self.shard_count() {
+                let finished = FinishedSweep::new(cursor.start);
                 let mut sweep = self.sweep();
                 // If two sweeps overlap, report the one that started later, which covers more.
-                if sweep.ended.as_ref().is_none_or(|other| other.began <= at.began) {
-                    sweep.ended = Some(ended);
+                if sweep.finished.as_ref().is_none_or(|other| other.start <= cursor.start) {
+                    sweep.finished = Some(finished);
                 }
                 let now = self.clock.nanos();
-                sweep.rested = Some(Tick::at(now));
-                sweep.rests_until =
-                    now + now.saturating_sub(at.since).min(SWEEP_EVERY.as_nanos() as u64);
+                sweep.idle_since = Some(Tick::at(now));
+                sweep.not_before = now
+                    + now.saturating_sub(cursor.started_at).min(SWEEP_INTERVAL.as_nanos() as u64);
                 return false;
             }
-            let more = self.change_shard(at.shard, |shard, context| {
+            let more = self.with_shard(cursor.shard, |shard, context| {
                 if shard.is_empty() {
                     return false;
                 }
-                let end = (at.bucket + STEP_BUCKETS).min(context.buckets.len());
-                for bucket in at.bucket..end {
+                let end = (cursor.bucket + STEP_BUCKETS).min(context.buckets.len());
+                for bucket in cursor.bucket..end {
                     shard.sweep(context, bucket, |node| {
-                        self.is_to_go(node).then(|| self.cause(node))
+                        self.should_sweep(node).then(|| self.removal_cause(node))
                     });
                 }
                 end < context.buckets.len()
             });
             if more {
-                at.bucket += STEP_BUCKETS;
+                cursor.bucket += STEP_BUCKETS;
             } else {
-                (at.shard, at.bucket) = (at.shard + 1, 0);
+                (cursor.shard, cursor.bucket) = (cursor.shard + 1, 0);
             }
         }
-        self.sweep().under_way = Some(at);
+        self.sweep().in_progress = Some(cursor);
         true
     }
 
     /// Takes the sweep in progress, or starts one if it is due. The caller proceeds without the
     /// lock, because dropping removed entries can run application code.
-    fn sweep_due(&self) -> Option<UnderWay> {
-        let since = self.clock.nanos();
-        let now = Tick::at(since);
+    fn sweep_due(&self) -> Option<SweepCursor> {
+        let started_at = self.clock.nanos();
+        let now = Tick::at(started_at);
         let mut sweep = self.sweep();
-        if let Some(under_way) = sweep.under_way.take() {
-            return Some(under_way);
+        if let Some(in_progress) = sweep.in_progress.take() {
+            return Some(in_progress);
         }
-        let rested = *sweep.rested.get_or_insert(now);
-        let rest = Duration::from_nanos(now.nanos().saturating_sub(rested.nanos()));
-        let due = self.is_mortal() && rest >= SWEEP_EVERY;
+        let idle_since = *sweep.idle_since.get_or_insert(now);
+        let pause = Duration::from_nanos(now.nanos().saturating_sub(idle_since.nanos()));
+        let due = self.has_expiring_entries() && pause >= SWEEP_INTERVAL;
         // Complete the previous sweep first. Otherwise, under continuous invalidation, none would
         // ever complete.
-        let is_wanted = sweep.wanted.is_some() && since >= sweep.rests_until;
-        if sweep.ended.is_some() || !(is_wanted || due) {
+        let is_requested = sweep.requested_at.is_some() && started_at >= sweep.not_before;
+        if sweep.finished.is_some() || !(is_requested || due) {
             return None;
         }
-        sweep.wanted = None;
+        sweep.requested_at = None;
         drop(sweep);
-        Some(UnderWay { began: self.sweep_begins(), since, shard: 0, bucket: 0 })
+        Some(SweepCursor { start: self.begin_sweep(), started_at, shard: 0, bucket: 0 })
     }
 
-    fn sweep(&self) -> MutexGuard<'_, Sweep> {
+    fn sweep(&self) -> MutexGuard<'_, SweepState> {
         self.sweep.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

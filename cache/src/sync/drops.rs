@@ -11,7 +11,7 @@ use super::executor::{DROPS, contain};
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 /// Number of stores waiting to be dropped.
-static STORES: AtomicUsize = AtomicUsize::new(0);
+static QUEUED_STORES: AtomicUsize = AtomicUsize::new(0);
 
 /// The health of the drop thread.
 #[derive(Clone, Copy, Debug)]
@@ -25,27 +25,27 @@ pub struct DropsState {
 }
 
 /// Queues a value for the drop thread, in no particular order. The first call starts the thread.
-pub fn drop_later(load: impl Send + 'static) {
-    DROPS.leave(move || quietly(|| drop(load)));
+pub fn drop_later(value: impl Send + 'static) {
+    DROPS.leave(move || quietly(|| drop(value)));
 }
 
 /// Like [`drop_later`], for the contents of a whole store. Counted by [`stores_leaving`].
-pub fn drop_store_later(load: impl Send + 'static) {
-    STORES.fetch_add(1, Relaxed);
+pub fn drop_store_later(value: impl Send + 'static) {
+    QUEUED_STORES.fetch_add(1, Relaxed);
     DROPS.leave(move || {
-        quietly(|| drop(load));
-        STORES.fetch_sub(1, Relaxed);
+        quietly(|| drop(value));
+        QUEUED_STORES.fetch_sub(1, Relaxed);
     });
 }
 
 /// Returns the number of stores that are queued or being dropped.
 pub fn stores_leaving() -> usize {
-    STORES.load(Relaxed)
+    QUEUED_STORES.load(Relaxed)
 }
 
 /// Resets the count in a forked child, because the queued stores belong to the parent.
-pub(super) fn forget_stores() {
-    STORES.store(0, Relaxed);
+pub(super) fn reset_queued_stores() {
+    QUEUED_STORES.store(0, Relaxed);
 }
 
 /// Runs application code, catching and counting any panic.

@@ -30,16 +30,16 @@ type Deferred = Box<dyn FnOnce() + Send>;
 
 /// Number of deferred closures that triggers a collection. The backlog is bounded by what arrives
 /// in the meantime, because readers delay a collection only for the duration of a read.
-const COLLECT_EVERY: usize = 32;
+const COLLECT_THRESHOLD: usize = 32;
 /// The epoch of a thread that is not pinned.
-const OUTSIDE: u64 = 0;
-const FIRST: u64 = 1;
+const UNPINNED: u64 = 0;
+const FIRST_EPOCH: u64 = 1;
 
 /// The global epoch, the registered readers and the work deferred until they unpin.
 pub(super) struct Collector {
     /// Read on every pin, and written only once in many removals.
     epoch: CachePadded<AtomicU64>,
-    waiting: Mutex<Vec<Deferred>>,
+    deferred: Mutex<Vec<Deferred>>,
     collection: Mutex<Collection>,
     slots: Mutex<Slots>,
 }
@@ -48,7 +48,7 @@ pub(super) struct Collector {
 #[derive(Default)]
 struct Collection {
     /// Batches of deferred work with the epoch in which they were collected, oldest first.
-    found: VecDeque<(u64, Vec<Deferred>)>,
+    batches: VecDeque<(u64, Vec<Deferred>)>,
 }
 
 /// All slots ever allocated, as many as the peak number of threads. Slots are reused and never
@@ -60,9 +60,9 @@ struct Slots {
 }
 
 /// A guard that holds all of a collector's locks. Readers can still pin and unpin.
-pub(super) struct Stopped {
+pub(super) struct CollectorLocks {
     _collection: MutexGuard<'static, Collection>,
-    _waiting: MutexGuard<'static, Vec<Deferred>>,
+    _deferred: MutexGuard<'static, Vec<Deferred>>,
     slots: MutexGuard<'static, Slots>,
 }
 
@@ -73,7 +73,7 @@ pub(super) struct Slot {
     /// Number of guards that the thread holds. Accessed only by that thread.
     depth: AtomicU32,
     /// The slot's index, which is unique among running threads.
-    number: usize,
+    index: usize,
     collector: &'static Collector,
 }
 
@@ -81,14 +81,14 @@ pub(super) struct Slot {
 pub struct Guard {
     slot: &'static Slot,
     /// Makes the guard `!Send`, because the slot's depth is updated without synchronisation.
-    stays: PhantomData<*const ()>,
+    not_send: PhantomData<*const ()>,
 }
 
 impl Collector {
     pub(super) fn new() -> Self {
         Self {
-            epoch: CachePadded::new(AtomicU64::new(FIRST)),
-            waiting: Mutex::new(Vec::new()),
+            epoch: CachePadded::new(AtomicU64::new(FIRST_EPOCH)),
+            deferred: Mutex::new(Vec::new()),
             collection: Mutex::new(Collection::default()),
             slots: Mutex::new(Slots::default()),
         }
@@ -102,9 +102,9 @@ impl Collector {
             return slot;
         }
         let slot: &CachePadded<Slot> = Box::leak(Box::new(CachePadded::new(Slot {
-            epoch: AtomicU64::new(OUTSIDE),
+            epoch: AtomicU64::new(UNPINNED),
             depth: AtomicU32::new(0),
-            number: slots.all.len(),
+            index: slots.all.len(),
             collector: self,
         })));
         slots.all.push(slot);
@@ -117,21 +117,21 @@ impl Collector {
     }
 
     /// Acquires all of the collector's locks, waiting for any collection in progress.
-    pub(super) fn stop(&'static self) -> Stopped {
+    pub(super) fn lock_all(&'static self) -> CollectorLocks {
         // Lock in the same order as `collect`.
-        Stopped {
+        CollectorLocks {
             _collection: lock(&self.collection),
-            _waiting: lock(&self.waiting),
+            _deferred: lock(&self.deferred),
             slots: lock(&self.slots),
         }
     }
 
     fn defer(&self, run: Deferred) {
-        let mut waiting = lock(&self.waiting);
-        waiting.push(run);
-        let many = waiting.len() >= COLLECT_EVERY;
-        drop(waiting);
-        if many {
+        let mut deferred = lock(&self.deferred);
+        deferred.push(run);
+        let is_full = deferred.len() >= COLLECT_THRESHOLD;
+        drop(deferred);
+        if is_full {
             self.collect();
         }
     }
@@ -140,23 +140,23 @@ impl Collector {
     /// nothing if another thread is collecting.
     pub(super) fn collect(&self) {
         let Ok(mut collection) = self.collection.try_lock() else { return };
-        let waiting = mem::take(&mut *lock(&self.waiting));
+        let deferred = mem::take(&mut *lock(&self.deferred));
         if !fence_all() {
-            lock(&self.waiting).extend(waiting);
+            lock(&self.deferred).extend(deferred);
             return;
         }
         // Relaxed, here and in the store below: the epoch changes only under this lock, and readers
         // do not depend on seeing its latest value.
         let mut epoch = self.epoch.load(Relaxed);
-        if !waiting.is_empty() {
-            collection.found.push_back((epoch, waiting));
+        if !deferred.is_empty() {
+            collection.batches.push_back((epoch, deferred));
         }
-        if self.all_are_in(epoch) {
+        if self.all_readers_in(epoch) {
             epoch += 1;
             self.epoch.store(epoch, Relaxed);
         }
-        let due = collection.found.iter().take_while(|(found, _)| found + 2 <= epoch).count();
-        let due: Vec<_> = collection.found.drain(..due).collect();
+        let due = collection.batches.iter().take_while(|(found, _)| found + 2 <= epoch).count();
+        let due: Vec<_> = collection.batches.drain(..due).collect();
         drop(collection);
         due.into_iter().flat_map(|(_, batch)| batch).for_each(|run| run());
     }
@@ -165,26 +165,25 @@ impl Collector {
     /// collecting.
     pub(super) fn is_empty(&self) -> bool {
         let Ok(collection) = self.collection.try_lock() else { return false };
-        collection.found.is_empty() && lock(&self.waiting).is_empty()
+        collection.batches.is_empty() && lock(&self.deferred).is_empty()
     }
 
     /// Returns `true` if every pinned reader is in `epoch`.
-    fn all_are_in(&self, epoch: u64) -> bool {
+    fn all_readers_in(&self, epoch: u64) -> bool {
         // Pairs with the Release store in `Guard::drop`, so a reader's accesses happen before any
         // memory is freed.
-        let is_in =
-            |slot: &&Slot| matches!(slot.epoch.load(Acquire), at if at == OUTSIDE || at == epoch);
+        let is_in = |slot: &&Slot| matches!(slot.epoch.load(Acquire), announced if announced == UNPINNED || announced == epoch);
         lock(&self.slots).all.iter().all(is_in)
     }
 }
 
-impl Stopped {
+impl CollectorLocks {
     /// Unpins every slot except `survivor`. Used in a forked child, where the other threads do not
     /// exist.
-    pub(super) fn forget_all_but(&self, one: Option<&'static Slot>) {
+    pub(super) fn unpin_all_except(&self, survivor: Option<&'static Slot>) {
         for slot in &self.slots.all {
-            if !one.is_some_and(|one| std::ptr::eq(one, *slot)) {
-                slot.epoch.store(OUTSIDE, Relaxed);
+            if !survivor.is_some_and(|survivor| std::ptr::eq(survivor, *slot)) {
+                slot.epoch.store(UNPINNED, Relaxed);
             }
         }
     }
@@ -203,7 +202,7 @@ impl Slot {
             self.epoch.store(self.collector.epoch.load(Relaxed), Relaxed);
             fence_own();
         }
-        Guard { slot: self, stays: PhantomData }
+        Guard { slot: self, not_send: PhantomData }
     }
 }
 
@@ -211,7 +210,7 @@ impl Guard {
     /// Returns an index that is unique among running threads, and small if there are few threads.
     #[inline]
     pub const fn thread(&self) -> usize {
-        self.slot.number
+        self.slot.index
     }
 
     /// Runs `run` some time after all currently held guards are dropped.
@@ -232,7 +231,7 @@ impl Drop for Guard {
         self.slot.depth.store(depth, Relaxed);
         if depth == 0 {
             // Pairs with the Acquire load in `all_readers_in`.
-            self.slot.epoch.store(OUTSIDE, Release);
+            self.slot.epoch.store(UNPINNED, Release);
         }
     }
 }

@@ -20,7 +20,7 @@ use crossbeam::queue::SegQueue;
 use super::process::forks;
 use super::worker::{Running, Worker};
 
-type Piece = Box<dyn FnOnce() + Send>;
+type Job = Box<dyn FnOnce() + Send>;
 
 /// The thread that runs the destructors of values.
 pub(super) static DROPS: ForeignThread = ForeignThread::new("weft-drops");
@@ -35,7 +35,7 @@ pub struct ForeignThread {
     /// One queue per fork depth. A child does not use its parent's queue, because those jobs are
     /// the parent's to run and the queue may have been copied mid-update. Deeper forks share the
     /// last queue.
-    pieces: [SegQueue<Piece>; 8],
+    queues: [SegQueue<Job>; 8],
     worker: Worker,
     /// Whether the thread needs to be woken. Also `true` while there is no thread.
     asleep: AtomicBool,
@@ -45,7 +45,7 @@ pub struct ForeignThread {
 }
 
 /// The locks of a [`ForeignThread`] that are held across a fork.
-pub(super) struct ForeignHeld {
+pub(super) struct ForkGuard {
     busy: MutexGuard<'static, Option<Instant>>,
     asleep: &'static AtomicBool,
     _worker: MutexGuard<'static, Option<Running>>,
@@ -55,7 +55,7 @@ impl ForeignThread {
     const fn new(name: &'static str) -> Self {
         Self {
             name,
-            pieces: [const { SegQueue::new() }; 8],
+            queues: [const { SegQueue::new() }; 8],
             worker: Worker::new(),
             asleep: AtomicBool::new(true),
             refused: AtomicBool::new(false),
@@ -64,15 +64,15 @@ impl ForeignThread {
     }
 
     /// Queues a job without waiting for it. The first call also starts the thread.
-    pub fn leave(&'static self, piece: impl FnOnce() + Send + 'static) {
-        self.pieces().push(Box::new(piece));
+    pub fn leave(&'static self, job: impl FnOnce() + Send + 'static) {
+        self.queue().push(Box::new(job));
         fence(SeqCst); // pairs with the fence in `work`
         self.wake();
     }
 
     /// Returns the number of queued jobs, excluding the running one.
     pub fn waiting(&self) -> usize {
-        self.pieces().len()
+        self.queue().len()
     }
 
     /// Returns how long the current job has been running.
@@ -86,9 +86,9 @@ impl ForeignThread {
     }
 
     /// Acquires the thread's locks. The caller must hold the result while it forks.
-    pub(super) fn hold(&'static self) -> ForeignHeld {
-        let _worker = self.worker.hold();
-        ForeignHeld { busy: self.lock_busy(), asleep: &self.asleep, _worker }
+    pub(super) fn lock_for_fork(&'static self) -> ForkGuard {
+        let _worker = self.worker.lock_for_fork();
+        ForkGuard { busy: self.lock_busy(), asleep: &self.asleep, _worker }
     }
 
     fn wake(&'static self) {
@@ -103,10 +103,10 @@ impl ForeignThread {
 
     fn work(&self) {
         loop {
-            while let Some(piece) = self.pieces().pop() {
+            while let Some(job) = self.queue().pop() {
                 *self.lock_busy() = Some(Instant::now());
                 // Jobs whose panics are counted catch them themselves.
-                let _ = contain(piece);
+                let _ = contain(job);
             }
             *self.lock_busy() = None;
             // Set the flag and then recheck the queue, whereas `leave` pushes a job and then checks
@@ -114,15 +114,15 @@ impl ForeignThread {
             // write.
             self.asleep.store(true, Relaxed);
             fence(SeqCst);
-            if self.pieces().is_empty() {
+            if self.queue().is_empty() {
                 thread::park();
             }
             self.asleep.store(false, Relaxed);
         }
     }
 
-    fn pieces(&self) -> &SegQueue<Piece> {
-        &self.pieces[forks().min(self.pieces.len() - 1)]
+    fn queue(&self) -> &SegQueue<Job> {
+        &self.queues[forks().min(self.queues.len() - 1)]
     }
 
     fn lock_busy(&self) -> MutexGuard<'_, Option<Instant>> {
@@ -130,10 +130,10 @@ impl ForeignThread {
     }
 }
 
-impl ForeignHeld {
+impl ForkGuard {
     /// Resets the state in a forked child, where the thread does not exist. The next job starts a
     /// new one.
-    pub(super) fn forked(mut self) {
+    pub(super) fn reset_in_child(mut self) {
         *self.busy = None;
         self.asleep.store(true, Relaxed);
     }

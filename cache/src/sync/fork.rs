@@ -9,31 +9,31 @@
 
 use std::cell::Cell;
 
-use super::drops::forget_stores;
-use super::epoch::Stopped;
-use super::executor::{DECODES, DROPS, ForeignHeld, LOG};
+use super::drops::reset_queued_stores;
+use super::epoch::CollectorLocks;
+use super::executor::{DECODES, DROPS, ForkGuard, LOG};
 use super::process::count_fork;
-use super::{COLLECTOR, FENCES, Fences, MutexGuard, PoisonError, own_slot};
+use super::{COLLECTOR, FENCES, FenceMode, MutexGuard, PoisonError, own_slot};
 
 /// The process-wide locks that are held across a fork.
-struct Held {
-    collector: Stopped,
-    threads: [ForeignHeld; 3],
-    _fences: MutexGuard<'static, Fences>,
+struct ForkLocks {
+    collector: CollectorLocks,
+    threads: [ForkGuard; 3],
+    _fences: MutexGuard<'static, FenceMode>,
 }
 
 std::thread_local! {
-    static HELD: Cell<Option<Held>> = const { Cell::new(None) };
+    static HELD: Cell<Option<ForkLocks>> = const { Cell::new(None) };
 }
 
 /// Fork handler to run before forking. Takes the process-wide locks.
 pub extern "C" fn before_fork() {
     // A collection takes the `FENCES` lock while it holds the collector's, so use the same order.
-    let collector = COLLECTOR.stop();
+    let collector = COLLECTOR.lock_all();
     let _fences = FENCES.lock().unwrap_or_else(PoisonError::into_inner);
-    let threads = [&DROPS, &DECODES, &LOG].map(|thread| thread.hold());
+    let threads = [&DROPS, &DECODES, &LOG].map(|thread| thread.lock_for_fork());
     // If the thread is exiting and its thread-local is gone, the locks are released again.
-    let _ = HELD.try_with(|held| held.set(Some(Held { collector, threads, _fences })));
+    let _ = HELD.try_with(|locks| locks.set(Some(ForkLocks { collector, threads, _fences })));
 }
 
 /// Fork handler to run in the parent after forking.
@@ -44,9 +44,9 @@ pub extern "C" fn after_fork() {
 /// Fork handler to run in the child, where little more than atomic operations is safe.
 pub extern "C" fn forked() {
     count_fork();
-    if let Ok(Some(held)) = HELD.try_with(Cell::take) {
-        held.collector.forget_all_but(own_slot());
-        held.threads.into_iter().for_each(ForeignHeld::forked);
-        forget_stores();
+    if let Ok(Some(locks)) = HELD.try_with(Cell::take) {
+        locks.collector.unpin_all_except(own_slot());
+        locks.threads.into_iter().for_each(ForkGuard::reset_in_child);
+        reset_queued_stores();
     }
 }

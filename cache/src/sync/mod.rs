@@ -47,12 +47,12 @@ thread_local! {
     static SLOT: Cell<Option<&'static Slot>> = const { Cell::new(None) };
     /// Releases the slot when the thread exits. Separate from `SLOT`, which is accessed on every
     /// read.
-    static LEASE: Lease = const { Lease };
+    static LEASE: SlotReleaser = const { SlotReleaser };
 }
 
-struct Lease;
+struct SlotReleaser;
 
-impl Drop for Lease {
+impl Drop for SlotReleaser {
     fn drop(&mut self) {
         if let Some(slot) = SLOT.take() {
             COLLECTOR.release(slot);
@@ -96,7 +96,7 @@ pub fn collect_rest() -> bool {
 
 /// Which side issues the fence that makes a reader's announcement visible to the collector.
 #[derive(Clone, Copy)]
-enum Fences {
+enum FenceMode {
     /// Support for `membarrier` has not been probed yet. Readers issue fences.
     Unknown,
     /// The collector issues a process-wide barrier.
@@ -106,7 +106,7 @@ enum Fences {
     Readers { since: Option<Instant> },
 }
 
-static FENCES: Mutex<Fences> = Mutex::new(Fences::Unknown);
+static FENCES: Mutex<FenceMode> = Mutex::new(FenceMode::Unknown);
 /// Whether readers may omit their fence. Checked on every pin.
 static UNFENCED: atomic::AtomicBool = atomic::AtomicBool::new(false);
 /// Whether `membarrier` has started failing and this has not been reported yet.
@@ -116,7 +116,7 @@ static FENCES_LOST: atomic::AtomicBool = atomic::AtomicBool::new(false);
 /// A reader that still omits its fence announced its epoch before it checked the flag. That store
 /// becomes visible to other CPUs within microseconds, even if the thread is preempted right after
 /// it.
-const FENCES_CHANGE: Duration = Duration::from_secs(1);
+const FENCE_SWITCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Orders a reader's epoch announcement before its reads of the table.
 #[inline]
@@ -135,25 +135,28 @@ fn fence_all() -> bool {
     let mut fences = prepare_fences();
     atomic::fence(SeqCst);
     match *fences {
-        Fences::Collector if system::fence_all() => true,
-        Fences::Collector => {
+        FenceMode::Collector if system::fence_all() => true,
+        FenceMode::Collector => {
             // A system call filter was installed after the probe.
             UNFENCED.store(false, SeqCst);
             FENCES_LOST.store(true, Relaxed);
-            *fences = Fences::Readers { since: Some(Instant::now()) };
+            *fences = FenceMode::Readers { since: Some(Instant::now()) };
             false
         }
-        Fences::Readers { since } => since.is_none_or(|since| since.elapsed() >= FENCES_CHANGE),
-        Fences::Unknown => false,
+        FenceMode::Readers { since } => {
+            since.is_none_or(|since| since.elapsed() >= FENCE_SWITCH_DELAY)
+        }
+        FenceMode::Unknown => false,
     }
 }
 
-fn prepare_fences() -> MutexGuard<'static, Fences> {
+fn prepare_fences() -> MutexGuard<'static, FenceMode> {
     let mut fences = FENCES.lock().unwrap_or_else(PoisonError::into_inner);
-    if matches!(*fences, Fences::Unknown) {
-        let possible = system::prepare();
-        UNFENCED.store(possible, Relaxed);
-        *fences = if possible { Fences::Collector } else { Fences::Readers { since: None } };
+    if matches!(*fences, FenceMode::Unknown) {
+        let is_supported = system::prepare();
+        UNFENCED.store(is_supported, Relaxed);
+        *fences =
+            if is_supported { FenceMode::Collector } else { FenceMode::Readers { since: None } };
     }
     fences
 }

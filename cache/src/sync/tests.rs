@@ -16,30 +16,30 @@ fn collector() -> &'static Collector {
 /// Defers a closure, and returns a function that reports whether it has run.
 fn defer(guard: &Guard) -> impl Fn() -> bool + use<> {
     let done = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&done);
-    guard.defer(move || told.store(true, Release));
+    let flag = Arc::clone(&done);
+    guard.defer(move || flag.store(true, Release));
     move || done.load(Acquire)
 }
 
 #[test]
-fn what_is_deferred_waits_for_a_guard_of_another_thread_and_no_longer() {
+fn deferred_work_runs_once_other_threads_unpin() {
     let collector = collector();
     let slot = collector.register();
-    let (read, reads) = mpsc::sync_channel(1);
-    let (leave, leaves) = mpsc::sync_channel::<()>(1);
+    let (pinned_tx, pinned_rx) = mpsc::sync_channel(1);
+    let (unpin_tx, unpin_rx) = mpsc::sync_channel::<()>(1);
     let reader = thread::spawn(move || {
         let guard = collector.register().pin();
-        read.send(()).expect("main thread is waiting");
-        leaves.recv().expect("main thread sends the signal");
+        pinned_tx.send(()).expect("main thread is waiting");
+        unpin_rx.recv().expect("main thread sends the signal");
         drop(guard);
     });
-    reads.recv().expect("reader pins");
+    pinned_rx.recv().expect("reader pins");
     let done = defer(&slot.pin());
     for _ in 0..10 {
         collector.collect();
         assert!(!done(), "deferred work ran while a reader was pinned");
     }
-    leave.send(()).expect("reader is waiting");
+    unpin_tx.send(()).expect("reader is waiting");
     reader.join().expect("reader does not panic");
     collector.collect();
     collector.collect();
@@ -47,7 +47,7 @@ fn what_is_deferred_waits_for_a_guard_of_another_thread_and_no_longer() {
 }
 
 #[test]
-fn many_removals_bring_memory_back_without_being_told() {
+fn deferring_many_closures_triggers_collection() {
     let slot = collector().register();
     let first = defer(&slot.pin());
     let mut removals = 0;
@@ -59,7 +59,7 @@ fn many_removals_bring_memory_back_without_being_told() {
 }
 
 #[test]
-fn threads_that_live_one_after_the_other_have_the_same_number() {
+fn slots_of_exited_threads_are_reused() {
     let number = || thread::spawn(|| pin().thread()).join().expect("thread does not panic");
     // Tests that run concurrently occupy slots too.
     let highest = (0..1_000).map(|_| number()).max().expect("range is not empty");
@@ -69,15 +69,15 @@ fn threads_that_live_one_after_the_other_have_the_same_number() {
 }
 
 #[test]
-fn a_thread_can_read_in_the_destructors_that_end_it() {
-    struct Late(mpsc::SyncSender<usize>);
-    impl Drop for Late {
+fn pin_works_in_thread_local_destructor() {
+    struct PinOnDrop(mpsc::SyncSender<usize>);
+    impl Drop for PinOnDrop {
         fn drop(&mut self) {
             self.0.send(pin().thread()).expect("receiver is alive");
         }
     }
     thread_local! {
-        static LATE: std::cell::RefCell<Option<Late>> = const { std::cell::RefCell::new(None) };
+        static LATE: std::cell::RefCell<Option<PinOnDrop>> = const { std::cell::RefCell::new(None) };
     }
     let (send, receive) = mpsc::sync_channel(1);
     // Test both destruction orders of the two thread-locals.
@@ -85,7 +85,7 @@ fn a_thread_can_read_in_the_destructors_that_end_it() {
         let send = send.clone();
         let thread = thread::spawn(move || {
             let pinned = pins_first.then(pin);
-            LATE.set(Some(Late(send)));
+            LATE.set(Some(PinOnDrop(send)));
             drop((pinned, pin()));
         });
         thread.join().expect("thread exits without panicking");
@@ -94,12 +94,12 @@ fn a_thread_can_read_in_the_destructors_that_end_it() {
 }
 
 #[test]
-fn a_worker_that_panicked_is_started_anew_when_it_is_woken() {
-    let (worker, (tell, told)) = (Worker::new(), mpsc::sync_channel(1));
+fn worker_restarts_on_wake_after_panic() {
+    let (worker, (tx, rx)) = (Worker::new(), mpsc::sync_channel(1));
     worker.wake("panics", || panic!("deliberate worker panic")).unwrap();
-    while told.try_recv().is_err() {
-        let tell = tell.clone();
-        worker.wake("works", move || tell.try_send(()).expect("channel is empty")).unwrap();
+    while rx.try_recv().is_err() {
+        let tx = tx.clone();
+        worker.wake("works", move || tx.try_send(()).expect("channel is empty")).unwrap();
         thread::yield_now();
     }
 }

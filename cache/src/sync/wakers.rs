@@ -14,9 +14,9 @@ use super::executor::contain;
 
 /// Wraps an application waker. The `Option` allows catching a panic from the waker's destructor
 /// too.
-struct Contained(Option<Waker>);
+struct PanicSafeWaker(Option<Waker>);
 
-impl Wake for Contained {
+impl Wake for PanicSafeWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
@@ -27,7 +27,7 @@ impl Wake for Contained {
     }
 }
 
-impl Drop for Contained {
+impl Drop for PanicSafeWaker {
     fn drop(&mut self) {
         let waker = self.0.take();
         let _ = contain(|| drop(waker));
@@ -36,7 +36,7 @@ impl Drop for Contained {
 
 /// Wraps a waker so that its panics are caught.
 pub fn contained(waker: &Waker) -> Waker {
-    Waker::from(Arc::new(Contained(Some(waker.clone()))))
+    Waker::from(Arc::new(PanicSafeWaker(Some(waker.clone()))))
 }
 
 /// Awaits a future that a Weft thread will wake, giving it only [`contained`] wakers.

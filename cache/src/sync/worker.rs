@@ -32,24 +32,24 @@ impl Worker {
     pub fn wake(&self, name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
         let process = process::id();
         let mut running = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(Running { process: theirs, thread }) = &*running
-            && *theirs == process
+        if let Some(Running { process: owner, thread }) = &*running
+            && *owner == process
             && !thread.is_finished()
         {
             thread.thread().unpark();
             return Ok(());
         }
         let thread = thread::Builder::new().name(name.to_owned()).spawn(work)?;
-        let before = running.replace(Running { process, thread });
-        if let Some(theirs) = before.filter(|before| before.process != process) {
+        let previous = running.replace(Running { process, thread });
+        if let Some(inherited) = previous.filter(|previous| previous.process != process) {
             // The thread belongs to the parent process, and its OS handle may have been reused.
-            mem::forget(theirs.thread);
+            mem::forget(inherited.thread);
         }
         Ok(())
     }
 
     /// Prevents the thread from being started or woken while the guard is held. Used around a fork.
-    pub(super) fn hold(&self) -> MutexGuard<'_, Option<Running>> {
+    pub(super) fn lock_for_fork(&self) -> MutexGuard<'_, Option<Running>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

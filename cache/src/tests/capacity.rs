@@ -5,17 +5,17 @@ use std::thread;
 
 use weft_proto::id::KeyHash;
 
-use super::{Plain, apart, store};
+use super::{StoreExt, hash_of, store};
 use crate::raw::SLOTS;
 use crate::shard::CHAIN_MAX;
 use crate::{EntryMeta, NotStored, Settings, Store, TimeSource};
 
 #[test]
-fn a_store_never_exceeds_its_capacity_and_fills_nearly_all_of_it() {
+fn store_fills_nearly_all_of_its_capacity_and_never_exceeds_it() {
     for capacity in [1, 2, 63, 64, 1_000, 5_000, 100_000] {
         let store = store(capacity);
         for number in 0..2 * capacity as u64 + 10 {
-            store.put(apart(number), b"k", ());
+            store.put(hash_of(number), b"k", ());
         }
         assert!(store.len() <= capacity, "{} in {capacity}", store.len());
         assert!(store.len() * 10 >= capacity * 9, "{} in {capacity}", store.len());
@@ -26,25 +26,25 @@ fn a_store_never_exceeds_its_capacity_and_fills_nearly_all_of_it() {
 }
 
 #[test]
-fn keys_that_were_chosen_to_meet_push_out_one_another_and_nobody_else() {
+fn colliding_keys_evict_only_each_other() {
     // Keys that share the full hash, and keys that share only a bucket.
-    let ways: [fn(u64) -> KeyHash; 2] = [|_| KeyHash(7 << 49), |number| KeyHash(number << 49)];
-    for way in ways {
+    let hashers: [fn(u64) -> KeyHash; 2] = [|_| KeyHash(7 << 49), |number| KeyHash(number << 49)];
+    for colliding_hash in hashers {
         let store = store(1_000);
-        (0..300).for_each(|number| store.put(apart(number), b"honest", number));
+        (0..300).for_each(|number| store.put(hash_of(number), b"honest", number));
         let before = store.len();
         for number in 0..500_u64 {
-            store.put(way(number), &number.to_be_bytes(), number);
-            assert_eq!(store.get(way(number), &number.to_be_bytes()), Some(number));
+            store.put(colliding_hash(number), &number.to_be_bytes(), number);
+            assert_eq!(store.get(colliding_hash(number), &number.to_be_bytes()), Some(number));
         }
-        let held = store.len() - before;
-        assert!((1..=CHAIN_MAX * SLOTS).contains(&held), "{held}");
+        let added = store.len() - before;
+        assert!((1..=CHAIN_MAX * SLOTS).contains(&added), "{added}");
         store.check_invariants();
     }
 }
 
 #[test]
-fn an_entry_in_use_stays_beside_keys_that_were_chosen_to_push_it_out() {
+fn hot_entry_survives_colliding_keys() {
     let store = store(1_000);
     store.put(KeyHash(7), b"honest", 0);
     for number in 1..=500_u64 {
@@ -63,9 +63,9 @@ fn hits(capacity: usize, trace: impl Iterator<Item = u64>) -> usize {
     let store = store(capacity);
     let hits = trace
         .filter(|&number| {
-            let hit = store.get(apart(number), b"k").is_some();
+            let hit = store.get(hash_of(number), b"k").is_some();
             if !hit {
-                store.store(store.begin_fill(), apart(number), b"k", ());
+                store.try_fill(store.begin_fill(), hash_of(number), b"k", ());
             }
             hit
         })
@@ -75,7 +75,7 @@ fn hits(capacity: usize, trace: impl Iterator<Item = u64>) -> usize {
 }
 
 #[test]
-fn a_scan_does_not_evict_what_is_in_use() {
+fn scan_does_not_evict_hot_entries() {
     // Ten passes over the hot keys, then nine cold keys for each hot access.
     let hot = (0..10).flat_map(|_| 0..500);
     let scan = (0..50_000).map(|n| if n % 10 == 0 { n / 10 % 500 } else { 1_000_000 + n });
@@ -84,20 +84,20 @@ fn a_scan_does_not_evict_what_is_in_use() {
 }
 
 #[test]
-fn a_loop_longer_than_the_capacity_keeps_a_part_of_itself() {
+fn cyclic_scan_larger_than_capacity_gets_some_hits() {
     let hits = hits(1_000, (0..20).flat_map(|_| 0..2_000));
     // LRU would get no hits. The optimal hit rate is 50%.
     assert!(hits > 19 * 500, "{hits} of {}", 19 * 2_000);
 }
 
 #[test]
-fn a_change_of_what_is_hot_is_followed() {
+fn eviction_adapts_to_a_new_working_set() {
     let phase = |from: u64| (0..40).flat_map(move |_| from..from + 900);
     let hits = hits(1_000, phase(0).chain(phase(10_000)));
     assert!(hits > 2 * 36 * 900, "{hits} of {}", 80 * 900);
 }
 
-fn weighing(max: u64) -> Store<u32> {
+fn weighted_store(max: u64) -> Store<u32> {
     let weigher: crate::settings::Weigher<u32> = Arc::new(|_, &value| value);
     let settings = Settings::new(TimeSource::default());
     let weigher = Some((weigher, max));
@@ -105,62 +105,62 @@ fn weighing(max: u64) -> Store<u32> {
 }
 
 #[test]
-fn the_weight_of_all_stays_within_its_limit() {
-    let store = weighing(10_000);
+fn total_weight_stays_within_the_limit() {
+    let store = weighted_store(10_000);
     for number in 0..5_000 {
-        store.put(apart(number), b"k", 1 + (number % 100) as u32);
+        store.put(hash_of(number), b"k", 1 + (number % 100) as u32);
         assert!(store.stats().weight <= 10_000);
     }
     assert!(store.stats().weight > 9_800, "{:?}", store.stats());
     store.check_invariants();
     // Once it is hot, an entry that takes nearly all of the limit fits, whichever shard it is in.
     for _ in 0..3 {
-        store.put(apart(1), b"big", 9_900);
+        store.put(hash_of(1), b"big", 9_900);
         assert!(store.stats().weight <= 10_000);
     }
-    assert_eq!(store.get(apart(1), b"big"), Some(9_900));
-    store.put(apart(1), b"big", 1);
-    (0..5_000).for_each(|number| store.remove(apart(number)));
+    assert_eq!(store.get(hash_of(1), b"big"), Some(9_900));
+    store.put(hash_of(1), b"big", 1);
+    (0..5_000).for_each(|number| store.remove(hash_of(number)));
     assert_eq!((store.stats().weight, store.len()), (0, 0));
     store.check_invariants();
 }
 
 #[test]
-fn a_written_value_that_is_refused_invalidates_and_a_loaded_one_changes_nothing() {
-    let store = weighing(100);
+fn rejected_write_invalidates_but_rejected_fill_changes_nothing() {
+    let store = weighted_store(100);
     let tags = &[0; 65];
-    let refusals = [
+    let cases = [
         (101, EntryMeta::default(), NotStored::TooHeavy { weight: 101, max: 100 }),
         (1, EntryMeta { tags, ..EntryMeta::default() }, NotStored::TooManyTags { tags: 65 }),
     ];
-    for (value, meta, refused) in refusals {
-        store.put(apart(1), b"k", 60);
-        let begun = store.begin_fill();
-        assert_eq!(store.fill(begun, apart(1), b"k", value, meta), Err(refused));
-        assert_eq!((store.get(apart(1), b"k"), store.stats().weight), (Some(60), 60));
-        assert_eq!(store.write(begun, apart(1), b"k", value, meta), Err(refused));
-        assert_eq!((store.get(apart(1), b"k"), store.stats().weight), (None, 0));
+    for (value, meta, error) in cases {
+        store.put(hash_of(1), b"k", 60);
+        let ticket = store.begin_fill();
+        assert_eq!(store.fill(ticket, hash_of(1), b"k", value, meta), Err(error));
+        assert_eq!((store.get(hash_of(1), b"k"), store.stats().weight), (Some(60), 60));
+        assert_eq!(store.write(ticket, hash_of(1), b"k", value, meta), Err(error));
+        assert_eq!((store.get(hash_of(1), b"k"), store.stats().weight), (None, 0));
         assert!(
-            !store.store(begun, apart(1), b"k", 1),
+            !store.try_fill(ticket, hash_of(1), b"k", 1),
             "a rejected write must fence out earlier loads"
         );
     }
 }
 
 #[test]
-fn threads_that_write_at_once_keep_the_limits() {
-    let store = weighing(20_000);
+fn concurrent_writers_stay_within_the_limits() {
+    let store = weighted_store(20_000);
     thread::scope(|scope| {
         for thread in 0..4_u64 {
             let store = &store;
             scope.spawn(move || {
                 for number in 0..20_000 {
                     let number = number * 4 + thread;
-                    store.put(apart(number), b"k", 1 + (number % 50) as u32);
+                    store.put(hash_of(number), b"k", 1 + (number % 50) as u32);
                     let weight = store.stats().weight;
                     assert!(weight <= 20_000 + 4 * 50, "{weight} with four writers");
                     if number % 7 == 0 {
-                        store.remove(apart(number / 2));
+                        store.remove(hash_of(number / 2));
                     }
                 }
             });
@@ -171,7 +171,7 @@ fn threads_that_write_at_once_keep_the_limits() {
 }
 
 #[test]
-fn nothing_that_was_stored_is_lost_or_dropped_twice() {
+fn every_value_is_dropped_exactly_once() {
     let token = Arc::new(());
     let store = store(1_000);
     thread::scope(|scope| {
@@ -179,7 +179,7 @@ fn nothing_that_was_stored_is_lost_or_dropped_twice() {
             let (store, token) = (&store, &token);
             scope.spawn(move || {
                 for round in 0..30_000_u64 {
-                    let hash = apart((round * 31 + thread) % 2_000);
+                    let hash = hash_of((round * 31 + thread) % 2_000);
                     match round % 5 {
                         0 => store.remove(hash),
                         1 | 2 => store.put(hash, b"k", Arc::clone(token)),

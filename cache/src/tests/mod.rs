@@ -22,20 +22,20 @@ mod removal;
 mod stale;
 
 /// Convenience methods that use default metadata and clone values out of the store.
-trait Plain<V> {
+trait StoreExt<V> {
     fn get(&self, hash: KeyHash, key: &[u8]) -> Option<V>;
-    fn look(&self, hash: KeyHash, key: &[u8]) -> Option<V>;
+    fn peek_cloned(&self, hash: KeyHash, key: &[u8]) -> Option<V>;
     /// Performs a write with an instantaneous source change. If overtaken, it only removes the key.
     fn put(&self, hash: KeyHash, key: &[u8], value: V);
-    fn store(&self, ticket: Ticket, hash: KeyHash, key: &[u8], value: V) -> bool;
+    fn try_fill(&self, ticket: Ticket, hash: KeyHash, key: &[u8], value: V) -> bool;
 }
 
-impl<V: Clone + Send + Sync + 'static> Plain<V> for Store<V> {
+impl<V: Clone + Send + Sync + 'static> StoreExt<V> for Store<V> {
     fn get(&self, hash: KeyHash, key: &[u8]) -> Option<V> {
         self.with(hash, key, |entry| entry.value().clone())
     }
 
-    fn look(&self, hash: KeyHash, key: &[u8]) -> Option<V> {
+    fn peek_cloned(&self, hash: KeyHash, key: &[u8]) -> Option<V> {
         self.peek(hash, key, |entry| entry.value().clone())
     }
 
@@ -43,7 +43,7 @@ impl<V: Clone + Send + Sync + 'static> Plain<V> for Store<V> {
         let _ = self.write(self.begin_fill(), hash, key, value, EntryMeta::default());
     }
 
-    fn store(&self, ticket: Ticket, hash: KeyHash, key: &[u8], value: V) -> bool {
+    fn try_fill(&self, ticket: Ticket, hash: KeyHash, key: &[u8], value: V) -> bool {
         self.fill(ticket, hash, key, value, EntryMeta::default()).is_ok()
     }
 }
@@ -53,14 +53,14 @@ fn store<V: Send + Sync + 'static>(capacity: usize) -> Store<V> {
 }
 
 /// Returns a well-mixed hash, so that different numbers share neither a bucket nor a fingerprint.
-fn apart(number: u64) -> KeyHash {
+fn hash_of(number: u64) -> KeyHash {
     let mut hash = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     hash = (hash ^ hash >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
     KeyHash(hash ^ hash >> 32)
 }
 
 #[test]
-fn two_keys_with_one_hash_are_told_apart_and_removed_together() {
+fn keys_with_the_same_hash_are_distinct_and_removed_together() {
     let store = store(100);
     let hash = KeyHash(42);
     store.put(hash, b"one", 1);
@@ -76,10 +76,10 @@ fn two_keys_with_one_hash_are_told_apart_and_removed_together() {
 }
 
 #[test]
-fn keys_and_tags_of_any_length_are_themselves_and_nothing_else() {
+fn keys_and_tags_of_any_length_are_stored_exactly() {
     let store = store(1_000);
     for (number, len) in [0, 1, 7, 8, 22, 23, 300, 65_536].into_iter().enumerate() {
-        let (hash, key) = (apart(number as u64), vec![7; len]);
+        let (hash, key) = (hash_of(number as u64), vec![7; len]);
         let tags: Vec<u32> = (0..number as u32).collect();
         let meta = EntryMeta { tags: &tags, ..EntryMeta::default() };
         store.write(store.begin_fill(), hash, &key, len, meta).unwrap();
@@ -90,38 +90,38 @@ fn keys_and_tags_of_any_length_are_themselves_and_nothing_else() {
 }
 
 #[test]
-fn a_fill_is_refused_after_any_kind_of_invalidation() {
+fn fill_is_rejected_after_any_kind_of_invalidation() {
     const HASH: KeyHash = KeyHash(1);
-    let ways: [fn(&Store<u8>); 9] = [
+    let invalidations: [fn(&Store<u8>); 9] = [
         |store| store.put(HASH, b"key", 9),
         |store| store.remove(HASH),
         |store| store.apply(&[5 << 40, 1]),
         |store| store.apply(&[1; 100]),
         Store::clear,
         |store| {
-            let mut area = ShardSet::NONE;
-            area.insert(0);
-            store.flush(&area);
+            let mut hash_shard = ShardSet::NONE;
+            hash_shard.insert(0);
+            store.flush(&hash_shard);
         },
         |store| store.remove_tag(7),
         |store| store.remove_prefix(b"ke"),
         |store| store.remove_pattern(&Pattern::new(b"k*y").unwrap()),
     ];
-    for (number, way) in ways.iter().enumerate() {
+    for (number, invalidate) in invalidations.iter().enumerate() {
         let store = store(100);
         let tagged = EntryMeta { tags: &[3, 7], ..EntryMeta::default() };
         let ticket = store.begin_fill();
-        way(&store);
-        let before = store.look(HASH, b"key");
+        invalidate(&store);
+        let before = store.peek_cloned(HASH, b"key");
         assert_eq!(
             store.fill(ticket, HASH, b"key", 1, tagged),
             Err(NotStored::Overtaken),
             "{number}"
         );
-        assert_eq!(store.look(HASH, b"key"), before);
+        assert_eq!(store.peek_cloned(HASH, b"key"), before);
         store.fill(store.begin_fill(), HASH, b"key", 2, tagged).unwrap();
         assert_eq!(store.get(HASH, b"key"), Some(2));
-        way(&store);
+        invalidate(&store);
         assert_eq!(
             store.get(HASH, b"key"),
             before,
@@ -132,15 +132,15 @@ fn a_fill_is_refused_after_any_kind_of_invalidation() {
 }
 
 #[test]
-fn an_invalidation_elsewhere_refuses_nothing_and_removes_nothing() {
+fn unrelated_invalidation_rejects_and_removes_nothing() {
     let store = store(100);
-    let (hash, tagged) = (apart(6), EntryMeta { tags: &[7], ..EntryMeta::default() });
+    let (hash, tagged) = (hash_of(6), EntryMeta { tags: &[7], ..EntryMeta::default() });
     store.fill(store.begin_fill(), hash, b"k", 1, tagged).unwrap();
     let ticket = store.begin_fill();
     let mut other = ShardSet::ALL;
-    let area = weft_proto::shards::shard_of(hash);
-    other = ShardSet::from_words(other.words().map(|word| word & !(1 << (area % 64))));
-    store.remove(apart(5));
+    let hash_shard = weft_proto::shards::shard_of(hash);
+    other = ShardSet::from_words(other.words().map(|word| word & !(1 << (hash_shard % 64))));
+    store.remove(hash_of(5));
     store.flush(&other);
     store.remove_tag(8);
     store.remove_prefix(b"x");
@@ -151,10 +151,10 @@ fn an_invalidation_elsewhere_refuses_nothing_and_removes_nothing() {
 }
 
 #[test]
-fn a_write_that_anything_overtook_only_removes() {
+fn overtaken_write_only_removes_the_key() {
     const HASH: KeyHash = KeyHash(1);
     let tagged = EntryMeta { tags: &[7], ..EntryMeta::default() };
-    let ways: [fn(&Store<u8>); 6] = [
+    let invalidations: [fn(&Store<u8>); 6] = [
         |store| store.put(HASH, b"key", 9),
         |store| store.remove(HASH),
         Store::clear,
@@ -162,10 +162,10 @@ fn a_write_that_anything_overtook_only_removes() {
         |store| store.remove_prefix(b"ke"),
         |store| store.remove_pattern(&Pattern::new(b"k*y").unwrap()),
     ];
-    for (number, way) in ways.iter().enumerate() {
+    for (number, invalidate) in invalidations.iter().enumerate() {
         let store = store(100);
         let (write, load) = (store.begin_fill(), store.begin_fill());
-        way(&store);
+        invalidate(&store);
         // Loaded after the invalidation, but possibly before the write reached the source.
         store.fill(store.begin_fill(), HASH, b"key", 8, tagged).unwrap();
         let overtaken = store.write(write, HASH, b"key", 1, tagged);
@@ -175,12 +175,12 @@ fn a_write_that_anything_overtook_only_removes() {
             "{number}"
         );
         assert!(
-            !store.store(load, HASH, b"key", 2),
+            !store.try_fill(load, HASH, b"key", 2),
             "an overtaken write must still fence out earlier loads"
         );
         store.write(store.begin_fill(), HASH, b"key", 3, tagged).unwrap();
         assert_eq!(store.get(HASH, b"key"), Some(3));
-        way(&store);
+        invalidate(&store);
         assert_ne!(
             store.get(HASH, b"key"),
             Some(3),
@@ -191,22 +191,22 @@ fn a_write_that_anything_overtook_only_removes() {
 }
 
 #[test]
-fn a_value_may_use_the_store_as_it_is_dropped() {
+fn destructor_may_call_the_store() {
     #[derive(Clone)]
-    struct Nosy(Arc<Store<Self>>);
-    impl Drop for Nosy {
+    struct Reentrant(Arc<Store<Self>>);
+    impl Drop for Reentrant {
         fn drop(&mut self) {
             self.0.len();
         }
     }
     let store = Arc::new(store(1));
-    store.put(KeyHash(0), b"k", Nosy(Arc::clone(&store)));
-    store.put(KeyHash(0), b"k", Nosy(Arc::clone(&store))); // replaces
-    store.put(KeyHash(1), b"k", Nosy(Arc::clone(&store))); // evicts
+    store.put(KeyHash(0), b"k", Reentrant(Arc::clone(&store)));
+    store.put(KeyHash(0), b"k", Reentrant(Arc::clone(&store))); // replaces
+    store.put(KeyHash(1), b"k", Reentrant(Arc::clone(&store))); // evicts
     let ticket = store.begin_fill();
     store.remove(KeyHash(1));
-    store.store(ticket, KeyHash(1), b"k", Nosy(Arc::clone(&store))); // is rejected
-    store.put(KeyHash(2), b"k", Nosy(Arc::clone(&store)));
+    store.try_fill(ticket, KeyHash(1), b"k", Reentrant(Arc::clone(&store))); // is rejected
+    store.put(KeyHash(2), b"k", Reentrant(Arc::clone(&store)));
     store.clear();
     while Arc::strong_count(&store) > 1 {
         store.housekeep();
@@ -223,9 +223,9 @@ struct Source {
 
 /// Runs several loading readers against one writer, which invalidates through `announce`. Asserts
 /// that no read returns a version older than the one announced before the read.
-fn nothing_stale(announce: impl Fn(&Store<u64>, usize, u64) + Sync) {
+fn assert_no_stale_reads(announce: impl Fn(&Store<u64>, usize, u64) + Sync) {
     const CHANGES: u64 = 60_000;
-    let hash = |number: usize| apart(number as u64);
+    let hash = |number: usize| hash_of(number as u64);
     let store = store(1_000);
     let zeros = || (0..4).map(|_| AtomicU64::new(0)).collect();
     let source = Source { versions: zeros(), announced: zeros() };
@@ -247,7 +247,7 @@ fn nothing_stale(announce: impl Fn(&Store<u64>, usize, u64) + Sync) {
                     if round % 3 == 0 {
                         thread::yield_now(); // some loads are slow
                     }
-                    store.store(ticket, hash(number), b"k", loaded);
+                    store.try_fill(ticket, hash(number), b"k", loaded);
                 }
             });
         }
@@ -266,14 +266,14 @@ fn nothing_stale(announce: impl Fn(&Store<u64>, usize, u64) + Sync) {
 }
 
 #[test]
-fn threads_find_nothing_stale_after_an_invalidation() {
-    nothing_stale(|store, number, _| store.remove(apart(number as u64)));
+fn concurrent_reads_are_not_stale_after_an_invalidation() {
+    assert_no_stale_reads(|store, number, _| store.remove(hash_of(number as u64)));
 }
 
 #[test]
-fn threads_find_nothing_stale_after_a_write() {
-    nothing_stale(|store, number, version| {
-        store.put(apart(number as u64), b"k", version);
+fn concurrent_reads_are_not_stale_after_a_write() {
+    assert_no_stale_reads(|store, number, version| {
+        store.put(hash_of(number as u64), b"k", version);
         if version % 2 == 0 {
             store.clear();
         }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
 
-use super::Plain;
+use super::StoreExt;
 use crate::fence::bucket;
 use crate::{EntryMeta, Settings, Store, Ticket, TimeSource};
 
@@ -72,19 +72,19 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// The target of an invalidation.
 #[derive(Clone, Debug)]
-enum Hit {
+enum Target {
     Hash(KeyHash),
-    Area(usize),
+    HashShard(usize),
     Tag(u32),
     Prefix(Vec<u8>),
     All,
 }
 
-impl Hit {
+impl Target {
     fn covers(&self, number: usize) -> bool {
         match self {
             Self::Hash(hash) => HASHES[number] == *hash,
-            Self::Area(area) => shard_of(HASHES[number]) == *area,
+            Self::HashShard(hash_shard) => shard_of(HASHES[number]) == *hash_shard,
             Self::Tag(tag) => tags(number).contains(tag),
             Self::Prefix(prefix) => key(number).starts_with(prefix),
             Self::All => true,
@@ -92,7 +92,7 @@ impl Hit {
     }
 
     /// Like `covers`, but for loads, which the fence matches by hash bucket.
-    fn refuses(&self, number: usize) -> bool {
+    fn rejects(&self, number: usize) -> bool {
         match self {
             Self::Hash(hash) => bucket(*hash) == bucket(HASHES[number]),
             _ => self.covers(number),
@@ -104,45 +104,45 @@ impl Hit {
 #[derive(Default)]
 struct Model {
     entries: BTreeMap<usize, u64>,
-    log: Vec<Hit>,
+    log: Vec<Target>,
 }
 
 impl Model {
-    fn invalidate(&mut self, hit: Hit) {
-        self.entries.retain(|&number, _| !hit.covers(number));
-        self.log.push(hit);
+    fn invalidate(&mut self, target: Target) {
+        self.entries.retain(|&number, _| !target.covers(number));
+        self.log.push(target);
     }
 }
 
-fn invalidate(store: &Store<u64>, step: &Step) -> Vec<Hit> {
+fn invalidate(store: &Store<u64>, step: &Step) -> Vec<Target> {
     match step {
         &Step::Remove(number) => {
             store.remove(HASHES[number]);
-            vec![Hit::Hash(HASHES[number])]
+            vec![Target::Hash(HASHES[number])]
         }
         Step::Apply(numbers) => {
             store.apply(&numbers.iter().map(|&number| HASHES[number].0).collect::<Vec<_>>());
-            numbers.iter().map(|&number| Hit::Hash(HASHES[number])).collect()
+            numbers.iter().map(|&number| Target::Hash(HASHES[number])).collect()
         }
         &Step::Flush(number) => {
-            let area = shard_of(HASHES[number]);
-            let mut areas = ShardSet::NONE;
-            areas.insert(area);
-            store.flush(&areas);
-            vec![Hit::Area(area)]
+            let hash_shard = shard_of(HASHES[number]);
+            let mut hash_shards = ShardSet::NONE;
+            hash_shards.insert(hash_shard);
+            store.flush(&hash_shards);
+            vec![Target::HashShard(hash_shard)]
         }
         &Step::Tag(tag) => {
             store.remove_tag(tag);
-            vec![Hit::Tag(tag)]
+            vec![Target::Tag(tag)]
         }
         &Step::Prefix(number, len) => {
             let prefix = &key(number)[..len];
             store.remove_prefix(prefix);
-            vec![Hit::Prefix(prefix.to_vec())]
+            vec![Target::Prefix(prefix.to_vec())]
         }
         Step::Clear => {
             store.clear();
-            vec![Hit::All]
+            vec![Target::All]
         }
         Step::Sweep => {
             while store.housekeep().is_zero() {}
@@ -152,7 +152,7 @@ fn invalidate(store: &Store<u64>, step: &Step) -> Vec<Hit> {
     }
 }
 
-fn agrees_with_the_model(steps: &[Step]) {
+fn check_against_model(steps: &[Step]) {
     // With a frozen clock, a sweep is never delayed by the pause after the previous one.
     let settings = Settings::new(TimeSource::new(|| 1));
     let store = Store::new(Settings { capacity: 1_000, ..settings }).unwrap();
@@ -162,36 +162,38 @@ fn agrees_with_the_model(steps: &[Step]) {
         match step {
             &Step::Begin(number) => loads.push((number, store.begin_fill(), model.log.len())),
             Step::End(_) | Step::Write(_) if loads.is_empty() => {}
-            Step::End(which) => {
-                let (number, ticket, began) = loads.swap_remove(which % loads.len());
-                let refused = model.log[began..].iter().any(|hit| hit.refuses(number));
+            Step::End(index) => {
+                let (number, ticket, log_start) = loads.swap_remove(index % loads.len());
+                let rejected = model.log[log_start..].iter().any(|target| target.rejects(number));
                 let meta = EntryMeta { tags: &tags(number), ..EntryMeta::default() };
                 let stored = store.fill(ticket, HASHES[number], &key(number), value, meta).is_ok();
-                assert_eq!(stored, !refused, "a load of key {number}");
+                assert_eq!(stored, !rejected, "a load of key {number}");
                 if stored {
                     model.entries.insert(number, value);
                 }
             }
-            Step::Write(which) => {
-                let (number, ticket, began) = loads.swap_remove(which % loads.len());
-                let refused = model.log[began..].iter().any(|hit| hit.refuses(number));
+            Step::Write(index) => {
+                let (number, ticket, log_start) = loads.swap_remove(index % loads.len());
+                let rejected = model.log[log_start..].iter().any(|target| target.rejects(number));
                 let meta = EntryMeta { tags: &tags(number), ..EntryMeta::default() };
                 let stored = store.write(ticket, HASHES[number], &key(number), value, meta).is_ok();
-                assert_eq!(stored, !refused, "a write of key {number}");
-                let hit = Hit::Hash(HASHES[number]);
+                assert_eq!(stored, !rejected, "a write of key {number}");
+                let target = Target::Hash(HASHES[number]);
                 if stored {
                     // A stored write replaces only its own key, but fences out loads like a
                     // removal.
-                    model.log.push(hit);
+                    model.log.push(target);
                     model.entries.insert(number, value);
                 } else {
-                    model.invalidate(hit);
+                    model.invalidate(target);
                 }
             }
-            other => invalidate(&store, other).into_iter().for_each(|hit| model.invalidate(hit)),
+            other => {
+                invalidate(&store, other).into_iter().for_each(|target| model.invalidate(target))
+            }
         }
         for (number, &hash) in HASHES.iter().enumerate() {
-            let found = store.look(hash, &key(number));
+            let found = store.peek_cloned(hash, &key(number));
             assert_eq!(found, model.entries.get(&number).copied(), "key {number} after {step:?}");
         }
         if matches!(step, Step::Sweep) {
@@ -203,7 +205,7 @@ fn agrees_with_the_model(steps: &[Step]) {
 
 proptest! {
     #[test]
-    fn any_steps_agree_with_the_model(steps in vec(step(), 0..80)) {
-        agrees_with_the_model(&steps);
+    fn random_operations_match_the_model(steps in vec(step(), 0..80)) {
+        check_against_model(&steps);
     }
 }

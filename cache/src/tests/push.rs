@@ -3,23 +3,23 @@
 use std::time::Duration;
 
 use super::expiry;
-use super::{Plain, apart};
+use super::{StoreExt, hash_of};
 use crate::{EntryMeta, Settings, Store};
 
 /// A source version, and a marker that distinguishes values.
 type Value = (u64, char);
 
-fn versioned(change: impl FnOnce(&mut Settings<Value>)) -> (expiry::Hand, Store<Value>) {
+fn versioned(configure: impl FnOnce(&mut Settings<Value>)) -> (expiry::ManualClock, Store<Value>) {
     expiry::store(|settings| {
         settings.version_of = Some(|value: &Value| value.0);
-        change(settings);
+        configure(settings);
     })
 }
 
 #[test]
-fn a_pushed_value_takes_the_place_of_an_older_one_and_of_nothing_else() {
+fn push_replaces_only_an_older_value() {
     let (_, store) = versioned(|_| {});
-    let (hash, key) = (apart(1), b"k");
+    let (hash, key) = (hash_of(1), b"k");
     let push = |value: Value| {
         let replacement = store.outdate(hash, key, value.0);
         replacement.map(|replacement| store.push(replacement, hash, key, value).is_ok())
@@ -49,16 +49,16 @@ fn a_pushed_value_takes_the_place_of_an_older_one_and_of_nothing_else() {
 }
 
 #[test]
-fn whatever_comes_between_a_change_and_its_value_is_newer() {
+fn change_between_outdate_and_push_takes_precedence() {
     let (_, store) = versioned(|_| {});
-    let (hash, key) = (apart(1), b"key");
-    let meets = |between: &dyn Fn()| {
+    let (hash, key) = (hash_of(1), b"key");
+    let push_after = |between: &dyn Fn()| {
         store.put(hash, key, (1, 'a'));
         let load = store.begin_fill();
         let replacement = store.outdate(hash, key, 2).expect("cached value is older");
         assert_eq!(store.get(hash, key), None, "the old value must be removed");
         assert!(
-            !store.store(load, hash, key, (1, 'a')),
+            !store.try_fill(load, hash, key, (1, 'a')),
             "an earlier load may have read the old value"
         );
         between();
@@ -67,12 +67,12 @@ fn whatever_comes_between_a_change_and_its_value_is_newer() {
         store.remove(hash);
         found
     };
-    assert_eq!(meets(&|| {}), Some((2, 'b')));
-    assert_eq!(meets(&|| store.remove(hash)), None);
-    assert_eq!(meets(&|| store.remove_prefix(b"ke")), None);
-    assert_eq!(meets(&|| store.clear()), None);
-    let loads = || assert!(store.store(store.begin_fill(), hash, key, (3, 'c')));
-    assert_eq!(meets(&loads), Some((3, 'c')));
+    assert_eq!(push_after(&|| {}), Some((2, 'b')));
+    assert_eq!(push_after(&|| store.remove(hash)), None);
+    assert_eq!(push_after(&|| store.remove_prefix(b"ke")), None);
+    assert_eq!(push_after(&|| store.clear()), None);
+    let loads = || assert!(store.try_fill(store.begin_fill(), hash, key, (3, 'c')));
+    assert_eq!(push_after(&loads), Some((3, 'c')));
     // The prefix is invalidated after the pushed value was written, but before the push arrives.
     store.put(hash, key, (1, 'a'));
     store.remove_prefix(b"ke");
@@ -80,24 +80,24 @@ fn whatever_comes_between_a_change_and_its_value_is_newer() {
 }
 
 #[test]
-fn a_value_with_tags_is_not_replaced() {
+fn tagged_value_is_not_replaced() {
     let (_, store) = versioned(|_| {});
     let meta = EntryMeta { tags: &[7], ..EntryMeta::default() };
-    store.write(store.begin_fill(), apart(1), b"k", (1, 'a'), meta).unwrap();
-    assert!(store.outdate(apart(1), b"k", 2).is_none());
-    assert_eq!(store.get(apart(1), b"k"), None);
+    store.write(store.begin_fill(), hash_of(1), b"k", (1, 'a'), meta).unwrap();
+    assert!(store.outdate(hash_of(1), b"k", 2).is_none());
+    assert_eq!(store.get(hash_of(1), b"k"), None);
 }
 
 #[test]
-fn a_pushed_value_lives_no_longer_than_the_one_that_it_replaces() {
+fn pushed_value_inherits_the_replaced_expiry() {
     const SECOND: Duration = Duration::from_secs(1);
-    let (hand, store) = versioned(|settings| settings.ttl = Some(10 * SECOND));
-    let (hash, key) = (apart(1), b"k");
+    let (time, store) = versioned(|settings| settings.ttl = Some(10 * SECOND));
+    let (hash, key) = (hash_of(1), b"k");
     store.put(hash, key, (1, 'a'));
-    hand.pass(8 * SECOND, &store);
+    time.advance(8 * SECOND, &store);
     let replacement = store.outdate(hash, key, 2).unwrap();
     store.push(replacement, hash, key, (2, 'b')).unwrap();
     assert_eq!(store.get(hash, key), Some((2, 'b')));
-    hand.pass(2 * SECOND, &store);
+    time.advance(2 * SECOND, &store);
     assert_eq!(store.get(hash, key), None);
 }

@@ -48,8 +48,8 @@ const SLOTS: usize = 1_024;
 /// A per-address rate limit combined with a global one.
 #[derive(Clone, Debug)]
 pub struct Buckets {
-    each: Rate,
-    all: Rate,
+    per_address: Rate,
+    global: Rate,
     seed: u64,
     slots: Box<[Bucket]>,
     total: Bucket,
@@ -59,9 +59,9 @@ impl Buckets {
     /// Creates full buckets. Keep `seed` secret, or an attacker could choose addresses that share a
     /// bucket with a victim's.
     #[must_use]
-    pub fn new(each: Rate, all: Rate, seed: u64) -> Self {
+    pub fn new(per_address: Rate, global: Rate, seed: u64) -> Self {
         let slots = vec![Bucket::default(); SLOTS].into_boxed_slice();
-        Self { each, all, seed, slots, total: Bucket::default() }
+        Self { per_address, global, seed, slots, total: Bucket::default() }
     }
 
     /// Takes a token for an unverified `ip`, and returns whether one was available. The address's
@@ -77,17 +77,17 @@ impl Buckets {
     }
 
     fn take_from(&mut self, now: Instant, ip: IpAddr, port: u16) -> bool {
-        let number = match ip {
+        let address_bits = match ip {
             IpAddr::V4(ip) => u128::from(ip.to_bits()),
             // One attacker typically controls a whole /64 prefix.
             IpAddr::V6(ip) => ip.to_bits() >> 64 | 1 << 96,
         };
         let mut mixed = self.seed ^ u64::from(port);
-        for half in [(number >> 64) as u64, number as u64] {
+        for half in [(address_bits >> 64) as u64, address_bits as u64] {
             mixed = crate::rng::Rng::new(mixed ^ half).next();
         }
         let slot = &mut self.slots[(mixed % SLOTS as u64) as usize];
-        slot.take(now, self.each, 1) && self.total.take(now, self.all, 1)
+        slot.take(now, self.per_address, 1) && self.total.take(now, self.global, 1)
     }
 }
 
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_gives_a_burst_and_then_its_rate() {
+    fn bucket_allows_burst_then_sustained_rate() {
         let mut bucket = Bucket::default();
         assert_eq!((0..20).filter(|_| bucket.take(at(0), RATE, 1)).count(), 10);
         assert_eq!((0..20).filter(|_| bucket.take(at(1_000), RATE, 1)).count(), 5);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn more_than_a_burst_is_paid_for_afterwards() {
+    fn bucket_goes_into_debt_for_oversized_request() {
         let mut bucket = Bucket::default();
         assert!(bucket.take(at(0), RATE, 20), "a full bucket must grant more than its burst");
         assert!(!bucket.take(at(1_900), RATE, 1));
@@ -120,9 +120,9 @@ mod tests {
     }
 
     #[test]
-    fn one_address_leaves_the_others_theirs() {
-        let all = Rate { burst: 100, per_second: 5 };
-        let mut buckets = Buckets::new(RATE, all, 7);
+    fn single_address_cannot_drain_global_bucket() {
+        let global = Rate { burst: 100, per_second: 5 };
+        let mut buckets = Buckets::new(RATE, global, 7);
         let ip = |n: u8| IpAddr::from([10, 0, 0, n]);
         assert_eq!((0..1_000).filter(|_| buckets.take(at(0), ip(1))).count(), 10);
         assert!(buckets.take(at(0), ip(2)));

@@ -33,7 +33,7 @@ use crate::wire::packet::{Header, SenderId};
 use crate::wire::seal::{self, BodyBuffer, Cipher, PLAIN_TAG_BYTES, Suite, TAG_BYTES};
 use crate::wire::section::Cookie;
 
-use self::pace::Pace;
+use self::pace::ChallengeLimiter;
 
 pub use self::bucket::{Bucket, Buckets, Rate};
 pub use self::quarantine::{QUARANTINE, Quarantine};
@@ -41,12 +41,12 @@ pub use self::replay_window::{REPLAY_WINDOW, ReplayWindow};
 
 /// Per-address and global limits on key derivations for unverified senders. They allow a whole rack
 /// to restart at once, and keep the cost of a flood below 1% of a core.
-const DERIVATIONS_EACH: Rate = Rate { burst: 1_024, per_second: 128 };
-const DERIVATIONS_ALL: Rate = Rate { burst: 8_192, per_second: 4_096 };
+const DERIVATION_RATE_PER_ADDRESS: Rate = Rate { burst: 1_024, per_second: 128 };
+const DERIVATION_RATE_GLOBAL: Rate = Rate { burst: 8_192, per_second: 4_096 };
 /// Length of a cookie epoch. A cookie is valid in the epoch that issued it and in the next.
-const COOKIE_LIFE: Duration = Duration::from_secs(10);
+const COOKIE_EPOCH: Duration = Duration::from_secs(10);
 /// Interval between scans for idle senders.
-const SWEEP_EVERY: Duration = Duration::from_secs(10);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// Idle time after which a sender's replay window and ciphers are freed.
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 /// Idle time after which a sender is forgotten. It is challenged again if it returns.
@@ -71,7 +71,7 @@ struct Sender {
     ciphers: Vec<Cipher>,
     /// Verified addresses, oldest first.
     addrs: Vec<SocketAddr>,
-    heard_at: Instant,
+    last_seen: Instant,
 }
 
 impl Sender {
@@ -81,34 +81,34 @@ impl Sender {
     /// one derivation per key and need no rate limit, which a flood could exhaust during key
     /// rotation.
     fn cipher(&mut self, id: KeyId, derive: impl FnOnce() -> Cipher) -> &Cipher {
-        let at = self.ciphers.iter().position(|cipher| cipher.id() == id).unwrap_or_else(|| {
+        let index = self.ciphers.iter().position(|cipher| cipher.id() == id).unwrap_or_else(|| {
             self.ciphers.push(derive());
             self.ciphers.len() - 1
         });
-        &self.ciphers[at]
+        &self.ciphers[index]
     }
 }
 
 #[derive(Debug)]
-struct Stranger {
+struct UnverifiedSender {
     sender: SenderId,
     cipher: Cipher,
 }
 
 /// State of a gate in an encrypted mesh.
 #[derive(Debug)]
-struct Keyed {
-    own: SenderId,
+struct KeyedGate {
+    local_id: SenderId,
     cluster: ClusterName,
     suite: Suite,
-    ring: Keyring,
+    keyring: Keyring,
     roots: Vec<(KeyId, Root)>,
     /// Ciphers for outgoing packets, one for each key in the keyring.
-    sealing: Vec<Cipher>,
+    outgoing_ciphers: Vec<Cipher>,
     senders: BTreeMap<SenderId, Sender>,
-    strangers: VecDeque<Stranger>,
+    unverified: VecDeque<UnverifiedSender>,
     derivations: Buckets,
-    challenges: Pace,
+    challenges: ChallengeLimiter,
     cookies: Root,
     /// An input to every cookie. Incremented when a sender is forgotten, so that replaying its
     /// cookie cannot verify it again.
@@ -117,11 +117,11 @@ struct Keyed {
 }
 
 /// Encrypts outgoing packets, and authenticates and admits incoming ones.
-pub struct Gate(Option<Box<Keyed>>);
+pub struct Gate(Option<Box<KeyedGate>>);
 
 impl fmt::Debug for Gate {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let keys = self.0.as_ref().map(|keyed| &keyed.ring);
+        let keys = self.0.as_ref().map(|keyed| &keyed.keyring);
         f.debug_tuple("Gate").field(&keys).finish()
     }
 }
@@ -129,36 +129,37 @@ impl fmt::Debug for Gate {
 impl Gate {
     /// Creates the gate for the sender `local_id`. With an empty keyring, packets are unencrypted.
     #[must_use]
-    pub fn new(own: SenderId, cluster: &ClusterName, suite: Suite, ring: Keyring) -> Self {
-        let Some(first) = ring.sealing() else { return Self(None) };
+    pub fn new(local_id: SenderId, cluster: &ClusterName, suite: Suite, keyring: Keyring) -> Self {
+        let Some(first) = keyring.sealing() else { return Self(None) };
         let root = first.root(cluster.as_str());
-        let cookies = root.child(&[b"cookies ", &own[..]].concat());
+        let cookies = root.child(&[b"cookies ", &local_id[..]].concat());
         let seed = |purpose: &[u8]| {
             let mut seed = [0; 8];
             cookies.derive(purpose, &mut seed);
             u64::from_le_bytes(seed)
         };
-        let derivations = Buckets::new(DERIVATIONS_EACH, DERIVATIONS_ALL, seed(b"buckets"));
-        let challenges = Pace::new(seed(b"challenges"));
-        let rooted = |id| ring.find(id).map(|key| (id, key.root(cluster.as_str())));
-        let roots: Vec<_> = ring.ids().filter_map(rooted).collect();
-        Self(Some(Box::new(Keyed {
-            own,
+        let derivations =
+            Buckets::new(DERIVATION_RATE_PER_ADDRESS, DERIVATION_RATE_GLOBAL, seed(b"buckets"));
+        let challenges = ChallengeLimiter::new(seed(b"challenges"));
+        let root_for = |id| keyring.find(id).map(|key| (id, key.root(cluster.as_str())));
+        let roots: Vec<_> = keyring.ids().filter_map(root_for).collect();
+        Self(Some(Box::new(KeyedGate {
+            local_id,
             cluster: cluster.clone(),
             suite,
-            sealing: roots
+            outgoing_ciphers: roots
                 .iter()
-                .map(|(id, root)| Cipher::derive(root, *id, suite, &own))
+                .map(|(id, root)| Cipher::derive(root, *id, suite, &local_id))
                 .collect(),
             roots,
             senders: BTreeMap::new(),
-            strangers: VecDeque::new(),
+            unverified: VecDeque::new(),
             derivations,
             challenges,
             cookies,
             generation: 0,
             sweep_at: Instant::ZERO,
-            ring,
+            keyring,
         })))
     }
 
@@ -173,20 +174,21 @@ impl Gate {
     #[must_use]
     pub fn method(&self, wanted: Option<KeyId>) -> (u8, u32) {
         let Some(keyed) = &self.0 else { return (0, 0) };
-        let id = wanted.filter(|id| keyed.ring.find(*id).is_some());
-        let id = id.or_else(|| keyed.ring.sealing().map(Key::id));
+        let id = wanted.filter(|id| keyed.keyring.find(*id).is_some());
+        let id = id.or_else(|| keyed.keyring.sealing().map(Key::id));
         (keyed.suite as u8, id.map_or(0, KeyId::number))
     }
 
     /// Encrypts or checksums a packet in place. `packet[..body_offset]` is the encoded header, and
     /// the rest is the body.
-    pub fn seal(&self, header: &Header, packet: &mut Vec<u8>, body_at: usize) {
-        let Some(keyed) = &self.0 else { return seal::seal_plain(packet, body_at) };
-        let cipher = keyed.sealing.iter().find(|cipher| cipher.id().number() == header.key_id);
-        cipher.expect("invariant: `method` returns a key in the keyring").seal(
+    pub fn seal(&self, header: &Header, packet: &mut Vec<u8>, body_offset: usize) {
+        let Some(keyed) = &self.0 else { return seal::seal_plain(packet, body_offset) };
+        let cipher =
+            keyed.outgoing_ciphers.iter().find(|cipher| cipher.id().number() == header.key_id);
+        cipher.expect("invariant: `method` returns a key in the keyring").encrypt(
             header.counter,
             packet,
-            body_at,
+            body_offset,
         );
     }
 
@@ -200,14 +202,14 @@ impl Gate {
         now: Instant,
         from: SocketAddr,
         header: &Header,
-        clear: &[u8],
-        sealed: &[u8],
+        header_bytes: &[u8],
+        payload: &[u8],
         body: &mut BodyBuffer,
     ) -> Result<Standing, DropReason> {
         match &mut self.0 {
-            Some(keyed) => keyed.open(now, from, header, clear, sealed, body),
+            Some(keyed) => keyed.decrypt(now, from, header, header_bytes, payload, body),
             None if header.key_id != 0 => Err(DropReason::UnknownKey),
-            None => seal::open_plain(clear, sealed, body).map(|()| Standing::Proven),
+            None => seal::open_plain(header_bytes, payload, body).map(|()| Standing::Proven),
         }
     }
 
@@ -236,7 +238,7 @@ impl Gate {
     /// Returns the keyring, or `None` if the mesh is unencrypted.
     #[must_use]
     pub fn ring(&self) -> Option<&Keyring> {
-        self.0.as_ref().map(|keyed| &keyed.ring)
+        self.0.as_ref().map(|keyed| &keyed.keyring)
     }
 
     /// Returns the cipher suite for outgoing packets, or `None` if the mesh is unencrypted.
@@ -253,8 +255,8 @@ impl Gate {
         let keyed = self.0.as_mut().ok_or(KeyError::NoKeys)?;
         let root = key.root(keyed.cluster.as_str());
         let id = key.id();
-        keyed.ring.add(key)?;
-        keyed.sealing.push(Cipher::derive(&root, id, keyed.suite, &keyed.own));
+        keyed.keyring.add(key)?;
+        keyed.outgoing_ciphers.push(Cipher::derive(&root, id, keyed.suite, &keyed.local_id));
         keyed.roots.push((id, root));
         Ok(())
     }
@@ -265,7 +267,7 @@ impl Gate {
     /// Returns [`KeyError`] if the key is not in the keyring. The keyring is unchanged.
     pub fn use_key(&mut self, id: KeyId) -> Result<(), KeyError> {
         let keyed = self.0.as_mut().ok_or(KeyError::NoKeys)?;
-        keyed.ring.use_key(id)
+        keyed.keyring.use_key(id)
     }
 
     /// Removes a key from the keyring.
@@ -274,10 +276,10 @@ impl Gate {
     /// Returns [`KeyError`] if the key is absent or primary. The keyring is unchanged.
     pub fn drop_key(&mut self, id: KeyId) -> Result<(), KeyError> {
         let keyed = self.0.as_mut().ok_or(KeyError::NoKeys)?;
-        keyed.ring.drop_key(id)?;
+        keyed.keyring.drop_key(id)?;
         keyed.roots.retain(|(root, _)| *root != id);
-        keyed.sealing.retain(|cipher| cipher.id() != id);
-        keyed.strangers.retain(|stranger| stranger.cipher.id() != id);
+        keyed.outgoing_ciphers.retain(|cipher| cipher.id() != id);
+        keyed.unverified.retain(|entry| entry.cipher.id() != id);
         for sender in keyed.senders.values_mut() {
             sender.ciphers.retain(|cipher| cipher.id() != id);
         }
@@ -300,31 +302,33 @@ impl Gate {
     /// Panics if a limit is exceeded. For tests and simulators.
     pub fn check_invariants(&self) {
         let Some(keyed) = &self.0 else { return };
-        assert!(keyed.senders.len() <= SENDERS_MAX && keyed.strangers.len() <= STRANGERS_MAX);
+        assert!(keyed.senders.len() <= SENDERS_MAX && keyed.unverified.len() <= STRANGERS_MAX);
         for sender in keyed.senders.values() {
             assert!(sender.ciphers.len() <= keyed.roots.len());
             assert!((1..=SENDER_ADDRESSES_MAX).contains(&sender.addrs.len()));
         }
-        assert_eq!(keyed.roots.len(), keyed.ring.ids().count());
-        assert!(keyed.roots.iter().map(|(id, _)| *id).eq(keyed.sealing.iter().map(Cipher::id)));
+        assert_eq!(keyed.roots.len(), keyed.keyring.ids().count());
+        assert!(
+            keyed.roots.iter().map(|(id, _)| *id).eq(keyed.outgoing_ciphers.iter().map(Cipher::id))
+        );
     }
 }
 
-impl Keyed {
+impl KeyedGate {
     fn root(&self, id: KeyId) -> Option<&Root> {
-        self.roots.iter().find(|(known, _)| *known == id).map(|(_, root)| root)
+        self.roots.iter().find(|(key_id, _)| *key_id == id).map(|(_, root)| root)
     }
 
-    fn open(
+    fn decrypt(
         &mut self,
         now: Instant,
         from: SocketAddr,
         header: &Header,
-        clear: &[u8],
-        sealed: &[u8],
+        header_bytes: &[u8],
+        payload: &[u8],
         body: &mut BodyBuffer,
     ) -> Result<Standing, DropReason> {
-        if sealed.len() < TAG_BYTES {
+        if payload.len() < TAG_BYTES {
             return Err(DropReason::Truncated);
         }
         self.sweep(now);
@@ -336,74 +340,74 @@ impl Keyed {
         else {
             return Err(DropReason::UnknownKey);
         };
-        let root = self.roots.iter().find(|(known, _)| *known == id).map(|(_, root)| root);
+        let root = self.roots.iter().find(|(key_id, _)| *key_id == id).map(|(_, root)| root);
         let root = root.ok_or(DropReason::UnknownKey)?;
         let Some(sender) = known else {
-            return self.open_stranger(now, from.ip(), header, (id, suite), |cipher| {
-                cipher.open(header.counter, clear, sealed, body)
+            return self.open_unverified(now, from.ip(), header, (id, suite), |cipher| {
+                cipher.decrypt(header.counter, header_bytes, payload, body)
             });
         };
         if sender.suite != suite {
             return Err(DropReason::BadTag);
         }
         let cipher = sender.cipher(id, || Cipher::derive(root, id, suite, &header.sender));
-        cipher.open(header.counter, clear, sealed, body)?;
+        cipher.decrypt(header.counter, header_bytes, payload, body)?;
         sender.window.mark(header.counter);
-        sender.heard_at = now;
-        let proven = sender.addrs.contains(&from);
-        Ok(if proven { Standing::Proven } else { Standing::Elsewhere })
+        sender.last_seen = now;
+        let is_verified = sender.addrs.contains(&from);
+        Ok(if is_verified { Standing::Proven } else { Standing::Elsewhere })
     }
 
     /// Decrypts a packet from an unverified sender with its cached cipher. If there is none,
     /// derives one, subject to the rate limit, and caches it if decryption succeeds.
-    fn open_stranger(
+    fn open_unverified(
         &mut self,
         now: Instant,
         from: IpAddr,
         header: &Header,
         (id, suite): (KeyId, Suite),
-        opened: impl FnOnce(&Cipher) -> Result<(), DropReason>,
+        decrypt: impl FnOnce(&Cipher) -> Result<(), DropReason>,
     ) -> Result<Standing, DropReason> {
-        let kept = self.strangers.iter().find(|stranger| {
-            let Stranger { sender, cipher, .. } = stranger;
+        let cached = self.unverified.iter().find(|entry| {
+            let UnverifiedSender { sender, cipher, .. } = entry;
             *sender == header.sender && cipher.id() == id && cipher.suite() == suite
         });
-        if let Some(stranger) = kept {
-            opened(&stranger.cipher)?;
+        if let Some(entry) = cached {
+            decrypt(&entry.cipher)?;
         } else {
             if !self.derivations.take(now, from) {
                 return Err(DropReason::Throttled);
             }
             let root = self.root(id).ok_or(DropReason::UnknownKey)?;
             let cipher = Cipher::derive(root, id, suite, &header.sender);
-            opened(&cipher)?;
-            self.add_stranger(header.sender, cipher);
+            decrypt(&cipher)?;
+            self.cache_unverified(header.sender, cipher);
         }
         Ok(Standing::Stranger)
     }
 
     /// Caches an unverified sender's cipher until it echoes its cookie. Evicts the oldest entry if
     /// the cache is full.
-    fn add_stranger(&mut self, sender: SenderId, cipher: Cipher) {
-        self.strangers.retain(|stranger| stranger.sender != sender);
-        if self.strangers.len() >= STRANGERS_MAX {
-            self.strangers.pop_front();
+    fn cache_unverified(&mut self, sender: SenderId, cipher: Cipher) {
+        self.unverified.retain(|entry| entry.sender != sender);
+        if self.unverified.len() >= STRANGERS_MAX {
+            self.unverified.pop_front();
         }
-        self.strangers.push_back(Stranger { sender, cipher });
+        self.unverified.push_back(UnverifiedSender { sender, cipher });
     }
 
     fn challenge(&mut self, now: Instant, from: SocketAddr, sender: &SenderId) -> Option<Cookie> {
         // Only compute cookies for senders that have sent an authentic packet.
-        let is_met = self.senders.contains_key(sender)
-            || self.strangers.iter().any(|stranger| stranger.sender == *sender);
-        let is_due = is_met && self.challenges.take(now, from, sender);
-        is_due.then(|| self.cookie(slice(now), from, sender))
+        let is_authentic = self.senders.contains_key(sender)
+            || self.unverified.iter().any(|entry| entry.sender == *sender);
+        let is_due = is_authentic && self.challenges.try_acquire(now, from, sender);
+        is_due.then(|| self.cookie(epoch(now), from, sender))
     }
 
-    fn cookie(&self, slice: u64, from: SocketAddr, sender: &SenderId) -> Cookie {
+    fn cookie(&self, epoch: u64, from: SocketAddr, sender: &SenderId) -> Cookie {
         let mut info = Vec::with_capacity(64);
         info.extend_from_slice(b"cookie ");
-        info.extend_from_slice(&slice.to_le_bytes());
+        info.extend_from_slice(&epoch.to_le_bytes());
         info.extend_from_slice(&self.generation.to_le_bytes());
         info.extend_from_slice(sender);
         info.extend_from_slice(&from.port().to_le_bytes());
@@ -417,11 +421,11 @@ impl Keyed {
     }
 
     fn admit(&mut self, now: Instant, from: SocketAddr, header: &Header, cookie: &Cookie) -> bool {
-        let slices = [slice(now), slice(now).wrapping_sub(1)];
-        let good = slices
+        let epochs = [epoch(now), epoch(now).wrapping_sub(1)];
+        let is_valid = epochs
             .into_iter()
-            .any(|slice| self.cookie(slice, from, &header.sender).ct_eq(cookie).into());
-        if !good {
+            .any(|epoch| self.cookie(epoch, from, &header.sender).ct_eq(cookie).into());
+        if !is_valid {
             return false;
         }
         if let Some(sender) = self.senders.get_mut(&header.sender) {
@@ -436,21 +440,21 @@ impl Keyed {
         // The packet that carried the cookie was authenticated, so its suite is the sender's.
         let Some(suite) = Suite::from_wire(header.suite) else { return false };
         if self.senders.len() >= SENDERS_MAX {
-            let oldest = self.senders.iter().min_by_key(|(_, sender)| sender.heard_at);
+            let oldest = self.senders.iter().min_by_key(|(_, sender)| sender.last_seen);
             if let Some(oldest) = oldest.map(|(id, _)| *id) {
                 self.senders.remove(&oldest);
                 self.generation += 1;
             }
         }
-        let at = self.strangers.iter().position(|stranger| stranger.sender == header.sender);
-        let stranger = at.and_then(|at| self.strangers.remove(at));
+        let index = self.unverified.iter().position(|entry| entry.sender == header.sender);
+        let entry = index.and_then(|index| self.unverified.remove(index));
         let sender = Sender {
             // Any packet with an earlier counter may be a replay.
             window: ReplayWindow::after(header.counter),
             suite,
-            ciphers: stranger.map(|stranger| stranger.cipher).into_iter().collect(),
+            ciphers: entry.map(|entry| entry.cipher).into_iter().collect(),
             addrs: vec![from],
-            heard_at: now,
+            last_seen: now,
         };
         self.senders.insert(header.sender, sender);
         true
@@ -460,11 +464,11 @@ impl Keyed {
         if now < self.sweep_at {
             return;
         }
-        self.sweep_at = now + SWEEP_EVERY;
+        self.sweep_at = now + SWEEP_INTERVAL;
         let before = self.senders.len();
-        self.senders.retain(|_, sender| now < sender.heard_at + FORGET_AFTER);
+        self.senders.retain(|_, sender| now < sender.last_seen + FORGET_AFTER);
         self.generation += u64::from(self.senders.len() < before);
-        for sender in self.senders.values_mut().filter(|s| s.heard_at + IDLE_AFTER <= now) {
+        for sender in self.senders.values_mut().filter(|s| s.last_seen + IDLE_AFTER <= now) {
             sender.window.shrink();
             sender.ciphers = Vec::new();
         }
@@ -472,6 +476,6 @@ impl Keyed {
 }
 
 /// Returns the cookie epoch that contains `now`.
-const fn slice(now: Instant) -> u64 {
-    now.as_nanos() / (COOKIE_LIFE.as_nanos() as u64)
+const fn epoch(now: Instant) -> u64 {
+    now.as_nanos() / (COOKIE_EPOCH.as_nanos() as u64)
 }

@@ -11,7 +11,7 @@ use crate::id::PeerId;
 use crate::time::Instant;
 
 /// Tolerated rate of violations. The burst allows for unforeseen differences between versions.
-const FORGIVEN: Rate = Rate { burst: 32, per_second: 1 };
+const TOLERATED_RATE: Rate = Rate { burst: 32, per_second: 1 };
 /// How long a quarantine lasts after the last violation.
 pub const QUARANTINE: Duration = Duration::from_secs(60);
 /// Maximum number of tracked peers. At the limit, the peer whose last violation is oldest is
@@ -20,8 +20,8 @@ const PEERS_MAX: usize = 1_024;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Record {
-    forgiven: Bucket,
-    last: Instant,
+    allowance: Bucket,
+    last_violation: Instant,
     until: Instant,
 }
 
@@ -35,18 +35,18 @@ impl Quarantine {
     /// Records a violation. Returns `true` if it starts a new quarantine.
     pub fn record_violation(&mut self, now: Instant, peer: PeerId) -> bool {
         if !self.peers.contains_key(&peer) && self.peers.len() >= PEERS_MAX {
-            let best = self.peers.iter().min_by_key(|(_, record)| record.last);
-            if let Some(best) = best.map(|(peer, _)| *peer) {
-                self.peers.remove(&best);
+            let oldest = self.peers.iter().min_by_key(|(_, record)| record.last_violation);
+            if let Some(oldest) = oldest.map(|(peer, _)| *peer) {
+                self.peers.remove(&oldest);
             }
         }
         let record = self.peers.entry(peer).or_default();
-        record.last = now;
-        let was_in = now < record.until;
-        if was_in || !record.forgiven.take(now, FORGIVEN, 1) {
+        record.last_violation = now;
+        let was_quarantined = now < record.until;
+        if was_quarantined || !record.allowance.take(now, TOLERATED_RATE, 1) {
             record.until = now + QUARANTINE;
         }
-        !was_in && now < record.until
+        !was_quarantined && now < record.until
     }
 
     /// Returns `true` if the peer is quarantined.
@@ -70,31 +70,32 @@ mod tests {
     }
 
     #[test]
-    fn slips_are_forgiven_and_floods_are_not() {
+    fn quarantine_tolerates_occasional_violations_but_not_bursts() {
         let mut quarantine = Quarantine::default();
-        let (slips, floods) = (PeerId(1), PeerId(2));
+        let (occasional, flooder) = (PeerId(1), PeerId(2));
         for second in 0..600 {
             assert!(
-                !quarantine.record_violation(at(second), slips),
+                !quarantine.record_violation(at(second), occasional),
                 "one violation per second must be tolerated"
             );
         }
-        let caught = (0..100).filter(|_| quarantine.record_violation(at(0), floods)).count();
-        assert_eq!(caught, 1, "quarantine must start exactly once");
+        let started = (0..100).filter(|_| quarantine.record_violation(at(0), flooder)).count();
+        assert_eq!(started, 1, "quarantine must start exactly once");
         assert!(
-            quarantine.is_quarantined(at(59), floods) && !quarantine.is_quarantined(at(59), slips)
+            quarantine.is_quarantined(at(59), flooder)
+                && !quarantine.is_quarantined(at(59), occasional)
         );
-        assert_eq!(quarantine.quarantined(at(1)).collect::<Vec<_>>(), [floods]);
-        quarantine.record_violation(at(50), floods);
+        assert_eq!(quarantine.quarantined(at(1)).collect::<Vec<_>>(), [flooder]);
+        quarantine.record_violation(at(50), flooder);
         assert!(
-            quarantine.is_quarantined(at(100), floods),
+            quarantine.is_quarantined(at(100), flooder),
             "further violations must extend the quarantine"
         );
-        assert!(!quarantine.is_quarantined(at(111), floods));
+        assert!(!quarantine.is_quarantined(at(111), flooder));
     }
 
     #[test]
-    fn the_record_is_bounded() {
+    fn tracked_peers_are_bounded() {
         let mut quarantine = Quarantine::default();
         for peer in 0..5_000 {
             quarantine.record_violation(at(peer), PeerId(peer));

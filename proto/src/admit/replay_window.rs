@@ -13,7 +13,7 @@ const WORDS: usize = 128;
 /// packets per second, this tolerates 80 ms of reordering.
 pub const REPLAY_WINDOW: u64 = (WORDS as u64 - 1) * 64;
 /// Capacity of the list, chosen so that the list and its floor fill one cache line.
-const LISTED: usize = 14;
+const LIST_CAPACITY: usize = 14;
 /// Marks an empty slot in the list.
 const NONE: u32 = u32::MAX;
 
@@ -30,32 +30,34 @@ enum Seen {
     /// Every counter below `top` counts as seen. This is the state of a new or idle window.
     #[default]
     All,
-    Listed(Box<Few>),
-    Marked(Box<[u64; WORDS]>),
+    List(Box<CounterList>),
+    Bitmap(Box<[u64; WORDS]>),
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Few {
+struct CounterList {
     /// Every counter below this one counts as seen.
     floor: u64,
     /// The other seen counters, as offsets from `floor`.
-    above: [u32; LISTED],
+    offsets: [u32; LIST_CAPACITY],
 }
 
-impl Few {
-    fn has(&self, counter: u64) -> bool {
-        self.above.iter().any(|&above| above != NONE && self.floor + u64::from(above) == counter)
+impl CounterList {
+    fn contains(&self, counter: u64) -> bool {
+        self.offsets.iter().any(|&above| above != NONE && self.floor + u64::from(above) == counter)
     }
 
     /// Adds a counter, or returns `false` if it is too far above the floor or the list is full.
     /// Reuses the slots of counters that have left the window ending at `top`.
-    fn list(&mut self, counter: u64, top: u64) -> bool {
-        let free = |&at: &u32| at == NONE || top - (self.floor + u64::from(at)) > REPLAY_WINDOW;
-        let above = u32::try_from(counter - self.floor).ok().filter(|&above| above != NONE);
-        let (Some(above), Some(place)) = (above, self.above.iter().position(free)) else {
+    fn insert(&mut self, counter: u64, top: u64) -> bool {
+        let free = |&offset: &u32| {
+            offset == NONE || top - (self.floor + u64::from(offset)) > REPLAY_WINDOW
+        };
+        let offset = u32::try_from(counter - self.floor).ok().filter(|&above| above != NONE);
+        let (Some(offset), Some(slot)) = (offset, self.offsets.iter().position(free)) else {
             return false;
         };
-        self.above[place] = above;
+        self.offsets[slot] = offset;
         true
     }
 }
@@ -82,8 +84,8 @@ impl ReplayWindow {
         }
         match &self.seen {
             Seen::All => false,
-            Seen::Listed(few) => counter >= few.floor && !few.has(counter),
-            Seen::Marked(bits) => bits[word_of(counter)] & 1 << (counter % 64) == 0,
+            Seen::List(list) => counter >= list.floor && !list.contains(counter),
+            Seen::Bitmap(bits) => bits[word_of(counter)] & 1 << (counter % 64) == 0,
         }
     }
 
@@ -91,32 +93,35 @@ impl ReplayWindow {
     pub fn mark(&mut self, counter: u64) {
         let top = self.top.max(counter + 1);
         if matches!(self.seen, Seen::All) {
-            self.seen = Seen::Listed(Box::new(Few { floor: self.top, above: [NONE; LISTED] }));
+            self.seen = Seen::List(Box::new(CounterList {
+                floor: self.top,
+                offsets: [NONE; LIST_CAPACITY],
+            }));
         }
-        if let Seen::Listed(few) = &mut self.seen
-            && !few.list(counter, top)
+        if let Seen::List(list) = &mut self.seen
+            && !list.insert(counter, top)
         {
-            let few = **few;
-            self.begin_bitmap(few);
+            let list = **list;
+            self.convert_to_bitmap(list);
         }
         self.mark_bit(counter);
         self.top = top;
     }
 
     /// Converts the list into a bitmap.
-    fn begin_bitmap(&mut self, Few { floor, mut above }: Few) {
+    fn convert_to_bitmap(&mut self, CounterList { floor, mut offsets }: CounterList) {
         let mut bits = Box::new([u64::MAX; WORDS]);
         bits[word_of(floor)] = (1 << (floor % 64)) - 1;
-        (self.top, self.seen) = (floor, Seen::Marked(bits));
-        above.sort_unstable();
-        for above in above.into_iter().filter(|&above| above != NONE) {
-            self.mark_bit(floor + u64::from(above));
+        (self.top, self.seen) = (floor, Seen::Bitmap(bits));
+        offsets.sort_unstable();
+        for offset in offsets.into_iter().filter(|&above| above != NONE) {
+            self.mark_bit(floor + u64::from(offset));
         }
     }
 
     /// Marks a counter in the bitmap, if there is one.
     fn mark_bit(&mut self, counter: u64) {
-        let Seen::Marked(bits) = &mut self.seen else { return };
+        let Seen::Bitmap(bits) = &mut self.seen else { return };
         if counter >= self.top {
             let (first, last) = (self.top.div_ceil(64), counter / 64);
             if last >= first + WORDS as u64 {
@@ -134,8 +139,8 @@ impl ReplayWindow {
     pub const fn bytes(&self) -> usize {
         match &self.seen {
             Seen::All => 0,
-            Seen::Listed(_) => size_of::<Few>(),
-            Seen::Marked(_) => WORDS * 8,
+            Seen::List(_) => size_of::<CounterList>(),
+            Seen::Bitmap(_) => WORDS * 8,
         }
     }
 
@@ -154,7 +159,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_counter_is_new_once() {
+    fn counter_is_accepted_only_once() {
         let mut window = ReplayWindow::default();
         for counter in [0, 1, 5, 3, 64, 63, 9_000, 8_999] {
             assert!(window.is_new(counter), "{counter}");
@@ -164,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_edges_of_the_window_hold() {
+    fn window_boundaries_are_exact() {
         for newest in [
             REPLAY_WINDOW,
             REPLAY_WINDOW + 63,
@@ -191,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn a_leap_forgets_nothing_that_was_seen() {
-        for leap in [
+    fn counter_jump_keeps_seen_counters_rejected() {
+        for jump in [
             1,
             63,
             64,
@@ -205,13 +210,13 @@ mod tests {
         ] {
             let mut window = ReplayWindow::default();
             (0..200).for_each(|counter| window.mark(counter));
-            window.mark(200 + leap);
-            assert!((0..200).all(|counter| !window.is_new(counter)), "after a jump of {leap}");
+            window.mark(200 + jump);
+            assert!((0..200).all(|counter| !window.is_new(counter)), "after a jump of {jump}");
         }
     }
 
     #[test]
-    fn after_shrinking_only_later_counters_are_new() {
+    fn shrink_rejects_all_earlier_counters() {
         for newest in [0, 62, 63, 64, 8_127, 8_128, 8_191, 8_192, 123_456] {
             let mut window = ReplayWindow::default();
             window.mark(newest);
@@ -249,7 +254,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn w42_lists_and_bitmaps_tell_what_was_seen(
+        fn w42_list_and_bitmap_match_model(
             steps in prop::collection::vec((0..16_u8, 0..9_000_u64, any::<bool>()), 1..60),
         ) {
             let (mut window, mut model) = (ReplayWindow::default(), Model::default());
@@ -275,7 +280,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_is_ever_new_twice(
+        fn counter_is_never_accepted_twice(
             steps in prop::collection::vec((0..20_000_u64, any::<bool>(), 0..100_u8), 1..400),
         ) {
             let (mut window, mut seen, mut base) = (ReplayWindow::default(), BTreeSet::new(), 0_u64);

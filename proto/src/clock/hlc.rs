@@ -33,7 +33,7 @@ impl Hlc {
         self.0 & ((1 << COUNTER_BITS) - 1)
     }
 
-    const fn at(wall: Wall) -> u64 {
+    const fn from_wall(wall: Wall) -> u64 {
         wall.as_millis() << COUNTER_BITS
     }
 }
@@ -69,7 +69,7 @@ pub struct HybridClock {
 impl HybridClock {
     /// Returns a timestamp greater than all timestamps issued or observed so far.
     pub fn tick(&mut self, wall: Wall) -> Hlc {
-        self.last = Hlc::at(wall).max(self.last + 1);
+        self.last = Hlc::from_wall(wall).max(self.last + 1);
         Hlc(self.last)
     }
 
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ticks_rise_even_when_the_calendar_falls() {
+    fn tick_is_monotonic_when_wall_clock_goes_back() {
         let mut clock = HybridClock::default();
         let a = clock.tick(Wall::from_micros(5_000_000));
         let b = clock.tick(Wall::from_micros(1_000_000));
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_seen_is_exceeded_by_the_next_tick() {
+    fn tick_exceeds_observed_timestamp() {
         let (mut a, mut b) = (HybridClock::default(), HybridClock::default());
         let sent = a.tick(Wall::from_micros(30_000_000));
         b.observe(sent, Wall::from_micros(1_000_000)).unwrap();
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_from_the_far_future_changes_nothing() {
+    fn observe_rejects_far_future_timestamp() {
         let mut clock = HybridClock::default();
         let wall = Wall::from_micros(1_000_000);
         let stamp = Hlc((1_000 + 60_001) << 16);

@@ -14,7 +14,7 @@ use crate::rng::{Rng, mix};
 use crate::stream::bucket_of;
 
 /// Maximum mesh size at which every peer queries every other.
-const EVERYBODY_MAX: usize = 4;
+const ALL_TO_ALL_PEERS_MAX: usize = 4;
 /// One round in this many also queries a random member, so that no choice of aggregators can
 /// isolate a peer.
 ///
@@ -47,26 +47,26 @@ pub(super) fn part_of(origin: Origin, parts: usize) -> usize {
     bucket_of(origin) % parts
 }
 
-const fn all(parts: usize) -> u32 {
+const fn all_parts_mask(parts: usize) -> u32 {
     (1 << parts) - 1
 }
 
 /// Returns the aggregators of each part.
-pub(super) fn keepers(own: PeerId, live: &BTreeMap<PeerId, Boot>) -> Vec<[PeerId; 2]> {
-    (0..parts_for(live.len())).map(|part| keepers_of(part, own, live)).collect()
+pub(super) fn aggregators(own: PeerId, live: &BTreeMap<PeerId, Boot>) -> Vec<[PeerId; 2]> {
+    (0..parts_for(live.len())).map(|part| aggregators_of(part, own, live)).collect()
 }
 
 /// Returns the two members with the highest hash for `part` (rendezvous hashing).
-fn keepers_of(part: usize, own: PeerId, live: &BTreeMap<PeerId, Boot>) -> [PeerId; 2] {
+fn aggregators_of(part: usize, own: PeerId, live: &BTreeMap<PeerId, Boot>) -> [PeerId; 2] {
     let rank = |peer: PeerId| mix(peer.0 ^ mix(part as u64 + 1));
     let mut first = (rank(own), own);
     let mut second = first;
     for &peer in live.keys() {
-        let one = (rank(peer), peer);
-        if one > first {
-            (first, second) = (one, first);
-        } else if one > second || second == first {
-            second = one;
+        let candidate = (rank(peer), peer);
+        if candidate > first {
+            (first, second) = (candidate, first);
+        } else if candidate > second || second == first {
+            second = candidate;
         }
     }
     [first.1, second.1]
@@ -76,32 +76,33 @@ fn keepers_of(part: usize, own: PeerId, live: &BTreeMap<PeerId, Boot>) -> [PeerI
 pub(super) fn targets(
     own: PeerId,
     live: &BTreeMap<PeerId, Boot>,
-    keepers: &[[PeerId; 2]],
+    aggregators: &[[PeerId; 2]],
     rng: &mut Rng,
 ) -> BTreeMap<PeerId, u32> {
     let parts = parts_for(live.len());
     let mut targets = BTreeMap::new();
-    if live.len() < EVERYBODY_MAX {
-        return live.keys().map(|&peer| (peer, all(parts))).collect();
+    if live.len() < ALL_TO_ALL_PEERS_MAX {
+        return live.keys().map(|&peer| (peer, all_parts_mask(parts))).collect();
     }
-    let kept: Vec<usize> = (0..parts).filter(|&part| keepers[part].contains(&own)).collect();
-    if kept.is_empty() {
-        targets.insert(keepers[rng.below(parts)][rng.below(2)], all(parts));
+    let own_parts: Vec<usize> =
+        (0..parts).filter(|&part| aggregators[part].contains(&own)).collect();
+    if own_parts.is_empty() {
+        targets.insert(aggregators[rng.below(parts)][rng.below(2)], all_parts_mask(parts));
         if rng.below(RANDOM_ONE_IN) == 0
             && let Some(&peer) = live.keys().nth(rng.below(live.len()))
         {
-            targets.insert(peer, all(parts));
+            targets.insert(peer, all_parts_mask(parts));
         }
         return targets;
     }
     for (&peer, &boot) in live {
-        if kept.contains(&part_of(Origin { peer, boot }, parts)) {
+        if own_parts.contains(&part_of(Origin { peer, boot }, parts)) {
             targets.insert(peer, 0);
         }
     }
-    for (part, of_part) in keepers.iter().enumerate() {
-        if !of_part.contains(&own) {
-            *targets.entry(of_part[rng.below(2)]).or_insert(0) |= 1 << part;
+    for (part, pair) in aggregators.iter().enumerate() {
+        if !pair.contains(&own) {
+            *targets.entry(pair[rng.below(2)]).or_insert(0) |= 1 << part;
         }
     }
     targets
@@ -122,65 +123,66 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_peers_ask_two_thousand_questions_and_none_asks_more_than_a_hundred() {
+    fn query_load_is_bounded_with_thousand_peers() {
         let mesh = mesh(1_000);
         let mut rng = Rng::new(1);
-        let mut asked_by: Vec<usize> = Vec::new();
-        let mut asked: BTreeMap<PeerId, usize> = BTreeMap::new();
+        let mut sent: Vec<usize> = Vec::new();
+        let mut received: BTreeMap<PeerId, usize> = BTreeMap::new();
         for &own in mesh.keys() {
             let live = without(&mesh, own);
-            let targets = targets(own, &live, &keepers(own, &live), &mut rng);
-            asked_by.push(targets.len());
-            targets.keys().for_each(|&peer| *asked.entry(peer).or_default() += 1);
+            let targets = targets(own, &live, &aggregators(own, &live), &mut rng);
+            sent.push(targets.len());
+            targets.keys().for_each(|&peer| *received.entry(peer).or_default() += 1);
         }
-        assert!(asked_by.iter().all(|&n| (1..=200).contains(&n)), "{:?}", asked_by.iter().max());
-        assert!(asked_by.iter().sum::<usize>() < 4_000);
-        assert!(asked.values().all(|&n| n < 120), "{:?}", asked.values().max());
+        assert!(sent.iter().all(|&n| (1..=200).contains(&n)), "{:?}", sent.iter().max());
+        assert!(sent.iter().sum::<usize>() < 4_000);
+        assert!(received.values().all(|&n| n < 120), "{:?}", received.values().max());
     }
 
     #[test]
-    fn all_that_a_keeper_of_the_largest_mesh_asks_at_once_is_under_way_together() {
+    fn aggregator_queries_fit_in_flight_limit_in_largest_mesh() {
         let mesh = mesh(MEMBERS_MAX as u64);
-        let all: Vec<PeerId> = keepers(PeerId(0), &mesh).concat();
+        let all: Vec<PeerId> = aggregators(PeerId(0), &mesh).concat();
         let mut rng = Rng::new(2);
         for own in all.into_iter().filter(|own| mesh.contains_key(own)) {
             let live = without(&mesh, own);
-            let targets = targets(own, &live, &keepers(own, &live), &mut rng);
+            let targets = targets(own, &live, &aggregators(own, &live), &mut rng);
             assert!((400..QUERIES_MAX).contains(&targets.len()), "{}", targets.len());
         }
     }
 
     #[test]
-    fn every_origin_is_asked_by_a_keeper_of_its_part() {
+    fn every_origin_is_queried_by_an_aggregator_of_its_part() {
         for n in [2, 4, 5, 9, 40, 300] {
             let mesh = mesh(n);
             let parts = parts_for(mesh.len() - 1);
             let mut rng = Rng::new(n);
             for (&peer, &boot) in &mesh {
                 let part = part_of(Origin { peer, boot }, parts);
-                let by_keeper = |own: &PeerId| {
+                let is_querying_aggregator = |own: &PeerId| {
                     let live = without(&mesh, *own);
                     *own != peer
-                        && keepers_of(part, *own, &live).contains(own)
-                        && targets(*own, &live, &keepers(*own, &live), &mut rng).contains_key(&peer)
+                        && aggregators_of(part, *own, &live).contains(own)
+                        && targets(*own, &live, &aggregators(*own, &live), &mut rng)
+                            .contains_key(&peer)
                 };
-                assert!(mesh.keys().any(by_keeper), "{n} peers");
+                assert!(mesh.keys().any(is_querying_aggregator), "{n} peers");
             }
         }
     }
 
     #[test]
-    fn who_is_no_keeper_asks_one_each_time() {
+    fn other_peers_query_an_aggregator_every_round() {
         let mut rng = Rng::new(3);
         for n in [6, 40, 300] {
             let mesh = mesh(n);
             for &own in mesh.keys() {
                 let live = without(&mesh, own);
-                let by_part = keepers(own, &live);
-                let keepers = by_part.concat();
-                for _ in 0..if keepers.contains(&own) { 0 } else { 50 } {
-                    let asked = targets(own, &live, &by_part, &mut rng);
-                    assert!(asked.keys().any(|peer| keepers.contains(peer)));
+                let by_part = aggregators(own, &live);
+                let aggregators = by_part.concat();
+                for _ in 0..if aggregators.contains(&own) { 0 } else { 50 } {
+                    let queried = targets(own, &live, &by_part, &mut rng);
+                    assert!(queried.keys().any(|peer| aggregators.contains(peer)));
                 }
             }
         }

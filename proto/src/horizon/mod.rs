@@ -34,22 +34,22 @@ use crate::wire::section::{
     AGE_UNKNOWN, Class, FreshnessQuery, FreshnessReply, Listed, Listing, PartReply,
 };
 
-use self::aggregators::{keepers, part_of, parts_for, period_for, targets};
-use self::proofs::Track;
+use self::aggregators::{aggregators, part_of, parts_for, period_for, targets};
+use self::proofs::StreamProofs;
 use self::queries::{OpenQueries, OpenQuery};
 
 pub use self::reply::Replies;
 
 /// Maximum number of tracked streams: a full stream table, plus members that have issued nothing.
-const TRACKS_MAX: usize = STREAMS_MAX + MEMBERS_MAX;
+const TRACKED_MAX: usize = STREAMS_MAX + MEMBERS_MAX;
 /// How long a superseded, fully applied stream must be quiet before it is closed. Allows for
 /// several anti-entropy rounds between any two peers.
-const SUPERSEDED_SETTLE: Duration = Duration::from_secs(3);
+const SUPERSEDED_QUIET_PERIOD: Duration = Duration::from_secs(3);
 /// How long a closed, empty stream is remembered, so that it is not repeatedly relearned from peers
 /// that still count it.
-const EMPTY_KEPT: Duration = Duration::from_secs(60);
+const EMPTY_RETENTION: Duration = Duration::from_secs(60);
 /// Minimum interval between recomputations of the watermark.
-const RECKON_EVERY: Duration = Duration::from_millis(5);
+const RECOMPUTE_INTERVAL: Duration = Duration::from_millis(5);
 /// Relayed ages are increased by a quarter, because the fastest clock may measure five units while
 /// the slowest measures four.
 const AGE_MARGIN_ONE_IN: u32 = 4;
@@ -59,7 +59,7 @@ const _: () = assert!(
 );
 /// Maximum mesh size at which every peer queries a new member immediately. Larger meshes wait for
 /// the aggregators' next round.
-const ASKED_AT_ONCE_MAX: usize = 64;
+const EAGER_QUERY_MEMBERS_MAX: usize = 64;
 
 /// How a peer that was declared down affects the watermark.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -105,32 +105,37 @@ pub struct HorizonView {
 }
 
 /// Returns a stream's applied position and head, or zeros if the stream is unknown.
-fn marks_of(streams: &Streams, origin: Origin) -> (Seq, Seq) {
-    let marks = streams.marks(origin);
-    if marks.1 > Seq(0) { marks } else { forgotten(streams, origin) }
+fn positions_of(streams: &Streams, origin: Origin) -> (Seq, Seq) {
+    let positions = streams.marks(origin);
+    if positions.1 > Seq(0) { positions } else { forgotten_positions(streams, origin) }
 }
 
 /// Returns the positions of an untracked stream. A forgotten stream was fully applied.
-fn forgotten(streams: &Streams, origin: Origin) -> (Seq, Seq) {
+fn forgotten_positions(streams: &Streams, origin: Origin) -> (Seq, Seq) {
     let last = streams.forgotten(origin).unwrap_or_default();
     (last, last)
 }
 
 /// A cursor that looks up stream positions in ascending origin order, in one pass.
-struct Marks<'a, I: Iterator>(std::iter::Peekable<I>, &'a Streams);
+struct PositionCursor<'a, I: Iterator>(std::iter::Peekable<I>, &'a Streams);
 
-impl<'a> Marks<'a, std::iter::Empty<()>> {
-    fn new(streams: &'a Streams) -> Marks<'a, impl Iterator<Item = (Origin, Seq, Seq)> + 'a> {
-        Marks(streams.all_marks().peekable(), streams)
+impl<'a> PositionCursor<'a, std::iter::Empty<()>> {
+    fn new(
+        streams: &'a Streams,
+    ) -> PositionCursor<'a, impl Iterator<Item = (Origin, Seq, Seq)> + 'a> {
+        PositionCursor(streams.all_marks().peekable(), streams)
     }
 }
 
-impl<I: Iterator<Item = (Origin, Seq, Seq)>> Marks<'_, I> {
+impl<I: Iterator<Item = (Origin, Seq, Seq)>> PositionCursor<'_, I> {
     /// Like [`positions_of`]. Origins must be passed in ascending order.
-    fn of(&mut self, origin: Origin) -> (Seq, Seq) {
+    fn get(&mut self, origin: Origin) -> (Seq, Seq) {
         while self.0.next_if(|&(other, _, _)| other < origin).is_some() {}
         let found = self.0.next_if(|&(other, _, _)| other == origin);
-        found.map_or_else(|| forgotten(self.1, origin), |(_, applied, head)| (applied, head))
+        found.map_or_else(
+            || forgotten_positions(self.1, origin),
+            |(_, applied, head)| (applied, head),
+        )
     }
 }
 
@@ -140,21 +145,21 @@ pub struct Horizon {
     /// Queries from other peers that are waiting for the publish queue.
     pub replies: Replies,
     config: HorizonConfig,
-    tracks: BTreeMap<Origin, Track>,
+    tracked: BTreeMap<Origin, StreamProofs>,
     live: BTreeMap<PeerId, Boot>,
     /// The cached aggregators of each part. Cleared when the membership changes.
-    keepers: Vec<[PeerId; 2]>,
+    aggregators: Vec<[PeerId; 2]>,
     queries: OpenQueries,
-    newcomers: BTreeSet<PeerId>,
+    new_members: BTreeSet<PeerId>,
     next_serial: u64,
-    next_ask: Instant,
-    reckoned_at: Instant,
+    next_query_at: Instant,
+    recomputed_at: Instant,
     /// Whether the watermark must be recomputed.
-    stale: bool,
+    dirty: bool,
     /// Whether a stream could not be tracked, which prevents the watermark from advancing.
-    blind: bool,
+    incomplete: bool,
     /// The value of [`Streams::taken_up`] at the last scan of the stream table.
-    followed: u64,
+    streams_seen: u64,
     /// Whether seeds or multicast are configured, or another member has been live.
     expects_others: bool,
     /// Whether this peer had joined when the watermark was last computed.
@@ -176,17 +181,17 @@ impl Horizon {
         Self {
             replies: Replies::default(),
             config,
-            tracks: BTreeMap::new(),
+            tracked: BTreeMap::new(),
             live: BTreeMap::new(),
-            keepers: Vec::new(),
+            aggregators: Vec::new(),
             queries: OpenQueries::new(),
-            newcomers: BTreeSet::new(),
+            new_members: BTreeSet::new(),
             next_serial: 1,
-            next_ask: Instant::ZERO,
-            reckoned_at: Instant::ZERO,
-            stale: false,
-            blind: false,
-            followed: 0,
+            next_query_at: Instant::ZERO,
+            recomputed_at: Instant::ZERO,
+            dirty: false,
+            incomplete: false,
+            streams_seen: 0,
             expects_others: false,
             joined: false,
             view,
@@ -205,9 +210,10 @@ impl Horizon {
     /// While any stream is excluded, unknown streams may be excluded too.
     #[must_use]
     pub fn leaves_out(&self, origin: Origin, streams: &Streams) -> bool {
-        let is_excluded =
-            |track: &Track| !track.counted && !track.is_done(marks_of(streams, origin).0);
-        self.tracks.get(&origin).map_or(self.view.excluded > 0, is_excluded)
+        let is_excluded = |proofs: &StreamProofs| {
+            !proofs.counted && !proofs.is_done(positions_of(streams, origin).0)
+        };
+        self.tracked.get(&origin).map_or(self.view.excluded > 0, is_excluded)
     }
 
     // Members.
@@ -227,37 +233,37 @@ impl Horizon {
     pub fn up(&mut self, origin: Origin, streams: &Streams, now: Instant) {
         self.expects_others = true;
         let before = self.live.insert(origin.peer, origin.boot);
-        self.keepers.clear();
+        self.aggregators.clear();
         if let Some(boot) = before.filter(|&boot| boot != origin.boot) {
-            self.gone(Origin { boot, ..origin }, now);
+            self.mark_down(Origin { boot, ..origin }, now);
         }
         self.learn(origin, now);
-        if let Some(track) = self.tracks.get_mut(&origin) {
-            if track.closed.take().is_some() {
+        if let Some(proofs) = self.tracked.get_mut(&origin) {
+            if proofs.closed.take().is_some() {
                 // The stream was closed prematurely. Exclude it until its newer records are
                 // applied.
-                track.counted = false;
+                proofs.counted = false;
             }
-            track.live = true;
+            proofs.live = true;
         }
-        if self.live.len() <= ASKED_AT_ONCE_MAX && streams.joined() {
-            self.newcomers.insert(origin.peer);
+        if self.live.len() <= EAGER_QUERY_MEMBERS_MAX && streams.joined() {
+            self.new_members.insert(origin.peer);
         }
     }
 
     /// Records that a member is no longer live.
     pub fn down(&mut self, peer: PeerId, now: Instant) {
         if let Some(boot) = self.live.remove(&peer) {
-            self.gone(Origin { peer, boot }, now);
+            self.mark_down(Origin { peer, boot }, now);
         }
-        self.newcomers.remove(&peer);
-        self.keepers.clear();
+        self.new_members.remove(&peer);
+        self.aggregators.clear();
     }
 
-    fn gone(&mut self, origin: Origin, now: Instant) {
-        if let Some(track) = self.tracks.get_mut(&origin) {
-            track.live = false;
-            track.gone_since = now;
+    fn mark_down(&mut self, origin: Origin, now: Instant) {
+        if let Some(proofs) = self.tracked.get_mut(&origin) {
+            proofs.live = false;
+            proofs.down_since = now;
         }
     }
 
@@ -267,35 +273,35 @@ impl Horizon {
     #[must_use]
     pub fn later_life(&self, own: Origin) -> Option<Boot> {
         let newest = Origin { boot: Boot(u64::MAX), ..own };
-        let (last, _) = self.tracks.range(..=newest).next_back()?;
+        let (last, _) = self.tracked.range(..=newest).next_back()?;
         (last.peer == own.peer && last.boot > own.boot).then_some(last.boot)
     }
 
     /// Selects the aggregators again after this peer has changed its name.
     pub fn renamed(&mut self) {
-        self.keepers.clear();
+        self.aggregators.clear();
     }
 
     /// Closes a stream at `head`, as reported by its origin or by another peer.
     pub fn close(&mut self, origin: Origin, head: Seq) {
-        if let Some(track) = self.tracks.get_mut(&origin) {
-            track.closed = track.closed.max(Some(head));
-            self.stale = true;
+        if let Some(proofs) = self.tracked.get_mut(&origin) {
+            proofs.closed = proofs.closed.max(Some(head));
+            self.dirty = true;
         }
     }
 
     /// Closes a peer's streams at their known heads, at an operator's request, and returns their
     /// number. Has no effect on a live member.
     pub fn forget(&mut self, peer: PeerId, streams: &Streams) -> usize {
-        let of_peer = Origin { peer, boot: Boot(0) }..=Origin { peer, boot: Boot(u64::MAX) };
+        let peer_streams = Origin { peer, boot: Boot(0) }..=Origin { peer, boot: Boot(u64::MAX) };
         let mut forgotten = 0;
-        for (&origin, track) in self.tracks.range_mut(of_peer) {
-            if !track.live && track.closed.is_none() && origin != streams.own() {
-                track.closed = Some(marks_of(streams, origin).1);
+        for (&origin, proofs) in self.tracked.range_mut(peer_streams) {
+            if !proofs.live && proofs.closed.is_none() && origin != streams.own() {
+                proofs.closed = Some(positions_of(streams, origin).1);
                 forgotten += 1;
             }
         }
-        self.stale |= forgotten > 0;
+        self.dirty |= forgotten > 0;
         forgotten
     }
 
@@ -303,11 +309,11 @@ impl Horizon {
 
     /// Records that a stream exists, even if none of its records has been received.
     pub fn learn(&mut self, origin: Origin, now: Instant) {
-        if self.tracks.contains_key(&origin) {
+        if self.tracked.contains_key(&origin) {
             return;
         }
-        if self.tracks.len() >= TRACKS_MAX {
-            self.blind = true;
+        if self.tracked.len() >= TRACKED_MAX {
+            self.incomplete = true;
             return;
         }
         // The first peer to know this stream knew it before it issued anything, and a proof covers
@@ -319,13 +325,13 @@ impl Horizon {
         let counted = !partial || self.config.policy == Policy::Strict;
         let serial = self.next_serial;
         self.next_serial += 1;
-        self.tracks.insert(origin, Track::new(serial, proven, counted, now));
+        self.tracked.insert(origin, StreamProofs::new(serial, proven, counted, now));
     }
 
     /// Starts tracking the streams added to the stream table since the last call.
-    fn follow(&mut self, streams: &Streams, now: Instant) {
-        if streams.taken_up() != self.followed {
-            self.followed = streams.taken_up();
+    fn sync_streams(&mut self, streams: &Streams, now: Instant) {
+        if streams.taken_up() != self.streams_seen {
+            self.streams_seen = streams.taken_up();
             for (origin, _, _) in streams.all_marks() {
                 self.learn(origin, now);
             }
@@ -334,17 +340,18 @@ impl Horizon {
 
     /// Drops finished streams that are empty or have left the stream table.
     fn sweep(&mut self, streams: &Streams, now: Instant) {
-        self.followed = 0;
-        self.follow(streams, now);
-        let mut marks = Marks::new(streams);
+        self.streams_seen = 0;
+        self.sync_streams(streams, now);
+        let mut positions = PositionCursor::new(streams);
         let available = self.config.policy == Policy::Available;
-        self.tracks.retain(|&origin, track| {
-            let empty = marks.of(origin).1 == Seq(0) && !track.live;
-            let over = track.closed.is_some() || available && !track.is_awaited(now);
-            !over || !empty || now < track.gone_since + EMPTY_KEPT
+        self.tracked.retain(|&origin, proofs| {
+            let empty = positions.get(origin).1 == Seq(0) && !proofs.live;
+            let is_finished =
+                proofs.closed.is_some() || available && !proofs.is_live_or_may_return(now);
+            !is_finished || !empty || now < proofs.down_since + EMPTY_RETENTION
         });
-        if self.tracks.len() < TRACKS_MAX {
-            self.blind = false;
+        if self.tracked.len() < TRACKED_MAX {
+            self.incomplete = false;
         }
     }
 
@@ -357,140 +364,146 @@ impl Horizon {
         streams: &Streams,
         rng: &mut Rng,
     ) -> Vec<(PeerId, FreshnessQuery)> {
-        if now < self.next_ask && self.newcomers.is_empty() {
+        if now < self.next_query_at && self.new_members.is_empty() {
             return Vec::new();
         }
         let own = streams.own();
         let parts = parts_for(self.live.len());
-        let everything = (1 << parts) - 1;
-        let mut whom: BTreeMap<PeerId, u32> = std::mem::take(&mut self.newcomers)
+        let all_parts = (1 << parts) - 1;
+        let mut recipients: BTreeMap<PeerId, u32> = std::mem::take(&mut self.new_members)
             .into_iter()
-            .map(|peer| (peer, everything))
+            .map(|peer| (peer, all_parts))
             .collect();
-        if now >= self.next_ask {
+        if now >= self.next_query_at {
             let period = period_for(self.live.len());
             let jitter = u32::try_from(rng.below(20)).unwrap_or(0);
-            self.next_ask = now + period * 9 / 10 + period / 100 * jitter;
-            self.stale = true;
+            self.next_query_at = now + period * 9 / 10 + period / 100 * jitter;
+            self.dirty = true;
             if streams.joined() {
-                if self.keepers.is_empty() {
-                    self.keepers = keepers(own.peer, &self.live);
+                if self.aggregators.is_empty() {
+                    self.aggregators = aggregators(own.peer, &self.live);
                 }
-                for (peer, wanted) in targets(own.peer, &self.live, &self.keepers, rng) {
-                    *whom.entry(peer).or_insert(0) |= wanted;
+                for (peer, wanted) in targets(own.peer, &self.live, &self.aggregators, rng) {
+                    *recipients.entry(peer).or_insert(0) |= wanted;
                 }
             }
         }
-        if whom.is_empty() {
+        if recipients.is_empty() {
             return Vec::new();
         }
-        self.follow(streams, now);
-        let (prints, heads) = self.prints(parts, streams);
-        let ask = |(peer, wanted): (PeerId, u32)| {
-            let nonce = self.queries.begin(OpenQuery {
+        self.sync_streams(streams, now);
+        let (fingerprints, heads) = self.fingerprints(parts, streams);
+        let build_query = |(peer, wanted): (PeerId, u32)| {
+            let nonce = self.queries.insert(OpenQuery {
                 peer,
                 sent_at: now,
                 serial: self.next_serial - 1,
                 wanted,
                 parts,
-                answer: None,
+                reply: None,
                 listed: BTreeMap::new(),
             });
             let heads = (0..parts).filter(|part| wanted & (1 << part) != 0).map(|part| heads[part]);
             (
                 peer,
-                FreshnessQuery { nonce, wanted, streams: prints.clone(), heads: heads.collect() },
+                FreshnessQuery {
+                    nonce,
+                    wanted,
+                    streams: fingerprints.clone(),
+                    heads: heads.collect(),
+                },
             )
         };
-        whom.into_iter().map(ask).collect()
+        recipients.into_iter().map(build_query).collect()
     }
 
     /// Returns `true` if a listing belongs to an outstanding query. Other listings are ignored.
     #[must_use]
     pub fn expects(&self, from: PeerId, nonce: u64) -> bool {
-        self.queries.is_under_way(from, nonce)
+        self.queries.is_in_flight(from, nonce)
     }
 
     /// Processes a reply. The caller must first pass its head to `streams`.
     pub fn answered(
         &mut self,
         from: Origin,
-        answer: FreshnessReply,
+        reply: FreshnessReply,
         streams: &Streams,
         now: Instant,
     ) {
-        if let Some(asked) = self.queries.answered(from.peer, answer) {
-            self.accept(from, asked, streams, now);
+        if let Some(query) = self.queries.on_reply(from.peer, reply) {
+            self.accept(from, query, streams, now);
         }
     }
 
     /// Processes a listing. The caller must first pass its entries to `streams`.
     pub fn listed(&mut self, from: Origin, listing: &Listing, streams: &Streams, now: Instant) {
-        self.follow(streams, now);
+        self.sync_streams(streams, now);
         for &(origin, head) in &listing.entries {
             if listing.class == Class::Closed {
-                let heard = marks_of(streams, origin).1;
+                let known_head = positions_of(streams, origin).1;
                 let live = self.live.get(&origin.peer) == Some(&origin.boot);
-                if !live && origin.peer != streams.own().peer && heard <= head {
+                if !live && origin.peer != streams.own().peer && known_head <= head {
                     self.close(origin, head);
                 }
             } else {
                 self.learn(origin, now);
             }
         }
-        if let Some(asked) = self.queries.listed(from.peer, listing) {
-            self.accept(from, asked, streams, now);
+        if let Some(query) = self.queries.on_listing(from.peer, listing) {
+            self.accept(from, query, streams, now);
         }
     }
 
     /// Applies the proofs in a complete response.
-    fn accept(&mut self, from: Origin, asked: OpenQuery, streams: &Streams, now: Instant) {
-        let Some(answer) = asked.answer else { return };
-        self.follow(streams, now);
+    fn accept(&mut self, from: Origin, query: OpenQuery, streams: &Streams, now: Instant) {
+        let Some(reply) = query.reply else { return };
+        self.sync_streams(streams, now);
         let known = |(&origin, &(class, head)): (&Origin, &(Class, Seq))| {
             class == Class::Closed
-                || (self.tracks.contains_key(&origin) && marks_of(streams, origin).1 >= head)
+                || (self.tracked.contains_key(&origin) && positions_of(streams, origin).1 >= head)
                 || origin == streams.own()
         };
-        let untold = answer.parts.iter().any(|part| part.listed == Listed::Untold);
-        if untold || !asked.listed.iter().all(known) {
+        let is_truncated = reply.parts.iter().any(|part| part.listed == Listed::Untold);
+        if is_truncated || !query.listed.iter().all(known) {
             return;
         }
-        self.prove(from, answer.head, asked.sent_at, streams);
-        let moment = |told: &PartReply| {
-            let age = Duration::from_micros(told.age.into());
-            asked.sent_at - (age + age / AGE_MARGIN_ONE_IN + Duration::from_micros(1))
+        self.prove(from, reply.head, query.sent_at, streams);
+        let proven_at = |part_reply: &PartReply| {
+            let age = Duration::from_micros(part_reply.age.into());
+            query.sent_at - (age + age / AGE_MARGIN_ONE_IN + Duration::from_micros(1))
         };
         let usable = |part: usize| {
-            let told = &answer.parts[part];
-            (asked.wanted & (1 << part) != 0 && told.age != AGE_UNKNOWN).then_some(told)
+            let part_reply = &reply.parts[part];
+            (query.wanted & (1 << part) != 0 && part_reply.age != AGE_UNKNOWN).then_some(part_reply)
         };
         // Prove the streams of all unchanged parts in one pass.
-        let mut marks = Marks::new(streams);
-        for (&origin, track) in &mut self.tracks {
-            let told = usable(part_of(origin, asked.parts));
-            if let Some(told) = told.filter(|told| told.listed == Listed::Same)
-                && track.serial <= asked.serial
+        let mut positions = PositionCursor::new(streams);
+        for (&origin, proofs) in &mut self.tracked {
+            let part_reply = usable(part_of(origin, query.parts));
+            if let Some(part_reply) =
+                part_reply.filter(|part_reply| part_reply.listed == Listed::Same)
+                && proofs.serial <= query.serial
             {
-                let (applied, head) = marks.of(origin);
-                track.prove(head, moment(told), applied);
-                self.stale = true;
+                let (applied, head) = positions.get(origin);
+                proofs.prove(head, proven_at(part_reply), applied);
+                self.dirty = true;
             }
         }
-        for (&origin, &(class, head)) in &asked.listed {
-            if let Some(told) = usable(part_of(origin, asked.parts))
-                && matches!(told.listed, Listed::Entries(_))
+        for (&origin, &(class, head)) in &query.listed {
+            if let Some(part_reply) = usable(part_of(origin, query.parts))
+                && matches!(part_reply.listed, Listed::Entries(_))
                 && class != Class::Excluded
             {
-                self.prove(origin, head, moment(told), streams);
+                self.prove(origin, head, proven_at(part_reply), streams);
             }
         }
     }
 
-    fn prove(&mut self, origin: Origin, head: Seq, moment: Instant, streams: &Streams) {
-        if let Some(track) = self.tracks.get_mut(&origin) {
-            track.prove(head, moment, marks_of(streams, origin).0);
-            self.stale = true;
+    fn prove(&mut self, origin: Origin, head: Seq, proven_at: Instant, streams: &Streams) {
+        if let Some(proofs) = self.tracked.get_mut(&origin) {
+            proofs.prove(head, proven_at, positions_of(streams, origin).0);
+            self.dirty = true;
         }
     }
 
@@ -498,70 +511,72 @@ impl Horizon {
 
     /// Records that more of a stream was applied, which may complete pending proofs.
     pub fn applied(&mut self, origin: Origin) {
-        self.stale |= self.tracks.get(&origin).is_some_and(Track::is_waiting);
+        self.dirty |= self.tracked.get(&origin).is_some_and(StreamProofs::has_pending);
     }
 
     /// Recomputes the watermark if its inputs have changed.
     pub fn reckon(&mut self, streams: &Streams, now: Instant) {
-        if !self.stale || now < self.reckoned_at + RECKON_EVERY {
+        if !self.dirty || now < self.recomputed_at + RECOMPUTE_INTERVAL {
             return;
         }
-        (self.stale, self.reckoned_at) = (false, now);
+        (self.dirty, self.recomputed_at) = (false, now);
         self.sweep(streams, now);
         let own = streams.own();
-        let mut least: Option<(Instant, Origin)> = None;
+        let mut oldest: Option<(Instant, Origin)> = None;
         let mut unproven: Option<Origin> = None;
         let (mut excluded, mut counted) = (0, 0);
         let (policy, grace, proven) = (self.config.policy, self.config.grace, self.view.proven);
-        let mut marks = Marks::new(streams);
-        let others = self.tracks.iter_mut().filter(|(origin, _)| **origin != own);
+        let mut positions = PositionCursor::new(streams);
+        let others = self.tracked.iter_mut().filter(|(origin, _)| **origin != own);
         let mut others = others.peekable();
-        while let Some((&origin, track)) = others.next() {
-            let (applied, head) = marks.of(origin);
-            track.settle(applied);
+        while let Some((&origin, proofs)) = others.next() {
+            let (applied, head) = positions.get(origin);
+            proofs.advance(applied);
             // A peer's generations are adjacent, with the newest last.
             let newer = others.peek().is_some_and(|(next, _)| next.peer == origin.peer);
             let older_self = origin.peer == own.peer && origin.boot < own.boot;
-            if !track.live && (newer || older_self) {
-                let since = *track.superseded_since.get_or_insert(now);
-                let quiet = since.max(streams.moved_at(origin)) + SUPERSEDED_SETTLE <= now;
+            if !proofs.live && (newer || older_self) {
+                let since = *proofs.superseded_since.get_or_insert(now);
+                let quiet = since.max(streams.moved_at(origin)) + SUPERSEDED_QUIET_PERIOD <= now;
                 if quiet && applied == head {
-                    track.closed = track.closed.max(Some(head));
+                    proofs.closed = proofs.closed.max(Some(head));
                 }
             }
-            if track.is_done(applied) {
+            if proofs.is_done(applied) {
                 continue;
             }
-            if policy == Policy::Available && !track.live && now >= track.gone_since + grace {
-                track.counted = false;
+            if policy == Policy::Available && !proofs.live && now >= proofs.down_since + grace {
+                proofs.counted = false;
             }
-            let caught_up = track.live && track.closed.is_none() && track.proven >= proven;
-            track.counted |= caught_up;
-            if !track.counted {
-                excluded += usize::from(track.is_awaited(now));
+            let caught_up = proofs.live && proofs.closed.is_none() && proofs.proven >= proven;
+            proofs.counted |= caught_up;
+            if !proofs.counted {
+                excluded += usize::from(proofs.is_live_or_may_return(now));
                 continue;
             }
             counted += 1;
-            match track.proven {
+            match proofs.proven {
                 None => unproven = Some(origin),
-                Some(at) if least.is_none_or(|(least, _)| at < least) => least = Some((at, origin)),
+                Some(at) if oldest.is_none_or(|(oldest, _)| at < oldest) => {
+                    oldest = Some((at, origin))
+                }
                 Some(_) => {}
             }
         }
         // A peer that has not joined yet cannot know all streams.
-        let blind = self.blind || (!streams.joined() && self.expects_others);
-        let moment = match (unproven, least) {
-            _ if blind => None,
+        let incomplete = self.incomplete || (!streams.joined() && self.expects_others);
+        let proven_at = match (unproven, oldest) {
+            _ if incomplete => None,
             (Some(_), _) => None,
             (None, Some((at, _))) => Some(at),
             (None, None) => Some(now),
         };
         self.view = HorizonView {
-            proven: proven.max(moment),
+            proven: proven.max(proven_at),
             policy,
             excluded,
             counted,
-            held_by: unproven.or_else(|| least.map(|(_, origin)| origin)),
+            held_by: unproven.or_else(|| oldest.map(|(_, origin)| origin)),
         };
         self.joined = streams.joined();
     }
@@ -569,21 +584,21 @@ impl Horizon {
     /// Returns the next deadline.
     #[must_use]
     pub fn poll_timeout(&self) -> Instant {
-        let newcomers = (!self.newcomers.is_empty()).then_some(Instant::ZERO);
-        let reckon = self.stale.then(|| self.reckoned_at + RECKON_EVERY);
-        [Some(self.next_ask), newcomers, reckon]
+        let new_members = (!self.new_members.is_empty()).then_some(Instant::ZERO);
+        let reckon = self.dirty.then(|| self.recomputed_at + RECOMPUTE_INTERVAL);
+        [Some(self.next_query_at), new_members, reckon]
             .into_iter()
             .flatten()
             .min()
-            .unwrap_or(self.next_ask)
+            .unwrap_or(self.next_query_at)
     }
 
     /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         self.queries.check_invariants();
-        assert!(self.tracks.len() <= TRACKS_MAX, "too many tracked streams");
-        for track in self.tracks.values() {
-            track.check_invariants();
+        assert!(self.tracked.len() <= TRACKED_MAX, "too many tracked streams");
+        for proofs in self.tracked.values() {
+            proofs.check_invariants();
         }
     }
 }

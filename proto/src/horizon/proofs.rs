@@ -11,16 +11,16 @@ use crate::wire::section::Class;
 
 /// The proofs for one stream, including those whose heads are not applied yet.
 #[derive(Clone, Debug)]
-pub(super) struct Track {
+pub(super) struct StreamProofs {
     /// The order in which this peer learned of the stream. A response proves nothing about streams
     /// learned after its query was sent.
     pub(super) serial: u64,
     /// The latest instant of any proof. This is what is relayed to other peers.
-    pub(super) known: Option<Instant>,
+    pub(super) latest: Option<Instant>,
     /// The latest instant of a proof whose head is applied locally.
     pub(super) proven: Option<Instant>,
     /// Proofs whose heads are not applied yet, ascending in both head and instant.
-    waiting: Vec<(Seq, Instant)>,
+    pending: Vec<(Seq, Instant)>,
     /// The final sequence number, if the stream is closed.
     pub(super) closed: Option<Seq>,
     /// Whether the watermark waits for this stream.
@@ -28,12 +28,12 @@ pub(super) struct Track {
     /// Whether this generation of the origin is a live member.
     pub(super) live: bool,
     /// When the origin stopped being live.
-    pub(super) gone_since: Instant,
+    pub(super) down_since: Instant,
     /// When a newer generation of the origin became known.
     pub(super) superseded_since: Option<Instant>,
 }
 
-impl Track {
+impl StreamProofs {
     /// Creates the state of a stream whose records before `proven` are known to be applied.
     pub(super) const fn new(
         serial: u64,
@@ -43,52 +43,52 @@ impl Track {
     ) -> Self {
         Self {
             serial,
-            known: proven,
+            latest: proven,
             proven,
-            waiting: Vec::new(),
+            pending: Vec::new(),
             closed: None,
             counted,
             live: false,
-            gone_since: now,
+            down_since: now,
             superseded_since: None,
         }
     }
 
     /// Returns `true` if the origin is live or may still return with its records. After a longer
     /// absence, both the origin and the peers that meet it again flush everything.
-    pub(super) fn is_awaited(&self, now: Instant) -> bool {
-        self.live || now < self.gone_since + LOST_MEMBER_AGE
+    pub(super) fn is_live_or_may_return(&self, now: Instant) -> bool {
+        self.live || now < self.down_since + LOST_MEMBER_AGE
     }
 
     /// Adds a proof, given the stream's current applied position.
-    pub(super) fn prove(&mut self, head: Seq, moment: Instant, applied: Seq) {
-        self.known = self.known.max(Some(moment));
+    pub(super) fn prove(&mut self, head: Seq, instant: Instant, applied: Seq) {
+        self.latest = self.latest.max(Some(instant));
         if head <= applied {
-            self.proven = self.proven.max(Some(moment));
+            self.proven = self.proven.max(Some(instant));
             return;
         }
-        if self.waiting.iter().any(|&(other, at)| other <= head && at >= moment) {
+        if self.pending.iter().any(|&(other, at)| other <= head && at >= instant) {
             return;
         }
-        self.waiting.retain(|&(other, at)| other < head || at > moment);
-        if self.waiting.len() == PROOFS_WAITING_MAX {
+        self.pending.retain(|&(other, at)| other < head || at > instant);
+        if self.pending.len() == PROOFS_WAITING_MAX {
             // The lowest heads are applied first, so replace the last entry with the newer proof.
-            self.waiting.pop();
+            self.pending.pop();
         }
-        let place = self.waiting.partition_point(|&(other, _)| other < head);
-        self.waiting.insert(place, (head, moment));
+        let index = self.pending.partition_point(|&(other, _)| other < head);
+        self.pending.insert(index, (head, instant));
     }
 
     /// Completes the pending proofs whose heads are at or below `applied`.
-    pub(super) fn settle(&mut self, applied: Seq) {
-        let reached = self.waiting.partition_point(|&(head, _)| head <= applied);
-        for (_, moment) in self.waiting.drain(..reached) {
-            self.proven = self.proven.max(Some(moment));
+    pub(super) fn advance(&mut self, applied: Seq) {
+        let reached = self.pending.partition_point(|&(head, _)| head <= applied);
+        for (_, instant) in self.pending.drain(..reached) {
+            self.proven = self.proven.max(Some(instant));
         }
     }
 
-    pub(super) const fn is_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub(super) const fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
     }
 
     /// Returns `true` if the stream is closed and fully applied.
@@ -106,12 +106,12 @@ impl Track {
 
     /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
-        assert!(self.waiting.len() <= PROOFS_WAITING_MAX, "too many pending proofs");
-        assert!(self.waiting.is_sorted(), "pending proofs must be sorted by head");
+        assert!(self.pending.len() <= PROOFS_WAITING_MAX, "too many pending proofs");
+        assert!(self.pending.is_sorted(), "pending proofs must be sorted by head");
         assert!(
-            self.waiting.iter().map(|(_, at)| at).is_sorted(),
+            self.pending.iter().map(|(_, at)| at).is_sorted(),
             "pending proofs must be sorted by instant"
         );
-        assert!(self.proven <= self.known, "proven instant exceeds latest proof");
+        assert!(self.proven <= self.latest, "proven instant exceeds latest proof");
     }
 }

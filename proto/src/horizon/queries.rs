@@ -19,14 +19,14 @@ pub(super) struct OpenQuery {
     pub(super) serial: u64,
     pub(super) wanted: u32,
     pub(super) parts: usize,
-    pub(super) answer: Option<FreshnessReply>,
+    pub(super) reply: Option<FreshnessReply>,
     pub(super) listed: BTreeMap<Origin, (Class, Seq)>,
 }
 
 impl OpenQuery {
     fn is_complete(&self) -> bool {
-        let Some(answer) = &self.answer else { return false };
-        let promised: usize = answer
+        let Some(reply) = &self.reply else { return false };
+        let expected: usize = reply
             .parts
             .iter()
             .map(|part| match part.listed {
@@ -34,85 +34,85 @@ impl OpenQuery {
                 Listed::Same | Listed::Untold | Listed::HeadsUntold => 0,
             })
             .sum();
-        promised == self.listed.len()
+        expected == self.listed.len()
     }
 }
 
 /// The outstanding queries, by nonce.
 #[derive(Debug)]
 pub(super) struct OpenQueries {
-    under_way: BTreeMap<u64, OpenQuery>,
+    in_flight: BTreeMap<u64, OpenQuery>,
     next_nonce: u64,
-    held: usize,
+    buffered: usize,
 }
 
 impl OpenQueries {
     pub(super) const fn new() -> Self {
-        Self { under_way: BTreeMap::new(), next_nonce: 0, held: 0 }
+        Self { in_flight: BTreeMap::new(), next_nonce: 0, buffered: 0 }
     }
 
     /// Registers a query and returns its nonce.
-    pub(super) fn begin(&mut self, asked: OpenQuery) -> u64 {
-        while self.under_way.len() >= QUERIES_MAX {
-            let Some((_, old)) = self.under_way.pop_first() else { break };
-            self.held -= old.listed.len();
+    pub(super) fn insert(&mut self, query: OpenQuery) -> u64 {
+        while self.in_flight.len() >= QUERIES_MAX {
+            let Some((_, old)) = self.in_flight.pop_first() else { break };
+            self.buffered -= old.listed.len();
         }
         let nonce = self.next_nonce;
         self.next_nonce += 1;
-        self.under_way.insert(nonce, asked);
+        self.in_flight.insert(nonce, query);
         nonce
     }
 
     /// Stores a reply. Returns the query if its response is now complete.
-    pub(super) fn answered(&mut self, from: PeerId, answer: FreshnessReply) -> Option<OpenQuery> {
-        let nonce = answer.nonce;
-        let asked = self.under_way.get_mut(&nonce).filter(|asked| asked.peer == from)?;
-        if answer.parts.len() != asked.parts {
+    pub(super) fn on_reply(&mut self, from: PeerId, reply: FreshnessReply) -> Option<OpenQuery> {
+        let nonce = reply.nonce;
+        let query = self.in_flight.get_mut(&nonce).filter(|query| query.peer == from)?;
+        if reply.parts.len() != query.parts {
             return None;
         }
-        asked.answer = Some(answer);
+        query.reply = Some(reply);
         self.take_complete(nonce)
     }
 
     /// Stores a listing. Returns the query if its response is now complete.
-    pub(super) fn listed(&mut self, from: PeerId, listing: &Listing) -> Option<OpenQuery> {
-        let asked = self.under_way.get_mut(&listing.nonce).filter(|asked| asked.peer == from)?;
+    pub(super) fn on_listing(&mut self, from: PeerId, listing: &Listing) -> Option<OpenQuery> {
+        let query = self.in_flight.get_mut(&listing.nonce).filter(|query| query.peer == from)?;
         for &(origin, head) in &listing.entries {
-            if self.held >= LISTED_HELD_MAX || asked.listed.len() >= LISTED_MAX {
+            if self.buffered >= LISTED_HELD_MAX || query.listed.len() >= LISTED_MAX {
                 break;
             }
-            if asked.listed.insert(origin, (listing.class, head)).is_none() {
-                self.held += 1;
+            if query.listed.insert(origin, (listing.class, head)).is_none() {
+                self.buffered += 1;
             }
         }
         self.take_complete(listing.nonce)
     }
 
     /// Returns `true` if a query with this nonce was sent to `from` and is not fully answered.
-    pub(super) fn is_under_way(&self, from: PeerId, nonce: u64) -> bool {
-        self.under_way.get(&nonce).is_some_and(|asked| asked.peer == from)
+    pub(super) fn is_in_flight(&self, from: PeerId, nonce: u64) -> bool {
+        self.in_flight.get(&nonce).is_some_and(|query| query.peer == from)
     }
 
     /// Returns the number of buffered listing entries.
     #[cfg(test)]
-    pub(super) const fn held(&self) -> usize {
-        self.held
+    pub(super) const fn buffered(&self) -> usize {
+        self.buffered
     }
 
     fn take_complete(&mut self, nonce: u64) -> Option<OpenQuery> {
-        if !self.under_way.get(&nonce)?.is_complete() {
+        if !self.in_flight.get(&nonce)?.is_complete() {
             return None;
         }
-        let asked = self.under_way.remove(&nonce)?;
-        self.held -= asked.listed.len();
-        Some(asked)
+        let query = self.in_flight.remove(&nonce)?;
+        self.buffered -= query.listed.len();
+        Some(query)
     }
 
     /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
-        assert!(self.under_way.len() <= QUERIES_MAX, "too many outstanding queries");
-        let held: usize = self.under_way.values().map(|asked| asked.listed.len()).sum();
-        assert_eq!(held, self.held, "buffered entry count out of sync");
-        assert!(held <= LISTED_HELD_MAX, "too many listed streams");
+        assert!(self.in_flight.len() <= QUERIES_MAX, "too many outstanding queries");
+        let buffered: usize = self.in_flight.values().map(|query| query.listed.len()).sum();
+        assert_eq!(buffered, self.buffered, "buffered entry count out of sync");
+        assert!(buffered <= LISTED_HELD_MAX, "too many listed streams");
     }
 }

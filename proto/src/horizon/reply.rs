@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::aggregators::part_of;
-use super::{Horizon, Marks, Track, marks_of};
+use super::{Horizon, PositionCursor, StreamProofs, positions_of};
 use crate::id::{Origin, PeerId, Seq};
 use crate::limits::{LISTED_MAX, LISTING_ENTRIES_MAX};
 use crate::rng::mix;
@@ -24,10 +24,10 @@ type Queued = [usize; Priority::COUNT];
 #[derive(Debug, Default)]
 pub struct Replies {
     arrived: BTreeMap<PeerId, (Origin, FreshnessQuery)>,
-    marked: BTreeMap<PeerId, (Origin, FreshnessQuery)>,
+    waiting: BTreeMap<PeerId, (Origin, FreshnessQuery)>,
     /// When the queries in `waiting` were admitted, and how many records are still queued ahead of
     /// them.
-    mark: Option<(Instant, Queued)>,
+    barrier: Option<(Instant, Queued)>,
 }
 
 impl Replies {
@@ -42,128 +42,143 @@ impl Replies {
     /// Priorities are counted separately, so a later high-priority record is not mistaken for an
     /// earlier one that is still waiting.
     pub fn queued(&mut self, now: Instant, queued: Queued) {
-        if let Some((_, left)) = &mut self.mark {
-            *left = std::array::from_fn(|at| queued[at].min(left[at]));
+        if let Some((_, remaining)) = &mut self.barrier {
+            *remaining = std::array::from_fn(|at| queued[at].min(remaining[at]));
         }
-        if self.mark.is_none() && !self.arrived.is_empty() {
-            self.marked = std::mem::take(&mut self.arrived);
-            self.mark = Some((now, queued));
+        if self.barrier.is_none() && !self.arrived.is_empty() {
+            self.waiting = std::mem::take(&mut self.arrived);
+            self.barrier = Some((now, queued));
         }
     }
 
     /// Records that one record has left the driver's queue.
     pub const fn took_one(&mut self, priority: Priority) {
-        if let Some((_, left)) = &mut self.mark {
-            let left = &mut left[priority as usize];
-            *left = left.saturating_sub(1);
+        if let Some((_, remaining)) = &mut self.barrier {
+            let remaining = &mut remaining[priority as usize];
+            *remaining = remaining.saturating_sub(1);
         }
     }
 
     /// Returns `true` if some queries can be answered now.
     #[must_use]
     pub fn are_ready(&self) -> bool {
-        self.mark.is_some_and(|(_, left)| left == Queued::default())
+        self.barrier.is_some_and(|(_, remaining)| remaining == Queued::default())
     }
 
     /// Removes and returns the queries that can be answered, with the time at which the queue was
     /// measured for them. The caller must have numbered all dequeued records.
     pub fn take_ready(&mut self) -> Option<(Instant, Vec<(Origin, FreshnessQuery)>)> {
-        let (at, _) = self.mark.take_if(|(_, left)| *left == Queued::default())?;
-        Some((at, std::mem::take(&mut self.marked).into_values().collect()))
+        let (at, _) = self.barrier.take_if(|(_, remaining)| *remaining == Queued::default())?;
+        Some((at, std::mem::take(&mut self.waiting).into_values().collect()))
     }
 }
 
 impl Horizon {
     /// Returns two fingerprints per part: of the set of known streams, and of their heads.
-    pub(super) fn prints(&self, parts: usize, streams: &Streams) -> (Vec<u64>, Vec<u64>) {
-        let (mut of_streams, mut of_heads) = (vec![0; parts], vec![0; parts]);
-        let mut marks = Marks::new(streams);
-        for (&origin, track) in &self.tracks {
-            let head = marks.of(origin).1;
-            if track.closed.is_some() && head == Seq(0) {
+    pub(super) fn fingerprints(&self, parts: usize, streams: &Streams) -> (Vec<u64>, Vec<u64>) {
+        let (mut stream_hashes, mut head_hashes) = (vec![0; parts], vec![0; parts]);
+        let mut positions = PositionCursor::new(streams);
+        for (&origin, proofs) in &self.tracked {
+            let head = positions.get(origin).1;
+            if proofs.closed.is_some() && head == Seq(0) {
                 continue;
             }
             let name = mix(origin.peer.0) ^ mix(origin.boot.0).rotate_left(7);
-            let closed = u64::from(track.closed.is_some());
+            let closed = u64::from(proofs.closed.is_some());
             let part = part_of(origin, parts);
-            of_streams[part] ^= mix(name.rotate_left(1).wrapping_add(closed));
-            of_heads[part] ^= mix(name ^ head.0);
+            stream_hashes[part] ^= mix(name.rotate_left(1).wrapping_add(closed));
+            head_hashes[part] ^= mix(name ^ head.0);
         }
-        (of_streams, of_heads)
+        (stream_hashes, head_hashes)
     }
 
     /// Builds the response to a query as of `at`, which must be after the query arrived.
     pub fn answer(
         &mut self,
-        asker: Origin,
+        requester: Origin,
         query: &FreshnessQuery,
         streams: &Streams,
         at: Instant,
     ) -> (FreshnessReply, Vec<Listing>) {
-        self.follow(streams, at);
+        self.sync_streams(streams, at);
         let parts = query.streams.len();
-        let (prints, heads) = self.prints(parts, streams);
-        let mut by_part: Vec<Vec<(Origin, &Track)>> = vec![Vec::new(); parts];
-        for (&origin, track) in &self.tracks {
-            by_part[part_of(origin, parts)].push((origin, track));
+        let (fingerprints, heads) = self.fingerprints(parts, streams);
+        let mut by_part: Vec<Vec<(Origin, &StreamProofs)>> = vec![Vec::new(); parts];
+        for (&origin, proofs) in &self.tracked {
+            by_part[part_of(origin, parts)].push((origin, proofs));
         }
-        let mut answer =
+        let mut reply =
             FreshnessReply { nonce: query.nonce, head: streams.own_head().head, parts: vec![] };
         let mut listings = Vec::new();
-        let mut room = LISTED_MAX;
-        let mut asked_heads = query.heads.iter();
-        for (part, tracks) in by_part.iter().enumerate() {
+        let mut capacity = LISTED_MAX;
+        let mut query_heads = query.heads.iter();
+        for (part, part_streams) in by_part.iter().enumerate() {
             let wanted = query.wanted & (1 << part) != 0;
-            let others_differ = query.streams[part] != prints[part];
-            let heads_differ = wanted && asked_heads.next() != Some(&heads[part]);
+            let streams_differ = query.streams[part] != fingerprints[part];
+            let heads_differ = wanted && query_heads.next() != Some(&heads[part]);
             let excluded =
-                wanted && tracks.iter().any(|(_, track)| track.class() == Class::Excluded);
-            let listed = if !(others_differ || heads_differ || excluded) {
+                wanted && part_streams.iter().any(|(_, proofs)| proofs.class() == Class::Excluded);
+            let listed = if !(streams_differ || heads_differ || excluded) {
                 Listed::Same
-            } else if tracks.len() <= room {
-                room -= tracks.len();
-                Listed::Entries(list(query.nonce, part, tracks, streams, &mut listings))
-            } else if others_differ {
+            } else if part_streams.len() <= capacity {
+                capacity -= part_streams.len();
+                Listed::Entries(push_listings(
+                    query.nonce,
+                    part,
+                    part_streams,
+                    streams,
+                    &mut listings,
+                ))
+            } else if streams_differ {
                 Listed::Untold
             } else {
                 Listed::HeadsUntold
             };
-            let age = if wanted { age_of(tracks, streams.own(), asker, at) } else { AGE_UNKNOWN };
-            answer.parts.push(PartReply { age, listed });
+            let age = if wanted {
+                oldest_proof_age(part_streams, streams.own(), requester, at)
+            } else {
+                AGE_UNKNOWN
+            };
+            reply.parts.push(PartReply { age, listed });
         }
-        (answer, listings)
+        (reply, listings)
     }
 }
 
 /// Returns the age at `at` of the oldest proof among these streams, in microseconds, rounded up.
-fn age_of(tracks: &[(Origin, &Track)], own: Origin, asker: Origin, at: Instant) -> u32 {
+fn oldest_proof_age(
+    part_streams: &[(Origin, &StreamProofs)],
+    own: Origin,
+    requester: Origin,
+    at: Instant,
+) -> u32 {
     let mut oldest = at;
-    for (origin, track) in tracks {
+    for (origin, proofs) in part_streams {
         // The requester knows its own stream, and the head in the reply covers the local one.
-        if track.class() != Class::Counted || *origin == asker || *origin == own {
+        if proofs.class() != Class::Counted || *origin == requester || *origin == own {
             continue;
         }
-        let Some(known) = track.known else { return AGE_UNKNOWN };
-        oldest = oldest.min(known);
+        let Some(latest) = proofs.latest else { return AGE_UNKNOWN };
+        oldest = oldest.min(latest);
     }
     let micros = at.saturating_since(oldest).as_micros() + 1;
     u32::try_from(micros).unwrap_or(AGE_UNKNOWN)
 }
 
 /// Appends the listings for a part, and returns the number of entries in each class.
-fn list(
+fn push_listings(
     nonce: u64,
     part: usize,
-    tracks: &[(Origin, &Track)],
+    part_streams: &[(Origin, &StreamProofs)],
     streams: &Streams,
     listings: &mut Vec<Listing>,
 ) -> [u16; 3] {
     Class::ALL.map(|class| {
-        let entries: Vec<(Origin, Seq)> = tracks
+        let entries: Vec<(Origin, Seq)> = part_streams
             .iter()
-            .filter(|(_, track)| track.class() == class)
-            .map(|&(origin, track)| {
-                (origin, marks_of(streams, origin).1.max(track.closed.unwrap_or_default()))
+            .filter(|(_, proofs)| proofs.class() == class)
+            .map(|&(origin, proofs)| {
+                (origin, positions_of(streams, origin).1.max(proofs.closed.unwrap_or_default()))
             })
             .collect();
         for chunk in entries.chunks(LISTING_ENTRIES_MAX) {

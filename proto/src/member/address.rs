@@ -23,15 +23,15 @@ pub const ADDRESSES_MAX: usize = 64;
 /// Time that a peer which sent a hello is given to reach the advertised address, before this peer
 /// switches addresses. Shorter than the interval between the first two hellos to a seed, so that
 /// the second reply decides.
-const STRAY_FOR: Duration = Duration::from_millis(600);
+const MISMATCH_TIMEOUT: Duration = Duration::from_millis(600);
 /// Maximum number of unreachable members tracked. At the limit, the oldest is evicted.
 const UNREACHED_MAX: usize = 8;
 /// How long hello replies and unreachable members are reported. Hellos repeat every 15 seconds, so
 /// a lasting condition is refreshed in time.
-const TOLD_FOR: Duration = Duration::from_secs(60);
+const DIAGNOSTIC_TTL: Duration = Duration::from_secs(60);
 /// How long a member must be unreachable before it is reported. A brief outage is normal while a
 /// partition heals.
-const UNREACHED_FOR: Duration = Duration::from_secs(5);
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// The latest hello reply, kept to diagnose why a peer is isolated.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,9 +60,9 @@ pub struct Unreached {
 #[derive(Debug, Default)]
 pub(super) struct Addresses {
     /// The host's addresses, most preferred first. Empty if the advertised address was configured.
-    own: Vec<SocketAddr>,
+    host_addrs: Vec<SocketAddr>,
     /// Since when peers have reached this one only at a host address other than the advertised one.
-    stray_since: Option<Instant>,
+    mismatch_since: Option<Instant>,
     answered: Option<Answered>,
     unreached: VecDeque<Unreached>,
 }
@@ -73,46 +73,46 @@ impl Membership {
     ///
     /// If the advertised address is not in the list, the first one is advertised instead. Do not
     /// call this if an advertised address was configured.
-    pub fn set_addresses(&mut self, now: Instant, mut own: Vec<SocketAddr>) {
+    pub fn set_addresses(&mut self, now: Instant, mut host_addrs: Vec<SocketAddr>) {
         // Ignore an empty list: a host that lost its network usually gets the same address back.
-        let Some(&first) = own.first().filter(|_| !self.has_left()) else { return };
-        own.truncate(ADDRESSES_MAX);
-        let is_kept = own.contains(&self.identity().addr);
-        self.addresses.own = own;
-        if !is_kept {
+        let Some(&first) = host_addrs.first().filter(|_| !self.has_left()) else { return };
+        host_addrs.truncate(ADDRESSES_MAX);
+        let is_still_valid = host_addrs.contains(&self.identity().addr);
+        self.addresses.host_addrs = host_addrs;
+        if !is_still_valid {
             self.move_to(now, first);
         }
         // The network changed, so previously unreachable peers may be reachable now.
-        self.contacts.ask_seeds(now);
-        self.contacts.heal(now, &mut self.rng);
+        self.contacts.retry_seeds(now);
+        self.contacts.retry_down(now, &mut self.rng);
     }
 
     /// Records that a hello reached this peer at `addr`, and switches to that address if the
     /// advertised one stays unreachable.
-    pub(super) fn found_at(&mut self, now: Instant, at: SocketAddr) {
-        let is_told = at == self.identity().addr;
-        if is_told || self.live_len() > 0 || !self.addresses.own.contains(&at) {
-            self.addresses.stray_since = None;
+    pub(super) fn observe_destination(&mut self, now: Instant, addr: SocketAddr) {
+        let is_advertised = addr == self.identity().addr;
+        if is_advertised || self.live_len() > 0 || !self.addresses.host_addrs.contains(&addr) {
+            self.addresses.mismatch_since = None;
         } else {
-            let since = self.addresses.stray_since.filter(|&since| now < since + TOLD_FOR);
-            self.addresses.stray_since = since.or(Some(now));
-            if since.is_some_and(|since| now >= since + STRAY_FOR) {
-                self.move_to(now, at);
+            let since = self.addresses.mismatch_since.filter(|&since| now < since + DIAGNOSTIC_TTL);
+            self.addresses.mismatch_since = since.or(Some(now));
+            if since.is_some_and(|since| now >= since + MISMATCH_TIMEOUT) {
+                self.move_to(now, addr);
             }
         }
     }
 
     fn move_to(&mut self, now: Instant, addr: SocketAddr) {
-        self.addresses.stray_since = None;
-        let own = self.identity();
+        self.addresses.mismatch_since = None;
+        let local = self.identity();
         // Peers prefer the identity with the higher rejoin count. If the count is exhausted, keep
         // the current address.
-        let Some(bump) = self.bump_seen.max(own.bump).checked_add(1) else { return };
-        self.change_identity(now, Identity { addr, bump, ..own.clone() });
+        let Some(bump) = self.max_rejoin_count.max(local.bump).checked_add(1) else { return };
+        self.change_identity(now, Identity { addr, bump, ..local.clone() });
         self.events.push_back(MemberEvent::Moved { addr });
     }
 
-    pub(super) fn note_answer(&mut self, now: Instant, hello: &Hello, from: SocketAddr) {
+    pub(super) fn record_reply(&mut self, now: Instant, hello: &Hello, from: SocketAddr) {
         let Some(to) = hello.to else { return };
         self.addresses.answered = Some(Answered { by: hello.from.clone(), from, to, at: now });
     }
@@ -120,34 +120,35 @@ impl Membership {
     /// Returns the latest hello reply, if it arrived in the last minute.
     #[must_use]
     pub fn answered(&self, now: Instant) -> Option<&Answered> {
-        self.addresses.answered.as_ref().filter(|answered| now < answered.at + TOLD_FOR)
+        self.addresses.answered.as_ref().filter(|answered| now < answered.at + DIAGNOSTIC_TTL)
     }
 
     /// Records a hello from a down member whose source address differs from its advertised address.
-    pub(super) fn note_unreached(&mut self, now: Instant, who: &Identity, from: SocketAddr) {
-        let is_down = |known: &super::view::Known| {
-            known.state == MemberState::Down && known.id.identity().boot == who.boot
+    pub(super) fn record_unreachable(&mut self, now: Instant, member: &Identity, from: SocketAddr) {
+        let is_down = |entry: &super::view::MemberEntry| {
+            entry.state == MemberState::Down && entry.id.identity().boot == member.boot
         };
-        if from == who.addr || !self.view.get(who.peer()).is_some_and(is_down) {
+        if from == member.addr || !self.view.get(member.peer()).is_some_and(is_down) {
             return;
         }
         let unreached = &mut self.addresses.unreached;
-        let before = unreached.iter().position(|known| known.who.name == who.name);
-        let before = before.and_then(|at| unreached.remove(at));
-        let since =
-            before.filter(|known| now < known.at + TOLD_FOR).map_or(now, |known| known.since);
+        let previous = unreached.iter().position(|entry| entry.who.name == member.name);
+        let previous = previous.and_then(|index| unreached.remove(index));
+        let since = previous
+            .filter(|entry| now < entry.at + DIAGNOSTIC_TTL)
+            .map_or(now, |entry| entry.since);
         if unreached.len() >= UNREACHED_MAX {
             unreached.pop_front();
         }
-        unreached.push_back(Unreached { who: who.clone(), from, since, at: now });
+        unreached.push_back(Unreached { who: member.clone(), from, since, at: now });
     }
 
     /// Returns the members that sent a hello in the last minute but are unreachable at their
     /// advertised address.
     pub fn unreached(&self, now: Instant) -> impl Iterator<Item = &Unreached> {
-        self.addresses.unreached.iter().filter(move |known| {
-            let is_lasting = known.at >= known.since + UNREACHED_FOR;
-            is_lasting && now < known.at + TOLD_FOR && !self.alive(known.who.peer())
+        self.addresses.unreached.iter().filter(move |entry| {
+            let is_lasting = entry.at >= entry.since + UNREACHABLE_AFTER;
+            is_lasting && now < entry.at + DIAGNOSTIC_TTL && !self.alive(entry.who.peer())
         })
     }
 }

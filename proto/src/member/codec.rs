@@ -244,7 +244,7 @@ fn put_header(out: &mut Vec<u8>, header: &Header<FocaIdentity>) -> Result<(), En
     put_id(out, &header.src);
     out.extend_from_slice(&header.src_incarnation.to_le_bytes());
     put_id(out, &header.dst);
-    let (kind, probe, about) = match &header.message {
+    let (kind, probe, subject) = match &header.message {
         Message::Ping(n) => (0, Some(*n), None),
         Message::Ack(n) => (1, Some(*n), None),
         Message::PingReq { target, probe_number } => (2, Some(*probe_number), Some(target)),
@@ -260,7 +260,7 @@ fn put_header(out: &mut Vec<u8>, header: &Header<FocaIdentity>) -> Result<(), En
     };
     out.push(kind);
     out.extend(probe);
-    if let Some(id) = about {
+    if let Some(id) = subject {
         put_id(out, id);
     }
     Ok(())
@@ -277,8 +277,8 @@ impl Packet {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let mut reader = Reader::new(bytes);
         let header = reader.header()?;
-        let bare = matches!(header.message, Message::Announce | Message::TurnUndead);
-        if bare || reader.remaining() == 0 {
+        let has_no_members = matches!(header.message, Message::Announce | Message::TurnUndead);
+        if has_no_members || reader.remaining() == 0 {
             return if reader.remaining() == 0 {
                 Ok(Self { header, members: Vec::new() })
             } else {
@@ -347,7 +347,7 @@ impl Codec {
 }
 
 /// Reads one item and advances `buf` past it. foca guarantees that the buffer is contiguous.
-fn take<T>(
+fn read_item<T>(
     mut buf: impl Buf,
     read: impl FnOnce(&mut Reader<'_>) -> Result<T, DecodeError>,
 ) -> Result<T, CodecError> {
@@ -373,7 +373,7 @@ impl foca::Codec<FocaIdentity> for Codec {
     }
 
     fn decode_header(&mut self, buf: impl Buf) -> Result<Header<FocaIdentity>, CodecError> {
-        take(buf, |reader| reader.header())
+        read_item(buf, |reader| reader.header())
     }
 
     fn encode_member(
@@ -387,6 +387,6 @@ impl foca::Codec<FocaIdentity> for Codec {
     }
 
     fn decode_member(&mut self, buf: impl Buf) -> Result<Member<FocaIdentity>, CodecError> {
-        take(buf, |reader| reader.member())
+        read_item(buf, |reader| reader.member())
     }
 }

@@ -15,7 +15,7 @@ const _: () = assert!(3 * IDENTITY_BYTES_MAX + 2 + 1 + 2 + 3 <= SWIM_BYTES_MAX);
 /// Base number of times that each member retransmits an update. One transmission is added for each
 /// e-fold increase in mesh size, so that about one update in 10,000 misses a member. A peer that
 /// misses a failure learns of it at its next member list request, up to 30 seconds later.
-const TRANSMISSIONS_LEAST: u32 = 9;
+const TRANSMISSIONS_MIN: u32 = 9;
 
 /// Timings and sizes of the membership protocol.
 ///
@@ -71,7 +71,7 @@ impl MemberConfig {
     pub(super) fn for_size(&self, members: usize) -> Config {
         let digits_x10 = (members.max(1).ilog2() * 3).max(10); // 10 * log10, at least 10
         let e_folds = members.max(1).ilog2() * 7 / 10; // ln 2 is about 0.7.
-        let transmissions = TRANSMISSIONS_LEAST + e_folds;
+        let transmissions = TRANSMISSIONS_MIN + e_folds;
         let transmissions = u8::try_from(transmissions).unwrap_or(u8::MAX);
         let periodic = |frequency, members| {
             Some(PeriodicParams { frequency, num_members: at_least_one(members) })
@@ -111,11 +111,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patience_grows_slowly_with_the_mesh() {
+    fn suspicion_timeout_and_transmissions_scale_logarithmically() {
         let lan = MemberConfig::lan();
-        let at = |n| lan.for_size(n).suspect_to_down_after.as_millis();
-        assert_eq!([at(1), at(5), at(10), at(100), at(1_000)], [2_000, 2_000, 2_000, 2_533, 3_133]);
-        let sends = |n| lan.for_size(n).max_transmissions.get();
-        assert_eq!([sends(2), sends(50), sends(1_000)], [9, 12, 15]);
+        let timeout_ms = |n| lan.for_size(n).suspect_to_down_after.as_millis();
+        assert_eq!(
+            [timeout_ms(1), timeout_ms(5), timeout_ms(10), timeout_ms(100), timeout_ms(1_000)],
+            [2_000, 2_000, 2_000, 2_533, 3_133]
+        );
+        let transmissions = |n| lan.for_size(n).max_transmissions.get();
+        assert_eq!([transmissions(2), transmissions(50), transmissions(1_000)], [9, 12, 15]);
     }
 }

@@ -24,35 +24,35 @@ pub const DEAD_MAX: usize = 1_024;
 /// reply is ignored.
 const NONCES_MAX: usize = 256;
 /// How long a reply may take. Allows for a delayed reply to a multicast request over a slow link.
-const NONCE_LIFE: Duration = Duration::from_secs(5);
+const NONCE_TTL: Duration = Duration::from_secs(5);
 /// Maximum number of requests per poll. The rest are deferred by up to a second, which bounds the
 /// burst after a pause.
-const ASKS_PER_TURN: usize = 32;
+const REQUESTS_PER_POLL_MAX: usize = 32;
 /// Maximum number of suspected name conflicts that are checked at a time.
-const RIVALS_MAX: usize = 4;
+const CONFLICT_CHECKS_MAX: usize = 4;
 
 /// Seed retries back off from one second to 15, so that a mesh forms soon after its last peer
 /// starts. An isolated peer does not back off during the eager period, because at 40% packet loss
 /// only one request in three gets a reply.
-const SEED_FIRST: Duration = Duration::from_secs(1);
-const SEED_EAGER: Duration = Duration::from_secs(20);
-const SEED_LAST: Duration = Duration::from_secs(15);
+const SEED_DELAY_MIN: Duration = Duration::from_secs(1);
+const SEED_EAGER_PERIOD: Duration = Duration::from_secs(20);
+const SEED_DELAY_MAX: Duration = Duration::from_secs(15);
 /// Down members are retried more than once a second during the eager period, so that a one-minute
 /// partition heals within a second of the network. Retries then back off to 30 seconds, or longer
 /// if there are enough down members to cause load.
-const DEAD_FIRST: Duration = Duration::from_millis(600);
-const DEAD_EAGER: Duration = Duration::from_secs(120);
-const DEAD_LAST: Duration = Duration::from_secs(30);
+const DOWN_DELAY_MIN: Duration = Duration::from_millis(600);
+const DOWN_EAGER_PERIOD: Duration = Duration::from_secs(120);
+const DOWN_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Every member retries the same down members, so the minimum delay grows with the mesh size.
-const DEAD_PER_MEMBER: Duration = Duration::from_millis(10);
+const DOWN_DELAY_PER_MEMBER: Duration = Duration::from_millis(10);
 /// Limits requests to down members to ten per second.
-const DEAD_SPACING: Duration = Duration::from_millis(100);
+const DOWN_SPACING: Duration = Duration::from_millis(100);
 /// When one down member returns, a partition is probably healing. The others are retried within
 /// this time.
 const HEALING_SPREAD: Duration = Duration::from_millis(200);
 /// Delays between the first multicast requests. They are short because a peer that has just started
 /// knows no members.
-const MULTICAST_FIRST: [Duration; 3] =
+const MULTICAST_INITIAL_DELAYS: [Duration; 3] =
     [Duration::from_millis(100), Duration::from_millis(200), Duration::from_millis(700)];
 /// Every member sends multicast requests, so the later interval grows with the mesh size.
 const MULTICAST_PER_MEMBER: Duration = Duration::from_millis(60);
@@ -60,8 +60,8 @@ const MULTICAST_MIN: Duration = Duration::from_secs(2);
 const MULTICAST_MAX: Duration = Duration::from_secs(60);
 /// Number of requests to a suspected duplicate of this peer's name. If none gets a reply, the
 /// record is outdated.
-const RIVAL_TRIES: u32 = 3;
-const RIVAL_PERIOD: Duration = Duration::from_millis(500);
+const CONFLICT_CHECK_ATTEMPTS: u32 = 3;
+const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns the steady-state interval between multicast hellos in a mesh of `members` peers.
 pub(super) fn multicast_period(members: usize) -> Duration {
@@ -74,35 +74,35 @@ pub(super) fn multicast_period(members: usize) -> Duration {
 enum ContactKey {
     Multicast,
     /// A record with this peer's name, but with another address and generation.
-    Rival(SocketAddr, Boot),
+    Conflict(SocketAddr, Boot),
     Seed(SocketAddr),
-    Dead(PeerId),
+    Down(PeerId),
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Contact {
     to: Target,
-    next: Instant,
+    deadline: Instant,
     delay: Duration,
-    tries: u32,
+    attempts: u32,
     added: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Nonce {
-    number: u64,
-    until: Instant,
-    many: bool,
+    value: u64,
+    expires_at: Instant,
+    is_multicast: bool,
 }
 
 /// An action that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum Action {
     /// Send a hello request to the target.
-    Ask(Target),
+    SendRequest(Target),
     /// No process replied for the record with this peer's name and this generation, so it belongs
     /// to an earlier process.
-    RivalSilent(Boot),
+    ConflictTimedOut(Boot),
 }
 
 /// The schedule of hello requests, and the nonces that await a reply.
@@ -115,42 +115,57 @@ pub(super) struct Contacts {
 }
 
 impl Contacts {
-    pub(super) fn next(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.due.first().map(|(at, _)| *at)
     }
 
-    fn put(&mut self, key: ContactKey, contact: Contact) {
+    fn insert(&mut self, key: ContactKey, contact: Contact) {
         self.remove(key);
-        self.due.insert((contact.next, key));
+        self.due.insert((contact.deadline, key));
         self.contacts.insert(key, contact);
     }
 
     fn remove(&mut self, key: ContactKey) -> bool {
         let Some(contact) = self.contacts.remove(&key) else { return false };
-        self.due.remove(&(contact.next, key));
+        self.due.remove(&(contact.deadline, key));
         true
     }
 
-    fn add(&mut self, now: Instant, key: ContactKey, to: Target, first: Duration, delay: Duration) {
-        self.put(key, Contact { to, next: now + first, delay, tries: 0, added: now });
+    fn add(
+        &mut self,
+        now: Instant,
+        key: ContactKey,
+        to: Target,
+        initial_delay: Duration,
+        delay: Duration,
+    ) {
+        self.insert(
+            key,
+            Contact { to, deadline: now + initial_delay, delay, attempts: 0, added: now },
+        );
     }
 
     /// Replaces the seeds. New seeds are contacted immediately, and existing ones keep their
     /// schedule.
-    pub(super) fn set_seeds(&mut self, now: Instant, mut seeds: Vec<SocketAddr>, own: SocketAddr) {
+    pub(super) fn set_seeds(
+        &mut self,
+        now: Instant,
+        mut seeds: Vec<SocketAddr>,
+        local_addr: SocketAddr,
+    ) {
         seeds.sort_unstable();
         seeds.dedup();
-        seeds.retain(|seed| *seed != own);
+        seeds.retain(|seed| *seed != local_addr);
         seeds.truncate(SEEDS_MAX);
-        let is_gone = |key: &ContactKey| matches!(key, ContactKey::Seed(addr) if seeds.binary_search(addr).is_err());
-        let gone: Vec<ContactKey> = self.contacts.keys().copied().filter(is_gone).collect();
-        for key in gone {
+        let is_removed = |key: &ContactKey| matches!(key, ContactKey::Seed(addr) if seeds.binary_search(addr).is_err());
+        let removed: Vec<ContactKey> = self.contacts.keys().copied().filter(is_removed).collect();
+        for key in removed {
             self.remove(key);
         }
         for addr in seeds {
             let key = ContactKey::Seed(addr);
             if !self.contacts.contains_key(&key) {
-                self.add(now, key, Target::Addr(addr), Duration::ZERO, SEED_FIRST);
+                self.add(now, key, Target::Addr(addr), Duration::ZERO, SEED_DELAY_MIN);
             }
         }
     }
@@ -169,64 +184,65 @@ impl Contacts {
     }
 
     /// Starts retrying a member that was declared down.
-    pub(super) fn remember(&mut self, now: Instant, peer: PeerId, addr: SocketAddr) {
-        let key = ContactKey::Dead(peer);
-        if !self.contacts.contains_key(&key) && self.dead_len() >= DEAD_MAX {
-            let dead = self.contacts.iter().filter(|(key, _)| matches!(key, ContactKey::Dead(_)));
-            let oldest = dead.min_by_key(|(_, contact)| contact.added).map(|(key, _)| *key);
+    pub(super) fn add_down(&mut self, now: Instant, peer: PeerId, addr: SocketAddr) {
+        let key = ContactKey::Down(peer);
+        if !self.contacts.contains_key(&key) && self.down_len() >= DEAD_MAX {
+            let down = self.contacts.iter().filter(|(key, _)| matches!(key, ContactKey::Down(_)));
+            let oldest = down.min_by_key(|(_, contact)| contact.added).map(|(key, _)| *key);
             if let Some(oldest) = oldest {
                 self.remove(oldest);
             }
         }
-        self.add(now, key, Target::Addr(addr), DEAD_FIRST, DEAD_FIRST);
+        self.add(now, key, Target::Addr(addr), DOWN_DELAY_MIN, DOWN_DELAY_MIN);
     }
 
     /// Stops retrying a member that returned or left gracefully. Returns `true` if it was being
     /// retried.
-    pub(super) fn forget(&mut self, peer: PeerId) -> bool {
-        self.remove(ContactKey::Dead(peer))
+    pub(super) fn remove_down(&mut self, peer: PeerId) -> bool {
+        self.remove(ContactKey::Down(peer))
     }
 
     /// Contacts all seeds immediately and resets their backoff.
-    pub(super) fn ask_seeds(&mut self, now: Instant) {
+    pub(super) fn retry_seeds(&mut self, now: Instant) {
         let is_seed = |(key, _): &(&ContactKey, &Contact)| matches!(key, ContactKey::Seed(_));
         let seeds: Vec<(ContactKey, Target)> =
             self.contacts.iter().filter(is_seed).map(|(key, seed)| (*key, seed.to)).collect();
         for (key, to) in seeds {
-            self.add(now, key, to, Duration::ZERO, SEED_FIRST);
+            self.add(now, key, to, Duration::ZERO, SEED_DELAY_MIN);
         }
     }
 
     /// Retries all down members soon and resets their backoff.
-    pub(super) fn heal(&mut self, now: Instant, rng: &mut Xoshiro256PlusPlus) {
-        let dead: Vec<(ContactKey, Contact)> = self.dead().map(|(k, c)| (*k, *c)).collect();
+    pub(super) fn retry_down(&mut self, now: Instant, rng: &mut Xoshiro256PlusPlus) {
+        let down: Vec<(ContactKey, Contact)> =
+            self.down_contacts().map(|(k, c)| (*k, *c)).collect();
         // With many down members, the rate limit determines the spread.
-        let spread = HEALING_SPREAD.max(DEAD_SPACING * u32::try_from(dead.len()).unwrap_or(1));
-        for (key, mut contact) in dead {
+        let spread = HEALING_SPREAD.max(DOWN_SPACING * u32::try_from(down.len()).unwrap_or(1));
+        for (key, mut contact) in down {
             let soon = now + random_below(rng, spread);
-            if soon < contact.next {
-                contact.next = soon;
-                contact.delay = DEAD_FIRST;
-                self.put(key, contact);
+            if soon < contact.deadline {
+                contact.deadline = soon;
+                contact.delay = DOWN_DELAY_MIN;
+                self.insert(key, contact);
             }
         }
     }
 
     /// Starts checking whether a record with this peer's name belongs to a live process.
-    pub(super) fn suspect_rival(&mut self, now: Instant, addr: SocketAddr, boot: Boot) {
-        let key = ContactKey::Rival(addr, boot);
-        let rivals =
-            self.contacts.keys().filter(|key| matches!(key, ContactKey::Rival(..))).count();
-        if rivals < RIVALS_MAX && !self.contacts.contains_key(&key) {
-            self.add(now, key, Target::Addr(addr), Duration::ZERO, RIVAL_PERIOD);
+    pub(super) fn check_conflict(&mut self, now: Instant, addr: SocketAddr, boot: Boot) {
+        let key = ContactKey::Conflict(addr, boot);
+        let checks =
+            self.contacts.keys().filter(|key| matches!(key, ContactKey::Conflict(..))).count();
+        if checks < CONFLICT_CHECKS_MAX && !self.contacts.contains_key(&key) {
+            self.add(now, key, Target::Addr(addr), Duration::ZERO, CONFLICT_CHECK_INTERVAL);
         }
     }
 
     /// Cancels all name conflict checks.
-    pub(super) fn forget_rivals(&mut self) {
-        let is_rival = |key: &ContactKey| matches!(key, ContactKey::Rival(..));
-        let rivals: Vec<ContactKey> = self.contacts.keys().copied().filter(is_rival).collect();
-        for key in rivals {
+    pub(super) fn cancel_conflict_checks(&mut self) {
+        let is_conflict = |key: &ContactKey| matches!(key, ContactKey::Conflict(..));
+        let checks: Vec<ContactKey> = self.contacts.keys().copied().filter(is_conflict).collect();
+        for key in checks {
             self.remove(key);
         }
     }
@@ -239,123 +255,130 @@ impl Contacts {
         &mut self,
         now: Instant,
         rng: &mut Xoshiro256PlusPlus,
-        live: impl Fn(SocketAddr) -> bool,
+        is_live: impl Fn(SocketAddr) -> bool,
         members: usize,
-    ) -> Vec<Step> {
-        let mut steps = Vec::new();
+    ) -> Vec<Action> {
+        let mut actions = Vec::new();
         while let Some((at, key)) = self.due.first().copied()
             && at <= now
         {
             let mut contact = self.contacts[&key];
-            if steps.len() >= ASKS_PER_TURN {
-                contact.next =
+            if actions.len() >= REQUESTS_PER_POLL_MAX {
+                contact.deadline =
                     now + Duration::from_millis(1) + random_below(rng, Duration::from_secs(1));
-                self.put(key, contact);
+                self.insert(key, contact);
                 continue;
             }
-            steps.extend(self.step(now, rng, key, contact, &live, members));
+            actions.extend(self.advance(now, rng, key, contact, &is_live, members));
         }
-        steps
+        actions
     }
 
-    fn step(
+    fn advance(
         &mut self,
         now: Instant,
         rng: &mut Xoshiro256PlusPlus,
         key: ContactKey,
         mut contact: Contact,
-        live: &impl Fn(SocketAddr) -> bool,
+        is_live: &impl Fn(SocketAddr) -> bool,
         members: usize,
-    ) -> Option<Step> {
-        let mut ask = true;
+    ) -> Option<Action> {
+        let mut should_send = true;
         match key {
             ContactKey::Multicast => {
-                let tries = usize::try_from(contact.tries).unwrap_or(usize::MAX);
-                contact.next = now
-                    + MULTICAST_FIRST
-                        .get(tries)
+                let attempts = usize::try_from(contact.attempts).unwrap_or(usize::MAX);
+                contact.deadline = now
+                    + MULTICAST_INITIAL_DELAYS
+                        .get(attempts)
                         .copied()
                         .unwrap_or_else(|| jitter(rng, multicast_period(members)));
             }
-            ContactKey::Rival(_, boot) => {
-                if contact.tries >= RIVAL_TRIES {
+            ContactKey::Conflict(_, boot) => {
+                if contact.attempts >= CONFLICT_CHECK_ATTEMPTS {
                     self.remove(key);
-                    return Some(Step::RivalSilent(boot));
+                    return Some(Action::ConflictTimedOut(boot));
                 }
-                contact.next = now + contact.delay;
+                contact.deadline = now + contact.delay;
             }
             ContactKey::Seed(addr) => {
-                ask = !live(addr);
-                let delay = if ask { contact.delay } else { SEED_LAST };
-                let is_eager = members <= 1 && now < contact.added + SEED_EAGER;
-                let last = if is_eager { SEED_FIRST } else { SEED_LAST };
-                contact.delay = if ask { grow(delay, last) } else { SEED_FIRST };
-                contact.next = now + jitter(rng, delay);
+                should_send = !is_live(addr);
+                let delay = if should_send { contact.delay } else { SEED_DELAY_MAX };
+                let is_eager = members <= 1 && now < contact.added + SEED_EAGER_PERIOD;
+                let max_delay = if is_eager { SEED_DELAY_MIN } else { SEED_DELAY_MAX };
+                contact.delay =
+                    if should_send { back_off(delay, max_delay) } else { SEED_DELAY_MIN };
+                contact.deadline = now + jitter(rng, delay);
             }
-            ContactKey::Dead(_) => {
-                let dead = u32::try_from(self.dead_len()).unwrap_or(u32::MAX);
+            ContactKey::Down(_) => {
+                let down_count = u32::try_from(self.down_len()).unwrap_or(u32::MAX);
                 let members = u32::try_from(members).unwrap_or(u32::MAX);
-                let eager = now < contact.added + DEAD_EAGER;
-                let least =
-                    DEAD_SPACING.saturating_mul(dead).max(DEAD_PER_MEMBER.saturating_mul(members));
-                contact.delay = contact.delay.max(least);
-                contact.next = now + jitter(rng, contact.delay);
-                let last = if eager { DEAD_FIRST } else { DEAD_LAST };
-                contact.delay = grow(contact.delay, last.max(least));
+                let eager = now < contact.added + DOWN_EAGER_PERIOD;
+                let min_delay = DOWN_SPACING
+                    .saturating_mul(down_count)
+                    .max(DOWN_DELAY_PER_MEMBER.saturating_mul(members));
+                contact.delay = contact.delay.max(min_delay);
+                contact.deadline = now + jitter(rng, contact.delay);
+                let max_delay = if eager { DOWN_DELAY_MIN } else { DOWN_DELAY_MAX };
+                contact.delay = back_off(contact.delay, max_delay.max(min_delay));
             }
         }
-        contact.tries = contact.tries.saturating_add(1);
-        self.put(key, contact);
-        ask.then_some(Step::Ask(contact.to))
+        contact.attempts = contact.attempts.saturating_add(1);
+        self.insert(key, contact);
+        should_send.then_some(Action::SendRequest(contact.to))
     }
 
     /// Generates and records the nonce for a new request to `to`.
-    pub(super) fn nonce(&mut self, now: Instant, rng: &mut Xoshiro256PlusPlus, to: Target) -> u64 {
+    pub(super) fn new_nonce(
+        &mut self,
+        now: Instant,
+        rng: &mut Xoshiro256PlusPlus,
+        to: Target,
+    ) -> u64 {
         self.expire(now);
         if self.nonces.len() >= NONCES_MAX {
             self.nonces.pop_front();
         }
-        let number = rng.random();
-        let many = to == Target::Multicast;
-        self.nonces.push_back(Nonce { number, until: now + NONCE_LIFE, many });
-        number
+        let value = rng.random();
+        let is_multicast = to == Target::Multicast;
+        self.nonces.push_back(Nonce { value, expires_at: now + NONCE_TTL, is_multicast });
+        value
     }
 
     /// Returns `true` if a request with this nonce is outstanding. A unicast nonce is consumed,
     /// while a multicast nonce accepts many replies.
-    pub(super) fn answered(&mut self, now: Instant, number: u64) -> bool {
+    pub(super) fn accept_reply(&mut self, now: Instant, value: u64) -> bool {
         self.expire(now);
-        let Some(at) = self.nonces.iter().position(|nonce| nonce.number == number) else {
+        let Some(index) = self.nonces.iter().position(|nonce| nonce.value == value) else {
             return false;
         };
-        if !self.nonces[at].many {
-            self.nonces.remove(at);
+        if !self.nonces[index].is_multicast {
+            self.nonces.remove(index);
         }
         true
     }
 
     /// Returns `true` if this peer generated the nonce, which identifies a request that looped
     /// back.
-    pub(super) fn is_own(&self, number: u64) -> bool {
-        self.nonces.iter().any(|nonce| nonce.number == number)
+    pub(super) fn is_local_nonce(&self, value: u64) -> bool {
+        self.nonces.iter().any(|nonce| nonce.value == value)
     }
 
     fn expire(&mut self, now: Instant) {
-        while self.nonces.front().is_some_and(|nonce| nonce.until < now) {
+        while self.nonces.front().is_some_and(|nonce| nonce.expires_at < now) {
             self.nonces.pop_front();
         }
     }
 
-    fn dead(&self) -> impl Iterator<Item = (&ContactKey, &Contact)> {
-        self.contacts.iter().filter(|(key, _)| matches!(key, ContactKey::Dead(_)))
+    fn down_contacts(&self) -> impl Iterator<Item = (&ContactKey, &Contact)> {
+        self.contacts.iter().filter(|(key, _)| matches!(key, ContactKey::Down(_)))
     }
 
-    fn dead_len(&self) -> usize {
-        self.dead().count()
+    fn down_len(&self) -> usize {
+        self.down_contacts().count()
     }
 
-    pub(super) fn is_remembered(&self, peer: PeerId) -> bool {
-        self.contacts.contains_key(&ContactKey::Dead(peer))
+    pub(super) fn is_down(&self, peer: PeerId) -> bool {
+        self.contacts.contains_key(&ContactKey::Down(peer))
     }
 
     pub(super) fn clear(&mut self) {
@@ -369,15 +392,15 @@ impl Contacts {
             "every contact must have exactly one deadline"
         );
         for (key, contact) in &self.contacts {
-            assert!(self.due.contains(&(contact.next, *key)), "{key:?} is not in the schedule");
+            assert!(self.due.contains(&(contact.deadline, *key)), "{key:?} is not in the schedule");
         }
-        assert!(self.dead_len() <= DEAD_MAX && self.nonces.len() <= NONCES_MAX);
-        assert!(self.contacts.len() <= 1 + RIVALS_MAX + SEEDS_MAX + DEAD_MAX);
+        assert!(self.down_len() <= DEAD_MAX && self.nonces.len() <= NONCES_MAX);
+        assert!(self.contacts.len() <= 1 + CONFLICT_CHECKS_MAX + SEEDS_MAX + DEAD_MAX);
     }
 }
 
-fn grow(delay: Duration, most: Duration) -> Duration {
-    (delay * 3 / 2).min(most)
+fn back_off(delay: Duration, max: Duration) -> Duration {
+    (delay * 3 / 2).min(max)
 }
 
 /// Varies `delay` by up to 25% either way, to desynchronize peers that started together.
@@ -386,8 +409,8 @@ fn jitter(rng: &mut Xoshiro256PlusPlus, delay: Duration) -> Duration {
 }
 
 /// Returns a uniformly random duration in `0..=max`.
-pub(super) fn random_below(rng: &mut Xoshiro256PlusPlus, most: Duration) -> Duration {
-    let nanos = u64::try_from(most.as_nanos()).unwrap_or(u64::MAX);
+pub(super) fn random_below(rng: &mut Xoshiro256PlusPlus, max: Duration) -> Duration {
+    let nanos = u64::try_from(max.as_nanos()).unwrap_or(u64::MAX);
     Duration::from_nanos(rng.random_range(0..=nanos))
 }
 
@@ -398,18 +421,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_alone_asks_its_seeds_each_second_at_first() {
-        let asks = |members: usize| {
+    fn isolated_peer_retries_seeds_every_second_initially() {
+        let requests = |members: usize| {
             let (mut contacts, mut rng) =
                 (Contacts::default(), Xoshiro256PlusPlus::seed_from_u64(1));
-            let [seed, own] = [1, 2].map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
-            contacts.set_seeds(Instant::ZERO, vec![seed], own);
-            let mut asks = 0;
-            while let Some(now) = contacts.next().filter(|&now| now < Instant::ZERO + SEED_EAGER) {
-                asks += contacts.poll(now, &mut rng, |_| false, members).len();
+            let [seed, local_addr] = [1, 2].map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
+            contacts.set_seeds(Instant::ZERO, vec![seed], local_addr);
+            let mut requests = 0;
+            while let Some(now) =
+                contacts.next_deadline().filter(|&now| now < Instant::ZERO + SEED_EAGER_PERIOD)
+            {
+                requests += contacts.poll(now, &mut rng, |_| false, members).len();
             }
-            asks
+            requests
         };
-        assert!((15..30).contains(&asks(1)) && asks(5) < 10, "{} and {}", asks(1), asks(5));
+        assert!(
+            (15..30).contains(&requests(1)) && requests(5) < 10,
+            "{} and {}",
+            requests(1),
+            requests(5)
+        );
     }
 }

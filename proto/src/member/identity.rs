@@ -42,7 +42,7 @@ impl Identity {
 
     /// Returns `true` if the identities are equal, ignoring the rejoin count.
     #[must_use]
-    pub(super) fn same_life(&self, other: &Self) -> bool {
+    pub(super) fn eq_ignoring_rejoins(&self, other: &Self) -> bool {
         self.boot == other.boot
             && self.addr == other.addr
             && self.region == other.region
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn newer_lives_and_bumps_win_and_nothing_ties() {
+    fn conflict_resolution_is_a_strict_total_order() {
         let ordered = [
             id(1, 0, 9, false),
             id(1, 1, 7, false),

@@ -12,13 +12,13 @@ use thiserror::Error;
 use super::address::Addresses;
 use super::codec::{Codec, DecodeError, Packet};
 use super::config::MemberConfig;
-use super::contact::{Contacts, Step};
+use super::contact::{Action, Contacts};
 use super::hello::{Hello, HelloKind};
 use super::identity::{Acquaintance, FocaIdentity, Identity, MemberState};
-use super::local_health::{LATE, LocalHealth};
+use super::local_health::{LATE_THRESHOLD, LocalHealth};
 use super::outbox::{Notice, Outbox};
-use super::suspicion::{Suspicions, stands};
-use super::timers::{Due, Timers};
+use super::suspicion::{Suspicions, is_suspected};
+use super::timers::{TimerEvent, Timers};
 use super::transmit::{MemberBody, MemberTransmit, Target, Transmits};
 use super::view::{MemberEvent, View};
 use crate::id::{Boot, PeerId};
@@ -33,7 +33,7 @@ pub const MEMBERS_MAX: usize = 8_192;
 const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 /// A joining peer requests member lists from random members, until this many consecutive requests
 /// reveal no new member.
-const CATCH_UP_PATIENCE: u32 = 10;
+const CATCH_UP_ATTEMPTS: u32 = 10;
 const CATCH_UP_PERIOD: Duration = Duration::from_millis(25);
 /// The reason a membership message was ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -88,19 +88,19 @@ pub struct Membership {
     /// Recently reported name conflicts and their times, oldest first. Bounded to a few entries.
     pub(super) conflicts: VecDeque<(SocketAddr, Boot, Instant)>,
     /// The highest generation reported in a `BootBehind` event.
-    pub(super) behind: Option<Boot>,
+    pub(super) reported_generation: Option<Boot>,
     /// The highest rejoin count that any peer is known to have for this generation. The next rejoin
     /// must exceed it.
-    pub(super) bump_seen: u32,
+    pub(super) max_rejoin_count: u32,
     pub(super) rejoin_delay: Duration,
     pub(super) rejoined_at: Option<Instant>,
     catching_up: bool,
-    asks_without_news: u32,
+    fruitless_requests: u32,
     /// Whether this peer was declared down and has not rejoined yet.
     pub(super) defunct: bool,
     pub(super) left: bool,
     /// The mesh size that foca's configuration was computed for.
-    sized_for: usize,
+    configured_size: usize,
 }
 
 impl Membership {
@@ -110,13 +110,13 @@ impl Membership {
     #[must_use]
     pub fn new(identity: Identity, config: MemberConfig, seed: u64, now: Instant) -> Self {
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
-        let focas = Xoshiro256PlusPlus::seed_from_u64(rng.random());
+        let foca_rng = Xoshiro256PlusPlus::seed_from_u64(rng.random());
         let id = FocaIdentity::new(identity, false);
-        let foca = Foca::new(id.clone(), config.for_size(1), focas, Codec::default());
+        let foca = Foca::new(id.clone(), config.for_size(1), foca_rng, Codec::default());
         let mut timers = Timers::default();
-        timers.set(now + SWEEP_PERIOD, Due::Sweep);
+        timers.set(now + SWEEP_PERIOD, TimerEvent::Sweep);
         Self {
-            bump_seen: id.identity().bump,
+            max_rejoin_count: id.identity().bump,
             id,
             config,
             foca,
@@ -131,14 +131,14 @@ impl Membership {
             events: VecDeque::new(),
             rng,
             conflicts: VecDeque::new(),
-            behind: None,
+            reported_generation: None,
             rejoin_delay: Duration::ZERO,
             rejoined_at: None,
             catching_up: false,
-            asks_without_news: 0,
+            fruitless_requests: 0,
             defunct: false,
             left: false,
-            sized_for: 1,
+            configured_size: 1,
         }
     }
 
@@ -164,7 +164,7 @@ impl Membership {
         // member list. The message is therefore decoded and filtered before foca sees it.
         let mut packet = Packet::decode(bytes)?;
         if packet.header.src.peer() == self.id.peer() {
-            self.handle_namesake(now, &packet.header.src, true);
+            self.handle_duplicate_name(now, &packet.header.src, true);
             return Err(MemberError::Namesake);
         }
         if self.defunct && packet.header.message == Message::TurnUndead {
@@ -172,24 +172,25 @@ impl Membership {
             // the same message, and the two peers would loop forever.
             return Ok(());
         }
-        self.check_room(now, packet.header.src.peer())?;
-        self.weigh(now, &packet);
-        self.greet_survivor(now, &packet);
+        self.ensure_capacity(now, packet.header.src.peer())?;
+        self.observe_packet(now, &packet);
+        self.announce_to_stale_sender(now, &packet);
         let before = packet.members.len();
         let members = std::mem::take(&mut packet.members);
-        packet.members = members.into_iter().filter(|member| self.may_know(now, member)).collect();
-        let feed = packet.header.message == Message::Feed;
+        packet.members =
+            members.into_iter().filter(|member| self.accept_record(now, member)).collect();
+        let is_feed = packet.header.message == Message::Feed;
         let live_before = self.view.live_len();
         let result = if packet.members.len() == before {
             self.foca.handle_data(bytes, &mut self.outbox)
         } else {
             self.foca.handle_data(&packet.encode(), &mut self.outbox)
         };
-        self.settle(now);
+        self.drain_outbox(now);
         // Count only members that foca accepted. It may correctly consider a member down that other
         // peers still list.
-        if feed && self.view.live_len() > live_before {
-            self.note_news(now);
+        if is_feed && self.view.live_len() > live_before {
+            self.on_new_members(now);
         }
         result.map_err(|_| MemberError::OutOfPlace)
     }
@@ -200,77 +201,83 @@ impl Membership {
     /// foca ignores such messages. If all other peers have restarted, the sender has no other way
     /// to learn of this one, and would find the mesh only after declaring them all down, ten
     /// seconds or more later.
-    fn greet_survivor(&mut self, now: Instant, packet: &Packet) {
+    fn announce_to_stale_sender(&mut self, now: Instant, packet: &Packet) {
         let foca::Header { src, dst, message, .. } = &packet.header;
-        let is_for_another = dst.identity().origin() != self.identity().origin();
+        let is_misaddressed = dst.identity().origin() != self.identity().origin();
         let is_unknown = self.view.get(src.peer()).is_none() && !src.leaving();
         // Never answer an announcement, or two peers with outdated identities of each other would
         // loop forever.
-        if is_for_another && is_unknown && *message != Message::Announce {
+        if is_misaddressed && is_unknown && *message != Message::Announce {
             self.announce(now, src.identity());
         }
     }
 
     /// Returns `true` if a member record may be passed to foca. Rejects other identities with this
     /// peer's name, and new members beyond the limit.
-    fn may_know(&mut self, now: Instant, member: &Member<FocaIdentity>) -> bool {
+    fn accept_record(&mut self, now: Instant, member: &Member<FocaIdentity>) -> bool {
         let id = member.id();
         if *id == self.id {
             return true;
         }
         if id.peer() == self.id.peer() {
-            self.handle_namesake(now, id, member.state() != State::Down);
+            self.handle_duplicate_name(now, id, member.state() != State::Down);
             return false;
         }
-        self.check_room(now, id.peer()).is_ok()
+        self.ensure_capacity(now, id.peer()).is_ok()
     }
 
     /// Ensures that there is capacity for `peer`, if necessary by removing the member that has been
     /// down or absent longest.
-    fn check_room(&mut self, now: Instant, peer: PeerId) -> Result<(), MemberError> {
+    fn ensure_capacity(&mut self, now: Instant, peer: PeerId) -> Result<(), MemberError> {
         let records = self.foca.iter_membership_state().len();
         if records < MEMBERS_MAX || self.view.get(peer).is_some() {
             return Ok(());
         }
-        self.note_gone(now);
-        let gone = self.view.iter().filter(|known| !known.state.is_live());
-        let oldest = gone.min_by_key(|known| known.since).map(|known| known.id.clone());
-        self.forget(oldest.ok_or(MemberError::Full)?);
+        self.track_down_members(now);
+        let inactive = self.view.iter().filter(|entry| !entry.state.is_live());
+        let oldest = inactive.min_by_key(|entry| entry.since).map(|entry| entry.id.clone());
+        self.remove_member(oldest.ok_or(MemberError::Full)?);
         Ok(())
     }
 
     /// Runs all due timers. Calling it late is safe.
     pub fn handle_timeout(&mut self, now: Instant) {
-        let late = self.timers.next().map_or(Duration::ZERO, |at| now.saturating_since(at));
-        self.health.late(late);
+        let delay =
+            self.timers.next_deadline().map_or(Duration::ZERO, |at| now.saturating_since(at));
+        self.health.on_timer_delay(delay);
         while let Some(due) = self.timers.pop_due(now) {
             match due {
-                Due::Swim(timer) => {
+                TimerEvent::Swim(timer) => {
                     let pause = self.config.probe_period;
-                    match self.suspicions.postponed(now, &timer, late > LATE, pause) {
-                        Some(until) => self.timers.set(until, Due::Swim(timer)),
+                    match self.suspicions.extended_deadline(
+                        now,
+                        &timer,
+                        delay > LATE_THRESHOLD,
+                        pause,
+                    ) {
+                        Some(until) => self.timers.set(until, TimerEvent::Swim(timer)),
                         None => self.handle_swim_timer(now, timer),
                     }
                 }
-                Due::Rejoin => self.rejoin(now),
-                Due::Sweep => self.sweep(now),
-                Due::CatchUp => self.catch_up(now),
-                Due::LeaveAgain(left) => self.say_goodbye(now, left),
-                Due::Tell(peer) => self.tell_again(now, peer),
-                Due::Answer(transmit) => self.transmits.push(*transmit),
+                TimerEvent::Rejoin => self.rejoin(now),
+                TimerEvent::Sweep => self.sweep(now),
+                TimerEvent::CatchUp => self.catch_up(now),
+                TimerEvent::RepeatLeave(remaining) => self.send_leave(now, remaining),
+                TimerEvent::NotifySuspect(peer) => self.renotify_suspect(now, peer),
+                TimerEvent::DelayedReply(transmit) => self.transmits.push(*transmit),
             }
-            self.settle(now);
+            self.drain_outbox(now);
         }
-        if self.contacts.next().is_none_or(|at| at > now) {
+        if self.contacts.next_deadline().is_none_or(|at| at > now) {
             return;
         }
         let live: BTreeSet<SocketAddr> = self.view.live().map(|id| id.identity().addr).collect();
         let members = self.view.live_len() + 1;
-        let steps = self.contacts.poll(now, &mut self.rng, |addr| live.contains(&addr), members);
-        for step in steps {
-            match step {
-                Step::Ask(to) => self.ask(now, to),
-                Step::RivalSilent(boot) => self.report_behind(boot),
+        let actions = self.contacts.poll(now, &mut self.rng, |addr| live.contains(&addr), members);
+        for action in actions {
+            match action {
+                Action::SendRequest(to) => self.send_request(now, to),
+                Action::ConflictTimedOut(boot) => self.report_higher_generation(boot),
             }
         }
     }
@@ -280,14 +287,14 @@ impl Membership {
         // refuted the suspicion, which evicts a live member. Such a timer has no other effect, so
         // it can be dropped.
         if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &timer
-            && !stands(&self.foca, member_id, *incarnation)
+            && !is_suspected(&self.foca, member_id, *incarnation)
         {
             return;
         }
         let probe = matches!(timer, Timer::ProbeRandomMember(_)).then(|| timer.clone());
         // An error means that the process was paused during a probe, which foca recovers from.
         let result = self.foca.handle_timer(timer, &mut self.outbox);
-        self.settle(now);
+        self.drain_outbox(now);
         if let Some(probe) = probe
             && result.is_err()
             && !self.timers.probe_armed()
@@ -304,31 +311,31 @@ impl Membership {
     /// learning the rest from their probes would take minutes.
     fn catch_up(&mut self, now: Instant) {
         let live = self.view.live_len();
-        if live == 0 || self.asks_without_news >= CATCH_UP_PATIENCE {
+        if live == 0 || self.fruitless_requests >= CATCH_UP_ATTEMPTS {
             self.catching_up = false;
             return;
         }
-        self.asks_without_news += 1;
+        self.fruitless_requests += 1;
         let chosen = self.view.live().nth(self.rng.random_range(0..live)).cloned();
         if let Some(id) = chosen {
             // Only encoding can fail, and an announcement always fits.
             let _ = self.foca.announce(id, &mut self.outbox);
         }
-        self.timers.set(now + CATCH_UP_PERIOD, Due::CatchUp);
+        self.timers.set(now + CATCH_UP_PERIOD, TimerEvent::CatchUp);
     }
 
-    fn note_news(&mut self, now: Instant) {
-        self.asks_without_news = 0;
+    fn on_new_members(&mut self, now: Instant) {
+        self.fruitless_requests = 0;
         if !self.catching_up {
             self.catching_up = true;
-            self.timers.set(now + CATCH_UP_PERIOD, Due::CatchUp);
+            self.timers.set(now + CATCH_UP_PERIOD, TimerEvent::CatchUp);
         }
     }
 
     /// Returns when to call [`handle_timeout`](Self::handle_timeout), or `None` after leaving.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        [self.timers.next(), self.contacts.next()].into_iter().flatten().min()
+        [self.timers.next_deadline(), self.contacts.next_deadline()].into_iter().flatten().min()
     }
 
     /// Returns the next message to send.
@@ -347,8 +354,8 @@ impl Membership {
 
     /// Returns all known members, including this peer, sorted by name. Too slow for the hot path.
     pub fn members(&self) -> impl Iterator<Item = (&Identity, MemberState)> {
-        let own = if self.left { MemberState::Left } else { MemberState::Alive };
-        let mut members = vec![(self.id.identity(), own)];
+        let local_state = if self.left { MemberState::Left } else { MemberState::Alive };
+        let mut members = vec![(self.id.identity(), local_state)];
         members.extend(self.foca.iter_membership_state().map(|member| {
             let state = match member.state() {
                 _ if member.id().leaving() => MemberState::Left,
@@ -376,19 +383,19 @@ impl Membership {
     /// Returns the identity of another known member, whether live or not.
     #[must_use]
     pub fn member(&self, peer: PeerId) -> Option<&Identity> {
-        self.view.get(peer).map(|known| known.id.identity())
+        self.view.get(peer).map(|entry| entry.id.identity())
     }
 
     /// Returns the identity and state of another member. Suspects are reported as alive.
     #[must_use]
     pub fn record(&self, peer: PeerId) -> Option<(&Identity, MemberState)> {
-        self.view.get(peer).map(|known| (known.id.identity(), known.state))
+        self.view.get(peer).map(|entry| (entry.id.identity(), entry.state))
     }
 
     /// Returns `true` if another member is alive or suspect.
     #[must_use]
     pub fn alive(&self, peer: PeerId) -> bool {
-        self.view.get(peer).is_some_and(|known| known.state.is_live())
+        self.view.get(peer).is_some_and(|entry| entry.state.is_live())
     }
 
     /// Returns the number of messages discarded because the driver did not poll for them.
@@ -425,10 +432,10 @@ impl Membership {
         for member in members {
             let Acquaintance(id) = member.into();
             let member = Member::alive(id);
-            if self.may_know(now, &member) {
+            if self.accept_record(now, &member) {
                 // Cannot fail with this codec.
                 let _ = self.foca.apply_many([member].into_iter(), false, &mut self.outbox);
-                self.settle(now);
+                self.drain_outbox(now);
             }
         }
     }
@@ -456,11 +463,11 @@ impl Membership {
 
     /// Sends a hello request to discover the peer at `addr`.
     pub fn send_hello(&mut self, now: Instant, addr: SocketAddr) {
-        self.ask(now, Target::Addr(addr));
+        self.send_request(now, Target::Addr(addr));
     }
 
-    pub(super) fn ask(&mut self, now: Instant, to: Target) {
-        let nonce = self.contacts.nonce(now, &mut self.rng, to);
+    pub(super) fn send_request(&mut self, now: Instant, to: Target) {
+        let nonce = self.contacts.new_nonce(now, &mut self.rng, to);
         let from = self.identity().clone();
         let addr = match to {
             Target::Addr(addr) => Some(addr),
@@ -473,18 +480,18 @@ impl Membership {
     /// Starts a SWIM join with a peer that replied to a hello.
     pub(crate) fn announce(&mut self, now: Instant, identity: &Identity) {
         let id = FocaIdentity::new(identity.clone(), false);
-        if self.check_room(now, id.peer()).is_ok() {
+        if self.ensure_capacity(now, id.peer()).is_ok() {
             // Only encoding can fail, and an announcement always fits.
             let _ = self.foca.announce(id, &mut self.outbox);
-            self.settle(now);
+            self.drain_outbox(now);
         }
     }
 
     /// Processes the timers, packets and notifications that the last call into foca produced.
-    pub(super) fn settle(&mut self, now: Instant) {
+    pub(super) fn drain_outbox(&mut self, now: Instant) {
         loop {
             while let Some((timer, after)) = self.outbox.timers.pop_front() {
-                self.arm(now, timer, after);
+                self.schedule_swim_timer(now, timer, after);
             }
             while let Some((to, bytes)) = self.outbox.sends.pop_front() {
                 self.send_swim(&to, bytes);
@@ -494,8 +501,8 @@ impl Membership {
             self.handle_notice(now, notice);
         }
         let members = self.view.live_len() + 1;
-        if members != self.sized_for {
-            self.sized_for = members;
+        if members != self.configured_size {
+            self.configured_size = members;
             // foca only rejects changes to fields that do not depend on the mesh size.
             let _ = self.foca.set_config(self.config.for_size(members));
         }
@@ -510,8 +517,8 @@ impl Membership {
             && id.leaving()
         {
             // The member is leaving regardless of any messages in flight, so mark it down in foca.
-            let gone = std::iter::once(Member::down(id.clone()));
-            let _ = self.foca.apply_many(gone, true, &mut self.outbox);
+            let inactive = std::iter::once(Member::down(id.clone()));
+            let _ = self.foca.apply_many(inactive, true, &mut self.outbox);
         }
         let first_new = self.events.len();
         self.view.apply(now, notice, &mut self.events);
@@ -519,52 +526,54 @@ impl Membership {
         for event in self.events.range(first_new..) {
             match event {
                 MemberEvent::Up(identity) | MemberEvent::Left(identity) => {
-                    healing |= self.contacts.forget(identity.peer());
+                    healing |= self.contacts.remove_down(identity.peer());
                 }
                 MemberEvent::Down(identity) => {
-                    self.contacts.remember(now, identity.peer(), identity.addr);
+                    self.contacts.add_down(now, identity.peer(), identity.addr);
                 }
-                MemberEvent::Renamed { new, .. } if self.contacts.is_remembered(new.peer()) => {
-                    self.contacts.remember(now, new.peer(), new.addr);
+                MemberEvent::Renamed { new, .. } if self.contacts.is_down(new.peer()) => {
+                    self.contacts.add_down(now, new.peer(), new.addr);
                 }
                 _ => {}
             }
         }
         if healing {
-            self.contacts.heal(now, &mut self.rng);
+            self.contacts.retry_down(now, &mut self.rng);
         }
     }
 
     /// Removes members that have been down or absent for a long time, and resolved suspicions.
     fn sweep(&mut self, now: Instant) {
-        self.note_gone(now);
+        self.track_down_members(now);
         let foca = &self.foca;
-        self.suspicions.settle(|id, incarnation| stands(foca, id, incarnation));
-        let keep = self.config.remove_down_after;
-        let old: Vec<FocaIdentity> = self
+        self.suspicions.retain(|id, incarnation| is_suspected(foca, id, incarnation));
+        let retention = self.config.remove_down_after;
+        let expired: Vec<FocaIdentity> = self
             .view
             .iter()
-            .filter(|known| !known.state.is_live() && now.saturating_since(known.since) >= keep)
-            .map(|known| known.id.clone())
+            .filter(|entry| {
+                !entry.state.is_live() && now.saturating_since(entry.since) >= retention
+            })
+            .map(|entry| entry.id.clone())
             .collect();
-        for id in old {
-            self.forget(id);
+        for id in expired {
+            self.remove_member(id);
         }
-        self.timers.set(now + SWEEP_PERIOD, Due::Sweep);
+        self.timers.set(now + SWEEP_PERIOD, TimerEvent::Sweep);
     }
 
     /// Adds foca's down members to the view, timestamped when first seen. foca sends no
     /// notification for members that were never live on this peer.
-    fn note_gone(&mut self, now: Instant) {
+    fn track_down_members(&mut self, now: Instant) {
         for member in self.foca.iter_membership_state() {
             if member.state() == State::Down {
-                self.view.note_gone(now, member.id());
+                self.view.insert_inactive(now, member.id());
             }
         }
     }
 
-    fn forget(&mut self, id: FocaIdentity) {
-        self.view.forget(id.peer());
+    fn remove_member(&mut self, id: FocaIdentity) {
+        self.view.remove(id.peer());
         // Removing a record cannot fail.
         let _ = self.foca.handle_timer(Timer::RemoveDown(id), &mut self.outbox);
     }
@@ -577,8 +586,8 @@ impl Membership {
         assert!(self.outbox.notices.is_empty() && self.outbox.timers.is_empty());
         assert!(self.view.get(self.id.peer()).is_none(), "the view must not contain this peer");
         // Capacity is checked before a packet is applied, so one packet's records can exceed it.
-        let most = MEMBERS_MAX + SWIM_BYTES_MAX;
-        assert!(self.foca.iter_membership_state().len() <= most && self.view.len() <= most);
+        let max = MEMBERS_MAX + SWIM_BYTES_MAX;
+        assert!(self.foca.iter_membership_state().len() <= max && self.view.len() <= max);
         assert!(self.transmits.len() <= super::transmit::TRANSMITS_MAX);
         if self.left {
             return;
@@ -587,12 +596,9 @@ impl Membership {
         assert_eq!(self.view.live().count(), self.view.live_len());
         assert_eq!(self.foca.num_members(), self.view.live_len(), "foca and the view must agree");
         for member in self.foca.iter_members() {
-            let known = self.view.get(member.id().peer());
-            assert!(known.is_some_and(|known| known.id == *member.id() && known.state.is_live()));
-            assert!(
-                !self.contacts.is_remembered(member.id().peer()),
-                "live member must not be retried"
-            );
+            let entry = self.view.get(member.id().peer());
+            assert!(entry.is_some_and(|entry| entry.id == *member.id() && entry.state.is_live()));
+            assert!(!self.contacts.is_down(member.id().peer()), "live member must not be retried");
         }
         let probing = self.timers.probe_armed();
         assert!(

@@ -9,26 +9,26 @@ use rand::RngExt;
 use super::codec::Packet;
 use super::identity::{FocaIdentity, Identity};
 use super::machine::Membership;
-use super::timers::Due;
+use super::timers::TimerEvent;
 use super::transmit::Target;
 use super::view::MemberEvent;
 use crate::id::{Boot, PeerName};
 use crate::time::Instant;
 
 /// Maximum number of live members that a leaving peer notifies directly. They gossip to the rest.
-const FAREWELLS_MAX: usize = 32;
+const LEAVE_FANOUT_MAX: usize = 32;
 /// Number of times that the leave notification is repeated, in case of packet loss.
-const FAREWELL_REPEATS: u8 = 2;
-const FAREWELL_PERIOD: Duration = Duration::from_millis(150);
+const LEAVE_REPEATS: u8 = 2;
+const LEAVE_INTERVAL: Duration = Duration::from_millis(150);
 /// Bounds of the backoff for a peer that is declared down soon after rejoining. The cause is then a
 /// duplicate name or an outdated generation, which rejoining does not fix.
-const REJOIN_FIRST: Duration = Duration::from_secs(1);
-const REJOIN_LAST: Duration = Duration::from_secs(30);
+const REJOIN_DELAY_MIN: Duration = Duration::from_secs(1);
+const REJOIN_DELAY_MAX: Duration = Duration::from_secs(30);
 /// Time since the last rejoin after which the backoff is reset.
-const REJOIN_QUIET: Duration = Duration::from_secs(60);
+const REJOIN_RESET_AFTER: Duration = Duration::from_secs(60);
 /// Number of members that are sent a hello when this peer is declared down. Their replies reveal
 /// any newer record of its name.
-const DEFUNCT_ASKS: usize = 3;
+const DEFUNCT_HELLOS: usize = 3;
 
 impl Membership {
     /// Switches to a new generation. Does nothing unless `boot` exceeds the current one.
@@ -37,7 +37,7 @@ impl Membership {
             return;
         }
         let identity = Identity { boot, bump: 0, ..self.identity().clone() };
-        self.bump_seen = 0;
+        self.max_rejoin_count = 0;
         self.change_identity(now, identity);
     }
 
@@ -48,9 +48,9 @@ impl Membership {
             return;
         }
         // Conflicts over the old name do not apply to the new one.
-        self.contacts.forget_rivals();
+        self.contacts.cancel_conflict_checks();
         self.conflicts.clear();
-        (self.bump_seen, self.behind) = (0, None);
+        (self.max_rejoin_count, self.reported_generation) = (0, None);
         let identity = Identity { name, boot, bump: 0, ..self.identity().clone() };
         self.change_identity(now, identity);
     }
@@ -67,13 +67,13 @@ impl Membership {
         self.id = FocaIdentity::new(self.identity().clone(), true);
         self.timers.clear();
         self.contacts.clear();
-        self.say_goodbye(now, FAREWELL_REPEATS);
+        self.send_leave(now, LEAVE_REPEATS);
     }
 
-    pub(super) fn say_goodbye(&mut self, now: Instant, repeats: u8) {
+    pub(super) fn send_leave(&mut self, now: Instant, repeats: u8) {
         let live: Vec<FocaIdentity> = self.view.live().cloned().collect();
         let start = if live.is_empty() { 0 } else { self.rng.random_range(0..live.len()) };
-        for id in live.iter().cycle().skip(start).take(live.len().min(FAREWELLS_MAX)) {
+        for id in live.iter().cycle().skip(start).take(live.len().min(LEAVE_FANOUT_MAX)) {
             let header = Header {
                 src: self.id.clone(),
                 src_incarnation: 0,
@@ -84,7 +84,7 @@ impl Membership {
             self.send_swim(id, packet.encode());
         }
         if repeats > 0 {
-            self.timers.set(now + FAREWELL_PERIOD, Due::LeaveAgain(repeats - 1));
+            self.timers.set(now + LEAVE_INTERVAL, TimerEvent::RepeatLeave(repeats - 1));
         }
     }
 
@@ -100,16 +100,17 @@ impl Membership {
         self.defunct = true;
         let live: Vec<SocketAddr> = self.view.live().map(|id| id.identity().addr).collect();
         let start = if live.is_empty() { 0 } else { self.rng.random_range(0..live.len()) };
-        for addr in live.iter().cycle().skip(start).take(live.len().min(DEFUNCT_ASKS)) {
-            self.ask(now, Target::Addr(*addr));
+        for addr in live.iter().cycle().skip(start).take(live.len().min(DEFUNCT_HELLOS)) {
+            self.send_request(now, Target::Addr(*addr));
         }
-        let quiet = self.rejoined_at.is_none_or(|at| now.saturating_since(at) >= REJOIN_QUIET);
-        if quiet {
+        let was_stable =
+            self.rejoined_at.is_none_or(|at| now.saturating_since(at) >= REJOIN_RESET_AFTER);
+        if was_stable {
             self.rejoin_delay = Duration::ZERO;
             self.rejoin(now);
         } else {
-            self.rejoin_delay = (self.rejoin_delay * 2).clamp(REJOIN_FIRST, REJOIN_LAST);
-            self.timers.set(now + self.rejoin_delay, Due::Rejoin);
+            self.rejoin_delay = (self.rejoin_delay * 2).clamp(REJOIN_DELAY_MIN, REJOIN_DELAY_MAX);
+            self.timers.set(now + self.rejoin_delay, TimerEvent::Rejoin);
         }
     }
 
@@ -117,10 +118,10 @@ impl Membership {
         if !self.defunct {
             return;
         }
-        let own = self.identity();
-        let Some(bump) = self.bump_seen.max(own.bump).checked_add(1) else {
+        let local = self.identity();
+        let Some(bump) = self.max_rejoin_count.max(local.bump).checked_add(1) else {
             // The rejoin count is exhausted, so a new generation is needed.
-            self.events.push_back(MemberEvent::BootBehind { seen: own.boot });
+            self.events.push_back(MemberEvent::BootBehind { seen: local.boot });
             return;
         };
         self.rejoined_at = Some(now);
@@ -130,12 +131,12 @@ impl Membership {
 
     pub(super) fn change_identity(&mut self, now: Instant, identity: Identity) {
         self.defunct = false;
-        self.bump_seen = self.bump_seen.max(identity.bump);
+        self.max_rejoin_count = self.max_rejoin_count.max(identity.bump);
         self.id = FocaIdentity::new(identity, false);
         // Fails only if the identity is unchanged. The change stops foca's probing until it next
         // examines its members, which the empty update triggers.
         let _ = self.foca.change_identity(self.id.clone(), &mut self.outbox);
         let _ = self.foca.apply_many(std::iter::empty(), false, &mut self.outbox);
-        self.settle(now);
+        self.drain_outbox(now);
     }
 }

@@ -19,7 +19,7 @@ use foca::{Header, Incarnation, Member, Message, State, Timer};
 use super::codec::Packet;
 use super::identity::FocaIdentity;
 use super::machine::{Membership, Swim};
-use super::timers::Due;
+use super::timers::TimerEvent;
 use crate::id::PeerId;
 use crate::time::Instant;
 
@@ -28,7 +28,7 @@ const CONFIRMATIONS: usize = 2;
 /// Maximum number of tracked suspicions. Untracked ones use the maximum timeout.
 const SUSPICIONS_MAX: usize = 1_024;
 /// Interval between notifications to a suspect. Several fit in even the shortest suspicion timeout.
-const TELL_EVERY: Duration = Duration::from_millis(300);
+const NOTIFY_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug)]
 struct Suspicion {
@@ -36,10 +36,10 @@ struct Suspicion {
     timer: Timer<FocaIdentity>,
     since: Instant,
     /// The timeout once the suspicion is fully confirmed.
-    least: Duration,
-    by: BTreeSet<PeerId>,
+    min_timeout: Duration,
+    confirmed_by: BTreeSet<PeerId>,
     /// The extended deadline, if the timeout fired late. It is extended only once.
-    postponed: Option<Instant>,
+    extended_until: Option<Instant>,
 }
 
 impl Suspicion {
@@ -52,7 +52,7 @@ impl Suspicion {
 
     /// Returns `true` if the suspicion is of this identity and incarnation. The incarnation alone
     /// is not enough, because it restarts from zero when a member rejoins.
-    fn is_of(&self, suspect: &FocaIdentity, incarnation: Incarnation) -> bool {
+    fn matches(&self, suspect: &FocaIdentity, incarnation: Incarnation) -> bool {
         self.incarnation == incarnation && self.suspect() == Some(suspect)
     }
 }
@@ -64,12 +64,12 @@ pub(super) struct Suspicions(BTreeMap<PeerId, Suspicion>);
 /// Returns the suspicion timeout, which falls logarithmically from twice `min_timeout` without
 /// confirmations to `min_timeout`. If there are fewer than [`CONFIRMATIONS`] other members, fewer
 /// confirmations suffice.
-fn lasts(least: Duration, by: usize, others: usize) -> Duration {
-    match (by.min(CONFIRMATIONS), others.min(CONFIRMATIONS)) {
-        (by, most) if by >= most => least,
-        (0, _) => least * 2,
+fn suspicion_timeout(min_timeout: Duration, confirmations: usize, others: usize) -> Duration {
+    match (confirmations.min(CONFIRMATIONS), others.min(CONFIRMATIONS)) {
+        (confirmations, required) if confirmations >= required => min_timeout,
+        (0, _) => min_timeout * 2,
         // 2 - ln 2 / ln 3, in thousandths.
-        _ => least * 1_369 / 1_000,
+        _ => min_timeout * 1_369 / 1_000,
     }
 }
 
@@ -78,134 +78,155 @@ impl Suspicions {
     ///
     /// A timer that fires late is extended once, by `extension`: the process was paused, so a
     /// refutation may still be unread. The extension applies to all timers of the suspicion.
-    pub(super) fn postponed(
+    pub(super) fn extended_deadline(
         &mut self,
         now: Instant,
         timer: &Timer<FocaIdentity>,
         is_late: bool,
-        pause: Duration,
+        extension: Duration,
     ) -> Option<Instant> {
         let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer else { return None };
-        let held = self.0.get_mut(&member_id.peer())?;
-        if held.incarnation != *incarnation {
+        let existing = self.0.get_mut(&member_id.peer())?;
+        if existing.incarnation != *incarnation {
             return None;
         }
         if is_late {
-            held.postponed.get_or_insert(now + pause);
+            existing.extended_until.get_or_insert(now + extension);
         }
-        held.postponed.filter(|&until| now < until)
+        existing.extended_until.filter(|&until| now < until)
     }
 
     /// Starts a suspicion after a failed probe, and returns its unconfirmed timeout. `others` is
     /// the number of live members besides this peer and the suspect.
-    pub(super) fn suspect(
+    pub(super) fn start(
         &mut self,
         now: Instant,
         timer: &Timer<FocaIdentity>,
-        least: Duration,
+        min_timeout: Duration,
         others: usize,
     ) -> Duration {
         if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = timer {
-            let room = self.0.len() < SUSPICIONS_MAX;
-            let held = self.0.get(&member_id.peer());
-            if held.is_some_and(|held| held.is_of(member_id, *incarnation)) {
+            let has_capacity = self.0.len() < SUSPICIONS_MAX;
+            let existing = self.0.get(&member_id.peer());
+            if existing.is_some_and(|existing| existing.matches(member_id, *incarnation)) {
                 // foca sets a timer for every failed probe. Keep the original suspicion.
-                return lasts(least, 0, others);
+                return suspicion_timeout(min_timeout, 0, others);
             }
-            if room || held.is_some() {
+            if has_capacity || existing.is_some() {
                 let (incarnation, timer) = (*incarnation, timer.clone());
-                let by = BTreeSet::new();
-                let (since, postponed) = (now, None);
-                let suspicion = Suspicion { incarnation, timer, since, least, by, postponed };
+                let confirmed_by = BTreeSet::new();
+                let (since, extended_until) = (now, None);
+                let suspicion = Suspicion {
+                    incarnation,
+                    timer,
+                    since,
+                    min_timeout,
+                    confirmed_by,
+                    extended_until,
+                };
                 self.0.insert(member_id.peer(), suspicion);
             }
         }
-        lasts(least, 0, others)
+        suspicion_timeout(min_timeout, 0, others)
     }
 
     /// Records that member `from` also suspects `suspect`. Returns the suspicion's timer and its
     /// new deadline if the confirmation counts.
-    pub(super) fn confirmed(
+    pub(super) fn confirm(
         &mut self,
-        by: PeerId,
+        from: PeerId,
         suspect: &FocaIdentity,
         incarnation: Incarnation,
         others: usize,
     ) -> Option<(Timer<FocaIdentity>, Instant)> {
-        let held = self.0.get_mut(&suspect.peer())?;
-        let counts = held.is_of(suspect, incarnation)
-            && by != suspect.peer()
-            && held.by.len() < CONFIRMATIONS
-            && held.by.insert(by);
-        counts.then(|| (held.timer.clone(), held.since + lasts(held.least, held.by.len(), others)))
+        let existing = self.0.get_mut(&suspect.peer())?;
+        let is_counted = existing.matches(suspect, incarnation)
+            && from != suspect.peer()
+            && existing.confirmed_by.len() < CONFIRMATIONS
+            && existing.confirmed_by.insert(from);
+        is_counted.then(|| {
+            (
+                existing.timer.clone(),
+                existing.since
+                    + suspicion_timeout(existing.min_timeout, existing.confirmed_by.len(), others),
+            )
+        })
     }
 
     /// Returns the suspected identity and incarnation of `peer`, if any.
     fn suspected(&self, peer: PeerId) -> Option<(FocaIdentity, Incarnation)> {
-        let held = self.0.get(&peer)?;
-        Some((held.suspect()?.clone(), held.incarnation))
+        let existing = self.0.get(&peer)?;
+        Some((existing.suspect()?.clone(), existing.incarnation))
     }
 
     /// Removes the suspicions for which `is_active` returns `false`.
-    pub(super) fn settle(&mut self, mut stands: impl FnMut(&FocaIdentity, Incarnation) -> bool) {
+    pub(super) fn retain(&mut self, mut is_active: impl FnMut(&FocaIdentity, Incarnation) -> bool) {
         self.0.retain(|_, suspicion| {
-            suspicion.suspect().is_some_and(|suspect| stands(suspect, suspicion.incarnation))
+            suspicion.suspect().is_some_and(|suspect| is_active(suspect, suspicion.incarnation))
         });
     }
 
     /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
         assert!(self.0.len() <= SUSPICIONS_MAX);
-        assert!(self.0.values().all(|suspicion| suspicion.by.len() <= CONFIRMATIONS));
+        assert!(self.0.values().all(|suspicion| suspicion.confirmed_by.len() <= CONFIRMATIONS));
     }
 }
 
 impl Membership {
     /// Updates local health and suspicions from the acknowledgements and member records in a
     /// packet.
-    pub(super) fn weigh(&mut self, now: Instant, packet: &Packet) {
+    pub(super) fn observe_packet(&mut self, now: Instant, packet: &Packet) {
         let from = packet.header.src.peer();
-        self.health.heard(now);
+        self.health.on_packet(now);
         if matches!(packet.header.message, Message::Ack(_) | Message::ForwardedAck { .. }) {
-            self.health.answered();
+            self.health.on_ack();
         }
         let others = self.view.live_len().saturating_sub(2);
         for member in packet.members.iter().filter(|member| member.state() == State::Suspect) {
             if *member.id() == self.id {
-                self.health.accused(member.incarnation());
+                self.health.on_suspected(member.incarnation());
                 continue;
             }
-            let sooner = self.suspicions.confirmed(from, member.id(), member.incarnation(), others);
-            if let Some((timer, at)) = sooner {
-                self.timers.set(at.max(now), Due::Swim(timer));
+            let shortened =
+                self.suspicions.confirm(from, member.id(), member.incarnation(), others);
+            if let Some((timer, at)) = shortened {
+                self.timers.set(at.max(now), TimerEvent::Swim(timer));
             }
         }
     }
 
     /// Schedules one of foca's timers, scaled by the local health multiplier.
-    pub(super) fn arm(&mut self, now: Instant, timer: Timer<FocaIdentity>, after: Duration) {
+    pub(super) fn schedule_swim_timer(
+        &mut self,
+        now: Instant,
+        timer: Timer<FocaIdentity>,
+        after: Duration,
+    ) {
         let after = match &timer {
             Timer::ChangeSuspectToDown { member_id, incarnation, .. } => {
                 let (suspect, incarnation) = (member_id.clone(), *incarnation);
                 let others = self.view.live_len().saturating_sub(2);
                 let period = self.config.probe_period;
-                let is_held =
-                    |held: &(FocaIdentity, Incarnation)| *held == (suspect.clone(), incarnation);
-                let is_news =
-                    !self.suspicions.suspected(suspect.peer()).as_ref().is_some_and(is_held);
+                let is_same = |existing: &(FocaIdentity, Incarnation)| {
+                    *existing == (suspect.clone(), incarnation)
+                };
+                let is_new =
+                    !self.suspicions.suspected(suspect.peer()).as_ref().is_some_and(is_same);
                 // foca has one fixed timeout. A confirmed suspicion takes less, and an unconfirmed
                 // one takes twice as long as a confirmed one.
-                let least = after * 3 / 4 * self.health.patience();
-                self.health.probe_failed(now, others, period);
-                let lasts = self.suspicions.suspect(now, &timer, least, others);
-                if is_news {
-                    self.timers.set(now + TELL_EVERY, Due::Tell(suspect.peer()));
+                let min_timeout = after * 3 / 4 * self.health.multiplier();
+                self.health.on_probe_failed(now, others, period);
+                let timeout = self.suspicions.start(now, &timer, min_timeout, others);
+                if is_new {
+                    self.timers
+                        .set(now + NOTIFY_INTERVAL, TimerEvent::NotifySuspect(suspect.peer()));
                 }
-                self.tell_suspect(suspect, incarnation);
-                lasts
+                self.notify_suspect(suspect, incarnation);
+                timeout
             }
             Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } => {
-                after * self.health.patience()
+                after * self.health.multiplier()
             }
             _ => after,
         };
@@ -213,18 +234,19 @@ impl Membership {
     }
 
     /// Repeats the notification to a suspect, if it is still suspected.
-    pub(super) fn tell_again(&mut self, now: Instant, peer: PeerId) {
+    pub(super) fn renotify_suspect(&mut self, now: Instant, peer: PeerId) {
         let suspected = self.suspicions.suspected(peer);
-        let stands =
-            |(id, incarnation): &(FocaIdentity, Incarnation)| stands(&self.foca, id, *incarnation);
-        if let Some((id, incarnation)) = suspected.filter(stands) {
-            self.tell_suspect(id, incarnation);
-            self.timers.set(now + TELL_EVERY, Due::Tell(peer));
+        let is_active = |(id, incarnation): &(FocaIdentity, Incarnation)| {
+            is_suspected(&self.foca, id, *incarnation)
+        };
+        if let Some((id, incarnation)) = suspected.filter(is_active) {
+            self.notify_suspect(id, incarnation);
+            self.timers.set(now + NOTIFY_INTERVAL, TimerEvent::NotifySuspect(peer));
         }
     }
 
     /// Notifies a member that it is suspected, so that it can refute immediately.
-    fn tell_suspect(&mut self, suspect: FocaIdentity, incarnation: Incarnation) {
+    fn notify_suspect(&mut self, suspect: FocaIdentity, incarnation: Incarnation) {
         let header = Header {
             src: self.id.clone(),
             src_incarnation: 0,
@@ -237,7 +259,7 @@ impl Membership {
 }
 
 /// Returns `true` if foca still suspects this identity and incarnation.
-pub(super) fn stands(foca: &Swim, id: &FocaIdentity, incarnation: Incarnation) -> bool {
+pub(super) fn is_suspected(foca: &Swim, id: &FocaIdentity, incarnation: Incarnation) -> bool {
     foca.iter_membership_state().any(|member| {
         member.state() == State::Suspect && member.incarnation() == incarnation && member.id() == id
     })
@@ -250,17 +272,19 @@ mod tests {
     use crate::id::{Boot, Label, PeerName};
 
     #[test]
-    fn suspicion_is_shortened_by_those_who_share_it_as_far_as_there_are_any() {
-        let lasts = |by, others| lasts(Duration::from_secs(1), by, others).as_millis();
+    fn timeout_shrinks_with_confirmations() {
+        let timeout_ms = |confirmations, others| {
+            suspicion_timeout(Duration::from_secs(1), confirmations, others).as_millis()
+        };
         assert_eq!(
-            [lasts(0, 3), lasts(1, 3), lasts(2, 3), lasts(3, 3)],
+            [timeout_ms(0, 3), timeout_ms(1, 3), timeout_ms(2, 3), timeout_ms(3, 3)],
             [2_000, 1_369, 1_000, 1_000]
         );
-        assert_eq!([lasts(0, 1), lasts(1, 1), lasts(0, 0)], [2_000, 1_000, 1_000]);
+        assert_eq!([timeout_ms(0, 1), timeout_ms(1, 1), timeout_ms(0, 0)], [2_000, 1_000, 1_000]);
     }
 
     #[test]
-    fn all_timers_of_a_suspicion_wait_for_a_verdict_that_was_put_off() {
+    fn late_timeout_is_extended_once_for_all_timers() {
         let identity = Identity {
             name: PeerName::new("a").unwrap(),
             addr: ([10, 0, 0, 1], 1).into(),
@@ -273,11 +297,16 @@ mod tests {
         let timer = Timer::ChangeSuspectToDown { member_id: suspect, incarnation: 0, token: 0 };
         let (second, now) = (Duration::from_secs(1), Instant::ZERO + Duration::from_secs(9));
         let mut suspicions = Suspicions::default();
-        suspicions.suspect(Instant::ZERO, &timer, second, 3);
-        let mut postponed = |now, is_late| suspicions.postponed(now, &timer, is_late, second);
-        assert_eq!(postponed(now, false), None, "a punctual timer must not be extended");
+        suspicions.start(Instant::ZERO, &timer, second, 3);
+        let mut extended_deadline =
+            |now, is_late| suspicions.extended_deadline(now, &timer, is_late, second);
+        assert_eq!(extended_deadline(now, false), None, "a punctual timer must not be extended");
         let until = Some(now + second);
-        assert_eq!([postponed(now, true), postponed(now, true)], [until, until]);
-        assert_eq!(postponed(now + second, true), None, "the deadline must be extended only once");
+        assert_eq!([extended_deadline(now, true), extended_deadline(now, true)], [until, until]);
+        assert_eq!(
+            extended_deadline(now + second, true),
+            None,
+            "the deadline must be extended only once"
+        );
     }
 }

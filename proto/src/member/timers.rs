@@ -18,7 +18,7 @@ use crate::time::Instant;
 
 /// The action to run when a timer fires.
 #[derive(Clone, Debug)]
-pub(super) enum Due {
+pub(super) enum TimerEvent {
     /// A timer that foca requested.
     Swim(Timer<FocaIdentity>),
     /// Rejoin with a new identity after being declared down.
@@ -28,15 +28,15 @@ pub(super) enum Due {
     /// Request another member's member list.
     CatchUp,
     /// Repeat the leave notification. Contains the number of repeats that remain.
-    LeaveAgain(u8),
+    RepeatLeave(u8),
     /// Repeat the notification to a suspect.
-    Tell(PeerId),
+    NotifySuspect(PeerId),
     /// Send a reply to a multicast request, which was delayed so that members do not all reply at
     /// once.
-    Answer(Box<MemberTransmit>),
+    DelayedReply(Box<MemberTransmit>),
 }
 
-impl Due {
+impl TimerEvent {
     fn order(&self, other: &Self) -> Ordering {
         match (self, other) {
             (Self::Swim(a), Self::Swim(b)) => a.cmp(b),
@@ -49,17 +49,17 @@ impl Due {
 
 #[derive(Debug)]
 struct Entry {
-    at: Instant,
-    number: u64,
-    due: Due,
+    deadline: Instant,
+    seq: u64,
+    event: TimerEvent,
 }
 
 impl Ord for Entry {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.at
-            .cmp(&other.at)
-            .then_with(|| self.due.order(&other.due))
-            .then_with(|| self.number.cmp(&other.number))
+        self.deadline
+            .cmp(&other.deadline)
+            .then_with(|| self.event.order(&other.event))
+            .then_with(|| self.seq.cmp(&other.seq))
     }
 }
 
@@ -81,14 +81,14 @@ impl Eq for Entry {}
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     heap: BinaryHeap<Reverse<Entry>>,
-    set: u64,
+    last_seq: u64,
     token: Option<TimerToken>,
 }
 
 impl Timers {
-    pub(super) fn set(&mut self, at: Instant, due: Due) {
-        self.set += 1;
-        self.heap.push(Reverse(Entry { at, number: self.set, due }));
+    pub(super) fn set(&mut self, deadline: Instant, event: TimerEvent) {
+        self.last_seq += 1;
+        self.heap.push(Reverse(Entry { deadline, seq: self.last_seq, event }));
     }
 
     /// Schedules one of foca's timers. A probe timer with a new token starts a new cycle. foca
@@ -99,35 +99,35 @@ impl Timers {
         {
             let token = *token;
             self.token = Some(token);
-            self.heap.retain(|Reverse(entry)| match &entry.due {
-                Due::Swim(timer) => token_of(timer).is_none_or(|t| t == token),
+            self.heap.retain(|Reverse(entry)| match &entry.event {
+                TimerEvent::Swim(timer) => token_of(timer).is_none_or(|t| t == token),
                 _ => true,
             });
         }
-        self.set(now + after, Due::Swim(timer));
+        self.set(now + after, TimerEvent::Swim(timer));
     }
 
-    pub(super) fn next(&self) -> Option<Instant> {
-        self.heap.peek().map(|Reverse(entry)| entry.at)
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.heap.peek().map(|Reverse(entry)| entry.deadline)
     }
 
-    pub(super) fn pop_due(&mut self, now: Instant) -> Option<Due> {
-        if self.next()? > now {
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<TimerEvent> {
+        if self.next_deadline()? > now {
             return None;
         }
-        self.heap.pop().map(|Reverse(entry)| entry.due)
+        self.heap.pop().map(|Reverse(entry)| entry.event)
     }
 
     /// Returns `true` if the probe timer, which drives the failure detector, is scheduled.
     pub(super) fn probe_armed(&self) -> bool {
-        self.heap.iter().any(|Reverse(entry)| match &entry.due {
-            Due::Swim(Timer::ProbeRandomMember(token)) => self.token == Some(*token),
+        self.heap.iter().any(|Reverse(entry)| match &entry.event {
+            TimerEvent::Swim(Timer::ProbeRandomMember(token)) => self.token == Some(*token),
             _ => false,
         })
     }
 
-    pub(super) fn count(&self, which: impl Fn(&Due) -> bool) -> usize {
-        self.heap.iter().filter(|Reverse(entry)| which(&entry.due)).count()
+    pub(super) fn count(&self, predicate: impl Fn(&TimerEvent) -> bool) -> usize {
+        self.heap.iter().filter(|Reverse(entry)| predicate(&entry.event)).count()
     }
 
     pub(super) fn clear(&mut self) {
@@ -152,27 +152,27 @@ mod tests {
     use super::*;
 
     fn drain(timers: &mut Timers, now: Instant) -> Vec<String> {
-        std::iter::from_fn(|| timers.pop_due(now)).map(|due| format!("{due:?}")).collect()
+        std::iter::from_fn(|| timers.pop_due(now)).map(|event| format!("{event:?}")).collect()
     }
 
     #[test]
-    fn ties_come_out_in_focas_order_then_in_order_of_setting() {
+    fn ties_fire_in_foca_order_then_insertion_order() {
         let mut timers = Timers::default();
-        let at = Duration::from_secs(1);
-        timers.set(Instant::ZERO + at, Due::Rejoin);
-        timers.set_swim(Instant::ZERO, Timer::PeriodicGossip(0), at);
-        timers.set_swim(Instant::ZERO, Timer::ProbeRandomMember(0), at);
-        timers.set(Instant::ZERO + at, Due::Sweep);
+        let delay = Duration::from_secs(1);
+        timers.set(Instant::ZERO + delay, TimerEvent::Rejoin);
+        timers.set_swim(Instant::ZERO, Timer::PeriodicGossip(0), delay);
+        timers.set_swim(Instant::ZERO, Timer::ProbeRandomMember(0), delay);
+        timers.set(Instant::ZERO + delay, TimerEvent::Sweep);
         timers.set_swim(Instant::ZERO, Timer::PeriodicAnnounce(0), Duration::ZERO);
         assert_eq!(drain(&mut timers, Instant::ZERO), ["Swim(PeriodicAnnounce(0))"]);
         assert_eq!(
-            drain(&mut timers, Instant::ZERO + at),
+            drain(&mut timers, Instant::ZERO + delay),
             ["Swim(ProbeRandomMember(0))", "Swim(PeriodicGossip(0))", "Rejoin", "Sweep"]
         );
     }
 
     #[test]
-    fn a_new_cycle_drops_the_timers_of_the_old_one() {
+    fn new_probe_cycle_drops_stale_timers() {
         let mut timers = Timers::default();
         for token in 0..100 {
             timers.set_swim(Instant::ZERO, Timer::ProbeRandomMember(token), Duration::from_secs(1));

@@ -57,7 +57,7 @@ pub enum MemberEvent {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Known {
+pub(super) struct MemberEntry {
     pub(super) id: FocaIdentity,
     /// The member's state. Suspects are `Alive`, because foca does not report suspicions.
     pub(super) state: MemberState,
@@ -68,12 +68,12 @@ pub(super) struct Known {
 /// All members except this peer, by peer ID.
 #[derive(Debug, Default)]
 pub(super) struct View {
-    members: BTreeMap<PeerId, Known>,
+    members: BTreeMap<PeerId, MemberEntry>,
     live: usize,
 }
 
 impl View {
-    pub(super) fn get(&self, peer: PeerId) -> Option<&Known> {
+    pub(super) fn get(&self, peer: PeerId) -> Option<&MemberEntry> {
         self.members.get(&peer)
     }
 
@@ -87,26 +87,26 @@ impl View {
     }
 
     pub(super) fn live(&self) -> impl Iterator<Item = &FocaIdentity> {
-        self.members.values().filter(|known| known.state.is_live()).map(|known| &known.id)
+        self.members.values().filter(|entry| entry.state.is_live()).map(|entry| &entry.id)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Known> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &MemberEntry> {
         self.members.values()
     }
 
     /// Adds a member that was never live on this peer, so that it is eventually removed.
-    pub(super) fn note_gone(&mut self, now: Instant, id: &FocaIdentity) {
+    pub(super) fn insert_inactive(&mut self, now: Instant, id: &FocaIdentity) {
         let state = if id.leaving() { MemberState::Left } else { MemberState::Down };
-        self.members.entry(id.peer()).or_insert_with(|| Known {
+        self.members.entry(id.peer()).or_insert_with(|| MemberEntry {
             id: id.clone(),
             state,
             since: now,
         });
     }
 
-    pub(super) fn forget(&mut self, peer: PeerId) {
-        if let Some(known) = self.members.remove(&peer)
-            && known.state.is_live()
+    pub(super) fn remove(&mut self, peer: PeerId) {
+        if let Some(entry) = self.members.remove(&peer)
+            && entry.state.is_live()
         {
             self.live -= 1;
         }
@@ -120,10 +120,10 @@ impl View {
         events: &mut VecDeque<MemberEvent>,
     ) {
         match notice {
-            Notice::Up(id) if id.leaving() => self.put(now, id, MemberState::Left, events),
-            Notice::Up(id) => self.put(now, id, MemberState::Alive, events),
-            Notice::Down(id) if id.leaving() => self.put(now, id, MemberState::Left, events),
-            Notice::Down(id) => self.put(now, id, MemberState::Down, events),
+            Notice::Up(id) if id.leaving() => self.update(now, id, MemberState::Left, events),
+            Notice::Up(id) => self.update(now, id, MemberState::Alive, events),
+            Notice::Down(id) if id.leaving() => self.update(now, id, MemberState::Left, events),
+            Notice::Down(id) => self.update(now, id, MemberState::Down, events),
             Notice::Renamed(old, new) => self.rename(now, &old, new, events),
             Notice::Defunct => {}
         }
@@ -136,29 +136,29 @@ impl View {
         new: FocaIdentity,
         events: &mut VecDeque<MemberEvent>,
     ) {
-        if !old.identity().same_life(new.identity()) {
+        if !old.identity().eq_ignoring_rejoins(new.identity()) {
             let (old, new) = (old.identity().clone(), new.identity().clone());
             events.push_back(MemberEvent::Renamed { old, new });
         }
         let state = match self.members.get(&new.peer()) {
             _ if new.leaving() => MemberState::Left,
-            Some(known) => known.state,
+            Some(entry) => entry.state,
             None => MemberState::Down,
         };
-        self.put(now, new, state, events);
+        self.update(now, new, state, events);
     }
 
-    fn put(
+    fn update(
         &mut self,
         now: Instant,
         id: FocaIdentity,
         state: MemberState,
         events: &mut VecDeque<MemberEvent>,
     ) {
-        let before = self.members.get(&id.peer());
-        let was = before.map(|known| known.state);
-        let since = before.filter(|known| known.state == state).map_or(now, |known| known.since);
-        let was_live = was.is_some_and(MemberState::is_live);
+        let previous = self.members.get(&id.peer());
+        let old_state = previous.map(|entry| entry.state);
+        let since = previous.filter(|entry| entry.state == state).map_or(now, |entry| entry.since);
+        let was_live = old_state.is_some_and(MemberState::is_live);
         if state.is_live() && !was_live {
             self.live += 1;
             events.push_back(MemberEvent::Up(id.identity().clone()));
@@ -169,6 +169,6 @@ impl View {
                 _ => MemberEvent::Down(id.identity().clone()),
             });
         }
-        self.members.insert(id.peer(), Known { id, state, since });
+        self.members.insert(id.peer(), MemberEntry { id, state, since });
     }
 }

@@ -62,29 +62,29 @@ impl Node {
         let adopted = ack.adopted || !self.is_live_origin(from.origin);
         let ack = Ack { adopted, ..ack };
         if ack.boot == self.streams.own().boot {
-            self.introduced(from.origin.peer);
+            self.on_announcement_acked(from.origin.peer);
             self.spread.window.ack(from.origin.peer, &ack, now.at);
         } else {
-            self.former.ack(&ack);
+            self.previous_streams.ack(&ack);
         }
     }
 
     /// Sends the acknowledgements that are due, once the driver has applied all pending outputs.
-    pub(super) fn confirm_due(&mut self, now: Now) {
+    pub(super) fn send_due_acks(&mut self, now: Now) {
         if !self.outputs.are_applied() {
             return;
         }
         for origin in self.spread.acks.due(now.at) {
             if let Some(addr) = self.spread.addr_of(origin.peer) {
-                self.confirm(addr, origin);
+                self.send_ack(addr, origin);
             }
         }
         for (addr, origin) in self.spread.acks.take_asked() {
-            self.confirm(addr, origin);
+            self.send_ack(addr, origin);
         }
     }
 
-    fn confirm(&mut self, addr: SocketAddr, origin: Origin) {
+    fn send_ack(&mut self, addr: SocketAddr, origin: Origin) {
         let (applied, highest) = self.streams.marks(origin);
         let (boot, buffer) = (origin.boot, self.config.socket_buffer);
         let adopted = self.streams.is_adopted(origin);

@@ -17,33 +17,33 @@ use crate::time::{Instant, Now};
 #[derive(Debug)]
 pub(super) struct Routes {
     reach: Reach,
-    heard: BTreeMap<PeerId, Option<SocketAddr>>,
+    observed: BTreeMap<PeerId, Option<SocketAddr>>,
     /// When and from where this peer last received one of its own packets.
     pub(super) echoed: Option<(Instant, SocketAddr)>,
 }
 
 /// How long a self-addressed packet is reported. Seeds are contacted every 15 seconds.
-const ECHO_TOLD_FOR: Duration = Duration::from_secs(60);
+const ECHO_REPORT_DURATION: Duration = Duration::from_secs(60);
 
 impl Routes {
     pub(super) const fn new(reach: Reach) -> Self {
-        Self { reach, heard: BTreeMap::new(), echoed: None }
+        Self { reach, observed: BTreeMap::new(), echoed: None }
     }
 
     /// Returns the address to use for a peer that advertises `addr`.
-    fn to(&self, peer: PeerId, addr: SocketAddr) -> SocketAddr {
-        let heard = || self.heard.get(&peer).copied().flatten();
-        if self.reach.includes(addr) { addr } else { heard().unwrap_or(addr) }
+    fn resolve(&self, peer: PeerId, addr: SocketAddr) -> SocketAddr {
+        let observed = || self.observed.get(&peer).copied().flatten();
+        if self.reach.includes(addr) { addr } else { observed().unwrap_or(addr) }
     }
 
     pub(super) fn forget(&mut self, peer: PeerId) {
-        self.heard.remove(&peer);
+        self.observed.remove(&peer);
     }
 
     /// Rewrites a membership message's destination to a reachable address.
-    pub(super) fn direct(&self, mut transmit: MemberTransmit) -> MemberTransmit {
+    pub(super) fn redirect(&self, mut transmit: MemberTransmit) -> MemberTransmit {
         if let (Target::Addr(addr), Some(peer)) = (transmit.to, transmit.peer) {
-            transmit.to = Target::Addr(self.to(peer, addr));
+            transmit.to = Target::Addr(self.resolve(peer, addr));
         }
         transmit
     }
@@ -78,7 +78,10 @@ impl Node {
     /// means that a seed address points to this peer.
     #[must_use]
     pub fn echoed(&self, now: Now) -> Option<SocketAddr> {
-        self.routes.echoed.filter(|(at, _)| now.at < *at + ECHO_TOLD_FOR).map(|(_, from)| from)
+        self.routes
+            .echoed
+            .filter(|(at, _)| now.at < *at + ECHO_REPORT_DURATION)
+            .map(|(_, from)| from)
     }
 
     /// Returns the address to use for a member.
@@ -87,21 +90,21 @@ impl Node {
     /// removed from the member list.
     pub(super) fn route_to(&mut self, identity: &Identity) -> SocketAddr {
         let (peer, routes) = (identity.peer(), &mut self.routes);
-        if !routes.reach.includes(identity.addr) && !routes.heard.contains_key(&peer) {
-            if routes.heard.len() >= MEMBERS_MAX {
-                routes.heard.retain(|&peer, _| self.membership.member(peer).is_some());
+        if !routes.reach.includes(identity.addr) && !routes.observed.contains_key(&peer) {
+            if routes.observed.len() >= MEMBERS_MAX {
+                routes.observed.retain(|&peer, _| self.membership.member(peer).is_some());
             }
-            if routes.heard.len() < MEMBERS_MAX {
-                routes.heard.insert(peer, None);
+            if routes.observed.len() < MEMBERS_MAX {
+                routes.observed.insert(peer, None);
             }
         }
-        routes.to(peer, identity.addr)
+        routes.resolve(peer, identity.addr)
     }
 
     /// Records that a packet from `peer` arrived from the verified address `from`.
-    pub(super) fn heard_from(&mut self, now: Now, peer: PeerId, from: SocketAddr) {
-        let Some(heard) = self.routes.heard.get_mut(&peer) else { return };
-        if heard.replace(from) != Some(from) && self.spread.addr_of(peer).is_some() {
+    pub(super) fn observe_source(&mut self, now: Now, peer: PeerId, from: SocketAddr) {
+        let Some(observed) = self.routes.observed.get_mut(&peer) else { return };
+        if observed.replace(from) != Some(from) && self.spread.addr_of(peer).is_some() {
             self.spread.add(peer, from, now.at, &mut self.rng);
         }
     }

@@ -18,7 +18,7 @@ const RESPONSE_PACKET_BYTES: usize = HEADER_BYTES + PRELUDE_BYTES + section::siz
 
 /// Returns `true` if the response to a section is larger than the section, so the sender's address
 /// must be verified first to prevent amplification.
-const fn wants_much(section: &Section<'_>) -> bool {
+const fn has_large_response(section: &Section<'_>) -> bool {
     match section.kind {
         Kind::Pull | Kind::Digest | Kind::Directory | Kind::Holding => true,
         Kind::Heads => section.flags & Heads::WANTED != 0,
@@ -60,17 +60,17 @@ impl Node {
             }
             Kind::Response => {
                 let Response { cookie } = Response::take(section)?;
-                if from.standing != Standing::Proven
+                if from.verification != Standing::Proven
                     && self.gate.admit(now.at, from.addr, header, &cookie)
                 {
-                    from.standing = Standing::Proven;
-                    self.on_proven(now, from);
+                    from.verification = Standing::Proven;
+                    self.on_verified(now, from);
                 }
                 Ok(false)
             }
-            _ => match from.standing {
+            _ => match from.verification {
                 Standing::Proven => Ok(true),
-                Standing::Elsewhere => Ok(!wants_much(section)),
+                Standing::Elsewhere => Ok(!has_large_response(section)),
                 Standing::Stranger => Ok(false),
             },
         }
@@ -84,20 +84,22 @@ impl Node {
         }
         if let Some(cookie) = self.gate.challenge(now.at, from.addr, &header.sender) {
             let challenge = Challenge { sender: header.sender, cookie };
-            self.control
-                .alone(from.addr, KeyId::new(header.key_id), |out| challenge.put(true, out));
+            self.control.push_standalone(from.addr, KeyId::new(header.key_id), |out| {
+                challenge.put(true, out)
+            });
         }
     }
 
-    fn respond(&mut self, now: Now, from: &PacketSource, header: &Header, asked: &Challenge) {
+    fn respond(&mut self, now: Now, from: &PacketSource, header: &Header, received: &Challenge) {
         if from.bytes < RESPONSE_PACKET_BYTES {
             return;
         }
-        let may_ask = from.standing != Standing::Proven && from.bytes >= CHALLENGE_PACKET_BYTES;
+        let may_challenge =
+            from.verification != Standing::Proven && from.bytes >= CHALLENGE_PACKET_BYTES;
         let cookie =
-            may_ask.then(|| self.gate.challenge(now.at, from.addr, &header.sender)).flatten();
-        self.control.alone(from.addr, KeyId::new(header.key_id), |out| {
-            Response { cookie: asked.cookie }.put(out);
+            may_challenge.then(|| self.gate.challenge(now.at, from.addr, &header.sender)).flatten();
+        self.control.push_standalone(from.addr, KeyId::new(header.key_id), |out| {
+            Response { cookie: received.cookie }.put(out);
             if let Some(cookie) = cookie {
                 Challenge { sender: header.sender, cookie }.put(false, out);
             }
@@ -106,13 +108,13 @@ impl Node {
 
     /// Recovers from the packets dropped before a sender was verified: compares heads with a
     /// member, or sends a hello to any other sender.
-    fn on_proven(&mut self, now: Now, from: &PacketSource) {
+    fn on_verified(&mut self, now: Now, from: &PacketSource) {
         let live = self.spread.members().len();
         if self.spread.addr_of(from.origin.peer).is_none() {
             self.membership.send_hello(now.at, from.addr);
         } else if live <= DIRECT_RECEIVERS_MAX && self.streams.joined() {
-            let ours = self.streams.fingerprint();
-            let digest = self.repair.digests.ask(from.origin.peer, ours, now.at);
+            let fingerprint = self.streams.fingerprint();
+            let digest = self.repair.digests.ask(from.origin.peer, fingerprint, now.at);
             self.control.digest(from.addr, &digest);
         }
     }

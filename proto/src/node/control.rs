@@ -16,7 +16,7 @@ use crate::wire::section::{
 };
 
 /// Initial buffer capacity for a section. Most sections fit without reallocation.
-const SECTION_BYTES_USUAL: usize = 128;
+const SECTION_BYTES_TYPICAL: usize = 128;
 
 /// An encoded section and its destination.
 #[derive(Debug)]
@@ -24,19 +24,19 @@ pub(super) struct Outgoing {
     pub(super) to: Destination,
     pub(super) section: Vec<u8>,
     /// Whether the section is sent in its own packet, with nothing piggybacked.
-    pub(super) alone: bool,
+    pub(super) standalone: bool,
     /// The key that encrypts the packet, if not the primary key.
     pub(super) key: Option<KeyId>,
 }
 
 /// The queue of outgoing control sections.
 #[derive(Debug, Default)]
-pub(super) struct Control {
+pub(super) struct ControlQueue {
     sections: VecDeque<Outgoing>,
     dropped: u64,
 }
 
-impl Control {
+impl ControlQueue {
     fn push(&mut self, to: Destination, fill: impl FnOnce(&mut Vec<u8>)) {
         if self.sections.len() >= CONTROL_QUEUE_MAX {
             // Only reached if the driver never polls. Dropping is safe, because the state machines
@@ -44,12 +44,12 @@ impl Control {
             self.dropped += 1;
             return;
         }
-        let mut section = Vec::with_capacity(SECTION_BYTES_USUAL);
+        let mut section = Vec::with_capacity(SECTION_BYTES_TYPICAL);
         fill(&mut section);
-        self.sections.push_back(Outgoing { to, section, alone: false, key: None });
+        self.sections.push_back(Outgoing { to, section, standalone: false, key: None });
     }
 
-    fn one(&mut self, to: SocketAddr, fill: impl FnOnce(&mut Vec<u8>)) {
+    fn push_unicast(&mut self, to: SocketAddr, fill: impl FnOnce(&mut Vec<u8>)) {
         self.push(Destination::One(to), fill);
     }
 
@@ -72,103 +72,98 @@ impl Control {
         let fits =
             bytes.len() <= DIRECTORY_BYTES_MAX && self.sections.len() < CONTROL_QUEUE_MAX / 2;
         if fits {
-            self.one(to, |out| {
+            self.push_unicast(to, |out| {
                 section::put(out, Kind::Directory, 0, 0, |out| out.extend_from_slice(bytes));
             });
         }
         fits
     }
 
-    pub(super) fn holding(&mut self, to: SocketAddr, bytes: &[u8]) -> bool {
-        let has_room = self.sections.len() < CONTROL_QUEUE_MAX / 2;
-        if has_room {
-            self.one(to, |out| {
+    pub(super) fn replica_message(&mut self, to: SocketAddr, bytes: &[u8]) -> bool {
+        let has_capacity = self.sections.len() < CONTROL_QUEUE_MAX / 2;
+        if has_capacity {
+            self.push_unicast(to, |out| {
                 section::put(out, Kind::Holding, 0, 0, |out| out.extend_from_slice(bytes));
             });
         }
-        has_room
+        has_capacity
     }
 
     pub(super) fn ack(&mut self, to: SocketAddr, ack: &Ack) {
-        self.one(to, |out| ack.put(out));
+        self.push_unicast(to, |out| ack.put(out));
     }
 
     pub(super) fn beacon(&mut self, to: SocketAddr, head: Head) {
-        self.one(to, |out| Heads::new(Heads::ACK_WANTED, &[head]).put(out));
+        self.push_unicast(to, |out| Heads::new(Heads::ACK_WANTED, &[head]).put(out));
     }
 
     pub(super) fn pull(&mut self, to: SocketAddr, pull: &Pull) {
-        self.one(to, |out| pull.put(out));
+        self.push_unicast(to, |out| pull.put(out));
     }
 
     pub(super) fn endings(&mut self, to: SocketAddr, forgotten: bool, endings: &[(Origin, Seq)]) {
         for endings in endings.chunks(ENDINGS_MAX) {
             let endings = Endings { forgotten, endings: endings.to_vec() };
-            self.one(to, |out| endings.put(out));
+            self.push_unicast(to, |out| endings.put(out));
         }
     }
 
     pub(super) fn digest(&mut self, to: SocketAddr, digest: &Digest) {
-        self.one(to, |out| digest.put(out));
+        self.push_unicast(to, |out| digest.put(out));
     }
 
     /// Queues sections in their own packet, encrypted with `key` if it is in the keyring.
-    pub(super) fn alone(
+    pub(super) fn push_standalone(
         &mut self,
         to: SocketAddr,
         key: Option<KeyId>,
         fill: impl FnOnce(&mut Vec<u8>),
     ) {
         let before = self.sections.len();
-        self.one(to, fill);
+        self.push_unicast(to, fill);
         if let Some(outgoing) = self.sections.get_mut(before) {
-            (outgoing.alone, outgoing.key) = (true, key);
+            (outgoing.standalone, outgoing.key) = (true, key);
         }
     }
 
     pub(super) fn keys(&mut self, to: SocketAddr, keys: &Keys) {
-        self.one(to, |out| keys.put(out));
+        self.push_unicast(to, |out| keys.put(out));
     }
 
     pub(super) fn freshness_query(&mut self, to: SocketAddr, query: &FreshnessQuery) {
-        self.one(to, |out| query.put(out));
+        self.push_unicast(to, |out| query.put(out));
     }
 
     pub(super) fn freshness_reply(
         &mut self,
         to: SocketAddr,
-        answer: &FreshnessReply,
-        told: &[Listing],
+        reply: &FreshnessReply,
+        listings: &[Listing],
     ) {
-        self.one(to, |out| answer.put(out));
-        for listing in told {
-            self.one(to, |out| listing.put(out));
+        self.push_unicast(to, |out| reply.put(out));
+        for listing in listings {
+            self.push_unicast(to, |out| listing.put(out));
         }
     }
 
     pub(super) fn farewell(&mut self, to: SocketAddr, head: Seq) {
-        self.one(to, |out| Farewell { head }.put(out));
+        self.push_unicast(to, |out| Farewell { head }.put(out));
     }
 
-    pub(super) fn heard(&mut self, to: SocketAddr) {
-        self.one(to, |out| section::put(out, Kind::Heard, 0, 0, |_| {}));
+    pub(super) fn multicast_ack(&mut self, to: SocketAddr) {
+        self.push_unicast(to, |out| section::put(out, Kind::Heard, 0, 0, |_| {}));
     }
 
-    pub(super) fn probed(&mut self, to: SocketAddr, bytes: u32) {
-        self.one(to, |out| section::put(out, Kind::Probed, 0, bytes, |_| {}));
+    pub(super) fn probe_ack(&mut self, to: SocketAddr, bytes: u32) {
+        self.push_unicast(to, |out| section::put(out, Kind::Probed, 0, bytes, |_| {}));
     }
 
     /// Queues an MTU probe padded to exactly `bytes`, which must be a multiple of eight.
-    pub(super) fn probe(
-        &mut self,
-        to: SocketAddr,
-        (bytes, flags): (usize, u8),
-        seal_overhead: usize,
-    ) {
-        let fixed = HEADER_BYTES + PRELUDE_BYTES + SECTION_HEADER_BYTES + seal_overhead;
+    pub(super) fn probe(&mut self, to: SocketAddr, (bytes, flags): (usize, u8), tag_bytes: usize) {
+        let fixed = HEADER_BYTES + PRELUDE_BYTES + SECTION_HEADER_BYTES + tag_bytes;
         let content = bytes.saturating_sub(fixed);
         let word = u32::try_from(fixed + content).unwrap_or(u32::MAX);
-        self.alone(to, None, |out| {
+        self.push_standalone(to, None, |out| {
             section::put(out, Kind::Probe, flags, word, |out| out.resize(out.len() + content, 0));
         });
     }
@@ -185,16 +180,16 @@ impl Control {
         let heads: Vec<Head> = streams.heads(wanted).collect();
         let mut chunks = heads.chunks(HEADS_MAX).peekable();
         if chunks.peek().is_none() && last_flags != 0 {
-            self.one(to, |out| Heads::new(last_flags, &[]).put(out));
+            self.push_unicast(to, |out| Heads::new(last_flags, &[]).put(out));
         }
         while let Some(chunk) = chunks.next() {
             let flags = if chunks.peek().is_none() { last_flags } else { 0 };
-            self.one(to, |out| Heads::new(flags, chunk).put(out));
+            self.push_unicast(to, |out| Heads::new(flags, chunk).put(out));
         }
     }
 
     /// Sends a joining peer's heads and requests all of the recipient's.
-    pub(super) fn want_heads(&mut self, to: SocketAddr, streams: &Streams) {
+    pub(super) fn request_heads(&mut self, to: SocketAddr, streams: &Streams) {
         self.heads(to, streams, |_| true, Heads::WANTED);
     }
 

@@ -12,7 +12,7 @@ use crate::time::Now;
 use crate::wire::section::{Endings, Head};
 
 /// Returns an origin's state according to the member list.
-fn state_of(members: &Membership, origin: Origin) -> OriginState {
+fn origin_state(members: &Membership, origin: Origin) -> OriginState {
     let Some((identity, state)) = members.record(origin.peer) else { return OriginState::Down };
     if identity.boot != origin.boot {
         return if identity.boot > origin.boot {
@@ -41,21 +41,21 @@ impl Node {
         self.driven_at = now.at;
         let (own, live) = (self.streams.own().peer, self.spread.members());
         let (streams, members) = (&mut self.streams, &self.membership);
-        let turn = self.repair.endings.turn(now.at, own, live, || {
-            streams.review(now.at, |origin| state_of(members, origin));
+        let round = self.repair.endings.turn(now.at, own, live, || {
+            streams.review(now.at, |origin| origin_state(members, origin));
             streams.ended(now.at).collect()
         });
-        for (collector, endings) in turn.reports {
+        for (collector, endings) in round.reports {
             if let Some(addr) = self.spread.addr_of(collector) {
                 self.control.endings(addr, false, &endings);
             }
         }
-        for origin in turn.forget {
-            self.forget(origin, now);
+        for origin in round.forget {
+            self.forget_stream(origin, now);
         }
     }
 
-    fn forget(&mut self, origin: Origin, now: Now) {
+    fn forget_stream(&mut self, origin: Origin, now: Now) {
         self.streams.forget(origin, now.at);
         self.repair.forget_stream(origin);
         self.stats.streams_forgotten += 1;
@@ -63,9 +63,9 @@ impl Node {
 
     /// Handles a member's return. Flushes everything if it was down for at least [`AWAY_MAX`],
     /// because either side may then have forgotten streams that the other never saw.
-    pub(super) fn on_member_back(&mut self, peer: PeerId, now: Now) {
-        let gone = self.repair.endings.found(peer);
-        if gone.is_some_and(|since| now.at >= since + AWAY_MAX) {
+    pub(super) fn on_member_returned(&mut self, peer: PeerId, now: Now) {
+        let down_since = self.repair.endings.found(peer);
+        if down_since.is_some_and(|since| now.at >= since + AWAY_MAX) {
             self.flush_for_forgotten(FlushReason::Away, now);
         }
     }
@@ -77,40 +77,40 @@ impl Node {
         endings: &Endings,
     ) -> Result<(), DropReason> {
         let peer = from.origin.peer;
-        for &(origin, number) in &endings.endings {
+        for &(origin, last_seq) in &endings.endings {
             if origin == self.streams.own() {
                 continue;
             }
-            if self.streams.forgotten(origin).is_some_and(|held| number <= held) {
+            if self.streams.forgotten(origin).is_some_and(|final_seq| last_seq <= final_seq) {
                 if !endings.forgotten {
-                    self.tell_forgotten(from, [origin]);
+                    self.send_forgotten(from, [origin]);
                 }
                 continue;
             }
-            let head = Head { origin, head: number, floor: number.next() };
-            self.hear(now, peer, head)?;
+            let head = Head { origin, head: last_seq, floor: last_seq.next() };
+            self.on_head(now, peer, head)?;
             if !endings.forgotten {
-                self.repair.endings.reported(peer, origin, number);
-            } else if self.streams.marks(origin) == (number, number)
+                self.repair.endings.reported(peer, origin, last_seq);
+            } else if self.streams.marks(origin) == (last_seq, last_seq)
                 && self.streams.origin_state(origin).is_some_and(|state| state != OriginState::Open)
             {
-                self.forget(origin, now);
+                self.forget_stream(origin, now);
             }
         }
         Ok(())
     }
 
     /// Notifies a peer that still tracks these streams that they have been forgotten.
-    pub(super) fn tell_forgotten(
+    pub(super) fn send_forgotten(
         &mut self,
         to: PacketSource,
         origins: impl IntoIterator<Item = Origin>,
     ) {
-        if to.standing != Standing::Proven {
+        if to.verification != Standing::Proven {
             return;
         }
-        let number = |origin| Some((origin, self.streams.forgotten(origin)?));
-        let endings: Vec<(Origin, Seq)> = origins.into_iter().filter_map(number).collect();
+        let ending_of = |origin| Some((origin, self.streams.forgotten(origin)?));
+        let endings: Vec<(Origin, Seq)> = origins.into_iter().filter_map(ending_of).collect();
         if !endings.is_empty() {
             self.control.endings(to.addr, true, &endings);
         }

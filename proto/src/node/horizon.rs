@@ -80,9 +80,10 @@ impl Node {
     /// Like [`greatest_applied`](Self::greatest_applied), but only for streams whose heads advanced
     /// after `since`, with the time of the advance.
     pub fn moved_lately(&self, since: Instant) -> impl Iterator<Item = (Instant, (Origin, Seq))> {
-        let marks = self.greatest_applied();
-        let marks = marks.map(|(origin, seq)| (self.streams.moved_at(origin), (origin, seq)));
-        marks.filter(move |&(at, _)| at >= since)
+        let positions = self.greatest_applied();
+        let positions =
+            positions.map(|(origin, seq)| (self.streams.moved_at(origin), (origin, seq)));
+        positions.filter(move |&(at, _)| at >= since)
     }
 
     /// Marks a peer as permanently gone, at an operator's request, and notifies other members.
@@ -96,7 +97,7 @@ impl Node {
     }
 
     /// Adds a live member to the watermark.
-    pub(super) fn count_member(&mut self, origin: Origin, now: Now) {
+    pub(super) fn track_member(&mut self, origin: Origin, now: Now) {
         self.horizon.up(origin, &self.streams, now.at);
     }
 
@@ -125,11 +126,10 @@ impl Node {
         from: PacketSource,
         section: &Section<'_>,
     ) -> Result<(), DropReason> {
-        let answer = FreshnessReply::take(section)?;
-        if self.horizon.expects(from.origin.peer, answer.nonce) && self.is_live_origin(from.origin)
-        {
-            self.hear_of(now, from, from.origin, answer.head)?;
-            self.horizon.answered(from.origin, answer, &self.streams, now.at);
+        let reply = FreshnessReply::take(section)?;
+        if self.horizon.expects(from.origin.peer, reply.nonce) && self.is_live_origin(from.origin) {
+            self.on_reported_head(now, from, from.origin, reply.head)?;
+            self.horizon.answered(from.origin, reply, &self.streams, now.at);
         }
         Ok(())
     }
@@ -143,7 +143,7 @@ impl Node {
         let listing = Listing::take(section)?;
         if self.horizon.expects(from.origin.peer, listing.nonce) {
             for &(origin, head) in &listing.entries {
-                self.hear_of(now, from, origin, head)?;
+                self.on_reported_head(now, from, origin, head)?;
             }
             self.horizon.listed(from.origin, &listing, &self.streams, now.at);
         }
@@ -158,7 +158,7 @@ impl Node {
     ) -> Result<(), DropReason> {
         let Farewell { head } = Farewell::take(section)?;
         if self.is_live_origin(from.origin) {
-            self.hear_of(now, from, from.origin, head)?;
+            self.on_reported_head(now, from, from.origin, head)?;
             self.horizon.learn(from.origin, now.at);
             self.horizon.close(from.origin, head);
         }
@@ -166,7 +166,7 @@ impl Node {
     }
 
     /// Records a head reported in a freshness message.
-    fn hear_of(
+    fn on_reported_head(
         &mut self,
         now: Now,
         from: PacketSource,
@@ -177,11 +177,11 @@ impl Node {
         if self.config.planted.digests_off {
             return Ok(());
         }
-        self.hear(now, from.origin.peer, Head { origin, head, floor: Seq(1) })
+        self.on_head(now, from.origin.peer, Head { origin, head, floor: Seq(1) })
     }
 
     /// Announces the local stream's final head. Members that miss it learn it from other peers.
-    pub(super) fn say_farewell(&mut self) {
+    pub(super) fn send_farewell(&mut self) {
         let head = self.streams.own_head().head;
         for &peer in self.spread.members().iter().take(DIRECT_RECEIVERS_MAX) {
             if let Some(addr) = self.spread.addr_of(peer) {
@@ -191,16 +191,16 @@ impl Node {
     }
 
     /// Answers the freshness queries whose preceding records have all been published.
-    pub(super) fn reply(&mut self, now: Now) {
+    pub(super) fn send_freshness_replies(&mut self, now: Now) {
         if !self.horizon.replies.are_ready() {
             return;
         }
         self.close_batch(now);
-        let Some((at, questions)) = self.horizon.replies.take_ready() else { return };
-        for (asker, query) in questions {
-            let Some(addr) = self.spread.addr_of(asker.peer) else { continue };
-            let (answer, listings) = self.horizon.answer(asker, &query, &self.streams, at);
-            self.control.freshness_reply(addr, &answer, &listings);
+        let Some((at, queries)) = self.horizon.replies.take_ready() else { return };
+        for (requester, query) in queries {
+            let Some(addr) = self.spread.addr_of(requester.peer) else { continue };
+            let (reply, listings) = self.horizon.answer(requester, &query, &self.streams, at);
+            self.control.freshness_reply(addr, &reply, &listings);
         }
     }
 

@@ -52,39 +52,40 @@ fn names(peers: &[PeerName]) -> String {
 }
 
 /// How long a rejected packet is reported in diagnostics.
-const REFUSED_FOR: Duration = Duration::from_secs(60);
+const REJECTION_REPORT_DURATION: Duration = Duration::from_secs(60);
 
 /// The keys of live peers, and the latest packets that could not be decrypted.
 #[derive(Debug, Default)]
 pub(super) struct PeerKeys {
     /// The key IDs that each live peer has announced, with its primary key first.
-    peers: BTreeMap<PeerId, Vec<KeyId>>,
+    announced: BTreeMap<PeerId, Vec<KeyId>>,
     /// Live peers whose last packet used a key other than the local primary key, and that key.
-    others: BTreeMap<PeerId, KeyId>,
+    differing: BTreeMap<PeerId, KeyId>,
     /// The last packet with an unknown key.
-    refused: Option<Refused>,
+    unknown_key: Option<RejectedPacket>,
     /// The last packet from another cluster.
-    foreign: Option<Refused>,
+    foreign_cluster: Option<RejectedPacket>,
     /// The last packet with an unsupported wire version.
-    other_version: Option<Refused>,
+    other_version: Option<RejectedPacket>,
 }
 
 /// A packet that was rejected on its header alone.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Refused {
+pub(super) struct RejectedPacket {
     pub(super) at: Instant,
     pub(super) from: SocketAddr,
     pub(super) key: Option<KeyId>,
     /// Whether it came from a seed. Seeds are expected to belong to this mesh, so their packets
     /// take precedence in diagnostics.
-    pub(super) by_seed: bool,
+    pub(super) from_seed: bool,
 }
 
-impl Refused {
+impl RejectedPacket {
     fn replace(self, last: &mut Option<Self>) {
-        let says_more =
-            |last: &Self| last.by_seed && !self.by_seed && self.at < last.at + REFUSED_FOR;
-        if !last.as_ref().is_some_and(says_more) {
+        let takes_precedence = |last: &Self| {
+            last.from_seed && !self.from_seed && self.at < last.at + REJECTION_REPORT_DURATION
+        };
+        if !last.as_ref().is_some_and(takes_precedence) {
             *last = Some(self);
         }
     }
@@ -92,19 +93,19 @@ impl Refused {
 
 impl PeerKeys {
     pub(super) fn forget(&mut self, peer: PeerId) {
-        self.peers.remove(&peer);
-        self.others.remove(&peer);
+        self.announced.remove(&peer);
+        self.differing.remove(&peer);
     }
 
-    pub(super) fn refused(&mut self, packet: Refused) {
-        packet.replace(&mut self.refused);
+    pub(super) fn record_unknown_key(&mut self, packet: RejectedPacket) {
+        packet.replace(&mut self.unknown_key);
     }
 
-    pub(super) fn foreign(&mut self, packet: Refused) {
-        packet.replace(&mut self.foreign);
+    pub(super) fn record_foreign_cluster(&mut self, packet: RejectedPacket) {
+        packet.replace(&mut self.foreign_cluster);
     }
 
-    pub(super) fn other_version(&mut self, packet: Refused) {
+    pub(super) fn record_other_version(&mut self, packet: RejectedPacket) {
         packet.replace(&mut self.other_version);
     }
 }
@@ -118,57 +119,57 @@ impl Node {
     ) -> Result<(), DropReason> {
         let Keys { wanted, ids } = Keys::take(section)?;
         if self.spread.addr_of(from.origin.peer).is_some() {
-            self.peer_keys.peers.insert(from.origin.peer, ids);
+            self.peer_keys.announced.insert(from.origin.peer, ids);
         }
         // The response is up to 16 bytes longer than the request, so the address must be verified.
-        if wanted && from.standing == Standing::Proven {
-            self.tell_keys(from.addr, false);
+        if wanted && from.verification == Standing::Proven {
+            self.announce_keys(from.addr, false);
         }
         Ok(())
     }
 
     /// Announces the local keys to a peer, and requests its keys if `wanted` is set.
-    fn tell_keys(&mut self, to: SocketAddr, wanted: bool) {
-        if let Some(ring) = self.gate.ring() {
-            self.control.keys(to, &Keys { wanted, ids: ring.ids().collect() });
+    fn announce_keys(&mut self, to: SocketAddr, wanted: bool) {
+        if let Some(keyring) = self.gate.ring() {
+            self.control.keys(to, &Keys { wanted, ids: keyring.ids().collect() });
         }
     }
 
-    fn tell_all(&mut self, wanted: bool) {
+    fn broadcast_keys(&mut self, wanted: bool) {
         for peer in self.spread.members().to_vec() {
             if let Some(addr) = self.spread.addr_of(peer) {
-                self.tell_keys(addr, wanted);
+                self.announce_keys(addr, wanted);
             }
         }
     }
 
     /// Records which key a peer's packet used. If it is not the local primary key, it may be the
     /// only key that the peer accepts.
-    pub(super) fn note_key(&mut self, peer: PeerId, header: &Header) {
-        let others = &mut self.peer_keys.others;
+    pub(super) fn observe_key(&mut self, peer: PeerId, header: &Header) {
+        let differing = &mut self.peer_keys.differing;
         if header.key_id != self.gate.method(None).1
             && let Some(id) = KeyId::new(header.key_id)
             && self.spread.addr_of(peer).is_some()
         {
-            others.insert(peer, id);
-        } else if !others.is_empty() {
-            others.remove(&peer);
+            differing.insert(peer, id);
+        } else if !differing.is_empty() {
+            differing.remove(&peer);
         }
     }
 
     /// Returns the names of the live peers whose announced keys do not satisfy `is_safe`, and
     /// queries each again with a key that it can decrypt.
-    fn unconfirmed(&mut self, is_safe: impl Fn(&[KeyId]) -> bool) -> Vec<PeerName> {
+    fn query_unconfirmed_peers(&mut self, is_safe: impl Fn(&[KeyId]) -> bool) -> Vec<PeerName> {
         let live = self.spread.members().iter();
         let unconfirmed: Vec<PeerId> = live
-            .filter(|peer| !self.peer_keys.peers.get(peer).is_some_and(|ids| is_safe(ids)))
+            .filter(|peer| !self.peer_keys.announced.get(peer).is_some_and(|ids| is_safe(ids)))
             .copied()
             .collect();
         for peer in &unconfirmed {
-            if let (Some(addr), Some(ring)) = (self.spread.addr_of(*peer), self.gate.ring()) {
-                let keys = Keys { wanted: true, ids: ring.ids().collect() };
-                let key = self.peer_keys.others.get(peer).copied();
-                self.control.alone(addr, key, |out| keys.put(out));
+            if let (Some(addr), Some(keyring)) = (self.spread.addr_of(*peer), self.gate.ring()) {
+                let keys = Keys { wanted: true, ids: keyring.ids().collect() };
+                let key = self.peer_keys.differing.get(peer).copied();
+                self.control.push_standalone(addr, key, |out| keys.put(out));
             }
         }
         unconfirmed.iter().filter_map(|peer| self.name_of(*peer).cloned()).collect()
@@ -193,24 +194,24 @@ impl Node {
     /// peers have different keys.
     #[must_use]
     pub fn refused_key(&self, now: Now) -> Option<(SocketAddr, Option<KeyId>)> {
-        let Refused { at, from, key, .. } = self.peer_keys.refused?;
-        (now.at < at + REFUSED_FOR).then_some((from, key))
+        let RejectedPacket { at, from, key, .. } = self.peer_keys.unknown_key?;
+        (now.at < at + REJECTION_REPORT_DURATION).then_some((from, key))
     }
 
     /// Returns the source of the latest packet from another cluster in the last minute. Only a
     /// hint, like [`refused_key`](Self::refused_key).
     #[must_use]
     pub fn foreign_cluster(&self, now: Now) -> Option<SocketAddr> {
-        let Refused { at, from, .. } = self.peer_keys.foreign?;
-        (now.at < at + REFUSED_FOR).then_some(from)
+        let RejectedPacket { at, from, .. } = self.peer_keys.foreign_cluster?;
+        (now.at < at + REJECTION_REPORT_DURATION).then_some(from)
     }
 
     /// Returns the source of the latest packet with an unsupported wire version in the last minute.
     /// Only a hint, like [`refused_key`](Self::refused_key).
     #[must_use]
     pub fn other_version(&self, now: Now) -> Option<SocketAddr> {
-        let Refused { at, from, .. } = self.peer_keys.other_version?;
-        (now.at < at + REFUSED_FOR).then_some(from)
+        let RejectedPacket { at, from, .. } = self.peer_keys.other_version?;
+        (now.at < at + REJECTION_REPORT_DURATION).then_some(from)
     }
 
     /// Adds a key to the keyring and announces it to all peers.
@@ -219,15 +220,15 @@ impl Node {
     /// Returns [`KeyError`] if the key cannot be added. The keyring is unchanged.
     pub fn add_key(&mut self, key: Key) -> Result<(), KeyError> {
         self.gate.add_key(key)?;
-        self.tell_all(false);
+        self.broadcast_keys(false);
         Ok(())
     }
 
     /// Discards the peers' key announcements and requests new ones. Call this before
     /// [`use_key`](Self::use_key) or [`drop_key`](Self::drop_key), and allow time for responses.
     pub fn ask_keys(&mut self) {
-        self.peer_keys.peers.clear();
-        self.tell_all(true);
+        self.peer_keys.announced.clear();
+        self.broadcast_keys(true);
     }
 
     /// Makes a key the primary key, if every live peer has announced it.
@@ -235,16 +236,16 @@ impl Node {
     /// # Errors
     /// Returns [`KeyRefusal`] otherwise, and queries those peers again. The keyring is unchanged.
     pub fn use_key(&mut self, id: KeyId) -> Result<(), KeyRefusal> {
-        let ring = self.gate.ring().ok_or(KeyError::NoKeys)?;
-        if ring.find(id).is_none() {
+        let keyring = self.gate.ring().ok_or(KeyError::NoKeys)?;
+        if keyring.find(id).is_none() {
             return Err(KeyError::Unknown(id).into());
         }
-        let peers = self.unconfirmed(|ids| ids.contains(&id));
+        let peers = self.query_unconfirmed_peers(|ids| ids.contains(&id));
         if !peers.is_empty() {
             return Err(KeyRefusal::Lacking { id, peers });
         }
         self.gate.use_key(id)?;
-        self.tell_all(false);
+        self.broadcast_keys(false);
         Ok(())
     }
 
@@ -253,16 +254,16 @@ impl Node {
     /// # Errors
     /// Returns [`KeyRefusal`] otherwise, and queries those peers again. The keyring is unchanged.
     pub fn drop_key(&mut self, id: KeyId) -> Result<(), KeyRefusal> {
-        let ring = self.gate.ring().ok_or(KeyError::NoKeys)?;
-        if ring.find(id).is_none() {
+        let keyring = self.gate.ring().ok_or(KeyError::NoKeys)?;
+        if keyring.find(id).is_none() {
             return Err(KeyError::Unknown(id).into());
         }
-        let peers = self.unconfirmed(|ids| ids.first().is_some_and(|used| *used != id));
+        let peers = self.query_unconfirmed_peers(|ids| ids.first().is_some_and(|used| *used != id));
         if !peers.is_empty() {
             return Err(KeyRefusal::StillUsed { id, peers });
         }
         self.gate.drop_key(id)?;
-        self.tell_all(false);
+        self.broadcast_keys(false);
         Ok(())
     }
 }

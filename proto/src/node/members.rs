@@ -10,7 +10,7 @@ impl Node {
     /// Queues the membership's outgoing messages and handles its events.
     pub(super) fn drain_members(&mut self, now: Now) {
         while let Some(transmit) = self.membership.poll_transmit() {
-            self.control.member(self.routes.direct(transmit));
+            self.control.member(self.routes.redirect(transmit));
         }
         while let Some(event) = self.membership.poll_event() {
             self.on_member_event(&event, now);
@@ -21,7 +21,7 @@ impl Node {
     fn on_member_event(&mut self, event: &MemberEvent, now: Now) {
         match event {
             MemberEvent::Up(identity) => {
-                self.on_member_back(identity.peer(), now);
+                self.on_member_returned(identity.peer(), now);
                 self.on_member_up(identity, now);
             }
             MemberEvent::Down(identity) | MemberEvent::Left(identity) => {
@@ -52,8 +52,8 @@ impl Node {
                 }
             }
             MemberEvent::Moved { addr } => self.config.addr = *addr,
-            MemberEvent::BootBehind { seen } => self.take_boot_above(*seen, now),
-            MemberEvent::NameConflict { other } => self.give_way_to(other, now),
+            MemberEvent::BootBehind { seen } => self.advance_generation(*seen, now),
+            MemberEvent::NameConflict { other } => self.resolve_name_conflict(other, now),
             MemberEvent::Rejoined { .. } => {}
         }
     }
@@ -65,11 +65,11 @@ impl Node {
     /// querying every member at once.
     fn on_member_up(&mut self, identity: &Identity, now: Now) {
         self.streams.reopen(identity.origin(), now.at);
-        self.count_member(identity.origin(), now);
+        self.track_member(identity.origin(), now);
         let addr = self.route_to(identity);
         self.spread.add(identity.peer(), addr, now.at, &mut self.rng);
         if !self.streams.joined() {
-            self.meet_member(now);
+            self.on_member_while_joining(now);
         } else if self.spread.members().len() <= DIRECT_RECEIVERS_MAX {
             #[cfg(feature = "planted")]
             if self.config.planted.digests_off {

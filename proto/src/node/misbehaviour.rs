@@ -16,28 +16,28 @@ use crate::time::{Instant, Now};
 
 /// Rate limits for pulls. A few 128 KiB responses saturate any link, and small ones at this rate
 /// need less than one core.
-const PULLS_EACH: Rate = Rate { burst: 4_096, per_second: 4_096 };
-const PULLS_ALL: Rate = Rate { burst: 16_384, per_second: 16_384 };
+const PULLS_PER_ADDRESS: Rate = Rate { burst: 4_096, per_second: 4_096 };
+const PULLS_TOTAL: Rate = Rate { burst: 16_384, per_second: 16_384 };
 /// Rate limits for head lists sent to joining peers and in response to digests, which take up to
 /// 500 packets each. A healthy peer requests a few per second at most.
-const HEADS_EACH: Rate = Rate { burst: 64, per_second: 32 };
-const HEADS_ALL: Rate = Rate { burst: 2_048, per_second: 1_024 };
+const HEADS_PER_ADDRESS: Rate = Rate { burst: 64, per_second: 32 };
+const HEADS_TOTAL: Rate = Rate { burst: 2_048, per_second: 1_024 };
 /// Rate limits for streams of non-members discovered after joining, whose origins are long dead.
-const UNKNOWN_EACH: Rate = Rate { burst: 1_024, per_second: 64 };
-const UNKNOWN_ALL: Rate = Rate { burst: 4_096, per_second: 256 };
+const UNKNOWN_STREAMS_PER_ADDRESS: Rate = Rate { burst: 1_024, per_second: 64 };
+const UNKNOWN_STREAMS_TOTAL: Rate = Rate { burst: 4_096, per_second: 256 };
 
 /// Upper bound on a peer's publish rate, with a margin of at least five times.
 const RECORDS_PER_MICRO_MAX: u64 = 16;
 /// Records accepted beyond the rate bound and the known head: a day's worth, for peers with wrong
 /// wall clocks. A healthy peer must never be rejected because of its clock.
-const RECORDS_AT_ONCE: u64 = 1 << 40;
+const RECORDS_SLACK: u64 = 1 << 40;
 
 /// Returns `true` if a stream with head `known` could have reached `seq`. A generation is a
 /// wall-clock time in microseconds, which gives the stream's age.
-fn is_plausible(origin: Origin, number: Seq, known: Seq, now: Now) -> bool {
+fn is_plausible(origin: Origin, seq: Seq, known: Seq, now: Now) -> bool {
     let micros = now.wall.as_micros().saturating_sub(origin.boot.0);
     let by_age = micros.saturating_mul(RECORDS_PER_MICRO_MAX);
-    number.0 <= by_age.saturating_add(known.0).saturating_add(RECORDS_AT_ONCE)
+    seq.0 <= by_age.saturating_add(known.0).saturating_add(RECORDS_SLACK)
 }
 
 /// Rate limits for expensive requests, per address and in total.
@@ -51,19 +51,19 @@ pub(super) struct RateLimits {
 impl RateLimits {
     fn new(rng: &mut Rng) -> Self {
         Self {
-            pulls: Buckets::new(PULLS_EACH, PULLS_ALL, rng.next()),
-            heads: Buckets::new(HEADS_EACH, HEADS_ALL, rng.next()),
-            unknown: Buckets::new(UNKNOWN_EACH, UNKNOWN_ALL, rng.next()),
+            pulls: Buckets::new(PULLS_PER_ADDRESS, PULLS_TOTAL, rng.next()),
+            heads: Buckets::new(HEADS_PER_ADDRESS, HEADS_TOTAL, rng.next()),
+            unknown: Buckets::new(UNKNOWN_STREAMS_PER_ADDRESS, UNKNOWN_STREAMS_TOTAL, rng.next()),
         }
     }
 
     /// Admits a pull, or returns [`DropReason::Throttled`].
-    pub(super) fn pull(&mut self, now: Instant, from: SocketAddr) -> Result<(), DropReason> {
+    pub(super) fn check_pull(&mut self, now: Instant, from: SocketAddr) -> Result<(), DropReason> {
         if self.pulls.take_for(now, from) { Ok(()) } else { Err(DropReason::Throttled) }
     }
 
     /// Admits a request for heads, or returns [`DropReason::Throttled`].
-    pub(super) fn heads(&mut self, now: Instant, from: SocketAddr) -> Result<(), DropReason> {
+    pub(super) fn check_heads(&mut self, now: Instant, from: SocketAddr) -> Result<(), DropReason> {
         if self.heads.take_for(now, from) { Ok(()) } else { Err(DropReason::Throttled) }
     }
 }
@@ -125,7 +125,7 @@ impl Node {
     /// This is not a violation, because the local clock may be the wrong one. A peer with a slow
     /// clock would otherwise quarantine every member, and miss the records of dead origins that
     /// only they can supply.
-    pub(super) fn note_clock(&mut self, now: Now, from: &PacketSource, origin: Origin) {
+    pub(super) fn record_clock_ahead(&mut self, now: Now, from: &PacketSource, origin: Origin) {
         self.stats.stamps_ahead += 1;
         if from.origin == origin {
             self.trust.clocks_ahead.record_violation(now.at, from.origin.peer);
@@ -138,10 +138,10 @@ impl Node {
         now: Now,
         from: &PacketSource,
         origin: Origin,
-        number: Seq,
+        seq: Seq,
     ) -> Result<(), DropReason> {
         let (_, known) = self.streams.marks(origin);
-        if !is_plausible(origin, number, known, now) {
+        if !is_plausible(origin, seq, known, now) {
             return Err(DropReason::Implausible);
         }
         if origin == from.origin {
@@ -151,9 +151,9 @@ impl Node {
         if !is_member && !self.trust.is_trusted(now.at, from.origin.peer) {
             return Err(DropReason::Quarantined);
         }
-        let is_news =
+        let is_new_stream =
             !is_member && self.streams.joined() && self.streams.marks(origin) == (Seq(0), Seq(0));
-        if is_news && !self.trust.limits.unknown.take_for(now.at, from.addr) {
+        if is_new_stream && !self.trust.limits.unknown.take_for(now.at, from.addr) {
             return Err(DropReason::Throttled);
         }
         Ok(())
@@ -161,10 +161,15 @@ impl Node {
 
     /// Returns `true` if the sender's claims about `origin` are accepted. A quarantined peer is
     /// trusted only about its own stream.
-    pub(super) fn trusts_about(&mut self, now: Now, from: &PacketSource, origin: Origin) -> bool {
+    pub(super) fn is_trusted_about(
+        &mut self,
+        now: Now,
+        from: &PacketSource,
+        origin: Origin,
+    ) -> bool {
         let trusted = origin == from.origin || self.trust.is_trusted(now.at, from.origin.peer);
         if !trusted {
-            self.refuse(DropReason::Quarantined);
+            self.count_drop(DropReason::Quarantined);
         }
         trusted
     }

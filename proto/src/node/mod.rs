@@ -66,30 +66,30 @@ use crate::wire::seal::BodyBuffer;
 use crate::wire::section::SECTION_HEADER_BYTES;
 
 use self::addresses::Routes;
-use self::control::Control;
-use self::generations::Former;
+use self::control::ControlQueue;
+use self::generations::PreviousStreams;
 use self::keys::PeerKeys;
-use self::lifecycle::Life;
+use self::lifecycle::Lifecycle;
 use self::misbehaviour::Trust;
 use self::outputs::Outputs;
 use self::pull_server::PullServer;
 use self::reassembly::Reassembly;
 use self::resume::Resume;
-use self::transmit::Sending;
+use self::transmit::SendState;
 
 pub use self::keys::KeyRefusal;
 pub use crate::spread::Destination;
 
 /// Maximum mesh size at which the cheap checks include per-member state.
-const MEMBERS_CHECKED: usize = 16;
+const CHECKED_MEMBERS_MAX: usize = 16;
 /// Packets between per-member checks. Inconsistencies persist until found, and checking on every
 /// step took a quarter of a simulation's run time.
-const CHECKED_EVERY: u64 = 16;
+const CHECK_INTERVAL_PACKETS: u64 = 16;
 
 /// The protocol state of one peer, without sockets, threads or caches.
 pub struct Node {
     config: NodeConfig,
-    life: Life,
+    lifecycle: Lifecycle,
     membership: Membership,
     streams: Streams,
     spread: Spread,
@@ -100,11 +100,11 @@ pub struct Node {
     trust: Trust,
     peer_keys: PeerKeys,
     routes: Routes,
-    former: Former,
+    previous_streams: PreviousStreams,
     resume: Option<Resume>,
-    control: Control,
+    control: ControlQueue,
     pulls: PullServer,
-    sending: Sending,
+    sending: SendState,
     reassembly: Reassembly,
     /// A reusable buffer for decrypted packets.
     scratch: BodyBuffer,
@@ -114,7 +114,7 @@ pub struct Node {
     /// When [`Node::drive`] last ran.
     driven_at: Instant,
     /// Whether input has arrived since [`Node::drive`] last ran.
-    undriven: bool,
+    needs_drive: bool,
 }
 
 /// The sender of a packet, and how the packet arrived.
@@ -124,7 +124,7 @@ struct PacketSource {
     addr: SocketAddr,
     via: Via,
     bytes: usize,
-    standing: Standing,
+    verification: Standing,
 }
 
 impl std::fmt::Debug for Node {
@@ -164,7 +164,7 @@ impl Node {
             horizon.expect_others();
         }
         let mut node = Self {
-            life: Life::begin(now.at),
+            lifecycle: Lifecycle::new(now.at),
             membership,
             streams: Streams::new(own, log),
             spread: Spread::new(config.log_bytes, config.packet_bytes_max),
@@ -175,18 +175,18 @@ impl Node {
             trust: Trust::new(&mut rng),
             peer_keys: PeerKeys::default(),
             routes: Routes::new(config.reach),
-            former: Former::default(),
+            previous_streams: PreviousStreams::default(),
             resume: None,
-            control: Control::default(),
+            control: ControlQueue::default(),
             pulls: PullServer::default(),
-            sending: Sending::default(),
+            sending: SendState::default(),
             reassembly: Reassembly::default(),
             scratch: BodyBuffer::new(),
             outputs: Outputs::default(),
             stats: NodeStats::default(),
             rng,
             driven_at: now.at,
-            undriven: false,
+            needs_drive: false,
             config,
         };
         #[cfg(feature = "planted")]
@@ -213,7 +213,7 @@ impl Node {
     /// window by one eighth.
     #[must_use]
     pub fn has_room_for(&self, priority: Priority) -> bool {
-        !self.life.holds_publishers() && self.spread.window.has_room_for(priority)
+        !self.lifecycle.blocks_publishing() && self.spread.window.has_room_for(priority)
     }
 
     /// Publishes a record. It gets its sequence number when its batch closes, at the latest when
@@ -229,15 +229,15 @@ impl Node {
     pub fn publish_group(&mut self, now: Now, records: &[Record<'_>]) {
         let Some(first) = records.first() else { return };
         self.horizon.replies.took_one(first.priority());
-        self.gather(now, records);
+        self.add_to_batch(now, records);
     }
 
     /// Like [`publish`](Self::publish), for a record that was not counted in the driver's queue.
     pub fn publish_more(&mut self, now: Now, record: &Record<'_>) {
-        self.gather(now, slice::from_ref(record));
+        self.add_to_batch(now, slice::from_ref(record));
     }
 
-    fn gather(&mut self, now: Now, records: &[Record<'_>]) {
+    fn add_to_batch(&mut self, now: Now, records: &[Record<'_>]) {
         #[cfg(feature = "planted")]
         if self.config.planted.groups_cut && records.len() > 1 {
             for record in records {
@@ -307,14 +307,14 @@ impl Node {
     /// Returns `false` if the peer is not a live member or the send queue is full.
     pub fn send_holding(&mut self, to: PeerId, bytes: &[u8]) -> bool {
         let addr = self.spread.addr_of(to).filter(|_| bytes.len() <= self.holding_bytes_max(to));
-        addr.is_some_and(|addr| self.control.holding(addr, bytes))
+        addr.is_some_and(|addr| self.control.replica_message(addr, bytes))
     }
 
     /// Returns the largest replica message that the path to a peer can carry, in bytes.
     #[must_use]
     pub fn holding_bytes_max(&self, to: PeerId) -> usize {
-        let around = HEADER_BYTES + PRELUDE_BYTES + SECTION_HEADER_BYTES + self.gate.overhead();
-        (self.spread.packet_bytes_to(to) - around) & !7
+        let overhead = HEADER_BYTES + PRELUDE_BYTES + SECTION_HEADER_BYTES + self.gate.overhead();
+        (self.spread.packet_bytes_to(to) - overhead) & !7
     }
 
     /// Reports that a queued record will not be published.
@@ -340,10 +340,10 @@ impl Node {
     pub fn poll_timeout(&self) -> Option<Instant> {
         let is_alone = self.spread.members().is_empty();
         let digest = (!is_alone).then(|| self.repair.digests.poll_timeout());
-        let horizon = (!self.life.has_left()).then(|| self.horizon.poll_timeout());
+        let horizon = (!self.lifecycle.has_left()).then(|| self.horizon.poll_timeout());
         let acks = self.spread.acks.poll_timeout().filter(|_| self.outputs.are_applied());
         [
-            self.life.poll_timeout(is_alone),
+            self.lifecycle.poll_timeout(is_alone),
             self.membership.poll_timeout(),
             self.spread.poll_timeout(),
             acks,
@@ -469,8 +469,8 @@ impl Node {
     /// Runs the checks of [`Node::check_invariants`] that cost less than handling one input at any
     /// mesh size. In a small mesh, it occasionally checks everything except the log.
     pub fn check_cheap_invariants(&self) {
-        let is_due = self.sending.packets.is_multiple_of(CHECKED_EVERY);
-        if is_due && self.spread.members().len() <= MEMBERS_CHECKED {
+        let is_due = self.sending.packets.is_multiple_of(CHECK_INTERVAL_PACKETS);
+        if is_due && self.spread.members().len() <= CHECKED_MEMBERS_MAX {
             self.spread.check_invariants();
             self.gate.check_invariants();
         }
@@ -485,15 +485,15 @@ impl Node {
         );
     }
 
-    fn refuse(&mut self, reason: DropReason) {
+    fn count_drop(&mut self, reason: DropReason) {
         self.stats.drops[reason as usize] += 1;
     }
 
     /// Runs all work that is due, and queues the resulting packets and outputs.
     fn drive(&mut self, now: Now) {
-        self.undriven = false;
+        self.needs_drive = false;
         self.drain_members(now);
-        self.drive_life(now);
+        self.drive_lifecycle(now);
         self.spread.window.leave_behind(now.at);
         for addr in self.spread.due_beacon(now.at, &mut self.rng) {
             #[cfg(feature = "planted")]
@@ -508,7 +508,7 @@ impl Node {
         self.streams.expire(now.at);
         self.review_endings(now);
         self.flush_lost(now);
-        self.confirm_due(now);
+        self.send_due_acks(now);
         let (live, rng) = (self.spread.members(), &mut self.rng);
         while let Some(request) = self.repair.next_request(now.at, &self.streams, live, rng) {
             if let Some(addr) = self.spread.addr_of(request.to) {
@@ -525,7 +525,7 @@ impl Node {
         {
             self.control.digest(addr, &digest);
         }
-        if !self.life.has_left() {
+        if !self.lifecycle.has_left() {
             self.drive_horizon(now);
         }
         self.finish_leaving(now);

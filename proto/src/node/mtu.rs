@@ -15,7 +15,7 @@ impl Node {
     /// The next [`Node::poll_transmit`] uses smaller packets, and the lost records are repaired.
     pub fn handle_refused(&mut self, now: Now, to: SocketAddr, bytes: usize) {
         self.spread.refused(to, bytes, now.at);
-        self.undriven = true;
+        self.needs_drive = true;
     }
 
     /// Returns the packet size that every path is known to carry, in bytes.
@@ -31,7 +31,7 @@ impl Node {
 
     /// Probes the path to a peer that pulled more than a minimum-size packet holds, because the
     /// original packet may have been too large.
-    pub(super) fn doubt_path(&mut self, peer: PeerId, now: Now) {
+    pub(super) fn suspect_path(&mut self, peer: PeerId, now: Now) {
         #[cfg(feature = "planted")]
         if self.config.planted.paths_trusted {
             return;
@@ -41,14 +41,14 @@ impl Node {
 
     pub(super) fn probe_path(&mut self, probe: &MtuProbe) {
         for &bytes in &probe.sizes {
-            let tells = probe.is_blocked && bytes == PROBE_BYTES_LEAST;
-            let flags = if tells { PROBE_BLOCKED } else { 0 };
+            let reports_blockage = probe.is_blocked && bytes == PROBE_BYTES_LEAST;
+            let flags = if reports_blockage { PROBE_BLOCKED } else { 0 };
             self.control.probe(probe.to, (bytes, flags), self.gate.overhead());
         }
     }
 
     pub(super) fn on_probe(&mut self, from: PacketSource, section: &Section<'_>) {
-        self.control.probed(from.addr, u32::try_from(from.bytes).unwrap_or(u32::MAX));
+        self.control.probe_ack(from.addr, u32::try_from(from.bytes).unwrap_or(u32::MAX));
         let blocked = section.flags & PROBE_BLOCKED != 0;
         if blocked || from.bytes >= PACKET_BYTES_LEAST {
             self.spread.told_of_path(from.origin.peer, blocked);

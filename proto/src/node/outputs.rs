@@ -12,7 +12,7 @@ use crate::time::{Instant, Now};
 /// The outputs that are waiting for the driver, in processing order.
 #[derive(Debug, Default)]
 pub(super) struct Outputs {
-    waiting: VecDeque<Output>,
+    queue: VecDeque<Output>,
     bytes: usize,
     /// Whether the caches may not yet reflect an emitted record or flush.
     unapplied: bool,
@@ -21,7 +21,7 @@ pub(super) struct Outputs {
 }
 
 /// Returns the size of an output's variable-length payload, in bytes.
-fn bytes_of(output: &Output) -> usize {
+fn payload_bytes(output: &Output) -> usize {
     match output {
         Output::Apply(arrival) | Output::Issued(arrival) => arrival.body.bytes(),
         Output::Directory(_, bytes) | Output::Holding(_, bytes) => bytes.len(),
@@ -31,26 +31,26 @@ fn bytes_of(output: &Output) -> usize {
 
 impl Outputs {
     pub(super) fn push(&mut self, output: Output) {
-        self.bytes += bytes_of(&output);
+        self.bytes += payload_bytes(&output);
         self.unapplied |= matches!(output, Output::Apply(_) | Output::Flush(_));
-        self.waiting.push_back(output);
+        self.queue.push_back(output);
     }
 
     pub(super) fn pop(&mut self) -> Option<Output> {
-        let output = self.waiting.pop_front();
+        let output = self.queue.pop_front();
         if let Some(output) = &output {
-            self.bytes -= bytes_of(output);
+            self.bytes -= payload_bytes(output);
         } else {
             self.unapplied = false;
-            self.waiting.shrink_to(QUEUE_KEPT);
+            self.queue.shrink_to(QUEUE_KEPT);
         }
         output
     }
 
     /// Returns `true` if a batch of any size can be queued. Batches rejected while the driver is
     /// behind are pulled later.
-    pub(super) fn has_room(&self) -> bool {
-        self.waiting.len() < OUTPUTS_MAX && self.bytes + BATCH_BYTES_MAX <= OUTPUT_BYTES_MAX
+    pub(super) fn has_capacity(&self) -> bool {
+        self.queue.len() < OUTPUTS_MAX && self.bytes + BATCH_BYTES_MAX <= OUTPUT_BYTES_MAX
     }
 
     /// Returns `true` if the caches reflect every output. This is known once the driver has polled
@@ -61,7 +61,7 @@ impl Outputs {
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        self.waiting.len()
+        self.queue.len()
     }
 }
 
@@ -128,21 +128,24 @@ mod tests {
     /// Fills the queue with copies of `output`, and returns how many fit.
     fn fill(outputs: &mut Outputs, output: &Output) -> usize {
         let before = outputs.len();
-        while outputs.has_room() {
+        while outputs.has_capacity() {
             outputs.push(output.clone());
         }
         outputs.len() - before
     }
 
     #[test]
-    fn what_waits_for_a_slow_driver_is_bounded_in_number_and_in_bytes() {
+    fn output_queue_is_bounded_by_count_and_bytes() {
         let mut outputs = Outputs::default();
         assert_eq!(fill(&mut outputs, &arrival(8)), OUTPUTS_MAX);
         let mut outputs = Outputs::default();
         let large = fill(&mut outputs, &arrival(KEY_BYTES_MAX));
         assert!((1_000..1_024).contains(&large), "{large} outputs of 64 KiB");
         assert!(outputs.bytes <= OUTPUT_BYTES_MAX);
-        assert!(outputs.pop().is_some() && outputs.has_room(), "popping one output frees one slot");
+        assert!(
+            outputs.pop().is_some() && outputs.has_capacity(),
+            "popping one output frees one slot"
+        );
         while outputs.pop().is_some() {}
         assert_eq!(outputs.bytes, 0);
     }

@@ -81,7 +81,7 @@ impl PullServer {
     /// bytes.
     ///
     /// Returns [`DropReason::Busy`] if too many responses are queued. The requester retries.
-    fn answer(
+    fn respond(
         &mut self,
         now: Instant,
         (peer, to): (PeerId, SocketAddr),
@@ -93,9 +93,9 @@ impl PullServer {
             return Err(DropReason::Busy);
         }
         let in_group = spread.is_in_group(peer, now);
-        let carried = spread.packet_bytes_to(peer);
-        let packet_bytes = if pull.small { PACKET_BYTES_LEAST } else { carried };
-        let mut answer_bytes = PULLED_BYTES_MAX;
+        let path_bytes = spread.packet_bytes_to(peer);
+        let packet_bytes = if pull.small { PACKET_BYTES_LEAST } else { path_bytes };
+        let mut response_bytes = PULLED_BYTES_MAX;
         // Cap the requester's budget, which bounds the traffic that one pull can cause.
         let mut budget = (pull.budget as usize).min(PULL_BYTES_MAX);
         let before = self.replies.len();
@@ -104,7 +104,7 @@ impl PullServer {
             if budget == 0 {
                 break;
             }
-            let mut have = RangeSet::new();
+            let mut served = RangeSet::new();
             let mut up_to = range.hi.0;
             for batch in streams.logged(range.origin, range.lo, range.hi) {
                 if batch.wire.len() > budget && self.replies.len() > before {
@@ -113,11 +113,11 @@ impl PullServer {
                 }
                 let bytes = batch.wire.len() + PACKET_OVERHEAD_MAX;
                 budget = budget.saturating_sub(bytes);
-                answer_bytes += bytes;
-                have.insert(batch.first.0, batch.last().0);
+                response_bytes += bytes;
+                served.insert(batch.first.0, batch.last().0);
                 let serve = || self.suppression.serve(range.origin, batch.first, now);
-                let to_all = in_group && (!pull.small || bytes <= packet_bytes);
-                let (to, packet_bytes) = match to_all.then(serve).unwrap_or(Serve::Alone) {
+                let may_multicast = in_group && (!pull.small || bytes <= packet_bytes);
+                let (to, packet_bytes) = match may_multicast.then(serve).unwrap_or(Serve::Alone) {
                     Serve::Alone => (Destination::One(to), packet_bytes),
                     Serve::Group if pull.small => (Destination::Multicast, packet_bytes),
                     Serve::Group => (Destination::Multicast, spread.packet_bytes()),
@@ -130,7 +130,7 @@ impl PullServer {
             // Records beyond the budget are neither gone nor absent. The requester pulls them
             // again.
             let applied = streams.applied_within(range.origin, range.lo, range.hi);
-            for (lo, hi) in have.gaps(range.lo.0, up_to) {
+            for (lo, hi) in served.gaps(range.lo.0, up_to) {
                 for (from, to) in applied.iter() {
                     push_part(&mut gone, *range, from.max(lo), to.min(hi));
                 }
@@ -139,14 +139,14 @@ impl PullServer {
                 }
             }
         }
-        let summary = sum_up(streams, pull.nonce, packet_bytes, &mut gone);
+        let summary = summarise_first(streams, pull.nonce, packet_bytes, &mut gone);
         // Truncated ranges are pulled again.
         gone.truncate(PULLED_RANGES_MAX);
         absent.truncate(PULLED_RANGES_MAX);
         let end = Pulled { nonce: pull.nonce, gone, absent };
         let packet_bytes = packet_bytes.min(PACKET_BYTES_SAFE);
         self.replies.push_back(PullReply::End(to, end, summary, packet_bytes));
-        Ok(answer_bytes)
+        Ok(response_bytes)
     }
 
     pub(super) fn front(&self) -> Option<&PullReply> {
@@ -164,23 +164,23 @@ impl PullServer {
 
 /// Returns the summary of the first range in `gone`. Splits that range where summary coverage
 /// starts or ends, so that the result holds for all of it.
-fn sum_up(
+fn summarise_first(
     streams: &Streams,
     nonce: u64,
     packet_bytes: usize,
     gone: &mut Vec<StreamRange>,
 ) -> Option<Summary> {
     let range = gone.first_mut()?;
-    let whole = *range;
+    let original = *range;
     let (end, touched) = streams.summary(range.origin, range.lo, range.hi);
     range.hi = end;
     let first = *range;
-    if end < whole.hi {
-        gone.insert(1, StreamRange { lo: end.next(), ..whole });
+    if end < original.hi {
+        gone.insert(1, StreamRange { lo: end.next(), ..original });
     }
     let narrow = packet_bytes < PACKET_BYTES_SAFE;
-    let most = if narrow { SUMMARY_WIRE_BYTES_LEAST } else { SUMMARY_WIRE_BYTES_MAX };
-    Summary::fitting(nonce, first, touched?, most)
+    let bytes_max = if narrow { SUMMARY_WIRE_BYTES_LEAST } else { SUMMARY_WIRE_BYTES_MAX };
+    Summary::fitting(nonce, first, touched?, bytes_max)
 }
 
 /// Appends `lo..=hi` of the range's stream, unless it is empty or the list is full.
@@ -198,7 +198,7 @@ impl Node {
         from: PacketSource,
         pull: Pull,
     ) -> Result<(), DropReason> {
-        self.trust.limits.pull(now.at, from.addr)?;
+        self.trust.limits.check_pull(now.at, from.addr)?;
         let own = self.streams.own();
         if let Some(range) = pull.ranges.iter().find(|range| range.origin == own) {
             self.spread.window.shrink(range.lo);
@@ -208,16 +208,16 @@ impl Node {
         // The log may still hold a forgotten stream, so serve it and also report that it is
         // forgotten.
         let is_forgotten = |range: &&StreamRange| {
-            self.streams.forgotten(range.origin).is_some_and(|number| range.hi <= number)
+            self.streams.forgotten(range.origin).is_some_and(|last_seq| range.hi <= last_seq)
         };
         let forgotten: BTreeSet<Origin> =
             pull.ranges.iter().filter(is_forgotten).map(|range| range.origin).collect();
-        self.tell_forgotten(from, forgotten);
+        self.send_forgotten(from, forgotten);
         let (peer, to) = (from.origin.peer, from.addr);
-        let bytes = self.pulls.answer(now.at, (peer, to), &pull, &self.streams, &self.spread)?;
+        let bytes = self.pulls.respond(now.at, (peer, to), &pull, &self.streams, &self.spread)?;
         self.stats.pulls_answered += 1;
         if bytes > PACKET_BYTES_LEAST {
-            self.doubt_path(peer, now);
+            self.suspect_path(peer, now);
         }
         Ok(())
     }

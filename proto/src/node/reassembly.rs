@@ -13,19 +13,19 @@ use crate::wire::section::{BatchHead, Part};
 
 /// Bytes charged per incomplete batch in addition to its contents, which also bounds the number of
 /// small ones.
-const PARTIAL_COST: usize = 512;
+const PARTIAL_OVERHEAD_BYTES: usize = 512;
 
 #[derive(Debug)]
 struct Partial {
     head: BatchHead,
     bytes: Vec<u8>,
     /// The byte positions received so far, counted from 1.
-    arrived: RangeSet,
+    received: RangeSet,
 }
 
 impl Partial {
     const fn cost(&self) -> usize {
-        self.bytes.len() + PARTIAL_COST
+        self.bytes.len() + PARTIAL_OVERHEAD_BYTES
     }
 }
 
@@ -49,40 +49,40 @@ impl Reassembly {
         bytes: &[u8],
     ) -> Result<Option<Vec<u8>>, DropReason> {
         let key = (head.origin, head.first);
-        let whole = part.whole as usize;
-        let same = |p: &Partial| p.head.count == head.count && p.bytes.len() == whole;
+        let total_len = part.whole as usize;
+        let same = |p: &Partial| p.head.count == head.count && p.bytes.len() == total_len;
         if !self.partials.get(&key).is_some_and(same) {
-            self.forget(key);
-            let partial = Partial { head, bytes: vec![0; whole], arrived: RangeSet::new() };
+            self.remove(key);
+            let partial = Partial { head, bytes: vec![0; total_len], received: RangeSet::new() };
             self.cost += partial.cost();
             while self.cost > REASSEMBLY_BYTES_MAX
                 && let Some(&oldest) = self.order.front()
             {
-                self.forget(oldest);
+                self.remove(oldest);
                 self.evicted = true;
             }
             self.order.push_back(key);
             self.partials.insert(key, partial);
         }
         let Some(partial) = self.partials.get_mut(&key) else { return Ok(None) };
-        let begin = part.offset as usize;
-        let place = partial.bytes.get_mut(begin..begin + bytes.len());
-        let place = place.filter(|place| !place.is_empty()).ok_or(DropReason::BadSection)?;
-        place.copy_from_slice(bytes);
-        partial.arrived.insert(begin as u64 + 1, (begin + bytes.len()) as u64);
-        if partial.arrived.count() < whole as u64 {
+        let start = part.offset as usize;
+        let target = partial.bytes.get_mut(start..start + bytes.len());
+        let target = target.filter(|target| !target.is_empty()).ok_or(DropReason::BadSection)?;
+        target.copy_from_slice(bytes);
+        partial.received.insert(start as u64 + 1, (start + bytes.len()) as u64);
+        if partial.received.count() < total_len as u64 {
             return Ok(None);
         }
-        Ok(self.forget(key).map(|partial| partial.bytes))
+        Ok(self.remove(key).map(|partial| partial.bytes))
     }
 
     /// Returns `true` if an incomplete batch was evicted since the last call. Such a batch is
     /// pulled again.
-    pub(super) fn evicted(&mut self) -> bool {
+    pub(super) fn take_evicted(&mut self) -> bool {
         std::mem::take(&mut self.evicted)
     }
 
-    fn forget(&mut self, key: (Origin, Seq)) -> Option<Partial> {
+    fn remove(&mut self, key: (Origin, Seq)) -> Option<Partial> {
         let partial = self.partials.remove(&key)?;
         self.cost -= partial.cost();
         self.order.retain(|other| *other != key);
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn w13_pieces_of_any_size_in_any_order_make_the_whole() {
+    fn w13_fragments_of_any_size_and_order_reassemble() {
         let mut reassembly = Reassembly::default();
         let part = |offset| Part { offset, whole: 6 };
         assert_eq!(reassembly.add(head(1), part(4), b"ef"), Ok(None));
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_beyond_their_batch_are_refused() {
+    fn fragments_outside_batch_are_rejected() {
         let mut reassembly = Reassembly::default();
         for (offset, bytes) in [(5, b"ab".as_slice()), (0, b""), (u32::MAX, b"a"), (7, b"a")] {
             let part = Part { offset, whole: 6 };
@@ -147,13 +147,13 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_gives_way() {
+    fn oldest_batch_is_evicted_at_size_limit() {
         let mut reassembly = Reassembly::default();
-        for (first, whole) in (1..).zip([1_000, BATCH_BYTES_MAX].repeat(1_000)) {
-            let part = Part { offset: 0, whole: u32::try_from(whole).unwrap() };
+        for (first, total_len) in (1..).zip([1_000, BATCH_BYTES_MAX].repeat(1_000)) {
+            let part = Part { offset: 0, whole: u32::try_from(total_len).unwrap() };
             assert_eq!(reassembly.add(head(first), part, b"abc"), Ok(None));
             reassembly.check_invariants();
         }
-        assert!(reassembly.evicted() && reassembly.partials.len() >= 15);
+        assert!(reassembly.take_evicted() && reassembly.partials.len() >= 15);
     }
 }

@@ -6,7 +6,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::keys::Refused;
+use super::keys::RejectedPacket;
 use super::{Node, PacketSource};
 use crate::admit::Standing;
 use crate::error::DropReason;
@@ -28,13 +28,13 @@ use crate::wire::section::{
 
 /// Number of hello periods for which a multicast confirmation is valid, so that it survives two
 /// lost ones.
-const HEARD_PERIODS: u32 = 3;
+const MULTICAST_VALID_PERIODS: u32 = 3;
 
 /// Returns `true` if the section requests a small response.
 ///
 /// Such a section is processed even from an unverified address, but only a challenge is sent back.
 /// With its headers and piggybacked heads, even a small response is larger than the request.
-const fn wants_word(section: &Section<'_>) -> bool {
+const fn has_small_response(section: &Section<'_>) -> bool {
     match section.kind {
         Kind::Probe | Kind::Hello => true,
         Kind::Heads => section.flags & Heads::ACK_WANTED != 0,
@@ -50,10 +50,10 @@ impl Node {
     pub fn handle_datagram(&mut self, now: Now, from: SocketAddr, via: Via, datagram: &[u8]) {
         let mut body = std::mem::take(&mut self.scratch);
         if let Err(reason) = self.receive(now, from, via, datagram, &mut body) {
-            self.refuse(reason);
+            self.count_drop(reason);
         }
         self.scratch = body;
-        self.undriven = true;
+        self.needs_drive = true;
     }
 
     fn receive(
@@ -70,51 +70,68 @@ impl Node {
         let decoded = Header::decode(datagram, self.config.wire_version, self.config.cluster.tag());
         // Several meshes may share a multicast group.
         if via == Via::Unicast && matches!(decoded, Err(DropReason::ForeignCluster)) {
-            let by_seed = self.membership.is_seed(addr);
-            self.peer_keys.foreign(Refused { at: now.at, from: addr, key: None, by_seed });
+            let from_seed = self.membership.is_seed(addr);
+            self.peer_keys.record_foreign_cluster(RejectedPacket {
+                at: now.at,
+                from: addr,
+                key: None,
+                from_seed,
+            });
         }
         if matches!(decoded, Err(DropReason::FutureVersion | DropReason::PastVersion)) {
-            let by_seed = self.membership.is_seed(addr);
-            self.peer_keys.other_version(Refused { at: now.at, from: addr, key: None, by_seed });
+            let from_seed = self.membership.is_seed(addr);
+            self.peer_keys.record_other_version(RejectedPacket {
+                at: now.at,
+                from: addr,
+                key: None,
+                from_seed,
+            });
         }
-        let (header, sealed) = decoded?;
+        let (header, ciphertext) = decoded?;
         if header.sender == self.config.sender {
             if via == Via::Unicast {
                 self.routes.echoed = Some((now.at, addr));
             }
             return Err(DropReason::Echo);
         }
-        let clear = &datagram[..HEADER_BYTES];
-        let opened = self.gate.open(now.at, addr, &header, clear, sealed, body);
-        if opened == Err(DropReason::UnknownKey) {
-            let (key, by_seed) = (KeyId::new(header.key_id), self.membership.is_seed(addr));
-            self.peer_keys.refused(Refused { at: now.at, from: addr, key, by_seed });
+        let header_bytes = &datagram[..HEADER_BYTES];
+        let decrypted = self.gate.open(now.at, addr, &header, header_bytes, ciphertext, body);
+        if decrypted == Err(DropReason::UnknownKey) {
+            let (key, from_seed) = (KeyId::new(header.key_id), self.membership.is_seed(addr));
+            self.peer_keys.record_unknown_key(RejectedPacket {
+                at: now.at,
+                from: addr,
+                key,
+                from_seed,
+            });
         }
         #[cfg(feature = "planted")]
-        let opened = if self.config.planted.seal_off && opened == Err(DropReason::BadTag) {
+        let decrypted = if self.config.planted.seal_off && decrypted == Err(DropReason::BadTag) {
             body.clear();
-            body.extend_from_slice(&sealed[..sealed.len().saturating_sub(self.gate.overhead())]);
+            body.extend_from_slice(
+                &ciphertext[..ciphertext.len().saturating_sub(self.gate.overhead())],
+            );
             Ok(Standing::Proven)
         } else {
-            opened
+            decrypted
         };
-        let standing = opened?;
+        let verification = decrypted?;
         let mut reader = Reader::new(body);
         let origin = packet::decode_prelude(&mut reader)?;
-        let mut sender = PacketSource { origin, addr, via, bytes: datagram.len(), standing };
-        if standing == Standing::Proven {
-            self.heard_from(now, origin.peer, addr);
-            self.note_key(origin.peer, &header);
+        let mut sender = PacketSource { origin, addr, via, bytes: datagram.len(), verification };
+        if verification == Standing::Proven {
+            self.observe_source(now, origin.peer, addr);
+            self.observe_key(origin.peer, &header);
         }
-        let (mut unheard, mut unanswered) = (false, false);
+        let (mut skipped_section, mut response_wanted) = (false, false);
         loop {
             let read = section::next(&mut reader).and_then(|section| {
                 let Some(section) = section else { return Ok(false) };
                 if self.authorize(now, &mut sender, &header, &section)? {
-                    unanswered |= wants_word(&section);
+                    response_wanted |= has_small_response(&section);
                     self.route(now, sender, &section)?;
                 } else {
-                    unheard |= !matches!(section.kind, Kind::Challenge | Kind::Response);
+                    skipped_section |= !matches!(section.kind, Kind::Challenge | Kind::Response);
                 }
                 Ok(true)
             });
@@ -127,10 +144,10 @@ impl Node {
                 }
             }
         }
-        if sender.standing != Standing::Proven && (unheard || unanswered) {
+        if sender.verification != Standing::Proven && (skipped_section || response_wanted) {
             self.challenge(now, &sender, &header);
         }
-        if unheard && sender.standing != Standing::Proven {
+        if skipped_section && sender.verification != Standing::Proven {
             return Err(DropReason::Unproven);
         }
         Ok(())
@@ -149,15 +166,15 @@ impl Node {
             }
             Kind::Fragment => {
                 let Fragment { head, part, bytes } = Fragment::take(section, from.origin)?;
-                if self.has(&head) {
+                if self.is_duplicate(&head) {
                     self.stats.batches_duplicate += 1;
                     return Ok(());
                 }
-                let taken = self.reassembly.add(head, part, bytes);
-                if self.reassembly.evicted() {
-                    self.refuse(DropReason::FragmentLimit);
+                let result = self.reassembly.add(head, part, bytes);
+                if self.reassembly.take_evicted() {
+                    self.count_drop(DropReason::FragmentLimit);
                 }
-                match taken? {
+                match result? {
                     Some(wire) => self.on_batch(now, from, head, &wire),
                     None => Ok(()),
                 }
@@ -174,7 +191,7 @@ impl Node {
             }
             Kind::Summary => {
                 let summary = Summary::take(section)?;
-                if self.trusts_about(now, &from, summary.range.origin) {
+                if self.is_trusted_about(now, &from, summary.range.origin) {
                     self.repair.told(from.origin.peer, summary);
                 }
                 Ok(())
@@ -183,7 +200,7 @@ impl Node {
             Kind::Digest => self.on_digest(now, from, &Digest::take(section)?),
             Kind::Swim => self.on_swim(now, section),
             Kind::Hello => self.on_hello(now, from, section),
-            Kind::Directory if !self.outputs.has_room() => Err(DropReason::Backlog),
+            Kind::Directory if !self.outputs.has_capacity() => Err(DropReason::Backlog),
             Kind::Directory if section.body.len() <= DIRECTORY_BYTES_MAX => {
                 self.outputs.push(Output::Directory(from.addr, section.body.to_vec()));
                 Ok(())
@@ -192,10 +209,12 @@ impl Node {
             Kind::Holding => self.on_holding(from, section),
             // From an unverified address, these may be replays of packets meant for another
             // receiver.
-            Kind::Heard | Kind::Probe | Kind::Probed if from.standing != Standing::Proven => Ok(()),
+            Kind::Heard | Kind::Probe | Kind::Probed if from.verification != Standing::Proven => {
+                Ok(())
+            }
             Kind::Heard => {
                 let period = self.membership.multicast_period();
-                let until = now.at + period * HEARD_PERIODS + Duration::from_secs(1);
+                let until = now.at + period * MULTICAST_VALID_PERIODS + Duration::from_secs(1);
                 self.spread.hears_multicast(from.origin.peer, until);
                 Ok(())
             }
@@ -218,10 +237,11 @@ impl Node {
     }
 
     fn on_holding(&mut self, from: PacketSource, section: &Section<'_>) -> Result<(), DropReason> {
-        if from.standing != Standing::Proven || self.spread.addr_of(from.origin.peer).is_none() {
+        if from.verification != Standing::Proven || self.spread.addr_of(from.origin.peer).is_none()
+        {
             return Ok(());
         }
-        if !self.outputs.has_room() {
+        if !self.outputs.has_capacity() {
             return Err(DropReason::Backlog);
         }
         self.outputs.push(Output::Holding(from.origin, section.body.to_vec()));
@@ -229,8 +249,8 @@ impl Node {
     }
 
     fn on_swim(&mut self, now: Now, section: &Section<'_>) -> Result<(), DropReason> {
-        let taken = self.membership.handle_packet(now.at, section.body);
-        taken.map_err(|error| match error {
+        let result = self.membership.handle_packet(now.at, section.body);
+        result.map_err(|error| match error {
             MemberError::TooLong { .. } | MemberError::Malformed(_) => DropReason::BadMember,
             MemberError::Namesake => DropReason::Namesake,
             MemberError::Full => DropReason::MemberLimit,
@@ -238,7 +258,7 @@ impl Node {
         })
     }
 
-    fn has(&self, head: &BatchHead) -> bool {
+    fn is_duplicate(&self, head: &BatchHead) -> bool {
         self.streams.is_duplicate(head.origin, head.first, head.last())
     }
 
@@ -253,16 +273,16 @@ impl Node {
         if head.origin == own {
             return Ok(());
         }
-        if self.has(&head) {
+        if self.is_duplicate(&head) {
             self.stats.batches_duplicate += 1;
             return Ok(());
         }
         let last = head.last();
         self.check_claim(now, &from, head.origin, last)?;
-        if !self.outputs.has_room() {
+        if !self.outputs.has_capacity() {
             // Record the head, so that the batch is pulled once the driver catches up.
             let head = Head { origin: head.origin, head: last, floor: Seq(1) };
-            self.hear(now, from.origin.peer, head)?;
+            self.on_head(now, from.origin.peer, head)?;
             return Err(DropReason::Backlog);
         }
         let BatchHead { origin, first, count, base, raw_len, form, interval } = head;
@@ -270,7 +290,7 @@ impl Node {
         let batch = Batch { first, count, base, raw_len, form, wire };
         let body = batch.open()?;
         if self.clock.observe(base, now.wall).is_err() {
-            self.note_clock(now, &from, origin);
+            self.record_clock_ahead(now, &from, origin);
         }
         if self.streams.receive(origin, batch.clone(), now.at)? == Receipt::Duplicate {
             return Ok(());
@@ -281,7 +301,7 @@ impl Node {
         self.horizon.applied(origin);
         if self.streams.is_missing(origin) {
             self.streams.revealed(origin, from.origin.peer);
-            self.seek(now, from.origin.peer, origin);
+            self.schedule_pull(now, from.origin.peer, origin);
         } else {
             self.repair.gap_closed(origin, now.at);
         }
@@ -301,14 +321,14 @@ impl Node {
     }
 
     /// Records a head that a peer reported, and schedules a pull if records are missing.
-    pub(super) fn hear(&mut self, now: Now, from: PeerId, head: Head) -> Result<(), DropReason> {
+    pub(super) fn on_head(&mut self, now: Now, from: PeerId, head: Head) -> Result<(), DropReason> {
         if self.streams.hear(head, from, now.at)? {
-            self.seek(now, from, head.origin);
+            self.schedule_pull(now, from, head.origin);
         }
         Ok(())
     }
 
-    fn seek(&mut self, now: Now, from: PeerId, origin: Origin) {
+    fn schedule_pull(&mut self, now: Now, from: PeerId, origin: Origin) {
         self.repair.want(origin, Some(from), now.at, self.rng.below(100));
     }
 
@@ -320,42 +340,42 @@ impl Node {
     ) -> Result<(), DropReason> {
         let mut forgotten = Vec::new();
         let heads = Heads::take(section)?;
-        let (flags, named) = (heads.flags, heads.iter().next());
-        let named = named.map_or(from.origin, |head| head.origin);
+        let (flags, first_origin) = (heads.flags, heads.iter().next());
+        let first_origin = first_origin.map_or(from.origin, |head| head.origin);
         for head in heads.iter() {
-            if self.streams.forgotten(head.origin).is_some_and(|number| head.head <= number) {
+            if self.streams.forgotten(head.origin).is_some_and(|last_seq| head.head <= last_seq) {
                 forgotten.push(head.origin);
                 continue;
             }
-            if !self.trusts_about(now, &from, head.origin) {
+            if !self.is_trusted_about(now, &from, head.origin) {
                 continue;
             }
             if let Err(reason) = self.check_claim(now, &from, head.origin, head.head) {
                 self.record_violation(now, &from, reason);
-                self.refuse(reason);
+                self.count_drop(reason);
                 continue;
             }
-            self.hear(now, from.origin.peer, head)?;
+            self.on_head(now, from.origin.peer, head)?;
         }
-        self.tell_forgotten(from, forgotten);
+        self.send_forgotten(from, forgotten);
         if flags & Heads::ACK_WANTED != 0 {
-            let is_present = named == from.origin;
-            if is_present {
-                self.streams.ensure_tracked(named, now.at)?;
+            let is_own_stream = first_origin == from.origin;
+            if is_own_stream {
+                self.streams.ensure_tracked(first_origin, now.at)?;
             }
-            if is_present && self.spread.addr_of(named.peer).is_some() {
-                self.spread.acks.wanted(named, now.at);
-            } else if from.standing == Standing::Proven {
+            if is_own_stream && self.spread.addr_of(first_origin.peer).is_some() {
+                self.spread.acks.wanted(first_origin, now.at);
+            } else if from.verification == Standing::Proven {
                 // A joining peer that is not a member yet, or the stream of a previous generation.
-                self.spread.acks.asked(from.addr, named);
+                self.spread.acks.asked(from.addr, first_origin);
             }
         }
         if flags & Heads::WANTED != 0 {
-            self.trust.limits.heads(now.at, from.addr)?;
+            self.trust.limits.check_heads(now.at, from.addr)?;
             // From now on, no peer that relies on this one's proofs can overlook the joining peer.
             self.horizon.learn(from.origin, now.at);
-            let also = if self.streams.joined() { 0 } else { Heads::FROM_JOINER };
-            self.control.all_heads(from.addr, &self.streams, also);
+            let extra_flags = if self.streams.joined() { 0 } else { Heads::FROM_JOINER };
+            self.control.all_heads(from.addr, &self.streams, extra_flags);
         }
         if flags & Heads::ALL != 0 {
             self.finish_joining(now, flags & Heads::FROM_JOINER != 0);
@@ -363,16 +383,18 @@ impl Node {
         Ok(())
     }
 
-    fn on_pulled(&mut self, now: Now, from: PacketSource, mut answer: Pulled) {
-        answer.gone.retain(|range| self.trusts_about(now, &from, range.origin));
-        answer.absent.retain(|range| self.trusts_about(now, &from, range.origin));
+    fn on_pulled(&mut self, now: Now, from: PacketSource, mut response: Pulled) {
+        response.gone.retain(|range| self.is_trusted_about(now, &from, range.origin));
+        response.absent.retain(|range| self.is_trusted_about(now, &from, range.origin));
         // A quarantined peer cannot be a witness for other streams. Waiting for it would never end.
-        let of = answer.gone.iter().chain(&answer.absent).next().map(|range| range.origin.peer);
+        let origin_peer =
+            response.gone.iter().chain(&response.absent).next().map(|range| range.origin.peer);
         let trust = &self.trust;
-        let counts = |peer: &PeerId| of == Some(*peer) || trust.is_trusted(now.at, *peer);
-        let live: Vec<PeerId> = self.spread.members().iter().copied().filter(counts).collect();
+        let can_witness =
+            |peer: &PeerId| origin_peer == Some(*peer) || trust.is_trusted(now.at, *peer);
+        let live: Vec<PeerId> = self.spread.members().iter().copied().filter(can_witness).collect();
         let peer = from.origin.peer;
-        self.repair.answered(peer, &answer, &self.streams, &live, now.at, &mut self.rng);
+        self.repair.answered(peer, &response, &self.streams, &live, now.at, &mut self.rng);
     }
 
     fn on_digest(
@@ -381,20 +403,20 @@ impl Node {
         from: PacketSource,
         digest: &Digest,
     ) -> Result<(), DropReason> {
-        let ours = self.streams.fingerprint();
+        let local = self.streams.fingerprint();
         if !digest.ask
-            && let Some(trip) = self.repair.digests.answered(from.origin.peer, digest.nonce, now.at)
+            && let Some(rtt) = self.repair.digests.answered(from.origin.peer, digest.nonce, now.at)
         {
-            self.repair.measured(from.origin.peer, trip);
+            self.repair.measured(from.origin.peer, rtt);
         }
-        let differs = |bucket: usize| ours[bucket] != digest.buckets[bucket];
-        if (0..ours.len()).any(differs) {
-            self.trust.limits.heads(now.at, from.addr)?;
+        let differs = |bucket: usize| local[bucket] != digest.buckets[bucket];
+        if (0..local.len()).any(differs) {
+            self.trust.limits.check_heads(now.at, from.addr)?;
             self.control.heads(from.addr, &self.streams, differs, 0);
         }
         if digest.ask {
-            let answer = Digest { ask: false, nonce: digest.nonce, buckets: ours };
-            self.control.digest(from.addr, &answer);
+            let response = Digest { ask: false, nonce: digest.nonce, buckets: local };
+            self.control.digest(from.addr, &response);
         }
         Ok(())
     }
@@ -406,7 +428,7 @@ impl Node {
         section: &Section<'_>,
     ) -> Result<(), DropReason> {
         let hello = Hello::decode(section.body).map_err(|_| DropReason::BadMember)?;
-        if hello.kind == HelloKind::Request && from.standing != Standing::Proven {
+        if hello.kind == HelloKind::Request && from.verification != Standing::Proven {
             // Challenge the sender instead. A hello reply piggybacks heads, so it is larger than
             // the request.
             return Ok(());
@@ -416,14 +438,14 @@ impl Node {
             // The membership is about to send to this peer.
             self.route_to(&hello.from);
             // A replayed packet can come from any address, so it must not redirect traffic.
-            if from.standing == Standing::Proven {
-                self.heard_from(now, hello.from.peer(), from.addr);
+            if from.verification == Standing::Proven {
+                self.observe_source(now, hello.from.peer(), from.addr);
             }
         }
         self.membership.handle_hello(now.at, hello, from.addr, multicast);
         let is_member = self.spread.addr_of(from.origin.peer).is_some();
-        if multicast && is_member && from.standing == Standing::Proven {
-            self.control.heard(from.addr);
+        if multicast && is_member && from.verification == Standing::Proven {
+            self.control.multicast_ack(from.addr);
         }
         Ok(())
     }

@@ -27,8 +27,8 @@ pub(super) struct Resume {
 
 impl Node {
     pub(super) fn resume(&mut self, now: Now) {
-        if let Some(marks) = &self.config.resume {
-            self.streams.resume(marks);
+        if let Some(positions) = &self.config.resume {
+            self.streams.resume(positions);
             self.resume =
                 Some(Resume { since: now.at, witness: None, heads: None, is_done: false });
         }
@@ -40,13 +40,13 @@ impl Node {
     /// Returns `None` while joining, because the caches may be older than the adopted positions.
     #[must_use]
     pub fn marks_to_resume(&self) -> Option<Marks> {
-        let mut marks = self.streams.joined().then(|| self.streams.marks_to_resume())?;
+        let mut positions = self.streams.joined().then(|| self.streams.marks_to_resume())?;
         // A member that has issued nothing can still be a witness.
         for member in self.spread.members().iter().filter_map(|&peer| self.membership.member(peer))
         {
-            marks.applied.entry(member.origin()).or_default();
+            positions.applied.entry(member.origin()).or_default();
         }
-        Some(marks)
+        Some(positions)
     }
 
     /// Returns `true` once every record between the
@@ -54,7 +54,7 @@ impl Node {
     /// emitted as [`Output::Apply`](crate::event::Output::Apply) or covered by an
     /// [`Output::Flush`](crate::event::Output::Flush). Always `false` without saved positions.
     pub fn has_caught_up(&mut self) -> bool {
-        let (Some(resume), Some(marks)) = (&mut self.resume, &self.config.resume) else {
+        let (Some(resume), Some(positions)) = (&mut self.resume, &self.config.resume) else {
             return false;
         };
         #[cfg(feature = "planted")]
@@ -67,13 +67,16 @@ impl Node {
         if resume.heads.is_none() {
             let is_known = |peer: &PeerId| {
                 let member = self.membership.member(*peer).map(Identity::origin);
-                let is_heard = |origin| !self.horizon.leaves_out(origin, &self.streams);
-                member.is_some_and(|origin| marks.applied.contains_key(&origin) && is_heard(origin))
+                let is_covered = |origin| !self.horizon.leaves_out(origin, &self.streams);
+                member.is_some_and(|origin| {
+                    positions.applied.contains_key(&origin) && is_covered(origin)
+                })
             };
             let live = self.spread.members();
-            let is_there = |(peer, _): &(PeerId, Instant)| live.contains(peer) && is_known(peer);
-            let found = || live.iter().copied().find(is_known).map(|peer| (peer, self.driven_at));
-            resume.witness = resume.witness.filter(is_there).or_else(found);
+            let is_valid = |(peer, _): &(PeerId, Instant)| live.contains(peer) && is_known(peer);
+            let find_witness =
+                || live.iter().copied().find(is_known).map(|peer| (peer, self.driven_at));
+            resume.witness = resume.witness.filter(is_valid).or_else(find_witness);
             // The witness's heads are known only after a query sent since it was chosen.
             let since = resume.witness.map(|(_, since)| since.max(resume.since));
             let is_proven = since

@@ -23,48 +23,48 @@ use crate::wire::section::{Fragment, Heads, Kind, Part, SECTION_HEADER_BYTES};
 
 /// Minimum interval between piggybacked heads. Repair needs them within milliseconds, but not in
 /// every packet.
-const TRAILER_EVERY: Duration = Duration::from_millis(5);
+const TRAILER_INTERVAL: Duration = Duration::from_millis(5);
 /// Only heads that advanced within this time are piggybacked.
-const TRAILER_RECENT: Duration = Duration::from_secs(1);
+const TRAILER_HEAD_AGE_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of piggybacked heads per packet, at 32 bytes each.
 const TRAILER_HEADS_MAX: usize = 8;
 /// Size of a fragment's fields in addition to the batch header.
-const PART_BYTES: usize = 8;
+const FRAGMENT_FIELDS_BYTES: usize = 8;
 
 /// Payload capacity of a single section in a minimum-size packet.
-const CONTENT_BYTES_LEAST: usize =
+const CONTENT_BYTES_MIN: usize =
     PACKET_BYTES_LEAST - HEADER_BYTES - PRELUDE_BYTES - SECTION_HEADER_BYTES - TAG_BYTES;
 /// Every control section fits in a minimum-size packet. The end of a pull response is checked
 /// below.
 const _: () = assert!(
-    8 + PULL_RANGES_MAX * 32 <= CONTENT_BYTES_LEAST
-        && HEADS_MAX * 32 <= CONTENT_BYTES_LEAST
-        && ENDINGS_MAX * 24 <= CONTENT_BYTES_LEAST
-        && 8 + LISTING_ENTRIES_MAX * 24 <= CONTENT_BYTES_LEAST
-        && DIRECTORY_BYTES_MAX <= CONTENT_BYTES_LEAST
-        && HOLDING_BYTES_LEAST <= CONTENT_BYTES_LEAST
-        && SWIM_BYTES_MAX <= CONTENT_BYTES_LEAST
+    8 + PULL_RANGES_MAX * 32 <= CONTENT_BYTES_MIN
+        && HEADS_MAX * 32 <= CONTENT_BYTES_MIN
+        && ENDINGS_MAX * 24 <= CONTENT_BYTES_MIN
+        && 8 + LISTING_ENTRIES_MAX * 24 <= CONTENT_BYTES_MIN
+        && DIRECTORY_BYTES_MAX <= CONTENT_BYTES_MIN
+        && HOLDING_BYTES_LEAST <= CONTENT_BYTES_MIN
+        && SWIM_BYTES_MAX <= CONTENT_BYTES_MIN
 );
 
-const _: () = assert!(PULLED_BYTES_MAX + SUMMARY_WIRE_BYTES_LEAST <= CONTENT_BYTES_LEAST);
+const _: () = assert!(PULLED_BYTES_MAX + SUMMARY_WIRE_BYTES_LEAST <= CONTENT_BYTES_MIN);
 const _: () = assert!(
     PULLED_BYTES_MAX + SUMMARY_WIRE_BYTES_MAX
-        <= CONTENT_BYTES_LEAST + PACKET_BYTES_SAFE - PACKET_BYTES_LEAST
+        <= CONTENT_BYTES_MIN + PACKET_BYTES_SAFE - PACKET_BYTES_LEAST
 );
 
 /// The state of the send path.
 #[derive(Debug, Default)]
-pub(super) struct Sending {
+pub(super) struct SendState {
     /// The number of packets sent, which is the counter of the next one.
     pub(super) packets: u64,
     /// When heads were last piggybacked.
     trailer_at: Instant,
-    cut: Option<Cut>,
+    fragmenting: Option<Fragmenting>,
 }
 
 /// A large batch that is being sent in fragments.
 #[derive(Debug)]
-struct Cut {
+struct Fragmenting {
     job: Job,
     /// The number of bytes sent so far.
     sent: usize,
@@ -75,15 +75,15 @@ impl Node {
     ///
     /// Returns `None` if there is nothing to send. A packet never exceeds the configured size.
     pub fn poll_transmit(&mut self, now: Now, buf: &mut Vec<u8>) -> Option<Destination> {
-        if self.undriven {
+        if self.needs_drive {
             self.drive(now);
         }
-        self.reply(now);
+        self.send_freshness_replies(now);
         loop {
             if let Some(to) = self.control_packet(now, buf) {
                 return Some(to);
             }
-            if let Some(to) = self.cut_packet(buf) {
+            if let Some(to) = self.fragment_packet(buf) {
                 return Some(to);
             }
             if let Some(job) = self.spread.next_job() {
@@ -93,7 +93,7 @@ impl Node {
                 }
                 continue;
             }
-            if let Some(to) = self.answer_packet(now, buf) {
+            if let Some(to) = self.pull_response_packet(now, buf) {
                 return Some(to);
             }
             if !self.spread.is_gathering() {
@@ -108,7 +108,7 @@ impl Node {
     }
 
     /// Starts a packet that will be encrypted with `key`, or with the primary key if `None`.
-    fn open_packet(&mut self, key: Option<KeyId>, buf: &mut Vec<u8>) -> Header {
+    fn start_packet(&mut self, key: Option<KeyId>, buf: &mut Vec<u8>) -> Header {
         buf.clear();
         let (suite, key_id) = self.gate.method(key);
         let header = Header {
@@ -125,7 +125,7 @@ impl Node {
         header
     }
 
-    fn close_packet(&mut self, header: &Header, buf: &mut Vec<u8>) {
+    fn finish_packet(&mut self, header: &Header, buf: &mut Vec<u8>) {
         self.sending.packets += 1;
         self.gate.seal(header, buf, HEADER_BYTES);
     }
@@ -133,34 +133,34 @@ impl Node {
     /// Builds a packet from as many control sections for one destination as fit.
     fn control_packet(&mut self, now: Now, buf: &mut Vec<u8>) -> Option<Destination> {
         let first = self.control.pop()?;
-        let header = self.open_packet(first.key, buf);
+        let header = self.start_packet(first.key, buf);
         buf.extend_from_slice(&first.section);
-        let room = PACKET_BYTES_LEAST - self.gate.overhead();
-        while !first.alone
+        let capacity = PACKET_BYTES_LEAST - self.gate.overhead();
+        while !first.standalone
             && let Some(next) = self.control.front()
             && next.to == first.to
-            && !next.alone
-            && buf.len() + next.section.len() <= room
+            && !next.standalone
+            && buf.len() + next.section.len() <= capacity
         {
             buf.extend_from_slice(&next.section);
             self.control.pop();
         }
-        if !first.alone {
+        if !first.standalone {
             self.add_trailer(now, buf);
         }
-        self.close_packet(&header, buf);
+        self.finish_packet(&header, buf);
         self.stats.control_packets[purpose(&first.section) as usize] += first.to.receivers();
         Some(first.to)
     }
 
     /// Piggybacks the local and remote heads that advanced recently.
     fn add_trailer(&mut self, now: Now, buf: &mut Vec<u8>) {
-        let room = PACKET_BYTES_LEAST - self.gate.overhead();
-        let fit = room.saturating_sub(buf.len() + SECTION_HEADER_BYTES) / 32;
-        if fit == 0 || now.at < self.sending.trailer_at + TRAILER_EVERY {
+        let capacity = PACKET_BYTES_LEAST - self.gate.overhead();
+        let fit = capacity.saturating_sub(buf.len() + SECTION_HEADER_BYTES) / 32;
+        if fit == 0 || now.at < self.sending.trailer_at + TRAILER_INTERVAL {
             return;
         }
-        let since = now.at - TRAILER_RECENT;
+        let since = now.at - TRAILER_HEAD_AGE_MAX;
         let mut heads = Vec::with_capacity(TRAILER_HEADS_MAX);
         heads.extend(self.streams.moved_since(since, fit.min(TRAILER_HEADS_MAX)));
         if !heads.is_empty() {
@@ -172,31 +172,31 @@ impl Node {
     /// Builds the packet for a batch, or the first fragment of a large one.
     fn job_packet(&mut self, now: Now, job: Job, buf: &mut Vec<u8>) -> Option<Destination> {
         if job.is_large() {
-            self.sending.cut = Some(Cut { job, sent: 0 });
-            return self.cut_packet(buf);
+            self.sending.fragmenting = Some(Fragmenting { job, sent: 0 });
+            return self.fragment_packet(buf);
         }
-        let header = self.open_packet(None, buf);
+        let header = self.start_packet(None, buf);
         self.stats.batch_packets += job.to.receivers();
         job.put(self.streams.own(), buf);
         self.add_trailer(now, buf);
-        self.close_packet(&header, buf);
+        self.finish_packet(&header, buf);
         Some(job.to)
     }
 
     /// Builds a packet from as much of a pull response as fits, so that repairing many small
     /// batches takes one or two packets instead of one each.
-    fn answer_packet(&mut self, now: Now, buf: &mut Vec<u8>) -> Option<Destination> {
+    fn pull_response_packet(&mut self, now: Now, buf: &mut Vec<u8>) -> Option<Destination> {
         let first = self.pulls.pop()?;
         self.stats.batches_repaired += first.batches();
         let first = match first {
             PullReply::Batch(job) if job.is_large() => {
-                self.sending.cut = Some(Cut { job, sent: 0 });
-                return self.cut_packet(buf);
+                self.sending.fragmenting = Some(Fragmenting { job, sent: 0 });
+                return self.fragment_packet(buf);
             }
             other => other,
         };
         let (to, mut packet_bytes) = (first.to(), first.packet_bytes());
-        let header = self.open_packet(None, buf);
+        let header = self.start_packet(None, buf);
         match first {
             PullReply::Batch(_) => self.stats.batch_packets += to.receivers(),
             PullReply::End(..) => {
@@ -219,27 +219,27 @@ impl Node {
             self.pulls.pop();
         }
         self.add_trailer(now, buf);
-        self.close_packet(&header, buf);
+        self.finish_packet(&header, buf);
         Some(to)
     }
 
     /// Builds the next fragment of the batch that is being fragmented.
-    fn cut_packet(&mut self, buf: &mut Vec<u8>) -> Option<Destination> {
-        let Cut { job, sent } = self.sending.cut.take()?;
+    fn fragment_packet(&mut self, buf: &mut Vec<u8>) -> Option<Destination> {
+        let Fragmenting { job, sent } = self.sending.fragmenting.take()?;
         let wire = &job.batch.wire;
         // Fragments of any size can be combined, so an MTU change does not waste those already
         // received.
-        let end = (sent + job.archive_bytes_max() - PART_BYTES).min(wire.len());
-        let number = |bytes: usize| u32::try_from(bytes).expect("invariant: BATCH_BYTES_MAX fits");
-        let part = Part { offset: number(sent), whole: number(wire.len()) };
-        let header = self.open_packet(None, buf);
+        let end = (sent + job.archive_bytes_max() - FRAGMENT_FIELDS_BYTES).min(wire.len());
+        let to_u32 = |bytes: usize| u32::try_from(bytes).expect("invariant: BATCH_BYTES_MAX fits");
+        let part = Part { offset: to_u32(sent), whole: to_u32(wire.len()) };
+        let header = self.start_packet(None, buf);
         self.stats.batch_packets += job.to.receivers();
         let fragment = Fragment { head: job.head(), part, bytes: &wire[sent..end] };
         fragment.put(self.streams.own(), buf);
-        self.close_packet(&header, buf);
+        self.finish_packet(&header, buf);
         let to = job.to.clone();
         if end < wire.len() {
-            self.sending.cut = Some(Cut { job, sent: end });
+            self.sending.fragmenting = Some(Fragmenting { job, sent: end });
         }
         Some(to)
     }

@@ -14,13 +14,13 @@ use crate::time::Instant;
 use crate::wire::section::Digest;
 
 /// Maximum number of outstanding requests tracked for round-trip measurement.
-const ASKED_MAX: usize = 16;
+const IN_FLIGHT_MAX: usize = 16;
 
 /// The schedule of digest requests, and the outstanding requests.
 #[derive(Debug, Default)]
 pub struct Digests {
     next_at: Instant,
-    asked: BTreeMap<u64, (PeerId, Instant)>,
+    in_flight: BTreeMap<u64, (PeerId, Instant)>,
     next_nonce: u64,
 }
 
@@ -47,12 +47,12 @@ impl Digests {
 
     /// Creates a digest request for `peer`, regardless of the schedule.
     pub fn ask(&mut self, peer: PeerId, buckets: [u64; DIGEST_BUCKETS], now: Instant) -> Digest {
-        if self.asked.len() == ASKED_MAX {
-            self.asked.pop_first();
+        if self.in_flight.len() == IN_FLIGHT_MAX {
+            self.in_flight.pop_first();
         }
         let nonce = self.next_nonce;
         self.next_nonce += 1;
-        self.asked.insert(nonce, (peer, now));
+        self.in_flight.insert(nonce, (peer, now));
         Digest { ask: true, nonce, buckets }
     }
 
@@ -63,7 +63,7 @@ impl Digests {
 
     /// Processes a response. Returns the round-trip time if the request is still tracked.
     pub fn answered(&mut self, from: PeerId, nonce: u64, now: Instant) -> Option<Duration> {
-        let (peer, at) = self.asked.remove(&nonce)?;
+        let (peer, at) = self.in_flight.remove(&nonce)?;
         (peer == from).then(|| now.saturating_since(at))
     }
 

@@ -30,9 +30,9 @@ pub struct FlushPart {
 }
 
 #[derive(Debug)]
-struct Flushing {
+struct ActiveFlush {
     range: StreamRange,
-    whole: Touched,
+    affected: Touched,
     parts: VecDeque<Touched>,
     due: Instant,
 }
@@ -40,14 +40,14 @@ struct Flushing {
 /// The flushes in progress, at most one per stream.
 #[derive(Debug, Default)]
 pub(super) struct Flushes {
-    under_way: BTreeMap<Origin, Flushing>,
+    active: BTreeMap<Origin, ActiveFlush>,
 }
 
 /// Returns the shards of one part. Taking every sixteenth shard spreads each part evenly over the
 /// caches.
-fn part(at: usize) -> ShardSet {
+fn shards_of_part(index: usize) -> ShardSet {
     let mut shards = ShardSet::NONE;
-    (at..SHARDS).step_by(FLUSH_PARTS).for_each(|shard| shards.insert(shard));
+    (index..SHARDS).step_by(FLUSH_PARTS).for_each(|shard| shards.insert(shard));
     shards
 }
 
@@ -55,44 +55,44 @@ impl Flushes {
     pub(super) fn start(
         &mut self,
         range: StreamRange,
-        whole: Touched,
+        affected: Touched,
         now: Instant,
         rng: &mut Rng,
     ) {
         let mut parts: Vec<Touched> = (0..FLUSH_PARTS)
-            .map(|at| whole.restricted_to(&part(at)))
+            .map(|index| affected.restricted_to(&shards_of_part(index)))
             .filter(|part| !part.is_nothing())
             .collect();
-        for at in (1..parts.len()).rev() {
-            parts.swap(at, rng.below(at + 1));
+        for index in (1..parts.len()).rev() {
+            parts.swap(index, rng.below(index + 1));
         }
         let parts = parts.into();
-        self.under_way.insert(range.origin, Flushing { range, whole, parts, due: now });
+        self.active.insert(range.origin, ActiveFlush { range, affected, parts, due: now });
     }
 
-    pub(super) fn is_under_way(&self, origin: Origin) -> bool {
-        self.under_way.contains_key(&origin)
+    pub(super) fn is_active(&self, origin: Origin) -> bool {
+        self.active.contains_key(&origin)
     }
 
     /// Returns the next part that is due.
     pub(super) fn next(&mut self, now: Instant, rng: &mut Rng) -> Option<FlushPart> {
-        let (&origin, flushing) = self.under_way.iter_mut().find(|(_, one)| one.due <= now)?;
-        let part = flushing.parts.pop_front().unwrap_or_default();
-        let ends = flushing.parts.is_empty();
-        let (range, whole) = (flushing.range, flushing.whole.clone());
+        let (&origin, flush) = self.active.iter_mut().find(|(_, flush)| flush.due <= now)?;
+        let part = flush.parts.pop_front().unwrap_or_default();
+        let ends = flush.parts.is_empty();
+        let (range, whole) = (flush.range, flush.affected.clone());
         if ends {
-            self.under_way.remove(&origin);
+            self.active.remove(&origin);
         } else {
             // Uniform between zero and twice the mean delay.
             let parts = u32::try_from(FLUSH_PARTS).unwrap_or(u32::MAX);
-            let pause = FLUSH_SPREAD / parts / 50 * u32::try_from(rng.below(101)).unwrap_or(50);
-            flushing.due = now + pause;
+            let delay = FLUSH_SPREAD / parts / 50 * u32::try_from(rng.below(101)).unwrap_or(50);
+            flush.due = now + delay;
         }
         Some(FlushPart { range, now: part, whole, ends })
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.under_way.values().map(|one| one.due).min()
+        self.active.values().map(|flush| flush.due).min()
     }
 }
 
@@ -103,17 +103,17 @@ mod tests {
     use super::*;
     use crate::id::{Boot, Namespace, PeerId, Seq};
 
-    fn run(whole: &Touched) -> (Touched, usize, Duration) {
+    fn run(affected: &Touched) -> (Touched, usize, Duration) {
         let origin = Origin { peer: PeerId(1), boot: Boot(1) };
         let range = StreamRange { origin, lo: Seq(1), hi: Seq(2) };
         let (mut flushes, mut rng) = (Flushes::default(), Rng::new(7));
         let start = Instant::from_nanos(1_000);
-        flushes.start(range, whole.clone(), start, &mut rng);
+        flushes.start(range, affected.clone(), start, &mut rng);
         let (mut dropped, mut parts, mut now) = (Touched::default(), 0, start);
         while let Some(at) = flushes.poll_timeout() {
             now = now.max(at);
             let part = flushes.next(now, &mut rng).unwrap();
-            assert_eq!(part.ends, !flushes.is_under_way(origin));
+            assert_eq!(part.ends, !flushes.is_active(origin));
             dropped.merge(&part.now);
             parts += 1;
         }
@@ -121,18 +121,18 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_of_a_large_flush_are_spread_and_make_up_the_whole() {
-        let (dropped, parts, took) = run(&Touched::everything());
+    fn large_flush_is_staggered_and_covers_all_shards() {
+        let (dropped, parts, elapsed) = run(&Touched::everything());
         assert!(dropped.is_everything());
         assert_eq!(parts, FLUSH_PARTS);
-        assert!(took > FLUSH_SPREAD / 4 && took <= 2 * FLUSH_SPREAD, "{took:?}");
+        assert!(elapsed > FLUSH_SPREAD / 4 && elapsed <= 2 * FLUSH_SPREAD, "{elapsed:?}");
     }
 
     #[test]
-    fn a_flush_of_one_shard_is_done_at_once() {
-        let (mut whole, mut shards) = (Touched::default(), ShardSet::NONE);
+    fn single_shard_flush_completes_immediately() {
+        let (mut affected, mut shards) = (Touched::default(), ShardSet::NONE);
         shards.insert(77);
-        whole.add(&Namespace::new("a").unwrap(), &shards);
-        assert_eq!(run(&whole), (whole, 1, Duration::ZERO));
+        affected.add(&Namespace::new("a").unwrap(), &shards);
+        assert_eq!(run(&affected), (affected, 1, Duration::ZERO));
     }
 }

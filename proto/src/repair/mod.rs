@@ -35,30 +35,30 @@ pub use self::suppression::{Serve, Suppression};
 use self::flush::Flushes;
 
 /// Retry delay for a gap while there is no live peer to ask.
-const NOBODY_PAUSE: Duration = Duration::from_secs(1);
+const NO_PEERS_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// One in this many unsuccessful pulls requests a single range. The path may be too narrow for a
 /// full request, and the responder can only detect that once a request reaches it.
-const SHORT_ONE_IN: u32 = 4;
+const SINGLE_RANGE_ONE_IN: u32 = 4;
 /// How long a stream must be silent before a range that no live peer has received is abandoned, if
 /// the origin has left or restarted and the range is lost with it.
-const OVER_PATIENCE: Duration = Duration::from_secs(30);
+const CLOSED_ORIGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The same timeout for an origin that was declared down. After a shorter partition, the origin
 /// supplies the range itself and no flush is needed.
-const SPLIT_PATIENCE: Duration = Duration::from_secs(120);
+const PARTITION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The repair state of one stream with missing records.
 #[derive(Debug, Default)]
-struct Want {
+struct GapRepair {
     since: Instant,
     due: Instant,
     /// The number of pulls since the last progress.
     tries: u32,
     /// The nonce, recipient and send time of the outstanding pull.
-    asked: Option<(u64, PeerId, Instant)>,
+    in_flight: Option<(u64, PeerId, Instant)>,
     /// Whether any pull has been sent.
-    was_asked: bool,
+    was_pulled: bool,
     /// The ranges that the last pull requested.
-    missing: Vec<(Seq, Seq)>,
+    requested: Vec<(Seq, Seq)>,
     /// The lowest missing sequence number, which the reports in `gone` and `absent` refer to.
     lowest: u64,
     /// Peers that have evicted `lowest`, each with the end of the evicted range and its summary.
@@ -69,15 +69,15 @@ struct Want {
     summary: Option<Summary>,
     /// Whether the gap has been filled. The entry stays until it is due, because a response may
     /// still be in flight.
-    whole: bool,
+    is_filled: bool,
 }
 
-impl Want {
+impl GapRepair {
     /// Returns `true` if any requested record has arrived since the last pull. New gaps do not
     /// affect this.
-    fn was_helped(&self, origin: Origin, streams: &Streams) -> bool {
-        let came = |&(lo, hi): &(Seq, Seq)| !streams.applied_within(origin, lo, hi).is_empty();
-        self.missing.iter().any(came)
+    fn made_progress(&self, origin: Origin, streams: &Streams) -> bool {
+        let arrived = |&(lo, hi): &(Seq, Seq)| !streams.applied_within(origin, lo, hi).is_empty();
+        self.requested.iter().any(arrived)
     }
 
     /// Returns `true` if no peer can supply the requested range.
@@ -86,7 +86,7 @@ impl Want {
     /// counts only after a timeout, because many peers lack records that are in flight or behind a
     /// healing partition. If the origin itself has evicted the range, nothing is in flight, and
     /// waiting would only delay the flush: indefinitely, if the origin keeps publishing.
-    fn is_hopeless(
+    fn is_unrecoverable(
         &self,
         origin: Origin,
         streams: &Streams,
@@ -94,15 +94,15 @@ impl Want {
         now: Instant,
     ) -> bool {
         let state = streams.origin_state(origin).unwrap_or_default();
-        let over = state.is_over();
+        let is_closed = state.is_over();
         // If another process has taken the origin's name, it counts as an ordinary witness.
         let is_live = state == OriginState::Open && live.contains(&origin.peer);
         let evicted = is_live && self.gone.contains_key(&origin.peer);
         if is_live && !evicted {
             return false;
         }
-        let patience = if over { OVER_PATIENCE } else { SPLIT_PATIENCE };
-        let silent = now.saturating_since(streams.moved_at(origin)) > patience;
+        let timeout = if is_closed { CLOSED_ORIGIN_TIMEOUT } else { PARTITION_TIMEOUT };
+        let silent = now.saturating_since(streams.moved_at(origin)) > timeout;
         let witness = |peer: &&PeerId| {
             self.gone.contains_key(peer) || ((silent || evicted) && self.absent.contains_key(peer))
         };
@@ -111,17 +111,17 @@ impl Want {
 
     /// Returns the end of the range from `lowest` that all witnesses cover, and the shards to
     /// flush: those in a witness's summary, or else everything.
-    fn verdict(&self) -> (Seq, Touched) {
-        let ends = self.gone.values().map(|(hi, _)| hi).chain(self.absent.values());
-        let all = ends.min().copied().unwrap_or(Seq(self.lowest));
+    fn lost_range(&self) -> (Seq, Touched) {
+        let range_ends = self.gone.values().map(|(hi, _)| hi).chain(self.absent.values());
+        let common_end = range_ends.min().copied().unwrap_or(Seq(self.lowest));
         let known = self.gone.values().filter_map(|(hi, touched)| Some((*hi, touched.as_ref()?)));
         match known.max_by_key(|(hi, _)| *hi) {
-            Some((hi, touched)) => (hi.min(all), touched.clone()),
-            None => (all, Touched::everything()),
+            Some((hi, touched)) => (hi.min(common_end), touched.clone()),
+            None => (common_end, Touched::everything()),
         }
     }
 
-    fn forget_witnesses(&mut self) {
+    fn clear_witnesses(&mut self) {
         self.gone.clear();
         self.absent.clear();
     }
@@ -129,7 +129,7 @@ impl Want {
 
 /// Returns the delay before asking the next peer after an unhelpful response. The first retries are
 /// quick, because another peer may have the records.
-fn pause_after(tries: u32) -> Duration {
+fn retry_delay(tries: u32) -> Duration {
     let tries = tries.clamp(1, 100);
     (REORDER_MIN * tries * tries).min(PULL_TIMEOUT_MAX)
 }
@@ -138,7 +138,7 @@ fn pause_after(tries: u32) -> Duration {
 ///
 /// A lossy path drops a few consecutive pulls at random, and backing off would only delay repair.
 /// Exponential backoff starts after [`PULLS_LOST_BY_CHANCE`] attempts.
-fn timeout_after(tries: u32, round_trip: Duration) -> Duration {
+fn pull_timeout(tries: u32, round_trip: Duration) -> Duration {
     let first = (round_trip * 3).clamp(PULL_TIMEOUT_MIN, PULL_TIMEOUT_MAX);
     let doublings = tries.saturating_sub(PULLS_LOST_BY_CHANCE).min(10);
     (first * 2_u32.pow(doublings)).min(PULL_TIMEOUT_MAX)
@@ -160,7 +160,7 @@ pub struct Repair {
     pub digests: Digests,
     /// Garbage collection of ended streams.
     pub endings: EndingReports,
-    wants: BTreeMap<Origin, Want>,
+    gaps: BTreeMap<Origin, GapRepair>,
     flushes: Flushes,
     next_nonce: u64,
     round_trips: BTreeMap<PeerId, Duration>,
@@ -176,18 +176,19 @@ impl Repair {
     pub fn want(&mut self, origin: Origin, from: Option<PeerId>, now: Instant, percent: usize) {
         let window = from.map_or(REORDER_MIN, |peer| self.reorder_window(peer));
         let wait = window + window / 200 * u32::try_from(percent.min(99)).unwrap_or(0);
-        if self.wants.get(&origin).is_none_or(|want| want.whole) {
-            self.wants.insert(origin, Want { since: now, due: now + wait, ..Want::default() });
+        if self.gaps.get(&origin).is_none_or(|gap| gap.is_filled) {
+            self.gaps
+                .insert(origin, GapRepair { since: now, due: now + wait, ..GapRepair::default() });
         }
     }
 
     /// Records that a stream has no gaps left, and resets its backoff.
     pub fn gap_closed(&mut self, origin: Origin, now: Instant) {
-        if let Some(want) = self.wants.get_mut(&origin).filter(|want| !want.whole) {
-            want.whole = true;
+        if let Some(gap) = self.gaps.get_mut(&origin).filter(|gap| !gap.is_filled) {
+            gap.is_filled = true;
             // Gaps that closed without a pull were only reordering.
-            if want.was_asked {
-                self.times.note(now.saturating_since(want.since));
+            if gap.was_pulled {
+                self.times.note(now.saturating_since(gap.since));
             }
         }
     }
@@ -204,8 +205,8 @@ impl Repair {
 
     /// Records a round-trip time sample.
     pub fn measured(&mut self, peer: PeerId, sample: Duration) {
-        let smooth = self.round_trips.entry(peer).or_insert(sample);
-        *smooth = (*smooth * 7 + sample) / 8;
+        let smoothed = self.round_trips.entry(peer).or_insert(sample);
+        *smoothed = (*smoothed * 7 + sample) / 8;
     }
 
     /// Discards the state kept for a departed peer.
@@ -215,13 +216,13 @@ impl Repair {
 
     /// Discards the state kept for a stream.
     pub fn forget_stream(&mut self, origin: Origin) {
-        self.wants.remove(&origin);
+        self.gaps.remove(&origin);
     }
 
     /// Returns the number of streams under repair.
     #[must_use]
     pub fn open(&self) -> usize {
-        self.wants.len()
+        self.gaps.len()
     }
 
     /// Returns the number of pulls sent.
@@ -246,55 +247,55 @@ impl Repair {
     ) -> Option<Request> {
         loop {
             let flushes = &self.flushes;
-            let due = |(origin, want): &(&Origin, &mut Want)| {
-                want.due <= now && !flushes.is_under_way(**origin)
+            let due = |(origin, gap): &(&Origin, &mut GapRepair)| {
+                gap.due <= now && !flushes.is_active(**origin)
             };
-            let (&origin, want) = self.wants.iter_mut().find(due)?;
+            let (&origin, gap) = self.gaps.iter_mut().find(due)?;
             let mut missing = streams.missing(origin, PULL_RANGES_MAX);
             if missing.is_empty() {
-                self.wants.remove(&origin);
+                self.gaps.remove(&origin);
                 continue;
             }
-            if want.asked.take().is_some() {
+            if gap.in_flight.take().is_some() {
                 // If some records arrived, only the rest of the response was lost.
-                want.tries = if want.was_helped(origin, streams) { 0 } else { want.tries + 1 };
+                gap.tries = if gap.made_progress(origin, streams) { 0 } else { gap.tries + 1 };
             }
-            if want.tries % SHORT_ONE_IN == SHORT_ONE_IN - 1 {
+            if gap.tries % SINGLE_RANGE_ONE_IN == SINGLE_RANGE_ONE_IN - 1 {
                 missing.truncate(1);
             }
-            let Some(to) = choose(origin, want, streams, live, &self.round_trips, rng) else {
-                want.due = now + NOBODY_PAUSE;
+            let Some(to) = select_peer(origin, gap, streams, live, &self.round_trips, rng) else {
+                gap.due = now + NO_PEERS_RETRY_DELAY;
                 continue;
             };
             let nonce = self.next_nonce;
             self.next_nonce += 1;
             self.pulls += 1;
             let round_trip = self.round_trips.get(&to).copied().unwrap_or_default();
-            let pause = timeout_after(want.tries, round_trip);
+            let timeout = pull_timeout(gap.tries, round_trip);
             // Up to a quarter of jitter, so that peers that lost the same packet spread out.
-            let jitter = pause / 400 * u32::try_from(rng.below(100)).unwrap_or(0);
-            want.asked = Some((nonce, to, now));
-            want.was_asked = true;
-            want.summary = None;
-            want.due = now + pause + jitter;
-            want.missing.clone_from(&missing);
+            let jitter = timeout / 400 * u32::try_from(rng.below(100)).unwrap_or(0);
+            gap.in_flight = Some((nonce, to, now));
+            gap.was_pulled = true;
+            gap.summary = None;
+            gap.due = now + timeout + jitter;
+            gap.requested.clone_from(&missing);
             let ranges = missing.iter().map(|&(lo, hi)| StreamRange { origin, lo, hi }).collect();
             let budget = u32::try_from(PULL_BYTES_MAX).unwrap_or(u32::MAX);
             // Only on alternate retries, because a batch that exceeds one small packet is then not
             // multicast.
-            let small = want.tries % 2 == 1;
+            let small = gap.tries % 2 == 1;
             return Some(Request { to, pull: Pull { nonce, budget, small, ranges } });
         }
     }
 
     /// Stores a peer's summary of the first evicted range in its response.
     pub fn told(&mut self, from: PeerId, summary: Summary) {
-        let want = self.wants.get_mut(&summary.range.origin);
-        let asked = |want: &&mut Want| {
-            want.asked.is_some_and(|(nonce, to, _)| nonce == summary.nonce && to == from)
+        let gap = self.gaps.get_mut(&summary.range.origin);
+        let is_match = |gap: &&mut GapRepair| {
+            gap.in_flight.is_some_and(|(nonce, to, _)| nonce == summary.nonce && to == from)
         };
-        if let Some(want) = want.filter(asked) {
-            want.summary = Some(summary);
+        if let Some(gap) = gap.filter(is_match) {
+            gap.summary = Some(summary);
         }
     }
 
@@ -303,59 +304,59 @@ impl Repair {
     pub fn answered(
         &mut self,
         from: PeerId,
-        answer: &Pulled,
+        response: &Pulled,
         streams: &Streams,
         live: &[PeerId],
         now: Instant,
         rng: &mut Rng,
     ) {
-        let asked = |want: &&mut Want| {
-            want.asked.is_some_and(|(nonce, to, _)| nonce == answer.nonce && to == from)
+        let is_match = |gap: &&mut GapRepair| {
+            gap.in_flight.is_some_and(|(nonce, to, _)| nonce == response.nonce && to == from)
         };
-        let Some((&origin, _)) = self.wants.iter_mut().find(|(_, want)| asked(want)) else {
+        let Some((&origin, _)) = self.gaps.iter_mut().find(|(_, gap)| is_match(gap)) else {
             return;
         };
-        let sent_at = self.wants[&origin].asked.map_or(now, |(_, _, at)| at);
+        let sent_at = self.gaps[&origin].in_flight.map_or(now, |(_, _, at)| at);
         self.measured(from, now.saturating_since(sent_at));
-        let Some(want) = self.wants.get_mut(&origin) else { return };
-        want.asked = None;
+        let Some(gap) = self.gaps.get_mut(&origin) else { return };
+        gap.in_flight = None;
         let Some(&(lowest, _)) = streams.missing(origin, 1).first() else {
-            self.wants.remove(&origin);
+            self.gaps.remove(&origin);
             return;
         };
-        let speaks_of = |ranges: &[StreamRange]| {
+        let covered_end = |ranges: &[StreamRange]| {
             ranges
                 .iter()
                 .find(|range| range.origin == origin && range.lo <= lowest && lowest <= range.hi)
                 .map(|range| range.hi)
         };
-        let (gone, absent) = (speaks_of(&answer.gone), speaks_of(&answer.absent));
-        let progress = want.was_helped(origin, streams);
+        let (gone, absent) = (covered_end(&response.gone), covered_end(&response.absent));
+        let progress = gap.made_progress(origin, streams);
         if (gone.is_none() && absent.is_none()) || progress {
             // The response was partial or partly lost. Retry, immediately if it made progress.
-            want.tries = if progress { 0 } else { want.tries + 1 };
-            want.due = now + if progress { Duration::ZERO } else { pause_after(want.tries) };
+            gap.tries = if progress { 0 } else { gap.tries + 1 };
+            gap.due = now + if progress { Duration::ZERO } else { retry_delay(gap.tries) };
             return;
         }
         // Witnesses apply to the lowest missing record. Higher gaps are handled afterwards.
-        if want.lowest != lowest.0 {
-            want.lowest = lowest.0;
-            want.forget_witnesses();
+        if gap.lowest != lowest.0 {
+            gap.lowest = lowest.0;
+            gap.clear_witnesses();
         }
         if let Some(hi) = gone {
-            let told = want.summary.take().filter(|told| {
+            let summary = gap.summary.take().filter(|told| {
                 told.range.origin == origin && told.range.lo <= lowest && hi <= told.range.hi
             });
-            want.gone.insert(from, (hi, told.map(|told| told.touched)));
+            gap.gone.insert(from, (hi, summary.map(|told| told.touched)));
         } else if let Some(hi) = absent {
-            want.absent.insert(from, hi);
+            gap.absent.insert(from, hi);
         }
-        want.tries += 1;
-        want.due = now + pause_after(want.tries);
-        if want.is_hopeless(origin, streams, live, now) {
-            let (hi, touched) = want.verdict();
-            want.forget_witnesses();
-            (want.tries, want.due) = (0, now);
+        gap.tries += 1;
+        gap.due = now + retry_delay(gap.tries);
+        if gap.is_unrecoverable(origin, streams, live, now) {
+            let (hi, touched) = gap.lost_range();
+            gap.clear_witnesses();
+            (gap.tries, gap.due) = (0, now);
             let range = StreamRange { origin, lo: lowest, hi };
             self.flushes.start(range, touched, now, rng);
         }
@@ -369,26 +370,26 @@ impl Repair {
     /// Returns when the next pull is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let wants = self.wants.iter().filter(|(origin, _)| !self.flushes.is_under_way(**origin));
-        let pull = wants.map(|(_, want)| want.due).min();
+        let gaps = self.gaps.iter().filter(|(origin, _)| !self.flushes.is_active(**origin));
+        let pull = gaps.map(|(_, gap)| gap.due).min();
         [pull, self.flushes.poll_timeout()].into_iter().flatten().min()
     }
 
     /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
         let nonces: BTreeSet<u64> =
-            self.wants.values().filter_map(|want| want.asked.map(|(nonce, ..)| nonce)).collect();
-        let asked = self.wants.values().filter(|want| want.asked.is_some()).count();
-        assert_eq!(nonces.len(), asked, "outstanding pulls must have distinct nonces");
+            self.gaps.values().filter_map(|gap| gap.in_flight.map(|(nonce, ..)| nonce)).collect();
+        let in_flight = self.gaps.values().filter(|gap| gap.in_flight.is_some()).count();
+        assert_eq!(nonces.len(), in_flight, "outstanding pulls must have distinct nonces");
         self.endings.check_invariants();
     }
 }
 
 /// Selects the peer to pull from: the one that revealed the gap, then the nearest, then the origin,
 /// then any.
-fn choose(
+fn select_peer(
     origin: Origin,
-    want: &Want,
+    gap: &GapRepair,
     streams: &Streams,
     live: &[PeerId],
     round_trips: &BTreeMap<PeerId, Duration>,
@@ -396,20 +397,20 @@ fn choose(
 ) -> Option<PeerId> {
     let usable = |peer: &PeerId| {
         live.binary_search(peer).is_ok()
-            && !want.gone.contains_key(peer)
-            && !want.absent.contains_key(peer)
+            && !gap.gone.contains_key(peer)
+            && !gap.absent.contains_key(peer)
     };
     let revealer = streams.revealed_by(origin).filter(usable);
     let source = Some(origin.peer).filter(usable);
-    let near = || {
+    let nearest = || {
         let others = round_trips
             .iter()
             .filter(|&(peer, _)| usable(peer) && Some(*peer) != revealer && Some(*peer) != source);
-        others.min_by_key(|&(_, trip)| *trip).map(|(&peer, _)| peer)
+        others.min_by_key(|&(_, rtt)| *rtt).map(|(&peer, _)| peer)
     };
-    let preferred = match want.tries {
+    let preferred = match gap.tries {
         0 => revealer.or(source),
-        1 => near().or(source).or(revealer),
+        1 => nearest().or(source).or(revealer),
         2 => source.or(revealer),
         _ => None,
     };

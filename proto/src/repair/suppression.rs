@@ -11,14 +11,14 @@ use crate::limits::SUPPRESSION_BATCHES_MAX;
 use crate::time::Instant;
 
 /// Number of pulls of one batch within [`CORRELATION_WINDOW`] that are answered by unicast.
-const PULLS_ALONE: u32 = 3;
+const UNICAST_PULLS_MAX: u32 = 3;
 /// Pulls within this window are assumed to stem from the same loss. Reordering delays are at least
 /// this long.
-const SAME_CAUSE_WITHIN: Duration = Duration::from_millis(2);
+const CORRELATION_WINDOW: Duration = Duration::from_millis(2);
 /// How long pulls are ignored after a multicast retransmission, because they were sent before it
 /// arrived. Shorter than the pull timeout, so retries are served.
-const QUIET_AFTER_GROUP: Duration = Duration::from_millis(4);
-const _: () = assert!(QUIET_AFTER_GROUP.as_millis() < crate::limits::PULL_TIMEOUT_MIN.as_millis());
+const MULTICAST_HOLDOFF: Duration = Duration::from_millis(4);
+const _: () = assert!(MULTICAST_HOLDOFF.as_millis() < crate::limits::PULL_TIMEOUT_MIN.as_millis());
 
 /// How to retransmit a requested batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,46 +32,47 @@ pub enum Serve {
 }
 
 #[derive(Debug)]
-struct Asked {
+struct RecentPulls {
     since: Instant,
     pulls: u32,
-    served: Option<Instant>,
+    multicast_at: Option<Instant>,
 }
 
 /// Tracks recently requested batches.
 #[derive(Debug, Default)]
 pub struct Suppression {
-    asked: BTreeMap<(Origin, Seq), Asked>,
+    recent: BTreeMap<(Origin, Seq), RecentPulls>,
 }
 
 impl Suppression {
     /// Decides how to serve the batch at `first` to a requester that receives multicast.
     pub fn serve(&mut self, origin: Origin, first: Seq, now: Instant) -> Serve {
-        if self.asked.len() >= SUPPRESSION_BATCHES_MAX {
-            self.asked.retain(|_, asked| now < asked.since + SAME_CAUSE_WITHIN + QUIET_AFTER_GROUP);
+        if self.recent.len() >= SUPPRESSION_BATCHES_MAX {
+            self.recent
+                .retain(|_, recent| now < recent.since + CORRELATION_WINDOW + MULTICAST_HOLDOFF);
         }
-        if self.asked.len() >= SUPPRESSION_BATCHES_MAX {
+        if self.recent.len() >= SUPPRESSION_BATCHES_MAX {
             return Serve::Alone;
         }
-        let fresh = Asked { since: now, pulls: 0, served: None };
-        let asked = self.asked.entry((origin, first)).or_insert(fresh);
-        if asked.served.is_some_and(|at| now < at + QUIET_AFTER_GROUP) {
+        let fresh = RecentPulls { since: now, pulls: 0, multicast_at: None };
+        let recent = self.recent.entry((origin, first)).or_insert(fresh);
+        if recent.multicast_at.is_some_and(|at| now < at + MULTICAST_HOLDOFF) {
             return Serve::Skip;
         }
-        if now >= asked.since + SAME_CAUSE_WITHIN {
-            *asked = Asked { since: now, pulls: 0, served: None };
+        if now >= recent.since + CORRELATION_WINDOW {
+            *recent = RecentPulls { since: now, pulls: 0, multicast_at: None };
         }
-        asked.pulls += 1;
-        if asked.pulls <= PULLS_ALONE {
+        recent.pulls += 1;
+        if recent.pulls <= UNICAST_PULLS_MAX {
             return Serve::Alone;
         }
-        asked.served = Some(now);
+        recent.multicast_at = Some(now);
         Serve::Group
     }
 
     /// Checks the internal invariants, and panics if one is violated.
     pub fn check_invariants(&self) {
-        assert!(self.asked.len() <= SUPPRESSION_BATCHES_MAX, "too many tracked batches");
+        assert!(self.recent.len() <= SUPPRESSION_BATCHES_MAX, "too many tracked batches");
     }
 }
 
@@ -81,7 +82,7 @@ mod tests {
     use crate::id::{Boot, PeerId};
 
     #[test]
-    fn the_fourth_pull_of_a_batch_serves_the_group_and_the_next_ones_nobody() {
+    fn fourth_pull_is_multicast_and_later_pulls_are_skipped() {
         let origin = Origin { peer: PeerId(1), boot: Boot(1) };
         let mut suppression = Suppression::default();
         let mut at = |micros: u64, first: u64| {

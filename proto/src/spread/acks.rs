@@ -18,25 +18,25 @@ const DELAY_PER_MEMBER: Duration = Duration::from_millis(1);
 /// regardless of the number of members and waiting callers.
 const URGENT_SPACING: Duration = Duration::from_micros(20);
 /// Maximum number of queued requests that are answered by address. Requesters retry.
-const ASKED_MAX: usize = 64;
+const REQUESTS_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
-struct Owed {
+struct PendingAck {
     bytes: usize,
-    due: Instant,
+    deadline: Instant,
 }
 
 /// The pending acknowledgements for each origin.
 #[derive(Debug, Default)]
 pub struct Acks {
-    owed: BTreeMap<Origin, Owed>,
+    pending: BTreeMap<Origin, PendingAck>,
     /// An index of `pending` by deadline.
-    by_due: BTreeSet<(Instant, Origin)>,
+    by_deadline: BTreeSet<(Instant, Origin)>,
     /// The deadline of the last urgent acknowledgement.
     urgent_at: Instant,
     /// Requests answered by address: from peers that are not members yet, or for the stream of a
     /// previous generation.
-    asked: Vec<(SocketAddr, Origin)>,
+    requests: Vec<(SocketAddr, Origin)>,
 }
 
 impl Acks {
@@ -44,13 +44,13 @@ impl Acks {
     pub fn received(&mut self, origin: Origin, bytes: usize, members: usize, now: Instant) {
         let members = u32::try_from(members).unwrap_or(u32::MAX);
         let delay = ACK_DELAY.max(DELAY_PER_MEMBER * members);
-        let owed = self.owed.get(&origin).copied();
-        let mut owed = owed.unwrap_or(Owed { bytes: 0, due: now + delay });
-        owed.bytes += bytes;
-        if owed.bytes >= ACK_BYTES && members <= 64 {
-            owed.due = now;
+        let pending = self.pending.get(&origin).copied();
+        let mut pending = pending.unwrap_or(PendingAck { bytes: 0, deadline: now + delay });
+        pending.bytes += bytes;
+        if pending.bytes >= ACK_BYTES && members <= 64 {
+            pending.deadline = now;
         }
-        self.put(origin, owed);
+        self.put(origin, pending);
     }
 
     /// Schedules an early acknowledgement because a publisher is waiting. The delay grows with the
@@ -58,50 +58,50 @@ impl Acks {
     pub fn urgent(&mut self, origin: Origin, members: usize, now: Instant) {
         let members = u32::try_from(members).unwrap_or(u32::MAX);
         let due = now.max(self.urgent_at + URGENT_SPACING * members);
-        let owed = self.take(origin).unwrap_or(Owed { bytes: 0, due });
-        if owed.due >= due {
+        let pending = self.take(origin).unwrap_or(PendingAck { bytes: 0, deadline: due });
+        if pending.deadline >= due {
             self.urgent_at = due;
         }
-        self.put(origin, Owed { due: owed.due.min(due), ..owed });
+        self.put(origin, PendingAck { deadline: pending.deadline.min(due), ..pending });
     }
 
     /// Records that the origin requested an acknowledgement.
     pub fn wanted(&mut self, origin: Origin, now: Instant) {
-        self.put(origin, Owed { bytes: 0, due: now });
+        self.put(origin, PendingAck { bytes: 0, deadline: now });
     }
 
     /// Schedules an immediate acknowledgement to `by`, for a stream of a former or future member.
     pub fn asked(&mut self, by: SocketAddr, origin: Origin) {
-        if self.asked.len() < ASKED_MAX && !self.asked.contains(&(by, origin)) {
-            self.asked.push((by, origin));
+        if self.requests.len() < REQUESTS_MAX && !self.requests.contains(&(by, origin)) {
+            self.requests.push((by, origin));
         }
     }
 
     /// Removes and returns the requests recorded by [`asked`](Self::asked).
     pub fn take_asked(&mut self) -> Vec<(SocketAddr, Origin)> {
-        std::mem::take(&mut self.asked)
+        std::mem::take(&mut self.requests)
     }
 
-    fn put(&mut self, origin: Origin, owed: Owed) {
-        let before = self.owed.insert(origin, owed).map(|before| before.due);
-        if before != Some(owed.due) {
+    fn put(&mut self, origin: Origin, pending: PendingAck) {
+        let before = self.pending.insert(origin, pending).map(|before| before.deadline);
+        if before != Some(pending.deadline) {
             if let Some(due) = before {
-                self.by_due.remove(&(due, origin));
+                self.by_deadline.remove(&(due, origin));
             }
-            self.by_due.insert((owed.due, origin));
+            self.by_deadline.insert((pending.deadline, origin));
         }
     }
 
-    fn take(&mut self, origin: Origin) -> Option<Owed> {
-        let owed = self.owed.remove(&origin)?;
-        self.by_due.remove(&(owed.due, origin));
-        Some(owed)
+    fn take(&mut self, origin: Origin) -> Option<PendingAck> {
+        let pending = self.pending.remove(&origin)?;
+        self.by_deadline.remove(&(pending.deadline, origin));
+        Some(pending)
     }
 
     /// Removes and returns the origins whose acknowledgements are due, in ascending order.
     pub fn due(&mut self, now: Instant) -> Vec<Origin> {
         let mut due = Vec::new();
-        while let Some(&(at, origin)) = self.by_due.first()
+        while let Some(&(at, origin)) = self.by_deadline.first()
             && at <= now
         {
             self.take(origin);
@@ -113,17 +113,17 @@ impl Acks {
 
     /// Checks the internal invariants, and panics if one is violated.
     pub(super) fn check_invariants(&self) {
-        let owed: BTreeSet<_> =
-            self.owed.iter().map(|(&origin, owed)| (owed.due, origin)).collect();
-        assert_eq!(owed, self.by_due, "deadline index out of sync");
-        assert!(self.asked.len() <= ASKED_MAX, "too many ack requests");
+        let pending: BTreeSet<_> =
+            self.pending.iter().map(|(&origin, pending)| (pending.deadline, origin)).collect();
+        assert_eq!(pending, self.by_deadline, "deadline index out of sync");
+        assert!(self.requests.len() <= REQUESTS_MAX, "too many ack requests");
     }
 
     /// Returns when the next acknowledgement is due.
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        let asked = (!self.asked.is_empty()).then_some(Instant::ZERO);
-        asked.or_else(|| self.by_due.first().map(|&(due, _)| due))
+        let immediate = (!self.requests.is_empty()).then_some(Instant::ZERO);
+        immediate.or_else(|| self.by_deadline.first().map(|&(due, _)| due))
     }
 }
 
@@ -133,7 +133,7 @@ mod tests {
     use crate::id::{Boot, PeerId};
 
     #[test]
-    fn confirmations_that_callers_wait_for_come_at_once_and_are_spaced_by_the_members() {
+    fn urgent_acks_are_immediate_but_spaced_by_mesh_size() {
         let (mut acks, mut sent) = (Acks::default(), 0);
         let (origin, start) =
             (Origin { peer: PeerId(1), boot: Boot(1) }, Instant::ZERO + ACK_DELAY);

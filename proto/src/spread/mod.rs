@@ -33,9 +33,9 @@ use crate::wire::section::{
 
 pub use self::acks::Acks;
 pub use self::mtu::{MtuProbe, PathFault};
-use self::mtu::{PathMtu, Paths};
+use self::mtu::{PathIndex, PathMtu};
 pub use self::send_window::SendWindow;
-use self::tree::{Orders, WHOLE};
+use self::tree::{ROOT_INTERVAL, RelayTree};
 
 /// Maximum bytes of a packet outside the archive, including a 16-byte tag and 8 bytes of padding.
 pub const PACKET_OVERHEAD_MAX: usize =
@@ -113,23 +113,23 @@ impl Job {
 #[derive(Debug)]
 struct Receiver {
     addr: SocketAddr,
-    hears_multicast_until: Instant,
+    multicast_until: Instant,
     mtu: PathMtu,
     /// Whether the receiver has reported that its batches cannot reach this peer.
-    is_unheard: bool,
+    is_inbound_blocked: bool,
 }
 
 impl Receiver {
     /// Returns `true` if multicast packets reach this receiver.
     fn is_in_group(&self, now: Instant) -> bool {
-        self.hears_multicast_until > now && !self.mtu.is_narrow()
+        self.multicast_until > now && !self.mtu.is_narrow()
     }
 }
 
 /// Unicast addresses grouped by packet size: normal paths, then small-MTU paths.
-type Direct = [Arc<[SocketAddr]>; 2];
+type UnicastGroups = [Arc<[SocketAddr]>; 2];
 
-fn direct<'a>(receivers: impl Iterator<Item = &'a Receiver> + Clone) -> Direct {
+fn unicast_groups<'a>(receivers: impl Iterator<Item = &'a Receiver> + Clone) -> UnicastGroups {
     [false, true].map(|narrow| {
         receivers.clone().filter(|r| r.mtu.is_narrow() == narrow).map(|r| r.addr).collect()
     })
@@ -144,11 +144,11 @@ pub struct Spread {
     /// Pending acknowledgements to other origins.
     pub acks: Acks,
     receivers: BTreeMap<PeerId, Receiver>,
-    paths: Paths,
+    paths: PathIndex,
     members: Vec<PeerId>,
-    orders: Orders,
+    tree: RelayTree,
     /// The cached addresses of all receivers. Reset when the members or the small-MTU paths change.
-    everyone: Option<Direct>,
+    all_addrs: Option<UnicastGroups>,
     jobs: VecDeque<Job>,
     relays: VecDeque<Job>,
     relays_dropped: u64,
@@ -156,8 +156,8 @@ pub struct Spread {
     /// When the last local batch was sent, and how many beacons have followed it.
     beacon: Option<(Instant, usize)>,
     /// When the last beacon was sent.
-    beaconed_at: Instant,
-    raw_per_wire: usize,
+    last_beacon_at: Instant,
+    compression_ratio: usize,
 }
 
 impl Spread {
@@ -169,18 +169,18 @@ impl Spread {
             window: SendWindow::new(log_bytes),
             acks: Acks::default(),
             receivers: BTreeMap::new(),
-            paths: Paths::default(),
+            paths: PathIndex::default(),
             members: Vec::new(),
-            orders: Orders::default(),
-            everyone: None,
+            tree: RelayTree::default(),
+            all_addrs: None,
             jobs: VecDeque::new(),
             relays: VecDeque::new(),
             relays_dropped: 0,
             // Packet sizes are multiples of eight.
             packet_bytes_max: packet_bytes_max & !7,
             beacon: None,
-            beaconed_at: Instant::ZERO,
-            raw_per_wire: 1,
+            last_beacon_at: Instant::ZERO,
+            compression_ratio: 1,
         }
     }
 
@@ -188,20 +188,20 @@ impl Spread {
     pub fn add(&mut self, peer: PeerId, addr: SocketAddr, now: Instant, rng: &mut Rng) {
         // Pick a random slot, so that peers that start together do not all probe the same peer at
         // once.
-        let turn = u32::try_from(rng.below(self.receivers.len() + 1)).unwrap_or(u32::MAX);
-        let mtu = PathMtu::new(self.packet_bytes_max, now + MTU_PROBE_SPACING * turn);
+        let slot = u32::try_from(rng.below(self.receivers.len() + 1)).unwrap_or(u32::MAX);
+        let mtu = PathMtu::new(self.packet_bytes_max, now + MTU_PROBE_SPACING * slot);
         // Remove the old path first: it may have the same deadline, and thus the same key, as the
         // new one.
         if let Some(old) = self.receivers.get(&peer) {
             self.paths.remove(peer, &old.mtu);
         }
         self.paths.add(peer, &mtu);
-        let hears_multicast_until = Instant::ZERO;
-        let receiver = Receiver { addr, hears_multicast_until, mtu, is_unheard: false };
+        let multicast_until = Instant::ZERO;
+        let receiver = Receiver { addr, multicast_until, mtu, is_inbound_blocked: false };
         self.receivers.insert(peer, receiver);
         self.window.add(peer, now);
-        if let Err(place) = self.members.binary_search(&peer) {
-            self.members.insert(place, peer);
+        if let Err(index) = self.members.binary_search(&peer) {
+            self.members.insert(index, peer);
         }
         self.members_changed();
     }
@@ -212,20 +212,20 @@ impl Spread {
             self.paths.remove(peer, &old.mtu);
         }
         self.window.remove(peer);
-        if let Ok(place) = self.members.binary_search(&peer) {
-            self.members.remove(place);
+        if let Ok(index) = self.members.binary_search(&peer) {
+            self.members.remove(index);
         }
         self.members_changed();
     }
 
     /// Returns `true` if the mesh is small enough to probe paths periodically.
-    fn probes_paths(&self) -> bool {
+    fn probes_periodically(&self) -> bool {
         self.receivers.len() <= MTU_PROBED_MEMBERS_MAX
     }
 
     fn members_changed(&mut self) {
-        self.everyone = None;
-        self.orders.clear();
+        self.all_addrs = None;
+        self.tree.clear();
     }
 
     /// Returns the address of a live member.
@@ -243,7 +243,7 @@ impl Spread {
     /// Records that this peer's multicast packets reach `peer`. The report expires at `until`.
     pub fn hears_multicast(&mut self, peer: PeerId, until: Instant) {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
-            receiver.hears_multicast_until = until;
+            receiver.multicast_until = until;
         }
     }
 
@@ -256,14 +256,14 @@ impl Spread {
     /// Returns the packet size in bytes that all paths carry, excluding small-MTU paths.
     #[must_use]
     pub fn packet_bytes(&self) -> usize {
-        let known = self.paths.ordinary().filter(|_| self.probes_paths());
+        let known = self.paths.min_normal_bytes().filter(|_| self.probes_periodically());
         known.unwrap_or(PACKET_BYTES_SAFE)
     }
 
     /// Returns the packet size in bytes that all paths carry.
     #[must_use]
     pub fn packet_bytes_least(&self) -> usize {
-        self.packet_bytes().min(self.paths.least().unwrap_or(PACKET_BYTES_SAFE))
+        self.packet_bytes().min(self.paths.min_bytes().unwrap_or(PACKET_BYTES_SAFE))
     }
 
     /// Returns the packet size in bytes that the path to a peer carries.
@@ -282,8 +282,8 @@ impl Spread {
     pub fn push(&mut self, records: &[Record<'_>]) -> bool {
         // Batches of text records may exceed a packet before compression, by the last compression
         // ratio.
-        let named = records.first().is_some_and(|record| record.text.is_some());
-        let scale = if named { self.raw_per_wire } else { 1 };
+        let has_text = records.first().is_some_and(|record| record.text.is_some());
+        let scale = if has_text { self.compression_ratio } else { 1 };
         self.builder.push_group(records, self.archive_bytes() * scale)
     }
 
@@ -300,7 +300,7 @@ impl Spread {
         }
         let batch = self.builder.finish(first, base);
         if batch.form.lz4 {
-            self.raw_per_wire = (batch.raw_len as usize / batch.wire.len()).clamp(1, 8);
+            self.compression_ratio = (batch.raw_len as usize / batch.wire.len()).clamp(1, 8);
         }
         Some(batch)
     }
@@ -317,11 +317,11 @@ impl Spread {
             interval,
             packet_bytes,
         };
-        let deaf = |receiver: &&Receiver| !receiver.is_in_group(now);
-        let unheard = self.receivers.values().filter(deaf).count();
-        let heard = self.receivers.len() - unheard;
-        if unheard > DIRECT_RECEIVERS_MAX {
-            let targets = self.orders.split(origin, WHOLE, &self.members, rng);
+        let needs_unicast = |receiver: &&Receiver| !receiver.is_in_group(now);
+        let unicast_count = self.receivers.values().filter(needs_unicast).count();
+        let multicast_count = self.receivers.len() - unicast_count;
+        if unicast_count > DIRECT_RECEIVERS_MAX {
+            let targets = self.tree.split(origin, ROOT_INTERVAL, &self.members, rng);
             for (member, interval) in targets {
                 if let Some(receiver) = self.receivers.get(&member) {
                     let to = Destination::One(receiver.addr);
@@ -331,13 +331,13 @@ impl Spread {
             return;
         }
         // Multicast gains nothing for a single receiver.
-        let [ordinary, narrow] = if heard >= 2 {
+        let [normal, narrow] = if multicast_count >= 2 {
             self.jobs.push_back(job(Destination::Multicast, None, packet_bytes));
-            direct(self.receivers.values().filter(deaf))
+            unicast_groups(self.receivers.values().filter(needs_unicast))
         } else {
-            self.everyone.get_or_insert_with(|| direct(self.receivers.values())).clone()
+            self.all_addrs.get_or_insert_with(|| unicast_groups(self.receivers.values())).clone()
         };
-        for (to, packet_bytes) in [(ordinary, packet_bytes), (narrow, PACKET_BYTES_LEAST)] {
+        for (to, packet_bytes) in [(normal, packet_bytes), (narrow, PACKET_BYTES_LEAST)] {
             if !to.is_empty() {
                 self.jobs.push_back(job(Destination::Many(to), None, packet_bytes));
             }
@@ -353,7 +353,7 @@ impl Spread {
         from: PeerId,
         rng: &mut Rng,
     ) {
-        let targets = self.orders.split(origin, interval, &self.members, rng);
+        let targets = self.tree.split(origin, interval, &self.members, rng);
         for (member, interval) in targets {
             if member == origin.peer || member == from {
                 continue;
@@ -395,7 +395,7 @@ impl Spread {
             return Vec::new();
         }
         self.beacon = (count + 1 < BEACON_DELAYS.len()).then_some((sent_at, count + 1));
-        self.beaconed_at = now;
+        self.last_beacon_at = now;
         let mut behind: Vec<_> = self.window.behind().filter_map(|p| self.addr_of(p)).collect();
         while behind.len() > DIRECT_RECEIVERS_MAX {
             behind.swap_remove(rng.below(behind.len()));
@@ -411,7 +411,7 @@ impl Spread {
     /// Schedules an immediate beacon, and later repeats, to receivers that have not acknowledged
     /// the head.
     pub fn beacon_now(&mut self, now: Instant) {
-        let first = now.max(self.beaconed_at + BEACON_DELAYS[0]);
+        let first = now.max(self.last_beacon_at + BEACON_DELAYS[0]);
         // Keep a beacon that is already due by then.
         let is_near = |(since, count): (Instant, usize)| since + BEACON_DELAYS[count] <= first;
         if !self.beacon.is_some_and(is_near) {
@@ -440,16 +440,16 @@ impl Spread {
         let result = change(&mut receiver.mtu);
         self.paths.add(peer, &receiver.mtu);
         if receiver.mtu.is_narrow() != was_narrow {
-            self.everyone = None;
+            self.all_addrs = None;
         }
         Some(result)
     }
 
     /// Returns the next path MTU probe that is due.
     pub fn due_probe(&mut self, now: Instant) -> Option<MtuProbe> {
-        let again = self.probes_paths();
+        let periodic = self.probes_periodically();
         while let Some(peer) = self.paths.due(now) {
-            let sizes = self.with_path(peer, |path| path.due(now, again))?;
+            let sizes = self.with_path(peer, |path| path.due(now, periodic))?;
             if !sizes.is_empty() {
                 let Receiver { addr: to, mtu, .. } = self.receivers.get(&peer)?;
                 return Some(MtuProbe { peer, to: *to, sizes, is_blocked: mtu.is_blocked() });
@@ -460,13 +460,13 @@ impl Spread {
 
     /// Records that a probe of `bytes` reached `peer`.
     pub fn probed(&mut self, peer: PeerId, bytes: usize, now: Instant) {
-        self.with_path(peer, |path| path.carried(bytes, now));
+        self.with_path(peer, |path| path.on_probe_acked(bytes, now));
     }
 
     /// Records a peer's report of whether its batches can reach this peer.
-    pub fn told_of_path(&mut self, peer: PeerId, is_unheard: bool) {
+    pub fn told_of_path(&mut self, peer: PeerId, is_inbound_blocked: bool) {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
-            receiver.is_unheard = is_unheard;
+            receiver.is_inbound_blocked = is_inbound_blocked;
         }
     }
 
@@ -474,21 +474,21 @@ impl Spread {
     pub fn path_faults(&self) -> impl Iterator<Item = (PeerId, PathFault)> {
         self.receivers.iter().flat_map(|(&peer, receiver)| {
             let to = receiver.mtu.fault();
-            let from = receiver.is_unheard.then_some(PathFault::BlockedFrom);
+            let from = receiver.is_inbound_blocked.then_some(PathFault::BlockedFrom);
             to.into_iter().chain(from).map(move |fault| (peer, fault))
         })
     }
 
     /// Marks a path for probing, because the records that `peer` pulls may have exceeded its MTU.
     pub fn doubt_path(&mut self, peer: PeerId, now: Instant) {
-        self.with_path(peer, |path| path.doubt(now));
+        self.with_path(peer, |path| path.on_suspected_loss(now));
     }
 
     /// Records that the operating system rejected a packet of `bytes` to `to` as too large.
     pub fn refused(&mut self, to: SocketAddr, bytes: usize, now: Instant) {
-        let there = self.receivers.iter().filter(|(_, receiver)| receiver.addr == to);
-        for peer in there.map(|(&peer, _)| peer).collect::<Vec<_>>() {
-            self.with_path(peer, |path| path.refused(bytes, now));
+        let matching = self.receivers.iter().filter(|(_, receiver)| receiver.addr == to);
+        for peer in matching.map(|(&peer, _)| peer).collect::<Vec<_>>() {
+            self.with_path(peer, |path| path.on_too_large(bytes, now));
         }
     }
 
@@ -505,7 +505,7 @@ impl Spread {
         self.acks.check_invariants();
         assert!(self.relays.len() <= RELAY_QUEUE_MAX, "too many relays");
         assert!(self.members.iter().eq(self.receivers.keys()), "member list out of sync");
-        let mut paths = Paths::default();
+        let mut paths = PathIndex::default();
         self.receivers.iter().for_each(|(&peer, receiver)| paths.add(peer, &receiver.mtu));
         assert_eq!(paths, self.paths, "path index out of sync");
     }

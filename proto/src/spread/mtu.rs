@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use super::multiset::Counts;
+use super::multiset::Multiset;
 use crate::id::PeerId;
 use crate::limits::{
     MTU_DOUBT_PAUSE, MTU_PROBE_EVERY, MTU_PROBE_RETRY, MTU_PROBE_TRIES, MTU_REST_BLOCKED_MAX,
@@ -27,8 +27,8 @@ use crate::time::Instant;
 
 /// Number of initial attempts in a round that probe only the full size, which usually succeeds or
 /// was lost at random.
-const TRIES_ALONE: u8 = 2;
-const _: () = assert!(TRIES_ALONE < MTU_PROBE_TRIES);
+const FULL_SIZE_TRIES: u8 = 2;
+const _: () = assert!(FULL_SIZE_TRIES < MTU_PROBE_TRIES);
 
 /// A probe to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,13 +62,13 @@ pub(super) struct PathMtu {
     /// The attempts made in the current round, or `None` between rounds.
     tries: Option<u8>,
     /// The largest size acknowledged in this round, or zero.
-    arrived: usize,
+    largest_acked: usize,
     /// Whether small packets arrive but those of [`PACKET_BYTES_LEAST`] do not.
     blocked: bool,
     /// Whether the receiver was notified of the blockage, and so must learn when it ends.
-    told: bool,
+    blockage_reported: bool,
     /// The delay after a round that did not confirm the normal packet size.
-    rest: Duration,
+    backoff: Duration,
     /// When the next attempt or round is due.
     due_at: Instant,
     /// Suspected loss does not start a round before this time.
@@ -81,10 +81,10 @@ impl PathMtu {
             bytes: PACKET_BYTES_SAFE.min(bytes_max),
             bytes_max,
             tries: (bytes_max > PACKET_BYTES_SAFE).then_some(0),
-            arrived: 0,
+            largest_acked: 0,
             blocked: false,
-            told: false,
-            rest: MTU_REST_MIN,
+            blockage_reported: false,
+            backoff: MTU_REST_MIN,
             due_at: now,
             trusted_until: Instant::ZERO,
         }
@@ -115,26 +115,26 @@ impl PathMtu {
     ///
     /// Unless `periodic` is set, the path is probed only until its first round ends, or while it is
     /// narrow.
-    pub(super) fn due(&mut self, now: Instant, again: bool) -> Vec<usize> {
+    pub(super) fn due(&mut self, now: Instant, periodic: bool) -> Vec<usize> {
         if now < self.due_at {
             return Vec::new();
         }
         let Some(tries) = self.tries else {
-            let wanted = self.is_narrow() || again && self.bytes_max > PACKET_BYTES_SAFE;
+            let wanted = self.is_narrow() || periodic && self.bytes_max > PACKET_BYTES_SAFE;
             if wanted {
-                self.begin(now);
+                self.start_round(now);
             } else {
                 self.due_at = now + MTU_PROBE_EVERY;
             }
             return Vec::new();
         };
         if tries == MTU_PROBE_TRIES {
-            self.conclude(now);
+            self.finish_round(now);
             return Vec::new();
         }
         self.tries = Some(tries + 1);
         self.due_at = now + MTU_PROBE_RETRY;
-        if tries < TRIES_ALONE {
+        if tries < FULL_SIZE_TRIES {
             return vec![self.bytes_max];
         }
         // Ascending order keeps the probes from reaching the kernel as one run of datagrams, which
@@ -145,69 +145,69 @@ impl PathMtu {
         sizes
     }
 
-    fn begin(&mut self, now: Instant) {
-        (self.tries, self.arrived, self.due_at) = (Some(0), 0, now);
+    fn start_round(&mut self, now: Instant) {
+        (self.tries, self.largest_acked, self.due_at) = (Some(0), 0, now);
     }
 
     /// Ends a round in which the full size was not acknowledged.
-    fn conclude(&mut self, now: Instant) {
+    fn finish_round(&mut self, now: Instant) {
         // If no probe was acknowledged, the receiver is silent and the round says nothing about the
         // path.
-        if self.arrived > 0 {
-            self.bytes = self.arrived.clamp(PACKET_BYTES_LEAST, self.bytes_max);
-            self.blocked = self.arrived < PACKET_BYTES_LEAST;
-            self.told |= self.blocked;
+        if self.largest_acked > 0 {
+            self.bytes = self.largest_acked.clamp(PACKET_BYTES_LEAST, self.bytes_max);
+            self.blocked = self.largest_acked < PACKET_BYTES_LEAST;
+            self.blockage_reported |= self.blocked;
         }
-        if self.arrived >= PACKET_BYTES_SAFE {
-            self.settle(now);
+        if self.largest_acked >= PACKET_BYTES_SAFE {
+            self.on_round_success(now);
         } else {
-            self.due_at = now + self.rest;
-            let most = if self.blocked { MTU_REST_BLOCKED_MAX } else { MTU_PROBE_EVERY };
-            self.rest = (self.rest * 2).min(most);
+            self.due_at = now + self.backoff;
+            let backoff_max = if self.blocked { MTU_REST_BLOCKED_MAX } else { MTU_PROBE_EVERY };
+            self.backoff = (self.backoff * 2).min(backoff_max);
         }
         self.tries = None;
     }
 
-    fn settle(&mut self, now: Instant) {
+    fn on_round_success(&mut self, now: Instant) {
         self.tries = None;
-        self.rest = MTU_REST_MIN;
+        self.backoff = MTU_REST_MIN;
         self.due_at = now + MTU_PROBE_EVERY;
         self.trusted_until = now + MTU_DOUBT_PAUSE;
-        if std::mem::take(&mut self.told) {
+        if std::mem::take(&mut self.blockage_reported) {
             // The blockage report may still be in flight and arrive after the successful probe, so
             // probe again.
-            self.begin(now + MTU_PROBE_RETRY);
+            self.start_round(now + MTU_PROBE_RETRY);
         }
     }
 
     /// Records an acknowledged probe from this or an earlier round.
-    pub(super) fn carried(&mut self, bytes: usize, now: Instant) {
+    pub(super) fn on_probe_acked(&mut self, bytes: usize, now: Instant) {
         let bytes = bytes.min(self.bytes_max);
-        self.arrived = self.arrived.max(bytes);
+        self.largest_acked = self.largest_acked.max(bytes);
         if bytes >= PACKET_BYTES_LEAST {
             self.bytes = self.bytes.max(bytes);
             self.blocked = false;
         }
         if bytes == self.bytes_max {
-            self.settle(now);
+            self.on_round_success(now);
         }
     }
 
     /// Starts a round because the data that the receiver pulls may have exceeded the path MTU.
-    pub(super) fn doubt(&mut self, now: Instant) {
+    pub(super) fn on_suspected_loss(&mut self, now: Instant) {
         if self.tries.is_none() && !self.is_narrow() && now >= self.trusted_until {
-            self.begin(now);
+            self.start_round(now);
         }
     }
 
     /// Handles the kernel's rejection of a packet of `bytes`, which exceeds the MTU of the first
     /// link.
-    pub(super) fn refused(&mut self, bytes: usize, now: Instant) {
+    pub(super) fn on_too_large(&mut self, bytes: usize, now: Instant) {
         if bytes <= self.bytes && bytes > PACKET_BYTES_LEAST {
             let safe = bytes > PACKET_BYTES_SAFE;
             self.bytes = if safe { PACKET_BYTES_SAFE } else { PACKET_BYTES_LEAST };
             if self.tries.is_none() {
-                self.begin(now);
+                self.start_round(now);
             }
         }
     }
@@ -215,16 +215,16 @@ impl PathMtu {
 
 /// An index of all paths by probe deadline and packet size, which avoids scanning them.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Paths {
+pub(super) struct PathIndex {
     probes: BTreeSet<(Instant, PeerId)>,
-    sizes: Counts<usize>,
+    sizes: Multiset<usize>,
 }
 
-impl Paths {
+impl PathIndex {
     /// Indexes a path. Call this after changing it.
     pub(super) fn add(&mut self, peer: PeerId, path: &PathMtu) {
         self.probes.insert((path.due_at, peer));
-        self.sizes.add(path.bytes);
+        self.sizes.insert(path.bytes);
     }
 
     /// Removes a path from the index. Call this before changing it.
@@ -244,13 +244,13 @@ impl Paths {
     }
 
     /// Returns the smallest packet size of any path.
-    pub(super) fn least(&self) -> Option<usize> {
-        self.sizes.least()
+    pub(super) fn min_bytes(&self) -> Option<usize> {
+        self.sizes.first()
     }
 
     /// Returns the smallest packet size of any path that is not narrow.
-    pub(super) fn ordinary(&self) -> Option<usize> {
-        self.sizes.least_from(PACKET_BYTES_SAFE)
+    pub(super) fn min_normal_bytes(&self) -> Option<usize> {
+        self.sizes.first_from(PACKET_BYTES_SAFE)
     }
 }
 
@@ -265,25 +265,25 @@ mod tests {
     };
     use crate::rng::Rng;
 
-    const MOST: u64 = MTU_PROBED_MEMBERS_MAX as u64;
+    const PROBED_MAX: u64 = MTU_PROBED_MEMBERS_MAX as u64;
     const SECOND: Duration = Duration::from_secs(1);
 
     /// A `Spread` whose probes are answered by a simulated network.
-    struct Probed {
+    struct Harness {
         spread: Spread,
         rng: Rng,
         now: Instant,
         /// The largest probe that is acknowledged.
-        carries: usize,
+        mtu: usize,
     }
 
-    impl Probed {
+    impl Harness {
         fn new(peers: u64) -> Self {
             let spread = Spread::new(LOG_BYTES_MIN, PACKET_BYTES_MAX);
             let (rng, now) = (Rng::new(1), Instant::ZERO);
-            let mut probed = Self { spread, rng, now, carries: PACKET_BYTES_MAX };
-            (0..peers).for_each(|peer| probed.add(peer));
-            probed
+            let mut harness = Self { spread, rng, now, mtu: PACKET_BYTES_MAX };
+            (0..peers).for_each(|peer| harness.add(peer));
+            harness
         }
 
         fn add(&mut self, peer: u64) {
@@ -303,7 +303,7 @@ mod tests {
                 self.now = self.now.max(at);
                 while let Some(probe) = self.spread.due_probe(self.now) {
                     assert!(probe.sizes.is_sorted(), "probe sizes must be ascending");
-                    for &bytes in probe.sizes.iter().filter(|&&bytes| bytes <= self.carries) {
+                    for &bytes in probe.sizes.iter().filter(|&&bytes| bytes <= self.mtu) {
                         self.spread.probed(probe.peer, bytes, self.now);
                     }
                     sent.push(self.now);
@@ -320,18 +320,22 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_probed_while_few_and_the_safe_size_serves_many() {
-        let mut mesh = Probed::new(MOST + 1);
-        let first_round = MTU_PROBE_SPACING * u32::try_from(MOST + 1).unwrap();
-        assert_eq!(mesh.probes(first_round).len() as u64, MOST + 1, "every path is probed once");
+    fn large_mesh_skips_periodic_probes_and_uses_safe_size() {
+        let mut mesh = Harness::new(PROBED_MAX + 1);
+        let first_round = MTU_PROBE_SPACING * u32::try_from(PROBED_MAX + 1).unwrap();
+        assert_eq!(
+            mesh.probes(first_round).len() as u64,
+            PROBED_MAX + 1,
+            "every path is probed once"
+        );
         assert!(mesh.probes(3 * MTU_PROBE_EVERY).is_empty(), "no periodic probes in a large mesh");
         assert_eq!(mesh.spread.packet_bytes(), PACKET_BYTES_SAFE);
 
         mesh.remove(7);
         let sent = mesh.probes(MTU_PROBE_EVERY);
-        assert_eq!(sent.len() as u64, MOST);
-        let most_at_once = sent.chunk_by(|a, b| a == b).map(<[_]>::len).max();
-        assert!(most_at_once < Some(10), "{most_at_once:?} at once");
+        assert_eq!(sent.len() as u64, PROBED_MAX);
+        let largest_burst = sent.chunk_by(|a, b| a == b).map(<[_]>::len).max();
+        assert!(largest_burst < Some(10), "{largest_burst:?} at once");
         assert_eq!(mesh.spread.packet_bytes(), PACKET_BYTES_MAX);
 
         mesh.add(7);
@@ -341,8 +345,8 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_that_is_added_again_at_once_is_still_probed() {
-        let mut mesh = Probed::new(1);
+    fn readded_peer_is_still_probed() {
+        let mut mesh = Harness::new(1);
         for _ in 0..20 {
             mesh.add(0);
             mesh.spread.check_invariants();
@@ -351,33 +355,33 @@ mod tests {
     }
 
     #[test]
-    fn a_doubt_finds_what_a_path_still_carries_and_a_silent_receiver_proves_nothing() {
-        let mut path = Probed::new(1);
+    fn suspected_loss_updates_mtu_unless_receiver_is_silent() {
+        let mut path = Harness::new(1);
         path.probes(SECOND);
         assert_eq!(path.bytes(), PACKET_BYTES_MAX);
-        path.carries = 0;
+        path.mtu = 0;
         path.spread.doubt_path(PeerId(0), path.now);
         path.probes(SECOND);
         assert_eq!(path.bytes(), PACKET_BYTES_MAX, "a silent receiver does not lower the MTU");
-        for (carries, bytes) in [(1_400, PACKET_BYTES_SAFE), (1_100, PACKET_BYTES_LEAST)] {
-            path.carries = carries;
+        for (mtu, bytes) in [(1_400, PACKET_BYTES_SAFE), (1_100, PACKET_BYTES_LEAST)] {
+            path.mtu = mtu;
             path.spread.doubt_path(PeerId(0), path.now);
             path.probes(SECOND);
             assert_eq!(path.bytes(), bytes);
         }
         assert!(path.spread.path_faults().eq([(PeerId(0), PathFault::Narrow)]));
-        path.carries = 300;
+        path.mtu = 300;
         path.probes(5 * SECOND);
         assert!(path.spread.path_faults().eq([(PeerId(0), PathFault::Blocked)]));
-        path.carries = PACKET_BYTES_MAX;
+        path.mtu = PACKET_BYTES_MAX;
         path.probes(20 * SECOND);
         assert_eq!((path.bytes(), path.spread.path_faults().next()), (PACKET_BYTES_MAX, None));
     }
 
     #[test]
-    fn a_narrow_path_is_probed_ever_more_rarely() {
-        let mut path = Probed::new(1);
-        path.carries = 1_000;
+    fn narrow_path_probes_back_off() {
+        let mut path = Harness::new(1);
+        path.mtu = 1_000;
         let first = path.probes(60 * SECOND).len();
         assert!((20..60).contains(&first), "{first}");
         path.probes(2 * MTU_PROBE_EVERY);

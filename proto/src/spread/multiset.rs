@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 /// An ordered multiset, stored as a count per value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Counts<T>(BTreeMap<T, usize>);
+pub(super) struct Multiset<T>(BTreeMap<T, usize>);
 
-impl<T> Default for Counts<T> {
+impl<T> Default for Multiset<T> {
     fn default() -> Self {
         Self(BTreeMap::new())
     }
 }
 
-impl<T: Ord + Copy> Counts<T> {
+impl<T: Ord + Copy> Multiset<T> {
     /// Adds one occurrence of `value`.
-    pub(super) fn add(&mut self, value: T) {
+    pub(super) fn insert(&mut self, value: T) {
         *self.0.entry(value).or_insert(0) += 1;
     }
 
@@ -29,12 +29,12 @@ impl<T: Ord + Copy> Counts<T> {
     }
 
     /// Returns the smallest value.
-    pub(super) fn least(&self) -> Option<T> {
+    pub(super) fn first(&self) -> Option<T> {
         self.0.first_key_value().map(|(&value, _)| value)
     }
 
     /// Returns the smallest value that is at least `from`.
-    pub(super) fn least_from(&self, from: T) -> Option<T> {
+    pub(super) fn first_from(&self, from: T) -> Option<T> {
         self.0.range(from..).next().map(|(&value, _)| value)
     }
 }

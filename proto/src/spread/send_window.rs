@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::multiset::Counts;
+use super::multiset::Multiset;
 use crate::id::{PeerId, Seq};
 use crate::limits::{LAGGING_AFTER, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_BYTES_START};
 use crate::time::Instant;
@@ -15,11 +15,11 @@ use crate::wire::section::Ack;
 
 /// Maximum number of batch offsets kept. Older ones merge into their successor. A window of full
 /// packets has 3,000.
-const MARKS_MAX: usize = 16_384;
+const OFFSETS_MAX: usize = 16_384;
 
 /// High-priority records may exceed the window by its size divided by this, so that the few of them
 /// need not wait behind the others.
-const PRIOR_PART: u64 = 8;
+const HIGH_PRIORITY_HEADROOM_DIVISOR: u64 = 8;
 
 /// Lower bound assumed for half of a receiver's socket buffer: a few dozen packets. A smaller
 /// buffer drops some packets, which are then repaired.
@@ -44,8 +44,8 @@ struct ReceiverProgress {
 /// Aggregates over the receivers that are not lagging, which avoid scanning them.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Totals {
-    acked_bytes: Counts<u64>,
-    buffer_bytes: Counts<u64>,
+    acked_bytes: Multiset<u64>,
+    buffer_bytes: Multiset<u64>,
     /// The receivers that have not acknowledged the head, ordered by their last progress.
     waiting: BTreeSet<(Instant, PeerId)>,
 }
@@ -54,8 +54,8 @@ impl Totals {
     /// Adds a receiver to the aggregates. Call this after changing it.
     fn add(&mut self, peer: PeerId, receiver: &ReceiverProgress, head: Seq) {
         if !receiver.lagging {
-            self.acked_bytes.add(receiver.acked_bytes);
-            self.buffer_bytes.add(receiver.buffer_bytes);
+            self.acked_bytes.insert(receiver.acked_bytes);
+            self.buffer_bytes.insert(receiver.buffer_bytes);
             if receiver.acked < head {
                 self.waiting.insert((receiver.progress_at, peer));
             }
@@ -73,7 +73,7 @@ impl Totals {
 }
 
 /// Maximum number of removed receivers whose progress is kept for [`SendWindow::take_risen`].
-const RISEN_AND_GONE_MAX: usize = 64;
+const REMOVED_ADVANCED_MAX: usize = 64;
 
 /// The send window of this peer's stream.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ pub struct SendWindow {
     receivers: BTreeMap<PeerId, ReceiverProgress>,
     totals: Totals,
     /// The last sequence number of each batch and the stream's size up to it, in ascending order.
-    marks: VecDeque<(Seq, u64)>,
+    offsets: VecDeque<(Seq, u64)>,
     issued_bytes: u64,
     head: Seq,
     /// The highest sequence number confirmed by any receiver, including removed ones.
@@ -93,7 +93,7 @@ pub struct SendWindow {
     shrunk_at: Seq,
     /// The previous and current position of each receiver that advanced since the last
     /// [`SendWindow::take_risen`], including removed receivers.
-    risen: BTreeMap<PeerId, (Seq, Seq)>,
+    advanced: BTreeMap<PeerId, (Seq, Seq)>,
     /// Injected bug: records that the window does not wait for count as acknowledged.
     #[cfg(feature = "planted")]
     pub marks_confirmed: bool,
@@ -107,7 +107,7 @@ impl SendWindow {
         Self {
             receivers: BTreeMap::new(),
             totals: Totals::default(),
-            marks: VecDeque::new(),
+            offsets: VecDeque::new(),
             issued_bytes: 0,
             head: Seq(0),
             confirmed: Seq(0),
@@ -116,7 +116,7 @@ impl SendWindow {
             threshold_bytes: limit_bytes,
             limit_bytes,
             shrunk_at: Seq(0),
-            risen: BTreeMap::new(),
+            advanced: BTreeMap::new(),
             #[cfg(feature = "planted")]
             marks_confirmed: false,
         }
@@ -136,7 +136,7 @@ impl SendWindow {
             self.totals.add(peer, &receiver, self.head);
             receiver
         });
-        self.settle();
+        self.update_slowest();
     }
 
     /// Removes a receiver.
@@ -146,10 +146,10 @@ impl SendWindow {
         }
         // Keep its entry, because it may have acknowledged in this same iteration. Prune only if
         // the entries are not being collected.
-        if self.risen.len() > self.receivers.len() + RISEN_AND_GONE_MAX {
-            self.risen.retain(|peer, _| self.receivers.contains_key(peer));
+        if self.advanced.len() > self.receivers.len() + REMOVED_ADVANCED_MAX {
+            self.advanced.retain(|peer, _| self.receivers.contains_key(peer));
         }
-        self.settle();
+        self.update_slowest();
     }
 
     /// Resets the window when this peer starts a new stream.
@@ -157,8 +157,8 @@ impl SendWindow {
         let peers: Vec<PeerId> = self.receivers.keys().copied().collect();
         self.receivers.clear();
         self.totals = Totals::default();
-        self.risen.clear();
-        self.marks.clear();
+        self.advanced.clear();
+        self.offsets.clear();
         (self.head, self.confirmed, self.shrunk_at) = (Seq(0), Seq(0), Seq(0));
         for peer in peers {
             self.add(peer, now);
@@ -178,12 +178,12 @@ impl SendWindow {
         }
         self.issued_bytes += bytes as u64;
         self.head = last;
-        if self.marks.len() == MARKS_MAX {
-            self.marks.pop_front();
+        if self.offsets.len() == OFFSETS_MAX {
+            self.offsets.pop_front();
         }
-        self.marks.push_back((last, self.issued_bytes));
-        if self.totals.acked_bytes.least().is_none() {
-            self.settle();
+        self.offsets.push_back((last, self.issued_bytes));
+        if self.totals.acked_bytes.first().is_none() {
+            self.update_slowest();
         }
     }
 
@@ -191,16 +191,16 @@ impl SendWindow {
     /// confirmation that the records were applied.
     pub fn ack(&mut self, peer: PeerId, ack: &Ack, now: Instant) {
         let applied = ack.applied.min(self.head);
-        let up_to = self.marks.partition_point(|&(last, _)| last <= applied);
-        let bytes = up_to.checked_sub(1).and_then(|at| self.marks.get(at)).map(|&(_, b)| b);
+        let up_to = self.offsets.partition_point(|&(last, _)| last <= applied);
+        let bytes = up_to.checked_sub(1).and_then(|at| self.offsets.get(at)).map(|&(_, b)| b);
         let was_full = self.room() == 0;
         let Some(receiver) = self.receivers.get_mut(&peer) else { return };
         self.totals.remove(peer, receiver);
         receiver.buffer_bytes = (u64::from(ack.buffer) / 2).max(BUFFER_BYTES_MIN);
         if !ack.adopted {
             if applied > receiver.confirmed {
-                let risen = self.risen.entry(peer).or_insert((receiver.confirmed, applied));
-                risen.1 = risen.1.max(applied);
+                let advanced = self.advanced.entry(peer).or_insert((receiver.confirmed, applied));
+                advanced.1 = advanced.1.max(applied);
             }
             receiver.confirmed = receiver.confirmed.max(applied);
             self.confirmed = self.confirmed.max(applied);
@@ -213,7 +213,7 @@ impl SendWindow {
         receiver.lagging &= self.issued_bytes - receiver.acked_bytes > self.window_bytes;
         self.totals.add(peer, receiver, self.head);
         let before = self.slowest_bytes;
-        self.settle();
+        self.update_slowest();
         if was_full {
             self.grow(self.slowest_bytes.saturating_sub(before));
         }
@@ -221,18 +221,18 @@ impl SendWindow {
 
     /// Grows the window: exponentially up to the threshold set by the last loss (slow start), then
     /// linearly.
-    fn grow(&mut self, gained: u64) {
-        let gained = if self.window_bytes < self.threshold_bytes {
-            gained
+    fn grow(&mut self, acked_bytes: u64) {
+        let acked_bytes = if self.window_bytes < self.threshold_bytes {
+            acked_bytes
         } else {
-            gained * 1_500 / self.window_bytes.max(1)
+            acked_bytes * 1_500 / self.window_bytes.max(1)
         };
-        self.window_bytes = (self.window_bytes + gained).min(self.limit_bytes);
+        self.window_bytes = (self.window_bytes + acked_bytes).min(self.limit_bytes);
     }
 
     /// Halves the window after a receiver reports loss, at most once per window.
-    pub fn shrink(&mut self, hole: Seq) {
-        if hole > self.shrunk_at {
+    pub fn shrink(&mut self, gap_start: Seq) {
+        if gap_start > self.shrunk_at {
             self.window_bytes = (self.window_bytes / 2).max(WINDOW_BYTES_MIN as u64);
             self.threshold_bytes = self.window_bytes;
             self.shrunk_at = self.head;
@@ -251,7 +251,7 @@ impl SendWindow {
             any = true;
         }
         if any {
-            self.settle();
+            self.update_slowest();
         }
         any
     }
@@ -264,10 +264,10 @@ impl SendWindow {
         Some(oldest + LAGGING_AFTER + std::time::Duration::from_nanos(1))
     }
 
-    fn settle(&mut self) {
-        self.slowest_bytes = self.totals.acked_bytes.least().unwrap_or(self.issued_bytes);
-        while self.marks.front().is_some_and(|&(_, bytes)| bytes < self.slowest_bytes) {
-            self.marks.pop_front();
+    fn update_slowest(&mut self) {
+        self.slowest_bytes = self.totals.acked_bytes.first().unwrap_or(self.issued_bytes);
+        while self.offsets.front().is_some_and(|&(_, bytes)| bytes < self.slowest_bytes) {
+            self.offsets.pop_front();
         }
     }
 
@@ -280,7 +280,7 @@ impl SendWindow {
     /// Returns the current window size, in bytes.
     #[must_use]
     pub fn size(&self) -> u64 {
-        self.totals.buffer_bytes.least().unwrap_or(u64::MAX).min(self.window_bytes)
+        self.totals.buffer_bytes.first().unwrap_or(u64::MAX).min(self.window_bytes)
     }
 
     /// Returns the number of bytes that may still be sent.
@@ -293,8 +293,9 @@ impl SendWindow {
     #[must_use]
     pub fn has_room_for(&self, priority: Priority) -> bool {
         let size = self.size();
-        let more = if priority == Priority::High { size / PRIOR_PART } else { 0 };
-        self.outstanding() < size.saturating_add(more)
+        let headroom =
+            if priority == Priority::High { size / HIGH_PRIORITY_HEADROOM_DIVISOR } else { 0 };
+        self.outstanding() < size.saturating_add(headroom)
     }
 
     /// Returns the position that each receiver has acknowledged.
@@ -311,8 +312,8 @@ impl SendWindow {
     /// Returns the receivers whose acknowledgements advanced since the last call, each with its
     /// previous and current position.
     pub fn take_risen(&mut self) -> Vec<(PeerId, Seq, Seq)> {
-        let risen = std::mem::take(&mut self.risen).into_iter();
-        risen.map(|(peer, (before, upto))| (peer, before, upto)).collect()
+        let advanced = std::mem::take(&mut self.advanced).into_iter();
+        advanced.map(|(peer, (before, upto))| (peer, before, upto)).collect()
     }
 
     /// Returns the receivers that have not acknowledged the head.
@@ -345,7 +346,7 @@ impl SendWindow {
             "acknowledged more bytes than were issued"
         );
         assert!(self.window_bytes <= self.limit_bytes, "window exceeds its limit");
-        assert!(self.marks.len() <= MARKS_MAX, "too many batch offsets");
+        assert!(self.offsets.len() <= OFFSETS_MAX, "too many batch offsets");
         let mut totals = Totals::default();
         for (&peer, receiver) in &self.receivers {
             assert!(receiver.acked <= self.head, "acknowledged position exceeds head");
@@ -359,8 +360,11 @@ impl SendWindow {
             );
             totals.add(peer, receiver, self.head);
         }
-        let counts = totals.acked_bytes.least().is_some();
-        assert!(counts || self.outstanding() == 0, "bytes outstanding without an active receiver");
+        let has_active = totals.acked_bytes.first().is_some();
+        assert!(
+            has_active || self.outstanding() == 0,
+            "bytes outstanding without an active receiver"
+        );
         assert_eq!(totals, self.totals, "receiver totals out of sync");
     }
 }
@@ -386,7 +390,7 @@ mod tests {
         Instant::ZERO + Duration::from_millis(ms)
     }
 
-    fn filled() -> SendWindow {
+    fn full_window() -> SendWindow {
         let mut window = SendWindow::new(64 << 20);
         window.add(A, at(0));
         window.add(B, at(0));
@@ -399,8 +403,8 @@ mod tests {
     }
 
     #[test]
-    fn the_slowest_receiver_holds_publishers_for_a_second_at_most() {
-        let mut window = filled();
+    fn stalled_receiver_blocks_window_for_at_most_one_second() {
+        let mut window = full_window();
         let head = window.head;
         ack(&mut window, A, head, 2);
         assert_eq!(window.room(), 0, "B has confirmed nothing");
@@ -414,8 +418,8 @@ mod tests {
     }
 
     #[test]
-    fn what_a_receiver_confirmed_counts_though_it_went_in_the_same_turn() {
-        let mut window = filled();
+    fn ack_is_reported_after_receiver_is_removed() {
+        let mut window = full_window();
         let head = window.head;
         ack(&mut window, A, head, 2);
         window.remove(A);
@@ -426,14 +430,14 @@ mod tests {
             window.remove(PeerId(peer));
         }
         assert!(
-            window.take_risen().len() <= RISEN_AND_GONE_MAX + 2,
+            window.take_risen().len() <= REMOVED_ADVANCED_MAX + 2,
             "uncollected entries are bounded"
         );
     }
 
     #[test]
-    fn who_had_everything_has_its_time_from_the_next_batch_on() {
-        let mut window = filled();
+    fn lag_timer_of_caught_up_receiver_starts_at_next_batch() {
+        let mut window = full_window();
         let head = window.head;
         ack(&mut window, A, head, 2);
         window.issue(Seq(head.0 + 1), 1_000, at(900));
@@ -443,8 +447,8 @@ mod tests {
     }
 
     #[test]
-    fn receivers_that_were_all_left_behind_hold_up_nobody_until_one_is_back() {
-        let mut window = filled();
+    fn lagging_receivers_do_not_block_until_one_catches_up() {
+        let mut window = full_window();
         assert!(window.leave_behind(at(1_002)));
         assert_eq!(window.lagging(), 2);
         for n in 1..2_000 {
@@ -466,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_just_come_has_confirmed_nothing() {
+    fn new_receiver_does_not_confirm_earlier_records() {
         let mut window = SendWindow::new(64 << 20);
         window.add(A, at(0));
         assert!(window.head_confirmed(), "nothing was issued");
@@ -484,8 +488,8 @@ mod tests {
     }
 
     #[test]
-    fn the_window_grows_with_confirmations_and_halves_once_per_loss() {
-        let mut window = filled();
+    fn window_grows_on_acks_and_halves_once_per_loss() {
+        let mut window = full_window();
         let before = window.size();
         let head = window.head;
         for peer in [A, B] {
@@ -500,16 +504,16 @@ mod tests {
     }
 
     #[test]
-    fn a_small_socket_buffer_bounds_the_window() {
-        let mut window = filled();
+    fn window_is_bounded_by_socket_buffer() {
+        let mut window = full_window();
         let (boot, applied, buffer) = (Boot(1), Seq(1), 600_000);
         window.ack(A, &Ack { boot, applied, highest: applied, buffer, adopted: false }, at(2));
         assert_eq!(window.size(), 300_000);
     }
 
     #[test]
-    fn nobody_to_wait_for_means_room() {
-        let mut window = filled();
+    fn nothing_is_outstanding_without_receivers() {
+        let mut window = full_window();
         window.remove(A);
         window.remove(B);
         assert_eq!(window.outstanding(), 0);
@@ -518,20 +522,20 @@ mod tests {
 
     proptest! {
         #[test]
-        fn receivers_and_what_holds_for_all_of_them_stay_in_step(
+        fn totals_stay_consistent_with_receivers(
             steps in prop::collection::vec((0..8_u8, 0..5_u64, 0..800_u64), 1..200),
         ) {
             let (mut window, mut now) = (SendWindow::new(1 << 20), 0);
-            for (step, peer, passes) in steps {
-                now += passes;
+            for (step, peer, elapsed_ms) in steps {
+                now += elapsed_ms;
                 let (peer, ms, now, head) = (PeerId(peer), now, at(now), window.head);
                 match step {
                     0 => window.add(peer, now),
                     1 => window.remove(peer),
                     2 => drop(window.leave_behind(now)),
-                    3 if passes < 20 => window.restart(now),
-                    4 | 5 => window.issue(Seq(head.0 + 1 + passes), 1 << 14, now),
-                    _ => ack(&mut window, peer, Seq(head.0.saturating_sub(passes)), ms),
+                    3 if elapsed_ms < 20 => window.restart(now),
+                    4 | 5 => window.issue(Seq(head.0 + 1 + elapsed_ms), 1 << 14, now),
+                    _ => ack(&mut window, peer, Seq(head.0.saturating_sub(elapsed_ms)), ms),
                 }
                 window.check_invariants();
             }

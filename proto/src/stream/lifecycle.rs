@@ -8,7 +8,7 @@
 //! its final sequence number is kept, for a day, to recognise late heads. Its records stay in the
 //! log until normal eviction, because a peer that has just joined may still be pulling them.
 
-use super::{Stream, Streams, bucket_of, print_of};
+use super::{Stream, Streams, bucket_of, stream_fingerprint};
 use crate::id::{Origin, PeerId, Seq};
 use crate::limits::{ENDED_AFTER, FORGOTTEN_AGE, FORGOTTEN_MAX};
 use crate::time::Instant;
@@ -40,11 +40,11 @@ impl Stream {
     /// Returns `true` if the origin is gone, all known records are applied, and neither the head
     /// nor the state has changed for [`ENDED_AFTER`].
     fn has_ended(&self, now: Instant) -> bool {
-        let quiet = |at: Instant| now >= at + ENDED_AFTER;
+        let is_quiet = |at: Instant| now >= at + ENDED_AFTER;
         self.state != OriginState::Open
             && self.applied == self.head
-            && quiet(self.moved_at)
-            && quiet(self.state_at)
+            && is_quiet(self.moved_at)
+            && is_quiet(self.state_changed_at)
     }
 }
 
@@ -66,7 +66,7 @@ impl Streams {
             };
             newer = Some(origin.peer);
             if state != stream.state {
-                (stream.state, stream.state_at) = (state, now);
+                (stream.state, stream.state_changed_at) = (state, now);
             }
         }
         self.forgotten.retain(|_, (_, at)| *at + FORGOTTEN_AGE > now);
@@ -104,19 +104,19 @@ impl Streams {
     /// Returns the final sequence number of a forgotten stream.
     #[must_use]
     pub fn forgotten(&self, origin: Origin) -> Option<Seq> {
-        self.forgotten.get(&origin).map(|&(number, _)| Seq(number))
+        self.forgotten.get(&origin).map(|&(last_seq, _)| Seq(last_seq))
     }
 
     /// Returns all forgotten streams, with their final sequence numbers and the times at which they
     /// were forgotten.
     pub fn all_forgotten(&self) -> impl Iterator<Item = (Origin, Seq, Instant)> {
-        self.forgotten.iter().map(|(&origin, &(number, at))| (origin, Seq(number), at))
+        self.forgotten.iter().map(|(&origin, &(last_seq, at))| (origin, Seq(last_seq), at))
     }
 
     /// Forgets a stream's positions. Its batches stay in the log until they are evicted.
     pub fn forget(&mut self, origin: Origin, now: Instant) {
         let Some(stream) = self.streams.remove(&origin) else { return };
-        self.buckets[bucket_of(origin)] ^= print_of(origin, stream.head);
+        self.buckets[bucket_of(origin)] ^= stream_fingerprint(origin, stream.head);
         self.log.forget(origin);
         if self.forgotten.len() >= FORGOTTEN_MAX {
             let oldest = self.forgotten.iter().map(|(&origin, &(_, at))| (at, origin)).min();
@@ -140,9 +140,11 @@ impl Streams {
     ///
     /// Fully applied streams are preferred. If an incomplete one is evicted, its missing records
     /// are reported through [`Streams::take_lost`].
-    pub(super) fn make_room(&mut self, now: Instant) {
-        let over = self.streams.iter().filter(|(_, stream)| stream.state != OriginState::Open);
-        let oldest = over.min_by_key(|(_, stream)| (stream.applied < stream.head, stream.moved_at));
+    pub(super) fn evict_stream(&mut self, now: Instant) {
+        let candidates =
+            self.streams.iter().filter(|(_, stream)| stream.state != OriginState::Open);
+        let oldest =
+            candidates.min_by_key(|(_, stream)| (stream.applied < stream.head, stream.moved_at));
         let Some((&origin, stream)) = oldest else { return };
         if let Some((lo, _)) = stream.missing().next() {
             let hi = Seq(stream.head);

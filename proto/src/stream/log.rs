@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::summary::{Summaries, touch};
+use super::summary::{Summaries, add_affected_shards};
 use crate::id::{KeyHasher, Origin};
 use crate::limits::{LOG_AGE_DEFAULT, LOG_BYTES_DEFAULT, SUMMARY_BYTES_MAX};
 use crate::shards::Touched;
@@ -45,19 +45,19 @@ impl LogConfig {
 
 /// Maximum number of batches expired per call, so that a burst expires a few milliseconds of work
 /// at a time.
-const EXPIRE_PER_TURN: usize = 512;
+const EXPIRED_PER_CALL_MAX: usize = 512;
 /// Interval between sweeps for expired summaries.
-const SWEEP_EVERY: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Memory overhead of a batch in bytes: map nodes, the shared header and its entry in `order`.
-const BATCH_COST: usize = 128;
+const BATCH_OVERHEAD_BYTES: usize = 128;
 
 /// A batch's keys are worth hashing only if its size exceeds twice that of the hashes by at least
 /// this many bytes.
-const LONG_BYTES: usize = 256;
+const LONG_KEYS_BYTES_MIN: usize = 256;
 
 fn has_long_keys(batch: &Batch) -> bool {
-    batch.wire.len() >= LONG_BYTES + 16 * batch.count as usize
+    batch.wire.len() >= LONG_KEYS_BYTES_MIN + 16 * batch.count as usize
 }
 
 #[derive(Debug, Default)]
@@ -73,11 +73,11 @@ struct StreamLog {
 
 impl StreamLog {
     /// Returns the key of the run that a batch starting at `first` extends or starts.
-    fn run_of(&self, first: u64) -> u64 {
-        let ends_before =
+    fn run_key_for(&self, first: u64) -> u64 {
+        let is_adjacent =
             |run: &VecDeque<Batch>| run.back().is_some_and(|last| last.last().0 + 1 == first);
         let before = self.runs.range(..first).next_back();
-        before.filter(|(_, run)| ends_before(run)).map_or(first, |(&run, _)| run)
+        before.filter(|(_, run)| is_adjacent(run)).map_or(first, |(&run, _)| run)
     }
 }
 
@@ -88,7 +88,7 @@ pub(super) struct Log {
     /// therefore always the first of its run.
     order: VecDeque<(Origin, u64, Instant)>,
     /// The first sequence numbers of batches that may have long keys, in arrival order.
-    long: VecDeque<(Origin, u64)>,
+    long_keys: VecDeque<(Origin, u64)>,
     bytes: usize,
     config: LogConfig,
     summaries: Summaries,
@@ -98,7 +98,7 @@ pub(super) struct Log {
 }
 
 fn cost(batch: &Batch) -> usize {
-    batch.wire.len() + BATCH_COST
+    batch.wire.len() + BATCH_OVERHEAD_BYTES
 }
 
 impl Log {
@@ -107,7 +107,7 @@ impl Log {
         Self {
             streams: BTreeMap::new(),
             order: VecDeque::new(),
-            long: VecDeque::new(),
+            long_keys: VecDeque::new(),
             bytes: 0,
             config,
             summaries,
@@ -118,7 +118,7 @@ impl Log {
 
     /// Copies the bytes of a batch that may be logged, reusing the buffer of the last evicted batch
     /// if it has the same length.
-    pub(super) fn copy_of(&mut self, wire: &[u8]) -> Arc<BodyBuffer> {
+    pub(super) fn copy_buffer(&mut self, wire: &[u8]) -> Arc<BodyBuffer> {
         if let Some(mut spare) = self.spare.take()
             && let Some(buffer) = Arc::get_mut(&mut spare)
             && buffer.len() == wire.len()
@@ -135,13 +135,13 @@ impl Log {
     ///
     /// Discards batches left from before the stream was forgotten, because their sequence numbers
     /// may be received again.
-    pub(super) fn begin(&mut self, origin: Origin, floor: u64) {
+    pub(super) fn start_stream(&mut self, origin: Origin, floor: u64) {
         if let Some(stream) = self.streams.remove(&origin)
             && !stream.runs.is_empty()
         {
             self.bytes -= stream.bytes;
-            self.order.retain(|&(of, ..)| of != origin);
-            self.long.retain(|&(of, _)| of != origin);
+            self.order.retain(|&(entry_origin, ..)| entry_origin != origin);
+            self.long_keys.retain(|&(entry_origin, _)| entry_origin != origin);
         }
         self.streams.entry(origin).or_default().floor = floor;
     }
@@ -151,13 +151,13 @@ impl Log {
         stream.bytes += cost(&batch);
         self.bytes += cost(&batch);
         if has_long_keys(&batch) {
-            self.long.push_back((origin, batch.first.0));
+            self.long_keys.push_back((origin, batch.first.0));
         }
-        let run = stream.run_of(batch.first.0);
+        let run = stream.run_key_for(batch.first.0);
         stream.runs.entry(run).or_default().push_back(batch);
         self.order.push_back((origin, run, now));
         while self.bytes > self.config.bytes_max && self.order.len() > 1 {
-            if !self.shorten() {
+            if !self.hash_long_keys() {
                 self.evict(now);
             }
         }
@@ -165,12 +165,15 @@ impl Log {
 
     /// Returns the arrival time of the batch that contains `seq`, if it is still logged. Linear in
     /// the number of later batches.
-    pub(super) fn came_at(&self, origin: Origin, seq: u64) -> Option<Instant> {
-        let (&number, run) = self.streams.get(&origin)?.runs.range(..=seq).next_back()?;
-        let place = run.partition_point(|batch| batch.last().0 < seq);
-        run.get(place).filter(|batch| batch.first.0 <= seq)?;
-        let mut of_run = self.order.iter().filter(|&&(of, run, _)| (of, run) == (origin, number));
-        of_run.nth_back(run.len() - 1 - place).map(|&(.., at)| at)
+    pub(super) fn arrival_time(&self, origin: Origin, seq: u64) -> Option<Instant> {
+        let (&run_key, run) = self.streams.get(&origin)?.runs.range(..=seq).next_back()?;
+        let index = run.partition_point(|batch| batch.last().0 < seq);
+        run.get(index).filter(|batch| batch.first.0 <= seq)?;
+        let mut run_entries = self
+            .order
+            .iter()
+            .filter(|&&(entry_origin, run, _)| (entry_origin, run) == (origin, run_key));
+        run_entries.nth_back(run.len() - 1 - index).map(|&(.., at)| at)
     }
 
     /// Replaces the keys of the oldest batch in `long_keys` with their hashes. Returns `true` if
@@ -178,15 +181,15 @@ impl Log {
     ///
     /// Examines one batch per call, so that many batches with long tags or prefixes, which cannot
     /// be hashed, do not cause a stall.
-    fn shorten(&mut self) -> bool {
-        let Some((origin, first)) = self.long.pop_front() else { return false };
+    fn hash_long_keys(&mut self) -> bool {
+        let Some((origin, first)) = self.long_keys.pop_front() else { return false };
         let Some(stream) = self.streams.get_mut(&origin) else { return false };
         let Some((_, run)) = stream.runs.range_mut(..=first).next_back() else { return false };
-        let at = run.partition_point(|batch| batch.first.0 < first);
-        let Some(batch) = run.get_mut(at) else { return false };
-        let Some(short) = batch.with_keys_hashed(&self.config.hasher) else { return false };
-        let saved = cost(batch) - cost(&short);
-        *batch = short;
+        let index = run.partition_point(|batch| batch.first.0 < first);
+        let Some(batch) = run.get_mut(index) else { return false };
+        let Some(hashed) = batch.with_keys_hashed(&self.config.hasher) else { return false };
+        let saved = cost(batch) - cost(&hashed);
+        *batch = hashed;
         stream.bytes -= saved;
         self.bytes -= saved;
         true
@@ -194,18 +197,18 @@ impl Log {
 
     /// Evicts the oldest batch and adds it to the summaries.
     fn evict(&mut self, now: Instant) {
-        let Some((origin, number, _)) = self.order.pop_front() else { return };
+        let Some((origin, run_key, _)) = self.order.pop_front() else { return };
         let Some(stream) = self.streams.get_mut(&origin) else { return };
-        let Some(run) = stream.runs.get_mut(&number) else { return };
+        let Some(run) = stream.runs.get_mut(&run_key) else { return };
         let Some(batch) = run.pop_front() else { return };
         if run.is_empty() {
-            stream.runs.remove(&number);
+            stream.runs.remove(&run_key);
         } else if run.len() < run.capacity() / 4 {
             run.shrink_to(run.capacity() / 2);
         }
         let (first, last) = (batch.first.0, batch.last().0);
-        if self.long.front() == Some(&(origin, first)) {
-            self.long.pop_front();
+        if self.long_keys.front() == Some(&(origin, first)) {
+            self.long_keys.pop_front();
         }
         stream.floor = stream.floor.max(last + 1);
         stream.bytes -= cost(&batch);
@@ -214,27 +217,33 @@ impl Log {
         }
         self.bytes -= cost(&batch);
         let hasher = &self.config.hasher;
-        self.summaries.add(origin, first, last, |touched| touch(&batch, hasher, touched), now);
+        self.summaries.add(
+            origin,
+            first,
+            last,
+            |touched| add_affected_shards(&batch, hasher, touched),
+            now,
+        );
         self.spare = Some(batch.wire);
     }
 
     /// Evicts expired batches and summaries. Cheap if none has expired.
     pub(super) fn expire(&mut self, now: Instant) {
         let oldest = |log: &Self| log.order.front().map(|&(_, _, at)| at);
-        for _ in 0..EXPIRE_PER_TURN {
+        for _ in 0..EXPIRED_PER_CALL_MAX {
             if oldest(self).is_none_or(|at| now < at + self.config.age_max) {
                 break;
             }
             self.evict(now);
         }
-        if now >= self.swept_at + SWEEP_EVERY {
+        if now >= self.swept_at + SWEEP_INTERVAL {
             self.swept_at = now;
             self.summaries.expire(now);
         }
     }
 
     /// Records the shards that an unrecoverable range may have affected.
-    pub(super) fn sum_up(
+    pub(super) fn add_summary(
         &mut self,
         origin: Origin,
         lo: u64,
@@ -242,7 +251,7 @@ impl Log {
         touched: &Touched,
         now: Instant,
     ) {
-        self.summaries.add(origin, lo, hi, |held| held.merge(touched), now);
+        self.summaries.add(origin, lo, hi, |existing| existing.merge(touched), now);
     }
 
     /// Marks a stream as forgotten. Its batches are evicted normally, because a peer may still be
@@ -299,10 +308,10 @@ impl Log {
         );
         let bytes: usize = batches().map(cost).sum();
         assert_eq!(bytes, self.bytes, "byte count out of sync");
-        let is_there = |&(origin, first): &(Origin, u64)| {
+        let is_logged = |&(origin, first): &(Origin, u64)| {
             self.range(origin, first, first).next().is_some_and(|batch| batch.first.0 == first)
         };
-        assert!(self.long.iter().all(is_there), "long-key queue refers to an evicted batch");
+        assert!(self.long_keys.iter().all(is_logged), "long-key queue refers to an evicted batch");
         let max = self.config.bytes_max;
         assert!(self.bytes <= max || self.order.len() == 1, "log exceeds its size limit");
         self.summaries.check_invariants();

@@ -69,25 +69,25 @@ pub struct StreamView {
 #[derive(Clone, Debug, Default)]
 struct Stream {
     /// The position at which this peer started tracking the stream.
-    begun: u64,
+    start: u64,
     /// The position up to which every record is applied.
     applied: u64,
     /// Records applied beyond a gap. All are greater than `applied + 1`.
-    above: RangeSet,
+    out_of_order: RangeSet,
     /// The highest sequence number known to exist. At least `applied` and everything in
     /// `out_of_order`.
     head: u64,
     /// Whether this peer adopted the stream at a head while joining.
     adopted: bool,
     /// The head when this peer finished joining, or when it later first learned of the stream.
-    past: u64,
+    initial_head: u64,
     /// The peer that most recently revealed missing records.
     revealed_by: Option<PeerId>,
     /// When `head` last advanced.
     moved_at: Instant,
     /// The state of the origin, which last changed at `state_changed_at`.
     state: OriginState,
-    state_at: Instant,
+    state_changed_at: Instant,
 }
 
 impl Stream {
@@ -95,20 +95,20 @@ impl Stream {
         if lo <= self.applied + 1 {
             self.applied = self.applied.max(hi);
         } else {
-            self.above.insert(lo, hi);
+            self.out_of_order.insert(lo, hi);
         }
-        self.above.remove_to(self.applied);
-        while let Some(end) = self.above.take_adjacent(self.applied) {
+        self.out_of_order.remove_to(self.applied);
+        while let Some(end) = self.out_of_order.take_adjacent(self.applied) {
             self.applied = self.applied.max(end);
         }
     }
 
-    fn has(&self, lo: u64, hi: u64) -> bool {
-        hi <= self.applied || self.above.gaps(lo.max(self.applied + 1), hi).next().is_none()
+    fn contains(&self, lo: u64, hi: u64) -> bool {
+        hi <= self.applied || self.out_of_order.gaps(lo.max(self.applied + 1), hi).next().is_none()
     }
 
     fn missing(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
-        self.above.gaps(self.applied + 1, self.head)
+        self.out_of_order.gaps(self.applied + 1, self.head)
     }
 }
 
@@ -139,7 +139,7 @@ pub struct Streams {
     streams: BTreeMap<Origin, Stream>,
     /// The number of streams ever tracked. Unlike the current count, this reveals new streams even
     /// if as many were removed.
-    taken_up: u64,
+    tracked_total: u64,
     log: Log,
     buckets: [u64; DIGEST_BUCKETS],
     joined: bool,
@@ -164,7 +164,7 @@ pub fn bucket_of(origin: Origin) -> usize {
 
 /// Returns a stream's contribution to its bucket's fingerprint. Zero for an empty stream, which
 /// peers need not know about.
-fn print_of(origin: Origin, head: u64) -> u64 {
+fn stream_fingerprint(origin: Origin, head: u64) -> u64 {
     if head == 0 { 0 } else { mix(mix(origin.peer.0) ^ mix(origin.boot.0).rotate_left(7) ^ head) }
 }
 
@@ -177,7 +177,7 @@ impl Streams {
         Self {
             own,
             streams,
-            taken_up: 1,
+            tracked_total: 1,
             log: Log::new(log),
             buckets: [0; DIGEST_BUCKETS],
             joined: false,
@@ -191,7 +191,7 @@ impl Streams {
     }
 
     /// Returns `true` if a newly discovered stream is pulled from its start instead of adopted.
-    const fn skips_nothing(&self) -> bool {
+    const fn pulls_from_start(&self) -> bool {
         self.joined || self.resumed.is_some()
     }
 
@@ -206,7 +206,7 @@ impl Streams {
     pub fn rename_own(&mut self, own: Origin) {
         self.own = own;
         self.streams.entry(own).or_default();
-        self.taken_up += 1;
+        self.tracked_total += 1;
         self.advanced.add(own);
     }
 
@@ -219,7 +219,7 @@ impl Streams {
     /// Completes joining. Returns `true` if records were skipped, so the caches must be flushed.
     pub fn finish_joining(&mut self) -> bool {
         self.joined = true;
-        self.streams.values_mut().for_each(|stream| stream.past = stream.head);
+        self.streams.values_mut().for_each(|stream| stream.initial_head = stream.head);
         self.advanced = Advanced::All;
         std::mem::take(&mut self.adopted)
     }
@@ -228,14 +228,14 @@ impl Streams {
     /// with the stream.
     #[must_use]
     pub fn is_past(&self, origin: Origin, seq: Seq) -> bool {
-        !self.joined || self.streams.get(&origin).is_some_and(|stream| seq.0 <= stream.past)
+        !self.joined || self.streams.get(&origin).is_some_and(|stream| seq.0 <= stream.initial_head)
     }
 
-    fn raise_head(&mut self, origin: Origin, head: u64, now: Instant) {
+    fn advance_head(&mut self, origin: Origin, head: u64, now: Instant) {
         let Some(stream) = self.streams.get_mut(&origin) else { return };
         if head > stream.head {
             self.buckets[bucket_of(origin)] ^=
-                print_of(origin, stream.head) ^ print_of(origin, head);
+                stream_fingerprint(origin, stream.head) ^ stream_fingerprint(origin, head);
             stream.head = head;
             stream.moved_at = now;
             self.moved_at = now;
@@ -248,10 +248,10 @@ impl Streams {
             return Ok(());
         }
         // Read this before evicting: forgetting another stream may displace this entry.
-        let known = self.forgotten.get(&origin).map_or(0, |&(number, _)| number);
-        let known = known.max(self.resumed_at(origin));
+        let known = self.forgotten.get(&origin).map_or(0, |&(last_seq, _)| last_seq);
+        let known = known.max(self.resumed_position(origin));
         if self.streams.len() >= STREAMS_MAX {
-            self.make_room(now);
+            self.evict_stream(now);
         }
         if self.streams.len() >= STREAMS_MAX {
             return Err(DropReason::StreamLimit);
@@ -260,13 +260,14 @@ impl Streams {
         // A forgotten stream was fully applied.
         self.forgotten.remove(&origin);
         let (applied, adopted) = (applied.max(known), applied > 0);
-        let (moved_at, state_at) = (now, now);
-        let begun = applied;
-        let stream = Stream { begun, applied, adopted, moved_at, state_at, ..Stream::default() };
+        let (moved_at, state_changed_at) = (now, now);
+        let start = applied;
+        let stream =
+            Stream { start, applied, adopted, moved_at, state_changed_at, ..Stream::default() };
         self.streams.insert(origin, stream);
-        self.taken_up += 1;
-        self.log.begin(origin, applied + 1);
-        self.raise_head(origin, applied, now);
+        self.tracked_total += 1;
+        self.log.start_stream(origin, applied + 1);
+        self.advance_head(origin, applied, now);
         self.advanced.add(origin);
         Ok(())
     }
@@ -285,7 +286,7 @@ impl Streams {
             stream.apply(batch.first.0, last);
             self.advanced.add(own);
         }
-        self.raise_head(own, last, now);
+        self.advance_head(own, last, now);
         self.log.push(own, batch, now);
     }
 
@@ -293,14 +294,14 @@ impl Streams {
     #[must_use]
     pub fn is_duplicate(&self, origin: Origin, first: Seq, last: Seq) -> bool {
         match self.streams.get(&origin) {
-            Some(stream) => stream.has(first.0, last.0),
-            None => self.forgotten(origin).is_some_and(|number| last <= number),
+            Some(stream) => stream.contains(first.0, last.0),
+            None => self.forgotten(origin).is_some_and(|last_seq| last <= last_seq),
         }
     }
 
     /// Copies a batch's bytes into a buffer for the log.
     pub fn copy_of(&mut self, wire: &[u8]) -> Arc<BodyBuffer> {
-        self.log.copy_of(wire)
+        self.log.copy_buffer(wire)
     }
 
     /// Marks a batch as applied and logs it.
@@ -317,13 +318,13 @@ impl Streams {
         let (first, last) = (batch.first.0, batch.last().0);
         // A joining peer adopts a stream at the first batch it sees. The flush that completes
         // joining covers the earlier records.
-        self.track(origin, if self.skips_nothing() { 0 } else { first - 1 }, now)?;
-        self.raise_head(origin, last, now);
+        self.track(origin, if self.pulls_from_start() { 0 } else { first - 1 }, now)?;
+        self.advance_head(origin, last, now);
         let stream = self.streams.get_mut(&origin).ok_or(DropReason::StreamLimit)?;
-        if stream.has(first, last) {
+        if stream.contains(first, last) {
             return Ok(Receipt::Duplicate);
         }
-        if first > stream.applied + 1 && stream.above.ranges() >= GAPS_MAX {
+        if first > stream.applied + 1 && stream.out_of_order.ranges() >= GAPS_MAX {
             return Err(DropReason::GapLimit);
         }
         stream.apply(first, last);
@@ -350,15 +351,15 @@ impl Streams {
             return Ok(false);
         }
         let pull_all =
-            self.skips_nothing() || (head.floor.0 <= 1 && head.head.0 <= JOIN_PULL_RECORDS_MAX);
+            self.pulls_from_start() || (head.floor.0 <= 1 && head.head.0 <= JOIN_PULL_RECORDS_MAX);
         // A peer that joins later is tracked before it has records, so an untracked stream is an
         // old one.
         let is_old = !self.streams.contains_key(&head.origin);
         self.track(head.origin, if pull_all { 0 } else { head.head.0 }, now)?;
-        self.raise_head(head.origin, head.head.0, now);
+        self.advance_head(head.origin, head.head.0, now);
         let stream = self.streams.get_mut(&head.origin).ok_or(DropReason::StreamLimit)?;
         if is_old {
-            stream.past = head.head.0;
+            stream.initial_head = head.head.0;
         }
         let missing = stream.missing().next().is_some();
         if missing {
@@ -382,9 +383,9 @@ impl Streams {
 
     /// Returns up to `limit` missing ranges of a stream, in ascending order.
     #[must_use]
-    pub fn missing(&self, origin: Origin, most: usize) -> Vec<(Seq, Seq)> {
+    pub fn missing(&self, origin: Origin, limit: usize) -> Vec<(Seq, Seq)> {
         self.streams.get(&origin).map_or_else(Vec::new, |stream| {
-            stream.missing().take(most).map(|(lo, hi)| (Seq(lo), Seq(hi))).collect()
+            stream.missing().take(limit).map(|(lo, hi)| (Seq(lo), Seq(hi))).collect()
         })
     }
 
@@ -406,7 +407,7 @@ impl Streams {
         stream.apply(lo.0, hi);
         self.advanced.add(origin);
         if !touched.is_everything() {
-            self.log.sum_up(origin, lo.0, hi, touched, now);
+            self.log.add_summary(origin, lo.0, hi, touched, now);
         }
     }
 
@@ -431,7 +432,7 @@ impl Streams {
     /// Returns when a record was logged, if it is still in the log.
     #[must_use]
     pub fn logged_at(&self, origin: Origin, seq: Seq) -> Option<Instant> {
-        self.log.came_at(origin, seq.0)
+        self.log.arrival_time(origin, seq.0)
     }
 
     /// Returns the parts of `lo..=hi` that are applied, whether or not they are still logged.
@@ -440,11 +441,11 @@ impl Streams {
         let mut applied = RangeSet::new();
         if let Some(stream) = self.streams.get(&origin) {
             applied.insert(lo.0, hi.0.min(stream.applied));
-            for (from, to) in stream.above.iter() {
+            for (from, to) in stream.out_of_order.iter() {
                 applied.insert(from.max(lo.0), to.min(hi.0));
             }
-        } else if let Some(number) = self.forgotten(origin) {
-            applied.insert(lo.0, hi.0.min(number.0));
+        } else if let Some(last_seq) = self.forgotten(origin) {
+            applied.insert(lo.0, hi.0.min(last_seq.0));
         }
         applied
     }
@@ -478,7 +479,7 @@ impl Streams {
     /// Returns the total number of streams ever tracked.
     #[must_use]
     pub const fn taken_up(&self) -> u64 {
-        self.taken_up
+        self.tracked_total
     }
 
     /// Returns the number of streams currently tracked.
@@ -494,14 +495,14 @@ impl Streams {
 
     /// Returns each stream's highest applied sequence number, ignoring gaps, ordered by origin.
     pub fn greatest_applied(&self) -> impl Iterator<Item = (Origin, Seq)> {
-        let greatest = |stream: &Stream| stream.above.last().unwrap_or(stream.applied);
+        let greatest = |stream: &Stream| stream.out_of_order.last().unwrap_or(stream.applied);
         self.streams.iter().map(move |(&origin, stream)| (origin, Seq(greatest(stream))))
     }
 
     /// Returns each stream with the position at which this peer adopted it and its contiguous
     /// applied position, ordered by origin.
     pub fn begun(&self) -> impl Iterator<Item = (Origin, Seq, Seq)> {
-        self.streams.iter().map(|(&o, stream)| (o, Seq(stream.begun), Seq(stream.applied)))
+        self.streams.iter().map(|(&o, stream)| (o, Seq(stream.start), Seq(stream.applied)))
     }
 
     /// Returns the fingerprint of all heads, by bucket.
@@ -536,14 +537,14 @@ impl Streams {
     }
 
     /// Returns up to `limit` heads that have advanced since `since`.
-    pub fn moved_since(&self, since: Instant, most: usize) -> impl Iterator<Item = Head> {
+    pub fn moved_since(&self, since: Instant, limit: usize) -> impl Iterator<Item = Head> {
         // Avoid scanning every stream for each packet while the mesh is idle.
         let streams = (self.moved_at >= since).then_some(&self.streams);
         streams
             .into_iter()
             .flatten()
             .filter(move |(_, stream)| stream.head > 0 && stream.moved_at >= since)
-            .take(most)
+            .take(limit)
             .map(|(&origin, stream)| self.head_of(origin, stream))
     }
 
@@ -577,18 +578,18 @@ impl Streams {
     pub fn check_invariants(&self) {
         let mut buckets = [0; DIGEST_BUCKETS];
         for (&origin, stream) in &self.streams {
-            stream.above.check_invariants();
+            stream.out_of_order.check_invariants();
             assert!(stream.applied <= stream.head, "{origin}: applied position exceeds head");
             assert!(
-                stream.above.last().unwrap_or(0) <= stream.head,
+                stream.out_of_order.last().unwrap_or(0) <= stream.head,
                 "{origin}: applied range exceeds head"
             );
             assert!(
-                !stream.above.contains(stream.applied + 1),
+                !stream.out_of_order.contains(stream.applied + 1),
                 "{origin}: applied position not advanced"
             );
-            assert!(stream.above.ranges() <= GAPS_MAX + 1, "{origin}: too many gaps");
-            buckets[bucket_of(origin)] ^= print_of(origin, stream.head);
+            assert!(stream.out_of_order.ranges() <= GAPS_MAX + 1, "{origin}: too many gaps");
+            buckets[bucket_of(origin)] ^= stream_fingerprint(origin, stream.head);
         }
         assert_eq!(buckets, self.buckets, "fingerprint out of sync");
         assert!(self.streams.len() <= STREAMS_MAX, "too many streams");

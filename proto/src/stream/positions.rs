@@ -21,14 +21,20 @@ impl Marks {
     #[must_use]
     pub fn least(&self, other: &Self) -> Self {
         let all = |marks: &Self| -> BTreeMap<Origin, Seq> {
-            marks.applied.iter().chain(&marks.forgotten).map(|(&of, &seq)| (of, seq)).collect()
+            marks
+                .applied
+                .iter()
+                .chain(&marks.forgotten)
+                .map(|(&origin, &seq)| (origin, seq))
+                .collect()
         };
-        let (ours, theirs) = (all(self), all(other));
-        let both = ours.iter().filter_map(|(of, &seq)| Some((*of, seq.min(*theirs.get(of)?))));
-        let is_over = |origin: &Origin, seq: &Seq| {
+        let (left, right) = (all(self), all(other));
+        let common =
+            left.iter().filter_map(|(origin, &seq)| Some((*origin, seq.min(*right.get(origin)?))));
+        let is_forgotten = |origin: &Origin, seq: &Seq| {
             [self, other].iter().all(|marks| marks.forgotten.get(origin) == Some(seq))
         };
-        let (forgotten, applied) = both.partition(|(origin, seq)| is_over(origin, seq));
+        let (forgotten, applied) = common.partition(|(origin, seq)| is_forgotten(origin, seq));
         Self { applied, forgotten }
     }
 }
@@ -44,7 +50,7 @@ impl Streams {
     }
 
     /// Returns the position up to which the previous process had applied a stream.
-    pub(super) fn resumed_at(&self, origin: Origin) -> u64 {
+    pub(super) fn resumed_position(&self, origin: Origin) -> u64 {
         let resumed = self.resumed.as_ref().and_then(|resumed| resumed.get(&origin));
         resumed.copied().unwrap_or_default()
     }
@@ -52,14 +58,13 @@ impl Streams {
     /// Returns the positions applied by this process, or by the process that it resumed from.
     #[must_use]
     pub fn marks_to_resume(&self) -> Marks {
-        let before =
-            self.resumed.iter().flatten().map(|(&origin, &applied)| (origin, Seq(applied)));
+        let saved = self.resumed.iter().flatten().map(|(&origin, &applied)| (origin, Seq(applied)));
         let applied = self.all_marks().map(|(origin, applied, _)| (origin, applied));
         let forgotten = self.all_forgotten().map(|(origin, last, _)| (origin, last));
         let forgotten: BTreeMap<Origin, Seq> = forgotten.collect();
         // A forgotten stream's final position supersedes the one saved by the previous process.
         let is_tracked = |(origin, _): &(Origin, Seq)| !forgotten.contains_key(origin);
-        let applied = before.chain(applied).filter(is_tracked).collect();
+        let applied = saved.chain(applied).filter(is_tracked).collect();
         Marks { applied, forgotten }
     }
 }

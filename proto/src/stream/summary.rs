@@ -19,43 +19,43 @@ use crate::wire::record::RecordKind;
 use crate::wire::value::{ValueChange, ValueRecord};
 
 /// Memory overhead of a summary in bytes, excluding its ranges and namespaces.
-const SUMMARY_COST: usize = 128;
-const RANGE_COST: usize = 16;
+const SUMMARY_OVERHEAD_BYTES: usize = 128;
+const RANGE_BYTES: usize = 16;
 /// Memory per namespace: a shard set, the name and a map entry.
-const NAMESPACE_COST: usize = 32 + 64 + 48;
+const NAMESPACE_ENTRY_BYTES: usize = 32 + 64 + 48;
 /// Maximum number of ranges in a merged summary. Beyond this, the older summary is dropped to save
 /// memory.
-const JOINED_RANGES_MAX: usize = 4 * SUMMARY_RANGES_MAX;
+const MERGED_RANGES_MAX: usize = 4 * SUMMARY_RANGES_MAX;
 
 #[derive(Debug)]
 struct Summary {
-    numbers: RangeSet,
+    seqs: RangeSet,
     touched: Touched,
     /// When its latest record was evicted.
-    at: Instant,
+    evicted_at: Instant,
 }
 
 impl Summary {
     fn bytes(&self) -> usize {
-        SUMMARY_COST
-            + self.numbers.ranges() * RANGE_COST
-            + self.touched.within().len() * NAMESPACE_COST
+        SUMMARY_OVERHEAD_BYTES
+            + self.seqs.ranges() * RANGE_BYTES
+            + self.touched.within().len() * NAMESPACE_ENTRY_BYTES
     }
 
     fn is_full(&self) -> bool {
-        self.numbers.count() >= SUMMARY_RECORDS || self.numbers.ranges() >= SUMMARY_RANGES_MAX
+        self.seqs.count() >= SUMMARY_RECORDS || self.seqs.ranges() >= SUMMARY_RANGES_MAX
     }
 
-    fn take_in(&mut self, lo: u64, hi: u64, touch: impl FnOnce(&mut Touched), now: Instant) {
-        self.numbers.insert(lo, hi);
-        touch(&mut self.touched);
-        self.at = self.at.max(now);
+    fn extend(&mut self, lo: u64, hi: u64, add_shards: impl FnOnce(&mut Touched), now: Instant) {
+        self.seqs.insert(lo, hi);
+        add_shards(&mut self.touched);
+        self.evicted_at = self.evicted_at.max(now);
     }
 }
 
 /// Adds the shards that a logged batch affects to `touched`. The batch was validated before it was
 /// logged.
-pub(super) fn touch(batch: &Batch, hasher: &KeyHasher, touched: &mut Touched) {
+pub(super) fn add_affected_shards(batch: &Batch, hasher: &KeyHasher, touched: &mut Touched) {
     let Some(body) = batch.reopen() else {
         *touched = Touched::everything();
         return;
@@ -115,20 +115,21 @@ impl Summaries {
         origin: Origin,
         lo: u64,
         hi: u64,
-        touch: impl FnOnce(&mut Touched),
+        add_shards: impl FnOnce(&mut Touched),
         now: Instant,
     ) {
-        let of_stream = self.streams.entry(origin).or_default();
-        if of_stream.back().is_none_or(Summary::is_full) {
-            let (numbers, touched) = (RangeSet::new(), Touched::default());
-            let summary = Summary { numbers, touched, at: now };
+        let summaries = self.streams.entry(origin).or_default();
+        if summaries.back().is_none_or(Summary::is_full) {
+            let (seqs, touched) = (RangeSet::new(), Touched::default());
+            let summary = Summary { seqs, touched, evicted_at: now };
             self.bytes += summary.bytes();
-            of_stream.push_back(summary);
+            summaries.push_back(summary);
         }
-        let open = of_stream.back_mut().expect("invariant: a summary was pushed if there was none");
-        self.bytes -= open.bytes();
-        open.take_in(lo, hi, touch, now);
-        self.bytes += open.bytes();
+        let current =
+            summaries.back_mut().expect("invariant: a summary was pushed if there was none");
+        self.bytes -= current.bytes();
+        current.extend(lo, hi, add_shards, now);
+        self.bytes += current.bytes();
         while self.bytes > self.bytes_max {
             self.degrade();
         }
@@ -137,35 +138,36 @@ impl Summaries {
     /// Frees memory by merging the two oldest summaries of the stream that has the most. If no
     /// stream has two, drops the oldest summary.
     fn degrade(&mut self) {
-        let Some((&origin, of_stream)) = self.streams.iter_mut().max_by_key(|(_, all)| all.len())
+        let Some((&origin, summaries)) = self.streams.iter_mut().max_by_key(|(_, all)| all.len())
         else {
             return;
         };
-        if of_stream.len() > 1
-            && let Some(older) = of_stream.pop_front()
-            && let Some(next) = of_stream.front_mut()
+        if summaries.len() > 1
+            && let Some(older) = summaries.pop_front()
+            && let Some(next) = summaries.front_mut()
         {
             self.bytes -= older.bytes() + next.bytes();
-            if older.numbers.ranges() + next.numbers.ranges() <= JOINED_RANGES_MAX {
-                for (lo, hi) in older.numbers.iter() {
-                    next.take_in(lo, hi, |touched| touched.merge(&older.touched), older.at);
+            if older.seqs.ranges() + next.seqs.ranges() <= MERGED_RANGES_MAX {
+                for (lo, hi) in older.seqs.iter() {
+                    next.extend(lo, hi, |touched| touched.merge(&older.touched), older.evicted_at);
                 }
             }
             self.bytes += next.bytes();
             return;
         }
-        let oldest = self.streams.iter().filter_map(|(&o, all)| Some((all.front()?.at, o))).min();
+        let oldest =
+            self.streams.iter().filter_map(|(&o, all)| Some((all.front()?.evicted_at, o))).min();
         self.forget(oldest.map_or(origin, |(_, origin)| origin));
     }
 
     /// Drops summaries older than [`SUMMARY_AGE`].
     pub(super) fn expire(&mut self, now: Instant) {
         let bytes = &mut self.bytes;
-        self.streams.retain(|_, of_stream| {
-            while of_stream.front().is_some_and(|oldest| oldest.at + SUMMARY_AGE <= now) {
-                *bytes -= of_stream.pop_front().map_or(0, |summary| summary.bytes());
+        self.streams.retain(|_, summaries| {
+            while summaries.front().is_some_and(|oldest| oldest.evicted_at + SUMMARY_AGE <= now) {
+                *bytes -= summaries.pop_front().map_or(0, |summary| summary.bytes());
             }
-            !of_stream.is_empty()
+            !summaries.is_empty()
         });
     }
 
@@ -180,8 +182,8 @@ impl Summaries {
     /// summarised at all, and the affected shards in the first case.
     pub(super) fn prefix(&self, origin: Origin, lo: u64, hi: u64) -> (u64, Option<Touched>) {
         let mut known = RangeSet::new();
-        let of_stream = || self.streams.get(&origin).into_iter().flatten();
-        for (from, to) in of_stream().flat_map(|summary| summary.numbers.iter()) {
+        let summaries = || self.streams.get(&origin).into_iter().flatten();
+        for (from, to) in summaries().flat_map(|summary| summary.seqs.iter()) {
             known.insert(from.max(lo), to.min(hi));
         }
         if !known.contains(lo) {
@@ -189,9 +191,9 @@ impl Summaries {
         }
         let end = known.gaps(lo, hi).next().map_or(hi, |(from, _)| from - 1);
         let mut touched = Touched::default();
-        for summary in of_stream() {
+        for summary in summaries() {
             // A sequence number can be evicted twice, so merge every summary that overlaps.
-            if summary.numbers.iter().any(|(from, to)| from <= end && lo <= to) {
+            if summary.seqs.iter().any(|(from, to)| from <= end && lo <= to) {
                 touched.merge(&summary.touched);
             }
         }
@@ -207,7 +209,7 @@ impl Summaries {
         assert_eq!(all().map(Summary::bytes).sum::<usize>(), self.bytes, "byte count out of sync");
         assert!(self.bytes <= self.bytes_max, "summaries exceed their size limit");
         for summary in all() {
-            summary.numbers.check_invariants();
+            summary.seqs.check_invariants();
             summary.touched.check_invariants();
         }
     }
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_where_what_is_known_ends_or_begins() {
+    fn prefix_ends_at_coverage_boundary() {
         let mut summaries = Summaries::new(1 << 20);
         summaries.add(origin(1), 11, 20, touching("a", 1), NOW);
         summaries.add(origin(1), 21, 30, touching("b", 2), NOW);
@@ -258,23 +260,23 @@ mod tests {
     }
 
     #[test]
-    fn a_keep_alive_touches_nothing_and_the_end_of_a_lease_everything() {
+    fn lease_renewal_affects_no_shards_and_revocation_affects_all() {
         let (hasher, users) =
             (ClusterName::new("a").unwrap().key_hasher(), Namespace::new("users").unwrap());
-        for (lifetime_ms, touches) in [(30_000, 0), (0, SHARDS)] {
+        for (lifetime_ms, expected_shards) in [(30_000, 0), (0, SHARDS)] {
             let text = LeaseRecord { lifetime_ms, name: b"login" }.text();
             let record = Record { text: Some(&text), ..Record::key(&users, KeyHash(0)) };
             let mut builder = BatchBuilder::default();
             assert!(builder.push(&Record { kind: RecordKind::Lease, ..record }, 1_000));
             let mut touched = Touched::default();
-            touch(&builder.finish(Seq(1), Hlc(0)), &hasher, &mut touched);
+            add_affected_shards(&builder.finish(Seq(1), Hlc(0)), &hasher, &mut touched);
             let shards = touched.within().map(|(_, shards)| shards.len()).sum::<usize>();
-            assert_eq!(shards, touches);
+            assert_eq!(shards, expected_shards);
         }
     }
 
     #[test]
-    fn a_full_budget_costs_resolution_first_and_whole_streams_last() {
+    fn size_limit_merges_summaries_before_dropping_streams() {
         let mut summaries = Summaries::new(4_096);
         for n in 0..1_000_u64 {
             let shard = usize::try_from(n % 256).unwrap();
@@ -289,8 +291,14 @@ mod tests {
         );
         let (_, recent) = summaries.prefix(origin(1), 999 * 1_024 + 1, 1_024_000);
         assert_eq!(recent.unwrap().within().map(|(_, shards)| shards.len()).sum::<usize>(), 1);
-        for who in 2..100 {
-            summaries.add(origin(who), 1, 1_024, touching("a", 1), NOW + Duration::from_secs(who));
+        for peer in 2..100 {
+            summaries.add(
+                origin(peer),
+                1,
+                1_024,
+                touching("a", 1),
+                NOW + Duration::from_secs(peer),
+            );
             summaries.check_invariants();
         }
         assert_eq!(
@@ -302,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_later_only_the_numbers_are_left() {
+    fn summaries_expire_at_age_limit() {
         let mut summaries = Summaries::new(1 << 20);
         summaries.add(origin(1), 1, 1_024, touching("a", 1), NOW);
         summaries.expire(NOW + SUMMARY_AGE - Duration::from_secs(1));

@@ -40,44 +40,44 @@ const NOW: Instant = Instant::ZERO;
 
 proptest! {
     #[test]
-    fn marks_and_holes_agree_with_a_set_of_numbers(
+    fn positions_and_gaps_match_set_model(
         events in prop::collection::vec((0_u64..3, 0_u64..30, any::<bool>()), 1..120),
     ) {
         // Batches of three records in any order, with duplicates and interleaved heads.
         let mut streams = joined(1 << 20);
         let mut model: BTreeMap<u64, (BTreeSet<u64>, u64)> = BTreeMap::new();
-        for (who, at, is_head) in events {
-            let (have, head) = model.entry(who + 1).or_default();
+        for (peer, at, is_head) in events {
+            let (received, head) = model.entry(peer + 1).or_default();
             let (first, last) = (at * 3 + 1, at * 3 + 3);
             if is_head {
-                let heard = Head { origin: origin(who + 1), head: Seq(last), floor: Seq(1) };
-                let missing = streams.hear(heard, PeerId(9), NOW).unwrap();
+                let reported = Head { origin: origin(peer + 1), head: Seq(last), floor: Seq(1) };
+                let missing = streams.hear(reported, PeerId(9), NOW).unwrap();
                 *head = last.max(*head);
-                prop_assert_eq!(missing, (1..=*head).any(|n| !have.contains(&n)));
+                prop_assert_eq!(missing, (1..=*head).any(|n| !received.contains(&n)));
             } else {
-                let fresh = streams.receive(origin(who + 1), batch(first, 3), NOW).unwrap();
-                prop_assert_eq!(fresh == Receipt::Fresh, !have.contains(&first));
-                have.extend(first..=last);
+                let fresh = streams.receive(origin(peer + 1), batch(first, 3), NOW).unwrap();
+                prop_assert_eq!(fresh == Receipt::Fresh, !received.contains(&first));
+                received.extend(first..=last);
                 *head = last.max(*head);
             }
             streams.check_invariants();
         }
-        for (who, (have, head)) in model {
+        for (peer, (received, head)) in model {
             let missing: BTreeSet<u64> =
-                streams.missing(origin(who), 1_000).into_iter().flat_map(|(lo, hi)| lo.0..=hi.0).collect();
-            let want: BTreeSet<u64> = (1..=head).filter(|n| !have.contains(n)).collect();
-            prop_assert_eq!(missing, want);
+                streams.missing(origin(peer), 1_000).into_iter().flat_map(|(lo, hi)| lo.0..=hi.0).collect();
+            let expected: BTreeSet<u64> = (1..=head).filter(|n| !received.contains(n)).collect();
+            prop_assert_eq!(missing, expected);
             let served: BTreeSet<u64> = streams
-                .logged(origin(who), Seq(1), Seq(head))
+                .logged(origin(peer), Seq(1), Seq(head))
                 .flat_map(|b| b.first.0..=b.last().0)
                 .collect();
-            prop_assert_eq!(served, have);
+            prop_assert_eq!(served, received);
         }
     }
 }
 
 #[test]
-fn the_log_keeps_its_budget_and_tells_its_floor() {
+fn log_respects_size_limit_and_reports_floor() {
     let mut streams = joined(10_000);
     for n in 0..100 {
         streams.issue(batch(n * 10 + 1, 10), NOW);
@@ -91,7 +91,7 @@ fn the_log_keeps_its_budget_and_tells_its_floor() {
 }
 
 #[test]
-fn long_keys_are_kept_by_their_hashes_before_a_full_log_lets_any_record_go() {
+fn full_log_hashes_long_keys_before_evicting() {
     // 300 incompressible 2 kB keys, three times the log's capacity, alternating with hashed keys.
     let (mut streams, users) = (joined(200_000), Namespace::new("users").unwrap());
     let key = |n: u64| (0..2_000).map(|at| mix(n << 32 | at).to_le_bytes()[0]).collect::<Vec<u8>>();
@@ -116,7 +116,7 @@ fn long_keys_are_kept_by_their_hashes_before_a_full_log_lets_any_record_go() {
 }
 
 #[test]
-fn a_joiner_adopts_long_streams_at_their_head_and_pulls_short_ones() {
+fn join_adopts_long_streams_and_pulls_short_ones() {
     let mut streams = Streams::new(origin(0), log(1 << 20));
     let long = Head { origin: origin(1), head: Seq(1_000_000), floor: Seq(1) };
     let short = Head { origin: origin(2), head: Seq(10), floor: Seq(1) };
@@ -130,11 +130,11 @@ fn a_joiner_adopts_long_streams_at_their_head_and_pulls_short_ones() {
 }
 
 #[test]
-fn fingerprints_are_equal_exactly_when_heads_are() {
+fn fingerprints_match_only_if_heads_match() {
     let (mut a, mut b) = (joined(1 << 20), joined(1 << 20));
-    for who in 1..50 {
-        a.receive(origin(who), batch(1, 3), NOW).unwrap();
-        b.hear(Head { origin: origin(who), head: Seq(3), floor: Seq(1) }, PeerId(7), NOW).unwrap();
+    for peer in 1..50 {
+        a.receive(origin(peer), batch(1, 3), NOW).unwrap();
+        b.hear(Head { origin: origin(peer), head: Seq(3), floor: Seq(1) }, PeerId(7), NOW).unwrap();
     }
     assert_eq!(a.fingerprint(), b.fingerprint());
     a.receive(origin(5), batch(4, 1), NOW).unwrap();
@@ -145,7 +145,7 @@ fn fingerprints_are_equal_exactly_when_heads_are() {
 }
 
 #[test]
-fn holes_are_bounded_and_the_rest_is_pulled_later() {
+fn gap_limit_rejects_batches_but_advances_head() {
     let mut streams = joined(64 << 20);
     let mut refused = 0;
     for n in 0..2_000 {
@@ -159,7 +159,7 @@ fn holes_are_bounded_and_the_rest_is_pulled_later() {
 }
 
 #[test]
-fn what_leaves_the_log_for_its_age_or_its_size_is_summed_up() {
+fn log_summarises_batches_evicted_by_age_or_size() {
     let hash = |n: u64| KeyHash(n << 40 | n);
     let keyed = |first: u64| {
         let mut builder = BatchBuilder::default();
@@ -169,15 +169,15 @@ fn what_leaves_the_log_for_its_age_or_its_size_is_summed_up() {
     };
     let age = LogConfig::new(ClusterName::new("test").unwrap().key_hasher()).age_max;
     // A batch takes about 200 bytes, so the first log holds 1,000 and the second never fills.
-    for (log_bytes, leaves_at) in [(200_000, NOW), (1 << 30, NOW + age)] {
+    for (log_bytes, evicted_at) in [(200_000, NOW), (1 << 30, NOW + age)] {
         let mut streams = joined(log_bytes);
         for n in 1..=2_000 {
             streams.receive(origin(1), keyed(n), NOW).unwrap();
         }
-        (0..9).for_each(|_| streams.expire(leaves_at));
+        (0..9).for_each(|_| streams.expire(evicted_at));
         streams.check_invariants();
         let logged = |n| streams.logged(origin(1), Seq(n), Seq(n)).next().is_some();
-        assert!(!logged(1) && logged(2_000) == (leaves_at == NOW));
+        assert!(!logged(1) && logged(2_000) == (evicted_at == NOW));
         let (_, touched) = streams.summary(origin(1), Seq(3), Seq(4));
         let touched = touched.expect("a summary");
         let (_, shards) = touched.within().next().unwrap();
@@ -186,7 +186,7 @@ fn what_leaves_the_log_for_its_age_or_its_size_is_summed_up() {
 }
 
 #[test]
-fn a_range_that_was_given_up_is_summed_up_for_others() {
+fn abandoned_range_is_summarised() {
     let mut streams = joined(1 << 20);
     let head = Head { origin: origin(1), head: Seq(9), floor: Seq(1) };
     streams.hear(head, PeerId(1), NOW).unwrap();
@@ -199,38 +199,39 @@ fn a_range_that_was_given_up_is_summed_up_for_others() {
 }
 
 #[test]
-fn a_full_table_forgets_what_has_been_over_for_longest_and_tells_what_was_lost_with_it() {
+fn stream_limit_evicts_oldest_inactive_stream_and_reports_loss() {
     let mut streams = joined(1 << 20);
     let at = |n: u64| NOW + std::time::Duration::from_secs(n);
-    for who in 1..STREAMS_MAX as u64 {
-        let head = if who == 7 { 9 } else { 1 };
-        let heard = Head { origin: origin(who), head: Seq(head), floor: Seq(1) };
-        streams.receive(origin(who), batch(1, 1), at(who)).unwrap();
-        streams.hear(heard, PeerId(1), at(who)).unwrap();
+    for peer in 1..STREAMS_MAX as u64 {
+        let head = if peer == 7 { 9 } else { 1 };
+        let reported = Head { origin: origin(peer), head: Seq(head), floor: Seq(1) };
+        streams.receive(origin(peer), batch(1, 1), at(peer)).unwrap();
+        streams.hear(reported, PeerId(1), at(peer)).unwrap();
     }
-    let one_more = |streams: &mut Streams, who| streams.receive(origin(who), batch(1, 1), at(who));
+    let add_stream =
+        |streams: &mut Streams, peer| streams.receive(origin(peer), batch(1, 1), at(peer));
     assert_eq!(
-        one_more(&mut streams, 100_000),
+        add_stream(&mut streams, 100_000),
         Err(DropReason::StreamLimit),
         "all origins are live"
     );
     streams.review(at(20_000), |origin| {
         if origin.peer.0 < 9 { OriginState::Down } else { OriginState::Open }
     });
-    for who in 100_000..100_007 {
-        assert_eq!(one_more(&mut streams, who), Ok(Receipt::Fresh));
+    for peer in 100_000..100_007 {
+        assert_eq!(add_stream(&mut streams, peer), Ok(Receipt::Fresh));
         assert_eq!(streams.take_lost(), [], "complete streams are evicted first");
         streams.check_invariants();
     }
     assert_eq!(streams.forgotten(origin(1)), Some(Seq(1)));
     assert!(streams.is_duplicate(origin(1), Seq(1), Seq(1)));
-    assert_eq!(one_more(&mut streams, 100_007), Ok(Receipt::Fresh));
+    assert_eq!(add_stream(&mut streams, 100_007), Ok(Receipt::Fresh));
     let lost = StreamRange { origin: origin(7), lo: Seq(2), hi: Seq(9) };
     assert_eq!(streams.take_lost(), [lost]);
 }
 
 #[test]
-fn a_forgotten_stream_is_reopened_by_a_higher_number_only() {
+fn forgotten_stream_reopens_only_for_higher_head() {
     let mut streams = joined(1 << 20);
     streams.receive(origin(1), batch(1, 9), NOW).unwrap();
     streams.forget(origin(1), NOW);
@@ -253,7 +254,7 @@ fn a_forgotten_stream_is_reopened_by_a_higher_number_only() {
 }
 
 #[test]
-fn what_the_log_has_of_a_forgotten_stream_goes_in_its_turn() {
+fn forgotten_stream_batches_expire_normally() {
     let mut streams = joined(1 << 20);
     streams.receive(origin(1), batch(1, 9), NOW).unwrap();
     streams.forget(origin(1), NOW);
@@ -264,7 +265,7 @@ fn what_the_log_has_of_a_forgotten_stream_goes_in_its_turn() {
 }
 
 #[test]
-fn what_a_process_goes_on_from_is_never_less_than_what_the_one_before_had() {
+fn saved_positions_never_regress_after_resume() {
     let (ended, silent) = (origin(1), origin(2));
     let before = Marks { applied: [(ended, Seq(3)), (silent, Seq(5))].into(), ..Marks::default() };
     let mut streams = Streams::new(origin(0), log(1 << 20));

@@ -21,9 +21,9 @@ impl<'a> LeaseRecord<'a> {
     pub fn read(text: &'a [u8]) -> Option<Self> {
         let space = text.iter().position(|&byte| byte == b' ')?;
         let (digits, name) = (&text[..space], &text[space + 1..]);
-        let is_sane =
+        let is_valid =
             digits.iter().all(u8::is_ascii_digit) && (1..=TAG_BYTES_MAX).contains(&name.len());
-        let lifetime_ms = str::from_utf8(digits).ok().filter(|_| is_sane)?.parse().ok()?;
+        let lifetime_ms = str::from_utf8(digits).ok().filter(|_| is_valid)?.parse().ok()?;
         Some(Self { lifetime_ms, name })
     }
 
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w10_a_lease_is_a_lifetime_a_space_and_a_name() {
+    fn w10_lease_encodes_as_lifetime_space_name() {
         let lease = LeaseRecord { lifetime_ms: 30_000, name: b"login: 42" };
         assert_eq!(lease.text(), b"30000 login: 42");
         assert_eq!(LeaseRecord::read(b"30000 login: 42"), Some(lease));
@@ -63,7 +63,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_a_lease_that_comes_back_or_none(text in prop::collection::vec(any::<u8>(), 0..30)) {
+        fn decoded_lease_round_trips(text in prop::collection::vec(any::<u8>(), 0..30)) {
             if let Some(lease) = LeaseRecord::read(&text) {
                 let again = lease.text();
                 prop_assert_eq!(LeaseRecord::read(&again), Some(lease));

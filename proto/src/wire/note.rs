@@ -170,7 +170,7 @@ pub(crate) fn put_note(run: usize, note: &Note, out: &mut Vec<u8>) {
             put(PART_PEERS, &peers);
         }
         if !zones.is_empty() {
-            put(PART_ZONES, &names(zones));
+            put(PART_ZONES, &join_names(zones));
         }
     }
     if note.group {
@@ -186,20 +186,20 @@ pub(crate) fn put_note(run: usize, note: &Note, out: &mut Vec<u8>) {
         put(PART_REGION, region.as_str().as_bytes());
     }
     if let Some(regions) = &note.regions {
-        put(PART_REGIONS, &names(regions));
+        put(PART_REGIONS, &join_names(regions));
     }
     if let Some(via) = &note.via {
-        put(PART_VIA, &names(via));
+        put(PART_VIA, &join_names(via));
     }
 }
 
-fn names(labels: &[Label]) -> Vec<u8> {
+fn join_names(labels: &[Label]) -> Vec<u8> {
     let names: Vec<&[u8]> = labels.iter().map(|label| label.as_str().as_bytes()).collect();
     names.join(&SPACE)
 }
 
 /// Returns `true` if `text` is at most [`TARGETS_MAX`] valid names, separated by single spaces.
-fn has_names(text: &str) -> bool {
+fn is_valid_name_list(text: &str) -> bool {
     let valid = |name: &str| !name.is_empty() && Label::new(name).is_ok();
     text.split(' ').count() <= TARGETS_MAX && text.split(' ').all(valid)
 }
@@ -211,16 +211,16 @@ pub(crate) struct Notes(Option<Arc<[u8]>>);
 /// A decoded part of a note.
 struct Part<'a> {
     run: usize,
-    says: Says<'a>,
+    value: PartValue<'a>,
 }
 
-enum Says<'a> {
+enum PartValue<'a> {
     Reason(&'a str),
     Urgent,
     Soft,
     Peers(&'a [[u8; 8]]),
     Zones(&'a str),
-    Prior,
+    HighPriority,
     Group,
     Trace(Trace),
     Region(&'a str),
@@ -230,45 +230,47 @@ enum Says<'a> {
     Unknown,
 }
 
-fn next<'a>(reader: &mut Reader<'a>) -> Result<Part<'a>, DropReason> {
+fn read_part<'a>(reader: &mut Reader<'a>) -> Result<Part<'a>, DropReason> {
     let (kind, run, len) = (reader.u8()?, reader.u16()?, reader.u16()?);
     let bytes = reader.take(len.into())?;
-    let says = match kind {
+    let value = match kind {
         PART_REASON => {
-            let sane = (1..=REASON_BYTES_MAX).contains(&bytes.len());
-            let text = str::from_utf8(bytes).ok().filter(|_| sane);
-            Says::Reason(text.ok_or(DropReason::BadBatch)?)
+            let is_valid = (1..=REASON_BYTES_MAX).contains(&bytes.len());
+            let text = str::from_utf8(bytes).ok().filter(|_| is_valid);
+            PartValue::Reason(text.ok_or(DropReason::BadBatch)?)
         }
-        PART_URGENT => Says::Urgent,
-        PART_SOFT => Says::Soft,
+        PART_URGENT => PartValue::Urgent,
+        PART_SOFT => PartValue::Soft,
         PART_PEERS => {
             let (peers, rest) = bytes.as_chunks::<8>();
-            let sane = rest.is_empty() && (1..=TARGETS_MAX).contains(&peers.len());
-            Says::Peers(sane.then_some(peers).ok_or(DropReason::BadBatch)?)
+            let is_valid = rest.is_empty() && (1..=TARGETS_MAX).contains(&peers.len());
+            PartValue::Peers(is_valid.then_some(peers).ok_or(DropReason::BadBatch)?)
         }
         PART_ZONES => {
-            let text = str::from_utf8(bytes).ok().filter(|text| has_names(text));
-            Says::Zones(text.ok_or(DropReason::BadBatch)?)
+            let text = str::from_utf8(bytes).ok().filter(|text| is_valid_name_list(text));
+            PartValue::Zones(text.ok_or(DropReason::BadBatch)?)
         }
-        PART_PRIORITY => Says::Prior,
-        PART_GROUP => Says::Group,
+        PART_PRIORITY => PartValue::HighPriority,
+        PART_GROUP => PartValue::Group,
         PART_REGION => {
             let text = str::from_utf8(bytes).ok();
             let valid = |text: &&str| !text.is_empty() && Label::new(text).is_ok();
-            Says::Region(text.filter(valid).ok_or(DropReason::BadBatch)?)
+            PartValue::Region(text.filter(valid).ok_or(DropReason::BadBatch)?)
         }
         PART_REGIONS => {
-            let text = str::from_utf8(bytes).ok().filter(|text| text.is_empty() || has_names(text));
-            Says::Regions(text.ok_or(DropReason::BadBatch)?)
+            let text = str::from_utf8(bytes)
+                .ok()
+                .filter(|text| text.is_empty() || is_valid_name_list(text));
+            PartValue::Regions(text.ok_or(DropReason::BadBatch)?)
         }
         PART_VIA => {
-            let text = str::from_utf8(bytes).ok().filter(|text| has_names(text));
-            Says::Via(text.ok_or(DropReason::BadBatch)?)
+            let text = str::from_utf8(bytes).ok().filter(|text| is_valid_name_list(text));
+            PartValue::Via(text.ok_or(DropReason::BadBatch)?)
         }
-        PART_TRACE => Says::Trace(Trace::read(bytes).ok_or(DropReason::BadBatch)?),
-        _ => Says::Unknown,
+        PART_TRACE => PartValue::Trace(Trace::read(bytes).ok_or(DropReason::BadBatch)?),
+        _ => PartValue::Unknown,
     };
-    Ok(Part { run: run.into(), says })
+    Ok(Part { run: run.into(), value })
 }
 
 impl Notes {
@@ -282,12 +284,12 @@ impl Notes {
 
     /// Checks that every part is well formed, and that the run indices are in order and less than
     /// `runs` (W-11). Returns `None` otherwise.
-    pub(crate) fn check(&self, runs: usize) -> Option<()> {
-        let (mut reader, mut least) = (Reader::new(self.bytes()), 0);
+    pub(crate) fn validate(&self, runs: usize) -> Option<()> {
+        let (mut reader, mut min_run) = (Reader::new(self.bytes()), 0);
         while !reader.is_empty() {
-            let run = next(&mut reader).ok()?.run;
-            (least..runs).contains(&run).then_some(())?;
-            least = run;
+            let run = read_part(&mut reader).ok()?.run;
+            (min_run..runs).contains(&run).then_some(())?;
+            min_run = run;
         }
         Some(())
     }
@@ -295,8 +297,8 @@ impl Notes {
     /// Returns `true` if any run is urgent.
     pub(crate) fn is_urgent(&self) -> bool {
         let mut reader = Reader::new(self.bytes());
-        while let Ok(part) = next(&mut reader) {
-            if matches!(part.says, Says::Urgent) {
+        while let Ok(part) = read_part(&mut reader) {
+            if matches!(part.value, PartValue::Urgent) {
                 return true;
             }
         }
@@ -314,47 +316,47 @@ pub(crate) struct NoteCursor<'a>(Reader<'a>);
 
 impl NoteCursor<'_> {
     /// Returns the note of a run, if it has one. Must be called in ascending order of runs.
-    pub(crate) fn of(&mut self, run: usize) -> Option<Note> {
+    pub(crate) fn note_for(&mut self, run: usize) -> Option<Note> {
         let mut note = None;
         loop {
-            let mut after = self.0.clone();
-            let Some(part) = next(&mut after).ok().filter(|part| part.run == run) else {
+            let mut lookahead = self.0.clone();
+            let Some(part) = read_part(&mut lookahead).ok().filter(|part| part.run == run) else {
                 return note;
             };
-            self.0 = after;
-            if matches!(part.says, Says::Unknown) {
+            self.0 = lookahead;
+            if matches!(part.value, PartValue::Unknown) {
                 continue;
             }
             let note = note.get_or_insert_with(Note::default);
             let targets = |note: &mut Note| note.targets.take().map(Arc::unwrap_or_clone);
-            match part.says {
-                Says::Reason(reason) => note.reason = Some(reason.into()),
-                Says::Urgent => note.urgent = true,
-                Says::Soft => note.soft = true,
-                Says::Peers(peers) => {
+            match part.value {
+                PartValue::Reason(reason) => note.reason = Some(reason.into()),
+                PartValue::Urgent => note.urgent = true,
+                PartValue::Soft => note.soft = true,
+                PartValue::Peers(peers) => {
                     let peers = peers.iter().map(|peer| PeerId(u64::from_le_bytes(*peer)));
-                    let others = targets(note).unwrap_or_default();
-                    note.targets = Some(Arc::new(Targets { peers: peers.collect(), ..others }));
+                    let existing = targets(note).unwrap_or_default();
+                    note.targets = Some(Arc::new(Targets { peers: peers.collect(), ..existing }));
                 }
-                Says::Zones(zones) => {
+                PartValue::Zones(zones) => {
                     let zones = zones.split(' ').filter_map(|zone| Label::new(zone).ok());
-                    let others = targets(note).unwrap_or_default();
-                    note.targets = Some(Arc::new(Targets { zones: zones.collect(), ..others }));
+                    let existing = targets(note).unwrap_or_default();
+                    note.targets = Some(Arc::new(Targets { zones: zones.collect(), ..existing }));
                 }
-                Says::Prior => note.priority = Priority::High,
-                Says::Group => note.group = true,
-                Says::Trace(trace) => note.trace = Some(trace),
-                Says::Region(region) => note.region = Label::new(region).ok(),
-                Says::Regions(regions) => {
+                PartValue::HighPriority => note.priority = Priority::High,
+                PartValue::Group => note.group = true,
+                PartValue::Trace(trace) => note.trace = Some(trace),
+                PartValue::Region(region) => note.region = Label::new(region).ok(),
+                PartValue::Regions(regions) => {
                     let regions =
                         regions.split_whitespace().filter_map(|name| Label::new(name).ok());
                     note.regions = Some(regions.collect());
                 }
-                Says::Via(via) => {
+                PartValue::Via(via) => {
                     let via = via.split(' ').filter_map(|name| Label::new(name).ok());
                     note.via = Some(via.collect());
                 }
-                Says::Unknown => {}
+                PartValue::Unknown => {}
             }
         }
     }
@@ -376,22 +378,22 @@ mod tests {
     }
 
     #[test]
-    fn w10_what_a_later_peer_says_is_skipped() {
+    fn w10_unknown_parts_are_skipped() {
         let notes = parts(&[(1, 0, b"a"), (99, 1, b"?"), (2, 1, b""), (99, 2, b""), (6, 3, b"")]);
-        assert_eq!(notes.check(4), Some(()));
+        assert_eq!(notes.validate(4), Some(()));
         assert!(notes.is_urgent());
         let mut cursor = notes.iter();
         let reason = Some(Note { reason: Some("a".into()), ..Note::default() });
-        assert_eq!(cursor.of(0), reason);
-        assert_eq!(cursor.of(1), Some(Note { urgent: true, ..Note::default() }));
-        assert_eq!(cursor.of(2), None);
-        assert_eq!(cursor.of(3), Some(Note { group: true, ..Note::default() }));
+        assert_eq!(cursor.note_for(0), reason);
+        assert_eq!(cursor.note_for(1), Some(Note { urgent: true, ..Note::default() }));
+        assert_eq!(cursor.note_for(2), None);
+        assert_eq!(cursor.note_for(3), Some(Note { group: true, ..Note::default() }));
     }
 
     #[test]
-    fn w11_notes_that_can_not_be_are_refused() {
+    fn w11_invalid_notes_are_rejected() {
         let long = [b'a'; REASON_BYTES_MAX + 1];
-        for (bad, why) in [
+        for (bad, case) in [
             (parts(&[(1, 0, b"")]), "empty reason"),
             (parts(&[(1, 0, &long)]), "reason too long"),
             (parts(&[(1, 0, b"\xff")]), "reason is not UTF-8"),
@@ -410,8 +412,8 @@ mod tests {
             (parts(&[(2, 1, b""), (2, 0, b"")]), "not in order"),
             (Notes::new([1, 0, 0, 9, 0].as_slice().into()), "truncated part"),
         ] {
-            let runs = if why == "not in order" { 2 } else { 1 };
-            assert_eq!(bad.check(runs), None, "{why}");
+            let runs = if case == "not in order" { 2 } else { 1 };
+            assert_eq!(bad.validate(runs), None, "{case}");
         }
     }
 }

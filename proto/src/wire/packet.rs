@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn w1_header_bytes_are_golden() {
+    fn w1_header_matches_golden_bytes() {
         let mut bytes = Vec::new();
         header().encode(&mut bytes);
         let golden: [u8; HEADER_BYTES] = *b"\x57\x02\x02\x00\x00\x00\x00\x00\x08\x07\x06\x05\x04\x03\x02\x010123456789abcdef\x09\x00\x00\x00\x00\x00\x00\x00";
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn w2_versions_next_to_each_other_read_one_another() {
+    fn w2_adjacent_versions_are_compatible() {
         let mut newer = header();
         newer.version = VERSION + 1;
         let mut bytes = Vec::new();
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn w3_each_kind_of_foreign_bytes_has_its_reason() {
+    fn w3_invalid_headers_report_their_drop_reason() {
         let mut bytes = Vec::new();
         header().encode(&mut bytes);
         let decode = |b: &[u8]| Header::decode(b, VERSION, header().cluster).map(|_| ());

@@ -23,11 +23,11 @@ impl<'a> PushRecord<'a> {
     /// Decodes a record's text. Returns `None` if it is malformed.
     #[must_use]
     pub fn read(text: &'a [u8]) -> Option<Self> {
-        let (key, says) = split_message(text);
-        let mut says = Reader::new(says);
-        let (version, len) = (says.u64().ok()?, says.u8().ok()?);
-        let codec = str::from_utf8(says.take(len.into()).ok()?).ok()?;
-        Some(Self { key, version, codec, value: says.rest() })
+        let (key, payload) = split_message(text);
+        let mut reader = Reader::new(payload);
+        let (version, len) = (reader.u64().ok()?, reader.u8().ok()?);
+        let codec = str::from_utf8(reader.take(len.into()).ok()?).ok()?;
+        Some(Self { key, version, codec, value: reader.rest() })
     }
 
     /// Encodes the record's text. Returns `None` if it would exceed [`KEY_BYTES_MAX`].
@@ -36,12 +36,12 @@ impl<'a> PushRecord<'a> {
         let Self { key, version, codec, value } = *self;
         let len = u8::try_from(codec.len()).ok()?;
         (value.len() < KEY_BYTES_MAX).then_some(())?;
-        let mut says = Vec::with_capacity(size_of::<u64>() + 1 + codec.len() + value.len());
-        says.put_u64(version);
-        says.put_u8(len);
-        says.extend_from_slice(codec.as_bytes());
-        says.extend_from_slice(value);
-        message_text(key, &says)
+        let mut payload = Vec::with_capacity(size_of::<u64>() + 1 + codec.len() + value.len());
+        payload.put_u64(version);
+        payload.put_u8(len);
+        payload.extend_from_slice(codec.as_bytes());
+        payload.extend_from_slice(value);
+        message_text(key, &payload)
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w10_a_push_is_a_message_about_its_key() {
+    fn w10_push_encodes_in_message_format() {
         let push = PushRecord { key: b"7", version: 2, codec: "raw", value: b"Ann" };
         let text = push.text().unwrap();
         assert_eq!(text, b"\x01\x007\x02\0\0\0\0\0\0\0\x03rawAnn");
@@ -66,7 +66,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_a_push_that_comes_back_or_none(text in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn decoded_push_round_trips(text in prop::collection::vec(any::<u8>(), 0..40)) {
             if let Some(push) = PushRecord::read(&text) {
                 let again = push.text().unwrap();
                 prop_assert_eq!(PushRecord::read(&again), Some(push));

@@ -84,9 +84,9 @@ impl RecordKind {
 ///
 /// Returns `None` if the result exceeds [`KEY_BYTES_MAX`].
 #[must_use]
-pub fn message_text(key: &[u8], says: &[u8]) -> Option<Vec<u8>> {
+pub fn message_text(key: &[u8], payload: &[u8]) -> Option<Vec<u8>> {
     let len = u16::try_from(key.len()).ok()?;
-    let text = [&len.to_le_bytes(), key, says].concat();
+    let text = [&len.to_le_bytes(), key, payload].concat();
     (text.len() <= KEY_BYTES_MAX).then_some(text)
 }
 

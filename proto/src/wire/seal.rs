@@ -24,20 +24,20 @@ pub const PLAIN_TAG_BYTES: usize = 8;
 /// Length of the authentication tag that follows an encrypted body, in bytes (W-41).
 pub const TAG_BYTES: usize = 16;
 
-const PLAIN_SEED: u64 = 0x7765_6674_2e70_6c6e;
+const CHECKSUM_SEED: u64 = 0x7765_6674_2e70_6c6e;
 
-fn plain_tag(clear: &[u8], body: &[u8]) -> [u8; PLAIN_TAG_BYTES] {
-    const SECRETS: RapidSecrets = RapidSecrets::seed(PLAIN_SEED);
-    let head = rapidhash_v3_seeded(clear, &SECRETS);
-    (rapidhash_v3_seeded(body, &SECRETS) ^ head.rotate_left(23)).to_le_bytes()
+fn checksum(header: &[u8], body: &[u8]) -> [u8; PLAIN_TAG_BYTES] {
+    const SECRETS: RapidSecrets = RapidSecrets::seed(CHECKSUM_SEED);
+    let header_hash = rapidhash_v3_seeded(header, &SECRETS);
+    (rapidhash_v3_seeded(body, &SECRETS) ^ header_hash.rotate_left(23)).to_le_bytes()
 }
 
 /// Appends an eight-byte checksum, which detects corruption but not tampering (W-5).
 ///
 /// `packet[..body_offset]` is the encoded header, and the rest is the body.
-pub fn seal_plain(packet: &mut Vec<u8>, body_at: usize) {
-    let (clear, body) = packet.split_at(body_at);
-    let tag = plain_tag(clear, body);
+pub fn seal_plain(packet: &mut Vec<u8>, body_offset: usize) {
+    let (header, body) = packet.split_at(body_offset);
+    let tag = checksum(header, body);
     packet.extend_from_slice(&tag);
 }
 
@@ -46,9 +46,10 @@ pub fn seal_plain(packet: &mut Vec<u8>, body_at: usize) {
 /// # Errors
 /// Returns [`DropReason::Truncated`] if the checksum is missing, or [`DropReason::BadTag`] if it
 /// does not match.
-pub fn open_plain(clear: &[u8], sealed: &[u8], body: &mut BodyBuffer) -> Result<(), DropReason> {
-    let (plain, tag) = sealed.split_last_chunk::<PLAIN_TAG_BYTES>().ok_or(DropReason::Truncated)?;
-    if plain_tag(clear, plain) != *tag {
+pub fn open_plain(header: &[u8], payload: &[u8], body: &mut BodyBuffer) -> Result<(), DropReason> {
+    let (plain, tag) =
+        payload.split_last_chunk::<PLAIN_TAG_BYTES>().ok_or(DropReason::Truncated)?;
+    if checksum(header, plain) != *tag {
         return Err(DropReason::BadTag);
     }
     body.clear();
@@ -91,21 +92,21 @@ impl Suite {
     }
 }
 
-enum Machine {
+enum Algorithm {
     Aes(Box<Aes256Gcm>),
     ChaCha(ChaCha20Poly1305),
 }
 
 /// Asserts that the ciphers zeroize their keys on drop, which depends on their crates' features.
 const _: fn() = || {
-    const fn is_wiped<T: ZeroizeOnDrop>() {}
-    is_wiped::<Aes256Gcm>();
-    is_wiped::<ChaCha20Poly1305>();
+    const fn assert_zeroize_on_drop<T: ZeroizeOnDrop>() {}
+    assert_zeroize_on_drop::<Aes256Gcm>();
+    assert_zeroize_on_drop::<ChaCha20Poly1305>();
 };
 
 /// The cipher for one sender and one key of the keyring. Zeroized on drop.
 pub(crate) struct Cipher {
-    machine: Machine,
+    algorithm: Algorithm,
     id: KeyId,
     suite: Suite,
 }
@@ -125,11 +126,11 @@ impl Cipher {
         let mut key = Zeroizing::new([0; 32]);
         root.derive(&info, &mut key[..]);
         let key: &[u8; 32] = &key;
-        let machine = match suite {
-            Suite::Aes256Gcm => Machine::Aes(Box::new(Aes256Gcm::new(key.into()))),
-            Suite::ChaCha20Poly1305 => Machine::ChaCha(ChaCha20Poly1305::new(key.into())),
+        let algorithm = match suite {
+            Suite::Aes256Gcm => Algorithm::Aes(Box::new(Aes256Gcm::new(key.into()))),
+            Suite::ChaCha20Poly1305 => Algorithm::ChaCha(ChaCha20Poly1305::new(key.into())),
         };
-        Self { machine, id, suite }
+        Self { algorithm, id, suite }
     }
 
     pub(crate) const fn id(&self) -> KeyId {
@@ -144,29 +145,30 @@ impl Cipher {
     ///
     /// `packet[..body_offset]` is the header, which is authenticated but not encrypted. `counter`
     /// must never be reused for different contents.
-    pub(crate) fn seal(&self, counter: u64, packet: &mut Vec<u8>, body_at: usize) {
-        let (clear, body) = packet.split_at_mut(body_at);
-        let tag = match &self.machine {
-            Machine::Aes(aes) => close(&**aes, counter, clear, body),
-            Machine::ChaCha(chacha) => close(chacha, counter, clear, body),
+    pub(crate) fn encrypt(&self, counter: u64, packet: &mut Vec<u8>, body_offset: usize) {
+        let (header, body) = packet.split_at_mut(body_offset);
+        let tag = match &self.algorithm {
+            Algorithm::Aes(aes) => encrypt_in_place(&**aes, counter, header, body),
+            Algorithm::ChaCha(chacha) => encrypt_in_place(chacha, counter, header, body),
         };
         packet.extend_from_slice(&tag);
     }
 
     /// Authenticates `payload` and decrypts it into `body`, which is cleared first.
-    pub(crate) fn open(
+    pub(crate) fn decrypt(
         &self,
         counter: u64,
-        clear: &[u8],
-        sealed: &[u8],
+        header: &[u8],
+        payload: &[u8],
         body: &mut BodyBuffer,
     ) -> Result<(), DropReason> {
-        let (hidden, tag) = sealed.split_last_chunk::<TAG_BYTES>().ok_or(DropReason::Truncated)?;
+        let (ciphertext, tag) =
+            payload.split_last_chunk::<TAG_BYTES>().ok_or(DropReason::Truncated)?;
         body.clear();
-        body.extend_from_slice(hidden);
-        match &self.machine {
-            Machine::Aes(aes) => reveal(&**aes, counter, clear, body, tag),
-            Machine::ChaCha(chacha) => reveal(chacha, counter, clear, body, tag),
+        body.extend_from_slice(ciphertext);
+        match &self.algorithm {
+            Algorithm::Aes(aes) => decrypt_in_place(&**aes, counter, header, body, tag),
+            Algorithm::ChaCha(chacha) => decrypt_in_place(chacha, counter, header, body, tag),
         }
     }
 }
@@ -178,20 +180,25 @@ fn nonce(counter: u64) -> [u8; 12] {
     nonce
 }
 
-fn close<A: AeadInOut>(aead: &A, counter: u64, clear: &[u8], body: &mut [u8]) -> [u8; TAG_BYTES]
+fn encrypt_in_place<A: AeadInOut>(
+    aead: &A,
+    counter: u64,
+    header: &[u8],
+    body: &mut [u8],
+) -> [u8; TAG_BYTES]
 where
     Nonce<A>: From<[u8; 12]>,
     Tag<A>: Into<[u8; TAG_BYTES]>,
 {
-    aead.encrypt_inout_detached(&nonce(counter).into(), clear, body.into())
+    aead.encrypt_inout_detached(&nonce(counter).into(), header, body.into())
         .expect("invariant: a packet is far below the cipher's limit")
         .into()
 }
 
-fn reveal<A: AeadInOut>(
+fn decrypt_in_place<A: AeadInOut>(
     aead: &A,
     counter: u64,
-    clear: &[u8],
+    header: &[u8],
     body: &mut BodyBuffer,
     tag: &[u8; TAG_BYTES],
 ) -> Result<(), DropReason>
@@ -200,7 +207,7 @@ where
     Tag<A>: From<[u8; TAG_BYTES]>,
 {
     let nonce = nonce(counter).into();
-    aead.decrypt_inout_detached(&nonce, clear, (&mut body[..]).into(), &(*tag).into())
+    aead.decrypt_inout_detached(&nonce, header, (&mut body[..]).into(), &(*tag).into())
         .map_err(|_| DropReason::BadTag)
 }
 
@@ -221,14 +228,14 @@ mod tests {
     }
 
     #[test]
-    fn w41_sealed_bytes_are_golden() {
-        let sealed = SUITES.map(|suite| {
+    fn w41_ciphertext_matches_golden_bytes() {
+        let packets = SUITES.map(|suite| {
             let mut packet = b"headbody".to_vec();
-            cipher(suite, 7, 9).seal(5, &mut packet, 4);
+            cipher(suite, 7, 9).encrypt(5, &mut packet, 4);
             hex(&packet)
         });
         assert_eq!(
-            sealed,
+            packets,
             [
                 "6865616468ea34534d646ebe7ecbc5a7d8481b3745a2f380",
                 "686561649cc5f4a5ff4f18c7473421bab4f98a25bcb390fc"
@@ -237,34 +244,37 @@ mod tests {
     }
 
     #[test]
-    fn w41_what_was_sealed_opens_and_nothing_else_does() {
+    fn w41_decryption_fails_unless_all_inputs_match() {
         for suite in SUITES {
             let mut packet = b"head".to_vec();
             packet.extend_from_slice(&[3; 1_000]);
-            cipher(suite, 7, 9).seal(5, &mut packet, 4);
+            cipher(suite, 7, 9).encrypt(5, &mut packet, 4);
             let mut body = BodyBuffer::new();
-            let open = |cipher: Cipher, counter, packet: &[u8], body: &mut BodyBuffer| {
-                cipher.open(counter, &packet[..4], &packet[4..], body)
+            let decrypt = |cipher: Cipher, counter, packet: &[u8], body: &mut BodyBuffer| {
+                cipher.decrypt(counter, &packet[..4], &packet[4..], body)
             };
-            assert_eq!(open(cipher(suite, 7, 9), 5, &packet, &mut body), Ok(()));
+            assert_eq!(decrypt(cipher(suite, 7, 9), 5, &packet, &mut body), Ok(()));
             assert_eq!(body[..], [3; 1_000]);
             assert_eq!(body.as_ptr() as usize % 16, 0, "body must be aligned for zero-copy reads");
             let bad = Err(DropReason::BadTag);
-            assert_eq!(open(cipher(suite, 7, 9), 6, &packet, &mut body), bad);
-            assert_eq!(open(cipher(suite, 7, 8), 5, &packet, &mut body), bad);
-            assert_eq!(open(cipher(suite, 8, 9), 5, &packet, &mut body), bad);
+            assert_eq!(decrypt(cipher(suite, 7, 9), 6, &packet, &mut body), bad);
+            assert_eq!(decrypt(cipher(suite, 7, 8), 5, &packet, &mut body), bad);
+            assert_eq!(decrypt(cipher(suite, 8, 9), 5, &packet, &mut body), bad);
             for at in [0, 3, 4, 500, 1_003, 1_004, 1_019] {
                 let mut other = packet.clone();
                 other[at] ^= 1;
-                assert_eq!(open(cipher(suite, 7, 9), 5, &other, &mut body), bad, "byte {at}");
+                assert_eq!(decrypt(cipher(suite, 7, 9), 5, &other, &mut body), bad, "byte {at}");
             }
-            let short = open(cipher(suite, 7, 9), 5, &packet[..19], &mut body);
+            let short = decrypt(cipher(suite, 7, 9), 5, &packet[..19], &mut body);
             assert_eq!(short, Err(DropReason::Truncated));
         }
         let mut packet = b"headbody".to_vec();
-        cipher(Suite::Aes256Gcm, 7, 9).seal(5, &mut packet, 4);
+        cipher(Suite::Aes256Gcm, 7, 9).encrypt(5, &mut packet, 4);
         let mut body = BodyBuffer::new();
         let other = cipher(Suite::ChaCha20Poly1305, 7, 9);
-        assert_eq!(other.open(5, &packet[..4], &packet[4..], &mut body), Err(DropReason::BadTag));
+        assert_eq!(
+            other.decrypt(5, &packet[..4], &packet[4..], &mut body),
+            Err(DropReason::BadTag)
+        );
     }
 }

@@ -12,16 +12,16 @@ use crate::wire::record::split_message;
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 /// Maximum size of a key or field, in bytes. Each fragment of a large value repeats the key.
 pub const VALUE_KEY_BYTES_MAX: usize = 32_000;
-const _: () = assert!(VALUE_KEY_BYTES_MAX + PIECE_BYTES + 64 <= KEY_BYTES_MAX);
+const _: () = assert!(VALUE_KEY_BYTES_MAX + FRAGMENT_BYTES + 64 <= KEY_BYTES_MAX);
 /// Maximum size of a record's text beyond its key and value, in bytes. The largest case is a change
 /// that replaces many shares.
-const BESIDE_BYTES_MAX: usize = 128 << 10;
+const OVERHEAD_BYTES_MAX: usize = 128 << 10;
 /// Size of each fragment of a text that is too long for one record, in bytes.
-const PIECE_BYTES: usize = 32 << 10;
+const FRAGMENT_BYTES: usize = 32 << 10;
 /// Maximum number of fragments of one write.
-pub const PIECES_MAX: usize = (VALUE_BYTES_MAX + BESIDE_BYTES_MAX).div_ceil(PIECE_BYTES);
+pub const PIECES_MAX: usize = (VALUE_BYTES_MAX + OVERHEAD_BYTES_MAX).div_ceil(FRAGMENT_BYTES);
 /// Set in the operation byte if the change was imported from another region.
-const IS_COPY: u8 = 0x80;
+const FLAG_IMPORTED: u8 = 0x80;
 /// Maximum version, which no clock reaches before the year 6429. The limit ensures that a later
 /// write can get a greater version.
 pub const VERSION_MAX: u64 = 1 << 63;
@@ -171,16 +171,18 @@ impl<'a> RecordRanges<'a> {
     #[must_use]
     pub fn read(bytes: &'a [u8]) -> Option<Self> {
         let replaced = Self(bytes);
-        let is_whole = bytes.len().is_multiple_of(Self::RANGE_BYTES);
-        (is_whole && replaced.ranges().all(|(_, lo, hi)| lo <= hi)).then_some(replaced)
+        let is_complete = bytes.len().is_multiple_of(Self::RANGE_BYTES);
+        (is_complete && replaced.ranges().all(|(_, lo, hi)| lo <= hi)).then_some(replaced)
     }
 
     /// Returns an iterator over the ranges.
     pub fn ranges(self) -> impl Iterator<Item = RecordRange> + 'a {
         self.0.as_chunks::<{ RecordRanges::RANGE_BYTES }>().0.iter().map(|range| {
-            let [peer, boot, lo, hi] = [0, 8, 16, 24].map(|at| {
+            let [peer, boot, lo, hi] = [0, 8, 16, 24].map(|offset| {
                 u64::from_le_bytes(
-                    *range[at..].first_chunk().expect("invariant: the offset is within the range"),
+                    *range[offset..]
+                        .first_chunk()
+                        .expect("invariant: the offset is within the range"),
                 )
             });
             (Origin { peer: PeerId(peer), boot: Boot(boot) }, lo, hi)
@@ -193,42 +195,42 @@ impl<'a> ValueRecord<'a> {
     #[must_use]
     pub fn read(text: &'a [u8]) -> Option<Self> {
         let (key, rest) = split_message(text);
-        let (&[what, ..], _) = rest.split_first_chunk::<1>()?;
+        let (&[opcode, ..], _) = rest.split_first_chunk::<1>()?;
         let (version, rest) = rest[1..].split_first_chunk::<8>()?;
         let (lives_ms, rest) = rest.split_first_chunk::<4>()?;
         let (version, lives_ms) = (u64::from_le_bytes(*version), u32::from_le_bytes(*lives_ms));
-        let (of, rest) = if what & IS_COPY == 0 {
+        let (of, rest) = if opcode & FLAG_IMPORTED == 0 {
             (None, rest)
         } else {
-            let (of, rest) = rest.split_at_checked(RecordRanges::RANGE_BYTES)?;
-            (Some(RecordRanges::read(of)?.ranges().next()?), rest)
+            let (source, rest) = rest.split_at_checked(RecordRanges::RANGE_BYTES)?;
+            (Some(RecordRanges::read(source)?.ranges().next()?), rest)
         };
         let mut rest = Reader::new(rest);
         // Reads a length-prefixed field.
-        let mut next = || rest.u16().and_then(|len| rest.take(len.into())).ok();
+        let mut next_field = || rest.u16().and_then(|len| rest.take(len.into())).ok();
         let is_short = |field: &&[u8]| field.len() <= VALUE_KEY_BYTES_MAX;
-        let change = match what & !IS_COPY {
+        let change = match opcode & !FLAG_IMPORTED {
             0 => {
-                let tags = Tags::read(next()?)?;
+                let tags = Tags::read(next_field()?)?;
                 ValueChange::Set { lives_ms, tags, value: rest.rest() }
             }
             1 => ValueChange::Delete,
             2 if key.is_empty() => ValueChange::Clear,
             3 => {
-                let (tags, field) = (Tags::read(next()?)?, next().filter(is_short)?);
-                let (replaced, writer) = (RecordRanges::read(next()?)?, rest.u64().ok()?);
+                let (tags, field) = (Tags::read(next_field()?)?, next_field().filter(is_short)?);
+                let (replaced, writer) = (RecordRanges::read(next_field()?)?, rest.u64().ok()?);
                 let (keeps_time, value) = (rest.u8().ok()? != 0, rest.rest());
                 ValueChange::Share { lives_ms, tags, keeps_time, writer, field, value, replaced }
             }
             4 => ValueChange::Remove { field: None, replaced: RecordRanges::read(rest.rest())? },
             5 => {
-                let field = Some(next().filter(is_short)?);
+                let field = Some(next_field().filter(is_short)?);
                 ValueChange::Remove { field, replaced: RecordRanges::read(rest.rest())? }
             }
             6 => {
-                let (number, at, of) = (rest.u32().ok()?, rest.u16().ok()?, rest.u16().ok()?);
-                (at < of && usize::from(of) <= PIECES_MAX).then_some(())?;
-                ValueChange::Piece { number, place: (at, of), text: rest.rest() }
+                let (number, index, count) = (rest.u32().ok()?, rest.u16().ok()?, rest.u16().ok()?);
+                (index < count && usize::from(count) <= PIECES_MAX).then_some(())?;
+                ValueChange::Piece { number, place: (index, count), text: rest.rest() }
             }
             7 => ValueChange::Cut,
             _ => return None,
@@ -246,10 +248,10 @@ impl<'a> ValueRecord<'a> {
         let field_len = |field: &[u8]| len(field).filter(|_| field.len() <= VALUE_KEY_BYTES_MAX);
         match self.change {
             ValueChange::Set { lives_ms, tags: Tags(tags), value } => {
-                self.text_of(0, lives_ms, &[&len(tags)?, tags, value])
+                self.encode(0, lives_ms, &[&len(tags)?, tags, value])
             }
-            ValueChange::Delete => self.text_of(1, 0, &[]),
-            ValueChange::Clear => self.text_of(2, 0, &[]),
+            ValueChange::Delete => self.encode(1, 0, &[]),
+            ValueChange::Clear => self.encode(2, 0, &[]),
             ValueChange::Share {
                 lives_ms,
                 tags: Tags(tags),
@@ -264,18 +266,18 @@ impl<'a> ValueRecord<'a> {
                 let writer = &[&writer.to_le_bytes()[..], &[u8::from(keeps_time)]].concat();
                 let names = [&tags_len, tags, &field_len, field].concat();
                 let parts = [&names, &replaced_len[..], replaced, writer, value];
-                self.text_of(3, lives_ms, &parts)
+                self.encode(3, lives_ms, &parts)
             }
-            ValueChange::Piece { number, place: (at, of), text } => {
-                let head = [&number.to_le_bytes()[..], &at.to_le_bytes(), &of.to_le_bytes()];
-                self.text_of(6, 0, &[&head.concat(), text])
+            ValueChange::Piece { number, place: (index, count), text } => {
+                let head = [&number.to_le_bytes()[..], &index.to_le_bytes(), &count.to_le_bytes()];
+                self.encode(6, 0, &[&head.concat(), text])
             }
-            ValueChange::Cut => self.text_of(7, 0, &[]),
+            ValueChange::Cut => self.encode(7, 0, &[]),
             ValueChange::Remove { field: None, replaced: RecordRanges(replaced) } => {
-                self.text_of(4, 0, &[replaced])
+                self.encode(4, 0, &[replaced])
             }
             ValueChange::Remove { field: Some(field), replaced: RecordRanges(replaced) } => {
-                self.text_of(5, 0, &[&field_len(field)?, field, replaced])
+                self.encode(5, 0, &[&field_len(field)?, field, replaced])
             }
         }
     }
@@ -289,17 +291,17 @@ impl<'a> ValueRecord<'a> {
         }
     }
 
-    fn text_of(&self, what: u8, lives_ms: u32, parts: &[&[u8]]) -> Option<Vec<u8>> {
+    fn encode(&self, opcode: u8, ttl_ms: u32, parts: &[&[u8]]) -> Option<Vec<u8>> {
         let len: usize = self.key.len() + parts.iter().map(|part| part.len()).sum::<usize>();
         let key_len = u16::try_from(self.key.len()).ok()?;
         let fits = self.key.len() <= VALUE_KEY_BYTES_MAX && self.content_bytes() <= VALUE_BYTES_MAX;
-        (fits && len <= VALUE_BYTES_MAX + BESIDE_BYTES_MAX).then_some(())?;
+        (fits && len <= VALUE_BYTES_MAX + OVERHEAD_BYTES_MAX).then_some(())?;
         let mut text = Vec::with_capacity(len + 16 + RecordRanges::RANGE_BYTES);
         text.put_u16(key_len);
         text.extend_from_slice(self.key);
-        text.put_u8(what | if self.of.is_some() { IS_COPY } else { 0 });
+        text.put_u8(opcode | if self.of.is_some() { FLAG_IMPORTED } else { 0 });
         text.put_u64(self.version);
-        text.put_u32(lives_ms);
+        text.put_u32(ttl_ms);
         text.extend(RecordRanges::bytes(self.of.as_slice()));
         parts.iter().for_each(|part| text.extend_from_slice(part));
         Some(text)
@@ -308,33 +310,34 @@ impl<'a> ValueRecord<'a> {
     /// Returns the number of fragments needed for a text of `len` bytes.
     #[must_use]
     pub const fn pieces(len: usize) -> usize {
-        len.div_ceil(PIECE_BYTES)
+        len.div_ceil(FRAGMENT_BYTES)
     }
 
     /// Encodes fragment `index` of a text that is too long for one record. Returns `None` after the
     /// last fragment.
     #[must_use]
-    pub fn piece(text: &'a [u8], number: u32, at: usize) -> Option<Vec<u8>> {
+    pub fn piece(text: &'a [u8], number: u32, index: usize) -> Option<Vec<u8>> {
         let Self { version, key, .. } = Self::read(text)?;
-        let of = u16::try_from(Self::pieces(text.len())).ok()?;
-        let text = text.chunks(PIECE_BYTES).nth(at)?;
-        let place = (u16::try_from(at).ok()?, of);
+        let count = u16::try_from(Self::pieces(text.len())).ok()?;
+        let text = text.chunks(FRAGMENT_BYTES).nth(index)?;
+        let place = (u16::try_from(index).ok()?, count);
         Self { version, key, of: None, change: ValueChange::Piece { number, place, text } }.text()
     }
 
     /// Returns `true` if a record with this text is the last record of a write.
     #[must_use]
     pub fn ends_write(text: &'a [u8]) -> bool {
-        let is_first = |(at, of): (u16, u16)| at + 1 < of;
-        !matches!(Self::read(text), Some(Self { change: ValueChange::Piece { place, .. }, .. }) if is_first(place))
+        let has_more = |(index, count): (u16, u16)| index + 1 < count;
+        !matches!(Self::read(text), Some(Self { change: ValueChange::Piece { place, .. }, .. }) if has_more(place))
     }
 
     /// Returns the text with its value removed, to save space in the log. Returns `None` if the
     /// text is malformed or carries no value.
-    pub(crate) fn cut(text: &'a [u8]) -> Option<Vec<u8>> {
-        let read = Self::read(text)
-            .filter(|read| read.change.adds() || matches!(read.change, ValueChange::Piece { .. }));
-        read.and_then(|read| Self { change: ValueChange::Cut, ..read }.text())
+    pub(crate) fn strip_value(text: &'a [u8]) -> Option<Vec<u8>> {
+        let record = Self::read(text).filter(|record| {
+            record.change.adds() || matches!(record.change, ValueChange::Piece { .. })
+        });
+        record.and_then(|read| Self { change: ValueChange::Cut, ..read }.text())
     }
 
     /// Overwrites the version in an encoded text.
@@ -342,8 +345,8 @@ impl<'a> ValueRecord<'a> {
     /// # Panics
     /// Panics if `text` is not an encoded value record.
     pub fn stamp(text: &mut [u8], version: u64) {
-        let at = text.len() - split_message(text).1.len() + 1;
-        text[at..at + 8].copy_from_slice(&version.to_le_bytes());
+        let offset = text.len() - split_message(text).1.len() + 1;
+        text[offset..offset + 8].copy_from_slice(&version.to_le_bytes());
     }
 }
 
@@ -354,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn w10_a_value_is_a_message_about_its_key() {
+    fn w10_value_record_encodes_in_message_format() {
         let change = ValueChange::Set { lives_ms: 3, tags: Tags::default(), value: b"Ann" };
         let mut text = ValueRecord { version: 2, key: b"7", of: None, change }.text().unwrap();
         assert_eq!(text, b"\x01\x007\0\x02\0\0\0\0\0\0\0\x03\0\0\0\0\0Ann");
@@ -364,14 +367,14 @@ mod tests {
             Some(ValueRecord { version: 9, key: b"7", of: None, change })
         );
         let long = vec![0; VALUE_BYTES_MAX];
-        let of = |key| ValueRecord {
+        let with_key = |key| ValueRecord {
             version: 1,
             key,
             of: None,
             change: ValueChange::Set { lives_ms: 0, tags: Tags::default(), value: &long },
         };
-        assert!(of(b"").text().is_some_and(|text| ValueRecord::read(&text).is_some()));
-        assert_eq!(of(b"7").text(), None);
+        assert!(with_key(b"").text().is_some_and(|text| ValueRecord::read(&text).is_some()));
+        assert_eq!(with_key(b"7").text(), None);
         let origin = Origin { peer: PeerId(1), boot: Boot(2) };
         let replaced = RecordRanges::bytes(&[(origin, 3, 4)]);
         let replaced = RecordRanges::read(&replaced).unwrap();
@@ -383,28 +386,29 @@ mod tests {
         let (lives_ms, writer) = (5, 6);
         let share =
             ValueChange::Share { lives_ms, tags, keeps_time, writer, field, value, replaced };
-        let gone = [None, Some(&b"f"[..])].map(|field| ValueChange::Remove { field, replaced });
-        for change in [share].into_iter().chain(gone) {
+        let removals = [None, Some(&b"f"[..])].map(|field| ValueChange::Remove { field, replaced });
+        for change in [share].into_iter().chain(removals) {
             for of in [None, Some((origin, 3, 4))] {
-                let said = ValueRecord { version: 2, key: b"7", of, change };
-                assert_eq!(ValueRecord::read(&said.text().unwrap()), Some(said));
+                let record = ValueRecord { version: 2, key: b"7", of, change };
+                assert_eq!(ValueRecord::read(&record.text().unwrap()), Some(record));
             }
         }
         assert_eq!(replaced.ranges().collect::<Vec<_>>(), [(origin, 3, 4)]);
-        let text = of(b"").text().unwrap();
-        let pieces: Vec<_> = (0..).map_while(|at| ValueRecord::piece(&text, 3, at)).collect();
-        let joined: Vec<u8> = pieces
+        let text = with_key(b"").text().unwrap();
+        let fragments: Vec<_> =
+            (0..).map_while(|index| ValueRecord::piece(&text, 3, index)).collect();
+        let joined: Vec<u8> = fragments
             .iter()
             .flat_map(|piece| match ValueRecord::read(piece).unwrap().change {
                 ValueChange::Piece { number: 3, text, .. } => text.to_vec(),
                 other => panic!("{other:?}"),
             })
             .collect();
-        assert!(joined == text && pieces.len() <= PIECES_MAX);
-        assert_eq!(pieces.iter().filter(|piece| ValueRecord::ends_write(piece)).count(), 1);
+        assert!(joined == text && fragments.len() <= PIECES_MAX);
+        assert_eq!(fragments.iter().filter(|piece| ValueRecord::ends_write(piece)).count(), 1);
         let field = vec![0; VALUE_KEY_BYTES_MAX + 1];
-        let gone = ValueChange::Remove { field: Some(&field), replaced };
-        assert_eq!(ValueRecord { version: 2, key: b"7", of: None, change: gone }.text(), None);
+        let removal = ValueChange::Remove { field: Some(&field), replaced };
+        assert_eq!(ValueRecord { version: 2, key: b"7", of: None, change: removal }.text(), None);
         for bad in [
             &b""[..],
             b"\x01\x007",
@@ -417,7 +421,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_a_value_that_comes_back_or_none(text in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn decoded_value_record_round_trips(text in prop::collection::vec(any::<u8>(), 0..40)) {
             if let Some(value) = ValueRecord::read(&text) {
                 let again = value.text().unwrap();
                 prop_assert_eq!(ValueRecord::read(&again), Some(value));

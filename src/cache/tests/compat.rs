@@ -7,10 +7,10 @@ const SAVED: &[u8] = include_bytes!("../../../tests/compat/b31bfee/users.cache")
 #[test]
 fn released_saved_cache_keeps_its_entries() {
     let hasher = ClusterName::new("shop").unwrap().key_hasher();
-    let bench = Bench { hasher, ..Bench::standalone() };
-    bench.registry.resumption().resume(Default::default());
-    let users = bench.cache::<String>("users");
-    assert_eq!(users.take_back(SAVED, &Raw, Duration::ZERO).unwrap().restored, 2);
+    let fixture = Fixture { hasher, ..Fixture::standalone() };
+    fixture.registry.resumption().resume(Default::default());
+    let users = fixture.cache::<String>("users");
+    assert_eq!(users.restore_from_bytes(SAVED, &Raw, Duration::ZERO).unwrap().restored, 2);
     let names = || ["1", "2"].map(|key| users.get(key));
     assert_eq!(names(), [Some("Ada".to_owned()), Some("Grace".to_owned())]);
     users.invalidate_tag("staff").local().unwrap();

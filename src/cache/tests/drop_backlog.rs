@@ -17,8 +17,8 @@ struct Value(Option<Arc<dyn Fn() + Send + Sync>>);
 
 impl Drop for Value {
     fn drop(&mut self) {
-        if let Some(dropped) = &self.0 {
-            dropped();
+        if let Some(on_drop) = &self.0 {
+            on_drop();
         }
     }
 }
@@ -29,19 +29,19 @@ fn begin(cache: &Cache<Value>) -> Write<Value> {
 
 /// Returns a cache whose drop backlog is full, because its first value's destructor blocks on
 /// `gate`.
-fn clogged(bench: &Bench, gate: &Arc<Mutex<()>>) -> Cache<Value> {
-    let cache = bench.builder("users").max_weight(1, |_, _| 1).build().unwrap();
+fn cache_with_full_backlog(fixture: &Fixture, gate: &Arc<Mutex<()>>) -> Cache<Value> {
+    let cache = fixture.builder("users").max_weight(1, |_, _| 1).build().unwrap();
     let gate = Arc::clone(gate);
     begin(&cache).insert(Value(Some(Arc::new(move || drop(gate.lock())))));
     while begin(&cache).insert(Value(None)) != Written::Clogged {
-        bench.published();
+        fixture.published();
     }
-    bench.published();
+    fixture.published();
     cache
 }
 
 #[test]
-fn while_too_many_values_wait_a_call_drops_its_own_as_its_last_step() {
+fn full_backlog_drops_rejected_value_at_end_of_call() {
     /// The number of records published, the number of handles left afterwards, and the call.
     type Case = (usize, usize, fn(Cache<Value>, Value));
     let cases: [Case; 7] = [
@@ -81,35 +81,38 @@ fn while_too_many_values_wait_a_call_drops_its_own_as_its_last_step() {
                 tokio::task::yield_now().await;
                 Ok::<_, Infallible>(value)
             };
-            let mut gives_up = Box::pin(cache.get_or_load("ann", load));
-            assert!(gives_up.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            let mut cancelled = Box::pin(cache.get_or_load("ann", load));
+            assert!(cancelled.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
             let other = cache.get_or_load("ann", async || Ok::<_, Infallible>(Value(None)));
             block_on(other).unwrap().0 = None;
             assert!(cache.get("ann").is_none(), "the value must not be stored");
-            drop(gives_up);
+            drop(cancelled);
         }),
     ];
-    let (bench, gate) = (Arc::new(Bench::with_queue(64)), Arc::new(Mutex::new(())));
-    let closed = gate.lock().unwrap();
+    let (fixture, gate) = (Arc::new(Fixture::with_queue(64)), Arc::new(Mutex::new(())));
+    let gate_guard = gate.lock().unwrap();
     for (number, (records, handles, call)) in cases.into_iter().enumerate() {
-        let cache = clogged(&bench, &gate);
+        let cache = cache_with_full_backlog(&fixture, &gate);
         let (dropped, caller) = (Arc::new(AtomicUsize::new(0)), thread::current().id());
-        let (count, world) = (Arc::clone(&dropped), Arc::clone(&bench));
+        let (count, drop_fixture) = (Arc::clone(&dropped), Arc::clone(&fixture));
         let value = Value(Some(Arc::new(move || {
             // The call catches a panic here, so the counter shows whether the assertions passed.
             assert_eq!(thread::current().id(), caller);
-            assert_eq!((world.queue().len(), world.queue().in_use()), (records, records));
+            assert_eq!(
+                (drop_fixture.queue().len(), drop_fixture.queue().in_use()),
+                (records, records)
+            );
             // The housekeeper may briefly hold a reference to the cache.
-            let begin = Instant::now();
-            while world.registry.stats().len() != handles {
-                assert!(begin.elapsed() < PATIENCE, "a handle was not released");
+            let start = Instant::now();
+            while drop_fixture.registry.stats().len() != handles {
+                assert!(start.elapsed() < TIMEOUT, "a handle was not released");
                 thread::yield_now();
             }
             count.fetch_add(1, SeqCst);
         })));
         call(cache, value);
         assert_eq!(dropped.load(SeqCst), 1, "call {number}");
-        bench.published();
+        fixture.published();
     }
-    drop(closed);
+    drop(gate_guard);
 }

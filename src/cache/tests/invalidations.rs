@@ -4,22 +4,22 @@ use super::*;
 
 /// Two peers, with records delivered by hand from the local one to the remote one.
 struct Pair {
-    here: Bench,
-    there: Bench,
+    local: Fixture,
+    remote: Fixture,
 }
 
 impl Pair {
     fn new() -> Self {
-        Self { here: Bench::with_queue(8), there: Bench::with_queue(8) }
+        Self { local: Fixture::with_queue(8), remote: Fixture::with_queue(8) }
     }
 
     /// Applies the published records on the remote peer, and returns their kinds, payloads and
     /// reasons.
-    fn carry(&self) -> Vec<(RecordKind, Option<String>, Option<String>)> {
+    fn deliver(&self) -> Vec<(RecordKind, Option<String>, Option<String>)> {
         let text = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
-        let carried = self.here.published().into_iter().map(|outgoing| {
+        let delivered = self.local.published().into_iter().map(|outgoing| {
             let record = outgoing.record();
-            let cache = self.there.registry.cache_named("users").unwrap();
+            let cache = self.remote.registry.cache_named("users").unwrap();
             let soft = record.note.is_some_and(|note| note.soft);
             let invalidation = match (record.kind, record.text) {
                 (_, Some(text)) => {
@@ -34,11 +34,11 @@ impl Pair {
             let reason = record.note.and_then(|note| note.reason.as_deref().map(str::to_owned));
             (record.kind, record.text.map(text), reason)
         });
-        carried.collect()
+        delivered.collect()
     }
 }
 
-fn held(users: &Cache<u8>) -> Vec<&'static str> {
+fn cached_keys(users: &Cache<u8>) -> Vec<&'static str> {
     ["ann", "anton", "bob"].into_iter().filter(|key| users.get(key).is_some()).collect()
 }
 
@@ -54,7 +54,7 @@ fn fill(users: &Cache<u8>) {
 }
 
 #[test]
-fn each_kind_drops_what_it_names_on_both_peers_and_nothing_else() {
+fn each_kind_removes_only_matching_entries_on_both_peers() {
     type Call = fn(&Cache<u8>) -> Result<(), PublishError>;
     /// The call, the keys that remain, and the published records.
     type Case = (Call, &'static [&'static str], &'static [(RecordKind, Option<&'static str>)]);
@@ -91,66 +91,74 @@ fn each_kind_drops_what_it_names_on_both_peers_and_nothing_else() {
             &[(RecordKind::Cascade, None), (RecordKind::Cascade, None)],
         ),
     ];
-    for (number, (call, left, travels)) in calls.into_iter().enumerate() {
+    for (number, (call, remaining, records)) in calls.into_iter().enumerate() {
         let pair = Pair::new();
-        let [here, there] = [&pair.here, &pair.there].map(|bench| bench.cache("users"));
-        fill(&here);
-        fill(&there);
-        call(&here).unwrap();
-        assert_eq!((held(&here), held(&there).len()), (left.to_vec(), 3), "call {number}");
-        let travelled: Vec<_> =
-            pair.carry().into_iter().map(|(kind, text, _)| (kind, text)).collect();
-        let wanted: Vec<_> =
-            travels.iter().map(|&(kind, text)| (kind, text.map(str::to_owned))).collect();
-        assert_eq!((travelled, held(&there)), (wanted, left.to_vec()), "call {number}");
+        let [local, remote] = [&pair.local, &pair.remote].map(|fixture| fixture.cache("users"));
+        fill(&local);
+        fill(&remote);
+        call(&local).unwrap();
+        assert_eq!(
+            (cached_keys(&local), cached_keys(&remote).len()),
+            (remaining.to_vec(), 3),
+            "call {number}"
+        );
+        let delivered: Vec<_> =
+            pair.deliver().into_iter().map(|(kind, text, _)| (kind, text)).collect();
+        let expected: Vec<_> =
+            records.iter().map(|&(kind, text)| (kind, text.map(str::to_owned))).collect();
+        assert_eq!(
+            (delivered, cached_keys(&remote)),
+            (expected, remaining.to_vec()),
+            "call {number}"
+        );
     }
 }
 
 #[test]
-fn a_local_invalidation_drops_the_same_here_and_publishes_nothing() {
-    let bench = Bench::with_queue(8);
-    let users = bench.cache("users");
+fn local_invalidation_removes_entries_without_publishing() {
+    let fixture = Fixture::with_queue(8);
+    let users = fixture.cache("users");
     fill(&users);
     users.invalidate("ann").cascade().local().unwrap();
-    assert_eq!(held(&users), ["anton"]);
+    assert_eq!(cached_keys(&users), ["anton"]);
     fill(&users);
     users.invalidate_keys(["ann", "bob"]).local().unwrap();
     users.invalidate_pattern("ant*").local().unwrap();
-    assert_eq!(held(&users), [""; 0]);
-    assert_eq!(bench.published(), []);
+    assert_eq!(cached_keys(&users), [""; 0]);
+    assert_eq!(fixture.published(), []);
 }
 
 #[test]
-fn a_write_takes_along_what_depends_on_its_key() {
+fn cascading_write_removes_dependent_entries() {
     let pair = Pair::new();
-    let [here, there] = [&pair.here, &pair.there].map(|bench| bench.cache("users"));
-    fill(&here);
-    fill(&there);
-    let write = here.begin_write("ann").try_now().unwrap();
+    let [local, remote] = [&pair.local, &pair.remote].map(|fixture| fixture.cache("users"));
+    fill(&local);
+    fill(&remote);
+    let write = local.begin_write("ann").try_now().unwrap();
     assert_eq!(write.cascade().insert(2), Written::Stored);
-    assert_eq!(held(&here), ["ann", "anton"]);
-    assert_eq!(pair.carry(), [(RecordKind::Cascade, None, None)]);
-    assert_eq!(held(&there), ["anton"]);
+    assert_eq!(cached_keys(&local), ["ann", "anton"]);
+    assert_eq!(pair.deliver(), [(RecordKind::Cascade, None, None)]);
+    assert_eq!(cached_keys(&remote), ["anton"]);
 }
 
 #[test]
-fn a_reason_travels_with_each_record() {
+fn reason_is_attached_to_each_record() {
     let pair = Pair::new();
-    let (users, _held) = (pair.here.cache::<u8>("users"), pair.there.cache::<u8>("users"));
+    let (users, _remote) = (pair.local.cache::<u8>("users"), pair.remote.cache::<u8>("users"));
     users.invalidate_keys(["ann", "bob"]).reason("moved").try_now().unwrap();
     users.invalidate_tag("staff").reason("").try_now().unwrap();
-    let reasons: Vec<_> = pair.carry().into_iter().map(|(_, _, reason)| reason).collect();
+    let reasons: Vec<_> = pair.deliver().into_iter().map(|(_, _, reason)| reason).collect();
     assert_eq!(reasons, [Some("moved".to_owned()), Some("moved".to_owned()), None]);
 }
 
 #[test]
-fn what_can_not_be_is_refused_with_its_limit_and_changes_nothing() {
-    let bench = Bench::with_queue(8);
-    let users = bench.cache("users");
+fn invalid_arguments_are_rejected_without_effect() {
+    let fixture = Fixture::with_queue(8);
+    let users = fixture.cache("users");
     fill(&users);
     let long = "x".repeat(257);
     let max = 256;
-    for (call, refused) in [
+    for (call, error) in [
         (users.invalidate_tag(&*long), PublishError::TagLength { len: 257, max }),
         (users.invalidate_tag(""), PublishError::TagLength { len: 0, max }),
         (users.invalidate_tag("staff").cascade(), PublishError::Cascade),
@@ -160,58 +168,58 @@ fn what_can_not_be_is_refused_with_its_limit_and_changes_nothing() {
             PublishError::ReasonTooLong { len: 129, max: 128 },
         ),
     ] {
-        assert_eq!(call.try_now(), Err(refused));
+        assert_eq!(call.try_now(), Err(error));
     }
     let options = EntryOptions::new().tag("staff").tag(&long);
     assert!(!users.reserve("eve").fill_with_options(1, &options));
     let write = users.begin_write("eve").try_now().unwrap();
     assert_eq!(write.insert_with_options(1, &options), Written::TagLength { len: 257, max });
-    assert_eq!((held(&users).len(), users.len(), bench.published().len()), (3, 3, 1));
+    assert_eq!((cached_keys(&users).len(), users.len(), fixture.published().len()), (3, 3, 1));
 }
 
 #[test]
-fn a_lease_is_granted_kept_alive_and_ended_on_both_peers() {
+fn lease_is_granted_renewed_and_revoked_on_both_peers() {
     const MINUTE: Duration = Duration::from_secs(60);
     let pair = Pair::new();
-    let [here, there] = [&pair.here, &pair.there].map(|bench| bench.cache("users"));
+    let [local, remote] = [&pair.local, &pair.remote].map(|fixture| fixture.cache("users"));
     let options = EntryOptions::new().tag("staff").lease("login: 42");
-    let hang = |users: &Cache<u8>| users.reserve("ann").fill_with_options(1, &options);
-    let lease = here.lease("login: 42");
+    let attach = |users: &Cache<u8>| users.reserve("ann").fill_with_options(1, &options);
+    let lease = local.lease("login: 42");
     assert_eq!(lease.keep_alive().try_now(), Err(PublishError::NoLease));
-    assert!(!hang(&here) && !hang(&there));
-    let write = here.begin_write("ann").try_now().unwrap();
+    assert!(!attach(&local) && !attach(&remote));
+    let write = local.begin_write("ann").try_now().unwrap();
     lease.grant(MINUTE + Duration::from_micros(1)).try_now().unwrap();
     assert_eq!(
         write.insert_with_options(1, &options),
         Written::NoLease,
         "the write began before the grant"
     );
-    assert!(hang(&here) && !hang(&there));
-    let says = |text: &str| (RecordKind::Lease, Some(text.to_owned()), None);
-    assert_eq!(pair.carry(), [says("60000 login: 42"), (RecordKind::Key, None, None)]);
-    assert!(hang(&there));
+    assert!(attach(&local) && !attach(&remote));
+    let lease_record = |text: &str| (RecordKind::Lease, Some(text.to_owned()), None);
+    assert_eq!(pair.deliver(), [lease_record("60000 login: 42"), (RecordKind::Key, None, None)]);
+    assert!(attach(&remote));
     // Any peer that knows the lease can renew or revoke it.
-    there.lease("login: 42").keep_alive().blocking().unwrap();
-    assert_eq!(pair.there.published()[0].text.as_deref(), Some(&b"60000 login: 42"[..]));
+    remote.lease("login: 42").keep_alive().blocking().unwrap();
+    assert_eq!(pair.remote.published()[0].text.as_deref(), Some(&b"60000 login: 42"[..]));
     lease.revoke().try_now().unwrap();
-    assert_eq!((held(&here), held(&there)), (vec![], vec!["ann"]));
-    assert_eq!(pair.carry(), [says("0 login: 42")]);
-    assert_eq!(held(&there), [""; 0]);
+    assert_eq!((cached_keys(&local), cached_keys(&remote)), (vec![], vec!["ann"]));
+    assert_eq!(pair.deliver(), [lease_record("0 login: 42")]);
+    assert_eq!(cached_keys(&remote), [""; 0]);
 }
 
 #[test]
-fn a_lease_that_can_not_be_is_refused_and_one_that_can_not_be_read_drops_everything() {
-    let bench = Bench::with_queue(8);
-    let users = bench.cache::<u8>("users");
+fn invalid_lease_is_rejected_and_malformed_lease_record_flushes() {
+    let fixture = Fixture::with_queue(8);
+    let users = fixture.cache::<u8>("users");
     let (short, long) = (Duration::from_micros(999), Duration::from_secs(2_592_001));
     for lifetime in [short, long] {
-        let refused = PublishError::Lifetime { lifetime, max: Duration::from_secs(2_592_000) };
-        assert_eq!(users.lease("a").grant(lifetime).try_now(), Err(refused));
+        let error = PublishError::Lifetime { lifetime, max: Duration::from_secs(2_592_000) };
+        assert_eq!(users.lease("a").grant(lifetime).try_now(), Err(error));
     }
-    let refused = PublishError::TagLength { len: 0, max: 256 };
-    assert_eq!(users.lease("").revoke().try_now(), Err(refused));
-    assert_eq!(bench.published(), []);
+    let error = PublishError::TagLength { len: 0, max: 256 };
+    assert_eq!(users.lease("").revoke().try_now(), Err(error));
+    assert_eq!(fixture.published(), []);
     fill(&users);
-    bench.registry.cache_named("users").unwrap().apply_text(false, RecordKind::Lease, b"soon a");
-    assert_eq!(held(&users), [""; 0]);
+    fixture.registry.cache_named("users").unwrap().apply_text(false, RecordKind::Lease, b"soon a");
+    assert_eq!(cached_keys(&users), [""; 0]);
 }

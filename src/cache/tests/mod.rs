@@ -12,7 +12,7 @@ use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::shards::{ShardSet, Touched, shard_of};
 use weft_proto::wire::record::RecordKind;
 
-use crate::ops::{Named, Target};
+use crate::ops::{NamespaceOrCache, Target};
 use crate::publish::{Outgoing, PublishQueue, Publisher};
 use crate::registry::{AnyCache, Invalidation, Registry};
 use crate::*;
@@ -30,16 +30,16 @@ mod states;
 mod writes;
 
 /// Far longer than any test takes, so reaching it indicates a hang.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The parts of a mesh that its caches need.
-struct Bench {
+struct Fixture {
     registry: Arc<Registry>,
     queue: Option<Arc<PublishQueue>>,
     hasher: KeyHasher,
 }
 
-impl Bench {
+impl Fixture {
     fn with_queue(capacity: usize) -> Self {
         let queue = Arc::new(PublishQueue::new(capacity, Box::new(|| {})));
         Self { queue: Some(queue), ..Self::standalone() }
@@ -85,7 +85,7 @@ impl Bench {
     }
 
     /// Applies an invalidation of `key` from another peer, as the event loop would.
-    fn arrives(&self, name: &str, key: &str) {
+    fn apply_remote(&self, name: &str, key: &str) {
         let KeyHash(hash) = self.hasher.hash(key.as_bytes());
         self.registry.cache_named(name).unwrap().apply(Invalidation::Keys(&[hash]));
     }
@@ -93,88 +93,89 @@ impl Bench {
 
 #[tokio::test]
 async fn fills_and_local_invalidations_publish_nothing() {
-    let bench = Bench::with_queue(8);
-    let users = bench.cache("users");
+    let fixture = Fixture::with_queue(8);
+    let users = fixture.cache("users");
     assert!(users.reserve("ann").fill(1));
     let loaded = users.get_or_load("bob", async || Ok::<_, Infallible>(2)).await;
     assert_eq!((users.get("ann"), loaded, users.get("bob")), (Some(1), Ok(2), Some(2)));
     users.invalidate("ann").local().unwrap();
     assert_eq!((users.get("ann"), users.len()), (None, 1));
-    assert_eq!(bench.published(), []);
+    assert_eq!(fixture.published(), []);
 }
 
 /// Invalidates `key` by namespace name, as `Mesh` does.
-fn by_name(bench: &Bench, name: &str, key: &str) -> Result<(), PublishError> {
-    let (registry, publisher) = (&bench.registry, &bench.publisher());
-    Invalidate::key(Target { publisher, registry, space: Named::Name(name) }, key).try_now()
+fn invalidate_by_name(fixture: &Fixture, name: &str, key: &str) -> Result<(), PublishError> {
+    let (registry, publisher) = (&fixture.registry, &fixture.publisher());
+    Invalidate::key(Target { publisher, registry, namespace: NamespaceOrCache::Name(name) }, key)
+        .try_now()
 }
 
 #[test]
-fn a_namespace_may_carry_keys() {
-    let bench = Bench::with_queue(8);
-    let users = bench.builder::<u8>("users").full_keys(true).build().unwrap();
+fn full_keys_are_included_in_records() {
+    let fixture = Fixture::with_queue(8);
+    let users = fixture.builder::<u8>("users").full_keys(true).build().unwrap();
     users.invalidate("ann").try_now().unwrap();
-    by_name(&bench, "users", "bob").unwrap();
-    let keys: Vec<_> = bench.published().into_iter().map(|record| record.text).collect();
+    invalidate_by_name(&fixture, "users", "bob").unwrap();
+    let keys: Vec<_> = fixture.published().into_iter().map(|record| record.text).collect();
     assert_eq!(keys, [Some(Box::from(*b"ann")), Some(Box::from(*b"bob"))]);
 }
 
 #[test]
-fn a_namespace_has_one_cache_of_one_type() {
-    let bench = Bench::standalone();
-    let users = bench.cache::<u8>("users");
-    let same = bench.cache::<u8>("users");
+fn namespace_has_one_cache_of_one_type() {
+    let fixture = Fixture::standalone();
+    let users = fixture.cache::<u8>("users");
+    let same = fixture.cache::<u8>("users");
     assert!(users.reserve("ann").fill(1));
     assert_eq!(same.get("ann"), Some(1));
-    let error = bench.builder::<String>("users").build().unwrap_err();
+    let error = fixture.builder::<String>("users").build().unwrap_err();
     let (held, wanted) = ("u8", "alloc::string::String");
     assert_eq!(error, CacheError::TypeMismatch { namespace: "users".into(), held, wanted });
-    assert!(matches!(bench.builder::<u8>("").build(), Err(CacheError::Namespace(_))));
-    let zero = bench.builder::<u8>("none").capacity(0).build();
+    assert!(matches!(fixture.builder::<u8>("").build(), Err(CacheError::Namespace(_))));
+    let zero = fixture.builder::<u8>("none").capacity(0).build();
     assert!(matches!(zero, Err(CacheError::Capacity { capacity: 0, .. })));
 }
 
 #[test]
-fn the_last_handle_frees_the_cache_and_its_records_go_out_all_the_same() {
-    let bench = Bench::with_queue(8);
+fn dropping_last_handle_frees_cache_and_keeps_queued_records() {
+    let fixture = Fixture::with_queue(8);
     let value = Arc::new(());
-    let users = bench.cache("users");
+    let users = fixture.cache("users");
     let other = users.clone();
     users.begin_write("ann").try_now().unwrap().insert(Arc::clone(&value));
     drop(users);
-    assert_eq!((Arc::strong_count(&value), bench.registry.stats().len()), (2, 1));
+    assert_eq!((Arc::strong_count(&value), fixture.registry.stats().len()), (2, 1));
     drop(other);
-    assert_eq!(bench.published(), [bench.record("ann")]);
+    assert_eq!(fixture.published(), [fixture.record("ann")]);
     // The housekeeper may briefly hold a reference to the cache.
-    while (Arc::strong_count(&value), bench.registry.stats().len()) != (1, 0) {
+    while (Arc::strong_count(&value), fixture.registry.stats().len()) != (1, 0) {
         std::thread::yield_now();
     }
-    assert!(bench.registry.cache_named("users").is_none());
-    let again = bench.cache::<String>("users"); // The namespace can now have another value type.
-    again.begin_write("ann").try_now().unwrap().insert("Ann".to_owned());
-    assert_eq!(bench.published(), [bench.record("ann")]);
+    assert!(fixture.registry.cache_named("users").is_none());
+    let reopened = fixture.cache::<String>("users"); // The namespace can now have another value type.
+    reopened.begin_write("ann").try_now().unwrap().insert("Ann".to_owned());
+    assert_eq!(fixture.published(), [fixture.record("ann")]);
 }
 
 #[test]
-fn names_are_not_used_up_with_a_cache_or_without() {
-    let bench = Bench::with_queue(1);
+fn namespace_limit_is_not_consumed_by_past_names() {
+    let fixture = Fixture::with_queue(1);
     for number in 0..=NAMESPACES_MAX {
         let name = format!("n{number}");
-        by_name(&bench, &name, "key").unwrap();
-        assert_eq!(bench.published()[0].namespace.as_str(), name);
+        invalidate_by_name(&fixture, &name, "key").unwrap();
+        assert_eq!(fixture.published()[0].namespace.as_str(), name);
         if number % 16 == 0 {
-            let small = bench.builder::<u8>(&name).capacity(1).build().unwrap();
+            let small = fixture.builder::<u8>(&name).capacity(1).build().unwrap();
             assert!(small.reserve("ann").fill(1));
         }
     }
-    let error = by_name(&bench, "one more", "key").unwrap_err();
+    let error = invalidate_by_name(&fixture, "one more", "key").unwrap_err();
     assert!(matches!(error, PublishError::Namespace(NamespaceError::Invalid(_))));
-    assert!(bench.registry.cache_named("never named").is_none());
+    assert!(fixture.registry.cache_named("never named").is_none());
 }
 
 /// Returns the resident memory of this process in kilobytes.
 #[cfg(target_os = "linux")]
-fn resident() -> usize {
+fn resident_kb() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
@@ -182,28 +183,28 @@ fn resident() -> usize {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_cache_costs_what_it_holds() {
+fn memory_use_is_proportional_to_contents() {
     const CACHES: usize = 300;
-    let bench = Bench::standalone();
-    drop(bench.cache::<u64>("first"));
+    let fixture = Fixture::standalone();
+    drop(fixture.cache::<u64>("first"));
     // In the second round, the allocator reuses freed memory.
     for _ in 0..2 {
-        let before = resident();
-        let caches: Vec<_> = (0..CACHES).map(|n| bench.cache(&n.to_string())).collect();
-        let empty = resident().saturating_sub(before) / CACHES;
+        let before = resident_kb();
+        let caches: Vec<_> = (0..CACHES).map(|n| fixture.cache(&n.to_string())).collect();
+        let empty = resident_kb().saturating_sub(before) / CACHES;
         assert!(empty <= 64, "{empty} kB for an empty cache");
         for cache in &caches {
             (0..10_u64).for_each(|key| assert!(cache.reserve(key.to_be_bytes()).fill(key)));
         }
-        let few = resident().saturating_sub(before) / CACHES;
+        let few = resident_kb().saturating_sub(before) / CACHES;
         assert!(few <= 200, "{few} kB for ten entries");
     }
 }
 
 #[test]
-fn the_greatest_capacity_is_refused_or_takes_memory_as_it_is_used() {
-    let bench = Bench::standalone();
-    match bench.builder("users").capacity(1 << 31).build() {
+fn maximum_capacity_is_allocated_lazily_or_rejected() {
+    let fixture = Fixture::standalone();
+    match fixture.builder("users").capacity(1 << 31).build() {
         Ok(users) => {
             assert!(users.reserve("ann").fill(1));
             assert_eq!(users.get("ann"), Some(1));
@@ -213,95 +214,99 @@ fn the_greatest_capacity_is_refused_or_takes_memory_as_it_is_used() {
 }
 
 #[test]
-fn a_weigher_that_panics_leaves_nothing_half_done() {
+fn weigher_panic_leaves_cache_consistent() {
     use std::panic::{AssertUnwindSafe, catch_unwind};
-    let bench = Bench::with_queue(2);
+    let fixture = Fixture::with_queue(2);
     let weigh = |_: &[u8], value: &u32| {
         assert!(*value < 9, "intentional weigher panic");
         1
     };
-    let cache = bench.builder("users").max_weight(10, weigh).build().unwrap();
+    let cache = fixture.builder("users").max_weight(10, weigh).build().unwrap();
     assert!(cache.reserve("ann").fill(1));
     assert!(catch_unwind(AssertUnwindSafe(|| cache.reserve("ann").fill(9))).is_err());
-    assert_eq!((cache.get("ann"), bench.published().len()), (Some(1), 0));
+    assert_eq!((cache.get("ann"), fixture.published().len()), (Some(1), 0));
     let write = cache.begin_write("ann").try_now().unwrap();
     assert!(catch_unwind(AssertUnwindSafe(|| write.insert(9))).is_err());
     assert_eq!(
-        (cache.get("ann"), bench.published().len()),
+        (cache.get("ann"), fixture.published().len()),
         (None, 1),
         "the write must invalidate on all peers"
     );
-    assert_eq!(bench.queue().in_use(), 0);
+    assert_eq!(fixture.queue().in_use(), 0);
 }
 
 #[test]
-fn other_peers_records_reach_the_cache_of_their_namespace() {
-    let bench = Bench::with_queue(8);
-    let (users, pages) = (bench.cache("users"), bench.cache("pages"));
+fn remote_invalidation_affects_only_its_namespace() {
+    let fixture = Fixture::with_queue(8);
+    let (users, pages) = (fixture.cache("users"), fixture.cache("pages"));
     for cache in [&users, &pages] {
         assert!(cache.reserve("ann").fill(1) && cache.reserve("bob").fill(2));
     }
-    bench.arrives("users", "ann");
+    fixture.apply_remote("users", "ann");
     assert_eq!((users.get("ann"), users.get("bob"), pages.get("ann")), (None, Some(2), Some(1)));
-    bench.registry.flush(&Touched::everything(), true);
+    fixture.registry.flush(&Touched::everything(), true);
     assert_eq!((users.get("bob"), pages.get("ann")), (None, None));
     // The housekeeper may be sweeping part of the table concurrently.
     while !(users.is_empty() && pages.is_empty()) {
-        bench.registry.housekeep();
+        fixture.registry.housekeep();
     }
-    assert_eq!(bench.published(), []);
+    assert_eq!(fixture.published(), []);
 }
 
 #[test]
-fn a_flush_of_shards_drops_and_fences_those_and_no_others() {
-    let bench = Bench::standalone();
-    let (users, pages) = (bench.cache("users"), bench.cache("pages"));
+fn shard_flush_removes_and_fences_only_its_shards() {
+    let fixture = Fixture::standalone();
+    let (users, pages) = (fixture.cache("users"), fixture.cache("pages"));
     let keys: Vec<String> = (0..2_000).map(|n| n.to_string()).collect();
     for key in &keys {
         assert!(users.reserve(key).fill(1) && pages.reserve(key).fill(1));
     }
     let mut shards = ShardSet::NONE;
     [3, 64, 255].into_iter().for_each(|shard| shards.insert(shard));
-    let hit = |key: &&String| shards.contains(shard_of(bench.hasher.hash(key.as_bytes())));
-    let under_way: Vec<_> = keys.iter().map(|key| (key, users.reserve(key))).collect();
+    let is_flushed = |key: &&String| shards.contains(shard_of(fixture.hasher.hash(key.as_bytes())));
+    let in_flight: Vec<_> = keys.iter().map(|key| (key, users.reserve(key))).collect();
     let mut touched = Touched::default();
     touched.add(&Namespace::new("users").unwrap(), &shards);
-    bench.registry.flush(&touched, true);
-    let flushed = keys.iter().filter(hit).count();
+    fixture.registry.flush(&touched, true);
+    let flushed = keys.iter().filter(is_flushed).count();
     assert!((10..60).contains(&flushed), "{flushed} of 2,000 keys in 3 of 256 shards");
     for key in &keys {
-        assert_eq!((users.get(key).is_none(), pages.get(key)), (hit(&key), Some(1)));
+        assert_eq!((users.get(key).is_none(), pages.get(key)), (is_flushed(&key), Some(1)));
     }
-    for (key, reservation) in under_way {
-        assert_eq!(reservation.fill(2), !hit(&key), "only loads in flushed shards are fenced");
+    for (key, reservation) in in_flight {
+        assert_eq!(
+            reservation.fill(2),
+            !is_flushed(&key),
+            "only loads in flushed shards are fenced"
+        );
     }
-    bench.registry.flush(&Touched::everything(), true);
+    fixture.registry.flush(&Touched::everything(), true);
     assert!(keys.iter().all(|key| users.get(key).is_none() && pages.get(key).is_none()));
 }
 
 #[test]
-fn a_cache_whose_last_handle_is_gone_is_not_found_again() {
-    let bench = Bench::standalone();
-    let (users, other) = (bench.cache::<u64>("users"), bench.cache::<u64>("users"));
+fn reopening_after_last_handle_creates_a_new_cache() {
+    let fixture = Fixture::standalone();
+    let (users, other) = (fixture.cache::<u64>("users"), fixture.cache::<u64>("users"));
     assert!(users.reserve("ann").fill(1));
     assert_eq!(other.get("ann"), Some(1), "handles must share entries");
-    assert!(bench.builder::<String>("users").build().is_err());
+    assert!(fixture.builder::<String>("users").build().is_err());
     // Hold a reference that is not a handle, as the event loop and the housekeeper do briefly.
-    let shared = bench.registry.cache_named("users").unwrap();
+    let shared = fixture.registry.cache_named("users").unwrap();
     drop((users, other));
-    let again = bench.cache::<u64>("users");
-    assert_eq!(again.get("ann"), None);
-    assert!(again.reserve("ann").fill(2));
+    let reopened = fixture.cache::<u64>("users");
+    assert_eq!(reopened.get("ann"), None);
+    assert!(reopened.reserve("ann").fill(2));
     drop(shared);
-    bench.arrives("users", "ann");
-    assert_eq!(again.get("ann"), None, "invalidations must reach the new cache");
+    fixture.apply_remote("users", "ann");
+    assert_eq!(reopened.get("ann"), None, "invalidations must reach the new cache");
 }
 
 #[test]
-fn handles_and_loads_may_move_between_threads() {
-    fn moves<T: Send>(_: &T) {}
-    let cache = Bench::standalone().cache::<u64>("users");
-    moves(&cache.get_or_load("ann", async || Ok::<_, Infallible>(1)));
-    moves(&cache.reserve("ann"));
-    moves(&cache);
+fn handles_and_loads_are_send() {
+    fn assert_send<T: Send>(_: &T) {}
+    let cache = Fixture::standalone().cache::<u64>("users");
+    assert_send(&cache.get_or_load("ann", async || Ok::<_, Infallible>(1)));
+    assert_send(&cache.reserve("ann"));
+    assert_send(&cache);
 }

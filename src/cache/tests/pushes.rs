@@ -9,8 +9,8 @@ use super::*;
 
 type Names = Cache<Versioned<String>>;
 
-fn names(bench: &Bench, codec: impl Codec<String>) -> Names {
-    bench.builder("users").push(codec).build().unwrap()
+fn names(fixture: &Fixture, codec: impl Codec<String>) -> Names {
+    fixture.builder("users").push(codec).build().unwrap()
 }
 
 fn named(version: u64, name: &str) -> Versioned<String> {
@@ -18,20 +18,20 @@ fn named(version: u64, name: &str) -> Versioned<String> {
 }
 
 /// Applies a push record as the event loop would, and waits until the value has been decoded.
-fn arrives(names: &Names, text: &[u8]) {
-    let push = PushRecord::read(text).unwrap();
+fn apply_push(names: &Names, payload: &[u8]) {
+    let push = PushRecord::read(payload).unwrap();
     let shared = Arc::clone(&names.shared);
     let hash = shared.hash(push.key);
     AnyCache::push(shared, hash, &push);
     let (done, is_done) = mpsc::sync_channel(1);
     DECODES.leave(move || done.send(()).unwrap());
-    is_done.recv_timeout(PATIENCE).unwrap();
+    is_done.recv_timeout(TIMEOUT).unwrap();
 }
 
 /// The [`Raw`] encoding under a different codec name.
-struct Other;
+struct RenamedCodec;
 
-impl Codec<String> for Other {
+impl Codec<String> for RenamedCodec {
     fn name(&self) -> &'static str {
         "other"
     }
@@ -46,40 +46,40 @@ impl Codec<String> for Other {
 }
 
 #[test]
-fn a_written_value_replaces_an_older_one_on_other_peers() {
-    let (here, there) = (Bench::with_queue(8), Bench::with_queue(8));
-    let (writer, reader) = (names(&here, Raw), names(&there, Raw));
-    let text = |name| {
+fn pushed_value_replaces_older_version_on_other_peers() {
+    let (local, remote) = (Fixture::with_queue(8), Fixture::with_queue(8));
+    let (writer, reader) = (names(&local, Raw), names(&remote, Raw));
+    let payload = |name| {
         writer.begin_write("ann").try_now().unwrap().insert(named(2, name));
-        let record = here.published().pop().unwrap();
-        assert_eq!((record.kind, record.hash), (RecordKind::Push, here.record("ann").hash));
+        let record = local.published().pop().unwrap();
+        assert_eq!((record.kind, record.hash), (RecordKind::Push, local.record("ann").hash));
         record.text.unwrap()
     };
-    let ann = text("Ann");
-    arrives(&reader, &ann);
+    let ann = payload("Ann");
+    apply_push(&reader, &ann);
     assert_eq!(reader.get("ann"), None, "an uncached key must not be stored");
     assert!(reader.reserve("ann").fill(named(1, "Anna")));
-    arrives(&reader, &ann);
+    apply_push(&reader, &ann);
     assert_eq!(reader.get("ann"), Some(named(2, "Ann")));
     // A value that cannot be decoded, or that uses another codec, only invalidates the key.
     let broken = PushRecord { version: 3, value: b"\xff", ..PushRecord::read(&ann).unwrap() };
-    arrives(&reader, &broken.text().unwrap());
+    apply_push(&reader, &broken.text().unwrap());
     assert_eq!((reader.get("ann"), reader.stats().replaced), (None, 1));
-    let (other, plain) = (Bench::with_queue(8), Bench::with_queue(8));
-    let (other, plain) = (names(&other, Other), plain.cache::<Versioned<String>>("users"));
+    let (other, plain) = (Fixture::with_queue(8), Fixture::with_queue(8));
+    let (other, plain) = (names(&other, RenamedCodec), plain.cache::<Versioned<String>>("users"));
     for cache in [other, plain] {
         assert!(cache.reserve("ann").fill(named(1, "Anna")));
-        arrives(&cache, &ann);
+        apply_push(&cache, &ann);
         assert_eq!(cache.get("ann"), None);
     }
 }
 
 #[test]
-fn what_can_be_no_value_elsewhere_travels_as_an_invalidation() {
-    let bench = Bench::with_queue(8);
-    let names = names(&bench, Raw);
+fn unpushable_write_is_published_as_an_invalidation() {
+    let fixture = Fixture::with_queue(8);
+    let names = names(&fixture, Raw);
     let begin = || names.begin_write("ann").try_now().unwrap();
-    let kind = || bench.published().pop().unwrap().kind;
+    let kind = || fixture.published().pop().unwrap().kind;
     begin().insert_with_options(named(1, "Ann"), &EntryOptions::new().tag("staff"));
     assert_eq!(kind(), RecordKind::Key);
     begin().cascade().insert(named(2, "Ann"));

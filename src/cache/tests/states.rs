@@ -10,7 +10,7 @@ use CoherenceState::{Degraded, Exclusive, Invalid, Pending, Shared, Syncing};
 /// Returns the state of `key` after each event: `f` fills, `i` invalidates, `s` invalidates softly,
 /// `l` starts a load, `e` completes the oldest load, and `x` fails it.
 fn states(key: &'static str, events: &str) -> Vec<CoherenceState> {
-    let builder = Bench::standalone().builder::<u8>("users").stale_while_revalidate(true);
+    let builder = Fixture::standalone().builder::<u8>("users").stale_while_revalidate(true);
     let cache = builder.policy("own", Policy::new().local()).build().unwrap();
     let mut loads = Vec::new();
     let after = |event| {
@@ -40,14 +40,14 @@ fn states(key: &'static str, events: &str) -> Vec<CoherenceState> {
 }
 
 #[test]
-fn a_key_passes_through_each_state() {
+fn key_passes_through_every_state() {
     assert_eq!(states("ann", "leslxi"), [Pending, Shared, Degraded, Syncing, Degraded, Invalid]);
     assert_eq!(states("own", "fi"), [Exclusive, Invalid]);
 }
 
 #[test]
-fn a_look_at_the_state_is_no_read() {
-    let cache = Bench::standalone().cache::<u8>("users");
+fn state_query_does_not_affect_hit_rate() {
+    let cache = Fixture::standalone().cache::<u8>("users");
     assert!(cache.reserve("ann").fill(1));
     for key in ["ann", "ann", "ann", "bob"] {
         let _ = (cache.get(key), cache.state("cat"));
@@ -57,7 +57,7 @@ fn a_look_at_the_state_is_no_read() {
 
 proptest! {
     #[test]
-    fn no_history_leaves_the_table(is_own: bool, events in "i[fislex]{0,40}") {
+    fn all_transitions_are_allowed_by_may_become(is_own: bool, events in "i[fislex]{0,40}") {
         for pair in states(if is_own { "own" } else { "ann" }, &events).windows(2) {
             prop_assert!(pair[0].may_become(pair[1]), "{pair:?}");
         }

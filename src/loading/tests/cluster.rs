@@ -30,7 +30,7 @@ impl Cluster {
     fn new(seed: u64, time: Duration, bytes: usize) -> Self {
         let mut sim = Sim::new(seed);
         let peers: Vec<_> = (0..PEERS).map(|peer| sim.start(&peer.to_string())).collect();
-        sim.run_until("membership converges", PATIENCE, Sim::agree);
+        sim.run_until("membership converges", TIMEOUT, Sim::agree);
         sim.run_for(2 * SECOND);
         let loads = Arc::<Mutex<Vec<usize>>>::default();
         let cache = |peer: usize| {
@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     async fn run_until(&mut self, done: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !done(self) {
             assert!(Instant::now() < deadline, "timed out");
             sleep(STEP).await;
@@ -123,7 +123,7 @@ async fn once_per_cluster_takes_over_from_a_live_peer_whose_runtime_is_stalled()
     cluster.assert_succeed(cluster.fetch_everywhere()).await;
     let stalled = cluster.loads()[0];
     // Its event loop still accepts requests, but no task reads them.
-    let _requests = cluster.caches[stalled].questions();
+    let _requests = cluster.caches[stalled].listen_for_loads();
     cluster.caches.iter().for_each(|cache| cache.invalidate("ann").try_now().unwrap());
     let delivered = Instant::now() + SECOND;
     cluster.run_until(|_| Instant::now() >= delivered).await;
@@ -141,11 +141,11 @@ async fn once_per_cluster_loads_locally_if_a_slow_value_is_too_large_to_share() 
 
 #[tokio::test(start_paused = true)]
 async fn once_per_cluster_fails_everywhere_when_the_single_load_times_out() {
-    let mut cluster = Cluster::new(1, 2 * PATIENCE, 1);
-    let began = Instant::now();
+    let mut cluster = Cluster::new(1, 2 * TIMEOUT, 1);
+    let start = Instant::now();
     for fetched in cluster.finish(cluster.fetch_everywhere()).await {
         assert!(matches!(fetched, Err(FetchError::TimedOut(HARD_TIMEOUT))), "{fetched:?}");
     }
-    assert!(began.elapsed() < HARD_TIMEOUT + SECOND / 2);
+    assert!(start.elapsed() < HARD_TIMEOUT + SECOND / 2);
     assert_eq!(cluster.loads().len(), 1);
 }

@@ -22,14 +22,14 @@ use crate::types::CacheError;
 
 const SECOND: Duration = Duration::from_secs(1);
 /// Far longer than any test takes, so reaching it indicates a hang.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A mock source whose responses the test releases one at a time, with the cache's clock.
 #[derive(Clone)]
 struct Source {
     /// One permit for each response that may be returned.
-    answers: Arc<Semaphore>,
-    asked: Arc<AtomicU64>,
+    permits: Arc<Semaphore>,
+    requests: Arc<AtomicU64>,
     is_down: Arc<AtomicU64>,
     nanos: Arc<AtomicU64>,
 }
@@ -38,92 +38,92 @@ impl Source {
     fn new() -> Self {
         let nanos = Arc::new(AtomicU64::new(1_000_000_000_000));
         Self {
-            answers: Arc::new(Semaphore::new(0)),
-            asked: Arc::default(),
+            permits: Arc::new(Semaphore::new(0)),
+            requests: Arc::default(),
             is_down: Arc::default(),
             nanos,
         }
     }
 
     /// Creates a source that always responds immediately.
-    fn open() -> Self {
+    fn immediate() -> Self {
         let source = Self::new();
-        source.answers.add_permits(1_000_000);
+        source.permits.add_permits(1_000_000);
         source
     }
 
     fn builder<V: Clone + Send + Sync + 'static>(&self) -> CacheBuilder<V> {
         let nanos = Arc::clone(&self.nanos);
         let time = TimeSource::new(move || nanos.load(SeqCst));
-        let registry = Arc::new(Registry::driven(Horizon::alone(), time));
+        let registry = Arc::new(Registry::simulated(Horizon::alone(), time));
         let publisher = Publisher::new(None, ClusterName::new("test").unwrap().key_hasher());
         CacheBuilder::new("users", registry, publisher)
     }
 
     /// Waits for a permit, and returns the sequence number of this request.
-    async fn answer(self) -> io::Result<u64> {
-        let number = self.asked.fetch_add(1, SeqCst) + 1;
-        self.answers.acquire().await.unwrap().forget();
+    async fn respond(self) -> io::Result<u64> {
+        let number = self.requests.fetch_add(1, SeqCst) + 1;
+        self.permits.acquire().await.unwrap().forget();
         if self.is_down.load(SeqCst) > 0 { Err(io::Error::other("down")) } else { Ok(number) }
     }
 
     fn loader(&self) -> impl Loader<u64> {
         let source = self.clone();
-        move |_: Load<u64>| source.clone().answer()
+        move |_: Load<u64>| source.clone().respond()
     }
 
-    fn asked(&self) -> u64 {
-        self.asked.load(SeqCst)
+    fn requests(&self) -> u64 {
+        self.requests.load(SeqCst)
     }
 
-    fn pass(&self, time: Duration) {
+    fn advance(&self, time: Duration) {
         self.nanos.fetch_add(u64::try_from(time.as_nanos()).unwrap(), SeqCst);
     }
 }
 
 /// Yields to other tasks until `condition` holds.
-async fn until(holds: impl Fn() -> bool) {
-    let turns = async {
-        while !holds() {
+async fn wait_until(condition: impl Fn() -> bool) {
+    let poll = async {
+        while !condition() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, turns).await.expect("the condition should become true");
+    timeout(TIMEOUT, poll).await.expect("the condition should become true");
 }
 
 #[tokio::test]
-async fn callers_with_less_patience_than_a_load_takes_fill_the_cache() {
+async fn load_completes_after_all_callers_are_cancelled() {
     let source = Source::new();
     let users = source.builder().loader(source.loader()).build().unwrap();
     for _ in 0..20 {
         assert!(users.fetch("ann").now_or_never().is_none());
         tokio::task::yield_now().await;
     }
-    assert_eq!((source.asked(), users.get("ann")), (1, None));
-    source.answers.add_permits(1);
-    until(|| users.get("ann").is_some()).await;
-    assert_eq!((users.fetch("ann").await.unwrap(), source.asked()), (1, 1));
+    assert_eq!((source.requests(), users.get("ann")), (1, None));
+    source.permits.add_permits(1);
+    wait_until(|| users.get("ann").is_some()).await;
+    assert_eq!((users.fetch("ann").await.unwrap(), source.requests()), (1, 1));
 }
 
 #[tokio::test]
-async fn a_source_that_is_down_is_asked_once_in_a_while_and_nobody_sees_it_within_the_grace() {
-    let source = Source::open();
+async fn failing_source_is_retried_at_intervals_while_stale_value_is_served() {
+    let source = Source::immediate();
     let users = source.builder().time_to_live(10 * SECOND).grace(60 * SECOND);
     let users = users.loader(source.loader()).retry_after(5 * SECOND).build().unwrap();
     assert_eq!(users.fetch("ann").await.unwrap(), 1);
     source.is_down.store(1, SeqCst);
-    source.pass(11 * SECOND);
+    source.advance(11 * SECOND);
     assert_eq!(users.get("ann"), None, "the entry should have expired");
     let stale = Loaded { value: 1, stale: Some(Stale::SourceFailed) };
     // Ten seconds of reads query the source once at the start, then every five seconds.
     for _ in 0..100 {
         assert_eq!(users.fetch_marked("ann").await.unwrap(), stale);
-        source.pass(SECOND / 10);
+        source.advance(SECOND / 10);
     }
-    assert_eq!(source.asked(), 3);
+    assert_eq!(source.requests(), 3);
     let stats = users.stats();
     assert_eq!((stats.loads, stats.loads_failed, stats.stale), (3, 2, 100));
-    source.pass(50 * SECOND);
+    source.advance(50 * SECOND);
     assert!(
         matches!(users.fetch("ann").await, Err(FetchError::Source(_))),
         "the grace period should be over"
@@ -132,7 +132,7 @@ async fn a_source_that_is_down_is_asked_once_in_a_while_and_nobody_sees_it_withi
     let fresh = users.fetch_marked("ann").await.unwrap();
     assert_eq!(fresh.stale, None);
     // An invalidated value is never served, even if the source is down.
-    source.pass(11 * SECOND);
+    source.advance(11 * SECOND);
     source.is_down.store(1, SeqCst);
     assert!(users.fetch("ann").await.is_ok());
     users.invalidate("ann").await.unwrap();
@@ -140,42 +140,42 @@ async fn a_source_that_is_down_is_asked_once_in_a_while_and_nobody_sees_it_withi
 }
 
 #[tokio::test(start_paused = true)]
-async fn whoever_would_wait_too_long_has_the_stale_value_and_the_load_goes_on() {
+async fn soft_timeout_returns_stale_value_and_load_continues() {
     let source = Source::new();
     let users = source.builder().time_to_live(10 * SECOND).grace(60 * SECOND);
     let users = users.loader(source.loader()).soft_timeout(SECOND).build().unwrap();
     assert!(users.reserve("ann").fill(0));
-    source.pass(11 * SECOND);
+    source.advance(11 * SECOND);
     let slow = Loaded { value: 0, stale: Some(Stale::SourceSlow) };
     assert_eq!(users.fetch_marked("ann").await.unwrap(), slow);
-    source.answers.add_permits(1);
-    until(|| users.get("ann") == Some(1)).await;
+    source.permits.add_permits(1);
+    wait_until(|| users.get("ann") == Some(1)).await;
     // After an invalidation during the load, the stale value is not served and the result is not
     // stored.
-    source.pass(11 * SECOND);
+    source.advance(11 * SECOND);
     let caller = users.clone();
     let caller = tokio::spawn(async move { caller.fetch_marked("ann").await.unwrap() });
-    until(|| source.asked() == 2).await;
+    wait_until(|| source.requests() == 2).await;
     users.invalidate("ann").await.unwrap();
     tokio::time::advance(2 * SECOND).await;
     assert!(!caller.is_finished());
-    source.answers.add_permits(1);
+    source.permits.add_permits(1);
     assert_eq!(caller.await.unwrap(), Loaded { value: 2, stale: None });
     assert_eq!(users.get("ann"), None);
 }
 
 #[tokio::test]
-async fn a_key_in_use_is_loaded_anew_before_it_expires_once_in_a_period() {
-    let source = Source::open();
+async fn refresh_ahead_reloads_once_per_period() {
+    let source = Source::immediate();
     let users = source.builder().time_to_live(10 * SECOND);
     let users = users.loader(source.loader()).refresh_ahead(0.8).build().unwrap();
     for period in 1..5 {
         assert_eq!(users.fetch("ann").await.unwrap(), period);
-        source.pass(7 * SECOND);
+        source.advance(7 * SECOND);
         assert_eq!(users.fetch("ann").await.unwrap(), period);
         tokio::task::yield_now().await;
-        assert_eq!(source.asked(), period);
-        source.pass(2 * SECOND);
+        assert_eq!(source.requests(), period);
+        source.advance(2 * SECOND);
         for _ in 0..1_000 {
             assert_eq!(
                 users.fetch("ann").now_or_never().unwrap().unwrap(),
@@ -183,24 +183,24 @@ async fn a_key_in_use_is_loaded_anew_before_it_expires_once_in_a_period() {
                 "a refresh must not block reads"
             );
         }
-        until(|| users.get("ann") == Some(period + 1)).await;
-        assert_eq!(source.asked(), period + 1);
+        wait_until(|| users.get("ann") == Some(period + 1)).await;
+        assert_eq!(source.requests(), period + 1);
     }
 }
 
 #[tokio::test]
-async fn no_more_loads_run_at_a_time_than_may() {
+async fn max_loads_limits_concurrency() {
     let source = Source::new();
     let users = source.builder().loader(source.loader()).max_loads(2).build().unwrap();
     let all = join_all((0..10_u8).map(|key| users.fetch([key])));
     let checks = async {
         for round in 1..=5 {
-            until(|| source.asked() == 2 * round).await;
+            wait_until(|| source.requests() == 2 * round).await;
             for _ in 0..100 {
                 tokio::task::yield_now().await;
             }
-            assert_eq!(source.asked(), 2 * round);
-            source.answers.add_permits(2);
+            assert_eq!(source.requests(), 2 * round);
+            source.permits.add_permits(2);
         }
     };
     let (all, ()) = tokio::join!(all, checks);
@@ -208,9 +208,9 @@ async fn no_more_loads_run_at_a_time_than_may() {
 }
 
 /// A batch loader that counts its batches and fails for the key `bad`.
-struct Bulk(Arc<AtomicU64>);
+struct BatchLoader(Arc<AtomicU64>);
 
-impl Loader<String> for Bulk {
+impl Loader<String> for BatchLoader {
     type Error = Box<dyn Error + Send + Sync>;
     const BATCH: usize = 3;
 
@@ -232,10 +232,10 @@ impl Loader<String> for Bulk {
 }
 
 #[tokio::test]
-async fn what_is_missing_of_many_keys_is_loaded_together() {
+async fn fetch_many_loads_misses_in_batches() {
     let calls = Arc::new(AtomicU64::new(0));
     let source = Source::new();
-    let users = source.builder().loader(Bulk(Arc::clone(&calls))).build().unwrap();
+    let users = source.builder().loader(BatchLoader(Arc::clone(&calls))).build().unwrap();
     assert!(users.reserve("ann").fill("Ann".to_owned()));
     let found = users.fetch_many(["bob", "ann", "bad", "cid", "bob"]).await;
     let found: Vec<_> = found.into_iter().map(Result::ok).collect();
@@ -249,7 +249,7 @@ async fn what_is_missing_of_many_keys_is_loaded_together() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn every_way_for_a_load_to_fail_has_an_answer_and_wedges_nothing() {
+async fn each_load_failure_is_reported_and_cache_recovers() {
     let source = Source::new();
     let cell: Arc<std::sync::OnceLock<LoadingCache<u64>>> = Arc::default();
     let users = Arc::clone(&cell);
@@ -275,20 +275,20 @@ async fn every_way_for_a_load_to_fail_has_an_answer_and_wedges_nothing() {
         let key = vec![0; weft_proto::limits::KEY_BYTES_MAX + 1];
         assert!(matches!(users.fetch(key).await, Err(FetchError::Key(_))));
     }
-    let (hangs, waits) = tokio::join!(users.fetch("hangs"), users.fetch("waits"));
+    let (hangs, queued) = tokio::join!(users.fetch("hangs"), users.fetch("waits"));
     assert!(matches!(hangs, Err(FetchError::TimedOut(_))));
     // The slot becomes free at the same instant as the second load's deadline.
     assert!(
-        matches!(waits, Ok(7) | Err(FetchError::Busy(_) | FetchError::TimedOut(_))),
-        "{waits:?}"
+        matches!(queued, Ok(7) | Err(FetchError::Busy(_) | FetchError::TimedOut(_))),
+        "{queued:?}"
     );
     assert_eq!(users.fetch("works").await.unwrap(), 7);
     assert_eq!(users.flights(), 0);
 }
 
 #[test]
-fn without_its_runtime_a_cache_has_what_it_has() {
-    let source = Source::open();
+fn cached_values_remain_available_after_runtime_shutdown() {
+    let source = Source::immediate();
     let builder = || source.builder::<u64>().loader(source.loader());
     assert!(matches!(builder().build(), Err(CacheError::NoRuntime)));
     let runtime = || tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
@@ -309,27 +309,27 @@ fn without_its_runtime_a_cache_has_what_it_has() {
 }
 
 #[tokio::test]
-async fn that_there_is_nothing_is_remembered_for_a_while_and_ended_by_an_invalidation() {
-    let source = Source::open();
-    let asked = Arc::clone(&source.asked);
+async fn negative_result_is_cached_until_expiry_or_write() {
+    let source = Source::immediate();
+    let requests = Arc::clone(&source.requests);
     let loader = move |_: Load<Option<u64>>| {
-        asked.fetch_add(1, SeqCst);
+        requests.fetch_add(1, SeqCst);
         async { Ok::<_, Infallible>(None) }
     };
     let users = source.builder().time_to_live(60 * SECOND).loader(loader);
     let users = users.negative_ttl(5 * SECOND).build().unwrap();
-    for (time, asked) in [(0, 1), (4, 1), (2, 2)] {
-        source.pass(time * SECOND);
+    for (time, requests) in [(0, 1), (4, 1), (2, 2)] {
+        source.advance(time * SECOND);
         assert_eq!(users.fetch("ann").await.unwrap(), None);
-        assert_eq!(source.asked(), asked);
+        assert_eq!(source.requests(), requests);
     }
     users.begin_write("ann").await.unwrap().insert(Some(7));
     assert_eq!(users.fetch("ann").await.unwrap(), Some(7));
 }
 
 #[tokio::test]
-async fn a_value_that_has_not_changed_is_as_good_as_new() {
-    let source = Source::open();
+async fn unchanged_answer_renews_value_and_keeps_tags() {
+    let source = Source::immediate();
     let loader = |load: Load<u64>| async move {
         Ok::<_, Infallible>(match load.stale() {
             Some(7) => load.unchanged().unwrap(),
@@ -342,7 +342,7 @@ async fn a_value_that_has_not_changed_is_as_good_as_new() {
     assert_eq!(users.fetch("ann").await.unwrap(), 7);
     users.invalidate_tag("staff").await.unwrap();
     assert_eq!((users.get("ann"), users.fetch("ann").await.unwrap()), (None, 7));
-    source.pass(11 * SECOND);
+    source.advance(11 * SECOND);
     assert_eq!((users.get("ann"), users.refresh("ann").await.unwrap()), (None, 7));
     assert_eq!(users.get("ann"), Some(7));
     users.invalidate_tag("staff").await.unwrap();
@@ -352,14 +352,14 @@ async fn a_value_that_has_not_changed_is_as_good_as_new() {
 }
 
 #[tokio::test]
-async fn who_comes_after_a_tag_was_invalidated_has_nothing_older() {
+async fn fetch_after_tag_invalidation_does_not_get_the_earlier_load() {
     let source = Source::new();
-    let answers = source.clone();
+    let loader_source = source.clone();
     let loader = move |_: Load<u64>| {
-        let answers = answers.clone();
+        let loader_source = loader_source.clone();
         async move {
             let options = EntryOptions::new().tag("staff");
-            answers.answer().await.map(|value| Answer::with_options(value, options))
+            loader_source.respond().await.map(|value| Answer::with_options(value, options))
         }
     };
     let users = source.builder().loader(loader).build().unwrap();
@@ -368,30 +368,30 @@ async fn who_comes_after_a_tag_was_invalidated_has_nothing_older() {
         tokio::spawn(async move { users.fetch("ann").await.unwrap() })
     };
     let before = fetch();
-    until(|| source.asked() == 1).await;
+    wait_until(|| source.requests() == 1).await;
     users.invalidate_tag("staff").await.unwrap();
     let after = fetch();
     tokio::task::yield_now().await;
-    source.answers.add_permits(2);
+    source.permits.add_permits(2);
     assert_eq!((before.await.unwrap(), after.await.unwrap(), users.get("ann")), (1, 2, Some(2)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn many_keys_together_wait_no_longer_than_one() {
+async fn fetch_many_shares_one_soft_timeout() {
     let source = Source::new();
     let users = source.builder().time_to_live(10 * SECOND).grace(60 * SECOND);
     let users = users.loader(source.loader()).soft_timeout(SECOND).build().unwrap();
     let keys = ["ann", "bob", "cid"];
     keys.iter().for_each(|key| assert!(users.reserve(key).fill(0)));
-    source.pass(11 * SECOND);
-    let began = Instant::now();
+    source.advance(11 * SECOND);
+    let start = Instant::now();
     let found = users.fetch_many(keys).await;
     assert!(found.into_iter().all(|found| found.unwrap() == 0));
-    assert_eq!(began.elapsed().as_secs(), 1);
+    assert_eq!(start.elapsed().as_secs(), 1);
 }
 
 #[test]
-fn a_caller_needs_no_runtime_of_its_own() {
+fn fetch_works_outside_a_runtime() {
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.worker_threads(1).enable_time().build().unwrap();
     let source = Source::new();
@@ -399,9 +399,9 @@ fn a_caller_needs_no_runtime_of_its_own() {
     let users = users.loader(source.loader()).soft_timeout(SECOND / 100);
     let users = runtime.block_on(async { users.build().unwrap() });
     assert!(users.reserve("ann").fill(0));
-    source.pass(11 * SECOND);
+    source.advance(11 * SECOND);
     assert_eq!(pollster::block_on(users.fetch("ann")).unwrap(), 0);
-    source.answers.add_permits(2);
+    source.permits.add_permits(2);
     assert!(pollster::block_on(users.fetch("bob")).is_ok());
 }
 
@@ -413,7 +413,7 @@ impl Loader<u64> for Unbatched {
     const BATCH: usize = 3;
 
     async fn load(&self, _: Load<u64>) -> io::Result<Answer<u64>> {
-        self.0.clone().answer().await.map(Answer::from)
+        self.0.clone().respond().await.map(Answer::from)
     }
 }
 
@@ -423,8 +423,8 @@ async fn batch_without_load_many_loads_each_key_within_max_loads() {
     let users = source.builder().loader(Unbatched(source.clone())).max_loads(2).build().unwrap();
     let release = async {
         sleep(SECOND).await;
-        assert_eq!(source.asked(), 2);
-        source.answers.add_permits(4);
+        assert_eq!(source.requests(), 2);
+        source.permits.add_permits(4);
     };
     let (fetched, ()) = tokio::join!(users.fetch_many(["1", "2", "3", "4"]), release);
     assert!(fetched.iter().all(Result::is_ok), "{fetched:?}");

@@ -7,9 +7,9 @@ use super::*;
 use crate::{CodecError, Load, Policy, Raw, ReplicatedError, Written};
 
 async fn eventually(what: &str, done: impl Fn() -> bool) {
-    let began = Instant::now();
+    let start = Instant::now();
     while !done() {
-        assert!(began.elapsed() < DEADLINE, "timed out: {what}");
+        assert!(start.elapsed() < DEADLINE, "timed out: {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -62,7 +62,7 @@ async fn peer_runs_until_its_last_handle_of_any_kind_is_dropped() {
         let shared = Arc::clone(&mesh.inner.running.as_ref().unwrap().shared);
         drop(mesh);
         // The second request is served by an iteration that began after the drop.
-        let requests = shared.registry.token_requests();
+        let requests = shared.registry.mailbox();
         assert!(requests.issue().await.is_ok() && requests.issue().await.is_ok(), "{kind}");
         assert!(shared.queue.try_reserve(1, crate::Priority::Normal).is_ok(), "{kind}");
         drop(handle);
@@ -139,9 +139,9 @@ async fn nothing_is_served_after_the_event_loop_fails() {
 }
 
 /// A codec that makes the peer leave while a snapshot is being written.
-struct Leaves(Mesh);
+struct LeavingCodec(Mesh);
 
-impl Codec<u64> for Leaves {
+impl Codec<u64> for LeavingCodec {
     fn name(&self) -> &str {
         "leaves"
     }
@@ -165,6 +165,6 @@ async fn save_that_overlaps_leaving_keeps_the_previous_snapshot() {
     assert!(users.reserve("ann").fill(1));
     assert_eq!(users.save_to(&file, &Raw).unwrap(), 1);
     let saved = std::fs::read(&file).unwrap();
-    assert!(users.save_to(&file, &Leaves(mesh)).is_err());
+    assert!(users.save_to(&file, &LeavingCodec(mesh)).is_err());
     assert_eq!(std::fs::read(&file).unwrap(), saved);
 }

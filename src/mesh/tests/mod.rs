@@ -88,10 +88,10 @@ async fn region_wait_reports_a_published_invalidation_without_an_id() {
     let mesh = standalone().await;
     let (users, regions) = (mesh.cache::<u8>("users").unwrap(), mesh.regions().await.unwrap());
     // Token requests are now queued, but there is no event loop to answer them.
-    mesh.inner.registry.token_requests().open(Box::new(|| {}));
+    mesh.inner.registry.mailbox().open(Box::new(|| {}));
     let wait = || users.invalidate("ann").wait(&regions, crate::Stage::Applied).in_regions(["us"]);
     let timed_out = wait().await.unwrap_err();
-    mesh.inner.registry.token_requests().close();
+    mesh.inner.registry.mailbox().close();
     for error in [timed_out, wait().await.unwrap_err()] {
         assert!(error.to_string().starts_with("invalidated, but"), "{error}");
     }

@@ -15,7 +15,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use socket2::{SockRef, Socket};
 use std::net::UdpSocket;
 
-use super::{Message, RecvOutcome, Via};
+use super::{Egress, Message, RecvOutcome};
 use crate::net::arena::{RecvArena, SLOTS};
 
 const _: () =
@@ -59,25 +59,25 @@ impl Native {
         Ok(Self { state })
     }
 
-    pub(super) fn splits(&self) -> bool {
+    pub(super) fn supports_gso(&self) -> bool {
         self.state.max_gso_segments() > 1
     }
 
     #[cfg(test)]
-    pub(super) fn joins(&self) -> bool {
+    pub(super) fn supports_gro(&self) -> bool {
         self.state.gro_segments() > 1
     }
 
     /// Receives into the arena with one `recvmmsg` call.
     pub(super) fn recv(&self, socket: &UdpSocket, arena: &mut RecvArena) -> RecvOutcome {
-        let mut offered = 0;
+        let mut batch_size = 0;
         let messages = arena.fill(|mut slots, metas| {
-            offered = slots.len();
+            batch_size = slots.len();
             let mut buffers: [io::IoSliceMut<'_>; SLOTS] =
                 std::array::from_fn(|_| io::IoSliceMut::new(slots.next().unwrap_or_default()));
-            self.state.recv(UdpSockRef::from(socket), &mut buffers[..offered], metas)
+            self.state.recv(UdpSockRef::from(socket), &mut buffers[..batch_size], metas)
         });
-        let is_drained = matches!(messages, Ok(count) if count < offered);
+        let is_drained = matches!(messages, Ok(count) if count < batch_size);
         RecvOutcome { messages, calls: 1, is_drained }
     }
 }
@@ -85,12 +85,12 @@ impl Native {
 /// A socket address in the kernel's representation.
 #[derive(Clone, Copy)]
 #[repr(C)]
-union Name {
+union RawSockAddr {
     v4: libc::sockaddr_in,
     v6: libc::sockaddr_in6,
 }
 
-impl Name {
+impl RawSockAddr {
     /// Converts `to`, and returns it with its length in bytes.
     fn new(to: SocketAddr) -> (Self, libc::socklen_t) {
         match to {
@@ -124,7 +124,7 @@ fn in_addr(ip: std::net::Ipv4Addr) -> libc::in_addr {
 /// A control message buffer, aligned for `cmsghdr`, with capacity for a segment size and an
 /// outgoing interface.
 #[repr(C, align(8))]
-struct Control {
+struct ControlBuffer {
     bytes: [MaybeUninit<u8>; CONTROL_BYTES],
     used: usize,
 }
@@ -137,9 +137,9 @@ const CONTROL_NEEDED: usize = unsafe {
         + libc::CMSG_SPACE(size_of::<libc::in6_pktinfo>() as u32)
 } as usize;
 const _: () = assert!(CONTROL_NEEDED <= CONTROL_BYTES, "both control messages fit");
-const _: () = assert!(align_of::<libc::cmsghdr>() <= align_of::<Control>());
+const _: () = assert!(align_of::<libc::cmsghdr>() <= align_of::<ControlBuffer>());
 
-impl Control {
+impl ControlBuffer {
     const EMPTY: Self = Self { bytes: [MaybeUninit::uninit(); CONTROL_BYTES], used: 0 };
 
     /// Appends one control message.
@@ -163,9 +163,9 @@ impl Control {
         self.used += space;
     }
 
-    fn push_via(&mut self, to: SocketAddr, via: Via) {
+    fn push_pktinfo(&mut self, to: SocketAddr, egress: Egress) {
         // Interface indexes are positive ints in the kernel.
-        let index = via.index.cast_signed();
+        let index = egress.index.cast_signed();
         match to.ip().to_canonical() {
             IpAddr::V4(_) => self.push(
                 libc::IPPROTO_IP,
@@ -174,7 +174,7 @@ impl Control {
                     ipi_ifindex: index,
                     // If this is unspecified, the kernel uses the interface's first address rather
                     // than the socket's.
-                    ipi_spec_dst: in_addr(via.source.unwrap_or(std::net::Ipv4Addr::UNSPECIFIED)),
+                    ipi_spec_dst: in_addr(egress.source.unwrap_or(std::net::Ipv4Addr::UNSPECIFIED)),
                     ipi_addr: libc::in_addr { s_addr: 0 },
                 },
             ),
@@ -199,16 +199,16 @@ pub(super) fn send<'a>(
     socket: &UdpSocket,
     messages: impl Iterator<Item = Message<'a>>,
 ) -> io::Result<usize> {
-    let mut names = [const { MaybeUninit::<Name>::uninit() }; SEND_BATCH];
-    let mut parts = [const { MaybeUninit::<libc::iovec>::uninit() }; SEND_BATCH];
-    let mut controls = [const { MaybeUninit::<Control>::uninit() }; SEND_BATCH];
+    let mut names = [const { MaybeUninit::<RawSockAddr>::uninit() }; SEND_BATCH];
+    let mut iovecs = [const { MaybeUninit::<libc::iovec>::uninit() }; SEND_BATCH];
+    let mut controls = [const { MaybeUninit::<ControlBuffer>::uninit() }; SEND_BATCH];
     let mut headers = [const { MaybeUninit::<libc::mmsghdr>::uninit() }; SEND_BATCH];
     let mut count: libc::c_uint = 0;
 
-    let rows = names.iter_mut().zip(&mut parts).zip(&mut controls).zip(&mut headers);
-    for ((((name, part), control), header), message) in rows.zip(messages) {
-        let (to, name_len) = Name::new(message.to);
-        let part = part.write(libc::iovec {
+    let rows = names.iter_mut().zip(&mut iovecs).zip(&mut controls).zip(&mut headers);
+    for ((((name, iovec), control), header), message) in rows.zip(messages) {
+        let (to, name_len) = RawSockAddr::new(message.to);
+        let iovec = iovec.write(libc::iovec {
             // The kernel only reads the buffer. The pointer is mutable because `iovec` is also used
             // for receiving.
             iov_base: message.bytes.as_ptr().cast_mut().cast(),
@@ -218,15 +218,15 @@ pub(super) fn send<'a>(
         let header = header.write(unsafe { std::mem::zeroed() });
         header.msg_hdr.msg_name = ptr::from_mut(name.write(to)).cast();
         header.msg_hdr.msg_namelen = name_len;
-        header.msg_hdr.msg_iov = part;
+        header.msg_hdr.msg_iov = iovec;
         header.msg_hdr.msg_iovlen = 1;
-        if message.segment.is_some() || message.via.is_some() {
-            let control = control.write(Control::EMPTY);
+        if message.segment.is_some() || message.egress.is_some() {
+            let control = control.write(ControlBuffer::EMPTY);
             if let Some(segment) = message.segment {
                 control.push(libc::SOL_UDP, libc::UDP_SEGMENT, segment);
             }
-            if let Some(via) = message.via {
-                control.push_via(message.to, via);
+            if let Some(egress) = message.egress {
+                control.push_pktinfo(message.to, egress);
             }
             header.msg_hdr.msg_controllen = control.used as _;
             header.msg_hdr.msg_control = control.bytes.as_mut_ptr().cast();
@@ -355,7 +355,7 @@ pub(super) fn clear_event(event: &OwnedFd) {
 /// Simulates missing GSO support by disabling checksums, which makes the kernel reject GSO
 /// messages.
 #[cfg(test)]
-pub(in crate::net) fn refuse_splitting(socket: &UdpSocket) -> io::Result<()> {
+pub(in crate::net) fn force_gso_failure(socket: &UdpSocket) -> io::Result<()> {
     set_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_NO_CHECK, 1)
 }
 
@@ -364,8 +364,8 @@ pub(crate) fn monotonic_nanos() -> u64 {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: `time` is a valid, writable timespec for the length of the call, which writes nothing
     // else and keeps no pointer to it.
-    let failed = unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
-    debug_assert_eq!(failed, 0, "the monotonic clock can always be read");
+    let result = unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
+    debug_assert_eq!(result, 0, "the monotonic clock can always be read");
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
     let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);
     seconds * 1_000_000_000 + nanos

@@ -31,15 +31,19 @@ pub(super) use system::{
 };
 
 #[cfg(all(test, target_os = "linux"))]
-pub(super) use linux::refuse_splitting;
+pub(super) use linux::force_gso_failure;
 
 /// Registers fork handlers with `pthread_atfork`. Only the first call in a process has an effect.
 ///
 /// The handlers run on the forking thread: `before` ahead of the fork, then `parent` and `child` in
 /// the respective process. Very few operations are safe in `child`.
-pub(crate) fn at_forks(before: extern "C" fn(), parent: extern "C" fn(), child: extern "C" fn()) {
-    static ASKED: std::sync::Once = std::sync::Once::new();
-    ASKED.call_once(|| {
+pub(crate) fn register_fork_handlers(
+    before: extern "C" fn(),
+    parent: extern "C" fn(),
+    child: extern "C" fn(),
+) {
+    static REGISTERED: std::sync::Once = std::sync::Once::new();
+    REGISTERED.call_once(|| {
         // SAFETY: the handlers take no arguments and are valid for the life of the process.
         //
         // The call can only fail for lack of memory, in which case child processes get no warning.
@@ -57,12 +61,12 @@ pub(super) struct Message<'a> {
     /// The GSO segment size, if the kernel should split `bytes` into datagrams.
     pub(super) segment: Option<u16>,
     /// The outgoing interface, for multicast.
-    pub(super) via: Option<Via>,
+    pub(super) egress: Option<Egress>,
 }
 
 /// The outgoing interface of a multicast datagram.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Via {
+pub(super) struct Egress {
     pub(super) index: u32,
     /// The interface's IPv4 address, which identifies it in calls that do not accept an index.
     pub(super) v4: Option<Ipv4Addr>,
@@ -137,7 +141,7 @@ impl AsFd for WakeEvent {
 
 /// The implementation used to send and receive datagrams.
 #[derive(Debug)]
-pub(super) enum Path {
+pub(super) enum Backend {
     /// Many datagrams per system call.
     #[cfg(target_os = "linux")]
     Native(linux::Native),
@@ -145,7 +149,7 @@ pub(super) enum Path {
     Portable,
 }
 
-impl Path {
+impl Backend {
     /// Selects the best available backend, unless `portable` is set, and configures the socket for
     /// it.
     pub(super) fn open(socket: &UdpSocket, portable: bool) -> io::Result<Self> {
@@ -164,20 +168,20 @@ impl Path {
     }
 
     /// Returns `true` if generic segmentation offload is available.
-    pub(super) fn splits(&self) -> bool {
+    pub(super) fn supports_gso(&self) -> bool {
         match self {
             #[cfg(target_os = "linux")]
-            Self::Native(native) => native.splits(),
+            Self::Native(native) => native.supports_gso(),
             Self::Portable => false,
         }
     }
 
     /// Returns `true` if generic receive offload is available.
     #[cfg(test)]
-    pub(super) fn joins(&self) -> bool {
+    pub(super) fn supports_gro(&self) -> bool {
         match self {
             #[cfg(target_os = "linux")]
-            Self::Native(native) => native.joins(),
+            Self::Native(native) => native.supports_gro(),
             Self::Portable => false,
         }
     }

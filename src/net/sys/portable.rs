@@ -45,10 +45,10 @@ pub(super) fn send<'a>(
     };
     debug_assert!(message.segment.is_none(), "the portable backend does not support GSO");
     let socket = SockRef::from(socket);
-    if let Some(via) = message.via {
+    if let Some(egress) = message.egress {
         if message.to.ip().to_canonical().is_ipv6() {
-            socket.set_multicast_if_v6(via.index)?;
-        } else if let Some(address) = via.v4 {
+            socket.set_multicast_if_v6(egress.index)?;
+        } else if let Some(address) = egress.v4 {
             socket.set_multicast_if_v4(&address)?;
         }
     }

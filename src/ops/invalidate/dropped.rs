@@ -71,7 +71,7 @@ impl Request<'_> {
 impl Target<'_> {
     /// Invalidates the whole namespace in place of a dropped call that did not fit in the reserve.
     pub(crate) fn flush_for_dropped(self) -> Result<(), PublishError> {
-        let flushed = self.within(|space, cache| {
+        let flushed = self.with_namespace(|space, cache| {
             if let Some(cache) = cache {
                 cache.apply_text(false, RecordKind::Namespace, &[]);
             }

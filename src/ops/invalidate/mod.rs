@@ -14,8 +14,8 @@ use weft_proto::id::{Label, PeerName};
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
-pub(crate) use self::request::{Named, Target};
-use self::request::{Request, Text, What};
+pub(crate) use self::request::{NamespaceOrCache, Target};
+use self::request::{Request, Selector, Text};
 use super::acks::Acked;
 use super::refusal::Refusal;
 use crate::publish::{Call, Portion, Publishing, Room};
@@ -80,18 +80,18 @@ pub struct Invalidate<'a, K = &'static str> {
 
 impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     #[inline]
-    fn new(target: Target<'a>, what: What) -> Self {
-        Self { request: Request::new(target, what), keys: PhantomData }
+    fn new(target: Target<'a>, selector: Selector) -> Self {
+        Self { request: Request::new(target, selector), keys: PhantomData }
     }
 
     #[inline]
     pub(crate) fn key(target: Target<'a>, key: K) -> Self {
-        Self::new(target, What::Key(Text::from_slice(key.as_ref())))
+        Self::new(target, Selector::Key(Text::from_slice(key.as_ref())))
     }
 
     pub(crate) fn keys(target: Target<'a>, keys: Vec<K>) -> Self {
         let keys = keys.iter().map(|key| Text::from_slice(key.as_ref())).collect();
-        Self::new(target, What::Keys(0, keys))
+        Self::new(target, Selector::Keys(0, keys))
     }
 
     pub(crate) fn tag(target: Target<'a>, tag: K) -> Self {
@@ -108,7 +108,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
 
     /// Creates an invalidation of the entries that `text` names, as interpreted by `kind`.
     pub(crate) fn broad(target: Target<'a>, kind: RecordKind, text: &K) -> Self {
-        Self::new(target, What::Broad(kind, Some(Text::from_slice(text.as_ref()))))
+        Self::new(target, Selector::Broad(kind, Some(Text::from_slice(text.as_ref()))))
     }
 
     /// Attaches a reason of at most 128 bytes, which [watchers](crate::Mesh::watch) on every peer
@@ -147,12 +147,12 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     ///
     /// At most 32 targets can be named. A peer that is down applies it when it returns.
     pub fn only_peers<P: AsRef<str>>(mut self, peers: impl IntoIterator<Item = P>) -> Self {
-        let requests = Arc::clone(self.request.target.registry.token_requests());
+        let mailbox = Arc::clone(self.request.target.registry.mailbox());
         let options = &mut self.request.options;
         for peer in peers {
             let peer = peer.as_ref();
             match PeerName::new(peer).ok().map(|name| name.id()) {
-                Some(id) if requests.knows_peer(id) => options.targets().peers.push(id),
+                Some(id) if mailbox.knows_peer(id) => options.targets().peers.push(id),
                 _ => options.reject(PublishError::UnknownTarget { name: peer.into() }),
             }
         }
@@ -162,12 +162,12 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// Restricts the invalidation to this peer and the peers in the named zones. See
     /// [`only_peers`](Self::only_peers).
     pub fn only_zones<Z: AsRef<str>>(mut self, zones: impl IntoIterator<Item = Z>) -> Self {
-        let requests = Arc::clone(self.request.target.registry.token_requests());
+        let mailbox = Arc::clone(self.request.target.registry.mailbox());
         let options = &mut self.request.options;
         for zone in zones {
             let zone = zone.as_ref();
             match Label::new(zone) {
-                Ok(label) if requests.knows_zone(&label) => options.targets().zones.push(label),
+                Ok(label) if mailbox.knows_zone(&label) => options.targets().zones.push(label),
                 _ => options.reject(PublishError::UnknownTarget { name: zone.into() }),
             }
         }
@@ -222,7 +222,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     where
         K: Send + 'a,
     {
-        self.urgent(Some(peers))
+        self.with_acks(Some(peers))
     }
 
     /// Like [`acked`](Self::acked), but waits for every member that is live when the record gets
@@ -231,10 +231,10 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     where
         K: Send + 'a,
     {
-        self.urgent(None)
+        self.with_acks(None)
     }
 
-    fn urgent(mut self, peers: Option<usize>) -> Acked<'a>
+    fn with_acks(mut self, peers: Option<usize>) -> Acked<'a>
     where
         K: Send + 'a,
     {
@@ -243,7 +243,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
         let (targets, priority) = (options.note().targets.clone(), options.priority());
         let acked = Acked::new(self.request.target.registry, peers);
         let refusal = self.refusal();
-        acked.of(Box::pin(self.into_future()), refusal, targets, priority)
+        acked.with_publish(Box::pin(self.into_future()), refusal, targets, priority)
     }
 
     /// Returns the flag through which a wrapping call cancels this invalidation.
@@ -307,9 +307,9 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// taken effect, if too many tokens are requested at once or the peer is leaving the mesh.
     #[doc(alias = "read-your-writes")]
     pub async fn token(self) -> Result<ConsistencyToken, PublishError> {
-        let requests = self.request.target.registry.token_requests();
+        let mailbox = self.request.target.registry.mailbox();
         self.await?;
-        requests.issue().await.map_err(|_| PublishError::NoToken)
+        mailbox.issue().await.map_err(|_| PublishError::NoToken)
     }
 }
 
@@ -327,7 +327,7 @@ impl<K> Invalidate<'_, K> {
 
 impl<'a> Invalidate<'a> {
     pub(crate) fn all(target: Target<'a>) -> Self {
-        Self::new(target, What::Broad(RecordKind::Namespace, None))
+        Self::new(target, Selector::Broad(RecordKind::Namespace, None))
     }
 }
 
@@ -340,7 +340,7 @@ impl<K: AsRef<[u8]>> Call for Invalidate<'_, K> {
     }
 
     fn room(&self) -> Option<Room> {
-        self.request.target.publisher.room()
+        self.request.target.publisher.wait_for_capacity()
     }
 }
 

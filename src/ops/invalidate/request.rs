@@ -16,7 +16,7 @@ use weft_proto::wire::record::RecordKind;
 
 use crate::ops::refusal::Refusal;
 use crate::publish::{Outgoing, Portion, Publisher, Slots};
-use crate::registry::{AnyCache, Changing, Invalidation, Registry, Space};
+use crate::registry::{AnyCache, ChangeGuard, Invalidation, NamespaceRef, Registry};
 use crate::trace;
 use crate::types::{PublishError, check_key, check_reason, check_tag};
 
@@ -26,7 +26,7 @@ pub(super) type Text = SmallVec<[u8; 48]>;
 /// An invalidation that has not been published yet.
 pub(super) struct Request<'a> {
     pub(super) target: Target<'a>,
-    what: What,
+    selector: Selector,
     pub(super) options: Options,
     /// Cleared once the caller has the result, or has opted out.
     pub(super) publishes_on_drop: bool,
@@ -38,19 +38,19 @@ pub(super) struct Request<'a> {
 pub(crate) struct Target<'a> {
     pub(crate) publisher: &'a Publisher,
     pub(crate) registry: &'a Registry,
-    pub(crate) space: Named<'a>,
+    pub(crate) namespace: NamespaceOrCache<'a>,
 }
 
 /// A namespace, given by its cache or by its name.
 #[derive(Clone, Copy)]
-pub(crate) enum Named<'a> {
-    Cache(&'a dyn AnyCache, &'a Space),
+pub(crate) enum NamespaceOrCache<'a> {
+    Cache(&'a dyn AnyCache, &'a NamespaceRef),
     /// This process may have no cache of that name.
     Name(&'a str),
 }
 
 /// The entries that an invalidation covers.
-pub(super) enum What {
+pub(super) enum Selector {
     Key(Text),
     /// The number of keys already published, and all keys.
     Keys(usize, Vec<Text>),
@@ -71,14 +71,14 @@ pub(super) struct Options {
 
 impl<'a> Request<'a> {
     #[inline]
-    pub(super) fn new(target: Target<'a>, what: What) -> Self {
+    pub(super) fn new(target: Target<'a>, selector: Selector) -> Self {
         let options = Options { note: trace::note(), ..Options::default() };
-        Self { target, what, options, publishes_on_drop: true, refusal: None }
+        Self { target, selector, options, publishes_on_drop: true, refusal: None }
     }
 
     /// Returns the error for a request that stops now, if it has already published some keys.
     pub(super) fn incomplete(&self) -> Option<PublishError> {
-        let What::Keys(published @ 1.., keys) = &self.what else { return None };
+        let Selector::Keys(published @ 1.., keys) = &self.selector else { return None };
         Some(PublishError::Incomplete { published: *published, total: keys.len() })
     }
 
@@ -89,14 +89,14 @@ impl<'a> Request<'a> {
         }
         let targets = self.options.note.as_ref().and_then(|note| note.targets.as_ref());
         let regions = self.options.note.as_ref().and_then(|note| note.regions.as_ref());
-        let most = targets.map(|all| all.len()).max(regions.map(|all| all.len()));
-        if let Some(targets) = most.filter(|&all| all > TARGETS_MAX) {
+        let largest = targets.map(|list| list.len()).max(regions.map(|list| list.len()));
+        if let Some(targets) = largest.filter(|&count| count > TARGETS_MAX) {
             return Err(PublishError::TooManyTargets { targets, max: TARGETS_MAX });
         }
-        match &self.what {
-            What::Key(key) => check_key(key)?,
-            What::Keys(_, keys) => keys.iter().try_for_each(|key| check_key(key))?,
-            What::Broad(kind, text) => {
+        match &self.selector {
+            Selector::Key(key) => check_key(key)?,
+            Selector::Keys(_, keys) => keys.iter().try_for_each(|key| check_key(key))?,
+            Selector::Broad(kind, text) => {
                 let text = text.as_deref().unwrap_or_default();
                 if self.options.cascade && *kind != RecordKind::Namespace {
                     return Err(PublishError::Cascade);
@@ -113,17 +113,18 @@ impl<'a> Request<'a> {
 
     pub(super) fn apply_locally(&self) -> Result<(), PublishError> {
         self.check()?;
-        let Self { target, what, options, .. } = self;
-        let drop_key = |cache: &dyn AnyCache, key: &Text| options.drop_key(target, cache, key);
-        target.within(|_, cache| {
-            cache.into_iter().for_each(AnyCache::drops_alone);
-            match (cache, what) {
+        let Self { target, selector, options, .. } = self;
+        let invalidate_local =
+            |cache: &dyn AnyCache, key: &Text| options.invalidate_local_key(target, cache, key);
+        target.with_namespace(|_, cache| {
+            cache.into_iter().for_each(AnyCache::mark_local_invalidation);
+            match (cache, selector) {
                 (None, _) => {}
-                (Some(cache), What::Key(key)) => drop_key(cache, key),
-                (Some(cache), What::Keys(_, keys)) => {
-                    keys.iter().for_each(|key| drop_key(cache, key));
+                (Some(cache), Selector::Key(key)) => invalidate_local(cache, key),
+                (Some(cache), Selector::Keys(_, keys)) => {
+                    keys.iter().for_each(|key| invalidate_local(cache, key));
                 }
-                (Some(cache), What::Broad(kind, text)) => {
+                (Some(cache), Selector::Broad(kind, text)) => {
                     let text = text.as_deref().unwrap_or_default();
                     cache.apply_text(options.is_soft(), *kind, text);
                 }
@@ -134,26 +135,26 @@ impl<'a> Request<'a> {
 
     /// Applies and publishes the invalidation if the queue has capacity.
     pub(super) fn attempt(&mut self, portion: Portion) -> Result<(), PublishError> {
-        if !matches!(self.what, What::Keys(1.., _)) {
+        if !matches!(self.selector, Selector::Keys(1.., _)) {
             self.check()?;
         }
-        let Self { target, what, options, .. } = self;
+        let Self { target, selector, options, .. } = self;
         if options.note.as_ref().is_some_and(|note| note.targets.is_some()) {
-            target.within(|_, cache| {
-                cache.into_iter().for_each(AnyCache::drops_alone);
+            target.with_namespace(|_, cache| {
+                cache.into_iter().for_each(AnyCache::mark_local_invalidation);
                 Ok(())
             })?;
         }
-        match what {
-            What::Key(key) => target.drop_key(key, options),
-            What::Broad(kind, text) => target.drop_broad(*kind, text.as_deref(), options),
-            What::Keys(done, keys) => {
+        match selector {
+            Selector::Key(key) => target.invalidate_key(key, options),
+            Selector::Broad(kind, text) => target.invalidate_broad(*kind, text.as_deref(), options),
+            Selector::Keys(published, keys) => {
                 if portion == Portion::Whole {
-                    return target.drop_keys(&keys[*done..], options);
+                    return target.invalidate_keys(&keys[*published..], options);
                 }
-                while let Some(key) = keys.get(*done) {
-                    target.drop_key(key, options)?;
-                    *done += 1;
+                while let Some(key) = keys.get(*published) {
+                    target.invalidate_key(key, options)?;
+                    *published += 1;
                 }
                 Ok(())
             }
@@ -162,21 +163,25 @@ impl<'a> Request<'a> {
 
     #[cfg(feature = "regions")]
     pub(super) fn regions(&self) -> std::collections::BTreeSet<Option<Arc<[Label]>>> {
-        let Self { target, what, options, .. } = self;
-        let of = |key: Option<&Text>| {
+        let Self { target, selector, options, .. } = self;
+        let regions_for = |key: Option<&Text>| {
             let key = key.map(Text::as_slice);
-            let stays = target.within(|space, cache| {
-                Ok(space.is_local
+            let is_local = target.with_namespace(|namespace, cache| {
+                Ok(namespace.is_local
                     || cache.zip(key).is_some_and(|(cache, key)| !cache.publishes(key)))
             });
-            let note = options.scoped(target, target.namespace(), key);
-            let is_for_some = note.as_ref().is_some_and(|note| note.targets.is_some());
-            if stays == Ok(true) || is_for_some { Some([].into()) } else { note?.regions.clone() }
+            let note = options.scoped_note(target, target.namespace(), key);
+            let has_targets = note.as_ref().is_some_and(|note| note.targets.is_some());
+            if is_local == Ok(true) || has_targets {
+                Some([].into())
+            } else {
+                note?.regions.clone()
+            }
         };
-        match what {
-            What::Key(key) => [of(Some(key))].into(),
-            What::Keys(_, keys) => keys.iter().map(Some).map(of).collect(),
-            What::Broad(..) => [of(None)].into(),
+        match selector {
+            Selector::Key(key) => [regions_for(Some(key))].into(),
+            Selector::Keys(_, keys) => keys.iter().map(Some).map(regions_for).collect(),
+            Selector::Broad(..) => [regions_for(None)].into(),
         }
     }
 }
@@ -199,7 +204,7 @@ impl Options {
     }
 
     /// Returns whether the invalidation names other peers or waits for them.
-    fn needs_others(&self) -> bool {
+    fn involves_peers(&self) -> bool {
         self.note.as_ref().is_some_and(|note| note.urgent || note.targets.is_some())
     }
 
@@ -215,7 +220,7 @@ impl Options {
 
     /// Removes a key from the local cache.
     #[inline]
-    fn drop_key(&self, target: &Target<'_>, cache: &dyn AnyCache, key: &[u8]) {
+    fn invalidate_local_key(&self, target: &Target<'_>, cache: &dyn AnyCache, key: &[u8]) {
         let hash = target.publisher.hash(key);
         if self.cascade {
             cache.apply_as(self.is_soft(), Invalidation::Cascade(hash));
@@ -226,7 +231,7 @@ impl Options {
 
     /// Returns the annotation for a record, with the scope of `key` or of the whole namespace.
     #[inline]
-    fn scoped(
+    fn scoped_note(
         &self,
         target: &Target<'_>,
         namespace: &str,
@@ -236,18 +241,24 @@ impl Options {
     }
 
     /// Returns the record that invalidates `key` on other peers.
-    fn record(&self, target: &Target<'_>, space: &Space, hash: KeyHash, key: &[u8]) -> Outgoing {
+    fn record(
+        &self,
+        target: &Target<'_>,
+        namespace: &NamespaceRef,
+        hash: KeyHash,
+        key: &[u8],
+    ) -> Outgoing {
         let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
-        let note = self.scoped(target, space.name.as_str(), Some(key));
-        Outgoing { kind, note, ..space.record(hash, key) }
+        let note = self.scoped_note(target, namespace.name.as_str(), Some(key));
+        Outgoing { kind, note, ..namespace.record(hash, key) }
     }
 }
 
 impl Target<'_> {
     pub(crate) fn namespace(&self) -> &str {
-        match self.space {
-            Named::Cache(_, space) => space.name.as_str(),
-            Named::Name(name) => name,
+        match self.namespace {
+            NamespaceOrCache::Cache(_, namespace) => namespace.name.as_str(),
+            NamespaceOrCache::Name(name) => name,
         }
     }
 
@@ -265,33 +276,34 @@ impl Target<'_> {
     }
 
     #[inline]
-    fn drop_key(&self, key: &[u8], options: &Options) -> Result<(), PublishError> {
+    fn invalidate_key(&self, key: &[u8], options: &Options) -> Result<(), PublishError> {
         let hash = self.publisher.hash(key);
-        self.within(|space, cache| {
+        self.with_namespace(|namespace, cache| {
             if let Some(cache) = cache {
                 cache.prefetch(hash); // overlaps the memory access with the reservation
-                if !options.needs_others() && !cache.publishes(key) {
-                    options.drop_key(self, cache, key);
+                if !options.involves_peers() && !cache.publishes(key) {
+                    options.invalidate_local_key(self, cache, key);
                     return Ok(());
                 }
             }
             let slots = self.reserve(1, options)?;
             if let Some(cache) = cache {
-                options.drop_key(self, cache, key);
+                options.invalidate_local_key(self, cache, key);
             }
             if let Some(mut slots) = slots {
-                slots.push(options.record(self, space, hash, key));
+                slots.push(options.record(self, namespace, hash, key));
             }
             Ok(())
         })
     }
 
-    fn drop_keys(&self, keys: &[Text], options: &Options) -> Result<(), PublishError> {
-        self.within(|space, cache| {
-            let record = |key: &Text| options.record(self, space, self.publisher.hash(key), key);
+    fn invalidate_keys(&self, keys: &[Text], options: &Options) -> Result<(), PublishError> {
+        self.with_namespace(|namespace, cache| {
+            let record =
+                |key: &Text| options.record(self, namespace, self.publisher.hash(key), key);
             let records: Vec<Outgoing> = keys.iter().map(record).collect();
-            let all = options.needs_others();
-            let publishes = |cache: &dyn AnyCache, key: &Text| all || cache.publishes(key);
+            let publish_all = options.involves_peers();
+            let publishes = |cache: &dyn AnyCache, key: &Text| publish_all || cache.publishes(key);
             let is_published = |key: &Text| cache.is_none_or(|cache| publishes(cache, key));
             let published: Vec<bool> = keys.iter().map(is_published).collect();
             let count = published.iter().filter(|is| **is).count();
@@ -318,20 +330,20 @@ impl Target<'_> {
         })
     }
 
-    fn drop_broad(
+    fn invalidate_broad(
         &self,
         kind: RecordKind,
         text: Option<&[u8]>,
         options: &Options,
     ) -> Result<(), PublishError> {
-        self.within(|space, cache| {
+        self.with_namespace(|namespace, cache| {
             let slots = self.reserve(1, options)?;
             if let Some(cache) = cache {
                 cache.apply_text(options.is_soft(), kind, text.unwrap_or_default());
             }
             if let Some(mut slots) = slots {
-                let record = space.broad_record(kind, text);
-                let note = options.scoped(self, space.name.as_str(), None);
+                let record = namespace.broad_record(kind, text);
+                let note = options.scoped_note(self, namespace.name.as_str(), None);
                 slots.push(Outgoing { note, ..record });
             }
             Ok(())
@@ -340,23 +352,23 @@ impl Target<'_> {
 
     /// Calls `call` with the namespace and its local cache, if there is one.
     #[inline]
-    pub(crate) fn within<R>(
+    pub(crate) fn with_namespace<R>(
         &self,
-        call: impl FnOnce(&Space, Option<&dyn AnyCache>) -> Result<R, PublishError>,
+        call: impl FnOnce(&NamespaceRef, Option<&dyn AnyCache>) -> Result<R, PublishError>,
     ) -> Result<R, PublishError> {
-        match self.space {
-            Named::Cache(cache, space) => {
-                let _changing = Changing::begin(cache);
-                call(space, Some(cache))
+        match self.namespace {
+            NamespaceOrCache::Cache(cache, namespace) => {
+                let _changing = ChangeGuard::begin(cache);
+                call(namespace, Some(cache))
             }
-            Named::Name(name) => {
-                let space = self.registry.space(name)?;
+            NamespaceOrCache::Name(name) => {
+                let namespace = self.registry.namespace(name)?;
                 let cache = self.registry.cache_named(name);
                 if cache.is_none() {
-                    self.registry.resumption().unheard_of(name);
+                    self.registry.resumption().mark_missed(name);
                 }
-                let _changing = cache.as_deref().map(Changing::begin);
-                call(&space, cache.as_deref())
+                let _changing = cache.as_deref().map(ChangeGuard::begin);
+                call(&namespace, cache.as_deref())
             }
         }
     }

@@ -58,14 +58,14 @@ const TEXT_BYTES_MAX: usize = 32 << 20;
 /// Under sustained overload, new callers take slots as soon as they are freed, so that level is
 /// never reached. Each time this fraction has been dequeued, as many of the oldest waiters are
 /// therefore woken too.
-const WAKE_PART: usize = 16;
+const WAKE_DIVISOR: usize = 16;
 /// In-flight writes may hold this fraction of the slots, so that writes that never finish (a leaked
 /// future, a hung transaction) leave capacity for other calls.
-const WRITES_PART: usize = 2;
+const WRITES_DIVISOR: usize = 2;
 
 /// How long a leaving peer waits for in-flight writes. With the two seconds that the protocol then
 /// needs, leaving stays within its limit of three seconds.
-pub(crate) const WRITES_PATIENCE: Duration = Duration::from_millis(500);
+pub(crate) const WRITE_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Flag in `Lane::permits`: no more slots can be reserved.
 const CLOSED: u64 = 1 << 63;
@@ -191,7 +191,7 @@ impl Lane {
             permits: CachePadded::new(AtomicU64::new(0)),
             sleeping: CachePadded::new(AtomicBool::new(false)),
             records: ArrayQueue::new(capacity + reserve),
-            low_water: capacity - (capacity / WAKE_PART).max(1),
+            low_water: capacity - (capacity / WAKE_DIVISOR).max(1),
         }
     }
 
@@ -209,7 +209,7 @@ pub(crate) struct PublishQueue {
     text_bytes: CachePadded<AtomicUsize>,
     /// The number of dequeued records between two wake-ups of the oldest waiters, and the number of
     /// waiters woken each time.
-    share: usize,
+    wake_batch: usize,
     /// The number of records dequeued. Written only by the event loop.
     popped: AtomicUsize,
     writes_max: usize,
@@ -220,9 +220,9 @@ pub(crate) struct PublishQueue {
     reserve_used: AtomicBool,
     /// Namespaces whose flush from [`push_flush`](Self::push_flush) is still queued.
     flushes: Mutex<BTreeSet<Namespace>>,
-    room: Arc<Notify>,
+    capacity_freed: Arc<Notify>,
     /// Each waiter holds a clone, so the reference count gives the number of waiters.
-    waiting: Arc<()>,
+    waiters: Arc<()>,
     /// The time that publishers spent waiting for capacity.
     wait_times: Arc<Mutex<Times>>,
     waker: Box<dyn Fn() + Send + Sync>,
@@ -247,11 +247,11 @@ impl PublishQueue {
             reserve_used: AtomicBool::new(false),
             flushes: Mutex::default(),
             text_bytes: CachePadded::new(AtomicUsize::new(0)),
-            share: (capacity / WAKE_PART).max(1),
+            wake_batch: (capacity / WAKE_DIVISOR).max(1),
             popped: AtomicUsize::new(0),
-            writes_max: (capacity / WRITES_PART).max(1),
-            room: Arc::default(),
-            waiting: Arc::default(),
+            writes_max: (capacity / WRITES_DIVISOR).max(1),
+            capacity_freed: Arc::default(),
+            waiters: Arc::default(),
             wait_times: Arc::default(),
             waker,
             home: Home::here(),
@@ -269,8 +269,8 @@ impl PublishQueue {
         priority: Priority,
     ) -> Result<Slots<'_>, TryReserveError> {
         let lane = &self.lanes[priority as usize];
-        self.take(lane, records, 0, lane.capacity)?;
-        Ok(Slots { queue: self, lane, left: records })
+        self.acquire(lane, records, 0, lane.capacity)?;
+        Ok(Slots { queue: self, lane, remaining: records })
     }
 
     /// Like [`try_reserve`](Self::try_reserve) at normal priority, but may use the reserve.
@@ -281,8 +281,8 @@ impl PublishQueue {
         let lane = self.writes_lane();
         #[cfg(feature = "sim")]
         self.reserve_used.store(true, Relaxed);
-        self.take(lane, records, 0, lane.capacity + self.dropped_max)?;
-        Ok(Slots { queue: self, lane, left: records })
+        self.acquire(lane, records, 0, lane.capacity + self.dropped_max)?;
+        Ok(Slots { queue: self, lane, remaining: records })
     }
 
     /// Queues a record that invalidates a whole namespace, even if the reserve is full.
@@ -303,8 +303,8 @@ impl PublishQueue {
             return Err(TryReserveError::Backpressure);
         }
         // SeqCst: as in `acquire`. The limit on `flushes` guarantees a free slot.
-        let take = |permits| (permits & CLOSED == 0).then_some(permits + 1);
-        lane.permits.fetch_update(SeqCst, SeqCst, take).map_err(|_| Closed)?;
+        let acquire = |permits| (permits & CLOSED == 0).then_some(permits + 1);
+        lane.permits.fetch_update(SeqCst, SeqCst, acquire).map_err(|_| Closed)?;
         flushes.insert(flush.namespace.clone());
         self.push(lane, flush);
         Ok(())
@@ -313,9 +313,9 @@ impl PublishQueue {
     /// Reserves slots for a write of at least one key. Each key counts as one in-flight write.
     ///
     /// Fails like [`try_reserve`](Self::try_reserve), or with [`TryReserveError::TooManyWrites`].
-    pub(crate) fn try_begin(self: &Arc<Self>, keys: usize) -> Result<Place, TryReserveError> {
-        self.take(self.writes_lane(), keys, keys, self.capacity())?;
-        Ok(Place { queue: Arc::clone(self), held: keys })
+    pub(crate) fn try_begin(self: &Arc<Self>, keys: usize) -> Result<WriteSlot, TryReserveError> {
+        self.acquire(self.writes_lane(), keys, keys, self.capacity())?;
+        Ok(WriteSlot { queue: Arc::clone(self), reserved: keys })
     }
 
     /// Returns the lane that writes use.
@@ -324,7 +324,7 @@ impl PublishQueue {
     }
 
     #[inline]
-    fn take(
+    fn acquire(
         &self,
         lane: &Lane,
         records: usize,
@@ -336,21 +336,21 @@ impl PublishQueue {
         let has_bytes = self.text_bytes.load(SeqCst) <= TEXT_BYTES_MAX;
         let mut permits = lane.permits.load(SeqCst);
         loop {
-            let (in_use, under_way) = counts(permits);
+            let (in_use, in_flight) = counts(permits);
             if permits & CLOSED != 0 || !self.home.is_here() {
                 return Err(Closed.into());
             }
-            if under_way + writes > self.writes_max {
+            if in_flight + writes > self.writes_max {
                 return Err(TryReserveError::TooManyWrites { max: self.writes_max });
             }
             if records > limit.saturating_sub(in_use) || !has_bytes {
                 return Err(TryReserveError::Backpressure);
             }
             // Both casts widen, and the checks above keep the counts within their fields.
-            let more = permits + records as u64 + writes as u64 * WRITE;
-            match lane.permits.compare_exchange_weak(permits, more, SeqCst, SeqCst) {
+            let updated = permits + records as u64 + writes as u64 * WRITE;
+            match lane.permits.compare_exchange_weak(permits, updated, SeqCst, SeqCst) {
                 Ok(_) => return Ok(()),
-                Err(now) => permits = now,
+                Err(current) => permits = current,
             }
         }
     }
@@ -359,11 +359,11 @@ impl PublishQueue {
     ///
     /// Create it before retrying a reservation, and await it only if the retry fails. See
     /// `release`.
-    pub(crate) fn room(&self) -> Room {
-        let mut notified = Box::pin(Arc::clone(&self.room).notified_owned());
+    pub(crate) fn wait_for_capacity(&self) -> Room {
+        let mut notified = Box::pin(Arc::clone(&self.capacity_freed).notified_owned());
         notified.as_mut().enable(); // register now, so that waiters are woken in FIFO order
-        let (times, since) = (Arc::clone(&self.wait_times), Instant::now());
-        Room { notified, _waits: Arc::clone(&self.waiting), times, since }
+        let (times, started_at) = (Arc::clone(&self.wait_times), Instant::now());
+        Room { notified, _waiter: Arc::clone(&self.waiters), times, started_at }
     }
 
     /// Returns the distribution of the time that publishers waited for capacity.
@@ -372,24 +372,24 @@ impl PublishQueue {
     }
 
     /// Returns the non-empty lanes whose priority the event loop `accepts`, highest priority first.
-    fn waiting(&self, takes: impl Fn(Priority) -> bool) -> impl Iterator<Item = &Lane> {
+    fn ready_lanes(&self, accepts: impl Fn(Priority) -> bool) -> impl Iterator<Item = &Lane> {
         let lanes = [Priority::High, Priority::Normal];
         let lanes = lanes.map(|priority| (priority, &self.lanes[priority as usize])).into_iter();
-        let waits = move |&(priority, lane): &(Priority, &Lane)| {
-            !lane.records.is_empty() && takes(priority)
+        let is_ready = move |&(priority, lane): &(Priority, &Lane)| {
+            !lane.records.is_empty() && accepts(priority)
         };
-        lanes.filter(waits).map(|(_, lane)| lane)
+        lanes.filter(is_ready).map(|(_, lane)| lane)
     }
 
     /// Returns `true` if a record is queued whose priority the event loop `accepts`.
-    pub(crate) fn has(&self, takes: impl Fn(Priority) -> bool) -> bool {
-        self.waiting(takes).next().is_some()
+    pub(crate) fn has_ready(&self, accepts: impl Fn(Priority) -> bool) -> bool {
+        self.ready_lanes(accepts).next().is_some()
     }
 
     /// Dequeues the next record whose priority the event loop `accepts`. Only the loop may call
     /// this.
-    pub(crate) fn pop(&self, takes: impl Fn(Priority) -> bool) -> Option<Outgoing> {
-        let lane = self.waiting(takes).next()?;
+    pub(crate) fn pop(&self, accepts: impl Fn(Priority) -> bool) -> Option<Outgoing> {
+        let lane = self.ready_lanes(accepts).next()?;
         let record = lane.records.pop()?;
         if record.kind == RecordKind::Namespace && record.priority() == Priority::Normal {
             // If this is not the listed flush, unlisting only permits one redundant flush.
@@ -399,16 +399,16 @@ impl PublishQueue {
         if bytes > 0 {
             let before = self.text_bytes.fetch_sub(bytes, SeqCst);
             if before > TEXT_BYTES_MAX && before - bytes <= TEXT_BYTES_MAX {
-                self.room.notify_waiters();
+                self.capacity_freed.notify_waiters();
             }
         }
         for _ in 0..record.keys() {
             self.release(lane, 1);
             let popped = self.popped.load(Relaxed).wrapping_add(1);
             self.popped.store(popped, Relaxed); // single writer
-            if popped.is_multiple_of(self.share) {
-                let waiting = Arc::strong_count(&self.waiting) - 1;
-                (0..waiting.min(self.share)).for_each(|_| self.room.notify_one());
+            if popped.is_multiple_of(self.wake_batch) {
+                let waiters = Arc::strong_count(&self.waiters) - 1;
+                (0..waiters.min(self.wake_batch)).for_each(|_| self.capacity_freed.notify_one());
             }
         }
         Some(record)
@@ -423,17 +423,17 @@ impl PublishQueue {
     /// totally ordered: either the caller sees a free slot, or this function sees the caller.
     ///
     /// The same argument applies to the text bytes and their limit.
-    fn release(&self, lane: &Lane, what: u64) {
-        let left = lane.permits.fetch_sub(what, SeqCst) - what;
-        if counts(left).0 == lane.low_water {
-            self.room.notify_waiters();
+    fn release(&self, lane: &Lane, amount: u64) {
+        let remaining = lane.permits.fetch_sub(amount, SeqCst) - amount;
+        if counts(remaining).0 == lane.low_water {
+            self.capacity_freed.notify_waiters();
         }
     }
 
     /// Releases an unused slot, and wakes a leaving event loop that may be waiting for it. See
     /// `is_done`.
-    fn abandon(&self, lane: &Lane, what: u64) {
-        self.release(lane, what);
+    fn abandon(&self, lane: &Lane, amount: u64) {
+        self.release(lane, amount);
         if lane.permits.load(SeqCst) & CLOSED != 0 {
             (self.waker)();
         }
@@ -445,25 +445,25 @@ impl PublishQueue {
         self.stop(CLOSED);
     }
 
-    fn stop(&self, how: u64) {
+    fn stop(&self, flags: u64) {
         for lane in &self.lanes {
-            lane.permits.fetch_or(how, SeqCst);
+            lane.permits.fetch_or(flags, SeqCst);
         }
-        self.room.notify_waiters();
+        self.capacity_freed.notify_waiters();
     }
 
     /// Returns `true` if the closed queue has drained and can receive no more records.
     ///
     /// In-flight writes count as pending unless `abandon_writes` is set. Abandoned writes fail to
     /// publish when they finish.
-    pub(crate) fn is_done(&self, end: bool) -> bool {
+    pub(crate) fn is_done(&self, abandon_writes: bool) -> bool {
         if self.lanes[Priority::High as usize].counts().0 > 0 {
             return false;
         }
         let lane = self.writes_lane();
         let permits = lane.permits.load(SeqCst);
         let (in_use, writes) = counts(permits);
-        if in_use > writes || (writes > 0 && !end) {
+        if in_use > writes || (writes > 0 && !abandon_writes) {
             return false;
         }
         // Fails if a write has just finished, whose record must be dequeued first.
@@ -493,21 +493,21 @@ impl PublishQueue {
     /// checks the flag, in `wake_loop`. Each side has a SeqCst fence between its two steps, so at
     /// least one sees the other.
     #[must_use]
-    pub(crate) fn prepare_sleep(&self, takes: impl Fn(Priority) -> bool) -> bool {
+    pub(crate) fn prepare_sleep(&self, accepts: impl Fn(Priority) -> bool) -> bool {
         for priority in [Priority::Normal, Priority::High] {
-            self.lanes[priority as usize].sleeping.store(takes(priority), SeqCst);
+            self.lanes[priority as usize].sleeping.store(accepts(priority), SeqCst);
         }
         fence(SeqCst);
-        if !self.has(takes) {
+        if !self.has_ready(accepts) {
             return true;
         }
-        self.awake();
+        self.cancel_sleep();
         false
     }
 
     /// Withdraws the announcement of [`prepare_sleep`](Self::prepare_sleep), whatever woke the
     /// event loop. The loop must check the queue again before it next sleeps.
-    pub(crate) fn awake(&self) {
+    pub(crate) fn cancel_sleep(&self) {
         for lane in &self.lanes {
             lane.sleeping.store(false, Relaxed); // a stale read only causes a spurious wake-up
         }
@@ -591,9 +591,9 @@ impl fmt::Debug for PublishQueue {
 #[must_use = "futures do nothing unless polled"]
 pub struct Room {
     notified: Pin<Box<OwnedNotified>>,
-    _waits: Arc<()>,
+    _waiter: Arc<()>,
     times: Arc<Mutex<Times>>,
-    since: Instant,
+    started_at: Instant,
 }
 
 impl Future for Room {
@@ -601,7 +601,7 @@ impl Future for Room {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         ready!(self.notified.as_mut().poll(context));
-        self.times.lock().unwrap_or_else(PoisonError::into_inner).note(self.since.elapsed());
+        self.times.lock().unwrap_or_else(PoisonError::into_inner).note(self.started_at.elapsed());
         Poll::Ready(())
     }
 }
@@ -612,7 +612,7 @@ impl Future for Room {
 pub(crate) struct Slots<'a> {
     queue: &'a PublishQueue,
     lane: &'a Lane,
-    left: usize,
+    remaining: usize,
 }
 
 impl Slots<'_> {
@@ -624,8 +624,8 @@ impl Slots<'_> {
     #[inline]
     pub(crate) fn push(&mut self, record: Outgoing) {
         // The permit passes to the record, and is released when the record is dequeued.
-        let left = self.left.checked_sub(record.keys());
-        self.left = left.expect("invariant: a slot for each key");
+        let remaining = self.remaining.checked_sub(record.keys());
+        self.remaining = remaining.expect("invariant: a slot for each key");
         debug_assert!(std::ptr::eq(self.lane, &self.queue.lanes[record.priority() as usize]));
         self.queue.push(self.lane, record);
     }
@@ -633,49 +633,49 @@ impl Slots<'_> {
 
 impl Drop for Slots<'_> {
     fn drop(&mut self) {
-        (0..self.left).for_each(|_| self.queue.abandon(self.lane, 1));
+        (0..self.remaining).for_each(|_| self.queue.abandon(self.lane, 1));
     }
 }
 
 /// The queue slots of an in-flight write, one per key. They are released on drop.
 #[derive(Debug)]
 #[must_use = "a write slot that is dropped publishes nothing"]
-pub(crate) struct Place {
+pub(crate) struct WriteSlot {
     queue: Arc<PublishQueue>,
     /// The number of slots to release on drop.
-    held: usize,
+    reserved: usize,
 }
 
-impl Place {
+impl WriteSlot {
     /// Queues the write's record, which must have one key per slot. Returns `false`, and publishes
     /// nothing, if the event loop has ended or runs in another process.
     pub(crate) fn push(mut self, record: Outgoing) -> bool {
         if !self.queue.home.is_here() {
             return false;
         }
-        debug_assert_eq!(record.keys(), self.held, "expected one slot per key");
+        debug_assert_eq!(record.keys(), self.reserved, "expected one slot per key");
         let lane = self.queue.writes_lane();
         // The cast widens.
-        let writes = WRITE * self.held as u64;
-        let end = |permits| (permits & ENDED == 0).then(|| permits - writes);
-        if lane.permits.fetch_update(SeqCst, SeqCst, end).is_err() {
+        let writes = WRITE * self.reserved as u64;
+        let finish = |permits| (permits & ENDED == 0).then(|| permits - writes);
+        if lane.permits.fetch_update(SeqCst, SeqCst, finish).is_err() {
             return false;
         }
-        self.held = 0; // the permits pass to the record, as in `Slots::push`
+        self.reserved = 0; // the permits pass to the record, as in `Slots::push`
         self.queue.push(lane, record);
         true
     }
 
     /// Returns `true` if the text limit allows the record to carry more than its key.
-    pub(crate) fn takes_text(&self) -> bool {
+    pub(crate) fn accepts_text(&self) -> bool {
         self.queue.text_bytes.load(Relaxed) <= TEXT_BYTES_MAX
     }
 }
 
-impl Drop for Place {
+impl Drop for WriteSlot {
     fn drop(&mut self) {
         let lane = self.queue.writes_lane();
-        (0..self.held).for_each(|_| self.queue.abandon(lane, 1 + WRITE));
+        (0..self.reserved).for_each(|_| self.queue.abandon(lane, 1 + WRITE));
     }
 }
 

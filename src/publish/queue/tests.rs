@@ -11,7 +11,7 @@ use pollster::block_on;
 use super::*;
 
 /// Every test normally takes under a second, so reaching this timeout indicates a lost wake-up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn record(hash: u64) -> Outgoing {
     let (kind, namespace) = (RecordKind::Key, Namespace::new("users").unwrap());
@@ -26,18 +26,18 @@ fn record(hash: u64) -> Outgoing {
     }
 }
 
-fn quiet(capacity: usize) -> PublishQueue {
+fn queue_without_waker(capacity: usize) -> PublishQueue {
     PublishQueue::new(capacity, Box::new(|| {}))
 }
 
 /// Reserves one slot, waiting for capacity as a cache's callers do.
 fn reserve(queue: &PublishQueue) -> Result<Slots<'_>, Closed> {
     loop {
-        let room = queue.room();
+        let notified = queue.wait_for_capacity();
         match queue.try_reserve(1, Priority::Normal) {
             Ok(slots) => return Ok(slots),
             Err(TryReserveError::Closed(closed)) => return Err(closed),
-            Err(_) => block_on(room),
+            Err(_) => block_on(notified),
         }
     }
 }
@@ -46,47 +46,47 @@ fn drain(queue: &PublishQueue, max: usize, sink: impl FnMut(Outgoing)) -> usize 
     std::iter::from_fn(|| queue.pop(|_| true)).take(max).map(sink).count()
 }
 
-fn until(what: &str, condition: impl Fn() -> bool) {
+fn wait_until(what: &str, condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "timed out waiting until {what}");
+        assert!(start.elapsed() < TIMEOUT, "timed out waiting until {what}");
         thread::yield_now();
     }
 }
 
 /// A wake-up signal that, like the event loop's, remembers a notification sent before the wait.
 #[derive(Default)]
-struct Wakes {
-    rung: Mutex<bool>,
-    ring: Condvar,
-    rings: AtomicUsize,
+struct Signal {
+    is_set: Mutex<bool>,
+    condvar: Condvar,
+    wakeups: AtomicUsize,
 }
 
-impl Wakes {
-    fn ring(&self) {
-        self.rings.fetch_add(1, SeqCst);
-        *self.rung.lock().unwrap() = true;
-        self.ring.notify_one();
+impl Signal {
+    fn notify(&self) {
+        self.wakeups.fetch_add(1, SeqCst);
+        *self.is_set.lock().unwrap() = true;
+        self.condvar.notify_one();
     }
 
     fn wait(&self) {
-        let rung = self.rung.lock().unwrap();
-        let (mut rung, timeout) =
-            self.ring.wait_timeout_while(rung, PATIENCE, |rung| !*rung).unwrap();
+        let is_set = self.is_set.lock().unwrap();
+        let (mut is_set, timeout) =
+            self.condvar.wait_timeout_while(is_set, TIMEOUT, |is_set| !*is_set).unwrap();
         assert!(!timeout.timed_out(), "missed a wake-up");
-        *rung = false;
+        *is_set = false;
     }
 }
 
-fn belled(capacity: usize) -> (Arc<PublishQueue>, Arc<Wakes>) {
-    let bell = Arc::new(Wakes::default());
-    let ring = Arc::clone(&bell);
-    (Arc::new(PublishQueue::new(capacity, Box::new(move || ring.ring()))), bell)
+fn queue_with_signal(capacity: usize) -> (Arc<PublishQueue>, Arc<Signal>) {
+    let signal = Arc::new(Signal::default());
+    let notifier = Arc::clone(&signal);
+    (Arc::new(PublishQueue::new(capacity, Box::new(move || notifier.notify()))), signal)
 }
 
 #[test]
-fn a_dropped_slot_gives_its_room_back() {
-    let queue = quiet(2);
+fn dropped_slot_is_released() {
+    let queue = queue_without_waker(2);
     let first = queue.try_reserve(1, Priority::Normal).unwrap();
     let mut second = queue.try_reserve(1, Priority::Normal).unwrap();
     assert_eq!(queue.try_reserve(1, Priority::Normal).unwrap_err(), TryReserveError::Backpressure);
@@ -101,8 +101,8 @@ fn a_dropped_slot_gives_its_room_back() {
 }
 
 #[test]
-fn after_closing_what_was_reserved_still_goes_out() {
-    let queue = quiet(4);
+fn reserved_slots_remain_usable_after_close() {
+    let queue = queue_without_waker(4);
     reserve(&queue).unwrap().push(record(1));
     let mut slot = reserve(&queue).unwrap();
     queue.close();
@@ -120,7 +120,7 @@ fn after_closing_what_was_reserved_still_goes_out() {
 
 #[test]
 fn closing_wakes_every_waiter() {
-    let queue = quiet(1);
+    let queue = queue_without_waker(1);
     reserve(&queue).unwrap().push(record(1));
     let about_to_wait = AtomicUsize::new(0);
     thread::scope(|scope| {
@@ -129,7 +129,7 @@ fn closing_wakes_every_waiter() {
             reserve(&queue).err()
         };
         let waiting: Vec<_> = (0..4).map(|_| scope.spawn(wait)).collect();
-        until("all are about to wait", || about_to_wait.load(SeqCst) == 4);
+        wait_until("all are about to wait", || about_to_wait.load(SeqCst) == 4);
         queue.close();
         for thread in waiting {
             assert_eq!(thread.join().unwrap(), Some(Closed));
@@ -138,10 +138,10 @@ fn closing_wakes_every_waiter() {
 }
 
 #[test]
-fn who_waits_is_woken_though_others_take_every_place_that_becomes_free() {
-    let queue = quiet(64);
+fn waiters_are_woken_under_sustained_overload() {
+    let queue = queue_without_waker(64);
     (0..64).for_each(|hash| queue.try_reserve(1, Priority::Normal).unwrap().push(record(hash)));
-    let waiting = [queue.room(), queue.room()];
+    let waiting = [queue.wait_for_capacity(), queue.wait_for_capacity()];
     for hash in 0..8 {
         queue.pop(|_| true).unwrap();
         queue.try_reserve(1, Priority::Normal).unwrap().push(record(hash));
@@ -153,29 +153,29 @@ fn who_waits_is_woken_though_others_take_every_place_that_becomes_free() {
 
 #[test]
 fn only_the_first_push_wakes_a_sleeping_loop() {
-    let (queue, bell) = belled(8);
-    let rings = || bell.rings.load(SeqCst);
+    let (queue, signal) = queue_with_signal(8);
+    let wakeups = || signal.wakeups.load(SeqCst);
     reserve(&queue).unwrap().push(record(1));
     assert!(!queue.prepare_sleep(|_| true), "should not sleep while a record is queued");
     reserve(&queue).unwrap().push(record(2));
-    assert_eq!(rings(), 0, "an awake loop should not be woken");
+    assert_eq!(wakeups(), 0, "an awake loop should not be woken");
     assert_eq!(drain(&queue, 8, drop), 2);
     assert!(queue.prepare_sleep(|_| true));
     reserve(&queue).unwrap().push(record(3));
     reserve(&queue).unwrap().push(record(4));
-    assert_eq!(rings(), 1);
-    queue.awake();
+    assert_eq!(wakeups(), 1);
+    queue.cancel_sleep();
     assert_eq!(drain(&queue, 8, drop), 2);
     assert!(queue.prepare_sleep(|_| true));
-    queue.awake();
+    queue.cancel_sleep();
     reserve(&queue).unwrap().push(record(5));
-    assert_eq!(rings(), 1, "a loop that woke for another reason should not be woken again");
+    assert_eq!(wakeups(), 1, "a loop that woke for another reason should not be woken again");
 }
 
 /// Closes the queue on drop, so that a failed consumer does not leave producers blocked.
-struct CloseAtEnd<'a>(&'a PublishQueue);
+struct CloseOnDrop<'a>(&'a PublishQueue);
 
-impl Drop for CloseAtEnd<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.close();
     }
@@ -183,19 +183,19 @@ impl Drop for CloseAtEnd<'_> {
 
 /// Asserts that every record arrives, in order per producer, and returns the number of wake-ups.
 /// Producers push in bursts, so that the consumer sleeps in between.
-fn nothing_is_lost(capacity: usize, producers: u64, each: u64, burst: u64) -> usize {
-    let (queue, bell) = belled(capacity);
+fn run_producers(capacity: usize, producers: u64, per_producer: u64, burst: u64) -> usize {
+    let (queue, signal) = queue_with_signal(capacity);
     let stop = AtomicBool::new(false);
-    let seen = AtomicUsize::new(0);
+    let consumed = AtomicUsize::new(0);
     thread::scope(|scope| {
         for producer in 0..producers {
-            let (queue, seen) = (&queue, &seen);
+            let (queue, consumed) = (&queue, &consumed);
             scope.spawn(move || {
-                for number in 0..each {
+                for number in 0..per_producer {
                     if number % burst == 0 && producer == 0 {
-                        let before = seen.load(SeqCst);
-                        until("the consumer makes progress", || {
-                            queue.len() == 0 || seen.load(SeqCst) > before
+                        let before = consumed.load(SeqCst);
+                        wait_until("the consumer makes progress", || {
+                            queue.len() == 0 || consumed.load(SeqCst) > before
                         });
                     }
                     reserve(queue).unwrap().push(record(producer << 32 | number));
@@ -203,42 +203,42 @@ fn nothing_is_lost(capacity: usize, producers: u64, each: u64, burst: u64) -> us
             });
         }
         scope.spawn(|| {
-            let _end = CloseAtEnd(&queue);
+            let _end = CloseOnDrop(&queue);
             let mut next = vec![0; usize::try_from(producers).unwrap()];
-            while next.iter().sum::<u64>() < producers * each {
+            while next.iter().sum::<u64>() < producers * per_producer {
                 let count = drain(&queue, 64, |record| {
                     let from = usize::try_from(record.hash.0 >> 32).unwrap();
                     assert_eq!(record.hash.0 & 0xffff_ffff, next[from]);
                     next[from] += 1;
                 });
-                seen.fetch_add(count, SeqCst);
+                consumed.fetch_add(count, SeqCst);
                 if count == 0 && queue.prepare_sleep(|_| true) {
-                    bell.wait();
-                    queue.awake();
+                    signal.wait();
+                    queue.cancel_sleep();
                 }
             }
             stop.store(true, SeqCst);
         });
     });
     assert!(stop.load(SeqCst) && queue.pop(|_| true).is_none() && queue.in_use() == 0);
-    bell.rings.load(SeqCst)
+    signal.wakeups.load(SeqCst)
 }
 
 #[test]
 fn four_producers_lose_nothing() {
-    nothing_is_lost(65_536, 4, 100_000, 1_000);
+    run_producers(65_536, 4, 100_000, 1_000);
 }
 
 #[test]
 fn four_producers_lose_nothing_through_a_narrow_queue() {
-    nothing_is_lost(3, 4, 20_000, 1);
+    run_producers(3, 4, 20_000, 1);
 }
 
 #[test]
 fn no_wake_up_is_missed() {
     // One producer that waits until all is consumed makes the consumer sleep nearly every time.
-    let rings = nothing_is_lost(64, 1, 100_000, 1);
-    assert!(rings > 100, "expected the consumer to sleep often, got {rings} wake-ups");
+    let wakeups = run_producers(64, 1, 100_000, 1);
+    assert!(wakeups > 100, "expected the consumer to sleep often, got {wakeups} wake-ups");
 }
 
 fn high(hash: u64) -> Outgoing {
@@ -247,8 +247,8 @@ fn high(hash: u64) -> Outgoing {
 }
 
 #[test]
-fn what_has_a_high_priority_finds_room_in_a_full_queue_and_goes_first() {
-    let queue = quiet(2);
+fn high_priority_bypasses_a_full_queue() {
+    let queue = queue_without_waker(2);
     (0..2).for_each(|hash| reserve(&queue).unwrap().push(record(hash)));
     assert_eq!(queue.try_reserve(1, Priority::Normal).unwrap_err(), TryReserveError::Backpressure);
     queue.try_reserve(1, Priority::High).unwrap().push(high(7));
@@ -263,26 +263,26 @@ fn what_has_a_high_priority_finds_room_in_a_full_queue_and_goes_first() {
 }
 
 #[test]
-fn a_loop_that_takes_only_a_high_priority_sleeps_until_there_is_such_a_record() {
-    let (queue, bell) = belled(8);
-    let rings = || bell.rings.load(SeqCst);
+fn loop_accepting_only_high_priority_ignores_normal_pushes() {
+    let (queue, signal) = queue_with_signal(8);
+    let wakeups = || signal.wakeups.load(SeqCst);
     reserve(&queue).unwrap().push(record(1));
     assert!(queue.prepare_sleep(|priority| priority == Priority::High));
     reserve(&queue).unwrap().push(record(2));
-    assert_eq!(rings(), 0, "a normal record should not wake the loop");
+    assert_eq!(wakeups(), 0, "a normal record should not wake the loop");
     queue.try_reserve(1, Priority::High).unwrap().push(high(7));
-    assert_eq!(rings(), 1);
+    assert_eq!(wakeups(), 1);
 }
 
 #[test]
-fn nobody_gets_a_place_while_too_many_bytes_are_queued() {
-    let queue = quiet(8);
+fn reservation_fails_above_the_text_byte_limit() {
+    let queue = queue_without_waker(8);
     let long =
         |hash| Outgoing { text: Some(vec![0; TEXT_BYTES_MAX / 2 + 1].into()), ..record(hash) };
     (0..2).for_each(|hash| reserve(&queue).unwrap().push(long(hash)));
-    let waits = queue.room();
+    let notified = queue.wait_for_capacity();
     assert_eq!(queue.try_reserve(1, Priority::Normal).unwrap_err(), TryReserveError::Backpressure);
     assert_eq!(drain(&queue, 1, drop), 1);
-    assert!(waits.now_or_never().is_some(), "the waiter should have been woken");
+    assert!(notified.now_or_never().is_some(), "the waiter should have been woken");
     assert!(queue.try_reserve(1, Priority::Normal).is_ok());
 }

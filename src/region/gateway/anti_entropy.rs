@@ -15,74 +15,74 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::Inner;
 use super::connection::Connection;
 use crate::log;
-use crate::region::anti_entropy::OtherSide;
+use crate::region::anti_entropy::RemoteReplica;
 use crate::region::frame::{Frame, Frames};
-use crate::region::gaps::Compared;
-use crate::replicated::answer;
+use crate::region::gaps::RoundOutcome;
+use crate::replicated::respond;
 
 /// The interval between rounds when no values are known to be missing.
-const COMPARE_EVERY: Duration = Duration::from_secs(300);
+const ROUND_INTERVAL: Duration = Duration::from_secs(300);
 /// The delay before the first periodic round of an import.
-const COMPARE_FIRST: Duration = Duration::from_secs(10);
+const FIRST_ROUND_DELAY: Duration = Duration::from_secs(10);
 /// The delay before a failed round is retried.
-const REST: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// The same delay while a gap is open, because writers may be waiting for it to close.
-const REST_WITH_GAP: Duration = Duration::from_millis(500);
+const RETRY_DELAY_WITH_GAP: Duration = Duration::from_millis(500);
 /// A round is abandoned and retried after this long without a response.
-const SILENCE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of response messages that are buffered before reading from the link pauses.
 const MESSAGES_MAX: usize = 64;
 
 /// The schedule of periodic rounds and retries. Rounds for new gaps run immediately instead.
-struct Plan {
+struct Schedule {
     /// When the next round over all carried namespaces is due.
-    all_at: Instant,
+    periodic_at: Instant,
     /// Namespaces whose last round failed or was incomplete.
-    left: BTreeSet<String>,
-    left_at: Instant,
+    retries: BTreeSet<String>,
+    retry_at: Instant,
 }
 
-impl Plan {
+impl Schedule {
     fn new(now: Instant) -> Self {
-        Self { all_at: now + COMPARE_FIRST, left: BTreeSet::new(), left_at: now }
+        Self { periodic_at: now + FIRST_ROUND_DELAY, retries: BTreeSet::new(), retry_at: now }
     }
 
     fn next(&self) -> Instant {
-        if self.left.is_empty() { self.all_at } else { self.all_at.min(self.left_at) }
+        if self.retries.is_empty() { self.periodic_at } else { self.periodic_at.min(self.retry_at) }
     }
 
     /// Postpones all rounds while the connection is not importing.
-    fn put_off(&mut self, now: Instant) {
-        (self.all_at, self.left_at) = (now + COMPARE_FIRST, now + COMPARE_FIRST);
+    fn postpone(&mut self, now: Instant) {
+        (self.periodic_at, self.retry_at) = (now + FIRST_ROUND_DELAY, now + FIRST_ROUND_DELAY);
     }
 
     /// Returns the namespaces that are due, and advances the schedule.
-    fn take(&mut self, now: Instant, carried: Vec<&str>) -> BTreeSet<String> {
+    fn take_due(&mut self, now: Instant, carried: Vec<&str>) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
-        if now >= self.left_at {
-            names.append(&mut self.left);
+        if now >= self.retry_at {
+            names.append(&mut self.retries);
         }
-        if now >= self.all_at {
+        if now >= self.periodic_at {
             names.extend(carried.into_iter().map(ToOwned::to_owned));
-            self.all_at = now + COMPARE_EVERY;
+            self.periodic_at = now + ROUND_INTERVAL;
         }
         names
     }
 }
 
 /// The replica of the gateway at the other end of a connection.
-struct Linked<'a> {
+struct RemoteGateway<'a> {
     connection: &'a Connection,
-    answers: mpsc::Receiver<Vec<u8>>,
+    responses: mpsc::Receiver<Vec<u8>>,
 }
 
-impl OtherSide for Linked<'_> {
-    async fn ask(&mut self, question: Vec<u8>) -> io::Result<()> {
-        self.connection.send(&Frames::one(&Frame::Compare(&question))?).await
+impl RemoteReplica for RemoteGateway<'_> {
+    async fn send(&mut self, request: Vec<u8>) -> io::Result<()> {
+        self.connection.send(&Frames::single(&Frame::AntiEntropyRequest(&request))?).await
     }
 
-    async fn next(&mut self) -> Option<Vec<u8>> {
-        timeout(SILENCE, self.answers.recv()).await.ok().flatten()
+    async fn recv(&mut self) -> Option<Vec<u8>> {
+        timeout(RESPONSE_TIMEOUT, self.responses.recv()).await.ok().flatten()
     }
 }
 
@@ -91,29 +91,35 @@ impl Inner {
     ///
     /// The first periodic round runs soon after the import starts, because the previous importer
     /// may have stopped before its own was due.
-    pub(super) async fn see_to_values(
+    pub(super) async fn schedule_anti_entropy(
         self: Arc<Self>,
         connection: Arc<Connection>,
     ) -> io::Result<()> {
-        let mut plan = Plan::new(Instant::now());
+        let mut schedule = Schedule::new(Instant::now());
         loop {
             // Wait for a gap or for the next scheduled round, whichever comes first.
-            let _ = timeout_at(plan.next(), connection.gaps.due()).await;
+            let _ = timeout_at(schedule.next(), connection.gaps.due()).await;
             let mut names = connection.gaps.take_due();
-            let from = connection.from.get().filter(|_| !connection.is_spent.load(Relaxed));
+            let from = connection
+                .import_source
+                .get()
+                .filter(|_| !connection.is_import_stopped.load(Relaxed));
             let Some(from) = from else {
-                plan.put_off(Instant::now());
+                schedule.postpone(Instant::now());
                 continue;
             };
-            names.append(&mut plan.take(Instant::now(), self.carried.all()));
+            names.append(&mut schedule.take_due(Instant::now(), self.carried.all_names()));
             for name in names {
-                let (sender, answers) = mpsc::channel(MESSAGES_MAX);
-                *connection.answers.lock().unwrap_or_else(PoisonError::into_inner) = Some(sender);
-                let mut other = Linked { connection: &connection, answers };
-                let compared =
-                    self.importer.compare(from, &connection.gaps, &name, &mut other).await;
-                match compared.map_err(io::Error::other)? {
-                    Compared::Same(count @ 1..) => {
+                let (sender, responses) = mpsc::channel(MESSAGES_MAX);
+                *connection.anti_entropy_responses.lock().unwrap_or_else(PoisonError::into_inner) =
+                    Some(sender);
+                let mut remote = RemoteGateway { connection: &connection, responses };
+                let outcome = self
+                    .importer
+                    .run_anti_entropy(from, &connection.gaps, &name, &mut remote)
+                    .await;
+                match outcome.map_err(io::Error::other)? {
+                    RoundOutcome::Reconciled(count @ 1..) => {
                         let (region, namespace) = (from.region.clone(), name);
                         log::info!(
                             %region,
@@ -122,26 +128,27 @@ impl Inner {
                             "anti-entropy with the remote region recovered missing records"
                         );
                     }
-                    Compared::Same(0) => {}
-                    _ => drop(plan.left.insert(name)),
+                    RoundOutcome::Reconciled(0) => {}
+                    _ => drop(schedule.retries.insert(name)),
                 }
             }
             let has_gap = !connection.gaps.is_closed(None, connection.gaps.mark());
-            plan.left_at = Instant::now() + if has_gap { REST_WITH_GAP } else { REST };
+            schedule.retry_at =
+                Instant::now() + if has_gap { RETRY_DELAY_WITH_GAP } else { RETRY_DELAY };
         }
     }
 
     /// Responds to a remote gateway's anti-entropy request. Each connection serves one at a time.
-    pub(super) async fn answer_comparison(
+    pub(super) async fn respond_to_anti_entropy(
         self: Arc<Self>,
         connection: Arc<Connection>,
-        question: Vec<u8>,
+        request: Vec<u8>,
     ) -> io::Result<()> {
-        let (spaces, publisher) = (&self.importer.spaces, &self.importer.publisher);
-        for says in answer(spaces, publisher, &question).await {
-            connection.send(&Frames::one(&Frame::Compared(&says))?).await?;
+        let (replicas, publisher) = (&self.importer.replicas, &self.importer.publisher);
+        for response in respond(replicas, publisher, &request).await {
+            connection.send(&Frames::single(&Frame::AntiEntropyResponse(&response))?).await?;
         }
-        connection.is_answering.store(false, Relaxed);
+        connection.is_serving_anti_entropy.store(false, Relaxed);
         Ok(())
     }
 }
@@ -151,21 +158,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_imports_nothing_is_not_woken_by_what_is_left_to_compare() {
+    fn postponed_retries_do_not_wake_idle_connection() {
         let mut now = Instant::now();
-        let mut plan = Plan::new(now);
-        plan.left.insert("users".to_owned());
+        let mut schedule = Schedule::new(now);
+        schedule.retries.insert("users".to_owned());
         for _ in 0..3 {
-            now += REST;
-            plan.put_off(now);
-            assert!(plan.next() > now);
+            now += RETRY_DELAY;
+            schedule.postpone(now);
+            assert!(schedule.next() > now);
         }
-        now = plan.next();
+        now = schedule.next();
         assert_eq!(
-            plan.take(now, vec!["carts"]).len(),
+            schedule.take_due(now, vec!["carts"]).len(),
             2,
             "retry and periodic round should both be due"
         );
-        assert!(plan.next() > now);
+        assert!(schedule.next() > now);
     }
 }

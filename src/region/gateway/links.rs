@@ -15,32 +15,32 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use weft_proto::id::Label;
 
-use super::connection::{Connection, PROMISES_MAX};
-use super::election::Ways;
+use super::connection::{BARRIERS_MAX, Connection};
+use super::election::PathAdvertiser;
 use super::{Inner, Session};
 use crate::log;
 use crate::region::channel::{Receiver, Sender, accept, dial};
-use crate::region::delayed::{Due, Later, later};
-use crate::region::export::{Exporter, PORTION_EVERY};
+use crate::region::delayed::{DelayReceiver, DelaySender, delay_queue};
+use crate::region::export::{CATCH_UP_INTERVAL, Exporter};
 use crate::region::frame::{Frame, Frames};
-use crate::region::progress::INQUIRY_BYTES_MAX;
+use crate::region::progress::QUERY_BYTES_MAX;
 use crate::region::routes::PATHS_MAX;
 use crate::watch::{Cursor, WatchBatch, WatchFilter};
 
 /// The time limit for a handshake.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent handshakes. A further connection aborts the oldest, so that
 /// silent clients cannot lock out gateways.
 const HANDSHAKES_MAX: usize = 64;
-const ALIVE_EVERY: Duration = Duration::from_millis(500);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of connections per remote region, which allows a few for each of its
 /// gateways.
 const SESSIONS_MAX: usize = 64;
 /// The time limit for connecting to one resolved address.
-const ANSWERS: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reconnect backoff is reset once a connection has lasted this long.
-const LASTS: Duration = Duration::from_secs(1);
-const DIAL_PAUSES: [Duration; 4] = [
+const STABLE_AFTER: Duration = Duration::from_secs(1);
+const DIAL_BACKOFF: [Duration; 4] = [
     Duration::from_millis(100),
     Duration::from_millis(300),
     Duration::from_secs(1),
@@ -48,19 +48,19 @@ const DIAL_PAUSES: [Duration; 4] = [
 ];
 /// A link must be down for this long before the log warns. Gateways start in any order, restart,
 /// and reconnect when routes change.
-const DOWN_WARNED: Duration = Duration::from_secs(10);
+const DOWN_WARN_AFTER: Duration = Duration::from_secs(10);
 
 impl Inner {
     pub(super) async fn listen(self: Arc<Self>, listener: TcpListener) {
         let mut handshakes = JoinSet::<Option<(String, Sender, Receiver)>>::new();
         let mut links = JoinSet::new();
         // Handshakes in progress, oldest first.
-        let mut waiting = VecDeque::<AbortHandle>::new();
+        let mut pending = VecDeque::<AbortHandle>::new();
         loop {
             let (stream, from) = tokio::select! {
                 Some(_) = links.join_next() => continue,
-                Some(ended) = handshakes.join_next() => {
-                    if let Ok(Some((region, sender, receiver))) = ended {
+                Some(result) = handshakes.join_next() => {
+                    if let Ok(Some((region, sender, receiver))) = result {
                         let inner = Arc::clone(&self);
                         links.spawn(async move { inner.serve(&region, sender, receiver).await });
                     }
@@ -70,23 +70,23 @@ impl Inner {
                     Ok(accepted) => accepted,
                     Err(error) => {
                         log::warn!(%error, "cannot accept gateway connections; retrying");
-                        sleep(DIAL_PAUSES[2]).await;
+                        sleep(DIAL_BACKOFF[2]).await;
                         continue;
                     }
                 },
             };
-            waiting.retain(|handshake| !handshake.is_finished());
-            if waiting.len() >= HANDSHAKES_MAX
-                && let Some(oldest) = waiting.pop_front()
+            pending.retain(|handshake| !handshake.is_finished());
+            if pending.len() >= HANDSHAKES_MAX
+                && let Some(oldest) = pending.pop_front()
             {
                 oldest.abort();
             }
             let inner = Arc::clone(&self);
-            waiting.push_back(handshakes.spawn(async move {
+            pending.push_back(handshakes.spawn(async move {
                 let key_of = |region: &str| inner.keys.get(region).cloned();
                 let accepted =
                     accept(stream, inner.mesh.common_name(), inner.region.as_str(), key_of);
-                let accepted = timeout(HANDSHAKE, accepted).await;
+                let accepted = timeout(HANDSHAKE_TIMEOUT, accepted).await;
                 let accepted = accepted.map_err(io::Error::from).and_then(identity);
                 accepted
                     .inspect_err(|error| {
@@ -99,16 +99,18 @@ impl Inner {
     }
 
     pub(super) async fn keep_dialling(self: Arc<Self>, region: String, addr: String) {
-        let (mut tries, mut said, mut warn_at) = (0, String::new(), Instant::now() + DOWN_WARNED);
+        let (mut attempts, mut last_warning, mut warn_at) =
+            (0, String::new(), Instant::now() + DOWN_WARN_AFTER);
         while self.mesh.is_running() {
             let why = match self.dial(&region, &addr).await {
                 Ok((sender, receiver)) => {
-                    let began = Instant::now();
-                    let ended = Arc::clone(&self).serve(&region, sender, receiver).await;
-                    if began.elapsed() >= LASTS {
-                        (tries, said, warn_at) = (0, String::new(), Instant::now() + DOWN_WARNED);
+                    let start = Instant::now();
+                    let result = Arc::clone(&self).serve(&region, sender, receiver).await;
+                    if start.elapsed() >= STABLE_AFTER {
+                        (attempts, last_warning, warn_at) =
+                            (0, String::new(), Instant::now() + DOWN_WARN_AFTER);
                     }
-                    ended
+                    result
                         .map_or_else(|error| error.to_string(), |()| "connection closed".to_owned())
                 }
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
@@ -118,31 +120,32 @@ impl Inner {
                 }
                 Err(error) => error.to_string(),
             };
-            self.troubles().insert(region.clone(), why.clone());
-            if said != why && Instant::now() >= warn_at && self.mesh.is_running() {
-                said.clone_from(&why);
+            self.dial_errors().insert(region.clone(), why.clone());
+            if last_warning != why && Instant::now() >= warn_at && self.mesh.is_running() {
+                last_warning.clone_from(&why);
                 let (region, addr) = (region.clone(), addr.clone());
                 log::warn!(region, addr, why, "no link to remote gateway; retrying");
             }
-            sleep(DIAL_PAUSES[tries.min(DIAL_PAUSES.len() - 1)]).await;
-            tries += 1;
+            sleep(DIAL_BACKOFF[attempts.min(DIAL_BACKOFF.len() - 1)]).await;
+            attempts += 1;
         }
     }
 
     async fn dial(&self, region: &str, addr: &str) -> io::Result<(Sender, Receiver)> {
         let key = self.keys.get(region).ok_or(io::ErrorKind::NotFound)?;
         let names = (self.region.as_str(), region);
-        let mut last = io::Error::from(io::ErrorKind::NotFound);
+        let mut last_error = io::Error::from(io::ErrorKind::NotFound);
         for addr in lookup_host(addr).await? {
-            match timeout(ANSWERS, TcpStream::connect(addr)).await.map_err(io::Error::from) {
+            match timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(io::Error::from)
+            {
                 Ok(Ok(stream)) => {
                     let dialled = dial(stream, self.mesh.common_name(), names, key);
-                    return timeout(HANDSHAKE, dialled).await?;
+                    return timeout(HANDSHAKE_TIMEOUT, dialled).await?;
                 }
-                Ok(Err(error)) | Err(error) => last = error,
+                Ok(Err(error)) | Err(error) => last_error = error,
             }
         }
-        Err(last)
+        Err(last_error)
     }
 
     /// Runs a session with a remote gateway until either side disconnects.
@@ -153,56 +156,60 @@ impl Inner {
         receiver: Receiver,
     ) -> io::Result<()> {
         let region = Label::new(region).map_err(io::Error::other)?;
-        let with = |session: &&Session| session.region == region;
-        if self.sessions().values().filter(with).count() >= SESSIONS_MAX {
+        let in_region = |session: &&Session| session.region == region;
+        if self.sessions().values().filter(in_region).count() >= SESSIONS_MAX {
             return Err(io::Error::other(format!(
                 "too many connections to this region (limit {SESSIONS_MAX})"
             )));
         }
         let connection = Arc::new(Connection::new(sender));
-        let (inner, of, own) = (Arc::clone(&self), region.clone(), Arc::clone(&connection));
-        let talk = tokio::spawn(async move { inner.talk(&of, &own, receiver).await });
-        let number = self.last_session.fetch_add(1, Relaxed);
-        let session = Session { region, connection, imports: false, task: talk.abort_handle() };
-        self.sessions().insert(number, session);
-        self.changed.notify_one();
+        let (inner, remote, task_connection) =
+            (Arc::clone(&self), region.clone(), Arc::clone(&connection));
+        let task =
+            tokio::spawn(
+                async move { inner.run_session(&remote, &task_connection, receiver).await },
+            );
+        let id = self.next_session_id.fetch_add(1, Relaxed);
+        let session = Session { region, connection, imports: false, task: task.abort_handle() };
+        self.sessions().insert(id, session);
+        self.sessions_changed.notify_one();
         // The guard also runs if this future is cancelled.
-        let _ends = Ends { inner: &self, number };
-        talk.await
+        let _guard = SessionGuard { inner: &self, id };
+        task.await
             .map_err(|_| io::Error::other("this gateway reset the connection"))
             .and_then(identity)
     }
 
     /// Reads and dispatches the frames of one connection.
-    async fn talk(
+    async fn run_session(
         self: Arc<Self>,
         region: &Label,
         connection: &Arc<Connection>,
         mut receiver: Receiver,
     ) -> io::Result<()> {
         let mut tasks = JoinSet::new();
-        let later = (!self.source_lag.is_zero()).then(|| {
-            let (later, due) = later(self.source_lag);
-            tokio::spawn(Arc::clone(&self).take_later(Arc::clone(connection), due));
-            later
+        let delay = (!self.source_lag.is_zero()).then(|| {
+            let (delay, delayed) = delay_queue(self.source_lag);
+            tokio::spawn(Arc::clone(&self).reapply_delayed(Arc::clone(connection), delayed));
+            delay
         });
-        tasks.spawn(Arc::clone(&self).see_to_values(Arc::clone(connection)));
-        tasks.spawn(Arc::clone(&self).show_alive(region.clone(), Arc::clone(connection)));
+        tasks.spawn(Arc::clone(&self).schedule_anti_entropy(Arc::clone(connection)));
+        tasks.spawn(Arc::clone(&self).send_heartbeats(region.clone(), Arc::clone(connection)));
         loop {
             let frame = tokio::select! {
                 biased;
-                Some(ended) = tasks.join_next() => {
-                    ended.map_err(io::Error::other).and_then(identity)?;
+                Some(result) = tasks.join_next() => {
+                    result.map_err(io::Error::other).and_then(identity)?;
                     continue;
                 }
                 frame = receiver.next() => frame?,
             };
-            let (inner, own) = (Arc::clone(&self), Arc::clone(connection));
-            let has_room = tasks.len() < PROMISES_MAX;
+            let (inner, task_connection) = (Arc::clone(&self), Arc::clone(connection));
+            let has_capacity = tasks.len() < BARRIERS_MAX;
             match postcard::from_bytes(&frame).map_err(io::Error::other)? {
                 // The subscription was overtaken by its own cancellation.
-                Frame::Want { .. } if connection.is_enough.load(Relaxed) => {}
-                Frame::Want { after, others } => {
+                Frame::Subscribe { .. } if connection.is_unsubscribed.load(Relaxed) => {}
+                Frame::Subscribe { after, relayed } => {
                     if connection.is_exporting.swap(true, Relaxed) {
                         return Err(io::Error::other(
                             "the remote gateway requested a second export",
@@ -210,79 +217,98 @@ impl Inner {
                     }
                     // A cursor that is malformed, or was saved for different namespaces, counts as
                     // none.
-                    let after = after.and_then(|text| self.carried.read_mark(text));
+                    let after = after.and_then(|text| self.carried.parse_cursor(text));
                     let mut resumed = self.resumed.lock().unwrap_or_else(PoisonError::into_inner);
                     resumed.entry(region.clone()).or_insert_with(|| after.is_some());
-                    let others = others.into_iter().take(PATHS_MAX).map(ToOwned::to_owned);
-                    tasks.spawn(inner.export(region.clone(), others.collect(), after, own));
+                    let relayed = relayed.into_iter().take(PATHS_MAX).map(ToOwned::to_owned);
+                    tasks.spawn(inner.export(
+                        region.clone(),
+                        relayed.collect(),
+                        after,
+                        task_connection,
+                    ));
                 }
-                Frame::Enough => {
-                    connection.is_enough.store(true, Relaxed);
+                Frame::Unsubscribe => {
+                    connection.is_unsubscribed.store(true, Relaxed);
                     connection.is_exporting.store(false, Relaxed);
                 }
-                Frame::Alive(said) => self.promise_freshness(connection, said).await?,
-                Frame::Reach { number, token } if has_room => {
+                Frame::Heartbeat(echo_ns) => self.respond_to_heartbeat(connection, echo_ns).await?,
+                Frame::TokenRequest { id, token } if has_capacity => {
                     let Ok(token) = token.parse() else { continue };
-                    tasks.spawn(async move { inner.promise_token(&own, (number, token)).await });
+                    tasks.spawn(async move {
+                        inner.respond_to_token_request(&task_connection, (id, token)).await
+                    });
                 }
-                Frame::Tell { .. } | Frame::Told { .. } if frame.len() > INQUIRY_BYTES_MAX => {}
-                Frame::Tell { number, carries, inquiry } if has_room => {
+                Frame::StatusRequest { .. } | Frame::StatusResponse { .. }
+                    if frame.len() > QUERY_BYTES_MAX => {}
+                Frame::StatusRequest { id, fingerprint, query } if has_capacity => {
                     // The records may have been skipped if this gateway carries different
                     // namespaces or has stopped importing.
-                    let imports = own.from.get().is_some() && !own.is_spent.load(Relaxed);
-                    let inquiry = (imports && carries == self.carried.print()).then_some(inquiry);
+                    let imports = task_connection.import_source.get().is_some()
+                        && !task_connection.is_import_stopped.load(Relaxed);
+                    let query =
+                        (imports && fingerprint == self.carried.fingerprint()).then_some(query);
                     // Respond in a separate task, so that reading continues while the link is
                     // congested.
-                    tasks.spawn(inner.tell(own, number, inquiry));
+                    tasks.spawn(inner.respond_to_status_request(task_connection, id, query));
                 }
-                Frame::Compare(question) if !connection.is_answering.swap(true, Relaxed) => {
-                    tasks.spawn(inner.answer_comparison(own, question.to_vec()));
+                Frame::AntiEntropyRequest(request)
+                    if !connection.is_serving_anti_entropy.swap(true, Relaxed) =>
+                {
+                    tasks.spawn(inner.respond_to_anti_entropy(task_connection, request.to_vec()));
                 }
-                Frame::Reach { .. } | Frame::Tell { .. } | Frame::Compare(_) => {}
-                Frame::Compared(says) => connection.compared(says).await,
-                Frame::Told { number, progress } => connection.heard(number, progress),
-                Frame::Reached { number, carries } if carries == self.carried.print() => {
-                    connection.heard(number, None);
+                Frame::TokenRequest { .. }
+                | Frame::StatusRequest { .. }
+                | Frame::AntiEntropyRequest(_) => {}
+                Frame::AntiEntropyResponse(response) => {
+                    connection.deliver_anti_entropy_response(response).await
                 }
-                Frame::Reached { .. } => {}
-                Frame::Paths(rows) => {
-                    let rows = &rows[..rows.len().min(PATHS_MAX)];
-                    self.importer.known.set_paths(region, rows).await;
+                Frame::StatusResponse { id, progress } => connection.complete_request(id, progress),
+                Frame::TokenResponse { id, fingerprint }
+                    if fingerprint == self.carried.fingerprint() =>
+                {
+                    connection.complete_request(id, None);
                 }
-                _ if connection.is_spent.load(Relaxed) => {}
-                said => self.take_in(connection, later.as_ref(), &frame, &said).await?,
+                Frame::TokenResponse { .. } => {}
+                Frame::Paths(paths) => {
+                    let paths = &paths[..paths.len().min(PATHS_MAX)];
+                    self.importer.shared.set_paths(region, paths).await;
+                }
+                _ if connection.is_import_stopped.load(Relaxed) => {}
+                decoded => self.import_frame(connection, delay.as_ref(), &frame, &decoded).await?,
             }
         }
     }
 
     /// Periodically sends a heartbeat and advertises this region's routes.
-    async fn show_alive(
+    async fn send_heartbeats(
         self: Arc<Self>,
         region: Label,
         connection: Arc<Connection>,
     ) -> io::Result<()> {
-        let (mut alive, mut ways) = (interval(ALIVE_EVERY), Ways::to(region));
+        let (mut ticks, mut advertiser) =
+            (interval(HEARTBEAT_INTERVAL), PathAdvertiser::new(region));
         loop {
-            alive.tick().await;
+            ticks.tick().await;
             let mut frames = Frames::default();
-            ways.tell(&self, &mut frames)?;
-            frames.put(&Frame::Alive(self.importer.registry.time().now().as_nanos()))?;
+            advertiser.advertise(&self, &mut frames)?;
+            frames.push(&Frame::Heartbeat(self.importer.registry.time().now().as_nanos()))?;
             connection.send(&frames).await?;
         }
     }
 
     /// Imports a frame, and adds it to the delay queue if there is one.
-    async fn take_in(
+    async fn import_frame(
         &self,
         connection: &Connection,
-        later: Option<&Later>,
+        delay: Option<&DelaySender>,
         bytes: &[u8],
         frame: &Frame<'_>,
     ) -> io::Result<()> {
-        let Some(from) = connection.from.get() else { return Ok(()) };
-        if let Frame::Position(text) = frame
-            && !self.carried.is_own(text)
-            && !connection.carries_others.swap(true, Relaxed)
+        let Some(from) = connection.import_source.get() else { return Ok(()) };
+        if let Frame::Checkpoint(text) = frame
+            && !self.carried.is_own_cursor(text)
+            && !connection.namespaces_differ.swap(true, Relaxed)
         {
             let region = from.region.clone();
             log::warn!(
@@ -291,21 +317,21 @@ impl Inner {
                  are forwarded"
             );
         }
-        if let Some(later) = later {
-            later.add(bytes).await;
+        if let Some(delay) = delay {
+            delay.add(bytes).await;
             // Checkpoints and freshness reports only hold once the local databases have caught up.
-            if !matches!(frame, Frame::Records(_) | Frame::Clear(_)) {
-                self.importer.note_gaps(&connection.gaps, frame);
+            if !matches!(frame, Frame::Records(_) | Frame::Flush(_)) {
+                self.importer.track_gaps(&connection.gaps, frame);
                 return Ok(());
             }
         }
         let count =
-            self.importer.take(from, &connection.gaps, frame).await.map_err(io::Error::other)?;
-        self.hear(&from.region, frame);
-        if let Frame::Clear(names) = frame {
-            self.figures.cleared.fetch_add(1, Relaxed);
+            self.importer.import(from, &connection.gaps, frame).await.map_err(io::Error::other)?;
+        self.update_history(&from.region, frame);
+        if let Frame::Flush(names) = frame {
+            self.counters.cleared.fetch_add(1, Relaxed);
             let (region, names) = (from.region.clone(), names.join(" "));
-            if connection.is_new.swap(false, Relaxed) {
+            if connection.is_initial_import.swap(false, Relaxed) {
                 log::info!(
                     %region,
                     names,
@@ -319,27 +345,32 @@ impl Inner {
                 );
             }
         } else {
-            self.figures.imported.fetch_add(count as u64, Relaxed);
+            self.counters.imported.fetch_add(count as u64, Relaxed);
         }
         Ok(())
     }
 
     /// Reapplies frames once the local databases have caught up with them.
-    async fn take_later(self: Arc<Self>, connection: Arc<Connection>, mut due: Due) {
-        while let Some((frame, is_over)) = due.next().await {
-            let (Ok(frame), Some(from)) = (postcard::from_bytes(&frame), connection.from.get())
+    async fn reapply_delayed(
+        self: Arc<Self>,
+        connection: Arc<Connection>,
+        mut delayed: DelayReceiver,
+    ) {
+        while let Some((frame, is_stopped)) = delayed.next().await {
+            let (Ok(frame), Some(from)) =
+                (postcard::from_bytes(&frame), connection.import_source.get())
             else {
                 continue;
             };
-            let is_over = is_over || connection.is_spent.load(Relaxed);
+            let is_stopped = is_stopped || connection.is_import_stopped.load(Relaxed);
             // The next importer receives its own checkpoints and freshness reports.
-            if is_over && !matches!(frame, Frame::Records(_) | Frame::Clear(_)) {
+            if is_stopped && !matches!(frame, Frame::Records(_) | Frame::Flush(_)) {
                 continue;
             }
-            if self.importer.take_again(from, &frame).await.is_err() {
+            if self.importer.reapply(from, &frame).await.is_err() {
                 return;
             }
-            self.hear(&from.region, &frame);
+            self.update_history(&from.region, &frame);
         }
     }
 
@@ -347,57 +378,58 @@ impl Inner {
     /// the remote gateway unsubscribes or the link or mesh closes.
     async fn export(
         self: Arc<Self>,
-        to: Label,
-        others: BTreeSet<String>,
+        destination: Label,
+        relayed: BTreeSet<String>,
         after: Option<Cursor>,
         connection: Arc<Connection>,
     ) -> io::Result<()> {
         let regions = self.regions();
         let horizon = |other: &String| Some((other.clone(), regions.horizon([other]).ok()?));
-        *connection.others.lock().unwrap_or_else(PoisonError::into_inner) =
-            others.iter().filter_map(horizon).collect();
-        let (began, spaces) = (Instant::now(), Arc::clone(&self.importer.spaces));
-        let mut exporter = Exporter::new(spaces, to, others, after.is_none());
+        *connection.relayed.lock().unwrap_or_else(PoisonError::into_inner) =
+            relayed.iter().filter_map(horizon).collect();
+        let (start, replicas) = (Instant::now(), Arc::clone(&self.importer.replicas));
+        let mut exporter = Exporter::new(replicas, destination, relayed, after.is_none());
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
         // Values may predate the cursor, and an importer without a replica cannot know of them.
-        let replicated = self.carried.replicated(&self.importer.spaces);
+        let replicated = self.carried.replicated(&self.importer.replicas);
         if !replicated.is_empty() {
-            exporter.promise(&mut watch, Frames::one(&Frame::Lacks(replicated))?);
+            exporter.push_barrier(&mut watch, Frames::single(&Frame::ValuesMissing(replicated))?);
         }
-        let mut newest = self.mesh.watch_batches();
-        let mut portions = interval(PORTION_EVERY);
-        portions.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        while !connection.is_enough.load(Relaxed) {
-            for frames in connection.take_promises() {
-                exporter.promise(&mut watch, frames);
+        let mut live = self.mesh.watch_batches();
+        let mut pacer = interval(CATCH_UP_INTERVAL);
+        pacer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        while !connection.is_unsubscribed.load(Relaxed) {
+            for frames in connection.take_barriers() {
+                exporter.push_barrier(&mut watch, frames);
             }
-            let mut ahead = Frames::default();
-            while let Some(batch) = newest.try_next() {
+            let mut high_priority = Frames::default();
+            while let Some(batch) = live.try_next() {
                 if let WatchBatch::Applied(batch) = batch {
-                    exporter.say_ahead(&self.carried, &batch, &mut ahead)?;
+                    exporter.encode_high_priority(&self.carried, &batch, &mut high_priority)?;
                 }
             }
-            let (mut frames, before) = (Frames::default(), exporter.records);
-            let is_more = exporter.say(&self.carried, began.elapsed(), &mut watch, &mut frames)?;
-            self.figures.exported.fetch_add(exporter.records - before, Relaxed);
-            if !ahead.0.is_empty() && (is_more || watch.is_reading_on()) {
-                connection.send(&ahead).await?;
+            let (mut frames, before) = (Frames::default(), exporter.records_exported);
+            let has_more =
+                exporter.encode(&self.carried, start.elapsed(), &mut watch, &mut frames)?;
+            self.counters.exported.fetch_add(exporter.records_exported - before, Relaxed);
+            if !high_priority.0.is_empty() && (has_more || watch.is_behind()) {
+                connection.send(&high_priority).await?;
             }
             if !frames.0.is_empty() {
                 connection.send(&frames).await?;
             }
-            if is_more {
+            if has_more {
                 if watch.caught_up() == 0 {
-                    portions.tick().await;
+                    pacer.tick().await;
                 }
                 continue;
             }
             tokio::select! {
                 biased;
                 is_open = watch.changed() => if !is_open { return Ok(()) },
-                () = connection.promised.notified() => {}
-                () = sleep_until(began + exporter.deadline()) => {}
+                () = connection.barrier_added.notified() => {}
+                () = sleep_until(start + exporter.checkpoint_deadline()) => {}
             }
         }
         Ok(())
@@ -405,17 +437,17 @@ impl Inner {
 }
 
 /// Removes a session and aborts its task when dropped.
-struct Ends<'a> {
+struct SessionGuard<'a> {
     inner: &'a Inner,
-    number: u64,
+    id: u64,
 }
 
-impl Drop for Ends<'_> {
+impl Drop for SessionGuard<'_> {
     fn drop(&mut self) {
-        if let Some(session) = self.inner.sessions().remove(&self.number) {
+        if let Some(session) = self.inner.sessions().remove(&self.id) {
             session.task.abort();
-            session.connection.end();
+            session.connection.close();
         }
-        self.inner.changed.notify_one();
+        self.inner.sessions_changed.notify_one();
     }
 }

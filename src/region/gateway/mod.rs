@@ -31,11 +31,11 @@ use weft_proto::id::Label;
 use weft_proto::limits::LABEL_BYTES_MAX;
 
 use self::connection::Connection;
-use super::Carried;
+use super::CarriedNamespaces;
 use super::client::Regions;
-use super::import::{Importer, Positions};
-use super::shared_state::{Known, LiveGateway};
-use super::status::{Figures, GatewayStatus, RegionStatus};
+use super::import::{CheckpointHistory, Importer};
+use super::shared_state::{LiveGateway, SharedState};
+use super::status::{Counters, GatewayStatus, RegionStatus};
 use crate::mesh::{InvalidName, Key, Mesh};
 use crate::replicated::ReplicatedError;
 
@@ -133,25 +133,25 @@ struct Session {
 struct Inner {
     mesh: Mesh,
     region: Label,
-    carried: Arc<Carried>,
+    carried: Arc<CarriedNamespaces>,
     importer: Importer,
-    began: Instant,
+    started_at: Instant,
     /// Whether a response was withheld because no peer had found this gateway yet.
     withheld_while_alone: AtomicBool,
     /// By linked region: whether its first request had a cursor, which an earlier gateway issued.
     resumed: Mutex<BTreeMap<Label, bool>>,
-    figures: Figures,
+    counters: Counters,
     keys: BTreeMap<String, Key>,
     source_lag: Duration,
     /// The recent checkpoints of each neighbouring region.
-    positions: Mutex<BTreeMap<Label, Positions>>,
-    last_awaited: AtomicU64,
+    histories: Mutex<BTreeMap<Label, CheckpointHistory>>,
+    next_request_id: AtomicU64,
     sessions: Mutex<BTreeMap<u64, Session>>,
-    last_session: AtomicU64,
+    next_session_id: AtomicU64,
     /// Wakes the election task when a session starts or ends.
-    changed: Notify,
+    sessions_changed: Notify,
     /// The last connection error for each region that this gateway dials.
-    troubles: Mutex<BTreeMap<String, String>>,
+    dial_errors: Mutex<BTreeMap<String, String>>,
 }
 
 impl fmt::Debug for Inner {
@@ -220,12 +220,12 @@ impl GatewayBuilder {
         let Self { mesh, carries, listen, keys, dials, source_lag } = self;
         let region = mesh.status().region;
         let name = |region: &String| {
-            let refused =
+            let invalid =
                 || InvalidName { what: "region", value: region.clone(), max: LABEL_BYTES_MAX };
-            let label = Label::new(region.clone()).map_err(|_| refused())?;
-            if label.as_str().is_empty() { Err(refused()) } else { Ok(label) }
+            let label = Label::new(region.clone()).map_err(|_| invalid())?;
+            if label.as_str().is_empty() { Err(invalid()) } else { Ok(label) }
         };
-        let own = name(&region)?;
+        let local_region = name(&region)?;
         keys.keys().try_for_each(|region| name(region).map(drop))?;
         if keys.contains_key(&region) {
             return Err(GatewayError::Itself(region));
@@ -241,42 +241,46 @@ impl GatewayBuilder {
             }
         };
         let addr = listener.as_ref().and_then(|listener| listener.local_addr().ok());
-        let known = Known::open(&mesh).await?;
+        let shared = SharedState::open(&mesh).await?;
         let (registry, publisher) = mesh.parts();
-        let carried = Arc::new(Carried::new(own.clone(), carries, publisher.hasher().clone()));
+        let carried = Arc::new(CarriedNamespaces::new(
+            local_region.clone(),
+            carries,
+            publisher.hasher().clone(),
+        ));
         let importer = Importer {
-            carriers: Arc::default(),
-            moments: Arc::default(),
+            streams: Arc::default(),
+            watermarks: Arc::default(),
             registry: Arc::clone(registry),
-            spaces: Arc::clone(mesh.spaces()),
+            replicas: Arc::clone(mesh.replicas()),
             publisher: publisher.clone(),
-            known,
+            shared,
             carried: Arc::clone(&carried),
             #[cfg(feature = "planted")]
             planted: super::Planted::NONE,
         };
-        let asked = importer.registry.rpc().listen(super::shared_state::NAMESPACE);
+        let requests = importer.registry.rpc().listen(super::shared_state::NAMESPACE);
         let inner = Arc::new(Inner {
             mesh,
-            region: own,
+            region: local_region,
             carried,
             importer,
-            began: Instant::now(),
+            started_at: Instant::now(),
             withheld_while_alone: AtomicBool::new(false),
             resumed: Mutex::default(),
-            figures: Figures::default(),
+            counters: Counters::default(),
             keys,
             source_lag,
-            positions: Mutex::default(),
-            last_awaited: AtomicU64::new(0),
+            histories: Mutex::default(),
+            next_request_id: AtomicU64::new(0),
             sessions: Mutex::default(),
-            last_session: AtomicU64::new(0),
-            changed: Notify::new(),
-            troubles: Mutex::default(),
+            next_session_id: AtomicU64::new(0),
+            sessions_changed: Notify::new(),
+            dial_errors: Mutex::default(),
         });
-        let shown = Arc::downgrade(&inner);
-        inner.importer.known.show_figures(move || {
-            shown.upgrade().map_or_else(Vec::new, |inner| inner.status().figures())
+        let weak = Arc::downgrade(&inner);
+        inner.importer.shared.register_metrics(move || {
+            weak.upgrade().map_or_else(Vec::new, |inner| inner.status().metrics())
         });
         let mut tasks = JoinSet::new();
         if let Some(listener) = listener {
@@ -287,8 +291,8 @@ impl GatewayBuilder {
                 tasks.spawn(Arc::clone(&inner).keep_dialling(region.clone(), addr));
             }
         }
-        tasks.spawn(Arc::clone(&inner).see_to_imports());
-        tasks.spawn(Arc::clone(&inner).answer(asked));
+        tasks.spawn(Arc::clone(&inner).run_election());
+        tasks.spawn(Arc::clone(&inner).serve_local_requests(requests));
         tasks.spawn(Arc::clone(&inner).publish_warnings());
         Ok(Gateway { inner, addr, runtime: Handle::current(), _tasks: tasks })
     }
@@ -327,62 +331,74 @@ impl Drop for Gateway {
         // Other gateways notice when a peer leaves, but not when it keeps running without its
         // gateway.
         let inner = Arc::clone(&self.inner);
-        self.runtime
-            .spawn(async move { inner.importer.known.forget(&inner.mesh.status().name).await });
+        self.runtime.spawn(async move {
+            inner.importer.shared.remove_links(&inner.mesh.status().name).await
+        });
     }
 }
 
 impl Inner {
     /// Returns the same handle that [`Mesh::regions`] gives any peer of the region.
     fn regions(&self) -> Regions {
-        Regions::new(&self.mesh, self.importer.known.clone())
+        Regions::new(&self.mesh, self.importer.shared.clone())
     }
 
     fn status(&self) -> GatewayStatus {
-        let Self { figures, keys, .. } = self;
+        let Self { counters, keys, .. } = self;
         let [exported, imported, cleared] =
-            [&figures.exported, &figures.imported, &figures.cleared]
+            [&counters.exported, &counters.imported, &counters.cleared]
                 .map(|count| count.load(Relaxed));
-        let gateways = self.importer.known.gateways(&self.mesh, "");
-        let (sessions, troubles) = (self.sessions(), self.troubles());
+        let gateways = self.importer.shared.gateways(&self.mesh, "");
+        let (sessions, dial_errors) = (self.sessions(), self.dial_errors());
         let regions = keys.keys().map(|region| {
-            let with = sessions.values().filter(|session| session.region.as_str() == region);
-            let carries_others = |one: &Session| one.connection.carries_others.load(Relaxed);
-            let imports = with.clone().any(|one| one.imports);
-            let is_paused = self.importer.known.is_paused(region);
-            let is_connected = |one: &LiveGateway| one.links.connected.contains(region);
-            let is_followed = !is_paused && gateways.iter().any(is_connected);
+            let of_region = sessions.values().filter(|session| session.region.as_str() == region);
+            let namespaces_differ =
+                |session: &Session| session.connection.namespaces_differ.load(Relaxed);
+            let imports = of_region.clone().any(|session| session.imports);
+            let is_paused = self.importer.shared.is_paused(region);
+            let is_connected = |gateway: &LiveGateway| gateway.links.connected.contains(region);
+            let has_importer = !is_paused && gateways.iter().any(is_connected);
             RegionStatus {
                 region: region.clone(),
-                connections: with.clone().count(),
+                connections: of_region.clone().count(),
                 imports,
                 is_paused,
                 age: self
                     .importer
                     .freshness(region)
-                    .map(|known| known.age())
-                    .filter(|_| imports || !is_followed),
-                carries_others: with.clone().any(carries_others),
-                trouble: troubles.get(region).filter(|_| with.clone().next().is_none()).cloned(),
+                    .map(|freshness| freshness.age())
+                    .filter(|_| imports || !has_importer),
+                carries_others: of_region.clone().any(namespaces_differ),
+                trouble: dial_errors
+                    .get(region)
+                    .filter(|_| of_region.clone().next().is_none())
+                    .cloned(),
             }
         });
         let regions = regions.collect();
-        GatewayStatus { exported, imported, cleared, regions, unlike: self.unlike(&gateways) }
+        GatewayStatus {
+            exported,
+            imported,
+            cleared,
+            regions,
+            unlike: self.mismatched_gateways(&gateways),
+        }
     }
 
     /// Returns the names of the `gateways` that carry different namespaces than this one.
-    fn unlike(&self, gateways: &[LiveGateway]) -> Vec<String> {
-        let own = &self.carried.names;
-        let unlike = gateways.iter().filter(|one| !one.is_self && one.links.carried != *own);
-        unlike.map(|one| one.name.clone()).collect()
+    fn mismatched_gateways(&self, gateways: &[LiveGateway]) -> Vec<String> {
+        let carried = &self.carried.names;
+        let mismatched =
+            gateways.iter().filter(|gateway| !gateway.is_self && gateway.links.carried != *carried);
+        mismatched.map(|gateway| gateway.name.clone()).collect()
     }
 
-    fn positions(&self) -> MutexGuard<'_, BTreeMap<Label, Positions>> {
-        self.positions.lock().unwrap_or_else(PoisonError::into_inner)
+    fn histories(&self) -> MutexGuard<'_, BTreeMap<Label, CheckpointHistory>> {
+        self.histories.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn troubles(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
-        self.troubles.lock().unwrap_or_else(PoisonError::into_inner)
+    fn dial_errors(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
+        self.dial_errors.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn sessions(&self) -> MutexGuard<'_, BTreeMap<u64, Session>> {

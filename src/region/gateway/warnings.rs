@@ -15,16 +15,16 @@ use crate::log;
 use crate::region::freshness::covers_region;
 use crate::registry::Registry;
 
-const CHECK_EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Longer than a failover or an ordinary anti-entropy round takes.
 const WARN_AFTER: Duration = Duration::from_secs(2);
 /// A connected link reports its freshness twice a second, so this much lag means that it is stuck.
-const LAG_WARNED: Duration = Duration::from_secs(10);
+const LAG_WARN_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// Withdraws the warnings when the gateway stops.
-struct Published<'a>(&'a Registry);
+struct WarningsGuard<'a>(&'a Registry);
 
-impl Drop for Published<'_> {
+impl Drop for WarningsGuard<'_> {
     fn drop(&mut self) {
         self.0.gateway_warnings.store(Arc::default());
     }
@@ -33,23 +33,23 @@ impl Drop for Published<'_> {
 impl Inner {
     /// Keeps the warnings in the mesh status current, and logs each one when it appears.
     pub(super) async fn publish_warnings(self: Arc<Self>) {
-        let published = Published(&self.importer.registry);
-        let mut since = BTreeMap::<String, Instant>::new();
+        let guard = WarningsGuard(&self.importer.registry);
+        let mut first_seen = BTreeMap::<String, Instant>::new();
         while self.mesh.is_running() {
             let now = Instant::now();
             let with_start = |warning: String| {
-                let start = since.get(&warning).copied().unwrap_or(now);
+                let start = first_seen.get(&warning).copied().unwrap_or(now);
                 (warning, start)
             };
-            since = self.problems().into_iter().map(with_start).collect();
-            let lasting = since.iter().filter(|(_, start)| now >= **start + WARN_AFTER);
+            first_seen = self.problems().into_iter().map(with_start).collect();
+            let lasting = first_seen.iter().filter(|(_, start)| now >= **start + WARN_AFTER);
             let lasting: Arc<Vec<_>> = Arc::new(lasting.map(|(text, _)| text.clone()).collect());
-            let before = published.0.gateway_warnings.swap(Arc::clone(&lasting));
-            for warning in lasting.iter().filter(|warning| !before.contains(warning)) {
+            let previous = guard.0.gateway_warnings.swap(Arc::clone(&lasting));
+            for warning in lasting.iter().filter(|warning| !previous.contains(warning)) {
                 let warning = warning.clone();
                 log::warn!("{warning}");
             }
-            sleep(CHECK_EVERY).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -58,8 +58,8 @@ impl Inner {
         for session in self.sessions().values().filter(|session| session.imports) {
             let region = session.region.as_str();
             problems.extend(session.connection.gaps.warnings(region));
-            let limit = LAG_WARNED.saturating_add(self.source_lag);
-            if self.importer.freshness(region).is_some_and(|known| known.age() > limit) {
+            let limit = LAG_WARN_THRESHOLD.saturating_add(self.source_lag);
+            if self.importer.freshness(region).is_some_and(|freshness| freshness.age() > limit) {
                 problems.push(format!(
                     "region {region} is connected, but its lag exceeds {limit:?}; see the status \
                      of its gateways"

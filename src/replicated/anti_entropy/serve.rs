@@ -3,40 +3,50 @@
 use weft_proto::wire::value::RecordRanges;
 
 use super::round;
-use crate::replicated::causal_context::{Dot, Seen};
+use crate::replicated::causal_context::{CausalContext, Dot};
 use crate::replicated::entry::Entry;
 use crate::replicated::message::{
-    Answers, PRINTS, Says, VALUES_HEAD_BYTES, entry_bytes, put_entry,
+    ENTRIES_HEADER_BYTES, FINGERPRINTS_PER_MESSAGE, Message, ResponseHeader, encoded_len, put_entry,
 };
-use crate::replicated::namespace::Space;
-use crate::replicated::storage::Map;
+use crate::replicated::namespace::ReplicaShared;
+use crate::replicated::storage::Storage;
 
 /// The size limit of the entries in one response. Including the kernel's overhead per packet, a
 /// response fits in half of Linux's default receive buffer.
-pub(in crate::replicated) const ANSWER_BYTES: usize = 64 * 1024;
+pub(in crate::replicated) const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// The size of a fragment message, excluding its data and the namespace name.
-const PART_HEAD_BYTES: usize = 1 + 1 + 4 + 5 + 8 + 8 + 4 + 4;
+const FRAGMENT_HEADER_BYTES: usize = 1 + 1 + 4 + 5 + 8 + 8 + 4 + 4;
 
 /// Returns a causal context response with the ranges following `after` that fit in `bytes_max`.
-pub(in crate::replicated) fn seen(
-    seen: &Seen,
-    (round, life): (u32, u32),
+pub(in crate::replicated) fn causal_context(
+    context: &CausalContext,
+    (round, instance): (u32, u32),
     after: Option<Dot>,
-    (greatest, cleared): (u64, u64),
-    room: usize,
-) -> Says {
-    let fit = room / RecordRanges::RANGE_BYTES;
-    let mut ranges: Vec<_> = seen.after(after).take(fit + 1).collect();
-    let is_last = ranges.len() <= fit;
-    ranges.truncate(fit);
-    Says::Seen { round, life, greatest, cleared, is_last, ranges }
+    (highest_version, cleared_version): (u64, u64),
+    bytes_max: usize,
+) -> Message {
+    let ranges_max = bytes_max / RecordRanges::RANGE_BYTES;
+    let mut ranges: Vec<_> = context.ranges_after(after).take(ranges_max + 1).collect();
+    let is_last = ranges.len() <= ranges_max;
+    ranges.truncate(ranges_max);
+    Message::ContextResponse { round, instance, highest_version, cleared_version, is_last, ranges }
 }
 
 /// Returns the responses to a [`Message::FingerprintRequest`], one per group.
-pub(in crate::replicated) fn prints(map: &Map, round: u32, groups: u64) -> Vec<Says> {
-    let of_groups = (0..PRINTS as u8).filter(|group| groups & 1 << group != 0).map(Some);
-    let all = of_groups.chain((groups == 0).then_some(None));
-    all.map(|group| Says::Prints { round, group, prints: round::prints(map, round, group) })
+pub(in crate::replicated) fn fingerprints(
+    storage: &Storage,
+    round: u32,
+    groups: u64,
+) -> Vec<Message> {
+    let requested =
+        (0..FINGERPRINTS_PER_MESSAGE as u8).filter(|group| groups & 1 << group != 0).map(Some);
+    let requested = requested.chain((groups == 0).then_some(None));
+    requested
+        .map(|group| Message::FingerprintResponse {
+            round,
+            group,
+            fingerprints: round::wire_fingerprints(storage, round, group),
+        })
         .collect()
 }
 
@@ -45,22 +55,29 @@ pub(in crate::replicated) fn prints(map: &Map, round: u32, groups: u64) -> Vec<S
 /// Each message has at most `packet_bytes`. The response ends once it has `budget` bytes of
 /// entries, so it may cover only the lowest hashes. If the first hash is sent in fragments, they
 /// start at `offset`.
-pub(in crate::replicated) fn values(
-    space: &Space,
-    (round, question): (u32, u32),
+pub(in crate::replicated) fn entries(
+    shared: &ReplicaShared,
+    (round, request_id): (u32, u32),
     (hashes, mut offset): (&[(u64, u64)], u32),
-    (room, most): (usize, usize),
+    (packet_bytes, budget): (usize, usize),
     now: u64,
-) -> Vec<Says> {
-    let (of, mut answers, mut sent) = ((round, question), Vec::new(), 0);
+) -> Vec<Message> {
+    let (ids, mut messages, mut sent) = ((round, request_id), Vec::new(), 0);
     for &range in hashes {
-        if sent < most {
-            let (from, most) = (std::mem::take(&mut offset) as usize, most - sent);
-            sent += values_within(space, of, range, (room, from, most), now, &mut answers);
+        if sent < budget {
+            let (from, budget) = (std::mem::take(&mut offset) as usize, budget - sent);
+            sent += entries_in_range(
+                shared,
+                ids,
+                range,
+                (packet_bytes, from, budget),
+                now,
+                &mut messages,
+            );
         }
     }
-    mark_last(&mut answers);
-    answers
+    mark_last(&mut messages);
+    messages
 }
 
 /// The entries of one hash, as they were when a replica began to fetch them in fragments.
@@ -76,110 +93,130 @@ pub(in crate::replicated) struct Pinned {
 }
 
 /// Like [`entries`], but continues a fragmented transfer from the requester's `pinned` copy.
-pub(in crate::replicated) fn pinned_values(
-    (space, pinned): (&Space, &mut Option<Pinned>),
-    (round, question): (u32, u32),
+pub(in crate::replicated) fn pinned_entries(
+    (shared, pinned): (&ReplicaShared, &mut Option<Pinned>),
+    (round, request_id): (u32, u32),
     (hashes, offset): (&[(u64, u64)], u32),
-    (room, most): (usize, usize),
+    (packet_bytes, budget): (usize, usize),
     now: u64,
-) -> Vec<Says> {
+) -> Vec<Message> {
     let first = hashes.first().map(|&(lo, _)| lo);
     *pinned = pinned.take().filter(|copy| (copy.round, Some(copy.hash)) == (round, first));
     if let (None, Some(hash)) = (&pinned, first) {
-        space.map.walk((hash, hash), now, |_, entries| {
+        shared.storage.walk((hash, hash), now, |_, bucket| {
             // Smaller values arrive completely within one response.
-            let is_large = entries.iter().map(entry_bytes).sum::<usize>() > most;
-            *pinned = is_large.then(|| Pinned { round, hash, entries: entries.to_vec() });
+            let is_large = bucket.iter().map(encoded_len).sum::<usize>() > budget;
+            *pinned = is_large.then(|| Pinned { round, hash, entries: bucket.to_vec() });
             false
         });
     }
-    let Some(Pinned { hash, entries, .. }) = pinned else {
-        return values(space, (round, question), (hashes, offset), (room, most), now);
+    let Some(Pinned { hash, entries: bucket, .. }) = pinned else {
+        return entries(shared, (round, request_id), (hashes, offset), (packet_bytes, budget), now);
     };
-    let (mut all, answers) =
-        (Vec::new(), Answers { question, is_last: false, is_unverified: false });
-    let room = room - PART_HEAD_BYTES - space.name.as_str().len();
-    parts((round, answers), (*hash, entries), (room, offset as usize, most), now, &mut all);
-    mark_last(&mut all);
-    all
+    let (mut messages, header) =
+        (Vec::new(), ResponseHeader { request_id, is_last: false, is_unverified: false });
+    let fragment_bytes = packet_bytes - FRAGMENT_HEADER_BYTES - shared.name.as_str().len();
+    fragments(
+        (round, header),
+        (*hash, bucket),
+        (fragment_bytes, offset as usize, budget),
+        now,
+        &mut messages,
+    );
+    mark_last(&mut messages);
+    messages
 }
 
-fn mark_last(all: &mut [Says]) {
-    if let Some(Says::Values { answers, .. } | Says::Part { answers, .. }) = all.last_mut() {
-        answers.is_last = true;
+fn mark_last(messages: &mut [Message]) {
+    if let Some(Message::EntriesResponse { header, .. } | Message::EntriesFragment { header, .. }) =
+        messages.last_mut()
+    {
+        header.is_last = true;
     }
 }
 
 /// Appends the messages for one hash range to `messages`, as described for [`entries`]. Returns the
 /// bytes of entries that they contain.
-fn values_within(
-    space: &Space,
-    (round, question): (u32, u32),
+fn entries_in_range(
+    shared: &ReplicaShared,
+    (round, request_id): (u32, u32),
     (lo, hi): (u64, u64),
-    (room, offset, most): (usize, usize, usize),
+    (packet_bytes, offset, budget): (usize, usize, usize),
     now: u64,
-    answers: &mut Vec<Says>,
+    messages: &mut Vec<Message>,
 ) -> usize {
-    let name = space.name.as_str().len();
-    let (room, part_room) = (room - VALUES_HEAD_BYTES - name, room - PART_HEAD_BYTES - name);
+    let name_len = shared.name.as_str().len();
+    let (entries_bytes, fragment_bytes) = (
+        packet_bytes - ENTRIES_HEADER_BYTES - name_len,
+        packet_bytes - FRAGMENT_HEADER_BYTES - name_len,
+    );
     // The message being built: its entries, its first hash and the size of the entries.
-    let (mut entries, mut from, mut bytes) = (Vec::new(), Some(lo), 0);
+    let (mut batch, mut from, mut bytes) = (Vec::new(), Some(lo), 0);
     let (mut sent, mut end) = (0, hi);
-    let part = Answers { question, is_last: false, is_unverified: false };
-    let values = |hashes, entries| Says::Values { round, answers: part, hashes, entries };
-    space.map.walk((lo, hi), now, |hash, alike| {
-        let size: usize = alike.iter().map(entry_bytes).sum();
-        if bytes + size > room
+    let base_header = ResponseHeader { request_id, is_last: false, is_unverified: false };
+    let response =
+        |hashes, entries| Message::EntriesResponse { round, header: base_header, hashes, entries };
+    shared.storage.walk((lo, hi), now, |hash, bucket| {
+        let size: usize = bucket.iter().map(encoded_len).sum();
+        if bytes + size > entries_bytes
             && let Some(first) = from.filter(|&first| first < hash)
         {
-            answers.push(values((first, hash - 1), std::mem::take(&mut entries)));
+            messages.push(response((first, hash - 1), std::mem::take(&mut batch)));
             (from, bytes) = (Some(hash), 0);
         }
-        let size = if size > room {
+        let size = if size > entries_bytes {
             from = hash.checked_add(1);
             let offset = if hash == lo { offset } else { 0 };
-            let bounds = (part_room, offset, most.saturating_sub(sent));
-            parts((round, part), (hash, alike), bounds, now, answers)
+            let bounds = (fragment_bytes, offset, budget.saturating_sub(sent));
+            fragments((round, base_header), (hash, bucket), bounds, now, messages)
         } else {
-            entries.extend_from_slice(alike);
+            batch.extend_from_slice(bucket);
             bytes += size;
             size
         };
         (sent, end) = (sent + size, hash);
-        let goes_on = sent < most;
-        if goes_on {
+        let has_budget = sent < budget;
+        if has_budget {
             end = hi;
         }
-        goes_on
+        has_budget
     });
     if let Some(from) = from.filter(|&from| from <= end) {
-        answers.push(values((from, end), entries));
+        messages.push(response((from, end), batch));
     }
     sent
 }
 
 /// Appends fragments of the entries with one hash to `messages`, from `offset` on and for about
 /// `budget` bytes. Returns the bytes of data that they contain.
-fn parts(
-    (round, answers): (u32, Answers),
-    (hash, alike): (u64, &[Entry]),
-    (room, offset, most): (usize, usize, usize),
+fn fragments(
+    (round, header): (u32, ResponseHeader),
+    (hash, bucket): (u64, &[Entry]),
+    (fragment_bytes, offset, budget): (usize, usize, usize),
     now: u64,
-    all: &mut Vec<Says>,
+    messages: &mut Vec<Message>,
 ) -> usize {
-    let mut row = Vec::new();
-    alike.iter().for_each(|entry| put_entry(&mut row, entry, now));
+    let mut encoded = Vec::new();
+    bucket.iter().for_each(|entry| put_entry(&mut encoded, entry, now));
     // The fingerprint lets the requester discard earlier fragments if the entries have changed.
-    let print = alike.iter().fold(0, |all, entry| all ^ entry.print());
-    let whole = u32::try_from(row.len()).unwrap_or(u32::MAX);
-    let end = row.len().min(offset.saturating_add(most.max(room)));
+    let fingerprint = bucket.iter().fold(0, |sum, entry| sum ^ entry.fingerprint());
+    let total_len = u32::try_from(encoded.len()).unwrap_or(u32::MAX);
+    let end = encoded.len().min(offset.saturating_add(budget.max(fragment_bytes)));
     // The entries may have shrunk since the first fragments were sent.
-    let begin = if offset < row.len() { offset } else { 0 };
-    let end = end.max(begin);
-    for (at, bytes) in row[begin..end].chunks(room).enumerate() {
-        let offset = u32::try_from(begin + at * room).unwrap_or(u32::MAX);
-        let bytes = bytes.to_vec();
-        all.push(Says::Part { round, answers, hash, print, offset, whole, bytes });
+    let start = if offset < encoded.len() { offset } else { 0 };
+    let end = end.max(start);
+    for (index, data) in encoded[start..end].chunks(fragment_bytes).enumerate() {
+        let offset = u32::try_from(start + index * fragment_bytes).unwrap_or(u32::MAX);
+        let data = data.to_vec();
+        messages.push(Message::EntriesFragment {
+            round,
+            header,
+            hash,
+            fingerprint,
+            offset,
+            total_len,
+            data,
+        });
     }
-    end - begin
+    end - start
 }

@@ -9,88 +9,93 @@ use weft_proto::node::Node;
 use weft_proto::range_set::RangeSet;
 use weft_proto::time::Instant;
 
-use super::Holding;
-use crate::publish::{Change, Changed};
+use super::Replica;
+use crate::publish::{Change, WriteOutcome};
 use crate::replicated::causal_context::Dot;
-use crate::replicated::message::Says;
+use crate::replicated::message::Message;
 
 /// How often a request is repeated to replicas that have not acknowledged.
-const ASK_EVERY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The most writes that can wait for acknowledgements. Further writes immediately report that they
 /// have none.
-const WAITING_MAX: usize = 65_536;
+const UNACKED_MAX: usize = 65_536;
 /// How long a request for records that have not arrived yet is remembered.
-const OWED_FOR: Duration = Duration::from_secs(1);
+const REQUEST_TTL: Duration = Duration::from_secs(1);
 
 /// A local write that is waiting for acknowledgements.
 #[derive(Debug)]
-struct Waiting {
+struct UnackedWrite {
     record: Dot,
     change: Arc<Change>,
     /// The replicas that have acknowledged the write.
-    by: BTreeSet<PeerId>,
-    until: Instant,
+    acked_by: BTreeSet<PeerId>,
+    deadline: Instant,
 }
 
 /// Acknowledgement state, for both local writes and requests from other replicas.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
-    waiting: Vec<Waiting>,
-    ask_at: Option<Instant>,
+pub(super) struct Acks {
+    unacked: Vec<UnackedWrite>,
+    request_at: Option<Instant>,
     /// Requests for records that may not have arrived yet, by requester.
-    owed: BTreeMap<Origin, Owed>,
+    requests: BTreeMap<Origin, AckRequest>,
 }
 
 /// Another replica's request to acknowledge a range of its records.
 #[derive(Debug)]
-struct Owed {
+struct AckRequest {
     lo: u64,
     hi: u64,
     /// The records that were already acknowledged.
-    told: RangeSet,
+    acked: RangeSet,
     /// When the request is dropped. The requester repeats it if necessary.
-    until: Instant,
+    deadline: Instant,
 }
 
-impl Holding {
+impl Replica {
     /// Tracks a write that has its sequence number, and notifies its writer once enough replicas
     /// have acknowledged it.
-    pub(in crate::replicated) fn wait_for_copies(
+    pub(in crate::replicated) fn wait_for_acks(
         &mut self,
         record: Dot,
         change: Arc<Change>,
         now: Instant,
     ) {
-        if self.copies.waiting.len() >= WAITING_MAX {
-            return change.tell(Changed::Uncopied(0));
+        if self.acks.unacked.len() >= UNACKED_MAX {
+            return change.complete(WriteOutcome::UnderReplicated(0));
         }
-        let until = now + change.patience;
-        self.copies.waiting.push(Waiting { record, change, by: BTreeSet::new(), until });
-        (self.copies.ask_at, self.look_at) = (Some(now), now);
+        let deadline = now + change.timeout;
+        self.acks.unacked.push(UnackedWrite {
+            record,
+            change,
+            acked_by: BTreeSet::new(),
+            deadline,
+        });
+        (self.acks.request_at, self.wake_at) = (Some(now), now);
     }
 
     /// Handles another replica's request to acknowledge its records.
-    pub(super) fn asked_for_copies(&mut self, from: Origin, (lo, hi): (u64, u64), now: Instant) {
-        self.copies.owed.retain(|_, owed| now < owed.until);
-        let (told, until) = (RangeSet::new(), now + OWED_FOR);
-        self.copies.owed.insert(from, Owed { lo, hi, told, until });
-        self.look_at = now;
+    pub(super) fn handle_ack_request(&mut self, from: Origin, (lo, hi): (u64, u64), now: Instant) {
+        self.acks.requests.retain(|_, request| now < request.deadline);
+        let (acked, deadline) = (RangeSet::new(), now + REQUEST_TTL);
+        self.acks.requests.insert(from, AckRequest { lo, hi, acked, deadline });
+        self.wake_at = now;
     }
 
     /// Returns whether `origin` is waiting for this replica to acknowledge records.
-    pub(super) fn is_owed(&self, origin: Origin) -> bool {
-        self.copies.owed.contains_key(&origin)
+    pub(super) fn has_ack_request(&self, origin: Origin) -> bool {
+        self.acks.requests.contains_key(&origin)
     }
 
     /// Handles another replica's acknowledgement of local records.
-    pub(super) fn is_copied(&mut self, by: PeerId, boot: Boot, (lo, hi): (u64, u64)) {
-        self.copies.waiting.retain_mut(|one| {
-            if one.record.origin.boot == boot && (lo..=hi).contains(&one.record.seq) {
-                one.by.insert(by);
+    pub(super) fn handle_ack(&mut self, from: PeerId, boot: Boot, (lo, hi): (u64, u64)) {
+        self.acks.unacked.retain_mut(|write| {
+            if write.record.origin.boot == boot && (lo..=hi).contains(&write.record.seq) {
+                write.acked_by.insert(from);
             }
-            let is_enough = one.by.len() >= one.change.copies;
+            let is_enough = write.acked_by.len() >= write.change.copies;
             if is_enough {
-                one.change.tell(Changed::Done);
+                write.change.complete(WriteOutcome::Done);
             }
             !is_enough
         });
@@ -98,43 +103,43 @@ impl Holding {
 
     /// Acknowledges requested records that have arrived, times out waiting writes, and sends
     /// requests for the rest.
-    pub(super) fn drive_copies(&mut self, node: &mut Node, now: Instant) {
-        let (seen, mut answers) = (&self.seen, Vec::new());
-        self.copies.owed.retain(|&origin, Owed { lo, hi, told, until }| {
-            for (lo, hi) in seen.within((origin, *lo, *hi)) {
-                if told.gaps(lo, hi).next().is_some() {
-                    answers.push((origin.peer, Says::Has { boot: origin.boot, lo, hi }));
-                    told.insert(lo, hi);
+    pub(super) fn drive_acks(&mut self, node: &mut Node, now: Instant) {
+        let (context, mut responses) = (&self.context, Vec::new());
+        self.acks.requests.retain(|&origin, AckRequest { lo, hi, acked, deadline }| {
+            for (lo, hi) in context.ranges_within((origin, *lo, *hi)) {
+                if acked.gaps(lo, hi).next().is_some() {
+                    responses.push((origin.peer, Message::Ack { boot: origin.boot, lo, hi }));
+                    acked.insert(lo, hi);
                 }
             }
-            told.gaps(*lo, *hi).next().is_some() && now < *until
+            acked.gaps(*lo, *hi).next().is_some() && now < *deadline
         });
-        answers.into_iter().for_each(|(to, says)| self.say(node, to, &says, now));
-        self.copies.waiting.retain(|one| {
-            let is_there = one.record.origin == node.origin() && one.change.is_awaited();
-            let goes_on = now < one.until && is_there;
-            if !goes_on {
-                one.change.tell(Changed::Uncopied(one.by.len()));
+        responses.into_iter().for_each(|(to, message)| self.send(node, to, &message, now));
+        self.acks.unacked.retain(|write| {
+            let is_awaited = write.record.origin == node.origin() && write.change.is_awaited();
+            let keep_waiting = now < write.deadline && is_awaited;
+            if !keep_waiting {
+                write.change.complete(WriteOutcome::UnderReplicated(write.acked_by.len()));
             }
-            goes_on
+            keep_waiting
         });
-        if self.copies.waiting.is_empty() || self.copies.ask_at.is_none_or(|at| now < at) {
+        if self.acks.unacked.is_empty() || self.acks.request_at.is_none_or(|at| now < at) {
             return;
         }
-        self.copies.ask_at = Some(now + ASK_EVERY);
-        let holders: Vec<PeerId> = self.holders().collect();
-        for peer in holders {
-            let lacks = self.copies.waiting.iter().filter(|one| !one.by.contains(&peer));
-            let seqs = lacks.map(|one| one.record.seq);
+        self.acks.request_at = Some(now + RETRY_INTERVAL);
+        let replicas: Vec<PeerId> = self.replicas().collect();
+        for peer in replicas {
+            let missing = self.acks.unacked.iter().filter(|write| !write.acked_by.contains(&peer));
+            let seqs = missing.map(|write| write.record.seq);
             if let (Some(lo), Some(hi)) = (seqs.clone().min(), seqs.max()) {
-                self.say(node, peer, &Says::AskHas { lo, hi }, now);
+                self.send(node, peer, &Message::AckRequest { lo, hi }, now);
             }
         }
     }
 
     /// Returns when [`drive_acks`](Self::drive_acks) has to run next.
-    pub(super) fn copies_due(&self) -> Option<Instant> {
-        let ask_at = self.copies.ask_at.filter(|_| !self.copies.waiting.is_empty());
-        self.copies.waiting.iter().map(|one| one.until).chain(ask_at).min()
+    pub(super) fn next_ack_wakeup(&self) -> Option<Instant> {
+        let request_at = self.acks.request_at.filter(|_| !self.acks.unacked.is_empty());
+        self.acks.unacked.iter().map(|write| write.deadline).chain(request_at).min()
     }
 }

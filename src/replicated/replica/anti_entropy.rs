@@ -7,138 +7,148 @@ use weft_proto::node::Node;
 use weft_proto::time::Instant;
 
 use super::verify::LATE_AFTER;
-use super::{COMPARE_EVERY, Holding, Holds, Other, REST};
+use super::{MemberState, ROUND_BACKOFF, ROUND_INTERVAL, Replica, Role};
 use crate::replicated::anti_entropy::round::Round;
-use crate::replicated::causal_context::{Dot, Seen};
+use crate::replicated::causal_context::{CausalContext, Dot};
 use crate::replicated::entry::Entry;
 use crate::replicated::expiry::{NEVER, TRANSIT_MAX, after};
-use crate::replicated::message::Says;
-use crate::replicated::storage::Joined;
+use crate::replicated::message::Message;
+use crate::replicated::storage::JoinChange;
 
-impl Holding {
+impl Replica {
     /// Starts the most urgent round that is due. In order of priority, that is a round with a
     /// replica that may have writes this one missed, a periodic round with the replica that was
     /// compared longest ago, or a round that verifies deadlines.
-    pub(super) fn begin_round(&mut self, node: &mut Node, now: Instant) {
-        let own_whole = self.space.is_whole();
-        let any_whole = self.others.values().any(|other| other.holds == Holds::Whole);
-        let is_time = own_whole && now >= self.compare_at;
+    pub(super) fn start_round(&mut self, node: &mut Node, now: Instant) {
+        let is_self_synced = self.shared.is_synced();
+        let any_synced = self.members.values().any(|member| member.role == Role::Synced);
+        let is_periodic_due = is_self_synced && now >= self.next_round_at;
         // Only the replica that will bootstrap the namespace collects values from unsynchronized
         // ones.
-        let is_lowest = self.holders().next().is_none_or(|peer| node.origin().peer < peer);
-        let counts = |other: &Other| {
-            let holds = other.holds == Holds::Whole
-                || (other.holds == Holds::Partly && is_lowest && !own_whole && !any_whole);
-            let is_due = other.joined_at.is_none() || is_time;
-            holds && is_due && now >= other.rests_until
+        let is_lowest = self.replicas().next().is_none_or(|peer| node.origin().peer < peer);
+        let is_candidate = |member: &MemberState| {
+            let is_source = member.role == Role::Synced
+                || (member.role == Role::Syncing && is_lowest && !is_self_synced && !any_synced);
+            let is_due = member.reconciled_at.is_none() || is_periodic_due;
+            is_source && is_due && now >= member.backoff_until
         };
-        let next = self.others.iter().filter(|(_, other)| counts(other));
-        let next = next.min_by_key(|(_, other)| other.joined_at.map_or(0, Instant::as_nanos));
-        let (number, limit) = (self.rounds.wrapping_add(1), self.space.limit);
-        let round_with = |with: Origin| Round::new(with, number, node.round_trip(with.peer), limit);
-        let (round, verifying) = if let Some((&peer, other)) = next {
-            self.compare_at = now + COMPARE_EVERY;
-            let round = round_with(Origin { peer, boot: other.boot });
-            (if other.joined_at.is_some() { round.rechecking() } else { round }, None)
-        } else if own_whole && self.unverified.next_at().is_some_and(|at| now >= at) {
-            let replicas = self.others.iter().filter(|(_, other)| other.holds == Holds::Whole);
+        let next = self.members.iter().filter(|(_, member)| is_candidate(member));
+        let next = next.min_by_key(|(_, member)| member.reconciled_at.map_or(0, Instant::as_nanos));
+        let (number, limit) = (self.round_number.wrapping_add(1), self.shared.limit);
+        let round_with = |responder: Origin| {
+            Round::new(responder, number, node.round_trip(responder.peer), limit)
+        };
+        let (round, verifying) = if let Some((&peer, member)) = next {
+            self.next_round_at = now + ROUND_INTERVAL;
+            let round = round_with(Origin { peer, boot: member.boot });
+            (if member.reconciled_at.is_some() { round.with_rechecks() } else { round }, None)
+        } else if is_self_synced && self.unverified.next_at().is_some_and(|at| now >= at) {
+            let replicas = self.members.iter().filter(|(_, member)| member.role == Role::Synced);
             let replicas: Vec<_> =
-                replicas.map(|(&peer, o)| Origin { peer, boot: o.boot }).collect();
+                replicas.map(|(&peer, member)| Origin { peer, boot: member.boot }).collect();
             let Some((verifying, scope)) = self.unverified.plan(&replicas, now) else { return };
-            (round_with(verifying.with).only(scope), Some(verifying))
+            (round_with(verifying.responder).with_scope(scope), Some(verifying))
         } else {
             return;
         };
-        (self.rounds, self.round, self.verifying) = (number, Some(round), verifying);
-        self.ask(node, now);
+        (self.round_number, self.round, self.verifying) = (number, Some(round), verifying);
+        self.send_request(node, now);
     }
 
     /// Sends the round's next request, or ends the round.
-    pub(super) fn ask(&mut self, node: &mut Node, now: Instant) {
-        let is_empty = self.space.map.len() == 0;
+    pub(super) fn send_request(&mut self, node: &mut Node, now: Instant) {
+        let is_empty = self.shared.storage.len() == 0;
         let Some(round) = &mut self.round else { return };
-        let with = round.with.peer;
-        let is_done = match round.ask(now, is_empty) {
-            Ok(request) => return self.say(node, with, &request, now),
+        let responder = round.responder.peer;
+        let is_done = match round.next_request(now, is_empty) {
+            Ok(request) => return self.send(node, responder, &request, now),
             Err(is_done) => is_done,
         };
-        self.look_at = now;
-        let (Some(round), Some(other)) = (self.round.take(), self.others.get_mut(&with)) else {
+        self.wake_at = now;
+        let (Some(round), Some(member)) = (self.round.take(), self.members.get_mut(&responder))
+        else {
             return;
         };
         if !is_done {
             // The responder may have closed the namespace.
-            (other.holds, other.asks, other.rests_until) = (Holds::Unknown, 0, now + REST);
+            (member.role, member.probes, member.backoff_until) =
+                (Role::Unknown, 0, now + ROUND_BACKOFF);
         } else if let Some(verifying) = self.verifying.take() {
-            self.unverified.verified(verifying);
+            self.unverified.complete(verifying);
         } else {
-            self.seen.merge(round.shown);
-            other.joined_at = (!round.is_outdated).then_some(now);
-            if other.holds == Holds::Whole && !round.is_outdated {
-                self.become_whole(node, now);
+            self.context.merge(round.remote_context);
+            member.reconciled_at = (!round.is_outdated).then_some(now);
+            if member.role == Role::Synced && !round.is_outdated {
+                self.mark_synced(node, now);
             }
         }
     }
 
     /// Applies a response to the current round.
-    pub(super) fn answered(&mut self, node: &mut Node, now: Instant, says: Says) {
+    pub(super) fn handle_response(&mut self, node: &mut Node, now: Instant, message: Message) {
         #[cfg(feature = "planted")]
-        let says = self.mishear(says);
-        if matches!(says, Says::Prints { .. }) {
+        let message = self.corrupt_response(message);
+        if matches!(message, Message::FingerprintResponse { .. }) {
             self.expire(now);
         }
         let Some(round) = &mut self.round else { return };
-        let late_after = LATE_AFTER + 2 * node.round_trip(round.with.peer);
-        let goes_on = match says {
-            Says::Over { .. } => {
-                (self.round, self.look_at) = (None, now);
+        let late_after = LATE_AFTER + 2 * node.round_trip(round.responder.peer);
+        let should_continue = match message {
+            Message::Reopened { .. } => {
+                (self.round, self.wake_at) = (None, now);
                 false
             }
-            Says::Seen { life, .. } if !round.is_of(life) => {
-                (self.round, self.look_at) = (None, now);
+            Message::ContextResponse { instance, .. } if !round.check_instance(instance) => {
+                (self.round, self.wake_at) = (None, now);
                 false
             }
-            Says::Seen { greatest, cleared, is_last, ranges, .. } => {
-                self.greatest = self.greatest.max(greatest);
-                if cleared > self.space.map.cleared() {
-                    self.space.map.clear(cleared);
+            Message::ContextResponse {
+                highest_version, cleared_version, is_last, ranges, ..
+            } => {
+                self.highest_version = self.highest_version.max(highest_version);
+                if cleared_version > self.shared.storage.cleared_version() {
+                    self.shared.storage.clear(cleared_version);
                     self.was_cleared = true;
-                    self.has_unannounced |= self.space.is_whole();
+                    self.has_unannounced |= self.shared.is_synced();
                 }
-                round.seen(ranges, is_last)
+                round.handle_context(ranges, is_last)
             }
-            Says::Prints { group, prints, .. } => {
+            Message::FingerprintResponse { group, fingerprints, .. } => {
                 // A recheck waits for the retry timer, by when writes in flight have arrived.
-                round.prints(group, &prints, &self.space.map) && !round.is_rechecking()
+                round.handle_fingerprints(group, &fingerprints, &self.shared.storage)
+                    && !round.is_rechecking()
             }
-            Says::Values { answers, hashes, entries, .. } if round.takes_values() => {
-                let is_late = round.measure(answers, now) > late_after;
-                self.take_over(node, hashes, &entries, (is_late, answers.is_unverified), now);
-                self.round.as_ref().is_some_and(|round| round.goes_on(answers))
+            Message::EntriesResponse { header, hashes, entries, .. } if round.accepts_entries() => {
+                let is_late = round.measure_latency(header, now) > late_after;
+                self.merge_entries(node, hashes, &entries, (is_late, header.is_unverified), now);
+                self.round.as_ref().is_some_and(|round| round.should_continue(header))
             }
-            Says::Part { answers, hash, print, offset, whole, bytes, .. } => {
-                if round.measure(answers, now) > late_after && offset == 0 {
-                    self.late_part = Some(hash);
+            Message::EntriesFragment {
+                header, hash, fingerprint, offset, total_len, data, ..
+            } => {
+                if round.measure_latency(header, now) > late_after && offset == 0 {
+                    self.late_fragment = Some(hash);
                 }
-                let (place, part) = ((hash, print), (offset as usize, whole as usize));
-                if let Some(entries) = round.part(place, part, &bytes, now) {
-                    let is_late = self.late_part.take_if(|late| *late == hash).is_some();
-                    self.take_over(
+                let (transfer, position) =
+                    ((hash, fingerprint), (offset as usize, total_len as usize));
+                if let Some(entries) = round.handle_fragment(transfer, position, &data, now) {
+                    let is_late = self.late_fragment.take_if(|late| *late == hash).is_some();
+                    self.merge_entries(
                         node,
                         (hash, hash),
                         &entries,
-                        (is_late, answers.is_unverified),
+                        (is_late, header.is_unverified),
                         now,
                     );
                 }
-                self.round.as_ref().is_some_and(|round| round.goes_on(answers))
+                self.round.as_ref().is_some_and(|round| round.should_continue(header))
             }
             _ => false,
         };
-        if goes_on {
-            self.ask(node, now);
+        if should_continue {
+            self.send_request(node, now);
         }
-        self.round.iter().for_each(|round| self.look_at = self.look_at.min(round.deadline()));
+        self.round.iter().for_each(|round| self.wake_at = self.wake_at.min(round.deadline()));
     }
 
     /// Returns whether watchers must be notified that anti-entropy has changed values. They are
@@ -149,7 +159,7 @@ impl Holding {
 
     /// Merges the other replica's entries in a hash range. If the response `is_late` or
     /// `is_unverified`, their times to live may be too long.
-    fn take_over(
+    fn merge_entries(
         &mut self,
         node: &Node,
         hashes: (u64, u64),
@@ -158,33 +168,41 @@ impl Holding {
         now: Instant,
     ) {
         #[cfg(feature = "planted")]
-        self.mistake_shown();
+        self.corrupt_remote_context();
         let Some(round) = &mut self.round else { return };
-        self.greatest =
-            entries.iter().map(|entry| entry.stamp.version).fold(self.greatest, u64::max);
-        for entry in entries.iter().filter(|entry| is_late && entry.ends != NEVER) {
-            self.unverified.add(round.with, entry.hash, entry.ends);
+        self.highest_version =
+            entries.iter().map(|entry| entry.stamp.version).fold(self.highest_version, u64::max);
+        for entry in entries.iter().filter(|entry| is_late && entry.deadline != NEVER) {
+            self.unverified.add(round.responder, entry.hash, entry.deadline);
         }
         self.verifying.iter_mut().for_each(|round| round.is_inconclusive |= is_unverified);
-        let is_watched = self.space.is_whole() && !self.has_unannounced;
+        let is_watched = self.shared.is_synced() && !self.has_unannounced;
         // The removals may all be the effect of records that are still to arrive.
-        let has_missed = is_watched && has_missed_records(node, &self.seen, &round.shown);
+        let has_missed =
+            is_watched && has_missed_records(node, &self.context, &round.remote_context);
         let expiring = after(now.as_nanos(), TRANSIT_MAX);
-        self.space.map.join(hashes, entries, (&mut self.seen, &round.shown), |change| {
-            if let Joined::Adopted(entry) = change
-                && is_unverified
-                && entry.ends != NEVER
-            {
-                self.unverified.add(entry.stamp.origin, entry.hash, entry.ends);
-            }
-            let (entry, is_news) = match change {
-                Joined::Adopted(entry) => (entry, is_watched && !will_arrive(node, entry.dot())),
-                Joined::Removed(entry) => (entry, has_missed && entry.ends > expiring),
-                Joined::Retimed(entry) => (entry, false),
-            };
-            self.changed.push(entry.hash);
-            self.has_unannounced |= is_news;
-        });
+        self.shared.storage.join(
+            hashes,
+            entries,
+            (&mut self.context, &round.remote_context),
+            |change| {
+                if let JoinChange::Adopted(entry) = change
+                    && is_unverified
+                    && entry.deadline != NEVER
+                {
+                    self.unverified.add(entry.stamp.origin, entry.hash, entry.deadline);
+                }
+                let (entry, is_unannounced) = match change {
+                    JoinChange::Adopted(entry) => {
+                        (entry, is_watched && !will_arrive(node, entry.dot()))
+                    }
+                    JoinChange::Removed(entry) => (entry, has_missed && entry.deadline > expiring),
+                    JoinChange::DeadlineChanged(entry) => (entry, false),
+                };
+                self.changed_hashes.push(entry.hash);
+                self.has_unannounced |= is_unannounced;
+            },
+        );
         round.cover(hashes);
     }
 }
@@ -196,7 +214,11 @@ fn will_arrive(node: &Node, Dot { origin, seq }: Dot) -> bool {
 }
 
 /// Returns whether the other replica has seen a record that will not reach this one.
-fn has_missed_records(node: &Node, seen: &Seen, shown: &Seen) -> bool {
-    let mut unseen = shown.after(None).filter_map(|range| seen.first_gap(range));
+fn has_missed_records(
+    node: &Node,
+    context: &CausalContext,
+    remote_context: &CausalContext,
+) -> bool {
+    let mut unseen = remote_context.ranges_after(None).filter_map(|range| context.first_gap(range));
     unseen.any(|dot| !will_arrive(node, dot))
 }

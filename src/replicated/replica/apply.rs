@@ -11,12 +11,12 @@ use weft_proto::node::Node;
 use weft_proto::time::Instant;
 use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
 
-use super::Holding;
+use super::Replica;
 use super::verify::LATE_AFTER;
 use crate::replicated::causal_context::Dot;
 use crate::replicated::crdt;
 use crate::replicated::entry::{Content, Entry, Stamp, field_of};
-use crate::replicated::expiry::{self, NEVER, gone_until};
+use crate::replicated::expiry::{self, NEVER, tombstone_deadline};
 
 /// How a batch of records arrived.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ pub(in crate::replicated) struct Delivery {
     pub(in crate::replicated) is_catching_up: bool,
 }
 
-impl Holding {
+impl Replica {
     /// Applies consecutive records of this namespace, beginning with record number `first`.
     pub(in crate::replicated) fn apply(
         &mut self,
@@ -42,7 +42,7 @@ impl Holding {
         texts: &[Vec<u8>],
     ) {
         let Delivery { origin, is_own, now, .. } = delivery;
-        let (takes_values, end) = (self.takes_values(), first + texts.len() as u64);
+        let (accepts_values, end) = (self.accepts_values(), first + texts.len() as u64);
         // Records whose effect is not in storage.
         let mut unseen = BTreeSet::new();
         for (seq, text) in (first..).zip(texts) {
@@ -50,89 +50,94 @@ impl Holding {
             let dot = Dot { origin, seq };
             match record.change {
                 // A fragmented write has the number of its last fragment.
-                ValueChange::Piece { place: (at, of), .. }
-                    if takes_values && (at + 1 < of || !self.seen.contains(dot)) =>
+                ValueChange::Piece { place: (index, count), .. }
+                    if accepts_values && (index + 1 < count || !self.context.contains(dot)) =>
                 {
-                    if at + 1 == of {
+                    if index + 1 == count {
                         unseen.insert(seq);
                     }
                     if !is_own {
-                        self.apply_piece(dot, &record, delivery);
+                        self.apply_fragment(dot, &record, delivery);
                     }
                 }
-                ValueChange::Cut if takes_values && !self.seen.contains(dot) => {
+                ValueChange::Cut if accepts_values && !self.context.contains(dot) => {
                     unseen.insert(seq);
-                    self.compare_with_all(now);
+                    self.schedule_rounds(now);
                 }
-                _ if takes_values || !record.change.adds() => {
-                    unseen.extend((!self.apply_one(dot, &record, delivery)).then_some(seq));
+                _ if accepts_values || !record.change.adds() => {
+                    unseen.extend((!self.apply_record(dot, &record, delivery)).then_some(seq));
                 }
                 _ => {}
             }
         }
-        if takes_values {
+        if accepts_values {
             let mut from = first;
             for gap in unseen.into_iter().chain([end]) {
                 if from < gap {
-                    self.seen.insert((origin, from, gap - 1));
+                    self.context.insert((origin, from, gap - 1));
                 }
                 from = gap + 1;
             }
         }
         self.cursors.advance((origin, first, end - 1));
-        if self.is_owed(origin) {
-            self.look_at = now;
+        if self.has_ack_request(origin) {
+            self.wake_at = now;
         }
     }
 
     /// Stores a fragment, and applies the write once all of its fragments have arrived.
-    fn apply_piece(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) {
-        let (text, is_full) = self.pieces.add((dot.origin, dot.seq), &record.change);
+    fn apply_fragment(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) {
+        let (text, is_full) = self.reassembler.add((dot.origin, dot.seq), &record.change);
         if is_full {
-            self.compare_with_all(delivery.now);
+            self.schedule_rounds(delivery.now);
         }
         if let Some((last, text)) = text {
-            self.apply_text(Dot { seq: last, ..dot }, &text, delivery);
+            self.apply_reassembled(Dot { seq: last, ..dot }, &text, delivery);
         }
     }
 
     /// Applies a reassembled write, whose last fragment is `dot`.
-    pub(in crate::replicated) fn apply_text(&mut self, dot: Dot, text: &[u8], how: Delivery) {
-        if ValueRecord::read(text).is_none_or(|record| self.apply_one(dot, &record, how)) {
-            self.seen.note(dot);
+    pub(in crate::replicated) fn apply_reassembled(
+        &mut self,
+        dot: Dot,
+        text: &[u8],
+        delivery: Delivery,
+    ) {
+        if ValueRecord::read(text).is_none_or(|record| self.apply_record(dot, &record, delivery)) {
+            self.context.insert_dot(dot);
         }
     }
 
     /// Schedules anti-entropy with all other replicas, because this one may have missed a write.
-    fn compare_with_all(&mut self, now: Instant) {
-        self.others.values_mut().for_each(|other| other.joined_at = None);
+    fn schedule_rounds(&mut self, now: Instant) {
+        self.members.values_mut().for_each(|member| member.reconciled_at = None);
         self.round.iter_mut().for_each(|round| round.is_outdated = true);
-        self.look_at = now;
+        self.wake_at = now;
     }
 
     /// Applies a record under the identity of its original writer. Returns `false` if its effect is
     /// left to anti-entropy.
-    fn apply_one(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) -> bool {
+    fn apply_record(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) -> bool {
         let dot = record.of.map_or(dot, |(origin, _, seq)| Dot { origin, seq });
         // The other replicas may have skipped this record while none was synchronized. A gateway
         // that took it from the log would then find nothing missing in its region.
         if record.of.is_some()
             && delivery.is_past
             && record.change.adds()
-            && !self.seen.contains(dot)
+            && !self.context.contains(dot)
         {
-            self.compare_with_all(delivery.now);
+            self.schedule_rounds(delivery.now);
             return false;
         }
         if !self.check_deadline(dot, record, delivery) {
             return false;
         }
-        let is_seen = self.apply_said(dot, record, delivery.now);
+        let is_seen = self.apply_change(dot, record, delivery.now);
         if let Some(range) = record.of {
             // The original writer may have further records that only its own region has.
-            self.met_restored = true;
-            if is_seen && self.takes_values() {
-                self.seen.insert(range);
+            self.has_met_restored = true;
+            if is_seen && self.accepts_values() {
+                self.context.insert(range);
             }
         }
         is_seen
@@ -142,53 +147,55 @@ impl Holding {
     /// not be applied, because its value may have expired already.
     fn check_deadline(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) -> bool {
         let Delivery { origin, now, age_ms, .. } = delivery;
-        let (lives_ms, field) = match record.change {
-            ValueChange::Set { lives_ms, .. } => (lives_ms, None),
-            ValueChange::Share { lives_ms, field, .. } => (lives_ms, Some(field)),
+        let (ttl_ms, field) = match record.change {
+            ValueChange::Set { lives_ms: ttl_ms, .. } => (ttl_ms, None),
+            ValueChange::Share { lives_ms: ttl_ms, field, .. } => (ttl_ms, Some(field)),
             _ => return true,
         };
         #[cfg(feature = "planted")]
-        if self.planted.deadlines_unverified {
+        if self.bugs.deadlines_unverified {
             return true;
         }
-        if lives_ms == 0 || delivery.is_own {
+        if ttl_ms == 0 || delivery.is_own {
             return true;
         }
         if u128::from(age_ms.unsigned_abs()) > LATE_AFTER.as_millis() {
-            self.unverified.suspect(origin, now);
+            self.unverified.mark_suspect(origin, now);
         }
-        if !self.unverified.is_suspect(origin, now) || self.seen.contains(dot) {
+        if !self.unverified.is_suspect(origin, now) || self.context.contains(dot) {
             return true;
         }
         let key_hash = self.hasher.hash(record.key).0;
-        let hash = field.map_or(key_hash, |field| crdt::hash_of(&self.hasher, key_hash, field));
-        self.unverified.add(origin, hash, expiry::deadline(now.as_nanos(), lives_ms));
-        self.look_at = self.unverified.next_at().map_or(self.look_at, |at| at.min(self.look_at));
-        if !self.space.is_whole() {
+        let hash = field.map_or(key_hash, |field| crdt::field_hash(&self.hasher, key_hash, field));
+        self.unverified.add(origin, hash, expiry::deadline(now.as_nanos(), ttl_ms));
+        self.wake_at =
+            self.unverified.next_at().map_or(self.wake_at, |index| index.min(self.wake_at));
+        if !self.shared.is_synced() {
             // The copy from another replica brings the value with its real deadline.
             return false;
         }
         // The write may have extended other writers' shares, which only anti-entropy can restore.
         let has_expired_here = |field| {
-            let bucket = self.space.map.bucket(hash);
-            let is_share = |one: &&Entry| one.key() == record.key && field_of(one) == field;
+            let bucket = self.shared.storage.bucket(hash);
+            let is_share = |entry: &&Entry| entry.key() == record.key && field_of(entry) == field;
             let mut shares = bucket.iter().filter(is_share).peekable();
-            shares.peek().is_some() && shares.all(|one| one.is_gone || one.ends <= now.as_nanos())
+            shares.peek().is_some()
+                && shares.all(|entry| entry.is_tombstone || entry.deadline <= now.as_nanos())
         };
-        let may_have_expired = age_ms >= i64::from(lives_ms) || field.is_some_and(has_expired_here);
+        let may_have_expired = age_ms >= i64::from(ttl_ms) || field.is_some_and(has_expired_here);
         if !(delivery.is_catching_up && may_have_expired) {
             return true;
         }
         if field.is_none() {
             let stamp = Stamp { version: record.version, origin: dot.origin };
-            let older = self.space.map.bucket(hash);
-            let is_older = |one: &Entry| !one.is_gone && one.stamp < stamp;
-            let older = older.iter().filter(|one| one.key() == record.key && is_older(one));
-            older.for_each(|one| self.seen.note(one.dot()));
-            self.space.map.take((hash, hash), record.key, is_older);
+            let older = self.shared.storage.bucket(hash);
+            let is_older = |entry: &Entry| !entry.is_tombstone && entry.stamp < stamp;
+            let older = older.iter().filter(|entry| entry.key() == record.key && is_older(entry));
+            older.for_each(|entry| self.context.insert_dot(entry.dot()));
+            self.shared.storage.remove_if((hash, hash), record.key, is_older);
         }
-        self.greatest = self.greatest.max(record.version);
-        self.compare_with_all(now);
+        self.highest_version = self.highest_version.max(record.version);
+        self.schedule_rounds(now);
         false
     }
 
@@ -198,100 +205,106 @@ impl Holding {
     /// replica exited: other peers may still have it in their logs, without the deletions that
     /// followed. If a synchronized replica does exist, anti-entropy copies the skipped values from
     /// it.
-    pub(super) fn takes_values(&self) -> bool {
-        self.met_whole || self.space.is_whole()
+    pub(super) fn accepts_values(&self) -> bool {
+        self.has_met_synced || self.shared.is_synced()
     }
 
     /// Applies a record as the write `dot`. Returns whether it counts as seen.
-    fn apply_said(&mut self, dot: Dot, record: &ValueRecord<'_>, now: Instant) -> bool {
+    fn apply_change(&mut self, dot: Dot, record: &ValueRecord<'_>, now: Instant) -> bool {
         let hash = self.hasher.hash(record.key).0;
-        self.greatest = self.greatest.max(record.version);
-        let held_under = match record.change {
-            ValueChange::Share { field, .. } => crdt::hash_of(&self.hasher, hash, field),
+        self.highest_version = self.highest_version.max(record.version);
+        let entry_hash = match record.change {
+            ValueChange::Share { field, .. } => crdt::field_hash(&self.hasher, hash, field),
             _ => hash,
         };
-        let reflects = self.round.as_ref().is_some_and(|round| round.reflects(held_under, dot));
-        let is_seen = self.seen.contains(dot) || reflects;
+        let reflects = self.round.as_ref().is_some_and(|round| round.reflects(entry_hash, dot));
+        let is_seen = self.context.contains(dot) || reflects;
         #[cfg(feature = "planted")]
-        let is_seen = is_seen && !self.planted.seen_not_asked;
+        let is_seen = is_seen && !self.bugs.reapplies_seen_records;
         let (stamp, now) = (Stamp { version: record.version, origin: dot.origin }, now.as_nanos());
-        let entry = |tags: Tags<'_>, value, ends| {
-            let content = Content { key: record.key, share: &[], tags: tags.as_bytes(), value };
-            Entry::new(hash, stamp, dot.seq, content, ends)
+        let entry = |tags: Tags<'_>, value, deadline| {
+            let content = Content { key: record.key, share_id: &[], tags: tags.as_bytes(), value };
+            Entry::new(hash, stamp, dot.seq, content, deadline)
         };
         let entry = match record.change {
             ValueChange::Clear => {
-                self.space.map.clear(record.version);
+                self.shared.storage.clear(record.version);
                 self.was_cleared = true;
                 return true;
             }
             ValueChange::Share { replaced, .. } | ValueChange::Remove { replaced, .. } => {
                 // Superseded shares that are still in flight must have no effect when they arrive.
-                replaced.ranges().for_each(|range| self.seen.insert(range));
-                let (map, place) = (&self.space.map, (stamp, dot.seq));
-                let (key, takes) = ((hash, record.key), !is_seen);
-                let under_way = record.of.map_or(crdt::UNDER_WAY, |_| Duration::MAX);
-                let times = (now, under_way);
-                let before =
-                    crdt::apply(map, &self.hasher, key, place, record.change, (takes, times));
-                before.into_iter().for_each(|dot| self.seen.note(dot));
-                self.changed.push(hash);
+                replaced.ranges().for_each(|range| self.context.insert(range));
+                let (storage, write_id) = (&self.shared.storage, (stamp, dot.seq));
+                let (key, should_add) = ((hash, record.key), !is_seen);
+                let transit_max = record.of.map_or(crdt::MESH_TRANSIT_MAX, |_| Duration::MAX);
+                let times = (now, transit_max);
+                let previous = crdt::apply(
+                    storage,
+                    &self.hasher,
+                    key,
+                    write_id,
+                    record.change,
+                    (should_add, times),
+                );
+                previous.into_iter().for_each(|dot| self.context.insert_dot(dot));
+                self.changed_hashes.push(hash);
                 return true;
             }
-            ValueChange::Set { lives_ms, tags, value } if !is_seen => {
-                entry(tags, value, expiry::deadline(now, lives_ms))
+            ValueChange::Set { lives_ms: ttl_ms, tags, value } if !is_seen => {
+                entry(tags, value, expiry::deadline(now, ttl_ms))
             }
             ValueChange::Piece { .. } | ValueChange::Cut => return true,
             // The value of a seen record is already stored or was superseded. Older values are
             // removed regardless, because they may have arrived after the write that replaced them.
             ValueChange::Set { .. } | ValueChange::Delete => {
-                entry(Tags::default(), &[], NEVER).gone(gone_until(now))
+                entry(Tags::default(), &[], NEVER).to_tombstone(tombstone_deadline(now))
             }
         };
-        match self.space.map.put(entry) {
-            Ok(replaced) => replaced.into_iter().for_each(|dot| self.seen.note(dot)),
-            Err(stays) if stays != stamp && !is_seen => {
-                self.space.ignored.fetch_add(1, Relaxed);
+        match self.shared.storage.put(entry) {
+            Ok(replaced) => replaced.into_iter().for_each(|dot| self.context.insert_dot(dot)),
+            Err(winner) if winner != stamp && !is_seen => {
+                self.shared.ignored.fetch_add(1, Relaxed);
                 // The two writes were concurrent. Only the winning peer counts the conflict.
-                if stays.origin.peer == self.name {
-                    self.space.conflicts.fetch_add(1, Relaxed);
+                if winner.origin.peer == self.peer_id {
+                    self.shared.conflicts.fetch_add(1, Relaxed);
                 }
                 // The winner may come from a misnamed snapshot, and be discarded by anti-entropy.
                 // Having seen this write without keeping it would then delete it everywhere.
-                if self.restored && !self.space.is_whole() {
+                if self.is_restored && !self.shared.is_synced() {
                     return false;
                 }
             }
             Err(_) => {}
         }
-        self.changed.push(hash);
+        self.changed_hashes.push(hash);
         true
     }
 
     /// Handles a flush, which means that records were or may have been lost.
-    pub(in crate::replicated) fn flushed(&mut self, flush: &Flush, now: Instant) {
+    pub(in crate::replicated) fn handle_flush(&mut self, flush: &Flush, now: Instant) {
         if !flush.ends {
             return;
         }
-        let name = self.space.name.as_str();
-        let is_touched = !flush.whole.everywhere().is_empty()
+        let name = self.shared.name.as_str();
+        let is_affected = !flush.whole.everywhere().is_empty()
             || flush.whole.within().any(|(touched, _)| touched.as_str() == name);
-        if let FlushReason::GoneShards(gone) | FlushReason::GoneNamespaces(gone) = flush.reason
-            && !is_touched
+        if let FlushReason::GoneShards(lost) | FlushReason::GoneNamespaces(lost) = flush.reason
+            && !is_affected
         {
-            self.seen.insert((gone.origin, gone.lo.0, gone.hi.0));
+            self.context.insert((lost.origin, lost.lo.0, lost.hi.0));
             return;
         }
         #[cfg(feature = "planted")]
-        if let FlushReason::GoneShards(gone)
-        | FlushReason::GoneNamespaces(gone)
-        | FlushReason::Gone(gone) = flush.reason
-            && self.planted.gone_counts_as_seen
+        if let FlushReason::GoneShards(lost)
+        | FlushReason::GoneNamespaces(lost)
+        | FlushReason::Gone(lost) = flush.reason
+            && self.bugs.lost_counts_as_seen
         {
-            self.seen.insert((gone.origin, gone.lo.0, gone.hi.0));
+            self.context.insert((lost.origin, lost.lo.0, lost.hi.0));
         }
         // A replica that received the records has their effect.
-        self.compare_with_all(now);
+        self.schedule_rounds(now);
     }
 
     /// Finds the previous generations of this peer whose shares it can safely build on. Returns
@@ -301,32 +314,35 @@ impl Holding {
     /// had all of its records, and this replica reflects them too. The search goes from newest to
     /// oldest and stops at the first that does not qualify, because that one may have superseded
     /// older shares.
-    pub(super) fn look_for_earlier_lives(&self, node: &Node) -> bool {
+    pub(super) fn adopt_previous_generations(&self, node: &Node) -> bool {
         let (own, cluster) = (node.origin(), &node.config().cluster);
         // Another region may have a peer with this name, or records of a previous generation that
         // never reached this region.
         let is_region = cluster.common() != cluster.as_str();
-        let mut shares = self.space.own.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut own_shares = self.shared.own_shares.lock().unwrap_or_else(PoisonError::into_inner);
         #[cfg(feature = "planted")]
         {
-            shares.takes_all = self.planted.takes_all_shares;
+            own_shares.takes_all_shares = self.bugs.takes_all_shares;
         }
-        let lives: Vec<_> =
-            self.seen.of(own.peer).filter(|(life, _)| life.boot < own.boot).collect();
-        for (life, numbers) in lives.into_iter().rev() {
-            if shares.before.contains_key(&life) {
+        let generations: Vec<_> = self
+            .context
+            .generations_of(own.peer)
+            .filter(|(generation, _)| generation.boot < own.boot)
+            .collect();
+        for (generation, seqs) in generations.into_iter().rev() {
+            if own_shares.previous_generations.contains_key(&generation) {
                 continue;
             }
-            let last = node.forgotten_streams().find(|(origin, ..)| *origin == life);
-            let is_known = match last {
-                Some((_, last, _)) => numbers.last() >= Some(last.0),
+            let last = node.forgotten_streams().find(|(origin, ..)| *origin == generation);
+            let is_complete = match last {
+                Some((_, last, _)) => seqs.last() >= Some(last.0),
                 // The stream was forgotten long ago. If a snapshot was involved, though, another
                 // snapshot may contain more of it.
-                None => !self.met_restored && !is_region,
+                None => !self.has_met_restored && !is_region,
             };
-            let from = numbers.iter().last().filter(|_| is_known && node.joined());
-            let Some((from, _)) = from.filter(|_| !node.tracks(life)) else { return false };
-            shares.before.insert(life, from);
+            let from = seqs.iter().last().filter(|_| is_complete && node.joined());
+            let Some((from, _)) = from.filter(|_| !node.tracks(generation)) else { return false };
+            own_shares.previous_generations.insert(generation, from);
         }
         true
     }

@@ -2,44 +2,47 @@
 
 use weft_proto::node::Node;
 
-use super::Holding;
-use crate::replicated::Planted;
-use crate::replicated::causal_context::Seen;
-use crate::replicated::message::Says;
+use super::Replica;
+use crate::replicated::InjectedBugs;
+use crate::replicated::causal_context::CausalContext;
+use crate::replicated::message::Message;
 
 /// The number of records per stream that the responder is assumed to apply during a round.
-const RECORDS_MEANWHILE: u64 = 8;
+const RECORDS_DURING_ROUND: u64 = 8;
 
-impl Holding {
+impl Replica {
     /// Enables injected bugs when the namespace is opened.
-    pub(in crate::replicated) fn plant(&mut self, planted: Planted, node: &Node) {
-        self.planted = planted;
-        if planted.adopted_counts_as_seen {
-            node.greatest_applied().for_each(|(origin, seq)| self.seen.insert((origin, 1, seq.0)));
+    pub(in crate::replicated) fn inject_bugs(&mut self, bugs: InjectedBugs, node: &Node) {
+        self.bugs = bugs;
+        if bugs.adopted_counts_as_seen {
+            node.greatest_applied()
+                .for_each(|(origin, seq)| self.context.insert((origin, 1, seq.0)));
         }
     }
 
     /// Applies the injected bugs to a response.
-    pub(super) fn mishear(&self, mut says: Says) -> Says {
-        if let Says::Seen { greatest, cleared, ranges, .. } = &mut says {
-            if self.planted.clear_not_copied {
-                (*greatest, *cleared) = (0, 0);
+    pub(super) fn corrupt_response(&self, mut message: Message) -> Message {
+        if let Message::ContextResponse { highest_version, cleared_version, ranges, .. } =
+            &mut message
+        {
+            if self.bugs.clear_not_copied {
+                (*highest_version, *cleared_version) = (0, 0);
             }
-            if self.planted.seen_late {
-                ranges.iter_mut().for_each(|(.., hi)| *hi += RECORDS_MEANWHILE);
+            if self.bugs.overstates_remote_context {
+                ranges.iter_mut().for_each(|(.., hi)| *hi += RECORDS_DURING_ROUND);
             }
         }
-        says
+        message
     }
 
     /// Applies the injected bugs to the remote causal context, before remote entries are merged.
-    pub(super) fn mistake_shown(&mut self) {
+    pub(super) fn corrupt_remote_context(&mut self) {
         let Some(round) = &mut self.round else { return };
-        if self.planted.no_context {
-            round.shown = Seen::default();
+        if self.bugs.ignores_remote_context {
+            round.remote_context = CausalContext::default();
         }
-        if self.planted.seen_united {
-            round.shown.merge(self.seen.clone());
+        if self.bugs.merges_contexts {
+            round.remote_context.merge(self.context.clone());
         }
     }
 }

@@ -26,243 +26,243 @@ use weft_proto::rng::mix;
 use weft_proto::time::{Instant, Now};
 use weft_proto::wire::value::{RecordRange, ValueRecord};
 
-use self::acks::Copies;
+use self::acks::Acks;
 pub(super) use self::apply::Delivery;
 use self::verify::{Unverified, Verification};
 use super::anti_entropy::round::Round;
-use super::anti_entropy::serve::{self, ANSWER_BYTES, Pinned};
+use super::anti_entropy::serve::{self, Pinned, RESPONSE_BYTES_MAX};
 use super::capacity;
-use super::causal_context::{Noted, Seen};
+use super::causal_context::{CausalContext, CausalState};
 use super::contiguous::{Contiguous, Cursors};
 use super::expiry::mark_version;
-use super::fragments::Pieces;
-use super::message::{SEEN_HEAD_BYTES, Says};
-use super::namespace::{Space, Standing};
+use super::fragments::Reassembler;
+use super::message::{CONTEXT_HEADER_BYTES, Message};
+use super::namespace::{ReplicaShared, SyncState};
 
 /// A version is the wall-clock time in milliseconds, followed by a counter of this many bits.
 pub(super) const VERSION_SHIFT: u32 = 16;
 /// How often to probe a member whose role is unknown, and the unsynchronized replica with the
 /// lowest ID.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to probe other unsynchronized replicas. They announce it when they become
 /// synchronized, so probing only makes up for a lost announcement.
-const ASK_PARTIAL_EVERY: Duration = Duration::from_secs(5);
+const SYNCING_PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// A member that ignores this many probes is assumed not to be a replica. It may run a release
 /// without replicated namespaces.
-const ASKS_MAX: u32 = 15;
+const PROBES_MAX: u32 = 15;
 /// How long no new member must have appeared before a replica may declare itself the first.
-const FIRST_AFTER: Duration = Duration::from_secs(2);
+const BOOTSTRAP_DELAY: Duration = Duration::from_secs(2);
 /// Replaces [`BOOTSTRAP_DELAY`] while this peer expects other peers but has not joined a mesh.
-const ALONE_AFTER: Duration = Duration::from_secs(10);
+const UNJOINED_BOOTSTRAP_DELAY: Duration = Duration::from_secs(10);
 /// The interval between periodic anti-entropy rounds.
-const COMPARE_EVERY: Duration = Duration::from_secs(10);
+const ROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay between becoming synchronized and the first periodic round.
-const COMPARE_FIRST: Duration = Duration::from_secs(1);
+const FIRST_ROUND_DELAY: Duration = Duration::from_secs(1);
 /// How long to wait before starting another round with a replica that stopped responding.
-const REST: Duration = Duration::from_secs(1);
+const ROUND_BACKOFF: Duration = Duration::from_secs(1);
 /// How often expired values are removed, and unfinished work is retried.
 const TICK: Duration = Duration::from_secs(1);
 /// The number of expired values that one event loop iteration removes: a few milliseconds of work.
-const EXPIRED_PER_TURN: usize = 4_096;
+const EXPIRED_PER_ITERATION: usize = 4_096;
 
 /// The role that a member has reported for the namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Holds {
+enum Role {
     Unknown,
-    Nothing,
-    Partly,
-    Whole,
+    NotReplica,
+    Syncing,
+    Synced,
 }
 
 /// What this replica knows about another live member.
 #[derive(Debug)]
-struct Other {
+struct MemberState {
     boot: Boot,
-    holds: Holds,
-    asked_at: Option<Instant>,
-    asks: u32,
+    role: Role,
+    probed_at: Option<Instant>,
+    probes: u32,
     /// When the last anti-entropy round with the member completed. `None` if a round is needed,
     /// because this replica may lack values that the member has.
-    joined_at: Option<Instant>,
+    reconciled_at: Option<Instant>,
     /// No round with the member starts before this time.
-    rests_until: Instant,
+    backoff_until: Instant,
     /// The large value that the member is fetching from this replica.
     pinned: Option<Pinned>,
 }
 
 /// Local writes that are published but have no sequence number yet.
 #[derive(Debug, Default)]
-pub(super) struct Pending {
+pub(super) struct PendingWrites {
     /// The number of pending writes for each hash.
     pub(super) hashes: BTreeMap<u64, usize>,
     pub(super) clears: usize,
     pub(super) bytes: usize,
 }
 
-impl Pending {
+impl PendingWrites {
     /// Registers a published write.
-    pub(super) fn begin(&mut self, hash: u64, clears: bool, bytes: usize) {
+    pub(super) fn insert(&mut self, hash: u64, is_clear: bool, bytes: usize) {
         *self.hashes.entry(hash).or_default() += 1;
-        self.clears += usize::from(clears);
+        self.clears += usize::from(is_clear);
         self.bytes += bytes;
     }
 
     /// Removes a write that has received its sequence number. It may be unknown, if the namespace
     /// was reopened after it was published.
-    pub(super) fn end(&mut self, hash: u64, clears: bool, bytes: usize) {
+    pub(super) fn remove(&mut self, hash: u64, is_clear: bool, bytes: usize) {
         if let Some(count) = self.hashes.get_mut(&hash) {
             *count -= 1;
             if *count == 0 {
                 self.hashes.remove(&hash);
             }
         }
-        self.clears = self.clears.saturating_sub(usize::from(clears));
+        self.clears = self.clears.saturating_sub(usize::from(is_clear));
         self.bytes = self.bytes.saturating_sub(bytes);
     }
 }
 
 /// The event loop's state for one open replicated namespace.
-pub(super) struct Holding {
-    pub(super) space: Arc<Space>,
+pub(super) struct Replica {
+    pub(super) shared: Arc<ReplicaShared>,
     hasher: KeyHasher,
-    seen: Seen,
+    context: CausalContext,
     /// The highest version that this replica has seen, directly or through anti-entropy.
-    greatest: u64,
+    highest_version: u64,
     /// Whether this replica restored a snapshot.
-    restored: bool,
+    is_restored: bool,
     /// Whether this replica or one that it has met restored a snapshot, or a write came from
     /// another region. A previous generation of this peer may then have written records that are
     /// unknown here.
-    met_restored: bool,
+    has_met_restored: bool,
     /// Whether this replica has ever known of a synchronized replica.
-    met_whole: bool,
-    others: BTreeMap<PeerId, Other>,
+    has_met_synced: bool,
+    members: BTreeMap<PeerId, MemberState>,
     round: Option<Round>,
     /// The number of the latest round.
-    rounds: u32,
+    round_number: u32,
     /// This peer's ID, which determines the shares that it builds on.
-    name: PeerId,
+    peer_id: PeerId,
     /// Identifies this opening of the namespace. The causal context of one instance is not valid
     /// for the values of the next.
-    life: u32,
+    instance: u32,
     /// When the next periodic round is due.
-    compare_at: Instant,
+    next_round_at: Instant,
     /// When a new member last appeared.
-    quiet_since: Instant,
+    member_joined_at: Instant,
     /// Expired values are not removed before this, so that one wake-up handles many.
     expire_at: Instant,
     /// When to next check whether previous generations of this peer have ended.
-    lives_at: Instant,
+    generation_check_at: Instant,
     /// When the timers other than expiry run next.
-    look_at: Instant,
+    wake_at: Instant,
     /// The time under which the service has scheduled this replica.
-    pub(super) scheduled: Instant,
+    pub(super) scheduled_at: Instant,
     cursors: Cursors,
     unverified: Unverified,
     /// The scope of the current round, if it only verifies deadlines.
     verifying: Option<Verification>,
     /// The hash whose first fragment arrived late in the current round.
-    late_part: Option<u64>,
+    late_fragment: Option<u64>,
     /// Whether anti-entropy has changed values for which watchers get no record.
     has_unannounced: bool,
     /// The hashes of changed keys, which the cache of decoded values must invalidate.
-    pub(super) changed: Vec<u64>,
+    pub(super) changed_hashes: Vec<u64>,
     pub(super) was_cleared: bool,
-    pub(super) pending: Pending,
+    pub(super) pending: PendingWrites,
     /// Fragmented writes that have not arrived completely.
-    pieces: Pieces,
-    copies: Copies,
+    reassembler: Reassembler,
+    acks: Acks,
     #[cfg(feature = "planted")]
-    planted: super::Planted,
+    bugs: super::InjectedBugs,
 }
 
-impl Holding {
+impl Replica {
     pub(super) fn new(
-        space: Arc<Space>,
+        shared: Arc<ReplicaShared>,
         node: &Node,
         contiguous: &Contiguous,
         now: Instant,
     ) -> Self {
         let origin = node.origin();
         // Truncation is fine: any number that was not used recently will do.
-        let life = mix(origin.peer.0 ^ origin.boot.0 ^ mix(now.as_nanos())) as u32 | 1;
-        let Noted { seen, greatest } =
-            take(&mut *space.restored.lock().unwrap_or_else(PoisonError::into_inner));
-        let mut holding = Self {
-            space,
+        let instance = mix(origin.peer.0 ^ origin.boot.0 ^ mix(now.as_nanos())) as u32 | 1;
+        let CausalState { context, highest_version } =
+            take(&mut *shared.restored_state.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut replica = Self {
+            shared,
             hasher: node.config().cluster.key_hasher(),
-            seen,
-            greatest,
-            restored: greatest > 0,
-            met_restored: greatest > 0,
-            met_whole: false,
-            others: BTreeMap::new(),
+            context,
+            highest_version,
+            is_restored: highest_version > 0,
+            has_met_restored: highest_version > 0,
+            has_met_synced: false,
+            members: BTreeMap::new(),
             round: None,
-            rounds: life,
-            name: origin.peer,
-            life,
-            compare_at: now + COMPARE_EVERY,
-            quiet_since: now,
+            round_number: instance,
+            peer_id: origin.peer,
+            instance,
+            next_round_at: now + ROUND_INTERVAL,
+            member_joined_at: now,
             expire_at: now,
-            lives_at: now + TICK,
-            look_at: now,
-            scheduled: now,
+            generation_check_at: now + TICK,
+            wake_at: now,
+            scheduled_at: now,
             cursors: Cursors::new(contiguous),
             unverified: Unverified::default(),
             verifying: None,
-            late_part: None,
+            late_fragment: None,
             has_unannounced: false,
-            changed: Vec::new(),
+            changed_hashes: Vec::new(),
             was_cleared: false,
-            pending: Pending::default(),
-            pieces: Pieces::default(),
-            copies: Copies::default(),
+            pending: PendingWrites::default(),
+            reassembler: Reassembler::default(),
+            acks: Acks::default(),
             #[cfg(feature = "planted")]
-            planted: super::Planted::default(),
+            bugs: super::InjectedBugs::default(),
         };
-        holding.begin_shares(origin);
-        holding.meet(node, now);
-        holding
+        replica.reset_own_shares(origin);
+        replica.update_members(node, now);
+        replica
     }
 
     /// Picks a new writer ID, and stops building on the shares of previous generations.
-    fn begin_shares(&self, origin: Origin) {
-        let mut own = self.space.own.lock().unwrap_or_else(PoisonError::into_inner);
-        own.writer = mix(origin.peer.0 ^ mix(origin.boot.0 ^ u64::from(self.life)));
-        own.before.clear();
+    fn reset_own_shares(&self, origin: Origin) {
+        let mut own_shares = self.shared.own_shares.lock().unwrap_or_else(PoisonError::into_inner);
+        own_shares.writer = mix(origin.peer.0 ^ mix(origin.boot.0 ^ u64::from(self.instance)));
+        own_shares.previous_generations.clear();
     }
 
     /// Returns whether this peer was renamed since the last call, and if so picks a new writer ID.
     ///
     /// After a rename, another process has the old name and builds on the shares written under it.
-    pub(super) fn has_new_name(&mut self, node: &Node) -> bool {
+    pub(super) fn check_renamed(&mut self, node: &Node) -> bool {
         let origin = node.origin();
-        let is_new = self.name != origin.peer;
+        let is_new = self.peer_id != origin.peer;
         if is_new {
-            self.name = origin.peer;
-            self.begin_shares(origin);
+            self.peer_id = origin.peer;
+            self.reset_own_shares(origin);
         }
         is_new
     }
 
     /// Returns the version for a local write, which is greater than all known versions.
     pub(super) fn next_version(&mut self, now: Now, keeps_deadline: bool) -> u64 {
-        let next = (now.wall.as_millis() << VERSION_SHIFT).max(self.greatest + 1);
-        self.greatest = mark_version(next, keeps_deadline);
-        self.greatest
+        let next = (now.wall.as_millis() << VERSION_SHIFT).max(self.highest_version + 1);
+        self.highest_version = mark_version(next, keeps_deadline);
+        self.highest_version
     }
 
     /// Checks a local write against the size limit. See [`capacity::admit`].
     pub(super) fn admit(&mut self, write: (u64, &ValueRecord<'_>), now: Instant) -> Option<usize> {
-        let forgotten = |dot| self.seen.note(dot);
-        capacity::admit(&self.space, write, (self.pending.bytes, now.as_nanos()), forgotten)
+        let on_discard = |dot| self.context.insert_dot(dot);
+        capacity::admit(&self.shared, write, (self.pending.bytes, now.as_nanos()), on_discard)
     }
 
     /// Accounts for a contiguous range of a stream, whose records for this namespace have been
     /// applied.
     pub(super) fn catch_up_with(&mut self, range: RecordRange) {
-        if let Some(range) = self.cursors.advance(range).filter(|_| self.takes_values()) {
-            self.seen.insert(range);
+        if let Some(range) = self.cursors.advance(range).filter(|_| self.accepts_values()) {
+            self.context.insert(range);
         }
     }
 
@@ -278,160 +278,191 @@ impl Holding {
     }
 
     /// Updates the member list after a membership change.
-    pub(super) fn meet(&mut self, node: &Node, now: Instant) {
-        let own = node.origin().peer;
+    pub(super) fn update_members(&mut self, node: &Node, now: Instant) {
+        let own_id = node.origin().peer;
         let live = node.members().filter(|(_, state)| state.is_live());
         let live: BTreeMap<PeerId, Boot> = live
             .map(|(member, _)| (member.peer(), member.boot))
-            .filter(|(peer, _)| *peer != own)
+            .filter(|(peer, _)| *peer != own_id)
             .collect();
-        self.others.retain(|peer, other| live.get(peer) == Some(&other.boot));
+        self.members.retain(|peer, member| live.get(peer) == Some(&member.boot));
         for (&peer, &boot) in &live {
-            self.others.entry(peer).or_insert_with(|| {
-                self.quiet_since = now;
-                let (holds, asked_at, asks, joined_at) = (Holds::Unknown, None, 0, None);
-                Other { boot, holds, asked_at, asks, joined_at, rests_until: now, pinned: None }
+            self.members.entry(peer).or_insert_with(|| {
+                self.member_joined_at = now;
+                let (role, probed_at, probes, reconciled_at) = (Role::Unknown, None, 0, None);
+                MemberState {
+                    boot,
+                    role,
+                    probed_at,
+                    probes,
+                    reconciled_at,
+                    backoff_until: now,
+                    pinned: None,
+                }
             });
         }
-        let is_there =
-            |with: Origin| self.others.get(&with.peer).is_some_and(|o| o.boot == with.boot);
-        if self.round.as_ref().is_some_and(|round| !is_there(round.with)) {
+        let is_member = |responder: Origin| {
+            self.members.get(&responder.peer).is_some_and(|member| member.boot == responder.boot)
+        };
+        if self.round.as_ref().is_some_and(|round| !is_member(round.responder)) {
             self.round = None;
         }
-        self.count_holders();
-        self.look_at = now;
+        self.store_replica_count();
+        self.wake_at = now;
     }
 
     /// Returns the other live replicas, in ID order.
-    fn holders(&self) -> impl Iterator<Item = PeerId> + '_ {
-        let holds = |other: &Other| matches!(other.holds, Holds::Partly | Holds::Whole);
-        self.others.iter().filter(move |(_, other)| holds(other)).map(|(&peer, _)| peer)
+    fn replicas(&self) -> impl Iterator<Item = PeerId> + '_ {
+        let is_replica = |member: &MemberState| matches!(member.role, Role::Syncing | Role::Synced);
+        self.members.iter().filter(move |(_, member)| is_replica(member)).map(|(&peer, _)| peer)
     }
 
-    pub(super) fn count_of_holders(&self) -> usize {
-        self.holders().count()
+    pub(super) fn replica_count(&self) -> usize {
+        self.replicas().count()
     }
 
-    fn count_holders(&self) {
-        self.space.holders.store(self.count_of_holders() as u64, Relaxed);
+    fn store_replica_count(&self) {
+        self.shared.replica_count.store(self.replica_count() as u64, Relaxed);
     }
 
-    fn say(&self, node: &mut Node, to: PeerId, says: &Says, now: Instant) {
-        node.send_holding(to, &says.bytes(self.space.name.as_str(), now.as_nanos()));
+    fn send(&self, node: &mut Node, to: PeerId, message: &Message, now: Instant) {
+        node.send_holding(to, &message.encode(self.shared.name.as_str(), now.as_nanos()));
     }
 
     /// Returns the message that announces this replica.
-    fn holds(&self, asks: bool) -> Says {
-        let Space { terms, limit, .. } = &*self.space;
+    fn announcement(&self, wants_reply: bool) -> Message {
+        let ReplicaShared { schema, limit, .. } = &*self.shared;
         let limit = u64::try_from(*limit).unwrap_or(u64::MAX);
-        let (is_whole, restored) = (self.space.is_whole(), self.restored);
-        Says::Holds { is_whole, asks, restored, limit, terms: terms.clone() }
+        let (is_synced, is_restored) = (self.shared.is_synced(), self.is_restored);
+        Message::IsReplica { is_synced, wants_reply, is_restored, limit, schema: schema.clone() }
     }
 
     /// Handles a message from another member.
-    pub(super) fn heard(&mut self, node: &mut Node, now: Instant, from: Origin, says: Says) {
-        let other = self.others.get_mut(&from.peer).filter(|other| other.boot == from.boot);
-        let Some(other) = other else { return };
-        match says {
-            Says::AskSeen { .. } if other.holds == Holds::Nothing => {
+    pub(super) fn handle_message(
+        &mut self,
+        node: &mut Node,
+        now: Instant,
+        from: Origin,
+        message: Message,
+    ) {
+        let member = self.members.get_mut(&from.peer).filter(|member| member.boot == from.boot);
+        let Some(member) = member else { return };
+        match message {
+            Message::ContextRequest { .. } if member.role == Role::NotReplica => {
                 // The member has become a replica, and its announcement was lost.
-                (other.holds, other.asks, self.look_at) = (Holds::Unknown, 0, now);
+                (member.role, member.probes, self.wake_at) = (Role::Unknown, 0, now);
             }
             _ => {}
         }
-        match says {
-            Says::AskSeen { round, life, after: Some(_) }
-            | Says::AskPrints { round, life, .. }
-            | Says::AskValues { round, life, .. }
-                if life != self.life =>
+        match message {
+            Message::ContextRequest { round, instance, after: Some(_) }
+            | Message::FingerprintRequest { round, instance, .. }
+            | Message::EntriesRequest { round, instance, .. }
+                if instance != self.instance =>
             {
-                self.say(node, from.peer, &Says::Over { round }, now);
+                self.send(node, from.peer, &Message::Reopened { round }, now);
             }
-            Says::Holds { is_whole, asks, restored, limit, terms } => {
-                self.compare_terms(node, from.peer, is_whole, (limit, terms));
-                self.note_holder(from.peer, is_whole, restored, now);
-                if asks {
-                    self.say(node, from.peer, &self.holds(false), now);
+            Message::IsReplica { is_synced, wants_reply, is_restored, limit, schema } => {
+                self.check_compatible(node, from.peer, is_synced, (limit, schema));
+                self.record_replica(from.peer, is_synced, is_restored, now);
+                if wants_reply {
+                    self.send(node, from.peer, &self.announcement(false), now);
                 }
             }
-            Says::Nothing => {
-                other.holds = Holds::Nothing;
-                if self.round.as_ref().is_some_and(|round| round.with == from) {
+            Message::NotReplica => {
+                member.role = Role::NotReplica;
+                if self.round.as_ref().is_some_and(|round| round.responder == from) {
                     self.round = None;
                 }
-                self.count_holders();
-                self.look_at = now;
+                self.store_replica_count();
+                self.wake_at = now;
             }
-            Says::AskSeen { round, after, .. } => {
-                other.pinned = None;
-                let known = (self.greatest, self.space.map.cleared());
-                let room = HOLDING_BYTES_LEAST - SEEN_HEAD_BYTES - self.space.name.as_str().len();
-                let says = serve::seen(&self.seen, (round, self.life), after, known, room);
-                self.say(node, from.peer, &says, now);
+            Message::ContextRequest { round, after, .. } => {
+                member.pinned = None;
+                let versions = (self.highest_version, self.shared.storage.cleared_version());
+                let bytes_max =
+                    HOLDING_BYTES_LEAST - CONTEXT_HEADER_BYTES - self.shared.name.as_str().len();
+                let message = serve::causal_context(
+                    &self.context,
+                    (round, self.instance),
+                    after,
+                    versions,
+                    bytes_max,
+                );
+                self.send(node, from.peer, &message, now);
             }
-            Says::AskPrints { round, groups, .. } => {
+            Message::FingerprintRequest { round, groups, .. } => {
                 self.expire(now);
-                for says in serve::prints(&self.space.map, round, groups) {
-                    self.say(node, from.peer, &says, now);
+                for message in serve::fingerprints(&self.shared.storage, round, groups) {
+                    self.send(node, from.peer, &message, now);
                 }
             }
-            Says::AskValues { round, question, small, offset, hashes, .. } => {
-                let most = node.holding_bytes_max(from.peer);
-                let room = if small { HOLDING_BYTES_LEAST.min(most) } else { most };
-                let (source, wanted) = ((&*self.space, &mut other.pinned), (&hashes[..], offset));
-                let (of, bytes) = ((round, question), (room, ANSWER_BYTES));
-                for mut says in serve::pinned_values(source, of, wanted, bytes, now.as_nanos()) {
-                    self.unverified.flag(&mut says);
-                    self.say(node, from.peer, &says, now);
+            Message::EntriesRequest {
+                round, request_id, small_packets, offset, hashes, ..
+            } => {
+                let path_bytes_max = node.holding_bytes_max(from.peer);
+                let packet_bytes = if small_packets {
+                    HOLDING_BYTES_LEAST.min(path_bytes_max)
+                } else {
+                    path_bytes_max
+                };
+                let (source, wanted) = ((&*self.shared, &mut member.pinned), (&hashes[..], offset));
+                let (ids, limits) = ((round, request_id), (packet_bytes, RESPONSE_BYTES_MAX));
+                for mut message in
+                    serve::pinned_entries(source, ids, wanted, limits, now.as_nanos())
+                {
+                    self.unverified.flag(&mut message);
+                    self.send(node, from.peer, &message, now);
                 }
             }
-            Says::AskHas { lo, hi } => self.asked_for_copies(from, (lo, hi), now),
-            Says::Has { boot, lo, hi } => self.is_copied(from.peer, boot, (lo, hi)),
-            Says::Over { round }
-            | Says::Seen { round, .. }
-            | Says::Prints { round, .. }
-            | Says::Values { round, .. }
-            | Says::Part { round, .. } => {
-                let is_it = |own: &Round| (own.with, own.number) == (from, round);
-                if self.round.as_ref().is_some_and(is_it) {
-                    self.answered(node, now, says);
+            Message::AckRequest { lo, hi } => self.handle_ack_request(from, (lo, hi), now),
+            Message::Ack { boot, lo, hi } => self.handle_ack(from.peer, boot, (lo, hi)),
+            Message::Reopened { round }
+            | Message::ContextResponse { round, .. }
+            | Message::FingerprintResponse { round, .. }
+            | Message::EntriesResponse { round, .. }
+            | Message::EntriesFragment { round, .. } => {
+                let is_current =
+                    |current: &Round| (current.responder, current.number) == (from, round);
+                if self.round.as_ref().is_some_and(is_current) {
+                    self.handle_response(node, now, message);
                 }
             }
         }
     }
 
     /// Records that a member is a replica, and decides whether a round with it is needed.
-    fn note_holder(&mut self, peer: PeerId, is_whole: bool, restored: bool, now: Instant) {
-        let own_whole = self.space.is_whole();
-        let Some(other) = self.others.get_mut(&peer) else { return };
-        self.met_whole |= is_whole;
-        self.met_restored |= restored;
-        let before = other.holds;
-        other.holds = if is_whole { Holds::Whole } else { Holds::Partly };
-        if before == other.holds {
+    fn record_replica(&mut self, peer: PeerId, is_synced: bool, is_restored: bool, now: Instant) {
+        let is_self_synced = self.shared.is_synced();
+        let Some(member) = self.members.get_mut(&peer) else { return };
+        self.has_met_synced |= is_synced;
+        self.has_met_restored |= is_restored;
+        let old_role = member.role;
+        member.role = if is_synced { Role::Synced } else { Role::Syncing };
+        if old_role == member.role {
             return;
         }
         // A replica that started empty after this one has nothing that this one lacks. One that was
         // synchronized before the two met, or that restored a snapshot, may have.
-        let is_news = is_whole && (before == Holds::Unknown || restored);
-        other.joined_at = (own_whole && !is_news).then_some(now);
-        if let Some(round) = self.round.as_mut().filter(|round| round.with.peer == peer) {
+        let may_have_more = is_synced && (old_role == Role::Unknown || is_restored);
+        member.reconciled_at = (is_self_synced && !may_have_more).then_some(now);
+        if let Some(round) = self.round.as_mut().filter(|round| round.responder.peer == peer) {
             // This replica may have skipped that replica's writes until now. See `accepts_values`.
-            round.is_outdated |= is_whole;
+            round.is_outdated |= is_synced;
         }
-        self.count_holders();
-        self.look_at = now;
+        self.store_replica_count();
+        self.wake_at = now;
     }
 
     /// Checks that this replica is compatible with another: it needs the same schema, and capacity
     /// for everything that a synchronized replica may store. Only a replica that is still
     /// synchronizing fails the check.
-    fn compare_terms(&self, node: &Node, peer: PeerId, is_whole: bool, theirs: (u64, String)) {
+    fn check_compatible(&self, node: &Node, peer: PeerId, is_synced: bool, remote: (u64, String)) {
         let peer = node.name_of(peer).map_or_else(|| peer.to_string(), ToString::to_string);
-        let (limit, terms) = theirs;
-        let refused = if terms != self.space.terms {
+        let (limit, schema) = remote;
+        let failure = if schema != self.shared.schema {
             let (namespace, theirs, ours) =
-                (self.space.name.to_string(), terms.clone(), self.space.terms.clone());
+                (self.shared.name.to_string(), schema.clone(), self.shared.schema.clone());
             let other = peer.clone();
             crate::log::warn!(
                 namespace,
@@ -440,60 +471,71 @@ impl Holding {
                 ours,
                 "another replica uses a different codec or merge function"
             );
-            Standing::Disagrees { peer, terms }
-        } else if is_whole && limit > u64::try_from(self.space.limit).unwrap_or(u64::MAX) {
-            Standing::TooSmall { peer, limit }
+            SyncState::SchemaMismatch { peer, schema }
+        } else if is_synced && limit > u64::try_from(self.shared.limit).unwrap_or(u64::MAX) {
+            SyncState::LimitTooLow { peer, limit }
         } else {
             return;
         };
-        self.space.standing.send_if_modified(|standing| {
-            let is_new = *standing == Standing::Copying;
+        self.shared.sync_state.send_if_modified(|state| {
+            let is_new = *state == SyncState::Syncing;
             if is_new {
-                *standing = refused;
+                *state = failure;
             }
             is_new
         });
     }
 
     /// Marks this replica as synchronized and announces it, unless it has already left `Syncing`.
-    fn become_whole(&mut self, node: &mut Node, now: Instant) {
-        let is_new = self.space.standing.send_if_modified(|standing| {
-            let is_new = *standing == Standing::Copying;
+    fn mark_synced(&mut self, node: &mut Node, now: Instant) {
+        let is_new = self.shared.sync_state.send_if_modified(|state| {
+            let is_new = *state == SyncState::Syncing;
             if is_new {
-                *standing = Standing::Whole;
+                *state = SyncState::Synced;
             }
             is_new
         });
         if is_new {
             // Writes in flight during the copy may have reached neither this replica nor its
             // source.
-            self.compare_at = now + COMPARE_FIRST;
-            self.space.map.history().iter().for_each(|history| history.begin(self.greatest));
-            let others: Vec<PeerId> = self.others.keys().copied().collect();
-            others.into_iter().for_each(|peer| self.say(node, peer, &self.holds(false), now));
+            self.next_round_at = now + FIRST_ROUND_DELAY;
+            self.shared
+                .storage
+                .history()
+                .iter()
+                .for_each(|history| history.mark_complete_from(self.highest_version));
+            let peers: Vec<PeerId> = self.members.keys().copied().collect();
+            peers
+                .into_iter()
+                .for_each(|peer| self.send(node, peer, &self.announcement(false), now));
         }
     }
 
     /// Merges the causal states imported from other regions, and responds to requests for this
     /// replica's causal state.
-    pub(super) fn tell(&mut self, contiguous: &Contiguous) {
-        let learned = take(&mut *self.space.learned.lock().unwrap_or_else(PoisonError::into_inner));
-        for Noted { seen, greatest } in learned {
-            self.seen.merge(seen);
-            self.greatest = self.greatest.max(greatest);
+    pub(super) fn exchange_causal_state(&mut self, contiguous: &Contiguous) {
+        let imported =
+            take(&mut *self.shared.imported_states.lock().unwrap_or_else(PoisonError::into_inner));
+        for CausalState { context, highest_version } in imported {
+            self.context.merge(context);
+            self.highest_version = self.highest_version.max(highest_version);
         }
-        let asking = take(&mut *self.space.asking.lock().unwrap_or_else(PoisonError::into_inner));
-        for asks in asking {
+        let requests =
+            take(&mut *self.shared.state_requests.lock().unwrap_or_else(PoisonError::into_inner));
+        for reply in requests {
             self.catch_up(contiguous);
             // The requester may have been cancelled.
-            let _ = asks.send(Noted { seen: self.seen.clone(), greatest: self.greatest });
+            let _ = reply.send(CausalState {
+                context: self.context.clone(),
+                highest_version: self.highest_version,
+            });
         }
     }
 
     /// Returns when [`drive`](Self::drive) has to run next.
-    pub(super) fn due(&self) -> Instant {
-        let expiry = self.space.map.next_deadline().map(Instant::from_nanos);
-        expiry.map_or(self.look_at, |at| at.max(self.expire_at).min(self.look_at))
+    pub(super) fn next_wakeup(&self) -> Instant {
+        let expiry = self.shared.storage.next_deadline().map(Instant::from_nanos);
+        expiry.map_or(self.wake_at, |at| at.max(self.expire_at).min(self.wake_at))
     }
 
     /// Runs the timers.
@@ -501,93 +543,95 @@ impl Holding {
         if now >= self.expire_at {
             self.expire(now);
         }
-        if now < self.look_at {
+        if now < self.wake_at {
             return;
         }
-        let mut has_work = now < self.lives_at;
+        let mut has_work = now < self.generation_check_at;
         if !has_work {
-            self.lives_at = now + TICK;
-            has_work = !self.look_for_earlier_lives(node);
+            self.generation_check_at = now + TICK;
+            has_work = !self.adopt_previous_generations(node);
         }
-        self.unverified.prune(now, |peer| self.others.contains_key(&peer));
-        self.ask_members(node, now);
-        self.drive_copies(node, now);
+        self.unverified.prune(now, |peer| self.members.contains_key(&peer));
+        self.probe_members(node, now);
+        self.drive_acks(node, now);
         match &self.round {
-            Some(round) if now >= round.deadline() => self.ask(node, now),
+            Some(round) if now >= round.deadline() => self.send_request(node, now),
             Some(_) => {}
-            None => self.begin_round(node, now),
+            None => self.start_round(node, now),
         }
-        if self.round.is_none() && self.is_first(node, now) {
-            self.become_whole(node, now);
+        if self.round.is_none() && self.can_bootstrap(node, now) {
+            self.mark_synced(node, now);
         }
-        let may_have_more = |other: &Other| {
-            matches!(other.holds, Holds::Unknown | Holds::Whole) && other.joined_at.is_none()
+        let may_have_more = |member: &MemberState| {
+            matches!(member.role, Role::Unknown | Role::Synced) && member.reconciled_at.is_none()
         };
-        self.space.is_recovering.store(self.others.values().any(may_have_more), Relaxed);
-        has_work |= self.others.values().any(|other| match other.holds {
-            Holds::Unknown | Holds::Partly => true,
-            Holds::Whole => other.joined_at.is_none() || now >= self.compare_at,
-            Holds::Nothing => false,
+        self.shared.is_recovering.store(self.members.values().any(may_have_more), Relaxed);
+        has_work |= self.members.values().any(|member| match member.role {
+            Role::Unknown | Role::Syncing => true,
+            Role::Synced => member.reconciled_at.is_none() || now >= self.next_round_at,
+            Role::NotReplica => false,
         });
         // An idle replica sleeps until its next periodic round.
-        let pause = match (self.space.is_whole(), has_work) {
-            (false, _) => ASK_EVERY,
+        let pause = match (self.shared.is_synced(), has_work) {
+            (false, _) => PROBE_INTERVAL,
             (true, true) => TICK,
-            (true, false) => COMPARE_EVERY,
+            (true, false) => ROUND_INTERVAL,
         };
-        let periodic = [Some(self.compare_at), self.unverified.next_at()];
+        let periodic = [Some(self.next_round_at), self.unverified.next_at()];
         let periodic = periodic.into_iter().flatten().filter(|&at| at > now);
-        let due = self.round.as_ref().map(Round::deadline).into_iter().chain(self.copies_due());
-        self.look_at = due.chain(periodic).fold(now + pause, Instant::min);
+        let timers =
+            self.round.as_ref().map(Round::deadline).into_iter().chain(self.next_ack_wakeup());
+        self.wake_at = timers.chain(periodic).fold(now + pause, Instant::min);
     }
 
     /// Removes expired values, so that they count neither for the size limit nor in fingerprints.
     fn expire(&mut self, now: Instant) {
-        let forgotten = |dot| self.seen.note(dot);
-        let has_more = self.space.map.expire(now.as_nanos(), EXPIRED_PER_TURN, forgotten);
+        let on_discard = |dot| self.context.insert_dot(dot);
+        let has_more =
+            self.shared.storage.expire(now.as_nanos(), EXPIRED_PER_ITERATION, on_discard);
         self.expire_at = if has_more { now } else { now + TICK };
     }
 
     /// Asks the members that are unknown or unsynchronized for their role.
-    fn ask_members(&mut self, node: &mut Node, now: Instant) {
+    fn probe_members(&mut self, node: &mut Node, now: Instant) {
         // The replica with the lowest ID is the first to become synchronized.
-        let (mut asked, first) = (Vec::new(), self.holders().next());
-        for (&peer, other) in &mut self.others {
-            let is_urgent = other.holds == Holds::Unknown || Some(peer) == first;
-            let every = if is_urgent { ASK_EVERY } else { ASK_PARTIAL_EVERY };
-            let matters = matches!(other.holds, Holds::Unknown | Holds::Partly);
-            if matters && other.asked_at.is_none_or(|at| now >= at + every) {
-                if other.asks >= ASKS_MAX && other.holds == Holds::Unknown {
-                    other.holds = Holds::Nothing;
+        let (mut targets, first) = (Vec::new(), self.replicas().next());
+        for (&peer, member) in &mut self.members {
+            let is_urgent = member.role == Role::Unknown || Some(peer) == first;
+            let interval = if is_urgent { PROBE_INTERVAL } else { SYNCING_PROBE_INTERVAL };
+            let needs_probe = matches!(member.role, Role::Unknown | Role::Syncing);
+            if needs_probe && member.probed_at.is_none_or(|at| now >= at + interval) {
+                if member.probes >= PROBES_MAX && member.role == Role::Unknown {
+                    member.role = Role::NotReplica;
                     continue;
                 }
-                (other.asks, other.asked_at) = (other.asks + 1, Some(now));
-                asked.push(peer);
+                (member.probes, member.probed_at) = (member.probes + 1, Some(now));
+                targets.push(peer);
             }
         }
-        asked.into_iter().for_each(|peer| self.say(node, peer, &self.holds(true), now));
+        targets.into_iter().for_each(|peer| self.send(node, peer, &self.announcement(true), now));
     }
 
     /// Returns whether this replica may declare itself synchronized, because no other replica can
     /// be.
-    fn is_first(&self, node: &Node, now: Instant) -> bool {
+    fn can_bootstrap(&self, node: &Node, now: Instant) -> bool {
         #[cfg(feature = "planted")]
-        if self.planted.whole_unasked && !self.met_whole {
+        if self.bugs.syncs_without_asking && !self.has_met_synced {
             return true;
         }
-        let own = node.origin().peer;
-        let quiet = match (node.joined(), node.expects_others()) {
-            (true, _) => FIRST_AFTER,
-            (false, true) => ALONE_AFTER,
+        let own_id = node.origin().peer;
+        let delay = match (node.joined(), node.expects_others()) {
+            (true, _) => BOOTSTRAP_DELAY,
+            (false, true) => UNJOINED_BOOTSTRAP_DELAY,
             (false, false) => Duration::ZERO,
         };
-        *self.space.standing.borrow() == Standing::Copying
-            && now >= self.quiet_since + quiet
-            && self.others.iter().all(|(&peer, other)| match other.holds {
-                Holds::Unknown | Holds::Whole => false,
-                Holds::Nothing => true,
+        *self.shared.sync_state.borrow() == SyncState::Syncing
+            && now >= self.member_joined_at + delay
+            && self.members.iter().all(|(&peer, member)| match member.role {
+                Role::Unknown | Role::Synced => false,
+                Role::NotReplica => true,
                 // It may have some values of replicas that have since exited, so copy those first.
-                Holds::Partly => own < peer && other.joined_at.is_some(),
+                Role::Syncing => own_id < peer && member.reconciled_at.is_some(),
             })
     }
 }

@@ -14,17 +14,17 @@ use weft_proto::id::{Origin, PeerId};
 use weft_proto::range_set::RangeSet;
 use weft_proto::time::Instant;
 
-use crate::replicated::message::Says;
-use crate::replicated::storage::{hashes_of, leaf_of};
+use crate::replicated::message::Message;
+use crate::replicated::storage::{leaf_of, leaf_range};
 
 /// A record that arrives within this time of its timestamp is not verified. This bounds the
 /// difference between replicas' deadlines, and exceeds the skew of synchronized clocks.
 pub(super) const LATE_AFTER: Duration = Duration::from_millis(250);
 /// After a late record, those that follow from the same writer are verified for this long. If the
 /// writer's clock is ahead, some late records have a timestamp that looks current.
-const SUSPECT_FOR: Duration = Duration::from_secs(1);
+const SUSPECT_DURATION: Duration = Duration::from_secs(1);
 /// The shortest interval between verification rounds.
-const VERIFY_EVERY: Duration = Duration::from_millis(100);
+const VERIFY_INTERVAL: Duration = Duration::from_millis(100);
 /// The most hashes that are tracked for one writer. Beyond this, the whole namespace is verified.
 const HASHES_MAX: usize = 16_384;
 /// The most hashes that are requested individually. Beyond this, whole leaves take fewer round
@@ -53,18 +53,18 @@ struct Writer {
     /// The serial number of the most recently added hash, or zero if all are verified.
     latest: u64,
     /// The serial number up to which each replica has been asked.
-    asked: BTreeMap<PeerId, u64>,
+    queried: BTreeMap<PeerId, u64>,
     suspect_until: Instant,
     /// Whether the writer has reopened the namespace, and has only unverified copies itself.
     is_unreliable: bool,
     /// The latest of the unverified deadlines, after which nothing is left to verify.
-    expires: u64,
+    last_deadline: u64,
 }
 
 /// The scope of one verification round.
 #[derive(Debug)]
 pub(super) struct Verification {
-    pub(super) with: Origin,
+    pub(super) responder: Origin,
     writers: Vec<Origin>,
     serial: u64,
     /// Whether the other replica reported one of the deadlines as unverified.
@@ -73,8 +73,8 @@ pub(super) struct Verification {
 
 impl Unverified {
     /// Records that a record of `writer` arrived late.
-    pub(super) fn suspect(&mut self, writer: Origin, now: Instant) {
-        self.writer(writer).suspect_until = now + SUSPECT_FOR;
+    pub(super) fn mark_suspect(&mut self, writer: Origin, now: Instant) {
+        self.writer(writer).suspect_until = now + SUSPECT_DURATION;
     }
 
     pub(super) fn is_suspect(&self, writer: Origin, now: Instant) -> bool {
@@ -82,11 +82,11 @@ impl Unverified {
     }
 
     /// Adds a value whose true deadline is no later than `deadline`.
-    pub(super) fn add(&mut self, writer: Origin, hash: u64, ends: u64) {
+    pub(super) fn add(&mut self, writer: Origin, hash: u64, deadline: u64) {
         self.serial += 1;
         let serial = self.serial;
         let writer = self.writer(writer);
-        (writer.latest, writer.expires) = (serial, writer.expires.max(ends));
+        (writer.latest, writer.last_deadline) = (serial, writer.last_deadline.max(deadline));
         writer.hashes.insert(hash, serial);
         if writer.hashes.len() > HASHES_MAX {
             writer.hashes.clear();
@@ -95,16 +95,16 @@ impl Unverified {
     }
 
     /// Marks a response that contains an unverified value.
-    pub(super) fn flag(&self, response: &mut Says) {
+    pub(super) fn flag(&self, response: &mut Message) {
         let contains = |hash| {
             let mut writers = self.writers.values();
             writers.any(|writer| writer.overflowed > 0 || writer.hashes.contains_key(&hash))
         };
         match response {
-            Says::Values { answers, entries, .. } => {
-                answers.is_unverified = entries.iter().any(|entry| contains(entry.hash));
+            Message::EntriesResponse { header, entries, .. } => {
+                header.is_unverified = entries.iter().any(|entry| contains(entry.hash));
             }
-            Says::Part { answers, hash, .. } => answers.is_unverified = contains(*hash),
+            Message::EntriesFragment { header, hash, .. } => header.is_unverified = contains(*hash),
             _ => {}
         }
     }
@@ -112,14 +112,14 @@ impl Unverified {
     /// Removes the writers that have nothing left to verify, and the replicas that have left.
     pub(super) fn prune(&mut self, now: Instant, is_member: impl Fn(PeerId) -> bool) {
         self.writers.retain(|_, writer| {
-            writer.asked.retain(|&peer, _| is_member(peer));
-            now.as_nanos() < writer.expires || now < writer.suspect_until
+            writer.queried.retain(|&peer, _| is_member(peer));
+            now.as_nanos() < writer.last_deadline || now < writer.suspect_until
         });
     }
 
     /// Returns the earliest time for the next round, if any value is unverified.
     pub(super) fn next_at(&self) -> Option<Instant> {
-        self.writers.values().any(|writer| writer.expires > 0).then_some(self.next_at)
+        self.writers.values().any(|writer| writer.last_deadline > 0).then_some(self.next_at)
     }
 
     /// Returns the next round with one of the synchronized `replicas`, and the hashes to fetch.
@@ -128,46 +128,49 @@ impl Unverified {
         replicas: &[Origin],
         now: Instant,
     ) -> Option<(Verification, RangeSet)> {
-        let (with, writers) = replicas.iter().find_map(|&replica| {
+        let (responder, writers) = replicas.iter().find_map(|&replica| {
             let is_due = |(origin, writer): &(&Origin, &Writer)| {
                 let is_source =
                     **origin == replica || writer.is_unreliable || !replicas.contains(origin);
-                is_source && writer.latest > writer.asked_of(replica)
+                is_source && writer.latest > writer.queried_serial(replica)
             };
             let due = self.writers.iter().filter(is_due).map(|(&origin, _)| origin);
             Some((replica, due.collect::<Vec<_>>())).filter(|(_, due)| !due.is_empty())
         })?;
         let mut scope = RangeSet::new();
         for writer in writers.iter().filter_map(|origin| self.writers.get(origin)) {
-            let asked = writer.asked_of(with);
-            if writer.overflowed > asked {
+            let queried = writer.queried_serial(responder);
+            if writer.overflowed > queried {
                 scope.insert(0, u64::MAX);
             }
-            let due = || writer.hashes.iter().filter(|&(_, &serial)| serial > asked);
+            let due = || writer.hashes.iter().filter(|&(_, &serial)| serial > queried);
             let is_many = due().count() > SINGLE_HASHES_MAX;
             for (&hash, _) in due() {
-                let (lo, hi) = if is_many { hashes_of(leaf_of(hash)) } else { (hash, hash) };
+                let (lo, hi) = if is_many { leaf_range(leaf_of(hash)) } else { (hash, hash) };
                 scope.insert(lo, hi);
             }
         }
-        self.next_at = now + VERIFY_EVERY;
-        Some((Verification { with, writers, serial: self.serial, is_inconclusive: false }, scope))
+        self.next_at = now + VERIFY_INTERVAL;
+        Some((
+            Verification { responder, writers, serial: self.serial, is_inconclusive: false },
+            scope,
+        ))
     }
 
     /// Records that a round has completed.
-    pub(super) fn verified(&mut self, round: Verification) {
-        let Verification { with, writers, serial, is_inconclusive } = round;
+    pub(super) fn complete(&mut self, round: Verification) {
+        let Verification { responder, writers, serial, is_inconclusive } = round;
         for origin in writers {
             let Some(writer) = self.writers.get_mut(&origin) else { continue };
-            writer.asked.insert(with.peer, serial);
-            writer.is_unreliable |= origin == with && is_inconclusive;
-            if origin == with && !writer.is_unreliable {
+            writer.queried.insert(responder.peer, serial);
+            writer.is_unreliable |= origin == responder && is_inconclusive;
+            if origin == responder && !writer.is_unreliable {
                 writer.hashes.retain(|_, added| *added > serial);
                 if writer.overflowed <= serial {
                     writer.overflowed = 0;
                 }
                 if writer.latest <= serial {
-                    (writer.latest, writer.expires) = (0, 0);
+                    (writer.latest, writer.last_deadline) = (0, 0);
                 }
             }
         }
@@ -182,7 +185,7 @@ impl Unverified {
 }
 
 impl Writer {
-    fn asked_of(&self, replica: Origin) -> u64 {
-        self.asked.get(&replica.peer).copied().unwrap_or(0)
+    fn queried_serial(&self, replica: Origin) -> u64 {
+        self.queried.get(&replica.peer).copied().unwrap_or(0)
     }
 }

@@ -23,11 +23,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockW
 use smallvec::SmallVec;
 use weft_cache::sync::drop_later;
 
-pub(super) use self::join::Joined;
+pub(super) use self::join::JoinChange;
 use self::shard::Shard;
 use super::causal_context::Dot;
 use super::entry::{Entry, Stamp};
-use super::expiry::{self, NEVER, gone_until};
+use super::expiry::{self, NEVER, tombstone_deadline};
 use super::history::History;
 
 /// The highest bits of a hash select its leaf (W-70).
@@ -37,7 +37,7 @@ pub(super) const LEAVES: usize = 1 << LEAF_BITS;
 const SHARDS: usize = 64;
 const LEAVES_PER_SHARD: usize = LEAVES / SHARDS;
 /// The memory limit for tombstones. Above it, no new ones are kept.
-const GONE_BYTES_MAX: usize = 16 << 20;
+const TOMBSTONE_BYTES_MAX: usize = 16 << 20;
 
 /// The entries with one hash, sorted by key and share ID.
 pub(super) type Bucket = SmallVec<[Entry; 2]>;
@@ -47,16 +47,16 @@ type Deadlines = BTreeMap<(u64, u64), u32>;
 
 /// The entries of one replica.
 #[derive(Debug)]
-pub(crate) struct Map {
+pub(crate) struct Storage {
     shards: Box<[RwLock<Shard>]>,
     /// Locked after a shard, never before.
     deadlines: Mutex<Deadlines>,
     /// Entries with this version or a lower one are deleted.
-    cleared: AtomicU64,
+    cleared_version: AtomicU64,
     count: AtomicUsize,
     bytes: AtomicUsize,
     /// The total size of all tombstones.
-    gone: AtomicUsize,
+    tombstone_bytes: AtomicUsize,
     history: Option<History>,
 }
 
@@ -69,20 +69,20 @@ const fn shard_of(hash: u64) -> usize {
 }
 
 /// Returns the first and last hash of a leaf.
-pub(super) const fn hashes_of(leaf: usize) -> (u64, u64) {
+pub(super) const fn leaf_range(leaf: usize) -> (u64, u64) {
     let first = (leaf as u64) << (u64::BITS - LEAF_BITS);
     (first, first | (u64::MAX >> LEAF_BITS))
 }
 
-impl Map {
+impl Storage {
     pub(super) fn new(history: Option<History>) -> Self {
         Self {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
             deadlines: Mutex::default(),
-            cleared: AtomicU64::new(0),
+            cleared_version: AtomicU64::new(0),
             count: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
-            gone: AtomicUsize::new(0),
+            tombstone_bytes: AtomicUsize::new(0),
             history,
         }
     }
@@ -102,15 +102,15 @@ impl Map {
         self.bytes.load(Relaxed)
     }
 
-    pub(super) fn cleared(&self) -> u64 {
-        self.cleared.load(Relaxed)
+    pub(super) fn cleared_version(&self) -> u64 {
+        self.cleared_version.load(Relaxed)
     }
 
     /// Returns the live entries of a key in a hash range, which must lie within one leaf.
-    pub(crate) fn all(&self, hashes: (u64, u64), key: &[u8], now: u64) -> Vec<Entry> {
+    pub(crate) fn live_entries(&self, hashes: (u64, u64), key: &[u8], now: u64) -> Vec<Entry> {
         let shard = self.read(shard_of(hashes.0));
-        let of_key = shard.range(hashes).filter(|entry| entry.key() == key);
-        of_key.filter(|entry| entry.is_there(now, self.cleared())).cloned().collect()
+        let matching = shard.range(hashes).filter(|entry| entry.key() == key);
+        matching.filter(|entry| entry.is_live(now, self.cleared_version())).cloned().collect()
     }
 
     /// Returns all entries with a hash, including tombstones and expired values.
@@ -127,30 +127,41 @@ impl Map {
         before.iter().for_each(|entry| after.push(entry.clone()));
         let result = change(&mut after);
         let is_same = |(old, new): (&Entry, &Entry)| {
-            old.ends == new.ends && old.is_gone == new.is_gone && old.dot() == new.dot()
+            old.deadline == new.deadline
+                && old.is_tombstone == new.is_tombstone
+                && old.dot() == new.dot()
         };
         if before.len() != after.len() || !before.iter().zip(after.iter()).all(is_same) {
-            let mut print = 0;
+            let mut fingerprint_delta = 0;
             for entry in after.as_slice() {
-                print ^= self.count_in(entry);
+                fingerprint_delta ^= self.track(entry);
             }
             for entry in before {
-                print ^= self.count_out(entry);
+                fingerprint_delta ^= self.untrack(entry);
                 self.unschedule(entry);
             }
-            shard.replace(hash, position, after, print);
+            shard.replace(hash, position, after, fingerprint_delta);
         }
         result
     }
 
     /// Removes the entries of a key that match `predicate`, from a hash range within one leaf.
-    pub(super) fn take(&self, hashes: (u64, u64), key: &[u8], is_it: impl Fn(&Entry) -> bool) {
-        let goes = |entry: &Entry| entry.key() == key && is_it(entry);
+    pub(super) fn remove_if(
+        &self,
+        hashes: (u64, u64),
+        key: &[u8],
+        predicate: impl Fn(&Entry) -> bool,
+    ) {
+        let should_remove = |entry: &Entry| entry.key() == key && predicate(entry);
         let shard = self.read(shard_of(hashes.0));
-        let found: Vec<u64> = shard.range(hashes).filter(|e| goes(e)).map(|e| e.hash).collect();
+        let found: Vec<u64> = shard
+            .range(hashes)
+            .filter(|entry| should_remove(entry))
+            .map(|entry| entry.hash)
+            .collect();
         drop(shard);
         for hash in found {
-            self.edit(hash, |bucket| bucket.retain(|entry| !goes(entry)));
+            self.edit(hash, |bucket| bucket.retain(|entry| !should_remove(entry)));
         }
     }
 
@@ -166,45 +177,46 @@ impl Map {
         bucket: &mut Bucket,
         mut entry: Entry,
     ) -> Result<Option<Dot>, Stamp> {
-        if entry.stamp.version <= self.cleared() {
+        if entry.stamp.version <= self.cleared_version() {
             return Ok(None);
         }
-        let (at, replaced) = match bucket.binary_search_by(|one| one.name().cmp(&entry.name())) {
-            Ok(at) if bucket[at].stamp >= entry.stamp => return Err(bucket[at].stamp),
-            Ok(at) => (at, Some(bucket.remove(at))),
-            Err(at) => (at, None),
-        };
+        let (index, replaced) =
+            match bucket.binary_search_by(|stored| stored.name().cmp(&entry.name())) {
+                Ok(index) if bucket[index].stamp >= entry.stamp => return Err(bucket[index].stamp),
+                Ok(index) => (index, Some(bucket.remove(index))),
+                Err(index) => (index, None),
+            };
         if let Some(replaced) = &replaced {
             expiry::inherit(&mut entry, replaced);
         }
-        self.remember(&entry);
-        if !entry.is_gone || self.has_room_for_gone() {
-            bucket.insert(at, entry);
+        self.record_history(&entry);
+        if !entry.is_tombstone || self.can_add_tombstone() {
+            bucket.insert(index, entry);
         }
         Ok(replaced.as_ref().map(Entry::dot))
     }
 
     /// Permanently deletes all entries with this version or a lower one.
     pub(super) fn clear(&self, version: u64) {
-        if version <= self.cleared.fetch_max(version, Relaxed) {
+        if version <= self.cleared_version.fetch_max(version, Relaxed) {
             return;
         }
-        self.history.iter().for_each(|history| history.note_clear(version));
+        self.history.iter().for_each(|history| history.record_clear(version));
         // Few entries survive, so rebuilding is cheaper than removing the others one by one.
         let (deadlines, mut removed) = (mem::take(&mut *self.deadlines()), Vec::new());
-        for at in 0..SHARDS {
-            let mut shard = self.write(at);
+        for index in 0..SHARDS {
+            let mut shard = self.write(index);
             let entries = mem::take(&mut *shard).into_entries();
-            for bucket in entries.chunk_by(|one, next| one.hash == next.hash) {
+            for bucket in entries.chunk_by(|entry, next| entry.hash == next.hash) {
                 for entry in bucket {
-                    self.count_out(entry);
+                    self.untrack(entry);
                 }
                 let kept = bucket.iter().filter(|entry| entry.stamp.version > version);
                 let kept: Bucket = kept.cloned().collect();
                 if let Some(hash) = kept.first().map(|entry| entry.hash) {
-                    let print = kept.iter().fold(0, |all, entry| all ^ self.count_in(entry));
+                    let fingerprint = kept.iter().fold(0, |sum, entry| sum ^ self.track(entry));
                     let position = shard.locate(hash);
-                    shard.replace(hash, position, kept, print);
+                    shard.replace(hash, position, kept, fingerprint);
                 }
             }
             removed.push(entries);
@@ -215,43 +227,43 @@ impl Map {
 
     /// Returns the earliest time at which [`expire`](Self::expire) has work to do.
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.deadlines().first_key_value().map(|(&(ends, _), _)| ends)
+        self.deadlines().first_key_value().map(|(&(deadline, _), _)| deadline)
     }
 
     /// Turns expired values into tombstones and discards old tombstones, for at most `limit`
     /// hashes. Passes the record of each discarded entry to `on_discard`. Returns whether more are
     /// due.
-    pub(super) fn expire(&self, now: u64, limit: usize, mut forgotten: impl FnMut(Dot)) -> bool {
+    pub(super) fn expire(&self, now: u64, limit: usize, mut on_discard: impl FnMut(Dot)) -> bool {
         let next = || {
             let first = self.deadlines().first_key_value().map(|(&first, _)| first);
-            first.filter(|&(ends, _)| ends <= now).map(|(_, hash)| hash)
+            first.filter(|&(deadline, _)| deadline <= now).map(|(_, hash)| hash)
         };
-        let mut stays = |entry: &mut Entry| {
-            if entry.ends > now {
+        let mut should_keep = |entry: &mut Entry| {
+            if entry.deadline > now {
                 return true;
             }
-            let until = gone_until(entry.ends);
-            if entry.is_gone || until <= now || !self.has_room_for_gone() {
-                forgotten(entry.dot());
+            let discard_at = tombstone_deadline(entry.deadline);
+            if entry.is_tombstone || discard_at <= now || !self.can_add_tombstone() {
+                on_discard(entry.dot());
                 return false;
             }
-            *entry = entry.gone(until);
+            *entry = entry.to_tombstone(discard_at);
             true
         };
         for hash in std::iter::from_fn(next).take(limit) {
-            self.edit(hash, |bucket| bucket.retain(&mut stays));
+            self.edit(hash, |bucket| bucket.retain(&mut should_keep));
         }
         next().is_some()
     }
 
     /// Returns the fingerprint of a leaf.
-    pub(super) fn print(&self, leaf: usize) -> u64 {
-        self.prints(leaf / LEAVES_PER_SHARD)[leaf % LEAVES_PER_SHARD]
+    pub(super) fn leaf_fingerprint(&self, leaf: usize) -> u64 {
+        self.leaf_fingerprints(leaf / LEAVES_PER_SHARD)[leaf % LEAVES_PER_SHARD]
     }
 
     /// Returns the fingerprints of the leaves in one of the 64 groups.
-    pub(super) fn prints(&self, group: usize) -> [u64; LEAVES_PER_SHARD] {
-        self.read(group).prints()
+    pub(super) fn leaf_fingerprints(&self, group: usize) -> [u64; LEAVES_PER_SHARD] {
+        self.read(group).fingerprints()
     }
 
     /// Passes the live entries in a hash range to `visit`, one hash at a time, until it returns
@@ -260,18 +272,23 @@ impl Map {
         &self,
         (lo, hi): (u64, u64),
         now: u64,
-        mut take: impl FnMut(u64, &[Entry]) -> bool,
+        mut visit: impl FnMut(u64, &[Entry]) -> bool,
     ) {
         let (mut next, mut live) = (Some(lo), Vec::new());
         // The lock is released after each chunk, so that a long walk does not block the writer.
         while let Some(from) = next.filter(|&from| from <= hi) {
             let shard = self.read(shard_of(from));
             let (entries, next_chunk) = shard.chunk_from(from);
-            let buckets = entries.chunk_by(|one, next| one.hash == next.hash);
+            let buckets = entries.chunk_by(|entry, next| entry.hash == next.hash);
             for bucket in buckets.take_while(|bucket| bucket[0].hash <= hi) {
                 live.clear();
-                live.extend(bucket.iter().filter(|e| e.is_there(now, self.cleared())).cloned());
-                if !live.is_empty() && !take(bucket[0].hash, &live) {
+                live.extend(
+                    bucket
+                        .iter()
+                        .filter(|entry| entry.is_live(now, self.cleared_version()))
+                        .cloned(),
+                );
+                if !live.is_empty() && !visit(bucket[0].hash, &live) {
                     return;
                 }
             }
@@ -292,34 +309,34 @@ impl Map {
     }
 
     /// Adds an entry to the totals and the deadline index. Returns its part of the fingerprint.
-    fn count_in(&self, entry: &Entry) -> u64 {
-        if entry.ends != NEVER {
-            *self.deadlines().entry((entry.ends, entry.hash)).or_default() += 1;
+    fn track(&self, entry: &Entry) -> u64 {
+        if entry.deadline != NEVER {
+            *self.deadlines().entry((entry.deadline, entry.hash)).or_default() += 1;
         }
-        if entry.is_gone {
-            self.gone.fetch_add(entry.size(), Relaxed);
+        if entry.is_tombstone {
+            self.tombstone_bytes.fetch_add(entry.size(), Relaxed);
             return 0;
         }
         self.count.fetch_add(1, Relaxed);
         self.bytes.fetch_add(entry.size(), Relaxed);
-        entry.print()
+        entry.fingerprint()
     }
 
     /// Removes an entry from the totals. Returns its part of the fingerprint.
-    fn count_out(&self, entry: &Entry) -> u64 {
-        if entry.is_gone {
-            self.gone.fetch_sub(entry.size(), Relaxed);
+    fn untrack(&self, entry: &Entry) -> u64 {
+        if entry.is_tombstone {
+            self.tombstone_bytes.fetch_sub(entry.size(), Relaxed);
             return 0;
         }
         self.count.fetch_sub(1, Relaxed);
         self.bytes.fetch_sub(entry.size(), Relaxed);
-        entry.print()
+        entry.fingerprint()
     }
 
     /// Removes an entry from the deadline index.
     fn unschedule(&self, entry: &Entry) {
-        if entry.ends != NEVER
-            && let Occupied(mut count) = self.deadlines().entry((entry.ends, entry.hash))
+        if entry.deadline != NEVER
+            && let Occupied(mut count) = self.deadlines().entry((entry.deadline, entry.hash))
         {
             *count.get_mut() -= 1;
             if *count.get() == 0 {
@@ -328,16 +345,16 @@ impl Map {
         }
     }
 
-    fn remember(&self, entry: &Entry) {
-        self.history.iter().for_each(|history| history.note(entry));
+    fn record_history(&self, entry: &Entry) {
+        self.history.iter().for_each(|history| history.record(entry));
     }
 
-    fn has_room_for_gone(&self) -> bool {
-        self.gone.load(Relaxed) < GONE_BYTES_MAX
+    fn can_add_tombstone(&self) -> bool {
+        self.tombstone_bytes.load(Relaxed) < TOMBSTONE_BYTES_MAX
     }
 }
 
-impl Drop for Map {
+impl Drop for Storage {
     fn drop(&mut self) {
         // The event loop may hold the last reference.
         let deadlines = mem::take(&mut *self.deadlines());
@@ -365,43 +382,43 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(12))]
 
         #[test]
-        fn map_matches_model_through_writes_expiry_and_clear(
+        fn storage_matches_model_through_writes_expiry_and_clear(
             writes in prop::collection::vec((0..3_000_u16, 0..200_u64, 0..1_500_u16), 1..3_000),
         ) {
-            let (map, mut model) = (Map::new(None), BTreeMap::new());
+            let (storage, mut model) = (Storage::new(None), BTreeMap::new());
             for (step, (key, ttl, action)) in (1_u64..).zip(writes) {
                 let (now, version) = (step * SECOND / 10, step << 8);
                 let stamp = Stamp { version, origin: Origin { peer: PeerId(1), boot: Boot(1) } };
                 let content = Content { key: &key.to_be_bytes(), ..Content::default() };
-                let ends = if ttl < 100 { NEVER } else { now + ttl * SECOND };
-                let entry = Entry::new(hash_of(key), stamp, step, content, ends);
+                let deadline = if ttl < 100 { NEVER } else { now + ttl * SECOND };
+                let entry = Entry::new(hash_of(key), stamp, step, content, deadline);
                 if action == 0 {
-                    map.clear(version / 2);
+                    storage.clear(version / 2);
                     model.retain(|_, kept: &mut Entry| kept.stamp.version > version / 2);
                 } else if action < 200 {
-                    map.put(entry.gone(gone_until(now))).unwrap();
+                    storage.put(entry.to_tombstone(tombstone_deadline(now))).unwrap();
                     model.remove(&(entry.hash, key));
                 } else {
-                    map.put(entry.clone()).unwrap();
+                    storage.put(entry.clone()).unwrap();
                     model.insert((entry.hash, key), entry);
                 }
-                prop_assert!(!map.expire(now, usize::MAX, drop));
+                prop_assert!(!storage.expire(now, usize::MAX, drop));
                 if step % 100 != 1 {
                     continue;
                 }
-                model.retain(|_, entry| entry.ends > now);
-                let (mut found, mut prints) = (Vec::new(), vec![0; LEAVES]);
-                map.walk((0, u64::MAX), now, |_, entries| {
+                model.retain(|_, entry| entry.deadline > now);
+                let (mut found, mut fingerprints) = (Vec::new(), vec![0; LEAVES]);
+                storage.walk((0, u64::MAX), now, |_, entries| {
                     found.extend(entries.iter().map(Entry::dot));
                     true
                 });
-                model.values().for_each(|entry| prints[leaf_of(entry.hash)] ^= entry.print());
+                model.values().for_each(|entry| fingerprints[leaf_of(entry.hash)] ^= entry.fingerprint());
                 prop_assert_eq!(found, model.values().map(Entry::dot).collect::<Vec<_>>());
-                prop_assert_eq!(map.bytes(), model.values().map(Entry::size).sum::<usize>());
-                prop_assert!((0..SHARDS).flat_map(|group| map.prints(group)).eq(prints));
+                prop_assert_eq!(storage.bytes(), model.values().map(Entry::size).sum::<usize>());
+                prop_assert!((0..SHARDS).flat_map(|group| storage.leaf_fingerprints(group)).eq(fingerprints));
             }
-            map.expire(NEVER - 1, usize::MAX, drop);
-            prop_assert_eq!((map.next_deadline(), map.gone.load(Relaxed)), (None, 0));
+            storage.expire(NEVER - 1, usize::MAX, drop);
+            prop_assert_eq!((storage.next_deadline(), storage.tombstone_bytes.load(Relaxed)), (None, 0));
         }
     }
 }

@@ -15,7 +15,7 @@ const CHUNK_ENTRIES_MAX: usize = 128;
 pub(super) struct Shard {
     chunks: Vec<Chunk>,
     /// The fingerprint of each leaf, over all entries except tombstones.
-    prints: Option<Box<[u64; LEAVES_PER_SHARD]>>,
+    fingerprints: Option<Box<[u64; LEAVES_PER_SHARD]>>,
 }
 
 /// The entries with hashes from `first` up to the next chunk's. Entries with one hash share a
@@ -46,21 +46,23 @@ impl Shard {
         Position { chunk, entries: from..to }
     }
 
-    pub(super) fn bucket(&self, at: &Position) -> &[Entry] {
-        self.chunks.get(at.chunk).map_or(&[], |chunk| &chunk.entries[at.entries.clone()])
+    pub(super) fn bucket(&self, position: &Position) -> &[Entry] {
+        self.chunks
+            .get(position.chunk)
+            .map_or(&[], |chunk| &chunk.entries[position.entries.clone()])
     }
 
     /// Returns the entries with hashes in `lo..=hi`.
     pub(super) fn range(&self, (lo, hi): (u64, u64)) -> impl Iterator<Item = &Entry> {
-        let at = self.chunk_of(lo);
-        let later = self.chunks.iter().skip(at + 1).flat_map(|chunk| &chunk.entries);
-        self.entries_from(at, lo).iter().chain(later).take_while(move |entry| entry.hash <= hi)
+        let index = self.chunk_of(lo);
+        let later = self.chunks.iter().skip(index + 1).flat_map(|chunk| &chunk.entries);
+        self.entries_from(index, lo).iter().chain(later).take_while(move |entry| entry.hash <= hi)
     }
 
     /// Returns the entries from `hash` to the end of its chunk, and where the next chunk begins.
     pub(super) fn chunk_from(&self, hash: u64) -> (&[Entry], Option<u64>) {
-        let at = self.chunk_of(hash);
-        (self.entries_from(at, hash), self.chunks.get(at + 1).map(|chunk| chunk.first))
+        let index = self.chunk_of(hash);
+        (self.entries_from(index, hash), self.chunks.get(index + 1).map(|chunk| chunk.first))
     }
 
     /// Replaces the entries with a hash, and XORs `fingerprint_delta` into their leaf's
@@ -70,15 +72,15 @@ impl Shard {
         hash: u64,
         position: Position,
         mut bucket: Bucket,
-        print: u64,
+        fingerprint_delta: u64,
     ) {
-        let prints = self.prints.get_or_insert_with(|| Box::new([0; LEAVES_PER_SHARD]));
-        prints[leaf_of(hash) % LEAVES_PER_SHARD] ^= print;
+        let fingerprints = self.fingerprints.get_or_insert_with(|| Box::new([0; LEAVES_PER_SHARD]));
+        fingerprints[leaf_of(hash) % LEAVES_PER_SHARD] ^= fingerprint_delta;
         if self.chunks.is_empty() {
             self.chunks.push(Chunk::default());
         }
-        let Position { chunk: at, entries: old } = position;
-        let entries = &mut self.chunks[at].entries;
+        let Position { chunk: index, entries: old } = position;
+        let entries = &mut self.chunks[index].entries;
         if old.len() == bucket.len() {
             entries[old].swap_with_slice(&mut bucket);
         } else if old.is_empty() && bucket.len() == 1 {
@@ -88,14 +90,15 @@ impl Shard {
         }
         if entries.len() >= CHUNK_ENTRIES_MAX {
             let middle = entries[entries.len() / 2].hash;
-            let half = entries.partition_point(|entry| entry.hash < middle);
-            let half = if half > 0 { half } else { entries.partition_point(|e| e.hash == middle) };
-            if let Some(first) = entries.get(half).map(|entry| entry.hash) {
-                let entries = entries.split_off(half);
-                self.chunks.insert(at + 1, Chunk { first, entries });
+            let split = entries.partition_point(|entry| entry.hash < middle);
+            let split =
+                if split > 0 { split } else { entries.partition_point(|e| e.hash == middle) };
+            if let Some(first) = entries.get(split).map(|entry| entry.hash) {
+                let entries = entries.split_off(split);
+                self.chunks.insert(index + 1, Chunk { first, entries });
             }
         } else if entries.is_empty() {
-            self.chunks.remove(at);
+            self.chunks.remove(index);
             self.chunks.iter_mut().take(1).for_each(|chunk| chunk.first = 0);
         } else if entries.len() * 8 <= entries.capacity() {
             entries.shrink_to_fit();
@@ -107,8 +110,8 @@ impl Shard {
         self.chunks.into_iter().flat_map(|chunk| chunk.entries).collect()
     }
 
-    pub(super) fn prints(&self) -> [u64; LEAVES_PER_SHARD] {
-        self.prints.as_deref().copied().unwrap_or([0; LEAVES_PER_SHARD])
+    pub(super) fn fingerprints(&self) -> [u64; LEAVES_PER_SHARD] {
+        self.fingerprints.as_deref().copied().unwrap_or([0; LEAVES_PER_SHARD])
     }
 
     fn chunk_of(&self, hash: u64) -> usize {

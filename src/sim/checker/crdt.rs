@@ -10,33 +10,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::id::Origin;
 use weft_proto::wire::value::{RecordRange, ValueChange, ValueRecord};
 
-use super::replicated::Texts;
+use super::replicated::Reassembler;
 use crate::sim::options::{Note, PeerAt};
 
 /// The namespace of merged values.
 pub(in crate::sim) const NAMESPACE: &str = "merged";
 
 /// A key and one of its fields.
-type Place = (Vec<u8>, Vec<u8>);
+type FieldKey = (Vec<u8>, Vec<u8>);
 
 #[derive(Debug)]
-struct Share {
-    place: Place,
+struct Contribution {
+    field_key: FieldKey,
     numbers: BTreeSet<u32>,
     /// Orders the contributions to a field. The greater one is newer.
     stamp: (u64, Origin),
     replaced: Vec<RecordRange>,
     /// The replicas that have issued or applied it.
-    known_to: BTreeSet<PeerAt>,
+    applied_by: BTreeSet<PeerAt>,
 }
 
 #[derive(Debug, Default)]
-pub(in crate::sim) struct SharedValues {
-    texts: Texts,
+pub(in crate::sim) struct CrdtChecker {
+    reassembler: Reassembler,
     /// The processes whose replica is synchronised.
-    holders: BTreeSet<PeerAt>,
+    synced: BTreeSet<PeerAt>,
     /// Contributions by origin and sequence number. Those without numbers are removals.
-    shares: BTreeMap<(Origin, u64), Share>,
+    contributions: BTreeMap<(Origin, u64), Contribution>,
 }
 
 /// Decodes a value as a set of four-byte write numbers.
@@ -44,33 +44,35 @@ pub(in crate::sim) fn numbers_in(value: &[u8]) -> BTreeSet<u32> {
     value.as_chunks().0.iter().map(|bytes| u32::from_le_bytes(*bytes)).collect()
 }
 
-impl SharedValues {
+impl CrdtChecker {
     /// Records that a process has opened the namespace with an empty replica.
-    pub(in crate::sim) fn opened(&mut self, at: PeerAt) {
-        for share in self.shares.values_mut() {
-            share.known_to.remove(&at);
+    pub(in crate::sim) fn on_open(&mut self, peer: PeerAt) {
+        for contribution in self.contributions.values_mut() {
+            contribution.applied_by.remove(&peer);
         }
-        self.holders.remove(&at);
-        self.texts.forget(at);
+        self.synced.remove(&peer);
+        self.reassembler.forget(peer);
     }
 
     /// Records that a process's replica reports being synchronised.
-    pub(in crate::sim) fn is_whole(&mut self, at: PeerAt) {
-        self.holders.insert(at);
+    pub(in crate::sim) fn on_synced(&mut self, peer: PeerAt) {
+        self.synced.insert(peer);
     }
 
-    pub(super) fn note(&mut self, note: &Note) {
-        let Some((at, arrival)) = note.records() else { return };
-        let texts = &mut self.texts;
-        texts.each_value((at, arrival), NAMESPACE, |seq, record| {
+    pub(super) fn observe(&mut self, event: &Note) {
+        let Some((peer, arrival)) = event.records() else { return };
+        let reassembler = &mut self.reassembler;
+        reassembler.for_each_value((peer, arrival), NAMESPACE, |seq, record| {
             if record.change == ValueChange::Cut {
                 return;
             }
             let stamp = (record.version, arrival.origin);
-            let share =
-                self.shares.entry((arrival.origin, seq)).or_insert_with(|| share_of(record, stamp));
-            if self.holders.contains(&at) {
-                share.known_to.insert(at);
+            let contribution = self
+                .contributions
+                .entry((arrival.origin, seq))
+                .or_insert_with(|| decode_contribution(record, stamp));
+            if self.synced.contains(&peer) {
+                contribution.applied_by.insert(peer);
             }
         });
     }
@@ -81,55 +83,66 @@ impl SharedValues {
     pub(in crate::sim) fn check(
         &self,
         live: &[PeerAt],
-        shown: &BTreeMap<Place, Vec<u32>>,
-        newest: bool,
+        state: &BTreeMap<FieldKey, Vec<u32>>,
+        last_writer_wins: bool,
     ) -> Option<String> {
-        let survives = |share: &Share| live.iter().any(|at| share.known_to.contains(at));
-        let replaces = |share: &Share, (origin, seq): (Origin, u64)| {
-            share.replaced.iter().any(|&(of, lo, hi)| of == origin && (lo..=hi).contains(&seq))
+        let survives = |contribution: &Contribution| {
+            live.iter().any(|peer| contribution.applied_by.contains(peer))
         };
-        for (place, numbers) in shown {
+        let replaces = |contribution: &Contribution, (origin, seq): (Origin, u64)| {
+            contribution
+                .replaced
+                .iter()
+                .any(|&(writer, lo, hi)| writer == origin && (lo..=hi).contains(&seq))
+        };
+        for (field_key, numbers) in state {
             for number in numbers {
-                if numbers.iter().filter(|one| *one == number).count() > 1 {
-                    return Some(format!("{number} is counted twice in {place:?}: {numbers:?}"));
+                if numbers.iter().filter(|other| *other == number).count() > 1 {
+                    return Some(format!(
+                        "{number} is counted twice in {field_key:?}: {numbers:?}"
+                    ));
                 }
-                let mut with_it = self
-                    .shares
-                    .iter()
-                    .filter(|(_, share)| share.place == *place && share.numbers.contains(number));
-                let is_there = |&dot: &(Origin, u64)| {
-                    !self.shares.values().any(|other| survives(other) && replaces(other, dot))
+                let mut candidates = self.contributions.iter().filter(|(_, contribution)| {
+                    contribution.field_key == *field_key && contribution.numbers.contains(number)
+                });
+                let is_live = |&dot: &(Origin, u64)| {
+                    !self
+                        .contributions
+                        .values()
+                        .any(|other| survives(other) && replaces(other, dot))
                 };
-                if !with_it.any(|(dot, _)| is_there(dot)) {
-                    return Some(format!("{number} in {place:?} was removed or never written"));
+                if !candidates.any(|(dot, _)| is_live(dot)) {
+                    return Some(format!("{number} in {field_key:?} was removed or never written"));
                 }
             }
         }
-        for (dot, share) in &self.shares {
-            let is_replaced = || self.shares.values().any(|other| replaces(other, *dot));
-            if share.numbers.is_empty() || !survives(share) || is_replaced() {
+        for (dot, contribution) in &self.contributions {
+            let is_replaced = || self.contributions.values().any(|other| replaces(other, *dot));
+            if contribution.numbers.is_empty() || !survives(contribution) || is_replaced() {
                 continue;
             }
-            let found = shown.get(&share.place).map(Vec::as_slice).unwrap_or_default();
+            let found = state.get(&contribution.field_key).map(Vec::as_slice).unwrap_or_default();
             let is_newer = |number: &u32| {
-                self.shares
-                    .values()
-                    .any(|other| other.numbers.contains(number) && other.stamp >= share.stamp)
+                self.contributions.values().any(|other| {
+                    other.numbers.contains(number) && other.stamp >= contribution.stamp
+                })
             };
-            let is_right = if newest {
+            let is_present = if last_writer_wins {
                 found.iter().any(is_newer)
             } else {
-                share.numbers.iter().all(|number| found.contains(number))
+                contribution.numbers.iter().all(|number| found.contains(number))
             };
-            if !is_right {
-                return Some(format!("lost part of {share:?} (record {dot:?}); found {found:?}"));
+            if !is_present {
+                return Some(format!(
+                    "lost part of {contribution:?} (record {dot:?}); found {found:?}"
+                ));
             }
         }
         None
     }
 }
 
-fn share_of(record: &ValueRecord<'_>, stamp: (u64, Origin)) -> Share {
+fn decode_contribution(record: &ValueRecord<'_>, stamp: (u64, Origin)) -> Contribution {
     let (field, value, replaced) = match record.change {
         ValueChange::Share { field, value, replaced, .. } => (field, value, Some(replaced)),
         ValueChange::Remove { field, replaced } => {
@@ -137,11 +150,11 @@ fn share_of(record: &ValueRecord<'_>, stamp: (u64, Origin)) -> Share {
         }
         _ => (&[][..], &[][..], None),
     };
-    Share {
-        place: (record.key.to_vec(), field.to_vec()),
+    Contribution {
+        field_key: (record.key.to_vec(), field.to_vec()),
         numbers: numbers_in(value),
         stamp,
         replaced: replaced.into_iter().flat_map(|replaced| replaced.ranges()).collect(),
-        known_to: BTreeSet::new(),
+        applied_by: BTreeSet::new(),
     }
 }

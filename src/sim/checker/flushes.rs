@@ -9,7 +9,7 @@ use weft_proto::node::Node;
 use weft_proto::shards::{ShardSet, shard_of};
 use weft_proto::wire::section::StreamRange;
 
-use super::{Judge, Known, What, Write};
+use super::{Checker, PeerState, Target, Write};
 use crate::sim::options::PeerAt;
 use crate::sim::world::Sim;
 
@@ -18,76 +18,80 @@ use crate::sim::world::Sim;
 ///
 /// This happens when a peer is partitioned with only joining peers. They adopted the stream after
 /// the range and will never fetch it.
-fn is_out_of_reach(sim: &Sim, at: PeerAt, StreamRange { origin, lo, hi }: StreamRange) -> bool {
-    let members = sim.live_at(at);
-    let others = sim.live().filter(|&other| other != at).map(|other| sim.node(other));
-    let (near, far): (Vec<_>, Vec<_>) = others.partition(|node| members.contains(&node.origin()));
-    let logs = |node: &Node| node.logged(origin, lo, hi).next().is_some();
-    !near.is_empty()
-        && near.into_iter().all(|node| node.held_of(origin) >= hi && !logs(node))
-        && far.into_iter().any(logs)
+fn is_unreachable(sim: &Sim, peer: PeerAt, StreamRange { origin, lo, hi }: StreamRange) -> bool {
+    let members = sim.live_view(peer);
+    let others = sim.live().filter(|&other| other != peer).map(|other| sim.node(other));
+    let (reachable, unreachable): (Vec<_>, Vec<_>) =
+        others.partition(|node| members.contains(&node.origin()));
+    let has_range = |node: &Node| node.logged(origin, lo, hi).next().is_some();
+    !reachable.is_empty()
+        && reachable.into_iter().all(|node| node.held_of(origin) >= hi && !has_range(node))
+        && unreachable.into_iter().any(has_range)
 }
 
-impl Judge {
+impl Checker {
     /// Classifies a flush at its first step, when it was decided, and counts it at its last.
-    fn count_flush(&mut self, sim: &Sim, at: PeerAt, flush: &Flush) {
-        let this = (at, flush.reason);
-        if !self.flushing.contains(&this) {
-            self.flushing.push(this);
+    fn count_flush(&mut self, sim: &Sim, peer: PeerAt, flush: &Flush) {
+        let current = (peer, flush.reason);
+        if !self.flushing.contains(&current) {
+            self.flushing.push(current);
             self.avoidable_flushes += u64::from(match flush.reason {
                 FlushReason::Joined => false,
-                FlushReason::Gone(range) => !is_out_of_reach(sim, at, range),
+                FlushReason::Gone(range) => !is_unreachable(sim, peer, range),
                 _ => true,
             });
         }
         if flush.ends {
-            self.flushing.retain(|other| *other != this);
+            self.flushing.retain(|other| *other != current);
             self.flushes[usize::from(flush.reason != FlushReason::Joined)] += 1;
         }
     }
 
-    pub(super) fn flushed(&mut self, sim: &Sim, at: PeerAt, flush: &Flush) {
-        self.count_flush(sim, at, flush);
+    pub(super) fn on_flush(&mut self, sim: &Sim, peer: PeerAt, flush: &Flush) {
+        self.count_flush(sim, peer, flush);
         let named = flush.now.within().find(|(name, _)| **name == self.namespace);
         let shards = named.map_or(ShardSet::NONE, |(_, shards)| *shards);
         let shards = shards.union(flush.now.everywhere());
         let order = self.order;
-        self.known(at).flushed.push((order, sim.now(), shards));
+        self.state_mut(peer).flushed.push((order, sim.now(), shards));
         // A joining peer starts at the other peers' positions. With single-flight loads, it may
         // then get a value from them that predates a change that has not been published.
-        let newest = if self.loads_once && flush.reason == FlushReason::Joined {
-            self.taken_up(sim, at)
+        let newest = if self.single_flight && flush.reason == FlushReason::Joined {
+            self.applied_versions(sim, peer)
         } else {
-            self.truth.clone()
+            self.source.clone()
         };
         let hashes = &self.hashes;
-        let Known { least, least_shown, .. } = &mut self.known[at.0];
-        for least in [least, least_shown] {
-            for (key, least) in least.iter_mut().enumerate() {
+        let PeerState { min_version, min_stale_version, .. } = &mut self.peers[peer.0];
+        for min_version in [min_version, min_stale_version] {
+            for (key, min_version) in min_version.iter_mut().enumerate() {
                 if shards.contains(shard_of(KeyHash(hashes[key]))) {
-                    *least = newest[key].max(*least);
+                    *min_version = newest[key].max(*min_version);
                 }
             }
         }
     }
 
     /// Returns, for each key, the newest version among the writes that a peer considers applied.
-    fn taken_up(&self, sim: &Sim, at: PeerAt) -> Vec<u32> {
-        let mut newest = vec![0; self.truth.len()];
+    fn applied_versions(&self, sim: &Sim, peer: PeerAt) -> Vec<u32> {
+        let mut newest = vec![0; self.source.len()];
         for (&origin, writes) in &self.streams {
-            let applied = usize::try_from(sim.node(at).applied_of(origin).0).unwrap_or(usize::MAX);
+            let applied =
+                usize::try_from(sim.node(peer).applied_of(origin).0).unwrap_or(usize::MAX);
             for write in writes.iter().take(applied) {
-                match write.what {
-                    What::Key(key, version) if write.says.zone.is_none() => {
+                match write.target {
+                    Target::Key(key, version) if write.options.zone.is_none() => {
                         let newest = &mut newest[key as usize];
                         *newest = version.max(*newest);
                     }
-                    What::Broad(_, place) => {
-                        for (newest, &then) in newest.iter_mut().zip(&self.broad[place as usize]) {
-                            *newest = then.max(*newest);
+                    Target::Bulk(_, index) => {
+                        for (newest, &version) in
+                            newest.iter_mut().zip(&self.bulk_versions[index as usize])
+                        {
+                            *newest = version.max(*newest);
                         }
                     }
-                    What::Key(..) | What::Held => {}
+                    Target::Key(..) | Target::Replicated => {}
                 }
             }
         }
@@ -96,19 +100,19 @@ impl Judge {
 
     /// Returns whether a process flushed everything that `write` could affect, after it was
     /// published and no later than `deadline`.
-    pub(super) fn is_flushed(&self, known: &Known, write: &Write, by: Duration) -> bool {
-        let later = known.flushed.iter().rev().take_while(|(order, ..)| *order > write.order);
-        let mut flushed = later.filter(|(_, at, _)| *at <= by).map(|(.., shards)| shards);
-        match write.what {
-            What::Key(key, _) => {
+    pub(super) fn is_flushed(&self, state: &PeerState, write: &Write, deadline: Duration) -> bool {
+        let later = state.flushed.iter().rev().take_while(|(order, ..)| *order > write.order);
+        let mut flushed = later.filter(|(_, time, _)| *time <= deadline).map(|(.., shards)| shards);
+        match write.target {
+            Target::Key(key, _) => {
                 let shard = shard_of(KeyHash(self.hashes[key as usize]));
                 flushed.any(|shards| shards.contains(shard))
             }
             // A replica that misses the record recovers the value through anti-entropy.
-            What::Held => true,
+            Target::Replicated => true,
             // Missing a record that invalidates nothing, such as a lease renewal, is harmless.
-            What::Broad(_, place) => {
-                self.broad[place as usize].iter().all(|&then| then == 0)
+            Target::Bulk(_, index) => {
+                self.bulk_versions[index as usize].iter().all(|&version| version == 0)
                     || flushed.fold(ShardSet::NONE, |all, shards| all.union(shards)).is_all()
             }
         }

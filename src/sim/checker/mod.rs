@@ -29,9 +29,9 @@ use weft_proto::wire::batch::Records;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::{RecordKind, split_message};
 
-use self::crdt::SharedValues;
+use self::crdt::CrdtChecker;
 use self::leases::Leases;
-use self::replicated::HeldValues;
+use self::replicated::ReplicatedChecker;
 use self::staleness::Replaced;
 use super::options::{Note, PeerAt};
 use super::world::Sim;
@@ -40,24 +40,24 @@ use super::world::Sim;
 const FINDINGS_MAX: usize = 8;
 
 /// Keys from this number on are only written in groups.
-pub(super) const GROUPED: u32 = 256;
+pub(super) const FIRST_GROUP_KEY: u32 = 256;
 
 /// The target of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum Target {
     /// A key and its new version.
     Key(u32, u32),
     /// Many keys at once, with an index into [`Checker::bulk_versions`].
-    Broad(RecordKind, u32),
+    Bulk(RecordKind, u32),
     /// A replicated value.
-    Held,
+    Replicated,
 }
 
 /// The options of a key invalidation.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Says {
+pub(super) struct InvalidateOptions {
     /// Whether it may be sequenced ahead of records that were queued earlier.
-    pub(super) goes_ahead: bool,
+    pub(super) high_priority: bool,
     /// Whether the old value may still be served, marked as stale.
     pub(super) is_soft: bool,
     /// The only zone whose peers drop the key. The source is unchanged in that case.
@@ -67,8 +67,8 @@ pub(super) struct Says {
 /// A write whose publish call has returned.
 #[derive(Clone, Copy, Debug)]
 struct Write {
-    says: Says,
-    what: What,
+    options: InvalidateOptions,
+    target: Target,
     /// The position in the total order of events that the checker has observed.
     order: u64,
     /// The index into [`Checker::publishes`].
@@ -79,67 +79,67 @@ struct Write {
 #[derive(Clone, Copy, Debug)]
 struct Publish {
     /// When the publish call returned.
-    at: Duration,
+    time: Duration,
     version: u32,
-    by: PeerAt,
+    writer: PeerAt,
     /// The stream of the record. A process that is renamed continues in a new stream.
     origin: Origin,
     /// A bit set of the processes that have applied it.
-    held: u128,
+    applied_by: u128,
     /// Whether the staleness bound covers this write, which requires that the writer had joined the
     /// mesh and targeted no zone.
-    counts: bool,
+    is_bounded: bool,
 }
 
 /// The checker's model of one process.
 #[derive(Debug, Default)]
-struct Known {
+struct PeerState {
     /// Writes that are published but have no sequence number yet.
     pending: VecDeque<Write>,
     applied: BTreeMap<Origin, RangeSet>,
     /// For each key, the oldest version that may be served.
-    least: Vec<u32>,
+    min_version: Vec<u32>,
     /// For each key, the oldest version that may be served even when marked as stale.
-    least_shown: Vec<u32>,
+    min_stale_version: Vec<u32>,
     /// For each key, the newest version that this process published.
-    own: Vec<u32>,
+    published_versions: Vec<u32>,
     /// Whether it has ever been in a mesh with other peers.
     joined: bool,
     /// The processes that it has seen alive or been seen by, with the time of first contact.
-    met: BTreeMap<PeerAt, Duration>,
+    contacts: BTreeMap<PeerAt, Duration>,
     /// Set once another process has started under the same name.
     replaced: Option<Replaced>,
     /// The position of its start in the event order. Its caches were empty until then.
-    born: u64,
-    born_at: Duration,
+    start_order: u64,
+    started_at: Duration,
     /// Its flushes: the position in the event order, the time and the flushed hash shards.
     flushed: Vec<(u64, Duration, ShardSet)>,
 }
 
-impl Known {
+impl PeerState {
     /// Forbids serving versions of `key` older than `version` from now on.
-    fn drop_before(&mut self, (key, version): (u32, u32), says: Says) {
-        let least = &mut self.least[key as usize];
-        *least = version.max(*least);
-        if !says.is_soft {
-            let least = &mut self.least_shown[key as usize];
-            *least = version.max(*least);
+    fn invalidate_below(&mut self, (key, version): (u32, u32), options: InvalidateOptions) {
+        let min_version = &mut self.min_version[key as usize];
+        *min_version = version.max(*min_version);
+        if !options.is_soft {
+            let min_version = &mut self.min_stale_version[key as usize];
+            *min_version = version.max(*min_version);
         }
     }
 }
 
 /// A model of the source and of each peer, and the violations found so far.
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct Checker {
     /// The version of each key at the source.
-    truth: Vec<u32>,
+    source: Vec<u32>,
     hashes: Vec<u64>,
     hasher: KeyHasher,
     namespace: Namespace,
     /// For each bulk invalidation, the version that each key had then, or 0 if it was not covered.
-    broad: Vec<Vec<u32>>,
+    bulk_versions: Vec<Vec<u32>>,
     streams: BTreeMap<Origin, Vec<Write>>,
-    known: Vec<Known>,
+    peers: Vec<PeerState>,
     order: u64,
     /// The current batch: the kind and hash of each record, and whether it has high priority.
     scratch: Vec<(RecordKind, u64, bool)>,
@@ -149,10 +149,10 @@ pub(super) struct Judge {
     /// The staleness bound of the caches.
     max_staleness: Duration,
     /// Whether a cache miss may be served from another peer's cache.
-    pub(super) loads_once: bool,
+    pub(super) single_flight: bool,
     pub(super) leases: Leases,
-    pub(super) held: HeldValues,
-    pub(super) shared: SharedValues,
+    pub(super) replicated: ReplicatedChecker,
+    pub(super) crdt: CrdtChecker,
     pub(super) bound_violations: u64,
     /// The number of reads that returned a value older than their consistency token.
     pub(super) tokens_broken: u64,
@@ -167,21 +167,21 @@ pub(super) struct Judge {
     pub(super) avoidable_flushes: u64,
     /// The flushes in progress.
     flushing: Vec<(PeerAt, FlushReason)>,
-    pub(super) stale: u64,
+    pub(super) stale_reads: u64,
     pub(super) findings: Vec<String>,
 }
 
 /// Returns the bit of a process in a bit set. Runs have far fewer than 128 processes.
-const fn bit(at: PeerAt) -> u128 {
-    1 << (at.0 % 128)
+const fn bit(peer: PeerAt) -> u128 {
+    1 << (peer.0 % 128)
 }
 
 /// Returns the cache key for a key number.
 pub(super) fn key_text(key: u32) -> String {
-    format!("{}-{key}", if key < GROUPED { "item" } else { "group" })
+    format!("{}-{key}", if key < FIRST_GROUP_KEY { "item" } else { "group" })
 }
 
-impl Judge {
+impl Checker {
     pub(super) fn new(
         keys: u32,
         hasher: KeyHasher,
@@ -190,22 +190,22 @@ impl Judge {
     ) -> Self {
         let hashes = (0..keys).map(|key| hasher.hash(key_text(key).as_bytes()).0).collect();
         Self {
-            truth: vec![0; keys as usize],
+            source: vec![0; keys as usize],
             hashes,
             hasher,
             namespace,
-            broad: Vec::new(),
+            bulk_versions: Vec::new(),
             streams: BTreeMap::new(),
-            known: Vec::new(),
+            peers: Vec::new(),
             order: 0,
             scratch: Vec::new(),
             publishes: Vec::new(),
             by_key: vec![Vec::new(); keys as usize],
             max_staleness,
-            loads_once: false,
+            single_flight: false,
             leases: Leases::default(),
-            held: HeldValues::default(),
-            shared: SharedValues::default(),
+            replicated: ReplicatedChecker::default(),
+            crdt: CrdtChecker::default(),
             bound_violations: 0,
             tokens_broken: 0,
             published: 0,
@@ -214,222 +214,241 @@ impl Judge {
             flushes: [0; 2],
             avoidable_flushes: 0,
             flushing: Vec::new(),
-            stale: 0,
+            stale_reads: 0,
             findings: Vec::new(),
         }
     }
 
     /// Records a violation at the current virtual time.
-    pub(super) fn find(&mut self, sim: &Sim, finding: &str) {
+    pub(super) fn report(&mut self, sim: &Sim, finding: &str) {
         if self.findings.len() < FINDINGS_MAX {
             self.findings.push(format!("at {:.6} s: {finding}", sim.now().as_secs_f64()));
         }
     }
 
-    fn known(&mut self, at: PeerAt) -> &mut Known {
-        while self.known.len() <= at.0 {
-            let zeros = || vec![0; self.truth.len()];
-            self.known.push(Known {
-                least: zeros(),
-                least_shown: zeros(),
-                own: zeros(),
-                ..Known::default()
+    fn state_mut(&mut self, peer: PeerAt) -> &mut PeerState {
+        while self.peers.len() <= peer.0 {
+            let zeros = || vec![0; self.source.len()];
+            self.peers.push(PeerState {
+                min_version: zeros(),
+                min_stale_version: zeros(),
+                published_versions: zeros(),
+                ..PeerState::default()
             });
         }
-        &mut self.known[at.0]
+        &mut self.peers[peer.0]
     }
 
     /// Records that a process has started, with empty caches.
-    pub(super) fn born(&mut self, sim: &Sim, at: PeerAt) {
+    pub(super) fn on_start(&mut self, sim: &Sim, peer: PeerAt) {
         let order = self.order;
-        let known = self.known(at);
-        (known.born, known.born_at) = (order, sim.now());
-        self.replace_namesakes(sim, at);
+        let state = self.state_mut(peer);
+        (state.start_order, state.started_at) = (order, sim.now());
+        self.mark_replaced(sim, peer);
     }
 
     /// Changes a key at the source and returns its new version.
     pub(super) fn commit(&mut self, key: u32) -> u32 {
-        let version = &mut self.truth[key as usize];
+        let version = &mut self.source[key as usize];
         *version += 1;
         *version
     }
 
     /// Returns the current version of a key at the source.
     pub(super) fn read_source(&self, key: u32) -> u32 {
-        self.truth[key as usize]
+        self.source[key as usize]
     }
 
     /// Records that a peer has published an invalidation for `version` of `key`.
-    pub(super) fn published(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
-        self.published_saying(sim, at, (key, version), Says::default());
+    pub(super) fn published(&mut self, sim: &Sim, peer: PeerAt, key: u32, version: u32) {
+        self.published_with(sim, peer, (key, version), InvalidateOptions::default());
     }
 
     /// Like [`Self::published`], with options.
-    pub(super) fn published_saying(
+    pub(super) fn published_with(
         &mut self,
         sim: &Sim,
-        at: PeerAt,
+        peer: PeerAt,
         (key, version): (u32, u32),
-        says: Says,
+        options: InvalidateOptions,
     ) {
-        let node = sim.node(at);
-        let meets = node.joined() && node.live_members() > 0;
-        let known = self.known(at);
-        known.joined |= meets;
-        let counts = known.joined && says.zone.is_none();
-        let (by, origin, held) = (at, node.origin(), bit(at));
-        let publish = Publish { at: sim.now(), version, by, origin, held, counts };
+        let node = sim.node(peer);
+        let has_peers = node.joined() && node.live_members() > 0;
+        let state = self.state_mut(peer);
+        state.joined |= has_peers;
+        let is_bounded = state.joined && options.zone.is_none();
+        let (writer, origin, applied_by) = (peer, node.origin(), bit(peer));
+        let publish = Publish { time: sim.now(), version, writer, origin, applied_by, is_bounded };
         self.by_key[key as usize].push(self.publishes.len());
         self.publishes.push(publish);
-        self.note_write(at, What::Key(key, version), says);
-        self.known(at).drop_before((key, version), says);
-        if says.zone.is_none() {
-            let own = &mut self.known[at.0].own[key as usize];
-            *own = version.max(*own);
+        self.record_write(peer, Target::Key(key, version), options);
+        self.state_mut(peer).invalidate_below((key, version), options);
+        if options.zone.is_none() {
+            let published_versions = &mut self.peers[peer.0].published_versions[key as usize];
+            *published_versions = version.max(*published_versions);
         }
     }
 
     /// Returns, for each key, the newest version that a peer has published.
-    pub(super) fn published_by(&mut self, at: PeerAt) -> Vec<u32> {
-        self.known(at).own.clone()
+    pub(super) fn published_by(&mut self, peer: PeerAt) -> Vec<u32> {
+        self.state_mut(peer).published_versions.clone()
     }
 
     /// Records that a peer has published an invalidation of all keys for which `covers` holds.
-    pub(super) fn published_broad(
+    pub(super) fn published_bulk(
         &mut self,
-        at: PeerAt,
+        peer: PeerAt,
         kind: RecordKind,
         covers: impl Fn(u32) -> bool,
     ) {
-        let place = u32::try_from(self.broad.len()).expect("bulk invalidation count fits in u32");
-        let then = (0..).zip(&self.truth);
-        self.broad.push(then.map(|(key, &now)| if covers(key) { now } else { 0 }).collect());
-        self.note_write(at, What::Broad(kind, place), Says::default());
-        self.raise_covered(at, place);
-        let own = &mut self.known[at.0].own;
-        for (newest, &then) in own.iter_mut().zip(&self.broad[place as usize]) {
-            *newest = then.max(*newest);
+        let index =
+            u32::try_from(self.bulk_versions.len()).expect("bulk invalidation count fits in u32");
+        let versions = (0..).zip(&self.source);
+        self.bulk_versions
+            .push(versions.map(|(key, &version)| if covers(key) { version } else { 0 }).collect());
+        self.record_write(peer, Target::Bulk(kind, index), InvalidateOptions::default());
+        self.apply_bulk(peer, index);
+        let published_versions = &mut self.peers[peer.0].published_versions;
+        for (newest, &version) in
+            published_versions.iter_mut().zip(&self.bulk_versions[index as usize])
+        {
+            *newest = version.max(*newest);
         }
     }
 
-    fn note_write(&mut self, at: PeerAt, what: What, says: Says) {
+    fn record_write(&mut self, peer: PeerAt, target: Target, options: InvalidateOptions) {
         self.order += 1;
         self.published += 1;
         let order = self.order;
         let publish = self.publishes.len().saturating_sub(1);
-        self.known(at).pending.push_back(Write { says, what, order, publish });
+        self.state_mut(peer).pending.push_back(Write { options, target, order, publish });
     }
 
     /// Raises a peer's minimum versions to those of a bulk invalidation.
-    fn raise_covered(&mut self, at: PeerAt, place: u32) {
-        self.known(at);
-        let Known { least, least_shown, .. } = &mut self.known[at.0];
-        for least in [least, least_shown] {
-            for (least, &then) in least.iter_mut().zip(&self.broad[place as usize]) {
-                *least = then.max(*least);
+    fn apply_bulk(&mut self, peer: PeerAt, index: u32) {
+        self.state_mut(peer);
+        let PeerState { min_version, min_stale_version, .. } = &mut self.peers[peer.0];
+        for min_version in [min_version, min_stale_version] {
+            for (min_version, &version) in
+                min_version.iter_mut().zip(&self.bulk_versions[index as usize])
+            {
+                *min_version = version.max(*min_version);
             }
         }
     }
 
     /// Checks that a read with a consistency token returned at least `min_version`, the version
     /// that the token's issuer had published.
-    pub(super) fn hit_with_token(
+    pub(super) fn check_token_read(
         &mut self,
         sim: &Sim,
-        at: PeerAt,
+        peer: PeerAt,
         key: u32,
         version: u32,
-        least: u32,
+        min_version: u32,
     ) {
-        if version < least {
+        if version < min_version {
             self.tokens_broken += 1;
             let key = key_text(key);
-            let text = format!("{at:?} served {key} v{version} for a token requiring v{least}");
-            self.find(sim, &text);
+            let text =
+                format!("{peer:?} served {key} v{version} for a token requiring v{min_version}");
+            self.report(sim, &text);
         }
     }
 
     /// Checks a cache hit against the peer's applied invalidations and the staleness bound.
-    pub(super) fn hit(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
-        self.stored(sim, at, key, version);
-        self.check_bound(sim, at, key, version);
+    pub(super) fn check_hit(&mut self, sim: &Sim, peer: PeerAt, key: u32, version: u32) {
+        self.check_stored(sim, peer, key, version);
+        self.check_staleness(sim, peer, key, version);
     }
 
     /// Returns the number of times that a peer's caches were flushed.
-    pub(super) fn flushes_of(&mut self, at: PeerAt) -> usize {
-        self.known(at).flushed.len()
+    pub(super) fn flush_count(&mut self, peer: PeerAt) -> usize {
+        self.state_mut(peer).flushed.len()
     }
 
     /// Checks a version that a peer has stored. Unlike a hit, it is exempt from the staleness
     /// bound.
-    pub(super) fn stored(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
-        let least = self.known(at).least[key as usize];
-        if version < least {
-            self.stale += 1;
-            self.find(
+    pub(super) fn check_stored(&mut self, sim: &Sim, peer: PeerAt, key: u32, version: u32) {
+        let min_version = self.state_mut(peer).min_version[key as usize];
+        if version < min_version {
+            self.stale_reads += 1;
+            self.report(
                 sim,
                 &format!(
-                    "{at:?} served {} v{version} after invalidating versions below v{least}",
+                    "{peer:?} served {} v{version} after invalidating versions below v{min_version}",
                     key_text(key)
                 ),
             );
         }
-        if version > self.truth[key as usize] {
-            self.find(sim, &format!("{at:?} served version {version}, which was never written"));
+        if version > self.source[key as usize] {
+            self.report(
+                sim,
+                &format!("{peer:?} served version {version}, which was never written"),
+            );
         }
     }
 
     /// Checks a version that a peer served marked as stale.
-    pub(super) fn shown(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32) {
-        let least = self.known(at).least_shown[key as usize];
-        if version < least {
-            self.stale += 1;
+    pub(super) fn check_stale_hit(&mut self, sim: &Sim, peer: PeerAt, key: u32, version: u32) {
+        let min_version = self.state_mut(peer).min_stale_version[key as usize];
+        if version < min_version {
+            self.stale_reads += 1;
             let key = key_text(key);
-            let text =
-                format!("{at:?} served stale {key} v{version}; the oldest allowed is v{least}");
-            self.find(sim, &text);
+            let text = format!(
+                "{peer:?} served stale {key} v{version}; the oldest allowed is v{min_version}"
+            );
+            self.report(sim, &text);
         }
     }
 
     /// Returns the oldest version that a read starting now at `peer` may return.
-    pub(super) fn floor(&mut self, sim: &Sim, at: PeerAt, key: u32) -> u32 {
-        let least = self.known(at).least[key as usize];
-        self.overdue(sim, at, key, least).map_or(least, |publish| publish.version)
+    pub(super) fn floor(&mut self, sim: &Sim, peer: PeerAt, key: u32) -> u32 {
+        let min_version = self.state_mut(peer).min_version[key as usize];
+        self.overdue_write(sim, peer, key, min_version)
+            .map_or(min_version, |publish| publish.version)
     }
 
     /// Checks that a load returned at least version `floor` to its caller.
-    pub(super) fn loaded(&mut self, sim: &Sim, at: PeerAt, key: u32, version: u32, floor: u32) {
+    pub(super) fn check_load(
+        &mut self,
+        sim: &Sim,
+        peer: PeerAt,
+        key: u32,
+        version: u32,
+        floor: u32,
+    ) {
         if version < floor {
             let key = key_text(key);
-            let text = format!("{at:?} loaded {key} v{version} for a caller requiring v{floor}");
-            self.find(sim, &text);
+            let text = format!("{peer:?} loaded {key} v{version} for a caller requiring v{floor}");
+            self.report(sim, &text);
         }
     }
 
     /// Updates the model with an event at a peer.
     pub(super) fn note(&mut self, sim: &Sim, note: &Note) {
         self.order += 1;
-        self.leases.note(sim, note);
-        self.held.note(note);
-        self.shared.note(note);
+        self.leases.observe(sim, note);
+        self.replicated.observe(note);
+        self.crdt.observe(note);
         match note {
-            Note::Issued(at, arrival) => self.issued(sim, *at, arrival),
-            Note::Applied(at, arrival) => self.applied(sim, *at, arrival),
-            Note::Flushed(at, flush) => self.flushed(sim, *at, flush),
-            Note::Member(at, MemberEvent::Up(seen)) => {
-                self.meet(sim, *at, seen.peer());
-                self.meet_replaced(sim, *at, seen.origin());
+            Note::Issued(peer, arrival) => self.on_issued(sim, *peer, arrival),
+            Note::Applied(peer, arrival) => self.on_applied(sim, *peer, arrival),
+            Note::Flushed(peer, flush) => self.on_flush(sim, *peer, flush),
+            Note::Member(peer, MemberEvent::Up(member)) => {
+                self.record_contact(sim, *peer, member.peer());
+                self.record_rediscovery(sim, *peer, member.origin());
             }
-            Note::Member(at, MemberEvent::Renamed { new, .. }) => {
-                self.meet_replaced(sim, *at, new.origin());
+            Note::Member(peer, MemberEvent::Renamed { new, .. }) => {
+                self.record_rediscovery(sim, *peer, new.origin());
             }
-            Note::Left(at, true) => self.left_confirmed(sim, *at),
+            Note::Left(peer, true) => self.check_confirmed_leave(sim, *peer),
             Note::Member(..) | Note::Left(..) => {}
         }
     }
 
     /// Decodes the records of a batch into `scratch`.
-    fn open(&mut self, arrival: &Arrival) {
+    fn decode_batch(&mut self, arrival: &Arrival) {
         self.scratch.clear();
         let (scratch, hasher) = (&mut self.scratch, &self.hasher);
         let mut hashes = Vec::new();
@@ -448,101 +467,112 @@ impl Judge {
                 }
                 records => records.hashes_into(hasher, &mut hashes),
             }
-            let goes_ahead = run.note.is_some_and(|note| note.priority == Priority::High);
-            scratch.extend(hashes.iter().map(|&hash| (kind, hash, goes_ahead)));
+            let high_priority = run.note.is_some_and(|note| note.priority == Priority::High);
+            scratch.extend(hashes.iter().map(|&hash| (kind, hash, high_priority)));
         });
     }
 
-    fn is_record(&self, write: Write, (kind, hash, _): (RecordKind, u64, bool)) -> bool {
-        match write.what {
-            What::Key(key, _) => (kind, hash) == (RecordKind::Key, self.hashes[key as usize]),
-            What::Broad(broad, _) => kind == broad,
-            What::Held => kind == RecordKind::Value,
+    fn matches_record(&self, write: Write, (kind, hash, _): (RecordKind, u64, bool)) -> bool {
+        match write.target {
+            Target::Key(key, _) => (kind, hash) == (RecordKind::Key, self.hashes[key as usize]),
+            Target::Bulk(bulk_kind, _) => kind == bulk_kind,
+            Target::Replicated => kind == RecordKind::Value,
         }
     }
 
-    fn issued(&mut self, sim: &Sim, at: PeerAt, arrival: &Arrival) {
-        self.open(arrival);
+    fn on_issued(&mut self, sim: &Sim, peer: PeerAt, arrival: &Arrival) {
+        self.decode_batch(arrival);
         let head = self.streams.get(&arrival.origin).map_or(0, |writes| writes.len() as u64);
         if arrival.first.0 != head + 1 {
-            self.find(sim, &format!("{at:?} issued record {} after {head}", arrival.first.0));
+            self.report(sim, &format!("{peer:?} issued record {} after {head}", arrival.first.0));
             return;
         }
-        for place in 0..self.scratch.len() {
-            let (kind, _, goes_ahead) = self.scratch[place];
+        for index in 0..self.scratch.len() {
+            let (kind, _, high_priority) = self.scratch[index];
             if kind == RecordKind::Value {
-                let (order, what) = (self.order, What::Held);
-                let write = Write { says: Says::default(), what, order, publish: 0 };
+                let (order, target) = (self.order, Target::Replicated);
+                let write =
+                    Write { options: InvalidateOptions::default(), target, order, publish: 0 };
                 self.streams.entry(arrival.origin).or_default().push(write);
                 continue;
             }
-            let pending = &mut self.known(at).pending;
-            let next = pending.iter().position(|write| write.says.goes_ahead == goes_ahead);
+            let pending = &mut self.state_mut(peer).pending;
+            let next =
+                pending.iter().position(|write| write.options.high_priority == high_priority);
             let Some(write) = next.and_then(|next| pending.remove(next)) else {
-                self.find(sim, &format!("{at:?} issued a record that was never published"));
+                self.report(sim, &format!("{peer:?} issued a record that was never published"));
                 return;
             };
-            if !self.is_record(write, self.scratch[place]) {
-                self.find(sim, &format!("{at:?} issued a record other than {:?}", write.what));
+            if !self.matches_record(write, self.scratch[index]) {
+                self.report(
+                    sim,
+                    &format!("{peer:?} issued a record other than {:?}", write.target),
+                );
             }
-            if let What::Key(..) = write.what {
+            if let Target::Key(..) = write.target {
                 self.publishes[write.publish].origin = arrival.origin;
             }
             self.streams.entry(arrival.origin).or_default().push(write);
         }
         let last = arrival.first.0 + u64::from(arrival.count) - 1;
-        self.known(at).applied.entry(arrival.origin).or_default().insert(arrival.first.0, last);
+        self.state_mut(peer)
+            .applied
+            .entry(arrival.origin)
+            .or_default()
+            .insert(arrival.first.0, last);
     }
 
-    fn applied(&mut self, sim: &Sim, at: PeerAt, arrival: &Arrival) {
-        self.open(arrival);
+    fn on_applied(&mut self, sim: &Sim, peer: PeerAt, arrival: &Arrival) {
+        self.decode_batch(arrival);
         let first = arrival.first.0;
-        for place in 0..self.scratch.len() {
-            let number = first + place as u64;
+        for index in 0..self.scratch.len() {
+            let seq = first + index as u64;
             let write = self.streams.get(&arrival.origin).and_then(|writes| {
-                writes.get(usize::try_from(number - 1).unwrap_or(usize::MAX)).copied()
+                writes.get(usize::try_from(seq - 1).unwrap_or(usize::MAX)).copied()
             });
-            let Some(write) = write.filter(|&write| self.is_record(write, self.scratch[place]))
+            let Some(write) =
+                write.filter(|&write| self.matches_record(write, self.scratch[index]))
             else {
                 let origin = arrival.origin;
-                self.find(sim, &format!("{at:?} applied an altered record {number} of {origin}"));
+                self.report(sim, &format!("{peer:?} applied an altered record {seq} of {origin}"));
                 return;
             };
-            match write.what {
-                What::Key(key, version) => {
-                    let zone = sim.node(at).config().zone.as_str();
-                    if write.says.zone.is_none_or(|only| only == zone) {
-                        self.known(at).drop_before((key, version), write.says);
+            match write.target {
+                Target::Key(key, version) => {
+                    let zone = sim.node(peer).config().zone.as_str();
+                    if write.options.zone.is_none_or(|target_zone| target_zone == zone) {
+                        self.state_mut(peer).invalidate_below((key, version), write.options);
                     }
-                    self.publishes[write.publish].held |= bit(at);
+                    self.publishes[write.publish].applied_by |= bit(peer);
                 }
-                What::Broad(_, place) => self.raise_covered(at, place),
-                What::Held => {}
+                Target::Bulk(_, index) => self.apply_bulk(peer, index),
+                Target::Replicated => {}
             }
         }
         let last = first + u64::from(arrival.count) - 1;
-        self.known(at).applied.entry(arrival.origin).or_default().insert(first, last);
+        self.state_mut(peer).applied.entry(arrival.origin).or_default().insert(first, last);
     }
 
     /// Returns how many of the unapplied writes `lo..=hi` could have left a process's caches stale:
     /// those published after it started and not covered by a flush by `deadline`.
-    fn missed(
+    fn count_missed(
         &self,
-        known: &Known,
+        state: &PeerState,
         writes: &[Write],
         (lo, hi): (u64, u64),
-        then: Duration,
+        deadline: Duration,
     ) -> usize {
         let gap = &writes[usize::try_from(lo - 1).unwrap_or(0)..][..(hi - lo + 1) as usize];
-        let stale =
-            |write: &&Write| write.order > known.born && !self.is_flushed(known, write, then);
-        gap.iter().filter(stale).count()
+        let is_uncovered = |write: &&Write| {
+            write.order > state.start_order && !self.is_flushed(state, write, deadline)
+        };
+        gap.iter().filter(is_uncovered).count()
     }
 
     /// Returns whether a process has applied the latest record of `origin`.
-    pub(super) fn has_last_of(&self, at: PeerAt, origin: Origin) -> bool {
+    pub(super) fn has_applied_head(&self, peer: PeerAt, origin: Origin) -> bool {
         let Some(writes) = self.streams.get(&origin) else { return false };
-        let applied = self.known.get(at.0).and_then(|known| known.applied.get(&origin));
+        let applied = self.peers.get(peer.0).and_then(|state| state.applied.get(&origin));
         applied.is_some_and(|applied| applied.contains(writes.len() as u64))
     }
 
@@ -551,34 +581,36 @@ impl Judge {
     pub(super) fn missing(&mut self, live: &[PeerAt]) -> (u64, Option<String>) {
         let mut count = 0;
         let mut first = None;
-        for &at in live {
-            self.known(at);
+        for &peer in live {
+            self.state_mut(peer);
         }
         for (origin, writes) in &self.streams {
-            let mut held = RangeSet::new();
-            for at in live {
-                for (lo, hi) in self.known[at.0].applied.get(origin).iter().flat_map(|a| a.iter()) {
-                    held.insert(lo, hi);
+            let mut available = RangeSet::new();
+            for peer in live {
+                for (lo, hi) in self.peers[peer.0].applied.get(origin).iter().flat_map(|a| a.iter())
+                {
+                    available.insert(lo, hi);
                 }
             }
-            for at in live {
-                let known = &self.known[at.0];
-                let nothing = RangeSet::new();
-                let applied = known.applied.get(origin).unwrap_or(&nothing);
-                for (lo, hi) in held.iter().flat_map(|(lo, hi)| applied.gaps(lo, hi)) {
-                    let missed = self.missed(known, writes, (lo, hi), Duration::MAX);
-                    count += missed as u64;
-                    if missed > 0 && first.is_none() {
-                        first = Some(format!("{at:?} is missing records {lo}..={hi} of {origin}"));
+            for peer in live {
+                let state = &self.peers[peer.0];
+                let empty = RangeSet::new();
+                let applied = state.applied.get(origin).unwrap_or(&empty);
+                for (lo, hi) in available.iter().flat_map(|(lo, hi)| applied.gaps(lo, hi)) {
+                    let missed_count = self.count_missed(state, writes, (lo, hi), Duration::MAX);
+                    count += missed_count as u64;
+                    if missed_count > 0 && first.is_none() {
+                        first =
+                            Some(format!("{peer:?} is missing records {lo}..={hi} of {origin}"));
                     }
                 }
             }
         }
-        for at in live {
-            let waiting = self.known[at.0].pending.len();
-            count += waiting as u64;
-            if waiting > 0 && first.is_none() {
-                first = Some(format!("{at:?} has {waiting} records still queued"));
+        for peer in live {
+            let queued = self.peers[peer.0].pending.len();
+            count += queued as u64;
+            if queued > 0 && first.is_none() {
+                first = Some(format!("{peer:?} has {queued} records still queued"));
             }
         }
         (count, first)

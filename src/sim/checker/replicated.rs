@@ -26,23 +26,23 @@ struct Write {
     /// The unique number at the start of the value, or `None` for a deletion or clear.
     number: Option<u32>,
     /// The replicas that have issued or applied it.
-    known_to: BTreeSet<PeerAt>,
+    applied_by: BTreeSet<PeerAt>,
 }
 
 /// A delete or clear call, with the values that its replica had at the time.
 #[derive(Debug)]
 struct Deletion {
-    at: PeerAt,
+    peer: PeerAt,
     key: Option<Vec<u8>>,
-    shown: BTreeSet<u32>,
+    observed: BTreeSet<u32>,
 }
 
 #[derive(Debug, Default)]
-pub(in crate::sim) struct HeldValues {
-    texts: Texts,
-    numbers: u32,
+pub(in crate::sim) struct ReplicatedChecker {
+    reassembler: Reassembler,
+    last_number: u32,
     /// The processes whose replica is synchronised.
-    holders: BTreeSet<PeerAt>,
+    synced: BTreeSet<PeerAt>,
     writes: BTreeMap<(Origin, u64), Write>,
     /// Deletions that have no sequence number yet, in call order.
     pending: Vec<Deletion>,
@@ -50,69 +50,70 @@ pub(in crate::sim) struct HeldValues {
     deleted: BTreeMap<(Origin, u64), BTreeSet<u32>>,
 }
 
-impl HeldValues {
+impl ReplicatedChecker {
     /// Records that a process has opened the namespace with an empty replica.
-    pub(in crate::sim) fn opened(&mut self, at: PeerAt) {
+    pub(in crate::sim) fn on_open(&mut self, peer: PeerAt) {
         for write in self.writes.values_mut() {
-            write.known_to.remove(&at);
+            write.applied_by.remove(&peer);
         }
-        self.texts.forget(at);
-        self.holders.remove(&at);
+        self.reassembler.forget(peer);
+        self.synced.remove(&peer);
     }
 
     /// Records that a process's replica reports being synchronised. Writes that it applied before
     /// then need not outlive the peers that sent them.
-    pub(in crate::sim) fn is_whole(&mut self, at: PeerAt) {
-        self.holders.insert(at);
+    pub(in crate::sim) fn on_synced(&mut self, peer: PeerAt) {
+        self.synced.insert(peer);
     }
 
     /// Returns a unique number with which to start a value.
     pub(in crate::sim) fn next_number(&mut self) -> u32 {
-        self.numbers += 1;
-        self.numbers
+        self.last_number += 1;
+        self.last_number
     }
 
     /// Records a deletion of `key`, or a clear if it is `None`, that observed the given values.
-    pub(in crate::sim) fn deletes(
+    pub(in crate::sim) fn on_delete(
         &mut self,
-        at: PeerAt,
+        peer: PeerAt,
         key: Option<&[u8]>,
-        shown: BTreeMap<Vec<u8>, u32>,
+        observed: BTreeMap<Vec<u8>, u32>,
     ) {
-        let (key, shown) = (key.map(<[u8]>::to_vec), shown.into_values().collect());
-        self.pending.push(Deletion { at, key, shown });
+        let (key, observed) = (key.map(<[u8]>::to_vec), observed.into_values().collect());
+        self.pending.push(Deletion { peer, key, observed });
     }
 
-    pub(super) fn note(&mut self, note: &Note) {
-        let Some((at, arrival)) = note.records() else { return };
-        let texts = &mut self.texts;
-        texts.each_value((at, arrival), NAMESPACE, |seq, record| {
-            let place = (arrival.origin, seq);
+    pub(super) fn observe(&mut self, event: &Note) {
+        let Some((peer, arrival)) = event.records() else { return };
+        let reassembler = &mut self.reassembler;
+        reassembler.for_each_value((peer, arrival), NAMESPACE, |seq, record| {
+            let dot = (arrival.origin, seq);
             if record.change == ValueChange::Cut {
                 return; // this record does not change the value
             }
-            let is_new = !self.writes.contains_key(&place);
-            let write = self.writes.entry(place).or_insert_with(|| {
+            let is_new = !self.writes.contains_key(&dot);
+            let write = self.writes.entry(dot).or_insert_with(|| {
                 let number = match record.change {
                     ValueChange::Set { value, .. } => value.first_chunk().copied(),
                     _ => None,
                 };
-                let clears = record.change == ValueChange::Clear;
+                let is_clear = record.change == ValueChange::Clear;
                 Write {
                     // A clear wins over writes with the same version.
-                    stamp: (record.version, clears, arrival.origin),
-                    key: (!clears).then(|| record.key.to_vec()),
+                    stamp: (record.version, is_clear, arrival.origin),
+                    key: (!is_clear).then(|| record.key.to_vec()),
                     number: number.map(u32::from_le_bytes),
-                    known_to: BTreeSet::new(),
+                    applied_by: BTreeSet::new(),
                 }
             });
-            if self.holders.contains(&at) {
-                write.known_to.insert(at);
+            if self.synced.contains(&peer) {
+                write.applied_by.insert(peer);
             }
             if is_new && write.number.is_none() {
-                let is_it = |one: &Deletion| (one.at, &one.key) == (at, &write.key);
-                if let Some(next) = self.pending.iter().position(is_it) {
-                    self.deleted.insert(place, self.pending.remove(next).shown);
+                let matches =
+                    |deletion: &Deletion| (deletion.peer, &deletion.key) == (peer, &write.key);
+                if let Some(next) = self.pending.iter().position(matches) {
+                    self.deleted.insert(dot, self.pending.remove(next).observed);
                 }
             }
         });
@@ -122,18 +123,19 @@ impl HeldValues {
     pub(in crate::sim) fn check(
         &self,
         live: &[PeerAt],
-        shown: &BTreeMap<Vec<u8>, u32>,
+        state: &BTreeMap<Vec<u8>, u32>,
     ) -> Option<String> {
-        let survives = |write: &&Write| live.iter().any(|at| write.known_to.contains(at));
+        let survives = |write: &&Write| live.iter().any(|peer| write.applied_by.contains(peer));
         let keys: BTreeMap<u32, &Vec<u8>> =
-            shown.iter().map(|(key, &number)| (number, key)).collect();
-        for (place, seen) in &self.deleted {
-            if let Some((number, key)) = seen.iter().find_map(|number| keys.get_key_value(number))
-                && survives(&&self.writes[place])
+            state.iter().map(|(key, &number)| (number, key)).collect();
+        for (dot, observed) in &self.deleted {
+            if let Some((number, key)) =
+                observed.iter().find_map(|number| keys.get_key_value(number))
+                && survives(&&self.writes[dot])
             {
                 let key = String::from_utf8_lossy(key);
                 return Some(format!(
-                    "value {number} of {key} reappeared after {place:?} deleted it"
+                    "value {number} of {key} reappeared after {dot:?} deleted it"
                 ));
             }
         }
@@ -143,25 +145,25 @@ impl HeldValues {
             let key = String::from_utf8_lossy(key);
             return Some(format!("value {number} of {key} was never written"));
         }
-        let (mut by_key, mut clears) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
+        let (mut by_key, mut all_clears) = (BTreeMap::<_, Vec<_>>::new(), Vec::new());
         for write in self.writes.values() {
             write
                 .key
                 .as_ref()
-                .map_or(&mut clears, |key| by_key.entry(key).or_default())
+                .map_or(&mut all_clears, |key| by_key.entry(key).or_default())
                 .push(write);
         }
         for (key, writes) in by_key {
-            let about = || writes.iter().chain(&clears).copied();
-            let newest = about().filter(survives).max_by_key(|write| write.stamp);
+            let relevant = || writes.iter().chain(&all_clears).copied();
+            let newest = relevant().filter(survives).max_by_key(|write| write.stamp);
             let Some(newest) = newest else { continue };
-            let Some(wanted) = newest.number else { continue };
+            let Some(expected) = newest.number else { continue };
             // A write that only crashed peers applied may have been copied from them.
-            let version = shown.get(key).map(|number| stamps[number]);
-            let is_deleted_by_dead = || about().any(|write| write.stamp > newest.stamp);
+            let version = state.get(key).map(|number| stamps[number]);
+            let is_deleted_by_dead = || relevant().any(|write| write.stamp > newest.stamp);
             if version < Some(newest.stamp) && !is_deleted_by_dead() {
                 let key = String::from_utf8_lossy(key);
-                return Some(format!("value {wanted} of {key} was lost; found {version:?}"));
+                return Some(format!("value {expected} of {key} was lost; found {version:?}"));
             }
         }
         None
@@ -170,22 +172,22 @@ impl HeldValues {
 
 /// Reassembles fragmented value records, separately for each process.
 #[derive(Debug, Default)]
-pub(super) struct Texts(BTreeMap<(PeerAt, Origin, u32), Pieces>);
+pub(super) struct Reassembler(BTreeMap<(PeerAt, Origin, u32), Fragments>);
 
 /// The sequence number and payload of each fragment, by fragment index.
-type Pieces = BTreeMap<u16, (u64, Vec<u8>)>;
+type Fragments = BTreeMap<u16, (u64, Vec<u8>)>;
 
-impl Texts {
+impl Reassembler {
     /// Discards the fragments that a process has received.
-    pub(super) fn forget(&mut self, at: PeerAt) {
-        self.0.retain(|(of, ..), _| *of != at);
+    pub(super) fn forget(&mut self, peer: PeerAt) {
+        self.0.retain(|(owner, ..), _| *owner != peer);
     }
 
     /// Calls `visit` with each value record of `namespace` in a batch, and its sequence number. A
     /// fragmented record is visited once it is complete, with the number of its last fragment.
-    pub(super) fn each_value(
+    pub(super) fn for_each_value(
         &mut self,
-        (at, arrival): (PeerAt, &Arrival),
+        (peer, arrival): (PeerAt, &Arrival),
         namespace: &str,
         mut visit: impl FnMut(u64, &ValueRecord<'_>),
     ) {
@@ -201,16 +203,17 @@ impl Texts {
             }
             for (seq, text) in (first..).zip(&texts) {
                 let Some(record) = ValueRecord::read(text) else { continue };
-                let ValueChange::Piece { number, place: (place, of), text } = record.change else {
+                let ValueChange::Piece { number, place: (index, count), text } = record.change
+                else {
                     visit(seq, &record);
                     continue;
                 };
-                let pieces = self.0.entry((at, arrival.origin, number)).or_default();
-                pieces.insert(place, (seq, text.to_vec()));
-                if pieces.len() == usize::from(of) {
-                    let last = pieces.values().map(|(seq, _)| *seq).max();
+                let fragments = self.0.entry((peer, arrival.origin, number)).or_default();
+                fragments.insert(index, (seq, text.to_vec()));
+                if fragments.len() == usize::from(count) {
+                    let last = fragments.values().map(|(seq, _)| *seq).max();
                     let text =
-                        pieces.values().map(|(_, text)| &text[..]).collect::<Vec<_>>().concat();
+                        fragments.values().map(|(_, text)| &text[..]).collect::<Vec<_>>().concat();
                     let record = ValueRecord::read(&text).expect("reassembled record is valid");
                     visit(last.unwrap_or_default(), &record);
                 }

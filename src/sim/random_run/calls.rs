@@ -18,7 +18,7 @@ use super::items::Item;
 use super::{Run, ZONES};
 use crate::ops::{AckError, Acks};
 use crate::replicated::ReplicatedError;
-use crate::sim::checker::Says;
+use crate::sim::checker::InvalidateOptions;
 use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
 use crate::types::{Behind, ConsistencyToken, LoadError, PublishError};
@@ -26,33 +26,33 @@ use crate::types::{Behind, ConsistencyToken, LoadError, PublishError};
 /// The number of tokens that applications keep. The oldest is replaced first.
 const TOKENS_MAX: usize = 8;
 /// The range of timeouts for calls that wait for a token or for acknowledgements.
-const PATIENCE: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_secs(4);
+const CALL_TIMEOUT: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_secs(4);
 
 /// The required acknowledgements: the number of peers (`None` for all live ones) and of zones.
-type Wanted = (Option<usize>, usize);
+type Quorum = (Option<usize>, usize);
 
 /// A consistency token, with the minimum versions that it guarantees.
 #[derive(Clone)]
-pub(super) struct HeldToken {
+pub(super) struct IssuedToken {
     token: ConsistencyToken,
     key: u32,
     /// For each key, the newest version that the issuing peer had published when the token was
     /// requested.
-    least: Arc<[u32]>,
+    min_versions: Arc<[u32]>,
 }
 
-pub(super) type Answer<T, E> = Pin<Box<dyn Future<Output = Result<T, E>>>>;
+pub(super) type CallFuture<T, E> = Pin<Box<dyn Future<Output = Result<T, E>>>>;
 
 /// A call in flight.
 pub(super) struct Call {
-    pub(super) at: PeerAt,
-    pub(super) does: Does,
+    pub(super) peer: PeerAt,
+    pub(super) kind: CallKind,
 }
 
 /// The expected result of a read with a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Expects {
-    Anything,
+pub(super) enum Expected {
+    Any,
     /// The mesh is healthy, so the peer must reach the token.
     Reached,
     /// The peer cannot have received the write, so the read must time out.
@@ -61,25 +61,25 @@ pub(super) enum Expects {
 
 /// A read from the source that completes later.
 #[derive(Default)]
-pub(super) struct Reading {
-    found: OnceLock<Item>,
-    waiting: Mutex<Vec<Waker>>,
+pub(super) struct SourceRead {
+    value: OnceLock<Item>,
+    wakers: Mutex<Vec<Waker>>,
 }
 
-impl Reading {
+impl SourceRead {
     /// Completes the read. It has no waiters if the caller joined another in-flight load.
-    pub(super) fn end(&self, found: Item) {
-        self.found.get_or_init(|| found);
-        let waiting = take(&mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner));
-        waiting.into_iter().for_each(Waker::wake);
+    pub(super) fn complete(&self, value: Item) {
+        self.value.get_or_init(|| value);
+        let wakers = take(&mut *self.wakers.lock().unwrap_or_else(PoisonError::into_inner));
+        wakers.into_iter().for_each(Waker::wake);
     }
 
-    pub(super) async fn found(&self) -> Item {
-        poll_fn(|context| match self.found.get() {
-            Some(found) => Poll::Ready(found.clone()),
+    pub(super) async fn wait(&self) -> Item {
+        poll_fn(|context| match self.value.get() {
+            Some(value) => Poll::Ready(value.clone()),
             None => {
-                let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-                waiting.push(context.waker().clone());
+                let mut wakers = self.wakers.lock().unwrap_or_else(PoisonError::into_inner);
+                wakers.push(context.waker().clone());
                 Poll::Pending
             }
         })
@@ -87,32 +87,41 @@ impl Reading {
     }
 }
 
-pub(super) enum Does {
+pub(super) enum CallKind {
     /// Waits until other peers have applied what was just published. `head` is the publisher's
     /// latest record at the time of the call.
     Ack {
-        wanted: Wanted,
-        only: Option<&'static str>,
+        quorum: Quorum,
+        only_zone: Option<&'static str>,
         head: (Origin, Seq),
-        answer: Answer<Acks, AckError>,
+        future: CallFuture<Acks, AckError>,
     },
     /// Writes a replicated value.
-    Hold { answer: Answer<(), ReplicatedError> },
+    ReplicatedWrite { future: CallFuture<(), ReplicatedError> },
     /// Requests a token for a write that was just published.
-    Issue { key: u32, least: Arc<[u32]>, answer: Answer<ConsistencyToken, PublishError> },
+    IssueToken {
+        key: u32,
+        min_versions: Arc<[u32]>,
+        future: CallFuture<ConsistencyToken, PublishError>,
+    },
     /// Reads a key through the cache. `floors` has the minimum version for each caller.
-    Load { key: u32, floors: Vec<u32>, answer: Answer<Item, LoadError<Infallible>> },
+    Load { key: u32, floors: Vec<u32>, future: CallFuture<Item, LoadError<Infallible>> },
     /// Serves another peer's load request.
-    Answer { key: u32, answer: Pin<Box<dyn Future<Output = ()>>> },
+    ServeLoad { key: u32, future: Pin<Box<dyn Future<Output = ()>>> },
     /// Reads a key with a consistency token.
-    Read { key: u32, least: u32, expects: Expects, answer: Answer<Option<Item>, Behind> },
+    Read {
+        key: u32,
+        min_version: u32,
+        expected: Expected,
+        future: CallFuture<Option<Item>, Behind>,
+    },
 }
 
 /// The IDs of the calls that are ready to be polled.
 #[derive(Debug, Default)]
-pub(super) struct Woken(Mutex<Vec<u32>>);
+pub(super) struct ReadyQueue(Mutex<Vec<u32>>);
 
-impl Woken {
+impl ReadyQueue {
     fn pop(&self) -> Option<u32> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).pop()
     }
@@ -120,46 +129,46 @@ impl Woken {
 
 struct CallWaker {
     id: u32,
-    woken: Arc<Woken>,
+    ready: Arc<ReadyQueue>,
 }
 
 impl Wake for CallWaker {
     fn wake(self: Arc<Self>) {
-        self.woken.0.lock().unwrap_or_else(PoisonError::into_inner).push(self.id);
+        self.ready.0.lock().unwrap_or_else(PoisonError::into_inner).push(self.id);
     }
 }
 
 impl Run {
     /// Requests a consistency token after a write of `key`.
-    pub(super) fn ask_for_token(&mut self, at: PeerAt, key: u32) {
-        let least = self.judge.published_by(at).into();
-        let answer = Box::pin(self.sim.token(at));
-        self.call(Call { at, does: Does::Issue { key, least, answer } });
+    pub(super) fn request_token(&mut self, peer: PeerAt, key: u32) {
+        let min_versions = self.checker.published_by(peer).into();
+        let future = Box::pin(self.sim.token(peer));
+        self.call(Call { peer, kind: CallKind::IssueToken { key, min_versions, future } });
     }
 
-    fn head_of(&self, at: PeerAt) -> (Origin, Seq) {
-        let node = self.sim.node(at);
+    fn head_of(&self, peer: PeerAt) -> (Origin, Seq) {
+        let node = self.sim.node(peer);
         (node.origin(), node.applied_of(node.origin()))
     }
 
-    fn draw_wanted(&mut self) -> (Wanted, Duration) {
-        let peers = 1 + self.draw.below(3);
-        let peers = self.draw.chance(0.5).then_some(peers);
-        ((peers, self.draw.below(3)), self.draw.time(PATIENCE))
+    fn draw_quorum(&mut self) -> (Quorum, Duration) {
+        let peers = 1 + self.rng.below(3);
+        let peers = self.rng.chance(0.5).then_some(peers);
+        ((peers, self.rng.below(3)), self.rng.time(CALL_TIMEOUT))
     }
 
     /// Waits for acknowledgements of everything that a peer has published.
-    pub(super) fn ask_for_acks(&mut self, at: PeerAt) {
-        let ((peers, zones), timeout) = self.draw_wanted();
+    pub(super) fn wait_for_acks(&mut self, peer: PeerAt) {
+        let ((peers, zones), timeout) = self.draw_quorum();
         let peers = peers.unwrap_or(1);
-        let answer = self.sim.acked(at, peers).zones(zones).timeout(timeout).into_future();
+        let future = self.sim.acked(peer, peers).zones(zones).timeout(timeout).into_future();
         self.call(Call {
-            at,
-            does: Does::Ack {
-                wanted: (Some(peers), zones),
-                only: None,
-                head: self.head_of(at),
-                answer,
+            peer,
+            kind: CallKind::Ack {
+                quorum: (Some(peers), zones),
+                only_zone: None,
+                head: self.head_of(peer),
+                future,
             },
         });
     }
@@ -167,180 +176,196 @@ impl Run {
     /// Invalidates a key whose source has changed, and waits for acknowledgements.
     ///
     /// Returns false if nothing was published, because too few peers are live or the queue is full.
-    pub(super) fn invalidate_acked(&mut self, at: PeerAt, key: u32, version: u32) -> bool {
-        let (wanted, timeout) = self.draw_wanted();
-        let (cache, text) = (Arc::clone(&self.caches[at.0]), self.spelt[key as usize].clone());
-        let queued = self.sim.queue(at).len();
+    pub(super) fn invalidate_acked(&mut self, peer: PeerAt, key: u32, version: u32) -> bool {
+        let (quorum, timeout) = self.draw_quorum();
+        let (cache, text) =
+            (Arc::clone(&self.caches[peer.0]), self.key_names[key as usize].clone());
+        let queued = self.sim.queue(peer).len();
         // A call that waited for queue capacity would publish at a time unknown to the checker.
-        if self.sim.queue(at).in_use() >= self.sim.queue(at).capacity() {
+        if self.sim.queue(peer).in_use() >= self.sim.queue(peer).capacity() {
             return false;
         }
-        let answer = Box::pin(async move {
+        let future = Box::pin(async move {
             let call = cache.invalidate(text);
-            let acked = match wanted.0 {
+            let acked = match quorum.0 {
                 Some(peers) => call.acked(peers),
                 None => call.acked_by_all(),
             };
-            acked.zones(wanted.1).timeout(timeout).await
+            acked.zones(quorum.1).timeout(timeout).await
         });
         self.call(Call {
-            at,
-            does: Does::Ack { wanted, only: None, head: self.head_of(at), answer },
+            peer,
+            kind: CallKind::Ack { quorum, only_zone: None, head: self.head_of(peer), future },
         });
-        let is_published = self.sim.queue(at).len() > queued;
+        let is_published = self.sim.queue(peer).len() > queued;
         if is_published {
-            self.judge.published(&self.sim, at, key, version);
+            self.checker.published(&self.sim, peer, key, version);
         }
         is_published
     }
 
     /// Invalidates an unchanged key in one zone only, and waits for one peer there to acknowledge
     /// it.
-    pub(super) fn drop_in_zone(&mut self, at: PeerAt) {
-        let (key, zone) = (self.any_key(), *self.draw.pick(&ZONES));
-        let timeout = self.draw.time(PATIENCE);
-        let queue = self.sim.queue(at);
+    pub(super) fn invalidate_in_zone(&mut self, peer: PeerAt) {
+        let (key, zone) = (self.pick_key(), *self.rng.pick(&ZONES));
+        let timeout = self.rng.time(CALL_TIMEOUT);
+        let queue = self.sim.queue(peer);
         if zone.is_empty() || queue.in_use() >= queue.capacity() {
             return;
         }
         let queued = queue.len();
-        let (cache, text) = (Arc::clone(&self.caches[at.0]), self.spelt[key as usize].clone());
-        let anybody = self.sim.acked(at, 1).timeout(timeout);
-        let all_count = self.plan.plant == Some(Plant::OutsidersCount);
-        let answer = Box::pin(async move {
-            let dropped = cache.invalidate(text).only_zones([zone]);
-            if all_count {
-                dropped.await?;
-                return anybody.await;
+        let (cache, text) =
+            (Arc::clone(&self.caches[peer.0]), self.key_names[key as usize].clone());
+        let any_zone_ack = self.sim.acked(peer, 1).timeout(timeout);
+        let outsiders_count = self.plan.plant == Some(Plant::OutsidersCount);
+        let future = Box::pin(async move {
+            let invalidation = cache.invalidate(text).only_zones([zone]);
+            if outsiders_count {
+                invalidation.await?;
+                return any_zone_ack.await;
             }
-            dropped.acked(1).timeout(timeout).await
+            invalidation.acked(1).timeout(timeout).await
         });
-        let only = Some(zone);
+        let only_zone = Some(zone);
         self.call(Call {
-            at,
-            does: Does::Ack { wanted: (Some(1), 0), only, head: self.head_of(at), answer },
+            peer,
+            kind: CallKind::Ack {
+                quorum: (Some(1), 0),
+                only_zone,
+                head: self.head_of(peer),
+                future,
+            },
         });
-        if self.sim.queue(at).len() > queued {
-            let version = self.judge.read_source(key);
-            let says = Says { zone: only, ..Says::default() };
-            self.judge.published_saying(&self.sim, at, (key, version), says);
+        if self.sim.queue(peer).len() > queued {
+            let version = self.checker.read_source(key);
+            let options = InvalidateOptions { zone: only_zone, ..InvalidateOptions::default() };
+            self.checker.published_with(&self.sim, peer, (key, version), options);
         }
     }
 
     /// Reacts to a member that joined or rejoined by waiting for acknowledgements, either of
     /// earlier records or of a new invalidation.
-    pub(super) fn greet(&mut self, at: PeerAt) {
-        if !self.sim.is_alive(at) || self.sim.is_paused(at) || self.leaving.contains(&at) {
+    pub(super) fn on_member_up(&mut self, peer: PeerAt) {
+        if !self.sim.is_alive(peer) || self.sim.is_paused(peer) || self.leaving.contains(&peer) {
             return;
         }
-        if self.draw.chance(0.3) {
-            return self.ask_for_acks(at);
+        if self.rng.chance(0.3) {
+            return self.wait_for_acks(peer);
         }
-        let key = self.any_key();
-        let version = self.judge.commit(key);
-        self.invalidate_acked(at, key, version);
+        let key = self.pick_key();
+        let version = self.checker.commit(key);
+        self.invalidate_acked(peer, key, version);
     }
 
     /// Starts a read with a token, which any peer may have issued.
     pub(super) fn read_at_least(
         &mut self,
-        at: PeerAt,
-        held: &HeldToken,
+        peer: PeerAt,
+        issued: &IssuedToken,
         key: u32,
-        (expects, patience): (Expects, Option<Duration>),
+        (expected, timeout): (Expected, Option<Duration>),
     ) {
-        let patience = patience.unwrap_or_else(|| self.draw.time(PATIENCE));
-        let cache = Arc::clone(&self.caches[at.0]);
-        let text = self.spelt[key as usize].clone();
+        let timeout = timeout.unwrap_or_else(|| self.rng.time(CALL_TIMEOUT));
+        let cache = Arc::clone(&self.caches[peer.0]);
+        let text = self.key_names[key as usize].clone();
         // Round-trip the token through text, as if it were sent in an HTTP header.
         let token: ConsistencyToken =
-            held.token.to_string().parse().expect("token round-trips through text");
-        let hasty = self.plan.plant == Some(Plant::TokensIgnored);
-        let answer: Answer<Option<Item>, Behind> = Box::pin(async move {
-            if hasty {
+            issued.token.to_string().parse().expect("token round-trips through text");
+        let ignores_token = self.plan.plant == Some(Plant::TokensIgnored);
+        let future: CallFuture<Option<Item>, Behind> = Box::pin(async move {
+            if ignores_token {
                 Ok(cache.get(text))
             } else {
-                cache.get_at_least(text, &token, patience).await
+                cache.get_at_least(text, &token, timeout).await
             }
         });
-        let least = held.least[key as usize];
-        self.call(Call { at, does: Does::Read { key, least, expects, answer } });
+        let min_version = issued.min_versions[key as usize];
+        self.call(Call { peer, kind: CallKind::Read { key, min_version, expected, future } });
     }
 
     /// Handles a cache miss by joining an in-flight load, or starting one that ends with
     /// `source_read`.
-    pub(super) fn read_through(&mut self, at: PeerAt, key: u32, reading: Arc<Reading>) {
-        let floor = self.judge.floor(&self.sim, at, key);
+    pub(super) fn read_through(&mut self, peer: PeerAt, key: u32, source_read: Arc<SourceRead>) {
+        let floor = self.checker.floor(&self.sim, peer, key);
         if self.plan.plant == Some(Plant::LoadsShared) {
-            let under_way = self.calls.iter_mut().flatten().filter(|call| call.at == at);
-            for call in under_way {
-                if let Does::Load { key: loads, floors, .. } = &mut call.does
-                    && *loads == key
+            let in_flight = self.calls.iter_mut().flatten().filter(|call| call.peer == peer);
+            for call in in_flight {
+                if let CallKind::Load { key: load_key, floors, .. } = &mut call.kind
+                    && *load_key == key
                 {
                     floors.push(floor);
                     return;
                 }
             }
         }
-        let (cache, text) = (Arc::clone(&self.caches[at.0]), self.spelt[key as usize].clone());
-        let answer = Box::pin(async move {
-            cache.get_or_load(text, async move || Ok(reading.found().await)).await
+        let (cache, text) =
+            (Arc::clone(&self.caches[peer.0]), self.key_names[key as usize].clone());
+        let future = Box::pin(async move {
+            cache.get_or_load(text, async move || Ok(source_read.wait().await)).await
         });
-        self.call(Call { at, does: Does::Load { key, floors: vec![floor], answer } });
+        self.call(Call { peer, kind: CallKind::Load { key, floors: vec![floor], future } });
     }
 
     /// Picks one of the kept tokens, and a key to read with it.
-    pub(super) fn any_token(&mut self) -> Option<(HeldToken, u32)> {
+    pub(super) fn pick_token(&mut self) -> Option<(IssuedToken, u32)> {
         if self.tokens.is_empty() {
             return None;
         }
-        let held = self.draw.pick(&self.tokens).clone();
-        let key = if self.draw.chance(0.7) { held.key } else { self.any_key() };
-        Some((held, key))
+        let issued = self.rng.pick(&self.tokens).clone();
+        let key = if self.rng.chance(0.7) { issued.key } else { self.pick_key() };
+        Some((issued, key))
     }
 
     /// Returns the most recently issued token.
-    pub(super) fn last_token(&self) -> Option<HeldToken> {
+    pub(super) fn last_token(&self) -> Option<IssuedToken> {
         self.tokens.last().cloned()
     }
 
     pub(super) fn call(&mut self, call: Call) {
-        let at = call.at;
+        let peer = call.peer;
         let id = self.free_calls.pop().unwrap_or_else(|| {
             self.calls.push(None);
             u32::try_from(self.calls.len() - 1).expect("call count fits in u32")
         });
         self.calls[id as usize] = Some(call);
-        self.go_on(id);
-        self.sim.wake(at);
+        self.poll_call(id);
+        self.sim.wake(peer);
     }
 
     /// Polls every call that has been woken.
-    pub(super) fn go_on_with_calls(&mut self) {
-        while let Some(id) = self.woken.pop() {
-            self.go_on(id);
+    pub(super) fn poll_ready_calls(&mut self) {
+        while let Some(id) = self.ready_calls.pop() {
+            self.poll_call(id);
         }
     }
 
-    fn go_on(&mut self, id: u32) {
+    fn poll_call(&mut self, id: u32) {
         let Some(mut call) = self.calls[id as usize].take() else { return };
-        let waker = Waker::from(Arc::new(CallWaker { id, woken: Arc::clone(&self.woken) }));
+        let waker = Waker::from(Arc::new(CallWaker { id, ready: Arc::clone(&self.ready_calls) }));
         let mut context = Context::from_waker(&waker);
-        let at = call.at;
+        let peer = call.peer;
         // Calls of a dead process are dropped.
-        let is_done = !self.sim.is_alive(at)
-            || match &mut call.does {
-                Does::Ack { wanted, only, head, answer } => {
-                    match answer.as_mut().poll(&mut context) {
+        let is_done = !self.sim.is_alive(peer)
+            || match &mut call.kind {
+                CallKind::Ack { quorum, only_zone, head, future } => {
+                    match future.as_mut().poll(&mut context) {
                         Poll::Pending => false,
-                        Poll::Ready(answer) => {
-                            if let Ok(acks) | Err(AckError::Unconfirmed { acks, .. }) = &answer {
-                                self.judge.awaited(&self.sim, at, acks, *head);
+                        Poll::Ready(result) => {
+                            if let Ok(acks) | Err(AckError::Unconfirmed { acks, .. }) = &result {
+                                self.checker.check_awaited_seq(&self.sim, peer, acks, *head);
                             }
-                            match answer {
-                                Ok(acks) => self.judge.acked(&self.sim, at, &acks, *wanted, *only),
+                            match result {
+                                Ok(acks) => self
+                                    .checker
+                                    .check_acks(&self.sim, peer, &acks, *quorum, *only_zone),
                                 Err(AckError::Unconfirmed { acks, .. }) => {
-                                    self.judge.acked(&self.sim, at, &acks, (None, 0), *only);
+                                    self.checker.check_acks(
+                                        &self.sim,
+                                        peer,
+                                        &acks,
+                                        (None, 0),
+                                        *only_zone,
+                                    );
                                 }
                                 Err(_) => {}
                             }
@@ -348,42 +373,48 @@ impl Run {
                         }
                     }
                 }
-                Does::Answer { key, answer } => {
+                CallKind::ServeLoad { key, future } => {
                     // The other peer's request counts as an access for the time to idle.
-                    self.asked_at.insert((at, *key), self.sim.clock_at(at));
-                    answer.as_mut().poll(&mut context).is_ready()
+                    self.last_access.insert((peer, *key), self.sim.clock_at(peer));
+                    future.as_mut().poll(&mut context).is_ready()
                 }
-                Does::Hold { answer } => answer.as_mut().poll(&mut context).is_ready(),
-                Does::Issue { key, least, answer } => match answer.as_mut().poll(&mut context) {
-                    Poll::Pending => false,
-                    Poll::Ready(token) => {
-                        if let Ok(token) = token {
-                            self.keep_token(HeldToken {
-                                token,
-                                key: *key,
-                                least: Arc::clone(least),
-                            });
-                        }
-                        true
-                    }
-                },
-                Does::Load { key, floors, answer } => match answer.as_mut().poll(&mut context) {
-                    Poll::Pending => false,
-                    Poll::Ready(Err(error)) => unreachable!("loads are infallible: {error}"),
-                    Poll::Ready(Ok(item)) => {
-                        if let Some(version) = self.returned(at, *key, Some(item)) {
-                            for &floor in &*floors {
-                                self.judge.loaded(&self.sim, at, *key, version, floor);
+                CallKind::ReplicatedWrite { future } => {
+                    future.as_mut().poll(&mut context).is_ready()
+                }
+                CallKind::IssueToken { key, min_versions, future } => {
+                    match future.as_mut().poll(&mut context) {
+                        Poll::Pending => false,
+                        Poll::Ready(token) => {
+                            if let Ok(token) = token {
+                                self.keep_token(IssuedToken {
+                                    token,
+                                    key: *key,
+                                    min_versions: Arc::clone(min_versions),
+                                });
                             }
+                            true
                         }
-                        true
                     }
-                },
-                Does::Read { key, least, expects, answer } => {
-                    match answer.as_mut().poll(&mut context) {
+                }
+                CallKind::Load { key, floors, future } => {
+                    match future.as_mut().poll(&mut context) {
+                        Poll::Pending => false,
+                        Poll::Ready(Err(error)) => unreachable!("loads are infallible: {error}"),
+                        Poll::Ready(Ok(item)) => {
+                            if let Some(version) = self.check_expiry(peer, *key, Some(item)) {
+                                for &floor in &*floors {
+                                    self.checker.check_load(&self.sim, peer, *key, version, floor);
+                                }
+                            }
+                            true
+                        }
+                    }
+                }
+                CallKind::Read { key, min_version, expected, future } => {
+                    match future.as_mut().poll(&mut context) {
                         Poll::Pending => false,
                         Poll::Ready(read) => {
-                            self.has_read(at, (*key, *least), *expects, read);
+                            self.check_token_read(peer, (*key, *min_version), *expected, read);
                             true
                         }
                     }
@@ -391,7 +422,7 @@ impl Run {
             };
         if self.plan.loads_once {
             // The call may have queued a request or a response for another peer.
-            self.sim.wake(at);
+            self.sim.wake(peer);
         }
         if is_done {
             self.free_calls.push(id);
@@ -400,42 +431,42 @@ impl Run {
         }
     }
 
-    fn keep_token(&mut self, held: HeldToken) {
+    fn keep_token(&mut self, issued: IssuedToken) {
         if self.tokens.len() == TOKENS_MAX {
             self.tokens.remove(0);
         }
-        self.tokens.push(held);
+        self.tokens.push(issued);
     }
 
     /// Returns whether a read that is expected to time out is still waiting.
-    pub(super) fn is_somebody_kept_waiting(&self) -> bool {
-        let waits = |call: &Call| matches!(call.does, Does::Read { expects, .. } if expects == Expects::Behind);
-        self.calls.iter().flatten().any(waits)
+    pub(super) fn has_overdue_read(&self) -> bool {
+        let is_waiting = |call: &Call| matches!(call.kind, CallKind::Read { expected, .. } if expected == Expected::Behind);
+        self.calls.iter().flatten().any(is_waiting)
     }
 
-    fn has_read(
+    fn check_token_read(
         &mut self,
-        at: PeerAt,
-        (key, least): (u32, u32),
-        expects: Expects,
+        peer: PeerAt,
+        (key, min_version): (u32, u32),
+        expected: Expected,
         read: Result<Option<Item>, Behind>,
     ) {
-        let read = read.map(|found| self.returned(at, key, found));
-        let wrong = match expects {
-            Expects::Anything => false,
-            Expects::Reached => read.is_err(),
-            Expects::Behind => read.is_ok(),
+        let read = read.map(|value| self.check_expiry(peer, key, value));
+        let is_unexpected = match expected {
+            Expected::Any => false,
+            Expected::Reached => read.is_err(),
+            Expected::Behind => read.is_ok(),
         };
-        if wrong {
-            let text = format!("{at:?} returned {read:?} for a token; expected {expects:?}");
-            self.judge.find(&self.sim, &text);
+        if is_unexpected {
+            let text = format!("{peer:?} returned {read:?} for a token; expected {expected:?}");
+            self.checker.report(&self.sim, &text);
         }
         match read {
             Ok(Some(version)) => {
-                self.judge.hit(&self.sim, at, key, version);
-                self.judge.hit_with_token(&self.sim, at, key, version, least);
+                self.checker.check_hit(&self.sim, peer, key, version);
+                self.checker.check_token_read(&self.sim, peer, key, version, min_version);
             }
-            Ok(None) => self.load(at, key),
+            Ok(None) => self.load(peer, key),
             // A timeout is allowed. The application would read the source and cache nothing.
             Err(Behind) => {}
         }

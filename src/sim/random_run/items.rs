@@ -21,7 +21,7 @@ use crate::types::{Codec, CodecError};
 ///
 /// Values are dropped on another thread at an arbitrary time. Their effect on the cache must not be
 /// observable, or runs would not be reproducible.
-pub(super) const ASIDE: &str = "aside";
+pub(super) const DESTRUCTOR_KEY: &str = "aside";
 
 /// A cached value.
 pub(super) type Item = Versioned<Content>;
@@ -31,7 +31,7 @@ pub(super) type Item = Versioned<Content>;
 pub(super) struct Content {
     version: u32,
     /// When it was passed to the cache, on the peer's clock.
-    since: Instant,
+    cached_at: Instant,
     on_drop: OnDrop,
 }
 
@@ -44,8 +44,8 @@ enum OnDrop {
 }
 
 impl Content {
-    const fn new(version: u32, since: Instant) -> Self {
-        Self { version, since, on_drop: OnDrop::Nothing }
+    const fn new(version: u32, cached_at: Instant) -> Self {
+        Self { version, cached_at, on_drop: OnDrop::Nothing }
     }
 
     pub(super) const fn version(&self) -> u32 {
@@ -55,7 +55,7 @@ impl Content {
 
 impl Clone for Content {
     fn clone(&self) -> Self {
-        Self::new(self.version, self.since)
+        Self::new(self.version, self.cached_at)
     }
 }
 
@@ -67,9 +67,9 @@ impl Drop for Content {
             OnDrop::Panics => resume_unwind(Box::new("a value panicked as it was dropped")),
             OnDrop::UsesCache(cache) => {
                 if let Some(cache) = cache.upgrade() {
-                    let item = Self::new(self.version, self.since);
-                    cache.reserve(ASIDE).fill(Item::new(self.version.into(), item));
-                    let _ = cache.invalidate(ASIDE).try_now();
+                    let item = Self::new(self.version, self.cached_at);
+                    cache.reserve(DESTRUCTOR_KEY).fill(Item::new(self.version.into(), item));
+                    let _ = cache.invalidate(DESTRUCTOR_KEY).try_now();
                 }
             }
         }
@@ -77,9 +77,9 @@ impl Drop for Content {
 }
 
 /// The codec for pushed values. It timestamps decoded values with the receiving peer's clock.
-pub(super) struct Contents(pub(super) Arc<SharedClock>);
+pub(super) struct ContentCodec(pub(super) Arc<SharedClock>);
 
-impl Codec<Content> for Contents {
+impl Codec<Content> for ContentCodec {
     fn name(&self) -> &'static str {
         "contents"
     }
@@ -94,9 +94,9 @@ impl Codec<Content> for Contents {
 }
 
 /// Like [`ContentCodec`], but decodes an [`Item`] with the version that the cache compares.
-pub(super) struct Items(pub(super) Arc<SharedClock>);
+pub(super) struct ItemCodec(pub(super) Arc<SharedClock>);
 
-impl Codec<Item> for Items {
+impl Codec<Item> for ItemCodec {
     fn name(&self) -> &'static str {
         "items"
     }
@@ -113,67 +113,74 @@ impl Codec<Item> for Items {
 
 impl Run {
     /// Creates a well-behaved item, for a load that returns it to callers as well as caching it.
-    pub(super) fn item(&self, at: PeerAt, version: u32) -> Item {
-        Item::new(version.into(), Content::new(version, self.sim.clock_at(at)))
+    pub(super) fn item(&self, peer: PeerAt, version: u32) -> Item {
+        Item::new(version.into(), Content::new(version, self.sim.clock_at(peer)))
     }
 
     /// Creates an item that only the cache will own. When dropped, one in four panics and another
     /// calls back into its cache.
-    pub(super) fn unruly_item(&self, at: PeerAt, version: u32) -> Item {
-        let mut item = self.item(at, version);
+    pub(super) fn misbehaving_item(&self, peer: PeerAt, version: u32) -> Item {
+        let mut item = self.item(peer, version);
         item.value.on_drop = match version % 4 {
             1 => OnDrop::Panics,
             // A miss is not forwarded to another peer while an invalidation is in progress here, so
             // with single-flight loads the destructor would be observable.
-            2 if !self.plan.loads_once => OnDrop::UsesCache(Arc::downgrade(&self.caches[at.0])),
+            2 if !self.plan.loads_once => OnDrop::UsesCache(Arc::downgrade(&self.caches[peer.0])),
             _ => OnDrop::Nothing,
         };
         item
     }
 
     /// Reads a key from a peer's cache and returns its version.
-    pub(super) fn look_up(&mut self, at: PeerAt, key: u32) -> Option<u32> {
-        let found = self.caches[at.0].get(&self.spelt[key as usize]);
-        self.returned(at, key, found)
+    pub(super) fn get(&mut self, peer: PeerAt, key: u32) -> Option<u32> {
+        let found = self.caches[peer.0].get(&self.key_names[key as usize]);
+        self.check_expiry(peer, key, found)
     }
 
     /// Reads a key, accepting a stale value. Never completes a load.
-    pub(super) fn look_up_stale(&mut self, at: PeerAt, key: u32) {
-        let nothing = pending::<Result<Item, Infallible>>;
-        let asked = self.caches[at.0].get_or_load_stale(&self.spelt[key as usize], nothing);
-        match asked.now_or_never() {
-            None => drop(self.returned(at, key, None)),
+    pub(super) fn get_stale(&mut self, peer: PeerAt, key: u32) {
+        let never_loads = pending::<Result<Item, Infallible>>;
+        let read =
+            self.caches[peer.0].get_or_load_stale(&self.key_names[key as usize], never_loads);
+        match read.now_or_never() {
+            None => drop(self.check_expiry(peer, key, None)),
             Some(Err(error)) => unreachable!("loads are infallible: {error}"),
             Some(Ok(Loaded { value, stale: Some(_) })) => {
-                self.judge.shown(&self.sim, at, key, value.value.version);
+                self.checker.check_stale_hit(&self.sim, peer, key, value.value.version);
             }
             Some(Ok(Loaded { value, .. })) => {
-                if let Some(version) = self.returned(at, key, Some(value)) {
-                    self.judge.hit(&self.sim, at, key, version);
+                if let Some(version) = self.check_expiry(peer, key, Some(value)) {
+                    self.checker.check_hit(&self.sim, peer, key, version);
                 }
             }
         }
     }
 
     /// Records an access to a key, checks that the result has not expired, and returns its version.
-    pub(super) fn returned(&mut self, at: PeerAt, key: u32, found: Option<Item>) -> Option<u32> {
-        let now = self.sim.clock_at(at);
-        let asked_before = self.asked_at.insert((at, key), now);
-        let Content { version, since, .. } = found.as_ref()?.value;
-        let age = now.saturating_since(since);
-        let idle = now.saturating_since(asked_before.map_or(since, |asked| asked.max(since)));
+    pub(super) fn check_expiry(
+        &mut self,
+        peer: PeerAt,
+        key: u32,
+        found: Option<Item>,
+    ) -> Option<u32> {
+        let now = self.sim.clock_at(peer);
+        let last_access = self.last_access.insert((peer, key), now);
+        let Content { version, cached_at, .. } = found.as_ref()?.value;
+        let age = now.saturating_since(cached_at);
+        let idle =
+            now.saturating_since(last_access.map_or(cached_at, |previous| previous.max(cached_at)));
         let plan = &self.plan;
-        if plan.time_to_live.is_some_and(|most| age > most)
-            || plan.time_to_idle.is_some_and(|most| idle > most)
+        if plan.time_to_live.is_some_and(|limit| age > limit)
+            || plan.time_to_idle.is_some_and(|limit| idle > limit)
         {
-            let (text, live, most) =
-                (&self.spelt[key as usize], plan.time_to_live, plan.time_to_idle);
+            let (text, ttl, tti) =
+                (&self.key_names[key as usize], plan.time_to_live, plan.time_to_idle);
             let text = format!(
-                "{at:?} served {text} at age {age:?}, idle for {idle:?}; the limits are {live:?} and {most:?}"
+                "{peer:?} served {text} at age {age:?}, idle for {idle:?}; the limits are {ttl:?} and {tti:?}"
             );
-            self.judge.find(&self.sim, &text);
+            self.checker.report(&self.sim, &text);
         }
-        self.check_leases(at, key, since);
+        self.check_leases(peer, key, cached_at);
         Some(version)
     }
 }
@@ -186,20 +193,20 @@ mod tests {
     use super::*;
 
     fn run() -> Run {
-        Run::with(Plan { keys: 256, ..Plan::new(1) }, Default::default())
+        Run::new(Plan { keys: 256, ..Plan::new(1) }, Default::default())
     }
 
     #[test]
-    fn items_misbehave_as_they_are_dropped_and_their_copies_do_not() {
+    fn items_misbehave_on_drop_but_clones_do_not() {
         let run = run();
-        let at = PeerAt(0);
+        let peer = PeerAt(0);
         let drops = |item| catch_unwind(AssertUnwindSafe(|| drop::<Item>(item)));
-        assert!(drops(run.unruly_item(at, 1)).is_err());
-        let fills = || run.sim.cache::<Item>(at, NAMESPACE).stats().fills;
-        assert!(drops(run.unruly_item(at, 2)).is_ok());
+        assert!(drops(run.misbehaving_item(peer, 1)).is_err());
+        let fills = || run.sim.cache::<Item>(peer, NAMESPACE).stats().fills;
+        assert!(drops(run.misbehaving_item(peer, 2)).is_ok());
         assert_eq!(fills(), 1, "destructor should fill the cache");
         for version in 0..4 {
-            let item = run.unruly_item(at, version);
+            let item = run.misbehaving_item(peer, version);
             assert!(drops(item.clone()).is_ok());
             let _ = drops(item);
         }
@@ -207,20 +214,20 @@ mod tests {
     }
 
     #[test]
-    fn no_item_changes_a_cache_that_asks_others() {
-        let run = Run::with(Plan { loads_once: true, ..Plan::new(1) }, Default::default());
-        drop(run.unruly_item(PeerAt(0), 2));
+    fn destructor_does_not_use_cache_with_single_flight() {
+        let run = Run::new(Plan { loads_once: true, ..Plan::new(1) }, Default::default());
+        drop(run.misbehaving_item(PeerAt(0), 2));
         assert_eq!(run.sim.cache::<Item>(PeerAt(0), NAMESPACE).stats().fills, 0);
     }
 
     #[test]
-    fn what_items_do_to_their_cache_overtakes_no_load_of_a_run() {
+    fn destructor_does_not_invalidate_workload_loads() {
         let run = run();
-        let at = PeerAt(0);
-        for key in &run.spelt {
-            let load = run.caches[at.0].reserve(key);
-            let _ = catch_unwind(AssertUnwindSafe(|| drop(run.unruly_item(at, 2))));
-            assert!(load.fill(run.item(at, 0)), "{key}");
+        let peer = PeerAt(0);
+        for key in &run.key_names {
+            let load = run.caches[peer.0].reserve(key);
+            let _ = catch_unwind(AssertUnwindSafe(|| drop(run.misbehaving_item(peer, 2))));
+            assert!(load.fill(run.item(peer, 0)), "{key}");
         }
     }
 }

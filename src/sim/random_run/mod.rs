@@ -49,17 +49,17 @@ use weft_proto::member::MemberEvent;
 use weft_proto::rng::Rng;
 use weft_proto::time::Instant;
 
-use self::calls::{Call, HeldToken, Woken};
+use self::calls::{Call, IssuedToken, ReadyQueue};
+use self::crdt::CrdtReplica;
 pub use self::crdt::Merged;
-use self::crdt::Shared;
 use self::deadlines::Expiring;
-use self::items::{ASIDE, Contents, Item};
+use self::items::{ContentCodec, DESTRUCTOR_KEY, Item};
 pub use self::plan::{Outcome, Plan};
-use self::single_flight::{Once, Readings};
-use self::snapshots::Saved;
+use self::single_flight::{SingleFlight, SourceReads};
+use self::snapshots::Snapshot;
 use self::watcher::Watcher;
-use self::workload::{Act, Pending};
-use super::checker::{Judge, key_text};
+use self::workload::{Action, Pending};
+use super::checker::{Checker, key_text};
 use super::faults::FaultKind;
 use super::injected_bugs::Plant;
 use super::links::nanos;
@@ -78,54 +78,54 @@ const NAMESPACE: &str = "items";
 /// The zones assigned to peers, round-robin. The empty string means no zone.
 const ZONES: [&str; 4] = ["a", "b", "c", ""];
 /// The run fails if membership has not converged by this time.
-const MEET_MOST: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The step limit, thirty times the average. A run that exceeds it is assumed not to terminate.
 const STEPS_MAX: u64 = 1_500_000;
 /// A queue capacity above what a run publishes. A queue of the default size takes milliseconds to
 /// allocate.
-pub(super) const QUEUE_AMPLE: usize = 4_096;
+pub(super) const QUEUE_RECORDS_AMPLE: usize = 4_096;
 /// The queue capacity under [`FaultKind::FullQueues`].
-const QUEUE_TINY: usize = 16;
+const QUEUE_RECORDS_TINY: usize = 16;
 /// The socket buffer size under [`FaultKind::FullQueues`]: about ten datagrams.
-const SOCKET_TINY: u32 = 16 * 1024;
+const SOCKET_BYTES_TINY: u32 = 16 * 1024;
 
 /// The state of a run in progress.
 struct Run {
     plan: Plan,
     sim: Sim,
-    judge: Judge,
-    draw: Draw,
+    checker: Checker,
+    rng: Draw,
     /// Scheduled actions, ordered by time and then by the order in which they were scheduled.
-    agenda: BinaryHeap<Reverse<(u64, u64, Act)>>,
-    number: u64,
+    actions: BinaryHeap<Reverse<(u64, u64, Action)>>,
+    action_seq: u64,
     /// The current process for each peer name.
-    names: Vec<Option<PeerAt>>,
+    named_peers: Vec<Option<PeerAt>>,
     /// The latest snapshot saved under each peer name.
-    saved: BTreeMap<usize, Saved>,
+    snapshots: BTreeMap<usize, Snapshot>,
     /// Processes that are waiting to restore a snapshot.
-    restoring: Vec<(PeerAt, Saved)>,
+    pending_restores: Vec<(PeerAt, Snapshot)>,
     /// Processes that were asked to leave.
     leaving: BTreeSet<PeerAt>,
     caches: Vec<Arc<Cache<Item>>>,
-    once: Vec<Option<Once>>,
-    readings: Arc<Readings>,
-    held: Vec<Option<Replicated<Vec<u8>>>>,
-    shared: Vec<Option<Shared>>,
+    single_flight: Vec<Option<SingleFlight>>,
+    source_reads: Arc<SourceReads>,
+    replicas: Vec<Option<Replicated<Vec<u8>>>>,
+    crdt_replicas: Vec<Option<CrdtReplica>>,
     expiring: Expiring,
     /// When each key was last read at each process, on that process's clock.
-    asked_at: BTreeMap<(PeerAt, u32), Instant>,
+    last_access: BTreeMap<(PeerAt, u32), Instant>,
     pending: Vec<Option<Pending>>,
-    free: Vec<u32>,
+    free_pending: Vec<u32>,
     calls: Vec<Option<Call>>,
     free_calls: Vec<u32>,
-    woken: Arc<Woken>,
+    ready_calls: Arc<ReadyQueue>,
     /// The consistency tokens that applications have kept.
-    tokens: Vec<HeldToken>,
+    tokens: Vec<IssuedToken>,
     notes: Vec<Note>,
     watcher: Option<Watcher>,
-    spelt: Vec<String>,
+    key_names: Vec<String>,
     /// The entry options of each key.
-    kept: Vec<EntryOptions>,
+    entry_options: Vec<EntryOptions>,
     /// The network faults in progress, as indices into the plan.
     active_faults: BTreeSet<u32>,
     /// The flapping faults that are currently off.
@@ -133,14 +133,14 @@ struct Run {
     healed_after: Duration,
     /// For each peer and group (by its first key), the peer's flush count when the group was last
     /// found complete.
-    whole: BTreeMap<(PeerAt, u32), usize>,
+    group_flush_counts: BTreeMap<(PeerAt, u32), usize>,
     /// Samples of the horizon lag in the healthy mesh, in milliseconds.
     lags: Vec<u32>,
 }
 
 /// Returns the peer name with the given index.
-fn peer_name(place: usize) -> String {
-    format!("peer-{place}")
+fn peer_name(index: usize) -> String {
+    format!("peer-{index}")
 }
 
 /// Executes `plan` and returns its outcome.
@@ -156,17 +156,17 @@ pub(super) fn run_with_unverified_deadlines(plan: Plan) -> Outcome {
 }
 
 fn run_with(plan: Plan, expiring: Expiring) -> Outcome {
-    let mut run = Run::with(plan, expiring);
-    if run.meet() {
-        run.begin_to_watch();
-        run.load_and_faults();
-        run.mend();
+    let mut run = Run::new(plan, expiring);
+    if run.wait_for_membership() {
+        run.start_watcher();
+        run.run_workload();
+        run.heal();
         run.final_checks();
-        run.end_watching();
-        run.check_held();
-        run.check_shared();
+        run.finish_watcher();
+        run.check_replicated();
+        run.check_crdt();
         run.check_deadlines();
-        run.look_for_needless_flushes();
+        run.check_unnecessary_flushes();
     }
     run.sim.check_invariants();
     let totals = run.sim.totals();
@@ -174,93 +174,93 @@ fn run_with(plan: Plan, expiring: Expiring) -> Outcome {
         virtual_time: run.sim.now(),
         steps: totals.steps,
         packets: totals.packets,
-        published: run.judge.published,
-        restored: run.judge.restored,
-        lost: run.judge.lost,
-        flushes: run.judge.flushes,
-        bound_violations: run.judge.bound_violations,
-        tokens_broken: run.judge.tokens_broken,
-        stale_fills: run.judge.stale,
+        published: run.checker.published,
+        restored: run.checker.restored,
+        lost: run.checker.lost,
+        flushes: run.checker.flushes,
+        bound_violations: run.checker.bound_violations,
+        tokens_broken: run.checker.tokens_broken,
+        stale_fills: run.checker.stale_reads,
         healed_after: run.healed_after,
         lags: run.lags,
         trace: totals.trace,
-        findings: run.judge.findings,
+        findings: run.checker.findings,
     }
 }
 
 impl Run {
-    fn with(plan: Plan, expiring: Expiring) -> Self {
-        let mut draw = Draw::new(plan.seed);
-        let mut sim = Sim::new(draw.bits());
+    fn new(plan: Plan, expiring: Expiring) -> Self {
+        let mut rng = Draw::new(plan.seed);
+        let mut sim = Sim::new(rng.bits());
         sim.watch();
         sim.links_mut().multicast = plan.multicast;
         let namespace = Namespace::new(NAMESPACE).expect("valid namespace");
         let hasher = ClusterName::new(CLUSTER).expect("valid cluster name").key_hasher();
         let bound = if plan.keeps_stale { Duration::MAX } else { plan.max_staleness };
         let mut run = Self {
-            judge: Judge::new(groups::KEYS_END, hasher, namespace, bound),
-            spelt: (0..groups::KEYS_END).map(key_text).collect(),
-            kept: (0..groups::KEYS_END).map(workload::options_of).collect(),
+            checker: Checker::new(groups::KEYS_END, hasher, namespace, bound),
+            key_names: (0..groups::KEYS_END).map(key_text).collect(),
+            entry_options: (0..groups::KEYS_END).map(workload::options_of).collect(),
             plan,
             sim,
-            draw,
-            agenda: BinaryHeap::new(),
-            number: 0,
-            names: Vec::new(),
-            saved: BTreeMap::new(),
-            restoring: Vec::new(),
+            rng,
+            actions: BinaryHeap::new(),
+            action_seq: 0,
+            named_peers: Vec::new(),
+            snapshots: BTreeMap::new(),
+            pending_restores: Vec::new(),
             leaving: BTreeSet::new(),
             caches: Vec::new(),
-            once: Vec::new(),
-            readings: Arc::default(),
-            held: Vec::new(),
-            shared: Vec::new(),
+            single_flight: Vec::new(),
+            source_reads: Arc::default(),
+            replicas: Vec::new(),
+            crdt_replicas: Vec::new(),
             expiring,
-            asked_at: BTreeMap::new(),
+            last_access: BTreeMap::new(),
             pending: Vec::new(),
-            free: Vec::new(),
+            free_pending: Vec::new(),
             calls: Vec::new(),
             free_calls: Vec::new(),
-            woken: Arc::default(),
+            ready_calls: Arc::default(),
             tokens: Vec::new(),
             notes: Vec::new(),
             watcher: None,
             active_faults: BTreeSet::new(),
             suspended_faults: BTreeSet::new(),
             healed_after: Duration::ZERO,
-            whole: BTreeMap::new(),
+            group_flush_counts: BTreeMap::new(),
             lags: Vec::new(),
         };
-        run.judge.loads_once = run.plan.loads_once;
+        run.checker.single_flight = run.plan.loads_once;
         for name in 0..run.plan.peers {
-            run.names.push(None);
-            run.start(name, None, (Duration::ZERO, false));
+            run.named_peers.push(None);
+            run.start_peer(name, None, (Duration::ZERO, false));
         }
         run
     }
 
     /// Starts a process under the peer name with index `name`.
-    fn start(&mut self, name: usize, host: Option<usize>, calendar_wrong: (Duration, bool)) {
+    fn start_peer(&mut self, name: usize, host: Option<usize>, clock_skew: (Duration, bool)) {
         let mut options = StartOptions::new(peer_name(name));
         options.host = host;
         options.zone = ZONES[name % ZONES.len()].into();
         options.seeds = Some((0..self.plan.peers).collect());
-        options.calendar_wrong = calendar_wrong;
+        options.calendar_wrong = clock_skew;
         options.plant = self.plan.plant;
         options.strict = self.plan.strict;
         options.log_age = self.plan.log_age;
         options.key = self.plan.sealed.then_some(KEY);
-        options.queue_records = QUEUE_AMPLE;
+        options.queue_records = QUEUE_RECORDS_AMPLE;
         if self.plan.has(FaultKind::FullQueues) {
-            options.queue_records = QUEUE_TINY;
-            options.socket_buffer = SOCKET_TINY;
+            options.queue_records = QUEUE_RECORDS_TINY;
+            options.socket_buffer = SOCKET_BYTES_TINY;
         }
-        let saved = self.saved_for(name);
-        options.resume = saved.as_ref().map(|saved| saved.marks.clone());
-        let at = self.sim.start_with(options);
-        self.judge.born(&self.sim, at);
-        self.restoring.extend(saved.map(|saved| (at, saved)));
-        let cache = self.sim.cache_builder(at, NAMESPACE);
+        let snapshot = self.snapshot_for(name);
+        options.resume = snapshot.as_ref().map(|snapshot| snapshot.positions.clone());
+        let peer = self.sim.start_with(options);
+        self.checker.on_start(&self.sim, peer);
+        self.pending_restores.extend(snapshot.map(|snapshot| (peer, snapshot)));
+        let cache = self.sim.cache_builder(peer, NAMESPACE);
         let mut cache = if self.plan.keeps_stale {
             cache.stale_while_revalidate(true)
         } else {
@@ -274,117 +274,124 @@ impl Run {
             cache = cache.time_to_idle(time);
         }
         if self.plan.pushes {
-            cache = cache.push(Contents(Arc::clone(&self.sim.processes[at.0].clock)));
+            cache = cache.push(ContentCodec(Arc::clone(&self.sim.processes[peer.0].clock)));
         }
         if self.plan.plant == Some(Plant::LeasesRevive) {
-            cache = cache.leases_revive();
+            cache = cache.inject_lease_revival();
         }
         if self.plan.plant == Some(Plant::PushesBlind) {
-            cache = cache.pushes_blind();
+            cache = cache.inject_unversioned_push();
         }
         // Invalidations made by destructors must not be published.
-        let cache = cache.policy(ASIDE, Policy::new().local());
+        let cache = cache.policy(DESTRUCTOR_KEY, Policy::new().local());
         self.caches.push(Arc::new(cache.build().expect("valid namespace")));
-        self.names[name] = Some(at);
-        self.begin_once(at);
-        self.hold(at, name);
+        self.named_peers[name] = Some(peer);
+        self.init_single_flight(peer);
+        self.init_replicas(peer, name);
     }
 
-    fn at(&mut self, when: Duration, act: Act) {
-        self.number += 1;
-        self.agenda.push(Reverse((nanos(when), self.number, act)));
+    fn schedule(&mut self, when: Duration, action: Action) {
+        self.action_seq += 1;
+        self.actions.push(Reverse((nanos(when), self.action_seq, action)));
     }
 
     /// Advances time to `until`, interleaving simulation events and scheduled actions in time
     /// order.
-    fn play(&mut self, until: Duration) {
+    fn run_until(&mut self, until: Duration) {
         loop {
-            let act = self.agenda.peek().map(|Reverse((at, ..))| Duration::from_nanos(*at));
-            let step = self.sim.next_at();
-            let Some(next) = [act, step].into_iter().flatten().min().filter(|&at| at <= until)
+            let next_action =
+                self.actions.peek().map(|Reverse((time, ..))| Duration::from_nanos(*time));
+            let next_event = self.sim.next_at();
+            let Some(next) =
+                [next_action, next_event].into_iter().flatten().min().filter(|&time| time <= until)
             else {
                 break;
             };
-            if act == Some(next) {
+            if next_action == Some(next) {
                 self.sim.run_to(next);
-                self.look();
-                if let Some(Reverse((_, _, act))) = self.agenda.pop() {
-                    self.act(act);
+                self.process_events();
+                if let Some(Reverse((_, _, action))) = self.actions.pop() {
+                    self.perform(action);
                 }
             } else {
                 self.sim.step();
             }
-            self.look();
-            self.go_on_with_calls();
-            self.go_on_with_questions();
+            self.process_events();
+            self.poll_ready_calls();
+            self.serve_load_requests();
             let totals = self.sim.totals();
             assert!(totals.steps < STEPS_MAX, "step limit exceeded: {totals:?} at {next:?}");
         }
         self.sim.run_to(until);
-        self.look();
+        self.process_events();
     }
 
     /// Passes the recorded events to the checkers and reacts to them.
-    pub(super) fn look(&mut self) {
+    pub(super) fn process_events(&mut self) {
         self.sim.take_notes(&mut self.notes);
-        let mut met = Vec::new();
+        let mut saw_member_up = Vec::new();
         for note in &self.notes {
-            self.judge.note(&self.sim, note);
-            self.expiring.note(self.sim.now(), note);
-            if let Note::Member(at, MemberEvent::Up(_)) = note {
-                met.push(*at);
+            self.checker.note(&self.sim, note);
+            self.expiring.observe(self.sim.now(), note);
+            if let Note::Member(peer, MemberEvent::Up(_)) = note {
+                saw_member_up.push(*peer);
             }
         }
         if let Some(watcher) = &mut self.watcher {
-            watcher.go_on(&self.sim, &mut self.judge, &self.notes);
+            watcher.step(&self.sim, &mut self.checker, &self.notes);
         }
         if self.plan.plant.is_some()
-            && let Some(found) = self.judge.findings.first()
+            && let Some(finding) = self.checker.findings.first()
         {
             // The injected bug is detected, so skip the rest of the run, which may be expensive.
             // `campaign::play` catches the unwind.
-            resume_unwind(Box::new(found.clone()));
+            resume_unwind(Box::new(finding.clone()));
         }
-        met.into_iter().for_each(|at| self.greet(at));
-        if !self.restoring.is_empty() {
-            self.restore();
+        saw_member_up.into_iter().for_each(|peer| self.on_member_up(peer));
+        if !self.pending_restores.is_empty() {
+            self.restore_pending();
         }
     }
 
     /// Runs until membership converges. Returns false on timeout.
-    fn meet(&mut self) -> bool {
+    fn wait_for_membership(&mut self) -> bool {
         while !self.sim.agree() {
-            if self.sim.now() > MEET_MOST {
-                self.judge.find(&self.sim, "membership did not converge at startup");
+            if self.sim.now() > JOIN_TIMEOUT {
+                self.checker.report(&self.sim, "membership did not converge at startup");
                 return false;
             }
             let next = self.sim.now() + Duration::from_millis(20);
-            self.play(next);
+            self.run_until(next);
         }
         true
     }
 
     /// Runs the workload and the fault schedule.
-    fn load_and_faults(&mut self) {
-        let end = self.sim.now() + plan::LOAD_TIME;
-        self.plan_load(end);
-        self.plan_leases();
+    fn run_workload(&mut self) {
+        let end = self.sim.now() + plan::WORKLOAD_DURATION;
+        self.schedule_workload(end);
+        self.schedule_leases();
         for (index, fault) in (0_u32..).zip(self.plan.faults.clone()) {
-            let begin = self.sim.now() + fault.from;
-            self.at(begin, Act::Begin(index));
+            let start = self.sim.now() + fault.from;
+            self.schedule(start, Action::BeginFault(index));
             // Faults that last until the end of the workload are ended by `heal`.
-            if fault.to < plan::LOAD_TIME {
-                self.at(begin + (fault.to - fault.from), Act::End(index));
+            if fault.to < plan::WORKLOAD_DURATION {
+                self.schedule(start + (fault.to - fault.from), Action::EndFault(index));
             }
         }
-        self.play(end);
-        let goes_on = |act: &Act| {
+        self.run_until(end);
+        let outlives_workload = |action: &Action| {
             !matches!(
-                act,
-                Act::Begin(_) | Act::End(_) | Act::Tend(_) | Act::Hold | Act::Share | Act::Expire
+                action,
+                Action::BeginFault(_)
+                    | Action::EndFault(_)
+                    | Action::MaintainLease(_)
+                    | Action::WriteReplicated
+                    | Action::WriteCrdt
+                    | Action::WriteExpiring
             )
         };
-        self.agenda.retain(|Reverse((_, _, act))| goes_on(act));
+        self.actions.retain(|Reverse((_, _, action))| outlives_workload(action));
     }
 
     /// Returns the running processes.
@@ -393,7 +400,7 @@ impl Run {
     }
 
     /// Derives a separate generator, whose use does not affect the run's other random choices.
-    fn draw_of(seed: u64) -> Draw {
+    fn derived_rng(seed: u64) -> Draw {
         Draw::new(Rng::new(seed).next())
     }
 }

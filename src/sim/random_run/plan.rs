@@ -8,16 +8,16 @@ use crate::sim::random_run::Merged;
 use crate::sim::rng::Draw;
 
 /// The duration of the workload and its faults.
-pub(super) const LOAD_TIME: Duration = Duration::from_secs(18);
+pub(super) const WORKLOAD_DURATION: Duration = Duration::from_secs(18);
 /// The staleness bounds to choose from.
-const BOUNDS: [Duration; 3] =
+const STALENESS_BOUNDS: [Duration; 3] =
     [Duration::from_millis(300), Duration::from_secs(1), Duration::from_secs(4)];
 /// The log retention in runs with short retention.
 const LOG_AGE: std::ops::Range<Duration> = Duration::from_millis(300)..Duration::from_secs(5);
 /// The range of the time to live and the time to idle.
-const KEPT: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_secs(8);
+const EXPIRY: std::ops::Range<Duration> = Duration::from_millis(100)..Duration::from_secs(8);
 /// The delay before the first fault, so that the workload has started.
-const FAULTS_AFTER: Duration = Duration::from_millis(500);
+const FAULT_DELAY: Duration = Duration::from_millis(500);
 
 /// The parameters of a randomised run.
 #[derive(Clone, Debug)]
@@ -64,37 +64,37 @@ impl Plan {
     /// Derives a plan from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        let mut draw = Draw::new(seed);
-        let kinds = 3 + draw.below(3);
+        let mut rng = Draw::new(seed);
+        let kinds = 3 + rng.below(3);
         let mut plan = Self {
-            seed: draw.bits(),
-            peers: 5 + draw.below(3),
-            records: 1_000 + draw.within(0..100),
-            keys: *draw.pick(&[8, 64, 256]),
-            multicast: draw.chance(0.3),
-            sealed: draw.chance(0.2),
-            max_staleness: *draw.pick(&BOUNDS),
-            strict: draw.chance(0.5),
-            log_age: draw.chance(0.4).then(|| draw.time(LOG_AGE)),
-            faults: faults::draw(&mut draw, kinds, FAULTS_AFTER, LOAD_TIME),
-            time_to_live: draw.chance(0.3).then(|| draw.time(KEPT)),
-            time_to_idle: draw.chance(0.2).then(|| draw.time(KEPT)),
-            keeps_stale: draw.chance(0.2),
-            holds: draw.chance(0.4),
+            seed: rng.bits(),
+            peers: 5 + rng.below(3),
+            records: 1_000 + rng.within(0..100),
+            keys: *rng.pick(&[8, 64, 256]),
+            multicast: rng.chance(0.3),
+            sealed: rng.chance(0.2),
+            max_staleness: *rng.pick(&STALENESS_BOUNDS),
+            strict: rng.chance(0.5),
+            log_age: rng.chance(0.4).then(|| rng.time(LOG_AGE)),
+            faults: faults::draw_schedule(&mut rng, kinds, FAULT_DELAY, WORKLOAD_DURATION),
+            time_to_live: rng.chance(0.3).then(|| rng.time(EXPIRY)),
+            time_to_idle: rng.chance(0.2).then(|| rng.time(EXPIRY)),
+            keeps_stale: rng.chance(0.2),
+            holds: rng.chance(0.4),
             pushes: false,
             loads_once: false,
             merges: None,
             plant: None,
         };
         // Short retention makes replicas use anti-entropy for records that have left every log.
-        if plan.holds && draw.chance(0.7) {
-            plan.log_age = Some(draw.time(LOG_AGE));
+        if plan.holds && rng.chance(0.7) {
+            plan.log_age = Some(rng.time(LOG_AGE));
         }
-        if plan.holds && draw.chance(0.5) {
-            plan.merges = Some(*draw.pick(&[Merged::Lists, Merged::Maps]));
+        if plan.holds && rng.chance(0.5) {
+            plan.merges = Some(*rng.pick(&[Merged::Lists, Merged::Maps]));
         }
-        plan.pushes = draw.chance(0.4);
-        plan.loads_once = draw.chance(0.4);
+        plan.pushes = rng.chance(0.4);
+        plan.loads_once = rng.chance(0.4);
         plan
     }
 

@@ -10,44 +10,44 @@ use std::time::Duration;
 use weft_proto::limits::{KEY_BYTES_MAX, PACKET_BYTES_MAX};
 
 use super::Run;
-use super::calls::{Call, Does};
-use super::workload::Act;
+use super::calls::{Call, CallKind};
+use super::workload::Action;
 use crate::replicated::Replicated;
 use crate::sim::checker::replicated::NAMESPACE;
 use crate::sim::links::nanos;
 use crate::sim::options::PeerAt;
 
 /// The size limit of each replica.
-const LIMIT: usize = 16 << 20;
+const LIMIT_BYTES: usize = 16 << 20;
 /// The number of keys, and of writes in a run.
 const KEYS: usize = 2_000;
 const WRITES: u64 = 600;
 /// The number of keys that a deletion tries in order to find one that exists.
-const LOOKS: usize = 50;
+const DELETE_ATTEMPTS: usize = 50;
 /// The number of times that a random peer opens or reopens the namespace.
 const OPENS: usize = 24;
 /// The fractions of writes that delete, that clear, that exceed a packet, and that exceed a record.
-const DELETES: f64 = 0.4;
-const CLEARS: f64 = 0.002;
-const LONG: f64 = 0.1;
-const VERY_LONG: f64 = 0.01;
+const DELETE_RATE: f64 = 0.4;
+const CLEAR_RATE: f64 = 0.002;
+const LARGE_RATE: f64 = 0.1;
+const HUGE_RATE: f64 = 0.01;
 /// The delay after which late peers open the namespace.
-const OPENS_WITHIN: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(10);
+const OPEN_DELAY: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(10);
 /// The time allowed for replicas to converge on a healthy network. Each runs anti-entropy every ten
 /// seconds, with the other replicas in rotation.
-const AGREE_MOST: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The contents of a replica: the write number of each key's value.
-type Shown = BTreeMap<Vec<u8>, u32>;
+type Contents = BTreeMap<Vec<u8>, u32>;
 
 fn number_of(value: &[u8]) -> u32 {
     let bytes = value.first_chunk().expect("value starts with its write number");
     u32::from_le_bytes(*bytes)
 }
 
-fn shown_by(held: &Replicated<Vec<u8>>) -> Shown {
-    let all = held
+fn contents_of(replica: &Replicated<Vec<u8>>) -> Contents {
+    let all = replica
         .scan("")
         .map(|(key, value)| (key, number_of(&value.expect("raw values always decode"))));
     all.collect()
@@ -55,147 +55,151 @@ fn shown_by(held: &Replicated<Vec<u8>>) -> Shown {
 
 impl Run {
     /// Opens the namespace at a new process now, later or never, depending on its name.
-    pub(super) fn hold(&mut self, at: PeerAt, name: usize) {
-        self.held.push(None);
-        self.shared.push(None);
+    pub(super) fn init_replicas(&mut self, peer: PeerAt, name: usize) {
+        self.replicas.push(None);
+        self.crdt_replicas.push(None);
         if !self.plan.holds {
             return;
         }
         match name % 5 {
             4 => {}
             3 => {
-                let opens = self.sim.now() + self.draw.time(OPENS_WITHIN);
-                self.at(opens, Act::Open(at));
+                let open_at = self.sim.now() + self.rng.time(OPEN_DELAY);
+                self.schedule(open_at, Action::OpenReplicas(peer));
             }
-            _ => self.open_held(at),
+            _ => self.open_replicas(peer),
         }
     }
 
     /// Opens or reopens the replicated namespaces, unless that would discard the last synchronised
     /// replica.
-    pub(super) fn open_held(&mut self, at: PeerAt) {
-        let is_whole = |held: &Option<Replicated<Vec<u8>>>| {
-            held.as_ref().is_some_and(|held| held.state().is_whole)
+    pub(super) fn open_replicas(&mut self, peer: PeerAt) {
+        let is_synced = |replica: &Option<Replicated<Vec<u8>>>| {
+            replica.as_ref().is_some_and(|replica| replica.state().is_whole)
         };
-        let others = self.live().into_iter().filter(|&other| other != at);
-        let is_last =
-            is_whole(&self.held[at.0]) && !others.clone().any(|at| is_whole(&self.held[at.0]));
-        let is_last = is_last || self.is_last_of_shared(at);
-        if self.sim.is_alive(at) && !self.sim.is_paused(at) && !is_last {
+        let others = self.live().into_iter().filter(|&other| other != peer);
+        let is_last = is_synced(&self.replicas[peer.0])
+            && !others.clone().any(|peer| is_synced(&self.replicas[peer.0]));
+        let is_last = is_last || self.is_last_synced_crdt_replica(peer);
+        if self.sim.is_alive(peer) && !self.sim.is_paused(peer) && !is_last {
             // Dropping the last handle discards the replica.
-            (self.held[at.0], self.shared[at.0]) = (None, None);
+            (self.replicas[peer.0], self.crdt_replicas[peer.0]) = (None, None);
             self.sim.run_for(Duration::ZERO);
-            self.look();
-            self.held[at.0] = Some(self.sim.replicated(at, NAMESPACE, LIMIT));
-            self.judge.held.opened(at);
-            self.open_shared(at);
-            self.open_expiring(at);
+            self.process_events();
+            self.replicas[peer.0] = Some(self.sim.replicated(peer, NAMESPACE, LIMIT_BYTES));
+            self.checker.replicated.on_open(peer);
+            self.open_crdt(peer);
+            self.open_expiring(peer);
         }
     }
 
     /// Schedules all writes and reopenings until `end`.
-    pub(super) fn plan_held(&mut self, end: Duration) {
+    pub(super) fn schedule_replicated(&mut self, end: Duration) {
         let now = self.sim.now();
         if !self.plan.holds {
             return;
         }
         for _ in 0..WRITES {
-            let when = now + Duration::from_nanos(self.draw.within(0..nanos(end - now)));
-            self.at(when, Act::Hold);
+            let when = now + Duration::from_nanos(self.rng.within(0..nanos(end - now)));
+            self.schedule(when, Action::WriteReplicated);
         }
-        self.plan_shared(end);
-        self.plan_expiring(end);
+        self.schedule_crdt_writes(end);
+        self.schedule_expiring_writes(end);
         for _ in 0..OPENS {
-            let when = now + Duration::from_nanos(self.draw.within(0..nanos(end - now)));
-            let at = *self.draw.pick(&self.live());
-            self.at(when, Act::Open(at));
+            let when = now + Duration::from_nanos(self.rng.within(0..nanos(end - now)));
+            let peer = *self.rng.pick(&self.live());
+            self.schedule(when, Action::OpenReplicas(peer));
         }
     }
 
-    fn any_held_key(&mut self) -> Vec<u8> {
-        format!("cart-{}", self.draw.below(KEYS)).into_bytes()
+    fn pick_replicated_key(&mut self) -> Vec<u8> {
+        format!("cart-{}", self.rng.below(KEYS)).into_bytes()
     }
 
     /// Writes at a random peer, if its replica is synchronised.
-    pub(super) fn write_held(&mut self) {
-        for at in self.live() {
-            if self.held[at.0].as_ref().is_some_and(|held| held.state().is_whole) {
-                self.judge.held.is_whole(at);
+    pub(super) fn write_replicated(&mut self) {
+        for peer in self.live() {
+            if self.replicas[peer.0].as_ref().is_some_and(|replica| replica.state().is_whole) {
+                self.checker.replicated.on_synced(peer);
             }
         }
-        let Some(at) = self.any_peer() else { return };
-        let Some(held) = self.held[at.0].clone().filter(|held| held.state().is_whole) else {
+        let Some(peer) = self.pick_peer() else { return };
+        let Some(replica) =
+            self.replicas[peer.0].clone().filter(|replica| replica.state().is_whole)
+        else {
             return;
         };
-        let (deletes, clears) = (self.draw.chance(DELETES), self.draw.chance(CLEARS));
+        let (deletes, clears) = (self.rng.chance(DELETE_RATE), self.rng.chance(CLEAR_RATE));
         // Most keys are written only once, so a lost write is not masked by a later one. Deletions
         // mostly target keys that exist.
-        let mut key = self.any_held_key();
-        let mut shown = Shown::new();
+        let mut key = self.pick_replicated_key();
+        let mut observed = Contents::new();
         if clears {
-            shown = shown_by(&held);
+            observed = contents_of(&replica);
         } else if deletes {
-            for _ in 0..LOOKS {
-                if let Some(value) = held.get(&key).expect("replica is open") {
-                    shown.insert(key.clone(), number_of(&value));
+            for _ in 0..DELETE_ATTEMPTS {
+                if let Some(value) = replica.get(&key).expect("replica is open") {
+                    observed.insert(key.clone(), number_of(&value));
                     break;
                 }
-                key = self.any_held_key();
+                key = self.pick_replicated_key();
             }
         }
-        let number = self.judge.held.next_number();
+        let number = self.checker.replicated.next_number();
         let mut value = number.to_le_bytes().to_vec();
-        if self.draw.chance(LONG) {
+        if self.rng.chance(LARGE_RATE) {
             value.resize(PACKET_BYTES_MAX * 2, 7);
-        } else if self.draw.chance(VERY_LONG) {
+        } else if self.rng.chance(HUGE_RATE) {
             value.resize(KEY_BYTES_MAX + 1, 7);
         }
         if deletes || clears {
-            self.judge.held.deletes(at, (!clears).then_some(&key), shown);
+            self.checker.replicated.on_delete(peer, (!clears).then_some(&key), observed);
         }
-        let answer = Box::pin(async move {
+        let future = Box::pin(async move {
             if clears {
-                held.clear().await
+                replica.clear().await
             } else if deletes {
-                held.delete(key).await
+                replica.delete(key).await
             } else {
-                held.set(key, &value).await
+                replica.set(key, &value).await
             }
         });
-        self.call(Call { at, does: Does::Hold { answer } });
+        self.call(Call { peer, kind: CallKind::ReplicatedWrite { future } });
     }
 
     /// Checks that all replicas converge to the expected state on the healed network.
-    pub(super) fn check_held(&mut self) {
+    pub(super) fn check_replicated(&mut self) {
         if !self.plan.holds {
             return;
         }
         let live = self.live();
-        let holders: Vec<(PeerAt, Replicated<Vec<u8>>)> =
-            live.iter().filter_map(|&at| Some((at, self.held[at.0].clone()?))).collect();
-        let Some((first, rest)) = holders.split_first() else { return };
-        self.settle(|run| {
-            let shown = shown_by(&first.1);
-            let agree = |(_, held): &(PeerAt, Replicated<Vec<u8>>)| {
-                held.state().is_whole && shown_by(held) == shown
+        let replicas: Vec<(PeerAt, Replicated<Vec<u8>>)> =
+            live.iter().filter_map(|&peer| Some((peer, self.replicas[peer.0].clone()?))).collect();
+        let Some((first, rest)) = replicas.split_first() else { return };
+        self.check_eventually(|run| {
+            let contents = contents_of(&first.1);
+            let agree = |(_, replica): &(PeerAt, Replicated<Vec<u8>>)| {
+                replica.state().is_whole && contents_of(replica) == contents
             };
             if agree(first) && rest.iter().all(agree) {
-                return run.judge.held.check(&live, &shown);
+                return run.checker.replicated.check(&live, &contents);
             }
-            let all = holders.iter().map(|(at, held)| (at, held.state(), shown_by(held)));
+            let all = replicas
+                .iter()
+                .map(|(peer, replica)| (peer, replica.state(), contents_of(replica)));
             Some(format!("replicas diverged: {:?}", all.collect::<Vec<_>>()))
         });
     }
 
     /// Runs until `check` finds no violation, and reports the violation if it persists until the
     /// timeout.
-    pub(super) fn settle(&mut self, wrong: impl Fn(&Self) -> Option<String>) {
-        let end = self.sim.now() + AGREE_MOST;
-        while let Some(wrong) = wrong(self) {
+    pub(super) fn check_eventually(&mut self, check: impl Fn(&Self) -> Option<String>) {
+        let end = self.sim.now() + CONVERGENCE_TIMEOUT;
+        while let Some(violation) = check(self) {
             if self.sim.now() >= end {
-                return self.judge.find(&self.sim, &wrong);
+                return self.checker.report(&self.sim, &violation);
             }
-            self.play(self.sim.now() + LOOK_EVERY);
+            self.run_until(self.sim.now() + POLL_INTERVAL);
         }
     }
 }

@@ -9,11 +9,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Run;
-use super::calls::{Call, Does, Reading};
-use super::items::{Item, Items};
-use super::workload::{Act, Begun, LOAD, Pending};
+use super::calls::{Call, CallKind, SourceRead};
+use super::items::{Item, ItemCodec};
+use super::workload::{Action, Handle, LOAD_DELAY, Pending};
 use crate::cache::{Answer, Cache};
-use crate::loading::{FetchError, Others};
+use crate::loading::{FetchError, RemoteLoader};
 use crate::rpc::Listener;
 use crate::sim::injected_bugs::Plant;
 use crate::sim::options::PeerAt;
@@ -21,42 +21,43 @@ use crate::types::LoadError;
 
 /// Source reads that have started but are not scheduled yet, with their peer and key.
 #[derive(Default)]
-pub(super) struct Readings(Mutex<Vec<(PeerAt, u32, Arc<Reading>)>>);
+pub(super) struct SourceReads(Mutex<Vec<(PeerAt, u32, Arc<SourceRead>)>>);
 
-impl Readings {
-    fn lock(&self) -> MutexGuard<'_, Vec<(PeerAt, u32, Arc<Reading>)>> {
+impl SourceReads {
+    fn lock(&self) -> MutexGuard<'_, Vec<(PeerAt, u32, Arc<SourceRead>)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// The single-flight state of one process.
-pub(super) struct Once {
-    others: Arc<Others<Item>>,
-    asked: Listener,
+pub(super) struct SingleFlight {
+    remote: Arc<RemoteLoader<Item>>,
+    requests: Listener,
 }
 
 /// The handles that a load needs from its process.
 #[derive(Clone)]
-struct Loads {
-    at: PeerAt,
+struct Loader {
+    peer: PeerAt,
     cache: Arc<Cache<Item>>,
-    others: Arc<Others<Item>>,
-    readings: Arc<Readings>,
+    remote: Arc<RemoteLoader<Item>>,
+    source_reads: Arc<SourceReads>,
 }
 
-impl Loads {
+impl Loader {
     /// Returns a key's value from the local cache, from another peer, or from a delayed source
     /// read.
     async fn load(self, key: u32, text: String) -> Result<Item, LoadError<Infallible>> {
-        let (Self { at, cache, others, readings }, of) = (self, text.clone());
-        let asking = Arc::clone(&cache);
+        let (Self { peer, cache, remote, source_reads }, request_key) = (self, text.clone());
+        let requester = Arc::clone(&cache);
         let load = async move |_| {
-            if let Some(answer) = asking.ask_others(&others, of.as_bytes()).await {
-                return Ok(answer);
+            if let Some(response) = requester.load_from_peers(&remote, request_key.as_bytes()).await
+            {
+                return Ok(response);
             }
-            let reading = Arc::<Reading>::default();
-            readings.lock().push((at, key, Arc::clone(&reading)));
-            Ok(Answer::from(reading.found().await))
+            let source_read = Arc::<SourceRead>::default();
+            source_reads.lock().push((peer, key, Arc::clone(&source_read)));
+            Ok(Answer::from(source_read.wait().await))
         };
         cache.get_or_load_with(text, load).await
     }
@@ -71,62 +72,74 @@ fn key_of(text: &[u8]) -> u32 {
 
 impl Run {
     /// Sets up single-flight loading for a new process, if the plan enables it.
-    pub(super) fn begin_once(&mut self, at: PeerAt) {
-        let once = self.plan.loads_once.then(|| {
-            let codec = Items(Arc::clone(&self.sim.processes[at.0].clock));
+    pub(super) fn init_single_flight(&mut self, peer: PeerAt) {
+        let state = self.plan.loads_once.then(|| {
+            let codec = ItemCodec(Arc::clone(&self.sim.processes[peer.0].clock));
             let bound = (!self.plan.keeps_stale).then_some(self.plan.max_staleness);
-            let mut others = Others::new(Box::new(codec), bound, Duration::MAX);
-            others.is_hasty = self.plan.plant == Some(Plant::AnswersHasty);
-            Once { others: Arc::new(others), asked: self.caches[at.0].questions() }
+            let mut remote = RemoteLoader::new(Box::new(codec), bound, Duration::MAX);
+            remote.ignores_token = self.plan.plant == Some(Plant::AnswersHasty);
+            SingleFlight {
+                remote: Arc::new(remote),
+                requests: self.caches[peer.0].listen_for_loads(),
+            }
         });
-        self.once.push(once);
+        self.single_flight.push(state);
     }
 
-    fn loads_of(&self, at: PeerAt) -> Option<Loads> {
-        let others = Arc::clone(&self.once[at.0].as_ref()?.others);
-        let (cache, readings) = (Arc::clone(&self.caches[at.0]), Arc::clone(&self.readings));
-        Some(Loads { at, cache, others, readings })
+    fn loader_of(&self, peer: PeerAt) -> Option<Loader> {
+        let remote = Arc::clone(&self.single_flight[peer.0].as_ref()?.remote);
+        let (cache, source_reads) =
+            (Arc::clone(&self.caches[peer.0]), Arc::clone(&self.source_reads));
+        Some(Loader { peer, cache, remote, source_reads })
     }
 
     /// Handles a cache miss with a single-flight load. Returns false if the plan does not enable
     /// them.
-    pub(super) fn load_once(&mut self, at: PeerAt, key: u32) -> bool {
-        let Some(loads) = self.loads_of(at) else { return false };
-        let floors = vec![self.judge.floor(&self.sim, at, key)];
-        let answer = Box::pin(loads.load(key, self.spelt[key as usize].clone()));
-        self.call(Call { at, does: Does::Load { key, floors, answer } });
+    pub(super) fn load_single_flight(&mut self, peer: PeerAt, key: u32) -> bool {
+        let Some(loader) = self.loader_of(peer) else { return false };
+        let floors = vec![self.checker.floor(&self.sim, peer, key)];
+        let future = Box::pin(loader.load(key, self.key_names[key as usize].clone()));
+        self.call(Call { peer, kind: CallKind::Load { key, floors, future } });
         true
     }
 
     /// Serves the load requests that have arrived, and schedules the source reads that have
     /// started.
-    pub(super) fn go_on_with_questions(&mut self) {
-        for at in (0..self.once.len()).map(PeerAt) {
-            if !self.sim.is_alive(at) || self.sim.is_paused(at) {
+    pub(super) fn serve_load_requests(&mut self) {
+        for peer in (0..self.single_flight.len()).map(PeerAt) {
+            if !self.sim.is_alive(peer) || self.sim.is_paused(peer) {
                 continue;
             }
-            while let Some(question) =
-                self.once[at.0].as_mut().and_then(|once| once.asked.try_recv().ok())
+            while let Some(request) =
+                self.single_flight[peer.0].as_mut().and_then(|state| state.requests.try_recv().ok())
             {
-                let Some(loads) = self.loads_of(at) else { return };
-                let key = key_of(&Cache::<Item>::asked_for(&question));
-                let answer = async move {
-                    let (cache, others) = (Arc::clone(&loads.cache), Arc::clone(&loads.others));
+                let Some(loader) = self.loader_of(peer) else { return };
+                let key = key_of(&Cache::<Item>::requested_key(&request));
+                let future = async move {
+                    let (cache, remote) = (Arc::clone(&loader.cache), Arc::clone(&loader.remote));
                     let load = move |text: Box<[u8]>, _| {
                         let text = String::from_utf8_lossy(&text).into_owned();
-                        let loaded = loads.clone().load(key, text);
+                        let loaded = loader.clone().load(key, text);
                         async move { loaded.await.map_err(|error| FetchError::Source(Arc::new(error))) }
                     };
-                    cache.answer_other(&others, question, load).await;
+                    cache.respond_to_peer(&remote, request, load).await;
                 };
-                self.call(Call { at, does: Does::Answer { key, answer: Box::pin(answer) } });
+                self.call(Call {
+                    peer,
+                    kind: CallKind::ServeLoad { key, future: Box::pin(future) },
+                });
             }
         }
-        let begun = take(&mut *self.readings.lock());
-        for (at, key, reading) in begun {
-            let id = self.put(Pending { at, key, version: 0, begun: Begun::Shared(reading) });
-            let delay = self.draw.time(LOAD);
-            self.at(self.sim.now() + delay, Act::LoadRead(id));
+        let started = take(&mut *self.source_reads.lock());
+        for (peer, key, source_read) in started {
+            let id = self.add_pending(Pending {
+                peer,
+                key,
+                version: 0,
+                handle: Handle::SharedLoad(source_read),
+            });
+            let delay = self.rng.time(LOAD_DELAY);
+            self.schedule(self.sim.now() + delay, Action::LoadRead(id));
         }
     }
 }

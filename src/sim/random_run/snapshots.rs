@@ -10,22 +10,22 @@ use std::time::Duration;
 use weft_proto::event::Marks;
 
 use super::Run;
-use super::items::{Contents, Item};
+use super::items::{ContentCodec, Item};
 use crate::sim::options::PeerAt;
 use crate::types::{Codec, CodecError};
 
 /// A saved cache.
 #[derive(Clone, Debug)]
-pub(super) struct Saved {
-    pub(super) marks: Marks,
+pub(super) struct Snapshot {
+    pub(super) positions: Marks,
     bytes: Vec<u8>,
-    at: Duration,
+    saved_at: Duration,
 }
 
 /// The codec for items in a snapshot.
-struct Items(Contents);
+struct SnapshotCodec(ContentCodec);
 
-impl Codec<Item> for Items {
+impl Codec<Item> for SnapshotCodec {
     fn name(&self) -> &'static str {
         "items"
     }
@@ -41,55 +41,60 @@ impl Codec<Item> for Items {
 }
 
 impl Run {
-    fn items_of(&self, at: PeerAt) -> Items {
-        Items(Contents(Arc::clone(&self.sim.processes[at.0].clock)))
+    fn snapshot_codec(&self, peer: PeerAt) -> SnapshotCodec {
+        SnapshotCodec(ContentCodec(Arc::clone(&self.sim.processes[peer.0].clock)))
     }
 
     /// Saves the cache of the process with the given name, if it is running.
-    pub(super) fn save(&mut self, name: usize) {
-        let Some(at) = self.names.get(name).copied().flatten() else { return };
-        if !self.sim.is_alive(at) || self.sim.is_paused(at) {
+    pub(super) fn save_snapshot(&mut self, name: usize) {
+        let Some(peer) = self.named_peers.get(name).copied().flatten() else { return };
+        if !self.sim.is_alive(peer) || self.sim.is_paused(peer) {
             return;
         }
-        let Some(marks) = self.sim.node(at).marks_to_resume() else { return };
+        let Some(positions) = self.sim.node(peer).marks_to_resume() else { return };
         let mut bytes = Vec::new();
-        self.caches[at.0].save_into(&mut bytes, &self.items_of(at), &marks);
-        self.saved.insert(name, Saved { marks, bytes, at: self.sim.now() });
+        self.caches[peer.0].save_to_bytes(&mut bytes, &self.snapshot_codec(peer), &positions);
+        self.snapshots.insert(name, Snapshot { positions, bytes, saved_at: self.sim.now() });
     }
 
     /// Returns the snapshot that a new process with the given name should restore, if any.
-    pub(super) fn saved_for(&self, name: usize) -> Option<Saved> {
+    pub(super) fn snapshot_for(&self, name: usize) -> Option<Snapshot> {
         // Half of the names restore snapshots, chosen by the bits of the seed.
-        self.saved.get(&name).filter(|_| (self.plan.seed >> (name % 32)) & 1 == 1).cloned()
+        self.snapshots.get(&name).filter(|_| (self.plan.seed >> (name % 32)) & 1 == 1).cloned()
     }
 
     /// Restores the snapshots of the processes that have caught up.
-    pub(super) fn restore(&mut self) {
-        let mut waiting = std::mem::take(&mut self.restoring);
-        waiting.retain(|(at, saved)| {
-            if self.sim.is_alive(*at) && self.sim.processes[at.0].registry.resumption().is_awaited()
+    pub(super) fn restore_pending(&mut self) {
+        let mut waiting = std::mem::take(&mut self.pending_restores);
+        waiting.retain(|(peer, snapshot)| {
+            if self.sim.is_alive(*peer)
+                && self.sim.processes[peer.0].registry.resumption().is_pending()
             {
                 return true;
             }
-            self.take_back(*at, saved);
+            self.restore_snapshot(*peer, snapshot);
             false
         });
-        self.restoring = waiting;
+        self.pending_restores = waiting;
     }
 
-    fn take_back(&mut self, at: PeerAt, saved: &Saved) {
-        if !self.sim.is_alive(at) {
+    fn restore_snapshot(&mut self, peer: PeerAt, snapshot: &Snapshot) {
+        if !self.sim.is_alive(peer) {
             return;
         }
-        let age = self.sim.now() - saved.at;
+        let age = self.sim.now() - snapshot.saved_at;
         // Nothing is restored if records were applied before the cache existed.
-        let taken = self.caches[at.0].take_back(&saved.bytes, &self.items_of(at), age);
-        self.judge.restored += taken.map_or(0, |taken| taken.restored);
-        let entries: Vec<_> = self.caches[at.0].scan("").collect();
+        let outcome = self.caches[peer.0].restore_from_bytes(
+            &snapshot.bytes,
+            &self.snapshot_codec(peer),
+            age,
+        );
+        self.checker.restored += outcome.map_or(0, |outcome| outcome.restored);
+        let entries: Vec<_> = self.caches[peer.0].scan("").collect();
         for (key, item) in entries {
-            if let Some(key) = self.spelt.iter().position(|text| text.as_bytes() == key) {
+            if let Some(key) = self.key_names.iter().position(|text| text.as_bytes() == key) {
                 let key = u32::try_from(key).expect("key number fits in u32");
-                self.judge.restored(&self.sim, at, key, item.value.version());
+                self.checker.check_restored(&self.sim, peer, key, item.value.version());
             }
         }
     }

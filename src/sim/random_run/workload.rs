@@ -13,13 +13,13 @@ use std::time::Duration;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
-use super::calls::{Expects, Reading};
+use super::calls::{Expected, SourceRead};
 use super::items::Item;
-use super::leases::hang;
+use super::leases::attach_leases;
 use super::{NAMESPACE, Run, groups};
 use crate::cache::{GroupWrite, Reservation, Write, Written};
 use crate::publish::EntryOptions;
-use crate::sim::checker::{GROUPED, Says, key_text};
+use crate::sim::checker::{FIRST_GROUP_KEY, InvalidateOptions, key_text};
 use crate::sim::faults::FaultKind;
 use crate::sim::injected_bugs::Plant;
 use crate::sim::links::nanos;
@@ -27,43 +27,43 @@ use crate::sim::options::PeerAt;
 use crate::types::PublishError;
 
 /// The number of snapshots saved per peer.
-const SAVES: usize = 4;
+const SNAPSHOTS_PER_PEER: usize = 4;
 /// The number of reads per write.
-const READS: u64 = 2;
+const READS_PER_WRITE: u64 = 2;
 /// The number of writes in a burst, in runs that have bursts.
-const BURST: u64 = 64;
+const BURST_WRITES: u64 = 64;
 /// The delay before retrying a write that met backpressure, or an action of a paused process.
-const RETRY: Duration = Duration::from_millis(5);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The time that a load takes to read the source, and again to store the value.
-pub(super) const LOAD: std::ops::Range<Duration> =
+pub(super) const LOAD_DELAY: std::ops::Range<Duration> =
     Duration::from_micros(20)..Duration::from_millis(200);
 /// The time from the start of a write to its commit, and from a commit to the cache update.
-pub(super) const COMMIT: std::ops::Range<Duration> =
+pub(super) const COMMIT_DELAY: std::ops::Range<Duration> =
     Duration::from_micros(1)..Duration::from_millis(50);
 /// The fractions of writes that store a value, and that cover many keys. The rest invalidate one
 /// key.
-const INSERTS: f64 = 0.5;
-const BROAD: f64 = 0.004;
+const INSERT_RATE: f64 = 0.5;
+const BULK_RATE: f64 = 0.004;
 /// The number of distinct tags.
 const TAGS: u32 = 8;
 /// The fraction of writes that are abandoned after the source may have changed.
-const FAILS: f64 = 0.05;
+const ABANDON_RATE: f64 = 0.05;
 /// The fraction of writes that request a token, and of reads that present one.
-const TOKENS: f64 = 0.1;
+const TOKEN_RATE: f64 = 0.1;
 /// The fractions of invalidations that have high priority, and that are soft. A soft invalidation
 /// acts like any other on a cache that keeps no stale values.
-const AHEAD: f64 = 0.2;
-const SOFT: f64 = 0.3;
+const HIGH_PRIORITY_RATE: f64 = 0.2;
+const SOFT_RATE: f64 = 0.3;
 /// The fraction of writes that only invalidate an unchanged key in one zone.
-const TARGETED: f64 = 0.01;
+const ZONE_RATE: f64 = 0.01;
 /// The fraction of reads that accept a stale value, if the caches keep them.
-const STALE: f64 = 0.3;
+const STALE_READ_RATE: f64 = 0.3;
 /// The fraction of writes that wait for acknowledgements.
-const ACKS: f64 = 0.1;
+const ACK_RATE: f64 = 0.1;
 
 /// A scheduled step of the workload or the fault schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Act {
+pub(super) enum Action {
     Write,
     Read,
     WriteGroup,
@@ -76,38 +76,38 @@ pub(super) enum Act {
     Publish(u32),
     LoadRead(u32),
     LoadFill(u32),
-    Begin(u32),
-    End(u32),
+    BeginFault(u32),
+    EndFault(u32),
     /// A flapping fault toggles.
     Flap(u32),
     /// A process finishes its slow startup.
     Started(PeerAt),
     /// A lease is renewed, revoked or left to lapse.
-    Tend(usize),
+    MaintainLease(usize),
     /// An application writes a last-writer-wins replicated value.
-    Hold,
+    WriteReplicated,
     /// An application writes a merged (CRDT) value.
-    Share,
+    WriteCrdt,
     /// An application writes or updates a replicated value that expires.
-    Expire,
+    WriteExpiring,
     /// A peer opens or reopens the replicated namespaces.
-    Open(PeerAt),
+    OpenReplicas(PeerAt),
     /// A cache is saved for the next process of the same name.
-    Save(usize),
+    SaveSnapshot(usize),
 }
 
 /// A load or write in flight, or a source change that is not published yet.
 pub(super) struct Pending {
-    pub(super) at: PeerAt,
+    pub(super) peer: PeerAt,
     /// The key, or the first key of a group.
     pub(super) key: u32,
     pub(super) version: u32,
-    pub(super) begun: Begun,
+    pub(super) handle: Handle,
 }
 
 /// Returns whether a key's entries have a tag. Entries that are read through the cache cannot.
 const fn has_tag(key: u32) -> bool {
-    key < GROUPED && !key.is_multiple_of(2)
+    key < FIRST_GROUP_KEY && !key.is_multiple_of(2)
 }
 
 fn tag_of(key: u32) -> [u8; 1] {
@@ -123,18 +123,18 @@ const fn depends_on(key: u32) -> u32 {
 pub(super) fn options_of(key: u32) -> EntryOptions {
     if has_tag(key) {
         let options = EntryOptions::new().tag(tag_of(key));
-        hang(options.depends_on(key_text(depends_on(key))), key)
+        attach_leases(options.depends_on(key_text(depends_on(key))), key)
     } else {
         EntryOptions::new()
     }
 }
 
 /// The handle that the cache returned when a pending operation began.
-pub(super) enum Begun {
+pub(super) enum Handle {
     Nothing,
     Load(Reservation<Item>),
     /// Completes the load that waits for this read, unless the caller joined another load.
-    Shared(Arc<Reading>),
+    SharedLoad(Arc<SourceRead>),
     Write(Write<Item>),
     GroupLoad(Vec<Reservation<Item>>),
     GroupWrite(GroupWrite<Item>),
@@ -142,77 +142,79 @@ pub(super) enum Begun {
 
 impl Run {
     /// Schedules all writes and reads until `end`.
-    pub(super) fn plan_load(&mut self, end: Duration) {
+    pub(super) fn schedule_workload(&mut self, end: Duration) {
         let now = self.sim.now();
         let span = nanos(end - now);
         let bursts = self.plan.has(FaultKind::FullQueues);
-        let mut left = self.plan.records;
-        while left > 0 {
-            let when = now + Duration::from_nanos(self.draw.within(0..span));
-            let burst = if bursts && self.draw.chance(0.05) { BURST.min(left) } else { 1 };
+        let mut remaining = self.plan.records;
+        while remaining > 0 {
+            let when = now + Duration::from_nanos(self.rng.within(0..span));
+            let burst =
+                if bursts && self.rng.chance(0.05) { BURST_WRITES.min(remaining) } else { 1 };
             for _ in 0..burst {
-                self.at(when, Act::Write);
+                self.schedule(when, Action::Write);
             }
-            left -= burst;
+            remaining -= burst;
         }
-        for _ in 0..READS * self.plan.records {
-            let when = now + Duration::from_nanos(self.draw.within(0..span));
-            self.at(when, Act::Read);
+        for _ in 0..READS_PER_WRITE * self.plan.records {
+            let when = now + Duration::from_nanos(self.rng.within(0..span));
+            self.schedule(when, Action::Read);
         }
         for name in 0..self.plan.peers {
-            for _ in 0..SAVES {
-                let when = now + Duration::from_nanos(self.draw.within(0..span));
-                self.at(when, Act::Save(name));
+            for _ in 0..SNAPSHOTS_PER_PEER {
+                let when = now + Duration::from_nanos(self.rng.within(0..span));
+                self.schedule(when, Action::SaveSnapshot(name));
             }
         }
-        self.plan_groups(now, span);
-        self.plan_held(end);
+        self.schedule_groups(now, span);
+        self.schedule_replicated(end);
     }
 
-    pub(super) fn act(&mut self, act: Act) {
-        match act {
-            Act::Write => self.write(),
-            Act::Read => self.read(),
-            Act::WriteGroup => self.write_group(),
-            Act::ReadGroup => self.read_group(),
-            Act::Commit(id) => self.commit(id),
-            Act::Insert(id) => self.insert(id),
-            Act::Publish(id) => self.publish(id),
-            Act::LoadRead(id) => self.load_read(id),
-            Act::LoadFill(id) => self.load_fill(id),
-            Act::Begin(fault) => self.begin(fault),
-            Act::End(fault) => self.end(fault),
-            Act::Flap(fault) => self.flap(fault),
-            Act::Started(at) => self.sim.pause(at, false),
-            Act::Tend(lease) => self.tend(lease),
-            Act::Hold => self.write_held(),
-            Act::Share => self.write_shared(),
-            Act::Expire => self.write_expiring(),
-            Act::Open(at) => self.open_held(at),
-            Act::Save(name) => self.save(name),
+    pub(super) fn perform(&mut self, action: Action) {
+        match action {
+            Action::Write => self.write(),
+            Action::Read => self.read(),
+            Action::WriteGroup => self.write_group(),
+            Action::ReadGroup => self.read_group(),
+            Action::Commit(id) => self.commit(id),
+            Action::Insert(id) => self.insert(id),
+            Action::Publish(id) => self.publish(id),
+            Action::LoadRead(id) => self.load_read(id),
+            Action::LoadFill(id) => self.load_fill(id),
+            Action::BeginFault(fault) => self.begin_fault(fault),
+            Action::EndFault(fault) => self.end_fault(fault),
+            Action::Flap(fault) => self.flap(fault),
+            Action::Started(peer) => self.sim.pause(peer, false),
+            Action::MaintainLease(lease) => self.maintain_lease(lease),
+            Action::WriteReplicated => self.write_replicated(),
+            Action::WriteCrdt => self.write_crdt(),
+            Action::WriteExpiring => self.write_expiring(),
+            Action::OpenReplicas(peer) => self.open_replicas(peer),
+            Action::SaveSnapshot(name) => self.save_snapshot(name),
         }
     }
 
     /// Picks a peer that is running and neither paused nor leaving, if there is one.
-    pub(super) fn any_peer(&mut self) -> Option<PeerAt> {
-        let begin = self.draw.below(self.names.len());
-        let rest = self.names[begin..].iter().chain(&self.names[..begin]).copied().flatten();
-        let able = |&at: &PeerAt| {
-            self.sim.is_alive(at) && !self.sim.is_paused(at) && !self.leaving.contains(&at)
+    pub(super) fn pick_peer(&mut self) -> Option<PeerAt> {
+        let start = self.rng.below(self.named_peers.len());
+        let rotated =
+            self.named_peers[start..].iter().chain(&self.named_peers[..start]).copied().flatten();
+        let can_act = |&peer: &PeerAt| {
+            self.sim.is_alive(peer) && !self.sim.is_paused(peer) && !self.leaving.contains(&peer)
         };
-        let mut able = rest.filter(able);
-        able.next()
+        let mut candidates = rotated.filter(can_act);
+        candidates.next()
     }
 
-    pub(super) fn any_key(&mut self) -> u32 {
+    pub(super) fn pick_key(&mut self) -> u32 {
         // Taking the smaller of two draws makes low keys hot.
         let keys = self.plan.keys as usize;
-        let key = self.draw.below(keys).min(self.draw.below(keys));
+        let key = self.rng.below(keys).min(self.rng.below(keys));
         u32::try_from(key).expect("key number fits in u32")
     }
 
-    pub(super) fn put(&mut self, pending: Pending) -> u32 {
-        let id = self.free.pop().unwrap_or_else(|| {
+    pub(super) fn add_pending(&mut self, pending: Pending) -> u32 {
+        let id = self.free_pending.pop().unwrap_or_else(|| {
             self.pending.push(None);
             u32::try_from(self.pending.len() - 1).expect("pending operation count fits in u32")
         });
@@ -220,156 +222,163 @@ impl Run {
         id
     }
 
-    fn take(&mut self, id: u32) -> Pending {
-        self.free.push(id);
+    fn take_pending(&mut self, id: u32) -> Pending {
+        self.free_pending.push(id);
         self.pending[id as usize].take().expect("operation is scheduled only once")
     }
 
     fn write(&mut self) {
-        let Some(at) = self.any_peer() else { return };
-        if self.draw.chance(BROAD) {
-            return self.write_broad(at);
+        let Some(peer) = self.pick_peer() else { return };
+        if self.rng.chance(BULK_RATE) {
+            return self.write_bulk(peer);
         }
-        if self.draw.chance(TARGETED) {
-            return self.drop_in_zone(at);
+        if self.rng.chance(ZONE_RATE) {
+            return self.invalidate_in_zone(peer);
         }
-        let key = self.any_key();
-        let delay = self.draw.time(COMMIT);
+        let key = self.pick_key();
+        let delay = self.rng.time(COMMIT_DELAY);
         let later = self.sim.now() + delay;
-        if self.draw.chance(INSERTS)
-            && let Ok(write) = self.caches[at.0].begin_write(&self.spelt[key as usize]).try_now()
+        if self.rng.chance(INSERT_RATE)
+            && let Ok(write) =
+                self.caches[peer.0].begin_write(&self.key_names[key as usize]).try_now()
         {
-            let id = self.put(Pending { at, key, version: 0, begun: Begun::Write(write) });
-            self.at(later, Act::Commit(id));
+            let id =
+                self.add_pending(Pending { peer, key, version: 0, handle: Handle::Write(write) });
+            self.schedule(later, Action::Commit(id));
             return;
         }
         // A plain invalidation, by choice or because the queue was too full to begin a write.
-        let version = self.judge.commit(key);
-        let id = self.put(Pending { at, key, version, begun: Begun::Nothing });
-        self.at(later, Act::Publish(id));
+        let version = self.checker.commit(key);
+        let id = self.add_pending(Pending { peer, key, version, handle: Handle::Nothing });
+        self.schedule(later, Action::Publish(id));
     }
 
     /// Changes many keys at the source and invalidates them at once: by tag, prefix, pattern or
     /// cascade, or by clearing the cache. May instead publish a message, which changes no key.
-    fn write_broad(&mut self, at: PeerAt) {
-        let (cache, one) = (&self.caches[at.0], self.draw.below(self.plan.keys as usize) as u32);
-        let (prefix, digit) = (key_text(one), one % 10);
+    fn write_bulk(&mut self, peer: PeerAt) {
+        let (cache, target) =
+            (&self.caches[peer.0], self.rng.below(self.plan.keys as usize) as u32);
+        let (prefix, digit) = (key_text(target), target % 10);
         // These kinds have their own workloads.
-        let own = [RecordKind::Key, RecordKind::Lease, RecordKind::Value, RecordKind::Push];
-        let kinds = RecordKind::ALL.into_iter().filter(|kind| !own.contains(kind));
-        let kind = kinds.collect::<Vec<_>>()[self.draw.below(6)];
-        let spelt = &self.spelt;
+        let excluded = [RecordKind::Key, RecordKind::Lease, RecordKind::Value, RecordKind::Push];
+        let kinds = RecordKind::ALL.into_iter().filter(|kind| !excluded.contains(kind));
+        let kind = kinds.collect::<Vec<_>>()[self.rng.below(6)];
+        let key_names = &self.key_names;
         let covers = |key: u32| match kind {
-            RecordKind::Tag => has_tag(key) && tag_of(key) == tag_of(one),
-            RecordKind::Prefix => spelt[key as usize].starts_with(&prefix),
-            RecordKind::Pattern => key < GROUPED && key % 10 == digit,
-            RecordKind::Cascade => key == one || (has_tag(key) && depends_on(key) == one),
+            RecordKind::Tag => has_tag(key) && tag_of(key) == tag_of(target),
+            RecordKind::Prefix => key_names[key as usize].starts_with(&prefix),
+            RecordKind::Pattern => key < FIRST_GROUP_KEY && key % 10 == digit,
+            RecordKind::Cascade => key == target || (has_tag(key) && depends_on(key) == target),
             RecordKind::Message => false,
             _ => true,
         };
         for key in (0..self.plan.keys).filter(|&key| covers(key)) {
-            self.judge.commit(key);
+            self.checker.commit(key);
         }
-        let done = match kind {
-            RecordKind::Tag => cache.invalidate_tag(tag_of(one)).try_now(),
+        let result = match kind {
+            RecordKind::Tag => cache.invalidate_tag(tag_of(target)).try_now(),
             RecordKind::Prefix => cache.invalidate_prefix(&prefix).try_now(),
             RecordKind::Pattern => cache.invalidate_pattern(format!("item-*{digit}")).try_now(),
             RecordKind::Cascade => cache.invalidate(&prefix).cascade().try_now(),
-            RecordKind::Message => self.sim.publish(at, NAMESPACE, &prefix, "news").try_now(),
+            RecordKind::Message => self.sim.publish(peer, NAMESPACE, &prefix, "news").try_now(),
             _ => cache.invalidate_all().try_now(),
         };
-        if done.is_err() {
+        if result.is_err() {
             return;
         }
-        self.judge.published_broad(at, kind, covers);
-        self.sim.wake(at);
+        self.checker.published_bulk(peer, kind, covers);
+        self.sim.wake(peer);
     }
 
     /// Commits a write. The source is remote, so this happens even if the process is paused or
     /// dead.
     fn commit(&mut self, id: u32) {
         if let Some(pending) = &mut self.pending[id as usize] {
-            for key in groups::together(pending.key) {
-                pending.version = self.judge.commit(key);
+            for key in groups::group_keys(pending.key) {
+                pending.version = self.checker.commit(key);
             }
         }
-        let delay = self.draw.time(COMMIT);
-        self.at(self.sim.now() + delay, Act::Insert(id));
+        let delay = self.rng.time(COMMIT_DELAY);
+        self.schedule(self.sim.now() + delay, Action::Insert(id));
     }
 
     fn insert(&mut self, id: u32) {
-        let Some(pending) = self.take_able(id, Act::Insert) else { return };
-        let Pending { at, key, version, begun } = pending;
-        let mut write = match begun {
-            Begun::Write(write) => write,
-            Begun::GroupWrite(write) => return self.insert_group(at, key, version, write),
+        let Some(pending) = self.take_runnable(id, Action::Insert) else { return };
+        let Pending { peer, key, version, handle } = pending;
+        let mut write = match handle {
+            Handle::Write(write) => write,
+            Handle::GroupWrite(write) => return self.insert_group(peer, key, version, write),
             _ => return,
         };
         if self.plan.plant == Some(Plant::WritesUnfenced)
-            && let Ok(late) = self.caches[at.0].begin_write(&self.spelt[key as usize]).try_now()
+            && let Ok(late) =
+                self.caches[peer.0].begin_write(&self.key_names[key as usize]).try_now()
         {
             std::mem::replace(&mut write, late).cancel();
         }
-        let fails = !self.leaving.contains(&at) && self.draw.chance(FAILS);
-        let written = if fails {
+        let is_abandoned = !self.leaving.contains(&peer) && self.rng.chance(ABANDON_RATE);
+        let written = if is_abandoned {
             drop(write);
             None
         } else {
-            Some(write.insert_with_options(self.unruly_item(at, version), &self.kept[key as usize]))
+            Some(write.insert_with_options(
+                self.misbehaving_item(peer, version),
+                &self.entry_options[key as usize],
+            ))
         };
         if written == Some(Written::Unpublished) {
             return; // the peer left before the write finished
         }
-        self.judge.published(&self.sim, at, key, version);
-        self.sim.wake(at);
+        self.checker.published(&self.sim, peer, key, version);
+        self.sim.wake(peer);
         if written == Some(Written::Stored) {
-            self.judge.stored(&self.sim, at, key, version);
+            self.checker.check_stored(&self.sim, peer, key, version);
         }
-        if self.draw.chance(TOKENS) {
-            self.ask_for_token(at, key);
+        if self.rng.chance(TOKEN_RATE) {
+            self.request_token(peer, key);
         }
-        if self.draw.chance(ACKS) {
-            self.ask_for_acks(at);
+        if self.rng.chance(ACK_RATE) {
+            self.wait_for_acks(peer);
         }
     }
 
     /// Takes a pending operation if its process can run. Drops it if the process is dead, and
     /// reschedules it if the process is paused.
-    fn take_able(&mut self, id: u32, again: fn(u32) -> Act) -> Option<Pending> {
-        let pending = self.take(id);
-        if !self.sim.is_alive(pending.at) {
+    fn take_runnable(&mut self, id: u32, retry: fn(u32) -> Action) -> Option<Pending> {
+        let pending = self.take_pending(id);
+        if !self.sim.is_alive(pending.peer) {
             return None;
         }
-        if self.sim.is_paused(pending.at) {
-            let id = self.put(pending);
-            self.at(self.sim.now() + RETRY, again(id));
+        if self.sim.is_paused(pending.peer) {
+            let id = self.add_pending(pending);
+            self.schedule(self.sim.now() + RETRY_DELAY, retry(id));
             return None;
         }
         Some(pending)
     }
 
     fn publish(&mut self, id: u32) {
-        let Some(pending) = self.take_able(id, Act::Publish) else { return };
-        let Pending { at, key, version, .. } = pending;
-        if self.draw.chance(ACKS) && self.invalidate_acked(at, key, version) {
+        let Some(pending) = self.take_runnable(id, Action::Publish) else { return };
+        let Pending { peer, key, version, .. } = pending;
+        if self.rng.chance(ACK_RATE) && self.invalidate_acked(peer, key, version) {
             return;
         }
-        let goes_ahead = self.draw.chance(AHEAD);
-        let priority = if goes_ahead { Priority::High } else { Priority::Normal };
-        let mut invalidate = self.caches[at.0].invalidate(&self.spelt[key as usize]);
-        let is_soft = self.draw.chance(SOFT);
+        let high_priority = self.rng.chance(HIGH_PRIORITY_RATE);
+        let priority = if high_priority { Priority::High } else { Priority::Normal };
+        let mut invalidate = self.caches[peer.0].invalidate(&self.key_names[key as usize]);
+        let is_soft = self.rng.chance(SOFT_RATE);
         if is_soft || self.plan.plant == Some(Plant::AllSoft) {
             invalidate = invalidate.soft();
         }
         match invalidate.priority(priority).try_now() {
             Ok(()) => {
-                let says = Says { goes_ahead, is_soft, zone: None };
-                self.judge.published_saying(&self.sim, at, (key, version), says);
-                self.sim.wake(at);
+                let options = InvalidateOptions { high_priority, is_soft, zone: None };
+                self.checker.published_with(&self.sim, peer, (key, version), options);
+                self.sim.wake(peer);
             }
             Err(PublishError::Backpressure) => {
-                let id = self.put(pending);
-                self.at(self.sim.now() + RETRY, Act::Publish(id));
+                let id = self.add_pending(pending);
+                self.schedule(self.sim.now() + RETRY_DELAY, Action::Publish(id));
             }
             // The peer has left, so its application is exiting and abandons the write.
             Err(_) => {}
@@ -377,84 +386,89 @@ impl Run {
     }
 
     fn read(&mut self) {
-        let Some(at) = self.any_peer() else { return };
-        if self.draw.chance(TOKENS)
-            && let Some((held, key)) = self.any_token()
+        let Some(peer) = self.pick_peer() else { return };
+        if self.rng.chance(TOKEN_RATE)
+            && let Some((token, key)) = self.pick_token()
         {
-            self.read_at_least(at, &held, key, (Expects::Anything, None));
+            self.read_at_least(peer, &token, key, (Expected::Any, None));
             return;
         }
-        let key = self.any_key();
-        if self.plan.keeps_stale && self.draw.chance(STALE) {
-            return self.look_up_stale(at, key);
+        let key = self.pick_key();
+        if self.plan.keeps_stale && self.rng.chance(STALE_READ_RATE) {
+            return self.get_stale(peer, key);
         }
-        if let Some(version) = self.look_up(at, key) {
-            self.judge.hit(&self.sim, at, key, version);
+        if let Some(version) = self.get(peer, key) {
+            self.checker.check_hit(&self.sim, peer, key, version);
             return;
         }
-        self.load(at, key);
+        self.load(peer, key);
     }
 
     /// Starts a load after a cache miss.
-    pub(super) fn load(&mut self, at: PeerAt, key: u32) {
-        if key.is_multiple_of(2) && self.load_once(at, key) {
+    pub(super) fn load(&mut self, peer: PeerAt, key: u32) {
+        if key.is_multiple_of(2) && self.load_single_flight(peer, key) {
             return;
         }
-        let begun = if key.is_multiple_of(2) {
-            let reading = Arc::default();
-            self.read_through(at, key, Arc::clone(&reading));
-            Begun::Shared(reading)
+        let handle = if key.is_multiple_of(2) {
+            let source_read = Arc::default();
+            self.read_through(peer, key, Arc::clone(&source_read));
+            Handle::SharedLoad(source_read)
         } else {
-            Begun::Load(self.caches[at.0].reserve(&self.spelt[key as usize]))
+            Handle::Load(self.caches[peer.0].reserve(&self.key_names[key as usize]))
         };
-        let id = self.put(Pending { at, key, version: 0, begun });
-        let delay = self.draw.time(LOAD);
-        self.at(self.sim.now() + delay, Act::LoadRead(id));
+        let id = self.add_pending(Pending { peer, key, version: 0, handle });
+        let delay = self.rng.time(LOAD_DELAY);
+        self.schedule(self.sim.now() + delay, Action::LoadRead(id));
     }
 
     fn load_read(&mut self, id: u32) {
         if let Some(pending) = &mut self.pending[id as usize] {
-            pending.version = self.judge.read_source(pending.key);
+            pending.version = self.checker.read_source(pending.key);
         }
-        let delay = self.draw.time(LOAD);
-        self.at(self.sim.now() + delay, Act::LoadFill(id));
+        let delay = self.rng.time(LOAD_DELAY);
+        self.schedule(self.sim.now() + delay, Action::LoadFill(id));
     }
 
     fn load_fill(&mut self, id: u32) {
-        let Some(pending) = self.take_able(id, Act::LoadFill) else { return };
-        let Pending { at, key, version, begun } = pending;
-        let mut reservation = match begun {
-            Begun::Load(reservation) => reservation,
-            Begun::Shared(reading) => return reading.end(self.item(at, version)),
-            Begun::GroupLoad(group) => return self.fill_group(at, key, version, group),
-            Begun::Nothing | Begun::Write(_) | Begun::GroupWrite(_) => return,
+        let Some(pending) = self.take_runnable(id, Action::LoadFill) else { return };
+        let Pending { peer, key, version, handle } = pending;
+        let mut reservation = match handle {
+            Handle::Load(reservation) => reservation,
+            Handle::SharedLoad(source_read) => {
+                return source_read.complete(self.item(peer, version));
+            }
+            Handle::GroupLoad(group) => return self.fill_group(peer, key, version, group),
+            Handle::Nothing | Handle::Write(_) | Handle::GroupWrite(_) => return,
         };
         if self.plan.plant == Some(Plant::FenceOff) {
-            reservation = self.caches[at.0].reserve(&self.spelt[key as usize]);
+            reservation = self.caches[peer.0].reserve(&self.key_names[key as usize]);
         }
-        if reservation.fill_with_options(self.unruly_item(at, version), &self.kept[key as usize]) {
-            self.judge.stored(&self.sim, at, key, version);
+        if reservation.fill_with_options(
+            self.misbehaving_item(peer, version),
+            &self.entry_options[key as usize],
+        ) {
+            self.checker.check_stored(&self.sim, peer, key, version);
         }
     }
 
     /// Reads and checks every key at every running peer.
-    pub(super) fn read_everything(&mut self) {
-        for at in self.live() {
+    pub(super) fn read_all_keys(&mut self) {
+        for peer in self.live() {
             for key in 0..self.plan.keys {
-                if let Some(version) = self.look_up(at, key) {
-                    self.judge.hit(&self.sim, at, key, version);
+                if let Some(version) = self.get(peer, key) {
+                    self.checker.check_hit(&self.sim, peer, key, version);
                 }
             }
-            self.look_up_groups(at);
+            self.read_all_groups(peer);
         }
     }
 
     /// Commits and invalidates one key immediately.
-    pub(super) fn write_alone(&mut self, at: PeerAt, key: u32) {
-        let version = self.judge.commit(key);
-        if self.caches[at.0].invalidate(&self.spelt[key as usize]).try_now().is_ok() {
-            self.judge.published(&self.sim, at, key, version);
-            self.sim.wake(at);
+    pub(super) fn write_now(&mut self, peer: PeerAt, key: u32) {
+        let version = self.checker.commit(key);
+        if self.caches[peer.0].invalidate(&self.key_names[key as usize]).try_now().is_ok() {
+            self.checker.published(&self.sim, peer, key, version);
+            self.sim.wake(peer);
         }
     }
 }

@@ -14,163 +14,168 @@ use crate::sim::rng::Draw;
 
 /// Per-tick probabilities of each fault. Each is enabled independently in half of the runs, because
 /// a fault that always occurs would mask the others.
-const DEATHS: f64 = 0.000_7;
-const ALL_DIE: f64 = 0.000_2;
-const SPLITS: f64 = 0.000_7;
-const PAUSES: f64 = 0.000_7;
-const ALONE: f64 = 0.000_3;
-const STALLS: f64 = 0.000_7;
+const CRASH_RATE: f64 = 0.000_7;
+const CRASH_ALL_RATE: f64 = 0.000_2;
+const PARTITION_RATE: f64 = 0.000_7;
+const PAUSE_RATE: f64 = 0.000_7;
+const ISOLATION_RATE: f64 = 0.000_3;
+const STALL_RATE: f64 = 0.000_7;
 /// The factor by which a gateway is more likely to crash while it is importing.
-const BUSY: f64 = 3.0;
+const IMPORTING_CRASH_FACTOR: f64 = 3.0;
 /// Per-tick probabilities that a crashed gateway restarts, that a link breaks, and that one opens.
-const RETURNS: f64 = 0.005;
-const CUTS: f64 = 0.001;
-const BEGINS: f64 = 0.005;
+const RESTART_RATE: f64 = 0.005;
+const LINK_BREAK_RATE: f64 = 0.001;
+const LINK_OPEN_RATE: f64 = 0.005;
 /// The probability that a new link also forwards the records of a given third region.
-const WITH_OTHERS: f64 = 0.6;
-const LASTS: Range<Duration> = Duration::from_millis(20)..Duration::from_secs(8);
+const TRANSIT_RATE: f64 = 0.6;
+const FAULT_DURATION: Range<Duration> = Duration::from_millis(20)..Duration::from_secs(8);
 /// The fraction of processes whose wall clock is slightly wrong, and the size of the error.
-const SKEWED: f64 = 0.2;
-const SKEWED_BY: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(3_600);
+const SMALL_SKEW_RATE: f64 = 0.2;
+const SMALL_SKEW: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(3_600);
 /// The same for wall clocks that are wrong by two days to ten years.
-const FAR_OFF: f64 = 0.05;
-const FAR_OFF_BY: Range<Duration> =
+const LARGE_SKEW_RATE: f64 = 0.05;
+const LARGE_SKEW: Range<Duration> =
     Duration::from_secs(2 * 86_400)..Duration::from_secs(3_650 * 86_400);
 
 /// Returns the error of a new process's wall clock, and whether the clock is behind.
-pub(super) fn draw_clock_skew(draw: &mut Draw) -> (Duration, bool) {
-    if draw.chance(FAR_OFF) {
-        (draw.time(FAR_OFF_BY), draw.chance(0.3))
-    } else if draw.chance(SKEWED) {
-        (draw.time(SKEWED_BY), draw.chance(0.5))
+pub(super) fn draw_clock_skew(rng: &mut Draw) -> (Duration, bool) {
+    if rng.chance(LARGE_SKEW_RATE) {
+        (rng.time(LARGE_SKEW), rng.chance(0.3))
+    } else if rng.chance(SMALL_SKEW_RATE) {
+        (rng.time(SMALL_SKEW), rng.chance(0.5))
     } else {
         (Duration::ZERO, false)
     }
 }
 
 /// The per-tick fault probabilities of one run.
-pub(super) struct Rates {
+pub(super) struct FaultRates {
     /// One gateway of a region crashes.
-    deaths: f64,
+    crash: f64,
     /// All gateways of a region crash.
-    all_die: f64,
+    crash_all: f64,
     /// A region is partitioned. Only under the strict policy.
-    splits: f64,
+    partition: f64,
     /// A process is suspended. Only under the strict policy.
-    pauses: f64,
+    pause: f64,
     /// A region temporarily loses all its links.
-    alone: f64,
+    isolation: f64,
     /// A link temporarily delivers nothing.
-    stalls: f64,
+    stall: f64,
 }
 
-impl Rates {
-    pub(super) fn new(is_strict: bool, draw: &mut Draw) -> Self {
-        let mut some = |rate| if draw.chance(0.5) { rate } else { 0.0 };
-        let mut strict = |rate| if is_strict { some(rate) } else { 0.0 };
-        let (splits, pauses) = (strict(SPLITS), strict(PAUSES));
+impl FaultRates {
+    pub(super) fn new(is_strict: bool, rng: &mut Draw) -> Self {
+        let mut maybe = |rate| if rng.chance(0.5) { rate } else { 0.0 };
+        let mut if_strict = |rate| if is_strict { maybe(rate) } else { 0.0 };
+        let (partition, pause) = (if_strict(PARTITION_RATE), if_strict(PAUSE_RATE));
         Self {
-            deaths: some(DEATHS),
-            all_die: some(ALL_DIE),
-            splits,
-            pauses,
-            alone: some(ALONE),
-            stalls: some(STALLS),
+            crash: maybe(CRASH_RATE),
+            crash_all: maybe(CRASH_ALL_RATE),
+            partition,
+            pause,
+            isolation: maybe(ISOLATION_RATE),
+            stall: maybe(STALL_RATE),
         }
     }
 }
 
 /// The faults in progress in a region, and when each ends.
 #[derive(Default)]
-pub(super) struct Trouble {
-    split: Option<(Vec<usize>, Vec<usize>, Duration)>,
+pub(super) struct ActiveFaults {
+    partition: Option<(Vec<usize>, Vec<usize>, Duration)>,
     paused: Vec<(PeerAt, Duration)>,
-    alone_until: Duration,
+    isolated_until: Duration,
 }
 
 impl Region {
-    fn is_alone(&self, now: Duration) -> bool {
-        now < self.trouble.alone_until
+    fn is_isolated(&self, now: Duration) -> bool {
+        now < self.faults.isolated_until
     }
 
-    fn split_or_stop(&mut self, rates: &Rates, now: Duration, draw: &mut Draw) {
-        if let Some((one, other, _)) = self.trouble.split.take_if(|(.., until)| *until <= now) {
+    fn inject_partitions_and_pauses(&mut self, rates: &FaultRates, now: Duration, rng: &mut Draw) {
+        if let Some((one, other, _)) = self.faults.partition.take_if(|(.., until)| *until <= now) {
             self.sim.split(&one, &other, false);
         }
-        let (over, paused) = self.trouble.paused.iter().partition(|(_, until)| *until <= now);
-        self.trouble.paused = paused;
-        over.into_iter().for_each(|(at, _): (PeerAt, Duration)| self.sim.pause(at, false));
-        if self.trouble.split.is_none() && draw.chance(rates.splits) {
-            let mut one: Vec<usize> = (0..self.names.len()).collect();
-            draw.shuffle(&mut one);
-            let other = one.split_off(1 + draw.below(one.len() - 1));
+        let (expired, paused) = self.faults.paused.iter().partition(|(_, until)| *until <= now);
+        self.faults.paused = paused;
+        expired.into_iter().for_each(|(peer, _): (PeerAt, Duration)| self.sim.pause(peer, false));
+        if self.faults.partition.is_none() && rng.chance(rates.partition) {
+            let mut one: Vec<usize> = (0..self.named_peers.len()).collect();
+            rng.shuffle(&mut one);
+            let other = one.split_off(1 + rng.below(one.len() - 1));
             self.sim.split(&one, &other, true);
-            self.trouble.split = Some((one, other, now + draw.time(LASTS)));
+            self.faults.partition = Some((one, other, now + rng.time(FAULT_DURATION)));
         }
-        let at = *draw.pick(&self.names);
-        if draw.chance(rates.pauses) && self.runs(at) {
-            self.sim.pause(at, true);
-            self.trouble.paused.push((at, now + draw.time(LASTS)));
+        let peer = *rng.pick(&self.named_peers);
+        if rng.chance(rates.pause) && self.is_running(peer) {
+            self.sim.pause(peer, true);
+            self.faults.paused.push((peer, now + rng.time(FAULT_DURATION)));
         }
     }
 }
 
 impl World {
-    pub(super) fn go_wrong(&mut self) {
-        for number in 0..self.regions.len() {
-            let (region, draw) = (&mut self.regions[number], &mut self.draw);
+    pub(super) fn inject_faults(&mut self) {
+        for index in 0..self.regions.len() {
+            let (region, rng) = (&mut self.regions[index], &mut self.rng);
             let rates = &self.rates;
-            region.split_or_stop(rates, self.now, draw);
-            let place = draw.below(region.gateways);
-            let at = region.names[place];
-            let is_busy = self.links.iter().any(|link| link.is_taking_in((number, at)));
-            if !region.sim.is_alive(at) {
-                if draw.chance(RETURNS) {
-                    region.start(place, draw);
+            region.inject_partitions_and_pauses(rates, self.now, rng);
+            let slot = rng.below(region.gateways);
+            let peer = region.named_peers[slot];
+            let is_importing = self.links.iter().any(|link| link.is_importing((index, peer)));
+            if !region.sim.is_alive(peer) {
+                if rng.chance(RESTART_RATE) {
+                    region.start(slot, rng);
                 }
-            } else if draw.chance(rates.deaths * if is_busy { BUSY } else { 1.0 }) {
-                region.sim.crash(at);
+            } else if rng
+                .chance(rates.crash * if is_importing { IMPORTING_CRASH_FACTOR } else { 1.0 })
+            {
+                region.sim.crash(peer);
             }
-            if draw.chance(rates.all_die) {
-                region.names[..region.gateways].iter().for_each(|&at| region.sim.crash(at));
+            if rng.chance(rates.crash_all) {
+                region.named_peers[..region.gateways]
+                    .iter()
+                    .for_each(|&peer| region.sim.crash(peer));
             }
-            if draw.chance(rates.alone) {
-                region.trouble.alone_until = self.now + draw.time(LASTS);
+            if rng.chance(rates.isolation) {
+                region.faults.isolated_until = self.now + rng.time(FAULT_DURATION);
             }
         }
-        let (regions, draw, now) = (&self.regions, &mut self.draw, self.now);
-        let stalls = self.rates.stalls;
+        let (regions, rng, now) = (&self.regions, &mut self.rng, self.now);
+        let stall = self.rates.stall;
         self.links.retain_mut(|link| {
-            if draw.chance(stalls) {
-                link.stalls_until = now + draw.time(LASTS);
+            if rng.chance(stall) {
+                link.stalled_until = now + rng.time(FAULT_DURATION);
             }
-            let is_alone = [link.from.0, link.to.0].iter().any(|&at| regions[at].is_alone(now));
-            !draw.chance(CUTS) && !is_alone
+            let is_isolated =
+                [link.from.0, link.to.0].iter().any(|&index| regions[index].is_isolated(now));
+            !rng.chance(LINK_BREAK_RATE) && !is_isolated
         });
-        if draw.chance(BEGINS) {
-            let ways = self.ways();
-            let &(from, to, _) = self.draw.pick(&ways);
-            if ![from, to].iter().any(|&at| self.regions[at].is_alone(now)) {
+        if rng.chance(LINK_OPEN_RATE) {
+            let routes = self.routes();
+            let &(from, to, _) = self.rng.pick(&routes);
+            if ![from, to].iter().any(|&index| self.regions[index].is_isolated(now)) {
                 let mut others: Vec<usize> = self.others(from, to).collect();
-                others.retain(|_| self.draw.chance(WITH_OTHERS));
-                self.begin(from, to, others);
+                others.retain(|_| self.rng.chance(TRANSIT_RATE));
+                self.open_link(from, to, others);
             }
         }
     }
 
     /// Ends all faults and injects no more.
-    pub(super) fn mend(&mut self) {
+    pub(super) fn heal(&mut self) {
         for region in &mut self.regions {
             region.sim.mend();
-            region.trouble = Trouble::default();
-            for place in 0..region.names.len() {
-                region.sim.pause(region.names[place], false);
-                if !region.sim.is_alive(region.names[place]) {
-                    region.start(place, &mut self.draw);
+            region.faults = ActiveFaults::default();
+            for slot in 0..region.named_peers.len() {
+                region.sim.pause(region.named_peers[slot], false);
+                if !region.sim.is_alive(region.named_peers[slot]) {
+                    region.start(slot, &mut self.rng);
                 }
             }
         }
-        self.is_calm = true;
+        self.is_healed = true;
         self.links.clear();
     }
 }

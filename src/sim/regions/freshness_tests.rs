@@ -12,30 +12,30 @@ const APP: PeerAt = PeerAt(2);
 
 impl World {
     /// Returns two converged regions with no faults and no links.
-    fn unlinked(size: (usize, usize), life: Life) -> Self {
-        let mut draw = Draw::new(1);
-        let regions = ["eu", "us"].map(|name| Region::new(name, size, life, &mut draw));
-        let mut world = Self::of(regions.into(), life, draw);
+    fn unlinked(size: (usize, usize), config: RegionConfig) -> Self {
+        let mut rng = Draw::new(1);
+        let regions = ["eu", "us"].map(|name| Region::new(name, size, config, &mut rng));
+        let mut world = Self::from_regions(regions.into(), config, rng);
         (world.size, world.is_star) = (Size::Small, false);
-        world.mend();
+        world.heal();
         world.run_for(3 * SECOND);
         world
     }
 
     /// Runs while peers query the lag and writers wait for `applied`. Returns the number of waits
     /// that ended as applied.
-    fn run_with_claims(&mut self, time: Duration) -> usize {
+    fn run_with_queries(&mut self, time: Duration) -> usize {
         let (end, before) = (self.now + time, self.applied);
         while self.now < end {
             self.link_all();
-            for at in 0..self.links.len() {
-                if self.links[at].inquired.is_none() {
-                    self.links[at].inquired = self.begin_inquiry(self.links[at].from);
+            for index in 0..self.links.len() {
+                if self.links[index].inquiry.is_none() {
+                    self.links[index].inquiry = self.begin_inquiry(self.links[index].from);
                 }
             }
-            self.run_for(CALM_TICK);
-            self.end_writes();
-            self.ask();
+            self.run_for(HEALED_TICK);
+            self.poll_writes();
+            self.query_freshness();
         }
         self.applied - before
     }
@@ -44,8 +44,8 @@ impl World {
     fn write_item(&mut self, region: usize, key: usize) {
         assert!(self.regions[1 - region].caches[APP.0].reserve(&ITEMS[key]).fill(0));
         self.regions[region].caches[APP.0].invalidate(&ITEMS[key]).try_now().unwrap();
-        self.truth[key] = 1;
-        self.writes.push(Write { at: self.now, region, by: APP, key, version: 1 });
+        self.source[key] = 1;
+        self.writes.push(Write { time: self.now, region, writer: APP, key, version: 1 });
     }
 
     fn has_finding(&self, text: &str) -> bool {
@@ -55,72 +55,77 @@ impl World {
     /// Runs a replicated write of the exporting region to completion.
     fn write_cart(
         &mut self,
-        at: usize,
+        index: usize,
         write: impl FnOnce(&Replicated<Vec<u8>>) -> ReplicatedWrite<'_>,
     ) {
-        let Region { sim, carts, .. } = &mut self.regions[FROM];
-        finish(sim, PeerAt(at), write(&carts[at]).into_future()).unwrap();
+        let Region { sim, replicas, .. } = &mut self.regions[FROM];
+        finish(sim, PeerAt(index), write(&replicas[index]).into_future()).unwrap();
         self.run_for(SECOND);
     }
 
     fn imported_cart(&self, key: &str) -> Option<Vec<u8>> {
-        self.regions[TO].carts[APP.0].get(key).unwrap()
+        self.regions[TO].replicas[APP.0].get(key).unwrap()
     }
 
     /// Closes every replica of a region, and opens new ones.
     fn reopen_carts(
         &mut self,
         region: usize,
-        set_up: impl Fn(ReplicatedBuilder<Vec<u8>>) -> ReplicatedBuilder<Vec<u8>>,
+        configure: impl Fn(ReplicatedBuilder<Vec<u8>>) -> ReplicatedBuilder<Vec<u8>>,
     ) {
         self.links.clear();
-        let peers = take(&mut self.regions[region].carts).len();
+        let peers = take(&mut self.regions[region].replicas).len();
         self.run_for(SECOND);
-        let Region { sim, carts, .. } = &mut self.regions[region];
-        let open = |builder| set_up(builder).begin().unwrap();
-        carts.extend((0..peers).map(|at| sim.hold(PeerAt(at), replicated::NAMESPACE, Raw, open)));
+        let Region { sim, replicas, .. } = &mut self.regions[region];
+        let open = |builder| configure(builder).open_unsynced().unwrap();
+        replicas.extend((0..peers).map(|index| {
+            sim.open_replicated_with(PeerAt(index), replicated::NAMESPACE, Raw, open)
+        }));
         self.run_for(4 * SECOND);
     }
 
     /// Makes a replica whose wall clock is `ahead` write one value and leave.
     fn write_from_future(&mut self, ahead: Duration) {
         self.regions[FROM].sim.set_calendar_wrong(PeerAt(3), ahead, false);
-        self.write_cart(3, |carts| carts.set("skewed", &vec![0]));
+        self.write_cart(3, |replicas| replicas.set("skewed", &vec![0]));
         self.regions[FROM].sim.leave(PeerAt(3));
-        self.regions[FROM].names.pop();
+        self.regions[FROM].named_peers.pop();
         self.run_for(SECOND);
     }
 }
 
-fn restart_gateways_behind_partition(life: Life) -> World {
-    let mut world = World::unlinked((2, 3), Life { is_strict: true, ..life });
-    world.run_with_claims(2 * SECOND);
+fn restart_gateways_behind_partition(config: RegionConfig) -> World {
+    let mut world = World::unlinked((2, 3), RegionConfig { is_strict: true, ..config });
+    world.run_with_queries(2 * SECOND);
     let region = &mut world.regions[FROM];
     region.sim.split(&[0, 1], &[APP.0], true);
-    for place in 0..2 {
-        region.sim.crash(region.names[place]);
-        region.start(place, &mut world.draw);
+    for slot in 0..2 {
+        region.sim.crash(region.named_peers[slot]);
+        region.start(slot, &mut world.rng);
     }
-    world.run_with_claims(6 * SECOND);
+    world.run_with_queries(6 * SECOND);
     world.write_item(FROM, 0);
     world.write_item(TO, 1);
-    world.run_with_claims(5 * SECOND);
+    world.run_with_queries(5 * SECOND);
     world
 }
 
 #[test]
 fn gateways_restarted_behind_partition_withhold_claims_until_it_heals() {
-    let mut world = restart_gateways_behind_partition(Life::default());
+    let mut world = restart_gateways_behind_partition(RegionConfig::default());
     assert_eq!(world.findings, [""; 0]);
     let healed = world.now;
     world.regions[FROM].sim.mend();
-    assert!(world.run_with_claims(10 * SECOND) > 0);
-    assert_eq!(world.judge(healed), [""; 0]);
+    assert!(world.run_with_queries(10 * SECOND) > 0);
+    assert_eq!(world.check(healed), [""; 0]);
 }
 
 #[test]
 fn checker_detects_gateways_that_overlook_a_partitioned_peer() {
-    let world = restart_gateways_behind_partition(Life { few_seeds: true, ..Life::default() });
+    let world = restart_gateways_behind_partition(RegionConfig {
+        few_seeds: true,
+        ..RegionConfig::default()
+    });
     assert!(world.has_finding("with watermark"), "{:?}", world.findings);
     assert!(world.has_finding("as applied but caches"), "{:?}", world.findings);
 }
@@ -129,9 +134,10 @@ fn checker_detects_gateways_that_overlook_a_partitioned_peer() {
 fn clock_far_ahead_does_not_stop_sets_deletes_or_clears() {
     for (ahead, by_link) in [(2 * DAY, true), (2 * DAY, false), (3_650 * DAY, false)] {
         let log_age = (!by_link).then_some(SECOND / 2);
-        let mut world = World::unlinked((1, 4), Life { log_age, ..Life::default() });
+        let mut world =
+            World::unlinked((1, 4), RegionConfig { log_age, ..RegionConfig::default() });
         world.regions[TO].sim.set_calendar_wrong(PeerAt(0), 3 * DAY, true);
-        world.run_with_claims(2 * SECOND);
+        world.run_with_queries(2 * SECOND);
         world.write_from_future(ahead);
         let mut step = |write: fn(&Replicated<Vec<u8>>) -> ReplicatedWrite<'_>| {
             if !by_link {
@@ -140,14 +146,14 @@ fn clock_far_ahead_does_not_stop_sets_deletes_or_clears() {
             world.write_cart(APP.0, write);
             if !by_link {
                 world.run_for(2 * SECOND);
-                world.run_with_claims(4 * SECOND);
+                world.run_with_queries(4 * SECOND);
             }
             ["skewed", "ann"].map(|key| world.imported_cart(key).is_some())
         };
-        assert_eq!(step(|carts| carts.set("ann", &vec![1])), [true, true]);
-        assert_eq!(step(|carts| carts.delete("skewed")), [false, true]);
+        assert_eq!(step(|replicas| replicas.set("ann", &vec![1])), [true, true]);
+        assert_eq!(step(|replicas| replicas.delete("skewed")), [false, true]);
         assert_eq!(step(Replicated::clear), [false, false]);
-        assert_eq!(step(|carts| carts.set("ann", &vec![2])), [false, true]);
+        assert_eq!(step(|replicas| replicas.set("ann", &vec![2])), [false, true]);
     }
 }
 
@@ -159,48 +165,48 @@ fn clock_far_ahead_does_not_stop_merged_writes_after_restore() {
     };
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("carts");
-    let mut world = World::unlinked((1, 4), Life::default());
+    let mut world = World::unlinked((1, 4), RegionConfig::default());
     for region in [FROM, TO] {
         world.reopen_carts(region, |builder| builder.fold("append", append));
     }
     world.write_from_future(2 * DAY);
-    world.write_cart(APP.0, |carts| carts.set("ann", &vec![1]));
-    let Region { sim, carts, .. } = &mut world.regions[FROM];
-    finish(sim, APP, carts[APP.0].snapshot()).unwrap().write_to(&path).unwrap();
-    carts.pop();
+    world.write_cart(APP.0, |replicas| replicas.set("ann", &vec![1]));
+    let Region { sim, replicas, .. } = &mut world.regions[FROM];
+    finish(sim, APP, replicas[APP.0].snapshot()).unwrap().write_to(&path).unwrap();
+    replicas.pop();
     world.reopen_carts(FROM, |builder| builder.fold("append", append).restore(&path));
-    world.run_with_claims(4 * SECOND);
+    world.run_with_queries(4 * SECOND);
     assert_eq!(world.imported_cart("ann"), Some(vec![1]), "by anti-entropy");
-    world.write_cart(APP.0, |carts| carts.set("ann", &vec![1]));
+    world.write_cart(APP.0, |replicas| replicas.set("ann", &vec![1]));
     assert_eq!(world.imported_cart("ann"), Some(vec![1, 1]), "by link");
 }
 
 /// Writes after a replica whose clock is days ahead. Also returns the number of `applied` results.
-fn write_after_skewed_replica(life: Life) -> (World, usize) {
-    let mut world = World::unlinked((1, 4), life);
-    world.run_with_claims(2 * SECOND);
+fn write_after_skewed_replica(config: RegionConfig) -> (World, usize) {
+    let mut world = World::unlinked((1, 4), config);
+    world.run_with_queries(2 * SECOND);
     world.write_from_future(2 * DAY);
     world.write_item(FROM, 0);
     world.change_value((FROM, APP), 1, false);
     world.run_for(SECOND);
-    world.end_writes();
-    world.inquires_about_values = Some(true);
-    let applied = world.run_with_claims(4 * SECOND);
+    world.poll_writes();
+    world.inquire_replicated = Some(true);
+    let applied = world.run_with_queries(4 * SECOND);
     (world, applied)
 }
 
 #[test]
 fn checker_detects_versions_refused_by_the_clock() {
-    let (world, applied) = write_after_skewed_replica(Life::default());
-    assert!(applied > 0 && world.findings.is_empty() && world.judge_values().is_empty());
+    let (world, applied) = write_after_skewed_replica(RegionConfig::default());
+    assert!(applied > 0 && world.findings.is_empty() && world.check_replicated().is_empty());
 
-    let refusing = Life { versions_refused: true, ..Life::default() };
+    let refusing = RegionConfig { versions_refused: true, ..RegionConfig::default() };
     let (world, applied) = write_after_skewed_replica(refusing);
     assert!(applied == 0 && world.findings.is_empty(), "`applied` should be withheld");
-    assert!(!world.judge_values().is_empty());
+    assert!(!world.check_replicated().is_empty());
 
     let planted = Planted { lacks_ignored: true, ..Planted::NONE };
-    let (world, _) = write_after_skewed_replica(Life { planted, ..refusing });
+    let (world, _) = write_after_skewed_replica(RegionConfig { planted, ..refusing });
     assert!(world.has_finding("as applied but has"), "{:?}", world.findings);
 }
 
@@ -216,7 +222,7 @@ fn shared_state_opened_by_many_peers_at_once_needs_few_packets() {
         sim.totals().packets - before
     };
     let idle = packets(&mut sim);
-    let open = |&at: &PeerAt| sim.replicated(at, "weft.regions", HELD_BYTES);
+    let open = |&peer: &PeerAt| sim.replicated(peer, "weft.regions", SHARED_STATE_BYTES);
     let replicas: Vec<_> = peers.iter().map(open).collect();
     let per_pair = packets(&mut sim).saturating_sub(idle) / (PEERS * (PEERS - 1));
     assert!(replicas.iter().all(|replica| replica.state().is_whole));

@@ -3,36 +3,42 @@
 //! A link runs the production exporter and importer, joined by an in-order pipe that delays frames
 //! and can stall or break.
 
-use super::operations::Inquired;
+use super::operations::Inquiry;
 use super::*;
 
 /// The exporter's view of its peer's record log.
-struct Reader<'a> {
+struct LogReader<'a> {
     region: &'a Region,
-    at: PeerAt,
-    order: &'a mut Order,
+    peer: PeerAt,
+    order: &'a mut Sequencer,
     unpacker: &'a mut Unpacker,
     /// Whether log reads are currently delayed.
-    is_late: bool,
+    is_delayed: bool,
     /// See [`Region::can_resume_any_cursor`].
-    has_all: bool,
+    can_resume: bool,
 }
 
-impl Source for Reader<'_> {
-    fn next(&mut self) -> Option<Part> {
+impl Source for LogReader<'_> {
+    fn next(&mut self) -> Option<Chunk> {
         let Region { sim, flushes, .. } = self.region;
         loop {
-            if let Some(part) = self.order.next_part() {
-                let is_needless = self.has_all && !matches!(part, Part::Batch(..));
-                assert!(!is_needless, "unnecessary flush of another region: {part:?}");
+            if let Some(part) = self.order.next_chunk() {
+                let is_unnecessary = self.can_resume && !matches!(part, Chunk::Batch(..));
+                assert!(!is_unnecessary, "unnecessary flush of another region: {part:?}");
                 return Some(part);
             }
-            if self.is_late {
+            if self.is_delayed {
                 return None;
             }
-            let question = self.order.question()?;
-            let (node, now) = (sim.node(self.at), sim.time_at(self.at));
-            self.order.answer(read(node, now, self.unpacker, &flushes[self.at.0], question));
+            let request = self.order.poll_request()?;
+            let (node, now) = (sim.node(self.peer), sim.time_at(self.peer));
+            self.order.handle_page(read_page(
+                node,
+                now,
+                self.unpacker,
+                &flushes[self.peer.0],
+                request,
+            ));
         }
     }
 
@@ -56,25 +62,25 @@ pub(super) struct Link {
     /// The third regions whose records are also forwarded.
     pub(super) others: Vec<usize>,
     /// The export state, created once the importer has reported its resume position.
-    pub(super) exports: Option<(Order, Unpacker, Exporter)>,
+    pub(super) exports: Option<(Sequencer, Unpacker, Exporter)>,
     /// Frames in flight, with their arrival times.
     pub(super) pipe: VecDeque<(Duration, Vec<u8>)>,
-    pub(super) task: Option<Task>,
-    pub(super) late_until: Duration,
+    pub(super) task: Option<ImportTask>,
+    pub(super) log_delayed_until: Duration,
     /// No frame arrives before this time.
-    pub(super) stalls_until: Duration,
+    pub(super) stalled_until: Duration,
     /// A freshness request in flight: its arrival time, and the importer's clock when it was sent.
-    pub(super) said: Option<(Duration, u64)>,
+    pub(super) freshness_request: Option<(Duration, u64)>,
     /// A freshness request that the exporter is answering.
-    pub(super) vouches: Option<(u64, Vouch)>,
+    pub(super) freshness_response: Option<(u64, AgeFuture)>,
     pub(super) gaps: Arc<Gaps>,
-    pub(super) compares: Compares,
-    pub(super) inquired: Option<Inquired>,
+    pub(super) anti_entropy: AntiEntropy,
+    pub(super) inquiry: Option<Inquiry>,
 }
 
 impl Link {
     /// Returns whether `importer` has frames from this link that it has yet to publish.
-    pub(super) fn is_taking_in(&self, importer: (usize, PeerAt)) -> bool {
+    pub(super) fn is_importing(&self, importer: (usize, PeerAt)) -> bool {
         self.to == importer && (self.task.is_some() || !self.pipe.is_empty())
     }
 }
@@ -82,17 +88,18 @@ impl Link {
 impl World {
     /// Opens a link between random gateways of two regions, which also forwards records from
     /// `others`.
-    pub(super) fn begin(&mut self, from: usize, to: usize, others: Vec<usize>) {
-        let [one, other] = [from, to].map(|region| {
-            let region_of = &self.regions[region];
-            let at = *self.draw.pick(&region_of.names[..region_of.gateways]);
-            region_of.runs(at).then_some((region, at))
+    pub(super) fn open_link(&mut self, from: usize, to: usize, others: Vec<usize>) {
+        let [exporter, importer] = [from, to].map(|region| {
+            let state = &self.regions[region];
+            let peer = *self.rng.pick(&state.named_peers[..state.gateways]);
+            state.is_running(peer).then_some((region, peer))
         });
-        let (Some(from), Some(to)) = (one, other) else { return };
+        let (Some(from), Some(to)) = (exporter, importer) else { return };
         let importer = self.regions[to.0].importers[to.1.0].clone();
         let region = self.neighbour(from.0, &others);
-        let task: Task = Box::pin(async move { Ok(importer.position(&region).await) });
-        let (pipe, task, said, vouches) = (VecDeque::new(), Some(task), None, None);
+        let task: ImportTask = Box::pin(async move { Ok(importer.resume_cursor(&region).await) });
+        let (pipe, task, freshness_request, freshness_response) =
+            (VecDeque::new(), Some(task), None, None);
         self.links.push(Link {
             from,
             to,
@@ -100,68 +107,69 @@ impl World {
             exports: None,
             pipe,
             task,
-            late_until: Duration::ZERO,
-            stalls_until: Duration::ZERO,
-            said,
-            vouches,
+            log_delayed_until: Duration::ZERO,
+            stalled_until: Duration::ZERO,
+            freshness_request,
+            freshness_response,
             gaps: Arc::default(),
-            compares: Compares::default(),
-            inquired: None,
+            anti_entropy: AntiEntropy::default(),
+            inquiry: None,
         });
     }
 
     pub(super) fn neighbour(&self, from: usize, others: &[usize]) -> Neighbour {
         let name = |region: usize| self.regions[region].name.clone();
-        Neighbour { region: name(from), others: others.iter().map(|&other| name(other)).collect() }
+        Neighbour { region: name(from), relayed: others.iter().map(|&other| name(other)).collect() }
     }
 
-    pub(super) fn carry(&mut self) {
+    pub(super) fn drive_links(&mut self) {
         let mut links = take(&mut self.links);
         links.retain_mut(|link| {
-            let is_alive = |(region, at): (usize, PeerAt)| self.regions[region].sim.is_alive(at);
-            is_alive(link.from) && is_alive(link.to) && self.go_on(link)
+            let is_alive =
+                |(region, peer): (usize, PeerAt)| self.regions[region].sim.is_alive(peer);
+            is_alive(link.from) && is_alive(link.to) && self.drive_link(link)
         });
         self.links = links;
     }
 
     /// Advances both ends of a link. Returns false if the link has failed.
-    fn go_on(&mut self, link: &mut Link) -> bool {
-        let runs = |(region, at): (usize, PeerAt)| self.regions[region].runs(at);
-        let (exporter_runs, importer_runs) = (runs(link.from), runs(link.to));
-        if importer_runs && !self.take_in(link) {
+    fn drive_link(&mut self, link: &mut Link) -> bool {
+        let is_running = |(region, peer): (usize, PeerAt)| self.regions[region].is_running(peer);
+        let (exporter_runs, importer_runs) = (is_running(link.from), is_running(link.to));
+        if importer_runs && !self.import(link) {
             return false;
         }
         if exporter_runs {
-            self.say(link, importer_runs);
+            self.export(link, importer_runs);
         }
         if exporter_runs && importer_runs && link.exports.is_some() {
-            self.compare_values(link);
-            self.inquire(link);
+            self.drive_anti_entropy(link);
+            self.drive_inquiry(link);
         }
         true
     }
 
     /// Imports the frames that have arrived. Returns false if the importer fails.
-    fn take_in(&mut self, link: &mut Link) -> bool {
+    fn import(&mut self, link: &mut Link) -> bool {
         let ((from, exporter), (to, importer)) = (link.from, link.to);
         loop {
             if let Some(task) = &mut link.task {
                 let polled = task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
                 self.regions[to].sim.wake(importer);
-                let std::task::Poll::Ready(done) = polled else { break };
+                let std::task::Poll::Ready(result) = polled else { break };
                 link.task = None;
-                let Ok(done) = done else { return false };
+                let Ok(result) = result else { return false };
                 if link.exports.is_none() {
                     let carried = &self.regions[from].importers[exporter.0].carried;
-                    let cursor = done.and_then(|text| carried.read_mark(&text));
+                    let cursor = result.and_then(|text| carried.parse_cursor(&text));
                     if cursor.is_some() {
                         self.regions[to].importers[importer.0].resume(&link.gaps);
                     }
                     let hasher =
                         self.regions[from].importers[exporter.0].publisher.hasher().clone();
-                    let others = self.neighbour(from, &link.others).others;
+                    let others = self.neighbour(from, &link.others).relayed;
                     let others = others.iter().map(ToString::to_string).collect();
-                    let spaces = self.regions[from].importers[exporter.0].spaces.clone();
+                    let spaces = self.regions[from].importers[exporter.0].replicas.clone();
                     let mut exports = Exporter::new(
                         spaces,
                         self.regions[to].name.clone(),
@@ -170,89 +178,104 @@ impl World {
                     );
                     exports.planted = self.planted;
                     let filter = cursor.into_iter().fold(WatchFilter::all(), WatchFilter::after);
-                    let order = Order::new(filter, &hasher);
+                    let order = Sequencer::new(filter, &hasher);
                     link.exports = Some((order, Unpacker::new(hasher), exports));
                 }
             }
-            let is_next = |(at, _): &(Duration, _)| (*at).max(link.stalls_until) <= self.now;
-            if !link.pipe.front().is_some_and(is_next) {
+            let has_arrived = |(arrival_time, _): &(Duration, _)| {
+                (*arrival_time).max(link.stalled_until) <= self.now
+            };
+            if !link.pipe.front().is_some_and(has_arrived) {
                 break;
             }
             let Some((_, frame)) = link.pipe.pop_front() else { break };
-            Self::hear_of_inquiry(link, &frame);
-            let into = self.regions[to].importers[importer.0].clone();
+            Self::on_inquiry_frame(link, &frame);
+            let importer_handle = self.regions[to].importers[importer.0].clone();
             let (neighbour, gaps) = (self.neighbour(from, &link.others), Arc::clone(&link.gaps));
             link.task = Some(Box::pin(async move {
-                let taken = into.take_bytes(&neighbour, &gaps, &frame).await;
-                taken.map(|_| None).map_err(|error| error.to_string())
+                let result = importer_handle.import_bytes(&neighbour, &gaps, &frame).await;
+                result.map(|_| None).map_err(|error| error.to_string())
             }));
         }
         true
     }
 
     /// Exports new records and answers freshness requests.
-    fn say(&mut self, link: &mut Link, importer_runs: bool) {
+    fn export(&mut self, link: &mut Link, importer_runs: bool) {
         let ((from, exporter), (to, importer)) = (link.from, link.to);
         let Some((order, unpacker, exports)) = &mut link.exports else { return };
         // Report a lag, so that all new records are read from the log.
-        order.take(WatchBatch::Lagged(1));
+        order.handle_broadcast(WatchBatch::Lagged(1));
         let region = &self.regions[from];
         let carried = Arc::clone(&region.importers[exporter.0].carried);
-        if self.draw.chance(LATE) {
-            link.late_until = self.now + self.draw.time(SPELLS);
+        if self.rng.chance(LOG_DELAY_RATE) {
+            link.log_delayed_until = self.now + self.rng.time(LOG_DELAY);
         }
-        let is_late = self.now < link.late_until;
-        if is_late && order.cursor().is_none() {
+        let is_delayed = self.now < link.log_delayed_until;
+        if is_delayed && order.cursor().is_none() {
             return; // nothing is sent until the log has supplied the starting cursor
         }
         let mut frames = Frames::default();
-        for note in region.notes.iter().filter(|_| is_late) {
-            if let Note::Applied(at, arrival) = note
-                && *at == exporter
+        for note in region.notes.iter().filter(|_| is_delayed) {
+            if let Note::Applied(peer, arrival) = note
+                && *peer == exporter
             {
                 let batch = unpacker.unpack(region.sim.node(exporter), arrival, 0, true);
-                exports.say_ahead(&carried, &batch, &mut frames).expect("batch fits in a frame");
+                exports
+                    .encode_high_priority(&carried, &batch, &mut frames)
+                    .expect("batch fits in a frame");
             }
         }
-        let has_all = region.has_all();
-        let mut source = Reader { region, at: exporter, order, unpacker, is_late, has_all };
-        if let Some(frames) = link.inquired.as_mut().and_then(Inquired::take_frames) {
-            exports.promise(&mut source, frames);
+        let can_resume = region.can_resume_any_cursor();
+        let mut source =
+            LogReader { region, peer: exporter, order, unpacker, is_delayed, can_resume };
+        if let Some(frames) = link.inquiry.as_mut().and_then(Inquiry::take_frames) {
+            exports.push_barrier(&mut source, frames);
         }
-        let may_say = importer_runs && link.said.is_none() && link.vouches.is_none();
-        if may_say && self.draw.chance(self.pace(SAYS)) {
-            let said = self.regions[to].importers[importer.0].registry.time().now();
-            link.said = Some((self.now + self.draw.time(DELAYS), said.as_nanos()));
+        let may_request =
+            importer_runs && link.freshness_request.is_none() && link.freshness_response.is_none();
+        if may_request && self.rng.chance(self.rate_per_tick(FRESHNESS_REQUEST_RATE)) {
+            let requested_at = self.regions[to].importers[importer.0].registry.time().now();
+            link.freshness_request =
+                Some((self.now + self.rng.time(LINK_DELAY), requested_at.as_nanos()));
         }
-        if let Some((_, said)) = link.said.take_if(|(at, _)| *at <= self.now) {
+        if let Some((_, requested_at)) =
+            link.freshness_request.take_if(|(arrival_time, _)| *arrival_time <= self.now)
+        {
             let registry = Arc::clone(&region.importers[exporter.0].registry);
-            let age = async move { age_here(&registry).await.ok().flatten() };
-            link.vouches = Some((said, Box::pin(age)));
+            let age = async move { local_age(&registry).await.ok().flatten() };
+            link.freshness_response = Some((requested_at, Box::pin(age)));
         }
-        if let Some((said, age)) = &mut link.vouches {
+        if let Some((requested_at, age)) = &mut link.freshness_response {
             let polled = age.as_mut().poll(&mut Context::from_waker(Waker::noop()));
             if let std::task::Poll::Ready(age) = polled {
                 if let Some(age) = age {
                     let age = u64::try_from(age.as_nanos()).unwrap_or(u64::MAX);
-                    exports.promise(&mut source, fresh(&carried, (*said, age), None));
+                    exports.push_barrier(
+                        &mut source,
+                        freshness_frame(&carried, (*requested_at, age), None),
+                    );
                     let now = region.importers[exporter.0].registry.time().now();
                     for &other in &link.others {
-                        let (known, _) = region.known[exporter.0][other];
-                        if known > BootTime::ZERO {
-                            let age = now.saturating_since(known).as_nanos();
+                        let (watermark, _) = region.watermarks[exporter.0][other];
+                        if watermark > BootTime::ZERO {
+                            let age = now.saturating_since(watermark).as_nanos();
                             let age = u64::try_from(age).unwrap_or(u64::MAX);
                             let name = self.regions[other].name.as_str();
-                            exports.promise(&mut source, fresh(&carried, (*said, age), Some(name)));
+                            exports.push_barrier(
+                                &mut source,
+                                freshness_frame(&carried, (*requested_at, age), Some(name)),
+                            );
                         }
                     }
                 }
-                link.vouches = None;
+                link.freshness_response = None;
             }
         }
-        let said = exports.say(&carried, self.now, &mut source, &mut frames);
-        assert!(said.is_ok(), "{said:?}");
-        let last = link.pipe.back().map_or(self.now, |(at, _)| *at);
-        let arrives = last.max(self.now + self.draw.time(DELAYS));
-        link.pipe.extend(in_frames(frames).map(|frame| (arrives, frame)));
+        let result = exports.encode(&carried, self.now, &mut source, &mut frames);
+        assert!(result.is_ok(), "{result:?}");
+        let last = link.pipe.back().map_or(self.now, |(arrival_time, _)| *arrival_time);
+        let arrival_time = last.max(self.now + self.rng.time(LINK_DELAY));
+        link.pipe.extend(split_frames(frames).map(|frame| (arrival_time, frame)));
     }
 }

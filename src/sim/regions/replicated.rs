@@ -12,81 +12,81 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::{DELAYS, Link, Size, World};
+use super::{LINK_DELAY, Link, Size, World};
 use crate::publish::Publisher;
-use crate::region::{Compared, OtherSide};
-use crate::replicated::{ReplicatedError, Spaces, answer};
+use crate::region::{RemoteReplica, RoundOutcome};
+use crate::replicated::{ReplicaTable, ReplicatedError, respond};
 use crate::sim::options::PeerAt;
 use crate::sim::rng::Draw;
 
 pub(super) const NAMESPACE: &str = "carts";
-pub(super) const HELD_BYTES: usize = 64 << 20;
+pub(super) const LIMIT_BYTES: usize = 64 << 20;
 const KEYS: usize = 30;
 /// The per-tick probability of a write in each region.
-const WRITES: f64 = 0.02;
+const WRITE_RATE: f64 = 0.02;
 /// The fractions of writes that delete (if the key is deletable), and that exceed one record.
-const DELETIONS: f64 = 0.4;
-const LONG: f64 = 0.03;
-const LONG_BYTES: usize = 70_000;
+const DELETE_RATE: f64 = 0.4;
+const LARGE_RATE: f64 = 0.03;
+const LARGE_BYTES: usize = 70_000;
 /// The interval of anti-entropy over a link, even if no record is known to be missing.
-const COMPARE_EVERY: Duration = Duration::from_secs(20);
+const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(20);
 
-type Writing = std::pin::Pin<Box<dyn Future<Output = Result<(), ReplicatedError>>>>;
+type WriteFuture = std::pin::Pin<Box<dyn Future<Output = Result<(), ReplicatedError>>>>;
 
 /// A write or deletion.
 pub(super) struct Change {
     region: usize,
-    at: PeerAt,
+    peer: PeerAt,
     key: usize,
     /// The write number of the value that the writer observed.
-    saw: Option<u64>,
+    observed: Option<u64>,
     /// The write number of the new value, or `None` for a deletion.
-    now: Option<u64>,
+    written: Option<u64>,
     /// The call in flight, or `None` once it has completed.
-    writing: Option<Writing>,
+    future: Option<WriteFuture>,
 }
 
 /// The state of anti-entropy over a link.
 #[derive(Default)]
-pub(super) struct Compares {
+pub(super) struct AntiEntropy {
     is_due: bool,
-    at: Duration,
-    under_way: Option<std::pin::Pin<Box<dyn Future<Output = bool>>>>,
+    started_at: Duration,
+    task: Option<std::pin::Pin<Box<dyn Future<Output = bool>>>>,
 }
 
 /// A gateway of another region, reached with link latency.
-struct Far {
-    spaces: Arc<Spaces>,
+struct RemoteGateway {
+    spaces: Arc<ReplicaTable>,
     publisher: Publisher,
     now: Arc<AtomicU64>,
-    draw: Draw,
-    question: Option<Vec<u8>>,
-    answers: VecDeque<Vec<u8>>,
+    rng: Draw,
+    request: Option<Vec<u8>>,
+    responses: VecDeque<Vec<u8>>,
 }
 
-impl Far {
-    async fn travel(&mut self) {
-        let (now, time) = (Arc::clone(&self.now), self.draw.time(DELAYS));
+impl RemoteGateway {
+    async fn wait_latency(&mut self) {
+        let (now, time) = (Arc::clone(&self.now), self.rng.time(LINK_DELAY));
         // Nanoseconds fit in a `u64` for centuries.
-        let arrives = now.load(Relaxed) + time.as_nanos() as u64;
-        poll_fn(|_| if now.load(Relaxed) < arrives { Poll::Pending } else { Poll::Ready(()) })
+        let arrival_time = now.load(Relaxed) + time.as_nanos() as u64;
+        poll_fn(|_| if now.load(Relaxed) < arrival_time { Poll::Pending } else { Poll::Ready(()) })
             .await;
     }
 }
 
-impl OtherSide for Far {
-    async fn ask(&mut self, question: Vec<u8>) -> io::Result<()> {
-        self.question = Some(question);
+impl RemoteReplica for RemoteGateway {
+    async fn send(&mut self, request: Vec<u8>) -> io::Result<()> {
+        self.request = Some(request);
         Ok(())
     }
 
-    async fn next(&mut self) -> Option<Vec<u8>> {
-        if let Some(question) = self.question.take() {
-            self.travel().await;
-            self.answers = answer(&self.spaces, &self.publisher, &question).await.into();
-            self.travel().await;
+    async fn recv(&mut self) -> Option<Vec<u8>> {
+        if let Some(request) = self.request.take() {
+            self.wait_latency().await;
+            self.responses = respond(&self.spaces, &self.publisher, &request).await.into();
+            self.wait_latency().await;
         }
-        self.answers.pop_front()
+        self.responses.pop_front()
     }
 }
 
@@ -100,146 +100,148 @@ const fn is_deletable(key: usize) -> bool {
 }
 
 impl World {
-    fn value(&self, region: usize, at: PeerAt, number: usize) -> Option<u64> {
-        let found = self.regions[region].carts[at.0].get(key(number));
+    fn value(&self, region: usize, peer: PeerAt, number: usize) -> Option<u64> {
+        let found = self.regions[region].replicas[peer.0].get(key(number));
         let found = found.expect("raw values always decode")?;
         Some(u64::from_le_bytes(*found.first_chunk().expect("value starts with its write number")))
     }
 
     /// Runs one tick of the replicated workload in every region.
-    pub(super) fn change_values(&mut self) {
+    pub(super) fn run_replicated_workload(&mut self) {
         for region in 0..self.regions.len() {
-            let Some(at) = self.regions[region].any_writer(&mut self.draw) else { continue };
-            let is_whole = self.regions[region].carts[at.0].state().is_whole;
-            if !is_whole || !self.draw.chance(WRITES) {
+            let Some(peer) = self.regions[region].pick_writer(&mut self.rng) else { continue };
+            let is_synced = self.regions[region].replicas[peer.0].state().is_whole;
+            if !is_synced || !self.rng.chance(WRITE_RATE) {
                 continue;
             }
-            let number = self.draw.below(KEYS);
-            let may_delete = is_deletable(number) && self.draw.chance(DELETIONS);
-            self.change_value((region, at), number, may_delete);
+            let number = self.rng.below(KEYS);
+            let may_delete = is_deletable(number) && self.rng.chance(DELETE_RATE);
+            self.change_value((region, peer), number, may_delete);
         }
-        self.end_writes();
+        self.poll_writes();
     }
 
     /// Starts a write that sets a key, or deletes it if `may_delete` and it has a value.
     pub(super) fn change_value(
         &mut self,
-        (region, at): (usize, PeerAt),
+        (region, peer): (usize, PeerAt),
         number: usize,
         may_delete: bool,
     ) {
-        let saw = self.value(region, at, number);
-        let deletes = may_delete && saw.is_some();
-        let now = (!deletes).then_some(self.changes.len() as u64);
-        let mut bytes = now.unwrap_or_default().to_le_bytes().to_vec();
-        if self.size == Size::Whole && self.draw.chance(LONG) {
-            bytes.resize(LONG_BYTES, 0);
+        let observed = self.value(region, peer, number);
+        let deletes = may_delete && observed.is_some();
+        let written = (!deletes).then_some(self.changes.len() as u64);
+        let mut bytes = written.unwrap_or_default().to_le_bytes().to_vec();
+        if self.size == Size::Whole && self.rng.chance(LARGE_RATE) {
+            bytes.resize(LARGE_BYTES, 0);
         }
-        let held = self.regions[region].carts[at.0].clone();
-        let writing = async move {
+        let replica = self.regions[region].replicas[peer.0].clone();
+        let future = async move {
             if deletes {
-                held.delete(key(number)).await
+                replica.delete(key(number)).await
             } else {
-                held.set(key(number), &bytes).await
+                replica.set(key(number), &bytes).await
             }
         };
-        let writing: Option<Writing> = Some(Box::pin(writing));
-        self.changes.push(Change { region, at, key: number, saw, now, writing });
-        self.end_writes();
+        let future: Option<WriteFuture> = Some(Box::pin(future));
+        self.changes.push(Change { region, peer, key: number, observed, written, future });
+        self.poll_writes();
     }
 
     /// Returns the indices of a writer's completed changes to keys that are never deleted.
     pub(super) fn completed_sets(&self, writer: (usize, PeerAt)) -> Vec<usize> {
-        let is_one = |change: &Change| {
-            (change.region, change.at) == writer
-                && change.writing.is_none()
+        let matches = |change: &Change| {
+            (change.region, change.peer) == writer
+                && change.future.is_none()
                 && !is_deletable(change.key)
         };
-        (0..self.changes.len()).filter(|&at| is_one(&self.changes[at])).collect()
+        (0..self.changes.len()).filter(|&index| matches(&self.changes[index])).collect()
     }
 
     /// Checks that a replica has neither nothing nor the overwritten value for any of `sets`.
-    pub(super) fn check_sets_applied(&mut self, sets: &[usize], region: usize, at: PeerAt) {
+    pub(super) fn check_sets_applied(&mut self, sets: &[usize], region: usize, peer: PeerAt) {
         for &set in sets {
-            let Change { key: number, saw, .. } = self.changes[set];
-            let value = self.value(region, at, number);
-            if value.is_none() || value == saw {
+            let Change { key: number, observed, .. } = self.changes[set];
+            let value = self.value(region, peer, number);
+            if value.is_none() || value == observed {
                 let (name, key) = (&self.regions[region].name, key(number));
                 self.findings.push(format!(
-                    "{name} {at:?} reported write {set} of {key} as applied but has {value:?}"
+                    "{name} {peer:?} reported write {set} of {key} as applied but has {value:?}"
                 ));
             }
         }
     }
 
-    pub(super) fn end_writes(&mut self) {
+    pub(super) fn poll_writes(&mut self) {
         for change in &mut self.changes {
-            let Some(writing) = &mut change.writing else { continue };
-            if !self.regions[change.region].runs(change.at) {
+            let Some(future) = &mut change.future else { continue };
+            if !self.regions[change.region].is_running(change.peer) {
                 continue;
             }
-            if let Poll::Ready(done) =
-                writing.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            if let Poll::Ready(result) =
+                future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
             {
-                assert!(done.is_ok(), "{done:?}");
-                change.writing = None;
+                assert!(result.is_ok(), "{result:?}");
+                change.future = None;
             }
-            self.regions[change.region].sim.wake(change.at);
+            self.regions[change.region].sim.wake(change.peer);
         }
     }
 
     /// Starts or advances anti-entropy between the two ends of a link.
-    pub(super) fn compare_values(&mut self, link: &mut Link) {
+    pub(super) fn drive_anti_entropy(&mut self, link: &mut Link) {
         let ((from, exporter), (to, importer)) = (link.from, link.to);
-        link.compares.is_due |= !link.gaps.take_due().is_empty() && !self.planted.lacks_ignored;
-        let is_time = self.now >= link.compares.at + COMPARE_EVERY && !self.planted.lacks_ignored;
-        if link.compares.under_way.is_none() && (link.compares.is_due || is_time) {
-            (link.compares.is_due, link.compares.at) = (false, self.now);
-            let into = self.regions[to].importers[importer.0].clone();
-            let there = &self.regions[from].importers[exporter.0];
-            let mut other = Far {
-                spaces: Arc::clone(&there.spaces),
-                publisher: there.publisher.clone(),
+        link.anti_entropy.is_due |= !link.gaps.take_due().is_empty() && !self.planted.lacks_ignored;
+        let is_time = self.now >= link.anti_entropy.started_at + ANTI_ENTROPY_INTERVAL
+            && !self.planted.lacks_ignored;
+        if link.anti_entropy.task.is_none() && (link.anti_entropy.is_due || is_time) {
+            (link.anti_entropy.is_due, link.anti_entropy.started_at) = (false, self.now);
+            let local = self.regions[to].importers[importer.0].clone();
+            let exporter_state = &self.regions[from].importers[exporter.0];
+            let mut remote = RemoteGateway {
+                spaces: Arc::clone(&exporter_state.replicas),
+                publisher: exporter_state.publisher.clone(),
                 now: Arc::clone(&self.clock),
-                draw: Draw::new(self.draw.bits()),
-                question: None,
-                answers: VecDeque::new(),
+                rng: Draw::new(self.rng.bits()),
+                request: None,
+                responses: VecDeque::new(),
             };
             let (neighbour, gaps) = (self.neighbour(from, &link.others), Arc::clone(&link.gaps));
-            link.compares.under_way = Some(Box::pin(async move {
-                let compared = into.compare(&neighbour, &gaps, NAMESPACE, &mut other).await;
-                matches!(compared, Ok(Compared::Same(_)))
+            link.anti_entropy.task = Some(Box::pin(async move {
+                let compared =
+                    local.run_anti_entropy(&neighbour, &gaps, NAMESPACE, &mut remote).await;
+                matches!(compared, Ok(RoundOutcome::Reconciled(_)))
             }));
         }
-        if let Some(task) = &mut link.compares.under_way {
+        if let Some(task) = &mut link.anti_entropy.task {
             let polled = task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
             self.regions[to].sim.wake(importer);
             self.regions[from].sim.wake(exporter);
             if let Poll::Ready(is_same) = polled {
-                link.compares.under_way = None;
-                link.compares.is_due |= !is_same;
+                link.anti_entropy.task = None;
+                link.anti_entropy.is_due |= !is_same;
             }
         }
     }
 
     /// Returns the violations in the final state of the replicas.
-    pub(super) fn judge_values(&self) -> Vec<String> {
+    pub(super) fn check_replicated(&self) -> Vec<String> {
         let mut findings = Vec::new();
-        let done = || self.changes.iter().filter(|change| change.writing.is_none());
+        let completed = || self.changes.iter().filter(|change| change.future.is_none());
         for number in 0..KEYS {
-            let of_key = || done().filter(|change| change.key == number);
-            let replaced: BTreeSet<u64> = of_key().filter_map(|change| change.saw).collect();
+            let of_key = || completed().filter(|change| change.key == number);
+            let replaced: BTreeSet<u64> = of_key().filter_map(|change| change.observed).collect();
             let mut found = BTreeSet::new();
-            for (at, region) in self.regions.iter().enumerate() {
-                for &peer in &region.names {
-                    let value = self.value(at, peer, number);
+            for (index, region) in self.regions.iter().enumerate() {
+                for &peer in &region.named_peers {
+                    let value = self.value(index, peer, number);
                     found.insert(value);
-                    let is_back = value.is_some_and(|value| replaced.contains(&value));
-                    let was_set = of_key().any(|change| change.now.is_some());
+                    let is_resurrected = value.is_some_and(|value| replaced.contains(&value));
+                    let was_set = of_key().any(|change| change.written.is_some());
                     let is_lost = value.is_none() && was_set && !is_deletable(number);
-                    if is_back || is_lost {
+                    if is_resurrected || is_lost {
                         let (name, key) = (&region.name, key(number));
-                        findings.push(format!("{name} {peer:?} has {key} = {value:?}; lost: {is_lost}, resurrected: {is_back}"));
+                        findings.push(format!("{name} {peer:?} has {key} = {value:?}; lost: {is_lost}, resurrected: {is_resurrected}"));
                     }
                 }
             }

@@ -18,7 +18,7 @@ fn mesh() -> (Sim, Cache<u8>, Cache<u8>) {
     sim.run_until("membership converges", Duration::from_secs(10), Sim::agree);
     sim.run_for(Duration::from_secs(2));
     sim.links_mut().loss = 0.2;
-    let [writer, reader] = peers.map(|at| sim.cache::<u8>(at, "users"));
+    let [writer, reader] = peers.map(|peer| sim.cache::<u8>(peer, "users"));
     assert!((0..KEYS).all(|key| reader.reserve([key]).fill(key)));
     (sim, writer, reader)
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::replicated::{finish, get, holders, lists, set, sorted, write};
+use super::replicated::{finish, get, lists, replicated_mesh, set, sorted, write};
 use crate::replicated::Replicated;
 use crate::sim::Sim;
 use crate::sim::faults::FaultKind;
@@ -13,28 +13,32 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// Asserts that the key expires at `deadline` on every replica, within a tenth of a second.
 #[track_caller]
-fn assert_deadline(sim: &Sim, replicas: &[Replicated<Vec<u8>>], key: &str, ends: Duration) {
+fn assert_deadline(sim: &Sim, replicas: &[Replicated<Vec<u8>>], key: &str, deadline: Duration) {
     for replica in replicas {
-        let left = replica.meta(key).ok().flatten().and_then(|meta| meta.ends_in);
-        let found = sim.now() + left.expect("the value has a deadline");
-        assert!(found.abs_diff(ends) < SECOND / 10, "{key} expires at {found:?}, not {ends:?}");
+        let remaining = replica.meta(key).ok().flatten().and_then(|meta| meta.ends_in);
+        let found = sim.now() + remaining.expect("the value has a deadline");
+        assert!(
+            found.abs_diff(deadline) < SECOND / 10,
+            "{key} expires at {found:?}, not {deadline:?}"
+        );
     }
 }
 
 #[test]
 fn deadline_is_kept_by_replicas_that_join_later() {
-    let (mut sim, peers, replicas) = holders(["a", "b"]);
-    let ends = sim.now() + 60 * SECOND;
+    let (mut sim, peers, replicas) = replicated_mesh(["a", "b"]);
+    let deadline = sim.now() + 60 * SECOND;
     write(&mut sim, peers[0], replicas[0].set("ann", &vec![1]).ttl(60 * SECOND)).unwrap();
     sim.run_for(14 * SECOND);
     // A joiner gets the value both from the log and by anti-entropy. Loss varies which is first.
     sim.links_mut().loss = 0.2;
     let joiners: Vec<_> = (0..12).map(|number| sim.start(&format!("late-{number}"))).collect();
-    let late: Vec<_> = joiners.iter().map(|&at| sim.replicated(at, "carts", 64 << 20)).collect();
+    let late: Vec<_> =
+        joiners.iter().map(|&peer| sim.replicated(peer, "carts", 64 << 20)).collect();
     sim.run_until("all are synchronised", 30 * SECOND, |_| {
-        late.iter().all(|one| one.state().is_whole)
+        late.iter().all(|replica| replica.state().is_whole)
     });
-    assert_deadline(&sim, &late, "ann", ends);
+    assert_deadline(&sim, &late, "ann", deadline);
 }
 
 #[test]
@@ -42,13 +46,13 @@ fn deadline_is_kept_across_a_partition_or_pause_with_any_wall_clock() {
     let skews = [Duration::ZERO, 3 * SECOND, 2 * DAY];
     let cases = skews.into_iter().flat_map(|skew| [(skew, false), (skew, true)]);
     for ((skew, is_behind), is_paused) in cases.flat_map(|case| [(case, false), (case, true)]) {
-        let (mut sim, peers, replicas) = holders(["a", "b", "c"]);
+        let (mut sim, peers, replicas) = replicated_mesh(["a", "b", "c"]);
         sim.set_calendar_wrong(peers[0], skew, is_behind);
         sim.pause(peers[2], is_paused);
         sim.split(&[0, 1], &[2], !is_paused);
-        let began = sim.now();
+        let start = sim.now();
         for key in 0..8 {
-            sim.run_to(began + key * SECOND);
+            sim.run_to(start + key * SECOND);
             let value = replicas[0].set(key.to_string(), &vec![1]).ttl(60 * SECOND);
             write(&mut sim, peers[0], value).unwrap();
         }
@@ -57,7 +61,7 @@ fn deadline_is_kept_across_a_partition_or_pause_with_any_wall_clock() {
         sim.mend();
         sim.run_for(25 * SECOND);
         for key in 0..8 {
-            assert_deadline(&sim, &replicas, &key.to_string(), began + (60 + key) * SECOND);
+            assert_deadline(&sim, &replicas, &key.to_string(), start + (60 + key) * SECOND);
         }
     }
 }
@@ -67,7 +71,7 @@ fn value_that_expired_during_a_partition_or_pause_never_appears() {
     for (seconds, is_paused) in
         [2, 3, 10].into_iter().flat_map(|time| [(time, false), (time, true)])
     {
-        let (mut sim, peers, replicas) = holders(["a", "b", "c"]);
+        let (mut sim, peers, replicas) = replicated_mesh(["a", "b", "c"]);
         set(&mut sim, peers[0], &replicas[0], "ann", "old");
         sim.run_for(SECOND);
         sim.pause(peers[2], is_paused);
@@ -87,26 +91,26 @@ fn value_that_expired_during_a_partition_or_pause_never_appears() {
 
 #[test]
 fn updates_do_not_move_the_deadline() {
-    let (mut sim, peers, plain) = holders(["a", "b"]);
+    let (mut sim, peers, plain) = replicated_mesh(["a", "b"]);
     let merged = lists(&mut sim, peers);
     sim.links_mut().delay = Duration::from_micros(4_700);
-    let ends = sim.now() + 60 * SECOND;
+    let deadline = sim.now() + 60 * SECOND;
     for replicas in [&plain, &merged] {
         write(&mut sim, peers[0], replicas[0].set("ann", &vec![]).ttl(60 * SECOND)).unwrap();
     }
     for number in 0..800 {
         // One writer exposes rounding errors, then two alternating writers expose transit times.
-        let at = if number < 400 { 0 } else { number % 2 };
+        let writer = if number < 400 { 0 } else { number % 2 };
         sim.run_for(Duration::from_micros(10_300));
-        finish(&mut sim, peers[at], plain[at].update("ann", |value| value)).unwrap();
-        write(&mut sim, peers[at], merged[at].set("ann", &vec![])).unwrap();
+        finish(&mut sim, peers[writer], plain[writer].update("ann", |value| value)).unwrap();
+        write(&mut sim, peers[writer], merged[writer].set("ann", &vec![])).unwrap();
     }
-    assert_deadline(&sim, &plain, "ann", ends);
-    assert_deadline(&sim, &merged, "ann", ends);
+    assert_deadline(&sim, &plain, "ann", deadline);
+    assert_deadline(&sim, &merged, "ann", deadline);
 }
 
 #[test]
-fn latest_ttl_applies_to_all_shares_of_a_merged_value() {
+fn latest_ttl_applies_to_all_contributions_of_a_merged_value() {
     let mut sim = Sim::new(1);
     let peers = ["a", "b"].map(|name| sim.start(name));
     let replicas = lists(&mut sim, peers);
@@ -115,14 +119,14 @@ fn latest_ttl_applies_to_all_shares_of_a_merged_value() {
         sim.run_for(2 * SECOND);
         write(&mut sim, peers[1], replicas[1].set(key, &vec![2]).ttl(3 * SECOND)).unwrap();
         sim.run_for(SECOND * 5 / 2);
-        assert_eq!(replicas.each_ref().map(|one| sorted(one, key)), [[1, 2]; 2]);
+        assert_eq!(replicas.each_ref().map(|replica| sorted(replica, key)), [[1, 2]; 2]);
         sim.run_for(SECOND);
-        assert!(replicas.iter().all(|one| sorted(one, key).is_empty()), "{key}");
+        assert!(replicas.iter().all(|replica| sorted(replica, key).is_empty()), "{key}");
     }
 }
 
 #[test]
-fn extended_shares_survive_their_expiry_on_a_partitioned_replica() {
+fn extended_contributions_survive_their_expiry_on_a_partitioned_replica() {
     let mut sim = Sim::new(1);
     let peers = ["a", "b", "c"].map(|name| sim.start(name));
     let replicas = lists(&mut sim, peers);
@@ -133,7 +137,7 @@ fn extended_shares_survive_their_expiry_on_a_partitioned_replica() {
     sim.run_for(10 * SECOND);
     sim.mend();
     sim.run_for(60 * SECOND);
-    assert_eq!(replicas.each_ref().map(|one| sorted(one, "all")), [[1, 2]; 3]);
+    assert_eq!(replicas.each_ref().map(|replica| sorted(replica, "all")), [[1, 2]; 3]);
 }
 
 #[test]

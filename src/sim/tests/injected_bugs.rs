@@ -14,7 +14,7 @@ const SOCKET_BYTES: u32 = 128 * 1024;
 
 /// Runs `script` on a three-peer mesh, without and with `plant`. The script returns whether its
 /// invariant held, which must be true only without the bug.
-fn finds(plant: Plant, script: impl Fn(&mut Sim, [PeerAt; 3]) -> bool) {
+fn assert_detects(plant: Plant, script: impl Fn(&mut Sim, [PeerAt; 3]) -> bool) {
     assert!(plant.is_scripted());
     for plant in [None, Some(plant)] {
         let mut sim = Sim::new(1);
@@ -28,19 +28,19 @@ fn finds(plant: Plant, script: impl Fn(&mut Sim, [PeerAt; 3]) -> bool) {
 }
 
 /// Opens the namespace and waits until the replica reports being synchronised.
-fn open(sim: &mut Sim, at: PeerAt) -> Replicated<Vec<u8>> {
-    let held = sim.replicated(at, "carts", 1 << 20);
-    while !held.state().is_whole {
+fn open(sim: &mut Sim, peer: PeerAt) -> Replicated<Vec<u8>> {
+    let replica = sim.replicated(peer, "carts", 1 << 20);
+    while !replica.state().is_whole {
         assert!(sim.now() < 60 * SECOND, "timed out waiting for the replica to synchronise");
         sim.step();
     }
-    held
+    replica
 }
 
 #[test]
-fn no_horizon_passes_a_record_that_waits_in_a_queue() {
-    finds(Plant::QueueIgnored, |sim, [a, b, c]| {
-        let [writer, reader] = [a, b].map(|at| sim.cache::<u32>(at, "users"));
+fn horizon_does_not_pass_queued_record() {
+    assert_detects(Plant::QueueIgnored, |sim, [a, b, c]| {
+        let [writer, reader] = [a, b].map(|peer| sim.cache::<u32>(peer, "users"));
         reader.reserve("ann").fill(1);
         // Without confirmations from `c`, the send window stays full for a second.
         sim.cut(sim.host(c), sim.host(a), true);
@@ -56,9 +56,9 @@ fn no_horizon_passes_a_record_that_waits_in_a_queue() {
 }
 
 #[test]
-fn a_write_that_comes_again_long_after_its_deletion_sets_nothing() {
-    finds(Plant::SeenNotAsked, |sim, [a, b, _]| {
-        let [first, second] = [a, b].map(|at| open(sim, at));
+fn redelivered_write_is_ignored_after_tombstone_expires() {
+    assert_detects(Plant::SeenNotAsked, |sim, [a, b, _]| {
+        let [first, second] = [a, b].map(|peer| open(sim, peer));
         sim.watch();
         set(sim, a, &first, "ann", "1");
         write(sim, a, first.delete("ann")).unwrap();
@@ -68,14 +68,14 @@ fn a_write_that_comes_again_long_after_its_deletion_sets_nothing() {
         let (_, set) = notes.iter().find_map(Note::records).unwrap();
         let now = sim.time_at(b);
         let peer = &mut sim.processes[b.0].peer;
-        peer.holder.applied(&peer.node, slice::from_ref(set), now);
+        peer.replicas.apply_remote(&peer.node, slice::from_ref(set), now);
         second.is_empty()
     });
 }
 
 #[test]
-fn a_new_holder_writes_above_a_clear_by_a_calendar_that_is_ahead() {
-    finds(Plant::ClearNotCopied, |sim, [a, b, _]| {
+fn new_replica_write_wins_over_clear_from_future_wall_clock() {
+    assert_detects(Plant::ClearNotCopied, |sim, [a, b, _]| {
         sim.set_calendar_wrong(a, 3_600 * SECOND, false);
         let first = open(sim, a);
         write(sim, a, first.clear()).unwrap();
@@ -88,8 +88,8 @@ fn a_new_holder_writes_above_a_clear_by_a_calendar_that_is_ahead() {
 }
 
 #[test]
-fn a_holder_that_says_it_is_whole_has_what_the_others_have() {
-    finds(Plant::WholeUnasked, |sim, [a, b, _]| {
+fn synchronised_replica_has_existing_values() {
+    assert_detects(Plant::WholeUnasked, |sim, [a, b, _]| {
         let first = open(sim, a);
         set(sim, a, &first, "ann", "1");
         sim.run_for(SECOND);

@@ -17,7 +17,7 @@ use super::random_run::Plan;
 use super::{Sim, scale};
 
 #[test]
-fn fixed_seeds_keep_every_promise() {
+fn fixed_seeds_satisfy_all_invariants() {
     const RUNS: u64 = 4;
     // One of these seeds restores a snapshot.
     let seeds = Seeds { from: 12, count: RUNS, most: None, threads: 1, until_failure: false };
@@ -32,14 +32,14 @@ fn fixed_seeds_keep_every_promise() {
 }
 
 #[test]
-fn a_seed_replays_byte_for_byte() {
+fn seed_replays_identically() {
     let outcome = campaign::play(3, None);
     assert_eq!(outcome, campaign::play(3, None));
     assert_ne!(outcome.trace, campaign::play(4, None).trace);
 }
 
 #[test]
-fn plans_have_five_peers_a_thousand_records_and_three_kinds_of_fault() {
+fn plans_meet_minimum_peers_records_and_fault_kinds() {
     for seed in 0..1_000 {
         let plan = Plan::new(seed);
         assert!(plan.peers >= 5 && plan.records >= 1_000 && plan.kinds().len() >= 3, "{plan:?}");
@@ -47,7 +47,7 @@ fn plans_have_five_peers_a_thousand_records_and_three_kinds_of_fault() {
 }
 
 #[test]
-fn a_small_mesh_costs_the_same_each_time_and_a_death_in_it_is_seen_within_five_seconds() {
+fn small_mesh_cost_is_repeatable_and_crash_is_detected_within_five_seconds() {
     let idle = scale::idle(5, 1);
     assert_eq!(idle, scale::idle(5, 1));
     assert!(idle.packets > 1.0 && idle.packets < 40.0, "{idle:?}");
@@ -61,11 +61,11 @@ fn a_small_mesh_costs_the_same_each_time_and_a_death_in_it_is_seen_within_five_s
 }
 
 #[test]
-fn a_test_of_an_application_can_hold_and_cut_the_mesh() {
+fn public_api_can_partition_heal_and_crash_peers() {
     let mut sim = Sim::new(1);
     let peers = ["a", "b", "c"].map(|name| sim.start(name));
     sim.run_until("membership converges", Duration::from_secs(5), Sim::agree);
-    let users = peers.map(|at| sim.cache::<&str>(at, "users"));
+    let users = peers.map(|peer| sim.cache::<&str>(peer, "users"));
     assert!(users[2].reserve("ann").fill("old"));
     sim.split(&[0, 1], &[2], true);
     _ = users[0].begin_write("ann").try_now().unwrap().insert("new");

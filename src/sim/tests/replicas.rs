@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use weft_proto::rng::mix;
 
-use super::replicated::{finish, finish_all, holders, set, write};
+use super::replicated::{finish, finish_all, replicated_mesh, set, write};
 use crate::ops::AckError;
 use crate::replicated::ReplicatedError;
 use crate::sim::{PeerAt, Sim};
@@ -14,23 +14,23 @@ const SECOND: Duration = Duration::from_secs(1);
 const LIMIT: usize = 64 << 20;
 
 fn incompressible(seed: u64, bytes: u64) -> Vec<u8> {
-    (0..bytes / 8).flat_map(|at| mix(seed << 32 | at).to_le_bytes()).collect()
+    (0..bytes / 8).flat_map(|index| mix(seed << 32 | index).to_le_bytes()).collect()
 }
 
 /// Invalidates a key and waits for one acknowledgement. Returns the awaited sequence number.
-fn invalidate_acked(sim: &mut Sim, at: PeerAt) -> Result<u64, AckError> {
-    let users = sim.cache::<u32>(at, "users");
+fn invalidate_acked(sim: &mut Sim, peer: PeerAt) -> Result<u64, AckError> {
+    let users = sim.cache::<u32>(peer, "users");
     let acked = users.invalidate("ann").acked(1).timeout(SECOND / 2);
-    finish(sim, at, acked.into_future()).map(|acks| acks.seq)
+    finish(sim, peer, acked.into_future()).map(|acks| acks.seq)
 }
 
-fn head(sim: &Sim, at: PeerAt) -> u64 {
-    sim.node(at).records_issued()
+fn head(sim: &Sim, peer: PeerAt) -> u64 {
+    sim.node(peer).records_issued()
 }
 
 #[test]
 fn ack_after_a_fragmented_write_is_not_given_by_a_stopped_peer() {
-    let (mut sim, [a, b], replicas) = holders(["a", "b"]);
+    let (mut sim, [a, b], replicas) = replicated_mesh(["a", "b"]);
     write(&mut sim, a, replicas[0].set("large", &vec![7; 1_000_000])).unwrap();
     assert_eq!(invalidate_acked(&mut sim, a).ok(), Some(head(&sim, a)));
     sim.pause(b, true);
@@ -39,7 +39,7 @@ fn ack_after_a_fragmented_write_is_not_given_by_a_stopped_peer() {
 
 #[test]
 fn ack_covers_a_fragmented_write_that_is_still_queued() {
-    let (mut sim, [a, _], replicas) = holders(["a", "b"]);
+    let (mut sim, [a, _], replicas) = replicated_mesh(["a", "b"]);
     let large = replicas[0].set("large", &incompressible(1, 1_000_000)).into_future();
     let both = join(large, sim.acked(a, 1).into_future());
     let (written, acks) = finish(&mut sim, a, both);
@@ -49,7 +49,7 @@ fn ack_covers_a_fragmented_write_that_is_still_queued() {
 
 #[test]
 fn ack_succeeds_after_retried_and_refused_writes() {
-    let (mut sim, [a, _], replicas) = holders(["a", "b"]);
+    let (mut sim, [a, _], replicas) = replicated_mesh(["a", "b"]);
     let update = || replicas[0].update("ann", |_| Some(vec![1]));
     let (first, second) = finish_all(&mut sim, [a], join(update(), update()));
     first.and(second).unwrap();
@@ -77,7 +77,7 @@ fn size_limit_counts_neither_replaced_nor_expired_values() {
 
 #[test]
 fn joiner_synchronises_while_a_large_value_is_rewritten() {
-    let (mut sim, [a], replicas) = holders(["a"]);
+    let (mut sim, [a], replicas) = replicated_mesh(["a"]);
     sim.links_mut().delay = SECOND / 40;
     write(&mut sim, a, replicas[0].set("large", &vec![0; 1_000_000])).unwrap();
     let b = sim.start("b");
@@ -93,14 +93,14 @@ fn joiner_synchronises_while_a_large_value_is_rewritten() {
 }
 
 #[test]
-fn watchers_are_told_when_a_restored_replica_changes_values() {
+fn watchers_are_notified_when_a_restored_replica_changes_values() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("carts");
-    let (mut sim, [old], replicas) = holders(["old"]);
+    let (mut sim, [old], replicas) = replicated_mesh(["old"]);
     set(&mut sim, old, &replicas[0], "ann", "1");
     finish(&mut sim, old, replicas[0].snapshot()).unwrap().write_to(&path).unwrap();
 
-    let (mut sim, [a, b], replicas) = holders(["a", "b"]);
+    let (mut sim, [a, b], replicas) = replicated_mesh(["a", "b"]);
     for key in 0..300 {
         set(&mut sim, b, &replicas[1], &key.to_string(), "1");
         sim.run_for(SECOND / 10);
@@ -116,7 +116,7 @@ fn watchers_are_told_when_a_restored_replica_changes_values() {
 #[test]
 fn expiring_values_do_not_cause_static_values_to_be_sent() {
     let packets = |values: u64| {
-        let (mut sim, [a], replicas) = holders(["a"]);
+        let (mut sim, [a], replicas) = replicated_mesh(["a"]);
         // The timers of the two replicas are out of phase.
         sim.run_for(SECOND * 15 / 2);
         let b = sim.start("b");
@@ -124,18 +124,20 @@ fn expiring_values_do_not_cause_static_values_to_be_sent() {
         sim.run_until("replica synchronises", 30 * SECOND, |_| other.state().is_whole);
         sim.links_mut().delay = SECOND / 100;
         let mut set_all = |writes: Vec<_>| {
-            for some in writes.chunks(500) {
+            for chunk in writes.chunks(500) {
                 let write = |(key, bytes, ttl): &(u64, u64, Duration)| {
                     let value = incompressible(*key, *bytes);
                     replicas[0].set(key.to_be_bytes(), &value).ttl(*ttl).into_future()
                 };
-                let all = futures_util::future::try_join_all(some.iter().map(write));
+                let all = futures_util::future::try_join_all(chunk.iter().map(write));
                 finish(&mut sim, a, all).unwrap();
             }
         };
         set_all((0..values).map(|key| (key, 1_000, 3_600 * SECOND)).collect());
         set_all(
-            (0..4_000).map(|at| (1 << 20 | at, 8, SECOND * at as u32 / 200 + 5 * SECOND)).collect(),
+            (0..4_000)
+                .map(|index| (1 << 20 | index, 8, SECOND * index as u32 / 200 + 5 * SECOND))
+                .collect(),
         );
         sim.run_for(5 * SECOND);
         let before = sim.totals().packets;

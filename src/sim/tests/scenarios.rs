@@ -23,63 +23,63 @@ fn mesh<const N: usize>(seed: u64, names: [&str; N]) -> (Sim, [PeerAt; N]) {
 fn mesh_with<const N: usize>(
     seed: u64,
     names: [&str; N],
-    set: impl Fn(&mut StartOptions),
+    configure: impl Fn(&mut StartOptions),
 ) -> (Sim, [PeerAt; N]) {
     let mut sim = Sim::new(seed);
     let peers = names.map(|name| {
         let mut options = StartOptions::new(name);
-        set(&mut options);
+        configure(&mut options);
         sim.start_with(options)
     });
     sim.run_until("membership converges", 10 * SECOND, Sim::agree);
     (sim, peers)
 }
 
-fn applied(sim: &Sim, at: PeerAt, origin: Origin) -> u64 {
-    sim.node(at).applied_of(origin).0
+fn applied(sim: &Sim, peer: PeerAt, origin: Origin) -> u64 {
+    sim.node(peer).applied_of(origin).0
 }
 
 #[cfg(feature = "regions")]
 #[test]
-fn an_answer_for_an_earlier_process_is_not_taken_by_the_next_one() {
+fn response_to_previous_generation_is_ignored_after_restart() {
     use futures_util::FutureExt as _;
 
     let (mut sim, [a, b]) = mesh(1, ["a", "b"]);
     let users = sim.cache::<u32>(a, "users");
-    let mut asked = users.questions();
-    let mut ask = |sim: &mut Sim, at: PeerAt| {
+    let mut requests = users.listen_for_loads();
+    let mut ask = |sim: &mut Sim, peer: PeerAt| {
         let (to, registry) =
-            (sim.node(a).origin().peer, std::sync::Arc::clone(&sim.processes[at.0].registry));
-        let mut answered = Box::pin(async move {
-            crate::rpc::ask(registry.token_requests(), to, "users", b"who?".into()).await
+            (sim.node(a).origin().peer, std::sync::Arc::clone(&sim.processes[peer.0].registry));
+        let mut response = Box::pin(async move {
+            crate::rpc::call(registry.mailbox(), to, "users", b"who?".into()).await
         });
-        assert_eq!((&mut answered).now_or_never(), None);
-        sim.wake(at);
+        assert_eq!((&mut response).now_or_never(), None);
+        sim.wake(peer);
         sim.run_for(SECOND / 10);
-        (asked.try_recv().unwrap(), answered)
+        (requests.try_recv().unwrap(), response)
     };
     let (earlier, _) = ask(&mut sim, b);
     sim.crash(b);
     let b = sim.start_with(StartOptions { host: Some(1), ..StartOptions::new("b") });
     sim.run_until("membership converges again", 10 * SECOND, Sim::agree);
-    let (next, answered) = ask(&mut sim, b);
-    for (question, answer) in [(earlier, "Ann"), (next, "Bob")] {
-        question.answer(answer.into());
+    let (next, response) = ask(&mut sim, b);
+    for (request, reply) in [(earlier, "Ann"), (next, "Bob")] {
+        request.respond(reply.into());
         sim.wake(a);
         sim.run_for(SECOND / 10);
     }
-    assert_eq!(answered.now_or_never().flatten().unwrap(), b"Bob");
+    assert_eq!(response.now_or_never().flatten().unwrap(), b"Bob");
 }
 
 #[test]
-fn a_peer_whose_calendar_is_an_hour_behind_still_hears_of_the_dead() {
+fn peer_with_wall_clock_behind_repairs_records_of_crashed_peer() {
     let (mut sim, [a, b, c]) = mesh_with(1, ["a", "b", "c"], |options| {
         options.key = Some([7; 32]);
         if options.name == "c" {
             options.calendar_wrong = (Duration::from_secs(3_600), true);
         }
     });
-    let users = [a, b, c].map(|at| sim.cache::<u32>(at, "users"));
+    let users = [a, b, c].map(|peer| sim.cache::<u32>(peer, "users"));
     assert!(users[2].reserve("ann").fill(1));
     for n in 0..100 {
         users[0].invalidate(format!("a-{n}")).try_now().unwrap();
@@ -96,26 +96,30 @@ fn a_peer_whose_calendar_is_an_hour_behind_still_hears_of_the_dead() {
 }
 
 #[test]
-fn two_lives_whose_calendars_fell_back_never_share_a_stream() {
+fn restarts_with_wall_clock_set_back_get_distinct_generations() {
     let (mut sim, [a, b, x]) = mesh(2, ["a", "b", "x"]);
     let first = sim.node(x).origin();
     sim.crash(x);
     sim.run_until("crash of x is detected", 10 * SECOND, Sim::agree);
-    let mut lives = BTreeSet::from([first]);
+    let mut generations = BTreeSet::from([first]);
     // Each restart contacts a different peer, which knows the first generation but no later one.
-    for (meets, hides) in [(0, 1), (1, 0)] {
-        sim.split(&[meets], &[hides], true);
+    for (reachable, unreachable) in [(0, 1), (1, 0)] {
+        sim.split(&[reachable], &[unreachable], true);
         sim.run_for(10 * SECOND);
         let mut options = StartOptions::new("x");
-        options.seeds = Some(vec![meets]);
+        options.seeds = Some(vec![reachable]);
         options.calendar_wrong = (Duration::from_secs(60), true);
         let x = sim.start_with(options);
-        sim.cut(hides, sim.host(x), true);
-        sim.cut(sim.host(x), hides, true);
+        sim.cut(unreachable, sim.host(x), true);
+        sim.cut(sim.host(x), unreachable, true);
         sim.run_until("x has a higher generation than its first", 10 * SECOND, |sim| {
             sim.node(x).origin().boot > first.boot && sim.node(x).live_members() == 1
         });
-        assert!(lives.insert(sim.node(x).origin()), "{:?} was used before", sim.node(x).origin());
+        assert!(
+            generations.insert(sim.node(x).origin()),
+            "{:?} was used before",
+            sim.node(x).origin()
+        );
         sim.cache::<u32>(x, "users").invalidate("ann").try_now().unwrap();
         sim.run_for(SECOND);
         sim.crash(x);
@@ -123,15 +127,19 @@ fn two_lives_whose_calendars_fell_back_never_share_a_stream() {
     sim.mend();
     sim.run_until("partition heals", 40 * SECOND, Sim::agree);
     sim.run_for(3 * SECOND);
-    for &life in lives.range(Origin { boot: first.boot, ..first }..).skip(1) {
-        assert_eq!((applied(&sim, a, life), applied(&sim, b, life)), (1, 1), "{life}");
+    for &generation in generations.range(Origin { boot: first.boot, ..first }..).skip(1) {
+        assert_eq!(
+            (applied(&sim, a, generation), applied(&sim, b, generation)),
+            (1, 1),
+            "{generation}"
+        );
     }
 }
 
 #[test]
-fn a_load_that_another_peers_invalidation_overtakes_is_not_stored() {
+fn load_overtaken_by_remote_invalidation_is_not_stored() {
     let (mut sim, [a, b]) = mesh(3, ["a", "b"]);
-    let users = [a, b].map(|at| sim.cache::<u32>(at, "users"));
+    let users = [a, b].map(|peer| sim.cache::<u32>(peer, "users"));
     let load = users[1].reserve("ann");
     users[0].invalidate("ann").try_now().unwrap();
     sim.run_for(Duration::from_millis(5));
@@ -141,9 +149,9 @@ fn a_load_that_another_peers_invalidation_overtakes_is_not_stored() {
 }
 
 #[test]
-fn a_joiner_knows_no_lease_that_was_over_before_it_came() {
+fn joiner_ignores_leases_from_before_it_joined_until_renewed() {
     let (mut sim, [a, b]) = mesh(5, ["a", "b"]);
-    let [one, other] = [a, b].map(|at| sim.cache::<u32>(at, "users"));
+    let [one, other] = [a, b].map(|peer| sim.cache::<u32>(peer, "users"));
     one.lease("over").grant(SECOND).try_now().unwrap();
     other.lease("revoked").grant(60 * SECOND).try_now().unwrap();
     sim.run_for(SECOND);
@@ -155,18 +163,22 @@ fn a_joiner_knows_no_lease_that_was_over_before_it_came() {
     sim.run_until("c joins", 10 * SECOND, |sim| sim.agree() && sim.node(c).joined());
     sim.run_for(3 * SECOND);
     assert_eq!(applied(&sim, c, sim.node(b).origin()), 1, "joiner should pull the old records");
-    let hangs =
+    let attaches =
         |lease| joiner.reserve("ann").fill_with_options(1, &EntryOptions::new().lease(lease));
-    assert_eq!(["over", "revoked", "alive"].map(hangs), [false; 3], "old leases should be unknown");
+    assert_eq!(
+        ["over", "revoked", "alive"].map(attaches),
+        [false; 3],
+        "old leases should be unknown"
+    );
     one.lease("alive").keep_alive().try_now().unwrap();
     sim.run_for(SECOND);
-    assert!(hangs("alive"));
+    assert!(attaches("alive"));
 }
 
 #[test]
-fn a_fill_that_stays_in_a_peer_is_dropped_by_the_last_write_before_silence() {
+fn lost_last_record_before_idle_is_repaired() {
     let (mut sim, [a, b, _]) = mesh(4, ["a", "b", "c"]);
-    let users = [a, b].map(|at| sim.cache::<u32>(at, "users"));
+    let users = [a, b].map(|peer| sim.cache::<u32>(peer, "users"));
     assert!(users[1].reserve("ann").fill(1));
     sim.cut(0, 1, true);
     users[0].invalidate("ann").try_now().unwrap();
@@ -177,9 +189,9 @@ fn a_fill_that_stays_in_a_peer_is_dropped_by_the_last_write_before_silence() {
 }
 
 #[test]
-fn what_both_sides_of_a_split_wrote_is_dropped_on_the_other_side_after_it() {
+fn invalidations_from_both_sides_apply_after_partition_heals() {
     let (mut sim, peers) = mesh(5, ["a", "b", "c", "d", "e"]);
-    let users = peers.map(|at| sim.cache::<u32>(at, "users"));
+    let users = peers.map(|peer| sim.cache::<u32>(peer, "users"));
     for users in &users {
         assert!(users.reserve("ann").fill(1) && users.reserve("bob").fill(1));
     }
@@ -198,15 +210,15 @@ fn what_both_sides_of_a_split_wrote_is_dropped_on_the_other_side_after_it() {
 }
 
 #[test]
-fn a_strict_reader_behind_a_split_misses_what_may_be_too_old() {
+fn strict_reader_misses_during_partition() {
     let (mut sim, [_, _, c]) = mesh_with(6, ["a", "b", "c"], |options| options.strict = true);
-    let most = 2 * SECOND;
-    let users = sim.cache_builder::<u32>(c, "users").max_staleness(most).build().unwrap();
+    let bound = 2 * SECOND;
+    let users = sim.cache_builder::<u32>(c, "users").max_staleness(bound).build().unwrap();
     assert!(users.reserve("ann").fill(1));
     sim.run_for(10 * SECOND);
     assert_eq!(users.get("ann"), Some(1), "entry should be fresh while the horizon advances");
     sim.split(&[0, 1], &[2], true);
-    sim.run_for(most + SECOND);
+    sim.run_for(bound + SECOND);
     assert_eq!(users.get("ann"), None);
     sim.run_for(60 * SECOND);
     assert_eq!(users.get("ann"), None, "should still miss after the others are declared down");
@@ -215,25 +227,25 @@ fn a_strict_reader_behind_a_split_misses_what_may_be_too_old() {
 }
 
 #[test]
-fn the_bound_holds_in_true_time_where_the_readers_clock_is_slewed() {
+fn staleness_bound_holds_in_true_time_with_slewed_clock() {
     let (mut sim, [a, _, c]) = mesh_with(8, ["a", "b", "c"], |options| options.strict = true);
-    let most = 10 * SECOND;
-    let users = sim.cache_builder::<u32>(c, "users").max_staleness(most).build().unwrap();
+    let bound = 10 * SECOND;
+    let users = sim.cache_builder::<u32>(c, "users").max_staleness(bound).build().unwrap();
     sim.drift(c, -100_000);
     assert!(users.reserve("ann").fill(1));
     sim.run_for(10 * SECOND);
     sim.split(&[0, 1], &[2], true);
     sim.cache::<u32>(a, "users").invalidate("ann").try_now().unwrap();
-    sim.run_for(most / 2);
+    sim.run_for(bound / 2);
     assert_eq!(users.get("ann"), Some(1), "entry is within the bound");
-    sim.run_for(most / 2);
+    sim.run_for(bound / 2);
     assert_eq!(users.get("ann"), None, "bound has passed, though c has counted only nine seconds");
 }
 
 #[test]
-fn records_of_a_new_life_are_not_taken_for_those_of_the_old_one() {
+fn records_of_new_generation_are_not_treated_as_duplicates() {
     let (mut sim, [a, b, _]) = mesh(7, ["a", "b", "c"]);
-    let users = [a, b].map(|at| sim.cache::<u32>(at, "users"));
+    let users = [a, b].map(|peer| sim.cache::<u32>(peer, "users"));
     for n in 0..50 {
         users[0].invalidate(format!("{n}")).try_now().unwrap();
     }
@@ -243,10 +255,10 @@ fn records_of_a_new_life_are_not_taken_for_those_of_the_old_one() {
     sim.crash(a);
     let mut options = StartOptions::new("a");
     options.host = Some(host);
-    let again = sim.start_with(options);
+    let restarted = sim.start_with(options);
     sim.run_until("a rejoins", 10 * SECOND, |sim| sim.agree());
     assert!(users[1].reserve("ann").fill(1));
-    sim.cache::<u32>(again, "users").invalidate("ann").try_now().unwrap();
+    sim.cache::<u32>(restarted, "users").invalidate("ann").try_now().unwrap();
     sim.run_for(Duration::from_millis(5));
     assert_eq!(users[1].get("ann"), None, "first record of the new generation should apply");
 }
@@ -268,9 +280,9 @@ fn misses_and_fills_send_nothing() {
 }
 
 #[test]
-fn who_is_heard_but_hears_nothing_finds_all_it_missed_when_it_can() {
+fn peer_with_blocked_inbound_traffic_repairs_without_flush() {
     let (mut sim, [a, _, c]) = mesh(9, ["a", "b", "c"]);
-    let users = [a, c].map(|at| sim.cache::<u32>(at, "users"));
+    let users = [a, c].map(|peer| sim.cache::<u32>(peer, "users"));
     for n in 0..100 {
         assert!(users[1].reserve(format!("{n}")).fill(n));
     }
@@ -289,9 +301,9 @@ fn who_is_heard_but_hears_nothing_finds_all_it_missed_when_it_can() {
 }
 
 #[test]
-fn who_is_left_with_a_joiner_does_not_wait_for_what_that_one_has_skipped() {
+fn repair_does_not_wait_for_records_that_a_joiner_skipped() {
     let (mut sim, [a, b]) = mesh(9, ["a", "b"]);
-    let users = [a, b].map(|at| sim.cache::<u32>(at, "users"));
+    let users = [a, b].map(|peer| sim.cache::<u32>(peer, "users"));
     assert!(users[1].reserve("0").fill(0));
     sim.split(&[1], &[0, 2], true);
     for n in 0..=JOIN_PULL_RECORDS_MAX {
@@ -308,9 +320,9 @@ fn who_is_left_with_a_joiner_does_not_wait_for_what_that_one_has_skipped() {
 }
 
 #[test]
-fn one_stopped_peer_holds_up_no_writer_for_more_than_a_second() {
+fn paused_peer_blocks_writer_for_at_most_a_second() {
     let (mut sim, [a, b, c]) = mesh(10, ["a", "b", "c"]);
-    let users = [a, b].map(|at| sim.cache::<u32>(at, "users"));
+    let users = [a, b].map(|peer| sim.cache::<u32>(peer, "users"));
     sim.pause(c, true);
     for n in 0..20_000_u32 {
         users[0].invalidate(n.to_le_bytes()).try_now().expect("queue has capacity");
@@ -327,27 +339,27 @@ fn one_stopped_peer_holds_up_no_writer_for_more_than_a_second() {
 }
 
 #[test]
-fn of_two_writers_the_older_value_stays_nowhere() {
+fn concurrent_writes_leave_older_value_in_no_cache() {
     let (mut sim, [a, b, c]) = mesh(11, ["a", "b", "c"]);
-    let users = [a, b, c].map(|at| sim.cache::<u32>(at, "users"));
-    for heard_before_its_end in [true, false] {
+    let users = [a, b, c].map(|peer| sim.cache::<u32>(peer, "users"));
+    for is_delivered_first in [true, false] {
         let [one, two] =
             [0, 1].map(|peer: usize| users[peer].begin_write("ann").try_now().unwrap());
         // The source commits 1 from a, then 2 from b, but b completes its write first.
         assert_eq!(two.insert(2), Written::Stored);
-        if heard_before_its_end {
+        if is_delivered_first {
             sim.run_for(SECOND);
         }
-        let expected = if heard_before_its_end { Written::Overtaken } else { Written::Stored };
+        let expected = if is_delivered_first { Written::Overtaken } else { Written::Stored };
         assert_eq!(one.insert(1), expected);
         sim.run_for(SECOND);
-        let held = users.each_ref().map(|users| users.get("ann"));
-        assert!(held.iter().all(|&held| held.is_none_or(|value| value == 2)), "{held:?}");
+        let cached = users.each_ref().map(|users| users.get("ann"));
+        assert!(cached.iter().all(|&cached| cached.is_none_or(|value| value == 2)), "{cached:?}");
     }
 }
 
 #[test]
-fn the_only_other_peer_holds_up_a_writer_once_each_time_it_stops() {
+fn only_receiver_blocks_writer_once_per_pause() {
     let (mut sim, [a, b]) = mesh_with(11, ["a", "b"], |options| options.queue_records = 512);
     let users = sim.cache::<u32>(a, "users");
     for _ in 0..2 {
@@ -355,9 +367,9 @@ fn the_only_other_peer_holds_up_a_writer_once_each_time_it_stops() {
         sim.pause(b, true);
         let mut waited = 0;
         for n in 0..5_000_u32 {
-            let taken =
+            let accepted =
                 (0..400).all(|k| users.invalidate((n * 400 + k).to_le_bytes()).try_now().is_ok());
-            waited += u32::from(!taken);
+            waited += u32::from(!accepted);
             sim.run_for(Duration::from_millis(1));
         }
         assert!((500..1_100).contains(&waited), "{waited} ms");
@@ -370,7 +382,7 @@ fn the_only_other_peer_holds_up_a_writer_once_each_time_it_stops() {
 }
 
 #[test]
-fn who_leaves_before_anybody_has_its_last_record_is_told_so() {
+fn leave_is_unconfirmed_if_no_peer_has_the_last_record() {
     let (mut sim, [a, _]) = mesh(12, ["a", "b"]);
     sim.watch();
     sim.cut(0, 1, true);
@@ -382,21 +394,21 @@ fn who_leaves_before_anybody_has_its_last_record_is_told_so() {
     sim.run_until("a leaves", 3 * SECOND, |sim| !sim.is_alive(a));
     let mut notes = Vec::new();
     sim.take_notes(&mut notes);
-    let said = notes.iter().find_map(|note| match note {
+    let confirmed = notes.iter().find_map(|note| match note {
         Note::Left(_, confirmed) => Some(*confirmed),
         _ => None,
     });
-    assert_eq!(said, Some(false));
+    assert_eq!(confirmed, Some(false));
 }
 
 /// Steps the simulation until `call` completes, polling it after each step.
-fn asked<T>(sim: &mut Sim, call: impl IntoFuture<Output = T>) -> T {
+fn block_on<T>(sim: &mut Sim, call: impl IntoFuture<Output = T>) -> T {
     let mut call = std::pin::pin!(call.into_future());
     let mut context = Context::from_waker(Waker::noop());
     let end = sim.now() + 10 * SECOND;
     loop {
-        if let Poll::Ready(answer) = call.as_mut().poll(&mut context) {
-            return answer;
+        if let Poll::Ready(output) = call.as_mut().poll(&mut context) {
+            return output;
         }
         assert!(sim.now() < end, "call timed out");
         sim.step();
@@ -404,20 +416,20 @@ fn asked<T>(sim: &mut Sim, call: impl IntoFuture<Output = T>) -> T {
 }
 
 #[test]
-fn whoever_waits_for_acknowledgements_does_not_wait_for_the_next_confirmation_that_is_due() {
+fn acks_do_not_wait_for_periodic_confirmation() {
     let (mut sim, [a, b, _]) = mesh(13, ["a", "b", "c"]);
     let acks = sim.acked(a, 2);
-    assert_eq!(asked(&mut sim, acks).unwrap().by.len(), 2);
+    assert_eq!(block_on(&mut sim, acks).unwrap().by.len(), 2);
     let users = sim.cache::<u32>(a, "users");
     for _ in 0..10 {
-        let began = sim.now();
+        let start = sim.now();
         let mut call = std::pin::pin!(users.invalidate("ann").acked(2).into_future());
         assert!(call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         sim.wake(a);
-        let acks = asked(&mut sim, call).unwrap();
+        let acks = block_on(&mut sim, call).unwrap();
         assert_eq!(acks.by.len(), 2);
         // They must not wait for the publisher's first beacon either.
-        assert!(sim.now() - began < BEACON_DELAYS[0], "{:?}", sim.now() - began);
+        assert!(sim.now() - start < BEACON_DELAYS[0], "{:?}", sim.now() - start);
     }
     sim.start("d");
     sim.run_until("d joins", 5 * SECOND, Sim::agree);
@@ -427,33 +439,33 @@ fn whoever_waits_for_acknowledgements_does_not_wait_for_the_next_confirmation_th
     sim.pause(b, false);
     sim.run_until("b rejoins", 10 * SECOND, Sim::agree);
     let acks = sim.acked(a, 3);
-    let acks = asked(&mut sim, acks).unwrap();
+    let acks = block_on(&mut sim, acks).unwrap();
     assert_eq!((acks.seq, acks.by.len()), (10, 3));
     sim.pause(b, true);
     users.invalidate("bob").try_now().unwrap();
     sim.wake(a);
     let acks = sim.acked(a, 3).timeout(SECOND);
-    let Err(AckError::Unconfirmed { acks, missing }) = asked(&mut sim, acks) else {
+    let Err(AckError::Unconfirmed { acks, missing }) = block_on(&mut sim, acks) else {
         panic!("paused peer should not acknowledge");
     };
     assert_eq!((acks.by.len(), &*missing[0].peer), (2, "b"));
 }
 
 #[test]
-fn acknowledgements_after_a_group_are_of_its_last_record() {
+fn acks_after_group_write_cover_its_last_record() {
     let (mut sim, [a, _]) = mesh(14, ["a", "b"]);
     let users = sim.cache::<u32>(a, "users");
     users.begin_write_all(["ann", "bob", "cat"]).try_now().unwrap().insert([]);
     sim.wake(a);
     let acks = sim.acked(a, 1);
-    assert_eq!(asked(&mut sim, acks).unwrap().seq, 3);
+    assert_eq!(block_on(&mut sim, acks).unwrap().seq, 3);
 }
 
 #[test]
-fn who_is_replaced_while_cut_off_passes_for_dead_and_loses_nothing() {
+fn partitioned_peer_whose_name_is_taken_is_presumed_dead_but_loses_no_writes() {
     let (mut sim, [reader, _, old]) = mesh_with(15, ["a", "b", "c"], |peer| peer.strict = true);
-    let is_fresh = |sim: &Sim, at| sim.horizon_lag(at).is_some_and(|lag| lag < SECOND);
-    let [read, written] = [reader, old].map(|at| sim.cache::<u32>(at, "users"));
+    let is_fresh = |sim: &Sim, peer| sim.horizon_lag(peer).is_some_and(|lag| lag < SECOND);
+    let [read, written] = [reader, old].map(|peer| sim.cache::<u32>(peer, "users"));
     sim.run_until("a has a horizon", 5 * SECOND, |sim| is_fresh(sim, reader));
     read.reserve("ann").fill(1);
     sim.split(&[0, 1], &[2], true);
@@ -470,6 +482,6 @@ fn who_is_replaced_while_cut_off_passes_for_dead_and_loses_nothing() {
     sim.mend();
     sim.run_until("write of the old process arrives", 40 * SECOND, |_| read.get("ann").is_none());
     sim.run_until("all horizons are fresh again", 40 * SECOND, |sim| {
-        sim.agree() && sim.live().all(|at| is_fresh(sim, at))
+        sim.agree() && sim.live().all(|peer| is_fresh(sim, peer))
     });
 }

@@ -17,14 +17,14 @@ const LIMIT: usize = 1 << 20;
 
 type Replica = Replicated<Vec<u8>>;
 
-fn save(sim: &mut Sim, at: PeerAt, replica: &Replica, path: &Path) {
-    finish(sim, at, replica.snapshot()).unwrap().write_to(path).unwrap();
+fn save(sim: &mut Sim, peer: PeerAt, replica: &Replica, path: &Path) {
+    finish(sim, peer, replica.snapshot()).unwrap().write_to(path).unwrap();
 }
 
 /// Saves a replica as release `b31bfee` did: with a trailer that ends after the number of entries.
-fn save_version_2(sim: &mut Sim, at: PeerAt, replica: &Replica, namespace: &str, path: &Path) {
-    save(sim, at, replica, path);
-    let hasher: &KeyHasher = sim.processes[at.0].publisher.hasher();
+fn save_version_2(sim: &mut Sim, peer: PeerAt, replica: &Replica, namespace: &str, path: &Path) {
+    save(sim, peer, replica, path);
+    let hasher: &KeyHasher = sim.processes[peer.0].publisher.hasher();
     let mut bytes = fs::read(path).unwrap();
     let mut trailer = bytes.split_off(bytes.len() - (1 + 8 + 3 + namespace.len()));
     trailer.truncate(1 + 8);

@@ -7,39 +7,45 @@ use weft_proto::stream::JOIN_PULL_RECORDS_MAX;
 
 use crate::sim::{PeerAt, Sim, StartOptions};
 use crate::watch::{
-    FlushCause, FlushedNamespace, Flushes, Order, Unpacker, WatchBatch, WatchEvent, WatchFilter,
-    read,
+    FlushCause, FlushHistory, FlushedNamespace, Sequencer, Unpacker, WatchBatch, WatchEvent,
+    WatchFilter, read_page,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A watcher that reads only from the log.
 struct Reader {
-    order: Order,
+    order: Sequencer,
     unpacker: Unpacker,
     /// The flushes of the watched peer.
-    flushes: Flushes,
+    flushes: FlushHistory,
     pages: usize,
 }
 
 impl Reader {
-    fn new(sim: &Sim, at: PeerAt, filter: WatchFilter) -> Self {
-        let hasher = sim.node(at).config().cluster.key_hasher();
-        let order = Order::new(filter, &hasher);
-        let flushes = Flushes::new(sim.node(at).config().boot);
+    fn new(sim: &Sim, peer: PeerAt, filter: WatchFilter) -> Self {
+        let hasher = sim.node(peer).config().cluster.key_hasher();
+        let order = Sequencer::new(filter, &hasher);
+        let flushes = FlushHistory::new(sim.node(peer).config().boot);
         Self { order, unpacker: Unpacker::new(hasher), flushes, pages: 0 }
     }
 
     /// Returns the next event, if the peer has one.
-    fn next(&mut self, sim: &Sim, at: PeerAt) -> Option<WatchEvent> {
+    fn next(&mut self, sim: &Sim, peer: PeerAt) -> Option<WatchEvent> {
         loop {
             if let Some(event) = self.order.next() {
                 return Some(event);
             }
-            let question = self.order.question()?;
+            let request = self.order.poll_request()?;
             self.pages += 1;
-            let (node, now) = (sim.node(at), sim.time_at(at));
-            self.order.answer(read(node, now, &mut self.unpacker, &self.flushes, question));
+            let (node, now) = (sim.node(peer), sim.time_at(peer));
+            self.order.handle_page(read_page(
+                node,
+                now,
+                &mut self.unpacker,
+                &self.flushes,
+                request,
+            ));
         }
     }
 }
@@ -55,7 +61,7 @@ fn noise(len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn who_comes_back_hears_of_a_peer_that_came_and_went_meanwhile() {
+fn resumed_watcher_sees_records_of_peer_that_joined_and_left() {
     let mut sim = Sim::new(1);
     let (a, b) = (sim.start("a"), sim.start("b"));
     sim.run_until("membership converges", 10 * SECOND, Sim::agree);
@@ -78,10 +84,10 @@ fn who_comes_back_hears_of_a_peer_that_came_and_went_meanwhile() {
     let mut reader = Reader::new(&sim, b, WatchFilter::all().after(cursor));
     for _ in 0..3 {
         // The records are still in the log.
-        let Some(WatchEvent::Applied(news)) = reader.next(&sim, b) else {
+        let Some(WatchEvent::Applied(record)) = reader.next(&sim, b) else {
             panic!("expected an applied event")
         };
-        assert_eq!(news.peer, origin.peer.0);
+        assert_eq!(record.peer, origin.peer.0);
     }
     assert_eq!(reader.next(&sim, b), None);
     // Much later, a cursor taken in the middle of a page is as valid as one from its end.
@@ -90,22 +96,22 @@ fn who_comes_back_hears_of_a_peer_that_came_and_went_meanwhile() {
     sim.publish(a, "news", "key", "two").try_now().unwrap();
     sim.run_for(SECOND);
     let of_a = sim.node(a).origin().peer.0;
-    let is_of_a = |event: Option<WatchEvent>| matches!(event, Some(WatchEvent::Applied(one)) if one.peer == of_a);
-    reader.order.take(WatchBatch::Lagged(1));
+    let is_of_a = |event: Option<WatchEvent>| matches!(event, Some(WatchEvent::Applied(record)) if record.peer == of_a);
+    reader.order.handle_broadcast(WatchBatch::Lagged(1));
     assert!(is_of_a(reader.next(&sim, b)));
-    let within = reader.order.cursor().unwrap().clone();
-    let mut reader = Reader::new(&sim, b, WatchFilter::all().after(within));
+    let mid_page = reader.order.cursor().unwrap().clone();
+    let mut reader = Reader::new(&sim, b, WatchFilter::all().after(mid_page));
     assert!(is_of_a(reader.next(&sim, b)));
     assert_eq!(reader.next(&sim, b), None);
     // A watcher that starts now has no gap for that stream.
     let mut reader = Reader::new(&sim, b, WatchFilter::all());
     assert_eq!(reader.next(&sim, b), None);
-    reader.order.take(WatchBatch::Lagged(1));
+    reader.order.handle_broadcast(WatchBatch::Lagged(1));
     assert_eq!(reader.next(&sim, b), None);
 }
 
 #[test]
-fn who_comes_to_a_younger_peer_is_told_that_it_may_have_missed_something() {
+fn resuming_at_younger_peer_reports_flush() {
     let mut sim = Sim::new(5);
     let a = sim.start("a");
     sim.run_for(SECOND);
@@ -131,13 +137,13 @@ fn who_comes_to_a_younger_peer_is_told_that_it_may_have_missed_something() {
 }
 
 #[test]
-fn a_cursor_by_a_calendar_that_is_ahead_passes_over_nobody() {
+fn cursor_from_wall_clock_ahead_skips_no_stream() {
     let mut sim = Sim::new(7);
     let ahead = StartOptions { calendar_wrong: (3_600 * SECOND, false), ..StartOptions::new("a") };
     let (a, b) = (sim.start_with(ahead), sim.start("b"));
     sim.run_until("membership converges", 10 * SECOND, Sim::agree);
-    let write = |sim: &mut Sim, at, namespace| {
-        sim.publish(at, namespace, "key", "").try_now().unwrap();
+    let write = |sim: &mut Sim, peer, namespace| {
+        sim.publish(peer, namespace, "key", "").try_now().unwrap();
         sim.run_for(3 * SECOND);
     };
     write(&mut sim, b, "other");
@@ -158,20 +164,20 @@ fn a_cursor_by_a_calendar_that_is_ahead_passes_over_nobody() {
     sim.run_until("d joins", 10 * SECOND, Sim::agree);
 
     let mut reader = Reader::new(&sim, b, after.clone());
-    let Some(WatchEvent::Applied(news)) = reader.next(&sim, b) else {
+    let Some(WatchEvent::Applied(record)) = reader.next(&sim, b) else {
         panic!("expected an applied event")
     };
-    assert_eq!((news.peer, reader.next(&sim, b)), (origin.peer.0, None));
+    assert_eq!((record.peer, reader.next(&sim, b)), (origin.peer.0, None));
     // A watcher that catches up from the beginning at `a` sees the record of `c` too.
     let cursor = "0".parse().unwrap();
     let first = Reader::new(&sim, a, WatchFilter::all().after(cursor)).next(&sim, a);
-    assert!(matches!(first, Some(WatchEvent::Applied(news)) if news.peer == origin.peer.0));
-    let told = Reader::new(&sim, younger, after).next(&sim, younger);
-    assert!(matches!(told, Some(WatchEvent::Flushed(_))), "d started after c left: {told:?}");
+    assert!(matches!(first, Some(WatchEvent::Applied(record)) if record.peer == origin.peer.0));
+    let event = Reader::new(&sim, younger, after).next(&sim, younger);
+    assert!(matches!(event, Some(WatchEvent::Flushed(_))), "d started after c left: {event:?}");
 }
 
 #[test]
-fn flushes_that_did_not_reach_a_slow_watcher_are_told_as_one() {
+fn flushes_missed_by_slow_watcher_are_coalesced() {
     let mut sim = Sim::new(6);
     let a = sim.start("a");
     let mut reader = Reader::new(&sim, a, WatchFilter::all());
@@ -179,17 +185,17 @@ fn flushes_that_did_not_reach_a_slow_watcher_are_told_as_one() {
     let now = sim.time_at(a);
     let flush = |reader: &mut Reader| {
         let users = FlushedNamespace { name: "users".to_owned(), is_whole: true };
-        reader.flushes.add(now, FlushCause::Away, Some(vec![users]), "away".to_owned())
+        reader.flushes.record(now, FlushCause::Away, Some(vec![users]), "away".to_owned())
     };
     // The channel overflows and drops one flush, and later two.
     let lost = flush(&mut reader);
-    reader.order.take(WatchBatch::Lagged(1));
+    reader.order.handle_broadcast(WatchBatch::Lagged(1));
     assert_eq!(reader.next(&sim, a), Some(WatchEvent::Flushed(lost.clone())));
-    reader.order.take(WatchBatch::Flushed(lost));
+    reader.order.handle_broadcast(WatchBatch::Flushed(lost));
     assert_eq!(reader.next(&sim, a), None, "flush should not be repeated");
     flush(&mut reader);
     flush(&mut reader);
-    reader.order.take(WatchBatch::Lagged(2));
+    reader.order.handle_broadcast(WatchBatch::Lagged(2));
     let Some(WatchEvent::Flushed(all)) = reader.next(&sim, a) else {
         panic!("expected a flush event")
     };
@@ -198,7 +204,7 @@ fn flushes_that_did_not_reach_a_slow_watcher_are_told_as_one() {
 }
 
 #[test]
-fn who_watches_a_joiner_is_told_of_what_comes_and_not_of_what_was() {
+fn watcher_on_joiner_sees_only_new_records() {
     let mut sim = Sim::new(4);
     let (a, b) = (sim.start("a"), sim.start("b"));
     sim.run_until("membership converges", 10 * SECOND, Sim::agree);
@@ -218,21 +224,21 @@ fn who_watches_a_joiner_is_told_of_what_comes_and_not_of_what_was() {
     assert_eq!(sim.node(c).held_of(origin).0, all);
     // Deliver the flush that completes the join.
     let (cause, reason) = (FlushCause::Joined, "joined".to_owned());
-    let flushed = reader.flushes.add(sim.time_at(c), cause, None, reason);
-    reader.order.take(WatchBatch::Flushed(flushed.clone()));
+    let flushed = reader.flushes.record(sim.time_at(c), cause, None, reason);
+    reader.order.handle_broadcast(WatchBatch::Flushed(flushed.clone()));
     assert_eq!(reader.next(&sim, c), Some(WatchEvent::Flushed(flushed)));
     assert_eq!(reader.next(&sim, c), None);
     users.invalidate("ann").try_now().unwrap();
     sim.run_for(SECOND);
-    reader.order.take(WatchBatch::Lagged(1));
-    let Some(WatchEvent::Applied(one)) = reader.next(&sim, c) else {
+    reader.order.handle_broadcast(WatchBatch::Lagged(1));
+    let Some(WatchEvent::Applied(record)) = reader.next(&sim, c) else {
         panic!("expected an applied event")
     };
-    assert_eq!((one.peer, one.seq), (origin.peer.0, all + 1));
+    assert_eq!((record.peer, record.seq), (origin.peer.0, all + 1));
 }
 
 #[test]
-fn what_left_the_log_is_told_as_missing_and_the_rest_in_order() {
+fn evicted_records_are_reported_as_gaps_in_order() {
     const MESSAGES: u64 = 40;
     let mut sim = Sim::new(2);
     let small = StartOptions { log_bytes: 1 << 20, ..StartOptions::new("b") };
@@ -248,13 +254,13 @@ fn what_left_the_log_is_told_as_missing_and_the_rest_in_order() {
 
     let beginning = "0".parse().unwrap();
     let mut reader = Reader::new(&sim, b, WatchFilter::namespace("news").after(beginning));
-    let (mut last, mut there) = (0, 0);
+    let (mut last, mut retained) = (0, 0);
     while let Some(event) = reader.next(&sim, b) {
         match event {
-            WatchEvent::Applied(one) => {
-                assert_eq!((one.seq, one.key.as_deref()), (last + 1, Some(&b"key"[..])));
-                assert!(one.message == Some(noise(60_000)));
-                (last, there) = (one.seq, there + 1);
+            WatchEvent::Applied(record) => {
+                assert_eq!((record.seq, record.key.as_deref()), (last + 1, Some(&b"key"[..])));
+                assert!(record.message == Some(noise(60_000)));
+                (last, retained) = (record.seq, retained + 1);
             }
             WatchEvent::Lagged { from, to, .. } => {
                 assert_eq!(from, last + 1);
@@ -264,12 +270,12 @@ fn what_left_the_log_is_told_as_missing_and_the_rest_in_order() {
             WatchEvent::Flushed(flushed) => panic!("{flushed:?}"),
         }
     }
-    assert_eq!((last, there), (MESSAGES, 17), "a 1 MiB log should retain 17 messages");
+    assert_eq!((last, retained), (MESSAGES, 17), "a 1 MiB log should retain 17 messages");
     assert!(reader.pages > 5, "{} pages", reader.pages);
 }
 
 #[test]
-fn a_busy_stream_leaves_room_for_others_in_the_pages() {
+fn busy_stream_does_not_starve_others_during_catch_up() {
     let mut sim = Sim::new(3);
     let peers = ["a", "b", "c"].map(|name| sim.start(name));
     sim.run_until("membership converges", 10 * SECOND, Sim::agree);
@@ -279,7 +285,7 @@ fn a_busy_stream_leaves_room_for_others_in_the_pages() {
     sim.publish(peers[1], "news", "quiet", "").try_now().unwrap();
     sim.run_for(10 * SECOND);
     let mut reader = Reader::new(&sim, peers[2], WatchFilter::all().after("0".parse().unwrap()));
-    let is_quiet = |event: WatchEvent| matches!(event, WatchEvent::Applied(one) if one.key.as_deref() == Some(b"quiet"));
+    let is_quiet = |event: WatchEvent| matches!(event, WatchEvent::Applied(record) if record.key.as_deref() == Some(b"quiet"));
     while !reader.next(&sim, peers[2]).is_some_and(is_quiet) {
         assert!(reader.pages <= 3, "quiet stream should not wait for the busy one");
     }

@@ -168,8 +168,8 @@ macro_rules! impl_store {
                     }
                 }
 
-                // `COMMIT` is sent only after the statements were answered. A delayed statement
-                // therefore never commits, and a delayed `COMMIT` holds its locks on all the keys.
+                // `COMMIT_DELAY` is sent only after the statements were answered. A delayed statement
+                // therefore never commits, and a delayed `COMMIT_DELAY` holds its locks on all the keys.
                 fn fences_writes(&self) -> bool {
                     true
                 }

@@ -58,7 +58,7 @@ struct Times {
 /// A connection that is checked out for one call.
 pub(super) struct Session<'a, D: Database> {
     pub(super) connection: PoolConnection<D>,
-    /// Set before `COMMIT` is sent, to the time after which the server ends the transaction.
+    /// Set before `COMMIT_DELAY` is sent, to the time after which the server ends the transaction.
     pub(super) commit_window: Option<Duration>,
     pool: &'a Pool<D>,
     sessions: &'a Sessions,

@@ -14,7 +14,7 @@ use weft::Cache;
 use weft::monotonic_nanos;
 use weft_proto::id::{ClusterName, KeyHasher, PeerName};
 
-use super::keys::{KeyStream, Trace, spell};
+use super::keys::{KeyStream, Trace, format_key};
 use super::protocol::{Files, PeerArgs};
 use super::store::Store;
 use crate::journal::{Origin, Published, PublishedWriter};
@@ -25,10 +25,10 @@ const READS_PER_WRITE: u32 = 4;
 /// Maximum backlog that a writer makes up after a stall, such as flow control or a paused machine.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of stale values that a peer reports. A single one already fails the run.
-const STALE_TOLD_MAX: usize = 1_000;
+const STALE_REPORTED_MAX: usize = 1_000;
 /// A value has the writing process in its upper bits and a write counter in this many lower bits,
 /// enough for more writes than a demo can make.
-const VALUE_LIFE_SHIFT: u32 = 40;
+const VALUE_PROCESS_SHIFT: u32 = 40;
 
 /// State shared between the application thread and the peer.
 #[derive(Debug, Default)]
@@ -59,11 +59,11 @@ impl Application {
     pub(super) fn new(
         args: &PeerArgs,
         cache: &Cache<u64>,
-        boot: u64,
+        generation: u64,
         progress: &Arc<Progress>,
     ) -> anyhow::Result<Self> {
         let files = Files(args.dir.clone());
-        let origin = Origin { peer: PeerName::new(&args.name)?.id().0, boot };
+        let origin = Origin { peer: PeerName::new(&args.name)?.id().0, boot: generation };
         Ok(Self {
             cache: cache.clone(),
             store: Arc::new(Store::open(&files.store())?),
@@ -72,14 +72,14 @@ impl Application {
             journal: PublishedWriter::create(&files.published(args.life), origin)?,
             progress: Arc::clone(progress),
             rate: args.rate,
-            value: (args.life + 1) << VALUE_LIFE_SHIFT,
+            value: (args.life + 1) << VALUE_PROCESS_SHIFT,
             runtime: tokio::runtime::Builder::new_current_thread().enable_time().build()?,
         })
     }
 
     /// Reads and writes at the configured rate until the stop flag is set.
     pub(super) fn run(mut self) -> anyhow::Result<()> {
-        let pause = Duration::from_secs(1) / self.rate;
+        let interval = Duration::from_secs(1) / self.rate;
         let mut due = Instant::now();
         // Relaxed: the flag carries no other data.
         while !self.progress.stop.load(Ordering::Relaxed) {
@@ -87,7 +87,7 @@ impl Application {
                 self.read()?;
             }
             self.write()?;
-            due += pause;
+            due += interval;
             let now = Instant::now();
             if let Some(early) = due.checked_duration_since(now) {
                 thread::sleep(early);
@@ -100,7 +100,7 @@ impl Application {
 
     fn read(&mut self) -> anyhow::Result<()> {
         let number = self.keys.next_key();
-        let key = spell(number);
+        let key = format_key(number);
         if self.cache.get(&key).is_none() {
             let store = Arc::clone(&self.store);
             let load = self.cache.get_or_load(&key, async move || store.read(number));
@@ -111,7 +111,7 @@ impl Application {
 
     fn write(&mut self) -> anyhow::Result<()> {
         let number = self.keys.next_key();
-        let key = spell(number);
+        let key = format_key(number);
         self.value += 1;
         let write = self.cache.begin_write(&key).blocking().context("cannot publish")?;
         self.store.write(number, self.value)?;
@@ -135,8 +135,8 @@ fn key_stream(args: &PeerArgs) -> anyhow::Result<KeyStream> {
 }
 
 /// Decodes a value into the process that wrote it and the 1-based number of that write.
-pub(super) const fn writer(value: u64) -> (u64, u64) {
-    ((value >> VALUE_LIFE_SHIFT).wrapping_sub(1), value & ((1 << VALUE_LIFE_SHIFT) - 1))
+pub(super) const fn decode_value(value: u64) -> (u64, u64) {
+    ((value >> VALUE_PROCESS_SHIFT).wrapping_sub(1), value & ((1 << VALUE_PROCESS_SHIFT) - 1))
 }
 
 /// Compares the cache with the store. Returns the number of keys compared, and the store's values
@@ -144,10 +144,10 @@ pub(super) const fn writer(value: u64) -> (u64, u64) {
 pub(super) fn compare(cache: &Cache<u64>, store: &Store, keys: u32) -> io::Result<(u64, Vec<u64>)> {
     let (mut checked, mut stale) = (0, Vec::new());
     for key in 0..keys {
-        if let Some(cached) = cache.get(spell(key)) {
+        if let Some(cached) = cache.get(format_key(key)) {
             checked += 1;
             let stored = store.read(key)?;
-            if cached != stored && stale.len() < STALE_TOLD_MAX {
+            if cached != stored && stale.len() < STALE_REPORTED_MAX {
                 stale.push(stored);
             }
         }

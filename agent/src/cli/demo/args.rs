@@ -70,7 +70,7 @@ pub(crate) struct DemoArgs {
     pub(super) seed: u64,
 }
 
-fn skew(text: &str) -> Result<f64, String> {
+fn parse_skew(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(skew) if (0.0..=ZIPF_MAX).contains(&skew) => Ok(skew),
         _ => Err(format!("{text:?} is not a number from 0 to {ZIPF_MAX}")),

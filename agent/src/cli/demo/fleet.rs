@@ -17,25 +17,25 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, anyhow, bail};
 use hdrhistogram::Histogram;
 
-use super::protocol::{Files, Order, PeerArgs, Report};
+use super::protocol::{Files, PeerArgs, PeerCommand, Report};
 use crate::journal::{Ledger, LifeId, Owed, Tail};
 
 /// The latency histogram covers one nanosecond to one hour, with three significant digits.
 const LATENCY_MAX_NANOS: u64 = 3_600_000_000_000;
 const LATENCY_DIGITS: u8 = 3;
 /// Time for a peer to exit after `quit`. Leaving the mesh takes at most two seconds.
-const QUIT_MAX: Duration = Duration::from_millis(2_500);
+const QUIT_TIMEOUT: Duration = Duration::from_millis(2_500);
 /// Interval at which an exiting peer is polled.
-const QUIT_POLL: Duration = Duration::from_millis(10);
+const QUIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Number of trailing log lines shown for a failed peer.
 const LOG_SHOWN_LINES: usize = 5;
 
 /// Capacity of the report queue, which is a few seconds of the largest demo. When it is full,
 /// reports wait in the peers' pipes.
-const HEARD_MAX: usize = 1_024;
+const REPORTS_MAX: usize = 1_024;
 
 /// Returns an empty latency histogram, in nanoseconds.
-pub(super) fn latencies() -> Histogram<u64> {
+pub(super) fn latency_histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, LATENCY_MAX_NANOS, LATENCY_DIGITS)
         .expect("invariant: the bounds are constants that the histogram accepts")
 }
@@ -69,7 +69,7 @@ impl Drop for TempDir {
 #[derive(Debug)]
 pub(super) struct ChildProcess {
     pub(super) name: String,
-    pub(super) life: LifeId,
+    pub(super) id: LifeId,
     pub(super) report: Report,
     /// Latencies of the records that this process applied from other peers.
     pub(super) latencies: Histogram<u64>,
@@ -88,12 +88,12 @@ impl ChildProcess {
         self.child.id()
     }
 
-    fn tell(&mut self, order: Order) {
+    fn send(&mut self, command: PeerCommand) {
         if let Some(stdin) = &mut self.child.stdin {
             // A dead peer is detected by EOF on its stdout, so a write error can be ignored.
-            writeln!(stdin, "{}", order.word()).ok();
+            writeln!(stdin, "{}", command.as_str()).ok();
         }
-        self.started |= order == Order::Start;
+        self.started |= command == PeerCommand::Start;
     }
 }
 
@@ -105,22 +105,22 @@ impl Drop for ChildProcess {
 }
 
 /// A process number and its report, or `None` at EOF on its stdout.
-type Heard = (u64, Option<Report>);
+type PeerOutput = (u64, Option<Report>);
 
 /// All processes of a demo, including killed ones, in the order they were started.
 pub(super) struct Fleet {
     // Fields drop in declaration order, so no process outlives the directory it writes to.
     pub(super) processes: Vec<ChildProcess>,
     pub(super) ledger: Ledger,
-    heard: Receiver<Heard>,
-    hears: SyncSender<Heard>,
+    report_rx: Receiver<PeerOutput>,
+    report_tx: SyncSender<PeerOutput>,
     dir: TempDir,
 }
 
 impl Fleet {
     pub(super) fn new(dir: TempDir) -> Self {
-        let (hears, heard) = sync_channel(HEARD_MAX);
-        Self { processes: Vec::new(), ledger: Ledger::default(), heard, hears, dir }
+        let (report_tx, report_rx) = sync_channel(REPORTS_MAX);
+        Self { processes: Vec::new(), ledger: Ledger::default(), report_rx, report_tx, dir }
     }
 
     pub(super) fn files(&self) -> Files {
@@ -129,7 +129,7 @@ impl Fleet {
 
     /// Starts a process and returns its index in `processes`. Overwrites `args.life` and
     /// `args.dir`.
-    pub(super) fn spawn(&mut self, mut args: PeerArgs, owed: Owed) -> anyhow::Result<usize> {
+    pub(super) fn spawn(&mut self, mut args: PeerArgs, required: Owed) -> anyhow::Result<usize> {
         let index = self.processes.len();
         let number = index as u64;
         let files = self.files();
@@ -148,13 +148,13 @@ impl Fleet {
             .spawn()
             .context("cannot start a peer")?;
         let stdout = child.stdout.take().context("invariant: stdout is piped")?;
-        let hears = self.hears.clone();
-        let life = self.ledger.add(&args.name, owed);
+        let report_tx = self.report_tx.clone();
+        let id = self.ledger.add(&args.name, required);
         self.processes.push(ChildProcess {
             name: args.name,
-            life,
+            id,
             report: Report::default(),
-            latencies: latencies(),
+            latencies: latency_histogram(),
             started: false,
             killed: false,
             number,
@@ -166,12 +166,12 @@ impl Fleet {
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
                 // A peer prints only reports, so an invalid line was truncated by a kill.
                 if let Ok(report) = serde_json::from_str(&line)
-                    && hears.send((number, Some(report))).is_err()
+                    && report_tx.send((number, Some(report))).is_err()
                 {
                     return;
                 }
             }
-            hears.send((number, None)).ok();
+            report_tx.send((number, None)).ok();
         })?;
         Ok(index)
     }
@@ -182,16 +182,16 @@ impl Fleet {
     }
 
     /// Sends a command to one process.
-    pub(super) fn tell(&mut self, index: usize, order: Order) {
-        self.processes[index].tell(order);
+    pub(super) fn send(&mut self, index: usize, command: PeerCommand) {
+        self.processes[index].send(command);
     }
 
     /// Sends a command to all live processes.
-    pub(super) fn tell_all(&mut self, order: Order) {
+    pub(super) fn broadcast(&mut self, command: PeerCommand) {
         self.processes
             .iter_mut()
             .filter(|process| !process.killed)
-            .for_each(|process| process.tell(order));
+            .for_each(|process| process.send(command));
     }
 
     /// Kills a process with SIGKILL and reaps it.
@@ -200,7 +200,7 @@ impl Fleet {
         process.killed = true;
         process.child.kill()?;
         process.child.wait()?;
-        self.ledger.killed(self.processes[index].life);
+        self.ledger.killed(self.processes[index].id);
         Ok(())
     }
 
@@ -208,10 +208,10 @@ impl Fleet {
     ///
     /// Fails if a peer reports an error or exits unexpectedly. In the latter case, the error
     /// includes the end of its log.
-    pub(super) fn listen(&mut self, pause: Duration) -> anyhow::Result<()> {
-        let until = Instant::now() + pause;
+    pub(super) fn receive_reports(&mut self, duration: Duration) -> anyhow::Result<()> {
+        let deadline = Instant::now() + duration;
         while let Ok((number, report)) =
-            self.heard.recv_timeout(until.saturating_duration_since(Instant::now()))
+            self.report_rx.recv_timeout(deadline.saturating_duration_since(Instant::now()))
         {
             let files = self.files();
             let Some(process) = self.processes.iter_mut().find(|process| process.number == number)
@@ -224,7 +224,7 @@ impl Fleet {
                         bail!("{} failed: {error}", process.name);
                     }
                     if let Some(at) = report.owed_from {
-                        self.ledger.joined(process.life, at);
+                        self.ledger.joined(process.id, at);
                     }
                     process.report = report;
                 }
@@ -232,11 +232,7 @@ impl Fleet {
                 None => {
                     let status = process.child.wait()?;
                     let log = fs::read_to_string(files.log(number)).unwrap_or_default();
-                    return Err(anyhow!(
-                        "{} exited ({status}): {}",
-                        process.name,
-                        last_words(&log)
-                    ));
+                    return Err(anyhow!("{} exited ({status}): {}", process.name, log_tail(&log)));
                 }
             }
         }
@@ -249,15 +245,15 @@ impl Fleet {
         // Read the applied journals first. The matching published entries are then already on disk,
         // except for the few records whose publish call has not returned.
         for process in processes.iter_mut() {
-            process.applied.observed(|observed| ledger.observed(process.life, observed))?;
+            process.applied.observed(|observed| ledger.observed(process.id, observed))?;
         }
         for process in processes.iter_mut() {
             process
                 .published
-                .published(|origin, call| ledger.published(process.life, origin, call))?;
+                .published(|origin, call| ledger.published(process.id, origin, call))?;
         }
         for process in processes.iter_mut() {
-            for nanos in ledger.latencies(process.life) {
+            for nanos in ledger.latencies(process.id) {
                 process.latencies.saturating_record(nanos);
             }
         }
@@ -266,11 +262,11 @@ impl Fleet {
 
     /// Asks all live processes to leave the mesh and exit. Any that miss the deadline are killed.
     pub(super) fn quit(mut self) {
-        self.tell_all(Order::Quit);
-        let until = Instant::now() + QUIT_MAX;
+        self.broadcast(PeerCommand::Quit);
+        let deadline = Instant::now() + QUIT_TIMEOUT;
         for process in &mut self.processes {
-            while matches!(process.child.try_wait(), Ok(None)) && Instant::now() < until {
-                thread::sleep(QUIT_POLL);
+            while matches!(process.child.try_wait(), Ok(None)) && Instant::now() < deadline {
+                thread::sleep(QUIT_POLL_INTERVAL);
             }
         }
     }
@@ -279,26 +275,26 @@ impl Fleet {
 /// Returns the command line of the hidden `demo-peer` subcommand. See [`PeerArgs`].
 fn command_line(args: &PeerArgs) -> Vec<String> {
     let mut line = vec!["demo-peer".to_owned()];
-    let mut put = |flag: &str, value: String| line.push(format!("--{flag}={value}"));
-    put("name", args.name.clone());
-    put("cluster", args.cluster.clone());
-    put("bind", args.bind.to_string());
+    let mut push_flag = |flag: &str, value: String| line.push(format!("--{flag}={value}"));
+    push_flag("name", args.name.clone());
+    push_flag("cluster", args.cluster.clone());
+    push_flag("bind", args.bind.to_string());
     if let Some(seed) = &args.seed {
-        put("seed", seed.clone());
+        push_flag("seed", seed.clone());
     }
-    put("peers", args.peers.to_string());
-    put("dir", args.dir.display().to_string());
-    put("life", args.life.to_string());
-    put("keys", args.keys.to_string());
-    put("zipf", args.zipf.to_string());
+    push_flag("peers", args.peers.to_string());
+    push_flag("dir", args.dir.display().to_string());
+    push_flag("life", args.life.to_string());
+    push_flag("keys", args.keys.to_string());
+    push_flag("zipf", args.zipf.to_string());
     if let Some(trace) = &args.trace {
-        put("trace", trace.display().to_string());
+        push_flag("trace", trace.display().to_string());
     }
-    put("trace-offset", args.trace_offset.to_string());
-    put("rate", args.rate.to_string());
-    put("random", args.random.to_string());
+    push_flag("trace-offset", args.trace_offset.to_string());
+    push_flag("rate", args.rate.to_string());
+    push_flag("random", args.random.to_string());
     if let Some(bytes) = args.socket_buffer {
-        put("socket-buffer", bytes.to_string());
+        push_flag("socket-buffer", bytes.to_string());
     }
     if args.insecure {
         line.push("--insecure".to_owned());
@@ -306,7 +302,7 @@ fn command_line(args: &PeerArgs) -> Vec<String> {
     line
 }
 
-fn last_words(log: &str) -> String {
+fn log_tail(log: &str) -> String {
     let lines: Vec<&str> = log.lines().filter(|line| !line.trim().is_empty()).collect();
     match lines.len() {
         0 => "no output".into(),
@@ -327,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_understands_its_command_line() {
+    fn peer_command_line_round_trips() {
         let args = PeerArgs {
             name: "peer-3".into(),
             cluster: "weft-demo-1".into(),
@@ -350,13 +346,13 @@ mod tests {
     }
 
     #[test]
-    fn last_words_are_the_last_lines() {
-        assert_eq!(last_words(""), "no output");
-        assert_eq!(last_words("1\n2\n\n3\n4\n5\n6\n"), "2; 3; 4; 5; 6");
+    fn log_tail_keeps_the_last_non_empty_lines() {
+        assert_eq!(log_tail(""), "no output");
+        assert_eq!(log_tail("1\n2\n\n3\n4\n5\n6\n"), "2; 3; 4; 5; 6");
     }
 
     #[test]
-    fn the_directory_goes_away() {
+    fn temp_dir_is_removed_on_drop() {
         let path = {
             let dir = TempDir::create().unwrap();
             fs::write(dir.0.join("file"), "x").unwrap();

@@ -35,13 +35,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_are_set_apart() {
+    fn count_inserts_thousands_separators() {
         let texts = [0, 999, 1_000, 123_456, 1_234_567].map(count);
         assert_eq!(texts, ["0", "999", "1,000", "123,456", "1,234,567"]);
     }
 
     #[test]
-    fn durations_take_the_unit_that_suits() {
+    fn nanos_picks_a_suitable_unit() {
         let texts = [7, 1_240, 41_200, 412_000, 1_240_000, 2_500_000_000].map(nanos);
         assert_eq!(texts, ["7 ns", "1.24 us", "41.2 us", "412 us", "1.24 ms", "2.50 s"]);
     }

@@ -49,7 +49,7 @@ impl KeyStream {
 }
 
 /// Formats a key number as a typical 15-byte application key.
-pub(super) fn spell(key: u32) -> String {
+pub(super) fn format_key(key: u32) -> String {
     format!("user:{key:010}")
 }
 
@@ -74,8 +74,8 @@ impl Trace {
                 File::open(path).with_context(|| format!("cannot open the trace {shown}"))?;
             read_at_most(file, bytes_max).with_context(|| format!("cannot read {shown}"))?
         };
-        let (accesses, torn) = bytes.as_chunks();
-        if accesses.is_empty() || !torn.is_empty() {
+        let (accesses, remainder) = bytes.as_chunks();
+        if accesses.is_empty() || !remainder.is_empty() {
             bail!(
                 "{shown} is not a trace: expected one or more 32-bit integers, found {} bytes",
                 bytes.len()
@@ -101,7 +101,7 @@ impl Trace {
     /// Reads a trace written by [`Trace::save`], without renumbering its keys.
     pub(super) fn reload(path: &Path) -> io::Result<Vec<u32>> {
         let bytes = fs::read(path)?;
-        let (keys, _torn) = bytes.as_chunks();
+        let (keys, _remainder) = bytes.as_chunks();
         Ok(keys.iter().map(|bytes| u32::from_le_bytes(*bytes)).collect())
     }
 
@@ -143,9 +143,9 @@ fn decompress(path: &Path, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
         child.wait()?;
         return Ok(read?);
     }
-    let end = child.wait_with_output()?;
-    if !end.status.success() {
-        bail!("zstd cannot read {shown}: {}", String::from_utf8_lossy(&end.stderr).trim());
+    let output = child.wait_with_output()?;
+    if !output.status.success() {
+        bail!("zstd cannot read {shown}: {}", String::from_utf8_lossy(&output.stderr).trim());
     }
     Ok(read?)
 }
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn draws_follow_the_weights() {
+    fn zipf_samples_match_the_distribution() {
         // With 50 degrees of freedom, a correct sampler stays below 86.7 with probability 99.9 %.
         for exponent in [0.0, 0.5, 0.99, 1.0, 1.2, 2.0] {
             let statistic = chi_square(1_000, exponent, 50);
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_exponent_would_be_noticed() {
+    fn zipf_top_rank_frequency_matches_the_exponent() {
         let mut stream = KeyStream::zipf(1_000, 0.99, 7).unwrap();
         let top = (0..200_000).filter(|_| stream.next_key() == 0).count();
         // 1 / H(1000, 0.99) of the draws is 12.9 %; at 1.1 it would be 17.4 %.
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn ranks_stay_in_range_for_any_number_of_keys() {
+    fn zipf_samples_stay_in_range() {
         for keys in [1, 2, 3, 10_000_000] {
             let mut stream = KeyStream::zipf(keys, 0.99, 1).unwrap();
             assert!((0..10_000).all(|_| stream.next_key() < keys));
@@ -203,20 +203,20 @@ mod tests {
     }
 
     #[test]
-    fn renumbering_keeps_the_pattern() {
+    fn renumbering_preserves_the_access_pattern() {
         let trace = Trace::renumber([900, 5, 900, 4_000_000_000, 5].into_iter());
         assert_eq!(trace, Trace { accesses: vec![0, 1, 0, 2, 1], keys: 3 });
     }
 
     #[test]
-    fn a_trace_is_repeated_from_its_offset() {
+    fn trace_repeats_from_its_offset() {
         let mut keys = KeyStream::trace(vec![7, 8, 9], 5);
         let drawn: Vec<u32> = (0..4).map(|_| keys.next_key()).collect();
         assert_eq!(drawn, [9, 7, 8, 9]);
     }
 
     #[test]
-    fn traces_load_plain_and_compressed_and_no_further_than_needed() {
+    fn plain_and_compressed_traces_load_up_to_the_limit() {
         let dir = tempfile::tempdir().unwrap();
         let plain = dir.path().join("t.u32");
         let accesses: Vec<u32> = (0..10_000).map(|n| n % 100).collect();
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_trace_is_refused_with_a_reason() {
+    fn invalid_trace_is_rejected_with_a_reason() {
         let dir = tempfile::tempdir().unwrap();
         let missing = Trace::load(&dir.path().join("none.zst"), 10).unwrap_err();
         assert!(missing.to_string().contains("cannot open the trace"), "{missing}");

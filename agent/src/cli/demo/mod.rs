@@ -25,7 +25,7 @@ use std::thread;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(super) use self::args::DemoArgs;
-use self::scenario::Script;
+use self::scenario::Scenario;
 use super::exit::{self, Failure};
 use super::output::{self, Format};
 
@@ -39,7 +39,7 @@ const RECORDS_MAX: u64 = 10_000_000;
 /// arguments exceed [`RECORDS_MAX`], or if the trace, a process or the directory cannot be set up.
 pub(super) fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
     if args.records() > RECORDS_MAX {
-        let refused = format!(
+        let message = format!(
             "{} peers at {}/s for {} s would publish {} invalidations, but the demo can check at \
              most {}; lower --rate or --seconds",
             args.peers,
@@ -48,18 +48,18 @@ pub(super) fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
             format::count(args.records()),
             format::count(RECORDS_MAX),
         );
-        return Err(Failure::new(exit::USAGE, refused));
+        return Err(Failure::new(exit::USAGE, message));
     }
     let format = args.output;
-    let outcome = Script::new(args, watch_signals()?)?.play()?;
-    output::put(&match format {
+    let outcome = Scenario::new(args, watch_signals()?)?.run()?;
+    output::print(&match format {
         Format::Table => outcome.to_string(),
         Format::Json => outcome.to_json() + "\n",
     })?;
     Ok(match () {
         () if outcome.interrupted => exit::code(exit::INTERRUPTED),
         () if outcome.ok => ExitCode::SUCCESS,
-        () => exit::code(exit::NO),
+        () => exit::code(exit::NEGATIVE),
     })
 }
 
@@ -69,7 +69,7 @@ fn watch_signals() -> anyhow::Result<Arc<AtomicBool>> {
     let interrupted = Arc::new(AtomicBool::new(false));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut signals = {
-        let _inside = runtime.enter();
+        let _guard = runtime.enter();
         (
             signal(SignalKind::interrupt())?,
             signal(SignalKind::terminate())?,
@@ -113,12 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_consistent() {
+    fn clap_definition_is_consistent() {
         Demo::command().debug_assert();
     }
 
     #[test]
-    fn defaults_show_the_product_in_half_a_minute() {
+    fn defaults_are_within_the_record_limit() {
         let args = parse("").unwrap();
         assert_eq!((args.peers, args.seconds, args.rate, args.keys), (5, 20, 2_000, 100_000));
         assert_eq!((args.zipf, args.seed, args.output), (0.99, 1, Format::Table));
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn all_arguments_are_taken() {
+    fn all_arguments_parse() {
         let args =
             parse("--peers 3 --seconds 9 --rate 50 --keys 7 --zipf 0 --output json --seed 4");
         let args = args.unwrap();
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_arguments_are_rejected() {
         for line in [
             "--peers 1",
             "--peers 33",

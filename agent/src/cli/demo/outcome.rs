@@ -8,7 +8,7 @@ use std::fmt::{self, Write};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use super::application::writer;
+use super::application::decode_value;
 use super::format::{count, nanos};
 use crate::journal::Verdict;
 
@@ -26,12 +26,12 @@ pub(super) struct Latency {
 
 impl Latency {
     /// Returns `None` if the histogram is empty.
-    pub(super) fn of(histogram: &Histogram<u64>) -> Option<Self> {
-        let at = |quantile| micros(histogram.value_at_quantile(quantile));
+    pub(super) fn from_histogram(histogram: &Histogram<u64>) -> Option<Self> {
+        let percentile = |quantile| micros(histogram.value_at_quantile(quantile));
         (!histogram.is_empty()).then(|| Self {
-            p50: at(0.5),
-            p99: at(0.99),
-            p999: at(0.999),
+            p50: percentile(0.5),
+            p99: percentile(0.99),
+            p999: percentile(0.999),
             max: micros(histogram.max()),
         })
     }
@@ -45,7 +45,7 @@ fn micros(nanos: u64) -> f64 {
 
 /// The results of one process.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct LifeOutcome {
+pub(super) struct ProcessOutcome {
     pub(super) name: String,
     pub(super) pid: u32,
     pub(super) killed: bool,
@@ -89,14 +89,14 @@ pub(super) struct Outcome {
     pub(super) checked: u64,
     pub(super) stale: u64,
     pub(super) latency_us: Option<Latency>,
-    pub(super) lives: Vec<LifeOutcome>,
+    pub(super) lives: Vec<ProcessOutcome>,
     /// A sample of the lost records, for debugging.
     pub(super) lost_examples: Vec<String>,
 }
 
 /// Parameters and measurements of a run that the ledger does not record.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Course {
+pub(super) struct RunInfo {
     pub(super) peers: usize,
     pub(super) rate: u32,
     pub(super) seed: u64,
@@ -110,46 +110,50 @@ pub(super) struct Course {
 /// That is the case if `stored`, the value in the store, is one of the last writes of a process
 /// that was killed before any other peer received them. The very last write may also be missing
 /// from its journal.
-pub(super) fn is_untold(stored: u64, verdict: &Verdict) -> bool {
-    let (life, write) = writer(stored);
-    let life = usize::try_from(life).ok().and_then(|life| verdict.lives.get(life));
-    life.is_some_and(|life| !life.alive && write + verdict.untold > life.published)
+pub(super) fn is_unsent(stored: u64, verdict: &Verdict) -> bool {
+    let (process, write) = decode_value(stored);
+    let process = usize::try_from(process).ok().and_then(|process| verdict.lives.get(process));
+    process.is_some_and(|process| !process.alive && write + verdict.untold > process.published)
 }
 
 impl Outcome {
     /// Combines the ledger's verdict with the peers' reports. `processes` must be in the ledger's
     /// order, with the fields that the ledger does not track already set.
-    pub(super) fn new(course: Course, verdict: &Verdict, mut lives: Vec<LifeOutcome>) -> Self {
-        for (outcome, life) in lives.iter_mut().zip(&verdict.lives) {
-            outcome.published = life.published;
-            outcome.applied = life.applied;
-            outcome.lost = life.missing;
-            outcome.before_join = life.before_join;
-            outcome.duplicates = life.duplicates;
-            outcome.flushes = life.flushes;
+    pub(super) fn new(
+        run_info: RunInfo,
+        verdict: &Verdict,
+        mut processes: Vec<ProcessOutcome>,
+    ) -> Self {
+        for (outcome, process) in processes.iter_mut().zip(&verdict.lives) {
+            outcome.published = process.published;
+            outcome.applied = process.applied;
+            outcome.lost = process.missing;
+            outcome.before_join = process.before_join;
+            outcome.duplicates = process.duplicates;
+            outcome.flushes = process.flushes;
         }
         let mut outcome = Self {
             schema: SCHEMA,
             ok: false,
-            interrupted: course.interrupted,
-            peers: course.peers,
-            rate: course.rate,
-            seed: course.seed,
-            seconds: course.seconds,
-            settled_after_seconds: course.settled_after_seconds,
+            interrupted: run_info.interrupted,
+            peers: run_info.peers,
+            rate: run_info.rate,
+            seed: run_info.seed,
+            seconds: run_info.seconds,
+            settled_after_seconds: run_info.settled_after_seconds,
             published: verdict.published,
             lost: verdict.lost,
             untold: verdict.untold,
             stale_untold: 0,
-            before_join: lives.iter().map(|life| life.before_join).sum(),
+            before_join: processes.iter().map(|process| process.before_join).sum(),
             duplicates: verdict.duplicates(),
             wrong: verdict.wrong(),
             unwatched: verdict.lagged(),
-            flushes: lives.iter().map(|life| life.flushes).sum(),
-            checked: lives.iter().filter_map(|life| life.checked).sum(),
-            stale: lives.iter().map(|life| life.stale).sum(),
+            flushes: processes.iter().map(|process| process.flushes).sum(),
+            checked: processes.iter().filter_map(|process| process.checked).sum(),
+            stale: processes.iter().map(|process| process.stale).sum(),
             latency_us: None,
-            lives,
+            lives: processes,
             lost_examples: verdict
                 .examples
                 .iter()
@@ -173,7 +177,7 @@ impl Outcome {
     }
 
     fn headline(&self) -> String {
-        let killed = self.lives.iter().filter(|life| life.killed).count();
+        let killed = self.lives.iter().filter(|process| process.killed).count();
         match () {
             () if self.interrupted => "INTERRUPTED: partial results, not checked".into(),
             () if self.ok && killed > 0 => {
@@ -192,32 +196,32 @@ impl Outcome {
         }
     }
 
-    fn write_lives(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let label = |life: &LifeOutcome| match (life.killed, life.restarted) {
-            (true, _) => format!("{} (killed)", life.name),
-            (false, true) => format!("{} (restarted)", life.name),
-            (false, false) => life.name.clone(),
+    fn write_processes(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let label = |process: &ProcessOutcome| match (process.killed, process.restarted) {
+            (true, _) => format!("{} (killed)", process.name),
+            (false, true) => format!("{} (restarted)", process.name),
+            (false, false) => process.name.clone(),
         };
-        let width = self.lives.iter().map(|life| label(life).len()).max().unwrap_or(0);
+        let width = self.lives.iter().map(|process| label(process).len()).max().unwrap_or(0);
         writeln!(
             f,
             "  {:width$}  {:>11}  {:>11}  {:>7}  {:>12}  {:>8}  {:>8}",
             "peer", "published", "applied", "lost", "before join", "p50", "p99"
         )?;
-        for life in &self.lives {
-            let shown = |pick: fn(&Latency) -> f64| {
-                life.latency_us.as_ref().map_or_else(|| "-".into(), |l| from_micros(pick(l)))
+        for process in &self.lives {
+            let format_latency = |pick: fn(&Latency) -> f64| {
+                process.latency_us.as_ref().map_or_else(|| "-".into(), |l| from_micros(pick(l)))
             };
             // A killed process is not required to apply any records.
-            let lost = if life.killed { "-".into() } else { count(life.lost) };
-            let before = if life.restarted { count(life.before_join) } else { "-".into() };
-            let (p50, p99) = (shown(|l| l.p50), shown(|l| l.p99));
-            let (published, applied) = (count(life.published), count(life.applied));
+            let lost = if process.killed { "-".into() } else { count(process.lost) };
+            let before = if process.restarted { count(process.before_join) } else { "-".into() };
+            let (p50, p99) = (format_latency(|l| l.p50), format_latency(|l| l.p99));
+            let (published, applied) = (count(process.published), count(process.applied));
             writeln!(
                 f,
                 "  {:width$}  {published:>11}  {applied:>11}  {lost:>7}  {before:>12}  {p50:>8}  \
                  {p99:>8}",
-                label(life)
+                label(process)
             )?;
         }
         Ok(())
@@ -232,30 +236,31 @@ fn from_micros(micros: f64) -> String {
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "\n{}\n", self.headline())?;
-        self.write_lives(f)?;
+        self.write_processes(f)?;
         f.write_char('\n')?;
-        let mut fact = |name: &str, value: String, meaning: &str| {
+        let mut write_row = |name: &str, value: String, meaning: &str| {
             writeln!(f, "{}", format!("  {name:12}{value:>11}  {meaning}").trim_end())
         };
         let (peers, seconds) = (self.peers, self.seconds);
         let published = format!("invalidations, by {peers} peers in {seconds:.1} s");
-        fact("published", count(self.published), &published)?;
-        fact("lost", count(self.lost), "never applied by a running peer that needed them")?;
-        let known = match self.stale_untold {
+        write_row("published", count(self.published), &published)?;
+        write_row("lost", count(self.lost), "never applied by a running peer that needed them")?;
+        let unsent_note = match self.stale_untold {
             0 => "still in the killed peer when it died".to_owned(),
-            kept => format!("still in the killed peer when it died; left {kept} values stale"),
+            stale => format!("still in the killed peer when it died; left {stale} values stale"),
         };
-        fact("unsent", count(self.untold), &known)?;
-        fact(
+        write_row("unsent", count(self.untold), &unsent_note)?;
+        write_row(
             "before join",
             count(self.before_join),
             "not needed: the restarted peer began with an empty cache",
         )?;
         if self.checked > 0 {
-            let of = format!("of {} cached values differ from the database", count(self.checked));
-            fact("stale", count(self.stale), &of)?;
+            let stale_note =
+                format!("of {} cached values differ from the database", count(self.checked));
+            write_row("stale", count(self.stale), &stale_note)?;
         }
-        fact("duplicates", count(self.duplicates), "invalidations applied more than once")?;
+        write_row("duplicates", count(self.duplicates), "invalidations applied more than once")?;
         for (name, value, meaning) in [
             ("wrong", self.wrong, "applied invalidations that match nothing published"),
             ("unwatched", self.unwatched, "invalidations that the demo was too slow to record"),
@@ -266,12 +271,12 @@ impl fmt::Display for Outcome {
             ),
         ] {
             if value > 0 {
-                fact(name, count(value), meaning)?;
+                write_row(name, count(value), meaning)?;
             }
         }
         if let Some(settled) = self.settled_after_seconds {
             let value = format!("{settled:.2} s");
-            fact("settled", value, "from the last write until every peer had caught up")?;
+            write_row("settled", value, "from the last write until every peer had caught up")?;
         }
         if let Some(Latency { p50, p99, p999, max }) = self.latency_us {
             let [p50, p99, p999, max] = [p50, p99, p999, max].map(from_micros);
@@ -292,8 +297,8 @@ mod tests {
     use super::*;
     use crate::journal::{Ledger, Observed, Origin, Owed, Published};
 
-    fn life(name: &str, killed: bool, restarted: bool) -> LifeOutcome {
-        LifeOutcome {
+    fn process_outcome(name: &str, killed: bool, restarted: bool) -> ProcessOutcome {
+        ProcessOutcome {
             name: name.into(),
             pid: 1,
             killed,
@@ -310,9 +315,9 @@ mod tests {
         }
     }
 
-    fn course() -> Course {
+    fn run_info() -> RunInfo {
         let settled_after_seconds = Some(0.1);
-        Course {
+        RunInfo {
             peers: 2,
             rate: 50,
             seed: 1,
@@ -324,26 +329,27 @@ mod tests {
 
     /// Returns the outcome of a run in which the second of two peers was killed and restarted, and
     /// the first is missing `missing` of its records.
-    fn outcome(course: Course, lacking: u64) -> Outcome {
+    fn outcome(run_info: RunInfo, missing: u64) -> Outcome {
         let origin = Origin { peer: 2, boot: 9 };
         let mut ledger = Ledger::default();
-        let lives =
-            [Owed::Everything, Owed::Everything, Owed::FromJoin].map(|o| ledger.add("p", o));
-        ledger.killed(lives[1]);
+        let ids = [Owed::Everything, Owed::Everything, Owed::FromJoin].map(|o| ledger.add("p", o));
+        ledger.killed(ids[1]);
         for hash in 1..=1_000 {
-            ledger.published(lives[2], origin, Published { hash, called_at: 1 });
+            ledger.published(ids[2], origin, Published { hash, called_at: 1 });
         }
-        let hashes = (1..=1_000 - lacking).collect();
-        ledger.observed(lives[0], Observed::Applied { origin, first_seq: 1, at: 2, hashes });
-        let nodes = [("peer-1", false, false), ("peer-2", true, false), ("peer-2", false, true)];
-        let nodes = nodes.map(|(name, killed, restarted)| life(name, killed, restarted));
-        let mut outcome = Outcome::new(course, &ledger.verdict(), nodes.to_vec());
+        let hashes = (1..=1_000 - missing).collect();
+        ledger.observed(ids[0], Observed::Applied { origin, first_seq: 1, at: 2, hashes });
+        let processes =
+            [("peer-1", false, false), ("peer-2", true, false), ("peer-2", false, true)];
+        let processes =
+            processes.map(|(name, killed, restarted)| process_outcome(name, killed, restarted));
+        let mut outcome = Outcome::new(run_info, &ledger.verdict(), processes.to_vec());
         outcome.latency_us = outcome.lives[0].latency_us;
         outcome
     }
 
     #[test]
-    fn a_kept_promise_reads_like_this() {
+    fn passing_run_renders_as_text() {
         let expected = "
 PASS: no invalidations lost, although a peer was killed while publishing
 
@@ -361,12 +367,12 @@ PASS: no invalidations lost, although a peer was killed while publishing
   settled          0.10 s  from the last write until every peer had caught up
   latency     p50 70.0 us, p99 410 us, p99.9 1.30 ms, max 2.00 ms (publish to apply)
 ";
-        assert_eq!(outcome(course(), 0).to_string(), expected);
+        assert_eq!(outcome(run_info(), 0).to_string(), expected);
     }
 
     #[test]
-    fn a_broken_promise_is_told_with_examples() {
-        let outcome = outcome(course(), 3);
+    fn failing_run_lists_lost_records() {
+        let outcome = outcome(run_info(), 3);
         assert!(!outcome.ok);
         let text = outcome.to_string();
         assert!(text.starts_with("\nFAIL: 3 invalidations were lost\n"), "{text}");
@@ -374,38 +380,38 @@ PASS: no invalidations lost, although a peer was killed while publishing
     }
 
     #[test]
-    fn what_was_not_seen_to_the_end_is_not_called_good() {
-        assert!(outcome(course(), 0).ok);
-        assert!(!outcome(Course { interrupted: true, ..course() }, 0).ok);
-        assert!(!outcome(Course { settled_after_seconds: None, ..course() }, 0).ok);
+    fn interrupted_or_unsettled_run_is_not_ok() {
+        assert!(outcome(run_info(), 0).ok);
+        assert!(!outcome(RunInfo { interrupted: true, ..run_info() }, 0).ok);
+        assert!(!outcome(RunInfo { settled_after_seconds: None, ..run_info() }, 0).ok);
     }
 
     #[test]
-    fn only_the_last_writes_of_the_killed_may_leave_stale_values() {
+    fn only_unsent_writes_of_killed_peer_excuse_stale_values() {
         let origin = Origin { peer: 2, boot: 9 };
         let mut ledger = Ledger::default();
-        let lives = [Owed::Everything, Owed::Everything].map(|owed| ledger.add("p", owed));
+        let ids = [Owed::Everything, Owed::Everything].map(|owed| ledger.add("p", owed));
         for hash in 1..=10 {
-            ledger.published(lives[1], origin, Published { hash, called_at: 1 });
+            ledger.published(ids[1], origin, Published { hash, called_at: 1 });
         }
         let hashes = (1..=8).collect();
-        ledger.observed(lives[0], Observed::Applied { origin, first_seq: 1, at: 2, hashes });
-        let value = |life: u64, write: u64| ((life + 1) << 40) + write;
-        assert!(!is_untold(value(1, 9), &ledger.verdict()), "a live process has no unsent writes");
-        ledger.killed(lives[1]);
+        ledger.observed(ids[0], Observed::Applied { origin, first_seq: 1, at: 2, hashes });
+        let value = |process: u64, write: u64| ((process + 1) << 40) + write;
+        assert!(!is_unsent(value(1, 9), &ledger.verdict()), "a live process has no unsent writes");
+        ledger.killed(ids[1]);
         let verdict = ledger.verdict();
         assert_eq!(verdict.untold, 2);
         // The eleventh write reached the store but not the journal.
-        let excused: Vec<u64> = (1..=11).filter(|n| is_untold(value(1, *n), &verdict)).collect();
+        let excused: Vec<u64> = (1..=11).filter(|n| is_unsent(value(1, *n), &verdict)).collect();
         assert_eq!(excused, [9, 10, 11]);
         for stored in [0, value(0, 11), value(7, 11), u64::MAX] {
-            assert!(!is_untold(stored, &verdict), "{stored:x}");
+            assert!(!is_unsent(stored, &verdict), "{stored:x}");
         }
     }
 
     #[test]
-    fn machines_get_one_object() {
-        let json = outcome(course(), 3).to_json();
+    fn outcome_serialises_as_one_json_object() {
+        let json = outcome(run_info(), 3).to_json();
         let value: serde_json::Value = serde_json::from_str(&json).unwrap();
         assert_eq!(value["schema"], 1);
         assert_eq!((&value["lost"], &value["ok"]), (&3.into(), &false.into()));

@@ -17,7 +17,7 @@ use weft::monotonic_nanos;
 use weft::{Cache, MemberState, Mesh, WatchBatch};
 
 use super::application::{Application, Progress, compare};
-use super::protocol::{Files, Order, PeerArgs, Report};
+use super::protocol::{Files, PeerArgs, PeerCommand, Report};
 use super::store::Store;
 use crate::journal::{AppliedWriter, Origin};
 
@@ -37,7 +37,7 @@ const REPORT_TICKS: u32 = 10;
 /// can run the demo, joining completes within this time, so it cannot explain a later loss.
 const JOIN_GRACE: Duration = Duration::from_millis(500);
 /// Capacity of the command queue. The parent sends each process four commands.
-const ORDERS_MAX: usize = 4;
+const COMMANDS_MAX: usize = 4;
 
 /// Runs a peer until it receives `quit`. Must not be called inside a tokio runtime.
 ///
@@ -56,7 +56,7 @@ struct DemoPeer {
     mesh: Mesh,
     cache: Cache<u64>,
     journal: AppliedWriter,
-    orders: Receiver<Order>,
+    commands: Receiver<PeerCommand>,
     application: Option<JoinHandle<anyhow::Result<()>>>,
     progress: Arc<Progress>,
     report: Report,
@@ -64,7 +64,7 @@ struct DemoPeer {
 
 impl DemoPeer {
     async fn start(args: PeerArgs) -> anyhow::Result<Self> {
-        let orders = listen_to_parent(Files(args.dir.clone()), args.life);
+        let commands = listen_to_parent(Files(args.dir.clone()), args.life);
         let mut builder = Mesh::builder(args.cluster.as_str())
             .name(args.name.as_str())
             .bind(args.bind)
@@ -85,7 +85,7 @@ impl DemoPeer {
             mesh,
             cache,
             journal,
-            orders,
+            commands,
             application: None,
             progress: Arc::default(),
             report,
@@ -100,16 +100,16 @@ impl DemoPeer {
         loop {
             tokio::select! {
                 batch = watch.next() => match batch {
-                    Some(batch) => self.note(&batch)?,
+                    Some(batch) => self.journal_batch(&batch)?,
                     None => return Err(anyhow!("the mesh stopped unexpectedly")),
                 },
                 _ = tick.tick() => {
-                    self.look(ticks)?;
+                    self.on_tick(ticks)?;
                     ticks = ticks.wrapping_add(1);
                 }
-                order = self.orders.recv() => match order {
-                    Some(Order::Quit) | None => break,
-                    Some(order) => self.handle_order(order).await?,
+                command = self.commands.recv() => match command {
+                    Some(PeerCommand::Quit) | None => break,
+                    Some(command) => self.handle_command(command).await?,
                 },
             }
         }
@@ -118,7 +118,7 @@ impl DemoPeer {
         Ok(())
     }
 
-    fn note(&mut self, batch: &WatchBatch) -> io::Result<()> {
+    fn journal_batch(&mut self, batch: &WatchBatch) -> io::Result<()> {
         match batch {
             WatchBatch::Applied(batch) => {
                 let origin = Origin { peer: batch.peer, boot: batch.boot };
@@ -131,7 +131,7 @@ impl DemoPeer {
     }
 
     /// Checks whether the peer has joined, flushes the journal and sends a report, each when due.
-    fn look(&mut self, ticks: u32) -> anyhow::Result<()> {
+    fn on_tick(&mut self, ticks: u32) -> anyhow::Result<()> {
         let report_due = ticks.is_multiple_of(REPORT_TICKS);
         let was_joined = self.report.owed_from.is_some();
         if report_due || !was_joined {
@@ -149,16 +149,16 @@ impl DemoPeer {
         if ticks.is_multiple_of(FLUSH_TICKS) {
             self.journal.flush(monotonic_nanos())?;
         }
-        let ended = self.application.as_ref().is_some_and(JoinHandle::is_finished);
-        if report_due || ended || self.report.owed_from.is_some() != was_joined {
+        let is_finished = self.application.as_ref().is_some_and(JoinHandle::is_finished);
+        if report_due || is_finished || self.report.owed_from.is_some() != was_joined {
             self.send_report()?;
         }
         Ok(())
     }
 
-    async fn handle_order(&mut self, order: Order) -> anyhow::Result<()> {
-        match order {
-            Order::Start if self.application.is_none() => {
+    async fn handle_command(&mut self, command: PeerCommand) -> anyhow::Result<()> {
+        match command {
+            PeerCommand::Start if self.application.is_none() => {
                 let application = Application::new(
                     &self.args,
                     &self.cache,
@@ -172,24 +172,24 @@ impl DemoPeer {
                 );
             }
             // Relaxed: the flag carries no other data.
-            Order::Stop => self.progress.stop.store(true, Ordering::Relaxed),
-            Order::Check => {
+            PeerCommand::Stop => self.progress.stop.store(true, Ordering::Relaxed),
+            PeerCommand::Check => {
                 let (cache, keys) = (self.cache.clone(), self.args.keys);
                 let store = Store::open(&Files(self.args.dir.clone()).store())?;
-                let sweep = tokio::task::spawn_blocking(move || compare(&cache, &store, keys));
-                let (checked, stale) = sweep.await??;
+                let comparison = tokio::task::spawn_blocking(move || compare(&cache, &store, keys));
+                let (checked, stale) = comparison.await??;
                 self.report.checked = Some(checked);
                 self.report.stale = stale;
             }
-            Order::Start | Order::Quit => {}
+            PeerCommand::Start | PeerCommand::Quit => {}
         }
         self.send_report()
     }
 
     fn send_report(&mut self) -> anyhow::Result<()> {
         if self.application.as_ref().is_some_and(JoinHandle::is_finished) {
-            let ended = self.application.take().map(JoinHandle::join);
-            self.report.error = match ended {
+            let result = self.application.take().map(JoinHandle::join);
+            self.report.error = match result {
                 Some(Ok(Err(error))) => Some(format!("{error:#}")),
                 Some(Err(_)) => Some("the application thread panicked".into()),
                 Some(Ok(Ok(()))) | None => None,
@@ -209,20 +209,20 @@ impl DemoPeer {
 
 /// Spawns a thread that reads commands from stdin. It exits the process if the parent terminates
 /// for any reason.
-fn listen_to_parent(files: Files, life: u64) -> Receiver<Order> {
-    let (sender, orders) = channel(ORDERS_MAX);
+fn listen_to_parent(files: Files, process: u64) -> Receiver<PeerCommand> {
+    let (sender, commands) = channel(COMMANDS_MAX);
     thread::spawn(move || {
         for line in io::stdin().lock().lines() {
             let Ok(line) = line else { break };
-            match Order::parse(&line) {
-                Some(order) if sender.blocking_send(order).is_err() => return,
-                Some(Order::Quit) => return,
+            match PeerCommand::parse(&line) {
+                Some(command) if sender.blocking_send(command).is_err() => return,
+                Some(PeerCommand::Quit) => return,
                 Some(_) => {}
                 None => eprintln!("unknown command {line:?}"),
             }
         }
-        files.abandon(life);
+        files.remove_orphaned(process);
         std::process::exit(1);
     });
-    orders
+    commands
 }

@@ -81,7 +81,7 @@ pub(super) struct Report {
 
 /// A command from the parent to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum PeerCommand {
     /// Start the workload.
     Start,
     /// Stop the workload.
@@ -92,8 +92,8 @@ pub(super) enum Order {
     Quit,
 }
 
-impl Order {
-    pub(super) fn word(self) -> &'static str {
+impl PeerCommand {
+    pub(super) fn as_str(self) -> &'static str {
         match self {
             Self::Start => "start",
             Self::Stop => "stop",
@@ -105,7 +105,7 @@ impl Order {
     pub(super) fn parse(line: &str) -> Option<Self> {
         [Self::Start, Self::Stop, Self::Check, Self::Quit]
             .into_iter()
-            .find(|order| order.word() == line.trim())
+            .find(|command| command.as_str() == line.trim())
     }
 }
 
@@ -114,14 +114,14 @@ impl Order {
 pub(super) struct Files(pub(super) PathBuf);
 
 impl Files {
-    pub(super) fn published(&self, life: u64) -> PathBuf {
-        self.0.join(format!("{life}.published"))
+    pub(super) fn published(&self, process: u64) -> PathBuf {
+        self.0.join(format!("{process}.published"))
     }
-    pub(super) fn applied(&self, life: u64) -> PathBuf {
-        self.0.join(format!("{life}.applied"))
+    pub(super) fn applied(&self, process: u64) -> PathBuf {
+        self.0.join(format!("{process}.applied"))
     }
-    pub(super) fn log(&self, life: u64) -> PathBuf {
-        self.0.join(format!("{life}.log"))
+    pub(super) fn log(&self, process: u64) -> PathBuf {
+        self.0.join(format!("{process}.log"))
     }
     pub(super) fn store(&self) -> PathBuf {
         self.0.join("store")
@@ -132,13 +132,13 @@ impl Files {
 
     /// Removes an orphaned peer's files. The last peer also removes the shared files and the
     /// directory.
-    pub(super) fn abandon(&self, life: u64) {
-        for file in [self.published(life), self.applied(life), self.log(life)] {
+    pub(super) fn remove_orphaned(&self, process: u64) {
+        for file in [self.published(process), self.applied(process), self.log(process)] {
             fs::remove_file(file).ok();
         }
-        let Ok(left) = fs::read_dir(&self.0) else { return };
+        let Ok(entries) = fs::read_dir(&self.0) else { return };
         let shared = [self.store(), self.trace()];
-        if left.flatten().all(|entry| shared.contains(&entry.path())) {
+        if entries.flatten().all(|entry| shared.contains(&entry.path())) {
             for file in shared {
                 fs::remove_file(file).ok();
             }
@@ -153,36 +153,38 @@ mod tests {
     use crate::cli::demo::store::Store;
 
     #[test]
-    fn orders_survive_the_pipe() {
-        for order in [Order::Start, Order::Stop, Order::Check, Order::Quit] {
-            assert_eq!(Order::parse(&format!("{}\n", order.word())), Some(order));
+    fn commands_round_trip_as_text() {
+        for command in
+            [PeerCommand::Start, PeerCommand::Stop, PeerCommand::Check, PeerCommand::Quit]
+        {
+            assert_eq!(PeerCommand::parse(&format!("{}\n", command.as_str())), Some(command));
         }
-        assert_eq!(Order::parse("dance"), None);
+        assert_eq!(PeerCommand::parse("dance"), None);
     }
 
     #[test]
-    fn the_last_orphan_removes_the_directory() {
+    fn last_orphan_removes_the_directory() {
         let root = tempfile::tempdir().unwrap();
         let files = Files(root.path().join("demo"));
         fs::create_dir(&files.0).unwrap();
-        for life in [0, 1] {
-            fs::write(files.published(life), "").unwrap();
-            fs::write(files.applied(life), "").unwrap();
+        for process in [0, 1] {
+            fs::write(files.published(process), "").unwrap();
+            fs::write(files.applied(process), "").unwrap();
         }
         Store::create(&files.store(), 1).unwrap();
 
-        files.abandon(0);
+        files.remove_orphaned(0);
         assert!(files.applied(1).exists() && files.store().exists());
-        files.abandon(1);
+        files.remove_orphaned(1);
         assert!(!files.0.exists());
     }
 
     #[test]
-    fn an_orphan_leaves_foreign_files_alone() {
+    fn orphan_keeps_unrelated_files() {
         let root = tempfile::tempdir().unwrap();
         let files = Files(root.path().to_owned());
         fs::write(root.path().join("precious"), "").unwrap();
-        files.abandon(0);
+        files.remove_orphaned(0);
         assert!(root.path().join("precious").exists());
     }
 }

@@ -14,28 +14,28 @@ use anyhow::{Context, bail};
 use thiserror::Error;
 
 use super::args::DemoArgs;
-use super::fleet::{ChildProcess, Fleet, TempDir, latencies};
+use super::fleet::{ChildProcess, Fleet, TempDir, latency_histogram};
 use super::format::count;
 use super::keys::Trace;
-use super::outcome::{Course, Latency, LifeOutcome, Outcome, is_untold};
-use super::protocol::{Order, PeerArgs};
+use super::outcome::{Latency, Outcome, ProcessOutcome, RunInfo, is_unsent};
+use super::protocol::{PeerArgs, PeerCommand};
 use super::screen::{Row, Screen, State};
 use super::store::Store;
 use crate::journal::{Owed, Verdict};
 
 /// Interval at which reports, journals and the interrupt flag are polled.
-const STEP: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for the first peer to start listening.
-const LISTEN_MAX: Duration = Duration::from_secs(10);
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the peers to discover each other, sized for five processes on a busy machine. On an
 /// idle one it takes under a second.
-const AGREE_MAX: Duration = Duration::from_secs(15);
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for the restarted peer to be recognised as a new generation rather than as the killed one.
-const REJOIN_MAX: Duration = Duration::from_secs(15);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Time for the last records to reach every peer after publishing stops.
-const SETTLE_MAX: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the peers to compare their caches with the store.
-const CHECK_MAX: Duration = Duration::from_secs(10);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time to wait for in-flight records after an interrupt. It is short, because the user wants to
 /// exit.
 const INTERRUPT_GRACE: Duration = Duration::from_millis(250);
@@ -44,8 +44,8 @@ const INTERRUPT_GRACE: Duration = Duration::from_millis(250);
 const KILL_AT_PERCENT: u32 = 40;
 /// Upper bound on the killed peer's downtime, long enough to show the survivors continuing without
 /// it.
-const DEAD_MAX: Duration = Duration::from_secs(3);
-const DEAD_PERCENT: u32 = 15;
+const DOWNTIME_MAX: Duration = Duration::from_secs(3);
+const DOWNTIME_PERCENT: u32 = 15;
 /// Minimum time for which the restarted peer publishes.
 const AFTER_REJOIN_MIN: Duration = Duration::from_secs(1);
 
@@ -54,7 +54,7 @@ const AFTER_REJOIN_MIN: Duration = Duration::from_secs(1);
 struct Interrupted;
 
 /// A running demo.
-pub(super) struct Script {
+pub(super) struct Scenario {
     args: DemoArgs,
     interrupted: Arc<AtomicBool>,
     fleet: Fleet,
@@ -63,10 +63,10 @@ pub(super) struct Script {
     template: PeerArgs,
     /// Number of accesses in the trace, or 0 without a trace.
     trace_len: usize,
-    course: Course,
+    run_info: RunInfo,
 }
 
-impl Script {
+impl Scenario {
     /// Prepares the directory, the store and the trace.
     pub(super) fn new(args: DemoArgs, interrupted: Arc<AtomicBool>) -> anyhow::Result<Self> {
         let mut screen = Screen::on_stderr();
@@ -97,25 +97,25 @@ impl Script {
             trace.save(&files.trace()).context("cannot store the trace")?;
             trace_len = trace.accesses.len();
             let (accesses, keys) = (count(trace_len as u64), count(trace.keys.into()));
-            screen.say(&format!("trace: {accesses} accesses to {keys} keys"));
+            screen.print_event(&format!("trace: {accesses} accesses to {keys} keys"));
             template.trace = Some(files.trace());
             template.keys = trace.keys;
         }
         Store::create(&files.store(), template.keys).context("cannot create the database file")?;
-        let course =
-            Course { peers: args.peers, rate: args.rate, seed: args.seed, ..Course::default() };
-        Ok(Self { args, interrupted, fleet, screen, template, trace_len, course })
+        let run_info =
+            RunInfo { peers: args.peers, rate: args.rate, seed: args.seed, ..RunInfo::default() };
+        Ok(Self { args, interrupted, fleet, screen, template, trace_len, run_info })
     }
 
     /// Runs the scenario until it completes or is interrupted.
-    pub(super) fn play(mut self) -> anyhow::Result<Outcome> {
-        match self.acts() {
+    pub(super) fn run(mut self) -> anyhow::Result<Outcome> {
+        match self.run_phases() {
             Ok(()) => {}
             Err(error) if error.is::<Interrupted>() => {
-                self.course.interrupted = true;
-                self.screen.say("interrupted, stopping the peers");
-                self.fleet.tell_all(Order::Stop);
-                self.fleet.listen(INTERRUPT_GRACE).ok();
+                self.run_info.interrupted = true;
+                self.screen.print_event("interrupted, stopping the peers");
+                self.fleet.broadcast(PeerCommand::Stop);
+                self.fleet.receive_reports(INTERRUPT_GRACE).ok();
                 self.fleet.read_journals()?;
             }
             Err(error) => {
@@ -125,150 +125,161 @@ impl Script {
         }
         let outcome = self.outcome();
         self.screen.finish();
-        if !self.course.interrupted {
+        if !self.run_info.interrupted {
             self.fleet.quit();
         }
         Ok(outcome)
     }
 
-    fn acts(&mut self) -> anyhow::Result<()> {
-        self.gather()?;
-        let began = Instant::now();
+    fn run_phases(&mut self) -> anyhow::Result<()> {
+        self.start_peers()?;
+        let start = Instant::now();
         let planned = Duration::from_secs(self.args.seconds);
-        let published = self.publish(began, planned);
-        self.course.seconds = began.elapsed().as_secs_f64();
+        let published = self.publish(start, planned);
+        self.run_info.seconds = start.elapsed().as_secs_f64();
         published?;
         self.settle()?;
         self.check()
     }
 
     /// Starts all peers and waits until they have discovered each other.
-    fn gather(&mut self) -> anyhow::Result<()> {
-        let began = Instant::now();
+    fn start_peers(&mut self) -> anyhow::Result<()> {
+        let start = Instant::now();
         let peers = self.args.peers;
-        self.screen
-            .say(&format!("starting {peers} processes (peers), each caching one shared database"));
+        self.screen.print_event(&format!(
+            "starting {peers} processes (peers), each caching one shared database"
+        ));
         self.spawn(0, Owed::Everything)?;
-        let listens = |script: &mut Self| !script.fleet.processes[0].report.addr.is_empty();
-        if !self.wait(LISTEN_MAX, listens)? {
-            bail!("peer-1 did not start listening within {} s", LISTEN_MAX.as_secs());
+        let is_listening =
+            |scenario: &mut Self| !scenario.fleet.processes[0].report.addr.is_empty();
+        if !self.wait(LISTEN_TIMEOUT, is_listening)? {
+            bail!("peer-1 did not start listening within {} s", LISTEN_TIMEOUT.as_secs());
         }
         self.template.seed = Some(self.fleet.processes[0].report.addr.clone());
         for index in 1..peers {
             self.spawn(index, Owed::Everything)?;
         }
-        let agreed = |script: &mut Self| script.fleet.live().all(has_joined);
-        if !self.wait(AGREE_MAX, agreed)? {
-            let seen: Vec<String> = self
+        let all_joined = |scenario: &mut Self| scenario.fleet.live().all(has_joined);
+        if !self.wait(DISCOVERY_TIMEOUT, all_joined)? {
+            let views: Vec<String> = self
                 .fleet
                 .live()
                 .map(|process| format!("{} sees {}", process.name, process.report.alive))
                 .collect();
             bail!(
                 "the {peers} peers did not discover each other within {} s: {}",
-                AGREE_MAX.as_secs(),
-                seen.join(", ")
+                DISCOVERY_TIMEOUT.as_secs(),
+                views.join(", ")
             );
         }
-        let took = began.elapsed().as_secs_f64();
-        self.screen.say(&format!("the peers found each other on 127.0.0.1 in {took:.1} s"));
+        let elapsed = start.elapsed().as_secs_f64();
+        self.screen
+            .print_event(&format!("the peers found each other on 127.0.0.1 in {elapsed:.1} s"));
         Ok(())
     }
 
     /// Runs the workload for the planned time, killing and restarting one peer partway through.
-    fn publish(&mut self, began: Instant, planned: Duration) -> anyhow::Result<()> {
-        let each = count(self.args.rate.into());
-        let what = if self.trace_len > 0 { "keys from the trace" } else { "random keys" };
-        self.screen.say(&format!("each peer reads through its cache and writes {each} {what}/s"));
-        self.screen.say("each write publishes an invalidation, which every peer must apply");
-        self.fleet.tell_all(Order::Start);
-        self.wait_until(began + planned * KILL_AT_PERCENT / 100)?;
+    fn publish(&mut self, start: Instant, planned: Duration) -> anyhow::Result<()> {
+        let rate = count(self.args.rate.into());
+        let key_source = if self.trace_len > 0 { "keys from the trace" } else { "random keys" };
+        self.screen.print_event(&format!(
+            "each peer reads through its cache and writes {rate} {key_source}/s"
+        ));
+        self.screen
+            .print_event("each write publishes an invalidation, which every peer must apply");
+        self.fleet.broadcast(PeerCommand::Start);
+        self.wait_until(start + planned * KILL_AT_PERCENT / 100)?;
 
         // The first peer stays up, because the restarted peer needs it as a seed.
         let victim = self.args.peers / 2;
         let process = &self.fleet.processes[victim];
         let (name, pid, addr) = (process.name.clone(), process.pid(), process.report.addr.clone());
-        self.screen.say(&format!("killing {name} (pid {pid}) with SIGKILL while it publishes"));
+        self.screen
+            .print_event(&format!("killing {name} (pid {pid}) with SIGKILL while it publishes"));
         self.fleet.kill(victim).context("cannot kill a peer")?;
-        self.wait(DEAD_MAX.min(planned * DEAD_PERCENT / 100), |_| false)?;
+        self.wait(DOWNTIME_MAX.min(planned * DOWNTIME_PERCENT / 100), |_| false)?;
 
         // Reuse the old address, as a restarted service would.
         self.template.bind = addr.parse().context("a peer reported no address")?;
-        let reborn_at = Instant::now();
-        let reborn = self.spawn(victim, Owed::FromJoin)?;
-        let pid = self.fleet.processes[reborn].pid();
-        self.screen.say(&format!("restarted {name} (pid {pid}) with an empty cache"));
-        if !self.wait(REJOIN_MAX, |script| has_joined(&script.fleet.processes[reborn]))? {
-            let seen = self.fleet.processes[reborn].report.alive;
+        let restarted_at = Instant::now();
+        let restarted = self.spawn(victim, Owed::FromJoin)?;
+        let pid = self.fleet.processes[restarted].pid();
+        self.screen.print_event(&format!("restarted {name} (pid {pid}) with an empty cache"));
+        if !self
+            .wait(REJOIN_TIMEOUT, |scenario| has_joined(&scenario.fleet.processes[restarted]))?
+        {
+            let alive = self.fleet.processes[restarted].report.alive;
             let peers = self.args.peers;
             bail!(
-                "{name} did not rejoin within {} s: it sees {seen} of {peers} members",
-                REJOIN_MAX.as_secs()
+                "{name} did not rejoin within {} s: it sees {alive} of {peers} members",
+                REJOIN_TIMEOUT.as_secs()
             );
         }
-        let took = reborn_at.elapsed().as_secs_f64();
-        self.screen.say(&format!("{name} rejoined after {took:.1} s and resumes writing"));
-        self.fleet.tell(reborn, Order::Start);
-        self.wait_until((began + planned).max(Instant::now() + AFTER_REJOIN_MIN))
+        let elapsed = restarted_at.elapsed().as_secs_f64();
+        self.screen
+            .print_event(&format!("{name} rejoined after {elapsed:.1} s and resumes writing"));
+        self.fleet.send(restarted, PeerCommand::Start);
+        self.wait_until((start + planned).max(Instant::now() + AFTER_REJOIN_MIN))
     }
 
     /// Stops the workload and waits until every live peer has applied all records it is required
     /// to.
     fn settle(&mut self) -> anyhow::Result<()> {
-        self.screen.say("writes stopped; waiting for the last invalidations to arrive");
-        self.fleet.tell_all(Order::Stop);
-        let began = Instant::now();
-        let complete = |script: &mut Self| {
-            let ledger = &script.fleet.ledger;
-            let all_told = script.fleet.live().all(|process| {
+        self.screen.print_event("writes stopped; waiting for the last invalidations to arrive");
+        self.fleet.broadcast(PeerCommand::Stop);
+        let start = Instant::now();
+        let complete = |scenario: &mut Self| {
+            let ledger = &scenario.fleet.ledger;
+            let all_journaled = scenario.fleet.live().all(|process| {
                 !process.report.publishing
-                    && process.report.published == ledger.published_by(process.life)
+                    && process.report.published == ledger.published_by(process.id)
             });
-            all_told && script.fleet.ledger.verdict().lost == 0
+            all_journaled && scenario.fleet.ledger.verdict().lost == 0
         };
-        if self.wait(SETTLE_MAX, complete)? {
-            self.course.settled_after_seconds = Some(began.elapsed().as_secs_f64());
+        if self.wait(SETTLE_TIMEOUT, complete)? {
+            self.run_info.settled_after_seconds = Some(start.elapsed().as_secs_f64());
         }
         Ok(())
     }
 
     /// Makes every peer compare its cache with the store.
     fn check(&mut self) -> anyhow::Result<()> {
-        self.screen.say("comparing every cached value with the database");
-        self.fleet.tell_all(Order::Check);
-        let checked =
-            |script: &mut Self| script.fleet.live().all(|process| process.report.checked.is_some());
-        if !self.wait(CHECK_MAX, checked)? {
+        self.screen.print_event("comparing every cached value with the database");
+        self.fleet.broadcast(PeerCommand::Check);
+        let checked = |scenario: &mut Self| {
+            scenario.fleet.live().all(|process| process.report.checked.is_some())
+        };
+        if !self.wait(CHECK_TIMEOUT, checked)? {
             bail!(
                 "the peers did not finish checking their caches within {} s",
-                CHECK_MAX.as_secs()
+                CHECK_TIMEOUT.as_secs()
             );
         }
         Ok(())
     }
 
-    fn spawn(&mut self, peer: usize, owed: Owed) -> anyhow::Result<usize> {
+    fn spawn(&mut self, peer: usize, required: Owed) -> anyhow::Result<usize> {
         let mut args = self.template.clone();
         args.name = format!("peer-{}", peer + 1);
         // Stagger the offsets, so that peers do not write the same keys at the same time.
         args.trace_offset = self.trace_len / self.args.peers * peer;
         // Each process gets its own key sequence. The seed in the upper 32 bits distinguishes runs.
         args.random = (self.args.seed << 32) ^ self.fleet.processes.len() as u64;
-        self.fleet.spawn(args, owed)
+        self.fleet.spawn(args, required)
     }
 
-    fn wait_until(&mut self, at: Instant) -> anyhow::Result<()> {
-        self.wait(at.saturating_duration_since(Instant::now()), |_| false)?;
+    fn wait_until(&mut self, deadline: Instant) -> anyhow::Result<()> {
+        self.wait(deadline.saturating_duration_since(Instant::now()), |_| false)?;
         Ok(())
     }
 
     /// Polls until `done` returns `true` or `timeout` elapses. Returns `false` on timeout.
     fn wait(
         &mut self,
-        limit: Duration,
+        timeout: Duration,
         mut done: impl FnMut(&mut Self) -> bool,
     ) -> anyhow::Result<bool> {
-        let until = Instant::now() + limit;
+        let deadline = Instant::now() + timeout;
         loop {
             // Relaxed: the flag carries no other data.
             if self.interrupted.load(Ordering::Relaxed) {
@@ -282,11 +293,11 @@ impl Script {
             if done(self) {
                 return Ok(true);
             }
-            let left = until.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Ok(false);
             }
-            self.fleet.listen(left.min(STEP))?;
+            self.fleet.receive_reports(remaining.min(POLL_INTERVAL))?;
         }
     }
 
@@ -295,13 +306,13 @@ impl Script {
     fn rows(&mut self) -> Vec<Row> {
         let verdict = self.fleet.ledger.verdict();
         let mut rows: Vec<Row> = Vec::new();
-        for (process, life) in self.fleet.processes.iter().zip(&verdict.lives) {
+        for (process, result) in self.fleet.processes.iter().zip(&verdict.lives) {
             let mut row = Row {
                 name: process.name.clone(),
                 state: state(process),
-                published: life.published,
-                applied: life.applied,
-                behind: life.behind,
+                published: result.published,
+                applied: result.applied,
+                behind: result.behind,
                 p99: (!process.latencies.is_empty())
                     .then(|| process.latencies.value_at_quantile(0.99)),
             };
@@ -319,15 +330,15 @@ impl Script {
 
     fn outcome(&mut self) -> Outcome {
         let verdict: Verdict = self.fleet.ledger.verdict();
-        let mut all = latencies();
-        let mut lives = Vec::new();
-        let mut stale_untold = 0;
+        let mut all = latency_histogram();
+        let mut results = Vec::new();
+        let mut stale_unsent = 0;
         for (index, process) in self.fleet.processes.iter().enumerate() {
             all += &process.latencies;
             let stale = &process.report.stale;
-            let untold = stale.iter().filter(|stored| is_untold(**stored, &verdict)).count();
-            stale_untold += untold as u64;
-            lives.push(LifeOutcome {
+            let unsent = stale.iter().filter(|stored| is_unsent(**stored, &verdict)).count();
+            stale_unsent += unsent as u64;
+            results.push(ProcessOutcome {
                 name: process.name.clone(),
                 pid: process.pid(),
                 killed: process.killed,
@@ -339,13 +350,13 @@ impl Script {
                 duplicates: 0,
                 flushes: 0,
                 checked: process.report.checked,
-                stale: (stale.len() - untold) as u64,
-                latency_us: Latency::of(&process.latencies),
+                stale: (stale.len() - unsent) as u64,
+                latency_us: Latency::from_histogram(&process.latencies),
             });
         }
-        let mut outcome = Outcome::new(self.course, &verdict, lives);
-        outcome.latency_us = Latency::of(&all);
-        outcome.stale_untold = stale_untold;
+        let mut outcome = Outcome::new(self.run_info, &verdict, results);
+        outcome.latency_us = Latency::from_histogram(&all);
+        outcome.stale_untold = stale_unsent;
         outcome
     }
 }

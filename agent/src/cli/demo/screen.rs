@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use super::format::{count, nanos};
 
 /// Interval between table redraws, short enough to look live and long enough to read.
-const REDRAW: Duration = Duration::from_millis(250);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between progress lines when stderr is not a terminal.
-const PLAIN: Duration = Duration::from_secs(1);
+const PLAIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Explains the columns; shown above the table.
 const LEGEND: &str =
     "  Invalidations per peer. behind: not yet applied. p99: publish-to-apply latency.";
@@ -27,7 +27,7 @@ pub(super) enum State {
 }
 
 impl State {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Joining => "joining",
             Self::Ready => "ready",
@@ -66,7 +66,7 @@ pub(super) struct Row {
 pub(super) struct Screen {
     terminal: bool,
     colour: bool,
-    began: Instant,
+    start: Instant,
     drawn_at: Instant,
     /// Number of table lines currently on the terminal.
     lines: usize,
@@ -78,27 +78,27 @@ impl Screen {
         let dumb = std::env::var_os("TERM").is_none_or(|term| term == "dumb");
         let terminal = io::stderr().is_terminal() && !dumb;
         let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-        let began = Instant::now();
-        Self { terminal, colour, began, drawn_at: began, lines: 0 }
+        let start = Instant::now();
+        Self { terminal, colour, start, drawn_at: start, lines: 0 }
     }
 
     /// Prints an event on a line that is not redrawn.
-    pub(super) fn say(&mut self, event: &str) {
+    pub(super) fn print_event(&mut self, event: &str) {
         let erase = self.erase();
-        show(&format!("{erase}{} {event}\n", stamp(self.began.elapsed())));
+        write_stderr(&format!("{erase}{} {event}\n", timestamp(self.start.elapsed())));
     }
 
     /// Returns whether the next redraw is due.
     pub(super) fn is_due(&self) -> bool {
-        let pause = if self.terminal { REDRAW } else { PLAIN };
-        self.drawn_at.elapsed() >= pause
+        let interval = if self.terminal { REDRAW_INTERVAL } else { PLAIN_INTERVAL };
+        self.drawn_at.elapsed() >= interval
     }
 
     /// Redraws the table, or prints a progress line.
     pub(super) fn draw(&mut self, rows: &[Row]) {
         self.drawn_at = Instant::now();
         if !self.terminal {
-            show(&format!("{} {}\n", stamp(self.began.elapsed()), plain_line(rows)));
+            write_stderr(&format!("{} {}\n", timestamp(self.start.elapsed()), plain_line(rows)));
             return;
         }
         let erase = self.erase();
@@ -107,12 +107,12 @@ impl Screen {
         self.lines = table.len();
         // With line wrapping disabled (`?7l`), a narrow terminal truncates lines and the line count
         // stays correct.
-        show(&format!("{erase}\x1b[?7l{}\n\x1b[?7h", table.join("\n")));
+        write_stderr(&format!("{erase}\x1b[?7l{}\n\x1b[?7h", table.join("\n")));
     }
 
     /// Erases the table before the final report is printed.
     pub(super) fn finish(&mut self) {
-        show(&self.erase());
+        write_stderr(&self.erase());
     }
 
     /// Returns the escape sequence that erases the table.
@@ -125,11 +125,11 @@ impl Screen {
 }
 
 /// Writes to stderr. Errors are ignored, because a closed stderr must not stop the demo.
-fn show(text: &str) {
+fn write_stderr(text: &str) {
     io::stderr().lock().write_all(text.as_bytes()).ok();
 }
 
-fn stamp(elapsed: Duration) -> String {
+fn timestamp(elapsed: Duration) -> String {
     format!("{:5.1} s ", elapsed.as_secs_f64())
 }
 
@@ -141,7 +141,7 @@ pub(super) fn render(rows: &[Row], colour: bool) -> Vec<String> {
         "peer", "state", "published", "applied", "behind", "p99"
     )];
     lines.extend(rows.iter().map(|row| {
-        let mut state = format!("{:10}", row.state.word());
+        let mut state = format!("{:10}", row.state.as_str());
         if colour {
             state = format!("\x1b[{}m{state}\x1b[0m", row.state.colour());
         }
@@ -167,7 +167,7 @@ pub(super) fn plain_line(rows: &[Row]) -> String {
         count(behind)
     );
     for row in rows.iter().filter(|row| matches!(row.state, State::Joining | State::Killed)) {
-        line.push_str(&format!(", {} {}", row.name, row.state.word()));
+        line.push_str(&format!(", {} {}", row.name, row.state.as_str()));
     }
     line
 }
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_lines_up() {
+    fn table_columns_are_aligned() {
         let expected = "
   peer    state         published      applied    behind       p99
   peer-1  publishing       16,004       64,016         3    412 us
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn colours_change_no_width() {
+    fn colours_do_not_affect_alignment() {
         let coloured = render(&rows(), true);
         assert!(coloured[1].contains("\x1b[32mpublishing\x1b[0m"));
         let stripped: Vec<String> = coloured
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plain_line_names_who_is_missing() {
+    fn plain_line_names_killed_and_joining_peers() {
         assert_eq!(
             plain_line(&rows()),
             "invalidations: 25,124 published, 100,496 applied, max backlog 3, \

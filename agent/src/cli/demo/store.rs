@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-const WORD: u64 = size_of::<u64>() as u64;
+const VALUE_BYTES: u64 = size_of::<u64>() as u64;
 
 /// A file of values indexed by key number. Each peer opens it once.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(super) struct Store {
 impl Store {
     /// Creates a zero-filled sparse file, which uses disk space only for the values written.
     pub(super) fn create(path: &Path, keys: u32) -> io::Result<()> {
-        File::create_new(path)?.set_len(u64::from(keys) * WORD)
+        File::create_new(path)?.set_len(u64::from(keys) * VALUE_BYTES)
     }
 
     pub(super) fn open(path: &Path) -> io::Result<Self> {
@@ -29,12 +29,12 @@ impl Store {
 
     pub(super) fn read(&self, key: u32) -> io::Result<u64> {
         let mut bytes = [0; size_of::<u64>()];
-        self.file.read_exact_at(&mut bytes, u64::from(key) * WORD)?;
+        self.file.read_exact_at(&mut bytes, u64::from(key) * VALUE_BYTES)?;
         Ok(u64::from_le_bytes(bytes))
     }
 
     pub(super) fn write(&self, key: u32, value: u64) -> io::Result<()> {
-        self.file.write_all_at(&value.to_le_bytes(), u64::from(key) * WORD)
+        self.file.write_all_at(&value.to_le_bytes(), u64::from(key) * VALUE_BYTES)
     }
 }
 
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_openings_see_one_value() {
+    fn write_is_visible_through_another_handle() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("store");
         Store::create(&path, 10).unwrap();

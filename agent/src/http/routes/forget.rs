@@ -7,12 +7,12 @@ use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::limits::LOOP_TIMEOUT;
 use crate::http::state::Admin;
-use crate::http::types::{ForgetAnswer, ForgetRequest, SCHEMA, Unforgotten};
+use crate::http::types::{ForgetRequest, ForgetResponse, NotForgottenReason, SCHEMA};
 
 pub(super) async fn forget(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<ForgetRequest>,
-) -> Result<Json<ForgetAnswer>, ApiError> {
+) -> Result<Json<ForgetResponse>, ApiError> {
     let forgotten = tokio::time::timeout(LOOP_TIMEOUT, admin.mesh.forget(&request.peer))
         .await
         .map_err(|_| {
@@ -24,10 +24,10 @@ pub(super) async fn forget(
     let reason = (forgotten == 0).then(|| {
         let members = admin.mesh.members();
         match members.iter().find(|member| member.name == request.peer) {
-            Some(member) if member.state.is_live() => Unforgotten::Live,
-            Some(_) => Unforgotten::Over,
-            None => Unforgotten::Unknown,
+            Some(member) if member.state.is_live() => NotForgottenReason::Live,
+            Some(_) => NotForgottenReason::Over,
+            None => NotForgottenReason::Unknown,
         }
     });
-    Ok(Json(ForgetAnswer { schema: SCHEMA, forgotten, reason }))
+    Ok(Json(ForgetResponse { schema: SCHEMA, forgotten, reason }))
 }

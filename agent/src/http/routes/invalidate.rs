@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use weft::{AckError, Acked, Invalidate, OperationError, PublishError};
 use weft_proto::id::Namespace;
 
-use super::operations::{admit, answer, as_asked};
+use super::operations::{reserve_wait, run_wait, with_wait_options};
 use super::regions::{check_targets, regions};
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
@@ -22,23 +22,23 @@ use crate::http::guard::ExtraTime;
 use crate::http::limits::{ACK_TIMEOUT_MAX, INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT};
 use crate::http::replicas::find_replica;
 use crate::http::state::Admin;
-use crate::http::types::{AcksAnswer, AcksStatus, InvalidateAnswer, InvalidateRequest, SCHEMA};
+use crate::http::types::{AcksReport, AcksResponse, InvalidateRequest, InvalidateResponse, SCHEMA};
 
 pub(super) async fn invalidate(
     State(admin): State<Admin>,
     Extension(extra_time): Extension<ExtraTime>,
     JsonBody(request): JsonBody<InvalidateRequest>,
-) -> Result<Json<InvalidateAnswer>, ApiError> {
+) -> Result<Json<InvalidateResponse>, ApiError> {
     Namespace::new(&request.namespace).map_err(|error| ApiError::bad_request(error.to_string()))?;
     let (mesh, namespace) = (&admin.mesh, &request.namespace);
-    if admin.held.has(namespace) {
+    if admin.namespaces.contains(namespace) {
         let message = format!(
             "cannot invalidate {namespace:?}: it is a replicated namespace; use `weft delete` or \
              /v1/values/delete"
         );
         return Err(ApiError::bad_request(message));
     }
-    check_crosses(&admin, &request).await?;
+    check_forwardable(&admin, &request).await?;
     let InvalidateRequest { keys, keys_hex, tags, prefixes, patterns, .. } = &request;
     let count = keys.len() + keys_hex.len() + tags.len() + prefixes.len() + patterns.len();
     if request.all {
@@ -47,8 +47,8 @@ pub(super) async fn invalidate(
                 "\"all\" cannot be combined with keys, tags, prefixes or patterns",
             ));
         }
-        let all = mesh.invalidate_all(namespace).cancel_on_drop();
-        return wait(&admin, &request, &extra_time, vec![all]).await;
+        let invalidation = mesh.invalidate_all(namespace).cancel_on_drop();
+        return publish_and_wait(&admin, &request, &extra_time, vec![invalidation]).await;
     }
     if count == 0 {
         return Err(ApiError::bad_request(
@@ -59,10 +59,11 @@ pub(super) async fn invalidate(
         let message = format!("too many keys: {count}, at most {INVALIDATE_KEYS_MAX} per request");
         return Err(ApiError::bad_request(message));
     }
-    let no_hex = |_| ApiError::bad_request("keys_hex must contain pairs of hexadecimal digits");
+    let invalid_hex =
+        |_| ApiError::bad_request("keys_hex must contain pairs of hexadecimal digits");
     let bytes: Vec<Vec<u8>> = keys_hex
         .iter()
-        .map(|digits| hex::decode(digits).map_err(no_hex))
+        .map(|digits| hex::decode(digits).map_err(invalid_hex))
         .collect::<Result<_, _>>()?;
     let keys = keys.iter().map(String::as_bytes).chain(bytes.iter().map(Vec::as_slice));
     let keys = keys.map(|key| mesh.invalidate(namespace, key));
@@ -72,15 +73,15 @@ pub(super) async fn invalidate(
     let patterns =
         patterns.iter().map(|pattern| mesh.invalidate_pattern(namespace, pattern.as_bytes()));
     // A rejected request must publish nothing, and a 503 must count exactly what was published.
-    let all =
+    let invalidations =
         keys.chain(tags).chain(prefixes).chain(patterns).map(Invalidate::cancel_on_drop).collect();
-    wait(&admin, &request, &extra_time, all).await
+    publish_and_wait(&admin, &request, &extra_time, invalidations).await
 }
 
 /// Rejects a request that targets other regions but could not be forwarded to them.
-async fn check_crosses(admin: &Admin, request: &InvalidateRequest) -> Result<(), ApiError> {
+async fn check_forwardable(admin: &Admin, request: &InvalidateRequest) -> Result<(), ApiError> {
     let InvalidateRequest { namespace, only_regions, only_peers, only_zones, .. } = request;
-    let Some(named) = only_regions.as_ref().filter(|named| !named.is_empty()) else {
+    let Some(targets) = only_regions.as_ref().filter(|targets| !targets.is_empty()) else {
         return Ok(());
     };
     if !(only_peers.is_empty() && only_zones.is_empty()) {
@@ -88,11 +89,11 @@ async fn check_crosses(admin: &Admin, request: &InvalidateRequest) -> Result<(),
             "an invalidation that targets peers or zones cannot be sent to other regions",
         ));
     }
-    let carried = regions(admin).await?.carried();
-    if !carried.is_empty() && !carried.contains(namespace) {
+    let forwarded = regions(admin).await?.carried();
+    if !forwarded.is_empty() && !forwarded.contains(namespace) {
         return Err(OperationError::NotCarried(namespace.clone()).into());
     }
-    check_targets(admin, named).await
+    check_targets(admin, targets).await
 }
 
 /// Returns warnings about a valid request that probably misses its intended entries.
@@ -118,69 +119,74 @@ fn warnings(admin: &Admin, request: &InvalidateRequest) -> Vec<String> {
 }
 
 /// Publishes the invalidations of a request, and waits for other regions if requested.
-async fn wait<K: AsRef<[u8]> + Send>(
+async fn publish_and_wait<K: AsRef<[u8]> + Send>(
     admin: &Admin,
     request: &InvalidateRequest,
     extra_time: &ExtraTime,
-    all: Vec<Invalidate<'_, K>>,
-) -> Result<Json<InvalidateAnswer>, ApiError> {
-    let all: Vec<_> = all.into_iter().map(|invalidate| said(request, invalidate)).collect();
-    let checked = all.iter().try_for_each(Invalidate::check);
+    invalidations: Vec<Invalidate<'_, K>>,
+) -> Result<Json<InvalidateResponse>, ApiError> {
+    let invalidations: Vec<_> =
+        invalidations.into_iter().map(|invalidate| with_options(request, invalidate)).collect();
+    let checked = invalidations.iter().try_for_each(Invalidate::check);
     checked.map_err(|error| ApiError::bad_request(error.to_string()))?;
     let warnings = warnings(admin, request);
-    let Some(asked) = &request.wait else {
-        return Ok(Json(InvalidateAnswer { warnings, ..publish(request, all).await? }));
+    let Some(wait_request) = &request.wait else {
+        return Ok(Json(InvalidateResponse { warnings, ..publish(request, invalidations).await? }));
     };
-    let (_place, regions) = (admit(admin, asked, extra_time).await?, regions(admin).await?);
-    let wait = || as_asked(regions.wait(asked.stage), asked).namespace(&request.namespace);
-    let awaited = Vec::from_iter(wait().covering(&all).check()?);
+    let (_slot, regions) =
+        (reserve_wait(admin, wait_request, extra_time).await?, regions(admin).await?);
+    let wait = || {
+        with_wait_options(regions.wait(wait_request.stage), wait_request)
+            .namespace(&request.namespace)
+    };
+    let awaited = Vec::from_iter(wait().covering(&invalidations).check()?);
     check_targets(admin, &awaited).await?;
-    let done = publish(request, all).await?;
-    let operation = answer(wait().in_regions(awaited)).await;
-    let operation = Some(operation.map_err(|error| error.after_publishing(done.published))?);
-    Ok(Json(InvalidateAnswer { operation, warnings, ..done }))
+    let result = publish(request, invalidations).await?;
+    let operation = run_wait(wait().in_regions(awaited)).await;
+    let operation = Some(operation.map_err(|error| error.after_publishing(result.published))?);
+    Ok(Json(InvalidateResponse { operation, warnings, ..result }))
 }
 
 /// Publishes validated invalidations in order. Only the last one waits for acknowledgements,
 /// because a peer that has applied it has applied them all.
 async fn publish<K: AsRef<[u8]> + Send>(
     request: &InvalidateRequest,
-    mut all: Vec<Invalidate<'_, K>>,
-) -> Result<InvalidateAnswer, ApiError> {
-    let published = all.len();
-    let last = match (request.acked, all.pop()) {
-        (Some(peers), Some(last)) => Some(acked(request, last.acked(peers))?),
+    mut invalidations: Vec<Invalidate<'_, K>>,
+) -> Result<InvalidateResponse, ApiError> {
+    let published = invalidations.len();
+    let last = match (request.acked, invalidations.pop()) {
+        (Some(peers), Some(last)) => Some(with_ack_options(request, last.acked(peers))?),
         (None, Some(_)) if request.zones.is_some() || request.timeout_ms.is_some() => {
             return Err(ApiError::bad_request("zones and timeout_ms require acked"));
         }
         (_, last) => {
-            all.extend(last);
+            invalidations.extend(last);
             None
         }
     };
     let deadline = Instant::now() + PUBLISH_TIMEOUT;
-    for (published, invalidate) in all.into_iter().enumerate() {
-        let done = timeout_at(deadline, invalidate.into_future()).await;
-        done.unwrap_or(Err(PublishError::Backpressure)).map_err(|error| {
+    for (published, invalidate) in invalidations.into_iter().enumerate() {
+        let result = timeout_at(deadline, invalidate.into_future()).await;
+        result.unwrap_or(Err(PublishError::Backpressure)).map_err(|error| {
             ApiError::unavailable(error.to_string()).after_publishing(published)
         })?;
     }
     let acks = match last {
         None => None,
         Some(acked) => Some(match acked.await {
-            Ok(acks) => AcksAnswer::new(true, acks, Vec::new()),
-            Err(AckError::Unconfirmed { acks, missing }) => AcksAnswer::new(false, acks, missing),
+            Ok(acks) => AcksReport::new(true, acks, Vec::new()),
+            Err(AckError::Unconfirmed { acks, missing }) => AcksReport::new(false, acks, missing),
             Err(error) => {
-                let done = published - usize::from(matches!(error, AckError::Publish(_)));
-                return Err(ApiError::unavailable(error.to_string()).after_publishing(done));
+                let result = published - usize::from(matches!(error, AckError::Publish(_)));
+                return Err(ApiError::unavailable(error.to_string()).after_publishing(result));
             }
         }),
     };
-    Ok(InvalidateAnswer { acks, ..InvalidateAnswer::new(published) })
+    Ok(InvalidateResponse { acks, ..InvalidateResponse::new(published) })
 }
 
 /// Applies the request's options, such as its reason, priority and targets, to one invalidation.
-fn said<'a, K: AsRef<[u8]>>(
+fn with_options<'a, K: AsRef<[u8]>>(
     request: &InvalidateRequest,
     mut invalidate: Invalidate<'a, K>,
 ) -> Invalidate<'a, K> {
@@ -200,7 +206,10 @@ fn said<'a, K: AsRef<[u8]>>(
 
 /// Applies the request's acknowledgement options. Fails before anything is published if they cannot
 /// be satisfied.
-fn acked<'a>(request: &InvalidateRequest, acked: Acked<'a>) -> Result<Acked<'a>, ApiError> {
+fn with_ack_options<'a>(
+    request: &InvalidateRequest,
+    acked: Acked<'a>,
+) -> Result<Acked<'a>, ApiError> {
     let timeout = request.timeout_ms.map_or(ACK_TIMEOUT_MAX, Duration::from_millis);
     if timeout > ACK_TIMEOUT_MAX {
         let message = format!(
@@ -230,13 +239,13 @@ pub(super) struct AcksQuery {
 pub(super) async fn acks(
     State(admin): State<Admin>,
     query: Result<Query<AcksQuery>, QueryRejection>,
-) -> Result<Json<AcksStatus>, ApiError> {
+) -> Result<Json<AcksResponse>, ApiError> {
     let Query(AcksQuery { boot, seq }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let known = admin.mesh.acks(boot, seq).await;
-    let (acks, missing) = known.map_err(|error| ApiError::unavailable(error.to_string()))?;
-    Ok(Json(AcksStatus {
+    let result = admin.mesh.acks(boot, seq).await;
+    let (acks, missing) = result.map_err(|error| ApiError::unavailable(error.to_string()))?;
+    Ok(Json(AcksResponse {
         schema: SCHEMA,
-        acks: AcksAnswer::new(missing.is_empty(), acks, missing),
+        acks: AcksReport::new(missing.is_empty(), acks, missing),
     }))
 }

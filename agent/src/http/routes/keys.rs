@@ -38,7 +38,7 @@ pub(super) async fn add(
         .parse()
         .map_err(|error| ApiError::bad_request(format!("{error}")))?;
     let id = key.id();
-    done(admin.mesh.add_key(key).await)?;
+    map_keyring_error(admin.mesh.add_key(key).await)?;
     tracing::info!(key = %id, "added a key to the keyring");
     Ok(list(State(admin)).await)
 }
@@ -48,8 +48,8 @@ pub(super) async fn use_key(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<KeyIdRequest>,
 ) -> Result<Json<KeysDocument>, ApiError> {
-    let id = id_of(&request)?;
-    done(admin.mesh.use_key(id).await)?;
+    let id = parse_key_id(&request)?;
+    map_keyring_error(admin.mesh.use_key(id).await)?;
     tracing::info!(key = %id, "changed the key that encrypts outgoing packets");
     Ok(list(State(admin)).await)
 }
@@ -59,18 +59,18 @@ pub(super) async fn drop_key(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<KeyIdRequest>,
 ) -> Result<Json<KeysDocument>, ApiError> {
-    let id = id_of(&request)?;
-    done(admin.mesh.drop_key(id).await)?;
+    let id = parse_key_id(&request)?;
+    map_keyring_error(admin.mesh.drop_key(id).await)?;
     tracing::info!(key = %id, "removed a key from the keyring");
     Ok(list(State(admin)).await)
 }
 
-fn id_of(request: &KeyIdRequest) -> Result<KeyId, ApiError> {
+fn parse_key_id(request: &KeyIdRequest) -> Result<KeyId, ApiError> {
     request.id.parse().map_err(|error| ApiError::bad_request(format!("{error}")))
 }
 
-fn done(outcome: Result<(), KeysError>) -> Result<(), ApiError> {
-    outcome.map_err(|error| match error {
+fn map_keyring_error(result: Result<(), KeysError>) -> Result<(), ApiError> {
+    result.map_err(|error| match error {
         KeysError::Refused(_) => ApiError::new(StatusCode::CONFLICT, error.to_string()),
         _ => ApiError::unavailable(error.to_string()),
     })

@@ -11,14 +11,14 @@ use crate::telemetry::{process, prometheus};
 
 pub(super) async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {
     admin.refresh().await;
-    let mut families = own_families(admin.gates().iter().all(|gate| gate.open));
-    families.extend(snapshot_families(&admin.held.snapshots()));
+    let mut families = agent_families(admin.gates().iter().all(|gate| gate.open));
+    families.extend(snapshot_families(&admin.namespaces.snapshots()));
     families.extend(admin.mesh.metrics().families());
     families.extend(process::families());
     ([(CONTENT_TYPE, prometheus::CONTENT_TYPE)], prometheus::render(&families))
 }
 
-fn own_families(ready: bool) -> Vec<Family> {
+fn agent_families(ready: bool) -> Vec<Family> {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let gauge = |name, help, labels, value| {
         let samples = vec![(labels, value)];
@@ -91,7 +91,7 @@ mod tests {
     use weft::{CacheStats, ReplicatedMetrics};
 
     /// The metrics reference, which must list exactly the exported metrics.
-    const DOCUMENT: &str =
+    const REFERENCE: &str =
         include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/metrics.md"));
 
     /// Returns every metric family that a process with a cache can export.
@@ -110,7 +110,7 @@ mod tests {
         ] {
             by_reason.push(("any", 1));
         }
-        let mut families = own_families(true);
+        let mut families = agent_families(true);
         families.extend(snapshot_families(&[SnapshotStatus::default()]));
         families.extend(metrics.families());
         families.extend(process::families());
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn prometheus_has_no_complaint() {
+    fn exposition_passes_promtool() {
         let mut command = Command::new("promtool");
         command.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut promtool = command.stderr(Stdio::piped()).spawn().expect(
@@ -130,13 +130,13 @@ mod tests {
             .expect("failed to write to promtool");
         drop(input);
         let output = promtool.wait_with_output().expect("failed to wait for promtool");
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success() && said.is_empty(), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success() && stderr.is_empty(), "{stderr}");
     }
 
     #[test]
-    fn prometheus_can_read_the_expressions_in_the_document() {
-        let tables = DOCUMENT.split_once("## Rates").expect("the reference has a Rates section").1;
+    fn documented_expressions_pass_promtool() {
+        let tables = REFERENCE.split_once("## Rates").expect("the reference has a Rates section").1;
         let expressions = tables.lines().filter(|line| line.starts_with('|')).filter_map(|line| {
             let code = line.split('`').nth(1)?;
             Some(code.replace("\\|", "|")) // Markdown tables escape pipes
@@ -149,9 +149,9 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("failed to create a temporary file");
         let groups = json!({"groups": [{"name": "weft", "rules": rules}]});
         fs::write(&file, groups.to_string()).expect("failed to write the rules");
-        let checked = Command::new("promtool").args(["check", "rules"]).arg(file.path()).output();
-        let checked = checked.expect("promtool must be installed");
-        assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+        let output = Command::new("promtool").args(["check", "rules"]).arg(file.path()).output();
+        let output = output.expect("promtool must be installed");
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
 
     /// Formats a metric family as its row in the reference.
@@ -171,22 +171,22 @@ mod tests {
     }
 
     #[test]
-    fn the_document_lists_what_is_shown_and_nothing_else() {
-        let shown: BTreeSet<String> = all_families().iter().map(row).collect();
+    fn reference_lists_exactly_the_exported_metrics() {
+        let exported: BTreeSet<String> = all_families().iter().map(row).collect();
         let is_metric = |line: &&str| {
             ["counter", "gauge", "histogram"]
                 .iter()
                 .any(|kind| line.contains(&format!("` | {kind}")))
         };
-        let rows = DOCUMENT.lines().filter(is_metric);
+        let rows = REFERENCE.lines().filter(is_metric);
         let listed: BTreeSet<String> = rows.map(str::to_owned).collect();
-        let missing: Vec<_> = shown.difference(&listed).collect();
-        let unknown: Vec<_> = listed.difference(&shown).collect();
+        let missing: Vec<_> = exported.difference(&listed).collect();
+        let unknown: Vec<_> = listed.difference(&exported).collect();
         assert!(missing.is_empty() && unknown.is_empty(), "add {missing:#?}, drop {unknown:#?}");
     }
 
     #[test]
-    fn every_metric_is_well_named() {
+    fn metric_names_follow_conventions() {
         for family in all_families() {
             let name = family.name;
             assert!(

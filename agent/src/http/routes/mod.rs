@@ -42,7 +42,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/regions", Authenticated, get(regions::list)),
         ("/v1/regions/pause", Authenticated, post(regions::pause)),
         ("/v1/regions/resync", Authenticated, post(regions::resync)),
-        ("/v1/operations", Authenticated, get(operations::stats).post(operations::follow)),
+        ("/v1/operations", Authenticated, get(operations::stats).post(operations::progress)),
         ("/v1/why", Authenticated, get(regions::why)),
         ("/v1/lease", Authenticated, post(records::lease)),
         ("/v1/publish", Authenticated, post(records::publish)),
@@ -70,7 +70,7 @@ pub(crate) fn router(admin: Admin) -> Router {
     let guard = from_fn(move |request: Request, next| {
         // A path that is not listed literally gets the strictest rule.
         let access = access_by_path.get(request.uri().path()).copied();
-        Arc::clone(&guard).pass(access.unwrap_or(Access::Authenticated), request, next)
+        Arc::clone(&guard).handle(access.unwrap_or(Access::Authenticated), request, next)
     });
     router
         .method_not_allowed_fallback(async |body: Body| {

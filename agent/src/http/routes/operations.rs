@@ -19,7 +19,7 @@ use crate::http::guard::ExtraTime;
 use crate::http::limits::{WAIT_TIMEOUT_MAX, WAITS_MAX};
 use crate::http::state::Admin;
 use crate::http::types::{
-    OperationAnswer, OperationRequest, OperationsDocument, SCHEMA, WaitRequest,
+    OperationRequest, OperationResponse, OperationsDocument, SCHEMA, WaitRequest,
 };
 
 impl From<OperationError> for ApiError {
@@ -34,20 +34,20 @@ impl From<OperationError> for ApiError {
 }
 
 /// Validates a wait for other regions, reserves a slot for it and extends the request's timeout.
-pub(in crate::http) async fn admit<'a>(
+pub(in crate::http) async fn reserve_wait<'a>(
     admin: &'a Admin,
-    asked: &WaitRequest,
+    wait_request: &WaitRequest,
     extra_time: &ExtraTime,
 ) -> Result<SemaphorePermit<'a>, ApiError> {
-    let timeout = asked.timeout_ms.map_or(WAIT_TIMEOUT_MAX, Duration::from_millis);
+    let timeout = wait_request.timeout_ms.map_or(WAIT_TIMEOUT_MAX, Duration::from_millis);
     if timeout > WAIT_TIMEOUT_MAX {
-        let most = WAIT_TIMEOUT_MAX.as_secs();
+        let max_secs = WAIT_TIMEOUT_MAX.as_secs();
         return Err(ApiError::bad_request(format!(
-            "the timeout for other regions is too long: at most {most} s"
+            "the timeout for other regions is too long: at most {max_secs} s"
         )));
     }
-    check_targets(admin, &asked.regions).await?;
-    extra_time.allow(timeout);
+    check_targets(admin, &wait_request.regions).await?;
+    extra_time.extend(timeout);
     let full = |_| {
         ApiError::unavailable(format!(
             "too many requests are waiting for other regions (limit {WAITS_MAX}); retry later"
@@ -57,31 +57,31 @@ pub(in crate::http) async fn admit<'a>(
 }
 
 /// Applies the request's options, other than the stage, to `wait`.
-pub(super) fn as_asked<'a>(mut wait: Wait<'a>, asked: &WaitRequest) -> Wait<'a> {
-    if !asked.regions.is_empty() {
-        wait = wait.in_regions(&asked.regions);
+pub(super) fn with_wait_options<'a>(mut wait: Wait<'a>, wait_request: &WaitRequest) -> Wait<'a> {
+    if !wait_request.regions.is_empty() {
+        wait = wait.in_regions(&wait_request.regions);
     }
-    wait = asked.namespace.iter().fold(wait, Wait::namespace);
-    wait = asked.quorum.into_iter().fold(wait, Wait::quorum);
-    asked.timeout_ms.map(Duration::from_millis).into_iter().fold(wait, Wait::timeout)
+    wait = wait_request.namespace.iter().fold(wait, Wait::namespace);
+    wait = wait_request.quorum.into_iter().fold(wait, Wait::quorum);
+    wait_request.timeout_ms.map(Duration::from_millis).into_iter().fold(wait, Wait::timeout)
 }
 
 /// Runs `wait` and builds the response. A timeout is a regular response, not an error.
-pub(super) async fn answer(wait: Wait<'_>) -> Result<OperationAnswer, ApiError> {
+pub(super) async fn run_wait(wait: Wait<'_>) -> Result<OperationResponse, ApiError> {
     match wait.await {
-        Ok(operation) => Ok(OperationAnswer::new(operation, Some(true))),
+        Ok(operation) => Ok(OperationResponse::new(operation, Some(true))),
         Err(OperationError::TimedOut(operation)) => {
-            Ok(OperationAnswer::new(operation, Some(false)))
+            Ok(OperationResponse::new(operation, Some(false)))
         }
         Err(error) => Err(error.into()),
     }
 }
 
-pub(super) async fn follow(
+pub(super) async fn progress(
     State(admin): State<Admin>,
     Extension(extra_time): Extension<ExtraTime>,
     JsonBody(request): JsonBody<OperationRequest>,
-) -> Result<Json<OperationAnswer>, ApiError> {
+) -> Result<Json<OperationResponse>, ApiError> {
     let OperationRequest { id, wait } = request;
     let regions = regions(&admin).await?;
     let id: ConsistencyToken = match id {
@@ -90,11 +90,13 @@ pub(super) async fn follow(
         })?,
         None => regions.id().await?,
     };
-    let Some(asked) = wait else {
-        return Ok(Json(OperationAnswer::new(regions.status(&id).await?, None)));
+    let Some(wait_request) = wait else {
+        return Ok(Json(OperationResponse::new(regions.status(&id).await?, None)));
     };
-    let _place = admit(&admin, &asked, &extra_time).await?;
-    answer(as_asked(regions.wait_for(&id, asked.stage), &asked)).await.map(Json)
+    let _slot = reserve_wait(&admin, &wait_request, &extra_time).await?;
+    run_wait(with_wait_options(regions.wait_for(&id, wait_request.stage), &wait_request))
+        .await
+        .map(Json)
 }
 
 /// Query parameters that override the default health thresholds.

@@ -12,7 +12,7 @@ use crate::http::error::ApiError;
 use crate::http::limits::PUBLISH_TIMEOUT;
 use crate::http::params;
 use crate::http::state::Admin;
-use crate::http::types::InvalidateAnswer;
+use crate::http::types::InvalidateResponse;
 
 /// The body of `POST /v1/lease`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -42,32 +42,32 @@ pub(crate) struct MessageRequest {
 pub(super) async fn lease(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<LeaseRequest>,
-) -> Result<Json<InvalidateAnswer>, ApiError> {
+) -> Result<Json<InvalidateResponse>, ApiError> {
     let LeaseRequest { namespace, name, lifetime_ms } = request;
     let lease = admin.mesh.lease(&namespace, &name);
     let call = match lifetime_ms {
         0 => lease.revoke(),
         _ => lease.grant(Duration::from_millis(lifetime_ms)),
     };
-    published(call).await
+    publish_with_timeout(call).await
 }
 
 pub(super) async fn publish(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<MessageRequest>,
-) -> Result<Json<InvalidateAnswer>, ApiError> {
+) -> Result<Json<InvalidateResponse>, ApiError> {
     let MessageRequest { namespace, key, message, message_hex } = request;
     let message = params::bytes("message", message, message_hex)?;
-    published(admin.mesh.publish(&namespace, key, message)).await
+    publish_with_timeout(admin.mesh.publish(&namespace, key, message)).await
 }
 
 /// Runs a publish call, waiting at most [`PUBLISH_TIMEOUT`] for queue capacity.
-async fn published(
+async fn publish_with_timeout(
     call: impl IntoFuture<Output = Result<(), PublishError>>,
-) -> Result<Json<InvalidateAnswer>, ApiError> {
-    let done = tokio::time::timeout(PUBLISH_TIMEOUT, call.into_future()).await;
-    match done.unwrap_or(Err(PublishError::Backpressure)) {
-        Ok(()) => Ok(Json(InvalidateAnswer::new(1))),
+) -> Result<Json<InvalidateResponse>, ApiError> {
+    let result = tokio::time::timeout(PUBLISH_TIMEOUT, call.into_future()).await;
+    match result.unwrap_or(Err(PublishError::Backpressure)) {
+        Ok(()) => Ok(Json(InvalidateResponse::new(1))),
         Err(
             error @ (PublishError::Backpressure
             | PublishError::Closed

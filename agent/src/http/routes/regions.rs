@@ -17,23 +17,23 @@ use crate::http::limits::{ACK_TIMEOUT_MAX, LOOP_TIMEOUT};
 use crate::http::params;
 use crate::http::state::Admin;
 use crate::http::types::{
-    PauseRequest, RegionRow, RegionsDocument, ResyncRequest, SCHEMA, WhyAnswer,
+    PauseRequest, RegionRow, RegionsDocument, ResyncRequest, SCHEMA, WhyResponse,
 };
 
 /// Returns the state that gateways report about other regions. The first call starts replicating it
 /// to this peer.
 pub(super) async fn regions(admin: &Admin) -> Result<&Regions, ApiError> {
     let opened = timeout(ACK_TIMEOUT_MAX, admin.regions());
-    let late = || {
+    let timed_out = || {
         ApiError::unavailable(
             "timed out fetching gateway state from other peers; check that every peer sets \
              --separate-regions",
         )
     };
-    opened.await.map_err(|_| late())?.map_err(|error| ApiError::unavailable(error.to_string()))
+    opened.await.map_err(|_| timed_out())?.map_err(|error| ApiError::unavailable(error.to_string()))
 }
 
-async fn list_of(regions: &Regions) -> Result<Json<RegionsDocument>, ApiError> {
+async fn list_regions(regions: &Regions) -> Result<Json<RegionsDocument>, ApiError> {
     let list = timeout(ACK_TIMEOUT_MAX, regions.list()).await;
     let list =
         list.map_err(|_| ApiError::unavailable("timed out waiting for this region's gateways"))?;
@@ -42,11 +42,11 @@ async fn list_of(regions: &Regions) -> Result<Json<RegionsDocument>, ApiError> {
 }
 
 pub(super) async fn list(State(admin): State<Admin>) -> Result<Json<RegionsDocument>, ApiError> {
-    list_of(regions(&admin).await?).await
+    list_regions(regions(&admin).await?).await
 }
 
 /// Fails unless a gateway has a link to `region`.
-fn linked(regions: &Regions, region: &str) -> Result<(), ApiError> {
+fn check_linked(regions: &Regions, region: &str) -> Result<(), ApiError> {
     let names = regions.names();
     if names.contains(region) {
         return Ok(());
@@ -72,8 +72,11 @@ pub(super) async fn check_targets(admin: &Admin, targets: &[String]) -> Result<(
     if regions.names().is_empty() {
         return Ok(());
     }
-    let own = admin.mesh.status().region;
-    targets.iter().filter(|region| **region != own).try_for_each(|region| linked(regions, region))
+    let local_region = admin.mesh.status().region;
+    targets
+        .iter()
+        .filter(|region| **region != local_region)
+        .try_for_each(|region| check_linked(regions, region))
 }
 
 pub(super) async fn pause(
@@ -82,15 +85,15 @@ pub(super) async fn pause(
 ) -> Result<Json<RegionsDocument>, ApiError> {
     let PauseRequest { region, paused } = request;
     let regions = regions(&admin).await?;
-    linked(regions, &region)?;
-    let said = timeout(LOOP_TIMEOUT, regions.pause(&region, paused)).await;
-    let said = said.map_err(|_| {
+    check_linked(regions, &region)?;
+    let result = timeout(LOOP_TIMEOUT, regions.pause(&region, paused)).await;
+    let result = result.map_err(|_| {
         ApiError::unavailable(
             "the mesh event loop did not respond; the request may still take effect",
         )
     })?;
-    said.map_err(|error| ApiError::unavailable(error.to_string()))?;
-    list_of(regions).await
+    result.map_err(|error| ApiError::unavailable(error.to_string()))?;
+    list_regions(regions).await
 }
 
 pub(super) async fn resync(
@@ -99,14 +102,14 @@ pub(super) async fn resync(
 ) -> Result<Json<RegionsDocument>, ApiError> {
     let ResyncRequest { region } = request;
     let regions = regions(&admin).await?;
-    linked(regions, &region)?;
-    let cut = |_| {
+    check_linked(regions, &region)?;
+    let link_down = |_| {
         ApiError::unavailable(format!(
             "cannot resync region {region:?}: its link is down or paused"
         ))
     };
-    regions.resync(&region, ACK_TIMEOUT_MAX).await.map_err(cut)?;
-    list_of(regions).await
+    regions.resync(&region, ACK_TIMEOUT_MAX).await.map_err(link_down)?;
+    list_regions(regions).await
 }
 
 #[derive(Debug, Deserialize)]
@@ -120,22 +123,24 @@ pub(super) struct WhyQuery {
 pub(super) async fn why(
     State(admin): State<Admin>,
     query: Result<Query<WhyQuery>, QueryRejection>,
-) -> Result<Json<WhyAnswer>, ApiError> {
+) -> Result<Json<WhyResponse>, ApiError> {
     let Query(WhyQuery { namespace, key, key_hex }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
     let key = params::key("key", key, key_hex)?;
     let Json(RegionsDocument { carried, mut regions, .. }) =
-        list_of(regions(&admin).await?).await?;
-    let (is_carried, scope) = (carried.contains(&namespace), admin.mesh.scope_of(&namespace, key));
-    let named = scope.and_then(Scope::regions);
-    let is_named = |row: &RegionRow| named.as_ref().is_none_or(|all| all.contains(&&*row.region));
-    regions.retain(|row| is_carried && is_named(row));
+        list_regions(regions(&admin).await?).await?;
+    let (is_forwarded, scope) =
+        (carried.contains(&namespace), admin.mesh.scope_of(&namespace, key));
+    let scope_regions = scope.and_then(Scope::regions);
+    let in_scope =
+        |row: &RegionRow| scope_regions.as_ref().is_none_or(|names| names.contains(&&*row.region));
+    regions.retain(|row| is_forwarded && in_scope(row));
     let why = match scope {
-        _ if !is_carried => format!("no live gateway forwards {namespace}"),
+        _ if !is_forwarded => format!("no live gateway forwards {namespace}"),
         Some(scope) => {
             format!("gateways forward {namespace}, and the key matches the scope `{scope}`")
         }
         None => format!("gateways forward {namespace}, and no scope matches the key"),
     };
-    Ok(Json(WhyAnswer { schema: SCHEMA, why, scope: scope.map(ToString::to_string), regions }))
+    Ok(Json(WhyResponse { schema: SCHEMA, why, scope: scope.map(ToString::to_string), regions }))
 }

@@ -14,14 +14,14 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
     let gateway = admin.gateway_status();
     let links = gateway.regions.into_iter().map(Link::from).collect();
     let mut status = StatusDocument::new(admin.mesh.status(), admin.gates(), links);
-    let unlike = gateway.unlike.iter().map(|name| {
+    let mismatched = gateway.unlike.iter().map(|name| {
         format!(
             "gateway {name} forwards different namespaces than this peer; give all gateways of a \
              region the same `carry` setting"
         )
     });
-    status.warnings.extend(unlike.chain(admin.held.warnings()));
-    status.snapshots = admin.held.snapshots();
+    status.warnings.extend(mismatched.chain(admin.namespaces.warnings()));
+    status.snapshots = admin.namespaces.snapshots();
     Json(StatusDocument { gateway: admin.gateway_addr(), ..status })
 }
 
@@ -33,23 +33,23 @@ pub(super) async fn members(State(admin): State<Admin>) -> Json<Members> {
 
 /// Handles `GET /livez`: 200 if the mesh event loop responds, otherwise 503.
 pub(super) async fn livez(State(admin): State<Admin>) -> (StatusCode, Json<HealthDocument>) {
-    let turns = admin.refresh_older(HEALTH_AGE_MAX).await;
-    let late = if admin.mesh.is_running() {
+    let responded = admin.refresh_if_older_than(HEALTH_AGE_MAX).await;
+    let reason = if admin.mesh.is_running() {
         format!("the mesh event loop did not respond within {LOOP_TIMEOUT:?}")
     } else {
         "the mesh event loop has stopped".to_owned()
     };
-    answer(vec![Gate::new("loop", turns, &late)], Vec::new())
+    health_response(vec![Gate::new("loop", responded, &reason)], Vec::new())
 }
 
 /// Handles `GET /readyz`: 200 if every readiness check passes, otherwise 503.
 pub(super) async fn readyz(State(admin): State<Admin>) -> (StatusCode, Json<HealthDocument>) {
-    admin.refresh_older(HEALTH_AGE_MAX).await;
-    let warnings = admin.mesh.status().isolated.into_iter().chain(admin.held.warnings());
-    answer(admin.gates(), warnings.collect())
+    admin.refresh_if_older_than(HEALTH_AGE_MAX).await;
+    let warnings = admin.mesh.status().isolated.into_iter().chain(admin.namespaces.warnings());
+    health_response(admin.gates(), warnings.collect())
 }
 
-fn answer(gates: Vec<Gate>, warnings: Vec<String>) -> (StatusCode, Json<HealthDocument>) {
+fn health_response(gates: Vec<Gate>, warnings: Vec<String>) -> (StatusCode, Json<HealthDocument>) {
     let ok = gates.iter().all(|gate| gate.open);
     let code = if ok { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, Json(HealthDocument { schema: SCHEMA, ok, gates, warnings }))

@@ -20,21 +20,21 @@ use weft::{PublishError, ReplicatedError, ReplicatedWrite};
 
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
-use crate::http::guard::Known;
+use crate::http::guard::AuthenticatedRequest;
 use crate::http::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, WATCH_CHUNK_BYTES};
 use crate::http::params;
 use crate::http::replicas::find_replica;
 use crate::http::state::Admin;
-use crate::http::stream::{ChunkBody, Chunks};
+use crate::http::stream::{ChunkBody, ChunkSource};
 use crate::http::types::{
-    DeleteRequest, SCHEMA, SetRequest, ValueAnswer, ValueLine, WrittenAnswer,
+    DeleteRequest, SCHEMA, SetRequest, ValueLine, ValueResponse, WriteResponse,
 };
 
 /// The longest wait for acknowledgements from other replicas. Shorter than [`PUBLISH_TIMEOUT`], so
 /// that the outcome is known before the request times out.
 const ACKED_TIMEOUT: Duration = PUBLISH_TIMEOUT.checked_sub(Duration::from_secs(1)).unwrap();
 
-fn refusal(error: &ReplicatedError) -> ApiError {
+fn to_api_error(error: &ReplicatedError) -> ApiError {
     match error {
         ReplicatedError::TooLong { .. }
         | ReplicatedError::KeyLength { .. }
@@ -52,7 +52,7 @@ fn refusal(error: &ReplicatedError) -> ApiError {
 /// Fails with 404, and suggests where to send the request instead, unless `namespace` is served
 /// here.
 fn check_served(admin: &Admin, namespace: &str) -> Result<(), ApiError> {
-    if admin.held.has(namespace) {
+    if admin.namespaces.contains(namespace) {
         return Ok(());
     }
     let name = excerpt(namespace);
@@ -73,7 +73,7 @@ fn check_served(admin: &Admin, namespace: &str) -> Result<(), ApiError> {
 }
 
 /// Returns `bytes` as text if they are valid UTF-8, and otherwise in hexadecimal.
-fn shown(bytes: Vec<u8>) -> (Option<String>, Option<String>) {
+fn text_or_hex(bytes: Vec<u8>) -> (Option<String>, Option<String>) {
     match String::from_utf8(bytes) {
         Ok(text) => (Some(text), None),
         Err(error) => (None, Some(hex::encode(error.as_bytes()))),
@@ -91,28 +91,29 @@ pub(super) struct GetQuery {
 pub(super) async fn get(
     State(admin): State<Admin>,
     query: Result<Query<GetQuery>, QueryRejection>,
-) -> Result<Json<ValueAnswer>, ApiError> {
+) -> Result<Json<ValueResponse>, ApiError> {
     let Query(GetQuery { namespace, key, key_hex }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
     check_served(&admin, &namespace)?;
-    let held = admin.held.get(&namespace)?;
-    let found = held.get(params::key("key", key, key_hex)?).map_err(|error| refusal(&error))?;
-    let is_there = found.is_some();
-    let (value, value_hex) = found.map_or((None, None), shown);
-    Ok(Json(ValueAnswer { schema: SCHEMA, found: is_there, value, value_hex }))
+    let replica = admin.namespaces.get(&namespace)?;
+    let found =
+        replica.get(params::key("key", key, key_hex)?).map_err(|error| to_api_error(&error))?;
+    let is_found = found.is_some();
+    let (value, value_hex) = found.map_or((None, None), text_or_hex);
+    Ok(Json(ValueResponse { schema: SCHEMA, found: is_found, value, value_hex }))
 }
 
 pub(super) async fn set(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<SetRequest>,
-) -> Result<Json<WrittenAnswer>, ApiError> {
+) -> Result<Json<WriteResponse>, ApiError> {
     let SetRequest { namespace, key, key_hex, value, value_hex, ttl_ms, tags, acked, timeout_ms } =
         request;
     check_served(&admin, &namespace)?;
-    let (held, _writes) = admin.held.for_write(&namespace)?;
+    let (replica, _permit) = admin.namespaces.for_write(&namespace)?;
     let (key, value) =
         (params::key("key", key, key_hex)?, params::bytes("value", value, value_hex)?);
-    let mut write = held.set(key, &value);
+    let mut write = replica.set(key, &value);
     match ttl_ms {
         Some(0) => return Err(ApiError::bad_request("ttl_ms must be at least 1")),
         Some(millis) => write = write.ttl(Duration::from_millis(millis)),
@@ -121,21 +122,21 @@ pub(super) async fn set(
     write = tags.iter().fold(write, ReplicatedWrite::tag);
     let timeout = timeout_ms.map_or(ACKED_TIMEOUT, Duration::from_millis).min(ACKED_TIMEOUT);
     write = write.acked(acked.unwrap_or_default()).timeout(timeout);
-    let done = timeout_at(Instant::now() + PUBLISH_TIMEOUT, write.into_future()).await;
-    let acked_only = match done {
+    let result = timeout_at(Instant::now() + PUBLISH_TIMEOUT, write.into_future()).await;
+    let acked_only = match result {
         Ok(Err(ReplicatedError::Uncopied { holders, .. })) => Some(holders),
-        done => written(done).map(|()| None)?,
+        result => check_write(result).map(|()| None)?,
     };
-    Ok(Json(WrittenAnswer { schema: SCHEMA, written: 1, acked_only }))
+    Ok(Json(WriteResponse { schema: SCHEMA, written: 1, acked_only }))
 }
 
 pub(super) async fn delete(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<DeleteRequest>,
-) -> Result<Json<WrittenAnswer>, ApiError> {
+) -> Result<Json<WriteResponse>, ApiError> {
     let DeleteRequest { namespace, keys, keys_hex, all, tag } = request;
     check_served(&admin, &namespace)?;
-    let (held, _writes) = admin.held.for_write(&namespace)?;
+    let (replica, _permit) = admin.namespaces.for_write(&namespace)?;
     let count = keys.len() + keys_hex.len();
     if usize::from(all) + usize::from(count > 0) + usize::from(tag.is_some()) != 1 {
         return Err(ApiError::bad_request(
@@ -151,26 +152,26 @@ pub(super) async fn delete(
     let keys: Vec<Vec<u8>> = keys.collect::<Result<_, _>>()?;
     let deadline = Instant::now() + PUBLISH_TIMEOUT;
     if let Some(tag) = tag {
-        let deletes = timeout_at(deadline, held.delete_tag(tag)).await;
+        let deletes = timeout_at(deadline, replica.delete_tag(tag)).await;
         let mut count = 0;
-        written(deletes.map(|deleted| deleted.map(|deleted| count = deleted)))?;
-        return Ok(Json(WrittenAnswer { schema: SCHEMA, written: count, acked_only: None }));
+        check_write(deletes.map(|deleted| deleted.map(|deleted| count = deleted)))?;
+        return Ok(Json(WriteResponse { schema: SCHEMA, written: count, acked_only: None }));
     }
     if all {
-        written(timeout_at(deadline, held.clear().into_future()).await)?;
+        check_write(timeout_at(deadline, replica.clear().into_future()).await)?;
     }
-    for (done, key) in keys.iter().enumerate() {
-        let deleted = written(timeout_at(deadline, held.delete(key).into_future()).await);
-        deleted.map_err(|error| error.after_publishing(done))?;
+    for (index, key) in keys.iter().enumerate() {
+        let deleted = check_write(timeout_at(deadline, replica.delete(key).into_future()).await);
+        deleted.map_err(|error| error.after_publishing(index))?;
     }
     let written = count.max(usize::from(all));
-    Ok(Json(WrittenAnswer { schema: SCHEMA, written, acked_only: None }))
+    Ok(Json(WriteResponse { schema: SCHEMA, written, acked_only: None }))
 }
 
-fn written(done: Result<Result<(), ReplicatedError>, Elapsed>) -> Result<(), ApiError> {
-    let late = "timed out because the publish queue is full; the write may still take effect";
-    let done = done.map_err(|_| ApiError::unavailable(late))?;
-    done.map_err(|error| refusal(&error))
+fn check_write(result: Result<Result<(), ReplicatedError>, Elapsed>) -> Result<(), ApiError> {
+    let message = "timed out because the publish queue is full; the write may still take effect";
+    let result = result.map_err(|_| ApiError::unavailable(message))?;
+    result.map_err(|error| to_api_error(&error))
 }
 
 #[derive(Debug, Deserialize)]
@@ -183,33 +184,36 @@ pub(super) struct DumpQuery {
 
 pub(super) async fn dump(
     State(admin): State<Admin>,
-    Extension(known): Extension<Arc<Known>>,
+    Extension(authenticated): Extension<Arc<AuthenticatedRequest>>,
     query: Result<Query<DumpQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(DumpQuery { namespace, prefix, prefix_hex }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
     check_served(&admin, &namespace)?;
-    let held = admin.held.get(&namespace)?.clone();
+    let replica = admin.namespaces.get(&namespace)?.clone();
     let prefix = params::optional_key("prefix", prefix, prefix_hex)?.unwrap_or_default();
-    let body = Body::new(ChunkBody::new(Dump { pages: held.pages(prefix), _known: known }));
+    let body = Body::new(ChunkBody::new(Dump {
+        pages: replica.pages(prefix),
+        _authenticated: authenticated,
+    }));
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
 /// The body of a dump, which streams the values page by page.
 struct Dump {
     /// Protects the connection from eviction until the dump ends.
-    _known: Arc<Known>,
+    _authenticated: Arc<AuthenticatedRequest>,
     pages: weft::Pages<Vec<u8>>,
 }
 
-impl Chunks for Dump {
+impl ChunkSource for Dump {
     async fn next_chunk(&mut self) -> Option<Vec<u8>> {
         let mut chunk = Vec::new();
         while chunk.len() < WATCH_CHUNK_BYTES {
             let Some(page) = self.pages.next() else { break };
             for (key, value) in page {
                 let ((key, key_hex), (value, value_hex)) =
-                    (shown(key), shown(value.unwrap_or_default()));
+                    (text_or_hex(key), text_or_hex(value.unwrap_or_default()));
                 let line = ValueLine { key, key_hex, value, value_hex };
                 serde_json::to_writer(&mut chunk, &line).ok()?;
                 chunk.push(b'\n');

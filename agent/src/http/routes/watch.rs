@@ -26,17 +26,17 @@ use weft::{Cursor, Watch, WatchFilter};
 use weft_proto::id::Namespace;
 
 use crate::http::error::ApiError;
-use crate::http::guard::Known;
+use crate::http::guard::AuthenticatedRequest;
 use crate::http::limits::{
-    CURSOR_BYTES_MAX, KEEPALIVE_EVERY, SOCKET_MESSAGE_BYTES_MAX, WATCH_CHUNK_BYTES,
+    CURSOR_BYTES_MAX, KEEPALIVE_INTERVAL, WATCH_CHUNK_BYTES, WEBSOCKET_MESSAGE_BYTES_MAX,
 };
 use crate::http::params;
 use crate::http::state::Admin;
-use crate::http::stream::{ChunkBody, Chunks};
-use crate::http::types::{SCHEMA, WatchLine, WatchLineAt};
+use crate::http::stream::{ChunkBody, ChunkSource};
+use crate::http::types::{SCHEMA, WatchLine, WatchLineWithCursor};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
-const SERVER_SENT: &str = "text/event-stream";
+const SSE_CONTENT_TYPE: &str = "text/event-stream";
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -53,18 +53,18 @@ pub(super) struct WatchQuery {
 
 pub(super) async fn watch(
     State(admin): State<Admin>,
-    Extension(known): Extension<Arc<Known>>,
+    Extension(authenticated): Extension<Arc<AuthenticatedRequest>>,
     headers: HeaderMap,
     socket: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
     query: Result<Query<WatchQuery>, QueryRejection>,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let has = |name, word: &str| {
+    let header_contains = |name, word: &str| {
         let value = headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         value.to_ascii_lowercase().contains(word)
     };
     let socket = match socket {
-        Err(error) if has(UPGRADE, "websocket") => {
+        Err(error) if header_contains(UPGRADE, "websocket") => {
             return Err(ApiError::bad_request(error.body_text()));
         }
         socket => socket.ok(),
@@ -73,30 +73,30 @@ pub(super) async fn watch(
     let permit = Arc::clone(&admin.watches).try_acquire_owned().map_err(|_| {
         ApiError::unavailable("too many watch streams are open; close one or use another agent")
     })?;
-    let is_server_sent = socket.is_none() && has(ACCEPT, SERVER_SENT);
+    let is_sse = socket.is_none() && header_contains(ACCEPT, SSE_CONTENT_TYPE);
     let events = Events {
         watch: admin.mesh.watch(filter).await,
         pending: Some(WatchLine::Hello { schema: SCHEMA, peer: admin.mesh.status().name }),
-        is_server_sent,
+        is_sse,
         ended: false,
         _permit: permit,
-        _known: known,
+        _authenticated: authenticated,
     };
     if let Some(socket) = socket {
-        let socket = socket.max_message_size(SOCKET_MESSAGE_BYTES_MAX);
-        return Ok(socket.on_upgrade(|socket| tell(socket, events)));
+        let socket = socket.max_message_size(WEBSOCKET_MESSAGE_BYTES_MAX);
+        return Ok(socket.on_upgrade(|socket| serve_websocket(socket, events)));
     }
-    let content = if is_server_sent { SERVER_SENT } else { "application/x-ndjson" };
-    let headers = [(CONTENT_TYPE, content), (CACHE_CONTROL, "no-store")];
+    let content_type = if is_sse { SSE_CONTENT_TYPE } else { "application/x-ndjson" };
+    let headers = [(CONTENT_TYPE, content_type), (CACHE_CONTROL, "no-store")];
     Ok((headers, Body::new(ChunkBody::new(events))).into_response())
 }
 
 fn filter(query: WatchQuery, headers: &HeaderMap) -> Result<WatchFilter, ApiError> {
-    let refuse = |error: &dyn ToString| ApiError::bad_request(error.to_string());
+    let bad_request = |error: &dyn ToString| ApiError::bad_request(error.to_string());
     let mut filter = match query.namespace {
         None => WatchFilter::all(),
         Some(name) => {
-            Namespace::new(&name).map_err(|error| refuse(&error))?;
+            Namespace::new(&name).map_err(|error| bad_request(&error))?;
             WatchFilter::namespace(name)
         }
     };
@@ -106,18 +106,22 @@ fn filter(query: WatchQuery, headers: &HeaderMap) -> Result<WatchFilter, ApiErro
         (None, None, None) => filter,
         (Some(key), None, None) => filter.key(key),
         (None, Some(prefix), None) => filter.prefix(prefix),
-        (None, None, Some(pattern)) => filter.pattern(pattern).map_err(|error| refuse(&error))?,
-        _ => return Err(refuse(&"key, prefix and pattern are mutually exclusive")),
+        (None, None, Some(pattern)) => {
+            filter.pattern(pattern).map_err(|error| bad_request(&error))?
+        }
+        _ => return Err(bad_request(&"key, prefix and pattern are mutually exclusive")),
     };
     if let Some(topic) = &query.topic {
-        filter = filter.topic(topic).map_err(|error| refuse(&error))?;
+        filter = filter.topic(topic).map_err(|error| bad_request(&error))?;
     }
     // A browser reconnects to the same URL and sends its position in `Last-Event-ID`, so the header
     // takes precedence over `after`.
-    let told = headers.get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or("?").to_owned());
-    match told.filter(|id| !id.is_empty()).or(query.after) {
+    let last_event_id = headers.get(LAST_EVENT_ID).map(|id| id.to_str().unwrap_or("?").to_owned());
+    match last_event_id.filter(|id| !id.is_empty()).or(query.after) {
         None => Ok(filter),
-        Some(cursor) => Ok(filter.after(cursor.parse::<Cursor>().map_err(|error| refuse(&error))?)),
+        Some(cursor) => {
+            Ok(filter.after(cursor.parse::<Cursor>().map_err(|error| bad_request(&error))?))
+        }
     }
 }
 
@@ -127,15 +131,15 @@ struct Events {
     /// A line to send before the next event.
     pending: Option<WatchLine>,
     /// Whether to encode server-sent events instead of NDJSON.
-    is_server_sent: bool,
+    is_sse: bool,
     ended: bool,
     /// Counts this stream against the limit on watch streams.
     _permit: OwnedSemaphorePermit,
     /// Protects the connection from eviction.
-    _known: Arc<Known>,
+    _authenticated: Arc<AuthenticatedRequest>,
 }
 
-impl Chunks for Events {
+impl ChunkSource for Events {
     /// Waits for one event, then adds those that are already available, up to the chunk size.
     ///
     /// This method is cancel safe: it consumes no event until its only wait has finished.
@@ -146,7 +150,7 @@ impl Chunks for Events {
         let mut chunk = Vec::new();
         let mut line = match self.pending.take() {
             Some(line) => line,
-            None => match tokio::time::timeout(KEEPALIVE_EVERY, self.watch.next()).await {
+            None => match tokio::time::timeout(KEEPALIVE_INTERVAL, self.watch.next()).await {
                 Ok(Some(event)) => event.into(),
                 Ok(None) => self.end(),
                 Err(_) => WatchLine::Keepalive,
@@ -154,8 +158,8 @@ impl Chunks for Events {
         };
         while !self.ended && chunk.len() < WATCH_CHUNK_BYTES {
             // Poll without awaiting: cancellation at an await would lose the events taken so far.
-            let mut look = Context::from_waker(Waker::noop());
-            let Poll::Ready(event) = pin!(self.watch.next()).poll(&mut look) else { break };
+            let mut context = Context::from_waker(Waker::noop());
+            let Poll::Ready(event) = pin!(self.watch.next()).poll(&mut context) else { break };
             let next = event.map_or_else(|| self.end(), WatchLine::from);
             self.write(&mut chunk, std::mem::replace(&mut line, next), None);
         }
@@ -173,9 +177,10 @@ impl Events {
     }
 
     fn write(&self, chunk: &mut Vec<u8>, line: WatchLine, cursor: Option<String>) {
-        const SERIALISES: &str = "serialising a watch event to a Vec cannot fail";
-        if !self.is_server_sent {
-            serde_json::to_writer(&mut *chunk, &WatchLineAt { line, cursor }).expect(SERIALISES);
+        const INFALLIBLE: &str = "serialising a watch event to a Vec cannot fail";
+        if !self.is_sse {
+            serde_json::to_writer(&mut *chunk, &WatchLineWithCursor { line, cursor })
+                .expect(INFALLIBLE);
             chunk.push(b'\n');
             return;
         }
@@ -184,7 +189,7 @@ impl Events {
             chunk.push(b':');
         } else {
             chunk.extend_from_slice(b"data: ");
-            serde_json::to_writer(&mut *chunk, &line).expect(SERIALISES);
+            serde_json::to_writer(&mut *chunk, &line).expect(INFALLIBLE);
         }
         let id = cursor.map_or_else(String::new, |cursor| format!("\nid: {cursor}"));
         chunk.extend_from_slice(id.as_bytes());
@@ -193,12 +198,12 @@ impl Events {
 }
 
 /// Sends each line as a WebSocket message until the stream ends or the client disconnects.
-async fn tell(mut socket: WebSocket, mut events: Events) {
+async fn serve_websocket(mut socket: WebSocket, mut events: Events) {
     loop {
         let chunk = tokio::select! {
             chunk = events.next_chunk() => chunk,
             // Client messages are ignored. Receiving detects a disconnect and responds to pings.
-            said = socket.recv() => match said {
+            message = socket.recv() => match message {
                 Some(Ok(_)) => continue,
                 Some(Err(_)) | None => return,
             },

@@ -22,7 +22,7 @@ pub(crate) struct Admin {
     pub(super) mesh: Mesh,
     pub(super) watches: Arc<Semaphore>,
     pub(super) waits: Arc<Semaphore>,
-    pub(super) held: Namespaces,
+    pub(super) namespaces: Namespaces,
     /// Whether a service embeds this interface, as opposed to an agent.
     pub(super) is_embedded: bool,
     gateway: Arc<OnceLock<Gateway>>,
@@ -31,12 +31,12 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    pub(crate) fn new(mesh: Mesh, held: Namespaces, token: Option<BearerToken>) -> Self {
+    pub(crate) fn new(mesh: Mesh, namespaces: Namespaces, token: Option<BearerToken>) -> Self {
         let watches = Arc::new(Semaphore::new(WATCHES_MAX));
         let (gateway, regions) = (Arc::default(), Arc::default());
         let waits = Arc::new(Semaphore::new(WAITS_MAX));
         let guard = Guard::new(token);
-        Self { mesh, watches, waits, held, is_embedded: false, gateway, regions, guard }
+        Self { mesh, watches, waits, namespaces, is_embedded: false, gateway, regions, guard }
     }
 
     /// Marks the interface as embedded in a service, which serves no replicated values.
@@ -46,7 +46,7 @@ impl Admin {
     }
 
     /// Takes ownership of the peer's gateway and includes it in status responses.
-    pub(crate) fn show_gateway(&self, gateway: Gateway) {
+    pub(crate) fn set_gateway(&self, gateway: Gateway) {
         let _ = self.gateway.set(gateway);
     }
 
@@ -72,29 +72,29 @@ impl Admin {
 
     /// Waits until every watch stream has ended. After the peer leaves the mesh, this lets the
     /// streams deliver their final event.
-    pub(crate) async fn watchers_told(&self) {
+    pub(crate) async fn wait_for_watchers(&self) {
         // Each stream holds one permit, and the semaphore is never closed.
-        let places = u32::try_from(WATCHES_MAX).unwrap_or(u32::MAX);
-        drop(self.watches.acquire_many(places).await);
+        let permits = u32::try_from(WATCHES_MAX).unwrap_or(u32::MAX);
+        drop(self.watches.acquire_many(permits).await);
     }
 
     /// Returns the readiness checks that must pass before this peer receives traffic.
     pub(super) fn gates(&self) -> Vec<Gate> {
         let gates = self.mesh.gates();
-        gates.into_iter().map(Gate::from).chain(self.held.gate()).collect()
+        gates.into_iter().map(Gate::from).chain(self.namespaces.gate()).collect()
     }
 
     /// Asks the event loop to refresh the mesh status.
     ///
     /// Returns `false` if the loop times out or has stopped, in which case the status is stale.
     pub(super) async fn refresh(&self) -> bool {
-        self.refresh_older(Duration::ZERO).await
+        self.refresh_if_older_than(Duration::ZERO).await
     }
 
     /// Like [`refresh`](Self::refresh), but keeps a status that is newer than `age`.
-    pub(super) async fn refresh_older(&self, age: Duration) -> bool {
+    pub(super) async fn refresh_if_older_than(&self, age: Duration) -> bool {
         let refreshed = self.mesh.refresh_older(age);
-        let answered = tokio::time::timeout(LOOP_TIMEOUT, refreshed).await.is_ok();
-        answered && self.mesh.is_running()
+        let responded = tokio::time::timeout(LOOP_TIMEOUT, refreshed).await.is_ok();
+        responded && self.mesh.is_running()
     }
 }

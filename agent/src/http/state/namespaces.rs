@@ -19,7 +19,7 @@ const WRITES_MAX: u32 = 65_536;
 /// The namespaces that the agent is configured to replicate. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Namespaces {
-    all: Arc<BTreeMap<String, Namespace>>,
+    by_name: Arc<BTreeMap<String, Namespace>>,
     /// Notified whenever a replica has synchronised.
     synchronised: Arc<Notify>,
     /// A permit for each write in flight. Shutdown takes them all.
@@ -48,8 +48,8 @@ impl Namespace {
 
 impl Namespaces {
     /// Returns whether the agent is configured to replicate a namespace.
-    pub(crate) fn has(&self, name: &str) -> bool {
-        self.all.contains_key(name)
+    pub(crate) fn contains(&self, name: &str) -> bool {
+        self.by_name.contains_key(name)
     }
 
     /// Opens the namespaces, of up to `limit` bytes each, in tasks of the current runtime.
@@ -61,12 +61,12 @@ impl Namespaces {
             (name.clone(), Namespace { replica: OnceLock::new(), file })
         };
         let namespaces = Self {
-            all: Arc::new(names.iter().map(namespace).collect()),
+            by_name: Arc::new(names.iter().map(namespace).collect()),
             synchronised: Arc::default(),
             writes: Arc::new(Semaphore::new(WRITES_MAX as usize)),
             saving: Arc::default(),
         };
-        for name in namespaces.all.keys() {
+        for name in namespaces.by_name.keys() {
             tokio::spawn(namespaces.clone().open_replica(mesh.clone(), name.clone(), limit));
         }
         if dir.is_some() {
@@ -76,7 +76,7 @@ impl Namespaces {
     }
 
     async fn open_replica(self, mesh: Mesh, name: String, limit: usize) {
-        let namespace = &self.all[&name];
+        let namespace = &self.by_name[&name];
         let mut builder = mesh.replicated(&name, Raw).limit_bytes(limit);
         if let Some(file) = &namespace.file {
             builder = builder.restore(file.path());
@@ -94,7 +94,7 @@ impl Namespaces {
     }
 
     fn files(&self) -> impl Iterator<Item = &SnapshotFile> {
-        self.all.values().filter_map(|namespace| namespace.file.as_ref())
+        self.by_name.values().filter_map(|namespace| namespace.file.as_ref())
     }
 
     async fn save_periodically(self) {
@@ -112,7 +112,7 @@ impl Namespaces {
     /// Takes a snapshot of every synchronised replica. One that is still copying would replace a
     /// complete file with a partial one, and a file that was refused must stay as it is.
     async fn prepare_snapshots(&self) {
-        for Namespace { replica, file } in self.all.values() {
+        for Namespace { replica, file } in self.by_name.values() {
             if let (Some(Ok(replica)), Some(file)) = (replica.get(), file) {
                 file.prepare(replica).await;
             }
@@ -159,19 +159,22 @@ impl Namespaces {
             let reason = namespace.unavailable(name).or(status.error);
             Some(format!("{name} ({})", reason.as_deref().unwrap_or("the save did not finish")))
         };
-        let unsaved: Vec<String> = self.all.iter().filter_map(describe).collect();
+        let unsaved: Vec<String> = self.by_name.iter().filter_map(describe).collect();
         (!unsaved.is_empty()).then(|| unsaved.join(", "))
     }
 
     /// Describes the replicas that cannot be used, if there are any.
     fn missing(&self) -> Option<String> {
-        let missing: Vec<String> =
-            self.all.iter().filter_map(|(name, namespace)| namespace.unavailable(name)).collect();
+        let missing: Vec<String> = self
+            .by_name
+            .iter()
+            .filter_map(|(name, namespace)| namespace.unavailable(name))
+            .collect();
         (!missing.is_empty()).then(|| missing.join("; "))
     }
 
     /// Waits until all replicas have synchronised.
-    pub(crate) async fn whole(&self) {
+    pub(crate) async fn wait_synchronised(&self) {
         loop {
             let synchronised = self.synchronised.notified();
             if self.missing().is_none() {
@@ -185,7 +188,7 @@ impl Namespaces {
     pub(super) fn gate(&self) -> Option<Gate> {
         let missing = self.missing();
         let reason = missing.as_deref().unwrap_or_default();
-        (!self.all.is_empty()).then(|| Gate::new("holding", missing.is_none(), reason))
+        (!self.by_name.is_empty()).then(|| Gate::new("holding", missing.is_none(), reason))
     }
 
     /// Returns a replica for a write. Shutdown waits for the write until the permit is dropped.
@@ -200,7 +203,7 @@ impl Namespaces {
     }
 
     pub(in crate::http) fn get(&self, name: &str) -> Result<&Replicated<Vec<u8>>, ApiError> {
-        let namespace = self.all.get(name).ok_or_else(|| {
+        let namespace = self.by_name.get(name).ok_or_else(|| {
             let message = format!(
                 "this agent does not replicate {name:?}: start it with --replicated {name}"
             );

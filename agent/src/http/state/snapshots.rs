@@ -48,7 +48,7 @@ struct Saved {
 }
 
 impl Saved {
-    fn of(path: &Path, fingerprint: u64) -> std::io::Result<Self> {
+    fn from_file(path: &Path, fingerprint: u64) -> std::io::Result<Self> {
         let metadata = fs::metadata(path)?;
         Ok(Self { fingerprint, modified: metadata.modified()?, len: metadata.len() })
     }
@@ -89,7 +89,8 @@ impl SnapshotFile {
 
     /// Takes the snapshot that [`write`](Self::write) uses. This needs the event loop.
     pub(super) async fn prepare(&self, replica: &Replicated<Vec<u8>>) {
-        let snapshot = replica.snapshot().await.map_err(|problem| self.failed(problem.to_string()));
+        let snapshot =
+            replica.snapshot().await.map_err(|problem| self.record_failure(problem.to_string()));
         self.state().snapshot = snapshot.ok().map(Arc::new);
     }
 
@@ -104,10 +105,10 @@ impl SnapshotFile {
         let write = move || {
             // Taken first, so that writes that arrive during the save count as unsaved.
             let fingerprint = snapshot.print();
-            if previous.is_none() || Saved::of(&path, fingerprint).ok() != previous {
+            if previous.is_none() || Saved::from_file(&path, fingerprint).ok() != previous {
                 snapshot.write_to(&path)?;
             }
-            Saved::of(&path, fingerprint)
+            Saved::from_file(&path, fingerprint)
         };
         match tokio::task::spawn_blocking(write).await.unwrap_or_else(|panic| Err(panic.into())) {
             Ok(saved) => {
@@ -120,11 +121,11 @@ impl SnapshotFile {
                     );
                 }
             }
-            Err(problem) => self.failed(problem.to_string()),
+            Err(problem) => self.record_failure(problem.to_string()),
         }
     }
 
-    fn failed(&self, problem: String) {
+    fn record_failure(&self, problem: String) {
         let file = self.path.display();
         error!(namespace = self.namespace, problem, %file, "cannot save replica snapshot");
         let mut state = self.state();

@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 
 use super::super::guard::{Access, ExtraTime, Guard};
 use super::super::limits::REQUEST_TIMEOUT;
-use super::super::routes::operations::admit;
+use super::super::routes::operations::reserve_wait;
 use super::super::serve::Connection;
-use super::super::stream::{ChunkBody, Chunks};
+use super::super::stream::{ChunkBody, ChunkSource};
 use super::*;
 
 async fn admin() -> Admin {
@@ -38,7 +38,7 @@ async fn send(router: &Router, path: &str, body: impl Into<Body>) -> (u16, Strin
 /// A body that never arrives.
 struct Stalled;
 
-impl Chunks for Stalled {
+impl ChunkSource for Stalled {
     async fn next_chunk(&mut self) -> Option<Vec<u8>> {
         std::future::pending().await
     }
@@ -47,7 +47,7 @@ impl Chunks for Stalled {
 /// A body without a length or an end.
 struct Endless;
 
-impl Chunks for Endless {
+impl ChunkSource for Endless {
     async fn next_chunk(&mut self) -> Option<Vec<u8>> {
         Some(vec![b' '; 64 * 1024])
     }
@@ -59,13 +59,13 @@ async fn json_body_in_any_text_encoding_is_decoded_on_every_route() {
     let routes = include_str!("../../../../tests/compat/b31bfee/routes.txt");
     // Each of these is rejected, with a message that shows that the body was parsed.
     let text = "{\r\n\"cl\u{e9}\": 1\r\n}\r\n";
-    let marked = format!("\u{feff}{text}");
+    let with_bom = format!("\u{feff}{text}");
     for path in routes.lines().filter_map(|line| line.strip_prefix("POST ")) {
         let expected = send(&router, path, text).await;
         assert_eq!(expected.0, 422, "{path}: {expected:?}");
-        let little = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        let big = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for body in [marked.clone().into_bytes(), little, big] {
+        let utf16_le = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let utf16_be = with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for body in [with_bom.clone().into_bytes(), utf16_le, utf16_be] {
             assert_eq!(send(&router, path, body).await, expected, "{path}");
         }
         let (status, error) = send(&router, path, &b"{\"cl\xe9\": 1}"[..]).await;
@@ -93,16 +93,16 @@ async fn request_timeout_without_a_wait_is_ten_seconds() {
 #[tokio::test(start_paused = true)]
 async fn request_timeout_is_extended_by_the_requested_wait() {
     let admin = admin().await;
-    let waits = move |Extension(extra): Extension<ExtraTime>, seconds: String| async move {
+    let handler = move |Extension(extra): Extension<ExtraTime>, seconds: String| async move {
         let wait = serde_json::from_value(json!({"stage": "sent", "timeout_ms": 20_000})).unwrap();
-        let _slot = admit(&admin, &wait, &extra).await.unwrap();
+        let _slot = reserve_wait(&admin, &wait, &extra).await.unwrap();
         sleep(Duration::from_secs(seconds.parse().unwrap())).await;
     };
     let guard = Guard::new(None);
     let guard = from_fn(move |request, next| {
-        std::sync::Arc::clone(&guard).pass(Access::Authenticated, request, next)
+        std::sync::Arc::clone(&guard).handle(Access::Authenticated, request, next)
     });
-    let router = Router::new().route("/", post(waits)).route_layer(guard);
+    let router = Router::new().route("/", post(handler)).route_layer(guard);
     assert_eq!(send(&router, "/", "29").await.0, 200);
     let (status, error) = send(&router, "/", "31").await;
     assert!(status == 408 && error.contains("after 30s"), "{error}");

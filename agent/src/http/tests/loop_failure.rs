@@ -2,13 +2,13 @@
 
 use serde_json::json;
 
-use super::{PATIENCE, Server};
+use super::{Server, TIMEOUT};
 
 #[tokio::test]
-async fn a_loop_that_has_failed_is_told_at_once() {
+async fn event_loop_failure_is_reported_immediately() {
     let server = Server::start();
     let cache = server.mesh.cache_builder::<u8>("users");
-    let cache = cache.max_staleness(PATIENCE * 100).build().expect("valid namespace");
+    let cache = cache.max_staleness(TIMEOUT * 100).build().expect("valid namespace");
     assert!(cache.reserve("1").fill(1));
     assert_eq!(cache.get("1"), Some(1));
     server.mesh.fail().await;

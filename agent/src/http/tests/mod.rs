@@ -17,11 +17,11 @@ use serde_json::{Value, json};
 use weft::{Key, Mesh};
 
 use super::limits::{HEAD_BYTES_MAX, INVALIDATE_KEYS_MAX, URI_BYTES_MAX, WATCHES_MAX};
-use super::listen::local_name;
+use super::listen::unix_addr;
 use super::*;
 
 /// A generous timeout that turns a hang into a test failure.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// An admin interface for a single-peer mesh, running on its own thread.
 struct Server {
@@ -42,23 +42,23 @@ impl Server {
         let thread = std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("build runtime").block_on(async move {
-                let free = SocketAddr::from(([127, 0, 0, 1], 0));
+                let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
                 let builder =
-                    Mesh::builder("test").name("solo").bind(free).key(Key::from_bytes([5; 32]));
+                    Mesh::builder("test").name("solo").bind(any_port).key(Key::from_bytes([5; 32]));
                 let mesh = builder.start().await.expect("start mesh");
-                let listeners = Listeners::open(free).await.expect("bind");
+                let listeners = Listeners::open(any_port).await.expect("bind");
                 let addr = listeners.addr().expect("local address");
-                let held = Namespaces::open(&mesh, &["carts".to_owned()], 1 << 20, None);
-                held.whole().await;
+                let namespaces = Namespaces::open(&mesh, &["carts".to_owned()], 1 << 20, None);
+                namespaces.wait_synchronised().await;
                 sender.send((addr, mesh.clone())).expect("the test is waiting for the address");
-                let admin = Admin::new(mesh.clone(), held, token);
+                let admin = Admin::new(mesh.clone(), namespaces, token);
                 let router = router(admin.clone());
                 let until_left = async {
                     let _ = stopped.await;
                     mesh.leave().await;
                     // Streams write their last line before the connections are closed.
-                    let told = tokio::time::timeout(PATIENCE, admin.watchers_told());
-                    told.await.expect("watch streams should end");
+                    let ended = tokio::time::timeout(TIMEOUT, admin.wait_for_watchers());
+                    ended.await.expect("watch streams should end");
                 };
                 tokio::select! {
                     () = serve(listeners, router) => {}
@@ -66,7 +66,7 @@ impl Server {
                 }
             });
         });
-        let (addr, mesh) = started.recv_timeout(PATIENCE).expect("the server should start");
+        let (addr, mesh) = started.recv_timeout(TIMEOUT).expect("the server should start");
         Self { addr, mesh, stop: Some(stop), thread: Some(thread) }
     }
 
@@ -78,23 +78,23 @@ impl Server {
 
     /// Connects over the Unix socket, as a trusted user.
     fn connect(&self) -> UnixStream {
-        let name = local_name(self.addr).expect("loopback has a Unix socket");
+        let name = unix_addr(self.addr).expect("loopback has a Unix socket");
         let stream = UnixStream::connect_addr(&name).expect("connect");
-        stream.set_read_timeout(Some(PATIENCE)).expect("set read timeout");
+        stream.set_read_timeout(Some(TIMEOUT)).expect("set read timeout");
         stream
     }
 
     /// Sends `request` verbatim, and returns the status code and body.
-    fn raw(&self, request: &str) -> (u16, String) {
+    fn send_raw(&self, request: &str) -> (u16, String) {
         exchange(self.connect(), request)
     }
 
     fn request(&self, line: &str, headers: &str, body: &str) -> (u16, String) {
-        self.raw(&self.text(line, headers, body))
+        self.send_raw(&self.format_request(line, headers, body))
     }
 
     /// Formats an HTTP request.
-    fn text(&self, line: &str, headers: &str, body: &str) -> String {
+    fn format_request(&self, line: &str, headers: &str, body: &str) -> String {
         let (addr, length) = (self.addr, body.len());
         format!(
             "{line} HTTP/1.1\r\nHost: {addr}\r\nConnection: close\r\nContent-Length: {length}\r\n\
@@ -119,7 +119,7 @@ impl Server {
         write!(stream, "GET /v1/watch{query} HTTP/1.1\r\nHost: {}\r\n\r\n", self.addr)
             .expect("send");
         let mut lines = Lines(BufReader::new(stream));
-        while !lines.raw().trim().is_empty() {}
+        while !lines.read_line().trim().is_empty() {}
         lines
     }
 }
@@ -128,10 +128,10 @@ impl Server {
 fn exchange(mut stream: impl Read + Write, request: &str) -> (u16, String) {
     // The server may reset the connection after rejecting a request. Use whatever arrived first.
     let _ = stream.write_all(request.as_bytes());
-    let mut answer = String::new();
-    let _ = stream.read_to_string(&mut answer);
-    let status = answer.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
-    let body = answer.split_once("\r\n\r\n").map_or("", |(_, body)| body);
+    let mut response = String::new();
+    let _ = stream.read_to_string(&mut response);
+    let status = response.split(' ').nth(1).and_then(|code| code.parse().ok()).unwrap_or(0);
+    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     (status, body.to_owned())
 }
 
@@ -148,7 +148,7 @@ impl Drop for Server {
 struct Lines(BufReader<UnixStream>);
 
 impl Lines {
-    fn raw(&mut self) -> String {
+    fn read_line(&mut self) -> String {
         let mut line = String::new();
         self.0.read_line(&mut line).expect("a line should arrive before the timeout");
         line
@@ -156,7 +156,7 @@ impl Lines {
 
     fn next(&mut self) -> Value {
         loop {
-            let line = self.raw();
+            let line = self.read_line();
             assert!(!line.is_empty(), "unexpected end of stream");
             if line.starts_with('{') {
                 return serde_json::from_str(&line).expect("valid JSON");
@@ -179,7 +179,7 @@ fn status_and_members_are_versioned() {
 }
 
 #[test]
-fn health_and_metrics_answer() {
+fn health_checks_and_metrics_report_ready_peer() {
     let server = Server::start();
     let (code, live) = server.get("/livez");
     assert_eq!((code, &live["ok"]), (200, &json!(true)));
@@ -193,7 +193,7 @@ fn health_and_metrics_answer() {
 }
 
 #[test]
-fn invalidations_are_published_or_refused_as_a_whole() {
+fn invalidate_request_is_published_or_rejected_as_a_whole() {
     let server = Server::start();
     let keys = json!({"namespace": "users", "keys": ["a", "b"], "keys_hex": ["00ff"]});
     assert_eq!(server.invalidate(&keys), (200, json!({"schema": 1, "published": 3})));
@@ -207,9 +207,9 @@ fn invalidations_are_published_or_refused_as_a_whole() {
 
     let acked =
         json!({"namespace": "users", "keys": ["a"], "acked": 0, "priority": "high", "soft": true});
-    let (code, answer) = server.invalidate(&acked);
-    assert_eq!((code, &answer["acks"]["enough"]), (200, &json!(true)), "{answer}");
-    let (boot, seq) = (&answer["acks"]["boot"], &answer["acks"]["seq"]);
+    let (code, response) = server.invalidate(&acked);
+    assert_eq!((code, &response["acks"]["enough"]), (200, &json!(true)), "{response}");
+    let (boot, seq) = (&response["acks"]["boot"], &response["acks"]["seq"]);
     let (code, state) = server.get(&format!("/v1/acks?boot={boot}&seq={seq}"));
     assert_eq!((code, &state["enough"], &state["seq"]), (200, &json!(true), seq), "{state}");
     assert_eq!(server.get("/v1/acks?boot=1&seq=1").0, 503, "unknown generation");
@@ -219,7 +219,7 @@ fn invalidations_are_published_or_refused_as_a_whole() {
     let before = head(&server);
     let long = "x".repeat(weft_proto::limits::KEY_BYTES_MAX + 1);
     let many = vec!["x"; INVALIDATE_KEYS_MAX + 1];
-    for (body, words) in [
+    for (body, expected) in [
         (json!({"namespace": "users", "keys": []}), "no keys"),
         (json!({"namespace": "users", "keys": ["a"], "all": true}), "cannot be combined"),
         (json!({"namespace": "", "all": true}), "not valid"),
@@ -237,30 +237,33 @@ fn invalidations_are_published_or_refused_as_a_whole() {
         (json!({"namespace": "users", "keys": ["a"], "acked": 0, "timeout_ms": 0}), "zero"),
         (json!({"namespace": "users", "keys": ["a"], "acked": 0, "timeout_ms": 9_999}), "3000"),
     ] {
-        let (code, answer) = server.invalidate(&body);
-        assert_eq!(code, 400, "{answer}");
-        assert!(answer["error"].as_str().is_some_and(|text| text.contains(words)), "{answer}");
+        let (code, response) = server.invalidate(&body);
+        assert_eq!(code, 400, "{response}");
+        assert!(
+            response["error"].as_str().is_some_and(|text| text.contains(expected)),
+            "{response}"
+        );
     }
-    let (code, answer) = server.invalidate(&json!({"namespace": "n", "keys": ["a"], "tag": 1}));
-    assert_eq!(code, 422, "{answer}");
-    let (code, answer) = server.invalidate(&json!({"namespace": "n", "keys": ["a"], "acked": 1}));
+    let (code, response) = server.invalidate(&json!({"namespace": "n", "keys": ["a"], "tag": 1}));
+    assert_eq!(code, 422, "{response}");
+    let (code, response) = server.invalidate(&json!({"namespace": "n", "keys": ["a"], "acked": 1}));
     assert_eq!(
-        (code, &answer["error"]),
+        (code, &response["error"]),
         (503, &json!("not enough live peers to acknowledge: 1 required, 0 live"))
     );
     assert_eq!(head(&server), before, "rejected requests must publish nothing");
 }
 
 #[test]
-fn the_longest_key_fits_however_it_is_escaped() {
+fn longest_key_fits_in_body_when_fully_escaped() {
     let server = Server::start();
     let key = "\u{1}".repeat(weft_proto::limits::KEY_BYTES_MAX);
-    let (code, answer) = server.invalidate(&json!({"namespace": "users", "keys": [key]}));
-    assert_eq!((code, answer), (200, json!({"schema": 1, "published": 1})));
+    let (code, response) = server.invalidate(&json!({"namespace": "users", "keys": [key]}));
+    assert_eq!((code, response), (200, json!({"schema": 1, "published": 1})));
 }
 
 #[test]
-fn refusals_are_json() {
+fn error_responses_are_json() {
     let server = Server::start();
     for (line, expected) in [
         ("GET /nothing", 404),
@@ -279,16 +282,24 @@ fn refusals_are_json() {
         let (code, body) = server.request(line, "", "");
         let body: Value = serde_json::from_str(&body).unwrap_or_else(|_| panic!("{line}: {body}"));
         assert_eq!(code, expected, "{line}");
-        let said = body["error"].as_str().unwrap_or_else(|| panic!("{line}: {body}"));
-        assert_eq!(code == 415, said.contains("Content-Type: application/json"), "{line}: {said}");
+        let message = body["error"].as_str().unwrap_or_else(|| panic!("{line}: {body}"));
+        assert_eq!(
+            code == 415,
+            message.contains("Content-Type: application/json"),
+            "{line}: {message}"
+        );
     }
 }
 
 #[test]
-fn web_pages_are_kept_out() {
+fn foreign_host_and_origin_are_rejected() {
     let server = Server::start();
-    let with_host = |host: &str, more: &str| {
-        server.raw(&format!("GET /v1/status HTTP/1.1\r\n{host}Connection: close\r\n{more}\r\n")).0
+    let with_host = |host: &str, extra_headers: &str| {
+        server
+            .send_raw(&format!(
+                "GET /v1/status HTTP/1.1\r\n{host}Connection: close\r\n{extra_headers}\r\n"
+            ))
+            .0
     };
     assert_eq!(with_host("Host: localhost\r\n", ""), 200);
     assert_eq!(with_host("Host: evil.example\r\n", ""), 403);
@@ -299,7 +310,7 @@ fn web_pages_are_kept_out() {
 }
 
 #[test]
-fn sizes_are_limited() {
+fn oversized_requests_are_rejected() {
     let server = Server::start();
     let uri = format!("GET /v1/watch?key={}", "x".repeat(URI_BYTES_MAX));
     assert_eq!(server.request(&uri, "", "").0, 414);
@@ -312,11 +323,11 @@ fn sizes_are_limited() {
 }
 
 #[test]
-fn watchers_cannot_lock_an_operator_out() {
+fn status_succeeds_at_watch_stream_limit() {
     let server = Server::start();
     let mut open: Vec<Lines> = (0..WATCHES_MAX).map(|_| server.watch("")).collect();
-    let (code, answer) = server.get("/v1/watch");
-    assert_eq!(code, 503, "{answer}");
+    let (code, response) = server.get("/v1/watch");
+    assert_eq!(code, 503, "{response}");
     assert_eq!(server.get("/v1/status").0, 200);
     let (_, metrics) = server.request("GET /metrics", "", "");
     assert!(metrics.contains(&format!("\nweft_watchers {WATCHES_MAX}\n")), "{metrics}");
@@ -324,13 +335,13 @@ fn watchers_cannot_lock_an_operator_out() {
 }
 
 #[test]
-fn keys_are_listed_added_used_and_dropped_by_their_ids() {
+fn keys_are_listed_added_used_and_dropped_by_id() {
     let server = Server::start();
     let json = "Content-Type: application/json\r\n";
     let id = |byte| Key::from_bytes([byte; 32]).id().to_string();
-    let keys = |answer: (u16, String)| {
-        assert_eq!(answer.0, 200, "{answer:?}");
-        serde_json::from_str::<Value>(&answer.1).expect("JSON")["keys"].clone()
+    let keys = |response: (u16, String)| {
+        assert_eq!(response.0, 200, "{response:?}");
+        serde_json::from_str::<Value>(&response.1).expect("JSON")["keys"].clone()
     };
     assert_eq!(keys(server.request("GET /v1/keys", "", "")), json!([id(5)]));
     let new = "06".repeat(32);
@@ -345,7 +356,7 @@ fn keys_are_listed_added_used_and_dropped_by_their_ids() {
     // Error responses must never echo a key.
     let secret = "07".repeat(33);
     for body in [format!("{{\"key\":\"{secret}\"}}"), format!("[\"{secret}\"]"), secret.clone()] {
-        let (status, said) = server.request("POST /v1/keys/add", json, &body);
-        assert!((400..500).contains(&status) && !said.contains("0707"), "{status} {said}");
+        let (status, message) = server.request("POST /v1/keys/add", json, &body);
+        assert!((400..500).contains(&status) && !message.contains("0707"), "{status} {message}");
     }
 }

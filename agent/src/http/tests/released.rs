@@ -18,7 +18,9 @@ fn round_trip<T: Serialize + DeserializeOwned>(sample: &Value) -> Value {
 fn contains(current: &Value, released: &Value) -> bool {
     match released {
         Value::Object(fields) => fields.iter().all(|(name, field)| contains(&current[name], field)),
-        Value::Array(items) => (0..).zip(items).all(|(at, item)| contains(&current[at], item)),
+        Value::Array(items) => {
+            (0..).zip(items).all(|(index, item)| contains(&current[index], item))
+        }
         _ => current == released,
     }
 }
@@ -28,16 +30,16 @@ fn released_json_fields_survive_a_round_trip() {
     for line in DOCUMENTS.lines() {
         let (name, sample): (String, Value) = serde_json::from_str(line).unwrap();
         let convert = match name.as_str() {
-            "acks" => round_trip::<AcksStatus>,
+            "acks" => round_trip::<AcksResponse>,
             "add-key" => round_trip::<AddKeyRequest>,
             "delete" => round_trip::<DeleteRequest>,
             "dump" => round_trip::<ValueLine>,
             "error" => round_trip::<ErrorBody>,
             "forget" => round_trip::<ForgetRequest>,
-            "forgotten" => round_trip::<ForgetAnswer>,
+            "forgotten" => round_trip::<ForgetResponse>,
             "health" => round_trip::<HealthDocument>,
             "invalidate" => round_trip::<InvalidateRequest>,
-            "invalidated" => round_trip::<InvalidateAnswer>,
+            "invalidated" => round_trip::<InvalidateResponse>,
             "key-id" => round_trip::<KeyIdRequest>,
             "keys" => round_trip::<KeysDocument>,
             "lease" => round_trip::<LeaseRequest>,
@@ -50,15 +52,15 @@ fn released_json_fields_survive_a_round_trip() {
             "resync" => round_trip::<ResyncRequest>,
             "set" => round_trip::<SetRequest>,
             "status" => round_trip::<StatusDocument>,
-            "value" => round_trip::<ValueAnswer>,
+            "value" => round_trip::<ValueResponse>,
             "watch" => round_trip::<WatchLine>,
-            "why" => round_trip::<WhyAnswer>,
-            "written" => round_trip::<WrittenAnswer>,
+            "why" => round_trip::<WhyResponse>,
+            "written" => round_trip::<WriteResponse>,
             other => panic!("unknown document {other}"),
         };
         let current = convert(&sample);
         assert!(contains(&current, &sample), "{name} was {sample}, and is {current}");
     }
-    let end = WatchLineAt { line: WatchLine::End, cursor: Some("c".to_owned()) };
+    let end = WatchLineWithCursor { line: WatchLine::End, cursor: Some("c".to_owned()) };
     assert_eq!(serde_json::to_value(end).unwrap()["cursor"], "c");
 }

@@ -11,18 +11,18 @@ const ACCEPTED: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 
 impl Server {
     /// Opens a watch stream with extra headers, and returns it with the response head.
-    fn watch_as(&self, headers: &str) -> (Lines, String) {
+    fn watch_with_headers(&self, headers: &str) -> (Lines, String) {
         let mut stream = self.connect();
         write!(stream, "GET /v1/watch HTTP/1.1\r\nHost: {}\r\n{headers}\r\n", self.addr)
             .expect("send");
         let (mut lines, mut head) = (Lines(BufReader::new(stream)), String::new());
         while !head.ends_with("\r\n\r\n") {
-            head += &lines.raw();
+            head += &lines.read_line();
         }
         (lines, head)
     }
 
-    fn drop_users(&self, keys: &[&str]) {
+    fn invalidate_users(&self, keys: &[&str]) {
         let (code, _) = self.invalidate(&json!({"namespace": "users", "keys": keys}));
         assert_eq!(code, 200);
     }
@@ -30,11 +30,11 @@ impl Server {
 
 impl Lines {
     /// Skips to the next line that starts with `prefix`, and returns the rest of it.
-    fn after(&mut self, begin: &str) -> String {
+    fn next_with_prefix(&mut self, prefix: &str) -> String {
         loop {
-            let line = self.raw();
+            let line = self.read_line();
             assert!(!line.is_empty(), "unexpected end of stream");
-            if let Some(rest) = line.strip_prefix(begin) {
+            if let Some(rest) = line.strip_prefix(prefix) {
                 return rest.trim_end().to_owned();
             }
         }
@@ -47,9 +47,9 @@ impl Lines {
         assert_eq!(head[0], 0x81, "expected a final text frame");
         let mut len = u16::from(head[1]);
         if len == 126 {
-            let mut long = [0; 2];
-            self.0.read_exact(&mut long).expect("read extended length");
-            len = u16::from_be_bytes(long);
+            let mut extended_len = [0; 2];
+            self.0.read_exact(&mut extended_len).expect("read extended length");
+            len = u16::from_be_bytes(extended_len);
         }
         let mut text = vec![0; len.into()];
         self.0.read_exact(&mut text).expect("read payload");
@@ -58,7 +58,7 @@ impl Lines {
 }
 
 #[test]
-fn watching_tells_what_happens_and_when_it_ends() {
+fn watch_streams_hello_applied_and_end_events() {
     let mut server = Server::start();
     let mut all = server.watch("");
     let mut users = server.watch("?namespace=users");
@@ -67,7 +67,7 @@ fn watching_tells_what_happens_and_when_it_ends() {
     assert_eq!(hello["peer"], json!("solo"));
     assert_eq!(users.next()["type"], json!("hello"));
     server.invalidate(&json!({"namespace": "other", "keys": ["1"]}));
-    server.drop_users(&["2"]);
+    server.invalidate_users(&["2"]);
     let first = all.next();
     assert_eq!((&first["type"], &first["namespace"]), (&json!("applied"), &json!("other")));
     assert_eq!((&first["local"], &first["seq"]), (&json!(true), &json!(1)));
@@ -78,7 +78,7 @@ fn watching_tells_what_happens_and_when_it_ends() {
 }
 
 #[test]
-fn leases_and_messages_reach_those_who_watch() {
+fn watch_streams_leases_and_messages() {
     let server = Server::start();
     let mut lines = server.watch("?namespace=users");
     assert_eq!(lines.next()["type"], json!("hello"));
@@ -88,9 +88,9 @@ fn leases_and_messages_reach_those_who_watch() {
     };
     let message = json!({"namespace": "users", "key": "42", "message": "moved"});
     assert_eq!(post("/v1/publish", message), 200);
-    let told = lines.next();
-    assert_eq!((&told["kind"], &told["key"]), (&json!("message"), &json!("42")));
-    assert_eq!(told["message"], json!("moved"));
+    let event = lines.next();
+    assert_eq!((&event["kind"], &event["key"]), (&json!("message"), &json!("42")));
+    assert_eq!(event["message"], json!("moved"));
     for lifetime in [30_000, 0] {
         let lease = json!({"namespace": "users", "name": "login", "lifetime_ms": lifetime});
         assert_eq!(post("/v1/lease", lease), 200);
@@ -109,14 +109,14 @@ fn leases_and_messages_reach_those_who_watch() {
 }
 
 #[test]
-fn a_reader_that_comes_back_is_told_what_it_missed_and_nothing_twice() {
+fn watch_resumes_from_cursor_without_gaps_or_duplicates() {
     let server = Server::start();
     let mut lines = server.watch("");
     let hello = lines.next()["cursor"].as_str().expect("event has a cursor").to_owned();
-    server.drop_users(&["1"]);
+    server.invalidate_users(&["1"]);
     let first = lines.next()["cursor"].as_str().expect("event has a cursor").to_owned();
     drop(lines);
-    server.drop_users(&["2", "3"]);
+    server.invalidate_users(&["2", "3"]);
     for (cursor, next) in [(&*first, 2), (&hello, 1), ("0", 1)] {
         let mut lines = server.watch(&format!("?after={cursor}"));
         assert_eq!(lines.next()["type"], json!("hello"));
@@ -129,35 +129,35 @@ fn a_reader_that_comes_back_is_told_what_it_missed_and_nothing_twice() {
 }
 
 #[test]
-fn a_browser_gets_server_sent_events_and_goes_on_after_the_last_one() {
+fn server_sent_events_resume_from_last_event_id() {
     let server = Server::start();
     let accept = "Accept: text/event-stream\r\n";
-    let (mut events, head) = server.watch_as(accept);
+    let (mut events, head) = server.watch_with_headers(accept);
     assert!(head.contains("text/event-stream"), "{head}");
-    assert!(events.after("data: ").contains("hello"));
-    events.after("id: ");
-    server.drop_users(&["1"]);
-    assert!(events.after("data: ").contains("\"seq\":1,"));
-    let id = events.after("id: ");
+    assert!(events.next_with_prefix("data: ").contains("hello"));
+    events.next_with_prefix("id: ");
+    server.invalidate_users(&["1"]);
+    assert!(events.next_with_prefix("data: ").contains("\"seq\":1,"));
+    let id = events.next_with_prefix("id: ");
     drop(events);
-    server.drop_users(&["2"]);
-    let (mut events, _) = server.watch_as(&format!("{accept}Last-Event-ID: {id}\r\n"));
-    assert!(events.after("data: ").contains("hello"));
-    assert!(events.after("data: ").contains("\"seq\":2,"));
+    server.invalidate_users(&["2"]);
+    let (mut events, _) = server.watch_with_headers(&format!("{accept}Last-Event-ID: {id}\r\n"));
+    assert!(events.next_with_prefix("data: ").contains("hello"));
+    assert!(events.next_with_prefix("data: ").contains("\"seq\":2,"));
 }
 
 #[test]
-fn a_websocket_has_a_message_for_each_line() {
+fn websocket_sends_one_message_per_event() {
     let mut server = Server::start();
-    let (mut socket, head) = server.watch_as(UPGRADE);
+    let (mut socket, head) = server.watch_with_headers(UPGRADE);
     assert!(head.starts_with("HTTP/1.1 101 ") && head.contains(ACCEPTED), "{head}");
     assert_eq!(socket.message()["type"], json!("hello"));
-    server.drop_users(&["1", "2"]);
-    assert_eq!([socket.message(), socket.message()].map(|told| told["seq"].clone()), [1, 2]);
+    server.invalidate_users(&["1", "2"]);
+    assert_eq!([socket.message(), socket.message()].map(|event| event["seq"].clone()), [1, 2]);
     server.leave();
     assert_eq!(socket.message()["type"], json!("end"));
 
     let server = Server::start();
-    let (_, head) = server.watch_as("Connection: Upgrade\r\nUpgrade: websocket\r\n");
+    let (_, head) = server.watch_with_headers("Connection: Upgrade\r\nUpgrade: websocket\r\n");
     assert!(head.starts_with("HTTP/1.1 400 "), "{head}");
 }

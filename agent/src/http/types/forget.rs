@@ -12,18 +12,18 @@ pub(crate) struct ForgetRequest {
 
 /// The response to a [`ForgetRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ForgetAnswer {
+pub(crate) struct ForgetResponse {
     pub(crate) schema: u32,
     /// The number of streams that the horizon stopped waiting for.
     pub(crate) forgotten: usize,
     /// The reason, if `forgotten` is 0.
-    pub(crate) reason: Option<Unforgotten>,
+    pub(crate) reason: Option<NotForgottenReason>,
 }
 
 /// The reason why a [`ForgetRequest`] had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Unforgotten {
+pub(crate) enum NotForgottenReason {
     /// The peer is a live member.
     Live,
     /// The peer has left or was already forgotten, so the horizon does not wait for it.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use weft::{Ack, Acks, Missing, Priority};
 
-use super::regions::{OperationAnswer, WaitRequest};
+use super::regions::{OperationResponse, WaitRequest};
 use super::schema::SCHEMA;
 
 /// The body of `POST /v1/invalidate`. Keys that are not valid UTF-8 go in `keys_hex`.
@@ -82,21 +82,21 @@ impl From<PriorityName> for Priority {
 
 /// The response to an [`InvalidateRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct InvalidateAnswer {
+pub(crate) struct InvalidateResponse {
     pub(crate) schema: u32,
     pub(crate) published: usize,
     /// Present if the request asked for acknowledgements.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) acks: Option<AcksAnswer>,
+    pub(crate) acks: Option<AcksReport>,
     /// Present if the request waited for other regions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) operation: Option<OperationAnswer>,
+    pub(crate) operation: Option<OperationResponse>,
     /// Reasons why the request may not have had the intended effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) warnings: Vec<String>,
 }
 
-impl InvalidateAnswer {
+impl InvalidateResponse {
     pub(crate) const fn new(published: usize) -> Self {
         Self { schema: SCHEMA, published, acks: None, operation: None, warnings: Vec::new() }
     }
@@ -104,15 +104,15 @@ impl InvalidateAnswer {
 
 /// The response to `GET /v1/acks`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct AcksStatus {
+pub(crate) struct AcksResponse {
     pub(crate) schema: u32,
     #[serde(flatten)]
-    pub(crate) acks: AcksAnswer,
+    pub(crate) acks: AcksReport,
 }
 
 /// The acknowledgements of a published record.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct AcksAnswer {
+pub(crate) struct AcksReport {
     /// The publisher's generation. Together with `seq`, it identifies the record in `GET /v1/acks`.
     #[serde(default)]
     pub(crate) boot: u64,
@@ -121,14 +121,14 @@ pub(crate) struct AcksAnswer {
     /// Whether the requested number of peers acknowledged the record.
     pub(crate) enough: bool,
     /// The peers that acknowledged the record, in order of acknowledgement.
-    pub(crate) by: Vec<AckLine>,
+    pub(crate) by: Vec<AckRow>,
     /// The remaining members, if `enough` is false.
-    pub(crate) missing: Vec<MissingLine>,
+    pub(crate) missing: Vec<MissingRow>,
 }
 
 /// One peer's acknowledgement.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct AckLine {
+pub(crate) struct AckRow {
     pub(crate) peer: String,
     pub(crate) zone: String,
     /// The time from assigning the sequence number to the acknowledgement.
@@ -137,17 +137,16 @@ pub(crate) struct AckLine {
 
 /// A member that has not acknowledged the record.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct MissingLine {
+pub(crate) struct MissingRow {
     pub(crate) peer: String,
     pub(crate) live: bool,
 }
 
-impl AcksAnswer {
+impl AcksReport {
     pub(crate) fn new(enough: bool, acks: Acks, missing: Vec<Missing>) -> Self {
         let micros = |after: Duration| u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        let ack =
-            |ack: Ack| AckLine { after_us: micros(ack.after), peer: ack.peer, zone: ack.zone };
-        let missed = |missing: Missing| MissingLine { peer: missing.peer, live: missing.is_live };
+        let ack = |ack: Ack| AckRow { after_us: micros(ack.after), peer: ack.peer, zone: ack.zone };
+        let missed = |missing: Missing| MissingRow { peer: missing.peer, live: missing.is_live };
         Self {
             boot: acks.boot,
             seq: acks.seq,

@@ -6,7 +6,7 @@ use weft::{Status, Suite};
 use super::schema::SCHEMA;
 
 /// Returns the name of the cipher, or `off`.
-pub(crate) fn encryption_word(cipher: Option<Suite>) -> &'static str {
+pub(crate) fn encryption_label(cipher: Option<Suite>) -> &'static str {
     cipher.map_or("off", Suite::label)
 }
 
@@ -24,7 +24,7 @@ impl KeysDocument {
     pub(crate) fn new(status: &Status) -> Self {
         Self {
             schema: SCHEMA,
-            encryption: encryption_word(status.encryption).to_owned(),
+            encryption: encryption_label(status.encryption).to_owned(),
             keys: status.keys.iter().map(ToString::to_string).collect(),
         }
     }

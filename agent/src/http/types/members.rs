@@ -44,7 +44,7 @@ impl From<Vec<Member>> for Members {
             region: member.region,
             zone: member.zone,
             boot: member.boot,
-            state: state_word(member.state).to_owned(),
+            state: state_label(member.state).to_owned(),
             is_self: member.is_self,
             round_trip_us: member.round_trip_us,
             facts: member.facts,
@@ -53,7 +53,7 @@ impl From<Vec<Member>> for Members {
     }
 }
 
-const fn state_word(state: MemberState) -> &'static str {
+const fn state_label(state: MemberState) -> &'static str {
     match state {
         MemberState::Alive => "alive",
         MemberState::Suspect => "suspect",

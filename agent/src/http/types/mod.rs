@@ -15,18 +15,18 @@ mod status;
 mod values;
 mod watch;
 
-pub(crate) use self::forget::{ForgetAnswer, ForgetRequest, Unforgotten};
+pub(crate) use self::forget::{ForgetRequest, ForgetResponse, NotForgottenReason};
 pub(crate) use self::health::{Gate, HealthDocument};
 pub(crate) use self::invalidate::{
-    AcksAnswer, AcksStatus, InvalidateAnswer, InvalidateRequest, MissingLine, PriorityName,
+    AcksReport, AcksResponse, InvalidateRequest, InvalidateResponse, MissingRow, PriorityName,
 };
-pub(crate) use self::keys::{AddKeyRequest, KeyIdRequest, KeysDocument, encryption_word};
+pub(crate) use self::keys::{AddKeyRequest, KeyIdRequest, KeysDocument, encryption_label};
 pub(crate) use self::members::Members;
 pub(crate) use self::regions::{
-    OperationAnswer, OperationRequest, OperationsDocument, PauseRequest, RegionRow,
-    RegionsDocument, ResyncRequest, WaitRequest, WhyAnswer,
+    OperationRequest, OperationResponse, OperationsDocument, PauseRequest, RegionRow,
+    RegionsDocument, ResyncRequest, WaitRequest, WhyResponse,
 };
 pub(crate) use self::schema::{ErrorBody, SCHEMA};
-pub(crate) use self::status::{Link, SnapshotStatus, StatusDocument, Stream, multicast_words};
-pub(crate) use self::values::{DeleteRequest, SetRequest, ValueAnswer, ValueLine, WrittenAnswer};
-pub(crate) use self::watch::{WatchLine, WatchLineAt};
+pub(crate) use self::status::{Link, SnapshotStatus, StatusDocument, Stream, multicast_summary};
+pub(crate) use self::values::{DeleteRequest, SetRequest, ValueLine, ValueResponse, WriteResponse};
+pub(crate) use self::watch::{WatchLine, WatchLineWithCursor};

@@ -62,7 +62,7 @@ pub(crate) struct ResyncRequest {
 
 /// The response to `GET /v1/why`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct WhyAnswer {
+pub(crate) struct WhyResponse {
     pub(crate) schema: u32,
     /// A human-readable explanation.
     pub(crate) why: String,
@@ -98,7 +98,7 @@ pub(crate) struct OperationRequest {
 
 /// The response to an [`OperationRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct OperationAnswer {
+pub(crate) struct OperationResponse {
     pub(crate) schema: u32,
     pub(crate) id: String,
     /// Whether the requested stage was reached in time. `None` if the request did not wait.
@@ -106,13 +106,13 @@ pub(crate) struct OperationAnswer {
     pub(crate) regions: BTreeMap<String, Progress>,
 }
 
-impl OperationAnswer {
+impl OperationResponse {
     pub(crate) fn new(operation: Operation, enough: Option<bool>) -> Self {
         Self { schema: SCHEMA, id: operation.id.to_string(), enough, regions: operation.regions }
     }
 
     #[cfg(feature = "cli")]
-    pub(crate) fn is_late(&self) -> bool {
+    pub(crate) fn timed_out(&self) -> bool {
         self.enough == Some(false)
     }
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use weft::{Flushes, HorizonStatus, MulticastStatus, RegionStatus, Status, StreamState};
 
 use super::health::Gate;
-use super::keys::encryption_word;
+use super::keys::encryption_label;
 use super::schema::SCHEMA;
 
 /// The response to `GET /v1/status`.
@@ -201,7 +201,7 @@ impl StatusDocument {
             floor: stream.floor,
             log_bytes: stream.log_bytes,
             alive: stream.alive,
-            state: stream_word(stream.state).to_owned(),
+            state: stream_state_label(stream.state).to_owned(),
             ended: stream.ended,
         });
         let socket = status.socket;
@@ -215,9 +215,9 @@ impl StatusDocument {
             region: status.region,
             zone: status.zone,
             insecure: status.insecure,
-            encryption: encryption_word(status.encryption).to_owned(),
+            encryption: encryption_label(status.encryption).to_owned(),
             keys: status.keys.iter().map(ToString::to_string).collect(),
-            multicast: multicast_words(status.multicast),
+            multicast: multicast_summary(status.multicast),
             multicast_group: status.multicast.map(MulticastGroup::from),
             uptime_ms: status.uptime_ms,
             ready: gates.iter().all(|gate| gate.open),
@@ -244,7 +244,7 @@ impl StatusDocument {
     }
 }
 
-const fn stream_word(state: StreamState) -> &'static str {
+const fn stream_state_label(state: StreamState) -> &'static str {
     match state {
         StreamState::Open => "open",
         StreamState::Down => "down",
@@ -255,11 +255,11 @@ const fn stream_word(state: StreamState) -> &'static str {
 }
 
 /// Describes the multicast group and how many members receive from this peer, or returns `off`.
-pub(crate) fn multicast_words(multicast: Option<MulticastStatus>) -> String {
-    let words = |MulticastStatus { group, heard_by, of, .. }| {
+pub(crate) fn multicast_summary(multicast: Option<MulticastStatus>) -> String {
+    let describe = |MulticastStatus { group, heard_by, of, .. }| {
         format!("{group} heard by {heard_by} of {of}")
     };
-    multicast.map_or_else(|| "off".to_owned(), words)
+    multicast.map_or_else(|| "off".to_owned(), describe)
 }
 
 fn flushes_by_reason(flushes: Flushes) -> BTreeMap<String, u64> {
@@ -271,5 +271,5 @@ fn flushes_by_reason(flushes: Flushes) -> BTreeMap<String, u64> {
         ("gone", gone),
         ("away", away),
     ];
-    by_reason.into_iter().map(|(reason, times)| (reason.to_owned(), times)).collect()
+    by_reason.into_iter().map(|(reason, count)| (reason.to_owned(), count)).collect()
 }

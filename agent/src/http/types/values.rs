@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// The response to `GET /v1/values`.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct ValueAnswer {
+pub(crate) struct ValueResponse {
     pub(crate) schema: u32,
     pub(crate) found: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,7 +57,7 @@ pub(crate) struct DeleteRequest {
 
 /// The response to a [`SetRequest`] or [`DeleteRequest`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct WrittenAnswer {
+pub(crate) struct WriteResponse {
     pub(crate) schema: u32,
     pub(crate) written: usize,
     /// The number of other replicas that acknowledged in time, if fewer than requested.

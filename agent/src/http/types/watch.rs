@@ -33,7 +33,7 @@ pub(crate) enum WatchLine {
 
 /// A [`WatchLine`] with its cursor, as written to the stream.
 #[derive(Debug, Serialize)]
-pub(crate) struct WatchLineAt {
+pub(crate) struct WatchLineWithCursor {
     #[serde(flatten)]
     pub(crate) line: WatchLine,
     /// Resumes the stream after this line, at any agent of the mesh.
@@ -85,11 +85,12 @@ impl From<&Flushed> for FlushedLine {
             // `FlushCause` is non-exhaustive, and the schema has no name for other causes.
             _ => ("other", None),
         };
-        let row = |one: &FlushedNamespace| FlushedNamespaceRow {
-            name: one.name.clone(),
-            whole: one.is_whole,
+        let row = |namespace: &FlushedNamespace| FlushedNamespaceRow {
+            name: namespace.name.clone(),
+            whole: namespace.is_whole,
         };
-        let namespaces = flushed.namespaces.as_ref().map(|all| all.iter().map(row).collect());
+        let namespaces =
+            flushed.namespaces.as_ref().map(|namespaces| namespaces.iter().map(row).collect());
         Self { reason: flushed.reason.clone(), cause: cause.to_owned(), namespaces, gone }
     }
 }

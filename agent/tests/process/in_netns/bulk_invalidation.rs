@@ -18,7 +18,7 @@ use weft_test_support::wait_until;
 
 use super::measurement::Meshes;
 use crate::netns::Net;
-use crate::support::{NAMESPACE, SOON};
+use crate::support::{NAMESPACE, TIMEOUT};
 
 /// The first peers write, and the others read.
 const WRITERS: usize = 2;
@@ -32,7 +32,7 @@ const KEYS: usize = GROUPS * GROUPS;
 /// the keys stays cached.
 const PAUSE: Duration = Duration::from_millis(2);
 /// Latency of the source.
-const LOAD: Duration = Duration::from_micros(200);
+const LOAD_LATENCY: Duration = Duration::from_micros(200);
 /// Total fresh and stale hits to check before the test ends, which takes a few seconds.
 const CURRENT_MIN: usize = 20_000;
 const STALE_MIN: usize = 300;
@@ -41,7 +41,7 @@ const STALE_MIN: usize = 300;
 enum Scope {
     Tag(usize),
     Prefix(usize),
-    Everything,
+    All,
 }
 
 impl Scope {
@@ -49,7 +49,7 @@ impl Scope {
         match self {
             Self::Tag(tag) => key % GROUPS == tag,
             Self::Prefix(prefix) => key / GROUPS == prefix,
-            Self::Everything => true,
+            Self::All => true,
         }
     }
 }
@@ -72,12 +72,12 @@ struct Source {
 
 impl Source {
     /// Repeatedly changes the source and invalidates the affected keys, until `stop` is set.
-    fn change(&self, writer: usize, mesh: &Mesh, stop: &AtomicBool) {
+    fn run_writer(&self, writer: usize, mesh: &Mesh, stop: &AtomicBool) {
         let mut rng = Rng::new(writer as u64);
         while !stop.load(SeqCst) {
             let (group, is_soft) = (rng.below(GROUPS), rng.below(2) == 0);
             let scope = match rng.below(32) {
-                0 => Scope::Everything,
+                0 => Scope::All,
                 1..16 => Scope::Tag(group),
                 _ => Scope::Prefix(group),
             };
@@ -92,7 +92,7 @@ impl Source {
                 Scope::Prefix(prefix) => {
                     publish(mesh.invalidate_prefix(NAMESPACE, format!("{prefix}/")), is_soft);
                 }
-                Scope::Everything => publish(mesh.invalidate_all(NAMESPACE), is_soft),
+                Scope::All => publish(mesh.invalidate_all(NAMESPACE), is_soft),
             }
             thread::sleep(PAUSE);
         }
@@ -106,7 +106,7 @@ fn publish<K: AsRef<[u8]>>(invalidate: Invalidate<'_, K>, is_soft: bool) {
 
 /// The lowest versions of a key that a cache may return.
 #[derive(Clone, Copy, Default)]
-struct Least {
+struct MinVersions {
     current: u64,
     /// Applies to values marked as stale.
     stale: u64,
@@ -115,13 +115,13 @@ struct Least {
 /// Hit counts shared by all readers. They stop together, because a lone reader never finds a load
 /// in flight and so never gets a stale value.
 #[derive(Default)]
-struct Seen {
+struct Hits {
     current: AtomicUsize,
     /// Hits marked as stale.
     stale: AtomicUsize,
 }
 
-impl Seen {
+impl Hits {
     fn is_enough(&self) -> bool {
         self.current.load(SeqCst) >= CURRENT_MIN && self.stale.load(SeqCst) >= STALE_MIN
     }
@@ -129,29 +129,29 @@ impl Seen {
 
 struct Reader<'a> {
     mesh: &'a Mesh,
-    seen: &'a Seen,
+    hits: &'a Hits,
     cache: Cache<u64>,
     source: Arc<Source>,
     /// Number of records from each writer that this peer has applied.
     applied: [usize; WRITERS],
-    least: [Least; KEYS],
+    min_versions: [MinVersions; KEYS],
 }
 
 impl<'a> Reader<'a> {
-    fn new(mesh: &'a Mesh, source: &Arc<Source>, seen: &'a Seen) -> Self {
+    fn new(mesh: &'a Mesh, source: &Arc<Source>, hits: &'a Hits) -> Self {
         let cache = mesh.cache_builder(NAMESPACE).stale_while_revalidate(true).build();
         Self {
             mesh,
-            seen,
+            hits,
             cache: cache.expect("a valid name"),
             source: Arc::clone(source),
             applied: [0; WRITERS],
-            least: [Least::default(); KEYS],
+            min_versions: [MinVersions::default(); KEYS],
         }
     }
 
     /// Raises `min_versions` according to the records that this peer has applied so far.
-    fn look(&mut self) {
+    fn update_min_versions(&mut self) {
         block_on(self.mesh.refresh());
         let streams = self.mesh.status().streams;
         for (writer, changes) in self.source.changes.iter().enumerate() {
@@ -161,10 +161,10 @@ impl<'a> Reader<'a> {
             let changes = changes.lock().expect("lock is not poisoned");
             for change in &changes[self.applied[writer]..applied] {
                 for key in (0..KEYS).filter(|&key| change.scope.covers(key)) {
-                    let least = &mut self.least[key];
-                    least.current = least.current.max(change.version);
+                    let min = &mut self.min_versions[key];
+                    min.current = min.current.max(change.version);
                     if !change.is_soft {
-                        least.stale = least.stale.max(change.version);
+                        min.stale = min.stale.max(change.version);
                     }
                 }
             }
@@ -176,12 +176,12 @@ impl<'a> Reader<'a> {
     fn read_all(&mut self) {
         for key in 0..KEYS {
             if key % GROUPS == 0 {
-                self.look();
+                self.update_min_versions();
             }
             let text = format!("{}/{}", key / GROUPS, key % GROUPS);
             if let Some(value) = self.cache.get(&text) {
-                self.check(&text, value, self.least[key].current);
-                self.seen.current.fetch_add(1, SeqCst);
+                self.check(&text, value, self.min_versions[key].current);
+                self.hits.current.fetch_add(1, SeqCst);
             }
             let (cache, source, name) =
                 (self.cache.clone(), Arc::clone(&self.source), text.clone());
@@ -190,62 +190,62 @@ impl<'a> Reader<'a> {
             let load = async move || {
                 let reservation = cache.reserve(&name);
                 let version = source.version.load(SeqCst);
-                thread::sleep(LOAD);
+                thread::sleep(LOAD_LATENCY);
                 let tag = EntryOptions::new().tag((key % GROUPS).to_string());
                 reservation.fill_with_options(version, &tag);
                 Err::<u64, ()>(())
             };
             match block_on(self.cache.get_or_load_stale(&text, load)) {
                 Ok(found) if found.stale.is_some() => {
-                    self.check(&text, found.value, self.least[key].stale);
-                    self.seen.stale.fetch_add(1, SeqCst);
+                    self.check(&text, found.value, self.min_versions[key].stale);
+                    self.hits.stale.fetch_add(1, SeqCst);
                 }
-                Ok(found) => self.check(&text, found.value, self.least[key].current),
+                Ok(found) => self.check(&text, found.value, self.min_versions[key].current),
                 Err(_) => {}
             }
         }
     }
 
-    fn check(&self, key: &str, version: u64, least: u64) {
+    fn check(&self, key: &str, version: u64, min_version: u64) {
         let name = self.mesh.name();
         assert!(
-            version >= least,
-            "{name} returned version {version} of {key}, and has applied {least}"
+            version >= min_version,
+            "{name} returned version {version} of {key}, and has applied {min_version}"
         );
     }
 }
 
 #[test]
-fn nothing_is_read_that_a_storm_of_broad_invalidations_dropped_and_stale_values_are_marked() {
+fn bulk_invalidations_hide_old_values_or_mark_them_stale() {
     let meshes = Meshes::start(Net::new(PEERS), PEERS, None);
     meshes.net.drop_random(20);
     let (writers, readers) = meshes.meshes.split_at(WRITERS);
-    let (source, seen) = (Arc::new(Source::default()), Seen::default());
+    let (source, hits) = (Arc::new(Source::default()), Hits::default());
     let stop = AtomicBool::new(false);
     let read = |mesh| {
-        let mut reader = Reader::new(mesh, &source, &seen);
-        wait_until("enough hits are checked", SOON, || {
+        let mut reader = Reader::new(mesh, &source, &hits);
+        wait_until("enough hits are checked", TIMEOUT, || {
             (0..10).for_each(|_| reader.read_all());
-            seen.is_enough()
+            hits.is_enough()
         });
     };
     thread::scope(|scope| {
         for (writer, mesh) in writers.iter().enumerate() {
             let (source, stop) = (&source, &stop);
-            scope.spawn(move || source.change(writer, mesh, stop));
+            scope.spawn(move || source.run_writer(writer, mesh, stop));
         }
-        let all = readers.iter().flat_map(|mesh| repeat_n(mesh, READERS_EACH));
-        let all: Vec<_> = all.map(|mesh| scope.spawn(|| read(mesh))).collect();
-        let ended: Vec<_> = all.into_iter().map(ScopedJoinHandle::join).collect();
+        let handles = readers.iter().flat_map(|mesh| repeat_n(mesh, READERS_EACH));
+        let handles: Vec<_> = handles.map(|mesh| scope.spawn(|| read(mesh))).collect();
+        let results: Vec<_> = handles.into_iter().map(ScopedJoinHandle::join).collect();
         stop.store(true, SeqCst);
-        assert!(ended.iter().all(Result::is_ok), "a reader panicked");
+        assert!(results.iter().all(Result::is_ok), "a reader panicked");
     });
     let published =
         source.changes.each_ref().map(|changes| changes.lock().expect("not poisoned").len());
     for mesh in readers {
-        let mut reader = Reader::new(mesh, &source, &seen);
-        wait_until("all records are applied", SOON, || {
-            reader.look();
+        let mut reader = Reader::new(mesh, &source, &hits);
+        wait_until("all records are applied", TIMEOUT, || {
+            reader.update_min_versions();
             reader.applied == published
         });
         reader.read_all();

@@ -15,17 +15,17 @@ use weft_test_support::wait_until;
 
 use super::{GROUP, PORT};
 use crate::agents::{Agent, AgentSpec};
-use crate::netns::tap::{Tap, socket_on, volley};
+use crate::netns::tap::{Tap, send_batch, socket_on};
 use crate::netns::{Host, Net};
 use crate::support::{
-    NAMESPACE, SOON, WEFT, complete_vector, flushes, metric_of_all, publish, publish_on_all,
+    NAMESPACE, TIMEOUT, WEFT, complete_vector, flushes, metric_sum, publish, publish_on_all,
     wait_for_agreement, wait_for_convergence,
 };
 
 /// The cluster key.
 pub(super) const KEY: [u8; 32] = *b"a key of 32 bytes, for one test.";
 /// Number of datagrams in the flood at one peer.
-const FLOOD: usize = 300_000;
+const FLOOD_PACKETS: usize = 300_000;
 
 fn key_file() -> NamedTempFile {
     let mut file = NamedTempFile::new().expect("a temporary file");
@@ -44,7 +44,7 @@ fn keyed_agent_on(net: &Net, host: usize, keys: &NamedTempFile) -> AgentSpec {
 }
 
 /// Starts agents with the key on all hosts but the last, which is the attacker's.
-fn sealed(net: &Net, keys: &NamedTempFile) -> Vec<Agent> {
+fn encrypted_mesh(net: &Net, keys: &NamedTempFile) -> Vec<Agent> {
     let seed = net.hosts()[0].addr(PORT);
     let start = |host| {
         let spec = keyed_agent_on(net, host, keys);
@@ -61,13 +61,13 @@ fn dropped(agent: &Agent, reason: DropReason) -> f64 {
 }
 
 /// Splits coalesced payloads into packets, which all start with the same 16 bytes.
-pub(super) fn packets(payloads: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
+pub(super) fn split_packets(payloads: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
     let first = payloads.iter().find(|payload| payload.first() == Some(&0x57)).expect("a packet");
-    let begin = first[..16].to_vec();
+    let prefix = first[..16].to_vec();
     let mut packets = BTreeSet::new();
     for payload in payloads {
         let starts: Vec<usize> =
-            (0..payload.len()).filter(|&at| payload[at..].starts_with(&begin)).collect();
+            (0..payload.len()).filter(|&offset| payload[offset..].starts_with(&prefix)).collect();
         for (n, &start) in starts.iter().enumerate() {
             let end = starts.get(n + 1).copied().unwrap_or(payload.len());
             packets.insert(payload[start..end].to_vec());
@@ -82,35 +82,35 @@ fn attacker(net: &Net) -> &Host {
 
 /// Searches the capture at every offset for the workload's keys and hashes, the cluster key and
 /// protocol strings.
-fn shows_nothing(payloads: &[Vec<u8>], records_each: usize) {
+fn assert_no_plaintext(payloads: &[Vec<u8>], records_each: usize) {
     let cluster = ClusterName::new("weft").expect("a valid name");
-    let eights: HashSet<[u8; 8]> = payloads
+    let windows: HashSet<[u8; 8]> = payloads
         .iter()
         .flat_map(|payload| payload.windows(8))
         .map(|window| window.try_into().expect("eight bytes"))
         .collect();
-    assert!(eights.contains(&cluster.tag().0.to_le_bytes()), "the search finds the plaintext tag");
+    assert!(windows.contains(&cluster.tag().0.to_le_bytes()), "the search finds the plaintext tag");
     for n in 0..records_each {
         let key = format!("customer-{n}");
         let hash = cluster.key_hasher().hash(key.as_bytes()).0;
         for bytes in [hash.to_le_bytes(), hash.to_be_bytes()] {
-            assert!(!eights.contains(&bytes), "the hash of {key} is in plaintext");
+            assert!(!windows.contains(&bytes), "the hash of {key} is in plaintext");
         }
     }
     for part in KEY.windows(8) {
-        assert!(!eights.contains(part), "part of the cluster key is in plaintext");
+        assert!(!windows.contains(part), "part of the cluster key is in plaintext");
     }
     // Every key of the workload starts with the first word.
     for word in ["customer", "host-10", NAMESPACE, "region", "version"] {
-        let shown = payloads
+        let found = payloads
             .iter()
             .any(|payload| payload.windows(word.len()).any(|w| w == word.as_bytes()));
-        assert!(!shown, "{word} is in plaintext");
+        assert!(!found, "{word} is in plaintext");
     }
 }
 
 /// Asserts that no sender encrypted two packets with the same counter, which would reuse a nonce.
-fn never_counts_twice(packets: &BTreeSet<Vec<u8>>) {
+fn assert_unique_nonces(packets: &BTreeSet<Vec<u8>>) {
     let (mut counts, mut senders) = (BTreeSet::new(), BTreeSet::new());
     let tag = ClusterName::new("weft").expect("a valid name").tag();
     for packet in packets {
@@ -122,36 +122,36 @@ fn never_counts_twice(packets: &BTreeSet<Vec<u8>>) {
 }
 
 #[test]
-fn a_recording_of_a_sealed_mesh_shows_nothing_and_changes_nothing_when_it_is_replayed() {
+fn captured_traffic_reveals_nothing_and_replay_has_no_effect() {
     const RECORDS_EACH: usize = 300;
     let net = Net::new(4);
     let keys = key_file();
     let tap = Tap::start(&net);
-    let mut agents = sealed(&net, &keys);
+    let mut agents = encrypted_mesh(&net, &keys);
     publish_on_all(&agents, "customer", RECORDS_EACH);
-    wait_for_convergence(&agents, 3 * RECORDS_EACH as u64, SOON);
+    wait_for_convergence(&agents, 3 * RECORDS_EACH as u64, TIMEOUT);
     // A restart triggers repair and resets the agent's packet counter.
     let spec = agents.pop().expect("three agents").kill();
     agents.push(Agent::start(spec));
     wait_for_agreement(&agents);
     publish(&agents[2], "customer", RECORDS_EACH);
-    let all = 4 * RECORDS_EACH as u64;
-    wait_for_convergence(&agents, all, SOON);
+    let total = 4 * RECORDS_EACH as u64;
+    wait_for_convergence(&agents, total, TIMEOUT);
     let payloads = tap.stop();
-    shows_nothing(&payloads, RECORDS_EACH);
+    assert_no_plaintext(&payloads, RECORDS_EACH);
 
-    let packets = packets(&payloads);
-    never_counts_twice(&packets);
+    let packets = split_packets(&payloads);
+    assert_unique_nonces(&packets);
     assert!(packets.len() > 100, "{} packets", packets.len());
     let state = || {
-        let applied = metric_of_all(&agents, "weft_records_applied_total");
+        let applied = metric_sum(&agents, "weft_records_applied_total");
         let vectors: Vec<_> = agents.iter().map(complete_vector).collect();
         let alive: Vec<_> = agents.iter().map(Agent::alive).collect();
         (applied, vectors, alive, flushes(&agents))
     };
     let before = state();
-    let replayed = || metric_of_all(&agents, "weft_packets_dropped_total{reason=\"replayed\"}");
-    let counted = replayed();
+    let replayed = || metric_sum(&agents, "weft_packets_dropped_total{reason=\"replayed\"}");
+    let baseline = replayed();
     let socket = socket_on(attacker(&net));
     for agent in &agents {
         for packet in &packets {
@@ -160,74 +160,75 @@ fn a_recording_of_a_sealed_mesh_shows_nothing_and_changes_nothing_when_it_is_rep
     }
     // Each peer recognizes its own packets by sender ID. It has already received all others, or
     // they are too old.
-    let expected = counted + packets.len() as f64;
-    wait_until("the replayed packets are dropped", SOON, || replayed() >= expected);
+    let expected = baseline + packets.len() as f64;
+    wait_until("the replayed packets are dropped", TIMEOUT, || replayed() >= expected);
     assert_eq!(state(), before, "the replay has no effect");
 
     // A new peer has seen none of these packets, and must still reject them.
-    let late = agents.len();
-    let newcomer = Agent::start(keyed_agent_on(&net, late, &keys));
+    let last_host = agents.len();
+    let newcomer = Agent::start(keyed_agent_on(&net, last_host, &keys));
     for packet in &packets {
         socket.send_to(packet, newcomer.mesh()).expect("send the packet");
     }
-    wait_until("the new peer drops the packets", SOON, || {
+    wait_until("the new peer drops the packets", TIMEOUT, || {
         dropped(&newcomer, DropReason::Unproven) > 50.0
     });
     assert_eq!(newcomer.alive(), 1);
     assert!(complete_vector(&newcomer).is_some_and(|vector| vector.is_empty()));
     publish(&agents[0], "after", 100);
-    wait_for_convergence(&agents, all + 100, SOON);
+    wait_for_convergence(&agents, total + 100, TIMEOUT);
 }
 
 #[test]
-fn recordings_that_are_sent_to_a_restarted_agent_do_not_keep_it_out() {
+fn replayed_packets_do_not_keep_a_restarted_agent_out() {
     // A weft-proto test bounds the time to rejoin under a replay flood, in virtual time.
     let net = Net::new(4);
     let keys = key_file();
     let tap = Tap::start(&net);
-    let mut agents = sealed(&net, &keys);
+    let mut agents = encrypted_mesh(&net, &keys);
     publish_on_all(&agents, "before", 100);
-    wait_for_convergence(&agents, 300, SOON);
+    wait_for_convergence(&agents, 300, TIMEOUT);
     // Pick one packet per member that is large enough to trigger a cookie challenge.
     let tag = ClusterName::new("weft").expect("a valid name").tag();
-    let sender = |packet: &[u8]| Header::decode(packet, VERSION, tag).map(|(it, _)| it.sender).ok();
-    let large = packets(&tap.stop()).into_iter().filter(|packet| packet.len() > 200);
+    let sender =
+        |packet: &[u8]| Header::decode(packet, VERSION, tag).map(|(header, _)| header.sender).ok();
+    let large = split_packets(&tap.stop()).into_iter().filter(|packet| packet.len() > 200);
     let by_sender: BTreeMap<_, _> = large.map(|packet| (sender(&packet), packet)).collect();
-    let recorded: Vec<Vec<u8>> = by_sender.into_values().collect();
+    let replays: Vec<Vec<u8>> = by_sender.into_values().collect();
 
-    let (over, socket) = (AtomicBool::new(false), socket_on(attacker(&net)));
+    let (stop, socket) = (AtomicBool::new(false), socket_on(attacker(&net)));
     socket.connect(agents[2].mesh()).expect("connect the socket");
     std::thread::scope(|scope| {
         scope.spawn(|| {
             // Replay far more often than challenges are retried. The deadline ends the thread if
             // the test fails.
-            let until = Instant::now() + 2 * SOON;
-            while !over.load(Ordering::Acquire) && Instant::now() < until {
-                volley(&socket, &recorded);
+            let deadline = Instant::now() + 2 * TIMEOUT;
+            while !stop.load(Ordering::Acquire) && Instant::now() < deadline {
+                send_batch(&socket, &replays);
                 std::thread::sleep(Duration::from_micros(200));
             }
         });
         let spec = agents.pop().expect("three agents").kill();
         agents.push(Agent::start(spec));
         wait_for_agreement(&agents);
-        over.store(true, Ordering::Release);
+        stop.store(true, Ordering::Release);
     });
     assert!(dropped(&agents[2], DropReason::Unproven) > 0.0, "the replayed packets arrived");
 }
 
 #[test]
-fn a_flood_from_someone_without_the_key_costs_no_record_and_no_member() {
+fn flood_without_the_key_loses_no_record_or_member() {
     const RECORDS: usize = 2_000;
     let net = Net::new(4);
     let keys = key_file();
     let tap = Tap::start(&net);
-    let agents = sealed(&net, &keys);
+    let agents = encrypted_mesh(&net, &keys);
     publish(&agents[0], "before", 200);
-    wait_for_convergence(&agents, 200, SOON);
-    let captured: Vec<Vec<u8>> = packets(&tap.stop()).into_iter().collect();
+    wait_for_convergence(&agents, 200, TIMEOUT);
+    let captured: Vec<Vec<u8>> = split_packets(&tap.stop()).into_iter().collect();
     let flushed = flushes(&agents);
 
-    let (over, victim) = (AtomicBool::new(false), agents[1].mesh());
+    let (stop, victim) = (AtomicBool::new(false), agents[1].mesh());
     std::thread::scope(|scope| {
         scope.spawn(|| {
             let socket = socket_on(attacker(&net));
@@ -236,27 +237,27 @@ fn a_flood_from_someone_without_the_key_costs_no_record_and_no_member() {
                 noise = noise.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 usize::try_from(noise >> 33).expect("31 bits")
             };
-            for _ in 0..FLOOD {
+            for _ in 0..FLOOD_PACKETS {
                 let mut packet = captured[next() % captured.len()].clone();
-                let at = next() % packet.len();
+                let offset = next() % packet.len();
                 match next() % 3 {
                     0 => {}
-                    1 => packet[at] ^= 1 << (next() % 8),
+                    1 => packet[offset] ^= 1 << (next() % 8),
                     _ => packet.iter_mut().for_each(|byte| *byte = next().to_le_bytes()[0]),
                 }
                 // A full send buffer drops some packets, but enough get through.
                 let _ = socket.send_to(&packet, victim);
             }
-            over.store(true, Ordering::Release);
+            stop.store(true, Ordering::Release);
         });
         let mut rounds = 0;
-        while !over.load(Ordering::Acquire) || rounds == 0 {
+        while !stop.load(Ordering::Acquire) || rounds == 0 {
             publish_on_all(&agents, "during", RECORDS / 100);
             rounds += 1;
             assert!(agents.iter().all(|agent| agent.alive() == agents.len()), "in round {rounds}");
         }
         let total = 200 + 3 * rounds * (RECORDS / 100) as u64;
-        wait_for_convergence(&agents, total, SOON);
+        wait_for_convergence(&agents, total, TIMEOUT);
     });
     assert!(agents.iter().all(|agent| agent.alive() == agents.len()));
     assert_eq!(flushes(&agents), flushed, "no cache was flushed");

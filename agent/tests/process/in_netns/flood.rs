@@ -17,10 +17,10 @@ use weft::Key;
 use weft_proto::wire::packet::HEADER_BYTES;
 
 use super::PORT;
-use super::encryption::{KEY, packets};
-use super::measurement::{Load, Meshes, median, quantile, setting};
-use crate::netns::tap::{Tap, socket_on, volley};
-use crate::netns::{Net, inside};
+use super::encryption::{KEY, split_packets};
+use super::measurement::{Load, Meshes, env_number, median, quantile};
+use crate::netns::tap::{Tap, send_batch, socket_on};
+use crate::netns::{Net, in_namespace};
 
 const PEERS: usize = 3;
 /// The flooded peer. Peer 0 publishes.
@@ -28,9 +28,9 @@ const VICTIM: usize = 1;
 /// Load of each arm. It takes five seconds, and 50 records lie above the p99.
 const LOAD: Load = Load { publishers: 1, rate: 1_000, records: 5_000 };
 /// Number of packets that the attacker prepares.
-const AMMUNITION: usize = 32_768;
+const POOL_PACKETS: usize = 32_768;
 /// Packets per system call.
-const VOLLEY: usize = 32;
+const BATCH_PACKETS: usize = 32;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Arm {
@@ -42,7 +42,7 @@ enum Arm {
 const ARMS: [Arm; 3] = [Arm::Calm, Arm::Sink, Arm::Victim];
 
 /// Results of one arm in one round. Latencies are in microseconds.
-struct Figures {
+struct Stats {
     /// Over all receivers, like `p99`.
     p50: f64,
     p99: f64,
@@ -53,66 +53,73 @@ struct Figures {
 
 #[test]
 #[ignore = "benchmark; see the module documentation"]
-fn a_flood_is_measured_at_a_peer_and_beside_it() {
-    let (rounds, rate) = (setting("WEFT_FLOOD_ROUNDS", 5), setting("WEFT_FLOOD_RATE", 100_000));
+fn flood_is_measured_at_peer_and_at_sink() {
+    let (rounds, rate) =
+        (env_number("WEFT_FLOOD_ROUNDS", 5), env_number("WEFT_FLOOD_RATE", 100_000));
     let net = Net::new(PEERS + 2);
     let tap = Tap::start(&net);
     let mut meshes = Meshes::start(net, PEERS, Some(&Key::from_bytes(KEY)));
     meshes.publish(LOAD);
-    let ammunition = ammunition(&packets(&tap.stop()).into_iter().collect::<Vec<_>>());
+    let pool = attack_packets(&split_packets(&tap.stop()).into_iter().collect::<Vec<_>>());
 
     let (attacker, sink) = (PEERS, &meshes.net.hosts()[PEERS + 1]);
-    let drain = inside(sink.namespace(), {
+    let sink_socket = in_namespace(sink.namespace(), {
         let addr = sink.addr(PORT);
         move || UdpSocket::bind(addr)
     });
-    let drain = drain.expect("bind the sink");
+    let sink_socket = sink_socket.expect("bind the sink");
     let attacker = socket_on(&meshes.net.hosts()[attacker]);
-    let mut all: Vec<(Arm, Figures)> = Vec::new();
+    let mut results: Vec<(Arm, Stats)> = Vec::new();
     for round in 0..rounds {
         for n in 0..ARMS.len() {
             let arm = ARMS[(n + round as usize) % ARMS.len()];
             let target = match arm {
                 Arm::Calm => None,
-                Arm::Sink => drain.local_addr().ok(),
+                Arm::Sink => sink_socket.local_addr().ok(),
                 Arm::Victim => Some(meshes.meshes[VICTIM].status().addr),
             };
-            let figures = measure(&mut meshes, |until| match target {
-                Some(to) => flood(&attacker, to, rate, &ammunition, until),
+            let stats = measure(&mut meshes, |control| match target {
+                Some(to) => flood(&attacker, to, rate, &pool, control),
                 None => {
-                    until.begun.wait();
+                    control.started.wait();
                     0.0
                 }
             });
             println!(
                 "round {round} {arm:?}: p50 {:.0} us, p99 {:.0} us, at the victim {:.0} us, {:.0} packets/s",
-                figures.p50, figures.p99, figures.victim_p99, figures.sent
+                stats.p50, stats.p99, stats.victim_p99, stats.sent
             );
-            all.push((arm, figures));
-            assert!(meshes.are_complete(), "no member is declared down");
+            results.push((arm, stats));
+            assert!(meshes.all_alive(), "no member is declared down");
         }
     }
-    let of = |arm: Arm, value: fn(&Figures) -> f64| {
-        median(all.iter().filter(|(of, _)| *of == arm).map(|(_, figures)| value(figures)).collect())
+    let median_of = |arm: Arm, value: fn(&Stats) -> f64| {
+        median(
+            results
+                .iter()
+                .filter(|(candidate, _)| *candidate == arm)
+                .map(|(_, stats)| value(stats))
+                .collect(),
+        )
     };
     for arm in ARMS {
         println!(
             "{arm:?}: p50 {:.0} us, p99 {:.0} us, at the victim {:.0} us, {:.0} packets/s",
-            of(arm, |f| f.p50),
-            of(arm, |f| f.p99),
-            of(arm, |f| f.victim_p99),
-            of(arm, |f| f.sent)
+            median_of(arm, |f| f.p50),
+            median_of(arm, |f| f.p99),
+            median_of(arm, |f| f.victim_p99),
+            median_of(arm, |f| f.sent)
         );
     }
-    for (what, value) in [("all", (|f| f.p99) as fn(&Figures) -> f64), ("victim", |f| f.victim_p99)]
+    for (label, value) in [("all", (|f| f.p99) as fn(&Stats) -> f64), ("victim", |f| f.victim_p99)]
     {
-        let ratios = all.chunks(ARMS.len()).map(|round| {
+        let ratios = results.chunks(ARMS.len()).map(|round| {
             let of = |arm| round.iter().find(|(of, _)| *of == arm).map(|(_, f)| value(f));
             of(Arm::Victim).expect("every round has every arm")
                 / of(Arm::Sink).expect("every round has every arm")
         });
         println!(
-            "p99, {what}: {:.2} times that beside it, median of rounds",
+            "p99, {label}: {:.2} times that beside it, median of rounds",
             median(ratios.collect())
         );
     }
@@ -124,25 +131,25 @@ fn a_flood_is_measured_at_a_peer_and_beside_it() {
 }
 
 /// Keeps the flood running from before the first record until after the last.
-struct Until {
+struct FloodControl {
     /// Passed by the publisher and the attacker once the flood is running.
-    begun: Barrier,
-    over: AtomicBool,
+    started: Barrier,
+    stop: AtomicBool,
 }
 
 /// Publishes while `background` runs on another thread, until every receiver has all records.
-fn measure(meshes: &mut Meshes, beside: impl FnOnce(&Until) -> f64 + Send) -> Figures {
-    let until = Until { begun: Barrier::new(2), over: AtomicBool::new(false) };
+fn measure(meshes: &mut Meshes, background: impl FnOnce(&FloodControl) -> f64 + Send) -> Stats {
+    let control = FloodControl { started: Barrier::new(2), stop: AtomicBool::new(false) };
     std::thread::scope(|scope| {
-        let flood = scope.spawn(|| beside(&until));
-        until.begun.wait();
-        let delays = meshes.publish(LOAD);
-        until.over.store(true, Ordering::Release);
+        let flood = scope.spawn(|| background(&control));
+        control.started.wait();
+        let latencies = meshes.publish(LOAD);
+        control.stop.store(true, Ordering::Release);
         let sent = flood.join().expect("attacker does not panic");
-        Figures {
-            p50: quantile(0.5, delays.at.concat()),
-            p99: quantile(0.99, delays.at.concat()),
-            victim_p99: quantile(0.99, delays.at[VICTIM].clone()),
+        Stats {
+            p50: quantile(0.5, latencies.per_host.concat()),
+            p99: quantile(0.99, latencies.per_host.concat()),
+            victim_p99: quantile(0.99, latencies.per_host[VICTIM].clone()),
             sent,
         }
     })
@@ -150,7 +157,7 @@ fn measure(meshes: &mut Meshes, beside: impl FnOnce(&Until) -> f64 + Send) -> Fi
 
 /// Builds the attacker's packets: replays, replays with a flipped bit or a new counter, and noise.
 /// The counter is plaintext, and a packet with a new counter must be decrypted to be rejected.
-fn ammunition(captured: &[Vec<u8>]) -> Vec<Vec<u8>> {
+fn attack_packets(captured: &[Vec<u8>]) -> Vec<Vec<u8>> {
     const COUNTER: std::ops::Range<usize> = HEADER_BYTES - 8..HEADER_BYTES;
     let mut noise = 1_u64;
     let mut next = || {
@@ -170,7 +177,7 @@ fn ammunition(captured: &[Vec<u8>]) -> Vec<Vec<u8>> {
         }
         packet
     };
-    (0..AMMUNITION).map(packet).collect()
+    (0..POOL_PACKETS).map(packet).collect()
 }
 
 /// Sends `rate` packets per second until stopped, and returns the achieved rate.
@@ -178,20 +185,20 @@ fn flood(
     socket: &UdpSocket,
     to: SocketAddr,
     rate: u32,
-    ammunition: &[Vec<u8>],
-    until: &Until,
+    pool: &[Vec<u8>],
+    control: &FloodControl,
 ) -> f64 {
     socket.connect(to).expect("connect the socket");
-    let (begin, mut sent) = (Instant::now(), 0_u32);
-    let mut begun = false;
-    while !until.over.load(Ordering::Acquire) {
+    let (start, mut sent) = (Instant::now(), 0_u32);
+    let mut started = false;
+    while !control.stop.load(Ordering::Acquire) {
         let due = f64::from(sent) / f64::from(rate);
-        std::thread::sleep(Duration::from_secs_f64(due).saturating_sub(begin.elapsed()));
-        let at = sent as usize % (AMMUNITION - VOLLEY);
-        sent += volley(socket, &ammunition[at..at + VOLLEY]);
-        if !std::mem::replace(&mut begun, true) {
-            until.begun.wait();
+        std::thread::sleep(Duration::from_secs_f64(due).saturating_sub(start.elapsed()));
+        let offset = sent as usize % (POOL_PACKETS - BATCH_PACKETS);
+        sent += send_batch(socket, &pool[offset..offset + BATCH_PACKETS]);
+        if !std::mem::replace(&mut started, true) {
+            control.started.wait();
         }
     }
-    f64::from(sent) / begin.elapsed().as_secs_f64()
+    f64::from(sent) / start.elapsed().as_secs_f64()
 }

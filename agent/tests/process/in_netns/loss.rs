@@ -14,15 +14,15 @@
 
 use std::time::{Duration, Instant};
 
-use super::let_pass;
-use super::measurement::{Load, Meshes, median, quantile, setting};
+use super::measurement::{Load, Meshes, env_number, median, quantile};
+use super::sleep_until_elapsed;
 use crate::netns::Net;
 
 const PEERS: usize = 5;
 /// Duration of each arm, long enough that hundreds of records lie above the p99.
 const SECONDS: u32 = 5;
 
-struct Figures {
+struct Stats {
     p50: f64,
     p99: f64,
     /// Bytes sent by all peers, per record.
@@ -31,57 +31,57 @@ struct Figures {
 
 #[test]
 #[ignore = "benchmark; see the module documentation"]
-fn loss_is_measured_beside_none() {
-    let percent = u8::try_from(setting("WEFT_LOSS", 20)).expect("a percentage");
-    let rate = setting("WEFT_LOSS_RATE", 10_000);
-    let publishers = setting("WEFT_LOSS_PUBLISHERS", 1) as usize;
+fn loss_is_measured_against_baseline() {
+    let percent = u8::try_from(env_number("WEFT_LOSS", 20)).expect("a percentage");
+    let rate = env_number("WEFT_LOSS_RATE", 10_000);
+    let publishers = env_number("WEFT_LOSS_PUBLISHERS", 1) as usize;
     let records = (rate * SECONDS) as usize / publishers * publishers;
     let load = Load { publishers, rate, records };
     let mut meshes = Meshes::start(Net::new(PEERS), PEERS, None);
     // Warm up: a new peer's first record is delayed until all members know its stream.
     meshes.publish(Load { records: publishers * 100, ..load });
-    let mut all: Vec<(u8, Figures)> = Vec::new();
-    for round in 0..setting("WEFT_LOSS_ROUNDS", 5) {
+    let mut results: Vec<(u8, Stats)> = Vec::new();
+    for round in 0..env_number("WEFT_LOSS_ROUNDS", 5) {
         for loss in if round % 2 == 0 { [0, percent] } else { [percent, 0] } {
             meshes.net.drop_random(loss);
-            let figures = measure(&mut meshes, load);
+            let stats = measure(&mut meshes, load);
             println!(
                 "round {round}, {loss} %: to everywhere p50 {:.2} ms, p99 {:.2} ms, {:.0} bytes a record",
-                figures.p50 / 1e3,
-                figures.p99 / 1e3,
-                figures.bytes
+                stats.p50 / 1e3,
+                stats.p99 / 1e3,
+                stats.bytes
             );
-            all.push((loss, figures));
-            assert!(meshes.are_complete(), "no member is declared down");
+            results.push((loss, stats));
+            assert!(meshes.all_alive(), "no member is declared down");
         }
     }
-    let of = |loss: u8, value: fn(&Figures) -> f64| {
-        median(all.iter().filter(|(of, _)| *of == loss).map(|(_, f)| value(f)).collect())
+    let median_of = |loss: u8, value: fn(&Stats) -> f64| {
+        median(results.iter().filter(|(arm, _)| *arm == loss).map(|(_, f)| value(f)).collect())
     };
     for loss in [0, percent] {
         println!(
             "{loss} %: to everywhere p50 {:.2} ms, p99 {:.2} ms, {:.0} bytes a record",
-            of(loss, |f| f.p50) / 1e3,
-            of(loss, |f| f.p99) / 1e3,
-            of(loss, |f| f.bytes)
+            median_of(loss, |f| f.p50) / 1e3,
+            median_of(loss, |f| f.p99) / 1e3,
+            median_of(loss, |f| f.bytes)
         );
     }
     println!(
         "traffic: {:.2} times that without loss",
-        of(percent, |f| f.bytes) / of(0, |f| f.bytes)
+        median_of(percent, |f| f.bytes) / median_of(0, |f| f.bytes)
     );
 }
 
-fn measure(meshes: &mut Meshes, load: Load) -> Figures {
+fn measure(meshes: &mut Meshes, load: Load) -> Stats {
     let before = meshes.bytes_sent();
-    let begin = Instant::now();
-    let delays = meshes.publish(load);
+    let start = Instant::now();
+    let latencies = meshes.publish(load);
     // Count traffic over the full duration, even if the last record arrived earlier.
-    let_pass(begin, Duration::from_secs(SECONDS.into()));
+    sleep_until_elapsed(start, Duration::from_secs(SECONDS.into()));
     let sent = (meshes.bytes_sent() - before) as f64;
-    Figures {
-        p50: quantile(0.5, delays.everywhere.clone()),
-        p99: quantile(0.99, delays.everywhere),
+    Stats {
+        p50: quantile(0.5, latencies.slowest_host.clone()),
+        p99: quantile(0.99, latencies.slowest_host),
         bytes: sent / load.records as f64,
     }
 }

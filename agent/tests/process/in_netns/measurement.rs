@@ -12,10 +12,10 @@ use weft_test_support::wait_until;
 
 use super::{PORT, start_on};
 use crate::netns::Net;
-use crate::support::{NAMESPACE, SOON};
+use crate::support::{NAMESPACE, TIMEOUT};
 
 /// Watchers are polled, because a wakeup per batch would add work that a normal mesh does not do.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Watcher queue capacity. Paced batches have one record each, so this covers several seconds.
 const WATCH_BATCHES: usize = 1 << 18;
 
@@ -34,11 +34,11 @@ impl Load {
 }
 
 /// Microseconds from each publish call until the record was applied.
-pub(super) struct Delays {
+pub(super) struct Latencies {
     /// For each host, the latencies of records from other hosts.
-    pub(super) at: Vec<Vec<f64>>,
+    pub(super) per_host: Vec<Vec<f64>>,
     /// For each record, the latency at the last host to apply it.
-    pub(super) everywhere: Vec<f64>,
+    pub(super) slowest_host: Vec<f64>,
     /// The time at which each host applied each record, in nanoseconds on the monotonic clock.
     pub(super) applied_at: Vec<u64>,
 }
@@ -58,16 +58,16 @@ impl Meshes {
         let meshes: Vec<Mesh> = (0..count).map(|n| mesh_on(&net, n, key.cloned())).collect();
         let watches = meshes.iter().map(|mesh| mesh.watch_batches()).collect();
         let all = Self { published: vec![0; count], meshes, watches, net };
-        all.wait("membership converges", Self::are_complete);
+        all.wait("membership converges", Self::all_alive);
         all
     }
 
-    pub(super) fn wait(&self, what: &str, done: impl Fn(&Self) -> bool) {
-        wait_until(what, SOON, || done(self));
+    pub(super) fn wait(&self, description: &str, condition: impl Fn(&Self) -> bool) {
+        wait_until(description, TIMEOUT, || condition(self));
     }
 
     /// Returns whether every mesh sees all members as alive.
-    pub(super) fn are_complete(&self) -> bool {
+    pub(super) fn all_alive(&self) -> bool {
         self.meshes.iter().all(|mesh| alive(mesh) == self.meshes.len())
     }
 
@@ -83,16 +83,16 @@ impl Meshes {
     }
 
     /// Publishes `load`, and returns once every receiver has applied all of it.
-    pub(super) fn publish(&mut self, load: Load) -> Delays {
-        self.publish_beside(load, |_, _| ()).0
+    pub(super) fn publish(&mut self, load: Load) -> Latencies {
+        self.publish_with(load, |_, _| ()).0
     }
 
     /// Like [`Meshes::publish`], while `background` injects faults or observes the meshes.
-    pub(super) fn publish_beside<T: Send>(
+    pub(super) fn publish_with<T: Send>(
         &mut self,
         load: Load,
-        beside: impl FnOnce(&Net, &[Mesh]) -> T + Send,
-    ) -> (Delays, T) {
+        background: impl FnOnce(&Net, &[Mesh]) -> T + Send,
+    ) -> (Latencies, T) {
         let each = load.records_each();
         let first: BTreeMap<(u64, u64), (usize, u64)> = (0..load.publishers)
             .map(|n| {
@@ -105,28 +105,29 @@ impl Meshes {
             *published += each as u64;
         }
         let (net, meshes, watches) = (&self.net, &self.meshes, &mut self.watches);
-        let (at, applied, beside) = std::thread::scope(|scope| {
-            let beside = scope.spawn(|| beside(net, meshes));
+        let (published_at, applied, background) = std::thread::scope(|scope| {
+            let background = scope.spawn(|| background(net, meshes));
             let receivers: Vec<_> = (0..)
                 .zip(watches)
                 .map(|(own, watch)| {
                     let first = &first;
-                    scope.spawn(move || follow(watch, own, first, load))
+                    scope.spawn(move || collect_apply_times(watch, own, first, load))
                 })
                 .collect();
             let publishers: Vec<_> = meshes[..load.publishers]
                 .iter()
                 .map(|mesh| scope.spawn(|| publish_share(mesh, load)))
                 .collect();
-            let at: Vec<_> = publishers
+            let published_at: Vec<_> = publishers
                 .into_iter()
-                .map(|it| it.join().expect("publisher does not panic"))
+                .map(|thread| thread.join().expect("publisher does not panic"))
                 .collect();
-            let applied = receivers.into_iter().map(|it| it.join().expect("no record is lost"));
+            let applied =
+                receivers.into_iter().map(|thread| thread.join().expect("no record is lost"));
             let applied = applied.collect::<Vec<_>>();
-            (at, applied, beside.join().expect("background thread does not panic"))
+            (published_at, applied, background.join().expect("background thread does not panic"))
         });
-        (delays(&at, &applied), beside)
+        (compute_latencies(&published_at, &applied), background)
     }
 }
 
@@ -151,21 +152,21 @@ pub(super) fn mesh_on(net: &Net, n: usize, key: Option<Key>) -> Mesh {
 
 /// Publishes one publisher's share of `load`, and returns the time of each call.
 fn publish_share(mesh: &Mesh, load: Load) -> Vec<u64> {
-    let every =
+    let interval =
         Duration::from_secs(1) * u32::try_from(load.publishers).expect("fits in u32") / load.rate;
-    let begin = Instant::now();
+    let start = Instant::now();
     let publish = |n: u32| {
-        std::thread::sleep((every * n).saturating_sub(begin.elapsed()));
-        let at = monotonic_nanos();
+        std::thread::sleep((interval * n).saturating_sub(start.elapsed()));
+        let published_at = monotonic_nanos();
         mesh.invalidate(NAMESPACE, format!("key-{n}")).blocking().expect("the queue is not full");
-        at
+        published_at
     };
     (0..u32::try_from(load.records_each()).expect("fits in u32")).map(publish).collect()
 }
 
 /// Returns the time at which each record of each publisher was applied, or zero for the receiver's
 /// own records.
-fn follow(
+fn collect_apply_times(
     watch: &mut BatchWatch,
     own: usize,
     first: &BTreeMap<(u64, u64), (usize, u64)>,
@@ -176,12 +177,12 @@ fn follow(
     let others = load.publishers - usize::from(own < load.publishers);
     let mut missing = others * load.records_each();
     runtime.expect("a runtime").block_on(async {
-        let begin = Instant::now();
-        let patience = Duration::from_secs(load.records as u64 / u64::from(load.rate)) + 2 * SOON;
+        let start = Instant::now();
+        let timeout = Duration::from_secs(load.records as u64 / u64::from(load.rate)) + 2 * TIMEOUT;
         while missing > 0 {
-            assert!(begin.elapsed() < patience, "{missing} records did not arrive");
+            assert!(start.elapsed() < timeout, "{missing} records did not arrive");
             let Ok(batch) = tokio::time::timeout(Duration::ZERO, watch.next()).await else {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
             let Some(WatchBatch::Applied(batch)) = batch else { panic!("{batch:?}") };
@@ -190,8 +191,8 @@ fn follow(
                 continue;
             }
             for n in 0..batch.hashes.len() as u64 {
-                let at = usize::try_from(batch.first_seq + n - first).expect("fits in usize");
-                let time = &mut times[origin][at];
+                let index = usize::try_from(batch.first_seq + n - first).expect("fits in usize");
+                let time = &mut times[origin][index];
                 assert_eq!(*time, 0, "applied twice");
                 *time = batch.applied_at;
                 missing -= 1;
@@ -201,32 +202,32 @@ fn follow(
     times
 }
 
-fn delays(at: &[Vec<u64>], applied: &[Vec<Vec<u64>>]) -> Delays {
+fn compute_latencies(published_at: &[Vec<u64>], applied: &[Vec<Vec<u64>>]) -> Latencies {
     let micros = |from: u64, to: u64| to.saturating_sub(from) as f64 / 1_000.0;
-    let mut delays = Delays {
-        at: vec![Vec::new(); applied.len()],
-        everywhere: Vec::new(),
+    let mut latencies = Latencies {
+        per_host: vec![Vec::new(); applied.len()],
+        slowest_host: Vec::new(),
         applied_at: Vec::new(),
     };
-    for (origin, at) in at.iter().enumerate() {
-        for (n, &from) in at.iter().enumerate() {
+    for (origin, call_times) in published_at.iter().enumerate() {
+        for (n, &from) in call_times.iter().enumerate() {
             let mut last = 0.0_f64;
             for (host, times) in applied.iter().enumerate().filter(|(host, _)| *host != origin) {
                 let delay = micros(from, times[origin][n]);
-                delays.at[host].push(delay);
-                delays.applied_at.push(times[origin][n]);
+                latencies.per_host[host].push(delay);
+                latencies.applied_at.push(times[origin][n]);
                 last = last.max(delay);
             }
-            delays.everywhere.push(last);
+            latencies.slowest_host.push(last);
         }
     }
-    delays
+    latencies
 }
 
 /// Returns the value below which `fraction` of `values` lie.
-pub(super) fn quantile(share: f64, mut of: Vec<f64>) -> f64 {
-    of.sort_unstable_by(f64::total_cmp);
-    of[((of.len() as f64 * share) as usize).min(of.len() - 1)]
+pub(super) fn quantile(fraction: f64, mut values: Vec<f64>) -> f64 {
+    values.sort_unstable_by(f64::total_cmp);
+    values[((values.len() as f64 * fraction) as usize).min(values.len() - 1)]
 }
 
 pub(super) fn median(values: Vec<f64>) -> f64 {
@@ -234,7 +235,7 @@ pub(super) fn median(values: Vec<f64>) -> f64 {
 }
 
 /// Reads a number from the environment. Panics if the variable is set to anything else.
-pub(super) fn setting(name: &str, default: u32) -> u32 {
+pub(super) fn env_number(name: &str, default: u32) -> u32 {
     let Ok(text) = std::env::var(name) else { return default };
     text.parse().unwrap_or_else(|error| panic!("{name}={text}: {error}"))
 }

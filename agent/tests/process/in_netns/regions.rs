@@ -12,11 +12,11 @@ use weft_proto::limits::LOG_BYTES_DEFAULT;
 use weft_proto::rng::mix;
 use weft_test_support::wait_until;
 
-use super::{PORT, let_pass, start_on};
+use super::{PORT, sleep_until_elapsed, start_on};
 use crate::agents::{Agent, AgentSpec};
-use crate::netns::Cut;
+use crate::netns::Direction;
 use crate::netns::wan::{SERVICE_PORT, Wan};
-use crate::support::{SOON, WEFT};
+use crate::support::{TIMEOUT, WEFT};
 
 const NAMES: [&str; 4] = ["eu", "us", "ap", "sa"];
 const EU: usize = 0;
@@ -24,7 +24,7 @@ const US: usize = 1;
 /// Number of keys that each application changes per round.
 const KEYS: usize = 50;
 /// How long a new gateway may still count as younger than the cursors of other regions.
-const YOUNG: Duration = Duration::from_secs(12);
+const GATEWAY_WARMUP: Duration = Duration::from_secs(12);
 
 /// A peer that is not a gateway.
 struct Application {
@@ -33,7 +33,7 @@ struct Application {
     carts: Replicated<String>,
 }
 
-struct World {
+struct Deployment {
     /// Indexed by region. Gateways run on a region's first hosts, and applications on the rest.
     gateways: Vec<Vec<Agent>>,
     applications: Vec<Application>,
@@ -46,7 +46,7 @@ struct World {
 /// Returns the links in a gateway's status, waiting until it reports any.
 fn links(gateway: &Agent) -> Vec<Value> {
     let mut links = Vec::new();
-    wait_until("the gateway reports its links", SOON, || {
+    wait_until("the gateway reports its links", TIMEOUT, || {
         links = gateway
             .status()
             .ok()
@@ -61,7 +61,7 @@ fn imports(gateway: &Agent) -> bool {
     links(gateway).iter().any(|link| link["imports"] == true)
 }
 
-impl World {
+impl Deployment {
     /// Creates regions with `each` applications and as many hosts for gateways.
     fn new(regions: usize, each: usize) -> Self {
         let link_key = NamedTempFile::new().expect("a file");
@@ -72,28 +72,28 @@ impl World {
         std::fs::write(&link_key, key.stdout).expect("write the key file");
         let wan = Wan::new(regions, 2 * each, each);
         let gateways = (0..regions).map(|_| Vec::new()).collect();
-        let mut world = Self { gateways, applications: Vec::new(), changed: 0, link_key, wan };
+        let mut deployment = Self { gateways, applications: Vec::new(), changed: 0, link_key, wan };
         for region in 0..regions {
             for host in each..2 * each {
-                let mesh = world.join(region, host, PORT);
+                let mesh = deployment.join(region, host, PORT);
                 let users = mesh.cache("users").expect("open the cache");
                 let carts =
                     block_on(mesh.replicated("carts", Raw).open()).expect("open the replica");
-                world.applications.push(Application { mesh, users, carts });
+                deployment.applications.push(Application { mesh, users, carts });
             }
         }
-        world
+        deployment
     }
 
     /// Creates two regions with two gateways and two applications each. Both sides dial.
-    fn of_two() -> Self {
-        let mut world = Self::new(2, 2);
+    fn two_regions() -> Self {
+        let mut deployment = Self::new(2, 2);
         for (region, other) in [(EU, US), (US, EU)] {
-            let start = |host| Agent::start(world.gateway(region, host, &[other]));
-            world.gateways[region] = (0..2).map(start).collect();
+            let start = |host| Agent::start(deployment.gateway(region, host, &[other]));
+            deployment.gateways[region] = (0..2).map(start).collect();
         }
-        world.settle();
-        world
+        deployment.warm_up();
+        deployment
     }
 
     /// Returns the address of a region's first application.
@@ -127,27 +127,27 @@ impl World {
 
     /// Waits out the flush that follows first contact, then caches a key that never changes, to
     /// detect later flushes.
-    fn settle(&mut self) {
+    fn warm_up(&mut self) {
         let is_connected = |gateway| links(gateway).iter().all(|link| link["connections"] != 0);
-        wait_until("all links are connected", SOON, || {
+        wait_until("all links are connected", TIMEOUT, || {
             self.gateways.iter().flatten().all(is_connected)
         });
-        let_pass(Instant::now(), YOUNG);
-        self.change();
-        self.agree("startup");
+        sleep_until_elapsed(Instant::now(), GATEWAY_WARMUP);
+        self.write_round();
+        self.wait_for_consistency("startup");
         self.fill("kept");
     }
 
     fn fill(&self, key: &str) {
-        for one in &self.applications {
+        for app in &self.applications {
             // An in-flight invalidation can reject a fill.
-            wait_until("the fill succeeds", SOON, || one.users.reserve(key).fill(()));
+            wait_until("the fill succeeds", TIMEOUT, || app.users.reserve(key).fill(()));
         }
     }
 
     /// Has each application invalidate keys that all have cached, and write replicated values.
     /// Returns the keys.
-    fn change(&mut self) -> Range<usize> {
+    fn write_round(&mut self) -> Range<usize> {
         let keys = self.changed..self.changed + KEYS * self.applications.len();
         keys.clone().for_each(|key| self.fill(&key.to_string()));
         for (key, writer) in keys.clone().zip(self.applications.iter().cycle()) {
@@ -164,121 +164,125 @@ impl World {
     }
 
     /// Waits until all changed keys are invalidated and all replicas agree.
-    fn agree(&self, after: &str) {
-        let value = |one: &Application, key: &str| one.carts.get(key).ok().flatten();
+    fn wait_for_consistency(&self, after: &str) {
+        let value = |app: &Application, key: &str| app.carts.get(key).ok().flatten();
         let keys = || (0..self.changed).map(|key| key.to_string());
-        for one in &self.applications {
-            wait_until(&format!("{after}: changed keys are invalidated"), SOON, || {
-                keys().all(|key| one.users.get(key).is_none())
+        for app in &self.applications {
+            wait_until(&format!("{after}: changed keys are invalidated"), TIMEOUT, || {
+                keys().all(|key| app.users.get(key).is_none())
             });
-            wait_until(&format!("{after}: replicas agree"), SOON, || {
-                keys().all(|key| value(one, &key) == Some(key))
-                    && value(one, "shared") == value(&self.applications[0], "shared")
+            wait_until(&format!("{after}: replicas agree"), TIMEOUT, || {
+                keys().all(|key| value(app, &key) == Some(key))
+                    && value(app, "shared") == value(&self.applications[0], "shared")
             });
         }
     }
 
-    fn agree_without_flush(&self, after: &str) {
-        self.agree(after);
-        for one in &self.applications {
-            let name = one.mesh.status().name;
-            assert!(one.users.get("kept").is_some(), "{after}: {name} was flushed");
+    fn wait_without_flush(&self, after: &str) {
+        self.wait_for_consistency(after);
+        for app in &self.applications {
+            let name = app.mesh.status().name;
+            assert!(app.users.get("kept").is_some(), "{after}: {name} was flushed");
         }
     }
 
-    fn wait_for_cut(&self) {
-        let is_cut = |gateway| links(gateway).iter().all(|link| link["connections"] == 0);
-        wait_until("all links are down", SOON, || self.gateways.iter().flatten().all(is_cut));
+    fn wait_for_links_down(&self) {
+        let is_down = |gateway| links(gateway).iter().all(|link| link["connections"] == 0);
+        wait_until("all links are down", TIMEOUT, || self.gateways.iter().flatten().all(is_down));
     }
 
-    fn cut(&self) {
-        self.wan.cut(EU, US);
-        self.wan.cut(US, EU);
-        self.wait_for_cut();
+    fn disconnect(&self) {
+        self.wan.block(EU, US);
+        self.wan.block(US, EU);
+        self.wait_for_links_down();
     }
 
     fn importer(&self, region: usize) -> usize {
         let mut found = None;
-        wait_until("a gateway imports", SOON, || {
+        wait_until("a gateway imports", TIMEOUT, || {
             found = self.gateways[region].iter().position(imports);
             found.is_some()
         });
         found.expect("an importer")
     }
 
-    fn count(&self, metric: &str) -> f64 {
-        self.gateways.iter().flatten().map(|one| one.metric(metric).expect("fetch metrics")).sum()
+    fn gateway_metric(&self, metric: &str) -> f64 {
+        self.gateways
+            .iter()
+            .flatten()
+            .map(|gateway| gateway.metric(metric).expect("fetch metrics"))
+            .sum()
     }
 }
 
 #[test]
-fn links_that_are_reset_or_half_open_and_gateways_that_hang_or_are_killed_cost_no_flush() {
-    let mut world = World::of_two();
+fn link_reset_half_open_link_and_gateway_failure_cause_no_flush() {
+    let mut deployment = Deployment::two_regions();
     type Fault = fn(&Wan);
     let faults: [(&str, Fault); 2] =
-        [("a reset", |wan| wan.reset(US)), ("a half-open link", |wan| wan.cut(EU, US))];
+        [("a reset", |wan| wan.reset(US)), ("a half-open link", |wan| wan.block(EU, US))];
     for (name, fault) in faults {
-        world.change();
-        fault(&world.wan);
-        world.change();
-        world.wait_for_cut();
-        world.wan.heal();
-        world.agree_without_flush(name);
+        deployment.write_round();
+        fault(&deployment.wan);
+        deployment.write_round();
+        deployment.wait_for_links_down();
+        deployment.wan.heal();
+        deployment.wait_without_flush(name);
     }
 
-    let hangs = world.importer(US);
-    world.gateways[US][hangs].pause();
-    world.change();
-    world.agree_without_flush("a gateway hangs");
-    world.gateways[US][hangs].resume();
+    let paused = deployment.importer(US);
+    deployment.gateways[US][paused].pause();
+    deployment.write_round();
+    deployment.wait_without_flush("a gateway hangs");
+    deployment.gateways[US][paused].resume();
 
     for region in [EU, US] {
-        let importer = world.importer(region);
-        world.change();
-        world.gateways[region].remove(importer).kill();
-        world.change();
-        world.agree_without_flush("a gateway was killed");
+        let importer = deployment.importer(region);
+        deployment.write_round();
+        deployment.gateways[region].remove(importer).kill();
+        deployment.write_round();
+        deployment.wait_without_flush("a gateway was killed");
     }
 }
 
 #[test]
-fn a_region_that_was_split_with_a_gateway_in_each_half_loses_nothing() {
-    let mut world = World::of_two();
-    world.wan.nets.iter().for_each(|net| net.drop_random(10));
-    world.wan.nets[EU].partition(&[0, 2], &[1, 3], Cut::Both);
-    world.change();
-    wait_until("each side elects an importer", SOON, || {
-        world.gateways[EU].iter().all(|gateway| gateway.alive() == 2 && imports(gateway))
+fn partitioned_region_with_a_gateway_on_each_side_loses_nothing() {
+    let mut deployment = Deployment::two_regions();
+    deployment.wan.nets.iter().for_each(|net| net.drop_random(10));
+    deployment.wan.nets[EU].partition(&[0, 2], &[1, 3], Direction::Both);
+    deployment.write_round();
+    wait_until("each side elects an importer", TIMEOUT, || {
+        deployment.gateways[EU].iter().all(|gateway| gateway.alive() == 2 && imports(gateway))
     });
-    let of_us = world.change().last().expect("some keys").to_string();
-    wait_until("both sides receive remote invalidations", SOON, || {
-        world.applications.iter().all(|one| one.users.get(&of_us).is_none())
+    let us_key = deployment.write_round().last().expect("some keys").to_string();
+    wait_until("both sides receive remote invalidations", TIMEOUT, || {
+        deployment.applications.iter().all(|app| app.users.get(&us_key).is_none())
     });
-    world.wan.nets[EU].heal();
-    world.agree("the partition healed");
+    deployment.wan.nets[EU].heal();
+    deployment.wait_for_consistency("the partition healed");
 }
 
 #[test]
-fn what_was_written_while_the_link_was_cut_and_all_gateways_were_dead_is_made_up_for() {
-    let mut world = World::of_two();
-    world.cut();
+fn writes_are_recovered_after_link_outage_with_all_gateways_down() {
+    let mut deployment = Deployment::two_regions();
+    deployment.disconnect();
     let kill = |region: &mut Vec<Agent>| region.drain(..).map(Agent::kill).collect();
-    let killed: Vec<Vec<AgentSpec>> = world.gateways.iter_mut().map(kill).collect();
-    world.change();
+    let killed: Vec<Vec<AgentSpec>> = deployment.gateways.iter_mut().map(kill).collect();
+    deployment.write_round();
     let start = |region: Vec<AgentSpec>| region.into_iter().map(Agent::start).collect();
-    world.gateways = killed.into_iter().map(start).collect();
-    world.wan.heal();
-    world.agree("all gateways restarted");
+    deployment.gateways = killed.into_iter().map(start).collect();
+    deployment.wan.heal();
+    deployment.wait_for_consistency("all gateways restarted");
 }
 
 #[test]
-fn a_cut_that_outlasts_the_logs_is_made_up_for_and_whoever_waits_is_told_the_truth() {
+fn outage_longer_than_the_log_is_recovered_before_applied_is_reported() {
     const TEXT_BYTES: usize = 32_000;
-    let mut world = World::of_two();
-    world.cut();
-    let cleared = world.count("weft_gateway_cleared_total");
-    let keys = world.change();
-    let writer = &world.applications[0];
+    let mut deployment = Deployment::two_regions();
+    deployment.disconnect();
+    let cleared = deployment.gateway_metric("weft_gateway_cleared_total");
+    let keys = deployment.write_round();
+    let writer = &deployment.applications[0];
     // Incompressible data.
     let mut noise = (0..).flat_map(|number| mix(number).to_le_bytes());
     for _ in 0..LOG_BYTES_DEFAULT * 5 / 4 / TEXT_BYTES {
@@ -286,7 +290,7 @@ fn a_cut_that_outlasts_the_logs_is_made_up_for_and_whoever_waits_is_told_the_tru
         block_on(writer.mesh.invalidate_prefix("local", text)).expect("published");
     }
     block_on(writer.mesh.acked_by_all().into_future()).expect("the gateways acknowledge");
-    world.wan.heal();
+    deployment.wan.heal();
     tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .build()
@@ -301,77 +305,80 @@ fn a_cut_that_outlasts_the_logs_is_made_up_for_and_whoever_waits_is_told_the_tru
                 .await
                 .expect("applied");
         });
-    assert!(world.applications.iter().all(|one| one.users.get(keys.start.to_string()).is_none()));
-    assert!(world.count("weft_gateway_cleared_total") > cleared);
-    world.agree("the logs overflowed");
+    assert!(
+        deployment.applications.iter().all(|app| app.users.get(keys.start.to_string()).is_none())
+    );
+    assert!(deployment.gateway_metric("weft_gateway_cleared_total") > cleared);
+    deployment.wait_for_consistency("the logs overflowed");
 }
 
 /// Starts an agent whose wall clock is off by `hours`.
-fn start_with_calendar(spec: AgentSpec, hours: i8) -> Agent {
+fn start_with_clock_skew(spec: AgentSpec, hours: i8) -> Agent {
     let variables = [
         ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketimeMT.so.1"),
         ("FAKETIME", &format!("{hours:+}h")),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
     ];
     let agent = Agent::start(spec.env(variables.map(|(name, to)| (name.into(), to.into()))));
-    let boot =
+    let start_time =
         agent.status().expect("fetch the status")["boot"].as_f64().expect("microseconds") / 1e6;
     let now = std::time::UNIX_EPOCH.elapsed().expect("after the epoch").as_secs_f64();
-    let is_wrong = ((boot - now) / 3_600.0 - f64::from(hours)).abs() < 0.5;
-    assert!(is_wrong, "missing: apt-get install -y faketime");
+    let is_skewed = ((start_time - now) / 3_600.0 - f64::from(hours)).abs() < 0.5;
+    assert!(is_skewed, "missing: apt-get install -y faketime");
     agent
 }
 
 #[test]
-fn a_gateway_whose_calendar_is_behind_passes_over_no_process_that_came_and_went() {
+fn gateway_with_slow_wall_clock_does_not_skip_a_short_lived_process() {
     /// Long enough for a departed process to be forgotten, plus the clock skew that is tolerated
     /// anyway.
-    const FORGOTTEN: Duration = Duration::from_secs(25);
-    let mut world = World::new(2, 2);
-    let ahead = start_with_calendar(world.gateway(EU, 0, &[US]), 1);
-    world.gateways = vec![vec![ahead], vec![Agent::start(world.gateway(US, 0, &[EU]))]];
-    world.importer(US);
-    let behind = start_with_calendar(world.gateway(EU, 1, &[US]), -1);
-    world.gateways[EU].push(behind);
-    world.settle();
+    const FORGET_DELAY: Duration = Duration::from_secs(25);
+    let mut deployment = Deployment::new(2, 2);
+    let ahead = start_with_clock_skew(deployment.gateway(EU, 0, &[US]), 1);
+    deployment.gateways = vec![vec![ahead], vec![Agent::start(deployment.gateway(US, 0, &[EU]))]];
+    deployment.importer(US);
+    let behind = start_with_clock_skew(deployment.gateway(EU, 1, &[US]), -1);
+    deployment.gateways[EU].push(behind);
+    deployment.warm_up();
 
-    world.cut();
-    world.fill("ann");
-    let job = world.join(EU, 3, PORT + 10);
-    wait_until("the job joins", SOON, || job.status().members_alive == 5);
+    deployment.disconnect();
+    deployment.fill("ann");
+    let job = deployment.join(EU, 3, PORT + 10);
+    wait_until("the job joins", TIMEOUT, || job.status().members_alive == 5);
     block_on(job.cache::<()>("users").expect("open the cache").invalidate("ann"))
         .expect("published");
     block_on(job.leave());
-    let_pass(Instant::now(), FORGOTTEN);
-    world.gateways[EU].remove(0).kill();
-    world.change();
-    world.wan.heal();
-    world.agree_without_flush("failover to a skewed clock");
-    wait_until("the job's invalidation is applied", SOON, || {
-        world.applications.iter().all(|one| one.users.get("ann").is_none())
+    sleep_until_elapsed(Instant::now(), FORGET_DELAY);
+    deployment.gateways[EU].remove(0).kill();
+    deployment.write_round();
+    deployment.wan.heal();
+    deployment.wait_without_flush("failover to a skewed clock");
+    wait_until("the job's invalidation is applied", TIMEOUT, || {
+        deployment.applications.iter().all(|app| app.users.get("ann").is_none())
     });
 }
 
 #[test]
-fn in_a_ring_of_four_nothing_circles_and_records_go_round_a_region_that_is_gone() {
-    let mut world = World::new(4, 1);
+fn ring_of_four_regions_does_not_loop_and_routes_around_a_lost_region() {
+    let mut deployment = Deployment::new(4, 1);
     for region in 0..4 {
-        let spec = world.gateway(region, 0, &[(region + 1) % 4, (region + 3) % 4]);
-        world.gateways[region].push(Agent::start(spec));
+        let spec = deployment.gateway(region, 0, &[(region + 1) % 4, (region + 3) % 4]);
+        deployment.gateways[region].push(Agent::start(spec));
     }
-    world.settle();
-    let before = world.count("weft_gateway_exported_total");
+    deployment.warm_up();
+    let before = deployment.gateway_metric("weft_gateway_exported_total");
     // One invalidation and one value per key, plus each application's write to the shared key.
-    let records = u32::try_from(2 * world.change().len() + 4).expect("fits in u32");
-    world.agree_without_flush("the ring is intact");
-    let crossings = (world.count("weft_gateway_exported_total") - before) / f64::from(records);
+    let records = u32::try_from(2 * deployment.write_round().len() + 4).expect("fits in u32");
+    deployment.wait_without_flush("the ring is intact");
+    let crossings =
+        (deployment.gateway_metric("weft_gateway_exported_total") - before) / f64::from(records);
     assert!(crossings < 4.0, "three regions need each record, but it crossed {crossings} links");
 
     // `us` has two routes to `sa`, and picks the first by name.
     let ap = 2;
-    world.applications.remove(ap);
-    world.change();
-    world.gateways[ap].remove(0).kill();
-    world.change();
-    world.agree_without_flush("the route changed");
+    deployment.applications.remove(ap);
+    deployment.write_round();
+    deployment.gateways[ap].remove(0).kill();
+    deployment.write_round();
+    deployment.wait_without_flush("the route changed");
 }

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use weft_test_support::wait_until;
 
 use crate::netns::{Host, Net};
-use crate::support::{SOON, WEFT};
+use crate::support::{TIMEOUT, WEFT};
 
 const TUTORIAL: &str = include_str!("../../../../docs/getting-started.md");
 const PROGRAM: &str = include_str!("../../../../examples/tutorial.rs");
@@ -44,7 +44,7 @@ fn tutorial_shows_the_example_program() {
 }
 
 #[test]
-fn tutorial_commands_print_what_it_shows() {
+fn tutorial_commands_print_the_documented_output() {
     let example = Path::new(WEFT).with_file_name("examples").join("tutorial");
     assert!(example.exists(), "build it first: cargo build --example tutorial");
     let net = Net::new(1);
@@ -65,12 +65,12 @@ fn tutorial_commands_print_what_it_shows() {
             continue;
         }
         for check in readiness.drain(..) {
-            wait_until(&check, SOON, || shell(&check).status().expect("a shell").success());
+            wait_until(&check, TIMEOUT, || shell(&check).status().expect("a shell").success());
         }
         for step in text.split("$ ").skip(1) {
             let (line, expected) = step.split_once('\n').expect("a line");
             // An invalidation may still be in flight, so a command is repeated until it matches.
-            wait_until(step, SOON, || {
+            wait_until(step, TIMEOUT, || {
                 let output = shell(line).output().expect("a shell");
                 let printed = String::from_utf8_lossy(&output.stdout);
                 eprint!("$ {line}\n{printed}");

@@ -8,10 +8,10 @@ use std::process::{Command, Output, Stdio};
 use weft_test_support::wait_until;
 
 use crate::netns::{Host, Net};
-use crate::support::{SOON, WEFT};
+use crate::support::{TIMEOUT, WEFT};
 
 const OWNER: u32 = 4_001;
-const STRANGER: u32 = 4_002;
+const OTHER_USER: u32 = 4_002;
 
 /// Returns a command that runs `weft ARGS…` on `host` as `user`.
 fn weft(host: &Host, bin: &Path, user: u32, args: &[&str]) -> Command {
@@ -23,7 +23,7 @@ fn weft(host: &Host, bin: &Path, user: u32, args: &[&str]) -> Command {
 }
 
 #[test]
-fn only_root_and_the_agents_own_user_change_it_and_others_may_look() {
+fn only_root_and_owner_may_modify_agent_and_others_may_read() {
     let net = Net::new(1);
     let host = &net.hosts()[0];
     // Copy the binary to a directory that every user can access.
@@ -35,19 +35,19 @@ fn only_root_and_the_agents_own_user_change_it_and_others_may_look() {
     let run = |user, args: &[&str]| -> Output {
         weft(host, &bin, user, args).output().expect("run setpriv")
     };
-    wait_until("the agent responds", SOON, || run(STRANGER, &["status"]).status.success());
+    wait_until("the agent responds", TIMEOUT, || run(OTHER_USER, &["status"]).status.success());
 
     for user in [OWNER, 0] {
-        let done = run(user, &["invalidate", "-n", "users", "1"]);
-        assert!(done.status.success(), "{user}: {}", String::from_utf8_lossy(&done.stderr));
+        let output = run(user, &["invalidate", "-n", "users", "1"]);
+        assert!(output.status.success(), "{user}: {}", String::from_utf8_lossy(&output.stderr));
     }
     for args in [&["invalidate", "-n", "users", "1"][..], &["watch"], &["forget", "a"]] {
-        let refused = run(STRANGER, args);
-        let said = String::from_utf8_lossy(&refused.stderr);
-        assert_eq!(refused.status.code(), Some(4), "{args:?}: {said}");
-        assert!(said.contains("token"), "{args:?}: {said}");
+        let refused = run(OTHER_USER, args);
+        let stderr = String::from_utf8_lossy(&refused.stderr);
+        assert_eq!(refused.status.code(), Some(4), "{args:?}: {stderr}");
+        assert!(stderr.contains("token"), "{args:?}: {stderr}");
     }
-    let status = run(STRANGER, &["status"]).stdout;
+    let status = run(OTHER_USER, &["status"]).stdout;
     assert!(String::from_utf8_lossy(&status).contains("published     2 records"));
     agent.kill().and_then(|()| agent.wait()).expect("stop the agent");
 }

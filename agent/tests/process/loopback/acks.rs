@@ -4,28 +4,28 @@ use std::time::Duration;
 
 use weft::{AckError, Mesh};
 
-use super::{all_see_each_other, peer, start};
-use crate::support::SOON;
+use super::{peer, start, wait_for_membership};
+use crate::support::TIMEOUT;
 
 /// Starts a cluster of three meshes: `a` in zone `x`, and the others in zone `y`.
-async fn three() -> Vec<Mesh> {
+async fn three_peers() -> Vec<Mesh> {
     let first = start(peer("acks", "a").zone("x")).await;
     let seed = first.status().addr.to_string();
     let mut meshes = vec![first];
     for name in ["b", "c"] {
         meshes.push(start(peer("acks", name).zone("y").seed(&seed)).await);
     }
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     meshes
 }
 
 #[tokio::test]
-async fn whoever_waits_for_acknowledgements_learns_who_has_applied_the_write() {
-    let meshes = three().await;
+async fn acks_list_the_peers_that_applied_the_write() {
+    let meshes = three_peers().await;
     let caches: Vec<_> = meshes.iter().map(|mesh| mesh.cache::<u32>("users").unwrap()).collect();
     for round in 0..100 {
         caches.iter().for_each(|cache| assert!(cache.reserve("ann").fill(round)));
-        let acks = caches[0].invalidate("ann").acked(2).timeout(SOON).await.unwrap();
+        let acks = caches[0].invalidate("ann").acked(2).timeout(TIMEOUT).await.unwrap();
         // No polling: the acknowledgements guarantee that every peer has applied it.
         assert!(caches.iter().all(|cache| cache.get("ann").is_none()), "round {round}");
         let mut by: Vec<_> = acks.by.iter().map(|ack| (&*ack.peer, &*ack.zone)).collect();
@@ -43,42 +43,42 @@ async fn whoever_waits_for_acknowledgements_learns_who_has_applied_the_write() {
 }
 
 #[tokio::test]
-async fn what_can_not_be_acknowledged_is_refused_before_it_changes_anything() {
-    let meshes = three().await;
+async fn unsatisfiable_ack_request_is_rejected_without_side_effects() {
+    let meshes = three_peers().await;
     let users = meshes[0].cache::<u32>("users").unwrap();
     assert!(users.reserve("ann").fill(1));
-    let ask = |peers| users.invalidate("ann").acked(peers);
-    for (ask, refused) in [
-        (ask(3), AckError::TooFewPeers { wanted: 3, live: 2 }),
-        (ask(2).zones(2), AckError::TooFewZones { wanted: 2, live: vec!["y".to_owned()] }),
-        (ask(2).timeout(Duration::ZERO), AckError::ZeroTimeout),
+    let request = |peers| users.invalidate("ann").acked(peers);
+    for (request, expected) in [
+        (request(3), AckError::TooFewPeers { wanted: 3, live: 2 }),
+        (request(2).zones(2), AckError::TooFewZones { wanted: 2, live: vec!["y".to_owned()] }),
+        (request(2).timeout(Duration::ZERO), AckError::ZeroTimeout),
     ] {
-        assert_eq!(ask.await, Err(refused));
+        assert_eq!(request.await, Err(expected));
     }
     assert_eq!((users.get("ann"), meshes[0].status().head), (Some(1), 0));
 }
 
 #[tokio::test]
-async fn who_has_not_acknowledged_in_time_is_named_and_nothing_is_undone() {
-    let meshes = three().await;
+async fn ack_timeout_names_missing_peers_and_does_not_roll_back() {
+    let meshes = three_peers().await;
     let users = meshes[0].cache::<u32>("users").unwrap();
     assert!(users.reserve("ann").fill(1));
     // The peer crashes without leaving, so it counts as live for a few more seconds.
     meshes[2].fail().await;
-    let waited = users.invalidate("ann").acked(2).timeout(Duration::from_secs(1)).await;
-    let Err(AckError::Unconfirmed { acks, missing }) = &waited else { panic!("{waited:?}") };
+    let result = users.invalidate("ann").acked(2).timeout(Duration::from_secs(1)).await;
+    let Err(AckError::Unconfirmed { acks, missing }) = &result else { panic!("{result:?}") };
     assert_eq!(acks.by.iter().map(|ack| &*ack.peer).collect::<Vec<_>>(), ["b"]);
     assert_eq!(missing.iter().map(|missing| &*missing.peer).collect::<Vec<_>>(), ["c"]);
     assert_eq!(users.get("ann"), None);
-    let text = waited.unwrap_err().to_string();
+    let text = result.unwrap_err().to_string();
     assert!(text.ends_with("acknowledgements: 1 received; missing: c"), "{text}");
 }
 
 #[tokio::test]
-async fn in_a_mesh_of_one_there_is_nobody_to_wait_for() {
+async fn standalone_mesh_has_no_peers_to_acknowledge() {
     let mesh = Mesh::standalone("alone").start().await.unwrap();
     let users = mesh.cache::<u32>("users").unwrap();
     assert!(users.invalidate("ann").acked_by_all().await.unwrap().by.is_empty());
-    let refused = users.invalidate("ann").acked(1).await;
-    assert_eq!(refused, Err(AckError::TooFewPeers { wanted: 1, live: 0 }));
+    let result = users.invalidate("ann").acked(1).await;
+    assert_eq!(result, Err(AckError::TooFewPeers { wanted: 1, live: 0 }));
 }

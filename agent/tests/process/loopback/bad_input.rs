@@ -11,11 +11,11 @@ use weft_test_support::wait_until;
 
 use crate::agents::Agent;
 use crate::support::{
-    SOON, complete_vector, loopback_mesh, names_in_state, publish, wait_for_convergence, weft,
+    TIMEOUT, complete_vector, loopback_mesh, names_in_state, publish, wait_for_convergence, weft,
 };
 
 /// Number of datagrams sent for each case.
-const EACH: usize = 50;
+const COPIES: usize = 50;
 
 /// Returns a valid header for the agents' default cluster.
 fn header() -> Header {
@@ -31,7 +31,7 @@ fn header() -> Header {
 }
 
 /// Builds an unencrypted packet with a valid checksum.
-fn sealed(header: &Header, body: &[u8]) -> Vec<u8> {
+fn checksummed(header: &Header, body: &[u8]) -> Vec<u8> {
     let mut packet = Vec::new();
     header.encode(&mut packet);
     packet.extend_from_slice(body);
@@ -40,9 +40,9 @@ fn sealed(header: &Header, body: &[u8]) -> Vec<u8> {
 }
 
 /// Returns datagrams that cover each drop reason an outsider can trigger.
-fn refusals() -> Vec<(DropReason, Vec<u8>)> {
-    let good = sealed(&header(), &[0; 16]);
-    let mut damaged = good.clone();
+fn bad_datagrams() -> Vec<(DropReason, Vec<u8>)> {
+    let valid = checksummed(&header(), &[0; 16]);
+    let mut damaged = valid.clone();
     damaged[HEADER_BYTES + 3] ^= 0x10;
     let newer = Header { version: VERSION + 9, readable_by: VERSION + 9, ..header() };
     let older = Header { version: 1, readable_by: 1, ..header() };
@@ -50,19 +50,19 @@ fn refusals() -> Vec<(DropReason, Vec<u8>)> {
     let foreign = Header { cluster: ClusterTag(header().cluster.0 ^ 1), ..header() };
     // A section whose declared length exceeds the packet.
     let broken = [&[0; 16][..], &[0xff; 8]].concat();
-    let oversized = [&good[..], &vec![0; PACKET_BYTES_MAX]].concat();
+    let oversized = [&valid[..], &vec![0; PACKET_BYTES_MAX]].concat();
     vec![
         (DropReason::NotWeft, b"GET / HTTP/1.1\r\n\r\n".to_vec()),
         (DropReason::NotWeft, vec![!MAGIC; 600]),
-        (DropReason::Truncated, good[..HEADER_BYTES - 1].to_vec()),
-        (DropReason::Truncated, good[..HEADER_BYTES + 3].to_vec()),
-        (DropReason::FutureVersion, sealed(&newer, &[0; 16])),
-        (DropReason::PastVersion, sealed(&older, &[0; 16])),
-        (DropReason::ForeignCluster, sealed(&foreign, &[0; 16])),
-        (DropReason::UnknownKey, sealed(&keyed, &[0; 16])),
+        (DropReason::Truncated, valid[..HEADER_BYTES - 1].to_vec()),
+        (DropReason::Truncated, valid[..HEADER_BYTES + 3].to_vec()),
+        (DropReason::FutureVersion, checksummed(&newer, &[0; 16])),
+        (DropReason::PastVersion, checksummed(&older, &[0; 16])),
+        (DropReason::ForeignCluster, checksummed(&foreign, &[0; 16])),
+        (DropReason::UnknownKey, checksummed(&keyed, &[0; 16])),
         (DropReason::BadTag, damaged),
         (DropReason::Oversized, oversized),
-        (DropReason::Truncated, sealed(&header(), &broken)),
+        (DropReason::Truncated, checksummed(&header(), &broken)),
     ]
 }
 
@@ -77,58 +77,59 @@ fn send(to: SocketAddr, datagram: &[u8]) {
 }
 
 #[test]
-fn datagrams_that_make_no_sense_are_counted_by_reason_and_change_nothing() {
+fn malformed_datagrams_are_counted_by_reason_and_ignored() {
     let agents = loopback_mesh(&["a", "b"]);
     publish(&agents[0], "before", 100);
-    wait_for_convergence(&agents, 100, SOON);
+    wait_for_convergence(&agents, 100, TIMEOUT);
     let target = &agents[1];
     let members = names_in_state(target, "alive");
 
-    for (reason, datagram) in refusals() {
+    for (reason, datagram) in bad_datagrams() {
         let before = dropped(target, reason);
-        for _ in 0..EACH {
+        for _ in 0..COPIES {
             send(target.mesh(), &datagram);
         }
-        let expected = before + EACH as f64;
-        let what = format!("{EACH} datagrams are counted as {reason}");
-        wait_until(&what, SOON, || dropped(target, reason) >= expected);
+        let expected = before + COPIES as f64;
+        let description = format!("{COPIES} datagrams are counted as {reason}");
+        wait_until(&description, TIMEOUT, || dropped(target, reason) >= expected);
         assert_eq!(dropped(target, reason), expected, "{reason}");
     }
 
     assert_eq!(names_in_state(target, "alive"), members);
     assert_eq!(complete_vector(target), complete_vector(&agents[0]));
     publish(&agents[0], "after", 100);
-    wait_for_convergence(&agents, 200, SOON);
+    wait_for_convergence(&agents, 200, TIMEOUT);
 }
 
 #[test]
-fn real_packets_with_any_byte_damaged_change_nothing() {
+fn corrupted_or_truncated_packets_are_ignored() {
     // Pose as a seed to obtain a real packet, the agent's hello request.
     let seed = UdpSocket::bind("127.0.0.1:0").unwrap();
-    seed.set_read_timeout(Some(SOON)).unwrap();
+    seed.set_read_timeout(Some(TIMEOUT)).unwrap();
     let spec = crate::support::loopback_agent("a").with("--seed", seed.local_addr().unwrap());
     let agent = Agent::start(spec);
     let mut buffer = [0; PACKET_BYTES_MAX];
     let (length, _) = seed.recv_from(&mut buffer).expect("the agent contacts its seed");
     let packet = &buffer[..length];
 
-    let reasons = || DropReason::ALL.into_iter().map(|reason| dropped(&agent, reason)).sum::<f64>();
-    let before = reasons();
+    let total_dropped =
+        || DropReason::ALL.into_iter().map(|reason| dropped(&agent, reason)).sum::<f64>();
+    let before = total_dropped();
     let mut sent = 0.0;
-    for at in 0..length {
+    for offset in 0..length {
         let mut damaged = packet.to_vec();
-        damaged[at] ^= 0x81;
+        damaged[offset] ^= 0x81;
         send(agent.mesh(), &damaged);
-        send(agent.mesh(), &packet[..at]);
+        send(agent.mesh(), &packet[..offset]);
         sent += 2.0;
     }
-    wait_until("all packets are dropped", SOON, || reasons() >= before + sent);
+    wait_until("all packets are dropped", TIMEOUT, || total_dropped() >= before + sent);
     assert_eq!(agent.alive(), 1);
     assert!(complete_vector(&agent).is_some_and(|vector| vector.is_empty()));
 }
 
 #[test]
-fn an_empty_prefix_is_refused_for_it_would_drop_everything() {
-    let run = weft(&["invalidate", "--prefix=", "--agent", "127.0.0.1:1"]);
-    assert_eq!(run.status.code(), Some(2), "{run:?}");
+fn empty_prefix_is_rejected() {
+    let output = weft(&["invalidate", "--prefix=", "--agent", "127.0.0.1:1"]);
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
 }

@@ -7,7 +7,7 @@ use tokio::time::timeout;
 use weft::{EntryOptions, Mesh, Traffic, WatchFilter};
 use weft_test_support::ports;
 
-use super::{eventually, peer, shows, start};
+use super::{eventually, peer, start, wait_for_status};
 use crate::agents::Agent;
 use crate::support::{loopback_agent, weft};
 
@@ -16,25 +16,29 @@ fn has_stats(mesh: &Mesh, namespace: &str) -> bool {
 }
 
 #[tokio::test]
-async fn the_last_handle_of_a_namespace_takes_its_memory_along() {
+async fn dropping_the_last_cache_handle_frees_its_memory() {
     let mesh = start(peer("memory", "only")).await;
     let cache = mesh.cache::<Arc<str>>("pages").unwrap();
-    let again = mesh.cache::<Arc<str>>("pages").unwrap();
+    let second = mesh.cache::<Arc<str>>("pages").unwrap();
     let value: Arc<str> = "page".into();
     assert!(cache.reserve("key").fill(Arc::clone(&value)));
     mesh.refresh().await;
     assert!(has_stats(&mesh, "pages"));
 
     drop(cache);
-    assert_eq!(again.get("key").as_deref(), Some("page"), "the other handle keeps the cache alive");
-    drop(again);
+    assert_eq!(
+        second.get("key").as_deref(),
+        Some("page"),
+        "the other handle keeps the cache alive"
+    );
+    drop(second);
     // The maintenance thread may briefly keep a reference.
-    let gone = async {
+    let freed = async {
         while Arc::strong_count(&value) > 1 {
             mesh.refresh().await;
         }
     };
-    timeout(Duration::from_secs(20), gone).await.expect("the cached value is dropped");
+    timeout(Duration::from_secs(20), freed).await.expect("the cached value is dropped");
     mesh.refresh().await;
     assert!(!has_stats(&mesh, "pages"));
 
@@ -44,30 +48,30 @@ async fn the_last_handle_of_a_namespace_takes_its_memory_along() {
 }
 
 /// Returns this process's resident set size, in KiB.
-fn resident() -> usize {
+fn resident_kib() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").expect("procfs is mounted");
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("a field");
     line.trim().trim_end_matches(" kB").parse().expect("a number")
 }
 
 #[tokio::test]
-async fn ten_thousand_caches_cost_what_they_hold() {
+async fn ten_thousand_caches_use_memory_in_proportion_to_entries() {
     const CACHES: usize = 10_000;
     let mesh = Mesh::standalone("many").start().await.unwrap();
-    let before = resident();
+    let before = resident_kib();
     let cache = |number| mesh.cache::<u64>(&format!("cache-{number}")).expect("open the cache");
     let caches: Vec<_> = (0..CACHES).map(cache).collect();
-    let empty = resident() - before;
+    let empty = resident_kib() - before;
     assert!(empty < CACHES * 64, "{} KiB for an empty cache", empty / CACHES);
     for cache in &caches {
         assert!((0..10_u64).all(|key| cache.reserve(key.to_le_bytes()).fill(key)));
     }
-    let full = resident() - before;
+    let full = resident_kib() - before;
     assert!(full < 2 << 20, "{} MiB", full >> 10);
 }
 
 #[tokio::test]
-async fn a_million_tags_and_ten_thousand_prefixes_that_nobody_has_leave_everything() {
+async fn unmatched_tag_and_prefix_invalidations_keep_entries() {
     const ENTRIES: u32 = 10_000;
     /// The longest prefix length that fits at this count.
     const PREFIX_BYTES: usize = 300;
@@ -86,12 +90,12 @@ async fn a_million_tags_and_ten_thousand_prefixes_that_nobody_has_leave_everythi
         pages.invalidate_prefix(prefix).local().unwrap();
     }
     assert_eq!(pages.stats().overflows, 0);
-    let left = (0..ENTRIES).filter(|key| pages.get(key.to_le_bytes()).is_some()).count();
-    assert!(left >= ENTRIES as usize * 99 / 100, "{left} of {ENTRIES} are left");
+    let remaining = (0..ENTRIES).filter(|key| pages.get(key.to_le_bytes()).is_some()).count();
+    assert!(remaining >= ENTRIES as usize * 99 / 100, "{remaining} of {ENTRIES} are left");
 }
 
 #[tokio::test]
-async fn a_peer_whose_only_seed_is_itself_is_the_first_one() {
+async fn peer_seeded_with_itself_becomes_ready() {
     let addr = ports::reserve();
     let mesh = start(Mesh::builder("itself").name("one").bind(addr).seed(addr.to_string())).await;
     assert!(timeout(Duration::from_secs(30), mesh.ready()).await.expect("ready after about 10 s"));
@@ -99,7 +103,7 @@ async fn a_peer_whose_only_seed_is_itself_is_the_first_one() {
 }
 
 #[tokio::test]
-async fn a_standalone_mesh_caches_and_sends_nothing() {
+async fn standalone_mesh_caches_without_sending() {
     let mesh = Mesh::standalone("alone").start().await.unwrap();
     let cache = mesh.cache::<u32>("users").unwrap();
     for n in 0..1_000_u32 {
@@ -120,21 +124,21 @@ async fn a_standalone_mesh_caches_and_sends_nothing() {
 }
 
 #[tokio::test]
-async fn a_whole_cache_is_dropped_from_the_command_line() {
+async fn invalidate_all_command_clears_one_namespace() {
     let agent = Agent::start(loopback_agent("agent"));
     let mesh = start(peer("weft", "library").seed(agent.mesh().to_string())).await;
-    shows(&mesh, "membership converges", |status| status.members_alive == 2).await;
+    wait_for_status(&mesh, "membership converges", |status| status.members_alive == 2).await;
     let [users, pages, default] =
         ["users", "pages", "default"].map(|name| mesh.cache::<u8>(name).unwrap());
     assert!(users.reserve("1").fill(1) && users.reserve("2").fill(2) && pages.reserve("1").fill(3));
     assert!(default.reserve("1").fill(4));
-    let at = agent.http().to_string();
-    let done = weft(&["invalidate", "-n", "users", "--all", "--agent", &at]);
-    assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    let addr = agent.http().to_string();
+    let output = weft(&["invalidate", "-n", "users", "--all", "--agent", &addr]);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     eventually("the namespace is cleared", || users.get("1").is_none() && users.get("2").is_none())
         .await;
     assert_eq!(pages.get("1"), Some(3), "other namespaces are untouched");
-    let all = weft(&["invalidate", "--all", "--agent", &at]);
+    let all = weft(&["invalidate", "--all", "--agent", &addr]);
     assert!(all.status.success(), "{}", String::from_utf8_lossy(&all.stderr));
     eventually("the default namespace is cleared", || default.get("1").is_none()).await;
 }

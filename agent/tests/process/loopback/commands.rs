@@ -11,15 +11,15 @@ use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::wire::value::VALUE_KEY_BYTES_MAX;
 use weft_test_support::wait_until;
 
-use super::client_errors::{AGENT, USAGE, ask, said, text, watch};
+use super::client_errors::{EXIT_AGENT, EXIT_USAGE, assert_exit, run_client, text, watch};
 use super::{peer, start};
 use crate::agents::Agent;
-use crate::support::{SOON, WEFT, loopback_agent, weft};
+use crate::support::{TIMEOUT, WEFT, loopback_agent, weft};
 
 /// Starts a ready agent that replicates `carts`.
 fn replica() -> Agent {
     let agent = Agent::start(loopback_agent("a").with("--held", "carts"));
-    wait_until("the agent is ready", SOON, || agent.get("/readyz").is_ok());
+    wait_until("the agent is ready", TIMEOUT, || agent.get("/readyz").is_ok());
     agent
 }
 
@@ -38,7 +38,7 @@ fn invalidate_list(agent: &Agent, flags: &[&str], input: &[u8]) -> Output {
 }
 
 /// Returns the stdout of a command that succeeded without a warning.
-fn quiet(output: &Output) -> String {
+fn clean_stdout(output: &Output) -> String {
     assert!(output.status.success() && output.stderr.is_empty(), "{}", text(&output.stderr));
     text(&output.stdout)
 }
@@ -77,16 +77,17 @@ fn utf16(text: &str, order: fn(u16) -> [u8; 2]) -> Vec<u8> {
 fn key_list_in_any_text_encoding_invalidates_the_same_keys() {
     let agent = replica();
     let expected = records_of(&agent, &[b"ann", "zo\u{eb} b".as_bytes()]);
-    let marked = "\u{feff}ann\r\nzo\u{eb} b\r\n";
+    let with_bom = "\u{feff}ann\r\nzo\u{eb} b\r\n";
     for (flags, input) in [
-        (&[][..], marked.as_bytes()),
-        (&[], &utf16(marked, u16::to_le_bytes)),
-        (&[], &utf16(marked, u16::to_be_bytes)),
+        (&[][..], with_bom.as_bytes()),
+        (&[], &utf16(with_bom, u16::to_le_bytes)),
+        (&[], &utf16(with_bom, u16::to_be_bytes)),
         (&[], "ann\rzo\u{eb} b\r".as_bytes()),
         (&[], "\nann\n \t\n\u{feff}zo\u{eb} b".as_bytes()),
         (&["--trim"], " ann\t\n\u{a0}zo\u{eb} b \n".as_bytes()),
     ] {
-        let run = || assert_eq!(quiet(&invalidate_list(&agent, flags, input)), "2 published\n");
+        let run =
+            || assert_eq!(clean_stdout(&invalidate_list(&agent, flags, input)), "2 published\n");
         assert_eq!(published(&agent, run), expected, "{input:?}");
     }
 }
@@ -103,7 +104,7 @@ fn key_list_with_an_ambiguous_line_is_rejected() {
         (&utf16("ann\nbob\n", u16::to_le_bytes), ["line 1", "UTF-16"]),
     ] {
         let words = [&words[..], &["--verbatim"]].concat();
-        let run = || said(&invalidate_list(&agent, &[], input), USAGE, &words);
+        let run = || assert_exit(&invalidate_list(&agent, &[], input), EXIT_USAGE, &words);
         assert_eq!(published(&agent, run), []);
     }
 }
@@ -112,9 +113,10 @@ fn key_list_with_an_ambiguous_line_is_rejected() {
 fn key_list_with_verbatim_keeps_every_byte() {
     let agent = replica();
     let keys: [&[u8]; 4] = [b"\xff\xfea\0", b" ann \xff", b"\xef\xbb\xbfa\rb\xff", b"\xff "];
-    let run = || drop(quiet(&invalidate_list(&agent, &["--verbatim"], &keys.join(&b"\r\n"[..]))));
+    let run =
+        || drop(clean_stdout(&invalidate_list(&agent, &["--verbatim"], &keys.join(&b"\r\n"[..]))));
     assert_eq!(published(&agent, run), records_of(&agent, &keys));
-    let run = || drop(quiet(&invalidate_list(&agent, &["--verbatim"], b" ann \n \n")));
+    let run = || drop(clean_stdout(&invalidate_list(&agent, &["--verbatim"], b" ann \n \n")));
     assert_eq!(published(&agent, run), records_of(&agent, &[b" ann ", b" "]));
 }
 
@@ -123,11 +125,11 @@ fn key_list_stops_reading_at_the_key_limit() {
     let agent = replica();
     for flags in [&[][..], &["--verbatim"]] {
         let longest = [&[b'x'; KEY_BYTES_MAX][..], b"\r\n"].concat();
-        assert_eq!(quiet(&invalidate_list(&agent, flags, &longest)), "1 published\n");
+        assert_eq!(clean_stdout(&invalidate_list(&agent, flags, &longest)), "1 published\n");
         let input = [longest, vec![b'x'; 10_000_000]].concat();
         let (output, read_all) =
             pipe(&agent, &[&["invalidate", "--stdin"], flags].concat(), &input);
-        said(&output, USAGE, &["line 2", "65536 bytes"]);
+        assert_exit(&output, EXIT_USAGE, &["line 2", "65536 bytes"]);
         assert!(!read_all);
     }
 }
@@ -142,35 +144,42 @@ fn invalidate_warns_about_likely_mistakes_on_stderr() {
         (&["-n", "users", "zoe\u{308}"], ["combining accent", "NFC"]),
         (&["-n", "users", "--tag", "a,b"], ["\"a,b\"", "repeat the flag"]),
     ] {
-        let output = ask(&agent, &[&["invalidate"], args].concat());
-        said(&output, 0, &words);
+        let output = run_client(&agent, &[&["invalidate"], args].concat());
+        assert_exit(&output, 0, &words);
         assert_eq!(text(&output.stdout), "1 published\n");
     }
-    said(&invalidate_list(&agent, &[], b"a\nb*\nc*\n"), 0, &["\"b*\"", "--pattern"]);
-    said(&invalidate_list(&agent, &[], b""), 0, &["no keys"]);
-    let output = ask(&agent, &["invalidate", "42", "-o", "json"]);
+    assert_exit(&invalidate_list(&agent, &[], b"a\nb*\nc*\n"), 0, &["\"b*\"", "--pattern"]);
+    assert_exit(&invalidate_list(&agent, &[], b""), 0, &["no keys"]);
+    let output = run_client(&agent, &["invalidate", "42", "-o", "json"]);
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!((&report["published"], &report["namespaces"]), (&json!(1), &json!(["default"])));
     assert!(report["warnings"][0].is_string(), "{report}");
-    said(&ask(&agent, &["lease", "login", "--revoke"]), 0, &["\"default\""]);
-    said(&ask(&agent, &["publish", "42", "shipped"]), 0, &["\"default\""]);
-    said(&ask(&agent, &["delete", "-n", "carts", "a*"]), 0, &["\"a*\"", "--all"]);
-    said(&ask(&agent, &["dump", "-n", "carts", "--prefix", "a*"]), 0, &["\"a*\""]);
+    assert_exit(&run_client(&agent, &["lease", "login", "--revoke"]), 0, &["\"default\""]);
+    assert_exit(&run_client(&agent, &["publish", "42", "shipped"]), 0, &["\"default\""]);
+    assert_exit(&run_client(&agent, &["delete", "-n", "carts", "a*"]), 0, &["\"a*\"", "--all"]);
+    assert_exit(&run_client(&agent, &["dump", "-n", "carts", "--prefix", "a*"]), 0, &["\"a*\""]);
 }
 
 /// Waits until `other` knows that `peer` replicates `carts`, and checks the resulting hints.
-fn points_to_replica(other: &Agent, peer: &str) {
-    let invalidate = || ask(other, &["invalidate", "-n", "carts", "ann"]);
-    wait_until("the metadata arrives", SOON, || !invalidate().stderr.is_empty());
-    said(&invalidate(), 0, &[peer, "weft delete"]);
-    said(&ask(other, &["delete", "-n", "carts", "ann"]), AGENT, &["--replicated carts", peer]);
-    quiet(&ask(other, &["invalidate", "-n", "cart", "ann"]));
+fn assert_points_to_replica(other: &Agent, peer: &str) {
+    let invalidate = || run_client(other, &["invalidate", "-n", "carts", "ann"]);
+    wait_until("the metadata arrives", TIMEOUT, || !invalidate().stderr.is_empty());
+    assert_exit(&invalidate(), 0, &[peer, "weft delete"]);
+    assert_exit(
+        &run_client(other, &["delete", "-n", "carts", "ann"]),
+        EXIT_AGENT,
+        &["--replicated carts", peer],
+    );
+    clean_stdout(&run_client(other, &["invalidate", "-n", "cart", "ann"]));
 }
 
 #[test]
 fn invalidate_warns_if_another_agent_replicates_the_namespace() {
     let replica = replica();
-    points_to_replica(&Agent::start(loopback_agent("b").with("--seed", replica.mesh())), "peer a");
+    assert_points_to_replica(
+        &Agent::start(loopback_agent("b").with("--seed", replica.mesh())),
+        "peer a",
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
@@ -183,9 +192,12 @@ async fn invalidate_warns_if_a_service_replicates_the_namespace() {
     tokio::spawn(admin.serve());
     let clients = tokio::task::spawn_blocking(move || {
         let embedded = |command| weft(&[command, "-n", "carts", "ann", "--agent", &addr]);
-        said(&embedded("invalidate"), 0, &["peer service", "weft delete"]);
-        said(&embedded("get"), AGENT, &["404", "embedded in a service"]);
-        points_to_replica(&Agent::start(loopback_agent("b").with("--seed", seed)), "peer service");
+        assert_exit(&embedded("invalidate"), 0, &["peer service", "weft delete"]);
+        assert_exit(&embedded("get"), EXIT_AGENT, &["404", "embedded in a service"]);
+        assert_points_to_replica(
+            &Agent::start(loopback_agent("b").with("--seed", seed)),
+            "peer service",
+        );
     });
     clients.await.unwrap();
     mesh.leave().await;
@@ -209,11 +221,16 @@ fn namespace_list_is_applied_to_each_name_or_rejected() {
         &["why", "k"],
         &["invalidate", "k", "--wait", "sent"],
     ] {
-        said(&ask(&agent, &[command, &["-n", "carts,users"]].concat()), USAGE, &["one namespace"]);
+        assert_exit(
+            &run_client(&agent, &[command, &["-n", "carts,users"]].concat()),
+            EXIT_USAGE,
+            &["one namespace"],
+        );
     }
-    let only = |peers| ask(&agent, &["invalidate", "-n", "users", "k", "--only-peer", peers]);
-    said(&only("x, x"), AGENT, &["unknown target \"x\""]);
-    said(&only(","), USAGE, &["--only-peer", "empty"]);
+    let only =
+        |peers| run_client(&agent, &["invalidate", "-n", "users", "k", "--only-peer", peers]);
+    assert_exit(&only("x, x"), EXIT_AGENT, &["unknown target \"x\""]);
+    assert_exit(&only(","), EXIT_USAGE, &["--only-peer", "empty"]);
 }
 
 #[test]
@@ -221,7 +238,8 @@ fn longest_key_works_in_every_command() {
     let agent = replica();
     // One that needs no percent-encoding, and one in which every byte does.
     for key in ["k", "\u{e9}"].map(|unit| unit.repeat(VALUE_KEY_BYTES_MAX / unit.len())) {
-        let run = |args: &[&str]| quiet(&ask(&agent, &[args, &["-n", "carts"]].concat()));
+        let run =
+            |args: &[&str]| clean_stdout(&run_client(&agent, &[args, &["-n", "carts"]].concat()));
         run(&["set", "other", "1"]);
         let watchers = ["--key", "--prefix"].map(|flag| watch(&agent, &[flag, &key, "-c", "1"]));
         run(&["set", &key, "3 apples"]);
@@ -238,33 +256,37 @@ fn longest_key_works_in_every_command() {
 #[test]
 fn oversized_arguments_are_rejected_with_the_limit() {
     let agent = replica();
-    let run = |args: &[&str]| ask(&agent, &[args, &["-n", "carts"]].concat());
-    quiet(&run(&["set", "kept", "1"]));
+    let run = |args: &[&str]| run_client(&agent, &[args, &["-n", "carts"]].concat());
+    clean_stdout(&run(&["set", "kept", "1"]));
     for key in [VALUE_KEY_BYTES_MAX + 1, 66_000].map(|len| "k".repeat(len)) {
         let limit = ["the limit is 32000 bytes"];
-        said(&run(&["set", &key, "1"]), AGENT, &limit);
-        said(&run(&["delete", "kept", &key]), AGENT, &limit);
+        assert_exit(&run(&["set", &key, "1"]), EXIT_AGENT, &limit);
+        assert_exit(&run(&["delete", "kept", &key]), EXIT_AGENT, &limit);
         let filters = [["dump", "--prefix"], ["watch", "--key"], ["watch", "--prefix"]];
         for command in filters.iter().map(|pair| &pair[..]).chain([&["get"][..], &["why"]]) {
-            said(&run(&[command, &[&key]].concat()), USAGE, &limit);
+            assert_exit(&run(&[command, &[&key]].concat()), EXIT_USAGE, &limit);
         }
     }
-    assert_eq!(quiet(&run(&["get", "kept"])), "1\n");
+    assert_eq!(clean_stdout(&run(&["get", "kept"])), "1\n");
     let long = "k".repeat(66_000);
     for args in [["watch", "--pattern"], ["watch", "--topic"], ["watch", "-n"], ["dump", "-n"]] {
-        said(&ask(&agent, &[&args[..], &[&long]].concat()), USAGE, &["URL", "limit is 65200"]);
+        assert_exit(
+            &run_client(&agent, &[&args[..], &[&long]].concat()),
+            EXIT_USAGE,
+            &["URL", "limit is 65200"],
+        );
     }
     let key = "\u{1}".repeat(VALUE_KEY_BYTES_MAX);
-    said(&run(&[&["delete"][..], &[&*key; 23]].concat()), USAGE, &["limit is 4194304"]);
-    said(&run(&["set", "k", "v", "--ttl", "90d"]), USAGE, &["49d"]);
+    assert_exit(&run(&[&["delete"][..], &[&*key; 23]].concat()), EXIT_USAGE, &["limit is 4194304"]);
+    assert_exit(&run(&["set", "k", "v", "--ttl", "90d"]), EXIT_USAGE, &["49d"]);
 }
 
 #[test]
 fn set_stores_stdin_unchanged_up_to_the_limit() {
     let agent = replica();
     for value in [vec![1; 1_000_000], b"\xef\xbb\xbf a\r\n".to_vec(), b"\xff\xfea\0".to_vec()] {
-        quiet(&pipe(&agent, &["set", "-n", "carts", "k"], &value).0);
-        assert!(ask(&agent, &["get", "-n", "carts", "k", "--raw"]).stdout == value);
+        clean_stdout(&pipe(&agent, &["set", "-n", "carts", "k"], &value).0);
+        assert!(run_client(&agent, &["get", "-n", "carts", "k", "--raw"]).stdout == value);
     }
 }
 
@@ -274,7 +296,7 @@ fn rejected_large_request_reports_the_error_and_not_a_broken_pipe() {
     let mut token = tempfile::NamedTempFile::new().unwrap();
     token.write_all(b"a-token-that-the-agent-lacks").unwrap();
     let args = ["set", "-n", "carts", "k", "--token-file", token.path().to_str().unwrap()];
-    said(&pipe(&agent, &args, &vec![0; 1_000_000]).0, AGENT, &["401"]);
+    assert_exit(&pipe(&agent, &args, &vec![0; 1_000_000]).0, EXIT_AGENT, &["401"]);
     let error =
         |path, bytes| agent.request("POST", path, &" ".repeat(bytes)).unwrap_err().to_string();
     let too_large = error("/v1/invalidate", 10_000_000);
@@ -298,13 +320,13 @@ fn error_messages_quote_a_bounded_part_of_the_input() {
     for args in [&["status", "--timeout", &long][..], &[&long]] {
         let output = weft(args);
         assert!(output.stderr.len() < 3_000);
-        said(&output, USAGE, &["--help"]);
+        assert_exit(&output, EXIT_USAGE, &["--help"]);
     }
 }
 
 #[test]
 fn unknown_path_gets_404_without_a_token() {
-    let error = replica().get_as_stranger("/healthz").unwrap_err().to_string();
+    let error = replica().get_unauthenticated("/healthz").unwrap_err().to_string();
     assert!(["404", "/livez", "/readyz"].iter().all(|word| error.contains(word)), "{error}");
 }
 
@@ -313,8 +335,8 @@ fn watch_warns_that_key_filters_pass_hashed_records() {
     let agent = replica();
     for filter in [["--prefix", "user:"], ["--pattern", "user:*"]] {
         let watcher = watch(&agent, &[&filter[..], &["--count", "1"]].concat());
-        quiet(&ask(&agent, &["invalidate", "-n", "users", "other"]));
-        said(&watcher.wait_with_output().unwrap(), 0, &[filter[0], "key hash"]);
+        clean_stdout(&run_client(&agent, &["invalidate", "-n", "users", "other"]));
+        assert_exit(&watcher.wait_with_output().unwrap(), 0, &[filter[0], "key hash"]);
     }
 }
 
@@ -343,7 +365,7 @@ fn timeout_with_wait_also_limits_acked() {
         let request = mock(200, &json!({"schema": 1, "published": 1}), |addr| {
             let flags =
                 ["--acked", "1", "--wait", "applied", "--timeout", timeout, "--agent", addr];
-            quiet(&weft(&[&["invalidate", "-n", "users", "42"], &flags[..]].concat()));
+            clean_stdout(&weft(&[&["invalidate", "-n", "users", "42"], &flags[..]].concat()));
         });
         assert_eq!(serde_json::from_str::<Value>(&request).unwrap()["timeout_ms"], expected);
     }
@@ -361,10 +383,10 @@ fn on_terminal(addr: &str, args: &str) -> String {
 /// Clears the screen in two ways, and reverses the text that follows.
 const ESCAPES: &str = "x\u{1b}[2J\u{9b}2J\u{202e}y";
 
-fn assert_escaped(shown: &str) {
+fn assert_escaped(output: &str) {
     assert!(
-        shown.contains("[2J") && !shown.contains(['\u{1b}', '\u{9b}', '\u{202e}']),
-        "{shown:?}"
+        output.contains("[2J") && !output.contains(['\u{1b}', '\u{9b}', '\u{202e}']),
+        "{output:?}"
     );
 }
 
@@ -372,7 +394,7 @@ fn assert_escaped(shown: &str) {
 fn terminal_output_escapes_values_and_piped_output_does_not() {
     let agent = replica();
     let addr = agent.http().to_string();
-    quiet(&ask(&agent, &["set", "-n", "carts", "k", ESCAPES]));
+    clean_stdout(&run_client(&agent, &["set", "-n", "carts", "k", ESCAPES]));
     for command in ["get -n carts k", "dump -n carts", "watch -n carts --after 0 -c 1"] {
         assert_escaped(&on_terminal(&addr, command));
         assert_escaped(&on_terminal(&addr, &format!("{command} -o json")));
@@ -381,7 +403,10 @@ fn terminal_output_escapes_values_and_piped_output_does_not() {
         serde_json::from_str(&on_terminal(&addr, "get -n carts k -o json")).unwrap();
     assert_eq!(document["value"], ESCAPES);
     assert_eq!(on_terminal(&addr, "get -n carts k --raw"), ESCAPES);
-    assert_eq!(quiet(&ask(&agent, &["get", "-n", "carts", "k"])), format!("{ESCAPES}\n"));
+    assert_eq!(
+        clean_stdout(&run_client(&agent, &["get", "-n", "carts", "k"])),
+        format!("{ESCAPES}\n")
+    );
 }
 
 #[test]
@@ -407,14 +432,21 @@ fn agent_address_may_omit_the_scheme_or_host() {
     let agent = replica();
     let port = agent.http().port();
     for prefix in ["localhost:", "HTTP://localhost:", ":", ""] {
-        quiet(&weft(&["invalidate", "-n", "users", "k", "--agent", &format!("{prefix}{port}")]));
+        clean_stdout(&weft(&[
+            "invalidate",
+            "-n",
+            "users",
+            "k",
+            "--agent",
+            &format!("{prefix}{port}"),
+        ]));
     }
-    quiet(&weft(&["members", "--http", &format!("localhost:{port}")]));
+    clean_stdout(&weft(&["members", "--http", &format!("localhost:{port}")]));
 }
 
 #[test]
 fn help_version_and_completions_are_commands() {
-    let stdout = |args: &[&str]| quiet(&weft(args));
+    let stdout = |args: &[&str]| clean_stdout(&weft(args));
     assert_eq!(stdout(&["help"]), stdout(&["--help"]));
     assert_eq!(stdout(&["help", "keys", "add"]), stdout(&["keys", "add", "--help"]));
     assert_eq!(stdout(&["version"]), stdout(&["--version"]));

@@ -10,10 +10,10 @@ use weft::{Mesh, StartError, new_key};
 use weft_proto::error::DropReason;
 use weft_test_support::{ports, wait_until};
 
-use super::{all_see_each_other, applies, peer, start};
+use super::{peer, start, wait_for_applied, wait_for_membership};
 use crate::agents::{Agent, AgentSpec, signal};
 use crate::support::{
-    SOON, WEFT, flushes, loopback_agent, new_key_file, publish, wait_for_agreement,
+    TIMEOUT, WEFT, flushes, loopback_agent, new_key_file, publish, wait_for_agreement,
     wait_for_convergence, weft,
 };
 
@@ -40,7 +40,7 @@ fn keys(agent: &Agent, args: &[&str]) -> Result<String, String> {
 }
 
 #[test]
-fn keys_change_under_load_and_nothing_is_lost() {
+fn key_rotation_under_load_loses_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
     let (old_file, old) = new_key_file(&dir, "old");
     let (new_file, new) = new_key_file(&dir, "new");
@@ -60,8 +60,8 @@ fn keys_change_under_load_and_nothing_is_lost() {
         let rotated = std::panic::catch_unwind(|| {
             assert!(keys(&agents[0], &["add", new_file]).unwrap().contains(&new));
             assert!(keys(&agents[1], &["add", new_file]).unwrap().contains(&new));
-            let refused = keys(&agents[0], &["use", &new]).expect_err("c lacks the key");
-            assert!(refused.contains("missing: c"), "{refused}");
+            let rejected = keys(&agents[0], &["use", &new]).expect_err("c lacks the key");
+            assert!(rejected.contains("missing: c"), "{rejected}");
             keys(&agents[2], &["add", new_file]).unwrap();
             for agent in &agents {
                 let used = keys(agent, &["use", &new]).unwrap();
@@ -74,7 +74,7 @@ fn keys_change_under_load_and_nothing_is_lost() {
         done.store(true, Ordering::Release);
         rotated.unwrap();
     });
-    wait_for_convergence(&agents, published.into_inner(), SOON);
+    wait_for_convergence(&agents, published.into_inner(), TIMEOUT);
     assert_eq!(flushes(&agents), flushed, "no cache was flushed");
     for agent in &agents {
         let metric = format!("weft_packets_dropped_total{{reason=\"{}\"}}", DropReason::UnknownKey);
@@ -86,127 +86,131 @@ fn keys_change_under_load_and_nothing_is_lost() {
 }
 
 #[test]
-fn an_agent_with_another_key_is_counted_and_stays_outside() {
+fn agents_with_wrong_or_no_key_cannot_join() {
     let dir = tempfile::tempdir().expect("a directory");
     let (key, _) = new_key_file(&dir, "key");
     let (other, _) = new_key_file(&dir, "other");
     let agents = keyed_mesh(&["a", "b"], &key);
     let spec = loopback_agent("c").with("--key-file", other.display());
-    let stranger = Agent::start(spec.with("--seed", agents[0].mesh()));
-    let clear = Agent::start(loopback_agent("d").with("--seed", agents[0].mesh()));
+    let wrong_key = Agent::start(spec.with("--seed", agents[0].mesh()));
+    let no_key = Agent::start(loopback_agent("d").with("--seed", agents[0].mesh()));
     let metric = format!("weft_packets_dropped_total{{reason=\"{}\"}}", DropReason::UnknownKey);
-    wait_until("their packets are dropped", SOON, || agents[0].metric(&metric).unwrap() >= 4.0);
-    assert_eq!([&agents[0], &stranger, &clear].map(Agent::alive), [2, 1, 1]);
+    wait_until("their packets are dropped", TIMEOUT, || agents[0].metric(&metric).unwrap() >= 4.0);
+    assert_eq!([&agents[0], &wrong_key, &no_key].map(Agent::alive), [2, 1, 1]);
     // Both sides warn, in the status and in the log.
     let warned = |agent: &Agent, words: &str| {
         let status = agent.status().expect("fetch the status");
         let warnings = status["warnings"].as_array().expect("a list").clone();
-        let has = |warning: &serde_json::Value| warning.as_str().unwrap().contains(words);
-        warnings.iter().any(has) && agent.log().contains("WARN")
+        let contains_words =
+            |warning: &serde_json::Value| warning.as_str().unwrap().contains(words);
+        warnings.iter().any(contains_words) && agent.log().contains("WARN")
     };
-    wait_until("the member warns", SOON, || warned(&agents[0], "does not accept"));
-    for agent in [&stranger, &clear] {
-        wait_until("the outsider warns", SOON, || warned(agent, "no seed answers"));
+    wait_until("the member warns", TIMEOUT, || warned(&agents[0], "does not accept"));
+    for agent in [&wrong_key, &no_key] {
+        wait_until("the outsider warns", TIMEOUT, || warned(agent, "no seed answers"));
     }
 }
 
 #[test]
-fn a_key_file_that_others_can_read_is_refused_and_never_shown() {
+fn world_readable_key_file_is_rejected_without_printing_the_key() {
     let dir = tempfile::tempdir().expect("a directory");
     let (key, _) = new_key_file(&dir, "key");
     let secret = std::fs::read_to_string(&key).expect("read the key");
     std::fs::set_permissions(&key, Permissions::from_mode(0o644)).expect("set permissions");
     let path = key.display().to_string();
     let output = weft(&["agent", "--key-file", &path, "--bind", "127.0.0.1:0", "--http", "off"]);
-    let said = String::from_utf8(output.stderr).expect("valid UTF-8");
-    assert_eq!(output.status.code(), Some(78), "{said}");
-    assert!(said.contains(&path) && said.contains("chmod 600"), "{said}");
-    assert!(!said.contains(secret.trim()));
+    let stderr = String::from_utf8(output.stderr).expect("valid UTF-8");
+    assert_eq!(output.status.code(), Some(78), "{stderr}");
+    assert!(stderr.contains(&path) && stderr.contains("chmod 600"), "{stderr}");
+    assert!(!stderr.contains(secret.trim()));
 }
 
 /// Runs an agent and returns its whole log. Calls `action` with the admin URL once the agent
 /// responds, then terminates it.
-fn everything_said(spec: &AgentSpec, meanwhile: impl FnOnce(&str)) -> String {
+fn capture_log(spec: &AgentSpec, action: impl FnOnce(&str)) -> String {
     let http = ports::reserve().to_string();
     let mut child = spec.clone().with("--http", &http).command().spawn().expect("spawn");
     let mut stderr = child.stderr.take().expect("stderr is piped");
     let reader = std::thread::spawn(move || {
-        let mut said = String::new();
-        stderr.read_to_string(&mut said).map(|_| said)
+        let mut log = String::new();
+        stderr.read_to_string(&mut log).map(|_| log)
     });
     let url = format!("http://{http}");
-    let answers = || weft(&["keys", "list", "--agent", &url]).status.success();
-    wait_until("the agent responds", SOON, answers);
-    meanwhile(&url);
+    let responds = || weft(&["keys", "list", "--agent", &url]).status.success();
+    wait_until("the agent responds", TIMEOUT, responds);
+    action(&url);
     signal(&child, libc::SIGTERM);
     assert!(child.wait().expect("reap the agent").success());
     reader.join().expect("no panic").expect("valid UTF-8")
 }
 
 #[test]
-fn a_key_is_never_logged_at_any_level() {
+fn keys_are_not_logged_at_any_level() {
     let dir = tempfile::tempdir().expect("a directory");
     let (old_file, old) = new_key_file(&dir, "old");
     let (new_file, new) = new_key_file(&dir, "new");
     let secret = |path: &Path| std::fs::read_to_string(path).expect("read the key");
     let (old_key, new_key) = (secret(&old_file), secret(&new_file));
     let spec = loopback_agent("a").with("--key-file", old_file.display()).with("--log", "trace");
-    let said = everything_said(&spec, |url| {
+    let log = capture_log(&spec, |url| {
         let new_file = new_file.to_str().expect("valid UTF-8");
         // Exercise the error paths: a truncated key, and a key passed in place of an ID.
-        let cut = dir.path().join("cut");
-        std::fs::write(&cut, &new_key[..40]).expect("write the file");
-        std::fs::set_permissions(&cut, Permissions::from_mode(0o600)).expect("set permissions");
-        let refused = weft(&["keys", "add", cut.to_str().expect("valid UTF-8"), "--agent", url]);
-        assert!(!refused.status.success());
-        assert!(!String::from_utf8_lossy(&refused.stderr).contains(&new_key[..16]));
+        let truncated = dir.path().join("cut");
+        std::fs::write(&truncated, &new_key[..40]).expect("write the file");
+        std::fs::set_permissions(&truncated, Permissions::from_mode(0o600))
+            .expect("set permissions");
+        let rejected =
+            weft(&["keys", "add", truncated.to_str().expect("valid UTF-8"), "--agent", url]);
+        assert!(!rejected.status.success());
+        assert!(!String::from_utf8_lossy(&rejected.stderr).contains(&new_key[..16]));
         assert!(!weft(&["keys", "use", new_key.trim(), "--agent", url]).status.success());
         for args in [["add", new_file], ["use", &new], ["drop", &old]] {
-            let done = weft(&[&["keys"][..], &args, &["--agent", url]].concat());
-            assert!(done.status.success(), "{args:?}: {}", String::from_utf8_lossy(&done.stderr));
+            let output = weft(&[&["keys"][..], &args, &["--agent", url]].concat());
+            assert!(
+                output.status.success(),
+                "{args:?}: {}",
+                String::from_utf8_lossy(&output.stderr)
+            );
         }
     });
-    assert!(said.contains(&old) && said.contains(&new), "ids are logged: {said}");
+    assert!(log.contains(&old) && log.contains(&new), "ids are logged: {log}");
     for key in [&old_key, &new_key] {
         for part in [&key[..16], &key[24..40], &key[48..64]] {
-            assert!(!said.to_lowercase().contains(part), "a part of a key was logged");
+            assert!(!log.to_lowercase().contains(part), "a part of a key was logged");
         }
     }
 }
 
 #[test]
-fn a_mesh_in_the_clear_warns_at_its_start_and_in_its_status() {
+fn unencrypted_agent_warns_in_log_and_status() {
     let spec = AgentSpec::new(WEFT, ["--name", "open", "--bind", "0.0.0.0:0", "--insecure"]);
     let spec = spec.with("--advertise", "127.0.0.1:7946");
     let mut status = String::new();
-    let said = everything_said(&spec, |url| {
-        let told = weft(&["status", "--agent", url]);
-        status = String::from_utf8(told.stdout).expect("valid UTF-8");
+    let log = capture_log(&spec, |url| {
+        let output = weft(&["status", "--agent", url]);
+        status = String::from_utf8(output.stdout).expect("valid UTF-8");
     });
-    assert!(
-        said.contains("WARN") && said.contains("neither encrypted nor authenticated"),
-        "{said}"
-    );
+    assert!(log.contains("WARN") && log.contains("neither encrypted nor authenticated"), "{log}");
     assert!(status.contains("off (insecure)"), "{status}");
 }
 
 #[tokio::test]
-async fn a_library_mesh_without_a_key_stays_on_loopback_unless_told_otherwise() {
+async fn mesh_without_key_requires_loopback_or_insecure() {
     let open = || Mesh::builder("open").bind(([0, 0, 0, 0], 0).into());
-    let refused = open().start().await.err();
-    assert!(matches!(refused, Some(StartError::Insecure(_))), "{refused:?}");
+    let rejected = open().start().await.err();
+    assert!(matches!(rejected, Some(StartError::Insecure(_))), "{rejected:?}");
     let advertised = open().advertise(([127, 0, 0, 1], 7_946).into());
     assert!(advertised.clone().insecure(true).start().await.is_ok());
     assert!(advertised.key(new_key().unwrap()).start().await.is_ok());
 }
 
 #[tokio::test]
-async fn a_library_mesh_with_a_key_works_and_changes_it() {
+async fn library_mesh_rotates_its_key() {
     let (old, new) = (new_key().unwrap(), new_key().unwrap());
     let first = start(peer("keyed", "a").key(old.clone())).await;
     let seed = first.status().addr.to_string();
     let meshes: [Mesh; 2] = [first, start(peer("keyed", "b").key(old.clone()).seed(seed)).await];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     for mesh in &meshes {
         mesh.add_key(new.clone()).await.unwrap();
     }
@@ -217,6 +221,6 @@ async fn a_library_mesh_with_a_key_works_and_changes_it() {
         mesh.drop_key(old.id()).await.unwrap();
     }
     meshes[0].invalidate("users", "1").await.unwrap();
-    applies(&meshes[1], "a", 1).await;
+    wait_for_applied(&meshes[1], "a", 1).await;
     assert_eq!(meshes[1].status().keys, [new.id()]);
 }

@@ -7,58 +7,61 @@ use std::time::{Duration, Instant};
 use weft::{Behind, ConsistencyToken, Mesh};
 use weft_test_support::wait_until;
 
-use super::{all_see_each_other, applies, eventually, peer, start};
-use crate::agents::{Agent, POLL, signal};
-use crate::support::{SOON, WEFT, loopback_agent, wait_for_agreement};
+use super::{eventually, peer, start, wait_for_applied, wait_for_membership};
+use crate::agents::{Agent, POLL_INTERVAL, signal};
+use crate::support::{TIMEOUT, WEFT, loopback_agent, wait_for_agreement};
 
 /// Staleness bound. It exceeds the age of a healthy horizon, even on a busy machine.
-const BOUND: Duration = Duration::from_secs(5);
+const MAX_STALENESS: Duration = Duration::from_secs(5);
 
 fn age(mesh: &Mesh) -> Duration {
     mesh.horizon().age.unwrap_or(Duration::MAX)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_token_was_given_for_is_seen_by_whoever_shows_it() {
-    const PATIENCE: Duration = Duration::from_secs(20);
+async fn consistency_token_gives_read_your_writes_on_another_peer() {
+    const READ_TIMEOUT: Duration = Duration::from_secs(20);
     let writer = start(peer("tokens", "writer")).await;
     let seed = writer.status().addr.to_string();
     let meshes = [writer, start(peer("tokens", "reader").seed(seed)).await];
-    all_see_each_other(&meshes).await;
-    let [written, read] = [&meshes[0], &meshes[1]].map(|mesh| mesh.cache::<u32>("users").unwrap());
+    wait_for_membership(&meshes).await;
+    let [writer_cache, reader_cache] =
+        [&meshes[0], &meshes[1]].map(|mesh| mesh.cache::<u32>("users").unwrap());
     for n in 0..500_u32 {
         // Make sure that the reader has the old value, regardless of earlier records.
-        assert!(read.reserve("key").fill(n));
-        written.begin_write("key").await.unwrap().insert(n + 1);
+        assert!(reader_cache.reserve("key").fill(n));
+        writer_cache.begin_write("key").await.unwrap().insert(n + 1);
         let token = meshes[0].token().await.unwrap();
         let token: ConsistencyToken = token.to_string().parse().unwrap();
-        let seen = read.get_at_least("key", &token, PATIENCE).await.unwrap();
+        let seen = reader_cache.get_at_least("key", &token, READ_TIMEOUT).await.unwrap();
         assert_eq!(seen, None, "{n}: the old value is invalidated");
-        let own = written.get_at_least("key", &token, Duration::ZERO).await;
+        let own = writer_cache.get_at_least("key", &token, Duration::ZERO).await;
         assert!(own == Ok(Some(n + 1)) || own == Err(Behind));
     }
     // A token from an unknown origin cannot be satisfied.
     let foreign: ConsistencyToken = format!("w1-{:016x}{:016x}{:016x}", 7, 7, 7).parse().unwrap();
-    let behind = read.get_at_least("key", &foreign, Duration::from_millis(30)).await;
+    let behind = reader_cache.get_at_least("key", &foreign, Duration::from_millis(30)).await;
     assert_eq!(behind, Err(Behind));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_bounded_read_is_served_while_the_mesh_is_fresh_however_old_the_value_is() {
+async fn bounded_staleness_serves_old_entries_while_the_horizon_is_fresh() {
     let first = start(peer("bound", "first")).await;
     let seed = first.status().addr.to_string();
     let meshes = [first, start(peer("bound", "second").seed(seed)).await];
-    all_see_each_other(&meshes).await;
-    eventually("both horizons are fresh", || meshes.iter().all(|mesh| age(mesh) < BOUND)).await;
-    let bounded = meshes[1].cache_builder::<u32>("users").max_staleness(BOUND).build().unwrap();
+    wait_for_membership(&meshes).await;
+    eventually("both horizons are fresh", || meshes.iter().all(|mesh| age(mesh) < MAX_STALENESS))
+        .await;
+    let bounded =
+        meshes[1].cache_builder::<u32>("users").max_staleness(MAX_STALENESS).build().unwrap();
     let filled = Instant::now();
     assert!(bounded.reserve("key").fill(1));
-    while filled.elapsed() < BOUND + BOUND / 2 {
-        tokio::time::sleep(POLL).await;
+    while filled.elapsed() < MAX_STALENESS + MAX_STALENESS / 2 {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     eventually("the entry is served", || bounded.get("key") == Some(1)).await;
     meshes[0].invalidate("users", "key").await.unwrap();
-    applies(&meshes[1], "first", 1).await;
+    wait_for_applied(&meshes[1], "first", 1).await;
     assert_eq!(bounded.get("key"), None, "the entry is invalidated");
 }
 
@@ -70,16 +73,16 @@ pub(super) struct Reader {
 }
 
 /// Environment variable that passes the seed address to a child process.
-pub(super) const SEED: &str = "WEFT_TEST_READER_SEED";
+pub(super) const SEED_VAR: &str = "WEFT_TEST_READER_SEED";
 /// Prefix that distinguishes a response from the test harness's output.
-pub(super) const MARK: &str = "READER ";
+pub(super) const RESPONSE_PREFIX: &str = "READER ";
 
 impl Reader {
     /// Runs an ignored test of this binary as a child process.
     pub(super) fn spawn(test: &str, seed: &str) -> Self {
         let mut child = Command::new(std::env::current_exe().expect("path of the test binary"))
             .args(["--exact", "--ignored", "--nocapture", test])
-            .env(SEED, seed)
+            .env(SEED_VAR, seed)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -89,11 +92,11 @@ impl Reader {
         Self { child, input, output }
     }
 
-    fn ask(&mut self) {
+    fn send_request(&mut self) {
         writeln!(self.input, "read").expect("write to the reader");
     }
 
-    fn answer(&mut self) -> String {
+    fn receive_response(&mut self) -> String {
         let mut line = String::new();
         loop {
             line.clear();
@@ -101,15 +104,15 @@ impl Reader {
                 self.output.read_line(&mut line).expect("read a line") > 0,
                 "the reader exited"
             );
-            if let Some((_, answer)) = line.split_once(MARK) {
-                return answer.trim().to_owned();
+            if let Some((_, response)) = line.split_once(RESPONSE_PREFIX) {
+                return response.trim().to_owned();
             }
         }
     }
 
     pub(super) fn read(&mut self) -> String {
-        self.ask();
-        self.answer()
+        self.send_request();
+        self.receive_response()
     }
 }
 
@@ -123,15 +126,15 @@ impl Drop for Reader {
 /// Entry point of the [`Reader`] process. Does nothing when run directly.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run as a child process by another test"]
-async fn a_reader() {
-    let Ok(seed) = std::env::var(SEED) else { return };
+async fn reader_process() {
+    let Ok(seed) = std::env::var(SEED_VAR) else { return };
     let mesh = start(peer("weft", "reader").seed(seed)).await;
-    let cache = mesh.cache_builder::<u32>("users").max_staleness(BOUND).build().unwrap();
-    eventually("the horizon is fresh", || age(&mesh) < BOUND).await;
+    let cache = mesh.cache_builder::<u32>("users").max_staleness(MAX_STALENESS).build().unwrap();
+    eventually("the horizon is fresh", || age(&mesh) < MAX_STALENESS).await;
     assert!(cache.reserve("key").fill(1));
     for line in std::io::stdin().lock().lines() {
         line.unwrap();
-        println!("{MARK}{}", cache.get("key").map_or("miss", |_| "hit"));
+        println!("{RESPONSE_PREFIX}{}", cache.get("key").map_or("miss", |_| "hit"));
     }
 }
 
@@ -146,7 +149,7 @@ pub(super) fn has_stopped(pid: u32) -> bool {
 }
 
 #[test]
-fn the_first_read_of_a_process_that_was_stopped_refuses_what_is_too_old() {
+fn first_read_after_a_pause_misses_if_the_horizon_is_stale() {
     let agent = Agent::start(loopback_agent("other"));
     let mut reader =
         Reader::spawn("loopback::freshness::reader_process", &agent.mesh().to_string());
@@ -154,27 +157,27 @@ fn the_first_read_of_a_process_that_was_stopped_refuses_what_is_too_old() {
         assert_eq!(reader.read(), "hit");
         Instant::now()
     };
-    wait_until("the fill is older than the bound", SOON, || filled.elapsed() > BOUND);
-    wait_until("the horizon keeps the entry fresh", SOON, || reader.read() == "hit");
+    wait_until("the fill is older than the bound", TIMEOUT, || filled.elapsed() > MAX_STALENESS);
+    wait_until("the horizon keeps the entry fresh", TIMEOUT, || reader.read() == "hit");
 
     // Pause both, so that the horizon cannot advance before the first read.
     agent.pause();
     signal(&reader.child, libc::SIGSTOP);
-    wait_until("both have stopped", SOON, || {
+    wait_until("both have stopped", TIMEOUT, || {
         has_stopped(agent.pid()) && has_stopped(reader.child.id())
     });
     let stopped = Instant::now();
-    reader.ask();
-    wait_until("the pause exceeds the bound", SOON, || stopped.elapsed() > BOUND);
+    reader.send_request();
+    wait_until("the pause exceeds the bound", TIMEOUT, || stopped.elapsed() > MAX_STALENESS);
     signal(&reader.child, libc::SIGCONT);
-    assert_eq!(reader.answer(), "miss");
+    assert_eq!(reader.receive_response(), "miss");
 
     agent.resume();
-    wait_until("the entry is served again", SOON, || reader.read() == "hit");
+    wait_until("the entry is served again", TIMEOUT, || reader.read() == "hit");
 }
 
 #[test]
-fn strict_agents_wait_for_a_killed_peer_until_it_is_forgotten() {
+fn strict_horizon_waits_for_a_killed_peer_until_it_is_forgotten() {
     let mut agents: Vec<Agent> = Vec::new();
     for name in ["a", "b", "c"] {
         let spec = loopback_agent(name).with("--horizon", "strict");
@@ -189,17 +192,17 @@ fn strict_agents_wait_for_a_killed_peer_until_it_is_forgotten() {
         let age = agent.status().ok().and_then(|status| status["horizon"]["age_ms"].as_u64());
         age.is_some_and(|age| age < 3_000)
     };
-    wait_until("all horizons are fresh", SOON, || agents.iter().all(is_fresh));
+    wait_until("all horizons are fresh", TIMEOUT, || agents.iter().all(is_fresh));
     let forget = |agent: &Agent, peer: &str| {
-        let at = agent.http().to_string();
-        let run = Command::new(WEFT).args(["forget", peer, "--agent", &at]).output().unwrap();
-        (run.status.code(), String::from_utf8(run.stdout).unwrap().trim().to_owned())
+        let addr = agent.http().to_string();
+        let output = Command::new(WEFT).args(["forget", peer, "--agent", &addr]).output().unwrap();
+        (output.status.code(), String::from_utf8(output.stdout).unwrap().trim().to_owned())
     };
-    let said = |code, text: &str| (Some(code), text.to_owned());
-    assert_eq!(forget(&agents[0], "b"), said(1, "nothing forgotten: b is alive"));
-    assert_eq!(forget(&agents[0], "d"), said(1, "nothing forgotten: d is not a known peer"));
+    let outcome = |code, text: &str| (Some(code), text.to_owned());
+    assert_eq!(forget(&agents[0], "b"), outcome(1, "nothing forgotten: b is alive"));
+    assert_eq!(forget(&agents[0], "d"), outcome(1, "nothing forgotten: d is not a known peer"));
     drop(agents.pop().unwrap().kill());
-    wait_until("the killed peer holds back the horizons", SOON, || {
+    wait_until("the killed peer holds back the horizons", TIMEOUT, || {
         agents.iter().all(|agent| {
             let horizon =
                 agent.status().map(|status| status["horizon"].clone()).unwrap_or_default();
@@ -208,8 +211,8 @@ fn strict_agents_wait_for_a_killed_peer_until_it_is_forgotten() {
                 && horizon["among_reachable"] == false
         })
     });
-    assert_eq!(forget(&agents[0], "c"), said(0, "1 stream forgotten"));
-    let again = said(0, "nothing to forget: c has left or was already forgotten");
+    assert_eq!(forget(&agents[0], "c"), outcome(0, "1 stream forgotten"));
+    let again = outcome(0, "nothing to forget: c has left or was already forgotten");
     assert_eq!(forget(&agents[0], "c"), again);
-    wait_until("all horizons are fresh again", SOON, || agents.iter().all(is_fresh));
+    wait_until("all horizons are fresh again", TIMEOUT, || agents.iter().all(is_fresh));
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use weft::{Cache, Reservation, Written};
 
-use super::{all_see_each_other, eventually, peer, start};
+use super::{eventually, peer, start, wait_for_membership};
 
 /// The largest possible group, so that a non-atomic apply would be slow enough to observe.
 const KEYS: u32 = 256;
@@ -16,17 +16,17 @@ fn keys() -> impl Iterator<Item = [u8; 4]> {
 }
 
 /// Reads all keys in a tight loop, and reloads them when they are invalidated.
-fn read(cache: &Cache<u32>, source: &AtomicU32, loads: &AtomicU32, end: &AtomicBool) {
-    while !end.load(SeqCst) {
+fn read(cache: &Cache<u32>, source: &AtomicU32, loads: &AtomicU32, stop: &AtomicBool) {
+    while !stop.load(SeqCst) {
         let found = cache.get_many(keys());
-        let there = found.iter().flatten().count();
-        assert!(there == 0 || there == found.len(), "{there} of {}", found.len());
+        let present = found.iter().flatten().count();
+        assert!(present == 0 || present == found.len(), "{present} of {}", found.len());
         assert!(found.iter().all(|value| *value == found[0]), "{found:?}");
-        if there == 0 {
-            let begun: Vec<_> = keys().map(|key| cache.reserve(key)).collect();
+        if present == 0 {
+            let reservations: Vec<_> = keys().map(|key| cache.reserve(key)).collect();
             let value = source.load(SeqCst);
-            if !begun.iter().any(Reservation::is_overtaken) {
-                begun.into_iter().for_each(|load| _ = load.fill(value));
+            if !reservations.iter().any(Reservation::is_overtaken) {
+                reservations.into_iter().for_each(|load| _ = load.fill(value));
                 loads.fetch_add(1, SeqCst);
             }
         }
@@ -34,19 +34,20 @@ fn read(cache: &Cache<u32>, source: &AtomicU32, loads: &AtomicU32, end: &AtomicB
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn another_peer_drops_the_keys_of_a_group_as_one() {
-    let writes = start(peer("groups", "a")).await;
-    let reads = start(peer("groups", "b").seed(writes.status().addr.to_string())).await;
-    let meshes = [writes, reads];
-    all_see_each_other(&meshes).await;
-    let [writer, reader] = [0, 1].map(|at: usize| meshes[at].cache::<u32>("accounts").unwrap());
+async fn group_write_is_invalidated_atomically_on_other_peers() {
+    let writer_mesh = start(peer("groups", "a")).await;
+    let reader_mesh = start(peer("groups", "b").seed(writer_mesh.status().addr.to_string())).await;
+    let meshes = [writer_mesh, reader_mesh];
+    wait_for_membership(&meshes).await;
+    let [writer, reader] =
+        [0, 1].map(|index: usize| meshes[index].cache::<u32>("accounts").unwrap());
     let shared =
         std::sync::Arc::new((AtomicU32::new(0), AtomicU32::new(0), AtomicBool::new(false)));
     let reading = tokio::task::spawn_blocking({
         let shared = std::sync::Arc::clone(&shared);
         move || read(&reader, &shared.0, &shared.1, &shared.2)
     });
-    let (source, loads, end) = &*shared;
+    let (source, loads, stop) = &*shared;
     // Fills are per key, not atomic. Each write therefore waits until the reader has filled all
     // keys, or the reader could see its own partial fill.
     eventually("the reader fills the keys", || loads.load(SeqCst) > 0).await;
@@ -55,12 +56,12 @@ async fn another_peer_drops_the_keys_of_a_group_as_one() {
         let write = writer.begin_write_all(keys()).await.unwrap();
         let value = source.fetch_add(1, SeqCst) + 1;
         assert_eq!(write.insert(keys().map(|_| Some(value))), Written::Stored);
-        assert!(writer.get_many(keys()).iter().all(|held| *held == Some(value)));
+        assert!(writer.get_many(keys()).iter().all(|cached| *cached == Some(value)));
         eventually("the reader refills the keys", || {
             loads.load(SeqCst) > before || reading.is_finished()
         })
         .await;
     }
-    end.store(true, SeqCst);
+    stop.store(true, SeqCst);
     reading.await.unwrap();
 }

@@ -6,18 +6,18 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use weft::{AckError, Cache, Loaded, Mesh, Priority, PublishError, Stale};
 
-use super::{all_see_each_other, peer, start};
-use crate::support::SOON;
+use super::{peer, start, wait_for_membership};
+use crate::support::TIMEOUT;
 
 /// Starts three meshes with a cache each: `a` in zone `x`, and `b` and `c` in zone `y`.
-async fn three(cluster: &str) -> (Vec<Mesh>, Vec<Cache<u32>>) {
+async fn three_peers(cluster: &str) -> (Vec<Mesh>, Vec<Cache<u32>>) {
     let first = start(peer(cluster, "a").zone("x")).await;
     let seed = first.status().addr.to_string();
     let mut meshes = vec![first];
     for name in ["b", "c"] {
         meshes.push(start(peer(cluster, name).zone("y").seed(&seed)).await);
     }
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     let cache = |mesh: &Mesh| {
         mesh.cache_builder("users").stale_while_revalidate(true).build().expect("a valid name")
     };
@@ -25,26 +25,26 @@ async fn three(cluster: &str) -> (Vec<Mesh>, Vec<Cache<u32>>) {
     (meshes, caches)
 }
 
-fn held(caches: &[Cache<u32>]) -> Vec<bool> {
+fn is_cached(caches: &[Cache<u32>]) -> Vec<bool> {
     caches.iter().map(|cache| cache.get("ann").is_some()).collect()
 }
 
 #[tokio::test]
-async fn only_the_peers_and_zones_that_are_named_drop_a_value() {
-    let (meshes, caches) = three("targets").await;
+async fn targeted_invalidation_applies_only_to_named_peers_and_zones() {
+    let (meshes, caches) = three_peers("targets").await;
     let fill = || caches.iter().for_each(|cache| assert!(cache.reserve("ann").fill(1)));
 
     fill();
-    let acks = caches[0].invalidate("ann").only_peers(["b"]).acked_by_all().timeout(SOON).await;
+    let acks = caches[0].invalidate("ann").only_peers(["b"]).acked_by_all().timeout(TIMEOUT).await;
     assert_eq!(acks.unwrap().by.iter().map(|ack| &*ack.peer).collect::<Vec<_>>(), ["b"]);
     // Barrier: a peer that has applied a later record has also processed this one.
-    meshes[0].acked(2).timeout(SOON).await.unwrap();
-    assert_eq!(held(&caches), [false, false, true]);
+    meshes[0].acked(2).timeout(TIMEOUT).await.unwrap();
+    assert_eq!(is_cached(&caches), [false, false, true]);
 
     fill();
-    caches[1].invalidate_prefix("an").only_zones(["y"]).acked(1).timeout(SOON).await.unwrap();
-    meshes[1].acked(2).timeout(SOON).await.unwrap();
-    assert_eq!(held(&caches), [true, false, false]);
+    caches[1].invalidate_prefix("an").only_zones(["y"]).acked(1).timeout(TIMEOUT).await.unwrap();
+    meshes[1].acked(2).timeout(TIMEOUT).await.unwrap();
+    assert_eq!(is_cached(&caches), [true, false, false]);
 
     fill();
     let heads = || meshes.iter().map(|mesh| mesh.status().head).collect::<Vec<_>>();
@@ -60,81 +60,81 @@ async fn only_the_peers_and_zones_that_are_named_drop_a_value() {
     let too_few = users.invalidate("ann").only_zones(["y"]).acked(2).zones(2).await;
     assert_eq!(too_few, Err(AckError::TooFewZones { wanted: 2, live: vec!["y".to_owned()] }));
     assert_eq!(
-        (held(&caches), heads()),
+        (is_cached(&caches), heads()),
         (vec![true; 3], before),
         "rejected invalidations have no effect"
     );
 }
 
 #[tokio::test]
-async fn while_one_caller_loads_what_was_invalidated_softly_the_others_have_the_old_value() {
-    let (meshes, caches) = three("soft").await;
-    let load = |cache: &Cache<u32>, value: u32, begun: &Arc<Notify>, end: &Arc<Notify>| {
-        let (cache, begun, end) = (cache.clone(), Arc::clone(begun), Arc::clone(end));
+async fn soft_invalidation_serves_stale_value_during_reload() {
+    let (meshes, caches) = three_peers("soft").await;
+    let load = |cache: &Cache<u32>, value: u32, started: &Arc<Notify>, release: &Arc<Notify>| {
+        let (cache, started, release) = (cache.clone(), Arc::clone(started), Arc::clone(release));
         async move {
             let loader = async move || {
-                begun.notify_one();
-                end.notified().await;
+                started.notify_one();
+                release.notified().await;
                 Ok::<_, std::io::Error>(value)
             };
             cache.get_or_load_stale("ann", loader).await.unwrap()
         }
     };
     let never = Arc::new(Notify::new());
-    for (round, soften) in [0, 1, 2].into_iter().enumerate() {
+    for (round, form) in [0, 1, 2].into_iter().enumerate() {
         let old = u32::try_from(round).unwrap();
         caches.iter().for_each(|cache| assert!(cache.reserve("ann").fill(old)));
         let users = &caches[0];
-        match soften {
-            0 => users.invalidate("ann").soft().acked(2).timeout(SOON).await.unwrap(),
-            1 => users.invalidate_all().soft().acked(2).timeout(SOON).await.unwrap(),
-            _ => users.invalidate_pattern("a?n").soft().acked(2).timeout(SOON).await.unwrap(),
+        match form {
+            0 => users.invalidate("ann").soft().acked(2).timeout(TIMEOUT).await.unwrap(),
+            1 => users.invalidate_all().soft().acked(2).timeout(TIMEOUT).await.unwrap(),
+            _ => users.invalidate_pattern("a?n").soft().acked(2).timeout(TIMEOUT).await.unwrap(),
         };
-        assert_eq!(held(&caches), [false; 3], "a plain get does not return stale values");
+        assert_eq!(is_cached(&caches), [false; 3], "a plain get does not return stale values");
         for cache in &caches {
-            let (begun, end) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-            let first = tokio::spawn(load(cache, old + 1, &begun, &end));
-            begun.notified().await;
+            let (started, release) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+            let first = tokio::spawn(load(cache, old + 1, &started, &release));
+            started.notified().await;
             let Loaded { value, stale, .. } = load(cache, 99, &never, &never).await;
             assert_eq!((value, stale), (old, Some(Stale::Loading)));
-            end.notify_one();
+            release.notify_one();
             let Loaded { value, stale, .. } = first.await.unwrap();
             assert_eq!((value, stale), (old + 1, None));
             assert_eq!(cache.get("ann"), Some(old + 1));
         }
     }
     // After a hard invalidation, every caller waits for the load.
-    caches[0].invalidate("ann").acked(2).timeout(SOON).await.unwrap();
-    let (begun, end) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let first = tokio::spawn(load(&caches[1], 7, &begun, &end));
-    begun.notified().await;
-    let mut second = tokio::spawn(load(&caches[1], 8, &begun, &end));
+    caches[0].invalidate("ann").acked(2).timeout(TIMEOUT).await.unwrap();
+    let (started, release) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let first = tokio::spawn(load(&caches[1], 7, &started, &release));
+    started.notified().await;
+    let mut second = tokio::spawn(load(&caches[1], 8, &started, &release));
     tokio::task::yield_now().await;
     assert!(!second.is_finished());
-    end.notify_one();
+    release.notify_one();
     assert_eq!((first.await.unwrap().value, (&mut second).await.unwrap().value), (7, 7));
     drop(meshes);
 }
 
 #[tokio::test]
-async fn what_has_a_high_priority_is_numbered_before_what_waits() {
-    let lone = Mesh::builder("priority").bind(([127, 0, 0, 1], 0).into()).queue_capacity(16);
-    let lone = start(lone).await;
-    let users = lone.cache::<u32>("users").unwrap();
+async fn high_priority_invalidation_is_published_and_covered_by_a_token() {
+    let mesh = Mesh::builder("priority").bind(([127, 0, 0, 1], 0).into()).queue_capacity(16);
+    let mesh = start(mesh).await;
+    let users = mesh.cache::<u32>("users").unwrap();
     users.invalidate("ann").priority(Priority::High).reason("a price").await.unwrap();
-    let token = lone.token().await.unwrap();
+    let token = mesh.token().await.unwrap();
     let found = users.get_at_least("ann", &token, Duration::from_secs(60)).await;
-    lone.refresh().await;
-    assert_eq!((found, lone.status().head), (Ok(None), 1));
+    mesh.refresh().await;
+    assert_eq!((found, mesh.status().head), (Ok(None), 1));
 }
 
 #[tokio::test]
-async fn whoever_waited_in_vain_can_ask_again() {
-    let (meshes, caches) = three("late").await;
+async fn acks_can_be_queried_after_a_timeout() {
+    let (meshes, caches) = three_peers("late").await;
     let mut events = meshes[0].ack_events();
     meshes[2].fail().await;
-    let waited = caches[0].invalidate("ann").acked(2).timeout(Duration::from_secs(1)).await;
-    let Err(AckError::Unconfirmed { acks, .. }) = waited else { panic!("{waited:?}") };
+    let result = caches[0].invalidate("ann").acked(2).timeout(Duration::from_secs(1)).await;
+    let Err(AckError::Unconfirmed { acks, .. }) = result else { panic!("{result:?}") };
     let (by, missing) = meshes[0].acks(acks.boot, acks.seq).await.unwrap();
     assert_eq!(by.by.iter().map(|ack| &*ack.peer).collect::<Vec<_>>(), ["b"]);
     assert!(missing.iter().all(|missing| missing.peer == "c"));
@@ -142,6 +142,6 @@ async fn whoever_waited_in_vain_can_ask_again() {
     let event = events.next().await.unwrap();
     let weft::AckEvent::Unconfirmed { seq, missing, .. } = event else { panic!("{event:?}") };
     assert_eq!((seq, missing), (acks.seq, vec!["c".to_owned()]));
-    let counted = meshes[0].metrics().acks;
-    assert!(counted.contains(&("unconfirmed", 1)) && counted.contains(&("met", 0)), "{counted:?}");
+    let counts = meshes[0].metrics().acks;
+    assert!(counts.contains(&("unconfirmed", 1)) && counts.contains(&("met", 0)), "{counts:?}");
 }

@@ -4,7 +4,7 @@ use std::net::{SocketAddr, UdpSocket};
 
 use weft::{BindError, Cache, Mesh, Multicast, PublishError, Raw, StartError, Versioned, Written};
 
-use super::{all_see_each_other, applies, eventually, peer, shows, start};
+use super::{eventually, peer, start, wait_for_applied, wait_for_membership, wait_for_status};
 
 /// Returns a multicast group on a port that is currently free on all addresses.
 fn multicast() -> Multicast {
@@ -19,14 +19,14 @@ fn drops(mesh: &Mesh, reason: &str) -> u64 {
 }
 
 #[tokio::test]
-async fn an_invalidation_removes_the_copies_of_all_five_meshes_of_a_process() {
+async fn invalidation_reaches_five_meshes_in_one_process() {
     let seed = start(peer("five", "mesh-0")).await;
     let seed_addr = seed.status().addr.to_string();
     let mut meshes = vec![seed];
     for n in 1..5 {
         meshes.push(start(peer("five", &format!("mesh-{n}")).seed(&seed_addr)).await);
     }
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
 
     let caches: Vec<_> = meshes.iter().map(|m| m.cache::<u32>("users").unwrap()).collect();
     for cache in &caches {
@@ -51,14 +51,14 @@ async fn an_invalidation_removes_the_copies_of_all_five_meshes_of_a_process() {
 }
 
 #[tokio::test]
-async fn a_written_value_is_on_the_peers_that_had_an_older_one() {
+async fn pushed_value_replaces_older_versions_on_other_peers() {
     let writer = start(peer("push", "writer")).await;
     let seed = writer.status().addr.to_string();
     let mut meshes = vec![writer];
     for name in ["reader", "other"] {
         meshes.push(start(peer("push", name).seed(&seed)).await);
     }
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     let cache = |mesh: &Mesh| mesh.cache_builder("prices").push(Raw).build().unwrap();
     let caches: Vec<Cache<Versioned<u64>>> = meshes.iter().map(cache).collect();
     for cache in &caches[..2] {
@@ -68,15 +68,16 @@ async fn a_written_value_is_on_the_peers_that_had_an_older_one() {
         let write = caches[0].begin_write("apple").await.unwrap();
         assert_eq!(write.insert(Versioned::new(version, 100 + version)), Written::Stored);
         // There is no loader, so the reader's value must have come with the record.
-        let is_there = || caches[1].get("apple") == Some(Versioned::new(version, 100 + version));
-        eventually("the reader has the new value", is_there).await;
+        let has_new_value =
+            || caches[1].get("apple") == Some(Versioned::new(version, 100 + version));
+        eventually("the reader has the new value", has_new_value).await;
     }
-    applies(&meshes[2], "writer", 98).await;
+    wait_for_applied(&meshes[2], "writer", 98).await;
     assert_eq!(caches[2].get("apple"), None, "a peer without the key does not store it");
 }
 
 #[tokio::test]
-async fn two_clusters_on_one_multicast_group_find_their_own_without_seeds_and_stay_apart() {
+async fn clusters_sharing_a_multicast_group_stay_separate() {
     let multicast = multicast();
     let mut clusters = Vec::new();
     for cluster in ["red", "blue"] {
@@ -88,7 +89,7 @@ async fn two_clusters_on_one_multicast_group_find_their_own_without_seeds_and_st
         clusters.push(meshes);
     }
     for meshes in &clusters {
-        all_see_each_other(meshes).await;
+        wait_for_membership(meshes).await;
     }
     let all: Vec<&Mesh> = clusters.iter().flatten().collect();
     eventually("foreign packets are counted", || {
@@ -103,7 +104,7 @@ async fn two_clusters_on_one_multicast_group_find_their_own_without_seeds_and_st
     eventually("the same cluster applies it", || red.get("key").is_none()).await;
     clusters[1][1].invalidate("users", "other").await.unwrap();
     // Barrier: everything that arrived with or before this record has now been handled.
-    applies(&clusters[1][0], "blue-1", 1).await;
+    wait_for_applied(&clusters[1][0], "blue-1", 1).await;
     assert_eq!(blue.get("key"), Some(1), "the other cluster does not apply it");
     for (meshes, prefix) in clusters.iter().zip(["red-", "blue-"]) {
         for member in meshes.iter().flat_map(Mesh::members) {
@@ -113,20 +114,20 @@ async fn two_clusters_on_one_multicast_group_find_their_own_without_seeds_and_st
 }
 
 #[tokio::test]
-async fn a_mesh_with_plain_system_calls_works_with_one_that_batches_them() {
+async fn portable_io_interoperates_with_batched_io() {
     const RECORDS: u64 = 5_000;
     let native = start(peer("mixed", "native")).await;
     let seed = native.status().addr.to_string();
     let portable = start(peer("mixed", "portable").portable_io(true).seed(seed)).await;
     let meshes = [native, portable];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     for n in 0..RECORDS {
         for mesh in &meshes {
             mesh.invalidate("users", n.to_le_bytes()).await.unwrap();
         }
     }
-    applies(&meshes[0], "portable", RECORDS).await;
-    applies(&meshes[1], "native", RECORDS).await;
+    wait_for_applied(&meshes[0], "portable", RECORDS).await;
+    wait_for_applied(&meshes[1], "native", RECORDS).await;
     let metrics = meshes[1].metrics();
     assert!(
         metrics.socket_calls.received >= metrics.packets.received,
@@ -135,46 +136,46 @@ async fn a_mesh_with_plain_system_calls_works_with_one_that_batches_them() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_queue_refuses_what_will_not_wait_and_loses_nothing_that_it_took() {
+async fn full_queue_rejects_try_now_and_loses_no_accepted_record() {
     const ATTEMPTS: u64 = 200_000;
     let publisher = start(peer("full", "publisher").queue_capacity(16)).await;
     let seed = publisher.status().addr.to_string();
     let meshes = [publisher, start(peer("full", "receiver").seed(seed)).await];
-    all_see_each_other(&meshes).await;
-    let kept = meshes[0].cache::<u32>("users").unwrap();
+    wait_for_membership(&meshes).await;
+    let cache = meshes[0].cache::<u32>("users").unwrap();
 
-    let (mut taken, mut refused) = (0, 0);
+    let (mut accepted, mut rejected) = (0, 0);
     for n in 0..ATTEMPTS {
         let key = n.to_le_bytes();
-        assert!(kept.reserve(key).fill(1));
-        match kept.invalidate(key).try_now() {
+        assert!(cache.reserve(key).fill(1));
+        match cache.invalidate(key).try_now() {
             Ok(()) => {
-                assert_eq!(kept.get(key), None);
-                taken += 1;
+                assert_eq!(cache.get(key), None);
+                accepted += 1;
             }
             Err(PublishError::Backpressure) => {
-                assert_eq!(kept.get(key), Some(1), "a rejected invalidation has no effect");
-                refused += 1;
+                assert_eq!(cache.get(key), Some(1), "a rejected invalidation has no effect");
+                rejected += 1;
             }
             Err(error) => panic!("{error}"),
         }
-        if taken > 1_000 && refused > 1_000 {
+        if accepted > 1_000 && rejected > 1_000 {
             break;
         }
     }
     // Whether the loop above fills the queue depends on scheduling, but 17 keys never fit.
-    let too_many = kept.invalidate_keys((0..17_u8).map(|key| [key])).try_now();
+    let too_many = cache.invalidate_keys((0..17_u8).map(|key| [key])).try_now();
     assert_eq!(too_many, Err(PublishError::Backpressure));
     // The awaiting form succeeds once the queue has capacity.
     meshes[0].invalidate("users", "last").await.unwrap();
-    taken += 1;
-    applies(&meshes[1], "publisher", taken).await;
+    accepted += 1;
+    wait_for_applied(&meshes[1], "publisher", accepted).await;
     meshes[0].refresh().await;
-    assert_eq!(meshes[0].status().head, taken);
+    assert_eq!(meshes[0].status().head, accepted);
 }
 
 #[tokio::test]
-async fn a_start_that_fails_says_by_its_type_why() {
+async fn start_errors_have_distinct_variants() {
     let first = start(peer("taken", "first")).await;
     let second = peer("taken", "second").bind(first.status().addr).start().await.err();
     assert!(matches!(second, Some(StartError::Bind(BindError::InUse { .. }))), "{second:?}");
@@ -183,13 +184,15 @@ async fn a_start_that_fails_says_by_its_type_why() {
 }
 
 #[tokio::test]
-async fn a_live_member_is_among_the_streams_before_it_has_issued_anything() {
+async fn live_member_has_a_stream_before_it_publishes() {
     let seed = start(peer("streams", "seed")).await;
     let other = start(peer("streams", "other").seed(seed.status().addr.to_string())).await;
     let streams =
-        shows(&other, "membership converges", |status| status.members_alive == 2).await.streams;
+        wait_for_status(&other, "membership converges", |status| status.members_alive == 2)
+            .await
+            .streams;
     let mut live: Vec<_> =
-        streams.iter().filter(|each| each.alive).map(|each| &each.peer).collect();
+        streams.iter().filter(|stream| stream.alive).map(|stream| &stream.peer).collect();
     live.sort();
     assert_eq!(live, ["other", "seed"]);
 }

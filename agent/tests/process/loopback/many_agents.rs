@@ -7,18 +7,18 @@ use weft_test_support::wait_until;
 
 use crate::agents::Agent;
 use crate::support::{
-    agree, flushes, loopback_agent, publish, publish_on_all, wait_for_convergence,
+    flushes, loopback_agent, membership_agrees, publish, publish_on_all, wait_for_convergence,
 };
 
 const PROCESSES: usize = 50;
 /// Number of agents that publish while membership is still converging.
 const PUBLISHERS: usize = 3;
 /// Generous, because fifty processes share a few cores.
-const DEADLINE: Duration = Duration::from_secs(100);
+const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(100);
 const RECORDS_EACH: usize = 100;
 
 #[test]
-fn fifty_processes_on_one_host_agree_and_converge_under_load() {
+fn fifty_agents_on_one_host_converge_under_load() {
     let first = Agent::start(loopback_agent("p-0"));
     let seed = first.mesh();
     let start = |n: usize| Agent::start(loopback_agent(&format!("p-{n}")).with("--seed", seed));
@@ -33,15 +33,15 @@ fn fifty_processes_on_one_host_agree_and_converge_under_load() {
                 }
             });
         }
-        let all = std::panic::catch_unwind(|| {
-            wait_until("membership converges", DEADLINE, || agree(&agents));
+        let result = std::panic::catch_unwind(|| {
+            wait_until("membership converges", CONVERGENCE_TIMEOUT, || membership_agrees(&agents));
         });
         agreed.store(true, Ordering::Release);
-        all.expect("membership converges");
+        result.expect("membership converges");
     });
     let flushed = flushes(&agents);
     publish_on_all(&agents, "together", RECORDS_EACH);
     let records = published.into_inner() + (PROCESSES * RECORDS_EACH) as u64;
-    wait_for_convergence(&agents, records, DEADLINE);
+    wait_for_convergence(&agents, records, CONVERGENCE_TIMEOUT);
     assert_eq!(flushes(&agents), flushed, "no cache was flushed");
 }

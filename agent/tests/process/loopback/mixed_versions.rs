@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use weft_test_support::{ports, wait_until};
 
 use crate::agents::{Agent, AgentSpec};
-use crate::support::{NAMESPACE, SOON, WEFT, flushes, publish, wait_for_agreement};
+use crate::support::{NAMESPACE, TIMEOUT, WEFT, flushes, publish, wait_for_agreement};
 
 /// Invalidations that each agent publishes.
 const KEYS: usize = 5_000;
@@ -28,7 +28,7 @@ fn spec(binary: &str, name: &str, extra: &[&str]) -> AgentSpec {
 /// Collects the hashes of invalidated keys at `agent` until there are `count` different ones.
 fn watch(agent: &Agent, count: usize) -> JoinHandle<BTreeSet<String>> {
     let mut lines = agent.stream(&format!("/v1/watch?namespace={NAMESPACE}"), "").expect("a watch");
-    lines.get_ref().set_read_timeout(Some(SOON)).expect("a socket");
+    lines.get_ref().set_read_timeout(Some(TIMEOUT)).expect("a socket");
     lines.read_line(&mut String::new()).expect("the hello line");
     std::thread::spawn(move || {
         let (mut hashes, mut lines) = (BTreeSet::new(), lines.lines());
@@ -51,14 +51,17 @@ fn assert_nothing_is_lost(agents: &[&Agent]) {
         let set = json!({"namespace": "carts", "key": format!("{number}"), "value": "apples"});
         agent.request("POST", "/v1/values/set", &set.to_string()).expect("the write succeeds");
     }
-    wait_until("every invalidation arrives", SOON, || watchers.iter().all(JoinHandle::is_finished));
-    let seen: Vec<_> = watchers.into_iter().map(|it| it.join().expect("no panic")).collect();
+    wait_until("every invalidation arrives", TIMEOUT, || {
+        watchers.iter().all(JoinHandle::is_finished)
+    });
+    let seen: Vec<_> =
+        watchers.into_iter().map(|watcher| watcher.join().expect("no panic")).collect();
     assert!(seen.iter().all(|hashes| *hashes == seen[0]), "the agents saw different keys");
     agents.iter().for_each(|agent| wait_for_values(agent, agents.len()));
 }
 
 fn wait_for_values(agent: &Agent, count: usize) {
-    wait_until("every replicated value arrives", SOON, || {
+    wait_until("every replicated value arrives", TIMEOUT, || {
         let dump = agent.get("/v1/values/dump?namespace=carts");
         dump.is_ok_and(|dump| dump.matches("apples").count() == count)
     });
@@ -90,7 +93,7 @@ fn mixed_versions_share_a_mesh() {
 #[ignore = "needs a build of the released version; run scripts/compat.sh"]
 fn mixed_versions_share_a_region_link() {
     let old = released();
-    for (listens, dials) in [(old.as_str(), WEFT), (WEFT, old.as_str())] {
+    for (listener, dialer) in [(old.as_str(), WEFT), (WEFT, old.as_str())] {
         let peer =
             |binary, name, region| spec(binary, name, &["--separate-regions", "--region", region]);
         let gateway = |binary, name, region| {
@@ -99,10 +102,10 @@ fn mixed_versions_share_a_region_link() {
             peer(binary, name, region).env(variables.map(|(name, value)| (name.to_owned(), value)))
         };
         let address = ports::reserve();
-        let us = gateway(listens, "us-1", "us").with("--link", "eu").with("--gateway", address);
-        let eu = gateway(dials, "eu-1", "eu").with("--link", format!("us={address}"));
+        let us = gateway(listener, "us-1", "us").with("--link", "eu").with("--gateway", address);
+        let eu = gateway(dialer, "eu-1", "eu").with("--link", format!("us={address}"));
         // Each gateway has a peer of the other version behind it.
-        let regions = [(us, peer(dials, "us-2", "us")), (eu, peer(listens, "eu-2", "eu"))];
+        let regions = [(us, peer(dialer, "us-2", "us")), (eu, peer(listener, "eu-2", "eu"))];
         let regions = regions.map(|(gateway, peer)| {
             let gateway = Agent::start(gateway);
             let peer = Agent::start(peer.with("--seed", gateway.mesh()));
@@ -110,7 +113,7 @@ fn mixed_versions_share_a_region_link() {
         });
         for region in &regions {
             wait_for_agreement(region);
-            wait_until("the link is up", SOON, || {
+            wait_until("the link is up", TIMEOUT, || {
                 region[0].status().is_ok_and(|status| status["links"][0]["age_ms"].is_u64())
             });
         }

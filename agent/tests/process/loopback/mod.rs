@@ -36,7 +36,7 @@ mod write_ordering;
 use weft::{Mesh, MeshBuilder, Status};
 use weft_test_support::wait_until_async;
 
-use crate::support::SOON;
+use crate::support::TIMEOUT;
 
 /// Returns a builder for an in-process mesh on a free loopback port.
 fn peer(cluster: &str, name: &str) -> MeshBuilder {
@@ -48,32 +48,36 @@ async fn start(builder: MeshBuilder) -> Mesh {
 }
 
 /// Waits up to [`TIMEOUT`] for `condition`, letting other tasks run in the meantime.
-async fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    wait_until_async(what, SOON, async || done()).await;
+async fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+    wait_until_async(description, TIMEOUT, async || condition()).await;
 }
 
 /// Waits until the mesh's status satisfies `condition`, and returns that status.
-async fn shows(mesh: &Mesh, what: &str, done: impl FnMut(&Status) -> bool) -> Status {
-    let status = tokio::time::timeout(SOON, mesh.wait_for(done)).await;
-    let status =
-        status.unwrap_or_else(|_| panic!("{}: timed out after {SOON:?}: {what}", mesh.name()));
+async fn wait_for_status(
+    mesh: &Mesh,
+    description: &str,
+    condition: impl FnMut(&Status) -> bool,
+) -> Status {
+    let status = tokio::time::timeout(TIMEOUT, mesh.wait_for(condition)).await;
+    let status = status
+        .unwrap_or_else(|_| panic!("{}: timed out after {TIMEOUT:?}: {description}", mesh.name()));
     status.expect("mesh is running")
 }
 
 /// Waits until each mesh sees exactly as many live members as there are meshes.
-async fn all_see_each_other(meshes: &[Mesh]) {
-    let everyone = meshes.len();
+async fn wait_for_membership(meshes: &[Mesh]) {
+    let expected = meshes.len();
     for mesh in meshes {
-        shows(mesh, "membership converges", |status| {
-            status.members_alive == everyone && (status.joined || everyone == 1)
+        wait_for_status(mesh, "membership converges", |status| {
+            status.members_alive == expected && (status.joined || expected == 1)
         })
         .await;
     }
 }
 
 /// Waits until `mesh` has applied `records` records from `peer`, summed over its generations.
-async fn applies(mesh: &Mesh, peer: &str, records: u64) {
-    shows(mesh, &format!("{records} records of {peer} are applied"), |status| {
+async fn wait_for_applied(mesh: &Mesh, peer: &str, records: u64) {
+    wait_for_status(mesh, &format!("{records} records of {peer} are applied"), |status| {
         let streams = status.streams.iter().filter(|stream| stream.peer == peer);
         streams.map(|stream| stream.applied).sum::<u64>() == records
     })

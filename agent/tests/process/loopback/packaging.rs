@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use weft_test_support::wait_until;
 
 use crate::agents::{Agent, AgentSpec};
-use crate::support::{SOON, WEFT, weft};
+use crate::support::{TIMEOUT, WEFT, weft};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Location of the key, token and configuration on a real host.
@@ -37,13 +37,13 @@ fn secrets() -> TempDir {
 }
 
 /// Asserts that each variable names a setting and has a valid value.
-fn understood(variables: &BTreeMap<String, String>, args: &[&str]) {
+fn assert_accepted(variables: &BTreeMap<String, String>, args: &[&str]) {
     let mut command = Command::new(WEFT);
     command.env_clear().envs(variables).args(["config", "print", "--origin"]).args(args);
     let output = command.output().expect("run the binary");
-    let (said, printed) =
+    let (stderr, printed) =
         (String::from_utf8_lossy(&output.stderr), String::from_utf8_lossy(&output.stdout));
-    assert!(output.status.success(), "{variables:?}: {said}");
+    assert!(output.status.success(), "{variables:?}: {stderr}");
     // `WEFT_AGENT` configures the client commands, not the agent.
     for name in variables.keys().filter(|name| *name != "WEFT_AGENT") {
         assert!(printed.contains(&format!("# {name}\n")), "{name} sets nothing: {printed}");
@@ -58,28 +58,28 @@ fn start(variables: &BTreeMap<String, String>, args: &[&str]) -> Agent {
     Agent::start(spec.with("--bind", "127.0.0.1:0"))
 }
 
-fn list<'y>(of: &'y Yaml<'y>, key: &str) -> &'y [Yaml<'y>] {
-    of.as_mapping_get(key).and_then(Yaml::as_sequence).map_or(&[], |items| items.as_slice())
+fn list<'y>(node: &'y Yaml<'y>, key: &str) -> &'y [Yaml<'y>] {
+    node.as_mapping_get(key).and_then(Yaml::as_sequence).map_or(&[], |items| items.as_slice())
 }
 
-fn text<'y>(of: &'y Yaml<'y>, key: &str) -> &'y str {
-    of.as_mapping_get(key).and_then(|value| value.as_str()).unwrap_or_default()
+fn text<'y>(node: &'y Yaml<'y>, key: &str) -> &'y str {
+    node.as_mapping_get(key).and_then(|value| value.as_str()).unwrap_or_default()
 }
 
-fn texts(of: &Yaml<'_>, key: &str) -> Vec<String> {
-    list(of, key).iter().filter_map(|item| item.as_str()).map(str::to_owned).collect()
+fn texts(node: &Yaml<'_>, key: &str) -> Vec<String> {
+    list(node, key).iter().filter_map(|item| item.as_str()).map(str::to_owned).collect()
 }
 
 /// Returns a container's `WEFT_*` variables, with Kubernetes' substitutions applied.
 fn variables(container: &Yaml<'_>) -> BTreeMap<String, String> {
-    let filled = |item: &Yaml<'_>| {
+    let resolve = |item: &Yaml<'_>| {
         let value = text(item, "value").replace("$(POD_IP)", "10.0.0.5");
         let value = value.replace("$(POD_NAME)", "pod-0");
         // An empty value stands for a `valueFrom` reference to a pod field.
         let value = if value.is_empty() { "node-1".to_owned() } else { value };
         (text(item, "name").to_owned(), value)
     };
-    let all = list(container, "env").iter().map(filled);
+    let all = list(container, "env").iter().map(resolve);
     all.filter(|(name, _)| name.starts_with("WEFT_")).collect()
 }
 
@@ -88,21 +88,21 @@ fn probe(container: &Yaml<'_>, kind: &str, agent: &Agent, settings: &BTreeMap<St
     let Some(probe) = container.as_mapping_get(kind) else { return };
     if let Some(get) = probe.as_mapping_get("httpGet") {
         let path = text(get, "path");
-        wait_until(path, SOON, || agent.get_as_stranger(path).is_ok());
+        wait_until(path, TIMEOUT, || agent.get_unauthenticated(path).is_ok());
         return;
     }
-    let asked = texts(probe.as_mapping_get("exec").expect("httpGet or exec"), "command");
-    assert_eq!(asked[0], "weft");
-    let answers = || {
+    let argv = texts(probe.as_mapping_get("exec").expect("httpGet or exec"), "command");
+    assert_eq!(argv[0], "weft");
+    let succeeds = || {
         let mut command = Command::new(WEFT);
-        command.env_clear().envs(settings).args(&asked[1..]);
+        command.env_clear().envs(settings).args(&argv[1..]);
         command.env("WEFT_AGENT", format!("http://{}", agent.http()));
         command.output().expect("run the binary").status.success()
     };
-    wait_until(&asked.join(" "), SOON, answers);
+    wait_until(&argv.join(" "), TIMEOUT, succeeds);
 }
 
-fn runs_as_said(manifest: &str) {
+fn assert_manifest_runs(manifest: &str) {
     let source = read(manifest);
     let documents = Yaml::load_from_str(&source).expect("YAML");
     let pods = documents.iter().filter_map(|document| {
@@ -116,7 +116,7 @@ fn runs_as_said(manifest: &str) {
     assert_eq!(texts(container, "args"), ["agent"]);
 
     let mut settings = variables(container);
-    understood(&settings, &[]);
+    assert_accepted(&settings, &[]);
     let dir = secrets();
     for value in settings.values_mut().filter(|value| value.starts_with(ETC)) {
         let name = value.trim_start_matches(ETC).trim_start_matches('/').to_owned();
@@ -130,29 +130,29 @@ fn runs_as_said(manifest: &str) {
     for kind in ["startupProbe", "livenessProbe", "readinessProbe"] {
         probe(container, kind, &agent, &settings);
     }
-    let refused = agent.get_as_stranger("/v1/status").expect_err("a token is required");
-    assert!(refused.to_string().contains("401"), "{refused}");
+    let error = agent.get_unauthenticated("/v1/status").expect_err("a token is required");
+    assert!(error.to_string().contains("401"), "{error}");
 }
 
 #[test]
-fn the_daemon_set_runs_as_it_says() {
-    runs_as_said("packaging/kubernetes/daemonset.yaml");
+fn daemon_set_manifest_starts_and_passes_probes() {
+    assert_manifest_runs("packaging/kubernetes/daemonset.yaml");
 }
 
 #[test]
-fn the_sidecar_runs_as_it_says() {
-    runs_as_said("packaging/kubernetes/sidecar.yaml");
+fn sidecar_manifest_starts_and_passes_probes() {
+    assert_manifest_runs("packaging/kubernetes/sidecar.yaml");
 }
 
 /// Returns the first value of `key=` in a systemd unit that starts with `prefix`.
-fn unit_value<'u>(unit: &'u str, key: &str, start: &str) -> &'u str {
+fn unit_value<'u>(unit: &'u str, key: &str, prefix: &str) -> &'u str {
     let value = |line: &'u str| line.strip_prefix(key)?.strip_prefix('=');
-    let found = unit.lines().filter_map(value).find(|value| value.starts_with(start));
-    found.unwrap_or_else(|| panic!("the unit has no {key}={start}"))
+    let found = unit.lines().filter_map(value).find(|value| value.starts_with(prefix));
+    found.unwrap_or_else(|| panic!("the unit has no {key}={prefix}"))
 }
 
 #[test]
-fn the_unit_runs_with_what_the_vagrantfile_writes() {
+fn systemd_unit_starts_with_the_vagrant_configuration() {
     let dir = tempfile::tempdir().expect("a directory");
     let systemctl = dir.path().join("systemctl");
     std::fs::write(&systemctl, "#!/bin/sh\n").expect("write the stub");
@@ -160,11 +160,11 @@ fn the_unit_runs_with_what_the_vagrantfile_writes() {
 
     // Collect the names of the variables that the Vagrantfile passes to the script.
     let vagrantfile = read("Vagrantfile");
-    let (_, handed) =
+    let (_, env_block) =
         vagrantfile.split_once("packaging/vagrant.sh\", env: {").expect("a provisioner");
-    let (handed, _) = handed.split_once("\n        }").expect("the end of the hash");
+    let (env_block, _) = env_block.split_once("\n        }").expect("the end of the hash");
     let names =
-        handed.lines().filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
+        env_block.lines().filter_map(|line| line.trim().strip_prefix('"')?.split_once("\" =>"));
     let mut script = Command::new("sh");
     script.arg(Path::new(ROOT).join("packaging/vagrant.sh")).env("DESTDIR", dir.path());
     let path = std::env::var("PATH").expect("a path");
@@ -186,17 +186,18 @@ fn the_unit_runs_with_what_the_vagrantfile_writes() {
     let output = script.output().expect("run the script");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
-    let here = |path: &str| format!("{}{path}", dir.path().display());
-    let unit = std::fs::read_to_string(here("/etc/systemd/system/weft.service")).expect("written");
-    let started: Vec<&str> = unit_value(&unit, "ExecStart", "").split(' ').collect();
-    let ["/usr/local/bin/weft", "agent", "--config", config] = started[..] else {
-        panic!("{started:?}")
+    let staged = |path: &str| format!("{}{path}", dir.path().display());
+    let unit =
+        std::fs::read_to_string(staged("/etc/systemd/system/weft.service")).expect("written");
+    let exec_start: Vec<&str> = unit_value(&unit, "ExecStart", "").split(' ').collect();
+    let ["/usr/local/bin/weft", "agent", "--config", config] = exec_start[..] else {
+        panic!("{exec_start:?}")
     };
     let credential = unit_value(&unit, "LoadCredential", "key:").trim_start_matches("key:");
     assert_eq!(unit_value(&unit, "Environment", "WEFT_KEY_FILE"), "WEFT_KEY_FILE=%d/key");
-    let variables = BTreeMap::from([("WEFT_KEY_FILE".to_owned(), here(credential))]);
-    let config = here(config);
-    understood(&variables, &["--config", &config]);
+    let variables = BTreeMap::from([("WEFT_KEY_FILE".to_owned(), staged(credential))]);
+    let config = staged(config);
+    assert_accepted(&variables, &["--config", &config]);
     let agent = start(
         &variables,
         &["--config", &config, "--multicast", "off", "--gateway", "127.0.0.1:0", "--link", "us"],
@@ -205,7 +206,7 @@ fn the_unit_runs_with_what_the_vagrantfile_writes() {
 }
 
 #[test]
-fn systemd_understands_the_unit() {
+fn systemd_unit_passes_verification() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("weft.service");
     let unit = read("packaging/weft.service").replace("/usr/local/bin/weft", WEFT);
@@ -215,6 +216,6 @@ fn systemd_understands_the_unit() {
         .arg(&path)
         .output()
         .expect("this test needs systemd-analyze: apt-get install systemd");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.is_empty(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && stderr.is_empty(), "{stderr}");
 }

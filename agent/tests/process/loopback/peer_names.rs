@@ -2,28 +2,28 @@
 
 use std::time::Duration;
 
-use super::{all_see_each_other, eventually, peer, shows, start};
+use super::{eventually, peer, start, wait_for_membership, wait_for_status};
 
 /// Exceeds a publisher's send window and queue combined.
-const FLOOD: u32 = 400_000;
+const BURST: u32 = 400_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_peers_with_one_name_both_publish_and_are_bound_by_tokens() {
+async fn peers_with_a_duplicate_name_both_publish_and_issue_valid_tokens() {
     let seed = start(peer("names", "seed")).await;
     let addr = seed.status().addr.to_string();
     let mut meshes = vec![seed, start(peer("names", "web").seed(&addr)).await];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     meshes.push(start(peer("names", "web").seed(&addr)).await);
 
     // The older peer keeps publishing while it is renamed.
     let older = meshes[1].clone();
     let writer = std::thread::spawn(move || {
-        (0..FLOOD)
+        (0..BURST)
             .for_each(|n| older.invalidate("users", n.to_le_bytes()).blocking().expect("publish"));
     });
     eventually("the writer finishes", || writer.is_finished()).await;
     writer.join().expect("no write failed");
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
 
     let names: Vec<String> = meshes.iter().map(|mesh| mesh.status().name).collect();
     assert!(names[1].starts_with("web~") && names[2] == "web", "{names:?}");
@@ -45,14 +45,14 @@ async fn of_two_peers_with_one_name_both_publish_and_are_bound_by_tokens() {
     eventually("no records are missing", || meshes.iter().all(|mesh| missing(mesh) == 0)).await;
 
     meshes.pop().expect("the newer peer").leave().await;
-    shows(&meshes[1], "the warning clears", |status| {
+    wait_for_status(&meshes[1], "the warning clears", |status| {
         !status.warnings.iter().any(|warning| warning.contains("this peer's name"))
     })
     .await;
 }
 
 #[tokio::test]
-async fn peers_that_were_given_no_name_have_different_ones() {
+async fn generated_names_are_unique() {
     let unnamed = || weft::Mesh::builder("unnamed").bind(([127, 0, 0, 1], 0).into());
     let first = start(unnamed()).await;
     let second = start(unnamed()).await;

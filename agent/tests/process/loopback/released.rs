@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use weft_test_support::wait_until;
 
 use crate::agents::Agent;
-use crate::support::{SOON, WEFT, loopback_agent, weft};
+use crate::support::{TIMEOUT, WEFT, loopback_agent, weft};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compat/b31bfee");
 
@@ -126,7 +126,7 @@ fn released_snapshot_and_keys_are_loaded_by_an_agent() {
     let spec = loopback_agent("a").with("--cluster", "shop").with("--held", "carts");
     let spec = spec.with("--held-dir", path("held-dir")).with("--key-file", path("mesh-keys.txt"));
     let agent = Agent::start(spec);
-    wait_until("the agent is ready", SOON, || agent.get("/readyz").is_ok());
+    wait_until("the agent is ready", TIMEOUT, || agent.get("/readyz").is_ok());
     let address = agent.http().to_string();
     assert_eq!(
         weft(&["get", "-n", "carts", "ann", "--agent", &address]).stdout.trim_ascii(),

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::agents::Agent;
 use crate::support::{WEFT, loopback_agent, wait_for_agreement};
 
-const CONFIG: i32 = 78;
+const EXIT_CONFIG: i32 = 78;
 const GATEWAY: &str = "region = 'eu'\nseparate-regions = true\ncarry = ['a']\nlink = ['us=h:1']\n";
 
 /// A working directory whose `home` subdirectory is the home directory.
@@ -81,10 +81,10 @@ fn key() -> String {
 
 /// Returns `text` with a BOM, with CR line endings, and in both byte orders of UTF-16.
 fn encodings(text: &str) -> [Vec<u8>; 4] {
-    let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
-    let utf16 = |unit: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(unit).collect();
+    let with_bom = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16 = |unit: fn(u16) -> [u8; 2]| with_bom.encode_utf16().flat_map(unit).collect();
     let carriage_returns = text.replace('\n', "\r").into();
-    [marked.clone().into(), carriage_returns, utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
+    [with_bom.clone().into(), carriage_returns, utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
 }
 
 #[test]
@@ -110,7 +110,7 @@ fn settings_files_are_read_in_every_encoding() {
     for (name, text) in &files {
         let without_bom = encodings(text)[2].split_off(2);
         host.write(name, without_bom);
-        host.run(&["config", "check", "weft.toml"], &[]).reports(CONFIG, "UTF-16");
+        host.run(&["config", "check", "weft.toml"], &[]).reports(EXIT_CONFIG, "UTF-16");
         host.write(name, text);
     }
 }
@@ -137,7 +137,7 @@ fn settings_lists_split_at_commas_in_every_source() {
     host.run(&["config", "print"], &[("WEFT_HELD", r"a, b,,c\,d")]).prints(expected);
     host.write("string.toml", r"held = 'a, b,c\,d'");
     host.print(&["-c", "string.toml"]).prints(expected);
-    host.print(&["--held", " ,"]).reports(CONFIG, "--replicated: the list is empty");
+    host.print(&["--held", " ,"]).reports(EXIT_CONFIG, "--replicated: the list is empty");
 
     host.write("gateway.toml", GATEWAY);
     let flags = ["--carry=x,y", "--link=us=h:1, ap", "--seed=a:1,b:2", "--scope=x = us,y ="];
@@ -179,8 +179,8 @@ fn settings_accept_common_spellings() {
     ] {
         host.print(&[flag, "--insecure=yes"]).prints(expected);
     }
-    host.print(&["--bind=:7946"]).reports(CONFIG, "not encrypted");
-    host.print(&["--http=:7980"]).reports(CONFIG, "no bearer token");
+    host.print(&["--bind=:7946"]).reports(EXIT_CONFIG, "not encrypted");
+    host.print(&["--http=:7980"]).reports(EXIT_CONFIG, "no bearer token");
 }
 
 #[test]
@@ -197,9 +197,9 @@ fn settings_link_addresses_are_validated() {
     let link = |link| host.print(&["-c", "weft.toml", "--link", link]);
     link("us=tcp://h:1").prints(r#"["us=h:1"]"#);
     link("us=[::1]:1").is_quiet();
-    link("us=https://h:1").reports(CONFIG, "is a URL");
-    link("us=:1").reports(CONFIG, "no valid host");
-    link("us=h:0").reports(CONFIG, "no valid port");
+    link("us=https://h:1").reports(EXIT_CONFIG, "is a URL");
+    link("us=:1").reports(EXIT_CONFIG, "no valid host");
+    link("us=h:0").reports(EXIT_CONFIG, "no valid port");
     link("us=a:1,b:2").reports(0, "b:2 is read as a region name");
     host.write("links", format!("{0}\nUS: {0}", key()));
     link("us=h:1").reports(0, "did you mean \"us\"?");
@@ -227,7 +227,7 @@ fn settings_paths_are_relative_to_the_file_or_home() {
     let run = host.print(&["--config=~/weft.toml", "--held-dir=~/data", "--key-file=key"]);
     run.prints(&format!("{:?}", host.path("home/data")));
     run.prints("key-file = \"key\"");
-    host.print(&["--held-dir=~ann/data"]).reports(CONFIG, "~USER");
+    host.print(&["--held-dir=~ann/data"]).reports(EXIT_CONFIG, "~USER");
 }
 
 #[test]
@@ -251,17 +251,18 @@ fn settings_paths_in_the_working_directory_keep_working() {
 fn settings_check_reports_unusable_seed_files_and_directories() {
     let host = Host::new();
     let seeds = "seed = ['file:seeds']";
-    host.check(seeds).reports(CONFIG, "seeds cannot be read");
+    host.check(seeds).reports(EXIT_CONFIG, "seeds cannot be read");
     File::create(host.path("etc/seeds")).unwrap().set_len(1 << 30).unwrap();
-    host.check(seeds).reports(CONFIG, "limit of 131072 bytes");
+    host.check(seeds).reports(EXIT_CONFIG, "limit of 131072 bytes");
     host.write("etc/seeds", "a:1\nb\n");
-    host.check(seeds).reports(CONFIG, "seeds:2: seed \"b\"");
+    host.check(seeds).reports(EXIT_CONFIG, "seeds:2: seed \"b\"");
     host.write("etc/seeds", "# none yet\n");
     host.check(seeds).reports(0, "contains no seeds");
 
     std::os::unix::fs::symlink("missing", host.path("etc/dangling")).unwrap();
     for directory in ["seeds", "seeds/below", "dangling"] {
-        host.check(&format!("held-dir = '{directory}'")).reports(CONFIG, "cannot write snapshots");
+        host.check(&format!("held-dir = '{directory}'"))
+            .reports(EXIT_CONFIG, "cannot write snapshots");
     }
 }
 
@@ -269,14 +270,14 @@ fn settings_check_reports_unusable_seed_files_and_directories() {
 fn settings_unknown_variables_are_reported() {
     let host = Host::new();
     let print = |name, value| host.run(&["config", "print"], &[(name, value)]);
-    for (name, meant) in [
+    for (name, suggestion) in [
         ("WEFT_SEEDS", "WEFT_SEED"),
         ("weft_seed", "WEFT_SEED"),
         ("WEFT_KEYFILE", "WEFT_KEY_FILE"),
         ("WEFT_BIND_ADDRESS", "WEFT_BIND"),
         ("WEFT_TOKEN", "WEFT_HTTP_TOKEN"),
     ] {
-        print(name, "x").reports(0, &format!("did you mean {meant}?"));
+        print(name, "x").reports(0, &format!("did you mean {suggestion}?"));
     }
     print("WEFT_QUORUM", "3").reports(0, "unknown variable \"WEFT_QUORUM\"");
     for name in ["WEFT_PORT", "WEFT_PORT_7946_UDP", "WEFT_PEERS_SERVICE_HOST", "WEFT_AGENT"] {
@@ -294,7 +295,7 @@ fn settings_errors_repeat_neither_long_input_nor_secrets() {
     let files = texts.map(|key| format!("{key} = '{long}'")).into_iter().chain(lists);
     for file in files.chain([format!("{long} = 1")]) {
         let run = host.check(&file);
-        assert!(run.code == Some(CONFIG) && run.stderr.len() < 1_000, "{}", &file[..20]);
+        assert!(run.code == Some(EXIT_CONFIG) && run.stderr.len() < 1_000, "{}", &file[..20]);
     }
     host.write("etc/key", key());
     for run in [
@@ -302,6 +303,6 @@ fn settings_errors_repeat_neither_long_input_nor_secrets() {
         host.check("seed = ['file:key']"),
         host.run(&["keys", "add", &key(), "--agent=127.0.0.1:1"], &[]),
     ] {
-        assert!(run.code == Some(CONFIG) && !run.stderr.contains("0b0b"), "{run:?}");
+        assert!(run.code == Some(EXIT_CONFIG) && !run.stderr.contains("0b0b"), "{run:?}");
     }
 }

@@ -7,10 +7,10 @@ use pollster::block_on;
 use weft::{Mesh, MeshBuilder, WatchFilter, new_key};
 use weft_test_support::wait_until;
 
-use crate::support::SOON;
+use crate::support::TIMEOUT;
 
 /// Returns a free port on a loopback address that no other test file uses.
-fn lone_port() -> SocketAddr {
+fn free_addr() -> SocketAddr {
     let bound = std::net::UdpSocket::bind("127.87.13.1:0").expect("all of 127/8 is loopback");
     bound.local_addr().expect("socket is bound")
 }
@@ -20,8 +20,8 @@ fn peer(name: &str, addr: SocketAddr) -> MeshBuilder {
 }
 
 #[test]
-fn a_port_is_free_when_leaving_returns() {
-    let addr = lone_port();
+fn port_is_released_when_leave_returns() {
+    let addr = free_addr();
     for round in 0..50 {
         let mesh = block_on(peer("again", addr).start());
         let mesh = mesh.unwrap_or_else(|error| panic!("round {round}: {error}"));
@@ -30,48 +30,48 @@ fn a_port_is_free_when_leaving_returns() {
 }
 
 #[test]
-fn a_port_is_free_soon_after_the_last_handle_is_dropped() {
-    let addr = lone_port();
+fn port_is_released_after_the_last_handle_is_dropped() {
+    let addr = free_addr();
     let mesh = block_on(peer("dropped", addr).start()).expect("the port is free");
     // Abandoned requests must not keep the event loop from noticing the shutdown.
     for _ in 0..1_000 {
         let waker = std::task::Waker::noop();
-        let mut unheard = std::pin::pin!(mesh.refresh());
-        let _ = unheard.as_mut().poll(&mut std::task::Context::from_waker(waker));
+        let mut abandoned = std::pin::pin!(mesh.refresh());
+        let _ = abandoned.as_mut().poll(&mut std::task::Context::from_waker(waker));
     }
     drop(mesh);
-    wait_until("the port is free", SOON, || std::net::UdpSocket::bind(addr).is_ok());
+    wait_until("the port is free", TIMEOUT, || std::net::UdpSocket::bind(addr).is_ok());
 }
 
 #[test]
-fn calls_that_are_held_and_never_polled_again_hold_up_nobody() {
-    let mesh = block_on(peer("held", lone_port()).start()).expect("start the mesh");
+fn pending_futures_that_are_never_polled_block_no_other_call() {
+    let mesh = block_on(peer("held", free_addr()).start()).expect("start the mesh");
     let waker = std::task::Waker::noop();
     // Far more than the event loop handles in one iteration.
-    let mut held: Vec<_> = (0..10_000).map(|_| Box::pin(mesh.refresh())).collect();
-    for call in &mut held {
+    let mut pending: Vec<_> = (0..10_000).map(|_| Box::pin(mesh.refresh())).collect();
+    for call in &mut pending {
         let _ = call.as_mut().poll(&mut std::task::Context::from_waker(waker));
     }
-    let (done, is_done) = std::sync::mpsc::sync_channel(1);
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     let other = mesh.clone();
     std::thread::spawn(move || {
         let forgotten = block_on(other.forget("nobody"));
         block_on(other.refresh());
-        done.send(forgotten).expect("the receiver is alive");
+        sender.send(forgotten).expect("the receiver is alive");
     });
-    assert_eq!(is_done.recv_timeout(SOON), Ok(Ok(0)));
+    assert_eq!(receiver.recv_timeout(TIMEOUT), Ok(Ok(0)));
 }
 
 #[test]
 fn every_call_works_without_a_runtime() {
     let (old, new) = (new_key().expect("randomness"), new_key().expect("randomness"));
     let first =
-        block_on(peer("first", lone_port()).key(old.clone()).start()).expect("start the mesh");
+        block_on(peer("first", free_addr()).key(old.clone()).start()).expect("start the mesh");
     let seed = first.status().addr.to_string();
-    let second = peer("second", lone_port()).key(old.clone()).seed(seed);
+    let second = peer("second", free_addr()).key(old.clone()).seed(seed);
     let second = block_on(second.start()).expect("start the mesh");
     let meshes = [first, second];
-    wait_until("membership converges", SOON, || {
+    wait_until("membership converges", TIMEOUT, || {
         meshes.iter().all(|mesh| mesh.status().members_alive == 2 && mesh.status().joined)
     });
 
@@ -81,7 +81,7 @@ fn every_call_works_without_a_runtime() {
     assert_eq!(block_on(loaded).expect("load the value"), 1);
     block_on(users[0].invalidate("ann").into_future()).expect("mesh is running");
     let token = block_on(meshes[0].token()).expect("mesh is running");
-    assert_eq!(block_on(users[1].get_at_least("ann", &token, SOON)), Ok(None));
+    assert_eq!(block_on(users[1].get_at_least("ann", &token, TIMEOUT)), Ok(None));
     assert!(block_on(watch.next()).is_some());
     assert_eq!(block_on(meshes[0].forget("nobody")), Ok(0));
     block_on(meshes[0].refresh());

@@ -8,24 +8,24 @@ use serde_json::json;
 use weft::{Json, Mesh, Raw, RestoreError};
 use weft_test_support::wait_until;
 
-use super::{all_see_each_other, peer, start};
+use super::{peer, start, wait_for_membership};
 use crate::agents::{Agent, AgentSpec};
-use crate::support::{SOON, WEFT, loopback_agent, weft};
+use crate::support::{TIMEOUT, WEFT, loopback_agent, weft};
 
 const COMPAT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/compat");
 
 fn replica(dir: &Path) -> AgentSpec {
-    replica_of(WEFT, dir)
+    replica_with_binary(WEFT, dir)
 }
 
-fn replica_of(binary: &str, dir: &Path) -> AgentSpec {
+fn replica_with_binary(binary: &str, dir: &Path) -> AgentSpec {
     let args = ["--cluster", "shop", "--bind", "127.0.0.1:0", "--held", "users"];
     AgentSpec::new(binary, args).with("--held-dir", dir.display())
 }
 
 fn start_ready(spec: AgentSpec) -> Agent {
     let agent = Agent::start(spec);
-    wait_until("the agent is ready", SOON, || agent.get("/readyz").is_ok());
+    wait_until("the agent is ready", TIMEOUT, || agent.get("/readyz").is_ok());
     agent
 }
 
@@ -35,8 +35,8 @@ fn set(agent: &Agent, key: &str) {
 }
 
 fn has(agent: &Agent, key: &str) -> bool {
-    let answer = agent.get(&format!("/v1/values?namespace=users&key={key}"));
-    answer.expect("the replica is open").contains("Ann")
+    let response = agent.get(&format!("/v1/values?namespace=users&key={key}"));
+    response.expect("the replica is open").contains("Ann")
 }
 
 /// Returns the exit code and output of `weft check`.
@@ -48,11 +48,11 @@ fn check(agent: &Agent) -> (Option<i32>, String) {
 /// Stops the agent, and asserts that it reports unsaved data because of `reason`.
 fn assert_exits_unsaved(agent: Agent, reason: &str) {
     agent.signal(libc::SIGTERM);
-    wait_until("the agent reports unsaved data", SOON, || {
+    wait_until("the agent reports unsaved data", TIMEOUT, || {
         let is_report = |line: &str| line.starts_with("weft: exiting with unsaved data in users");
         agent.log().lines().any(|line| is_report(line) && line.contains(reason))
     });
-    assert_eq!(agent.terminate(SOON).code(), Some(4));
+    assert_eq!(agent.terminate(TIMEOUT).code(), Some(4));
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn snapshot_of_another_namespace_keeps_the_agent_unready() {
     let (foreign, path) = (format!("{COMPAT}/snapshots/carts.held"), dir.path().join("users.held"));
     fs::copy(&foreign, &path).unwrap();
     let agent = Agent::start(replica(dir.path()));
-    wait_until("the file is refused", SOON, || check(&agent).1.contains(r#"namespace "carts""#));
+    wait_until("the file is refused", TIMEOUT, || check(&agent).1.contains(r#"namespace "carts""#));
     assert_eq!(agent.metric("weft_ready").unwrap(), 0.0);
     assert_exits_unsaved(agent, "cannot restore snapshot");
     assert_eq!(fs::read(path).unwrap(), fs::read(foreign).unwrap());
@@ -109,7 +109,7 @@ fn snapshot_directory_is_cleaned_and_not_shared() {
     assert_eq!(second.status.code(), Some(4));
     assert!(String::from_utf8_lossy(&second.stderr).contains("in use by another agent"));
     set(&agent, "ann");
-    assert!(agent.terminate(SOON).success());
+    assert!(agent.terminate(TIMEOUT).success());
     assert!(has(&start_ready(replica(dir.path())), "ann"));
 }
 
@@ -119,10 +119,10 @@ fn mixed_versions_read_each_others_snapshots() {
     let old = std::env::var("WEFT_RELEASED_BINARY").expect("run this test with scripts/compat.sh");
     let dir = tempfile::tempdir().unwrap();
     for (step, binary) in [&old, WEFT, &old, WEFT].into_iter().enumerate() {
-        let agent = start_ready(replica_of(binary, dir.path()));
+        let agent = start_ready(replica_with_binary(binary, dir.path()));
         assert!((0..step).all(|earlier| has(&agent, &earlier.to_string())));
         set(&agent, &step.to_string());
-        assert!(agent.terminate(SOON).success());
+        assert!(agent.terminate(TIMEOUT).success());
     }
 }
 
@@ -133,12 +133,12 @@ fn isolated_agent_warns_and_is_unready_only_with_min_members() {
         |name| loopback_agent(name).with("--cluster", "shpo").with("--seed", other.mesh());
     let lenient = Agent::start(misspelt("lenient"));
     let strict = Agent::start(misspelt("strict").with("--min-members", 2));
-    wait_until("both warn", SOON, || {
+    wait_until("both warn", TIMEOUT, || {
         [&lenient, &strict].into_iter().all(|agent| check(agent).1.contains("is isolated"))
     });
     assert_eq!((check(&lenient).0, check(&strict).0), (Some(0), Some(1)));
     let _joiner = Agent::start(misspelt("joiner").with("--seed", strict.mesh()));
-    wait_until("two members suffice", SOON, || check(&strict).0 == Some(0));
+    wait_until("two members suffice", TIMEOUT, || check(&strict).0 == Some(0));
 }
 
 #[tokio::test]
@@ -163,8 +163,8 @@ async fn snapshot_refuses_other_clusters_regions_codecs_and_files() {
             true => mesh.replicated::<String>("carts", Json),
             false => mesh.replicated::<String>("carts", Raw),
         };
-        let refused = builder().restore(&path).open().await.unwrap_err();
-        assert!(refused.to_string().contains(problem), "{refused}");
+        let result = builder().restore(&path).open().await.unwrap_err();
+        assert!(result.to_string().contains(problem), "{result}");
         let snapshot = builder().open().await.unwrap().snapshot().await.unwrap();
         assert_eq!(snapshot.write_to(&path).unwrap_err().kind(), AlreadyExists, "{problem}");
     }
@@ -177,7 +177,7 @@ async fn snapshot_of_a_cache_restores_nothing_if_foreign_or_corrupt() {
     let witness = start(peer("saved", "a")).await;
     let joiner = || peer("saved", "b").seed(witness.status().addr.to_string());
     let first = start(joiner()).await;
-    all_see_each_other(&[witness.clone(), first.clone()]).await;
+    wait_for_membership(&[witness.clone(), first.clone()]).await;
     let [users, carts] = ["users", "carts"].map(|name| first.cache::<String>(name).unwrap());
     // Enough for two blocks, so that the first is intact when the second is damaged.
     for key in 0..3 {
@@ -193,8 +193,8 @@ async fn snapshot_of_a_cache_restores_nothing_if_foreign_or_corrupt() {
     let second = start(joiner().resume(&path)).await;
     let caches = ["users", "carts"].map(|name| second.cache::<String>(name).unwrap());
     for (cache, file) in caches.iter().zip([&damaged, &path]) {
-        let refused = cache.restore_from(file, Raw).await;
-        assert!(matches!(refused, Err(RestoreError::File(_))), "{refused:?}");
+        let result = cache.restore_from(file, Raw).await;
+        assert!(matches!(result, Err(RestoreError::File(_))), "{result:?}");
         assert!((0..3).all(|key| cache.get(key.to_string()).is_none()));
     }
 }
@@ -212,8 +212,8 @@ async fn snapshot_of_a_cache_reports_its_age() {
     bytes[17..25].copy_from_slice(&checksum.to_le_bytes());
     fs::write(&path, bytes).unwrap();
     let mesh = start(peer("shop", "a").resume(&path)).await;
-    let refused = mesh.cache::<String>("users").unwrap().restore_from(&path, Raw).await;
-    assert!(matches!(refused, Err(RestoreError::TooOld)), "{refused:?}");
+    let result = mesh.cache::<String>("users").unwrap().restore_from(&path, Raw).await;
+    assert!(matches!(result, Err(RestoreError::TooOld)), "{result:?}");
 }
 
 #[tokio::test]
@@ -228,7 +228,7 @@ async fn snapshot_fixtures_open_only_in_their_namespace() {
     // `NotResumed` is reported only for a file that has passed every check.
     for (name, is_owner) in [("users", true), ("prices", false)] {
         let cache = mesh.cache::<String>(name).unwrap();
-        let refused = cache.restore_from(format!("{COMPAT}/snapshots/users.cache"), Raw).await;
-        assert_eq!(matches!(refused, Err(RestoreError::NotResumed)), is_owner, "{refused:?}");
+        let result = cache.restore_from(format!("{COMPAT}/snapshots/users.cache"), Raw).await;
+        assert_eq!(matches!(result, Err(RestoreError::NotResumed)), is_owner, "{result:?}");
     }
 }

@@ -13,15 +13,15 @@ use pollster::block_on;
 use weft::{Cache, Mesh, WatchBatch, Written};
 use weft_test_support::wait_until;
 
-use super::freshness::SEED;
+use super::freshness::SEED_VAR;
 use super::{peer, start};
-use crate::support::SOON;
+use crate::support::TIMEOUT;
 
 /// A user ID that nothing else uses, because `RLIMIT_NPROC` counts all threads of a user.
 const USER: libc::uid_t = 54_871;
 const TTL: Duration = Duration::from_millis(200);
 /// How long before its TTL a value may expire.
-const EARLY: Duration = Duration::from_millis(27);
+const EXPIRY_SLACK: Duration = Duration::from_millis(27);
 
 /// A value with a custom `Drop`, so that it has to be dropped on a background thread.
 #[derive(Clone)]
@@ -54,8 +54,8 @@ fn write(cache: &Cache<Value>, key: &str) -> Written {
 /// Entry point of a child process started by [`run`]. Does nothing when run directly.
 #[test]
 #[ignore = "run as a child process by another test"]
-fn caches_without_threads() {
-    if std::env::var(SEED).is_err() {
+fn cache_process() {
+    if std::env::var(SEED_VAR).is_err() {
         return;
     }
     let mesh = block_on(Mesh::standalone("threads").start()).expect("start the mesh");
@@ -63,7 +63,7 @@ fn caches_without_threads() {
     let builder = mesh.cache_builder("users").time_to_live(TTL).max_weight(10, |_, _| 1);
     let cache = builder.build().expect("build the cache");
     for _ in 0..5 {
-        let begun = Instant::now();
+        let started = Instant::now();
         assert_eq!(write(&cache, "ann"), Written::Stored);
         let written = Instant::now();
         loop {
@@ -73,30 +73,30 @@ fn caches_without_threads() {
             }
             assert!(age <= TTL, "{age:?}: returned after expiry");
         }
-        assert!(begun.elapsed() >= TTL - EARLY, "expired too early");
+        assert!(started.elapsed() >= TTL - EXPIRY_SLACK, "expired too early");
     }
     // Replaced values queue up for the drop thread until the queue is full.
     while write(&cache, "ann") != Written::Clogged {}
     let warnings = || mesh.status().warnings.join("\n");
-    let said = warnings();
-    assert!(said.contains("housekeeping") && said.contains("could not be started"), "{said}");
-    assert!(said.contains("no thread to drop removed values"), "{said}");
+    let text = warnings();
+    assert!(text.contains("housekeeping") && text.contains("could not be started"), "{text}");
+    assert!(text.contains("no thread to drop removed values"), "{text}");
     let metrics = mesh.metrics();
     assert!(metrics.housekeeping_late > 4 * TTL, "{metrics:?}");
     assert!(metrics.caches[0].1.leaving > 0, "{metrics:?}");
 
     refuse_threads(false);
     // Storing values must trigger recovery on its own, without a status call.
-    wait_until("values are stored again", SOON, || cache.reserve("ann").fill(Value));
-    wait_until("the warnings clear", SOON, || warnings().is_empty());
-    wait_until("expired entries are swept", SOON, || cache.is_empty());
+    wait_until("values are stored again", TIMEOUT, || cache.reserve("ann").fill(Value));
+    wait_until("the warnings clear", TIMEOUT, || warnings().is_empty());
+    wait_until("expired entries are swept", TIMEOUT, || cache.is_empty());
 }
 
 /// A waker that records whether it was woken.
 #[derive(Default)]
-struct Notes(AtomicBool);
+struct FlagWaker(AtomicBool);
 
-impl Wake for Notes {
+impl Wake for FlagWaker {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Relaxed);
     }
@@ -105,20 +105,20 @@ impl Wake for Notes {
 /// Entry point of a child process started by [`run`]. Does nothing when run directly.
 #[test]
 #[ignore = "run as a child process by another test"]
-fn a_watcher_without_threads() {
-    if std::env::var(SEED).is_err() {
+fn watcher_process() {
+    if std::env::var(SEED_VAR).is_err() {
         return;
     }
     let mesh = block_on(start(peer("threads", "only")));
     refuse_threads(true);
     let mut watch = mesh.watch_batches();
     for _ in 0..3 {
-        let notes = Arc::new(Notes::default());
-        let waker = Waker::from(Arc::clone(&notes));
+        let flag = Arc::new(FlagWaker::default());
+        let waker = Waker::from(Arc::clone(&flag));
         let mut next = pin!(watch.next());
         assert!(next.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
         mesh.invalidate("users", "ann").blocking().expect("queue has capacity");
-        wait_until("the watcher is woken", SOON, || notes.0.load(Relaxed));
+        wait_until("the watcher is woken", TIMEOUT, || flag.0.load(Relaxed));
         assert!(matches!(block_on(next), Some(WatchBatch::Applied(_))));
     }
 }
@@ -127,17 +127,17 @@ fn a_watcher_without_threads() {
 fn run(test: &str) {
     let mut child = Command::new(std::env::current_exe().expect("path of the test binary"));
     child.args(["--exact", "--ignored", &format!("loopback::thread_limit::{test}")]);
-    let output = child.env(SEED, "none").output().expect("run the child");
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.contains("1 passed"), "{output:?}");
+    let output = child.env(SEED_VAR, "none").output().expect("run the child");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("1 passed"), "{output:?}");
 }
 
 #[test]
-fn caches_do_without_the_threads_that_the_system_refuses_and_recover() {
+fn cache_works_without_threads_and_recovers() {
     run("cache_process");
 }
 
 #[test]
-fn watchers_are_woken_without_the_thread_that_the_system_refuses() {
+fn watcher_is_woken_without_threads() {
     run("watcher_process");
 }

@@ -11,32 +11,32 @@ use std::time::Duration;
 use pollster::block_on;
 use weft::{AckError, Cache, EntryOptions, Mesh, PublishError, Write, Written};
 
-use super::{all_see_each_other, eventually, peer, shows, start};
-use crate::support::SOON;
+use super::{eventually, peer, start, wait_for_membership, wait_for_status};
+use crate::support::TIMEOUT;
 
 /// A value that runs a callback on drop, unless it was returned to the test.
 #[derive(Clone)]
 struct Value {
     version: u32,
-    dropped: Option<Arc<dyn Fn() + Send + Sync>>,
+    on_drop: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
 impl Value {
-    fn new(version: u32, dropped: impl Fn() + Send + Sync + 'static) -> Self {
-        Self { version, dropped: Some(Arc::new(dropped)) }
+    fn new(version: u32, on_drop: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { version, on_drop: Some(Arc::new(on_drop)) }
     }
 
     /// Disarms a value that a call returned, since the test owns it, and returns its version.
     fn returned(mut self) -> u32 {
-        self.dropped = None;
+        self.on_drop = None;
         self.version
     }
 }
 
 impl Drop for Value {
     fn drop(&mut self) {
-        if let Some(dropped) = &self.dropped {
-            dropped();
+        if let Some(on_drop) = &self.on_drop {
+            on_drop();
         }
     }
 }
@@ -47,66 +47,66 @@ fn panics() {
 }
 
 /// Runs a closure on another thread, and panics if it does not finish in time.
-fn ends(what: &str, run: impl FnOnce() + Send + 'static) {
-    let (done, is_done) = mpsc::sync_channel(1);
+fn run_with_timeout(description: &str, run: impl FnOnce() + Send + 'static) {
+    let (sender, receiver) = mpsc::sync_channel(1);
     let thread = thread::spawn(move || {
         run();
-        done.send(()).expect("the receiver is alive");
+        sender.send(()).expect("the receiver is alive");
     });
-    if let Err(mpsc::RecvTimeoutError::Timeout) = is_done.recv_timeout(SOON) {
-        panic!("{what}: timed out after {SOON:?}");
+    if let Err(mpsc::RecvTimeoutError::Timeout) = receiver.recv_timeout(TIMEOUT) {
+        panic!("{description}: timed out after {TIMEOUT:?}");
     }
     thread.join().unwrap_or_else(|panic| resume_unwind(panic));
 }
 
-type Make = Arc<dyn Fn() -> Value + Send + Sync>;
+type ValueFactory = Arc<dyn Fn() -> Value + Send + Sync>;
 
-const NOT_REFUSED: &str = "the call succeeds";
+const MUST_SUCCEED: &str = "the call succeeds";
 
 fn begin(cache: &Cache<Value>, key: &[u8]) -> Write<Value> {
-    cache.begin_write(key).blocking().expect(NOT_REFUSED)
+    cache.begin_write(key).blocking().expect(MUST_SUCCEED)
 }
 
 /// Exercises every way to end a write.
-fn writes(cache: &Cache<Value>, key: &[u8], value: &Make) {
+fn exercise_writes(cache: &Cache<Value>, key: &[u8], value: &ValueFactory) {
     assert_eq!(begin(cache, key).insert(value()), Written::Stored);
     let tagged = EntryOptions::new().tag("t");
     assert_eq!(begin(cache, key).insert_with_options(value(), &tagged), Written::Stored);
     assert_eq!(begin(cache, key).cascade().insert(value()), Written::Stored);
     assert!(matches!(begin(cache, b"heavy").insert(value()), Written::TooHeavy { .. }));
-    let crowded = (0..100).fold(tagged, |options, tag: u32| options.tag(tag.to_le_bytes()));
-    let refused = begin(cache, key).insert_with_options(value(), &crowded);
-    assert!(matches!(refused, Written::TooManyTags { .. }));
+    let too_many_tags = (0..100).fold(tagged, |options, tag: u32| options.tag(tag.to_le_bytes()));
+    let result = begin(cache, key).insert_with_options(value(), &too_many_tags);
+    assert!(matches!(result, Written::TooManyTags { .. }));
     let (first, second) = (begin(cache, key), begin(cache, key));
     assert_eq!(first.insert(value()), Written::Stored);
     assert_eq!(second.insert(value()), Written::Overtaken);
     begin(cache, key).cancel();
     let written = block_on(cache.write_through(key, async || Ok::<_, Infallible>(value())));
-    assert_eq!(written.expect(NOT_REFUSED).returned(), 1);
+    assert_eq!(written.expect(MUST_SUCCEED).returned(), 1);
     drop(begin(cache, key));
     assert!(cache.get(key).is_none());
 
-    let group = || cache.begin_write_all([key, b"other"]).blocking().expect(NOT_REFUSED);
+    let group = || cache.begin_write_all([key, b"other"]).blocking().expect(MUST_SUCCEED);
     assert_eq!(group().insert([Some(value()), Some(value())]), Written::Stored);
     let found = cache.get_many([key, b"other"]).into_iter().flatten();
     assert_eq!(found.map(Value::returned).collect::<Vec<_>>(), [1, 1]);
     let overtaken = group();
-    cache.invalidate(b"other").blocking().expect(NOT_REFUSED);
+    cache.invalidate(b"other").blocking().expect(MUST_SUCCEED);
     assert_eq!(overtaken.insert([Some(value()), None]), Written::Overtaken);
     drop(group());
     assert!(cache.get(key).is_none());
 }
 
 /// Exercises every way to store a loaded value.
-fn fills(cache: &Cache<Value>, key: &[u8], value: &Make) {
+fn exercise_fills(cache: &Cache<Value>, key: &[u8], value: &ValueFactory) {
     let overtaken = cache.reserve(key);
-    cache.invalidate(key).blocking().expect(NOT_REFUSED);
+    cache.invalidate(key).blocking().expect(MUST_SUCCEED);
     assert!(!overtaken.fill(value()) && !cache.reserve([0; 70_000]).fill(value()));
     assert!(!cache.reserve(b"heavy").fill(value()));
     let tagged = EntryOptions::new().tag("t");
     assert!(cache.reserve(key).fill(value()));
     assert!(cache.reserve(key).fill_with_options(value(), &tagged));
-    cache.invalidate(key).blocking().expect(NOT_REFUSED);
+    cache.invalidate(key).blocking().expect(MUST_SUCCEED);
 
     // Two callers share one load, and the first is cancelled after the load completes.
     let load = || {
@@ -116,24 +116,24 @@ fn fills(cache: &Cache<Value>, key: &[u8], value: &Make) {
             Ok::<_, Infallible>(value())
         })
     };
-    let mut gives_up = Box::pin(load());
-    assert!(gives_up.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    let mut cancelled = Box::pin(load());
+    assert!(cancelled.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     assert_eq!(block_on(load()).expect("the load succeeds").returned(), 1);
-    drop(gives_up);
+    drop(cancelled);
     assert_eq!(block_on(load()).expect("a cache hit").returned(), 1);
-    cache.invalidate(key).soft().blocking().expect(NOT_REFUSED);
+    cache.invalidate(key).soft().blocking().expect(MUST_SUCCEED);
     let value = Arc::clone(value);
     let loaded = cache.get_or_load_stale(key, async move || Ok::<_, Infallible>(value()));
     assert_eq!(block_on(loaded).expect("the load succeeds").value.returned(), 1);
 }
 
 /// Exercises every way to remove a value.
-fn removals(cache: &Cache<Value>, mesh: &Mesh, key: &[u8], value: &Make) {
+fn exercise_removals(cache: &Cache<Value>, mesh: &Mesh, key: &[u8], value: &ValueFactory) {
     // Escape every byte, so that the pattern matches the key literally.
     let pattern: Vec<u8> = key.iter().flat_map(|&byte| [b'\\', byte]).collect();
     let lease = cache.lease(key);
-    lease.grant(SOON).blocking().expect(NOT_REFUSED);
-    let ways: [&dyn Fn() -> Result<(), PublishError>; 21] = [
+    lease.grant(TIMEOUT).blocking().expect(MUST_SUCCEED);
+    let removers: [&dyn Fn() -> Result<(), PublishError>; 21] = [
         &|| cache.invalidate(key).blocking(),
         &|| cache.invalidate(key).try_now(),
         &|| block_on(cache.invalidate(key).into_future()),
@@ -159,23 +159,23 @@ fn removals(cache: &Cache<Value>, mesh: &Mesh, key: &[u8], value: &Make) {
         &|| cache.invalidate_tag("t").soft().try_now(),
         &|| lease.revoke().blocking(), // Must be last: a revoked lease rejects further fills.
     ];
-    for remove in ways {
+    for remove in removers {
         let tagged = EntryOptions::new().tag("t").lease(key);
         assert!(cache.reserve(key).fill_with_options(value(), &tagged));
         let found = cache.with(key, |entry| entry.value().version);
         assert_eq!((found, cache.get(key).map(Value::returned)), (Some(1), Some(1)));
-        remove().expect(NOT_REFUSED);
+        remove().expect(MUST_SUCCEED);
         assert!(cache.get(key).is_none());
     }
-    let token = block_on(mesh.token()).expect(NOT_REFUSED);
+    let token = block_on(mesh.token()).expect(MUST_SUCCEED);
     assert!(cache.reserve(key).fill(value()));
-    let found = block_on(cache.get_at_least(key, &token, SOON)).expect("a local token");
+    let found = block_on(cache.get_at_least(key, &token, TIMEOUT)).expect("a local token");
     assert_eq!(found.map(Value::returned), Some(1));
 }
 
 /// Begins and immediately completes a write.
 fn write(cache: &Cache<Value>, key: u32, version: u32) {
-    begin(cache, &key.to_le_bytes()).insert(Value { version, dropped: None });
+    begin(cache, &key.to_le_bytes()).insert(Value { version, on_drop: None });
 }
 
 fn cache(mesh: &Mesh, name: &str) -> Cache<Value> {
@@ -185,7 +185,7 @@ fn cache(mesh: &Mesh, name: &str) -> Cache<Value> {
 }
 
 /// State shared by the application and its values' `Drop`.
-struct World {
+struct App {
     mesh: Mesh,
     pool: Mutex<()>,
     other: Cache<Value>,
@@ -193,44 +193,43 @@ struct World {
 
 /// Makes every call that can store or drop a value while holding an application lock, with values
 /// that run `misbehave` on drop. Asserts that all values are dropped, and only on the drop thread.
-async fn every_call(rounds: u32, misbehave: fn(&World)) {
+async fn every_call(rounds: u32, misbehave: fn(&App)) {
     let mesh = start(peer("values", "only")).await;
     let other = cache(&mesh, "other");
-    let world = Arc::new(World { mesh, pool: Mutex::new(()), other });
+    let app = Arc::new(App { mesh, pool: Mutex::new(()), other });
     let threads: Arc<Mutex<BTreeSet<String>>> = Arc::default();
     let alive = Arc::new(());
-    let value: Make = {
-        let (threads, alive, world) =
-            (Arc::clone(&threads), Arc::clone(&alive), Arc::clone(&world));
+    let value: ValueFactory = {
+        let (threads, alive, app) = (Arc::clone(&threads), Arc::clone(&alive), Arc::clone(&app));
         Arc::new(move || {
             let (threads, alive) = (Arc::clone(&threads), Arc::clone(&alive));
-            let world = Arc::clone(&world);
+            let app = Arc::clone(&app);
             Value::new(1, move || {
                 let _alive = &alive;
                 let name = thread::current().name().unwrap_or("?").to_owned();
                 threads.lock().expect("lock is not poisoned").insert(name);
-                misbehave(&world);
+                misbehave(&app);
             })
         })
     };
-    ends("every call", move || {
-        let held = world.pool.lock().expect("lock is not poisoned");
-        let values = cache(&world.mesh, "values");
+    run_with_timeout("every call", move || {
+        let guard = app.pool.lock().expect("lock is not poisoned");
+        let values = cache(&app.mesh, "values");
         for round in 0..rounds {
             let key = round.to_le_bytes();
-            writes(&values, &key, &value);
-            fills(&values, &key, &value);
-            removals(&values, &world.mesh, &key, &value);
-            let brief = cache(&world.mesh, "brief");
+            exercise_writes(&values, &key, &value);
+            exercise_fills(&values, &key, &value);
+            exercise_removals(&values, &app.mesh, &key, &value);
+            let brief = cache(&app.mesh, "brief");
             (0..10_u32).for_each(|key| assert!(brief.reserve(key.to_le_bytes()).fill(value())));
         }
         assert!(values.reserve("last").fill(value()));
-        let begun = begin(&values, b"last");
-        block_on(world.mesh.leave());
-        assert_eq!(begun.insert(value()), Written::Unpublished);
+        let in_flight = begin(&values, b"last");
+        block_on(app.mesh.leave());
+        assert_eq!(in_flight.insert(value()), Written::Unpublished);
         assert!(!values.reserve("last").fill(value()));
         drop(values);
-        drop(held);
+        drop(guard);
     });
     eventually("all values are dropped", || Arc::strong_count(&alive) == 1).await;
     let threads = threads.lock().expect("lock is not poisoned");
@@ -238,32 +237,32 @@ async fn every_call(rounds: u32, misbehave: fn(&World)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_value_is_dropped_in_a_call_of_the_application() {
+async fn values_are_never_dropped_on_the_calling_thread() {
     every_call(200, |_| {}).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_value_may_panic_as_it_is_dropped() {
+async fn drop_may_panic() {
     every_call(50, |_| panics()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_value_may_take_its_time_as_it_is_dropped() {
+async fn drop_may_be_slow() {
     every_call(10, |_| thread::sleep(Duration::from_millis(1))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_value_may_take_a_lock_that_the_caller_of_a_cache_holds() {
-    every_call(50, |world| drop(world.pool.lock().expect("lock is not poisoned"))).await;
+async fn drop_may_take_a_lock_held_by_the_caller() {
+    every_call(50, |app| drop(app.pool.lock().expect("lock is not poisoned"))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_value_may_use_its_own_cache_and_others_as_it_is_dropped() {
-    every_call(50, |world| {
+async fn drop_may_use_its_own_cache_and_others() {
+    every_call(50, |app| {
         // Open it by name: a value that owned a handle to its own cache would form a cycle.
-        let own = cache(&world.mesh, "values");
-        for cache in [&own, &world.other] {
-            let value = Value { version: 2, dropped: None };
+        let own = cache(&app.mesh, "values");
+        for cache in [&own, &app.other] {
+            let value = Value { version: 2, on_drop: None };
             // Writes fail once the test has left the mesh.
             match cache.begin_write("some").blocking() {
                 Ok(write) => _ = write.insert(value),
@@ -276,12 +275,12 @@ async fn a_value_may_use_its_own_cache_and_others_as_it_is_dropped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_reaches_the_others_whatever_other_values_do_as_they_are_dropped() {
+async fn writes_propagate_while_other_values_panic_on_drop() {
     const KEYS: u32 = 5_000;
     let first = start(peer("drops", "first")).await;
     let seed = first.status().addr.to_string();
     let meshes = [first, start(peer("drops", "second").seed(seed)).await];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     let caches = [&meshes[0], &meshes[1]].map(|mesh| mesh.cache::<Value>("users").unwrap());
     for cache in &caches {
         for key in 0..KEYS {
@@ -297,11 +296,11 @@ async fn a_write_reaches_the_others_whatever_other_values_do_as_they_are_dropped
     for key in 0..KEYS {
         write(&caches[0], key, 2);
     }
-    let old = |cache: &Cache<Value>| {
+    let count_old = |cache: &Cache<Value>| {
         let version = |key: u32| cache.with(key.to_le_bytes(), |entry| entry.value().version);
         (0..KEYS).filter(|&key| version(key) == Some(1)).count()
     };
-    eventually("no old version remains", || caches.iter().all(|cache| old(cache) == 0)).await;
+    eventually("no old version remains", || caches.iter().all(|cache| count_old(cache) == 0)).await;
     eventually("the panics are counted", || {
         meshes[0].metrics().drop_panics == u64::from(2 * KEYS / 50)
     })
@@ -321,7 +320,7 @@ async fn a_write_reaches_the_others_whatever_other_values_do_as_they_are_dropped
         drop(cache);
     }
     meshes[0].invalidate("users", KEYS.to_le_bytes()).blocking().unwrap();
-    shows(&meshes[1], "both event loops keep running", |status| {
+    wait_for_status(&meshes[1], "both event loops keep running", |status| {
         status.streams.iter().any(|stream| stream.applied == u64::from(KEYS) + 5_001)
     })
     .await;

@@ -10,45 +10,45 @@ use std::task::{Context, Wake, Waker};
 use tokio::time::timeout;
 use weft::{WatchBatch, WatchFilter};
 
-use super::{all_see_each_other, eventually, peer, start};
-use crate::support::SOON;
+use super::{eventually, peer, start, wait_for_membership};
+use crate::support::TIMEOUT;
 
 /// Repetitions of each call, since some may complete without ever waiting.
 const CALLS: usize = 20;
 
-struct Panics;
+struct PanickingWaker;
 
-impl Wake for Panics {
+impl Wake for PanickingWaker {
     fn wake(self: Arc<Self>) {
         resume_unwind(Box::new("injected waker panic"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wakers_that_panic_end_no_mesh_and_keep_nobody_else_waiting() {
+async fn panicking_waker_affects_neither_the_mesh_nor_other_callers() {
     let first = start(peer("wakers", "first").queue_capacity(16)).await;
     let seed = first.status().addr.to_string();
     let meshes = [first, start(peer("wakers", "second").seed(seed)).await];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     let mesh = &meshes[0];
     let users = mesh.cache::<u8>("users").unwrap();
 
-    let mut waiting: Vec<Pin<Box<dyn Future<Output = ()> + '_>>> = Vec::new();
+    let mut pending: Vec<Pin<Box<dyn Future<Output = ()> + '_>>> = Vec::new();
     for _ in 0..CALLS {
-        waiting.push(Box::pin(async { _ = mesh.token().await }));
-        waiting.push(Box::pin(async { _ = mesh.acked(1).await }));
-        waiting.push(Box::pin(async { _ = mesh.forget("nobody").await }));
-        waiting.push(Box::pin(async { _ = mesh.watch(WatchFilter::all()).await.next().await }));
-        waiting.push(Box::pin(async { _ = mesh.wait_for(|_| false).await }));
-        waiting.push(Box::pin(mesh.closed()));
+        pending.push(Box::pin(async { _ = mesh.token().await }));
+        pending.push(Box::pin(async { _ = mesh.acked(1).await }));
+        pending.push(Box::pin(async { _ = mesh.forget("nobody").await }));
+        pending.push(Box::pin(async { _ = mesh.watch(WatchFilter::all()).await.next().await }));
+        pending.push(Box::pin(async { _ = mesh.wait_for(|_| false).await }));
+        pending.push(Box::pin(mesh.closed()));
         // More than the queue's capacity.
         let keys = (0..10_000_u32).map(u32::to_le_bytes);
-        waiting.push(Box::pin(async { _ = users.invalidate_keys(keys).await }));
+        pending.push(Box::pin(async { _ = users.invalidate_keys(keys).await }));
     }
-    let waker = Waker::from(Arc::new(Panics));
+    let waker = Waker::from(Arc::new(PanickingWaker));
     for _ in 0..3 {
         let mut context = Context::from_waker(&waker);
-        waiting.retain_mut(|call| call.as_mut().poll(&mut context).is_pending());
+        pending.retain_mut(|call| call.as_mut().poll(&mut context).is_pending());
         mesh.refresh().await;
     }
     users.invalidate("key").acked(1).await.expect("the other peer acknowledges");
@@ -61,18 +61,18 @@ type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A waker that drops its future when woken.
 #[derive(Default)]
-struct Ends {
+struct DroppingWaker {
     woken: AtomicBool,
     call: Mutex<Option<Call>>,
 }
 
-impl Ends {
+impl DroppingWaker {
     fn take(&self) -> Option<Call> {
         self.call.lock().expect("lock is not poisoned").take()
     }
 
     /// Polls `call` once, and keeps it until it is woken.
-    fn begin(self: &Arc<Self>, mut call: Call) {
+    fn poll_once(self: &Arc<Self>, mut call: Call) {
         let waker = Waker::from(Arc::clone(self));
         if call.as_mut().poll(&mut Context::from_waker(&waker)).is_pending() {
             *self.call.lock().expect("lock is not poisoned") = Some(call);
@@ -83,7 +83,7 @@ impl Ends {
     }
 }
 
-impl Wake for Ends {
+impl Wake for DroppingWaker {
     fn wake(self: Arc<Self>) {
         self.woken.store(true, SeqCst);
         drop(self.take());
@@ -91,10 +91,10 @@ impl Wake for Ends {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waker_may_drop_the_call_that_it_wakes() {
+async fn waker_may_drop_the_future_that_it_wakes() {
     let mesh = start(peer("ends", "first").queue_capacity(16)).await;
     let users = Arc::new(mesh.cache::<u8>("users").unwrap());
-    let mut begun = Vec::new();
+    let mut wakers = Vec::new();
     for _ in 0..CALLS {
         let keys = (0..10_000_u32).map(u32::to_le_bytes);
         let (cache, [waits, watches, refreshes]) =
@@ -106,24 +106,24 @@ async fn a_waker_may_drop_the_call_that_it_wakes() {
             Box::pin(async move { refreshes.refresh().await }),
         ];
         for call in calls {
-            let ends = Arc::new(Ends::default());
-            ends.begin(call);
-            begun.push(ends);
+            let dropping = Arc::new(DroppingWaker::default());
+            dropping.poll_once(call);
+            wakers.push(dropping);
         }
     }
-    let ended = || begun.iter().all(|each| each.call.lock().unwrap().is_none());
+    let all_dropped = || wakers.iter().all(|waker| waker.call.lock().unwrap().is_none());
     users.invalidate("key").await.unwrap();
-    eventually("all futures are woken", ended).await;
-    timeout(SOON, mesh.refresh()).await.expect("the event loop keeps running");
+    eventually("all futures are woken", all_dropped).await;
+    timeout(TIMEOUT, mesh.refresh()).await.expect("the event loop keeps running");
 }
 
 /// A waker that blocks until the sender of `gate` is dropped.
-struct Blocks {
+struct BlockingWaker {
     called: AtomicBool,
     gate: Mutex<mpsc::Receiver<()>>,
 }
 
-impl Wake for Blocks {
+impl Wake for BlockingWaker {
     fn wake(self: Arc<Self>) {
         self.called.store(true, Relaxed);
         let _ = self.gate.lock().expect("lock is not poisoned").recv();
@@ -131,34 +131,35 @@ impl Wake for Blocks {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watcher_whose_waker_blocks_holds_up_neither_publishers_nor_other_peers() {
+async fn blocking_watcher_waker_stalls_neither_publishers_nor_peers() {
     const ROUNDS: u64 = 20;
     let first = start(peer("blocked", "first")).await;
     let seed = first.status().addr.to_string();
     let meshes = [first, start(peer("blocked", "second").seed(seed)).await];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     let users = meshes.each_ref().map(|mesh| mesh.cache::<u8>("users").unwrap());
 
-    let (open, gate) = mpsc::sync_channel(0);
-    let blocks = Arc::new(Blocks { called: AtomicBool::new(false), gate: Mutex::new(gate) });
-    let waker = Waker::from(Arc::clone(&blocks));
+    let (release, gate) = mpsc::sync_channel(0);
+    let blocking =
+        Arc::new(BlockingWaker { called: AtomicBool::new(false), gate: Mutex::new(gate) });
+    let waker = Waker::from(Arc::clone(&blocking));
     let (mut blocked, mut other) = (meshes[0].watch_batches(), meshes[0].watch_batches());
-    let mut waiting = Box::pin(blocked.next());
-    assert!(waiting.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+    let mut pending = Box::pin(blocked.next());
+    assert!(pending.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     users[0].invalidate("first").await.unwrap();
-    eventually("the waker is called", || blocks.called.load(Relaxed)).await;
+    eventually("the waker is called", || blocking.called.load(Relaxed)).await;
     for _ in 0..ROUNDS {
         for users in &users {
-            let acked = timeout(SOON, users.invalidate("key").acked(1).into_future()).await;
+            let acked = timeout(TIMEOUT, users.invalidate("key").acked(1).into_future()).await;
             acked.expect("no event loop is blocked").expect("the other peer acknowledges");
         }
     }
-    drop(open);
-    assert!(matches!(waiting.await, Some(WatchBatch::Applied(_))));
-    let mut told = 0;
-    while told < 1 + 2 * ROUNDS {
-        let batch = timeout(SOON, other.next()).await.expect("a batch in time");
+    drop(release);
+    assert!(matches!(pending.await, Some(WatchBatch::Applied(_))));
+    let mut received = 0;
+    while received < 1 + 2 * ROUNDS {
+        let batch = timeout(TIMEOUT, other.next()).await.expect("a batch in time");
         let Some(WatchBatch::Applied(batch)) = batch else { panic!("{batch:?}") };
-        told += batch.hashes.len() as u64;
+        received += batch.hashes.len() as u64;
     }
 }

@@ -8,7 +8,7 @@ use super::{peer, start};
 
 const KEYS: u64 = 10_000;
 
-async fn three(names: [&str; 3]) -> (Vec<Mesh>, Vec<Cache<u64>>) {
+async fn three_peers(names: [&str; 3]) -> (Vec<Mesh>, Vec<Cache<u64>>) {
     let mut meshes: Vec<Mesh> = Vec::new();
     for name in names {
         let mut mesh = peer("restarts", name);
@@ -25,10 +25,10 @@ async fn three(names: [&str; 3]) -> (Vec<Mesh>, Vec<Cache<u64>>) {
 }
 
 #[tokio::test]
-async fn a_restarted_process_has_what_nobody_has_changed_meanwhile() {
-    let (mut meshes, mut caches) = three(["a", "b", "c"]).await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("users");
+async fn restore_skips_only_entries_invalidated_since_the_snapshot() {
+    let (mut meshes, mut caches) = three_peers(["a", "b", "c"]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users");
     let users = caches.pop().unwrap();
     for key in 0..KEYS {
         let options =
@@ -46,8 +46,8 @@ async fn a_restarted_process_has_what_nobody_has_changed_meanwhile() {
     caches[0].invalidate_keys((1..=500).map(|key: u64| key.to_string())).await.unwrap();
     caches[0].invalidate_tag("team").await.unwrap();
     caches[1].invalidate("501").acked(1).await.unwrap();
-    let (gone, _) = (meshes.pop().unwrap(), caches.pop());
-    gone.leave().await;
+    let (leaver, _) = (meshes.pop().unwrap(), caches.pop());
+    leaver.leave().await;
 
     let mesh = start(peer("restarts", "c").seed(&seed).resume(&file)).await;
     let users = mesh.cache::<u64>("users").unwrap();
@@ -63,10 +63,10 @@ async fn a_restarted_process_has_what_nobody_has_changed_meanwhile() {
 }
 
 #[tokio::test]
-async fn what_can_t_be_proven_is_not_restored() {
-    let (meshes, caches) = three(["a", "b", "c"]).await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("users");
+async fn restore_fails_if_freshness_cannot_be_proven() {
+    let (meshes, caches) = three_peers(["a", "b", "c"]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users");
     assert!(caches[0].reserve("ann").fill(7));
     caches[0].save_to(&file, &Raw).unwrap();
 
@@ -74,8 +74,8 @@ async fn what_can_t_be_proven_is_not_restored() {
     let seed = meshes[1].status().addr.to_string();
     let unaware = start(peer("restarts", "d").seed(&seed)).await;
     let users = unaware.cache::<u64>("users").unwrap();
-    let refused = users.restore_from(&file, Raw).await;
-    assert!(matches!(refused, Err(RestoreError::NotResumed)), "{refused:?}");
+    let result = users.restore_from(&file, Raw).await;
+    assert!(matches!(result, Err(RestoreError::NotResumed)), "{result:?}");
 
     // A mesh in which none of the original peers remains.
     for mesh in &meshes {
@@ -91,10 +91,10 @@ async fn what_can_t_be_proven_is_not_restored() {
 }
 
 #[tokio::test]
-async fn what_a_file_can_t_know_is_not_taken_from_it() {
-    let (mut meshes, mut caches) = three(["a", "b", "c"]).await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("users");
+async fn restore_excludes_local_and_targeted_keys_and_fails_after_a_publish() {
+    let (mut meshes, mut caches) = three_peers(["a", "b", "c"]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users");
     let users = caches.pop().unwrap();
     let draft = Policy::new().local();
     users.set_policies([("draft:*", draft)]).unwrap();
@@ -120,32 +120,33 @@ async fn what_a_file_can_t_know_is_not_taken_from_it() {
     let mesh = restart().await;
     mesh.invalidate("users", "own").await.unwrap();
     let users = mesh.cache::<u64>("users").unwrap();
-    let refused = users.restore_from(&file, Raw).await;
-    assert!(matches!(refused, Err(RestoreError::TooLate)), "{refused:?}");
+    let result = users.restore_from(&file, Raw).await;
+    assert!(matches!(result, Err(RestoreError::TooLate)), "{result:?}");
 }
 
 #[tokio::test]
-async fn a_cache_that_may_be_older_than_the_mesh_is_not_saved() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("users");
+async fn snapshot_is_refused_before_the_peer_has_joined() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users");
     // The seed never responds.
-    let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mesh = start(peer("restarts", "a").seed(nobody.local_addr().unwrap().to_string())).await;
+    let silent_seed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let mesh =
+        start(peer("restarts", "a").seed(silent_seed.local_addr().unwrap().to_string())).await;
     let users = mesh.cache::<u64>("users").unwrap();
-    let refused = users.save_to(&file, &Raw).unwrap_err();
-    assert_eq!(refused.kind(), std::io::ErrorKind::NotConnected);
+    let result = users.save_to(&file, &Raw).unwrap_err();
+    assert_eq!(result.kind(), std::io::ErrorKind::NotConnected);
     assert!(!file.exists());
 }
 
 /// Prints the time to save and restore a large cache, and the number of hits afterwards.
 #[tokio::test]
 #[ignore = "benchmark; run it in a release build, with --nocapture"]
-async fn a_restart_is_measured() {
+async fn warm_restart_is_measured() {
     const ENTRIES: u64 = 1_000_000;
     const CHANGED: u64 = 10_000;
-    let (mut meshes, mut caches) = three(["a", "b", "c"]).await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("users");
+    let (mut meshes, mut caches) = three_peers(["a", "b", "c"]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users");
     let users = caches.pop().unwrap();
     for key in 0..ENTRIES {
         assert!(users.reserve(key.to_string()).fill(key));
@@ -154,21 +155,21 @@ async fn a_restart_is_measured() {
         (0..ENTRIES).filter(|key| users.get(key.to_string()).is_some()).count()
     };
     let before = hits(&users);
-    let began = Instant::now();
+    let started = Instant::now();
     users.save_to(&file, &Raw).unwrap();
-    println!("saved {before} entries in {:?}", began.elapsed());
+    println!("saved {before} entries in {:?}", started.elapsed());
     let (last, seed) = (meshes.pop().unwrap(), meshes[0].status().addr.to_string());
     last.leave().await;
     drop((last, users));
     caches[0].invalidate_keys((0..CHANGED).map(|key| key.to_string())).await.unwrap();
 
-    let began = Instant::now();
+    let started = Instant::now();
     let mesh = start(peer("restarts", "c").seed(&seed).resume(&file)).await;
     let users = mesh.cache::<u64>("users").unwrap();
     users.restore_from(&file, Raw).await.unwrap();
-    let took = began.elapsed();
+    let elapsed = started.elapsed();
     println!(
-        "{took:?} after the start there are {} of {before}; {CHANGED} had changed",
+        "{elapsed:?} after the start there are {} of {before}; {CHANGED} had changed",
         hits(&users)
     );
 }

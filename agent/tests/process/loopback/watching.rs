@@ -8,12 +8,12 @@ use tokio::task::JoinSet;
 use weft::{PublishError, RecordKind, Watch, WatchBatch, WatchEvent, WatchFilter};
 use weft_proto::limits::KEY_BYTES_MAX;
 
-use super::{all_see_each_other, peer, start};
+use super::{peer, start, wait_for_membership};
 use crate::agents::Agent;
-use crate::support::{SOON, loopback_mesh, publish};
+use crate::support::{TIMEOUT, loopback_mesh, publish};
 
 async fn next(watch: &mut Watch) -> WatchEvent {
-    let event = tokio::time::timeout(SOON, watch.next()).await;
+    let event = tokio::time::timeout(TIMEOUT, watch.next()).await;
     event.expect("an event within the deadline").expect("mesh is running")
 }
 
@@ -28,11 +28,11 @@ fn noise(len: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn keys_of_64_kib_arrive_whole_at_a_watcher_and_longer_ones_are_refused() {
+async fn keys_up_to_64_kib_reach_watchers_and_longer_ones_are_rejected() {
     let publisher = start(peer("keys", "publisher")).await;
     let seed = publisher.status().addr.to_string();
     let meshes = [publisher, start(peer("keys", "receiver").seed(seed)).await];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     let pages = meshes[0].cache_builder::<u32>("pages").full_keys(true).build().unwrap();
     let mut watch = meshes[1].watch(WatchFilter::namespace("pages")).await;
 
@@ -41,9 +41,9 @@ async fn keys_of_64_kib_arrive_whole_at_a_watcher_and_longer_ones_are_refused() 
         pages.invalidate(key).await.unwrap();
     }
     let too_long = vec![0; KEY_BYTES_MAX + 1];
-    let refused = PublishError::KeyTooLong { len: KEY_BYTES_MAX + 1, max: KEY_BYTES_MAX };
-    assert_eq!(pages.invalidate(&too_long).await, Err(refused.clone()));
-    assert_eq!(meshes[0].invalidate("pages", &too_long).try_now(), Err(refused));
+    let error = PublishError::KeyTooLong { len: KEY_BYTES_MAX + 1, max: KEY_BYTES_MAX };
+    assert_eq!(pages.invalidate(&too_long).await, Err(error.clone()));
+    assert_eq!(meshes[0].invalidate("pages", &too_long).try_now(), Err(error));
 
     for (seq, key) in (1..).zip(&keys) {
         let WatchEvent::Applied(applied) = next(&mut watch).await else { panic!("not applied") };
@@ -54,11 +54,11 @@ async fn keys_of_64_kib_arrive_whole_at_a_watcher_and_longer_ones_are_refused() 
 }
 
 #[tokio::test]
-async fn a_message_reaches_those_who_watch_its_key_and_no_cache() {
+async fn message_reaches_watchers_of_its_key_and_leaves_caches_alone() {
     let one = start(peer("news", "one")).await;
     let seed = one.status().addr.to_string();
     let meshes = [one, start(peer("news", "two").seed(seed)).await];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     let orders = meshes.each_ref().map(|mesh| mesh.cache::<u32>("orders").unwrap());
     orders.iter().for_each(|orders| assert!(orders.reserve("42").fill(1)));
     let filter = WatchFilter::namespace("orders").key("42");
@@ -67,23 +67,23 @@ async fn a_message_reaches_those_who_watch_its_key_and_no_cache() {
 
     let longest = noise(KEY_BYTES_MAX - 4);
     let too_long = noise(KEY_BYTES_MAX - 3);
-    let refused = PublishError::MessageTooLong { len: KEY_BYTES_MAX - 1, max: KEY_BYTES_MAX - 2 };
-    assert_eq!(meshes[0].publish("orders", "42", too_long).await, Err(refused));
-    for (key, says) in [("41", &b"another"[..]), ("42", b"shipped"), ("42", &longest)] {
-        meshes[0].publish("orders", key, says).await.unwrap();
+    let error = PublishError::MessageTooLong { len: KEY_BYTES_MAX - 1, max: KEY_BYTES_MAX - 2 };
+    assert_eq!(meshes[0].publish("orders", "42", too_long).await, Err(error));
+    for (key, message) in [("41", &b"another"[..]), ("42", b"shipped"), ("42", &longest)] {
+        meshes[0].publish("orders", key, message).await.unwrap();
     }
     for watch in &mut watches {
-        for says in [b"shipped", &*longest] {
-            let WatchEvent::Applied(told) = next(watch).await else { panic!("not applied") };
-            assert_eq!((told.kind, told.key.as_deref()), (RecordKind::Message, Some(&b"42"[..])));
-            assert!(told.message.as_deref() == Some(says), "the message differs");
+        for message in [b"shipped", &*longest] {
+            let WatchEvent::Applied(event) = next(watch).await else { panic!("not applied") };
+            assert_eq!((event.kind, event.key.as_deref()), (RecordKind::Message, Some(&b"42"[..])));
+            assert!(event.message.as_deref() == Some(message), "the message differs");
         }
     }
     assert_eq!(orders.each_ref().map(|orders| orders.get("42")), [Some(1); 2]);
 }
 
 #[tokio::test]
-async fn a_watcher_that_does_not_read_misses_nothing_that_is_in_the_log() {
+async fn slow_watcher_catches_up_from_the_log() {
     const BATCHES: u64 = 100;
     let mesh = start(peer("slow", "only").watch_capacity(16)).await;
     let mut watch = mesh.watch(WatchFilter::all()).await;
@@ -94,15 +94,15 @@ async fn a_watcher_that_does_not_read_misses_nothing_that_is_in_the_log() {
         mesh.refresh().await;
     }
     for seq in 1..=BATCHES {
-        let WatchEvent::Applied(told) = next(&mut watch).await else { panic!("not applied") };
-        assert_eq!(told.seq, seq);
+        let WatchEvent::Applied(event) = next(&mut watch).await else { panic!("not applied") };
+        assert_eq!(event.seq, seq);
     }
     // A batch watcher gets only the number of missed batches, followed by the latest ones.
     let Some(WatchBatch::Lagged(missed)) = batches.next().await else {
         panic!("nothing was missed");
     };
     for seq in missed + 1..=BATCHES {
-        let batch = tokio::time::timeout(SOON, batches.next()).await.unwrap();
+        let batch = tokio::time::timeout(TIMEOUT, batches.next()).await.unwrap();
         let Some(WatchBatch::Applied(batch)) = batch else { panic!("{batch:?}") };
         assert_eq!(batch.first_seq, seq, "batches are contiguous");
     }
@@ -111,28 +111,28 @@ async fn a_watcher_that_does_not_read_misses_nothing_that_is_in_the_log() {
     assert_eq!(last.seq, BATCHES + 1);
     // Replay from an earlier sequence number.
     let cursor = watch.cursor().expect("a cursor").clone().with(last.peer, last.boot, 50);
-    let mut again = mesh.watch(WatchFilter::all().after(cursor)).await;
-    let WatchEvent::Applied(told) = next(&mut again).await else { panic!("not applied") };
-    assert_eq!(told.seq, 51);
+    let mut replay = mesh.watch(WatchFilter::all().after(cursor)).await;
+    let WatchEvent::Applied(event) = next(&mut replay).await else { panic!("not applied") };
+    assert_eq!(event.seq, 51);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_two_thousand_watchers_of_a_key_each_none_misses_anything() {
+async fn two_thousand_single_key_watchers_miss_nothing() {
     const WATCHERS: u32 = 2_000;
     const ROUNDS: u64 = 3;
     let one = start(peer("crowd", "one")).await;
     let seed = one.status().addr.to_string();
     let meshes = [one, start(peer("crowd", "two").seed(seed)).await];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     let mut watchers = JoinSet::new();
     for key in 0..WATCHERS {
         let filter = WatchFilter::namespace("users").key(key.to_le_bytes());
         let mut watch = meshes[1].watch(filter).await;
         watchers.spawn(async move {
             for round in 0..ROUNDS {
-                let told = next(&mut watch).await;
-                let WatchEvent::Applied(told) = told else { panic!("{told:?}") };
-                assert_eq!(told.seq, round * u64::from(WATCHERS) + u64::from(key) + 1);
+                let event = next(&mut watch).await;
+                let WatchEvent::Applied(event) = event else { panic!("{event:?}") };
+                assert_eq!(event.seq, round * u64::from(WATCHERS) + u64::from(key) + 1);
             }
         });
     }
@@ -147,7 +147,7 @@ async fn of_two_thousand_watchers_of_a_key_each_none_misses_anything() {
 struct Events {
     lines: BufReader<UnixStream>,
     /// Sequence numbers received since the last event ID.
-    unsure: Vec<u64>,
+    uncommitted: Vec<u64>,
 }
 
 impl Events {
@@ -156,21 +156,21 @@ impl Events {
         let headers = format!("Accept: text/event-stream\r\nLast-Event-ID: {last_id}\r\n");
         let lines =
             agent.stream("/v1/watch?namespace=users", &headers).expect("the agent responds");
-        Self { lines, unsure: Vec::new() }
+        Self { lines, uncommitted: Vec::new() }
     }
 
     /// Reads up to the next event ID, and returns `false` at the end of the stream. Records after
     /// the last ID are not committed to `received`, because a reconnect delivers them again.
-    fn read(&mut self, told: &mut Vec<u64>, last_id: &mut String) -> bool {
+    fn read(&mut self, received: &mut Vec<u64>, last_id: &mut String) -> bool {
         let mut line = String::new();
         while self.lines.read_line(&mut line).is_ok_and(|read| read > 0) {
             if let Some(data) = line.strip_prefix("data: ") {
                 let event: Value = serde_json::from_str(data).expect("JSON");
                 assert!(event["type"] != "lagged", "{event}");
-                self.unsure.extend(event["seq"].as_u64());
+                self.uncommitted.extend(event["seq"].as_u64());
             } else if let Some(id) = line.strip_prefix("id: ").and_then(|id| id.strip_suffix('\n'))
             {
-                told.append(&mut self.unsure);
+                received.append(&mut self.uncommitted);
                 id.clone_into(last_id);
                 return true;
             }
@@ -181,26 +181,26 @@ impl Events {
 }
 
 #[test]
-fn a_watcher_whose_agent_was_killed_goes_on_at_another_one_and_misses_nothing() {
-    const PARTS: usize = 40;
-    const PART: usize = 50;
+fn watcher_resumes_on_another_agent_without_gaps_after_a_kill() {
+    const CHUNKS: usize = 40;
+    const CHUNK_KEYS: usize = 50;
     let mut agents = loopback_mesh(&["a", "b", "c"]);
-    let (mut told, mut last_id) = (Vec::new(), String::new());
+    let (mut received, mut last_id) = (Vec::new(), String::new());
     let mut events = Events::open(&agents[1], "");
-    assert!(events.read(&mut told, &mut last_id), "the hello event arrives");
+    assert!(events.read(&mut received, &mut last_id), "the hello event arrives");
     let watched = agents.remove(1);
     std::thread::scope(|scope| {
         let publisher = &agents[0];
-        scope.spawn(move || (0..PARTS).for_each(|_| publish(publisher, "key", PART)));
-        while told.len() < PARTS * PART / 4 {
-            assert!(events.read(&mut told, &mut last_id), "the stream stays open");
+        scope.spawn(move || (0..CHUNKS).for_each(|_| publish(publisher, "key", CHUNK_KEYS)));
+        while received.len() < CHUNKS * CHUNK_KEYS / 4 {
+            assert!(events.read(&mut received, &mut last_id), "the stream stays open");
         }
         watched.kill();
-        while events.read(&mut told, &mut last_id) {}
+        while events.read(&mut received, &mut last_id) {}
         let mut events = Events::open(&agents[1], &last_id);
-        while told.len() < PARTS * PART {
-            assert!(events.read(&mut told, &mut last_id), "the stream stays open");
+        while received.len() < CHUNKS * CHUNK_KEYS {
+            assert!(events.read(&mut received, &mut last_id), "the stream stays open");
         }
     });
-    assert!(told.iter().copied().eq(1..=(PARTS * PART) as u64), "{told:?}");
+    assert!(received.iter().copied().eq(1..=(CHUNKS * CHUNK_KEYS) as u64), "{received:?}");
 }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use weft::{Cache, Mesh, PublishError, Written};
 
-use super::{all_see_each_other, applies, peer, start};
-use crate::support::SOON;
+use super::{peer, start, wait_for_applied, wait_for_membership};
+use crate::support::TIMEOUT;
 
-pub(super) async fn mesh_of<const N: usize>(cluster: &str, names: [&str; N]) -> Vec<Mesh> {
+pub(super) async fn start_cluster<const N: usize>(cluster: &str, names: [&str; N]) -> Vec<Mesh> {
     let mut meshes: Vec<Mesh> = Vec::new();
     for name in names {
         let builder = peer(cluster, name);
@@ -20,66 +20,73 @@ pub(super) async fn mesh_of<const N: usize>(cluster: &str, names: [&str; N]) -> 
             None => start(builder).await,
         });
     }
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     meshes
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_writer_that_was_held_up_after_its_commit_leaves_no_older_value_behind() {
-    let meshes = mesh_of("held-up", ["a", "b", "c"]).await;
+async fn delayed_writer_does_not_store_an_outdated_value() {
+    let meshes = start_cluster("held-up", ["a", "b", "c"]).await;
     let bounded = |mesh: &Mesh| {
         let builder = mesh.cache_builder::<u32>("users").max_staleness(Duration::from_secs(60));
         builder.build().unwrap()
     };
     let caches: Vec<Cache<u32>> = meshes.iter().map(bounded).collect();
-    let held_up = caches[0].begin_write("ann").await.unwrap();
+    let delayed = caches[0].begin_write("ann").await.unwrap();
     // The source commits 1 from a, whose response is delayed, and then 2 from b.
     let written = caches[1].write_through("ann", async || Ok::<_, PublishError>(2)).await;
     assert_eq!((written, caches[1].get("ann")), (Ok(2), Some(2)));
     let token = meshes[1].token().await.unwrap();
-    applies(&meshes[0], "b", 1).await;
-    assert_eq!(held_up.insert(1), Written::Overtaken);
+    wait_for_applied(&meshes[0], "b", 1).await;
+    assert_eq!(delayed.insert(1), Written::Overtaken);
     assert_eq!(caches[0].get("ann"), None, "the source holds 2");
-    assert_eq!(caches[0].get_at_least("ann", &token, SOON).await, Ok(None), "the source holds 2");
-    applies(&meshes[1], "a", 1).await;
+    assert_eq!(
+        caches[0].get_at_least("ann", &token, TIMEOUT).await,
+        Ok(None),
+        "the source holds 2"
+    );
+    wait_for_applied(&meshes[1], "a", 1).await;
     assert_eq!(caches[1].get("ann"), None, "b cannot tell which commit was last");
 }
 
 /// Writes to 16 keys at random. Each commit takes a few milliseconds to return.
-async fn storm(cache: Cache<u32>, source: Arc<Vec<AtomicU32>>, mut dice: u32, writes: u32) {
+async fn write_randomly(cache: Cache<u32>, source: Arc<Vec<AtomicU32>>, mut rng: u32, writes: u32) {
     for _ in 0..writes {
-        dice = dice.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-        let key = dice >> 16 & 15;
+        rng = rng.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
+        let key = rng >> 16 & 15;
         let write = cache.begin_write(key.to_le_bytes()).await.expect("begin the write");
         let value = source[key as usize].fetch_add(1, SeqCst) + 1;
-        tokio::time::sleep(Duration::from_micros(u64::from(dice >> 20))).await;
+        tokio::time::sleep(Duration::from_micros(u64::from(rng >> 20))).await;
         write.insert(value);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn after_a_storm_of_writers_no_cached_value_differs_from_the_source() {
+async fn caches_match_the_source_after_concurrent_writes() {
     const WRITERS: u32 = 8;
     const WRITES: u32 = 200;
-    let meshes = mesh_of("storm", ["a", "b"]).await;
+    let meshes = start_cluster("storm", ["a", "b"]).await;
     let caches: Vec<Cache<u32>> = meshes.iter().map(|mesh| mesh.cache("users").unwrap()).collect();
     let source: Arc<Vec<AtomicU32>> = Arc::new((0..16).map(|_| AtomicU32::new(0)).collect());
     let writers: Vec<_> = (0..2 * WRITERS)
         .map(|number| {
             let cache = caches[(number % 2) as usize].clone();
-            tokio::spawn(storm(cache, Arc::clone(&source), number, WRITES))
+            tokio::spawn(write_randomly(cache, Arc::clone(&source), number, WRITES))
         })
         .collect();
     for writer in writers {
         writer.await.unwrap();
     }
-    let all = u64::from(WRITERS * WRITES);
-    applies(&meshes[0], "b", all).await;
-    applies(&meshes[1], "a", all).await;
+    let total = u64::from(WRITERS * WRITES);
+    wait_for_applied(&meshes[0], "b", total).await;
+    wait_for_applied(&meshes[1], "a", total).await;
     for (number, value) in (0_u32..).zip(source.iter()) {
         for cache in &caches {
-            let held = cache.get(number.to_le_bytes());
-            assert!(held.is_none_or(|held| held == value.load(SeqCst)), "{number}: {held:?}");
+            let cached = cache.get(number.to_le_bytes());
+            assert!(
+                cached.is_none_or(|cached| cached == value.load(SeqCst)),
+                "{number}: {cached:?}"
+            );
         }
     }
     let stored: u64 =
@@ -88,15 +95,15 @@ async fn after_a_storm_of_writers_no_cached_value_differs_from_the_source() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaving_waits_for_no_write_that_does_not_end() {
-    let meshes = mesh_of("leaving", ["a", "b"]).await;
+async fn leave_does_not_wait_for_unfinished_writes() {
+    let meshes = start_cluster("leaving", ["a", "b"]).await;
     let cache = meshes[0].cache::<u32>("users").unwrap();
-    let endless = cache.begin_write("ann").await.unwrap();
+    let unfinished = cache.begin_write("ann").await.unwrap();
     cache.invalidate("bob").await.unwrap();
     let report = meshes[0].leave().await;
     assert!(report.confirmed, "published records are confirmed: {report:?}");
     assert_eq!(report.writes_under_way, 1);
-    assert_eq!(endless.insert(1), Written::Unpublished);
+    assert_eq!(unfinished.insert(1), Written::Unpublished);
     assert_eq!(cache.get("ann"), None, "nothing is cached after leaving");
     assert_eq!(cache.begin_write("ann").await.unwrap_err(), PublishError::Closed);
 }

@@ -26,7 +26,7 @@ pub(crate) const HOSTS_MAX: usize = 64;
 /// Comments that tag iptables rules, so that each fault can be removed separately.
 const PARTITION: &str = "weft-partition";
 const LOSS: &str = "weft-loss";
-const LONG: &str = "weft-long";
+const OVERSIZED: &str = "weft-long";
 
 /// Hosts on one bridge. Dropping it removes them and kills their processes.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ pub(crate) struct Host {
 
 /// The directions in which a partition drops packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Cut {
+pub(crate) enum Direction {
     Both,
     /// Only from the first group to the second.
     FirstToSecond,
@@ -57,7 +57,7 @@ impl Net {
     /// Panics if privileges or tools are missing, or if the kernel rejects a step.
     pub(crate) fn new(count: usize) -> Self {
         assert!((1..=HOSTS_MAX).contains(&count), "1 to {HOSTS_MAX} hosts, not {count}");
-        demand_tools();
+        require_tools();
         remove_leftovers();
         static NETS: AtomicU32 = AtomicU32::new(0);
         // Relaxed: the number only has to be unique.
@@ -84,8 +84,8 @@ impl Net {
 
     fn add_host(&self, switch: &str, n: usize) -> Host {
         let namespace = format!("{}-h{n}", self.tag);
-        let last = u8::try_from(n + 1).expect("HOSTS_MAX fits in a byte");
-        let host = Host { namespace, ip: Ipv4Addr::new(10, 77, 0, last) };
+        let last_octet = u8::try_from(n + 1).expect("HOSTS_MAX fits in a byte");
+        let host = Host { namespace, ip: Ipv4Addr::new(10, 77, 0, last_octet) };
         ip(&["netns", "add", &host.namespace]);
         ip(&["-n", &host.namespace, "link", "set", "lo", "up"]);
         host.plug_in(switch, n);
@@ -111,8 +111,8 @@ impl Net {
     }
 
     /// Drops packets between two groups of hosts, given by index. Existing partitions remain.
-    pub(crate) fn partition(&self, first: &[usize], second: &[usize], cut: Cut) {
-        let forbid = |from: usize, to: usize| {
+    pub(crate) fn partition(&self, first: &[usize], second: &[usize], direction: Direction) {
+        let block = |from: usize, to: usize| {
             let from = self.hosts[from].ip.to_string();
             self.hosts[to].iptables(&[
                 "-A",
@@ -129,9 +129,9 @@ impl Net {
         };
         for &a in first {
             for &b in second {
-                forbid(a, b);
-                if cut == Cut::Both {
-                    forbid(b, a);
+                block(a, b);
+                if direction == Direction::Both {
+                    block(b, a);
                 }
             }
         }
@@ -222,8 +222,8 @@ impl Host {
     }
 
     /// Replaces the host's address, as a new DHCP lease would, and returns the new one.
-    pub(crate) fn readdress(&self, last: u8) -> Ipv4Addr {
-        let address = Ipv4Addr::new(10, 77, 0, last);
+    pub(crate) fn change_address(&self, last_octet: u8) -> Ipv4Addr {
+        let address = Ipv4Addr::new(10, 77, 0, last_octet);
         ip(&["-n", &self.namespace, "address", "flush", "dev", "eth0"]);
         let text = format!("{address}/24");
         ip(&["-n", &self.namespace, "address", "add", &text, "dev", "eth0"]);
@@ -232,7 +232,7 @@ impl Host {
 
     /// Points the default route at a new, unconnected interface. Returns that interface's address,
     /// which the host then appears to have.
-    pub(crate) fn add_detour(&self) -> Ipv4Addr {
+    pub(crate) fn add_dead_default_route(&self) -> Ipv4Addr {
         let name = self.namespace.as_str();
         ip(&["-n", name, "link", "add", "eth1", "type", "veth", "peer", "name", "eth1-end"]);
         ip(&["-n", name, "link", "set", "eth1-end", "up"]);
@@ -253,37 +253,37 @@ impl Host {
     /// Drops inbound UDP packets whose IP length exceeds `bytes`.
     pub(crate) fn drop_longer_than(&self, bytes: u32) {
         let longer = format!("{}:65535", bytes + 1);
-        let which = ["-A", "INPUT", "-p", "udp", "-m", "length", "--length", &longer];
-        let rule = ["-m", "comment", "--comment", LONG, "-j", "DROP"];
-        self.iptables(&[&which[..], &rule].concat());
+        let matcher = ["-A", "INPUT", "-p", "udp", "-m", "length", "--length", &longer];
+        let rule = ["-m", "comment", "--comment", OVERSIZED, "-j", "DROP"];
+        self.iptables(&[&matcher[..], &rule].concat());
     }
 
     /// Undoes [`Host::drop_longer_than`].
-    pub(crate) fn drop_none(&self) {
-        self.remove_rules(LONG);
+    pub(crate) fn clear_length_limit(&self) {
+        self.remove_rules(OVERSIZED);
     }
 
     /// Sets the interface's MTU. Larger packets are rejected, as on a physical interface.
     pub(crate) fn set_mtu(&self, bytes: u32) {
-        self.forbid_splitting();
+        self.disable_gso();
         ip(&["-n", &self.namespace, "link", "set", "eth0", "mtu", &bytes.to_string()]);
     }
 
     /// Disables segmentation offload. Unsegmented runs of datagrams would cross namespaces
     /// regardless of the path MTU.
-    pub(crate) fn forbid_splitting(&self) {
+    pub(crate) fn disable_gso(&self) {
         ip(&["-n", &self.namespace, "link", "set", "eth0", "gso_max_segs", "1"]);
     }
 
     /// Brings the interface up or down, like plugging in or pulling the cable.
-    pub(crate) fn link(&self, up: bool) {
+    pub(crate) fn set_link_up(&self, up: bool) {
         let state = if up { "up" } else { "down" };
         ip(&["-n", &self.namespace, "link", "set", "eth0", state]);
     }
 
     /// Limits the outbound rate. Excess packets wait in the interface's queue and count against
     /// their socket's send buffer.
-    pub(crate) fn slow_down(&self, kilobits_per_second: u32) {
+    pub(crate) fn limit_rate(&self, kilobits_per_second: u32) {
         let rate = format!("{kilobits_per_second}kbit");
         let queue = ["root", "tbf", "rate", &rate, "burst", "1600", "limit", "10000000"];
         run(self.command("tc").args(["qdisc", "add", "dev", "eth0"]).args(queue));
@@ -305,7 +305,7 @@ impl Host {
 }
 
 /// Runs a closure in a network namespace. Sockets and threads that it creates stay there.
-pub(crate) fn inside<T: Send>(
+pub(crate) fn in_namespace<T: Send>(
     namespace: &str,
     run: impl FnOnce() -> io::Result<T> + Send,
 ) -> io::Result<T> {
@@ -318,8 +318,8 @@ pub(crate) fn inside<T: Send>(
         run()
     };
     // Use a temporary thread, so that the caller stays in its own namespace.
-    let ended = std::thread::scope(|scope| scope.spawn(enter).join());
-    ended.map_err(|_| io::Error::other("the thread panicked"))?
+    let result = std::thread::scope(|scope| scope.spawn(enter).join());
+    result.map_err(|_| io::Error::other("the thread panicked"))?
 }
 
 fn ip(args: &[&str]) -> String {
@@ -328,16 +328,16 @@ fn ip(args: &[&str]) -> String {
 
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|e| panic!("{command:?}: {e}"));
-    assert!(output.status.success(), "{command:?} failed: {}", complaint(&output));
+    assert!(output.status.success(), "{command:?} failed: {}", stderr_text(&output));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn complaint(output: &Output) -> String {
+fn stderr_text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).trim().to_owned()
 }
 
 /// Panics with instructions if the tests cannot run here, so that they are never silently skipped.
-fn demand_tools() {
+fn require_tools() {
     let missing: Vec<&str> = [("ip", "iproute2"), ("tc", "iproute2"), ("iptables", "iptables")]
         .into_iter()
         .filter(|(tool, _)| Command::new(tool).arg("-V").output().is_err())
@@ -350,7 +350,7 @@ fn demand_tools() {
     assert!(
         output.status.success(),
         "network namespaces need root with CAP_SYS_ADMIN and CAP_NET_ADMIN: {}",
-        complaint(&output)
+        stderr_text(&output)
     );
     remove(&probe);
 }

@@ -11,14 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use super::{Host, Net, inside};
+use super::{Host, Net, in_namespace};
 
 /// Size of the kernel's capture buffer, enough for several seconds of test traffic.
 const BUFFER_BYTES: libc::c_int = 64 << 20;
 /// Upper bound on the size of a coalesced frame.
 const FRAME_BYTES_MAX: usize = 70_000;
 /// Size of an Ethernet header.
-const ETHERNET_BYTES: usize = 14;
+const ETHERNET_HEADER_BYTES: usize = 14;
 
 /// A running packet capture.
 pub(crate) struct Tap {
@@ -30,8 +30,8 @@ impl Tap {
     pub(crate) fn start(net: &Net) -> Self {
         let stop = Arc::<AtomicBool>::default();
         let stopped = Arc::clone(&stop);
-        let socket = inside(&net.switch(), packet_socket).expect("open a packet socket");
-        let thread = std::thread::spawn(move || record(&socket, &stopped));
+        let socket = in_namespace(&net.switch(), packet_socket).expect("open a packet socket");
+        let thread = std::thread::spawn(move || capture(&socket, &stopped));
         Self { stop, thread }
     }
 
@@ -48,25 +48,25 @@ impl Tap {
 /// Binds a UDP socket to a free port on `host`.
 pub(crate) fn socket_on(host: &Host) -> UdpSocket {
     let bind = || UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0));
-    inside(host.namespace(), bind).expect("bind a socket")
+    in_namespace(host.namespace(), bind).expect("bind a socket")
 }
 
 /// Sends `packets` on a connected socket in one system call and returns the number sent. The rest
 /// are dropped if the send buffer fills up.
-pub(crate) fn volley(socket: &UdpSocket, packets: &[Vec<u8>]) -> u32 {
-    let mut parts: Vec<libc::iovec> = packets
+pub(crate) fn send_batch(socket: &UdpSocket, packets: &[Vec<u8>]) -> u32 {
+    let mut iovecs: Vec<libc::iovec> = packets
         .iter()
         .map(|packet| libc::iovec {
             iov_base: packet.as_ptr().cast_mut().cast(),
             iov_len: packet.len(),
         })
         .collect();
-    let mut messages: Vec<libc::mmsghdr> = parts
+    let mut messages: Vec<libc::mmsghdr> = iovecs
         .iter_mut()
-        .map(|part| {
+        .map(|iovec| {
             // SAFETY: all zeros is a valid `mmsghdr`, with no address, data or flags.
             let mut message: libc::mmsghdr = unsafe { std::mem::zeroed() };
-            message.msg_hdr.msg_iov = part;
+            message.msg_hdr.msg_iov = iovec;
             message.msg_hdr.msg_iovlen = 1;
             message
         })
@@ -88,13 +88,13 @@ fn packet_socket() -> io::Result<OwnedFd> {
     }
     // SAFETY: the descriptor was just created and has no other owner.
     let socket = unsafe { OwnedFd::from_raw_fd(fd) };
-    let wait = libc::timeval { tv_sec: 0, tv_usec: 50_000 };
-    option(&socket, libc::SO_RCVBUFFORCE, &BUFFER_BYTES)?;
-    option(&socket, libc::SO_RCVTIMEO, &wait)?;
+    let timeout = libc::timeval { tv_sec: 0, tv_usec: 50_000 };
+    set_option(&socket, libc::SO_RCVBUFFORCE, &BUFFER_BYTES)?;
+    set_option(&socket, libc::SO_RCVTIMEO, &timeout)?;
     Ok(socket)
 }
 
-fn option<T>(socket: &OwnedFd, name: libc::c_int, value: &T) -> io::Result<()> {
+fn set_option<T>(socket: &OwnedFd, name: libc::c_int, value: &T) -> io::Result<()> {
     let length = libc::socklen_t::try_from(size_of::<T>()).expect("size fits in socklen_t");
     // SAFETY: `value` outlives the call and is `length` bytes long.
     let result = unsafe {
@@ -104,27 +104,27 @@ fn option<T>(socket: &OwnedFd, name: libc::c_int, value: &T) -> io::Result<()> {
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-fn record(socket: &OwnedFd, stopped: &AtomicBool) -> Vec<Vec<u8>> {
+fn capture(socket: &OwnedFd, stopped: &AtomicBool) -> Vec<Vec<u8>> {
     let mut payloads = Vec::new();
     let mut frame = vec![0_u8; FRAME_BYTES_MAX];
     // After `stop`, keep reading until the kernel's buffer is empty.
     loop {
         // SAFETY: `frame` is valid for writes of `frame.len()` bytes.
-        let got =
+        let received =
             unsafe { libc::recv(socket.as_raw_fd(), frame.as_mut_ptr().cast(), frame.len(), 0) };
-        match usize::try_from(got) {
-            Ok(got) => payloads.extend(udp_payload(&frame[..got.min(FRAME_BYTES_MAX)])),
+        match usize::try_from(received) {
+            Ok(received) => payloads.extend(udp_payload(&frame[..received.min(FRAME_BYTES_MAX)])),
             // Relaxed: see `stop`.
             Err(_) if stopped.load(Ordering::Relaxed) => break,
             Err(_) => {}
         }
     }
-    assert_eq!(left_out(socket), 0, "the capture buffer overflowed");
+    assert_eq!(dropped_packets(socket), 0, "the capture buffer overflowed");
     payloads
 }
 
 /// Returns the number of packets dropped because the capture buffer was full.
-fn left_out(socket: &OwnedFd) -> u32 {
+fn dropped_packets(socket: &OwnedFd) -> u32 {
     // `struct tpacket_stats`: packets, drops.
     let mut stats = [0_u32; 2];
     let mut length =
@@ -144,8 +144,8 @@ fn left_out(socket: &OwnedFd) -> u32 {
 }
 
 fn udp_payload(frame: &[u8]) -> Option<Vec<u8>> {
-    let is_ipv4 = frame.get(12..ETHERNET_BYTES)? == [8, 0];
-    let packet = frame.get(ETHERNET_BYTES..).filter(|_| is_ipv4)?;
+    let is_ipv4 = frame.get(12..ETHERNET_HEADER_BYTES)? == [8, 0];
+    let packet = frame.get(ETHERNET_HEADER_BYTES..).filter(|_| is_ipv4)?;
     let header_bytes = usize::from(packet.first()? & 15) * 4;
     let is_udp = *packet.get(9)? == 17;
     let payload = packet.get(header_bytes + 8..)?;

@@ -2,27 +2,30 @@
 
 use std::collections::HashMap;
 
-use super::super::hash::SameHash;
+use super::super::hash::BuildWeftHasher;
 use super::super::types::{Key, Value};
-use super::{Capacity, Contender, Made};
+use super::{BuildResult, Capacity, Contender};
 
 /// Builds a papaya map, presized so that resizing is not measured.
-pub(super) fn papaya<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
-    let map = papaya::HashMap::builder().capacity(capacity.entries).hasher(SameHash::new()).build();
+pub(super) fn papaya<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    let map = papaya::HashMap::builder()
+        .capacity(capacity.entries)
+        .hasher(BuildWeftHasher::new())
+        .build();
     Ok(Box::new(Papaya::<K, V>(map)))
 }
 
-struct Papaya<K: Key, V: Value>(papaya::HashMap<K::Owned, V, SameHash>);
+struct Papaya<K: Key, V: Value>(papaya::HashMap<K::Owned, V, BuildWeftHasher>);
 
 impl<K: Key, V: Value> Contender<K, V> for Papaya<K, V> {
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
-        self.0.pin().get(key.look()).map(Value::touch)
+        self.0.pin().get(key.lookup()).map(Value::touch)
     }
 
     #[inline]
     fn cloned(&self, key: &K) -> Option<V> {
-        self.0.pin().get(key.look()).cloned()
+        self.0.pin().get(key.lookup()).cloned()
     }
 
     #[inline]
@@ -37,7 +40,7 @@ impl<K: Key, V: Value> Contender<K, V> for Papaya<K, V> {
 
     #[inline]
     fn remove(&self, key: &K) {
-        self.0.pin().remove(key.look());
+        self.0.pin().remove(key.lookup());
     }
 
     fn resident(&self, _keys: &[K]) -> usize {
@@ -46,22 +49,22 @@ impl<K: Key, V: Value> Contender<K, V> for Papaya<K, V> {
 }
 
 /// Builds scc's read-optimised map.
-pub(super) fn hash_index<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
-    let map = scc::HashIndex::with_capacity_and_hasher(capacity.entries, SameHash::new());
+pub(super) fn hash_index<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    let map = scc::HashIndex::with_capacity_and_hasher(capacity.entries, BuildWeftHasher::new());
     Ok(Box::new(Index::<K, V>(map)))
 }
 
-struct Index<K: Key, V: Value>(scc::HashIndex<K::Owned, V, SameHash>);
+struct Index<K: Key, V: Value>(scc::HashIndex<K::Owned, V, BuildWeftHasher>);
 
 impl<K: Key, V: Value> Contender<K, V> for Index<K, V> {
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
-        self.0.peek_with(key.look(), |_, value| value.touch())
+        self.0.peek_with(key.lookup(), |_, value| value.touch())
     }
 
     #[inline]
     fn cloned(&self, key: &K) -> Option<V> {
-        self.0.peek_with(key.look(), |_, value| value.clone())
+        self.0.peek_with(key.lookup(), |_, value| value.clone())
     }
 
     #[inline]
@@ -79,7 +82,7 @@ impl<K: Key, V: Value> Contender<K, V> for Index<K, V> {
 
     #[inline]
     fn remove(&self, key: &K) {
-        self.0.remove_sync(key.look());
+        self.0.remove_sync(key.lookup());
     }
 
     fn resident(&self, _keys: &[K]) -> usize {
@@ -88,12 +91,12 @@ impl<K: Key, V: Value> Contender<K, V> for Index<K, V> {
 }
 
 /// Builds a standard `HashMap`, which is read-only after preloading.
-pub(super) fn plain<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
-    let map = HashMap::with_capacity_and_hasher(capacity.entries, SameHash::new());
+pub(super) fn plain<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    let map = HashMap::with_capacity_and_hasher(capacity.entries, BuildWeftHasher::new());
     Ok(Box::new(Plain::<K, V>(map)))
 }
 
-struct Plain<K: Key, V: Value>(HashMap<K::Owned, V, SameHash>);
+struct Plain<K: Key, V: Value>(HashMap<K::Owned, V, BuildWeftHasher>);
 
 impl<K: Key, V: Value> Contender<K, V> for Plain<K, V> {
     fn preload(&mut self, keys: &[K], values: &[V]) {
@@ -102,12 +105,12 @@ impl<K: Key, V: Value> Contender<K, V> for Plain<K, V> {
 
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
-        self.0.get(key.look()).map(Value::touch)
+        self.0.get(key.lookup()).map(Value::touch)
     }
 
     #[inline]
     fn cloned(&self, key: &K) -> Option<V> {
-        self.0.get(key.look()).cloned()
+        self.0.get(key.lookup()).cloned()
     }
 
     /// The map is read-only after preloading, so `fill`, `overwrite` and `remove` do nothing.
@@ -123,24 +126,24 @@ impl<K: Key, V: Value> Contender<K, V> for Plain<K, V> {
 }
 
 /// Builds a contender that only hashes the key, to measure the benchmark loop's overhead.
-pub(super) fn driver<K: Key, V: Value>(_capacity: Capacity) -> Made<K, V> {
-    Ok(Box::new(Driver { hash: SameHash::new() }))
+pub(super) fn driver<K: Key, V: Value>(_capacity: Capacity) -> BuildResult<K, V> {
+    Ok(Box::new(Driver { hash: BuildWeftHasher::new() }))
 }
 
 struct Driver {
-    hash: SameHash,
+    hash: BuildWeftHasher,
 }
 
 impl<K: Key, V: Value> Contender<K, V> for Driver {
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
-        Some(self.hash.of(key.bytes().as_ref()).to_le_bytes()[0])
+        Some(self.hash.hash_key(key.bytes().as_ref()).to_le_bytes()[0])
     }
 
     /// Hashes the key. There is no value to clone.
     #[inline]
     fn cloned(&self, key: &K) -> Option<V> {
-        std::hint::black_box(self.hash.of(key.bytes().as_ref()));
+        std::hint::black_box(self.hash.hash_key(key.bytes().as_ref()));
         None
     }
 

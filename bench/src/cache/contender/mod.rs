@@ -9,7 +9,7 @@ mod candidate;
 mod third_party;
 mod weft_adapter;
 
-use super::slice::{Plan, Slice, Storm};
+use super::slice::{Plan, SliceResult, StormResult};
 use super::types::{Key, Value};
 
 /// A cache of keys `K` and values `V`.
@@ -35,25 +35,25 @@ pub(crate) trait Contender<K: Key, V: Value>: Sync {
     /// count their entries look up each of `keys`.
     fn resident(&self, keys: &[K]) -> usize;
     /// Completes any deferred maintenance.
-    fn settle(&self) {}
+    fn run_pending_tasks(&self) {}
 }
 
 /// A contender together with the benchmark loops monomorphised for it.
-pub(crate) trait Driven<K: Key, V: Value>: Contender<K, V> {
+pub(crate) trait Benchmark<K: Key, V: Value>: Contender<K, V> {
     /// Runs one timed slice.
-    fn slice(&self, plan: &Plan<'_, K, V>) -> Slice;
+    fn slice(&self, plan: &Plan<'_, K, V>) -> SliceResult;
     /// Runs one reader thread concurrently with one thread that removes entries.
-    fn storm(&self, plan: &Plan<'_, K, V>, removes_per_second: u64) -> Storm;
+    fn storm(&self, plan: &Plan<'_, K, V>, removes_per_second: u64) -> StormResult;
     /// Replays a trace on one thread, filling after each miss. Returns the number of hits.
     fn replay(&self, trace: &[u32], key: fn(u32) -> K, value: &V) -> u64;
 }
 
-impl<K: Key, V: Value, C: Contender<K, V>> Driven<K, V> for C {
-    fn slice(&self, plan: &Plan<'_, K, V>) -> Slice {
+impl<K: Key, V: Value, C: Contender<K, V>> Benchmark<K, V> for C {
+    fn slice(&self, plan: &Plan<'_, K, V>) -> SliceResult {
         super::slice::run(self, plan)
     }
 
-    fn storm(&self, plan: &Plan<'_, K, V>, removes_per_second: u64) -> Storm {
+    fn storm(&self, plan: &Plan<'_, K, V>, removes_per_second: u64) -> StormResult {
         super::slice::storm(self, plan, removes_per_second)
     }
 
@@ -75,11 +75,11 @@ impl<K: Key, V: Value, C: Contender<K, V>> Driven<K, V> for C {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Weft.
-    Ours,
+    Weft,
     /// A third-party cache with eviction.
-    Peer,
+    Competitor,
     /// A prototype of an alternative design for Weft's cache.
-    Candidate,
+    Prototype,
     /// A map that accepts writes but never evicts.
     Map,
     /// A contender that supports only reads.
@@ -87,10 +87,10 @@ pub(crate) enum Kind {
 }
 
 /// An empty contender, or the error that prevented building it.
-pub(crate) type Made<K, V> = anyhow::Result<Box<dyn Driven<K, V>>>;
+pub(crate) type BuildResult<K, V> = anyhow::Result<Box<dyn Benchmark<K, V>>>;
 
 /// Builds a contender with the given capacity.
-pub(crate) type Make<K, V> = fn(Capacity) -> Made<K, V>;
+pub(crate) type Factory<K, V> = fn(Capacity) -> BuildResult<K, V>;
 
 /// Sizing options for a contender.
 #[derive(Clone, Copy, Debug)]
@@ -99,15 +99,15 @@ pub(crate) struct Capacity {
     pub(crate) entries: usize,
     /// Use one shard if the contender allows it, so that hit ratios reflect only the eviction
     /// policy.
-    pub(crate) undivided: bool,
+    pub(crate) single_shard: bool,
 }
 
 /// A contender's name, category and constructor.
-pub(crate) struct Entrant<K: Key, V: Value> {
+pub(crate) struct ContenderSpec<K: Key, V: Value> {
     /// The name shown in reports.
     pub(crate) name: &'static str,
     pub(crate) kind: Kind,
-    pub(crate) make: Make<K, V>,
+    pub(crate) build: Factory<K, V>,
 }
 
 /// Weft with default settings.
@@ -123,34 +123,34 @@ pub(crate) const PLAIN: &str = "HashMap";
 
 /// Returns all contenders in report order.
 #[must_use]
-pub(crate) fn all<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
-    use Kind::{Candidate, Map, Ours, Peer, ReadOnly};
-    let row = |name, kind, make| Entrant { name, kind, make };
+pub(crate) fn all<K: Key, V: Value>() -> Vec<ContenderSpec<K, V>> {
+    use Kind::{Competitor, Map, Prototype, ReadOnly, Weft};
+    let spec = |name, kind, build| ContenderSpec { name, kind, build };
     vec![
-        row(WEFT, Ours, weft_adapter::weft as Make<K, V>),
-        row("moka", Peer, third_party::moka),
-        row("quick_cache", Peer, third_party::quick_cache),
-        row("scc::HashCache", Peer, third_party::hash_cache),
-        row("TinyUFO", Peer, third_party::tinyufo),
-        row("foyer-s3fifo", Peer, third_party::foyer_s3fifo),
-        row("foyer-wtinylfu", Peer, third_party::foyer_wtinylfu),
-        row("HashIndex+entries", Candidate, candidate::hash_index),
-        row("papaya", Map, bounds::papaya),
-        row("scc::HashIndex", Map, bounds::hash_index),
-        row(PLAIN, ReadOnly, bounds::plain),
-        row("driver", ReadOnly, bounds::driver),
+        spec(WEFT, Weft, weft_adapter::weft as Factory<K, V>),
+        spec("moka", Competitor, third_party::moka),
+        spec("quick_cache", Competitor, third_party::quick_cache),
+        spec("scc::HashCache", Competitor, third_party::hash_cache),
+        spec("TinyUFO", Competitor, third_party::tinyufo),
+        spec("foyer-s3fifo", Competitor, third_party::foyer_s3fifo),
+        spec("foyer-wtinylfu", Competitor, third_party::foyer_wtinylfu),
+        spec("HashIndex+entries", Prototype, candidate::hash_index),
+        spec("papaya", Map, bounds::papaya),
+        spec("scc::HashIndex", Map, bounds::hash_index),
+        spec(PLAIN, ReadOnly, bounds::plain),
+        spec("driver", ReadOnly, bounds::driver),
     ]
 }
 
 /// Returns Weft with and without each setting that adds a check to a hit.
 #[must_use]
-pub(crate) fn forms<K: Key, V: Value>() -> Vec<Entrant<K, V>> {
-    let row = |name, make| Entrant { name, kind: Kind::Ours, make };
+pub(crate) fn weft_variants<K: Key, V: Value>() -> Vec<ContenderSpec<K, V>> {
+    let spec = |name, build| ContenderSpec { name, kind: Kind::Weft, build };
     vec![
-        row(WEFT, weft_adapter::weft as Make<K, V>),
-        row(WITH_TTL, weft_adapter::with_ttl),
-        row(WITH_IDLE, weft_adapter::with_idle),
-        row(WITH_MAX_STALENESS, weft_adapter::with_max_staleness),
+        spec(WEFT, weft_adapter::weft as Factory<K, V>),
+        spec(WITH_TTL, weft_adapter::with_ttl),
+        spec(WITH_IDLE, weft_adapter::with_idle),
+        spec(WITH_MAX_STALENESS, weft_adapter::with_max_staleness),
     ]
 }
 

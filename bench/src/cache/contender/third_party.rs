@@ -3,27 +3,27 @@
 use foyer_memory::{CacheBuilder, EvictionConfig, LfuConfig, S3FifoConfig};
 use quick_cache::UnitWeighter;
 
-use super::super::hash::SameHash;
+use super::super::hash::BuildWeftHasher;
 use super::super::types::{Key, Value};
-use super::{Capacity, Contender, Made};
+use super::{BuildResult, Capacity, Contender};
 
 /// Builds moka's synchronous cache.
-pub(super) fn moka<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
+pub(super) fn moka<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
     let cache = moka::sync::Cache::builder().max_capacity(capacity.entries as u64);
-    Ok(Box::new(Moka::<K, V>(cache.build_with_hasher(SameHash::new()))))
+    Ok(Box::new(Moka::<K, V>(cache.build_with_hasher(BuildWeftHasher::new()))))
 }
 
-struct Moka<K: Key, V: Value>(moka::sync::Cache<K::Owned, V, SameHash>);
+struct Moka<K: Key, V: Value>(moka::sync::Cache<K::Owned, V, BuildWeftHasher>);
 
 impl<K: Key, V: Value> Contender<K, V> for Moka<K, V> {
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
-        self.0.get(key.look()).map(|value| value.touch())
+        self.0.get(key.lookup()).map(|value| value.touch())
     }
 
     #[inline]
     fn cloned(&self, key: &K) -> Option<V> {
-        self.0.get(key.look())
+        self.0.get(key.lookup())
     }
 
     #[inline]
@@ -38,7 +38,7 @@ impl<K: Key, V: Value> Contender<K, V> for Moka<K, V> {
 
     #[inline]
     fn remove(&self, key: &K) {
-        self.0.invalidate(key.look());
+        self.0.invalidate(key.lookup());
     }
 
     /// Counts by iterating, because moka's own count omits pending operations.
@@ -46,34 +46,36 @@ impl<K: Key, V: Value> Contender<K, V> for Moka<K, V> {
         self.0.iter().count()
     }
 
-    fn settle(&self) {
+    fn run_pending_tasks(&self) {
         self.0.run_pending_tasks();
     }
 }
 
 /// Builds quick_cache's concurrent cache.
-pub(super) fn quick_cache<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
+pub(super) fn quick_cache<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
     let cache = quick_cache::sync::Cache::with(
         capacity.entries,
         capacity.entries as u64,
         UnitWeighter,
-        SameHash::new(),
+        BuildWeftHasher::new(),
         quick_cache::sync::DefaultLifecycle::default(),
     );
     Ok(Box::new(Quick::<K, V>(cache)))
 }
 
-struct Quick<K: Key, V: Value>(quick_cache::sync::Cache<K::Owned, V, UnitWeighter, SameHash>);
+struct Quick<K: Key, V: Value>(
+    quick_cache::sync::Cache<K::Owned, V, UnitWeighter, BuildWeftHasher>,
+);
 
 impl<K: Key, V: Value> Contender<K, V> for Quick<K, V> {
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
-        self.0.get(key.look()).map(|value| value.touch())
+        self.0.get(key.lookup()).map(|value| value.touch())
     }
 
     #[inline]
     fn cloned(&self, key: &K) -> Option<V> {
-        self.0.get(key.look())
+        self.0.get(key.lookup())
     }
 
     #[inline]
@@ -88,7 +90,7 @@ impl<K: Key, V: Value> Contender<K, V> for Quick<K, V> {
 
     #[inline]
     fn remove(&self, key: &K) {
-        self.0.remove(key.look());
+        self.0.remove(key.lookup());
     }
 
     fn resident(&self, _keys: &[K]) -> usize {
@@ -97,24 +99,25 @@ impl<K: Key, V: Value> Contender<K, V> for Quick<K, V> {
 }
 
 /// Builds scc's bounded map.
-pub(super) fn hash_cache<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
-    let cache = scc::HashCache::with_capacity_and_hasher(0, capacity.entries, SameHash::new());
+pub(super) fn hash_cache<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    let cache =
+        scc::HashCache::with_capacity_and_hasher(0, capacity.entries, BuildWeftHasher::new());
     Ok(Box::new(HashCache::<K, V>(cache)))
 }
 
-struct HashCache<K: Key, V: Value>(scc::HashCache<K::Owned, V, SameHash>);
+struct HashCache<K: Key, V: Value>(scc::HashCache<K::Owned, V, BuildWeftHasher>);
 
 impl<K: Key, V: Value> Contender<K, V> for HashCache<K, V> {
     /// Uses `get_sync`, which marks the entry as accessed. With `read_sync`, eviction would ignore
     /// reads.
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
-        self.0.get_sync(key.look()).map(|entry| entry.get().touch())
+        self.0.get_sync(key.lookup()).map(|entry| entry.get().touch())
     }
 
     #[inline]
     fn cloned(&self, key: &K) -> Option<V> {
-        self.0.get_sync(key.look()).map(|entry| entry.get().clone())
+        self.0.get_sync(key.lookup()).map(|entry| entry.get().clone())
     }
 
     #[inline]
@@ -132,7 +135,7 @@ impl<K: Key, V: Value> Contender<K, V> for HashCache<K, V> {
 
     #[inline]
     fn remove(&self, key: &K) {
-        self.0.remove_sync(key.look());
+        self.0.remove_sync(key.lookup());
     }
 
     fn resident(&self, _keys: &[K]) -> usize {
@@ -141,7 +144,7 @@ impl<K: Key, V: Value> Contender<K, V> for HashCache<K, V> {
 }
 
 /// Builds TinyUFO's default variant.
-pub(super) fn tinyufo<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
+pub(super) fn tinyufo<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
     Ok(Box::new(Ufo::<K, V>(tinyufo::TinyUfo::new(capacity.entries, capacity.entries))))
 }
 
@@ -180,36 +183,39 @@ impl<K: Key, V: Value> Contender<K, V> for Ufo<K, V> {
 }
 
 /// Builds foyer with S3-FIFO eviction.
-pub(super) fn foyer_s3fifo<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
+pub(super) fn foyer_s3fifo<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
     foyer(capacity, S3FifoConfig::default().into())
 }
 
 /// Builds foyer with W-TinyLFU eviction.
-pub(super) fn foyer_wtinylfu<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
+pub(super) fn foyer_wtinylfu<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
     foyer(capacity, LfuConfig::default().into())
 }
 
-fn foyer<K: Key, V: Value>(capacity: Capacity, policy: EvictionConfig) -> Made<K, V> {
+fn foyer<K: Key, V: Value>(capacity: Capacity, policy: EvictionConfig) -> BuildResult<K, V> {
     let builder = CacheBuilder::new(capacity.entries)
         .with_eviction_config(policy)
-        .with_hash_builder(SameHash::new());
+        .with_hash_builder(BuildWeftHasher::new());
     // foyer defaults to eight shards and rejects more shards than entries.
-    let builder =
-        if capacity.undivided || capacity.entries < 8 { builder.with_shards(1) } else { builder };
+    let builder = if capacity.single_shard || capacity.entries < 8 {
+        builder.with_shards(1)
+    } else {
+        builder
+    };
     Ok(Box::new(Foyer::<K, V>(builder.build())))
 }
 
-struct Foyer<K: Key, V: Value>(foyer_memory::Cache<K::Owned, V, SameHash>);
+struct Foyer<K: Key, V: Value>(foyer_memory::Cache<K::Owned, V, BuildWeftHasher>);
 
 impl<K: Key, V: Value> Contender<K, V> for Foyer<K, V> {
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
-        self.0.get(key.look()).map(|entry| entry.value().touch())
+        self.0.get(key.lookup()).map(|entry| entry.value().touch())
     }
 
     #[inline]
     fn cloned(&self, key: &K) -> Option<V> {
-        self.0.get(key.look()).map(|entry| entry.value().clone())
+        self.0.get(key.lookup()).map(|entry| entry.value().clone())
     }
 
     #[inline]
@@ -224,7 +230,7 @@ impl<K: Key, V: Value> Contender<K, V> for Foyer<K, V> {
 
     #[inline]
     fn remove(&self, key: &K) {
-        drop(self.0.remove(key.look()));
+        drop(self.0.remove(key.lookup()));
     }
 
     fn resident(&self, _keys: &[K]) -> usize {

@@ -9,10 +9,10 @@ use weft::{Cache, CacheBuilder, Mesh};
 
 use super::super::hash::CLUSTER;
 use super::super::types::{Key, Value};
-use super::{Capacity, Contender, Made};
+use super::{BuildResult, Capacity, Contender};
 
 /// A Weft cache with the mesh and runtime that it needs.
-struct Ours<V: Value> {
+struct WeftCache<V: Value> {
     cache: Cache<V>,
     _mesh: Mesh,
     /// Keeps the mesh's background tasks running during measurement.
@@ -20,42 +20,42 @@ struct Ours<V: Value> {
 }
 
 /// Long enough that nothing expires during a run, so that only the expiry checks are measured.
-const LONG: Duration = Duration::from_secs(24 * 60 * 60);
+const ONE_DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Builds a cache in a standalone mesh.
-pub(super) fn weft<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
-    made(capacity, |builder| builder)
+pub(super) fn weft<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    build(capacity, |builder| builder)
 }
 
 /// Builds a cache with a time to live.
-pub(super) fn with_ttl<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
-    made(capacity, |builder| builder.time_to_live(LONG))
+pub(super) fn with_ttl<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    build(capacity, |builder| builder.time_to_live(ONE_DAY))
 }
 
 /// Builds a cache with a time to live and a time to idle.
-pub(super) fn with_idle<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
-    made(capacity, |builder| builder.time_to_live(LONG).time_to_idle(LONG))
+pub(super) fn with_idle<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    build(capacity, |builder| builder.time_to_live(ONE_DAY).time_to_idle(ONE_DAY))
 }
 
 /// Builds a cache with bounded staleness.
-pub(super) fn with_max_staleness<K: Key, V: Value>(capacity: Capacity) -> Made<K, V> {
-    made(capacity, |builder| builder.max_staleness(LONG))
+pub(super) fn with_max_staleness<K: Key, V: Value>(capacity: Capacity) -> BuildResult<K, V> {
+    build(capacity, |builder| builder.max_staleness(ONE_DAY))
 }
 
-fn made<K: Key, V: Value>(
+fn build<K: Key, V: Value>(
     capacity: Capacity,
-    set: fn(CacheBuilder<V>) -> CacheBuilder<V>,
-) -> Made<K, V> {
+    configure: fn(CacheBuilder<V>) -> CacheBuilder<V>,
+) -> BuildResult<K, V> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     // Relaxed: the counter only needs to return distinct values.
     let namespace = format!("bench{}", NEXT.fetch_add(1, Ordering::Relaxed));
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
-    let cache = set(mesh.cache_builder(&namespace).capacity(capacity.entries)).build()?;
-    Ok(Box::new(Ours { cache, _mesh: mesh, _runtime: runtime }))
+    let cache = configure(mesh.cache_builder(&namespace).capacity(capacity.entries)).build()?;
+    Ok(Box::new(WeftCache { cache, _mesh: mesh, _runtime: runtime }))
 }
 
-impl<K: Key, V: Value> Contender<K, V> for Ours<V> {
+impl<K: Key, V: Value> Contender<K, V> for WeftCache<V> {
     #[inline]
     fn borrow(&self, key: &K) -> Option<u8> {
         self.cache.with(key.bytes(), |entry| entry.value().touch())

@@ -8,11 +8,11 @@ use std::fmt::Write;
 use serde::Serialize;
 
 use super::contender::{self, Kind};
-use super::hit_ratio::{self, Replayed};
-use super::memory::Weighed;
-use super::scenario::Part;
+use super::hit_ratio::{self, ReplayResult};
+use super::memory::MemoryUsage;
+use super::scenario::Scenario;
 use super::targets::Target;
-use super::weft_ops::OwnCosts;
+use super::weft_ops::WeftOpCosts;
 use crate::machine::Machine;
 
 /// A contender's category in the JSON output.
@@ -30,9 +30,9 @@ pub(crate) enum RowKind {
 impl From<Kind> for RowKind {
     fn from(kind: Kind) -> Self {
         match kind {
-            Kind::Ours => Self::Weft,
-            Kind::Peer => Self::Peer,
-            Kind::Candidate | Kind::Map | Kind::ReadOnly => Self::Bound,
+            Kind::Weft => Self::Weft,
+            Kind::Competitor => Self::Peer,
+            Kind::Prototype | Kind::Map | Kind::ReadOnly => Self::Bound,
         }
     }
 }
@@ -79,14 +79,14 @@ impl Row {
     /// Returns whether the contender stayed within its capacity, allowing 0.5 % for a temporary
     /// overshoot by concurrent inserts.
     #[must_use]
-    pub(crate) fn keeps_to_capacity(&self) -> bool {
-        self.resident.is_none_or(|held| held <= self.capacity + self.capacity / 200)
+    pub(crate) fn is_within_capacity(&self) -> bool {
+        self.resident.is_none_or(|resident| resident <= self.capacity + self.capacity / 200)
     }
 }
 
 /// The parameters and environment of a run.
 #[derive(Clone, Debug, Serialize)]
-pub(crate) struct Setting {
+pub(crate) struct RunSettings {
     pub(crate) command: String,
     pub(crate) commit: Option<String>,
     pub(crate) machine: Machine,
@@ -107,52 +107,52 @@ pub(crate) struct Setting {
 /// All results of a run.
 #[derive(Clone, Debug)]
 pub(crate) struct Results {
-    pub(crate) setting: Setting,
-    pub(crate) speed: Vec<(Part, Vec<(&'static str, Row)>)>,
-    pub(crate) bytes: Vec<Weighed>,
-    pub(crate) own: Option<OwnCosts>,
-    pub(crate) hits: Vec<Replayed>,
+    pub(crate) setting: RunSettings,
+    pub(crate) speed: Vec<(Scenario, Vec<(&'static str, Row)>)>,
+    pub(crate) memory: Vec<MemoryUsage>,
+    pub(crate) costs: Option<WeftOpCosts>,
+    pub(crate) hits: Vec<ReplayResult>,
     pub(crate) targets: Vec<Target>,
 }
 
 impl Results {
     /// Returns the rows of a scenario, or `None` if it did not run.
     #[must_use]
-    pub(crate) fn rows(&self, part: Part) -> Option<&[(&'static str, Row)]> {
-        self.speed.iter().find(|(ran, _)| *ran == part).map(|(_, rows)| &rows[..])
+    pub(crate) fn rows(&self, scenario: Scenario) -> Option<&[(&'static str, Row)]> {
+        self.speed.iter().find(|(candidate, _)| *candidate == scenario).map(|(_, rows)| &rows[..])
     }
 
     /// Renders the results as one JSON object.
     pub(crate) fn json(&self) -> serde_json::Result<String> {
         #[derive(Serialize)]
-        struct Whole<'a> {
-            setting: &'a Setting,
+        struct Document<'a> {
+            setting: &'a RunSettings,
             #[serde(flatten)]
             speed: BTreeMap<&'static str, BTreeMap<&'static str, &'a Row>>,
             #[serde(skip_serializing_if = "BTreeMap::is_empty")]
             bytes_per_entry: BTreeMap<&'static str, f64>,
             #[serde(skip_serializing_if = "Option::is_none")]
-            own_costs: Option<OwnCosts>,
+            own_costs: Option<WeftOpCosts>,
             #[serde(skip_serializing_if = "BTreeMap::is_empty")]
             hit_ratio: BTreeMap<String, &'a BTreeMap<String, f64>>,
             #[serde(skip_serializing_if = "BTreeMap::is_empty")]
             hit_ratio_mean: BTreeMap<String, BTreeMap<String, f64>>,
             #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-            hit_ratio_detail: BTreeMap<String, &'a Replayed>,
+            hit_ratio_detail: BTreeMap<String, &'a ReplayResult>,
             ratios: &'a [Target],
         }
         let speed = self
             .speed
             .iter()
-            .map(|(part, rows)| {
-                (part.name(), rows.iter().map(|(name, row)| (*name, row)).collect())
+            .map(|(scenario, rows)| {
+                (scenario.name(), rows.iter().map(|(name, row)| (*name, row)).collect())
             })
             .collect();
-        serde_json::to_string(&Whole {
+        serde_json::to_string(&Document {
             setting: &self.setting,
             speed,
-            bytes_per_entry: self.bytes.iter().map(|row| (row.name, row.bytes)).collect(),
-            own_costs: self.own,
+            bytes_per_entry: self.memory.iter().map(|row| (row.name, row.bytes)).collect(),
+            own_costs: self.costs,
             hit_ratio: self.hits.iter().map(|row| (row.label(), &row.ratios)).collect(),
             hit_ratio_mean: self
                 .percents()
@@ -175,24 +175,24 @@ impl Results {
     /// Renders the results as human-readable tables.
     #[must_use]
     pub(crate) fn table(&self) -> String {
-        let mut text = self.head();
-        for (part, rows) in &self.speed {
-            speed_table(&mut text, *part, rows);
+        let mut text = self.header();
+        for (scenario, rows) in &self.speed {
+            speed_table(&mut text, *scenario, rows);
         }
-        if !self.bytes.is_empty() {
-            writeln!(text, "\n{}", Part::BytesPerEntry.title()).ok();
-            for row in &self.bytes {
-                let Weighed { name, bytes, resident } = row;
+        if !self.memory.is_empty() {
+            writeln!(text, "\n{}", Scenario::BytesPerEntry.title()).ok();
+            for row in &self.memory {
+                let MemoryUsage { name, bytes, resident } = row;
                 writeln!(text, "  {name:<16}{bytes:>8.1}   {resident} entries").ok();
             }
         }
-        if let Some(OwnCosts { cache_us, tag_us, prefix_us, million_us }) = self.own {
-            writeln!(text, "\n{}", Part::OwnCosts.title()).ok();
+        if let Some(WeftOpCosts { cache_us, tag_us, prefix_us, million_us }) = self.costs {
+            writeln!(text, "\n{}", Scenario::OwnCosts.title()).ok();
             writeln!(text, "  {cache_us:>8.2}   create a cache").ok();
             writeln!(text, "  {tag_us:>8.2}   invalidate a tag that matches no entry").ok();
             writeln!(text, "  {prefix_us:>8.2}   invalidate a prefix that matches no entry").ok();
-            for (what, us) in ["tag", "prefix", "pattern"].iter().zip(million_us) {
-                writeln!(text, "  {us:>8.2}   invalidate a million entries by one {what}").ok();
+            for (selector, us) in ["tag", "prefix", "pattern"].iter().zip(million_us) {
+                writeln!(text, "  {us:>8.2}   invalidate a million entries by one {selector}").ok();
             }
         }
         for percent in self.percents() {
@@ -205,17 +205,17 @@ impl Results {
         text
     }
 
-    fn head(&self) -> String {
-        let Setting { machine, commit, rounds, slice_ms, keys, timer_ns, .. } = &self.setting;
+    fn header(&self) -> String {
+        let RunSettings { machine, commit, rounds, slice_ms, keys, timer_ns, .. } = &self.setting;
         let commit = commit.as_deref().unwrap_or("unknown");
-        let others = self
+        let background_load = self
             .setting
             .others_cpu_share
             .map_or_else(|| "unknown".to_owned(), |share| format!("{:.0} %", share * 100.0));
         format!(
             "{} ({} cores, Linux {}), commit {commit}\n\
              {keys} keys, medians of {rounds} rounds of {slice_ms} ms; latencies include {timer_ns} ns \
-             of timer overhead; CPU used by other processes: {others}\n",
+             of timer overhead; CPU used by other processes: {background_load}\n",
             machine.cpu, machine.cores, machine.kernel
         )
     }
@@ -227,7 +227,7 @@ impl Results {
             .chain([hit_ratio::SIEVE, hit_ratio::S3FIFO])
             .filter(|name| self.hits.iter().any(|row| row.ratios.contains_key(*name)))
             .collect();
-        let title = Part::HitRatio.title();
+        let title = Scenario::HitRatio.title();
         writeln!(
             text,
             "\n{title}, capacity {percent} % of distinct keys (* exceeded capacity by over 1 %)"
@@ -235,13 +235,13 @@ impl Results {
         .ok();
         write!(text, "  {:<16}{:>8}", "", "entries").ok();
         for name in &names {
-            write!(text, "{:>11}", short(name)).ok();
+            write!(text, "{:>11}", abbreviate(name)).ok();
         }
         text.push('\n');
         for row in self.hits.iter().filter(|row| row.percent == percent) {
             write!(text, "  {:<16}{:>8}", row.trace, row.capacity).ok();
             for name in &names {
-                let over = row.holds_too_much(name);
+                let over = row.exceeds_capacity(name);
                 let ratio = row.ratios.get(*name).copied().unwrap_or_default() * 100.0;
                 write!(text, "{ratio:>10.2}{}", if over { '*' } else { ' ' }).ok();
             }
@@ -257,7 +257,7 @@ impl Results {
 }
 
 /// Abbreviates a contender's name to fit a column.
-fn short(name: &str) -> String {
+fn abbreviate(name: &str) -> String {
     name.replace("-simulated", "~")
         .replace("scc::", "")
         .replace("wtinylfu", "wtlfu")
@@ -266,12 +266,12 @@ fn short(name: &str) -> String {
         .collect()
 }
 
-fn speed_table(text: &mut String, part: Part, rows: &[(&'static str, Row)]) {
-    let storm = part == Part::Storm;
+fn speed_table(text: &mut String, scenario: Scenario, rows: &[(&'static str, Row)]) {
+    let storm = scenario == Scenario::Storm;
     let mut threads: Vec<&String> = rows.iter().flat_map(|(_, row)| row.mops.keys()).collect();
     threads.sort_by_key(|count| (count.len(), *count));
     threads.dedup();
-    writeln!(text, "\n{}", part.title()).ok();
+    writeln!(text, "\n{}", scenario.title()).ok();
     write!(text, "  {:<16}", "Mops/s").ok();
     for count in &threads {
         write!(text, "{:>9}", format!("{count} thr")).ok();
@@ -290,27 +290,29 @@ fn speed_table(text: &mut String, part: Part, rows: &[(&'static str, Row)]) {
         let mark = if row.kind == RowKind::Bound { "*" } else { "" };
         write!(text, "  {:<16}", format!("{name}{mark}")).ok();
         for count in &threads {
-            write!(text, "{:>9}", number(row.mops.get(*count).copied(), 2)).ok();
+            write!(text, "{:>9}", format_optional(row.mops.get(*count).copied(), 2)).ok();
         }
         for count in &threads {
-            write!(text, "{:>9}", number(row.cpu_ns.get(*count).copied(), 1)).ok();
+            write!(text, "{:>9}", format_optional(row.cpu_ns.get(*count).copied(), 1)).ok();
         }
         for nanos in [row.p50_ns, row.p99_ns, row.p999_ns] {
-            write!(text, "{:>9}", number(nanos.map(|nanos| nanos as f64), 0)).ok();
+            write!(text, "{:>9}", format_optional(nanos.map(|nanos| nanos as f64), 0)).ok();
         }
-        write!(text, "{:>8}", number(row.hit_ratio.map(|ratio| ratio * 100.0), 2)).ok();
-        let over = if row.keeps_to_capacity() || row.kind == RowKind::Bound { "" } else { "!" };
-        let resident = row.resident.map_or_else(String::new, |held| format!("{held}{over}"));
+        write!(text, "{:>8}", format_optional(row.hit_ratio.map(|ratio| ratio * 100.0), 2)).ok();
+        let over = if row.is_within_capacity() || row.kind == RowKind::Bound { "" } else { "!" };
+        let resident =
+            row.resident.map_or_else(String::new, |resident| format!("{resident}{over}"));
         write!(text, "{resident:>10}{:>10}", row.capacity).ok();
         if storm {
-            let (removes, calm) = (number(row.removes_mops, 3), number(row.calm_mops, 2));
-            write!(text, "{removes:>10}{calm:>9}").ok();
+            let (removes, baseline) =
+                (format_optional(row.removes_mops, 3), format_optional(row.calm_mops, 2));
+            write!(text, "{removes:>10}{baseline:>9}").ok();
         }
         text.push('\n');
     }
 }
 
-fn number(value: Option<f64>, digits: usize) -> String {
+fn format_optional(value: Option<f64>, digits: usize) -> String {
     value.map_or_else(|| "-".to_owned(), |value| format!("{value:.digits$}"))
 }
 

@@ -23,21 +23,21 @@ fn row(kind: RowKind, one: f64, two: f64) -> Row {
 
 fn results(weft: Row) -> Results {
     let bound = row(RowKind::Bound, 90.0, 180.0);
-    let peers = || {
-        let greedy = Row { resident: Some(200), ..row(RowKind::Peer, 30.0, 50.0) };
+    let competitors = || {
+        let oversized = Row { resident: Some(200), ..row(RowKind::Peer, 30.0, 50.0) };
         vec![
             ("moka", row(RowKind::Peer, 10.0, 6.0)),
             ("quick_cache", row(RowKind::Peer, 20.0, 18.0)),
-            ("scc::HashCache", greedy),
+            ("scc::HashCache", oversized),
         ]
     };
     let all = |weft: &Row| {
         let mut rows = vec![(WEFT, weft.clone())];
-        rows.extend(peers());
+        rows.extend(competitors());
         rows.push((PLAIN, bound.clone()));
         rows
     };
-    let replay = |ratio: f64| Replayed {
+    let replay = |ratio: f64| ReplayResult {
         trace: "OLTP".into(),
         percent: 1.0,
         capacity: 10,
@@ -49,7 +49,7 @@ fn results(weft: Row) -> Results {
     };
     let machine = Machine { cpu: "cpu".into(), cores: 2, kernel: "6".into() };
     let mut results = Results {
-        setting: Setting {
+        setting: RunSettings {
             command: "weft-bench cache".into(),
             commit: None,
             machine,
@@ -62,9 +62,14 @@ fn results(weft: Row) -> Results {
             others_cpu_share: Some(0.1),
             contenders: BTreeMap::new(),
         },
-        speed: vec![(Part::HotBorrow, all(&weft)), (Part::Mixed95, all(&weft))],
-        bytes: vec![Weighed { name: WEFT, bytes: 97.0, resident: 10 }],
-        own: Some(OwnCosts { cache_us: 50.0, tag_us: 3.0, prefix_us: 4.0, million_us: [5.0; 3] }),
+        speed: vec![(Scenario::HotBorrow, all(&weft)), (Scenario::Mixed95, all(&weft))],
+        memory: vec![MemoryUsage { name: WEFT, bytes: 97.0, resident: 10 }],
+        costs: Some(WeftOpCosts {
+            cache_us: 50.0,
+            tag_us: 3.0,
+            prefix_us: 4.0,
+            million_us: [5.0; 3],
+        }),
         hits: vec![replay(0.38)],
         targets: Vec::new(),
     };
@@ -73,7 +78,7 @@ fn results(weft: Row) -> Results {
 }
 
 #[test]
-fn the_object_has_the_names_that_scripts_read() {
+fn json_field_names_are_stable() {
     let text = results(row(RowKind::Weft, 70.0, 130.0)).json().expect("results should serialise");
     assert!(!text.contains('\n'), "JSON should be a single line");
     let object: Value = serde_json::from_str(&text).expect("output should be valid JSON");
@@ -83,28 +88,28 @@ fn the_object_has_the_names_that_scripts_read() {
     assert_eq!(object["mixed_95_5"]["moka"]["hit_ratio"], 0.8);
     assert_eq!(object["mixed_95_5"]["scc::HashCache"]["resident"], 200);
     assert_eq!(object["bytes_per_entry"], json!({"weft": 97.0}));
-    let own =
+    let own_costs =
         json!({"cache_us": 50.0, "tag_us": 3.0, "prefix_us": 4.0, "million_us": [5.0, 5.0, 5.0]});
-    assert_eq!(object["own_costs"], own);
+    assert_eq!(object["own_costs"], own_costs);
     assert_eq!(object["hit_ratio"]["OLTP@1%"]["optimum"], 0.6);
     assert_eq!(object["hit_ratio_detail"]["OLTP@1%"]["resident"]["moka"], 11);
     assert_eq!(object["setting"]["timer_ns"], 30);
 }
 
 #[test]
-fn demands_are_checked_against_the_right_rows() {
+fn targets_are_checked_against_the_right_rows() {
     let verdicts = |weft| -> Vec<(String, bool)> {
         let targets = results(weft).targets;
         targets.into_iter().map(|target| (target.what, target.holds)).collect()
     };
     let good = verdicts(row(RowKind::Weft, 66.0, 130.0));
-    let says = |what: &str| good.iter().find(|(text, _)| text.contains(what)).expect(what).1;
-    assert!(says("hot_borrow: weft / HashMap") && says("2 threads / 1 thread"));
-    assert!(says("hot_borrow: weft / moka") && says("hit ratio, weft - moka"));
-    assert!(says("create a cache") && !says("invalidate a tag"));
-    assert!(!says("bytes per entry") && !says("mean of traces: weft - moka"));
+    let passes = |label: &str| good.iter().find(|(text, _)| text.contains(label)).expect(label).1;
+    assert!(passes("hot_borrow: weft / HashMap") && passes("2 threads / 1 thread"));
+    assert!(passes("hot_borrow: weft / moka") && passes("hit ratio, weft - moka"));
+    assert!(passes("create a cache") && !passes("invalidate a tag"));
+    assert!(!passes("bytes per entry") && !passes("mean of traces: weft - moka"));
     assert!(
-        says("best policy, on the worst trace (OLTP@1%)"),
+        passes("best policy, on the worst trace (OLTP@1%)"),
         "a deficit of two points should pass"
     );
     let within = |(text, _): &&(String, bool)| text.contains("best policy within its capacity");
@@ -124,7 +129,7 @@ fn demands_are_checked_against_the_right_rows() {
 }
 
 #[test]
-fn tables_show_who_holds_more_than_it_was_told() {
+fn table_marks_contenders_over_capacity() {
     let table = results(row(RowKind::Weft, 70.0, 130.0)).table();
     assert!(table.contains("200!") && table.contains("HashMap*"), "{table}");
     assert!(table.contains("FAIL     97.000 <= 96"), "{table}");

@@ -16,12 +16,12 @@ const CELLS: usize = 512;
 
 /// How often one value was created and dropped.
 #[derive(Default)]
-struct Life {
-    begun: AtomicU64,
+struct Lifecycle {
+    created: AtomicU64,
     dropped: AtomicU64,
 }
 
-type Arena = &'static [Life];
+type Arena = &'static [Lifecycle];
 
 /// Keeps all arenas for the life of the process, because cells are checked after their values are
 /// gone.
@@ -29,30 +29,30 @@ static ARENAS: std::sync::Mutex<Vec<Arena>> = std::sync::Mutex::new(Vec::new());
 
 thread_local! {
     static ARENA: Arena = {
-        let arena: Arena = Box::leak((0..CELLS).map(|_| Life::default()).collect());
+        let arena: Arena = Box::leak((0..CELLS).map(|_| Lifecycle::default()).collect());
         ARENAS.lock().unwrap_or_else(std::sync::PoisonError::into_inner).push(arena);
         arena
     };
     static NEXT: Cell<usize> = const { Cell::new(0) };
     static FOREIGN: Cell<bool> = const { Cell::new(false) };
-    static HABIT: RefCell<Option<Habit>> = const { RefCell::new(None) };
+    static HABIT: RefCell<Option<DropHook>> = const { RefCell::new(None) };
 }
 
 /// A callback that runs in each value's destructor and receives its version.
-type Habit = Rc<dyn Fn(u64)>;
+type DropHook = Rc<dyn Fn(u64)>;
 
 /// A test value that carries the source version it was loaded from.
 pub(crate) struct Canary {
-    life: &'static Life,
+    lifecycle: &'static Lifecycle,
     version: u64,
 }
 
 impl Canary {
     pub(crate) fn new(version: u64) -> Self {
         let number = NEXT.replace(NEXT.get() + 1);
-        let life = &ARENA.with(|arena| *arena)[number];
-        life.begun.fetch_add(1, SeqCst);
-        Self { life, version }
+        let lifecycle = &ARENA.with(|arena| *arena)[number];
+        lifecycle.created.fetch_add(1, SeqCst);
+        Self { lifecycle, version }
     }
 
     /// Returns the version, checking that the value is alive before and after a scheduling point.
@@ -69,9 +69,9 @@ impl Canary {
     }
 
     /// Consumes a value that was returned to the caller, which may drop it on any thread.
-    pub(crate) fn returned(self) -> u64 {
+    pub(crate) fn into_version(self) -> u64 {
         let version = self.read();
-        self.life.dropped.fetch_add(1, SeqCst);
+        self.lifecycle.dropped.fetch_add(1, SeqCst);
         std::mem::forget(self);
         version
     }
@@ -82,7 +82,7 @@ impl Canary {
     }
 
     fn check(&self) {
-        assert_eq!(self.life.dropped.load(SeqCst), 0, "a value was read after its drop");
+        assert_eq!(self.lifecycle.dropped.load(SeqCst), 0, "a value was read after its drop");
     }
 }
 
@@ -94,26 +94,26 @@ impl Clone for Canary {
 
 impl Drop for Canary {
     fn drop(&mut self) {
-        let before = self.life.dropped.fetch_add(1, SeqCst);
+        let previous_drops = self.lifecycle.dropped.fetch_add(1, SeqCst);
         if !std::thread::panicking() {
-            assert_eq!(before, 0, "a value was dropped twice");
+            assert_eq!(previous_drops, 0, "a value was dropped twice");
             assert!(!FOREIGN.get() || is_dropping(), "a value was dropped outside the drop thread");
-            let habit = HABIT.with_borrow(Clone::clone);
-            if let Some(habit) = habit {
-                habit(self.version);
+            let hook = HABIT.with_borrow(Clone::clone);
+            if let Some(hook) = hook {
+                hook(self.version);
             }
         }
     }
 }
 
 /// Sets whether values may be dropped only by the drop thread.
-pub(crate) fn foreign(only: bool) {
-    FOREIGN.set(only);
+pub(crate) fn require_drop_thread(required: bool) {
+    FOREIGN.set(required);
 }
 
 /// Sets or clears the callback that runs in each value's destructor.
-pub(crate) fn habit(habit: Option<Habit>) {
-    drop(HABIT.replace(habit));
+pub(crate) fn set_drop_hook(hook: Option<DropHook>) {
+    drop(HABIT.replace(hook));
 }
 
 /// Inserts a scheduling point.
@@ -128,19 +128,24 @@ pub(crate) fn reset() {
     // Leak any callback left by a failed run instead of dropping it.
     std::mem::forget(HABIT.take());
     ARENA.with(|arena| {
-        for life in *arena {
-            life.begun.store(0, SeqCst);
-            life.dropped.store(0, SeqCst);
+        for lifecycle in *arena {
+            lifecycle.created.store(0, SeqCst);
+            lifecycle.dropped.store(0, SeqCst);
         }
     });
 }
 
 /// Asserts that every value was dropped exactly once. Call this after all stores are dropped.
-pub(crate) fn all_dropped_once() {
+pub(crate) fn assert_all_dropped_once() {
     ARENA.with(|arena| {
-        for (number, life) in arena[..NEXT.get()].iter().enumerate() {
-            let (begun, dropped) = (life.begun.load(SeqCst), life.dropped.load(SeqCst));
-            assert_eq!((begun, dropped), (1, 1), "value {number} must be created and dropped once");
+        for (number, lifecycle) in arena[..NEXT.get()].iter().enumerate() {
+            let (created, dropped) =
+                (lifecycle.created.load(SeqCst), lifecycle.dropped.load(SeqCst));
+            assert_eq!(
+                (created, dropped),
+                (1, 1),
+                "value {number} must be created and dropped once"
+            );
         }
     });
 }

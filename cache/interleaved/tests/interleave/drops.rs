@@ -8,12 +8,12 @@ use std::sync::Arc;
 use shuttle::thread;
 
 use crate::canary::{self, Canary};
-use crate::explore::{ANN, BOB, CAT, DAN, META, TAG, explore, look, store, write};
+use crate::explore::{ANN, BOB, CAT, DAN, META, TAG, explore, get, store, write};
 use weft_cache_interleaved::sync::{Mutex, OnPurpose, drop_left};
 use weft_cache_interleaved::{Pattern, Store};
 
 /// The version of values that destructors store. Their own destructors do nothing.
-const AFTERWARDS: u64 = 10;
+const HOOK_VERSION: u64 = 10;
 /// Scheduling points in a slow destructor.
 const DROP_STEPS: usize = 6;
 
@@ -30,7 +30,7 @@ type Calls = fn(&World);
 
 /// Replaces a value, removes it, and attempts a fill that is rejected.
 fn writes(World { store, pool, .. }: &World) {
-    let held = pool.lock().expect("lock is not poisoned");
+    let guard = pool.lock().expect("lock is not poisoned");
     write(store, ANN, 1);
     let overtaken = store.begin_fill();
     store.remove(ANN.hash);
@@ -38,15 +38,15 @@ fn writes(World { store, pool, .. }: &World) {
     write(store, ANN, 3);
     store.remove_tag(TAG);
     assert!(
-        look(store, ANN).is_none_or(|found| found == AFTERWARDS),
+        get(store, ANN).is_none_or(|found| found == HOOK_VERSION),
         "only a value written by a destructor may remain"
     );
-    drop(held);
+    drop(guard);
 }
 
 /// Fills a key and removes it with each of the other kinds of invalidation.
 fn fills(World { store, pool, .. }: &World) {
-    let held = pool.lock().expect("lock is not poisoned");
+    let guard = pool.lock().expect("lock is not poisoned");
     let pattern = Pattern::new(b"user/a?n").expect("pattern is valid");
     let removals: [&dyn Fn(); 5] = [
         &|| store.apply(&[ANN.hash.0; 64]),
@@ -59,42 +59,42 @@ fn fills(World { store, pool, .. }: &World) {
         // A destructor's write may overtake this fill.
         let _ = store.fill(store.begin_fill(), ANN.hash, ANN.name, Canary::new(1), META);
         remove();
-        assert!(look(store, ANN).is_none_or(|found| found == AFTERWARDS));
+        assert!(get(store, ANN).is_none_or(|found| found == HOOK_VERSION));
     }
-    drop(held);
+    drop(guard);
 }
 
 /// Evicts by weight, and then drops a cache that still has entries.
-fn a_brief_cache(World { pool, .. }: &World) {
-    let held = pool.lock().expect("lock is not poisoned");
-    let mut brief = store(|settings| {
+fn short_lived_cache(World { pool, .. }: &World) {
+    let guard = pool.lock().expect("lock is not poisoned");
+    let mut cache = store(|settings| {
         settings.is_foreign = true;
         settings.weigher = Some((Arc::new(|_, value| value.weight()), 5));
     });
-    write(&brief, ANN, 3);
-    write(&brief, BOB, 4);
-    assert!(brief.stats().weight <= 5);
-    brief.retire();
-    drop(brief);
-    drop(held);
+    write(&cache, ANN, 3);
+    write(&cache, BOB, 4);
+    assert!(cache.stats().weight <= 5);
+    cache.retire();
+    drop(cache);
+    drop(guard);
 }
 
-fn whatever_values_do(habit: fn(&World)) {
-    for calls in [writes, fills, a_brief_cache] {
-        in_the_middle_of(calls, habit);
+fn check_drop_hook(hook: fn(&World)) {
+    for calls in [writes, fills, short_lived_cache] {
+        explore_with_hook(calls, hook);
     }
 }
 
-fn in_the_middle_of(calls: Calls, habit: fn(&World)) {
+fn explore_with_hook(calls: Calls, hook: fn(&World)) {
     explore(move || {
-        let foreign = || store(|settings| settings.is_foreign = true);
-        let world = World { store: foreign(), other: foreign(), pool: Mutex::new(()) };
+        let new_store = || store(|settings| settings.is_foreign = true);
+        let world = World { store: new_store(), other: new_store(), pool: Mutex::new(()) };
         let world = Arc::new(world);
-        let reached = Arc::clone(&world);
-        canary::foreign(true);
-        canary::habit(Some(Rc::new(move |version| {
-            if version < AFTERWARDS {
-                habit(&reached);
+        let hook_world = Arc::clone(&world);
+        canary::require_drop_thread(true);
+        canary::set_drop_hook(Some(Rc::new(move |version| {
+            if version < HOOK_VERSION {
+                hook(&hook_world);
             }
         })));
         write(&world.store, ANN, 0);
@@ -112,31 +112,31 @@ fn in_the_middle_of(calls: Calls, habit: fn(&World)) {
         while drop_left() {}
         world.store.check_invariants();
         // The remaining values are dropped with the store, on this thread.
-        canary::foreign(false);
-        canary::habit(None);
+        canary::require_drop_thread(false);
+        canary::set_drop_hook(None);
     });
 }
 
 #[test]
-fn a_value_may_take_its_time_as_it_is_dropped() {
-    whatever_values_do(|_| (0..DROP_STEPS).for_each(|_| canary::step()));
+fn destructor_may_be_slow() {
+    check_drop_hook(|_| (0..DROP_STEPS).for_each(|_| canary::step()));
 }
 
 #[test]
-fn a_value_may_panic_as_it_is_dropped() {
-    whatever_values_do(|_| resume_unwind(Box::new(OnPurpose)));
+fn destructor_may_panic() {
+    check_drop_hook(|_| resume_unwind(Box::new(OnPurpose)));
 }
 
 #[test]
-fn a_value_may_take_a_lock_that_a_caller_holds() {
-    whatever_values_do(|world| drop(world.pool.lock().expect("lock is not poisoned")));
+fn destructor_may_take_a_lock_that_the_caller_holds() {
+    check_drop_hook(|world| drop(world.pool.lock().expect("lock is not poisoned")));
 }
 
 #[test]
-fn a_value_may_write_to_its_own_cache_and_to_another() {
-    whatever_values_do(|world| {
+fn destructor_may_write_to_its_own_and_another_cache() {
+    check_drop_hook(|world| {
         for store in [&world.store, &world.other] {
-            write(store, ANN, AFTERWARDS);
+            write(store, ANN, HOOK_VERSION);
             store.remove(BOB.hash);
         }
     });

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use shuttle::thread;
 
-use crate::explore::{ANN, BOB, CAT, DAN, explore, look, store, write};
+use crate::explore::{ANN, BOB, CAT, DAN, explore, get, store, write};
 
 /// The store's weight limit. An entry's weight equals its version.
 const WEIGHT_MAX: u64 = 10;
 
 #[test]
-fn two_writers_shed_weight_until_it_is_within_its_limit() {
+fn concurrent_writers_restore_the_weight_limit() {
     explore(|| {
         let store = store(|settings| {
             settings.capacity = 16;
@@ -33,19 +33,20 @@ fn two_writers_shed_weight_until_it_is_within_its_limit() {
             }
             scope.spawn(|| store.remove(ANN.hash));
         });
-        let held: u64 = [ANN, BOB, CAT, DAN].iter().filter_map(|&key| look(&store, key)).sum();
+        let cached_weight: u64 =
+            [ANN, BOB, CAT, DAN].iter().filter_map(|&key| get(&store, key)).sum();
         assert_eq!(
             store.stats().weight,
-            held,
+            cached_weight,
             "the total must equal the sum of the entries' weights"
         );
-        assert!(held <= WEIGHT_MAX, "{held}");
+        assert!(cached_weight <= WEIGHT_MAX, "{cached_weight}");
         store.check_invariants();
     });
 }
 
 #[test]
-fn two_writers_keep_within_the_capacity() {
+fn concurrent_writers_stay_within_the_capacity() {
     explore(|| {
         let store = store(|_| {});
         thread::scope(|scope| {
@@ -58,7 +59,7 @@ fn two_writers_keep_within_the_capacity() {
                     }
                 });
             }
-            scope.spawn(|| (0..2).for_each(|_| _ = look(&store, ANN)));
+            scope.spawn(|| (0..2).for_each(|_| _ = get(&store, ANN)));
         });
         store.check_invariants();
     });

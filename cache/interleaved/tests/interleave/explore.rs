@@ -15,10 +15,10 @@ const RANDOM_ROUNDS: usize = 1_000;
 /// Runs per scenario with probabilistic concurrency testing (PCT), in which a thread runs until one
 /// of a few random preemption points. This finds bugs that need a few well-placed context switches
 /// sooner.
-const HELD_UP_ROUNDS: usize = 1_000;
-const HELD_UP_AT: usize = 3;
+const PCT_ROUNDS: usize = 1_000;
+const PCT_DEPTH: usize = 3;
 /// Multiplier of the PCT runs for short scenarios that fail only with rare preemption points.
-const LONG: usize = 20;
+const LONG_MULTIPLIER: usize = 20;
 /// Scheduling points within a load, which make it likely to be overtaken.
 const LOAD_STEPS: usize = 8;
 /// A fixed seed, so that failures are reproducible.
@@ -32,12 +32,12 @@ const STACK_BYTES: usize = 1 << 18;
 /// Runs a scenario under many schedules. The scenario must drop its store before it returns.
 pub(crate) fn explore(scenario: impl Fn() + Send + Sync + Clone + 'static) {
     run(RandomScheduler::new_from_seed(SEED, RANDOM_ROUNDS), scenario.clone());
-    run(PctScheduler::new_from_seed(SEED, HELD_UP_AT, HELD_UP_ROUNDS), scenario);
+    run(PctScheduler::new_from_seed(SEED, PCT_DEPTH, PCT_ROUNDS), scenario);
 }
 
 /// Like [`explore`], but with many more PCT schedules and no random ones.
-pub(crate) fn explore_for_long(scenario: impl Fn() + Send + Sync + Clone + 'static) {
-    run(PctScheduler::new_from_seed(SEED, HELD_UP_AT, LONG * HELD_UP_ROUNDS), scenario);
+pub(crate) fn explore_long(scenario: impl Fn() + Send + Sync + Clone + 'static) {
+    run(PctScheduler::new_from_seed(SEED, PCT_DEPTH, LONG_MULTIPLIER * PCT_ROUNDS), scenario);
 }
 
 fn run(scheduler: impl Scheduler + 'static, scenario: impl Fn() + Send + Sync + 'static) {
@@ -51,16 +51,16 @@ fn run(scheduler: impl Scheduler + 'static, scenario: impl Fn() + Send + Sync + 
         scenario();
         while sync::drop_left() {}
         assert!(sync::is_quiet(), "a guard or deferred work remains after the run");
-        canary::all_dropped_once();
+        canary::assert_all_dropped_once();
     });
 }
 
 /// Creates a store, by default with two shards of two entries each.
-pub(crate) fn store(change: impl FnOnce(&mut Settings<Canary>)) -> Store<Canary> {
+pub(crate) fn store(configure: impl FnOnce(&mut Settings<Canary>)) -> Store<Canary> {
     let mut settings = Settings::new(TimeSource::new(|| 1));
     settings.capacity = 4;
     settings.is_foreign = false; // writers free nodes inline, so frees interleave with other steps
-    change(&mut settings);
+    configure(&mut settings);
     Store::new(settings).expect("allocation succeeds")
 }
 
@@ -73,8 +73,14 @@ pub(crate) struct Key {
 
 /// Builds a key whose hash has the given fingerprint, hash shard, fence bucket and table position.
 /// Odd fence buckets belong to the second table shard.
-const fn key(name: &'static [u8], tag: u64, area: u64, bucket: u64, place: u64) -> Key {
-    Key { hash: KeyHash(tag << 48 | area << 40 | bucket << 32 | place), name }
+const fn key(
+    name: &'static [u8],
+    fingerprint: u64,
+    hash_shard: u64,
+    bucket: u64,
+    position: u64,
+) -> Key {
+    Key { hash: KeyHash(fingerprint << 48 | hash_shard << 40 | bucket << 32 | position), name }
 }
 
 /// The key that most scenarios use.
@@ -92,17 +98,17 @@ pub(crate) const TAG: u32 = 7;
 pub(crate) const META: EntryMeta<'static> = EntryMeta { ttl: None, tags: &[TAG], refused: None };
 
 /// Looks up `key` and returns its version.
-pub(crate) fn look(store: &Store<Canary>, key: Key) -> Option<u64> {
+pub(crate) fn get(store: &Store<Canary>, key: Key) -> Option<u64> {
     store.with(key.hash, key.name, |entry| entry.value().read())
 }
 
 /// Performs a write with an instantaneous source change.
 pub(crate) fn write(store: &Store<Canary>, key: Key, version: u64) {
-    end(store, key, store.begin_fill(), version);
+    finish_write(store, key, store.begin_fill(), version);
 }
 
 /// Completes the write that began with `ticket`. Returns `true` if the value was stored.
-pub(crate) fn end(store: &Store<Canary>, key: Key, ticket: Ticket, version: u64) -> bool {
+pub(crate) fn finish_write(store: &Store<Canary>, key: Key, ticket: Ticket, version: u64) -> bool {
     store.write(ticket, key.hash, key.name, Canary::new(version), META).is_ok()
 }
 
@@ -131,9 +137,9 @@ impl Source {
     }
 
     /// Runs `read`, and asserts that its result is no older than the version announced beforehand.
-    pub(crate) fn asked(&self, ask: impl FnOnce() -> Option<u64>) -> Option<u64> {
+    pub(crate) fn check_fresh(&self, read: impl FnOnce() -> Option<u64>) -> Option<u64> {
         let floor = self.announced.load(SeqCst);
-        let found = ask();
+        let found = read();
         if let Some(found) = found {
             assert!(found >= floor, "version {found} found after {floor} was announced");
         }
@@ -141,13 +147,13 @@ impl Source {
     }
 
     /// Looks up `key`, and asserts that the result is not stale.
-    pub(crate) fn look(&self, store: &Store<Canary>, key: Key) -> Option<u64> {
-        self.asked(|| look(store, key))
+    pub(crate) fn get(&self, store: &Store<Canary>, key: Key) -> Option<u64> {
+        self.check_fresh(|| get(store, key))
     }
 
     /// Looks up `key`, and loads it on a miss.
-    pub(crate) fn look_or_load(&self, store: &Store<Canary>, key: Key) {
-        if self.look(store, key).is_none() {
+    pub(crate) fn get_or_load(&self, store: &Store<Canary>, key: Key) {
+        if self.get(store, key).is_none() {
             let ticket = store.begin_fill();
             let loaded = Canary::new(self.read());
             (0..LOAD_STEPS).for_each(|_| canary::step());

@@ -13,7 +13,7 @@ use shuttle::future::{block_on, yield_now};
 use shuttle::thread;
 
 use crate::canary::{self, Canary};
-use crate::explore::{ANN, BOB, Key, Source, explore, look, store};
+use crate::explore::{ANN, BOB, Key, Source, explore, get, store};
 use weft_cache_interleaved::flight::{self, Flights, LoadFailure, Loads};
 use weft_cache_interleaved::sync::atomic::AtomicU64;
 use weft_cache_interleaved::sync::atomic::Ordering::SeqCst;
@@ -26,16 +26,16 @@ struct World {
     flights: Flights<Canary>,
     source: Source,
     /// Number of loads started.
-    loaded: AtomicU64,
+    loads_started: AtomicU64,
     /// Number of initial loads that fail.
     failing: u64,
 }
 
 /// A key that a load requests before it reads the source.
-type Needs = Option<Key>;
+type Dependency = Option<Key>;
 
 #[derive(Debug, PartialEq)]
-enum Refused {
+enum LoadError {
     Failed,
     Recursive,
 }
@@ -52,8 +52,8 @@ impl Loads for World {
         &self.flights
     }
 
-    fn fill(&self, began: Ticket, hash: KeyHash, key: &[u8], value: &Canary, (): ()) -> bool {
-        let _ = self.store.fill(began, hash, key, value.clone(), EntryMeta::default());
+    fn fill(&self, ticket: Ticket, hash: KeyHash, key: &[u8], value: &Canary, (): ()) -> bool {
+        let _ = self.store.fill(ticket, hash, key, value.clone(), EntryMeta::default());
         false
     }
 }
@@ -65,126 +65,133 @@ impl World {
 
     fn with(store: Store<Canary>, failing: u64) -> Arc<Self> {
         let (flights, source) = (Flights::default(), Source::new());
-        Arc::new(Self { store, flights, source, loaded: AtomicU64::new(0), failing })
+        Arc::new(Self { store, flights, source, loads_started: AtomicU64::new(0), failing })
     }
 
     /// Mirrors `get_or_load` on a cache handle.
-    async fn ask(self: &Arc<Self>, key: Key, needs: Needs) -> Result<u64, Refused> {
-        if let Some(found) = look(&self.store, key) {
+    async fn get_or_load(
+        self: &Arc<Self>,
+        key: Key,
+        dependency: Dependency,
+    ) -> Result<u64, LoadError> {
+        if let Some(found) = get(&self.store, key) {
             return Ok(found);
         }
         let world = Arc::clone(self);
-        let loader = move || world.read(needs);
+        let loader = move || world.read(dependency);
         match flight::load(self, key.hash, key.name, loader).await {
-            Ok(value) => Ok(value.returned()),
+            Ok(value) => Ok(value.into_version()),
             Err(LoadFailure::Loader(error)) => {
-                assert_eq!(*error, Refused::Failed);
-                Err(Refused::Failed)
+                assert_eq!(*error, LoadError::Failed);
+                Err(LoadError::Failed)
             }
-            Err(LoadFailure::Recursive) => Err(Refused::Recursive),
+            Err(LoadFailure::Recursive) => Err(LoadError::Recursive),
             Err(LoadFailure::Panicked) => panic!("a load panicked"),
         }
     }
 
     /// Loads from the source. Boxed because a load may recursively request another key.
-    fn read(self: Arc<Self>, needs: Needs) -> BoxFuture<'static, Result<Canary, Refused>> {
+    fn read(
+        self: Arc<Self>,
+        dependency: Dependency,
+    ) -> BoxFuture<'static, Result<Canary, LoadError>> {
         Box::pin(async move {
-            let number = self.loaded.fetch_add(1, SeqCst);
+            let number = self.loads_started.fetch_add(1, SeqCst);
             yield_now().await;
-            if let Some(key) = needs {
+            if let Some(key) = dependency {
                 let back = if key.name == ANN.name { BOB } else { ANN };
                 // The nested result does not matter.
-                let _ = self.ask(key, Some(back)).await;
+                let _ = self.get_or_load(key, Some(back)).await;
             }
             let loaded = self.source.read();
             yield_now().await;
-            if number < self.failing { Err(Refused::Failed) } else { Ok(Canary::new(loaded)) }
+            if number < self.failing { Err(LoadError::Failed) } else { Ok(Canary::new(loaded)) }
         })
     }
 
     /// Requests [`ANN`], and asserts that the result is not stale.
-    fn ask_for_news(self: &Arc<Self>) {
-        self.source.asked(|| block_on(self.ask(ANN, None)).ok());
+    fn get_fresh(self: &Arc<Self>) {
+        self.source.check_fresh(|| block_on(self.get_or_load(ANN, None)).ok());
     }
 
-    fn end(&self) {
+    fn check_final_state(&self) {
         assert_eq!(self.flights.count(), 0, "a load outlived its waiters");
-        self.source.look(&self.store, ANN);
+        self.source.get(&self.store, ANN);
         self.store.check_invariants();
     }
 }
 
 #[test]
-fn who_asks_after_an_invalidation_gets_nothing_older() {
-    let ways: [fn(&Store<Canary>); 3] = [
+fn load_after_invalidation_is_not_stale() {
+    let invalidations: [fn(&Store<Canary>); 3] = [
         |store| store.remove(ANN.hash),
         |store| store.remove_prefix(b"user/"),
         |store| store.clear(),
     ];
-    for invalidate in ways {
+    for invalidate in invalidations {
         explore(move || {
             let world = World::new(0);
             thread::scope(|scope| {
                 for _ in 0..2 {
-                    scope.spawn(|| (0..2).for_each(|_| world.ask_for_news()));
+                    scope.spawn(|| (0..2).for_each(|_| world.get_fresh()));
                 }
                 scope.spawn(|| {
                     world.source.change(|_| invalidate(&world.store));
-                    world.ask_for_news();
+                    world.get_fresh();
                 });
             });
-            world.ask_for_news();
-            assert_eq!(look(&world.store, ANN), Some(1), "the last load is stored");
-            world.end();
+            world.get_fresh();
+            assert_eq!(get(&world.store, ANN), Some(1), "the last load is stored");
+            world.check_final_state();
         });
     }
 }
 
 #[test]
-fn callers_of_one_key_share_one_load() {
+fn concurrent_misses_share_one_load() {
     explore(|| {
         let world = World::new(0);
         thread::scope(|scope| {
             for _ in 0..3 {
-                scope.spawn(|| world.ask_for_news());
+                scope.spawn(|| world.get_fresh());
             }
         });
-        assert_eq!(world.loaded.load(SeqCst), 1, "nothing was invalidated");
-        world.end();
+        assert_eq!(world.loads_started.load(SeqCst), 1, "nothing was invalidated");
+        world.check_final_state();
     });
 }
 
 #[test]
-fn a_load_that_fails_tells_who_waits_and_nobody_who_comes_later() {
+fn load_failure_reaches_only_current_waiters() {
     explore(|| {
         let world = World::new(1);
         thread::scope(|scope| {
             for _ in 0..3 {
                 scope.spawn(|| {
-                    let asked = block_on(world.ask(ANN, None));
-                    assert!(matches!(asked, Ok(0) | Err(Refused::Failed)), "{asked:?}");
+                    let result = block_on(world.get_or_load(ANN, None));
+                    assert!(matches!(result, Ok(0) | Err(LoadError::Failed)), "{result:?}");
                 });
             }
         });
-        world.ask_for_news();
-        assert_eq!((look(&world.store, ANN), world.loaded.load(SeqCst)), (Some(0), 2));
-        world.end();
+        world.get_fresh();
+        assert_eq!((get(&world.store, ANN), world.loads_started.load(SeqCst)), (Some(0), 2));
+        world.check_final_state();
     });
 }
 
 #[test]
-fn who_gives_up_or_does_not_poll_holds_nobody_up() {
+fn cancelled_or_idle_waiter_does_not_block_others() {
     explore(|| {
         let world = World::new(0);
         block_on(async {
-            let mut held = pin!(world.ask(ANN, None));
-            let first = poll_fn(|context| Poll::Ready(held.as_mut().poll(context))).await;
+            let mut idle_waiter = pin!(world.get_or_load(ANN, None));
+            let first = poll_fn(|context| Poll::Ready(idle_waiter.as_mut().poll(context))).await;
             thread::scope(|scope| {
                 scope.spawn(|| {
                     block_on(async {
-                        let mut asking = pin!(world.ask(ANN, None));
+                        let mut waiter = pin!(world.get_or_load(ANN, None));
                         for _ in 0..2 {
-                            let polled = poll_fn(|cx| Poll::Ready(asking.as_mut().poll(cx))).await;
+                            let polled = poll_fn(|cx| Poll::Ready(waiter.as_mut().poll(cx))).await;
                             if polled.is_ready() {
                                 return;
                             }
@@ -192,28 +199,28 @@ fn who_gives_up_or_does_not_poll_holds_nobody_up() {
                         }
                     });
                 });
-                scope.spawn(|| world.ask_for_news());
+                scope.spawn(|| world.get_fresh());
                 scope.spawn(|| world.source.change(|_| world.store.remove(ANN.hash)));
             });
             if first.is_pending() {
-                assert!(held.await.is_ok());
+                assert!(idle_waiter.await.is_ok());
             }
         });
-        world.end();
+        world.check_final_state();
     });
 }
 
 #[test]
-fn a_loaded_value_is_dropped_by_none_of_those_who_wait() {
+fn waiters_never_drop_the_loaded_value() {
     explore(|| {
         let world = World::with(store(|settings| settings.is_foreign = true), 0);
-        canary::foreign(true);
+        canary::require_drop_thread(true);
         thread::scope(|scope| {
             scope.spawn(|| {
                 block_on(async {
-                    let mut gives_up = pin!(world.ask(ANN, None));
+                    let mut cancelled = pin!(world.get_or_load(ANN, None));
                     for _ in 0..3 {
-                        let polled = poll_fn(|cx| Poll::Ready(gives_up.as_mut().poll(cx))).await;
+                        let polled = poll_fn(|cx| Poll::Ready(cancelled.as_mut().poll(cx))).await;
                         if polled.is_ready() {
                             return;
                         }
@@ -221,29 +228,31 @@ fn a_loaded_value_is_dropped_by_none_of_those_who_wait() {
                     }
                 });
             });
-            scope.spawn(|| (0..2).for_each(|_| world.ask_for_news()));
+            scope.spawn(|| (0..2).for_each(|_| world.get_fresh()));
             scope.spawn(|| world.source.change(|_| world.store.remove(ANN.hash)));
             scope.spawn(|| {
                 world.store.free();
                 drop_left();
             });
         });
-        world.end();
+        world.check_final_state();
         // The remaining values are dropped with the store, on this thread.
-        canary::foreign(false);
+        canary::require_drop_thread(false);
     });
 }
 
 #[test]
-fn loads_that_would_wait_for_each_other_end() {
+fn mutually_dependent_loads_do_not_deadlock() {
     explore(|| {
         let world = World::new(0);
         thread::scope(|scope| {
-            for (key, needs) in [(ANN, BOB), (BOB, ANN)] {
+            for (key, dependency) in [(ANN, BOB), (BOB, ANN)] {
                 let world = &world;
-                scope.spawn(move || assert_eq!(block_on(world.ask(key, Some(needs))), Ok(0)));
+                scope.spawn(move || {
+                    assert_eq!(block_on(world.get_or_load(key, Some(dependency))), Ok(0))
+                });
             }
         });
-        world.end();
+        world.check_final_state();
     });
 }

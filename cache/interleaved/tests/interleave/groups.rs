@@ -4,7 +4,7 @@
 use shuttle::thread;
 
 use crate::canary::Canary;
-use crate::explore::{ANN, DAN, Key, META, explore, look, store};
+use crate::explore::{ANN, DAN, Key, META, explore, get, store};
 use weft_cache_interleaved::sync::atomic::AtomicU64;
 use weft_cache_interleaved::sync::atomic::Ordering::SeqCst;
 use weft_cache_interleaved::{Change, Condition, NotCommitted, Store, Version};
@@ -17,12 +17,12 @@ fn change(key: Key, version: u64) -> Change<'static, Canary> {
 }
 
 fn write_all(store: &Store<Canary>, group: [Key; 2], version: u64) -> bool {
-    let begun = store.begin_fill();
-    store.write_all(begun, group.map(|key| change(key, version)).into(), META).is_ok()
+    let ticket = store.begin_fill();
+    store.write_all(ticket, group.map(|key| change(key, version)).into(), META).is_ok()
 }
 
 /// Reads the group, and returns each entry's value and version.
-fn look_all(store: &Store<Canary>) -> Vec<Option<(u64, Version)>> {
+fn get_all(store: &Store<Canary>) -> Vec<Option<(u64, Version)>> {
     let keys = GROUP.map(|key| (key.hash, key.name));
     store.with_all(&keys, |entry| (entry.value().read(), entry.version()))
 }
@@ -36,7 +36,7 @@ fn condition(key: Key, version: Option<Version>) -> Condition<'static> {
 }
 
 #[test]
-fn who_looks_several_keys_up_finds_all_of_a_group_or_nothing() {
+fn multi_key_read_sees_all_or_none_of_a_group() {
     explore(|| {
         let store = store(|_| {});
         assert!(write_all(&store, GROUP, 0));
@@ -48,7 +48,7 @@ fn who_looks_several_keys_up_finds_all_of_a_group_or_nothing() {
             });
             scope.spawn(|| {
                 for _ in 0..2 {
-                    let found = look_all(&store);
+                    let found = get_all(&store);
                     let found = found.iter().map(|found| found.map(|(value, _)| value));
                     let found: Vec<Option<u64>> = found.collect();
                     assert_eq!(found[0], found[1], "read a partially applied group");
@@ -60,7 +60,7 @@ fn who_looks_several_keys_up_finds_all_of_a_group_or_nothing() {
 }
 
 #[test]
-fn who_has_found_a_new_value_of_a_group_finds_no_old_one_afterwards() {
+fn single_key_reads_see_no_old_value_after_a_new_one() {
     explore(|| {
         let store = store(|_| {});
         assert!(write_all(&store, GROUP, 0));
@@ -69,8 +69,8 @@ fn who_has_found_a_new_value_of_a_group_finds_no_old_one_afterwards() {
             for [first, second] in [GROUP, [DAN, ANN]] {
                 let store = &store;
                 scope.spawn(move || {
-                    if look(store, first) == Some(1) {
-                        assert_ne!(look(store, second), Some(0));
+                    if get(store, first) == Some(1) {
+                        assert_ne!(get(store, second), Some(0));
                     }
                 });
             }
@@ -79,7 +79,7 @@ fn who_has_found_a_new_value_of_a_group_finds_no_old_one_afterwards() {
 }
 
 #[test]
-fn transactions_on_one_version_are_done_once() {
+fn only_one_transaction_commits_per_version() {
     explore(|| {
         let (store, done) = (transactional(), AtomicU64::new(0));
         let first = store.commit(&[], GROUP.map(|key| change(key, 0)).into());
@@ -87,7 +87,7 @@ fn transactions_on_one_version_are_done_once() {
         thread::scope(|scope| {
             for _ in 0..3 {
                 scope.spawn(|| {
-                    let found = look_all(&store);
+                    let found = get_all(&store);
                     let [Some((ann, old)), Some((dan, _))] = found[..] else {
                         panic!("the keys are never removed")
                     };
@@ -101,25 +101,25 @@ fn transactions_on_one_version_are_done_once() {
                 });
             }
         });
-        assert_eq!(look(&store, DAN), Some(done.into_inner()));
+        assert_eq!(get(&store, DAN), Some(done.into_inner()));
         store.check_invariants();
     });
 }
 
 #[test]
-fn a_key_that_has_a_value_all_the_time_is_never_without_one() {
+fn transaction_never_leaves_an_updated_key_absent() {
     explore(|| {
         let store = transactional();
         assert!(store.commit(&[], GROUP.map(|key| change(key, 0)).into()).is_ok());
         thread::scope(|scope| {
             scope.spawn(|| store.commit(&[], GROUP.map(|key| change(key, 1)).into()));
-            scope.spawn(|| GROUP.map(|key| assert!(look(&store, key).is_some())));
+            scope.spawn(|| GROUP.map(|key| assert!(get(&store, key).is_some())));
         });
     });
 }
 
 #[test]
-fn an_invalidation_of_many_keys_comes_before_a_transaction_or_after_it() {
+fn bulk_invalidation_is_ordered_before_or_after_a_transaction() {
     explore(|| {
         let store = transactional();
         let old = store.commit(&[], GROUP.map(|key| change(key, 0)).into()).unwrap();
@@ -136,12 +136,12 @@ fn an_invalidation_of_many_keys_comes_before_a_transaction_or_after_it() {
             (depends.join().unwrap(), fills.join().unwrap())
         });
         assert_eq!(
-            look(&store, ANN),
+            get(&store, ANN),
             None,
             "a value based on invalidated data survived (committed: {depends})"
         );
         assert_eq!(
-            look(&store, DAN),
+            get(&store, DAN),
             fills.then_some(1),
             "the insert can commit only after the invalidation"
         );

@@ -8,15 +8,15 @@ use std::time::Duration;
 use shuttle::thread;
 
 use crate::canary::Canary;
-use crate::explore::{ANN, DAN, Key, META, explore, look, store};
+use crate::explore::{ANN, DAN, Key, META, explore, get, store};
 use weft_cache_interleaved::{Store, TimeSource};
 
 const LIFETIME: Duration = Duration::from_secs(1);
 /// A duration in nanoseconds that exceeds both [`LIFETIME`] and the sweep interval.
-const LONG: u64 = 10_000_000_000;
+const LONG_NANOS: u64 = 10_000_000_000;
 
 /// Returns a manual clock, and a store that uses it and has started its sweep interval.
-fn timed() -> (Arc<AtomicU64>, Store<Canary>) {
+fn store_with_clock() -> (Arc<AtomicU64>, Store<Canary>) {
     let now = Arc::new(AtomicU64::new(1));
     let read = Arc::clone(&now);
     let store = store(|settings| settings.time = TimeSource::new(move || read.load(SeqCst)));
@@ -29,7 +29,7 @@ fn sweep(store: &Store<Canary>) {
 }
 
 /// Stores a value attached to a lease. Returns `false` if the lease is not active.
-fn hang(store: &Store<Canary>, key: Key, lease: &[u8], version: u64) -> bool {
+fn fill_leased(store: &Store<Canary>, key: Key, lease: &[u8], version: u64) -> bool {
     let ticket = store.begin_fill();
     let Some(tag) = store.lease_tag(lease, ticket) else { return false };
     let meta = weft_cache_interleaved::EntryMeta { tags: &[tag], ..META };
@@ -37,55 +37,55 @@ fn hang(store: &Store<Canary>, key: Key, lease: &[u8], version: u64) -> bool {
 }
 
 #[test]
-fn what_went_with_its_lease_is_not_found_while_that_begins_anew_and_is_swept() {
+fn expired_entry_stays_dead_during_regrant_and_sweep() {
     explore(|| {
-        let (now, store) = timed();
+        let (now, store) = store_with_clock();
         store.keep_lease(b"a", Some(LIFETIME)).unwrap();
-        assert!(hang(&store, ANN, b"a", 1));
-        now.fetch_add(LONG, SeqCst);
+        assert!(fill_leased(&store, ANN, b"a", 1));
+        now.fetch_add(LONG_NANOS, SeqCst);
         thread::scope(|scope| {
-            scope.spawn(|| (0..3).for_each(|_| assert_eq!(look(&store, ANN), None)));
+            scope.spawn(|| (0..3).for_each(|_| assert_eq!(get(&store, ANN), None)));
             scope.spawn(|| {
                 store.keep_lease(b"a", Some(LIFETIME)).unwrap();
-                assert!(hang(&store, DAN, b"a", 2));
-                assert_eq!(look(&store, DAN), Some(2), "an entry of the new grant must be found");
+                assert!(fill_leased(&store, DAN, b"a", 2));
+                assert_eq!(get(&store, DAN), Some(2), "an entry of the new grant must be found");
             });
             scope.spawn(|| sweep(&store));
         });
-        assert_eq!((look(&store, ANN), look(&store, DAN)), (None, Some(2)));
+        assert_eq!((get(&store, ANN), get(&store, DAN)), (None, Some(2)));
         store.check_invariants();
     });
 }
 
 #[test]
-fn what_hangs_on_a_lease_is_found_while_that_is_kept_alive_and_a_sweep_passes() {
+fn leased_entry_survives_renewal_and_sweep() {
     explore(|| {
-        let (now, store) = timed();
-        store.keep_lease(b"a", Some(3 * Duration::from_nanos(LONG))).unwrap();
-        assert!(hang(&store, ANN, b"a", 1));
-        now.fetch_add(LONG, SeqCst);
+        let (now, store) = store_with_clock();
+        store.keep_lease(b"a", Some(3 * Duration::from_nanos(LONG_NANOS))).unwrap();
+        assert!(fill_leased(&store, ANN, b"a", 1));
+        now.fetch_add(LONG_NANOS, SeqCst);
         thread::scope(|scope| {
-            scope.spawn(|| (0..3).for_each(|_| assert_eq!(look(&store, ANN), Some(1))));
+            scope.spawn(|| (0..3).for_each(|_| assert_eq!(get(&store, ANN), Some(1))));
             scope.spawn(|| (0..2).for_each(|_| _ = store.keep_lease(b"a", None).unwrap()));
             scope.spawn(|| sweep(&store));
         });
-        assert_eq!(look(&store, ANN), Some(1));
+        assert_eq!(get(&store, ANN), Some(1));
         store.check_invariants();
     });
 }
 
 #[test]
-fn what_hung_on_a_revoked_lease_is_not_found_though_another_gets_its_place() {
+fn revoked_entry_stays_dead_when_the_slot_is_reused() {
     explore(|| {
-        let (_now, store) = timed();
+        let (_now, store) = store_with_clock();
         store.keep_lease(b"a", Some(LIFETIME)).unwrap();
-        assert!(hang(&store, ANN, b"a", 1));
+        assert!(fill_leased(&store, ANN, b"a", 1));
         thread::scope(|scope| {
             scope.spawn(|| {
                 store.end_lease(b"a");
-                (0..2).for_each(|_| assert_eq!(look(&store, ANN), None, "found a dead entry"));
+                (0..2).for_each(|_| assert_eq!(get(&store, ANN), None, "found a dead entry"));
             });
-            scope.spawn(|| (0..2).for_each(|_| _ = hang(&store, ANN, b"a", 2)));
+            scope.spawn(|| (0..2).for_each(|_| _ = fill_leased(&store, ANN, b"a", 2)));
             scope.spawn(|| {
                 for lease in [b"b", b"c"] {
                     // The table has only two lease slots.
@@ -93,7 +93,7 @@ fn what_hung_on_a_revoked_lease_is_not_found_though_another_gets_its_place() {
                 }
             });
         });
-        assert_eq!(look(&store, ANN), None, "found a dead entry");
+        assert_eq!(get(&store, ANN), None, "found a dead entry");
         store.check_invariants();
     });
 }

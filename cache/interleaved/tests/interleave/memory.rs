@@ -3,18 +3,18 @@
 use shuttle::thread;
 
 use crate::canary::{self, Canary};
-use crate::explore::{ANN, BOB, CAT, Key, META, TAG, explore, look, store, write};
+use crate::explore::{ANN, BOB, CAT, Key, META, TAG, explore, get, store, write};
 use weft_cache_interleaved::Store;
 use weft_cache_interleaved::sync::drop_left;
 
 /// Runs two readers against one thread that calls `change` and one that frees memory. `explore`
 /// checks that every value read is alive, and that every value is dropped once.
-fn readers_against(change: fn(&Store<Canary>)) {
+fn race_readers_with(change: fn(&Store<Canary>)) {
     explore(move || {
         let store = store(|_| {});
         write(&store, ANN, 0);
         thread::scope(|scope| {
-            scope.spawn(|| (0..2).for_each(|_| _ = look(&store, ANN)));
+            scope.spawn(|| (0..2).for_each(|_| _ = get(&store, ANN)));
             scope.spawn(|| {
                 store.peek(ANN.hash, ANN.name, |entry| {
                     assert_eq!(entry.key(), ANN.name);
@@ -30,13 +30,13 @@ fn readers_against(change: fn(&Store<Canary>)) {
 }
 
 #[test]
-fn a_reader_is_safe_from_a_replacement() {
-    readers_against(|store| (1..4).for_each(|version| write(store, ANN, version)));
+fn reader_is_safe_during_replacement() {
+    race_readers_with(|store| (1..4).for_each(|version| write(store, ANN, version)));
 }
 
 #[test]
-fn a_reader_is_safe_from_a_removal() {
-    readers_against(|store| {
+fn reader_is_safe_during_removal() {
+    race_readers_with(|store| {
         store.remove(ANN.hash);
         write(store, ANN, 1);
         store.apply(&[ANN.hash.0; 4]);
@@ -45,9 +45,9 @@ fn a_reader_is_safe_from_a_removal() {
 }
 
 #[test]
-fn a_reader_is_safe_from_an_eviction() {
+fn reader_is_safe_during_eviction() {
     // This shard holds two entries.
-    readers_against(|store| {
+    race_readers_with(|store| {
         for key in [BOB, CAT, ANN, BOB] {
             write(store, key, 1);
         }
@@ -55,8 +55,8 @@ fn a_reader_is_safe_from_an_eviction() {
 }
 
 #[test]
-fn a_reader_is_safe_from_a_sweep() {
-    readers_against(|store| {
+fn reader_is_safe_during_sweep() {
+    race_readers_with(|store| {
         store.remove_tag(TAG);
         while store.housekeep().is_zero() {}
         store.free();
@@ -64,8 +64,8 @@ fn a_reader_is_safe_from_a_sweep() {
 }
 
 #[test]
-fn a_reader_is_safe_from_a_fill() {
-    readers_against(|store| {
+fn reader_is_safe_during_fill() {
+    race_readers_with(|store| {
         let ticket = store.begin_fill();
         let _ = store.fill(ticket, ANN.hash, ANN.name, Canary::new(1), META);
         let _ = store.fill(ticket, ANN.hash, ANN.name, Canary::new(2), META);
@@ -73,7 +73,7 @@ fn a_reader_is_safe_from_a_fill() {
 }
 
 #[test]
-fn what_two_writers_remove_is_dropped_once() {
+fn concurrent_removals_drop_each_value_once() {
     explore(|| {
         let store = store(|_| {});
         write(&store, ANN, 0);
@@ -90,13 +90,13 @@ fn what_two_writers_remove_is_dropped_once() {
             scope.spawn(|| store.free());
             scope.spawn(|| store.free());
         });
-        assert_eq!((look(&store, ANN), look(&store, BOB)), (None, None));
+        assert_eq!((get(&store, ANN), get(&store, BOB)), (None, None));
         store.check_invariants();
     });
 }
 
 /// Returns eight keys of one table bucket, which has seven slots. Their fence buckets differ.
-fn crowd() -> impl Iterator<Item = Key> {
+fn colliding_keys() -> impl Iterator<Item = Key> {
     let names: [&[u8]; 8] = [b"0", b"1", b"2", b"3", b"4", b"5", b"6", b"7"];
     let name = |(number, name): (u64, _)| Key {
         hash: weft_proto::id::KeyHash((2 * number + 1) << 48 | (2 * number) << 32),
@@ -106,36 +106,36 @@ fn crowd() -> impl Iterator<Item = Key> {
 }
 
 #[test]
-fn what_was_stored_is_found_while_buckets_are_linked() {
+fn entries_are_found_while_an_overflow_bucket_is_linked() {
     explore(|| {
         // Each of the two shards holds eight entries, in two primary and four overflow buckets.
         let store = store(|settings| settings.capacity = 16);
-        let keys: Vec<Key> = crowd().collect();
+        let keys: Vec<Key> = colliding_keys().collect();
         keys[..6].iter().for_each(|&key| write(&store, key, 1));
         thread::scope(|scope| {
             for &own in &keys[6..] {
                 let (store, keys) = (&store, &keys);
                 scope.spawn(move || {
                     write(store, own, 1);
-                    assert_eq!(look(store, own), Some(1), "a stored entry was not found");
-                    assert_eq!(look(store, keys[0]), Some(1));
+                    assert_eq!(get(store, own), Some(1), "a stored entry was not found");
+                    assert_eq!(get(store, keys[0]), Some(1));
                 });
             }
         });
-        assert!(keys.iter().all(|&key| look(&store, key) == Some(1)));
+        assert!(keys.iter().all(|&key| get(&store, key) == Some(1)));
         store.check_invariants();
     });
 }
 
 /// Destructors that run application code run on the drop thread, never inside a call.
 #[test]
-fn what_is_foreign_is_dropped_by_the_thread_for_it() {
+fn foreign_values_are_dropped_on_the_drop_thread() {
     explore(|| {
         let mut store = store(|settings| settings.is_foreign = true);
-        canary::foreign(true);
+        canary::require_drop_thread(true);
         write(&store, ANN, 0);
         thread::scope(|scope| {
-            scope.spawn(|| (0..2).for_each(|_| _ = look(&store, ANN)));
+            scope.spawn(|| (0..2).for_each(|_| _ = get(&store, ANN)));
             scope.spawn(|| {
                 write(&store, ANN, 1);
                 store.remove(ANN.hash);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use shuttle::thread;
 
 use crate::canary::{self, Canary};
-use crate::explore::{ANN, META, Source, explore, look, store, write};
+use crate::explore::{ANN, META, Source, explore, get, store, write};
 use weft_cache_interleaved::{EntryMeta, Store, TimeSource};
 
 /// Returns a store with a one-hour TTL and a one-hour grace period, and its clock.
@@ -26,7 +26,7 @@ fn with_grace() -> (Store<Canary>, Arc<AtomicU64>) {
 const HOUR: Duration = Duration::from_secs(3_600);
 
 /// Reads the fallback value that a caller gets when its load is slow or fails.
-fn shown(store: &Store<Canary>) -> Option<u64> {
+fn get_stale(store: &Store<Canary>) -> Option<u64> {
     store.peek_stale(ANN.hash, ANN.name, |entry, _| entry.value().read())
 }
 
@@ -38,55 +38,55 @@ fn load(store: &Store<Canary>, source: &Source, meta: EntryMeta<'_>) {
 }
 
 #[test]
-fn a_refresh_brings_nothing_back_that_was_invalidated() {
+fn refresh_does_not_restore_an_invalidated_value() {
     explore(|| {
         let (store, source) = (store(|_| {}), Source::new());
         write(&store, ANN, 0);
         thread::scope(|scope| {
             scope.spawn(|| load(&store, &source, META));
             scope.spawn(|| {
-                source.look(&store, ANN);
-                source.look(&store, ANN);
+                source.get(&store, ANN);
+                source.get(&store, ANN);
             });
             scope.spawn(|| {
                 source.change(|_| store.remove(ANN.hash));
-                source.look(&store, ANN);
+                source.get(&store, ANN);
             });
         });
-        source.look(&store, ANN);
+        source.get(&store, ANN);
         store.check_invariants();
     });
 }
 
 #[test]
-fn who_would_wait_too_long_is_shown_nothing_that_was_invalidated() {
+fn grace_period_does_not_serve_an_invalidated_value() {
     explore(|| {
         let ((store, now), source) = (with_grace(), Source::new());
         write(&store, ANN, 0);
         now.fetch_add(HOUR.as_nanos() as u64 * 3 / 2, Ordering::Relaxed);
         assert_eq!(
-            (look(&store, ANN), shown(&store)),
+            (get(&store, ANN), get_stale(&store)),
             (None, Some(0)),
             "the entry is in its grace period"
         );
         thread::scope(|scope| {
             scope.spawn(|| load(&store, &source, EntryMeta::default()));
             scope.spawn(|| {
-                source.asked(|| shown(&store));
-                source.asked(|| shown(&store));
+                source.check_fresh(|| get_stale(&store));
+                source.check_fresh(|| get_stale(&store));
             });
             scope.spawn(|| {
                 source.change(|_| store.remove(ANN.hash));
-                source.asked(|| shown(&store));
+                source.check_fresh(|| get_stale(&store));
             });
         });
-        source.asked(|| shown(&store));
+        source.check_fresh(|| get_stale(&store));
         store.check_invariants();
     });
 }
 
 #[test]
-fn what_a_source_says_is_unchanged_is_not_kept_after_its_change() {
+fn revalidated_value_is_not_kept_after_a_source_change() {
     explore(|| {
         let (store, source) = (store(|_| {}), Source::new());
         write(&store, ANN, 0);
@@ -94,8 +94,8 @@ fn what_a_source_says_is_unchanged_is_not_kept_after_its_change() {
             scope.spawn(|| {
                 // After the load starts, the loader reads the cached value and finds it unchanged.
                 let ticket = store.begin_fill();
-                let here = store.peek(ANN.hash, ANN.name, |entry| entry.value().read());
-                let unchanged = here.filter(|&here| here == source.read());
+                let cached = store.peek(ANN.hash, ANN.name, |entry| entry.value().read());
+                let unchanged = cached.filter(|&cached| cached == source.read());
                 canary::step();
                 if let Some(same) = unchanged {
                     let _ = store.fill(ticket, ANN.hash, ANN.name, Canary::new(same), META);
@@ -103,10 +103,10 @@ fn what_a_source_says_is_unchanged_is_not_kept_after_its_change() {
             });
             scope.spawn(|| {
                 source.change(|_| store.remove(ANN.hash));
-                source.look(&store, ANN);
+                source.get(&store, ANN);
             });
         });
-        source.look(&store, ANN);
+        source.get(&store, ANN);
         store.check_invariants();
     });
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 use shuttle::thread;
 
 use crate::canary::Canary;
-use crate::explore::{ANN, Key, TAG, explore, look, store, write};
+use crate::explore::{ANN, Key, TAG, explore, get, store, write};
 use weft_cache_interleaved::{Store, TimeSource};
 
 /// Nanoseconds by which each read advances the clock: a few ticks.
 const STEP: u64 = 1 << 26;
 
 /// Reads with stale values allowed.
-fn shown(store: &Store<Canary>, key: Key) -> Option<u64> {
+fn get_stale(store: &Store<Canary>, key: Key) -> Option<u64> {
     store.with_stale(key.hash, key.name, |entry, _| entry.value().read())
 }
 
@@ -22,7 +22,7 @@ fn sweep(store: &Store<Canary>) {
     while store.housekeep().is_zero() {}
 }
 
-fn softened_and_removed(soften: fn(&Store<Canary>), remove: fn(&Store<Canary>)) {
+fn soften_then_remove(soften: fn(&Store<Canary>), remove: fn(&Store<Canary>)) {
     explore(move || {
         let now = Arc::new(AtomicU64::new(1));
         let store = store(|settings| {
@@ -34,14 +34,14 @@ fn softened_and_removed(soften: fn(&Store<Canary>), remove: fn(&Store<Canary>)) 
         thread::scope(|scope| {
             scope.spawn(|| {
                 soften(&store);
-                assert_eq!(look(&store, ANN), None, "a normal read returned a stale value");
+                assert_eq!(get(&store, ANN), None, "a normal read returned a stale value");
                 remove(&store);
-                assert_eq!(shown(&store, ANN), None, "a stale read returned a removed value");
+                assert_eq!(get_stale(&store, ANN), None, "a stale read returned a removed value");
             });
-            scope.spawn(|| _ = look(&store, ANN));
+            scope.spawn(|| _ = get(&store, ANN));
             scope.spawn(|| sweep(&store));
         });
-        assert_eq!((look(&store, ANN), shown(&store, ANN)), (None, None));
+        assert_eq!((get(&store, ANN), get_stale(&store, ANN)), (None, None));
         while !store.is_empty() {
             sweep(&store); // repeats until the pause between sweeps has elapsed
         }
@@ -50,16 +50,16 @@ fn softened_and_removed(soften: fn(&Store<Canary>), remove: fn(&Store<Canary>)) 
 }
 
 #[test]
-fn a_key_that_is_stale_is_found_by_nobody_and_shown_until_it_is_removed() {
-    softened_and_removed(|store| store.soften(&[ANN.hash.0]), |store| store.remove(ANN.hash));
+fn soft_key_invalidation_serves_only_stale_reads_until_removal() {
+    soften_then_remove(|store| store.soften(&[ANN.hash.0]), |store| store.remove(ANN.hash));
 }
 
 #[test]
-fn what_has_a_stale_tag_is_found_by_nobody_and_shown_until_it_is_removed() {
-    softened_and_removed(|store| store.soften_tag(TAG), |store| store.remove_tag(TAG));
+fn soft_tag_invalidation_serves_only_stale_reads_until_removal() {
+    soften_then_remove(|store| store.soften_tag(TAG), |store| store.remove_tag(TAG));
 }
 
 #[test]
-fn what_is_stale_by_its_tag_is_removed_by_its_prefix() {
-    softened_and_removed(|store| store.soften_tag(TAG), |store| store.remove_prefix(b"user/"));
+fn prefix_invalidation_removes_an_entry_made_stale_by_tag() {
+    soften_then_remove(|store| store.soften_tag(TAG), |store| store.remove_prefix(b"user/"));
 }

@@ -3,7 +3,7 @@
 use shuttle::thread;
 
 use crate::canary::{self, Canary};
-use crate::explore::{ANN, BOB, Source, end, explore, look, store, write};
+use crate::explore::{ANN, BOB, Source, explore, finish_write, get, store, write};
 use weft_cache_interleaved::Store;
 
 /// Scheduling points between a source change and the completion of its write.
@@ -11,55 +11,55 @@ const COMMIT_STEPS: usize = 4;
 
 /// Begins a write, changes the source, and completes the write after a delay.
 fn change(source: &Source, store: &Store<Canary>) {
-    let begun = store.begin_fill();
+    let ticket = store.begin_fill();
     source.change(|version| {
         (0..COMMIT_STEPS).for_each(|_| canary::step());
-        end(store, ANN, begun, version);
+        finish_write(store, ANN, ticket, version);
     });
 }
 
 #[test]
-fn of_writers_in_any_order_no_older_value_stays() {
+fn racing_writers_leave_no_stale_value() {
     explore(|| {
         let (store, source) = (store(|_| {}), Source::new());
         thread::scope(|scope| {
             for _ in 0..3 {
                 scope.spawn(|| {
                     change(&source, &store);
-                    source.look(&store, ANN);
+                    source.get(&store, ANN);
                 });
             }
         });
-        let found = look(&store, ANN);
+        let found = get(&store, ANN);
         assert!(found.is_none_or(|found| found == source.read()), "stale value {found:?} remains");
         store.check_invariants();
     });
 }
 
 #[test]
-fn of_writers_and_loads_in_any_order_no_older_value_stays() {
+fn racing_writers_and_loads_leave_no_stale_value() {
     explore(|| {
         let (store, source) = (store(|_| {}), Source::new());
         thread::scope(|scope| {
             for _ in 0..2 {
                 scope.spawn(|| (0..2).for_each(|_| change(&source, &store)));
             }
-            scope.spawn(|| (0..2).for_each(|_| source.look_or_load(&store, ANN)));
+            scope.spawn(|| (0..2).for_each(|_| source.get_or_load(&store, ANN)));
         });
-        let found = look(&store, ANN);
+        let found = get(&store, ANN);
         assert!(found.is_none_or(|found| found == source.read()), "stale value {found:?} remains");
         store.check_invariants();
     });
 }
 
 #[test]
-fn a_write_that_nobody_invalidates_is_found() {
+fn write_survives_unrelated_invalidations() {
     explore(|| {
         let store = store(|_| {});
         thread::scope(|scope| {
             scope.spawn(|| {
                 write(&store, ANN, 1);
-                assert_eq!(look(&store, ANN), Some(1), "an unrelated operation removed the entry");
+                assert_eq!(get(&store, ANN), Some(1), "an unrelated operation removed the entry");
             });
             scope.spawn(|| {
                 write(&store, BOB, 1);
@@ -70,7 +70,7 @@ fn a_write_that_nobody_invalidates_is_found() {
                 while store.housekeep().is_zero() {}
             });
         });
-        assert_eq!((look(&store, ANN), look(&store, BOB)), (Some(1), None));
+        assert_eq!((get(&store, ANN), get(&store, BOB)), (Some(1), None));
         store.check_invariants();
     });
 }

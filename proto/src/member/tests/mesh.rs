@@ -20,25 +20,25 @@ const OVERHEAD_BYTES: u64 = 110;
 const SOCKET_PACKETS: usize = 200;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Life {
+pub(super) enum ProcessState {
     Running,
-    Stopped,
+    Paused,
     Dead,
 }
 
 pub(super) struct Peer {
     pub(super) machine: Membership,
-    pub(super) life: Life,
+    pub(super) state: ProcessState,
     /// The peer's side of a partition. Peers in different groups cannot communicate.
     pub(super) group: u32,
     pub(super) events: Vec<(Instant, MemberEvent)>,
     pub(super) sent_packets: u64,
     pub(super) sent_bytes: u64,
-    waiting: Vec<Flight>,
+    socket_buffer: Vec<InFlight>,
 }
 
 #[derive(Clone, Debug)]
-struct Flight {
+struct InFlight {
     to: usize,
     from: usize,
     hello: bool,
@@ -53,7 +53,7 @@ pub(super) struct Mesh {
     /// A peer with a lossy link, and its loss rate per thousand packets in both directions.
     pub(super) bad_link: Option<(usize, u32)>,
     pub(super) config: MemberConfig,
-    flights: BTreeMap<(Instant, u64), Flight>,
+    in_flight: BTreeMap<(Instant, u64), InFlight>,
     sent: u64,
     rng: Xoshiro256PlusPlus,
     transcript: DefaultHasher,
@@ -82,7 +82,7 @@ impl Mesh {
             loss_permille: 0,
             bad_link: None,
             config: MemberConfig::lan(),
-            flights: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
             sent: 0,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
             transcript: DefaultHasher::new(),
@@ -102,7 +102,7 @@ impl Mesh {
             ));
         }
         mesh.run(secs(10));
-        mesh.assert_agreed();
+        mesh.assert_converged();
         mesh
     }
 
@@ -112,12 +112,12 @@ impl Mesh {
         let machine = Membership::new(identity, self.config.clone(), seed, self.now);
         self.peers.push(Peer {
             machine,
-            life: Life::Running,
+            state: ProcessState::Running,
             group: 0,
             events: Vec::new(),
             sent_packets: 0,
             sent_bytes: 0,
-            waiting: Vec::new(),
+            socket_buffer: Vec::new(),
         });
         self.peers.len() - 1
     }
@@ -160,77 +160,78 @@ impl Mesh {
                 OVERHEAD_BYTES + u64::try_from(bytes.len()).expect("length fits in u64");
             let multicast = transmit.to == Target::Multicast;
             for to in 0..self.peers.len() {
-                let own = self.peers[to].machine.identity().addr;
-                let hit = multicast || transmit.to == Target::Addr(own);
-                if hit && self.peers[to].life != Life::Dead {
-                    self.fly(Flight { to, from: peer, hello, multicast, bytes: bytes.clone() });
+                let addr = self.peers[to].machine.identity().addr;
+                let is_receiver = multicast || transmit.to == Target::Addr(addr);
+                if is_receiver && self.peers[to].state != ProcessState::Dead {
+                    self.send(InFlight { to, from: peer, hello, multicast, bytes: bytes.clone() });
                 }
             }
         }
         self.peers[peer].machine.check_invariants();
     }
 
-    fn fly(&mut self, flight: Flight) {
-        let apart = self.peers[flight.to].group != self.peers[flight.from].group;
-        let bad = self.bad_link.filter(|(peer, _)| [flight.to, flight.from].contains(peer));
+    fn send(&mut self, packet: InFlight) {
+        let is_partitioned = self.peers[packet.to].group != self.peers[packet.from].group;
+        let bad = self.bad_link.filter(|(peer, _)| [packet.to, packet.from].contains(peer));
         let permille = bad.map_or(self.loss_permille, |(_, permille)| permille);
-        if apart || self.rng.random_range(0..1_000) < permille {
+        if is_partitioned || self.rng.random_range(0..1_000) < permille {
             return;
         }
         self.sent += 1;
         let latency = Duration::from_micros(self.rng.random_range(200..1_500));
-        self.flights.insert((self.now + latency, self.sent), flight);
+        self.in_flight.insert((self.now + latency, self.sent), packet);
     }
 
-    fn land(&mut self, flight: Flight) {
-        let to = flight.to;
-        match self.peers[to].life {
-            Life::Dead => {}
-            Life::Stopped => {
-                if self.peers[to].waiting.len() < SOCKET_PACKETS {
-                    self.peers[to].waiting.push(flight);
+    fn deliver(&mut self, packet: InFlight) {
+        let to = packet.to;
+        match self.peers[to].state {
+            ProcessState::Dead => {}
+            ProcessState::Paused => {
+                if self.peers[to].socket_buffer.len() < SOCKET_PACKETS {
+                    self.peers[to].socket_buffer.push(packet);
                 }
             }
-            Life::Running if flight.hello => {
-                let from = self.peers[flight.from].machine.identity().addr;
+            ProcessState::Running if packet.hello => {
+                let from = self.peers[packet.from].machine.identity().addr;
                 let hello =
-                    Hello::decode(&flight.bytes).expect("simulated peers send valid hellos");
-                self.with(to, |m, now| m.handle_hello(now, hello, from, flight.multicast));
+                    Hello::decode(&packet.bytes).expect("simulated peers send valid hellos");
+                self.with(to, |m, now| m.handle_hello(now, hello, from, packet.multicast));
             }
-            Life::Running => {
+            ProcessState::Running => {
                 // Rejections are expected, for example for duplicate names.
-                let _ = self.with(to, |machine, now| machine.handle_packet(now, &flight.bytes));
+                let _ = self.with(to, |machine, now| machine.handle_packet(now, &packet.bytes));
             }
         }
     }
 
     pub(super) fn resume(&mut self, peer: usize) {
-        self.peers[peer].life = Life::Running;
+        self.peers[peer].state = ProcessState::Running;
         self.with(peer, Membership::handle_timeout);
-        for flight in std::mem::take(&mut self.peers[peer].waiting) {
-            self.land(flight);
+        for packet in std::mem::take(&mut self.peers[peer].socket_buffer) {
+            self.deliver(packet);
         }
     }
 
     pub(super) fn run(&mut self, duration: Duration) {
         let end = self.now + duration;
         loop {
-            let running = self.peers.iter().enumerate().filter(|(_, p)| p.life == Life::Running);
+            let running =
+                self.peers.iter().enumerate().filter(|(_, p)| p.state == ProcessState::Running);
             let timer = running.filter_map(|(i, p)| Some((p.machine.poll_timeout()?, i))).min();
-            let flight = self.flights.first_key_value().map(|(key, _)| *key);
-            let (at, is_flight) = match (timer, flight) {
-                (Some((timer, _)), Some((flight, _))) if flight < timer => (flight, true),
+            let packet = self.in_flight.first_key_value().map(|(key, _)| *key);
+            let (at, is_packet) = match (timer, packet) {
+                (Some((timer, _)), Some((packet, _))) if packet < timer => (packet, true),
                 (Some((timer, _)), _) => (timer, false),
-                (None, Some((flight, _))) => (flight, true),
+                (None, Some((packet, _))) => (packet, true),
                 (None, None) => break,
             };
             if at > end {
                 break;
             }
             self.now = self.now.max(at);
-            if is_flight {
-                let (_, flight) = self.flights.pop_first().expect("a packet is in flight");
-                self.land(flight);
+            if is_packet {
+                let (_, packet) = self.in_flight.pop_first().expect("a packet is in flight");
+                self.deliver(packet);
             } else if let Some((_, peer)) = timer {
                 self.with(peer, Membership::handle_timeout);
             }
@@ -257,25 +258,25 @@ impl Mesh {
 
     /// Returns `true` if every running peer's live members are exactly the current identities of
     /// the other running peers.
-    pub(super) fn agreed(&self) -> bool {
-        let running = || self.peers.iter().filter(|peer| peer.life == Life::Running);
+    pub(super) fn converged(&self) -> bool {
+        let running = || self.peers.iter().filter(|peer| peer.state == ProcessState::Running);
         running().all(|peer| {
-            let own = peer.machine.identity();
-            let mut seen: Vec<_> = peer.machine.live().collect();
-            let mut want: Vec<_> =
-                running().map(|p| p.machine.identity()).filter(|other| *other != own).collect();
-            seen.sort_by_key(|identity| &identity.name);
-            want.sort_by_key(|identity| &identity.name);
-            seen == want
+            let local = peer.machine.identity();
+            let mut actual: Vec<_> = peer.machine.live().collect();
+            let mut expected: Vec<_> =
+                running().map(|p| p.machine.identity()).filter(|other| *other != local).collect();
+            actual.sort_by_key(|identity| &identity.name);
+            expected.sort_by_key(|identity| &identity.name);
+            actual == expected
         })
     }
 
-    pub(super) fn assert_agreed(&self) {
-        for peer in self.peers.iter().filter(|_| !self.agreed()) {
+    pub(super) fn assert_converged(&self) {
+        for peer in self.peers.iter().filter(|_| !self.converged()) {
             let names: Vec<_> = peer.machine.live().map(|live| (&live.name, live.bump)).collect();
             eprintln!("{:?} sees {names:?}", peer.machine.identity().name);
         }
-        assert!(self.agreed(), "membership must converge");
+        assert!(self.converged(), "membership must converge");
     }
 
     /// Returns a peer's events since `from`.

@@ -80,8 +80,8 @@ fn hellos() -> impl Strategy<Value = Hello> {
         .prop_map(|(boot, bump, addr, live)| Seen { boot: Boot(boot), bump, addr, live });
     let to = proptest::option::of(addrs());
     (any::<bool>(), any::<u64>(), identities(), proptest::option::of(seen), to).prop_map(
-        |(ask, nonce, from, seen, to)| Hello {
-            kind: if ask { HelloKind::Request } else { HelloKind::Reply },
+        |(is_request, nonce, from, seen, to)| Hello {
+            kind: if is_request { HelloKind::Request } else { HelloKind::Reply },
             nonce,
             from,
             seen,
@@ -114,14 +114,14 @@ fn machine() -> Membership {
 
 proptest! {
     #[test]
-    fn packets_survive_a_round_trip(packet in packets()) {
+    fn packet_round_trips(packet in packets()) {
         let bytes = packet.encode();
         prop_assert_eq!(Packet::decode(&bytes), Ok(packet));
         check_bytes(&bytes);
     }
 
     #[test]
-    fn foca_reads_and_writes_what_we_do(packet in packets()) {
+    fn foca_codec_round_trips_headers_and_members(packet in packets()) {
         let mut codec = Codec::default();
         let mut written = Vec::new();
         codec.encode_header(&packet.header, &mut written).expect("header encodes");
@@ -140,7 +140,7 @@ proptest! {
     }
 
     #[test]
-    fn hellos_survive_a_round_trip_and_answers_are_no_longer_than_asks(hello in hellos()) {
+    fn hello_round_trips_and_reply_is_no_longer_than_request(hello in hellos()) {
         let mut bytes = Vec::new();
         hello.encode(&mut bytes);
         prop_assert!(bytes.len() <= HELLO_BYTES_MAX);
@@ -150,12 +150,12 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_are_harmless(bytes in proptest::collection::vec(any::<u8>(), 0..1_200)) {
+    fn random_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..1_200)) {
         check_bytes(&bytes);
     }
 
     #[test]
-    fn damaged_packets_are_harmless(
+    fn corrupted_packets_do_not_panic(
         packet in packets(),
         at in any::<prop::sample::Index>(),
         with in any::<u8>(),
@@ -171,7 +171,7 @@ proptest! {
 
     /// Sends many well-formed messages of all kinds to one state machine while time advances.
     #[test]
-    fn hostile_members_are_harmless(
+    fn arbitrary_messages_preserve_invariants(
         packets in proptest::collection::vec((packets(), any::<bool>(), 0_u64..3_000), 1..40),
         hellos in proptest::collection::vec((hellos(), addrs(), any::<bool>()), 0..20),
     ) {
@@ -195,15 +195,15 @@ proptest! {
 }
 
 #[test]
-fn refusals_name_their_reason() {
+fn rejected_packets_report_their_reason() {
     let mut machine = machine();
     let too_long = MemberError::TooLong { len: 465, max: 464 };
     assert_eq!(machine.handle_packet(Instant::ZERO, &[0; 465]), Err(too_long));
-    let cut = MemberError::Malformed(DecodeError::Truncated);
-    assert_eq!(machine.handle_packet(Instant::ZERO, &[]), Err(cut));
-    let own = FocaIdentity::new(machine.identity().clone(), false);
+    let truncated = MemberError::Malformed(DecodeError::Truncated);
+    assert_eq!(machine.handle_packet(Instant::ZERO, &[]), Err(truncated));
+    let local = FocaIdentity::new(machine.identity().clone(), false);
     let header =
-        Header { src: own.clone(), src_incarnation: 0, dst: own, message: Message::Ping(1) };
+        Header { src: local.clone(), src_incarnation: 0, dst: local, message: Message::Ping(1) };
     let packet = Packet { header, members: Vec::new() };
     assert_eq!(machine.handle_packet(Instant::ZERO, &packet.encode()), Err(MemberError::Namesake));
     // A record count that cannot fit in the input must not cause an allocation.

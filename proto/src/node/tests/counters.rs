@@ -21,46 +21,47 @@ fn identity(name: &str, host: usize) -> Identity {
 }
 
 /// Delivers a SWIM message from a process named `name` to peer 0, through the verified peer 1.
-fn say_as(net: &mut Net, name: &str) {
+fn send_as(net: &mut Net, name: &str) {
     let now = net.now;
-    let mut stranger = Membership::new(identity(name, 9), MemberConfig::default(), 1, now);
-    stranger.learn(now, [identity("anybody", 8)]);
+    let mut sender = Membership::new(identity(name, 9), MemberConfig::default(), 1, now);
+    sender.learn(now, [identity("anybody", 8)]);
     let swim = loop {
-        match stranger.poll_transmit() {
-            Some(said) if matches!(said.body, MemberBody::Swim(_)) => break said.body,
+        match sender.poll_transmit() {
+            Some(message) if matches!(message.body, MemberBody::Swim(_)) => break message.body,
             Some(_) => {}
-            None => stranger
-                .handle_timeout(stranger.poll_timeout().expect("a probe should be scheduled")),
+            None => {
+                sender.handle_timeout(sender.poll_timeout().expect("a probe should be scheduled"))
+            }
         }
     };
     let transmit = MemberTransmit { to: Target::Addr(addr(0)), peer: None, body: swim };
     net.node(1).control.member(transmit);
-    net.settle(1);
+    net.drive(1);
     net.run_for(Duration::from_millis(1));
 }
 
 #[test]
-fn a_namesake_and_one_member_too_many_are_refused_for_reasons_of_their_own() {
-    let refused = |net: &Net| {
+fn duplicate_name_and_member_limit_have_distinct_drop_reasons() {
+    let rejected = |net: &Net| {
         [DropReason::Namesake, DropReason::MemberLimit].map(|reason| drops(net, 0, reason))
     };
-    let mut net = joined(81, 2);
-    say_as(&mut net, "peer-0");
-    assert_eq!(refused(&net), [1, 0]);
+    let mut net = joined_mesh(81, 2);
+    send_as(&mut net, "peer-0");
+    assert_eq!(rejected(&net), [1, 0]);
 
     let now = net.now;
     let members = (2..=MEMBERS_MAX).map(|number| identity(&format!("member-{number}"), number));
     net.node(0).membership.learn(now, members);
-    say_as(&mut net, "stranger");
-    assert_eq!(refused(&net), [1, 1]);
+    send_as(&mut net, "stranger");
+    assert_eq!(rejected(&net), [1, 1]);
 }
 
 #[test]
-fn what_finds_a_full_queue_is_counted_by_queue() {
-    let mut net = joined(82, 3);
+fn queue_overflows_are_counted_per_queue() {
+    let mut net = joined_mesh(82, 3);
     let now = net.now;
-    let unsaid = |net: &Net| net.peer(0).node.stats().unsaid;
-    assert_eq!(unsaid(&net), [0; 3]);
+    let overflows = |net: &Net| net.peer(0).node.stats().unsaid;
+    assert_eq!(overflows(&net), [0; 3]);
 
     // Fill the queues without polling.
     let node = net.node(0);
@@ -74,9 +75,9 @@ fn what_finds_a_full_queue_is_counted_by_queue() {
     for _ in 0..=RELAY_QUEUE_MAX {
         node.spread.relay(origin, &batch, all, PeerId(8), &mut crate::rng::Rng::new(1));
     }
-    let unsaid = unsaid(&net);
-    let of = |queue: Queue| unsaid[queue as usize];
-    assert_eq!(of(Queue::Control), 1);
-    assert!(of(Queue::Members) > 0 && of(Queue::Members) < 5_000);
-    assert_eq!(of(Queue::Relays), 2 + RELAY_QUEUE_MAX as u64, "each goes to two peers");
+    let overflows = overflows(&net);
+    let dropped = |queue: Queue| overflows[queue as usize];
+    assert_eq!(dropped(Queue::Control), 1);
+    assert!(dropped(Queue::Members) > 0 && dropped(Queue::Members) < 5_000);
+    assert_eq!(dropped(Queue::Relays), 2 + RELAY_QUEUE_MAX as u64, "each goes to two peers");
 }

@@ -3,20 +3,20 @@
 use super::*;
 
 #[test]
-fn of_two_live_processes_with_one_name_one_takes_another_and_both_go_on() {
-    let mut net = joined(71, 3);
-    let mut twin = config(3, 50);
-    twin.name = config(2, 1).name;
-    net.start(3, twin, &[addr(0)]);
+fn duplicate_name_is_resolved_by_renaming_one_process() {
+    let mut net = joined_mesh(71, 3);
+    let mut duplicate = config(3, 50);
+    duplicate.name = config(2, 1).name;
+    net.start(3, duplicate, &[addr(0)]);
     // Publish enough to fill any send window that receives no acknowledgements.
     for round in 0..2_000 {
         for index in 0..4 {
             (0..100).for_each(|n| net.enqueue(index, round * 100 + n));
-            net.settle(index);
+            net.drive(index);
         }
         net.run_for(Duration::from_millis(1));
     }
-    net.run_while("converged", 10 * SECOND, |net| {
+    net.wait_until("converged", 10 * SECOND, |net| {
         net.live().all(|index| net.peer(index).queue.is_empty())
             && net.all_agree_on_members()
             && net.converged()
@@ -45,7 +45,7 @@ fn of_two_live_processes_with_one_name_one_takes_another_and_both_go_on() {
 }
 
 #[test]
-fn a_name_of_any_length_can_be_numbered() {
+fn numbered_name_is_valid_at_any_length() {
     for length in [1, 55, 56, 64] {
         let name = PeerName::new("n".repeat(length)).unwrap();
         let numbered = name.numbered(0x12ab);

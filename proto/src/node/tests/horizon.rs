@@ -12,7 +12,7 @@ use crate::wire::record::Record;
 use crate::wire::section::Head;
 
 /// Asserts that every peer has applied all records issued before its watermark.
-pub(super) fn assert_true(net: &Net) {
+pub(super) fn assert_sound(net: &Net) {
     for at in net.live() {
         let Some(horizon) = net.horizon(at) else { continue };
         assert!(horizon <= net.now, "{at}: watermark is in the future");
@@ -31,22 +31,22 @@ pub(super) fn assert_true(net: &Net) {
 
 /// Runs for `time`, checking soundness every millisecond. Returns the sampled lags of all peers, in
 /// ascending order.
-pub(super) fn lags(net: &mut Net, time: Duration, each: impl FnMut(&mut Net)) -> Vec<Duration> {
-    lags_every(net, Duration::from_millis(1), time, each)
+pub(super) fn lags(net: &mut Net, time: Duration, on_step: impl FnMut(&mut Net)) -> Vec<Duration> {
+    lags_every(net, Duration::from_millis(1), time, on_step)
 }
 
 fn lags_every(
     net: &mut Net,
     step: Duration,
     time: Duration,
-    mut each: impl FnMut(&mut Net),
+    mut on_step: impl FnMut(&mut Net),
 ) -> Vec<Duration> {
     let end = net.now + time;
     let mut lags = Vec::new();
     while net.now < end {
         net.run_for(step);
-        each(net);
-        assert_true(net);
+        on_step(net);
+        assert_sound(net);
         let lag = |at| net.horizon(at).map_or(Duration::MAX, |h| net.now.saturating_since(h));
         lags.extend(net.live().map(lag));
     }
@@ -69,35 +69,35 @@ fn status(net: &Net, at: usize) -> crate::horizon::HorizonView {
 fn mesh_with(seed: u64, n: usize, policy: Policy) -> Net {
     let mut net = Net::new(seed);
     for index in 0..n {
-        net.ahead.insert(index, Duration::from_secs(1_000 * index as u64));
+        net.clock_offsets.insert(index, Duration::from_secs(1_000 * index as u64));
         let mut config = config(index, 1);
         config.horizon.policy = policy;
         net.start(index, config, &[addr(0)]);
     }
-    net.run_while("members agree", 10 * SECOND, Net::all_agree_on_members);
-    net.run_while("all are fresh", 5 * SECOND, |net| net.live().all(|at| lag(net, at) < SECOND));
+    net.wait_until("members agree", 10 * SECOND, Net::all_agree_on_members);
+    net.wait_until("all are fresh", 5 * SECOND, |net| net.live().all(|at| lag(net, at) < SECOND));
     net
 }
 
 #[test]
-fn the_horizon_of_five_peers_under_load_and_loss_is_true_and_within_a_second() {
+fn watermark_is_sound_and_fresh_under_load_and_loss() {
     for (seed, loss_percent) in [(60, 0), (61, 5), (62, 20)] {
         let mut net = mesh_with(seed, 5, Policy::Available);
         let jitter = Duration::from_millis(2);
-        net.links = Links { loss_percent, double_percent: 5, jitter, ..Links::default() };
+        net.links = Links { loss_percent, duplicate_percent: 5, jitter, ..Links::default() };
         let mut round = 0;
         let lags = lags(&mut net, 20 * SECOND, |net| {
             round += 1;
             publish(net, round % 5, 3);
         });
         let p99 = p99(&lags);
-        let most = if loss_percent == 0 { SECOND } else { 6 * SECOND };
-        assert!(p99 < most, "{p99:?} at {loss_percent} %");
+        let lag_max = if loss_percent == 0 { SECOND } else { 6 * SECOND };
+        assert!(p99 < lag_max, "{p99:?} at {loss_percent} %");
     }
 }
 
 #[test]
-fn an_idle_mesh_of_five_stays_fresh_and_under_four_kilobytes_a_second() {
+fn idle_mesh_stays_fresh_within_bandwidth_budget() {
     let mut net = mesh_with(63, 5, Policy::Available);
     net.run_for(10 * SECOND);
     let before = net.bytes_by.clone();
@@ -110,7 +110,7 @@ fn an_idle_mesh_of_five_stays_fresh_and_under_four_kilobytes_a_second() {
 }
 
 #[test]
-fn what_waits_in_the_queue_when_the_question_comes_is_counted() {
+fn watermark_waits_for_queued_records() {
     let mut net = mesh_with(64, 3, Policy::Available);
     // While peer 0's driver leaves a record queued, it must not prove freshness.
     net.peers[0].as_mut().unwrap().drains = false;
@@ -119,13 +119,13 @@ fn what_waits_in_the_queue_when_the_question_comes_is_counted() {
     lags(&mut net, 3 * SECOND, |_| {});
     assert!((1..3).all(|at| net.horizon(at).unwrap() <= issued));
     net.peers[0].as_mut().unwrap().drains = true;
-    net.settle(0);
+    net.drive(0);
     lags(&mut net, SECOND, |_| {});
     assert!((1..3).all(|at| net.horizon(at).unwrap() > issued));
 }
 
 #[test]
-fn a_crash_without_return_stops_the_strict_and_after_a_grace_not_the_available() {
+fn crash_stalls_strict_policy_and_is_excluded_by_available_policy() {
     for policy in [Policy::Strict, Policy::Available] {
         let mut net = mesh_with(65, 5, policy);
         publish(&mut net, 4, 10);
@@ -149,26 +149,26 @@ fn a_crash_without_return_stops_the_strict_and_after_a_grace_not_the_available()
         // An operator forgets the peer at one member, and the others learn of it.
         let now = net.now_at(1);
         assert_eq!(net.node(1).forget_peer(now, &config(4, 1).name), 1);
-        net.settle(1);
-        net.run_while("fresh with no exclusions", 5 * SECOND, |net| {
+        net.drive(1);
+        net.wait_until("fresh with no exclusions", 5 * SECOND, |net| {
             (0..4).all(|at| lag(net, at) < SECOND && status(net, at).excluded == 0)
         });
     }
 }
 
 #[test]
-fn a_crash_with_return_lets_the_horizon_go_on_once_the_old_stream_is_repaired() {
+fn watermark_resumes_after_restart_once_old_stream_is_repaired() {
     let mut net = mesh_with(66, 5, Policy::Strict);
-    net.cut(&[2], &[0, 1, 3], true);
+    net.set_partition(&[2], &[0, 1, 3], true);
     publish(&mut net, 2, 100);
     net.run_for(Duration::from_millis(1));
     let old = origin(&net, 2);
     net.kill(2);
-    net.cut(&[2], &[0, 1, 3], false);
+    net.set_partition(&[2], &[0, 1, 3], false);
     net.run_for(Duration::from_millis(300));
-    let mut again = config(2, 2);
-    again.horizon.policy = Policy::Strict;
-    net.start(2, again, &[addr(0)]);
+    let mut restarted = config(2, 2);
+    restarted.horizon.policy = Policy::Strict;
+    net.start(2, restarted, &[addr(0)]);
     lags(&mut net, 20 * SECOND, |_| {});
     for at in 0..5 {
         assert!(lag(&net, at) < SECOND, "{at}: {:?}", status(&net, at));
@@ -177,67 +177,67 @@ fn a_crash_with_return_lets_the_horizon_go_on_once_the_old_stream_is_repaired() 
 }
 
 #[test]
-fn a_process_takes_a_place_above_a_stream_of_its_name_though_no_member_remembers_the_writer() {
+fn generation_advances_past_stream_unknown_to_membership() {
     let mut net = mesh_with(69, 3, Policy::Strict);
     let before = origin(&net, 2);
-    let life = Origin { boot: Boot(before.boot.0 + 1_000), ..before };
+    let unknown_origin = Origin { boot: Boot(before.boot.0 + 1_000), ..before };
     // One peer receives a record from a generation that it never saw as a member.
     let mut batch = BatchBuilder::default();
     batch.push(&Record::key(&Namespace::new("users").unwrap(), KeyHash(1)), 1_000);
     let now = net.now_at(0).at;
-    net.node(0).streams.receive(life, batch.finish(Seq(1), Hlc(0)), now).unwrap();
-    net.settle(0);
-    net.run_while("all peers have the record", 10 * SECOND, |net| {
-        (1..3).all(|at| net.peer(at).has_all(life, 1))
+    net.node(0).streams.receive(unknown_origin, batch.finish(Seq(1), Hlc(0)), now).unwrap();
+    net.drive(0);
+    net.wait_until("all peers have the record", 10 * SECOND, |net| {
+        (1..3).all(|at| net.peer(at).has_all(unknown_origin, 1))
     });
-    net.run_while("watermarks advance", 10 * SECOND, |net| {
-        let closed = |at| status(net, at).held_by != Some(life) && lag(net, at) < SECOND;
-        origin(net, 2).boot > life.boot && (0..3).all(closed)
+    net.wait_until("watermarks advance", 10 * SECOND, |net| {
+        let closed = |at| status(net, at).held_by != Some(unknown_origin) && lag(net, at) < SECOND;
+        origin(net, 2).boot > unknown_origin.boot && (0..3).all(closed)
     });
     lags(&mut net, 10 * SECOND, |_| {});
     assert!((0..3).all(|at| lag(&net, at) < SECOND));
 }
 
 #[test]
-fn who_goes_on_in_another_stream_ends_the_one_before_and_keeps_no_horizon_waiting() {
+fn generation_change_closes_previous_stream() {
     let mut net = mesh_with(72, 5, Policy::Strict);
     publish(&mut net, 2, 10);
     net.run_for(SECOND);
     let (now, before) = (net.now_at(2), origin(&net, 2));
-    net.node(2).take_boot_above(Boot(before.boot.0 + 1), now);
-    net.settle(2);
+    net.node(2).advance_generation(Boot(before.boot.0 + 1), now);
+    net.drive(2);
     assert_ne!(origin(&net, 2), before);
     let lags = lags(&mut net, 6 * SECOND, |_| {});
-    assert!(lags.last().is_some_and(|&most| most < 2 * SECOND), "{:?}", lags.last());
+    assert!(lags.last().is_some_and(|&lag_max| lag_max < 2 * SECOND), "{:?}", lags.last());
 }
 
 #[test]
-fn two_processes_of_one_name_don_t_outbid_each_other() {
+fn duplicate_names_do_not_raise_generations_indefinitely() {
     let mut net = mesh_with(70, 3, Policy::Available);
-    let mut twin = config(3, 50);
-    twin.name = config(2, 1).name;
-    net.start(3, twin, &[addr(0)]);
+    let mut duplicate = config(3, 50);
+    duplicate.name = config(2, 1).name;
+    net.start(3, duplicate, &[addr(0)]);
     net.run_for(Duration::from_millis(300));
-    let lives = |net: &Net| [2, 3].map(|at| origin(net, at));
-    let mut seen = std::collections::BTreeSet::from(lives(&net));
+    let origins = |net: &Net| [2, 3].map(|at| origin(net, at));
+    let mut seen = std::collections::BTreeSet::from(origins(&net));
     for _ in 0..300 {
         for at in [2, 3] {
             publish(&mut net, at, 1);
         }
         net.run_for(SECOND / 10);
-        seen.extend(lives(&net));
+        seen.extend(origins(&net));
     }
     assert!(seen.len() <= 3, "{seen:?}");
 }
 
 #[test]
-fn a_graceful_leave_closes_the_stream_also_for_who_missed_the_farewell() {
+fn leave_closes_stream_for_peers_that_missed_farewell() {
     let mut net = mesh_with(67, 5, Policy::Strict);
     publish(&mut net, 3, 10);
-    net.cut(&[3], &[0], true);
+    net.set_partition(&[3], &[0], true);
     let now = net.now_at(3);
     net.node(3).leave(now);
-    net.settle(3);
+    net.drive(3);
     lags(&mut net, 3 * SECOND, |_| {});
     net.kill(3);
     lags(&mut net, 3 * SECOND, |_| {});
@@ -245,9 +245,9 @@ fn a_graceful_leave_closes_the_stream_also_for_who_missed_the_farewell() {
     // The same holds for peers that join later, even after every original peer is replaced.
     for index in [0, 1, 2, 4] {
         net.kill(index);
-        let mut again = config(index, 2);
-        again.horizon.policy = Policy::Strict;
-        net.start(index, again, &[addr((index + 1) % 3), addr(4)]);
+        let mut restarted = config(index, 2);
+        restarted.horizon.policy = Policy::Strict;
+        net.start(index, restarted, &[addr((index + 1) % 3), addr(4)]);
         lags(&mut net, 10 * SECOND, |_| {});
     }
     for at in [0, 1, 2, 4] {
@@ -256,10 +256,10 @@ fn a_graceful_leave_closes_the_stream_also_for_who_missed_the_farewell() {
 }
 
 #[test]
-fn a_split_stops_the_strict_on_both_sides_until_it_heals() {
+fn partition_stalls_strict_policy_until_healed() {
     let mut net = mesh_with(68, 5, Policy::Strict);
-    net.cut(&[0, 1], &[2, 3, 4], true);
-    let cut = net.now;
+    net.set_partition(&[0, 1], &[2, 3, 4], true);
+    let partitioned_at = net.now;
     let mut round = 0;
     lags(&mut net, 30 * SECOND, |net| {
         round += 1;
@@ -267,30 +267,30 @@ fn a_split_stops_the_strict_on_both_sides_until_it_heals() {
             publish(net, round / 100 % 5, 2);
         }
     });
-    assert!((0..5).all(|at| net.horizon(at).unwrap() <= cut));
-    net.cut(&[0, 1], &[2, 3, 4], false);
+    assert!((0..5).all(|at| net.horizon(at).unwrap() <= partitioned_at));
+    net.set_partition(&[0, 1], &[2, 3, 4], false);
     lags(&mut net, 40 * SECOND, |_| {});
     assert!((0..5).all(|at| lag(&net, at) < SECOND));
 }
 
 #[test]
-fn a_split_leaves_the_available_fresh_among_reachable_peers_and_whole_after_it() {
+fn partition_excludes_unreachable_peers_under_available_policy() {
     let mut net = mesh_with(69, 5, Policy::Available);
-    net.cut(&[0, 1], &[2, 3, 4], true);
+    net.set_partition(&[0, 1], &[2, 3, 4], true);
     net.run_for(30 * SECOND);
     for at in 0..5 {
         assert!(lag(&net, at) < SECOND);
         assert_eq!(status(&net, at).excluded, if at < 2 { 3 } else { 2 });
     }
-    net.cut(&[0, 1], &[2, 3, 4], false);
-    net.run_while("healed", 40 * SECOND, |net| {
+    net.set_partition(&[0, 1], &[2, 3, 4], false);
+    net.wait_until("healed", 40 * SECOND, |net| {
         net.all_agree_on_members() && (0..5).all(|at| status(net, at).excluded == 0)
     });
     lags(&mut net, 5 * SECOND, |_| {});
 }
 
 #[test]
-fn a_joiner_has_applied_nothing_of_others_before_the_flush_that_ends_joining() {
+fn adopted_positions_count_as_applied_only_after_join_flush() {
     let mut net = mesh_with(73, 2, Policy::Available);
     publish(&mut net, 0, 5_000);
     net.run_for(SECOND);
@@ -306,18 +306,18 @@ fn a_joiner_has_applied_nothing_of_others_before_the_flush_that_ends_joining() {
 }
 
 #[test]
-fn joiners_are_overlooked_by_nobody() {
+fn watermark_covers_joining_peers() {
     let mut net = mesh_with(70, 3, Policy::Available);
     net.links.loss_percent = 10;
     for index in 3..10 {
-        net.ahead.insert(index, Duration::from_secs(77 * index as u64));
+        net.clock_offsets.insert(index, Duration::from_secs(77 * index as u64));
         net.start(index, config(index, 1), &[addr(index - 1)]);
-        let mut before = 0;
+        let mut ticks = 0;
         lags(&mut net, 5 * SECOND, |net| {
             // Publish only after joining, like an application that waits for readiness.
-            before += 1;
-            if net.peer(index).node.joined() && before % 10 == 0 {
-                net.publish(index, before, None);
+            ticks += 1;
+            if net.peer(index).node.joined() && ticks % 10 == 0 {
+                net.publish(index, ticks, None);
             }
         });
     }
@@ -326,7 +326,7 @@ fn joiners_are_overlooked_by_nobody() {
 }
 
 #[test]
-fn who_was_stopped_claims_nothing_newer_than_it_was_told() {
+fn watermark_of_paused_peer_does_not_advance() {
     let mut net = mesh_with(71, 4, Policy::Available);
     net.pause(2, true);
     let stopped = net.now;
@@ -340,7 +340,7 @@ fn who_was_stopped_claims_nothing_newer_than_it_was_told() {
 }
 
 #[test]
-fn a_peer_alone_is_fresh_unless_it_was_told_of_others() {
+fn lone_peer_is_fresh_only_without_seeds() {
     let mut net = Net::new(72);
     net.start(0, config(0, 1), &[]);
     net.start(1, config(1, 1), &[addr(9)]);
@@ -349,7 +349,7 @@ fn a_peer_alone_is_fresh_unless_it_was_told_of_others() {
     assert_eq!(net.horizon(1), None);
 }
 
-fn is_fresh_when_large(n: usize, most: Duration, bytes_each: u64) {
+fn assert_fresh_at_scale(n: usize, lag_max: Duration, bytes_per_peer_max: u64) {
     let mut net = super::big_mesh(n, 0);
     let step = Duration::from_millis(100);
     // Allow every peer to join and be queried.
@@ -365,22 +365,31 @@ fn is_fresh_when_large(n: usize, most: Duration, bytes_each: u64) {
             net.publish(round % n, round as u64, None);
         }
     });
-    assert!(p99(&idle) < most && p99(&busy) < most, "{:?} idle, {:?} busy", p99(&idle), p99(&busy));
-    assert!(total / (n as u64) < bytes_each, "{} bytes per second per peer", total / n as u64);
+    assert!(
+        p99(&idle) < lag_max && p99(&busy) < lag_max,
+        "{:?} idle, {:?} busy",
+        p99(&idle),
+        p99(&busy)
+    );
+    assert!(
+        total / (n as u64) < bytes_per_peer_max,
+        "{} bytes per second per peer",
+        total / n as u64
+    );
 }
 
 #[test]
-fn sixty_peers_are_fresh_within_two_and_a_half_seconds() {
-    is_fresh_when_large(60, 5 * SECOND / 2, 20_000);
+fn lag_is_under_2500_ms_with_60_peers() {
+    assert_fresh_at_scale(60, 5 * SECOND / 2, 20_000);
 }
 
 #[test]
-fn three_hundred_peers_are_fresh_within_five_seconds() {
-    is_fresh_when_large(300, 5 * SECOND, 10_000);
+fn lag_is_under_5_s_with_300_peers() {
+    assert_fresh_at_scale(300, 5 * SECOND, 10_000);
 }
 
 #[test]
 #[ignore = "takes minutes; run after changing query target selection (300 peers cover the same code)"]
-fn a_thousand_peers_are_fresh_within_five_seconds() {
-    is_fresh_when_large(1_000, 5 * SECOND, 10_000);
+fn lag_is_under_5_s_with_1000_peers() {
+    assert_fresh_at_scale(1_000, 5 * SECOND, 10_000);
 }

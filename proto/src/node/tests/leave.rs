@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::net::{Net, addr, config};
-use super::{SECOND, joined, origin, publish};
+use super::{SECOND, joined_mesh, origin, publish};
 use crate::event::FlushReason;
 use crate::id::{Boot, Origin, PeerId, Seq};
 use crate::member::Identity;
@@ -14,69 +14,71 @@ use crate::wire::section::{Head, StreamRange};
 fn leave(net: &mut Net, index: usize) -> bool {
     let now = net.now();
     net.node(index).leave(now);
-    net.settle(index);
-    net.run_while("the node has left", 2 * SECOND, |net| net.peer(index).left.is_some());
+    net.drive(index);
+    net.wait_until("the node has left", 2 * SECOND, |net| net.peer(index).left.is_some());
     net.peer(index).left.unwrap()
 }
 
 #[test]
-fn who_came_up_this_second_has_confirmed_nothing() {
-    let mut net = joined(90, 2);
-    net.cut(&[0], &[1], true);
+fn new_member_does_not_confirm_earlier_records() {
+    let mut net = joined_mesh(90, 2);
+    net.set_partition(&[0], &[1], true);
     net.publish(0, 1, None);
     net.start(2, config(2, 1), &[addr(0)]);
-    net.run_while("peer 2 is live", 5 * SECOND, |net| net.peer(0).node.live_members() == 2);
-    net.cut(&[0], &[2], true);
+    net.wait_until("peer 2 is live", 5 * SECOND, |net| net.peer(0).node.live_members() == 2);
+    net.set_partition(&[0], &[2], true);
     assert!(!leave(&mut net, 0), "no peer has the record");
 }
 
 #[test]
-fn what_was_confirmed_stays_so_when_who_confirmed_it_is_gone() {
+fn confirmation_survives_departure_of_confirming_peer() {
     for is_alone in [false, true] {
-        let mut net = joined(97, 3);
-        net.cut(&[0], &[2], true);
+        let mut net = joined_mesh(97, 3);
+        net.set_partition(&[0], &[2], true);
         net.publish(0, 1, None);
         let confirmed = |net: &Net| net.peer(0).node.spread.window.head_confirmed();
-        net.run_while("one peer has confirmed", SECOND, confirmed);
-        net.cut(&[0], &[2], !is_alone);
+        net.wait_until("one peer has confirmed", SECOND, confirmed);
+        net.set_partition(&[0], &[2], !is_alone);
         for other in (1..3).take(1 + usize::from(is_alone)) {
             leave(&mut net, other);
         }
         let left = usize::from(!is_alone);
-        net.run_while("departures are seen", SECOND, |net| net.peer(0).node.live_members() == left);
+        net.wait_until("departures are seen", SECOND, |net| {
+            net.peer(0).node.live_members() == left
+        });
         assert!(leave(&mut net, 0), "alone: {is_alone}");
     }
 }
 
 #[test]
-fn what_was_published_before_the_boot_or_name_changed_has_to_be_confirmed_too() {
-    for (seed, renamed, is_heard) in [(94, false, false), (95, false, true), (96, true, true)] {
-        let mut net = joined(seed, 3);
-        net.cut(&[0], &[1, 2], true);
+fn leave_requires_confirmation_of_previous_streams() {
+    for (seed, renamed, is_reachable) in [(94, false, false), (95, false, true), (96, true, true)] {
+        let mut net = joined_mesh(seed, 3);
+        net.set_partition(&[0], &[1, 2], true);
         net.publish(0, 1, None);
         let (before, now) = (origin(&net, 0), net.now());
         if renamed {
-            let namesake = Identity { boot: Boot(9), ..net.node(0).membership.identity().clone() };
-            net.node(0).give_way_to(&namesake, now);
+            let duplicate = Identity { boot: Boot(9), ..net.node(0).membership.identity().clone() };
+            net.node(0).resolve_name_conflict(&duplicate, now);
         } else {
-            net.node(0).take_boot_above(Boot(9), now);
+            net.node(0).advance_generation(Boot(9), now);
         }
-        net.settle(0);
+        net.drive(0);
         assert_ne!(origin(&net, 0), before);
-        net.cut(&[0], &[1, 2], !is_heard);
-        assert_eq!(leave(&mut net, 0), is_heard);
-        assert_eq!((1..3).any(|at| net.peer(at).has_all(before, 1)), is_heard);
+        net.set_partition(&[0], &[1, 2], !is_reachable);
+        assert_eq!(leave(&mut net, 0), is_reachable);
+        assert_eq!((1..3).any(|at| net.peer(at).has_all(before, 1)), is_reachable);
     }
 }
 
 #[test]
-fn a_joiner_confirms_what_it_skipped_once_it_has_flushed_for_it() {
+fn joiner_confirms_skipped_records_after_flush() {
     let mut net = Net::new(91);
     net.start(0, config(0, 1), &[]);
     publish(&mut net, 0, 50_000);
     net.start(1, config(1, 1), &[addr(0)]);
     // Neither peer has joined yet, because each waits for an established member.
-    net.run_while("peer 1 is live", SECOND, |net| net.peer(0).node.live_members() == 1);
+    net.wait_until("peer 1 is live", SECOND, |net| net.peer(0).node.live_members() == 1);
     net.run_for(Duration::from_millis(100));
     assert!(net.peer(1).flushes.is_empty());
     assert!(leave(&mut net, 0));
@@ -84,25 +86,25 @@ fn a_joiner_confirms_what_it_skipped_once_it_has_flushed_for_it() {
 }
 
 #[test]
-fn what_the_driver_has_not_carried_out_is_not_confirmed() {
-    let mut net = joined(92, 2);
-    net.slow(1, true);
+fn records_are_not_confirmed_until_driver_applies_them() {
+    let mut net = joined_mesh(92, 2);
+    net.set_slow(1, true);
     net.publish(0, 1, None);
     net.run_for(Duration::from_millis(500));
     assert!(net.peer(1).node.waiting_outputs() > 0 && !net.peer(1).has_all(origin(&net, 0), 1));
     assert!(!net.peer(0).node.spread.window.head_confirmed());
-    net.slow(1, false);
-    net.run_while("confirmed", SECOND, |net| net.peer(0).node.spread.window.head_confirmed());
+    net.set_slow(1, false);
+    net.wait_until("confirmed", SECOND, |net| net.peer(0).node.spread.window.head_confirmed());
 }
 
 #[test]
-fn a_flush_that_a_full_table_forces_is_carried_out_before_its_stream_is_confirmed() {
-    let mut net = joined(98, 2);
+fn evicted_stream_is_not_confirmed_until_flush_is_applied() {
+    let mut net = joined_mesh(98, 2);
     let writer = origin(&net, 1);
-    net.cut(&[0], &[1], true);
+    net.set_partition(&[0], &[1], true);
     net.publish(1, 1, None);
-    net.cut(&[0], &[1], false);
-    net.slow(0, true);
+    net.set_partition(&[0], &[1], false);
+    net.set_slow(0, true);
 
     // Peer 0 learns of the record and considers its origin down. Then its stream table fills up.
     let (now, gone) = (net.now, Origin { peer: PeerId(0), boot: Boot(0) });
@@ -125,22 +127,22 @@ fn a_flush_that_a_full_table_forces_is_carried_out_before_its_stream_is_confirme
         "an acknowledgement was requested"
     );
     assert!(!confirmed(&net), "the caches may still hold the invalidated key");
-    net.slow(0, false);
+    net.set_slow(0, false);
     let lost = StreamRange { origin: writer, lo: Seq(1), hi: Seq(1) };
     assert!(net.peer(0).flushes.contains(&FlushReason::Gone(lost)));
-    net.run_while("confirmed", SECOND, confirmed);
+    net.wait_until("confirmed", SECOND, confirmed);
 }
 
 #[test]
-fn an_only_receiver_that_applies_nothing_holds_up_its_writer_once() {
-    let mut net = joined(93, 2);
-    net.slow(1, true);
+fn stalled_sole_receiver_blocks_writer_only_once() {
+    let mut net = joined_mesh(93, 2);
+    net.set_slow(1, true);
     let mut waited = Duration::ZERO;
     for round in 0..4_000 {
-        if net.gather(0, round * 500, (round + 1) * 500) < 500 {
+        if net.publish_range(0, round * 500, (round + 1) * 500) < 500 {
             waited += Duration::from_millis(1);
         }
-        net.settle(0);
+        net.drive(0);
         net.run_for(Duration::from_millis(1));
     }
     assert!(

@@ -25,15 +25,15 @@ use crate::wire::section::{Pull, StreamRange};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn joined(seed: u64, n: usize) -> Net {
+fn joined_mesh(seed: u64, n: usize) -> Net {
     let mut net = Net::with_peers(seed, n);
-    all_join(&mut net);
+    wait_until_joined(&mut net);
     net
 }
 
-fn all_join(net: &mut Net) {
-    net.run_while("members agree", 10 * SECOND, Net::all_agree_on_members);
-    net.run_while("all have joined", 5 * SECOND, |net| {
+fn wait_until_joined(net: &mut Net) {
+    net.wait_until("members agree", 10 * SECOND, Net::all_agree_on_members);
+    net.wait_until("all have joined", 5 * SECOND, |net| {
         net.live().all(|index| net.peer(index).node.joined())
     });
 }
@@ -47,8 +47,8 @@ fn publish(net: &mut Net, index: usize, n: u64) {
     // Like a driver, publish while the window has capacity and then send.
     let mut record = 0;
     while record < n {
-        record += net.gather(index, record, n.min(record + 500));
-        net.settle(index);
+        record += net.publish_range(index, record, n.min(record + 500));
+        net.drive(index);
         net.run_for(Duration::from_micros(100));
     }
 }
@@ -62,12 +62,12 @@ fn flushes(net: &Net) -> usize {
 }
 
 #[test]
-fn five_peers_apply_everything_each_of_them_issues() {
-    let mut net = joined(1, 5);
+fn all_peers_apply_all_records() {
+    let mut net = joined_mesh(1, 5);
     for index in 0..5 {
         publish(&mut net, index, 1_000);
     }
-    net.run_while("converged", SECOND, Net::converged);
+    net.wait_until("converged", SECOND, Net::converged);
     for at in 0..5 {
         for from in (0..5).filter(|&from| from != at) {
             assert!(net.peer(at).has_all(origin(&net, from), 1_000), "{from} at {at}");
@@ -77,8 +77,8 @@ fn five_peers_apply_everything_each_of_them_issues() {
 }
 
 #[test]
-fn an_idle_peer_sends_the_first_record_at_once() {
-    let mut net = joined(2, 5);
+fn idle_peer_sends_first_record_immediately() {
+    let mut net = joined_mesh(2, 5);
     net.run_for(SECOND);
     let before = net.now;
     net.publish(0, 1, None);
@@ -92,30 +92,30 @@ fn an_idle_peer_sends_the_first_record_at_once() {
 }
 
 #[test]
-fn the_last_record_before_silence_is_not_lost() {
-    let mut net = joined(3, 5);
+fn tail_loss_is_repaired_by_beacon() {
+    let mut net = joined_mesh(3, 5);
     net.links.loss_percent = 100;
     net.publish(0, 1, None);
     net.run_for(Duration::from_micros(10));
     net.links.loss_percent = 0;
-    net.run_while("repaired by a beacon", Duration::from_millis(30), |net| {
+    net.wait_until("repaired by a beacon", Duration::from_millis(30), |net| {
         (1..5).all(|at| net.peer(at).has_all(origin(net, 0), 1))
     });
 }
 
 #[test]
-fn loss_duplication_and_reordering_lose_nothing() {
+fn records_survive_loss_duplication_and_reordering() {
     for (seed, loss_percent) in [(4, 5), (5, 20), (6, 40)] {
-        let mut net = joined(seed, 5);
+        let mut net = joined_mesh(seed, 5);
         let jitter = Duration::from_millis(2);
-        net.links = Links { loss_percent, double_percent: 10, jitter, ..Links::default() };
+        net.links = Links { loss_percent, duplicate_percent: 10, jitter, ..Links::default() };
         for round in 0..50 {
             for index in 0..5 {
                 publish(&mut net, index, 20);
             }
             net.run_for(Duration::from_millis(round % 7));
         }
-        net.run_while("converged under loss", 30 * SECOND, |net| {
+        net.wait_until("converged under loss", 30 * SECOND, |net| {
             (0..5).all(|at| {
                 (0..5).filter(|&f| f != at).all(|f| net.peer(at).has_all(origin(net, f), 1_000))
             })
@@ -125,32 +125,32 @@ fn loss_duplication_and_reordering_lose_nothing() {
 }
 
 #[test]
-fn survivors_serve_the_records_of_a_dead_origin() {
-    let mut net = joined(7, 5);
-    net.cut(&[0], &[2, 3, 4], true);
+fn survivors_serve_records_of_dead_origin() {
+    let mut net = joined_mesh(7, 5);
+    net.set_partition(&[0], &[2, 3, 4], true);
     publish(&mut net, 0, 500);
     net.run_for(Duration::from_millis(2));
     let dead = origin(&net, 0);
     net.kill(0);
-    net.run_while("all survivors have the records", 5 * SECOND, |net| {
+    net.wait_until("all survivors have the records", 5 * SECOND, |net| {
         (1..5).all(|at| net.peer(at).has_all(dead, 500))
     });
     assert_eq!(flushes(&net), 0);
 }
 
 #[test]
-fn a_restart_under_the_same_name_and_address_begins_a_new_stream() {
-    let mut net = joined(8, 5);
+fn restart_with_same_name_and_address_starts_new_stream() {
+    let mut net = joined_mesh(8, 5);
     publish(&mut net, 2, 100);
     net.run_for(SECOND);
     let old = origin(&net, 2);
     net.kill(2);
     net.run_for(Duration::from_millis(500));
     net.start(2, config(2, 2), &[addr(0)]);
-    net.run_while("members agree", 20 * SECOND, Net::all_agree_on_members);
+    net.wait_until("members agree", 20 * SECOND, Net::all_agree_on_members);
     publish(&mut net, 2, 100);
     publish(&mut net, 0, 100);
-    net.run_while("converged", 5 * SECOND, Net::converged);
+    net.wait_until("converged", 5 * SECOND, Net::converged);
     let new = origin(&net, 2);
     assert_ne!(old, new);
     for at in [0, 1, 3, 4] {
@@ -159,56 +159,56 @@ fn a_restart_under_the_same_name_and_address_begins_a_new_stream() {
 }
 
 #[test]
-fn a_restart_with_a_clock_that_fell_back_overtakes_its_old_boot() {
+fn restart_after_clock_regression_advances_generation() {
     let mut net = Net::new(9);
     for index in 0..3 {
         net.start(index, config(index, 1_000), &[addr(0)]);
     }
-    net.run_while("members agree", 10 * SECOND, Net::all_agree_on_members);
+    net.wait_until("members agree", 10 * SECOND, Net::all_agree_on_members);
     net.kill(2);
     net.run_for(SECOND);
     net.start(2, config(2, 5), &[addr(0)]);
-    net.run_while("members agree", 30 * SECOND, Net::all_agree_on_members);
+    net.wait_until("members agree", 30 * SECOND, Net::all_agree_on_members);
     publish(&mut net, 2, 10);
-    net.run_while("converged", 10 * SECOND, Net::converged);
+    net.wait_until("converged", 10 * SECOND, Net::converged);
     assert!(origin(&net, 2).boot.0 > 1_000);
 }
 
 #[test]
-fn a_peer_stopped_for_twenty_seconds_catches_up_and_stops_nobody() {
-    let mut net = joined(10, 5);
+fn paused_peer_catches_up_without_blocking_others() {
+    let mut net = joined_mesh(10, 5);
     net.pause(3, true);
     let from = net.now;
     publish(&mut net, 0, 200_000);
-    net.run_while("running peers have the records", 5 * SECOND, |net| {
+    net.wait_until("running peers have the records", 5 * SECOND, |net| {
         [1, 2, 4].iter().all(|&at| net.peer(at).has_all(origin(net, 0), 200_000))
     });
     net.run_until(from + 20 * SECOND);
     net.pause(3, false);
-    net.run_while("caught up", 5 * SECOND, |net| net.peer(3).has_all(origin(net, 0), 200_000));
-    net.run_while("members agree", 30 * SECOND, Net::all_agree_on_members);
+    net.wait_until("caught up", 5 * SECOND, |net| net.peer(3).has_all(origin(net, 0), 200_000));
+    net.wait_until("members agree", 30 * SECOND, Net::all_agree_on_members);
     assert_eq!(flushes(&net), 0);
 }
 
 #[test]
-fn a_split_of_thirty_seconds_heals_without_seeds_or_restart() {
-    let mut net = joined(11, 5);
-    net.cut(&[0, 1], &[2, 3, 4], true);
+fn partition_heals_without_seeds_or_restart() {
+    let mut net = joined_mesh(11, 5);
+    net.set_partition(&[0, 1], &[2, 3, 4], true);
     for _ in 0..30 {
         for index in 0..5 {
             publish(&mut net, index, 50);
         }
         net.run_for(SECOND);
     }
-    net.cut(&[0, 1], &[2, 3, 4], false);
-    net.run_while("members agree", 40 * SECOND, Net::all_agree_on_members);
-    net.run_while("caught up", SECOND, Net::converged);
+    net.set_partition(&[0, 1], &[2, 3, 4], false);
+    net.wait_until("members agree", 40 * SECOND, Net::all_agree_on_members);
+    net.wait_until("caught up", SECOND, Net::converged);
     assert_eq!(flushes(&net), 0);
 }
 
 #[test]
-fn the_longest_keys_travel_whole_even_under_loss() {
-    let mut net = joined(12, 3);
+fn longest_keys_arrive_intact_under_loss() {
+    let mut net = joined_mesh(12, 3);
     net.links.loss_percent = 20;
     let keys: Vec<Vec<u8>> = [KEY_BYTES_MAX, 1_000, 5_000, 10]
         .iter()
@@ -220,21 +220,21 @@ fn the_longest_keys_travel_whole_even_under_loss() {
     for key in &keys {
         assert!(net.publish(0, 0, Some(key)));
     }
-    net.run_while("keys arrived", 20 * SECOND, |net| {
+    net.wait_until("keys arrived", 20 * SECOND, |net| {
         (1..3).all(|at| keys.iter().all(|key| net.peer(at).keys.contains(key)))
     });
 }
 
 #[test]
-fn a_joiner_begins_at_the_present_and_is_owed_everything_after() {
-    let mut net = joined(13, 4);
+fn joiner_skips_history_and_receives_later_records() {
+    let mut net = joined_mesh(13, 4);
     publish(&mut net, 0, 50_000);
     net.run_for(SECOND);
     net.start(4, config(4, 1), &[addr(1)]);
-    net.run_while("members agree", 10 * SECOND, Net::all_agree_on_members);
-    net.run_while("joined", 5 * SECOND, |net| net.peer(4).node.joined());
+    net.wait_until("members agree", 10 * SECOND, Net::all_agree_on_members);
+    net.wait_until("joined", 5 * SECOND, |net| net.peer(4).node.joined());
     publish(&mut net, 0, 1_000);
-    net.run_while("converged", SECOND, Net::converged);
+    net.wait_until("converged", SECOND, Net::converged);
     assert_eq!(net.peer(4).flushes, [FlushReason::Joined], "joining flushes the caches");
     let applied = net.peer(4).applied[&origin(&net, 0)].count();
     assert!(
@@ -244,24 +244,24 @@ fn a_joiner_begins_at_the_present_and_is_owed_everything_after() {
 }
 
 #[test]
-fn a_path_with_a_small_mtu_gets_small_packets() {
+fn packet_size_follows_path_mtu() {
     let mut net = Net::new(15);
     net.links.mtu = 1_200;
     for index in 0..3 {
         net.start(index, config(index, 1), &[addr(0)]);
     }
-    net.run_while("members agree", 10 * SECOND, Net::all_agree_on_members);
+    net.wait_until("members agree", 10 * SECOND, Net::all_agree_on_members);
     publish(&mut net, 0, 10_000);
-    net.run_while("converged", 5 * SECOND, Net::converged);
+    net.wait_until("converged", 5 * SECOND, Net::converged);
     assert_eq!(net.peer(0).node.packet_bytes(), 1_200);
     net.links.mtu = 1_472;
-    let mut wide = joined(16, 3);
+    let mut wide = joined_mesh(16, 3);
     wide.run_for(SECOND);
     assert_eq!(wide.peer(0).node.packet_bytes(), 1_472);
 }
 
 #[test]
-fn multicast_carries_to_whoever_confirmed_it_and_falls_back() {
+fn multicast_is_used_when_confirmed_and_falls_back_to_unicast() {
     let mut net = Net::new(17);
     net.multicast_works = true;
     for index in 0..5 {
@@ -269,12 +269,12 @@ fn multicast_carries_to_whoever_confirmed_it_and_falls_back() {
         config.multicast = true;
         net.start(index, config, &[]);
     }
-    net.run_while("discovery without seeds", 10 * SECOND, Net::all_agree_on_members);
+    net.wait_until("discovery without seeds", 10 * SECOND, Net::all_agree_on_members);
     net.run_for(10 * SECOND);
     assert_eq!(net.peer(0).node.multicast_receivers(net.now()), 4);
     let before = net.sent_by[0];
     publish(&mut net, 0, 10_000);
-    net.run_while("converged", SECOND, Net::converged);
+    net.wait_until("converged", SECOND, Net::converged);
     let sent = net.sent_by[0] - before;
     assert!(sent < 150, "{sent} packets for 10,000 records to four receivers");
     // Unicast would take four packets per batch; some packets here are control traffic.
@@ -282,7 +282,7 @@ fn multicast_carries_to_whoever_confirmed_it_and_falls_back() {
     assert!(sent < 2 * batches, "{sent} packets for {batches} batches");
     net.multicast_works = false;
     publish(&mut net, 0, 100);
-    net.run_while("repaired before the failure is detected", 5 * SECOND, Net::converged);
+    net.wait_until("repaired before the failure is detected", 5 * SECOND, Net::converged);
     net.run_for(40 * SECOND);
     assert_eq!(
         net.peer(0).node.multicast_receivers(net.now()),
@@ -290,13 +290,13 @@ fn multicast_carries_to_whoever_confirmed_it_and_falls_back() {
         "multicast confirmations expire"
     );
     publish(&mut net, 0, 100);
-    net.run_while("converged by unicast", SECOND, Net::converged);
+    net.wait_until("converged by unicast", SECOND, Net::converged);
 }
 
 #[test]
-fn foreign_clusters_old_bytes_and_noise_have_no_effect_but_are_counted() {
-    let mut net = joined(18, 3);
-    let marks = net.peer(0).node.marks();
+fn foreign_and_malformed_packets_are_counted_and_ignored() {
+    let mut net = joined_mesh(18, 3);
+    let positions = net.peer(0).node.positions();
     let drops = |net: &Net, reason: DropReason| net.peer(0).node.stats().drops[reason as usize];
     let mut foreign = config(7, 1);
     foreign.cluster = ClusterName::new("another").unwrap();
@@ -320,29 +320,29 @@ fn foreign_clusters_old_bytes_and_noise_have_no_effect_but_are_counted() {
     ] {
         assert_eq!(drops(&net, reason), 1, "{reason}");
     }
-    assert_eq!(net.peer(0).node.marks(), marks);
+    assert_eq!(net.peer(0).node.positions(), positions);
     assert!(net.node(0).live_members() == 2);
 }
 
 #[test]
-fn a_pull_for_everything_gets_a_bounded_answer() {
-    let mut net = joined(26, 2);
+fn pull_response_is_bounded() {
+    let mut net = joined_mesh(26, 2);
     publish(&mut net, 0, 100_000);
-    net.run_while("converged", 5 * SECOND, Net::converged);
+    net.wait_until("converged", 5 * SECOND, Net::converged);
     let (lo, hi) = (Seq(1), Seq(100_000));
     let ranges = vec![StreamRange { origin: origin(&net, 0), lo, hi }];
     let before = net.peer(0).node.stats().batches_repaired;
     let pull = Pull { nonce: 1, budget: u32::MAX, small: false, ranges };
     net.node(1).control.pull(addr(0), &pull);
-    net.settle(1);
+    net.drive(1);
     net.run_for(SECOND);
     let answered = net.peer(0).node.stats().batches_repaired - before;
     assert!((1..200).contains(&answered), "{answered} batches");
 }
 
 #[test]
-fn damaged_packets_never_panic_and_never_count_as_records() {
-    let mut net = joined(19, 2);
+fn corrupted_packets_are_rejected_without_panic() {
+    let mut net = joined_mesh(19, 2);
     let mut rng = crate::rng::Rng::new(1);
     let users = Namespace::new("users").unwrap();
     for round in 0..2_000 {
@@ -361,37 +361,37 @@ fn damaged_packets_never_panic_and_never_count_as_records() {
 }
 
 #[test]
-fn neighbouring_wire_versions_work_together() {
+fn adjacent_wire_versions_interoperate() {
     let mut net = Net::new(20);
     for index in 0..4 {
         let mut config = config(index, 1);
         config.wire_version += u8::from(index % 2 == 1);
         net.start(index, config, &[addr(0)]);
     }
-    net.run_while("members agree", 10 * SECOND, Net::all_agree_on_members);
+    net.wait_until("members agree", 10 * SECOND, Net::all_agree_on_members);
     for index in 0..4 {
         publish(&mut net, index, 1_000);
     }
-    net.run_while("converged", SECOND, Net::converged);
+    net.wait_until("converged", SECOND, Net::converged);
 }
 
 #[test]
-fn leaving_waits_for_a_confirmation_and_is_seen() {
-    let mut net = joined(21, 3);
+fn leave_delivers_records_and_notifies_members() {
+    let mut net = joined_mesh(21, 3);
     net.publish(0, 1, None);
     let now = net.now();
     net.node(0).leave(now);
-    net.settle(0);
-    net.run_while("the departure is seen", 2 * SECOND, |net| {
+    net.drive(0);
+    net.wait_until("the departure is seen", 2 * SECOND, |net| {
         (1..3).all(|at| net.peer(at).node.live_members() == 1)
     });
     assert!((1..3).all(|at| net.peer(at).has_all(origin(&net, 0), 1)));
 }
 
 #[test]
-fn the_same_seed_gives_the_same_bytes() {
+fn same_seed_produces_same_packets() {
     let run = |seed| {
-        let mut net = joined(seed, 5);
+        let mut net = joined_mesh(seed, 5);
         net.links.loss_percent = 10;
         for index in 0..5 {
             publish(&mut net, index, 500);
@@ -433,35 +433,35 @@ fn big_mesh(n: usize, unknown_percent: usize) -> Net {
             .collect();
         let now = net.now();
         net.node(index).learn_members(now, known);
-        net.settle(index);
+        net.drive(index);
     }
     net
 }
 
-fn spreads_by_tree(n: usize) {
+fn assert_tree_delivers(n: usize) {
     let mut net = big_mesh(n, 2);
     net.run_for(Duration::from_millis(600));
     net.links.loss_percent = 1;
-    net.publish_at_once(0, 1);
+    net.force_publish(0, 1);
     net.run_for(Duration::from_millis(2));
     let reached = (1..n).filter(|&at| net.peer(at).has_all(origin(&net, 0), 1)).count();
     assert!(reached * 1_000 >= (n - 1) * 990, "{reached} of {n} reached without repair");
     let sent: Vec<u64> = (0..n).map(|at| net.peer(at).node.stats().batch_packets).collect();
-    let most = *sent.iter().max().unwrap();
-    assert!(most <= 2 * TREE_WAYS as u64, "one peer sent {most} packets");
+    let sent_max = *sent.iter().max().unwrap();
+    assert!(sent_max <= 2 * TREE_WAYS as u64, "one peer sent {sent_max} packets");
     let total: u64 = sent.iter().sum();
     assert!(total < 5 * n as u64 / 2, "{total} packets");
-    net.run_while("all peers have the record", 10 * SECOND, |net| {
+    net.wait_until("all peers have the record", 10 * SECOND, |net| {
         (1..n).all(|at| net.peer(at).has_all(origin(net, 0), 1))
     });
 }
 
 #[test]
-fn the_tree_serves_two_hundred_peers_with_disagreeing_views() {
-    spreads_by_tree(200);
+fn relay_tree_reaches_200_peers_with_inconsistent_views() {
+    assert_tree_delivers(200);
 }
 
 #[test]
-fn the_tree_serves_a_thousand_peers_with_disagreeing_views() {
-    spreads_by_tree(1_000);
+fn relay_tree_reaches_1000_peers_with_inconsistent_views() {
+    assert_tree_delivers(1_000);
 }

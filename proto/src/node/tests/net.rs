@@ -21,25 +21,25 @@ use crate::wire::record::Record;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Links {
     pub(super) loss_percent: usize,
-    pub(super) double_percent: usize,
+    pub(super) duplicate_percent: usize,
     pub(super) delay: Duration,
     /// Maximum random delay added to each packet, which causes reordering.
     pub(super) jitter: Duration,
     /// The largest packet that is delivered.
     pub(super) mtu: usize,
     /// Whether larger packets are rejected when sent, instead of silently dropped.
-    pub(super) refuses: bool,
+    pub(super) rejects_oversized: bool,
 }
 
 impl Default for Links {
     fn default() -> Self {
         Self {
             loss_percent: 0,
-            double_percent: 0,
+            duplicate_percent: 0,
             delay: Duration::from_micros(100),
             jitter: Duration::from_micros(50),
             mtu: 1_472,
-            refuses: false,
+            rejects_oversized: false,
         }
     }
 }
@@ -64,9 +64,9 @@ pub(super) struct Peer {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Flight {
+struct InFlight {
     at: Instant,
-    number: u64,
+    packet_id: u64,
     to: usize,
     from: SocketAddr,
     multicast: bool,
@@ -83,26 +83,26 @@ pub(super) struct Net {
     /// The default keyring for peers started without one.
     pub(super) keys: Keyring,
     /// If set, captures every packet sent.
-    pub(super) recording: Option<Vec<(usize, SocketAddr, Vec<u8>)>>,
+    pub(super) capture: Option<Vec<(usize, SocketAddr, Vec<u8>)>>,
     pub(super) packets: u64,
     pub(super) sent_by: Vec<u64>,
     pub(super) bytes_by: Vec<u64>,
     /// When each record was issued, on the test's reference clock.
     pub(super) issued: BTreeMap<Origin, Vec<Instant>>,
     /// How far each peer's clock is ahead of the reference clock.
-    pub(super) ahead: BTreeMap<usize, Duration>,
+    pub(super) clock_offsets: BTreeMap<usize, Duration>,
     /// A hash of every packet sent, for comparing runs.
     pub(super) transcript: u64,
     /// The addresses of hosts that do not use the default from [`addr`]. The first is the source
     /// address.
-    pub(super) places: BTreeMap<usize, Vec<SocketAddr>>,
+    pub(super) host_addrs: BTreeMap<usize, Vec<SocketAddr>>,
     /// Returns `true` for destinations that a peer's socket cannot send to.
     pub(super) deny: Option<fn(usize, SocketAddr) -> bool>,
-    cut: BTreeSet<(usize, usize)>,
-    flights: BTreeSet<Flight>,
+    blocked_links: BTreeSet<(usize, usize)>,
+    in_flight: BTreeSet<InFlight>,
     deadlines: BTreeSet<(Instant, usize)>,
     rng: Rng,
-    number: u64,
+    packet_id: u64,
 }
 
 pub(super) fn addr(index: usize) -> SocketAddr {
@@ -135,20 +135,20 @@ impl Net {
             multicast_works: false,
             lose_after: None,
             keys: Keyring::default(),
-            recording: None,
+            capture: None,
             packets: 0,
             sent_by: Vec::new(),
             bytes_by: Vec::new(),
             issued: BTreeMap::new(),
-            ahead: BTreeMap::new(),
+            clock_offsets: BTreeMap::new(),
             transcript: 0,
-            places: BTreeMap::new(),
+            host_addrs: BTreeMap::new(),
             deny: None,
-            cut: BTreeSet::new(),
-            flights: BTreeSet::new(),
+            blocked_links: BTreeSet::new(),
+            in_flight: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             rng: Rng::new(seed),
-            number: 0,
+            packet_id: 0,
         }
     }
 
@@ -170,16 +170,16 @@ impl Net {
 
     /// Returns the time on a peer's clocks.
     pub(super) fn now_at(&self, index: usize) -> Now {
-        Now { at: self.now + self.ahead_of(index), ..self.now() }
+        Now { at: self.now + self.clock_offset(index), ..self.now() }
     }
 
-    fn ahead_of(&self, index: usize) -> Duration {
-        self.ahead.get(&index).copied().unwrap_or_default()
+    fn clock_offset(&self, index: usize) -> Duration {
+        self.clock_offsets.get(&index).copied().unwrap_or_default()
     }
 
     /// Returns a peer's watermark on the reference clock.
     pub(super) fn horizon(&self, index: usize) -> Option<Instant> {
-        Some(self.peer(index).node.horizon()? - self.ahead_of(index))
+        Some(self.peer(index).node.horizon()? - self.clock_offset(index))
     }
 
     pub(super) fn start(&mut self, index: usize, mut config: NodeConfig, seeds: &[SocketAddr]) {
@@ -208,7 +208,7 @@ impl Net {
             paused: false,
             slow: false,
         });
-        self.settle(index);
+        self.drive(index);
     }
 
     pub(super) fn kill(&mut self, index: usize) {
@@ -224,24 +224,24 @@ impl Net {
         if !paused {
             let now = self.now_at(index);
             self.node(index).handle_timeout(now);
-            self.settle(index);
+            self.drive(index);
         }
     }
 
     /// Makes a driver stop or resume processing outputs. It still receives and sends packets.
-    pub(super) fn slow(&mut self, index: usize, slow: bool) {
+    pub(super) fn set_slow(&mut self, index: usize, slow: bool) {
         self.peers[index].as_mut().unwrap().slow = slow;
-        self.settle(index);
+        self.drive(index);
     }
 
-    pub(super) fn cut(&mut self, a: &[usize], b: &[usize], is_cut: bool) {
+    pub(super) fn set_partition(&mut self, a: &[usize], b: &[usize], is_partitioned: bool) {
         for &x in a {
             for &y in b {
                 for pair in [(x, y), (y, x)] {
-                    if is_cut {
-                        self.cut.insert(pair)
+                    if is_partitioned {
+                        self.blocked_links.insert(pair)
                     } else {
-                        self.cut.remove(&pair)
+                        self.blocked_links.remove(&pair)
                     };
                 }
             }
@@ -269,12 +269,12 @@ impl Net {
         }
         let users = Namespace::new("users").unwrap();
         node.publish(now, &Record { text: key, ..Record::key(&users, KeyHash(hash)) });
-        self.note_issue(index);
-        self.settle(index);
+        self.record_issue(index);
+        self.drive(index);
         true
     }
 
-    fn note_issue(&mut self, index: usize) {
+    fn record_issue(&mut self, index: usize) {
         let origin = self.peer(index).node.origin();
         self.issued.entry(origin).or_default().push(self.now);
     }
@@ -282,21 +282,21 @@ impl Net {
     /// Adds a record to the driver's queue without running the driver, as an application does.
     pub(super) fn enqueue(&mut self, index: usize, hash: u64) {
         self.peers[index].as_mut().unwrap().queue.push_back(hash);
-        self.note_issue(index);
+        self.record_issue(index);
     }
 
     /// Publishes one record, ignoring backpressure.
-    pub(super) fn publish_at_once(&mut self, index: usize, hash: u64) {
+    pub(super) fn force_publish(&mut self, index: usize, hash: u64) {
         let now = self.now_at(index);
         let users = Namespace::new("users").unwrap();
         self.node(index).publish(now, &Record::key(&users, KeyHash(hash)));
-        self.note_issue(index);
-        self.settle(index);
+        self.record_issue(index);
+        self.drive(index);
     }
 
     /// Publishes records `from..to` while there is capacity, without sending. Returns the number
     /// published.
-    pub(super) fn gather(&mut self, index: usize, from: u64, to: u64) -> u64 {
+    pub(super) fn publish_range(&mut self, index: usize, from: u64, to: u64) -> u64 {
         let now = self.now_at(index);
         let users = Namespace::new("users").unwrap();
         for record in from..to {
@@ -305,7 +305,7 @@ impl Net {
                 return record - from;
             }
             node.publish(now, &Record::key(&users, KeyHash(record)));
-            self.note_issue(index);
+            self.record_issue(index);
         }
         to - from
     }
@@ -313,18 +313,18 @@ impl Net {
     pub(super) fn inject(&mut self, to: usize, from: SocketAddr, bytes: &[u8]) {
         let now = self.now_at(to);
         self.node(to).handle_datagram(now, from, Via::Unicast, bytes);
-        self.settle(to);
+        self.drive(to);
     }
 
     /// Runs one driver iteration for a node.
-    pub(super) fn settle(&mut self, index: usize) {
+    pub(super) fn drive(&mut self, index: usize) {
         let now = self.now_at(index);
-        let ahead = self.ahead_of(index);
+        let offset = self.clock_offset(index);
         let mut buf = Vec::new();
-        self.peers[index].as_mut().unwrap().take_queue(now);
+        self.peers[index].as_mut().unwrap().drain_queue(now);
         loop {
             let peer = self.peers[index].as_mut().unwrap();
-            peer.take_outputs(self.now);
+            peer.drain_outputs(self.now);
             let Some(to) = peer.node.poll_transmit(now, &mut buf) else { break };
             assert!(buf.len() <= 1_472, "a packet of {} bytes", buf.len());
             match to {
@@ -343,9 +343,9 @@ impl Net {
             }
         }
         let peer = self.peers[index].as_mut().unwrap();
-        peer.take_outputs(self.now);
+        peer.drain_outputs(self.now);
         peer.node.check_invariants_cheaply();
-        let deadline = peer.node.poll_timeout().map(|at| at - ahead);
+        let deadline = peer.node.poll_timeout().map(|at| at - offset);
         if let Some(old) = std::mem::replace(&mut peer.deadline, deadline) {
             self.deadlines.remove(&(old, index));
         }
@@ -367,10 +367,10 @@ impl Net {
             let mixed = self.transcript ^ u64::from_le_bytes(word);
             self.transcript = mixed.wrapping_mul(0x0100_0000_01b3).rotate_left(5);
         }
-        if let Some(recording) = &mut self.recording {
-            recording.push((from, to, bytes.to_vec()));
+        if let Some(capture) = &mut self.capture {
+            capture.push((from, to, bytes.to_vec()));
         }
-        if self.links.refuses && bytes.len() > self.links.mtu {
+        if self.links.rejects_oversized && bytes.len() > self.links.mtu {
             let now = self.now_at(from);
             self.node(from).handle_refused(now, to, bytes.len());
             return;
@@ -378,30 +378,31 @@ impl Net {
         if self.deny.is_some_and(|denies| denies(from, to)) {
             return;
         }
-        let moved = self.places.iter().find(|(_, addrs)| addrs.contains(&to)).map(|(&at, _)| at);
-        let here = || index_of(to).filter(|index| !self.places.contains_key(index));
-        let Some(to) = moved.or_else(here).filter(|&index| index < self.peers.len()) else {
+        let moved =
+            self.host_addrs.iter().find(|(_, addrs)| addrs.contains(&to)).map(|(&at, _)| at);
+        let default_host = || index_of(to).filter(|index| !self.host_addrs.contains_key(index));
+        let Some(to) = moved.or_else(default_host).filter(|&index| index < self.peers.len()) else {
             return;
         };
-        let chosen = self.lose_after == Some(0);
+        let is_targeted = self.lose_after == Some(0);
         self.lose_after = self.lose_after.and_then(|left| left.checked_sub(1));
         let lost = self.rng.below(100) < self.links.loss_percent
-            || chosen
-            || self.cut.contains(&(from, to))
+            || is_targeted
+            || self.blocked_links.contains(&(from, to))
             || bytes.len() > self.links.mtu;
         if lost {
             return;
         }
-        let copies = if self.rng.below(100) < self.links.double_percent { 2 } else { 1 };
+        let copies = if self.rng.below(100) < self.links.duplicate_percent { 2 } else { 1 };
         for _ in 0..copies {
             let jitter = usize::try_from(self.links.jitter.as_nanos()).unwrap();
-            let late = Duration::from_nanos(self.rng.below(jitter + 1) as u64);
-            self.number += 1;
-            self.flights.insert(Flight {
-                at: self.now + self.links.delay + late,
-                number: self.number,
+            let extra_delay = Duration::from_nanos(self.rng.below(jitter + 1) as u64);
+            self.packet_id += 1;
+            self.in_flight.insert(InFlight {
+                at: self.now + self.links.delay + extra_delay,
+                packet_id: self.packet_id,
                 to,
-                from: self.places.get(&from).map_or_else(|| addr(from), |addrs| addrs[0]),
+                from: self.host_addrs.get(&from).map_or_else(|| addr(from), |addrs| addrs[0]),
                 multicast,
                 bytes: bytes.to_vec(),
             });
@@ -411,16 +412,16 @@ impl Net {
     /// Runs until the virtual time `until`.
     pub(super) fn run_until(&mut self, until: Instant) {
         loop {
-            let flight = self.flights.first().map(|flight| flight.at);
+            let packet = self.in_flight.first().map(|packet| packet.at);
             let timer = self.deadlines.first().map(|&(at, _)| at);
-            let Some(next) = [flight, timer].into_iter().flatten().min().filter(|&t| t <= until)
+            let Some(next) = [packet, timer].into_iter().flatten().min().filter(|&t| t <= until)
             else {
                 break;
             };
             self.now = self.now.max(next);
-            if flight == Some(next) {
-                let flight = self.flights.pop_first().unwrap();
-                self.deliver(flight);
+            if packet == Some(next) {
+                let packet = self.in_flight.pop_first().unwrap();
+                self.deliver(packet);
             } else {
                 let (_, index) = self.deadlines.pop_first().unwrap();
                 let now = self.now_at(index);
@@ -428,24 +429,24 @@ impl Net {
                 peer.deadline = None;
                 if !peer.paused {
                     peer.node.handle_timeout(now);
-                    self.settle(index);
+                    self.drive(index);
                 }
             }
         }
         self.now = self.now.max(until);
     }
 
-    fn deliver(&mut self, mut flight: Flight) {
-        let now = self.now_at(flight.to);
-        let Some(peer) = self.peers[flight.to].as_mut() else { return };
+    fn deliver(&mut self, mut packet: InFlight) {
+        let now = self.now_at(packet.to);
+        let Some(peer) = self.peers[packet.to].as_mut() else { return };
         if peer.paused {
-            flight.at = self.now + Duration::from_millis(10);
-            self.flights.insert(flight);
+            packet.at = self.now + Duration::from_millis(10);
+            self.in_flight.insert(packet);
             return;
         }
-        let via = if flight.multicast { Via::Multicast } else { Via::Unicast };
-        peer.node.handle_datagram(now, flight.from, via, &flight.bytes);
-        self.settle(flight.to);
+        let via = if packet.multicast { Via::Multicast } else { Via::Unicast };
+        peer.node.handle_datagram(now, packet.from, via, &packet.bytes);
+        self.drive(packet.to);
     }
 
     pub(super) fn run_for(&mut self, time: Duration) {
@@ -453,10 +454,15 @@ impl Net {
     }
 
     /// Runs until `done` returns `true`, checking every millisecond. Panics after `timeout`.
-    pub(super) fn run_while(&mut self, what: &str, most: Duration, done: impl Fn(&Self) -> bool) {
-        let end = self.now + most;
+    pub(super) fn wait_until(
+        &mut self,
+        description: &str,
+        timeout: Duration,
+        done: impl Fn(&Self) -> bool,
+    ) {
+        let end = self.now + timeout;
         while !done(self) {
-            assert!(self.now < end, "timed out after {most:?} waiting for: {what}");
+            assert!(self.now < end, "timed out after {timeout:?} waiting for: {description}");
             self.run_for(Duration::from_millis(1));
         }
     }
@@ -468,15 +474,15 @@ impl Net {
 
     /// Returns `true` if all live peers have the same applied positions and no gaps.
     pub(super) fn converged(&self) -> bool {
-        let mut marks = self.live().map(|index| self.peer(index).node.marks());
-        let first = marks.next().unwrap();
-        marks.all(|marks| marks == first)
+        let mut positions = self.live().map(|index| self.peer(index).node.positions());
+        let first = positions.next().unwrap();
+        positions.all(|positions| positions == first)
             && self.live().all(|index| self.peer(index).node.streams().all(|s| s.missing == 0))
     }
 }
 
 impl Peer {
-    fn take_queue(&mut self, now: Now) {
+    fn drain_queue(&mut self, now: Now) {
         let users = Namespace::new("users").unwrap();
         self.node.handle_queued(now, [self.queue.len(), 0]);
         while self.drains && self.node.has_room() {
@@ -485,15 +491,15 @@ impl Peer {
         }
     }
 
-    fn take_outputs(&mut self, now: Instant) {
+    fn drain_outputs(&mut self, now: Instant) {
         while !self.slow
             && let Some(output) = self.node.poll_output()
         {
-            self.note(now, output);
+            self.handle_output(now, output);
         }
     }
 
-    fn note(&mut self, now: Instant, output: Output) {
+    fn handle_output(&mut self, now: Instant, output: Output) {
         match output {
             Output::Apply(arrival) => {
                 let last = arrival.first.0 + u64::from(arrival.count) - 1;
@@ -534,9 +540,9 @@ impl Node {
     }
 
     /// Returns the nonzero applied position of each stream.
-    pub(super) fn marks(&self) -> Vec<(Origin, Seq)> {
-        let marks = self.streams.all_marks().map(|(origin, applied, _)| (origin, applied));
-        marks.filter(|(_, applied)| applied.0 > 0).collect()
+    pub(super) fn positions(&self) -> Vec<(Origin, Seq)> {
+        let positions = self.streams.all_marks().map(|(origin, applied, _)| (origin, applied));
+        positions.filter(|(_, applied)| applied.0 > 0).collect()
     }
 
     /// Returns the number of outputs that the driver has not processed.

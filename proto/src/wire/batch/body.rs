@@ -13,40 +13,40 @@ use crate::wire::record::RecordKind;
 use crate::wire::seal::BodyBuffer;
 
 /// Validates the columns against W-11, which [`Body`] relies on. Returns `None` if a check fails.
-pub(super) fn check(columns: &ArchivedColumns, count: u32) -> Option<()> {
+pub(super) fn validate(columns: &ArchivedColumns, count: u32) -> Option<()> {
     let names = columns.namespaces.as_slice();
-    let mut names_seen = 0;
+    let mut name_count = 0;
     for name in names.split(|&b| b == b' ') {
-        names_seen += 1;
+        name_count += 1;
         let valid = !name.is_empty()
             && name.len() <= NAMESPACE_BYTES_MAX
             && name.iter().all(u8::is_ascii_graphic);
-        (valid && names_seen <= BATCH_NAMESPACES_MAX).then_some(())?;
+        (valid && name_count <= BATCH_NAMESPACES_MAX).then_some(())?;
     }
-    let (mut hashed, mut named) = (0_usize, 0_usize);
+    let (mut hash_count, mut text_count) = (0_usize, 0_usize);
     for run in columns.runs.iter() {
         let records = usize::try_from(run.count.to_native()).ok()?;
-        let in_range = records > 0 && usize::from(run.namespace.to_native()) < names_seen;
+        let in_range = records > 0 && usize::from(run.namespace.to_native()) < name_count;
         let has_text = run.named != 0 || !RecordKind::from_wire(run.kind).needs_text();
         (in_range && has_text).then_some(())?;
-        let sum = if run.named == 0 { &mut hashed } else { &mut named };
+        let sum = if run.named == 0 { &mut hash_count } else { &mut text_count };
         *sum = sum.checked_add(records).filter(|&n| n <= BATCH_RECORDS_MAX)?;
     }
-    let agree = hashed + named == usize::try_from(count).ok()?
-        && hashed == columns.hashes.len()
-        && named == columns.prefixes.len()
-        && named == columns.suffixes.len()
+    let is_consistent = hash_count + text_count == usize::try_from(count).ok()?
+        && hash_count == columns.hashes.len()
+        && text_count == columns.prefixes.len()
+        && text_count == columns.suffixes.len()
         && count > 0;
-    agree.then_some(())?;
-    let (mut text, mut last) = (0_usize, 0_usize);
+    is_consistent.then_some(())?;
+    let (mut text_len, mut previous_len) = (0_usize, 0_usize);
     for (prefix, suffix) in columns.prefixes.iter().zip(columns.suffixes.iter()) {
         let (prefix, suffix) = (usize::from(*prefix), usize::try_from(suffix.to_native()).ok()?);
         let len = prefix.checked_add(suffix).filter(|&n| n <= KEY_BYTES_MAX)?;
-        (prefix <= last).then_some(())?;
-        last = len;
-        text += suffix;
+        (prefix <= previous_len).then_some(())?;
+        previous_len = len;
+        text_len += suffix;
     }
-    (text == columns.text.len()).then_some(())
+    (text_len == columns.text.len()).then_some(())
 }
 
 /// The records of a validated batch.
@@ -96,19 +96,19 @@ impl Body {
             let name = name.expect("invariant: namespace indices were validated");
             std::str::from_utf8(name).expect("invariant: namespace names were validated as ASCII")
         };
-        let (mut hashed, mut named) = (0, 0);
-        let mut texts = TextCursor { columns, at: 0, text: 0, last: Vec::new() };
+        let (mut hash_count, mut text_count) = (0, 0);
+        let mut texts = TextCursor { columns, index: 0, offset: 0, previous: Vec::new() };
         let mut notes = self.notes.iter();
-        for (number, run) in columns.runs.iter().enumerate() {
+        for (run_index, run) in columns.runs.iter().enumerate() {
             let count = run.count.to_native() as usize;
             let records = if run.named == 0 {
-                let hashes = &columns.hashes.as_slice()[hashed..hashed + count];
-                hashed += count;
+                let hashes = &columns.hashes.as_slice()[hash_count..hash_count + count];
+                hash_count += count;
                 Records::Hashes(Hashes { hashes })
             } else {
-                named += count;
+                text_count += count;
                 let mut run_texts = Vec::with_capacity(count);
-                while texts.at < named {
+                while texts.index < text_count {
                     run_texts.push(texts.next_text());
                 }
                 Records::Texts(run_texts)
@@ -116,7 +116,7 @@ impl Body {
             visit(Run {
                 namespace: names(usize::from(run.namespace.to_native())),
                 kind: RecordKind::from_wire(run.kind),
-                note: notes.of(number),
+                note: notes.note_for(run_index),
                 records,
             });
         }
@@ -175,18 +175,19 @@ pub struct Hashes<'a> {
 
 struct TextCursor<'a> {
     columns: &'a ArchivedColumns,
-    at: usize,
-    text: usize,
-    last: Vec<u8>,
+    index: usize,
+    offset: usize,
+    previous: Vec<u8>,
 }
 
 impl TextCursor<'_> {
     fn next_text(&mut self) -> Vec<u8> {
-        let suffix = self.columns.suffixes[self.at].to_native() as usize;
-        self.last.truncate(usize::from(self.columns.prefixes[self.at]));
-        self.last.extend_from_slice(&self.columns.text.as_slice()[self.text..self.text + suffix]);
-        self.at += 1;
-        self.text += suffix;
-        self.last.clone()
+        let suffix = self.columns.suffixes[self.index].to_native() as usize;
+        self.previous.truncate(usize::from(self.columns.prefixes[self.index]));
+        self.previous
+            .extend_from_slice(&self.columns.text.as_slice()[self.offset..self.offset + suffix]);
+        self.index += 1;
+        self.offset += suffix;
+        self.previous.clone()
     }
 }

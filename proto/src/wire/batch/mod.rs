@@ -17,7 +17,7 @@ use rkyv::api::high::to_bytes_in;
 use rkyv::rancor::Failure;
 use rkyv::{Archive, Serialize};
 
-use self::body::check;
+use self::body::validate;
 pub use self::body::{Body, Hashes, Records, Run};
 use crate::clock::hlc::Hlc;
 use crate::error::DropReason;
@@ -106,25 +106,25 @@ impl BatchBuilder {
     /// and either all or none must have a text.
     pub fn push_group(&mut self, records: &[Record<'_>], limit: usize) -> bool {
         let Some(&first) = records.first() else { return true };
-        let grouped = (records.len() > 1)
+        let group_note = (records.len() > 1)
             .then(|| Note { group: true, ..first.note.cloned().unwrap_or_default() });
-        let first = Record { note: grouped.as_ref().or(first.note), ..first };
+        let first = Record { note: group_note.as_ref().or(first.note), ..first };
         let Record { kind, namespace, text, note, .. } = first;
-        let run = self.columns.runs.last().filter(|_| grouped.is_none());
+        let run = self.columns.runs.last().filter(|_| group_note.is_none());
         let same_run = run.is_some_and(|run| {
             run.kind == kind.to_wire()
                 && (run.named != 0) == text.is_some()
                 && self.names.get(usize::from(run.namespace)) == Some(namespace)
                 && self.note.as_ref() == note
         });
-        let known = same_run || self.names.contains(namespace);
+        let has_namespace = same_run || self.names.contains(namespace);
         let cost_of = |record: &Record<'_>| record.text.map_or(8, |text| 5 + text.len());
         let cost = records.iter().map(cost_of).sum::<usize>()
             + if same_run { 0 } else { RUN_BYTES + note.map_or(0, Note::wire_bytes_max) }
-            + if known { 0 } else { namespace.as_str().len() + 1 };
+            + if has_namespace { 0 } else { namespace.as_str().len() + 1 };
         let full = self.bytes() + cost > limit
             || self.records as usize + records.len() > BATCH_RECORDS_MAX
-            || (!known && self.names.len() >= BATCH_NAMESPACES_MAX);
+            || (!has_namespace && self.names.len() >= BATCH_NAMESPACES_MAX);
         if full && !self.is_empty() {
             return false;
         }
@@ -188,20 +188,20 @@ impl BatchBuilder {
         let capacity = self.bytes();
         let archive = to_bytes_in::<_, Failure>(&self.columns, BodyBuffer::with_capacity(capacity))
             .expect("invariant: serializing plain columns to memory cannot fail");
-        let named = !self.columns.text.is_empty();
+        let has_texts = !self.columns.text.is_empty();
         let raw_len = u32::try_from(archive.len()).expect("invariant: a batch is far below 4 GiB");
-        let (mut wire, lz4) = match named.then(|| compress(&archive)).flatten() {
-            Some(packed) => (packed, true),
+        let (mut wire, lz4) = match has_texts.then(|| compress(&archive)).flatten() {
+            Some(compressed) => (compressed, true),
             None => (archive, false),
         };
-        let noted = !self.notes.is_empty();
-        if noted {
-            let at = u32::try_from(wire.len())
+        let has_notes = !self.notes.is_empty();
+        if has_notes {
+            let notes_offset = u32::try_from(wire.len())
                 .expect("invariant: the encoded batch is no larger than the archive");
             wire.extend_from_slice(&self.notes);
-            wire.extend_from_slice(&at.to_le_bytes());
+            wire.extend_from_slice(&notes_offset.to_le_bytes());
         }
-        let form = Form { lz4, noted };
+        let form = Form { lz4, noted: has_notes };
         let batch = Batch { first, count: self.records, base, raw_len, form, wire: Arc::new(wire) };
         let Columns { runs, namespaces, hashes, prefixes, suffixes, text } = &mut self.columns;
         runs.clear();
@@ -225,12 +225,12 @@ fn compress(archive: &BodyBuffer) -> Option<BodyBuffer> {
     if archive.len() < COMPRESS_BYTES_MIN {
         return None;
     }
-    let packed = lz4_flex::block::compress(archive);
-    if packed.len() > archive.len() - archive.len() / 10 {
+    let compressed = lz4_flex::block::compress(archive);
+    if compressed.len() > archive.len() - archive.len() / 10 {
         return None;
     }
-    let mut aligned = BodyBuffer::with_capacity(packed.len());
-    aligned.extend_from_slice(&packed);
+    let mut aligned = BodyBuffer::with_capacity(compressed.len());
+    aligned.extend_from_slice(&compressed);
     Some(aligned)
 }
 
@@ -272,14 +272,14 @@ impl Batch {
     /// # Errors
     /// Returns [`DropReason::BadBatch`] if the batch is malformed.
     pub fn open(&self) -> Result<Body, DropReason> {
-        self.read().ok_or(DropReason::BadBatch)
+        self.decode().ok_or(DropReason::BadBatch)
     }
 
-    fn read(&self) -> Option<Body> {
+    fn decode(&self) -> Option<Body> {
         let body = self.reopen()?;
         let columns = body.columns()?;
-        check(columns, self.count)?;
-        body.notes.check(columns.runs.len())?;
+        validate(columns, self.count)?;
+        body.notes.validate(columns.runs.len())?;
         Some(body)
     }
 
@@ -302,17 +302,21 @@ impl Batch {
                 Records::Texts(texts) if kind == RecordKind::Push => {
                     texts.iter().for_each(|text| {
                         let record = match PushRecord::read(text) {
-                            Some(PushRecord { key: of, .. }) => {
-                                Record { kind: RecordKind::Key, hash: hasher.hash(of), ..key }
-                            }
+                            Some(PushRecord { key: pushed_key, .. }) => Record {
+                                kind: RecordKind::Key,
+                                hash: hasher.hash(pushed_key),
+                                ..key
+                            },
                             None => Record { text: Some(text), ..key },
                         };
                         builder.push(&record, usize::MAX);
                     })
                 }
                 Records::Texts(texts) if kind.needs_text() => texts.iter().for_each(|text| {
-                    let cut = (kind == RecordKind::Value).then(|| ValueRecord::cut(text)).flatten();
-                    let text = cut.as_deref().unwrap_or(text);
+                    let stripped = (kind == RecordKind::Value)
+                        .then(|| ValueRecord::strip_value(text))
+                        .flatten();
+                    let text = stripped.as_deref().unwrap_or(text);
                     builder.push(&Record { text: Some(text), ..key }, usize::MAX);
                 }),
                 keys => keys.for_each_hash(hasher, |hash| {
@@ -320,26 +324,28 @@ impl Batch {
                 }),
             }
         });
-        let short = builder.finish(self.first, self.base);
-        (short.count == self.count && short.wire.len() * 2 <= self.wire.len()).then_some(short)
+        let compacted = builder.finish(self.first, self.base);
+        (compacted.count == self.count && compacted.wire.len() * 2 <= self.wire.len())
+            .then_some(compacted)
     }
 
     /// Decompresses a batch that [`open`](Self::open) has already validated, skipping validation.
     /// Iterating over a body that was never validated may panic.
     pub(crate) fn reopen(&self) -> Option<Body> {
         let raw_len = usize::try_from(self.raw_len).ok().filter(|&len| len <= BATCH_BYTES_MAX)?;
-        let (packed, notes) = if self.form.noted {
-            let (rest, at) = self.wire.split_last_chunk::<4>()?;
-            let (packed, notes) = rest.split_at_checked(u32::from_le_bytes(*at) as usize)?;
-            (packed, Notes::new(notes.into()))
+        let (encoded, notes) = if self.form.noted {
+            let (rest, notes_offset) = self.wire.split_last_chunk::<4>()?;
+            let (encoded, notes) =
+                rest.split_at_checked(u32::from_le_bytes(*notes_offset) as usize)?;
+            (encoded, Notes::new(notes.into()))
         } else {
             (&self.wire[..], Notes::default())
         };
-        let len = if self.form.lz4 { raw_len } else { packed.len() };
+        let len = if self.form.lz4 { raw_len } else { encoded.len() };
         let archive = if self.form.lz4 {
             let mut raw = BodyBuffer::with_capacity(raw_len);
             raw.resize(raw_len, 0);
-            (lz4_flex::block::decompress_into(packed, &mut raw).ok()? == raw_len).then_some(())?;
+            (lz4_flex::block::decompress_into(encoded, &mut raw).ok()? == raw_len).then_some(())?;
             Arc::new(raw)
         } else {
             Arc::clone(&self.wire)
@@ -384,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_costs_eight_bytes_and_a_little() {
+    fn hashed_record_costs_little_more_than_eight_bytes() {
         let mut builder = BatchBuilder::default();
         let users = ns("users");
         let mut n = 0_u64;
@@ -398,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn similar_keys_shrink_below_a_third() {
+    fn similar_keys_compress_to_under_a_third() {
         let mut builder = BatchBuilder::default();
         let users = ns("users");
         let mut raw = 0;
@@ -414,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_key_fits_alone() {
+    fn maximum_size_key_fits_in_its_own_batch() {
         let mut builder = BatchBuilder::default();
         let (a, text) = (ns("a"), vec![7_u8; KEY_BYTES_MAX]);
         assert!(builder.push(&named(&a, &text), 1_000));
@@ -424,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_by_their_hashes_drop_the_same_and_all_else_of_a_batch_stays() {
+    fn with_keys_hashed_replaces_keys_and_preserves_other_records() {
         let (users, pages) = (ns("users"), ns("pages"));
         let long: Vec<u8> = (0..500).map(|n| crate::rng::mix(n).to_le_bytes()[0]).collect();
         let hasher = crate::id::ClusterName::new("test").unwrap().key_hasher();
@@ -445,9 +451,9 @@ mod tests {
             }
             builder.finish(Seq(3), Hlc(4))
         };
-        let short =
+        let compacted =
             batch(false).with_keys_hashed(&hasher).expect("hashing the keys saves more than half");
-        assert_eq!((short.first, short.count, short.base), (Seq(3), 6, Hlc(4)));
+        assert_eq!((compacted.first, compacted.count, compacted.base), (Seq(3), 6, Hlc(4)));
         let hash = hasher.hash(&long).0;
         let want = |record: &Record<'_>| {
             let (name, note) = (record.namespace.to_string(), record.note.cloned());
@@ -457,9 +463,9 @@ mod tests {
                 None => (name, record.kind, note, None, record.hash.0),
             }
         };
-        assert_eq!(flatten(&short.open().unwrap()), records.each_ref().map(want));
+        assert_eq!(flatten(&compacted.open().unwrap()), records.each_ref().map(want));
         assert!(
-            short.with_keys_hashed(&hasher).is_none(),
+            compacted.with_keys_hashed(&hasher).is_none(),
             "a compacted batch cannot shrink further"
         );
         assert!(
@@ -469,13 +475,13 @@ mod tests {
     }
 
     #[test]
-    fn w10_a_group_is_whole_in_one_batch_and_in_a_run_of_its_own() {
+    fn w10_group_is_never_split_and_has_its_own_run() {
         let users = ns("users");
         let group: Vec<_> = (10..14).map(|hash| key(&users, hash)).collect();
         let mut builder = BatchBuilder::default();
         assert!(builder.push(&key(&users, 1), 4_000));
-        let room_for_three = builder.bytes() + RUN_BYTES + Note::default().wire_bytes_max() + 24;
-        assert!(!builder.push_group(&group, room_for_three));
+        let limit_for_three = builder.bytes() + RUN_BYTES + Note::default().wire_bytes_max() + 24;
+        assert!(!builder.push_group(&group, limit_for_three));
         assert_eq!(builder.len(), 1, "a rejected group must add no records");
         assert!(builder.push_group(&group, 4_000) && builder.push_group(&group, 4_000));
         assert!(builder.push(&key(&users, 2), 4_000));
@@ -487,15 +493,15 @@ mod tests {
     }
 
     #[test]
-    fn a_decompression_bomb_is_refused_before_allocation() {
-        let mut batch = BatchBuilder::default().tap_one();
+    fn decompression_bomb_is_rejected_before_allocation() {
+        let mut batch = BatchBuilder::default().finish_with_one_key();
         batch.raw_len = u32::MAX;
         batch.form.lz4 = true;
         assert_eq!(batch.open().map(|_| ()), Err(DropReason::BadBatch));
     }
 
     impl BatchBuilder {
-        fn tap_one(mut self) -> Batch {
+        fn finish_with_one_key(mut self) -> Batch {
             self.push(&key(&ns("a"), 1), 1_000);
             self.finish(Seq(1), Hlc(0))
         }
@@ -503,7 +509,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_goes_in_comes_out(
+        fn batch_round_trips(
             records in prop::collection::vec(
                 (0_usize..3, 0..RecordKind::ALL.len(), 0_usize..4, prop::option::of(prop::collection::vec(any::<u8>(), 0..40)), any::<u64>()),
                 1..200,
@@ -552,7 +558,7 @@ mod tests {
         }
 
         #[test]
-        fn w11_any_bytes_are_refused_or_readable(bytes in prop::collection::vec(any::<u8>(), 0..400), count in 0_u32..50, lz4: bool, noted: bool) {
+        fn w11_arbitrary_bytes_are_rejected_or_readable(bytes in prop::collection::vec(any::<u8>(), 0..400), count in 0_u32..50, lz4: bool, noted: bool) {
             let mut wire = BodyBuffer::new();
             wire.extend_from_slice(&bytes);
             let raw_len = if lz4 { 300 } else { u32::try_from(bytes.len()).unwrap() };
@@ -564,7 +570,7 @@ mod tests {
         }
 
         #[test]
-        fn w11_a_damaged_archive_is_refused_or_readable(at in 0_usize..2_000, bit in 0_u8..8) {
+        fn w11_corrupted_archive_is_rejected_or_readable(at in 0_usize..2_000, bit in 0_u8..8) {
             let mut builder = BatchBuilder::default();
             let users = ns("users");
             for n in 0..20_u64 {

@@ -96,11 +96,11 @@ impl BatchHead {
         } else {
             None
         };
-        let sane = first.0 >= 1
+        let is_valid = first.0 >= 1
             && (1..=BATCH_RECORDS_MAX as u64).contains(&u64::from(count))
             && first.0.checked_add(u64::from(count)).is_some()
             && raw_len as usize <= BATCH_BYTES_MAX;
-        if !sane {
+        if !is_valid {
             return Err(DropReason::BadSection);
         }
         let form =
@@ -179,9 +179,10 @@ impl<'a> Fragment<'a> {
         let part = Part { offset: reader.u32()?, whole: reader.u32()? };
         let bytes = reader.rest();
         let end = (part.offset as usize).saturating_add(bytes.len());
-        let whole = part.whole as usize;
-        let is_long = bytes.len() >= FRAGMENT_BYTES_MIN || (end == whole && !bytes.is_empty());
-        if !is_long || end > whole || whole > BATCH_BYTES_MAX {
+        let total_len = part.whole as usize;
+        let is_long_enough =
+            bytes.len() >= FRAGMENT_BYTES_MIN || (end == total_len && !bytes.is_empty());
+        if !is_long_enough || end > total_len || total_len > BATCH_BYTES_MAX {
             return Err(DropReason::BadSection);
         }
         Ok(Self { head, part, bytes })

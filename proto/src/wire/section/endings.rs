@@ -61,7 +61,8 @@ mod tests {
 
     fn read(bytes: &[u8]) -> Result<Endings, DropReason> {
         let mut reader = Reader::new(bytes);
-        section::next(&mut reader)?.map_or(Err(DropReason::Truncated), |got| Endings::take(&got))
+        section::next(&mut reader)?
+            .map_or(Err(DropReason::Truncated), |section| Endings::take(&section))
     }
 
     proptest! {
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn w30_numbers_that_no_record_has_are_refused() {
+    fn w30_invalid_sequence_numbers_are_rejected() {
         for number in [0, u64::MAX] {
             let mut out = Vec::new();
             let origin = Origin { peer: PeerId(1), boot: Boot(1) };

@@ -10,11 +10,11 @@ use crate::wire::bytes::{Reader, Write};
 
 fn take_parts(section: &Section<'_>) -> Result<usize, DropReason> {
     let parts = usize::from(section.flags);
-    let sane = parts.is_power_of_two() && parts <= PROOF_PARTS_MAX && section.word < 1 << parts;
-    if sane { Ok(parts) } else { Err(DropReason::BadSection) }
+    let is_valid = parts.is_power_of_two() && parts <= PROOF_PARTS_MAX && section.word < 1 << parts;
+    if is_valid { Ok(parts) } else { Err(DropReason::BadSection) }
 }
 
-fn flags_of(parts: usize) -> u8 {
+fn parts_to_flags(parts: usize) -> u8 {
     u8::try_from(parts).expect("invariant: PROOF_PARTS_MAX fits in a byte")
 }
 
@@ -34,10 +34,10 @@ pub struct FreshnessQuery {
 impl FreshnessQuery {
     /// Appends the query.
     pub fn put(&self, out: &mut Vec<u8>) {
-        put(out, Kind::FreshnessQuery, flags_of(self.streams.len()), self.wanted, |out| {
+        put(out, Kind::FreshnessQuery, parts_to_flags(self.streams.len()), self.wanted, |out| {
             out.put_u64(self.nonce);
-            for &print in self.streams.iter().chain(&self.heads) {
-                out.put_u64(print);
+            for &fingerprint in self.streams.iter().chain(&self.heads) {
+                out.put_u64(fingerprint);
             }
         });
     }
@@ -97,18 +97,18 @@ pub struct FreshnessReply {
 impl FreshnessReply {
     /// Appends the reply.
     pub fn put(&self, out: &mut Vec<u8>) {
-        put(out, Kind::FreshnessReply, flags_of(self.parts.len()), 0, |out| {
+        put(out, Kind::FreshnessReply, parts_to_flags(self.parts.len()), 0, |out| {
             out.put_u64(self.nonce);
             out.put_u64(self.head.0);
             for part in &self.parts {
                 out.put_u32(part.age);
-                let (how, counts) = match part.listed {
+                let (mode, counts) = match part.listed {
                     Listed::Same => (0, [0; 3]),
                     Listed::Entries(counts) => (1, counts),
                     Listed::Untold => (2, [0; 3]),
                     Listed::HeadsUntold => (3, [0; 3]),
                 };
-                out.put_u16(how);
+                out.put_u16(mode);
                 for count in counts {
                     out.put_u16(count);
                 }
@@ -130,9 +130,9 @@ impl FreshnessReply {
         let mut parts = Vec::with_capacity(count);
         for _ in 0..count {
             let age = reader.u32()?;
-            let how = reader.u16()?;
+            let mode = reader.u16()?;
             let counts = [reader.u16()?, reader.u16()?, reader.u16()?];
-            let listed = match how {
+            let listed = match mode {
                 0 => Listed::Same,
                 1 => Listed::Entries(counts),
                 2 => Listed::Untold,
@@ -251,7 +251,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn w60_asks_round_trip(nonce: u64, power in 0_u32..5, wanted: u32, print: u64) {
+        fn w60_query_round_trips(nonce: u64, power in 0_u32..5, wanted: u32, print: u64) {
             let parts = 1 << power;
             let wanted = wanted & ((1_u32 << parts) - 1);
             let streams = vec![print; parts];
@@ -263,7 +263,7 @@ mod tests {
         }
 
         #[test]
-        fn w61_answers_round_trip(nonce: u64, head in 0..u64::MAX, age: u32, counts: [u16; 3], power in 0_u32..5) {
+        fn w61_reply_round_trips(nonce: u64, head in 0..u64::MAX, age: u32, counts: [u16; 3], power in 0_u32..5) {
             let ways = [Listed::Same, Listed::Entries(counts), Listed::Untold, Listed::HeadsUntold];
             let parts = (0..1 << power).map(|n: usize| PartReply { age, listed: ways[n % 4] });
             let answer = FreshnessReply { nonce, head: Seq(head), parts: parts.collect() };
@@ -273,7 +273,7 @@ mod tests {
         }
 
         #[test]
-        fn w62_listings_round_trip(nonce: u64, part in 0_u32..16, class in 0_usize..3, heads in prop::collection::vec(0..u64::MAX, 0..LISTING_ENTRIES_MAX)) {
+        fn w62_listing_round_trips(nonce: u64, part in 0_u32..16, class in 0_usize..3, heads in prop::collection::vec(0..u64::MAX, 0..LISTING_ENTRIES_MAX)) {
             let origin = |n: u64| Origin { peer: PeerId(n), boot: Boot(n / 2) };
             let entries = heads.into_iter().map(|head| (origin(head), Seq(head))).collect();
             let listing = Listing { nonce, part, class: Class::ALL[class], entries };
@@ -284,7 +284,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_read_or_refused(kind in 96_u8..100, flags: u8, word in 0_u32..1 << 17, body in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_are_rejected_or_within_limits(kind in 96_u8..100, flags: u8, word in 0_u32..1 << 17, body in prop::collection::vec(any::<u8>(), 0..300)) {
             let mut out = vec![kind, flags];
             out.put_u16(u16::try_from(body.len()).unwrap());
             out.put_u32(word);

@@ -32,8 +32,8 @@ pub struct Heads<'a> {
 /// rather than copied.
 #[derive(Clone, Copy, Debug)]
 enum List<'a> {
-    Given(&'a [Head]),
-    Packed(&'a [u8]),
+    Decoded(&'a [Head]),
+    Encoded(&'a [u8]),
 }
 
 impl<'a> Heads<'a> {
@@ -50,16 +50,16 @@ impl<'a> Heads<'a> {
     /// Creates a section with at most [`HEADS_MAX`] heads.
     #[must_use]
     pub const fn new(flags: u8, heads: &'a [Head]) -> Self {
-        Self { flags, list: List::Given(heads) }
+        Self { flags, list: List::Decoded(heads) }
     }
 
     /// Returns an iterator over the heads.
     pub fn iter(&self) -> impl Iterator<Item = Head> + use<'a> {
-        let (given, packed): (&[Head], &[u8]) = match self.list {
-            List::Given(heads) => (heads, &[]),
-            List::Packed(bytes) => (&[], bytes),
+        let (decoded, encoded): (&[Head], &[u8]) = match self.list {
+            List::Decoded(heads) => (heads, &[]),
+            List::Encoded(bytes) => (&[], bytes),
         };
-        given.iter().copied().chain(packed.chunks(HEAD_BYTES).flat_map(take_head))
+        decoded.iter().copied().chain(encoded.chunks(HEAD_BYTES).flat_map(take_head))
     }
 
     /// Appends the section.
@@ -87,7 +87,7 @@ impl<'a> Heads<'a> {
             return Err(DropReason::BadSection);
         }
         heads.try_for_each(|head| take_head(head).map(drop))?;
-        Ok(Self { flags: section.flags, list: List::Packed(section.body) })
+        Ok(Self { flags: section.flags, list: List::Encoded(section.body) })
     }
 }
 

@@ -24,7 +24,7 @@ pub struct Summary {
     pub touched: Touched,
 }
 
-fn bytes_of(touched: &Touched) -> usize {
+fn encoded_len(touched: &Touched) -> usize {
     let entry = |(name, shards): (&Namespace, &ShardSet)| {
         2 + name.as_str().len() + if shards.is_all() { 0 } else { SHARDS_BYTES }
     };
@@ -41,8 +41,9 @@ impl Summary {
         touched: Touched,
         bytes_max: usize,
     ) -> Option<Self> {
-        let fits =
-            |touched: &Touched| touched.everywhere().is_empty() && bytes_of(touched) <= bytes_max;
+        let fits = |touched: &Touched| {
+            touched.everywhere().is_empty() && encoded_len(touched) <= bytes_max
+        };
         let touched = if fits(&touched) { touched } else { touched.whole_namespaces() };
         fits(&touched).then_some(Self { nonce, range, touched })
     }
@@ -131,12 +132,13 @@ mod tests {
 
     fn read(bytes: &[u8]) -> Result<Summary, DropReason> {
         let mut reader = Reader::new(bytes);
-        section::next(&mut reader)?.map_or(Err(DropReason::Truncated), |got| Summary::take(&got))
+        section::next(&mut reader)?
+            .map_or(Err(DropReason::Truncated), |section| Summary::take(&section))
     }
 
     proptest! {
         #[test]
-        fn w29_summaries_round_trip_as_precisely_as_they_fit(n in 0_usize..64, words: [u64; 4], nonce: u64, wide: bool) {
+        fn w29_summary_round_trips_or_widens_to_fit(n in 0_usize..64, words: [u64; 4], nonce: u64, wide: bool) {
             let shards = ShardSet::from_words(words);
             let touched = touching(n, shards);
             let (most, exact, known) = if wide { (SUMMARY_WIRE_BYTES_MAX, 22, 64) } else { (SUMMARY_WIRE_BYTES_LEAST, 6, 28) };
@@ -153,7 +155,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_refused_or_read(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_are_rejected_or_valid(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut out = Vec::new();
             put(&mut out, Kind::Summary, 0, 0, |out| out.extend_from_slice(&bytes));
             if let Ok(summary) = read(&out) {
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn everything_needs_no_summary() {
+    fn summary_is_omitted_when_everything_is_affected() {
         assert_eq!(Summary::fitting(1, range(), Touched::everything(), 1_000), None);
     }
 }

@@ -69,7 +69,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_or_read(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
+    fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
         let mut reader = Reader::new(&bytes);
         while let Ok(Some(section)) = next(&mut reader) {
             let _ = WholeBatch::take(&section, origin(1));
@@ -112,7 +112,7 @@ fn w15_heads_and_w19_digests_round_trip() {
 
 /// Compares each kind of section with its hex encoding: an 8-byte header, content and padding.
 #[test]
-fn w8_sections_are_golden() {
+fn w8_sections_match_golden_bytes() {
     let own = Origin { peer: PeerId(1), boot: Boot(2) };
     let other = Origin { peer: PeerId(3), boot: Boot(4) };
     let interval = Some(Interval { lo: 5, hi: 6, level: 2 });
@@ -133,39 +133,39 @@ fn w8_sections_are_golden() {
         PartReply { age: 9, listed: Listed::HeadsUntold },
     ];
     let mut hex = Vec::new();
-    let mut note = |put: &dyn Fn(&mut Vec<u8>)| {
+    let mut encode = |put: &dyn Fn(&mut Vec<u8>)| {
         let mut out = Vec::new();
         put(&mut out);
         hex.push(out.iter().map(|byte| format!("{byte:02x}")).collect::<String>());
     };
-    note(&|out| WholeBatch { head, archive: b"abc" }.put(own, out));
-    note(&|out| WholeBatch { head: relayed, archive: b"abc" }.put(own, out));
-    note(&|out| Fragment { head, part, bytes: b"a" }.put(own, out));
-    note(&|out| Heads::new(Heads::ACK_WANTED | Heads::ALL, &heads).put(out));
-    note(&|out| Ack { boot, applied, highest, buffer: 8, adopted: true }.put(out));
-    note(&|out| Pull { nonce: 7, budget: 8, small: true, ranges: vec![range] }.put(out));
-    note(&|out| Pulled { nonce: 7, gone: vec![range], absent: vec![range] }.put(out));
-    note(&|out| {
+    encode(&|out| WholeBatch { head, archive: b"abc" }.put(own, out));
+    encode(&|out| WholeBatch { head: relayed, archive: b"abc" }.put(own, out));
+    encode(&|out| Fragment { head, part, bytes: b"a" }.put(own, out));
+    encode(&|out| Heads::new(Heads::ACK_WANTED | Heads::ALL, &heads).put(out));
+    encode(&|out| Ack { boot, applied, highest, buffer: 8, adopted: true }.put(out));
+    encode(&|out| Pull { nonce: 7, budget: 8, small: true, ranges: vec![range] }.put(out));
+    encode(&|out| Pulled { nonce: 7, gone: vec![range], absent: vec![range] }.put(out));
+    encode(&|out| {
         Digest { ask: true, nonce: 7, buckets: std::array::from_fn(|n| n as u64) }.put(out);
     });
-    note(&|out| Summary { nonce: 7, range, touched: touched.clone() }.put(out));
-    note(&|out| Endings { forgotten: true, endings: vec![(other, Seq(5))] }.put(out));
-    note(&|out| challenge.put(true, out));
-    note(&|out| challenge.put(false, out));
-    note(&|out| Response { cookie: [2; 16] }.put(out));
-    note(&|out| {
+    encode(&|out| Summary { nonce: 7, range, touched: touched.clone() }.put(out));
+    encode(&|out| Endings { forgotten: true, endings: vec![(other, Seq(5))] }.put(out));
+    encode(&|out| challenge.put(true, out));
+    encode(&|out| challenge.put(false, out));
+    encode(&|out| Response { cookie: [2; 16] }.put(out));
+    encode(&|out| {
         let ids = [5, 6].into_iter().filter_map(KeyId::new).collect();
         Keys { wanted: true, ids }.put(out);
     });
-    note(&|out| {
+    encode(&|out| {
         FreshnessQuery { nonce: 7, wanted: 2, streams: vec![5, 6], heads: vec![8] }.put(out);
     });
-    note(&|out| FreshnessReply { nonce: 7, head: Seq(8), parts: parts.clone() }.put(out));
-    note(&|out| {
+    encode(&|out| FreshnessReply { nonce: 7, head: Seq(8), parts: parts.clone() }.put(out));
+    encode(&|out| {
         let entries = vec![(other, Seq(5))];
         Listing { nonce: 7, part: 8, class: Class::Closed, entries }.put(out);
     });
-    note(&|out| Farewell { head: Seq(5) }.put(out));
+    encode(&|out| Farewell { head: Seq(5) }.put(out));
     let golden = [
         "01011b000000000007000000000000000900000000000000080000000a0000006162630000000000",
         "010e3b000200000007000000000000000900000000000000080000000a00000003000000000000000400000000000000050000000000000006000000000000006162630000000000",

@@ -3,16 +3,16 @@
 use super::*;
 
 #[tokio::test]
-async fn regions_without_a_link_hear_of_each_other_through_a_third_one() {
+async fn unlinked_regions_exchange_records_through_a_hub() {
     let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
-    let middle = gateway(&hub.meshes[0], &[("eu", None), ("us", None)]).await;
-    let _eu = gateway(&eu.meshes[0], &[("hub", middle.addr())]).await;
-    let _us = gateway(&us.meshes[0], &[("hub", middle.addr())]).await;
-    comes_via(&eu, "us", "hub").await;
-    comes_via(&us, "eu", "hub").await;
+    let hub_gateway = gateway(&hub.meshes[0], &[("eu", None), ("us", None)]).await;
+    let _eu = gateway(&eu.meshes[0], &[("hub", hub_gateway.addr())]).await;
+    let _us = gateway(&us.meshes[0], &[("hub", hub_gateway.addr())]).await;
+    wait_for_route(&eu, "us", "hub").await;
+    wait_for_route(&us, "eu", "hub").await;
     for key in 0..20 {
-        reaches(&eu, &us, key).await;
-        reaches(&us, &eu, key).await;
+        assert_propagates(&eu, &us, key).await;
+        assert_propagates(&us, &eu, key).await;
     }
     assert!(hub.users.reserve("ann").fill(1));
     eu.users.invalidate("ann").await.expect("published");
@@ -20,25 +20,26 @@ async fn regions_without_a_link_hear_of_each_other_through_a_third_one() {
 }
 
 #[tokio::test]
-async fn when_a_link_is_cut_records_go_another_way_and_nothing_is_flushed() {
+async fn link_failure_reroutes_without_a_flush() {
     let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
-    let here = gateway(&eu.meshes[0], &[("us", None), ("hub", None)]).await;
-    let there = gateway(&us.meshes[0], &[("eu", None), ("hub", None)]).await;
+    let eu_gateway = gateway(&eu.meshes[0], &[("us", None), ("hub", None)]).await;
+    let us_gateway = gateway(&us.meshes[0], &[("eu", None), ("hub", None)]).await;
     // A second gateway provides the direct link until it is dropped.
-    let direct = gateway(&eu.meshes[1], &[("us", there.addr())]).await;
+    let direct = gateway(&eu.meshes[1], &[("us", us_gateway.addr())]).await;
     for (side, other) in [(&us, "eu"), (&eu, "us")] {
-        knows(side, other, |known| known.gateways == 1 && known.age.is_some()).await;
+        wait_for_region(side, other, |known| known.gateways == 1 && known.age.is_some()).await;
     }
-    let middle = gateway(&hub.meshes[0], &[("eu", here.addr()), ("us", there.addr())]).await;
+    let hub_gateway =
+        gateway(&hub.meshes[0], &[("eu", eu_gateway.addr()), ("us", us_gateway.addr())]).await;
     for side in [&us, &eu] {
-        knows(side, "hub", |known| known.age.is_some()).await;
+        wait_for_region(side, "hub", |known| known.age.is_some()).await;
         // Barrier: the flush at first contact has been applied.
-        reaches(&hub, side, 1).await;
+        assert_propagates(&hub, side, 1).await;
         assert!(side.users.reserve("kept").fill(1));
     }
     // A younger gateway cannot account for records from before its start.
-    tokio::time::sleep(YOUNG).await;
-    let cleared = [&middle, &there].map(|gateway| gateway.status().cleared);
+    tokio::time::sleep(GATEWAY_WARMUP).await;
+    let cleared = [&hub_gateway, &us_gateway].map(|gateway| gateway.status().cleared);
     drop(direct);
     for key in 100..200_u64 {
         assert!(us.users.reserve(key.to_le_bytes()).fill(key));
@@ -49,30 +50,30 @@ async fn when_a_link_is_cut_records_go_another_way_and_nothing_is_flushed() {
     })
     .await;
     assert_eq!([&eu, &us].map(|side| side.users.get("kept")), [Some(1); 2]);
-    assert_eq!([&middle, &there].map(|gateway| gateway.status().cleared), cleared);
+    assert_eq!([&hub_gateway, &us_gateway].map(|gateway| gateway.status().cleared), cleared);
 }
 
 #[tokio::test]
-async fn a_gateway_that_takes_over_while_the_way_changes_flushes_nothing() {
+async fn gateway_failover_during_a_route_change_causes_no_flush() {
     let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
-    let there = gateway(&us.meshes[2], &[("eu", None)]).await;
-    let direct = gateway(&eu.meshes[1], &[("us", there.addr())]).await;
-    let middle = gateway(&hub.meshes[0], &[("eu", None), ("us", None)]).await;
-    let with_hub = [("hub", middle.addr())];
-    let (_here, one, other) = tokio::join!(
+    let us_gateway = gateway(&us.meshes[2], &[("eu", None)]).await;
+    let direct = gateway(&eu.meshes[1], &[("us", us_gateway.addr())]).await;
+    let hub_gateway = gateway(&hub.meshes[0], &[("eu", None), ("us", None)]).await;
+    let with_hub = [("hub", hub_gateway.addr())];
+    let (_eu_gateway, one, other) = tokio::join!(
         gateway(&eu.meshes[0], &with_hub),
         gateway(&us.meshes[0], &with_hub),
         gateway(&us.meshes[1], &with_hub),
     );
-    knows(&us, "hub", |known| known.gateways == 2 && known.age.is_some()).await;
-    tokio::time::sleep(YOUNG).await;
+    wait_for_region(&us, "hub", |known| known.gateways == 2 && known.age.is_some()).await;
+    tokio::time::sleep(GATEWAY_WARMUP).await;
     assert!(us.users.reserve("kept").fill(1));
 
-    let mut both = vec![one, other];
-    both.retain(|gateway| !gateway.status().regions[0].imports);
-    assert_eq!(both.len(), 1);
+    let mut standby = vec![one, other];
+    standby.retain(|gateway| !gateway.status().regions[0].imports);
+    assert_eq!(standby.len(), 1);
     drop(direct);
-    eventually("the link is down", || there.status().regions[0].connections == 0).await;
-    reaches(&eu, &us, 1).await;
+    eventually("the link is down", || us_gateway.status().regions[0].connections == 0).await;
+    assert_propagates(&eu, &us, 1).await;
     assert_eq!(us.users.get("kept"), Some(1));
 }

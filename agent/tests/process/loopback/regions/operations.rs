@@ -6,7 +6,7 @@ use weft::{OperationError, Priority, Raw, Regions, Versioned};
 use super::*;
 
 /// Timeout for waits that are expected to fail.
-const SHORT: Duration = Duration::from_millis(300);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Links `eu`, `hub` and `us` in a chain. The hub has one gateway for each neighbour.
 async fn chain(eu: Region) -> ([Region; 3], Vec<Gateway>, Regions) {
@@ -15,15 +15,15 @@ async fn chain(eu: Region) -> ([Region; 3], Vec<Gateway>, Regions) {
     let east = gateway(&hub.meshes[1], &[("us", None)]).await;
     let first = gateway(&eu.meshes[0], &[("hub", west.addr())]).await;
     let last = gateway(&us.meshes[0], &[("hub", east.addr())]).await;
-    comes_via(&eu, "us", "hub").await;
-    comes_via(&us, "eu", "hub").await;
+    wait_for_route(&eu, "us", "hub").await;
+    wait_for_route(&us, "eu", "hub").await;
     let regions = eu.meshes[2].regions().await.expect("open regions");
     regions.wait(Stage::Applied).await.expect("the initial flushes are applied");
     ([eu, hub, us], vec![first, west, east, last], regions)
 }
 
 #[tokio::test]
-async fn a_writer_waits_for_all_regions_or_a_quorum_and_any_peer_can_ask_later() {
+async fn writer_waits_for_all_regions_or_a_quorum_and_any_peer_reports_status() {
     let ([eu, hub, us], mut gateways, regions) = chain(region("eu").await).await;
     let write = || eu.users.invalidate("ann").wait(&regions, Stage::Applied);
     for _ in 0..50 {
@@ -33,11 +33,11 @@ async fn a_writer_waits_for_all_regions_or_a_quorum_and_any_peer_can_ask_later()
     }
 
     drop(gateways.pop());
-    knows(&eu, "us", |known| known.via.is_none()).await;
+    wait_for_region(&eu, "us", |known| known.via.is_none()).await;
     assert!(us.users.reserve("ann").fill(1));
     let id = write().quorum(1).await.expect("the hub applies it").id;
-    let late = write().timeout(SHORT).await;
-    assert!(matches!(late, Err(OperationError::TimedOut(_))), "{late:?}");
+    let result = write().timeout(SHORT_TIMEOUT).await;
+    assert!(matches!(result, Err(OperationError::TimedOut(_))), "{result:?}");
     let other = eu.meshes[1].regions().await.expect("open regions");
     assert_eq!(
         other.status(&id).await.expect("a local operation").to_string(),
@@ -46,24 +46,24 @@ async fn a_writer_waits_for_all_regions_or_a_quorum_and_any_peer_can_ask_later()
 
     // Replace every gateway on the route.
     gateways.clear();
-    let middle = gateway(&hub.meshes[2], &[("eu", None), ("us", None)]).await;
-    let _first = gateway(&eu.meshes[1], &[("hub", middle.addr())]).await;
-    let _last = gateway(&us.meshes[1], &[("hub", middle.addr())]).await;
+    let hub_gateway = gateway(&hub.meshes[2], &[("eu", None), ("us", None)]).await;
+    let _first = gateway(&eu.meshes[1], &[("hub", hub_gateway.addr())]).await;
+    let _last = gateway(&us.meshes[1], &[("hub", hub_gateway.addr())]).await;
     other.wait_for(&id, Stage::Applied).in_regions(["us"]).await.expect("the operation completes");
     assert_eq!(us.users.get("ann"), None);
-    let theirs = us.meshes[2].regions().await.expect("open regions");
-    assert_eq!(theirs.status(&id).await, Err(OperationError::Foreign("eu".into())));
+    let us_regions = us.meshes[2].regions().await.expect("open regions");
+    assert_eq!(us_regions.status(&id).await, Err(OperationError::Foreign("eu".into())));
     let stats = regions.stats();
     assert_eq!((stats.met, stats.timed_out, stats.pending), (52, 1, 0));
 }
 
 #[tokio::test]
-async fn what_can_t_be_waited_for_is_refused_before_it_is_published() {
+async fn unsatisfiable_wait_is_rejected_before_publishing() {
     use OperationError::{NotCarried, NotSentTo, TooFewRegions, TooMany, ZeroTimeout};
-    let ((eu, _here), (us, _there)) = two_linked().await;
+    let ((eu, _eu_gateway), (us, _us_gateway)) = linked_regions().await;
     let regions = eu.meshes[2].regions().await.expect("open regions");
-    knows(&eu, "us", |known| known.age.is_some()).await;
-    reaches(&us, &eu, 1).await;
+    wait_for_region(&eu, "us", |known| known.age.is_some()).await;
+    assert_propagates(&us, &eu, 1).await;
     assert!(eu.users.reserve("ann").fill(1));
     let (ann, stage) = (|| eu.users.invalidate("ann"), Stage::Applied);
     for (wait, error) in [
@@ -89,10 +89,10 @@ async fn what_can_t_be_waited_for_is_refused_before_it_is_published() {
 }
 
 #[tokio::test]
-async fn what_is_for_some_regions_passes_through_others_and_drops_nothing_there() {
+async fn scoped_records_pass_through_other_regions_without_effect() {
     let scopes = ["users us/* = us", "users eu/* = eu", "prices us/* = us", "prices = hub"];
     let scopes = scopes.map(|text| text.parse::<weft::Scope>().expect("a scope"));
-    let eu = region_of("eu", |peer| scopes.iter().cloned().fold(peer, MeshBuilder::scope)).await;
+    let eu = region_with("eu", |peer| scopes.iter().cloned().fold(peer, MeshBuilder::scope)).await;
     let ([eu, hub, us], gateways, regions) = chain(eu).await;
     let at_gateway = hub.meshes[0].cache::<u64>("users").expect("a cache");
     let (caches, keys) =
@@ -113,11 +113,11 @@ async fn what_is_for_some_regions_passes_through_others_and_drops_nothing_there(
         .wait(&regions, Stage::Applied)
         .await
         .expect("in time");
-    let left = caches.map(|cache| keys.map(|key| cache.get(key).unwrap_or(0)));
-    assert_eq!(left, [[1, 1, 1, 1, 0], [1, 1, 1, 1, 0], [0, 0, 0, 1, 0]]);
+    let remaining = caches.map(|cache| keys.map(|key| cache.get(key).unwrap_or(0)));
+    assert_eq!(remaining, [[1, 1, 1, 1, 0], [1, 1, 1, 1, 0], [0, 0, 0, 1, 0]]);
     assert_eq!(gateways[0].status().exported - exported, 5, "all but one record are exported");
-    let Some(WatchEvent::Applied(told)) = watch.next().await else { panic!("a record") };
-    assert_eq!((told.reason.as_deref(), told.region.as_deref()), (Some("last"), Some("eu")));
+    let Some(WatchEvent::Applied(event)) = watch.next().await else { panic!("a record") };
+    assert_eq!((event.reason.as_deref(), event.region.as_deref()), (Some("last"), Some("eu")));
 
     // Cascades ignore scopes, because dependent entries may be cached in any region.
     assert!(
@@ -147,45 +147,54 @@ async fn what_is_for_some_regions_passes_through_others_and_drops_nothing_there(
 }
 
 #[tokio::test]
-async fn a_high_priority_overtakes_what_a_link_has_yet_to_carry() {
-    const BEHIND: u64 = 1_000_000;
-    let ((eu, _here), (us, there)) = two_linked().await;
-    let theirs = us.meshes[2].regions().await.expect("open regions");
-    has_all(&eu, &us).await;
-    theirs.pause("eu", true).await.expect("open regions");
-    eventually("the import stops", || !there.status().regions[0].imports).await;
+async fn high_priority_record_overtakes_the_link_backlog() {
+    const BACKLOG: u64 = 1_000_000;
+    let ((eu, _eu_gateway), (us, us_gateway)) = linked_regions().await;
+    let us_regions = us.meshes[2].regions().await.expect("open regions");
+    wait_for_catch_up(&eu, &us).await;
+    us_regions.pause("eu", true).await.expect("open regions");
+    eventually("the import stops", || !us_gateway.status().regions[0].imports).await;
     assert!(us.users.reserve("price").fill(1) && us.users.reserve("stock").fill(1));
-    eu.users.invalidate_keys((0..BEHIND).map(u64::to_le_bytes)).await.expect("published");
+    eu.users.invalidate_keys((0..BACKLOG).map(u64::to_le_bytes)).await.expect("published");
     eu.users.invalidate("stock").acked(2).await.expect("the gateway acknowledges");
 
-    theirs.pause("eu", false).await.expect("open regions");
-    eventually("the import resumes", || there.status().imported > 0).await;
+    us_regions.pause("eu", false).await.expect("open regions");
+    eventually("the import resumes", || us_gateway.status().imported > 0).await;
     eu.users.invalidate("price").priority(Priority::High).await.expect("published");
     eventually("the price is invalidated", || us.users.get("price").is_none()).await;
     assert_eq!(us.users.get("stock"), Some(1));
 }
 
 #[tokio::test]
-async fn a_resync_drops_what_is_carried_in_one_region() {
+async fn resync_flushes_forwarded_namespaces_in_one_region() {
     let ([eu, hub, us], _gateways, regions) = chain(region("eu").await).await;
-    reaches(&us, &eu, 1).await;
+    assert_propagates(&us, &eu, 1).await;
     assert!(
-        [&eu.users, &hub.users, &hub.local, &us.users].iter().all(|one| one.reserve("k").fill(1))
+        [&eu.users, &hub.users, &hub.local, &us.users]
+            .iter()
+            .all(|cache| cache.reserve("k").fill(1))
     );
-    hub.meshes[2].regions().await.expect("open regions").resync("eu", SOON).await.expect("resync");
+    hub.meshes[2]
+        .regions()
+        .await
+        .expect("open regions")
+        .resync("eu", TIMEOUT)
+        .await
+        .expect("resync");
     regions.wait(Stage::Applied).await.expect("in time");
-    let left = [&eu.users, &hub.users, &hub.local, &us.users].map(|cache| cache.get("k"));
-    assert_eq!(left, [Some(1), None, Some(1), Some(1)]);
+    let remaining = [&eu.users, &hub.users, &hub.local, &us.users].map(|cache| cache.get("k"));
+    assert_eq!(remaining, [Some(1), None, Some(1), Some(1)]);
 }
 
 #[tokio::test]
-async fn no_gateway_vouches_for_a_namespace_that_it_does_not_carry() {
-    let ((eu, _here), _there) = two_linked().await;
+async fn progress_is_not_reported_for_a_namespace_that_the_link_does_not_forward() {
+    let ((eu, _eu_gateway), _us_gateway) = linked_regions().await;
     let other = Gateway::builder(&eu.meshes[1]).carry(["users", "local"]).link("us", key());
     let _other = other.start().await.expect("start the gateway");
     let regions = eu.meshes[2].regions().await.expect("open regions");
     eventually("the namespace is listed", || regions.carried().contains("local")).await;
     eu.users.invalidate("k").wait(&regions, Stage::Applied).await.expect("in time");
-    let late = eu.local.invalidate("k").wait(&regions, Stage::Applied).timeout(SHORT).await;
-    assert!(matches!(late, Err(OperationError::TimedOut(_))), "{late:?}");
+    let result =
+        eu.local.invalidate("k").wait(&regions, Stage::Applied).timeout(SHORT_TIMEOUT).await;
+    assert!(matches!(result, Err(OperationError::TimedOut(_))), "{result:?}");
 }

@@ -7,23 +7,26 @@ use weft::{HorizonPolicy, OperationError, Progress, PublishError, Raw, Replicate
 use super::*;
 
 /// A gateway and an application peer.
-async fn pair(name: &str, set_up: impl Fn(MeshBuilder) -> MeshBuilder) -> [Mesh; 2] {
+async fn pair(name: &str, configure: impl Fn(MeshBuilder) -> MeshBuilder) -> [Mesh; 2] {
     let builder =
         |number| peer("shop", &format!("{name}-{number}")).region(name).separate_regions();
-    let gateway = start(set_up(builder(0))).await;
-    let app = start(set_up(builder(1)).seed(gateway.status().addr.to_string())).await;
+    let gateway = start(configure(builder(0))).await;
+    let app = start(configure(builder(1)).seed(gateway.status().addr.to_string())).await;
     let meshes = [gateway, app];
-    all_see_each_other(&meshes).await;
+    wait_for_membership(&meshes).await;
     meshes
 }
 
 async fn link(eu: &Mesh, us: &Mesh) -> [Gateway; 2] {
     let builder = |mesh, other| Gateway::builder(mesh).carry(["users", "carts"]).link(other, key());
-    let there = builder(us, "eu").listen(ANY_PORT).start().await.expect("a free port");
-    let addr = there.addr().expect("gateway is listening").to_string();
-    let here = builder(eu, "us").dial("us", addr).start().await.expect("start the gateway");
-    eventually("both import", || [&here, &there].iter().all(|one| one.status().cleared > 0)).await;
-    [here, there]
+    let us_gateway = builder(us, "eu").listen(ANY_PORT).start().await.expect("a free port");
+    let addr = us_gateway.addr().expect("gateway is listening").to_string();
+    let eu_gateway = builder(eu, "us").dial("us", addr).start().await.expect("start the gateway");
+    eventually("both import", || {
+        [&eu_gateway, &us_gateway].iter().all(|gateway| gateway.status().cleared > 0)
+    })
+    .await;
+    [eu_gateway, us_gateway]
 }
 
 async fn carts(meshes: &[Mesh; 2]) -> [Replicated<Vec<u8>>; 2] {
@@ -31,7 +34,7 @@ async fn carts(meshes: &[Mesh; 2]) -> [Replicated<Vec<u8>>; 2] {
     <[_; 2]>::from(tokio::join!(first, second)).map(|opened| opened.expect("open succeeds"))
 }
 
-async fn warns(mesh: &Mesh, text: &str) {
+async fn wait_for_warning(mesh: &Mesh, text: &str) {
     eventually(text, || mesh.status().warnings.iter().any(|warning| warning.contains(text))).await;
 }
 
@@ -46,21 +49,21 @@ async fn wait(mesh: &Mesh, namespace: &str, timeout: Duration) -> Progress {
 }
 
 /// Long enough for a gateway that does not withhold `applied` to report it.
-const SHORT: Duration = Duration::from_secs(2);
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[tokio::test]
 async fn applied_is_withheld_until_the_importer_has_a_replica() {
     let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", |peer| peer));
-    let ours = carts(&eu).await;
-    ours[1].set("ann", &vec![1]).await.expect("published");
+    let eu_carts = carts(&eu).await;
+    eu_carts[1].set("ann", &vec![1]).await.expect("published");
     let _gateways = link(&eu[0], &us[0]).await;
-    assert!(wait(&eu[1], "carts", SHORT).await.stage < Stage::Imported);
-    warns(&us[0], "this gateway does not replicate").await;
-    assert_eq!(wait(&eu[1], "users", SOON).await.stage, Stage::Applied, "other namespaces work");
+    assert!(wait(&eu[1], "carts", SHORT_TIMEOUT).await.stage < Stage::Imported);
+    wait_for_warning(&us[0], "this gateway does not replicate").await;
+    assert_eq!(wait(&eu[1], "users", TIMEOUT).await.stage, Stage::Applied, "other namespaces work");
 
-    let theirs = carts(&us).await;
-    assert_eq!(wait(&eu[1], "carts", SOON).await.stage, Stage::Applied);
-    assert_eq!(theirs[1].get("ann").expect("any bytes"), Some(vec![1]));
+    let us_carts = carts(&us).await;
+    assert_eq!(wait(&eu[1], "carts", TIMEOUT).await.stage, Stage::Applied);
+    assert_eq!(us_carts[1].get("ann").expect("any bytes"), Some(vec![1]));
     let is_quiet = || !us[0].status().warnings.iter().any(|warning| warning.contains("carts"));
     eventually("the warning ends", is_quiet).await;
 }
@@ -70,32 +73,32 @@ async fn applied_is_withheld_if_regions_merge_differently() {
     let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", |peer| peer));
     let _gateways = link(&eu[0], &us[0]).await;
     let sums = us[0].replicated("carts", Raw).fold("sum", |old: u64, new| old + new).open();
-    let (ours, sums) = tokio::join!(carts(&eu), sums);
+    let (eu_carts, sums) = tokio::join!(carts(&eu), sums);
     let _sums = sums.expect("open succeeds");
-    ours[1].set("ann", &vec![1]).await.expect("published");
-    assert!(wait(&eu[1], "carts", SHORT).await.stage < Stage::Imported);
-    warns(&us[0], "different codec or merge function").await;
+    eu_carts[1].set("ann", &vec![1]).await.expect("published");
+    assert!(wait(&eu[1], "carts", SHORT_TIMEOUT).await.stage < Stage::Imported);
+    wait_for_warning(&us[0], "different codec or merge function").await;
 }
 
 #[tokio::test]
 async fn applied_waits_for_large_values_and_for_values_that_left_the_log() {
     let small_log = |peer: MeshBuilder| peer.log_bytes(LOG_BYTES_MIN);
     let (eu, us) = tokio::join!(pair("eu", small_log), pair("us", |peer| peer));
-    let (ours, theirs) = tokio::join!(carts(&eu), carts(&us));
-    let [_here, there] = link(&eu[0], &us[0]).await;
+    let (eu_carts, us_carts) = tokio::join!(carts(&eu), carts(&us));
+    let [_eu_gateway, us_gateway] = link(&eu[0], &us[0]).await;
     let importing = us[0].regions().await.expect("open succeeds");
     for (round, is_paused) in [false, true].into_iter().enumerate() {
         if is_paused {
             importing.pause("eu", true).await.expect("published");
-            eventually("the import stops", || !there.status().regions[0].imports).await;
+            eventually("the import stops", || !us_gateway.status().regions[0].imports).await;
         }
         let value = |key| replicated::noise(4 * round + key, 1_000_000);
         for key in 0..4 {
-            ours[1].set(key.to_string(), &value(key)).await.expect("published");
+            eu_carts[1].set(key.to_string(), &value(key)).await.expect("published");
         }
         importing.pause("eu", false).await.expect("published");
-        assert_eq!(wait(&eu[1], "carts", SOON).await.stage, Stage::Applied);
-        let found: Vec<_> = (0..4).map(|key| theirs[1].get(format!("{key}"))).collect();
+        assert_eq!(wait(&eu[1], "carts", TIMEOUT).await.stage, Stage::Applied);
+        let found: Vec<_> = (0..4).map(|key| us_carts[1].get(format!("{key}"))).collect();
         for (key, found) in found.into_iter().enumerate() {
             assert!(found.expect("any bytes") == Some(value(key)), "key {key}, round {round}");
         }
@@ -107,20 +110,20 @@ async fn silent_seed_is_awaited_if_strict_and_named_as_down_otherwise() {
     let silent = UdpSocket::bind(ANY_PORT).expect("a free port");
     let seed = silent.local_addr().expect("socket is bound").to_string();
     let with_policy = async |policy| {
-        let set_up = |peer: MeshBuilder| peer.horizon_policy(policy).seed(&seed);
-        let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", set_up));
-        let [here, _there] = link(&eu[0], &us[0]).await;
-        warns(&us[0], &format!("seeds have never answered ({seed})")).await;
+        let configure = |peer: MeshBuilder| peer.horizon_policy(policy).seed(&seed);
+        let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", configure));
+        let [eu_gateway, _us_gateway] = link(&eu[0], &us[0]).await;
+        wait_for_warning(&us[0], &format!("seeds have never answered ({seed})")).await;
         let regions = eu[1].regions().await.expect("open succeeds");
-        let (id, deadline) = (regions.id().await.expect("an ID"), Instant::now() + SOON);
+        let (id, deadline) = (regions.id().await.expect("an ID"), Instant::now() + TIMEOUT);
         loop {
             let progress =
                 regions.status(&id).await.expect("a local operation").regions.remove("us");
-            if let Some(progress) = progress.filter(|one| one.stage >= Stage::Imported) {
-                break (progress, here.status().regions[0].age);
+            if let Some(progress) = progress.filter(|progress| progress.stage >= Stage::Imported) {
+                break (progress, eu_gateway.status().regions[0].age);
             }
             assert!(Instant::now() < deadline, "the other region does not respond");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
     let ((strict, lag), (available, _)) =
@@ -132,22 +135,25 @@ async fn silent_seed_is_awaited_if_strict_and_named_as_down_otherwise() {
 #[tokio::test]
 async fn restarted_gateway_without_seeds_withholds_lag_until_it_is_found() {
     let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", |peer| peer));
-    let eu_gateway = Gateway::builder(&eu[0]).carry(["users"]).link("us", key()).listen(ANY_PORT);
-    let here = [eu_gateway.start().await.expect("a free port")];
-    let before = dials(&us[0], "eu", &here).await;
-    eventually("the lag is known", || here[0].status().regions[0].age.is_some()).await;
+    let builder = Gateway::builder(&eu[0]).carry(["users"]).link("us", key()).listen(ANY_PORT);
+    let eu_gateway = [builder.start().await.expect("a free port")];
+    let before = dialing_gateway(&us[0], "eu", &eu_gateway).await;
+    eventually("the lag is known", || eu_gateway[0].status().regions[0].age.is_some()).await;
     drop(before);
 
     let alone = start(peer("shop", "us-2").region("us").separate_regions()).await;
-    let _after = dials(&alone, "eu", &here).await;
+    let _after = dialing_gateway(&alone, "eu", &eu_gateway).await;
     let started = Instant::now();
-    warns(&alone, "waiting for its peers to find it").await;
+    wait_for_warning(&alone, "waiting for its peers to find it").await;
     let elapsed = started.elapsed();
-    assert!(here[0].status().regions[0].age >= Some(elapsed), "the lag has grown since the start");
+    assert!(
+        eu_gateway[0].status().regions[0].age >= Some(elapsed),
+        "the lag has grown since the start"
+    );
 
     let finder = peer("shop", "us-3").region("us").separate_regions();
     let _finder = start(finder.seed(alone.status().addr.to_string())).await;
-    let is_fresh = || here[0].status().regions[0].age < Some(started.elapsed());
+    let is_fresh = || eu_gateway[0].status().regions[0].age < Some(started.elapsed());
     eventually("the lag is reported again", is_fresh).await;
 }
 
@@ -155,11 +161,11 @@ async fn restarted_gateway_without_seeds_withholds_lag_until_it_is_found() {
 async fn region_names_asks_a_gateway_without_becoming_a_replica() {
     let eu = pair("eu", |peer| peer).await;
     assert_eq!(eu[1].region_names().await, None);
-    let gateway = listens(&eu[0], "us").await;
-    let deadline = Instant::now() + SOON;
+    let gateway = listening_gateway(&eu[0], "us").await;
+    let deadline = Instant::now() + TIMEOUT;
     while eu[1].region_names().await != Some(["us".to_owned()].into()) {
         assert!(Instant::now() < deadline, "{:?}", gateway.status());
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
