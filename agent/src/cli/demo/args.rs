@@ -57,7 +57,7 @@ pub(crate) struct DemoArgs {
     pub(super) keys: u32,
     /// Zipf exponent of key popularity, from 0 (uniform) to 5
     #[arg(long, default_value_t = 0.99, value_name = "SKEW", conflicts_with = "trace",
-          value_parser = skew)]
+          value_parser = parse_skew)]
     pub(super) zipf: f64,
     /// Replay keys from a trace of little-endian 32-bit integers, optionally compressed (.zst)
     #[arg(long, value_name = "FILE")]
