@@ -56,7 +56,7 @@ fn save_cursor(cursor: Option<&Cursor>, file: &Path) -> anyhow::Result<()> {
     Ok(fs::rename(new, file)?)
 }
 
-/// Starts a mock HTTP cache and returns its URL. `DELETE /PAGE` purges one page, `DELETE /` all.
+/// Starts a mock HTTP cache and returns its URL. `DELETE /PAGE_KEYS_MAX` purges one page, `DELETE /` all.
 async fn web_cache(pages: Arc<Mutex<BTreeSet<String>>>) -> anyhow::Result<String> {
     let all = Arc::clone(&pages);
     let drop_one = move |extract::Path(page): extract::Path<String>| async move {

@@ -35,7 +35,7 @@ fn delays() -> impl Iterator<Item = Duration> {
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send + 'a>>;
 
 /// The object-safe form of [`Store`].
-trait AnyStore: Send + Sync {
+trait DynStore: Send + Sync {
     fn get_many<'a>(&'a self, keys: &'a [&'a [u8]]) -> BoxFuture<'a, Vec<Option<Stored>>>;
     fn write<'a>(&'a self, changes: &'a [Change]) -> BoxFuture<'a, ()>;
     fn scan<'a>(
@@ -48,7 +48,7 @@ trait AnyStore: Send + Sync {
     fn settle_writes(&self) -> BoxFuture<'_, ()>;
 }
 
-impl<S: Store> AnyStore for S {
+impl<S: Store> DynStore for S {
     fn get_many<'a>(&'a self, keys: &'a [&'a [u8]]) -> BoxFuture<'a, Vec<Option<Stored>>> {
         Box::pin(Store::get_many(self, keys))
     }
@@ -76,16 +76,16 @@ impl<S: Store> AnyStore for S {
 }
 
 /// A store with its circuit breakers and call counters.
-pub(crate) struct Calls {
-    store: Box<dyn AnyStore>,
+pub(crate) struct StoreClient {
+    store: Box<dyn DynStore>,
     fences_writes: bool,
     /// The timeout of each attempt.
     pub(crate) timeout: Duration,
     /// Indexed by [`Operation`].
     breakers: Mutex<[Breaker; 3]>,
     write_permits: Arc<Semaphore>,
-    calls: AtomicU64,
-    failed: AtomicU64,
+    attempts: AtomicU64,
+    failures: AtomicU64,
 }
 
 /// A write, shared by its caller and its attempts.
@@ -135,12 +135,12 @@ impl Drop for Write {
 }
 
 impl Operation {
-    fn of(changes: &[Change]) -> Self {
+    fn for_changes(changes: &[Change]) -> Self {
         if changes.iter().any(|change| change.value.is_some()) { Self::Put } else { Self::Delete }
     }
 }
 
-impl Calls {
+impl StoreClient {
     pub(crate) fn new(store: impl Store, timeout: Duration) -> Self {
         Self {
             fences_writes: store.fences_writes(),
@@ -148,8 +148,8 @@ impl Calls {
             timeout,
             breakers: Mutex::default(),
             write_permits: Arc::new(Semaphore::new(WRITES_MAX)),
-            calls: AtomicU64::new(0),
-            failed: AtomicU64::new(0),
+            attempts: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
         }
     }
 
@@ -173,7 +173,7 @@ impl Calls {
 
     /// Sends a write, and retries it after transient errors other than a timeout.
     pub(crate) async fn write(self: &Arc<Self>, write: Arc<Write>) -> Result<(), StoreError> {
-        let (operation, mut delays) = (Operation::of(&write.changes), delays());
+        let (operation, mut delays) = (Operation::for_changes(&write.changes), delays());
         loop {
             let attempt = Attempt::begin(self, operation)?;
             let response = self.send(&write, self.timeout).await;
@@ -197,27 +197,27 @@ impl Calls {
         write: Arc<Write>,
         limit: Duration,
     ) -> Option<Result<(), StoreError>> {
-        self.calls.fetch_add(1, Relaxed);
+        self.attempts.fetch_add(1, Relaxed);
         let response = self.send(&write, limit).await;
         if matches!(response, None | Some(Err(StoreError::Transient(_)))) {
-            self.failed.fetch_add(1, Relaxed);
+            self.failures.fetch_add(1, Relaxed);
         } else {
-            self.record_response(Operation::of(&write.changes));
+            self.record_response(Operation::for_changes(&write.changes));
         }
         response
     }
 
     pub(crate) async fn sweep(&self) -> Result<(), StoreError> {
-        within(BACKGROUND_TIMEOUT, self.store.sweep()).await
+        with_timeout(BACKGROUND_TIMEOUT, self.store.sweep()).await
     }
 
     pub(crate) async fn settle_writes(&self) -> Result<(), StoreError> {
-        within(BACKGROUND_TIMEOUT, self.store.settle_writes()).await
+        with_timeout(BACKGROUND_TIMEOUT, self.store.settle_writes()).await
     }
 
     /// Fails if the breaker would reject `changes` now.
     pub(crate) fn check_breaker(&self, changes: &[Change]) -> Result<(), StoreError> {
-        self.lock()[Operation::of(changes) as usize].check()
+        self.lock()[Operation::for_changes(changes) as usize].check()
     }
 
     /// Returns `true` if any breaker is open.
@@ -227,7 +227,7 @@ impl Calls {
 
     /// Returns the number of attempts, and of those that timed out or failed transiently.
     pub(crate) fn counts(&self) -> [u64; 2] {
-        [&self.calls, &self.failed].map(|count| count.load(Relaxed))
+        [&self.attempts, &self.failures].map(|count| count.load(Relaxed))
     }
 
     /// Runs one attempt in a task that outlives a cancelled caller. Returns `None` on a timeout.
@@ -242,13 +242,13 @@ impl Calls {
         };
         let was_in_doubt = write.is_in_doubt.swap(true, Relaxed);
         let (respond, response) = oneshot::channel();
-        let (calls, shared) = (Arc::clone(self), Arc::clone(write));
+        let (client, shared) = (Arc::clone(self), Arc::clone(write));
         tokio::spawn(async move {
             let _permit = permit;
-            let mut attempt = calls.store.write(&shared.changes);
+            let mut attempt = client.store.write(&shared.changes);
             let result = timeout(limit, &mut attempt).await.ok();
             // Sending fails if the caller was cancelled, which leaves the write in doubt.
-            if result.is_none() && !calls.fences_writes {
+            if result.is_none() && !client.fences_writes {
                 let _ = respond.send(None);
                 let _ = attempt.await;
             } else {
@@ -269,12 +269,12 @@ impl Calls {
 
     async fn read<'a, T>(
         &'a self,
-        call: impl Fn(&'a dyn AnyStore) -> BoxFuture<'a, T>,
+        call: impl Fn(&'a dyn DynStore) -> BoxFuture<'a, T>,
     ) -> Result<T, StoreError> {
         let mut delays = delays();
         loop {
             let attempt = Attempt::begin(self, Operation::Read)?;
-            let result = within(self.timeout, call(&*self.store)).await;
+            let result = with_timeout(self.timeout, call(&*self.store)).await;
             attempt.end(&result);
             match (result, delays.next()) {
                 (Err(StoreError::Transient(_)), Some(delay)) if !self.is_open(Operation::Read) => {
@@ -296,9 +296,9 @@ impl Calls {
     /// more failure reopens them.
     fn record_response(&self, operation: Operation) {
         let mut breakers = self.lock();
-        let own = &mut breakers[operation as usize];
-        own.consecutive_failures = 0;
-        let has_recovered = own.open_until.take().is_some();
+        let breaker = &mut breakers[operation as usize];
+        breaker.consecutive_failures = 0;
+        let has_recovered = breaker.open_until.take().is_some();
         for other in breakers.iter_mut() {
             let is_probing = other.is_probing;
             other.open_until.take_if(|at| has_recovered || (!is_probing && *at <= Instant::now()));
@@ -320,7 +320,7 @@ impl Breaker {
     }
 }
 
-async fn within<T>(limit: Duration, call: BoxFuture<'_, T>) -> Result<T, StoreError> {
+async fn with_timeout<T>(limit: Duration, call: BoxFuture<'_, T>) -> Result<T, StoreError> {
     timeout(limit, call).await.unwrap_or_else(|_| Err(timed_out(limit)))
 }
 
@@ -330,30 +330,30 @@ fn timed_out(limit: Duration) -> StoreError {
 
 /// An attempt that a breaker has admitted. A cancelled attempt counts as neither outcome.
 struct Attempt<'a> {
-    calls: &'a Calls,
+    client: &'a StoreClient,
     operation: Operation,
     is_probe: bool,
 }
 
 impl<'a> Attempt<'a> {
-    fn begin(calls: &'a Calls, operation: Operation) -> Result<Self, StoreError> {
-        let breaker = &mut calls.lock()[operation as usize];
+    fn begin(client: &'a StoreClient, operation: Operation) -> Result<Self, StoreError> {
+        let breaker = &mut client.lock()[operation as usize];
         breaker.check()?;
         let is_probe = breaker.open_until.is_some();
         breaker.is_probing |= is_probe;
-        calls.calls.fetch_add(1, Relaxed);
-        Ok(Self { calls, operation, is_probe })
+        client.attempts.fetch_add(1, Relaxed);
+        Ok(Self { client, operation, is_probe })
     }
 
     fn end<T>(self, result: &Result<T, StoreError>) {
         let Err(error @ StoreError::Transient(_)) = result else {
-            return self.calls.record_response(self.operation);
+            return self.client.record_response(self.operation);
         };
-        self.calls.failed.fetch_add(1, Relaxed);
-        if !self.calls.is_open(self.operation) {
+        self.client.failures.fetch_add(1, Relaxed);
+        if !self.client.is_open(self.operation) {
             tracing::warn!(%error, "store call failed");
         }
-        let breaker = &mut self.calls.lock()[self.operation as usize];
+        let breaker = &mut self.client.lock()[self.operation as usize];
         breaker.consecutive_failures = breaker.consecutive_failures.saturating_add(1);
         if breaker.consecutive_failures >= FAILURES_MAX {
             breaker.open_until = Some(Instant::now() + RETRY_AFTER);
@@ -364,7 +364,7 @@ impl<'a> Attempt<'a> {
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         if self.is_probe {
-            self.calls.lock()[self.operation as usize].is_probing = false;
+            self.client.lock()[self.operation as usize].is_probing = false;
         }
     }
 }

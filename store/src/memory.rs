@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::store::{Change, PAGE_BYTES_MAX, Page, Store, StoreError, Stored};
 
 /// A value and its expiry time.
-type Kept = (Stored, Option<Instant>);
+type Entry = (Stored, Option<Instant>);
 
 /// An in-memory store for tests and single-process services.
 ///
@@ -22,7 +22,7 @@ pub struct MemoryStore {
 
 #[derive(Debug, Default)]
 struct State {
-    values: BTreeMap<Vec<u8>, Kept>,
+    values: BTreeMap<Vec<u8>, Entry>,
     /// The keys that expire, so that a sweep visits no others.
     expiry: BTreeSet<(Instant, Vec<u8>)>,
     bytes: usize,
@@ -30,23 +30,25 @@ struct State {
 
 impl State {
     fn insert(&mut self, key: &[u8], value: &Stored) {
-        let until = value.ttl.and_then(|ttl| Instant::now().checked_add(ttl));
-        self.expiry.extend(until.map(|until| (until, key.to_vec())));
+        let expires_at = value.ttl.and_then(|ttl| Instant::now().checked_add(ttl));
+        self.expiry.extend(expires_at.map(|expires_at| (expires_at, key.to_vec())));
         self.bytes += size(key, value);
-        self.values.insert(key.to_vec(), (value.clone(), until));
+        self.values.insert(key.to_vec(), (value.clone(), expires_at));
     }
 
     fn remove(&mut self, key: &[u8]) {
-        let Some((key, (value, until))) = self.values.remove_entry(key) else { return };
+        let Some((key, (value, expires_at))) = self.values.remove_entry(key) else { return };
         self.bytes -= size(&key, &value);
-        if let Some(until) = until {
-            self.expiry.remove(&(until, key));
+        if let Some(expires_at) = expires_at {
+            self.expiry.remove(&(expires_at, key));
         }
     }
 
     fn remove_expired(&mut self) {
         let now = Instant::now();
-        while let Some((_, key)) = self.expiry.first().filter(|(until, _)| *until <= now).cloned() {
+        while let Some((_, key)) =
+            self.expiry.first().filter(|(expires_at, _)| *expires_at <= now).cloned()
+        {
             self.remove(&key);
         }
     }
@@ -79,33 +81,35 @@ impl MemoryStore {
 }
 
 /// Returns the value with its remaining time to live, unless it has expired.
-fn now(kept: &Kept) -> Option<Stored> {
-    let (stored, until) = kept;
-    let left = until.map(|until| until.saturating_duration_since(Instant::now()));
-    (left != Some(std::time::Duration::ZERO)).then(|| Stored { ttl: left, ..stored.clone() })
+fn live_value(entry: &Entry) -> Option<Stored> {
+    let (stored, expires_at) = entry;
+    let remaining =
+        expires_at.map(|expires_at| expires_at.saturating_duration_since(Instant::now()));
+    (remaining != Some(std::time::Duration::ZERO))
+        .then(|| Stored { ttl: remaining, ..stored.clone() })
 }
 
 impl Store for MemoryStore {
     async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
         let state = self.lock();
-        Ok(keys.iter().map(|key| state.values.get(*key).and_then(now)).collect())
+        Ok(keys.iter().map(|key| state.values.get(*key).and_then(live_value)).collect())
     }
 
     async fn write(&self, changes: &[Change]) -> Result<(), StoreError> {
         let mut state = self.lock();
         state.remove_expired();
-        let (mut more, mut less) = (0, 0);
+        let (mut added, mut removed) = (0, 0);
         for Change { key, value } in changes {
-            more += value.as_ref().map_or(0, |value| size(key, value));
-            less += state.values.get(key).map_or(0, |(value, _)| size(key, value));
+            added += value.as_ref().map_or(0, |value| size(key, value));
+            removed += state.values.get(key).map_or(0, |(value, _)| size(key, value));
         }
-        let bytes = state.bytes + more - less;
-        if bytes > self.limit && more > less {
-            let full =
+        let bytes = state.bytes + added - removed;
+        if bytes > self.limit && added > removed {
+            let message =
                 format!("{bytes} bytes would exceed the memory limit of {} bytes", self.limit);
             let kind =
-                if more > self.limit { StoreError::Permanent } else { StoreError::Transient };
-            return Err(kind(full.into()));
+                if added > self.limit { StoreError::Permanent } else { StoreError::Transient };
+            return Err(kind(message.into()));
         }
         for Change { key, value } in changes {
             state.remove(key);
@@ -124,20 +128,20 @@ impl Store for MemoryStore {
     ) -> Result<Page, StoreError> {
         let state = self.lock();
         let from = from.map_or(Bound::Included(prefix), Bound::Excluded);
-        let mut found = state.values.range::<[u8], _>((from, Bound::Unbounded));
+        let mut range = state.values.range::<[u8], _>((from, Bound::Unbounded));
         let (mut page, mut bytes) = (Page::default(), 0);
-        for (key, kept) in found.by_ref().take(limit.max(1)) {
+        for (key, entry) in range.by_ref().take(limit.max(1)) {
             if !key.starts_with(prefix) {
                 return Ok(Page { next: None, ..page });
             }
-            bytes += size(key, &kept.0);
+            bytes += size(key, &entry.0);
             if bytes > PAGE_BYTES_MAX && page.next.is_some() {
                 return Ok(page);
             }
             page.next = Some(key.clone());
-            page.entries.extend(now(kept).map(|stored| (key.clone(), stored)));
+            page.entries.extend(live_value(entry).map(|stored| (key.clone(), stored)));
         }
-        if found.next().is_none() {
+        if range.next().is_none() {
             page.next = None;
         }
         Ok(page)

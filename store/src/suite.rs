@@ -20,7 +20,7 @@ use crate::memory::MemoryStore;
 use crate::store::{Change, Store, StoreError, Stored};
 
 /// How long a case retries an operation or waits for a value to expire.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A failed test case.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,16 +42,16 @@ pub async fn run<S: Store>(new_store: impl AsyncFn(&'static str) -> S) -> Vec<Fa
     for (case, check) in cases::<S>() {
         let store = Arc::new(new_store(case).await);
         if let Err(error) = tokio::spawn(check(store)).await {
-            let said = match error.try_into_panic() {
+            let message = match error.try_into_panic() {
                 Ok(panic) => match panic.downcast::<String>() {
-                    Ok(said) => *said,
+                    Ok(message) => *message,
                     Err(panic) => {
                         panic.downcast_ref::<&str>().copied().unwrap_or("a panic").to_owned()
                     }
                 },
                 Err(error) => error.to_string(),
             };
-            failures.push(Failure { case, said });
+            failures.push(Failure { case, said: message });
         }
     }
     failures
@@ -94,24 +94,24 @@ fn delete(key: impl AsRef<[u8]>) -> Change {
 
 /// Returns `true` after a transient error before the timeout, and panics after any other error. A
 /// store may abort one of two deadlocked transactions, so transient errors are expected.
-fn is_busy(done: Result<(), StoreError>, began: Instant) -> bool {
-    let is_busy = began.elapsed() < PATIENCE && done.as_ref().is_err_and(StoreError::is_transient);
+fn is_busy(result: Result<(), StoreError>, start: Instant) -> bool {
+    let is_busy = start.elapsed() < TIMEOUT && result.as_ref().is_err_and(StoreError::is_transient);
     if !is_busy {
-        done.expect("store operation failed");
+        result.expect("store operation failed");
     }
     is_busy
 }
 
 async fn write<S: Store>(store: &S, changes: impl AsRef<[Change]>) {
-    let began = Instant::now();
-    while is_busy(store.write(changes.as_ref()).await, began) {
+    let start = Instant::now();
+    while is_busy(store.write(changes.as_ref()).await, start) {
         sleep(Duration::from_millis(5)).await;
     }
 }
 
 async fn sweep<S: Store>(store: &S) {
-    let began = Instant::now();
-    while is_busy(store.sweep().await, began) {
+    let start = Instant::now();
+    while is_busy(store.sweep().await, start) {
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -127,9 +127,9 @@ async fn get<S: Store>(store: &S, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
 }
 
 async fn is_gone<S: Store>(store: &S, key: &str) {
-    let began = Instant::now();
+    let start = Instant::now();
     while get(store, key).await.is_some() {
-        assert!(began.elapsed() < PATIENCE, "{key} did not expire");
+        assert!(start.elapsed() < TIMEOUT, "{key} did not expire");
         sleep(Duration::from_millis(5)).await;
     }
 }
@@ -348,11 +348,11 @@ cases! {
         assert_eq!(get(&*store, "b").await, Some(b"1".to_vec()));
     }
     a_value_is_there_until_its_time_is_over(store) {
-        let began = Instant::now();
+        let start = Instant::now();
         write(&*store, [put_for("a", "1", 300)]).await;
         is_gone(&*store, "a").await;
         // Some stores round to milliseconds.
-        assert!(began.elapsed() >= Duration::from_millis(295), "{:?}", began.elapsed());
+        assert!(start.elapsed() >= Duration::from_millis(295), "{:?}", start.elapsed());
     }
     the_shortest_time_is_over_soon(store) {
         let stored = Stored { ttl: Some(Duration::from_micros(10)), ..value("1") };

@@ -42,7 +42,7 @@ impl Release {
 }
 
 /// Asserts that `values` contains exactly `expected`.
-fn assert_holds<V>(values: &Replicated<V>, expected: &[(&[u8], V)])
+fn assert_contains_exactly<V>(values: &Replicated<V>, expected: &[(&[u8], V)])
 where
     V: Clone + Send + Sync + PartialEq + std::fmt::Debug + 'static,
 {
@@ -63,25 +63,25 @@ async fn snapshots_keep_values_tags_and_deletions() {
         (b"bob", "tagged"),
         (b"\xff\0", "binary key"),
     ];
-    assert_holds(&plain, &expected.map(|(key, value)| (key, value.to_owned())));
+    assert_contains_exactly(&plain, &expected.map(|(key, value)| (key, value.to_owned())));
     assert_eq!(plain.meta("bob").unwrap().unwrap().tags, [b"staff"]);
 
     let carts = release.snapshot::<Vec<u8>>("held-dir/carts.held", Raw).open().await.unwrap();
     let expected: [(&[u8], &[u8]); 3] =
         [(b"ann", b"3 apples"), (b"bob", b"1 pear"), (b"bytes", b"\0\xff\n")];
-    assert_holds(&carts, &expected.map(|(key, value)| (key, value.to_vec())));
+    assert_contains_exactly(&carts, &expected.map(|(key, value)| (key, value.to_vec())));
 
     let large = release.snapshot::<Vec<u8>>("large.held", Raw).open().await.unwrap();
-    assert_holds(&large, &[(b"blob", (0..251).cycle().take(150_000).collect())]);
+    assert_contains_exactly(&large, &[(b"blob", (0..251).cycle().take(150_000).collect())]);
 }
 
 #[tokio::test]
 async fn snapshots_keep_merged_values() {
     let release = Release::new().await;
     let fold = release.snapshot("fold.held", Raw).fold("sum", |old: u64, new| old + new);
-    assert_holds(&fold.open().await.unwrap(), &[(b"home", 42), (b"about", 7)]);
+    assert_contains_exactly(&fold.open().await.unwrap(), &[(b"home", 42), (b"about", 7)]);
     let join = release.snapshot("join.held", Raw).join("max", |a: u64, b| a.max(b));
-    assert_holds(&join.open().await.unwrap(), &[(b"score", 9)]);
+    assert_contains_exactly(&join.open().await.unwrap(), &[(b"score", 9)]);
 }
 
 #[tokio::test]
@@ -90,7 +90,10 @@ async fn snapshots_keep_serde_values() {
     for builder in
         [release.snapshot("json.held", Json), release.snapshot("postcard.held", Postcard)]
     {
-        assert_holds(&builder.open().await.unwrap(), &[(b"ann", ("Ann".to_owned(), 36_u32))]);
+        assert_contains_exactly(
+            &builder.open().await.unwrap(),
+            &[(b"ann", ("Ann".to_owned(), 36_u32))],
+        );
     }
 }
 

@@ -157,7 +157,7 @@ impl Replica {
         self.round.is_none() && take(&mut self.has_unannounced)
     }
 
-    /// Merges the other replica's entries in a hash range. If the response `is_late` or
+    /// Merges the other replica's entries in a hash range. If the response `is_blocked` or
     /// `is_unverified`, their times to live may be too long.
     fn merge_entries(
         &mut self,

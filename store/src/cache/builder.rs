@@ -9,21 +9,22 @@ use tokio::time::{MissedTickBehavior, interval};
 use weft::{CacheBuilder, CacheError, Codec, LoadingBuilder};
 
 use super::compare::Differences;
-use super::in_doubt::Doubts;
+use super::in_doubt::InDoubtTracker;
 use super::order::{Order, Scope};
-use super::rows::{FromStore, Rows, TagsOf};
-use super::write_behind::{Owed, Writer};
+use super::rows::{Rows, StoreLoader, TagsFn};
+use super::write_behind::{WriteQueue, Writer};
 use super::{Shared, StoredCache};
-use crate::client::Calls;
+use crate::client::StoreClient;
 use crate::store::Store;
 
 /// The default timeout of a store call.
-const TIMEOUT: Duration = Duration::from_secs(2);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The interval at which the store removes expired values.
-const SWEEP_EVERY: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
-type LoadsOf<V> = Box<dyn FnOnce(LoadingBuilder<Option<V>>) -> LoadingBuilder<Option<V>> + Send>;
+type ConfigureLoads<V> =
+    Box<dyn FnOnce(LoadingBuilder<Option<V>>) -> LoadingBuilder<Option<V>> + Send>;
 
 /// Configures a [`StoredCache`]. Created by [`StoredCache::builder`].
 #[must_use = "the cache is not created until you call `build`"]
@@ -32,9 +33,9 @@ pub struct StoredBuilder<V, S, C> {
     store: S,
     codec: C,
     timeout: Duration,
-    owed: usize,
-    tags: Option<TagsOf<V>>,
-    loads: Option<LoadsOf<V>>,
+    queue_keys_max: usize,
+    tags: Option<TagsFn<V>>,
+    loads: Option<ConfigureLoads<V>>,
 }
 
 impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
@@ -44,8 +45,8 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         store: S,
         codec: C,
     ) -> StoredBuilder<V, S, C> {
-        let (timeout, owed, tags, loads) = (TIMEOUT, 0, None, None);
-        StoredBuilder { cache, store, codec, timeout, owed, tags, loads }
+        let (timeout, queue_keys_max, tags, loads) = (DEFAULT_TIMEOUT, 0, None, None);
+        StoredBuilder { cache, store, codec, timeout, queue_keys_max, tags, loads }
     }
 }
 
@@ -69,7 +70,7 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     /// so a queued [`put_many`](StoredCache::put_many) is not atomic.
     #[doc(alias("write_behind", "write_back"))]
     pub fn owed_writes(mut self, changes: usize) -> Self {
-        self.owed = changes;
+        self.queue_keys_max = changes;
         self
     }
 
@@ -96,9 +97,9 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     /// ```
     pub fn loads(
         mut self,
-        set_up: impl FnOnce(LoadingBuilder<Option<V>>) -> LoadingBuilder<Option<V>> + Send + 'static,
+        configure: impl FnOnce(LoadingBuilder<Option<V>>) -> LoadingBuilder<Option<V>> + Send + 'static,
     ) -> Self {
-        self.loads = Some(Box::new(set_up));
+        self.loads = Some(Box::new(configure));
         self
     }
 
@@ -108,32 +109,33 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     ///
     /// Same as [`LoadingBuilder::build`].
     pub fn build(self) -> Result<StoredCache<V>, CacheError> {
-        let Self { cache, store, codec, timeout, owed, tags, loads } = self;
+        let Self { cache, store, codec, timeout, queue_keys_max, tags, loads } = self;
         let runtime = Handle::try_current().map_err(|_| CacheError::NoRuntime)?;
         let store_scope = store.write_scope().map(Scope::Store);
-        let rows = Arc::new(Rows::new(Calls::new(store, timeout), codec, tags));
-        let owed = Arc::new(Owed::new(owed));
-        let loader = FromStore { rows: Arc::clone(&rows), owed: Arc::clone(&owed) };
+        let rows = Arc::new(Rows::new(StoreClient::new(store, timeout), codec, tags));
+        let queue = Arc::new(WriteQueue::new(queue_keys_max));
+        let loader = StoreLoader { rows: Arc::clone(&rows), queue: Arc::clone(&queue) };
         let builder = cache.loader(loader);
         let cache = match loads {
-            Some(set_up) => set_up(builder).build()?,
+            Some(configure) => configure(builder).build()?,
             None => builder.build()?,
         };
         let differences = Arc::<Differences>::default();
         let scopes = store_scope.into_iter().chain([Scope::Cache(cache.instance_id())]);
-        let (calls, order) = (rows.calls(), Order::shared(scopes.collect()));
-        let doubts = Doubts::default();
-        runtime.spawn(doubts.clone().resolve(Arc::clone(calls), (*cache).clone()));
-        let writer = Writer { calls: Arc::clone(calls), order, owed: Arc::clone(&owed), doubts };
+        let (client, order) = (rows.client(), Order::shared(scopes.collect()));
+        let in_doubt = InDoubtTracker::default();
+        runtime.spawn(in_doubt.clone().resolve(Arc::clone(client), (*cache).clone()));
+        let writer =
+            Writer { client: Arc::clone(client), order, queue: Arc::clone(&queue), in_doubt };
         runtime.spawn(writer.clone().replay((*cache).clone()));
-        let sweeps = runtime.spawn(sweep(Arc::clone(calls), cache.namespace().to_owned()));
-        let shown = (Arc::clone(&rows), Arc::clone(&owed), Arc::clone(&differences));
+        let sweep_task = runtime.spawn(sweep(Arc::clone(client), cache.namespace().to_owned()));
+        let sources = (Arc::clone(&rows), Arc::clone(&queue), Arc::clone(&differences));
         cache.show_figures(move || {
-            let (rows, owed, differences) = &shown;
-            let [calls, failed] = rows.calls().counts();
-            let (waiting, lost) = owed.counts();
-            let mut figures = vec![
-                ("weft_store_calls_total", calls, "Store calls, including retries."),
+            let (rows, queue, differences) = &sources;
+            let [attempts, failed] = rows.client().counts();
+            let (queued, lost) = queue.counts();
+            let mut metrics = vec![
+                ("weft_store_calls_total", attempts, "Store calls, including retries."),
                 (
                     "weft_store_failures_total",
                     failed,
@@ -141,7 +143,7 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
                 ),
                 (
                     "weft_store_down",
-                    rows.calls().is_down().into(),
+                    rows.client().is_down().into(),
                     "1 while a circuit breaker of the store is open, otherwise 0.",
                 ),
                 (
@@ -151,7 +153,7 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
                 ),
                 (
                     "weft_store_owed",
-                    waiting.try_into().unwrap_or(u64::MAX),
+                    queued.try_into().unwrap_or(u64::MAX),
                     "Writes queued until the store recovers.",
                 ),
                 (
@@ -160,20 +162,20 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
                     "Queued writes that were discarded before reaching the store.",
                 ),
             ];
-            figures.extend(differences.figures());
-            figures
+            metrics.extend(differences.metrics());
+            metrics
         });
-        let shared = Shared { cache, rows, writer, differences, sweeps };
+        let shared = Shared { cache, rows, writer, differences, sweep_task };
         Ok(StoredCache { shared: Arc::new(shared) })
     }
 }
 
-async fn sweep(calls: Arc<Calls>, namespace: String) {
-    let mut ticks = interval(SWEEP_EVERY);
+async fn sweep(client: Arc<StoreClient>, namespace: String) {
+    let mut ticks = interval(SWEEP_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        if let Err(error) = calls.sweep().await {
+        if let Err(error) = client.sweep().await {
             tracing::warn!(namespace, %error, "failed to remove expired values from the store");
         }
     }

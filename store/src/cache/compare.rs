@@ -16,11 +16,11 @@ use super::{SaveError, StoredCache};
 use crate::store::PAGE_BYTES_MAX;
 
 /// The time allowed for a write to propagate from the store to all caches.
-const SETTLE: Duration = Duration::from_secs(1);
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// The maximum number of keys compared in one store call. Value sizes are unknown until they are
 /// read, so pages start with one key and grow only while the values are small.
-const PAGE: usize = 100;
+const PAGE_KEYS_MAX: usize = 100;
 
 /// The maximum number of pages whose differences await a second check.
 const SUSPECTS_MAX: usize = 1_000;
@@ -55,7 +55,7 @@ pub struct Compared {
 pub(super) struct Differences([AtomicU64; 3]);
 
 impl Differences {
-    pub(super) fn figures(&self) -> [Figure; 3] {
+    pub(super) fn metrics(&self) -> [Figure; 3] {
         let [changed, deleted, created] = &self.0;
         let count = |count: &AtomicU64| count.load(Relaxed);
         [
@@ -77,24 +77,24 @@ impl Differences {
         ]
     }
 
-    fn note(&self, difference: Difference) {
-        let at = match difference {
+    fn record(&self, difference: Difference) {
+        let index = match difference {
             Difference::Changed => 0,
             Difference::Deleted => 1,
             Difference::Created => 2,
         };
-        self.0[at].fetch_add(1, Relaxed);
+        self.0[index].fetch_add(1, Relaxed);
     }
 }
 
-type IsSame<'a, V> = Box<dyn Fn(&V, &V) -> bool + Send + Sync + 'a>;
+type EqualityFn<'a, V> = Box<dyn Fn(&V, &V) -> bool + Send + Sync + 'a>;
 type Listener<'a> = Box<dyn FnMut(&[u8], Difference) + Send + 'a>;
 
 /// Configures and runs a consistency check. Created by [`StoredCache::compare`].
 #[must_use = "the check does not start until you await `run`"]
 pub struct Comparison<'a, V: Clone + Send + Sync + 'static> {
     cache: &'a StoredCache<V>,
-    is_same: IsSame<'a, V>,
+    is_same: EqualityFn<'a, V>,
     prefix: Vec<u8>,
     per_second: u32,
     heals: bool,
@@ -181,29 +181,29 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
         let (mut compared, mut entries) = (Compared::default(), self.cache.scan(&self.prefix));
         // Unconfirmed differences, with the time at which each page was checked.
         let mut suspects: VecDeque<(Instant, Vec<Suspect>)> = VecDeque::new();
-        let (mut next, mut page_len) = (Instant::now(), 1);
+        let (mut next_call, mut page_len) = (Instant::now(), 1);
         loop {
             let page: Vec<Vec<u8>> = entries.by_ref().take(page_len).map(|(key, _)| key).collect();
             let is_last = page.is_empty();
             while let Some((since, _)) = suspects.front() {
-                let is_due = since.elapsed() >= SETTLE;
+                let is_due = since.elapsed() >= GRACE_PERIOD;
                 if !is_due && !is_last && suspects.len() < SUSPECTS_MAX {
                     break;
                 }
-                sleep_until(*since + SETTLE).await;
-                let (_, before) = suspects.pop_front().expect("invariant: the queue is not empty");
-                sleep_until(next).await;
-                next = self.after(before.len());
-                compared.differences += self.judge(&before).await?;
+                sleep_until(*since + GRACE_PERIOD).await;
+                let (_, due) = suspects.pop_front().expect("invariant: the queue is not empty");
+                sleep_until(next_call).await;
+                next_call = self.next_call_time(due.len());
+                compared.differences += self.confirm(&due).await?;
             }
             if is_last {
                 return Ok(compared);
             }
             compared.entries += page.len();
-            sleep_until(next).await;
-            next = self.after(page.len());
+            sleep_until(next_call).await;
+            next_call = self.next_call_time(page.len());
             let (differing, largest) = differing(self.cache, &self.is_same, page).await?;
-            page_len = (PAGE_BYTES_MAX / largest.max(1)).clamp(1, PAGE.min(2 * page_len));
+            page_len = (PAGE_BYTES_MAX / largest.max(1)).clamp(1, PAGE_KEYS_MAX.min(2 * page_len));
             if !differing.is_empty() {
                 suspects.push_back((Instant::now(), differing));
             }
@@ -211,23 +211,23 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
     }
 
     /// Returns the earliest time of the next store call after reading `count` values.
-    fn after(&self, count: usize) -> Instant {
+    fn next_call_time(&self, count: usize) -> Instant {
         let count = u64::try_from(count).unwrap_or(u64::MAX);
         Instant::now() + Duration::from_secs(count) / self.per_second
     }
 
     /// Checks `suspects` again, reports and optionally invalidates those that still differ, and
     /// returns their number.
-    async fn judge(&mut self, before: &[Suspect]) -> Result<usize, SaveError> {
-        let keys = before.iter().map(|(key, _)| key.clone()).collect();
+    async fn confirm(&mut self, suspects: &[Suspect]) -> Result<usize, SaveError> {
+        let keys = suspects.iter().map(|(key, _)| key.clone()).collect();
         let mut differences = 0;
         for suspect in differing(self.cache, &self.is_same, keys).await?.0 {
-            if !before.contains(&suspect) {
+            if !suspects.contains(&suspect) {
                 continue;
             }
             let (key, difference) = suspect;
             differences += 1;
-            self.cache.shared.differences.note(difference);
+            self.cache.shared.differences.record(difference);
             if let Some(listener) = &mut self.listener {
                 listener(&key, difference);
             }
@@ -242,18 +242,18 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
 /// Returns the cached keys that differ from the store, and the size of the largest stored value.
 async fn differing<V: Clone + Send + Sync + 'static>(
     cache: &StoredCache<V>,
-    is_same: &IsSame<'_, V>,
+    is_same: &EqualityFn<'_, V>,
     keys: Vec<Vec<u8>>,
 ) -> Result<(Vec<Suspect>, usize), SaveError> {
-    let (rows, owed) = (&cache.shared.rows, &cache.shared.writer.owed);
+    let (rows, queue) = (&cache.shared.rows, &cache.shared.writer.queue);
     let cached = cache.get_many(&keys);
-    let asked: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-    let stored = rows.calls().get_many(&asked).await?;
+    let key_refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+    let stored = rows.client().get_many(&key_refs).await?;
     let largest = stored.iter().flatten().map(|row| row.bytes.len()).max().unwrap_or(0);
     let mut differing = Vec::new();
     for ((key, cached), stored) in keys.into_iter().zip(cached).zip(stored) {
-        let Some(cached) = cached.filter(|_| owed.get(&key).is_none()) else { continue };
-        let difference = match (cached, stored.and_then(|stored| rows.read(&stored))) {
+        let Some(cached) = cached.filter(|_| queue.get(&key).is_none()) else { continue };
+        let difference = match (cached, stored.and_then(|stored| rows.decode(&stored))) {
             (Some(cached), Some(stored)) if !is_same(&cached, &stored) => Difference::Changed,
             (Some(_), None) => Difference::Deleted,
             (None, Some(_)) => Difference::Created,

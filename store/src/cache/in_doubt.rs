@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use weft::Cache;
 
 use super::order::Claim;
-use crate::client::{Calls, RETRY_AFTER, Write};
+use crate::client::{RETRY_AFTER, StoreClient, Write};
 use crate::store::Change;
 
 /// The maximum number of keys that await invalidation. Beyond this, the whole namespace is
@@ -22,7 +22,7 @@ const KEYS_MAX: usize = 65_536;
 
 /// Tracks the writes in flight and the keys that they have left in doubt.
 #[derive(Clone, Default)]
-pub(super) struct Doubts(watch::Sender<State>);
+pub(super) struct InDoubtTracker(watch::Sender<State>);
 
 #[derive(Default)]
 struct State {
@@ -71,7 +71,7 @@ impl State {
     }
 }
 
-impl Doubts {
+impl InDoubtTracker {
     /// Begins a write that holds `claims` until it can no longer reach the store.
     pub(super) fn track(&self, changes: &Arc<[Change]>, claims: Vec<Arc<Claim>>) -> Arc<Write> {
         let (state, written) = (self.0.clone(), Arc::clone(changes));
@@ -103,7 +103,7 @@ impl Doubts {
     /// Invalidates the keys in doubt, until closed.
     pub(super) async fn resolve<V: Clone + Send + Sync + 'static>(
         self,
-        calls: Arc<Calls>,
+        client: Arc<StoreClient>,
         cache: Cache<V>,
     ) {
         loop {
@@ -117,11 +117,11 @@ impl Doubts {
             if keys.is_empty() {
                 return;
             }
-            while !calls.is_reachable().await {
+            while !client.is_reachable().await {
                 sleep(RETRY_AFTER).await;
             }
             // A store that cannot settle its writes gets one timeout to finish them.
-            let (settled, ()) = tokio::join!(calls.settle_writes(), sleep(calls.timeout));
+            let (settled, ()) = tokio::join!(client.settle_writes(), sleep(client.timeout));
             keys.invalidate(&cache).await;
             if let Err(error) = &settled {
                 tracing::warn!(%error, "failed to settle writes with an unknown outcome");

@@ -92,13 +92,13 @@ struct Shared<V: Clone + Send + Sync + 'static> {
     writer: Writer,
     differences: Arc<Differences>,
     /// Aborted when the last handle is dropped.
-    sweeps: JoinHandle<()>,
+    sweep_task: JoinHandle<()>,
 }
 
 impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
     fn drop(&mut self) {
-        self.sweeps.abort();
-        self.writer.owed.close();
+        self.sweep_task.abort();
+        self.writer.queue.close();
     }
 }
 
@@ -192,7 +192,7 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         }
         let (mut changes, mut written, mut tags) = (Vec::new(), Vec::new(), BTreeSet::new());
         for (key, value) in values {
-            let stored = value.as_ref().map(|value| rows.write(value, ttl)).transpose();
+            let stored = value.as_ref().map(|value| rows.encode(value, ttl)).transpose();
             let (key, value_in_store) = (key.as_ref().to_vec(), stored.map_err(SaveError::Codec)?);
             changes.push(Change { key, value: value_in_store });
             tags.extend(value.iter().flat_map(|value| rows.tags(value)));

@@ -7,29 +7,29 @@ use std::time::Duration;
 
 use weft::{Answer, Codec, CodecError, EntryOptions, Load, Loader};
 
-use super::write_behind::Owed;
-use crate::client::Calls;
+use super::write_behind::WriteQueue;
+use crate::client::StoreClient;
 use crate::store::{StoreError, Stored};
 
 /// Computes the invalidation tags of a value.
-pub(super) type TagsOf<V> = Box<dyn Fn(&V) -> Vec<String> + Send + Sync>;
+pub(super) type TagsFn<V> = Box<dyn Fn(&V) -> Vec<String> + Send + Sync>;
 
 /// A typed view of the store, which encodes, decodes and tags the values of one cache.
 pub(super) struct Rows<V> {
-    calls: Arc<Calls>,
+    client: Arc<StoreClient>,
     codec: Box<dyn Codec<V>>,
-    tags: Option<TagsOf<V>>,
+    tags: Option<TagsFn<V>>,
     unreadable: AtomicU64,
 }
 
 impl<V: 'static> Rows<V> {
-    pub(super) fn new(calls: Calls, codec: impl Codec<V>, tags: Option<TagsOf<V>>) -> Self {
-        let calls = Arc::new(calls);
-        Self { calls, codec: Box::new(codec), tags, unreadable: AtomicU64::new(0) }
+    pub(super) fn new(client: StoreClient, codec: impl Codec<V>, tags: Option<TagsFn<V>>) -> Self {
+        let client = Arc::new(client);
+        Self { client, codec: Box::new(codec), tags, unreadable: AtomicU64::new(0) }
     }
 
-    pub(super) const fn calls(&self) -> &Arc<Calls> {
-        &self.calls
+    pub(super) const fn client(&self) -> &Arc<StoreClient> {
+        &self.client
     }
 
     /// Returns the number of stored values that could not be decoded.
@@ -41,16 +41,16 @@ impl<V: 'static> Rows<V> {
         self.tags.as_ref().map(|tags| tags(value)).unwrap_or_default().into_iter()
     }
 
-    pub(super) fn write(&self, value: &V, ttl: Option<Duration>) -> Result<Stored, CodecError> {
+    pub(super) fn encode(&self, value: &V, ttl: Option<Duration>) -> Result<Stored, CodecError> {
         let (bytes, codec) = (self.codec.encode(value)?, self.codec.name().to_owned());
         Ok(Stored { bytes, codec, ttl })
     }
 
     /// Decodes a row. Returns `None`, and counts the row as unreadable, if it has another codec's
     /// name or is malformed.
-    pub(super) fn read(&self, stored: &Stored) -> Option<V> {
-        let is_ours = stored.codec == self.codec.name();
-        let value = is_ours.then(|| self.codec.decode(&stored.bytes).ok()).flatten();
+    pub(super) fn decode(&self, stored: &Stored) -> Option<V> {
+        let codec_matches = stored.codec == self.codec.name();
+        let value = codec_matches.then(|| self.codec.decode(&stored.bytes).ok()).flatten();
         self.unreadable.fetch_add(value.is_none().into(), Relaxed);
         value
     }
@@ -66,15 +66,15 @@ impl<V: 'static> Rows<V> {
 }
 
 /// Loads cache misses from the write-behind queue, or else from the store.
-pub(super) struct FromStore<V> {
+pub(super) struct StoreLoader<V> {
     pub(super) rows: Arc<Rows<V>>,
-    pub(super) owed: Arc<Owed>,
+    pub(super) queue: Arc<WriteQueue>,
 }
 
-impl<V: Send + Sync + 'static> FromStore<V> {
-    fn answer(&self, stored: Option<Stored>) -> Answer<Option<V>> {
+impl<V: Send + Sync + 'static> StoreLoader<V> {
+    fn to_answer(&self, stored: Option<Stored>) -> Answer<Option<V>> {
         let Some(stored) = stored else { return Answer::from(None) };
-        match self.rows.read(&stored) {
+        match self.rows.decode(&stored) {
             Some(value) => {
                 let options = self.rows.options(&value, stored.ttl);
                 Answer::with_options(Some(value), options)
@@ -85,16 +85,16 @@ impl<V: Send + Sync + 'static> FromStore<V> {
     }
 }
 
-impl<V: Send + Sync + 'static> Loader<Option<V>> for FromStore<V> {
+impl<V: Send + Sync + 'static> Loader<Option<V>> for StoreLoader<V> {
     type Error = StoreError;
     const BATCH: usize = 100;
 
     async fn load(&self, load: Load<Option<V>>) -> Result<Answer<Option<V>>, StoreError> {
-        if let Some(owed) = self.owed.get(load.key()) {
-            return Ok(self.answer(owed));
+        if let Some(queued) = self.queue.get(load.key()) {
+            return Ok(self.to_answer(queued));
         }
-        let rows = self.rows.calls.get_many(&[load.key()]).await?;
-        Ok(self.answer(rows.into_iter().next().flatten()))
+        let rows = self.rows.client.get_many(&[load.key()]).await?;
+        Ok(self.to_answer(rows.into_iter().next().flatten()))
     }
 
     async fn load_many(
@@ -102,19 +102,19 @@ impl<V: Send + Sync + 'static> Loader<Option<V>> for FromStore<V> {
         loads: Vec<Load<Option<V>>>,
     ) -> Vec<Result<Answer<Option<V>>, StoreError>> {
         // Check the queue first: a write leaves it only after the store has applied it.
-        let owed: Vec<_> = loads.iter().map(|load| self.owed.get(load.key())).collect();
-        let asked = loads.iter().zip(&owed).filter(|(_, owed)| owed.is_none());
-        let keys: Vec<&[u8]> = asked.map(|(load, _)| load.key()).collect();
+        let queued: Vec<_> = loads.iter().map(|load| self.queue.get(load.key())).collect();
+        let unqueued = loads.iter().zip(&queued).filter(|(_, queued)| queued.is_none());
+        let keys: Vec<&[u8]> = unqueued.map(|(load, _)| load.key()).collect();
         let rows = match keys.is_empty() {
             true => Ok(Vec::new()),
-            false => self.rows.calls.get_many(&keys).await,
+            false => self.rows.client.get_many(&keys).await,
         };
         let mut rows = rows.map(Vec::into_iter);
         let mut answers = Vec::with_capacity(loads.len());
-        for (load, owed) in loads.into_iter().zip(owed) {
-            answers.push(match (owed, &mut rows) {
-                (Some(owed), _) => Ok(self.answer(owed)),
-                (None, Ok(rows)) => Ok(self.answer(rows.next().flatten())),
+        for (load, queued) in loads.into_iter().zip(queued) {
+            answers.push(match (queued, &mut rows) {
+                (Some(queued), _) => Ok(self.to_answer(queued)),
+                (None, Ok(rows)) => Ok(self.to_answer(rows.next().flatten())),
                 (None, Err(StoreError::Transient(cause))) => {
                     Err(StoreError::Transient(cause.to_string().into()))
                 }

@@ -7,7 +7,7 @@ use super::StoredCache;
 use crate::store::StoreError;
 
 /// The maximum number of keys requested in one store call.
-const PAGE: usize = 1_000;
+const PAGE_KEYS_MAX: usize = 1_000;
 
 /// The progress or result of a warm-up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -80,32 +80,32 @@ impl<'a, V: Clone + Send + Sync + 'static> WarmUp<'a, V> {
     /// Returns a [`StoreError`] if the store cannot be read. Values cached so far remain.
     pub async fn run(self) -> Result<WarmedUp, StoreError> {
         let Self { cache, prefix, limit, mut progress } = self;
-        let (rows, owed) = (&cache.shared.rows, &cache.shared.writer.owed);
-        let (began, mut done, mut from) = (Instant::now(), WarmedUp::default(), None::<Vec<u8>>);
-        while done.read < limit {
+        let (rows, queue) = (&cache.shared.rows, &cache.shared.writer.queue);
+        let (start, mut summary, mut from) = (Instant::now(), WarmedUp::default(), None::<Vec<u8>>);
+        while summary.read < limit {
             // Reserve before reading, so that keys invalidated from now on are not cached.
             let reserved = cache.reserve_any();
-            let most = PAGE.min(limit - done.read);
-            let page = rows.calls().scan(&prefix, from.as_deref(), most).await?;
+            let page_len = PAGE_KEYS_MAX.min(limit - summary.read);
+            let page = rows.client().scan(&prefix, from.as_deref(), page_len).await?;
             // A store may return more than it was asked for.
-            for (key, stored) in page.entries.into_iter().take(limit - done.read) {
-                done.read += 1;
-                let is_owed = owed.get(&key).is_some();
-                let Some(value) = rows.read(&stored).filter(|_| !is_owed) else { continue };
+            for (key, stored) in page.entries.into_iter().take(limit - summary.read) {
+                summary.read += 1;
+                let is_queued = queue.get(&key).is_some();
+                let Some(value) = rows.decode(&stored).filter(|_| !is_queued) else { continue };
                 let options = rows.options(&value, stored.ttl);
                 let cached = reserved.of(key).fill_with_options(Some(value), &options);
-                done.cached += usize::from(cached);
+                summary.cached += usize::from(cached);
             }
-            done.time = began.elapsed();
+            summary.time = start.elapsed();
             if let Some(progress) = &mut progress {
-                progress(done);
+                progress(summary);
             }
             from = page.next;
             if from.is_none() {
                 break;
             }
         }
-        Ok(done)
+        Ok(summary)
     }
 }
 

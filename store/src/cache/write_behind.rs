@@ -14,17 +14,17 @@ use tokio::time::{Instant, sleep};
 use weft::Cache;
 
 use super::Saved;
-use super::in_doubt::{Doubts, KeySet};
+use super::in_doubt::{InDoubtTracker, KeySet};
 use super::order::{Claim, Order, wait_for_turn};
-use crate::client::{Calls, RETRY_AFTER};
+use crate::client::{RETRY_AFTER, StoreClient};
 use crate::store::{Change, StoreError, Stored};
 
 /// Total bytes of queued keys and values.
 const BYTES_MAX: usize = 64 << 20;
 
 /// The maximum number of changes and of bytes that are replayed in one store call.
-const BATCH: usize = 100;
-const BATCH_BYTES: usize = 1 << 20;
+const BATCH_CHANGES_MAX: usize = 100;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// A queued write that times out on a reachable store gets twice the time, up to this limit.
 const REPLAY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -33,19 +33,19 @@ const REPLAY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 const REPLAY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The write-behind queue of one cache.
-pub(super) struct Owed {
+pub(super) struct WriteQueue {
     /// The maximum number of queued keys. Zero disables write-behind.
-    max: usize,
+    keys_max: usize,
     state: watch::Sender<State>,
 }
 
 /// Sends one cache's writes to the store in order, or queues them.
 #[derive(Clone)]
 pub(super) struct Writer {
-    pub(super) calls: Arc<Calls>,
+    pub(super) client: Arc<StoreClient>,
     pub(super) order: Arc<Order>,
-    pub(super) owed: Arc<Owed>,
-    pub(super) doubts: Doubts,
+    pub(super) queue: Arc<WriteQueue>,
+    pub(super) in_doubt: InDoubtTracker,
 }
 
 #[derive(Default)]
@@ -84,9 +84,10 @@ struct Batch {
 impl Entry {
     /// Returns the value with its remaining time to live, or `None` if it has expired.
     fn value(&self) -> Option<Stored> {
-        let left = self.expires_at.map(|at| at.saturating_duration_since(Instant::now()));
-        let value = self.value.clone().filter(|_| left.is_none_or(|left| !left.is_zero()));
-        value.map(|value| Stored { ttl: left, ..value })
+        let remaining = self.expires_at.map(|at| at.saturating_duration_since(Instant::now()));
+        let value =
+            self.value.clone().filter(|_| remaining.is_none_or(|remaining| !remaining.is_zero()));
+        value.map(|value| Stored { ttl: remaining, ..value })
     }
 
     /// Returns `true` if neither an earlier write nor an attempt of this one is unfinished.
@@ -123,7 +124,7 @@ impl State {
         let entries = self.queue.values().map(|key| (key, &self.entries[key]));
         for (key, entry) in entries.filter(|(_, entry)| entry.is_ready()).take(max) {
             bytes += size(key, entry.value.as_ref());
-            if bytes > BATCH_BYTES && !batch.changes.is_empty() {
+            if bytes > BATCH_BYTES_MAX && !batch.changes.is_empty() {
                 break;
             }
             batch.changes.push(Change { key: key.clone(), value: entry.value() });
@@ -146,9 +147,9 @@ fn size(key: &[u8], value: Option<&Stored>) -> usize {
     2 * key.len() + value.map_or(0, |value| value.bytes.len())
 }
 
-impl Owed {
-    pub(super) fn new(max: usize) -> Self {
-        Self { max, state: watch::Sender::default() }
+impl WriteQueue {
+    pub(super) fn new(keys_max: usize) -> Self {
+        Self { keys_max, state: watch::Sender::default() }
     }
 
     /// Returns the number of queued writes and of discarded ones.
@@ -159,7 +160,7 @@ impl Owed {
 
     /// Returns the queued write of `key`, if there is one. `Some(None)` is a deletion.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Stored>> {
-        if self.max == 0 {
+        if self.keys_max == 0 {
             return None;
         }
         self.state.borrow().entries.get(key).map(Entry::value)
@@ -170,30 +171,34 @@ impl Owed {
         self.state.send_modify(|state| state.is_closed = true);
     }
 
-    fn can_hold(&self, changes: &[Change]) -> bool {
+    fn can_fit(&self, changes: &[Change]) -> bool {
         let sizes = changes.iter().map(|change| size(&change.key, change.value.as_ref()));
-        changes.len() <= self.max && sizes.sum::<usize>() <= BYTES_MAX
+        changes.len() <= self.keys_max && sizes.sum::<usize>() <= BYTES_MAX
     }
 
-    fn has_any(&self, changes: &[Change]) -> bool {
+    fn contains_any(&self, changes: &[Change]) -> bool {
         let state = self.state.borrow();
         changes.iter().any(|change| state.entries.contains_key(&change.key))
     }
 
     /// Queues a write that began at `start`, and evicts the oldest writes beyond the limits.
-    fn push(&self, changes: &[Change], claims: Vec<Arc<Claim>>, began: Instant) {
+    fn push(&self, changes: &[Change], claims: Vec<Arc<Claim>>, start: Instant) {
         self.state.send_modify(|state| {
             for (Change { key, value }, claim) in changes.iter().cloned().zip(claims) {
                 // A later write may have failed sooner than this one.
-                if state.entries.get(&key).is_some_and(|it| it.claim.ticket() > claim.ticket()) {
+                if state
+                    .entries
+                    .get(&key)
+                    .is_some_and(|entry| entry.claim.ticket() > claim.ticket())
+                {
                     continue;
                 }
                 let ttl = value.as_ref().and_then(|value| value.ttl);
-                let expires_at = ttl.and_then(|ttl| began.checked_add(ttl));
+                let expires_at = ttl.and_then(|ttl| start.checked_add(ttl));
                 let timeout = Duration::ZERO;
                 state.push(key, Entry { position: 0, claim, value, expires_at, timeout });
             }
-            while state.entries.len() > self.max || state.bytes > BYTES_MAX {
+            while state.entries.len() > self.keys_max || state.bytes > BYTES_MAX {
                 let Some((_, oldest)) = state.queue.pop_first() else { break };
                 state.remove(&oldest);
                 state.evicted.insert(oldest);
@@ -211,16 +216,16 @@ impl Owed {
 impl Writer {
     /// Sends `changes` after all earlier writes of their keys, or queues them.
     pub(super) async fn save(&self, changes: Vec<Change>) -> Result<Saved, StoreError> {
-        let (changes, began): (Arc<[Change]>, _) = (changes.into(), Instant::now());
+        let (changes, start): (Arc<[Change]>, _) = (changes.into(), Instant::now());
         let claims = self.order.claim(&changes);
-        let can_queue = self.owed.can_hold(&changes);
+        let can_queue = self.queue.can_fit(&changes);
         // Counts as in flight until it is queued, so that `wait_until_idle` cannot miss it.
-        let write = self.doubts.track(&changes, claims.clone());
-        if !(can_queue && self.owed.has_any(&changes)) {
+        let write = self.in_doubt.track(&changes, claims.clone());
+        if !(can_queue && self.queue.contains_any(&changes)) {
             let send = async {
-                self.calls.check_breaker(&changes)?;
-                wait_for_turn(&claims, self.calls.timeout).await?;
-                self.calls.write(Arc::clone(&write)).await
+                self.client.check_breaker(&changes)?;
+                wait_for_turn(&claims, self.client.timeout).await?;
+                self.client.write(Arc::clone(&write)).await
             };
             match send.await {
                 Ok(()) => {
@@ -231,7 +236,7 @@ impl Writer {
                 Err(error) => return Err(error),
             }
         }
-        self.owed.push(&changes, claims, began);
+        self.queue.push(&changes, claims, start);
         Ok(Saved::Owed)
     }
 
@@ -239,9 +244,9 @@ impl Writer {
     pub(super) async fn wait_until_idle(&self) {
         let is_idle = |state: &State| !state.has_work() && !state.is_busy;
         loop {
-            self.owed.wait_until(is_idle).await;
-            self.doubts.wait_until_idle().await;
-            if is_idle(&self.owed.state.borrow()) {
+            self.queue.wait_until(is_idle).await;
+            self.in_doubt.wait_until_idle().await;
+            if is_idle(&self.queue.state.borrow()) {
                 return;
             }
         }
@@ -249,27 +254,27 @@ impl Writer {
 
     /// Replays queued writes until the queue is closed and empty.
     pub(super) async fn replay<V: Clone + Send + Sync + 'static>(self, cache: Cache<V>) {
-        let mut batch_max = BATCH;
+        let mut batch_max = BATCH_CHANGES_MAX;
         loop {
-            self.owed.wait_until(|state| state.has_work() || state.is_closed).await;
+            self.queue.wait_until(|state| state.has_work() || state.is_closed).await;
             let mut work = None;
-            self.owed.state.send_modify(|state| {
+            self.queue.state.send_modify(|state| {
                 state.is_busy = state.has_work();
                 work = state.is_busy.then(|| (mem::take(&mut state.evicted), state.lost));
             });
-            let Some((evicted, lost)) = work else { return self.doubts.close() };
+            let Some((evicted, lost)) = work else { return self.in_doubt.close() };
             if !evicted.is_empty() {
                 let namespace = cache.namespace();
                 tracing::warn!(namespace, lost, "write-behind queue is full; discarded its oldest");
                 evicted.invalidate(&cache).await;
             }
-            let batch = self.owed.state.borrow().next_batch(batch_max);
+            let batch = self.queue.state.borrow().next_batch(batch_max);
             if batch.changes.is_empty() {
                 sleep(REPLAY_PAUSE).await;
             } else {
                 batch_max = self.replay_batch(batch, batch_max, &cache).await;
             }
-            self.owed.state.send_modify(|state| state.is_busy = false);
+            self.queue.state.send_modify(|state| state.is_busy = false);
         }
     }
 
@@ -281,9 +286,9 @@ impl Writer {
         cache: &Cache<V>,
     ) -> usize {
         let (changes, timeout): (Arc<[Change]>, _) =
-            (changes.into(), timeout.max(self.calls.timeout));
+            (changes.into(), timeout.max(self.client.timeout));
         let response =
-            self.calls.replay(self.doubts.track(&changes, claims.clone()), timeout).await;
+            self.client.replay(self.in_doubt.track(&changes, claims.clone()), timeout).await;
         let is_single = changes.len() == 1;
         match &response {
             Some(Ok(())) => claims.iter().for_each(|claim| claim.record_stored()),
@@ -293,7 +298,7 @@ impl Writer {
             }
             Some(Err(StoreError::Permanent(_))) => return changes.len() / 2,
             None | Some(Err(StoreError::Transient(_))) => {
-                let is_reachable = self.calls.is_reachable().await;
+                let is_reachable = self.client.is_reachable().await;
                 if is_single {
                     let doubled = timeout.saturating_mul(2).min(REPLAY_TIMEOUT_MAX);
                     let is_slow = is_reachable && response.is_none();
@@ -312,7 +317,7 @@ impl Writer {
         }
         let is_lost = matches!(response, Some(Err(_)));
         let mut keys = KeySet::default();
-        self.owed.state.send_modify(|state| {
+        self.queue.state.send_modify(|state| {
             for (change, claim) in changes.iter().zip(claims) {
                 let was_queued = state.remove_claimed(&change.key, &claim).is_some();
                 state.lost += u64::from(was_queued && is_lost);
@@ -320,12 +325,12 @@ impl Writer {
             }
         });
         keys.invalidate(cache).await;
-        (2 * batch_max).min(BATCH)
+        (2 * batch_max).min(BATCH_CHANGES_MAX)
     }
 
     /// Moves a failed write to the back of the queue, so that it does not block the others.
     fn requeue(&self, key: &[u8], claim: &Claim, timeout: Option<Duration>) {
-        self.owed.state.send_modify(|state| {
+        self.queue.state.send_modify(|state| {
             if let Some(entry) = state.remove_claimed(key, claim) {
                 state.push(key.to_vec(), Entry { timeout: timeout.unwrap_or_default(), ..entry });
             }

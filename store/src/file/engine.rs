@@ -89,11 +89,13 @@ impl<'a> Row<'a> {
 
     /// Returns the value with its remaining time to live, unless it has expired.
     fn stored(&self, now: u64) -> Option<Stored> {
-        let left = match self.expires_at {
+        let remaining = match self.expires_at {
             NEVER => None,
-            at => Some(Duration::from_millis(at.checked_sub(now).filter(|left| *left > 0)?)),
+            at => {
+                Some(Duration::from_millis(at.checked_sub(now).filter(|remaining| *remaining > 0)?))
+            }
         };
-        Some(Stored { bytes: self.bytes.to_vec(), codec: self.codec.to_owned(), ttl: left })
+        Some(Stored { bytes: self.bytes.to_vec(), codec: self.codec.to_owned(), ttl: remaining })
     }
 
     /// Long text also decodes as a row, but has a long codec name and an absurd expiry time.

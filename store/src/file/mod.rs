@@ -135,12 +135,12 @@ impl Shared {
         }
         // Do not replace a store that was removed or unmounted with an empty one.
         fs::metadata(self.folder.join("version")).map_err(classify)?;
-        let began = Instant::now();
+        let start = Instant::now();
         let mut engine = self.engine.write().unwrap_or_else(PoisonError::into_inner);
         // The old engine must release its lock on the directory first.
         *engine = None;
         let opened = Engine::open(&self.folder);
-        writer.next_reopen = Some(Instant::now() + began.elapsed() * REOPEN_PAUSE_FACTOR);
+        writer.next_reopen = Some(Instant::now() + start.elapsed() * REOPEN_PAUSE_FACTOR);
         *engine = Some(opened?);
         (writer.must_reopen, writer.cursor) = (false, SweepCursor::default());
         Ok(())

@@ -145,8 +145,8 @@ impl<'a> Health<'a> {
     }
 
     async fn invalidate_periodically(&self) {
-        let began = Instant::now();
-        let (mut warned, mut was_covered) = (began, false);
+        let start = Instant::now();
+        let (mut warned, mut was_covered) = (start, false);
         sleep(RECONNECT_GRACE).await;
         loop {
             let Some(fault) = self.fault.borrow().clone() else { return };
@@ -154,7 +154,7 @@ impl<'a> Health<'a> {
                 warned = Instant::now();
                 self.warn(&fault);
             }
-            if fault.kind == FaultKind::ServerDown && began.elapsed() < SERVER_DOWN_GRACE {
+            if fault.kind == FaultKind::ServerDown && start.elapsed() < SERVER_DOWN_GRACE {
                 sleep(RECONNECT_GRACE).await;
                 continue;
             }

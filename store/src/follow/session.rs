@@ -68,7 +68,7 @@ pub(super) async fn run(
 }
 
 struct Session<'a> {
-    began: Instant,
+    start: Instant,
     health: &'a Health<'a>,
     election: Mutex<Election>,
     /// Wakes `publish` when the election has new input.
@@ -81,13 +81,13 @@ struct Session<'a> {
 
 impl<'a> Session<'a> {
     fn new(health: &'a Health<'a>) -> Self {
-        let began = Instant::now();
+        let start = Instant::now();
         Self {
-            began,
+            start,
             health,
             election: Mutex::new(Election::new(random_id(), BufferLimits::DEFAULT)),
             wake: Notify::new(),
-            received: watch::Sender::new(began),
+            received: watch::Sender::new(start),
             probes: watch::Sender::default(),
         }
     }
@@ -109,7 +109,7 @@ impl<'a> Session<'a> {
                     Event::Heartbeat(heartbeat)
                 }
             };
-            self.election().receive(event, self.began.elapsed());
+            self.election().receive(event, self.start.elapsed());
             self.wake.notify_one();
         }
     }
@@ -120,7 +120,7 @@ impl<'a> Session<'a> {
         heartbeats: mpsc::Sender<Heartbeat>,
     ) -> Result<Infallible, Fault> {
         loop {
-            let action = self.election().next(self.began.elapsed());
+            let action = self.election().next(self.start.elapsed());
             match action {
                 Some(Action::Invalidate(invalidation)) => {
                     let is_shared = publisher.publish(&invalidation).await.map_err(|error| {

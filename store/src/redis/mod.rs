@@ -165,7 +165,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
 }
 
 /// Returns a glob pattern that matches only `bytes`.
-pub(crate) fn literal(bytes: &[u8]) -> Vec<u8> {
+pub(crate) fn escape_glob(bytes: &[u8]) -> Vec<u8> {
     let escape = |&byte: &u8| {
         let is_special = b"*?[]\\^-".contains(&byte);
         is_special.then_some(b'\\').into_iter().chain([byte])

@@ -6,7 +6,7 @@ use redis::aio::ConnectionLike;
 use redis::{ErrorKind, Pipeline, RedisResult, Value, from_redis_value, pipe};
 
 use super::errors::foreign_key;
-use super::{RedisStore, literal};
+use super::{RedisStore, escape_glob};
 use crate::store::{Page, StoreError, Stored};
 
 /// A scan page ends with the value that reaches this size.
@@ -74,7 +74,7 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
         let invalid = (ErrorKind::Client, "the scan cursor does not come from this store");
         let (mut cursor, mut keys) = from.map_or(Some((0, Vec::new())), decode).ok_or(invalid)?;
         if keys.is_empty() {
-            let pattern = [&literal(&self.key(prefix))[..], b"*"].concat();
+            let pattern = [&escape_glob(&self.key(prefix))[..], b"*"].concat();
             let mut scan = pipe();
             // `SCAN` has no key. This makes a cluster client send it to the store's node.
             scan.cmd("PTTL").arg(&self.prefix).ignore();

@@ -18,14 +18,14 @@ pub(super) enum Class {
 }
 
 impl Class {
-    pub(super) fn of(error: &sqlx::Error) -> Self {
+    pub(super) fn from_error(error: &sqlx::Error) -> Self {
         match error {
             sqlx::Error::Io(_)
             | sqlx::Error::Protocol(_)
             | sqlx::Error::WorkerCrashed
             | sqlx::Error::BeginFailed => Self::Connection,
             sqlx::Error::PoolTimedOut => Self::Transient,
-            sqlx::Error::Database(error) => of_database(&**error),
+            sqlx::Error::Database(error) => classify_database(&**error),
             // Includes `Tls`, which reports configuration errors. A broken handshake is `Io`.
             _ => Self::Permanent,
         }
@@ -33,27 +33,27 @@ impl Class {
 }
 
 pub(super) fn to_store_error(error: sqlx::Error) -> StoreError {
-    match Class::of(&error) {
+    match Class::from_error(&error) {
         Class::Permanent => StoreError::Permanent(error.into()),
         _ => StoreError::Transient(error.into()),
     }
 }
 
-fn of_database(error: &dyn DatabaseError) -> Class {
+fn classify_database(error: &dyn DatabaseError) -> Class {
     let code = error.code().unwrap_or_default();
     #[cfg(feature = "mysql")]
     if let Some(error) = error.try_downcast_ref::<sqlx::mysql::MySqlDatabaseError>() {
-        return of_mysql(error.number());
+        return classify_mysql(error.number());
     }
     #[cfg(feature = "sqlite")]
     if error.try_downcast_ref::<sqlx::sqlite::SqliteError>().is_some() {
-        return code.parse().map_or(Class::Permanent, of_sqlite);
+        return code.parse().map_or(Class::Permanent, classify_sqlite);
     }
-    of_postgres(&code, error.message())
+    classify_postgres(&code, error.message())
 }
 
 /// Classifies an SQLSTATE from appendix A of the PostgreSQL manual.
-fn of_postgres(state: &str, message: &str) -> Class {
+fn classify_postgres(state: &str, message: &str) -> Class {
     match state {
         "25006" => Class::Demoted,
         // A failed or timed-out transaction, or prepared statements that the server has lost.
@@ -74,7 +74,7 @@ fn of_postgres(state: &str, message: &str) -> Class {
 
 /// Classifies a MySQL or MariaDB error number. Their SQLSTATEs are too coarse: most are `HY000`.
 #[cfg(feature = "mysql")]
-const fn of_mysql(number: u16) -> Class {
+const fn classify_mysql(number: u16) -> Class {
     match number {
         // A read-only table, server or engine, or a Galera node outside the primary component.
         1036 | 1047 | 1290 | 1792 | 1836 | 1874 => Class::Demoted,
@@ -98,7 +98,7 @@ const fn of_mysql(number: u16) -> Class {
 
 /// Classifies an extended SQLite result code, whose low byte is the primary code.
 #[cfg(feature = "sqlite")]
-const fn of_sqlite(code: u32) -> Class {
+const fn classify_sqlite(code: u32) -> Class {
     match (code, code & 0xFF) {
         // READONLY_DBMOVED: the file was replaced.
         (1032, _) => Class::Demoted,

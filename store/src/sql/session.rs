@@ -179,7 +179,7 @@ impl Sessions {
 impl<D: Database> Session<'_, D> {
     /// Records the result of the call, which decides whether the connection is used again.
     pub(super) fn finish<T>(mut self, result: sqlx::Result<T>) -> Result<T, StoreError> {
-        self.outcome = Some(result.as_ref().map(drop).map_err(Class::of));
+        self.outcome = Some(result.as_ref().map(drop).map_err(Class::from_error));
         result.map_err(to_store_error)
     }
 

@@ -27,8 +27,8 @@ pub(crate) async fn get(store: &impl Store, key: &str) -> Option<String> {
 }
 
 /// Waits until `condition` holds.
-pub(crate) async fn eventually(what: &str, condition: impl AsyncFnMut() -> bool) {
-    wait_until_async(what, DEADLINE, condition).await;
+pub(crate) async fn eventually(description: &str, condition: impl AsyncFnMut() -> bool) {
+    wait_until_async(description, DEADLINE, condition).await;
 }
 
 /// Asserts that `result` is a permanent error whose message contains `text`.

@@ -8,7 +8,9 @@ use sqlx::postgres::{PgListener, PgPoolOptions};
 use tokio::time::sleep;
 
 use crate::adapters::eventually;
-use crate::followers::{Follower, fill, is_cached, issued, peers, peers_with, settle, until_gone};
+use crate::followers::{
+    Follower, fill, is_cached, issued, peers, peers_with, settle, wait_until_invalidated,
+};
 use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
@@ -49,13 +51,13 @@ async fn follow_postgres_publishes_once_and_survives_publisher_exit() {
     // Earlier changes are unknown, so the first publisher invalidates the whole namespace.
     fill(&peers, 0..=0);
     change(0..=0).await;
-    until_gone(&peers, 0..=0).await;
+    wait_until_invalidated(&peers, 0..=0).await;
     let before = issued(&peers).await;
     assert_eq!(before, 2);
 
     fill(&peers, 1..=CHANGES + 1);
     change(1..=CHANGES).await;
-    until_gone(&peers, 1..=CHANGES).await;
+    wait_until_invalidated(&peers, 1..=CHANGES).await;
     assert_eq!(
         issued(&peers).await - before,
         u64::try_from(CHANGES).expect("the count fits in u64")
@@ -80,7 +82,7 @@ async fn follow_postgres_publishes_once_and_survives_publisher_exit() {
             publisher.stop();
         }
     }
-    until_gone(&peers, 1..=CHANGES).await;
+    wait_until_invalidated(&peers, 1..=CHANGES).await;
     for peer in &peers {
         let untouched = peer.cache.get((CHANGES + 1).to_string());
         assert_eq!(untouched, Some(CHANGES + 1), "other keys stay cached");
@@ -96,14 +98,14 @@ async fn follow_postgres_catches_up_after_restart_and_not_before() {
 
     fill(&peers, 1..=1);
     database.kill();
-    follower.until_logged("WARN").await;
+    follower.wait_until_logged("WARN").await;
     sleep(OUTAGE).await;
     assert!(is_cached(&peers, 1), "the cache keeps serving while the server is down");
 
     database.restart().await;
     fill(&peers, 2..=2);
     notify(&pool, 2).await;
-    until_gone(&peers, 1..=2).await;
+    wait_until_invalidated(&peers, 1..=2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,7 +134,7 @@ async fn follow_postgres_invalidates_while_the_network_is_silent() {
     proxy.silence();
     fill(&peers, 1..=1);
     notify(&writer, 1).await;
-    until_gone(&peers, 1..=1).await;
+    wait_until_invalidated(&peers, 1..=1).await;
     assert!(follower.has_logged("WARN"));
 
     proxy.admit_new();
@@ -155,7 +157,7 @@ async fn follow_postgres_leaves_a_server_that_became_read_only() {
     {
         sqlx::raw_sql(fence).execute(&old_pool).await.expect("the server runs");
     }
-    until_gone(&peers, 1..=1).await;
+    wait_until_invalidated(&peers, 1..=1).await;
     settle(&peers, async |key| notify(&new_pool, key).await).await;
 }
 
@@ -170,5 +172,5 @@ async fn follow_postgres_loses_nothing_through_a_small_publish_queue() {
     fill(&peers, 1..=2_000);
     let notify = "SELECT pg_notify('users', i::text) FROM generate_series(1, 2000) AS i";
     sqlx::query(notify).execute(&pool).await.expect("the server runs");
-    until_gone(&peers, 1..=2_000).await;
+    wait_until_invalidated(&peers, 1..=2_000).await;
 }

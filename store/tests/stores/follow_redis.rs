@@ -11,7 +11,7 @@ use weft_test_support::ports;
 
 use crate::adapters::eventually;
 use crate::cluster::Cluster;
-use crate::followers::{Follower, Peer, fill, is_cached, peers, settle, until_gone};
+use crate::followers::{Follower, Peer, fill, is_cached, peers, settle, wait_until_invalidated};
 use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
@@ -76,7 +76,7 @@ async fn follow_redis_invalidates_changed_keys_on_all_peers() {
     for key in 0..=98 {
         run(&url, &format!("MSET users:{key} new other:99 new")).await;
     }
-    until_gone(&peers, 0..=98).await;
+    wait_until_invalidated(&peers, 0..=98).await;
     assert!(is_cached(&peers, 99));
 }
 
@@ -113,19 +113,19 @@ async fn follow_redis_detects_notifications_lost_in_a_restart() {
     settle_at(&peers, &url).await;
 
     server.restart().await;
-    follower.until_logged("notify-keyspace-events").await;
+    follower.wait_until_logged("notify-keyspace-events").await;
     for key in 1..=2 {
         fill(&peers, key..=key);
         run(&url, &format!("SET users:{key} new")).await;
-        until_gone(&peers, key..=key).await;
+        wait_until_invalidated(&peers, key..=key).await;
     }
 
     // No event reports this change, so the recovery must cover it.
     fill(&peers, 3..=3);
     run(&url, "SET users:3 new").await;
     run(&url, "CONFIG SET notify-keyspace-events KA").await;
-    follower.until_logged("INFO").await;
-    until_gone(&peers, 3..=3).await;
+    follower.wait_until_logged("INFO").await;
+    wait_until_invalidated(&peers, 3..=3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -139,8 +139,8 @@ async fn follow_redis_detects_partly_enabled_notifications() {
 
         run(&url, &format!("CONFIG SET notify-keyspace-events {flags}")).await;
         fill(&peers, 1..=1);
-        follower.until_logged("notify-keyspace-events").await;
-        until_gone(&peers, 1..=1).await;
+        follower.wait_until_logged("notify-keyspace-events").await;
+        wait_until_invalidated(&peers, 1..=1).await;
     };
     let cases = [
         ("EA", "-@write"),
@@ -158,10 +158,10 @@ async fn follow_redis_warns_if_it_cannot_verify_notifications() {
     let case = async |(rules, database, cause): (&str, u32, &str)| {
         let (server, peers) = (start().await, peers(1).await);
         let follower = peers[0].follow_redis(&user(&server.url(), rules).await, database, "users:");
-        follower.until_logged(cause).await;
+        follower.wait_until_logged(cause).await;
         for key in 1..=2 {
             fill(&peers, key..=key);
-            until_gone(&peers, key..=key).await;
+            wait_until_invalidated(&peers, key..=key).await;
         }
     };
     let cases = [("-config -@write", 0, "CONFIG GET"), ("+config", 99, "database 99")];
@@ -178,7 +178,7 @@ async fn follow_redis_detects_flush_and_swap() {
             settle_at(&peers, &url).await;
             fill(&peers, 1..=1);
             run(&url, command).await;
-            until_gone(&peers, 1..=1).await;
+            wait_until_invalidated(&peers, 1..=1).await;
         }
     };
     join_all(["+config", "-config", "-@dangerous"].map(case)).await;
@@ -196,12 +196,12 @@ async fn follow_redis_handles_glob_prefixes_long_keys_and_eviction() {
     fill(&peers, 1..=2);
     let long = "k".repeat(70_000);
     run(&url, &format!(r"MSET uaaaaaaa?1 new u[a-z]*\?{long} new u[a-z]*\?2 new")).await;
-    until_gone(&peers, 2..=2).await;
+    wait_until_invalidated(&peers, 2..=2).await;
 
     fill(&peers, 3..=3);
     run(&url, "CONFIG SET maxmemory-policy volatile-random").await;
     run(&url, "CONFIG SET maxmemory 1").await;
-    until_gone(&peers, 3..=3).await;
+    wait_until_invalidated(&peers, 3..=3).await;
     heartbeats(&url, 6).await;
     assert!(is_cached(&peers, 1), "neither another database nor a similar key affects it");
 }
@@ -217,7 +217,7 @@ async fn follow_redis_leaves_a_demoted_primary() {
     fill(&peers, 1..=1);
     run(&new.url(), "SET users:1 new").await;
     run(&old.url(), &format!("REPLICAOF 127.0.0.1 {}", ports::reserve().port())).await;
-    until_gone(&peers, 1..=1).await;
+    wait_until_invalidated(&peers, 1..=1).await;
     settle_at(&peers, &new.url()).await;
 }
 
@@ -238,8 +238,8 @@ async fn follow_redis_on_a_replica_needs_the_replication_link() {
     link.cut();
     fill(&peers, 1..=1);
     run(&primary.url(), "SET users:1 new").await;
-    follower.until_logged("replica").await;
-    until_gone(&peers, 1..=1).await;
+    follower.wait_until_logged("replica").await;
+    wait_until_invalidated(&peers, 1..=1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -264,7 +264,7 @@ async fn follow_redis_covers_every_primary_of_a_cluster() {
             for key in 1..=90 {
                 change(key).await;
             }
-            until_gone(&peers, 1..=90).await;
+            wait_until_invalidated(&peers, 1..=90).await;
             is_cached(&peers, 0)
         })
         .await;
@@ -306,12 +306,12 @@ async fn follow_redis_cut_off_follower_relies_only_on_followers_of_its_server() 
     fill(&peers, 1..=2);
     proxy.silence();
     run(&url, "SET users:1 new").await;
-    until_gone(&peers, 1..=1).await;
-    cut_off.until_logged("another follower").await;
+    wait_until_invalidated(&peers, 1..=1).await;
+    cut_off.wait_until_logged("another follower").await;
     assert!(is_cached(&peers, 2), "the standby covers all changes");
 
     standby.stop();
-    until_gone(&peers, 2..=2).await;
+    wait_until_invalidated(&peers, 2..=2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

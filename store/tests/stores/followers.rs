@@ -60,7 +60,7 @@ impl Follower {
         self.log.0.lock().expect("no panic under the lock").contains(text)
     }
 
-    pub(crate) async fn until_logged(&self, text: &str) {
+    pub(crate) async fn wait_until_logged(&self, text: &str) {
         eventually(&format!("the follower logs {text:?}"), async || self.has_logged(text)).await;
     }
 }
@@ -147,7 +147,7 @@ pub(crate) fn is_cached(peers: &[Peer], key: usize) -> bool {
     peers.iter().all(|peer| peer.cache.get(key.to_string()).is_some())
 }
 
-pub(crate) async fn until_gone(peers: &[Peer], keys: RangeInclusive<usize>) {
+pub(crate) async fn wait_until_invalidated(peers: &[Peer], keys: RangeInclusive<usize>) {
     let is_gone = |key: usize| peers.iter().all(|peer| peer.cache.get(key.to_string()).is_none());
     eventually(&format!("{keys:?} are invalidated"), async || keys.clone().all(is_gone)).await;
 }
@@ -157,7 +157,7 @@ pub(crate) async fn settle(peers: &[Peer], change: impl AsyncFn(usize)) {
     eventually("a change invalidates only its key", async || {
         fill(peers, CHANGED..=UNCHANGED);
         change(CHANGED).await;
-        until_gone(peers, CHANGED..=CHANGED).await;
+        wait_until_invalidated(peers, CHANGED..=CHANGED).await;
         is_cached(peers, UNCHANGED)
     })
     .await;

@@ -24,7 +24,7 @@ fn outage() -> Duration {
     Duration::from_secs(seconds.unwrap_or(3))
 }
 
-struct Shop {
+struct Fixture {
     database: Server,
     pool: PgPool,
     meshes: [Mesh; 2],
@@ -32,9 +32,9 @@ struct Shop {
     reader: StoredCache<String>,
 }
 
-impl Shop {
+impl Fixture {
     /// Waits until both caches match `table`.
-    async fn agree(&self, table: &HashMap<String, String>) {
+    async fn wait_until_consistent(&self, table: &HashMap<String, String>) {
         let differ = async || {
             for (key, value) in table {
                 for cache in [&self.writer, &self.reader] {
@@ -54,7 +54,7 @@ impl Shop {
     }
 }
 
-async fn open(set_up: impl Fn(Builder) -> Builder) -> Shop {
+async fn open(configure: impl Fn(Builder) -> Builder) -> Fixture {
     let database = Server::start(Kind::Postgres).await;
     let pool = PgPoolOptions::new().max_connections(20).acquire_timeout(Duration::from_secs(1));
     let pool = pool.connect(&database.url()).await.expect("the server is running");
@@ -70,11 +70,11 @@ async fn open(set_up: impl Fn(Builder) -> Builder) -> Shop {
     for mesh in &meshes {
         let store = SqlStore::postgres(pool.clone(), "users").await.expect("a valid table");
         let cache = StoredCache::builder(mesh.cache_builder("users"), store, Raw);
-        caches.push(set_up(cache).build().expect("a valid cache"));
+        caches.push(configure(cache).build().expect("a valid cache"));
     }
     let reader = caches.pop().expect("two caches");
     let writer = caches.pop().expect("two caches");
-    Shop { database, pool, meshes, writer, reader }
+    Fixture { database, pool, meshes, writer, reader }
 }
 
 /// Reads all rows of the table.
@@ -85,80 +85,82 @@ async fn table(pool: &PgPool) -> HashMap<String, String> {
 }
 
 /// For each key, the last value that was written successfully and the failed writes after it.
-type Written = HashMap<String, (usize, Vec<usize>)>;
+type WriteHistory = HashMap<String, (usize, Vec<usize>)>;
 
 /// Writes increasing numbers until `deadline`.
-async fn write(cache: StoredCache<String>, writer: usize, until: Instant) -> Written {
-    let mut written = Written::new();
+async fn write(cache: StoredCache<String>, writer: usize, deadline: Instant) -> WriteHistory {
+    let mut history = WriteHistory::new();
     for number in 1.. {
         let key = format!("{writer}-{}", number % KEYS);
-        let (last, failed) = written.entry(key.clone()).or_default();
+        let (last, failed) = history.entry(key.clone()).or_default();
         match cache.put(&key, number.to_string()).await {
             Ok(_) => (*last, *failed) = (number, Vec::new()),
             Err(_) => failed.push(number),
         }
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             break;
         }
     }
-    written
+    history
 }
 
 /// Kills the database under load and restarts it. Returns the write history and the restart time.
-async fn under_outage(shop: &mut Shop) -> (Written, Instant) {
-    let until = Instant::now() + outage() + Duration::from_secs(2);
+async fn run_outage(fixture: &mut Fixture) -> (WriteHistory, Instant) {
+    let deadline = Instant::now() + outage() + Duration::from_secs(2);
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        writers.spawn(write(shop.writer.clone(), writer, until));
+        writers.spawn(write(fixture.writer.clone(), writer, deadline));
     }
     sleep(Duration::from_secs(1)).await;
-    shop.database.kill();
+    fixture.database.kill();
     sleep(outage()).await;
-    shop.database.restart().await;
+    fixture.database.restart().await;
     let restarted = Instant::now();
-    let written = writers.join_all().await.into_iter().flatten().collect();
-    let mut back = std::pin::pin!(async {
-        while shop.writer.fetch("nobody").await.is_err()
-            || shop.reader.fetch("nobody").await.is_err()
+    let history = writers.join_all().await.into_iter().flatten().collect();
+    let mut recovery = std::pin::pin!(async {
+        while fixture.writer.fetch("nobody").await.is_err()
+            || fixture.reader.fetch("nobody").await.is_err()
         {
             sleep(Duration::from_millis(50)).await;
         }
     });
-    timeout(Duration::from_secs(30), &mut back).await.expect("the breaker closes");
-    (written, restarted)
+    timeout(Duration::from_secs(30), &mut recovery).await.expect("the breaker closes");
+    (history, restarted)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_strict_write_is_in_the_table_or_nowhere() {
-    let mut shop = open(|cache| cache).await;
-    let (written, _) = under_outage(&mut shop).await;
-    let failures: usize = written.values().map(|(_, failed)| failed.len()).sum();
+async fn outage_loses_no_acknowledged_write() {
+    let mut fixture = open(|cache| cache).await;
+    let (history, _) = run_outage(&mut fixture).await;
+    let failures: usize = history.values().map(|(_, failed)| failed.len()).sum();
     assert!(failures > 0, "writes must fail during the outage");
-    let table = table(&shop.pool).await;
+    let table = table(&fixture.pool).await;
     // An interrupted write has an unknown outcome, so it may be in the table.
-    for (key, (last, failed)) in &written {
-        let has: usize = table.get(key).map_or(0, |value| value.parse().expect("a number"));
-        assert!(has == *last || failed.contains(&has), "{key} is {has}, not {last}");
+    for (key, (last, failed)) in &history {
+        let actual: usize = table.get(key).map_or(0, |value| value.parse().expect("a number"));
+        assert!(actual == *last || failed.contains(&actual), "{key} is {actual}, not {last}");
     }
     // The caches converge on the table once the keys in doubt are invalidated.
-    shop.agree(&table).await;
-    for mesh in shop.meshes {
+    fixture.wait_until_consistent(&table).await;
+    for mesh in fixture.meshes {
         mesh.leave().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn owed_writes_reach_the_table_when_it_is_back() {
-    let mut shop = open(|cache| cache.owed_writes(100_000)).await;
-    let (written, restarted) = under_outage(&mut shop).await;
-    assert!(written.values().all(|(_, failed)| failed.is_empty()), "a write failed");
-    timeout(Duration::from_secs(30), shop.writer.wait_for_owed()).await.expect("the queue drains");
+async fn outage_writes_are_replayed_after_restart() {
+    let mut fixture = open(|cache| cache.owed_writes(100_000)).await;
+    let (history, restarted) = run_outage(&mut fixture).await;
+    assert!(history.values().all(|(_, failed)| failed.is_empty()), "a write failed");
+    timeout(Duration::from_secs(30), fixture.writer.wait_for_owed())
+        .await
+        .expect("the queue drains");
     println!("the queue drained {:?} after the restart", restarted.elapsed());
-    let table = table(&shop.pool).await;
-    for (key, (last, _)) in &written {
+    let table = table(&fixture.pool).await;
+    for (key, (last, _)) in &history {
         assert_eq!(table.get(key), Some(&last.to_string()), "{key}");
     }
-    shop.agree(&table).await;
-    let saved = shop.writer.put("last", "1".to_owned()).await.expect("the server is running");
+    fixture.wait_until_consistent(&table).await;
+    let saved = fixture.writer.put("last", "1".to_owned()).await.expect("the server is running");
     assert_eq!(saved, Saved::Stored);
 }

@@ -46,7 +46,7 @@ impl Drop for Sentinel {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn redis_sentinel_is_refused_as_a_server_and_followed_as_a_directory() {
+async fn redis_sentinel_is_refused_as_a_server_but_can_locate_the_primary() {
     let mut old = Server::start_with(Kind::Redis, &["--repl-diskless-sync-delay", "0"]).await;
     let old_port = old.port().to_string();
     let new = Server::start_with(Kind::Redis, &["--replicaof", "127.0.0.1", &old_port]).await;

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use weft_test_support::ports;
 
 /// How long a server may take to start accepting connections.
-const PATIENCE: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `nobody`, for servers that refuse to run as root.
 const NOBODY: u32 = 65_534;
@@ -64,7 +64,7 @@ impl Server {
                 install.arg(format!("--datadir={}", data.display()));
                 // A starting server deletes the temporary tables of others in a shared directory.
                 install.env("TMPDIR", folder.path());
-                as_root(&mut install);
+                allow_root(&mut install);
                 install
             }
             Kind::Redis => {
@@ -74,14 +74,14 @@ impl Server {
         };
         let prepared =
             prepare.current_dir(folder.path()).output().expect("the program is installed");
-        let said = [prepared.stdout, prepared.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        assert!(prepared.status.success(), "failed to initialize {kind:?}: {said}");
+        let output = [prepared.stdout, prepared.stderr].concat();
+        let output = String::from_utf8_lossy(&output);
+        assert!(prepared.status.success(), "failed to initialize {kind:?}: {output}");
         let port = ports::reserve().port();
         let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
         let process = run(kind, &data, port, &arguments);
         let mut server = Self { kind, folder, port, arguments, process };
-        server.wait_until_it_answers().await;
+        server.wait_until_ready().await;
         server
     }
 
@@ -114,12 +114,12 @@ impl Server {
         self.kill();
         let data = self.folder.path().join("data");
         self.process = run(self.kind, &data, self.port, &self.arguments);
-        self.wait_until_it_answers().await;
+        self.wait_until_ready().await;
     }
 
-    async fn wait_until_it_answers(&mut self) {
+    async fn wait_until_ready(&mut self) {
         let url = self.url();
-        let answers = async || match self.kind {
+        let is_ready = async || match self.kind {
             Kind::Postgres => PgConnection::connect(&url).await.is_ok(),
             Kind::MariaDb => MySqlConnection::connect(&url).await.is_ok(),
             Kind::Redis => {
@@ -128,13 +128,13 @@ impl Server {
             }
         };
         let waiting = async {
-            while !answers().await {
+            while !is_ready().await {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let answered = tokio::time::timeout(PATIENCE, waiting).await;
+        let result = tokio::time::timeout(START_TIMEOUT, waiting).await;
         let log = fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
-        assert!(answered.is_ok(), "{:?} did not start: {log}", self.kind);
+        assert!(result.is_ok(), "{:?} did not start: {log}", self.kind);
     }
 }
 
@@ -163,7 +163,7 @@ fn run(kind: Kind, data: &Path, port: u16, arguments: &[String]) -> Child {
             mariadb.arg(format!("--port={port}")).arg(format!("--datadir={}", data.display()));
             mariadb.arg(format!("--socket={}", folder.join("socket").display()));
             mariadb.env("TMPDIR", folder);
-            as_root(&mut mariadb);
+            allow_root(&mut mariadb);
             mariadb
         }
         Kind::Redis => {
@@ -185,7 +185,7 @@ fn is_root() -> bool {
 }
 
 /// Lets MariaDB run as root, which it refuses by default.
-fn as_root(command: &mut Command) {
+fn allow_root(command: &mut Command) {
     if is_root() {
         command.arg("--user=root");
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::faulty::{Faulty, drain, mesh};
-use super::figure;
+use super::metric;
 use crate::{SaveError, Saved, StoreError};
 
 #[tokio::test(start_paused = true)]
@@ -16,12 +16,12 @@ async fn breaker_failing_puts_block_neither_reads_nor_deletes() {
     for _ in 0..5 {
         users.put("k", "busy".into()).await.expect_err("the store is busy");
     }
-    assert!(figure(&mesh, "weft_store_down") > 0.5);
+    assert!(metric(&mesh, "weft_store_down") > 0.5);
     assert_eq!(users.fetch("k").await.expect("reads work").as_deref(), Some("old"));
     users.delete("k").await.expect("deletes work");
     sleep(Duration::from_secs(2)).await;
     users.fetch("other").await.expect("reads work");
-    assert!(figure(&mesh, "weft_store_down") < 0.5, "no put has failed lately");
+    assert!(metric(&mesh, "weft_store_down") < 0.5, "no put has failed lately");
 }
 
 #[tokio::test(start_paused = true)]
@@ -36,7 +36,7 @@ async fn breaker_stays_closed_while_one_queued_write_keeps_failing() {
             Saved::Stored
         );
     }
-    assert!(figure(&mesh, "weft_store_owed_lost_total") < 0.5, "a transient error loses nothing");
+    assert!(metric(&mesh, "weft_store_owed_lost_total") < 0.5, "a transient error loses nothing");
 }
 
 #[tokio::test(start_paused = true)]
@@ -64,7 +64,7 @@ async fn permanent_error_discards_only_its_queued_write() {
         let value = users.fetch(format!("{number}")).await.expect("the store is available");
         assert_eq!(value.as_deref(), (number != 7).then_some("good"));
     }
-    assert!((figure(&mesh, "weft_store_owed_lost_total") - 1.0).abs() < 0.1);
+    assert!((metric(&mesh, "weft_store_owed_lost_total") - 1.0).abs() < 0.1);
 }
 
 #[tokio::test(start_paused = true)]
@@ -89,7 +89,7 @@ async fn replay_gives_a_slow_write_more_time() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn warm_up_limit_holds_when_a_page_is_longer() {
+async fn warm_up_limit_applies_when_the_store_returns_a_longer_page() {
     let (mesh, store) = (mesh().await, Faulty::default());
     let values = (0..100).map(|number| (format!("{number}"), Some("x".to_owned())));
     store.cache(&mesh, "writer", 0).put_many(values).await.expect("the store is available");
@@ -152,6 +152,6 @@ async fn cache_keeps_working_after_its_mesh_is_dropped() {
         caches[writer].put("k", value.into()).await.expect("the mesh still runs");
         let is_current =
             async || caches[reader].fetch("k").await.is_ok_and(|it| it == Some(value.into()));
-        super::until("the other peer reloads the key", is_current).await;
+        super::wait_until("the other peer reloads the key", is_current).await;
     }
 }

@@ -20,22 +20,22 @@ use crate::{MemoryStore, WarmedUp};
 type Cache = StoredCache<String>;
 
 /// The timeout for expected events, long enough for a slow machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An in-memory store with fault injection, for tests that run in real time.
 #[derive(Default)]
-struct Shaky {
+struct FlakyStore {
     values: MemoryStore,
     is_down: AtomicBool,
     calls: AtomicUsize,
     /// Whether writes block until `unblock` is notified.
-    is_late: AtomicBool,
-    late: Notify,
+    is_blocked: AtomicBool,
+    unblock: Notify,
     /// A hook that runs once, after a scan has read its page.
     after_scan: Mutex<Option<Box<dyn FnOnce() + Send>>>,
 }
 
-impl Shaky {
+impl FlakyStore {
     fn call(&self) -> Result<(), StoreError> {
         self.calls.fetch_add(1, SeqCst);
         if self.is_down.load(SeqCst) { Err(StoreError::Transient("down".into())) } else { Ok(()) }
@@ -50,14 +50,14 @@ impl Shaky {
             .expect("the store has capacity");
     }
 
-    async fn has(&self, key: &str) -> Option<String> {
+    async fn value(&self, key: &str) -> Option<String> {
         let rows = self.values.get_many(&[key.as_bytes()]).await.expect("the store responds");
         rows[0].as_ref().map(|row| String::from_utf8(row.bytes.clone()).expect("valid UTF-8"))
     }
 }
 
 #[derive(Clone, Default)]
-struct Handle(Arc<Shaky>);
+struct Handle(Arc<FlakyStore>);
 
 impl Store for Handle {
     async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
@@ -75,8 +75,8 @@ impl Store for Handle {
         if changes.iter().flat_map(|change| &change.value).any(|value| value.bytes == b"busy") {
             return Err(StoreError::Transient("busy".into()));
         }
-        if self.0.is_late.load(SeqCst) {
-            self.0.late.notified().await;
+        if self.0.is_blocked.load(SeqCst) {
+            self.0.unblock.notified().await;
         }
         self.0.values.write(changes).await
     }
@@ -89,34 +89,36 @@ impl Store for Handle {
     ) -> Result<Page, StoreError> {
         self.0.call()?;
         let page = self.0.values.scan(prefix, from, limit).await;
-        let then = self.0.after_scan.lock().expect("the lock is not poisoned").take();
-        if let Some(then) = then {
-            then();
+        let hook = self.0.after_scan.lock().expect("the lock is not poisoned").take();
+        if let Some(hook) = hook {
+            hook();
         }
         page
     }
 }
 
 async fn open(
-    set_up: impl FnOnce(StoredBuilder<String, Handle, Raw>) -> StoredBuilder<String, Handle, Raw>,
-) -> (Mesh, Arc<Shaky>, Cache) {
+    configure: impl FnOnce(StoredBuilder<String, Handle, Raw>) -> StoredBuilder<String, Handle, Raw>,
+) -> (Mesh, Arc<FlakyStore>, Cache) {
     let mesh = Mesh::standalone("shop").start().await.expect("a standalone mesh");
     let store = Handle::default();
     let builder = StoredCache::builder(mesh.cache_builder("users"), store.clone(), Raw);
-    let cache = set_up(builder).build().expect("a valid cache");
+    let cache = configure(builder).build().expect("a valid cache");
     (mesh, store.0, cache)
 }
 
-async fn until(what: &str, holds: impl AsyncFn() -> bool) {
+async fn wait_until(description: &str, condition: impl AsyncFn() -> bool) {
     let waiting = async {
-        while !holds().await {
+        while !condition().await {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+    timeout(TIMEOUT, waiting)
+        .await
+        .unwrap_or_else(|_| panic!("timed out waiting until {description}"));
 }
 
-fn figure(mesh: &Mesh, name: &str) -> f64 {
+fn metric(mesh: &Mesh, name: &str) -> f64 {
     let families = mesh.metrics().families();
     let family =
         families.iter().find(|family| family.name == name).expect("the metric is exported");
@@ -124,25 +126,25 @@ fn figure(mesh: &Mesh, name: &str) -> f64 {
 }
 
 #[tokio::test]
-async fn the_document_lists_each_figure() {
+async fn metrics_are_all_documented() {
     let document = include_str!("../../../../docs/guide/stores.md");
     let (mesh, _store, _users) = open(|cache| cache).await;
     let families = mesh.metrics().families();
-    let ours = families.iter().filter(|family| family.name.starts_with("weft_store"));
+    let store_families = families.iter().filter(|family| family.name.starts_with("weft_store"));
     let rows: Vec<String> =
-        ours.map(|family| format!("| `{}` | {} |", family.name, family.help)).collect();
+        store_families.map(|family| format!("| `{}` | {} |", family.name, family.help)).collect();
     let missing: Vec<&String> = rows.iter().filter(|row| !document.contains(*row)).collect();
     assert_eq!((missing, document.matches("| `weft_store_").count()), (Vec::new(), rows.len()));
 }
 
 #[tokio::test]
-async fn what_is_written_is_in_the_store_and_here() {
+async fn put_and_delete_update_store_and_cache() {
     let (_mesh, store, users) = open(|cache| cache).await;
     assert_eq!(
         users.put("ann", "Ann".into()).await.expect("the operation succeeds"),
         Saved::Stored
     );
-    assert_eq!(store.has("ann").await.as_deref(), Some("Ann"));
+    assert_eq!(store.value("ann").await.as_deref(), Some("Ann"));
     let calls = store.calls.load(SeqCst);
     assert_eq!(
         users.fetch("ann").await.expect("the value is available locally").as_deref(),
@@ -151,13 +153,13 @@ async fn what_is_written_is_in_the_store_and_here() {
     assert_eq!(store.calls.load(SeqCst), calls);
     users.delete("ann").await.expect("the operation succeeds");
     assert_eq!(
-        (store.has("ann").await, users.fetch("ann").await.expect("the operation succeeds")),
+        (store.value("ann").await, users.fetch("ann").await.expect("the operation succeeds")),
         (None, None)
     );
 }
 
 #[tokio::test]
-async fn a_write_of_many_is_one_call() {
+async fn put_many_makes_one_store_call() {
     let (_mesh, store, users) = open(|cache| cache).await;
     users.put("k0", "old".into()).await.expect("the operation succeeds");
     let calls = store.calls.load(SeqCst);
@@ -170,7 +172,7 @@ async fn a_write_of_many_is_one_call() {
 }
 
 #[tokio::test]
-async fn what_is_missing_is_read_in_one_call() {
+async fn fetch_many_reads_all_misses_in_one_store_call() {
     let (_mesh, store, users) = open(|cache| cache).await;
     for i in 0..50 {
         store.set(&format!("{i}"), Some("x")).await;
@@ -181,44 +183,44 @@ async fn what_is_missing_is_read_in_one_call() {
 }
 
 #[tokio::test]
-async fn a_write_that_fails_is_seen_by_nobody() {
+async fn failed_write_is_not_visible() {
     let (_mesh, store, users) = open(|cache| cache).await;
     users.put("ann", "old".into()).await.expect("the operation succeeds");
-    let refused = users.put("ann", "bad".into()).await;
-    assert!(matches!(refused, Err(SaveError::Store(StoreError::Permanent(_)))), "{refused:?}");
+    let rejected = users.put("ann", "bad".into()).await;
+    assert!(matches!(rejected, Err(SaveError::Store(StoreError::Permanent(_)))), "{rejected:?}");
     assert_eq!(users.get("ann"), None, "the key is invalidated");
     assert_eq!(users.fetch("ann").await.expect("the store responds").as_deref(), Some("old"));
     store.is_down.store(true, SeqCst);
     let failed = users.put("ann", "new".into()).await;
     assert!(matches!(failed, Err(SaveError::Store(StoreError::Transient(_)))), "{failed:?}");
     store.is_down.store(false, SeqCst);
-    until("the breaker closes", async || users.fetch("ann").await.is_ok()).await;
+    wait_until("the breaker closes", async || users.fetch("ann").await.is_ok()).await;
     assert_eq!(users.fetch("ann").await.expect("the store responds").as_deref(), Some("old"));
 }
 
 #[tokio::test]
-async fn what_the_store_does_after_its_writer_gave_up_is_seen_too() {
+async fn timed_out_write_becomes_visible_once_applied() {
     let (_mesh, store, users) = open(|cache| cache.timeout(Duration::from_millis(500))).await;
     users.put("ann", "old".into()).await.expect("the operation succeeds");
-    store.is_late.store(true, SeqCst);
+    store.is_blocked.store(true, SeqCst);
     users.put("ann", "new".into()).await.expect_err("the write times out");
     // Cache the old value while the write is still in flight.
-    until("the store responds", async || users.fetch("ann").await.is_ok()).await;
+    wait_until("the store responds", async || users.fetch("ann").await.is_ok()).await;
     assert_eq!(users.get("ann"), Some(Some("old".into())));
     tokio::select! {
         biased;
         () = users.wait_for_owed() => panic!("a write is still in flight"),
         () = tokio::task::yield_now() => {}
     }
-    store.late.notify_waiters();
-    until("the late write is visible", async || {
+    store.unblock.notify_waiters();
+    wait_until("the late write is visible", async || {
         users.fetch("ann").await.is_ok_and(|ann| ann.as_deref() == Some("new"))
     })
     .await;
 }
 
 #[tokio::test]
-async fn writes_that_are_owed_arrive_the_newest_of_each_key() {
+async fn write_behind_replays_the_newest_write_of_each_key() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(100)).await;
     users.put("ann", "0".into()).await.expect("the operation succeeds");
     store.is_down.store(true, SeqCst);
@@ -237,47 +239,47 @@ async fn writes_that_are_owed_arrive_the_newest_of_each_key() {
         Some("5")
     );
     assert_eq!(users.fetch("bob").await.expect("the value is available locally"), None);
-    assert!((figure(&mesh, "weft_store_owed") - 3.0).abs() < 0.1);
+    assert!((metric(&mesh, "weft_store_owed") - 3.0).abs() < 0.1);
     store.is_down.store(false, SeqCst);
-    timeout(PATIENCE, users.wait_for_owed()).await.expect("the queue drains");
-    assert_eq!(store.has("ann").await.as_deref(), Some("5"));
-    assert_eq!(store.has("eve").await.as_deref(), Some("Eve"));
-    assert!(figure(&mesh, "weft_store_owed") < 0.1);
-    until("writes bypass the queue", async || {
+    timeout(TIMEOUT, users.wait_for_owed()).await.expect("the queue drains");
+    assert_eq!(store.value("ann").await.as_deref(), Some("5"));
+    assert_eq!(store.value("eve").await.as_deref(), Some("Eve"));
+    assert!(metric(&mesh, "weft_store_owed") < 0.1);
+    wait_until("writes bypass the queue", async || {
         users.put("ann", "6".into()).await.is_ok_and(|saved| saved == Saved::Stored)
     })
     .await;
 }
 
 #[tokio::test]
-async fn while_a_change_is_owed_no_later_one_goes_ahead_of_it() {
+async fn write_behind_queues_later_writes_of_a_queued_key() {
     let (_mesh, store, users) = open(|cache| cache.owed_writes(100)).await;
     store.is_down.store(true, SeqCst);
     assert_eq!(users.put("ann", "1".into()).await.expect("the write is queued"), Saved::Owed);
     store.is_down.store(false, SeqCst);
     assert_eq!(users.put("ann", "2".into()).await.expect("the write is queued"), Saved::Owed);
-    timeout(PATIENCE, users.wait_for_owed()).await.expect("the queue drains");
-    assert_eq!(store.has("ann").await.as_deref(), Some("2"));
+    timeout(TIMEOUT, users.wait_for_owed()).await.expect("the queue drains");
+    assert_eq!(store.value("ann").await.as_deref(), Some("2"));
 }
 
 #[tokio::test]
-async fn what_can_t_be_owed_is_given_up_and_counted() {
+async fn write_behind_overflow_discards_and_counts_the_oldest_write() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(2)).await;
     store.set("a", Some("old")).await;
     store.is_down.store(true, SeqCst);
     for key in ["a", "b", "c"] {
         users.put(key, "new".into()).await.expect("the write is queued");
     }
-    until("the oldest is invalidated", async || users.get("a").is_none()).await;
-    assert!((figure(&mesh, "weft_store_owed_lost_total") - 1.0).abs() < 0.1);
+    wait_until("the oldest is invalidated", async || users.get("a").is_none()).await;
+    assert!((metric(&mesh, "weft_store_owed_lost_total") - 1.0).abs() < 0.1);
     store.is_down.store(false, SeqCst);
-    timeout(PATIENCE, users.wait_for_owed()).await.expect("the queue drains");
+    timeout(TIMEOUT, users.wait_for_owed()).await.expect("the queue drains");
     assert_eq!(users.fetch("a").await.expect("the store responds").as_deref(), Some("old"));
-    assert_eq!(store.has("c").await.as_deref(), Some("new"));
+    assert_eq!(store.value("c").await.as_deref(), Some("new"));
 }
 
 #[tokio::test]
-async fn one_owed_write_that_is_refused_holds_up_no_other() {
+async fn write_behind_failing_write_does_not_block_others() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(1_000)).await;
     store.is_down.store(true, SeqCst);
     users.put("a", "busy".into()).await.expect("the write is queued");
@@ -285,8 +287,9 @@ async fn one_owed_write_that_is_refused_holds_up_no_other() {
         users.put(format!("{i}"), "good".into()).await.expect("the write is queued");
     }
     store.is_down.store(false, SeqCst);
-    until("the other writes are replayed", async || figure(&mesh, "weft_store_owed") < 1.1).await;
-    assert_eq!(store.has("299").await.as_deref(), Some("good"));
+    wait_until("the other writes are replayed", async || metric(&mesh, "weft_store_owed") < 1.1)
+        .await;
+    assert_eq!(store.value("299").await.as_deref(), Some("good"));
     // The failing write stays queued, and reads see it.
     assert_eq!(users.fetch("a").await.expect("the write is queued").as_deref(), Some("busy"));
     let found = users.fetch_many(["a", "299"]).await;
@@ -294,7 +297,7 @@ async fn one_owed_write_that_is_refused_holds_up_no_other() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_store_that_makes_no_change_at_all_is_waited_for() {
+async fn write_behind_retries_transient_errors_indefinitely() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(10)).await;
     store.is_down.store(true, SeqCst);
     for key in ["a", "b"] {
@@ -303,11 +306,11 @@ async fn a_store_that_makes_no_change_at_all_is_waited_for() {
     store.is_down.store(false, SeqCst);
     // The clock is paused, so this takes no real time.
     sleep(Duration::from_secs(300)).await;
-    assert!((figure(&mesh, "weft_store_owed") - 2.0).abs() < 0.1, "both writes stay queued");
+    assert!((metric(&mesh, "weft_store_owed") - 2.0).abs() < 0.1, "both writes stay queued");
 }
 
 #[tokio::test]
-async fn what_can_never_be_owed_fails_with_the_store() {
+async fn write_behind_rejects_a_write_larger_than_the_queue() {
     let (_mesh, store, users) = open(|cache| cache.owed_writes(2)).await;
     store.is_down.store(true, SeqCst);
     users.put("a", "1".into()).await.expect("the write is queued");
@@ -317,7 +320,7 @@ async fn what_can_never_be_owed_fails_with_the_store() {
 }
 
 #[tokio::test]
-async fn what_is_owed_is_paid_after_the_last_handle_and_after_the_mesh() {
+async fn write_behind_drains_after_cache_and_mesh_are_dropped() {
     let (mesh, store, users) = open(|cache| cache.owed_writes(1_000)).await;
     store.is_down.store(true, SeqCst);
     for i in 0..300 {
@@ -326,16 +329,16 @@ async fn what_is_owed_is_paid_after_the_last_handle_and_after_the_mesh() {
     mesh.leave().await;
     drop((mesh, users));
     store.is_down.store(false, SeqCst);
-    until("the last write is stored", async || store.has("299").await.is_some()).await;
+    wait_until("the last write is stored", async || store.value("299").await.is_some()).await;
 }
 
 #[tokio::test]
-async fn a_store_that_is_down_is_left_alone() {
+async fn breaker_limits_calls_while_the_store_is_down() {
     let (mesh, store, users) = open(|cache| cache).await;
     store.is_down.store(true, SeqCst);
-    until("the breaker opens", async || {
+    wait_until("the breaker opens", async || {
         let _ = users.fetch("ann").await;
-        figure(&mesh, "weft_store_down") > 0.5
+        metric(&mesh, "weft_store_down") > 0.5
     })
     .await;
     let calls = store.calls.load(SeqCst);
@@ -343,18 +346,18 @@ async fn a_store_that_is_down_is_left_alone() {
         users.fetch(format!("{i}")).await.expect_err("the store is down");
     }
     // The breaker admits one probe per second; the bound allows for a slow machine.
-    let more = store.calls.load(SeqCst) - calls;
-    assert!(more < 100, "{more} calls passed the open breaker");
+    let extra_calls = store.calls.load(SeqCst) - calls;
+    assert!(extra_calls < 100, "{extra_calls} calls passed the open breaker");
     store.is_down.store(false, SeqCst);
-    until("the breaker closes", async || users.fetch("ann").await.is_ok()).await;
-    assert!(figure(&mesh, "weft_store_down") < 0.5);
+    wait_until("the breaker closes", async || users.fetch("ann").await.is_ok()).await;
+    assert!(metric(&mesh, "weft_store_down") < 0.5);
 }
 
 #[tokio::test]
-async fn a_call_that_fails_once_is_made_again() {
+async fn transient_read_error_is_retried() {
     let (_mesh, store, users) = open(|cache| cache).await;
     store.is_down.store(true, SeqCst);
-    let back = {
+    let recovery = {
         let store = Arc::clone(&store);
         tokio::spawn(async move {
             while store.calls.load(SeqCst) == 0 {
@@ -364,11 +367,11 @@ async fn a_call_that_fails_once_is_made_again() {
         })
     };
     assert_eq!(users.fetch("ann").await.expect("the retry succeeds"), None);
-    back.await.expect("the task does not panic");
+    recovery.await.expect("the task does not panic");
 }
 
 #[tokio::test]
-async fn what_another_codec_wrote_is_not_there_and_counted() {
+async fn undecodable_value_is_treated_as_missing_and_counted() {
     let (mesh, store, users) = open(|cache| cache).await;
     let value = Stored { bytes: b"\"Ann\"".to_vec(), codec: "json".into(), ttl: None };
     let broken = Stored { bytes: vec![0xFF], codec: "raw".into(), ttl: None };
@@ -377,11 +380,11 @@ async fn what_another_codec_wrote_is_not_there_and_counted() {
     store.values.write(&changes).await.expect("the store has capacity");
     assert_eq!(users.fetch("ann").await.expect("the store responds"), None);
     assert_eq!(users.fetch("bob").await.expect("the store responds"), None);
-    assert!((figure(&mesh, "weft_store_unreadable_total") - 2.0).abs() < 0.1);
+    assert!((metric(&mesh, "weft_store_unreadable_total") - 2.0).abs() < 0.1);
 }
 
 #[tokio::test]
-async fn a_value_has_its_tags_and_its_end_wherever_it_comes_from() {
+async fn tags_and_ttl_apply_to_written_and_loaded_values() {
     let (_mesh, store, users) = open(|cache| cache.tags(|name| vec![name[..1].to_owned()])).await;
     store.set("ann", Some("A1")).await;
     users.put("abe", "A2".into()).await.expect("the operation succeeds");
@@ -397,14 +400,14 @@ async fn a_value_has_its_tags_and_its_end_wherever_it_comes_from() {
     users.fetch("ann").await.expect("the store responds");
     users.invalidate_tag("A").await.expect("the operation succeeds");
     assert_eq!((users.get("ann"), users.get("abe")), (None, None));
-    until("the written value expires", async || users.get("eve").is_none()).await;
-    until("the loaded value expires", async || users.get("dan").is_none()).await;
-    until("the value expires in the store", async || store.has("eve").await.is_none()).await;
+    wait_until("the written value expires", async || users.get("eve").is_none()).await;
+    wait_until("the loaded value expires", async || users.get("dan").is_none()).await;
+    wait_until("the value expires in the store", async || store.value("eve").await.is_none()).await;
     assert_eq!(users.fetch("eve").await.expect("the store responds"), None);
 }
 
 #[tokio::test]
-async fn after_a_warm_up_all_is_here() {
+async fn warm_up_caches_all_keys_with_the_prefix() {
     let (_mesh, store, users) = open(|cache| cache).await;
     for i in 0..2_500 {
         store.set(&format!("user:{i}"), Some("x")).await;
@@ -422,7 +425,7 @@ async fn after_a_warm_up_all_is_here() {
 }
 
 #[tokio::test]
-async fn what_is_invalidated_during_a_warm_up_is_not_cached_as_it_was() {
+async fn warm_up_skips_a_key_invalidated_during_the_scan() {
     let (_mesh, store, users) = open(|cache| cache).await;
     store.set("ann", Some("old")).await;
     store.set("bob", Some("Bob")).await;
@@ -436,7 +439,7 @@ async fn what_is_invalidated_during_a_warm_up_is_not_cached_as_it_was() {
 }
 
 #[tokio::test]
-async fn a_comparison_finds_what_was_changed_behind_its_back() {
+async fn compare_finds_and_repairs_external_changes() {
     let (mesh, store, users) = open(|cache| cache).await;
     for i in 0..300 {
         users.put(format!("{i}"), "old".into()).await.expect("the operation succeeds");
@@ -457,7 +460,7 @@ async fn a_comparison_finds_what_was_changed_behind_its_back() {
     let compared = compare.heal().run().await.expect("the store responds");
     assert_eq!((compared.entries, compared.differences), (310, 101));
     assert_eq!(count.into_inner(), 1_100);
-    assert!((figure(&mesh, "weft_store_deleted_total") - 50.0).abs() < 0.1);
+    assert!((metric(&mesh, "weft_store_deleted_total") - 50.0).abs() < 0.1);
     assert_eq!(users.fetch("7").await.expect("the store responds").as_deref(), Some("new"));
     assert_eq!(users.fetch("107").await.expect("the store responds"), None);
     let again = users.compare().per_second(1_000_000).run().await.expect("the store responds");
@@ -465,7 +468,7 @@ async fn a_comparison_finds_what_was_changed_behind_its_back() {
 }
 
 #[tokio::test]
-async fn a_write_under_way_is_no_difference() {
+async fn compare_ignores_a_write_in_flight() {
     let (_mesh, store, users) = open(|cache| cache).await;
     users.put("ann", "old".into()).await.expect("the operation succeeds");
     let write = users.begin_write("ann").await.expect("the operation succeeds");
@@ -486,7 +489,7 @@ async fn a_write_under_way_is_no_difference() {
 }
 
 #[tokio::test]
-async fn a_comparison_can_be_a_task_of_its_own() {
+async fn compare_can_run_in_a_spawned_task() {
     let (_mesh, _store, users) = open(|cache| cache).await;
     let task = tokio::spawn(async move { users.compare().on_difference(|_, _| {}).run().await });
     assert_eq!(
@@ -496,7 +499,7 @@ async fn a_comparison_can_be_a_task_of_its_own() {
 }
 
 #[tokio::test]
-async fn what_counts_as_the_same_is_the_caller_s_to_say() {
+async fn compare_by_uses_the_custom_equality() {
     let (_mesh, store, users) = open(|cache| cache).await;
     users.put("ann", "Ann".into()).await.expect("the operation succeeds");
     store.set("ann", Some("ANN")).await;

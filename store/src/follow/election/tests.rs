@@ -37,7 +37,7 @@ struct Follower {
     election: Election,
     /// The index of the next event in the database's log.
     position: usize,
-    began: Duration,
+    start: Duration,
     subscribed: Duration,
     paused_until: Duration,
     isolated_until: Duration,
@@ -117,7 +117,7 @@ impl Simulation {
         Follower {
             election: Election::new(id, self.limits),
             position: self.log.len(),
-            began: if is_early { now } else { subscribed },
+            start: if is_early { now } else { subscribed },
             subscribed,
             paused_until: now,
             isolated_until: now,
@@ -141,10 +141,10 @@ impl Simulation {
         if now < follower.subscribed {
             follower.position = self.log.len();
         }
-        if now < follower.paused_until.max(follower.began) {
+        if now < follower.paused_until.max(follower.start) {
             return;
         }
-        let (election, elapsed) = (&mut follower.election, now - follower.began);
+        let (election, elapsed) = (&mut follower.election, now - follower.start);
         let end = self.log.len().min(follower.position + self.random.below(40) as usize);
         for event in &self.log[follower.position..end] {
             election.receive(event.clone(), elapsed);

@@ -31,7 +31,7 @@ impl Topology {
     /// Assumes a single server if `seed` does not respond. [`check`] corrects that later.
     pub(super) async fn discover(seed: &Client) -> Self {
         let mut topology = Self::new(seed, Primaries::new());
-        topology.primaries = topology.ask(seed).await.unwrap_or_default();
+        topology.primaries = topology.query_primaries(seed).await.unwrap_or_default();
         topology
     }
 
@@ -56,7 +56,7 @@ impl Topology {
             self.refresh.notified().await;
             sleep(REFRESH_INTERVAL).await;
             for node in &nodes {
-                match self.ask(node).await {
+                match self.query_primaries(node).await {
                     Some(found) if found == self.primaries => break,
                     Some(found) => return Self::new(&self.seed, found),
                     None => {}
@@ -70,8 +70,8 @@ impl Topology {
     }
 
     /// Returns the primaries according to `node`, unless it is unreachable or may be out of date.
-    async fn ask(&self, node: &Client) -> Option<Primaries> {
-        let asking = async {
+    async fn query_primaries(&self, node: &Client) -> Option<Primaries> {
+        let query = async {
             let mut connection = connect(node).await.ok()?;
             if inspect::mode(&mut connection).await.ok()? != Mode::Cluster {
                 return Some(Primaries::new());
@@ -82,7 +82,7 @@ impl Topology {
             let primaries = self.read_primaries(&mut connection).await.ok()?;
             info.contains("cluster_state:ok").then_some(primaries)
         };
-        timeout(CONNECT_TIMEOUT, asking).await.ok()?
+        timeout(CONNECT_TIMEOUT, query).await.ok()?
     }
 
     async fn read_primaries(

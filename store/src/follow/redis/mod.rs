@@ -170,7 +170,7 @@ impl Feed for KeyspaceEvents {
     async fn subscribe(&self, control: &mut Sender) -> Result<Receiver, Fault> {
         let mut subscriber = self.client.get_async_pubsub().await?;
         subscriber.subscribe(&control.heartbeats).await?;
-        let pattern = [&crate::redis::literal(&self.channels)[..], b"*"].concat();
+        let pattern = [&crate::redis::escape_glob(&self.channels)[..], b"*"].concat();
         subscriber.psubscribe(&pattern).await?;
         let observer = match &mut control.canary {
             Some(canary) => canary.subscribe(&mut subscriber).await?,
@@ -208,17 +208,17 @@ impl Control for Sender {
     async fn check(&mut self) -> Result<Check, Fault> {
         let Self { connection, info, can_read_flags, canary, cluster, .. } = self;
         // The requests are concurrent, so that a check takes few round trips.
-        let (of_info, flags, of_cluster) = tokio::try_join!(
+        let (info_check, flags, cluster_problem) = tokio::try_join!(
             inspect::check_info(connection.clone(), info.as_mut()),
             inspect::check_flags(connection.clone(), *can_read_flags),
             cluster::check(connection.clone(), cluster.as_deref()),
         )?;
-        let unverified = of_info.unverified.or(flags).or(of_cluster);
+        let unverified = info_check.unverified.or(flags).or(cluster_problem);
         let check = match canary {
             Some(canary) if unverified.is_none() => canary.check(connection).await?,
             _ => Check { unverified, was_replaced: false },
         };
-        Ok(Check { was_replaced: check.was_replaced || of_info.was_replaced, ..check })
+        Ok(Check { was_replaced: check.was_replaced || info_check.was_replaced, ..check })
     }
 }
 
