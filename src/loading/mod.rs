@@ -15,7 +15,8 @@ mod builder;
 mod failures;
 mod loader;
 mod remote;
-#[cfg(all(test, feature = "sim"))]
+#[cfg(feature = "sim")]
+#[cfg(test)]
 mod tests;
 mod waiting;
 

@@ -364,23 +364,7 @@ impl Message {
                 let after = if reader.is_empty() { None } else { Some(take_dot(&mut reader)?) };
                 Self::ContextRequest { round, instance, after }
             }
-            3 => {
-                let (round, instance) = (reader.u32()?, reader.u32()?);
-                let (highest_version, cleared_version) = (reader.u64()?, reader.u64()?);
-                if highest_version.max(cleared_version) > VERSION_MAX {
-                    return Err(malformed);
-                }
-                let is_last = reader.u8()? != 0;
-                let ranges = RecordRanges::read(reader.rest()).ok_or(malformed)?.ranges().collect();
-                Self::ContextResponse {
-                    round,
-                    instance,
-                    highest_version,
-                    cleared_version,
-                    is_last,
-                    ranges,
-                }
-            }
+            3 => Self::decode_context_response(&mut reader)?,
             4 => Self::FingerprintRequest {
                 round: reader.u32()?,
                 instance: reader.u32()?,
@@ -436,6 +420,25 @@ impl Message {
             _ => return Err(malformed),
         };
         Ok((name, message))
+    }
+
+    fn decode_context_response(reader: &mut Reader<'_>) -> Result<Self, DropReason> {
+        let (round, instance) = (reader.u32()?, reader.u32()?);
+        let (highest_version, cleared_version) = (reader.u64()?, reader.u64()?);
+        if highest_version.max(cleared_version) > VERSION_MAX {
+            return Err(DropReason::BadSection);
+        }
+        let is_last = reader.u8()? != 0;
+        let ranges =
+            RecordRanges::read(reader.rest()).ok_or(DropReason::BadSection)?.ranges().collect();
+        Ok(Self::ContextResponse {
+            round,
+            instance,
+            highest_version,
+            cleared_version,
+            is_last,
+            ranges,
+        })
     }
 }
 

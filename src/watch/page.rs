@@ -138,12 +138,12 @@ pub(crate) fn read_page(
         let all = live.chain(forgotten.map(|(origin, last, _)| (origin, last)));
         let positions = all.map(|(origin, seq)| (StreamId::from_origin(origin), seq.0)).collect();
         let cursor = Cursor { timestamp_ms: now_ms, positions };
-        return Page { cursor, items: Vec::new(), last_flush: last_flush, is_complete: true };
+        return Page { cursor, items: Vec::new(), last_flush, is_complete: true };
     };
     let age = Duration::from_millis(now_ms.saturating_sub(cursor.timestamp_ms));
     let mut reader = Reader { node, unpacker, items: Vec::new(), remaining_bytes: PAGE_BYTES };
     reader.items.extend(flushed.map(Item::Flushed));
-    let mut page = Page { cursor, items: Vec::new(), last_flush: last_flush, is_complete: false };
+    let mut page = Page { cursor, items: Vec::new(), last_flush, is_complete: false };
     let positions = &mut page.cursor.positions;
     // Drop empty positions, so that processes that never published do not accumulate in the cursor.
     positions.retain(|_, position| *position > 0);

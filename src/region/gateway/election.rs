@@ -31,6 +31,20 @@ const UNREACHABLE_RETENTION: Duration = Duration::from_secs(24 * 60 * 60);
 const ELECTION_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Inner {
+    /// Warns of gateways that carry other namespaces, once for each change in that list.
+    fn warn_if_mismatched(&self, last: &mut Vec<String>) {
+        let mismatched = self.mismatched_gateways(&self.importer.shared.gateways(&self.mesh, ""));
+        if !mismatched.is_empty() && *last != mismatched {
+            let gateways = mismatched.join(" ");
+            log::warn!(
+                gateways,
+                "other gateways in this region carry different namespaces; configure the same \
+                     namespaces on all gateways"
+            );
+        }
+        *last = mismatched;
+    }
+
     /// Advertises this gateway's links, and starts or stops imports as the election result and the
     /// routes change.
     pub(super) async fn run_election(self: Arc<Self>) {
@@ -60,16 +74,7 @@ impl Inner {
                 (published, published_at) = (set.is_ok().then_some(current), Instant::now());
             }
             self.mesh.refresh_older(ELECTION_INTERVAL / 2).await;
-            let mismatched = self.mismatched_gateways(&shared.gateways(&self.mesh, ""));
-            if !mismatched.is_empty() && last_mismatched != mismatched {
-                let gateways = mismatched.join(" ");
-                log::warn!(
-                    gateways,
-                    "other gateways in this region carry different namespaces; configure the same \
-                     namespaces on all gateways"
-                );
-            }
-            last_mismatched = mismatched;
+            self.warn_if_mismatched(&mut last_mismatched);
             let routes = shared.routes(&self.mesh);
             reachable.update(routes.keys());
             for region in connected {

@@ -446,19 +446,13 @@ impl World {
                         drop(group); // dropping the write invalidates both keys
                         for key in [key, other] {
                             let (time, version) = (self.now, self.source[key]);
-                            self.writes.push(Write {
-                                time,
-                                region: index,
-                                writer: writer,
-                                key,
-                                version,
-                            });
+                            self.writes.push(Write { time, region: index, writer, key, version });
                         }
                     }
                 } else if cache.invalidate(text).priority(priority).try_now().is_ok() {
                     self.source[key] += 1;
                     let (time, version) = (self.now, self.source[key]);
-                    self.writes.push(Write { time, region: index, writer: writer, key, version });
+                    self.writes.push(Write { time, region: index, writer, key, version });
                 }
                 region.sim.wake(writer);
             }
