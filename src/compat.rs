@@ -2,7 +2,8 @@
 //!
 //! All of them are hidden from the documentation. The `Held` names are plain aliases, and the rest
 //! are deprecated. Fields and enum variants cannot be declared outside their types, so those are
-//! declared there and filled in here. `CHANGELOG.md` lists the replacements.
+//! declared there and filled in here. The `sim::storm` module is declared in `sim`. `CHANGELOG.md`
+//! lists the replacements.
 
 #![expect(deprecated, reason = "this module implements the deprecated names")]
 
@@ -186,18 +187,11 @@ impl Metrics {
 }
 
 #[cfg(feature = "sim")]
-pub(crate) mod simulator {
+mod simulator {
     use std::path::Path;
 
     use crate::replicated::{Replicated as Held, ReplicatedError as HeldError};
     use crate::sim::{PeerAt, Sim};
-
-    #[cfg(feature = "planted")]
-    #[doc(hidden)]
-    #[deprecated(note = "renamed to `random_run`")]
-    pub mod storm {
-        pub use crate::sim::random_run::{Outcome, Plan, run};
-    }
 
     #[doc(hidden)]
     impl Sim {

@@ -66,7 +66,10 @@ pub use self::options::{Note, PeerAt, StartOptions, Totals};
 pub use self::pair::Pair;
 pub use self::rng::Draw;
 pub use self::world::Sim;
+
 #[cfg(feature = "planted")]
 #[doc(hidden)]
-#[expect(deprecated, reason = "re-exports a deprecated name")]
-pub use crate::compat::simulator::storm;
+#[deprecated(note = "renamed to `random_run`")]
+pub mod storm {
+    pub use super::random_run::{Outcome, Plan, run};
+}

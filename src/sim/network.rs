@@ -14,7 +14,6 @@ use weft_proto::node::Destination;
 
 use super::links::{Network, nanos};
 use super::options::Totals;
-use super::process::Datagram;
 use super::rng::Draw;
 
 /// The UDP port of every host.
@@ -33,6 +32,13 @@ pub(super) enum Event {
     RefreshAddresses(u32),
     /// Every process resolves its seeds again.
     ResolveSeeds,
+}
+
+/// A datagram in flight or in a socket buffer.
+pub(super) struct Datagram {
+    pub(super) from: SocketAddr,
+    pub(super) via: Via,
+    pub(super) bytes: Rc<[u8]>,
 }
 
 /// A packet in flight.

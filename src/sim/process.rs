@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use weft_proto::time::Now;
 use super::clock::SharedClock;
 #[cfg(feature = "planted")]
 use super::injected_bugs::Plant;
-use super::network::Transport;
+use super::network::{Datagram, Transport};
 use super::options::{Note, PeerAt};
 use crate::peer::{Driver, Event, Peer};
 use crate::publish::{PublishQueue, Publisher};
@@ -36,13 +35,6 @@ const IDLE_HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of iterations between full invariant checks, or the member count if that is larger,
 /// because their cost grows with it. The cheap checks run on every iteration.
 const FULL_CHECK_INTERVAL: u64 = 256;
-
-/// A datagram in the socket buffer.
-pub(super) struct Datagram {
-    pub(super) from: SocketAddr,
-    pub(super) via: Via,
-    pub(super) bytes: Rc<[u8]>,
-}
 
 /// A socket receive buffer.
 pub(super) struct SocketBuffer {

@@ -10,7 +10,8 @@ use weft_plot::{COLOURS, Svg};
 
 use super::contender::WEFT;
 use super::hit_ratio;
-use super::results::{Results, RowKind};
+use super::results::Results;
+use super::row::{Row, RowKind};
 use super::scenario::Scenario;
 
 const WIDTH: f64 = 720.0;
@@ -42,7 +43,7 @@ pub(crate) fn write(results: &Results, directory: &Path) -> anyhow::Result<()> {
     for (scenario, rows) in &results.speed {
         let threads = rows.iter().flat_map(|(_, row)| row.mops.keys()).max();
         let Some(threads) = threads else { continue };
-        let bar = |(name, row): &(&'static str, super::results::Row)| {
+        let bar = |(name, row): &(&'static str, Row)| {
             let colour = match row.kind {
                 RowKind::Weft => WEFT_COLOUR,
                 RowKind::Peer => COMPETITOR_COLOUR,

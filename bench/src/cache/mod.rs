@@ -3,8 +3,8 @@
 //!
 //! Results go to stdout as tables or one JSON object, and progress goes to stderr. SVG charts are
 //! optional. Start with [`workload`] and [`types`] (workloads), [`contender`] (caches) and
-//! [`mod@slice`] (benchmark loops), then [`speed`], [`memory`] and [`hit_ratio`] (measurements),
-//! and [`results`] and [`targets`] (reporting).
+//! [`contender::slice`] (benchmark loops), then [`speed`], [`memory`] and [`hit_ratio`]
+//! (measurements), and [`results`] and [`targets`] (reporting).
 //!
 //! Contenders are interleaved within each round, and results are medians over rounds. Resident
 //! entries are counted, not assumed. No measurement is repeated or discarded because of its result.
@@ -18,8 +18,8 @@ mod hit_ratio;
 mod memory;
 mod policy;
 mod results;
+mod row;
 mod scenario;
-mod slice;
 mod speed;
 mod targets;
 mod trace;
@@ -227,7 +227,7 @@ fn setting(options: &Options, config: &RunConfig) -> RunSettings {
         keys: options.keys(),
         key_bytes: types::TEXT_BYTES,
         value_bytes: types::BLOCK_BYTES,
-        timer_ns: slice::timer_nanos(),
+        timer_ns: contender::slice::timer_nanos(),
         others_cpu_share: None,
         contenders: contender::legend().into_iter().collect(),
     }

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use anyhow::bail;
 
+use super::contender::slice::{Operation, Plan, SliceResult};
 use super::contender::{self, Benchmark, Capacity, ContenderSpec, Kind};
-use super::results::Row;
+use super::row::Row;
 use super::scenario::Scenario;
-use super::slice::{Operation, Plan, SliceResult};
 use super::types::{Key, Value};
 use super::workload::Sequence;
 use crate::stats::median;

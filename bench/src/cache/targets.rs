@@ -3,11 +3,10 @@
 //! Each target reports the required and the measured value. Targets whose scenarios did not run are
 //! omitted. They apply to two threads unless stated otherwise.
 
-use serde::Serialize;
-
 use super::contender::{PLAIN, WEFT, WITH_MAX_STALENESS, WITH_TTL};
 use super::hit_ratio::{self, ReplayResult};
-use super::results::{Results, Row, RowKind};
+use super::results::{Results, Target};
+use super::row::{Row, RowKind};
 use super::scenario::Scenario;
 
 /// Maximum amount by which Weft's hit ratio may be below moka's.
@@ -29,51 +28,6 @@ const BYTES_MAX: f64 = 96.0;
 const CACHE_US_MAX: f64 = 100.0;
 /// Maximum time to invalidate a tag, with the maximum number of tags awaiting a sweep.
 const TAG_US_MAX: f64 = 1.0;
-
-/// A performance target and its measured value.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct Target {
-    /// Description of the measured quantity.
-    pub(crate) what: String,
-    /// The threshold.
-    pub(crate) needed: f64,
-    /// Whether the threshold is a minimum instead of a maximum.
-    pub(crate) at_least: bool,
-    pub(crate) measured: f64,
-    /// Whether the target is met.
-    pub(crate) holds: bool,
-}
-
-impl Target {
-    fn at_least(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
-        Self {
-            what: description.into(),
-            needed: threshold,
-            at_least: true,
-            measured,
-            holds: measured >= threshold,
-        }
-    }
-
-    fn at_most(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
-        Self {
-            what: description.into(),
-            needed: threshold,
-            at_least: false,
-            measured,
-            holds: measured <= threshold,
-        }
-    }
-
-    /// Formats the target as a table row.
-    #[must_use]
-    pub(crate) fn line(&self) -> String {
-        let Self { what: description, needed: threshold, measured, .. } = self;
-        let (verdict, bound) =
-            (if self.holds { "pass" } else { "FAIL" }, if self.at_least { ">=" } else { "<=" });
-        format!("  {verdict}  {measured:>9.3} {bound} {threshold:<8} {description}\n")
-    }
-}
 
 /// Evaluates every target whose scenario ran.
 #[must_use]

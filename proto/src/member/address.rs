@@ -12,9 +12,9 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::Membership;
 use super::hello::Hello;
 use super::identity::{Identity, MemberState};
-use super::machine::Membership;
 use super::view::MemberEvent;
 use crate::time::Instant;
 

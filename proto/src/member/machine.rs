@@ -4,11 +4,12 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use foca::{Foca, Member, Message, NoCustomBroadcast, State, Timer};
+use foca::{Foca, Member, Message, State, Timer};
 use rand::rngs::Xoshiro256PlusPlus;
 use rand::{RngExt, SeedableRng};
 use thiserror::Error;
 
+use super::Membership;
 use super::address::Addresses;
 use super::codec::{Codec, DecodeError, Packet};
 use super::config::MemberConfig;
@@ -21,7 +22,7 @@ use super::suspicion::{Suspicions, is_suspected};
 use super::timers::{TimerEvent, Timers};
 use super::transmit::{MemberBody, MemberTransmit, Target, Transmits};
 use super::view::{MemberEvent, View};
-use crate::id::{Boot, PeerId};
+use crate::id::PeerId;
 use crate::limits::{QUEUE_KEPT, SWIM_BYTES_MAX};
 use crate::time::Instant;
 
@@ -35,6 +36,7 @@ const SWEEP_PERIOD: Duration = Duration::from_secs(30);
 /// reveal no new member.
 const CATCH_UP_ATTEMPTS: u32 = 10;
 const CATCH_UP_PERIOD: Duration = Duration::from_millis(25);
+
 /// The reason a membership message was ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum MemberError {
@@ -58,49 +60,6 @@ pub enum MemberError {
     /// The message does not apply to this peer, or foca rejected it.
     #[error("membership message does not apply to this peer's current state")]
     OutOfPlace,
-}
-
-pub(super) type Swim = Foca<FocaIdentity, Codec, Xoshiro256PlusPlus, NoCustomBroadcast>;
-
-/// The SWIM membership state machine.
-///
-/// After any input, call [`poll_event`](Self::poll_event) and
-/// [`poll_transmit`](Self::poll_transmit) until they return `None`, then wait for input or for the
-/// deadline from [`poll_timeout`](Self::poll_timeout). If a timeout and packets are both due, call
-/// [`handle_timeout`](Self::handle_timeout) first. An awaited reply may be among the packets, but
-/// packets must not starve the timers.
-///
-/// If the process is paused, overdue timers run late but in order.
-pub struct Membership {
-    pub(super) id: FocaIdentity,
-    pub(super) config: MemberConfig,
-    pub(super) foca: Swim,
-    pub(super) outbox: Outbox,
-    pub(super) timers: Timers,
-    pub(super) health: LocalHealth,
-    pub(super) suspicions: Suspicions,
-    pub(super) contacts: Contacts,
-    pub(super) addresses: Addresses,
-    pub(super) view: View,
-    pub(super) transmits: Transmits,
-    pub(super) events: VecDeque<MemberEvent>,
-    pub(super) rng: Xoshiro256PlusPlus,
-    /// Recently reported name conflicts and their times, oldest first. Bounded to a few entries.
-    pub(super) conflicts: VecDeque<(SocketAddr, Boot, Instant)>,
-    /// The highest generation reported in a `BootBehind` event.
-    pub(super) reported_generation: Option<Boot>,
-    /// The highest rejoin count that any peer is known to have for this generation. The next rejoin
-    /// must exceed it.
-    pub(super) max_rejoin_count: u32,
-    pub(super) rejoin_delay: Duration,
-    pub(super) rejoined_at: Option<Instant>,
-    catching_up: bool,
-    fruitless_requests: u32,
-    /// Whether this peer was declared down and has not rejoined yet.
-    pub(super) defunct: bool,
-    pub(super) left: bool,
-    /// The mesh size that foca's configuration was computed for.
-    configured_size: usize,
 }
 
 impl Membership {

@@ -30,12 +30,75 @@ mod view;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use foca::{Foca, NoCustomBroadcast};
+use rand::rngs::Xoshiro256PlusPlus;
+
+use self::address::Addresses;
+use self::codec::Codec;
+use self::contact::Contacts;
+use self::identity::FocaIdentity;
+use self::local_health::LocalHealth;
+use self::outbox::Outbox;
+use self::suspicion::Suspicions;
+use self::timers::Timers;
+use self::transmit::Transmits;
+use self::view::View;
+use crate::id::Boot;
+use crate::time::Instant;
+
 pub use address::{ADDRESSES_MAX, Answered, Unreached};
 pub use codec::DecodeError;
 pub use config::MemberConfig;
 pub use contact::{DEAD_MAX, SEEDS_MAX};
 pub use hello::{HELLO_BYTES_MAX, Hello, HelloKind, Seen};
 pub use identity::{Acquaintance, Identity, MemberState};
-pub use machine::{MEMBERS_MAX, MemberError, Membership};
+pub use machine::{MEMBERS_MAX, MemberError};
 pub use transmit::{MemberBody, MemberTransmit, Target};
 pub use view::MemberEvent;
+
+type Swim = Foca<FocaIdentity, Codec, Xoshiro256PlusPlus, NoCustomBroadcast>;
+
+/// The SWIM membership state machine.
+///
+/// After any input, call [`poll_event`](Self::poll_event) and
+/// [`poll_transmit`](Self::poll_transmit) until they return `None`, then wait for input or for the
+/// deadline from [`poll_timeout`](Self::poll_timeout). If a timeout and packets are both due, call
+/// [`handle_timeout`](Self::handle_timeout) first. An awaited reply may be among the packets, but
+/// packets must not starve the timers.
+///
+/// If the process is paused, overdue timers run late but in order.
+pub struct Membership {
+    id: FocaIdentity,
+    config: MemberConfig,
+    foca: Swim,
+    outbox: Outbox,
+    timers: Timers,
+    health: LocalHealth,
+    suspicions: Suspicions,
+    contacts: Contacts,
+    addresses: Addresses,
+    view: View,
+    transmits: Transmits,
+    events: VecDeque<MemberEvent>,
+    rng: Xoshiro256PlusPlus,
+    /// Recently reported name conflicts and their times, oldest first. Bounded to a few entries.
+    conflicts: VecDeque<(SocketAddr, Boot, Instant)>,
+    /// The highest generation reported in a `BootBehind` event.
+    reported_generation: Option<Boot>,
+    /// The highest rejoin count that any peer is known to have for this generation. The next rejoin
+    /// must exceed it.
+    max_rejoin_count: u32,
+    rejoin_delay: Duration,
+    rejoined_at: Option<Instant>,
+    catching_up: bool,
+    fruitless_requests: u32,
+    /// Whether this peer was declared down and has not rejoined yet.
+    defunct: bool,
+    left: bool,
+    /// The mesh size that foca's configuration was computed for.
+    configured_size: usize,
+}

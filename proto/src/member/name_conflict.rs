@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use rand::RngExt;
 
+use super::Membership;
 use super::contact::random_below;
 use super::hello::{Hello, HelloKind, Seen};
 use super::identity::{FocaIdentity, Identity};
-use super::machine::Membership;
 use super::timers::TimerEvent;
 use super::transmit::{MemberBody, MemberTransmit, Target};
 use super::view::MemberEvent;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use foca::{Header, Member, Message};
 use rand::RngExt;
 
+use super::Membership;
 use super::codec::Packet;
 use super::identity::{FocaIdentity, Identity};
-use super::machine::Membership;
 use super::timers::TimerEvent;
 use super::transmit::Target;
 use super::view::MemberEvent;

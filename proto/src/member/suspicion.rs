@@ -18,8 +18,8 @@ use foca::{Header, Incarnation, Member, Message, State, Timer};
 
 use super::codec::Packet;
 use super::identity::FocaIdentity;
-use super::machine::{Membership, Swim};
 use super::timers::TimerEvent;
+use super::{Membership, Swim};
 use crate::id::PeerId;
 use crate::time::Instant;
 

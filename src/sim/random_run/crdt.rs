@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Run;
+use super::actions::Action;
 use super::calls::{Call, CallKind};
-use super::workload::Action;
 use crate::replicated::{Replicated, ReplicatedBuilder, ReplicatedMaps};
 use crate::sim::checker::crdt::{NAMESPACE, numbers_in};
 use crate::sim::links::nanos;

@@ -12,8 +12,8 @@ use weft_proto::wire::batch::Records;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::Run;
+use super::actions::Action;
 use super::calls::{Call, CallKind};
-use super::workload::Action;
 use crate::replicated::Replicated;
 use crate::sim::faults::FaultKind;
 use crate::sim::links::nanos;

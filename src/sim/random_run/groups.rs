@@ -7,8 +7,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::Run;
+use super::actions::{Action, COMMIT_DELAY, Handle, LOAD_DELAY, Pending};
 use super::items::Item;
-use super::workload::{Action, COMMIT_DELAY, Handle, LOAD_DELAY, Pending};
 use crate::cache::{GroupWrite, Reservation, Written};
 use crate::sim::checker::FIRST_GROUP_KEY;
 use crate::sim::options::PeerAt;

@@ -6,7 +6,7 @@ use weft_proto::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_MAX};
 use weft_proto::time::SLEW_ONE_IN;
 
 use super::Run;
-use super::workload::Action;
+use super::actions::Action;
 use crate::sim::faults::FaultKind;
 use crate::sim::options::PeerAt;
 use crate::sim::rng::Draw;

@@ -11,7 +11,7 @@ use weft_proto::wire::lease::LeaseRecord;
 use weft_proto::wire::record::RecordKind;
 
 use super::Run;
-use super::workload::Action;
+use super::actions::Action;
 use crate::cache::Cache;
 use crate::publish::EntryOptions;
 use crate::sim::checker::FIRST_GROUP_KEY;

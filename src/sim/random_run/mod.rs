@@ -9,6 +9,7 @@
 //! | Module | Responsibility |
 //! | --- | --- |
 //! | `plan` | Parameters and results of a run |
+//! | `actions` | Scheduled steps, and operations in flight |
 //! | `workload` | The application workload |
 //! | `groups` | Keys that are written and read atomically |
 //! | `items` | Cached values that expire, or misbehave when dropped |
@@ -23,6 +24,7 @@
 //! | `watcher` | A watcher and the events it must receive |
 //! | `final_checks` | Healing and the directed checks at the end |
 
+mod actions;
 mod calls;
 mod crdt;
 mod deadlines;
@@ -49,6 +51,7 @@ use weft_proto::member::MemberEvent;
 use weft_proto::rng::Rng;
 use weft_proto::time::Instant;
 
+use self::actions::{Action, Pending};
 use self::calls::{Call, IssuedToken, ReadyQueue};
 use self::crdt::CrdtReplica;
 pub use self::crdt::Merged;
@@ -58,7 +61,6 @@ pub use self::plan::{Outcome, Plan};
 use self::single_flight::{SingleFlight, SourceReads};
 use self::snapshots::Snapshot;
 use self::watcher::Watcher;
-use self::workload::{Action, Pending};
 use super::checker::{Checker, key_text};
 use super::faults::FaultKind;
 use super::injected_bugs::Plant;

@@ -10,8 +10,8 @@ use std::time::Duration;
 use weft_proto::limits::{KEY_BYTES_MAX, PACKET_BYTES_MAX};
 
 use super::Run;
+use super::actions::Action;
 use super::calls::{Call, CallKind};
-use super::workload::Action;
 use crate::replicated::Replicated;
 use crate::sim::checker::replicated::NAMESPACE;
 use crate::sim::links::nanos;

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Run;
+use super::actions::{Action, Handle, LOAD_DELAY, Pending};
 use super::calls::{Call, CallKind, SourceRead};
 use super::items::{Item, ItemCodec};
-use super::workload::{Action, Handle, LOAD_DELAY, Pending};
 use crate::cache::{Answer, Cache};
 use crate::loading::{FetchError, RemoteLoader};
 use crate::rpc::Listener;

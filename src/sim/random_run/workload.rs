@@ -13,11 +13,11 @@ use std::time::Duration;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
-use super::calls::{Expected, SourceRead};
-use super::items::Item;
+use super::actions::{Action, COMMIT_DELAY, Handle, LOAD_DELAY, Pending};
+use super::calls::Expected;
 use super::leases::attach_leases;
 use super::{NAMESPACE, Run, groups};
-use crate::cache::{GroupWrite, Reservation, Write, Written};
+use crate::cache::Written;
 use crate::publish::EntryOptions;
 use crate::sim::checker::{FIRST_GROUP_KEY, InvalidateOptions, key_text};
 use crate::sim::faults::FaultKind;
@@ -34,12 +34,6 @@ const READS_PER_WRITE: u64 = 2;
 const BURST_WRITES: u64 = 64;
 /// The delay before retrying a write that met backpressure, or an action of a paused process.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
-/// The time that a load takes to read the source, and again to store the value.
-pub(super) const LOAD_DELAY: std::ops::Range<Duration> =
-    Duration::from_micros(20)..Duration::from_millis(200);
-/// The time from the start of a write to its commit, and from a commit to the cache update.
-pub(super) const COMMIT_DELAY: std::ops::Range<Duration> =
-    Duration::from_micros(1)..Duration::from_millis(50);
 /// The fractions of writes that store a value, and that cover many keys. The rest invalidate one
 /// key.
 const INSERT_RATE: f64 = 0.5;
@@ -60,50 +54,6 @@ const ZONE_RATE: f64 = 0.01;
 const STALE_READ_RATE: f64 = 0.3;
 /// The fraction of writes that wait for acknowledgements.
 const ACK_RATE: f64 = 0.1;
-
-/// A scheduled step of the workload or the fault schedule.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Action {
-    Write,
-    Read,
-    WriteGroup,
-    ReadGroup,
-    /// A write commits to the source.
-    Commit(u32),
-    /// A committed write stores its value.
-    Insert(u32),
-    /// A key that changed at the source is invalidated.
-    Publish(u32),
-    LoadRead(u32),
-    LoadFill(u32),
-    BeginFault(u32),
-    EndFault(u32),
-    /// A flapping fault toggles.
-    Flap(u32),
-    /// A process finishes its slow startup.
-    Started(PeerAt),
-    /// A lease is renewed, revoked or left to lapse.
-    MaintainLease(usize),
-    /// An application writes a last-writer-wins replicated value.
-    WriteReplicated,
-    /// An application writes a merged (CRDT) value.
-    WriteCrdt,
-    /// An application writes or updates a replicated value that expires.
-    WriteExpiring,
-    /// A peer opens or reopens the replicated namespaces.
-    OpenReplicas(PeerAt),
-    /// A cache is saved for the next process of the same name.
-    SaveSnapshot(usize),
-}
-
-/// A load or write in flight, or a source change that is not published yet.
-pub(super) struct Pending {
-    pub(super) peer: PeerAt,
-    /// The key, or the first key of a group.
-    pub(super) key: u32,
-    pub(super) version: u32,
-    pub(super) handle: Handle,
-}
 
 /// Returns whether a key's entries have a tag. Entries that are read through the cache cannot.
 const fn has_tag(key: u32) -> bool {
@@ -127,17 +77,6 @@ pub(super) fn options_of(key: u32) -> EntryOptions {
     } else {
         EntryOptions::new()
     }
-}
-
-/// The handle that the cache returned when a pending operation began.
-pub(super) enum Handle {
-    Nothing,
-    Load(Reservation<Item>),
-    /// Completes the load that waits for this read, unless the caller joined another load.
-    SharedLoad(Arc<SourceRead>),
-    Write(Write<Item>),
-    GroupLoad(Vec<Reservation<Item>>),
-    GroupWrite(GroupWrite<Item>),
 }
 
 impl Run {

@@ -3,7 +3,6 @@
 //! A link runs the production exporter and importer, joined by an in-order pipe that delays frames
 //! and can stall or break.
 
-use super::operations::Inquiry;
 use super::*;
 
 /// The exporter's view of its peer's record log.
@@ -53,29 +52,6 @@ impl Source for LogReader<'_> {
     fn caught_up(&self) -> usize {
         self.order.caught_up()
     }
-}
-
-/// A one-way link from an exporting gateway to an importing one.
-pub(super) struct Link {
-    pub(super) from: (usize, PeerAt),
-    pub(super) to: (usize, PeerAt),
-    /// The third regions whose records are also forwarded.
-    pub(super) others: Vec<usize>,
-    /// The export state, created once the importer has reported its resume position.
-    pub(super) exports: Option<(Sequencer, Unpacker, Exporter)>,
-    /// Frames in flight, with their arrival times.
-    pub(super) pipe: VecDeque<(Duration, Vec<u8>)>,
-    pub(super) task: Option<ImportTask>,
-    pub(super) log_delayed_until: Duration,
-    /// No frame arrives before this time.
-    pub(super) stalled_until: Duration,
-    /// A freshness request in flight: its arrival time, and the importer's clock when it was sent.
-    pub(super) freshness_request: Option<(Duration, u64)>,
-    /// A freshness request that the exporter is answering.
-    pub(super) freshness_response: Option<(u64, AgeFuture)>,
-    pub(super) gaps: Arc<Gaps>,
-    pub(super) anti_entropy: AntiEntropy,
-    pub(super) inquiry: Option<Inquiry>,
 }
 
 impl Link {

@@ -30,7 +30,7 @@ use weft_proto::id::Label;
 use weft_proto::wire::note::Priority;
 
 use self::faults::{ActiveFaults, FaultRates, draw_clock_skew};
-use self::links::Link;
+use self::operations::Inquiry;
 use self::replicated::{AntiEntropy, Change};
 use self::scopes::{Scope, ScopeChecker};
 use super::campaign::catch_panic;
@@ -135,6 +135,29 @@ struct Region {
     notes: Vec<Note>,
     scope_checker: ScopeChecker,
     loads: Vec<(Duration, PeerAt, u32, Reservation<u32>)>,
+}
+
+/// A one-way link from an exporting gateway to an importing one.
+struct Link {
+    from: (usize, PeerAt),
+    to: (usize, PeerAt),
+    /// The third regions whose records are also forwarded.
+    others: Vec<usize>,
+    /// The export state, created once the importer has reported its resume position.
+    exports: Option<(Sequencer, Unpacker, Exporter)>,
+    /// Frames in flight, with their arrival times.
+    pipe: VecDeque<(Duration, Vec<u8>)>,
+    task: Option<ImportTask>,
+    log_delayed_until: Duration,
+    /// No frame arrives before this time.
+    stalled_until: Duration,
+    /// A freshness request in flight: its arrival time, and the importer's clock when it was sent.
+    freshness_request: Option<(Duration, u64)>,
+    /// A freshness request that the exporter is answering.
+    freshness_response: Option<(u64, AgeFuture)>,
+    gaps: Arc<Gaps>,
+    anti_entropy: AntiEntropy,
+    inquiry: Option<Inquiry>,
 }
 
 /// The settings with which a region's processes start.

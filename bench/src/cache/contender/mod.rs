@@ -6,10 +6,11 @@
 
 mod bounds;
 mod candidate;
+pub(super) mod slice;
 mod third_party;
 mod weft_adapter;
 
-use super::slice::{Plan, SliceResult, StormResult};
+use self::slice::{Plan, SliceResult, StormResult};
 use super::types::{Key, Value};
 
 /// A cache of keys `K` and values `V`.
@@ -50,11 +51,11 @@ pub(crate) trait Benchmark<K: Key, V: Value>: Contender<K, V> {
 
 impl<K: Key, V: Value, C: Contender<K, V>> Benchmark<K, V> for C {
     fn slice(&self, plan: &Plan<'_, K, V>) -> SliceResult {
-        super::slice::run(self, plan)
+        slice::run(self, plan)
     }
 
     fn storm(&self, plan: &Plan<'_, K, V>, removes_per_second: u64) -> StormResult {
-        super::slice::storm(self, plan, removes_per_second)
+        slice::storm(self, plan, removes_per_second)
     }
 
     fn replay(&self, trace: &[u32], key: fn(u32) -> K, value: &V) -> u64 {

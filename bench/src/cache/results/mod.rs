@@ -7,82 +7,13 @@ use std::fmt::Write;
 
 use serde::Serialize;
 
-use super::contender::{self, Kind};
+use super::contender;
 use super::hit_ratio::{self, ReplayResult};
 use super::memory::MemoryUsage;
+use super::row::{Row, RowKind};
 use super::scenario::Scenario;
-use super::targets::Target;
 use super::weft_ops::WeftOpCosts;
 use crate::machine::Machine;
-
-/// A contender's category in the JSON output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum RowKind {
-    /// Weft.
-    Weft,
-    /// A third-party cache with eviction.
-    Peer,
-    /// An upper bound: a contender that is read-only or does not evict.
-    Bound,
-}
-
-impl From<Kind> for RowKind {
-    fn from(kind: Kind) -> Self {
-        match kind {
-            Kind::Weft => Self::Weft,
-            Kind::Competitor => Self::Peer,
-            Kind::Prototype | Kind::Map | Kind::ReadOnly => Self::Bound,
-        }
-    }
-}
-
-/// One contender's results in a throughput scenario, as medians over rounds.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Row {
-    pub(crate) kind: RowKind,
-    /// Millions of operations per second, by thread count.
-    pub(crate) mops: BTreeMap<String, f64>,
-    /// CPU nanoseconds per operation, by thread count. Hardly affected by other load on the
-    /// machine, or by time that the contender spends blocked on its own locks.
-    pub(crate) cpu_ns: BTreeMap<String, f64>,
-    /// Latency of single operations at the highest thread count, including timer overhead.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) p50_ns: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) p99_ns: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) p999_ns: Option<u64>,
-    /// Hits per read, over all slices that do not time single operations.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) hit_ratio: Option<f64>,
-    /// Final entry count.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) resident: Option<usize>,
-    /// Configured capacity in entries.
-    pub(crate) capacity: usize,
-    /// Millions of removals per second, concurrent with the reader.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) removes_mops: Option<f64>,
-    /// The reader's throughput without concurrent removals.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) calm_mops: Option<f64>,
-}
-
-impl Row {
-    /// Returns the throughput with `threads` threads.
-    #[must_use]
-    pub(crate) fn mops(&self, threads: usize) -> Option<f64> {
-        self.mops.get(&threads.to_string()).copied()
-    }
-
-    /// Returns whether the contender stayed within its capacity, allowing 0.5 % for a temporary
-    /// overshoot by concurrent inserts.
-    #[must_use]
-    pub(crate) fn is_within_capacity(&self) -> bool {
-        self.resident.is_none_or(|resident| resident <= self.capacity + self.capacity / 200)
-    }
-}
 
 /// The parameters and environment of a run.
 #[derive(Clone, Debug, Serialize)]
@@ -102,6 +33,51 @@ pub(crate) struct RunSettings {
     pub(crate) others_cpu_share: Option<f64>,
     /// A description of each contender.
     pub(crate) contenders: BTreeMap<&'static str, &'static str>,
+}
+
+/// A performance target and its measured value.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub(crate) struct Target {
+    /// Description of the measured quantity.
+    pub(crate) what: String,
+    /// The threshold.
+    pub(crate) needed: f64,
+    /// Whether the threshold is a minimum instead of a maximum.
+    pub(crate) at_least: bool,
+    pub(crate) measured: f64,
+    /// Whether the target is met.
+    pub(crate) holds: bool,
+}
+
+impl Target {
+    pub(super) fn at_least(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
+        Self {
+            what: description.into(),
+            needed: threshold,
+            at_least: true,
+            measured,
+            holds: measured >= threshold,
+        }
+    }
+
+    pub(super) fn at_most(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
+        Self {
+            what: description.into(),
+            needed: threshold,
+            at_least: false,
+            measured,
+            holds: measured <= threshold,
+        }
+    }
+
+    /// Formats the target as a table row.
+    #[must_use]
+    pub(crate) fn line(&self) -> String {
+        let Self { what: description, needed: threshold, measured, .. } = self;
+        let (verdict, bound) =
+            (if self.holds { "pass" } else { "FAIL" }, if self.at_least { ">=" } else { "<=" });
+        format!("  {verdict}  {measured:>9.3} {bound} {threshold:<8} {description}\n")
+    }
 }
 
 /// All results of a run.

@@ -14,9 +14,9 @@ use std::time::{Duration, Instant};
 use crossbeam::utils::CachePadded;
 use hdrhistogram::Histogram;
 
-use super::contender::Contender;
-use super::types::{Key, Value};
-use super::workload::{Sequence, WRITE_FLAG};
+use super::Contender;
+use crate::cache::types::{Key, Value};
+use crate::cache::workload::{Sequence, WRITE_FLAG};
 use crate::sys;
 
 /// Operations between checks of the stop flag. A batch takes a few microseconds.
