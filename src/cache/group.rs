@@ -13,7 +13,7 @@ use weft_proto::wire::note::Note;
 
 use super::handle::Cache;
 use super::write::Written;
-use crate::publish::{Call, EntryOptions, Outgoing, Portion, Publishing, Room, WriteSlot};
+use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
 use crate::registry::OwnedChangeGuard;
 use crate::trace;
 use crate::types::{GroupKey, PublishError, check_key};
@@ -90,7 +90,7 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginGroupWrite<
         Ok(GroupWrite { cache, keys, ticket, slot, is_open: true, annotation: trace::note() })
     }
 
-    fn room(&self) -> Option<Room> {
+    fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.cache.shared.publisher.wait_for_capacity()
     }
 }

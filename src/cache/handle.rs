@@ -529,7 +529,7 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     }
 
     fn custom_metrics(&self) -> Vec<Figure> {
-        self.custom_metrics.load_full().map(|figures| figures()).unwrap_or_default()
+        self.custom_metrics.load_full().map(|callback| callback()).unwrap_or_default()
     }
 
     fn value_type(&self) -> &'static str {

@@ -21,7 +21,7 @@ use weft_proto::wire::record::RecordKind;
 use super::Shared;
 use super::handle::Cache;
 use super::reservation::FencedKey;
-use crate::publish::{Call, EntryOptions, Outgoing, Portion, Publishing, Room, WriteSlot};
+use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
 use crate::registry::OwnedChangeGuard;
 use crate::trace;
 use crate::types::{PublishError, check_key, check_reason};
@@ -102,7 +102,7 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V
         Ok(Write { fenced, slot, is_open: true, cascade: false, annotation })
     }
 
-    fn room(&self) -> Option<Room> {
+    fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.shared.publisher.wait_for_capacity()
     }
 }

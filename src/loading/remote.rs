@@ -356,8 +356,8 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
         shared.store.count_load_by_other();
         let ttl = (ttl_nanos != UNLIMITED).then(|| Duration::from_nanos(ttl_nanos));
         let age = Duration::from_nanos(age);
-        let kept = FillMode::Remote { tags: tags.into(), ttl, age };
-        Some(Answer { value, mode: if is_cacheable { kept } else { FillMode::RemoteUncached } })
+        let cached = FillMode::Remote { tags: tags.into(), ttl, age };
+        Some(Answer { value, mode: if is_cacheable { cached } else { FillMode::RemoteUncached } })
     }
 
     /// Responds to another peer's request with the cached value, or with the result of `load`.

@@ -9,7 +9,7 @@ use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
-use crate::publish::{Call, Outgoing, Portion, Publisher, Publishing, Room};
+use crate::publish::{Call, CapacityWait, Outgoing, Portion, Publisher, Publishing};
 use crate::registry::{AnyCache, ChangeGuard, Invalidation, Registry};
 use crate::types::PublishError;
 
@@ -68,7 +68,7 @@ impl Call for Forward<'_> {
         result
     }
 
-    fn room(&self) -> Option<Room> {
+    fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.publisher.wait_for_capacity()
     }
 }

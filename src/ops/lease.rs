@@ -12,7 +12,7 @@ use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
 use super::invalidate::Target;
-use crate::publish::{Call, Portion, Publishing, Room, Slots};
+use crate::publish::{Call, CapacityWait, Portion, Publishing, Slots};
 use crate::registry::Invalidation;
 use crate::types::{PublishError, check_tag};
 
@@ -245,7 +245,7 @@ impl Call for LeaseCall<'_> {
         result
     }
 
-    fn room(&self) -> Option<Room> {
+    fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.target.publisher.wait_for_capacity()
     }
 }

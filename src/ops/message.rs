@@ -8,7 +8,7 @@ use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::{RecordKind, message_text};
 
-use crate::publish::{Call, Outgoing, Portion, Publisher, Publishing, Room};
+use crate::publish::{Call, CapacityWait, Outgoing, Portion, Publisher, Publishing};
 use crate::registry::Registry;
 use crate::types::PublishError;
 
@@ -93,7 +93,7 @@ impl Call for Message<'_> {
         Ok(())
     }
 
-    fn room(&self) -> Option<Room> {
+    fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.publisher.wait_for_capacity()
     }
 }

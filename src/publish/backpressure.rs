@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use pollster::block_on;
 use weft_cache::sync::contained;
 
-use super::queue::Room;
+use super::queue::CapacityWait;
 use crate::types::PublishError;
 
 /// How much of a call one attempt may perform.
@@ -31,7 +31,7 @@ pub trait Call: Sized {
     fn attempt(&mut self, portion: Portion) -> Result<Self::Done, PublishError>;
 
     /// Returns a future that completes when capacity may be free, or `None` without a queue.
-    fn room(&self) -> Option<Room>;
+    fn wait_for_capacity(&self) -> Option<CapacityWait>;
 
     /// Performs the call, blocking the thread while the queue is full.
     fn block(mut self) -> Result<Self::Done, PublishError> {
@@ -44,7 +44,7 @@ pub trait Call: Sized {
             match notified.take() {
                 Some(notified) => block_on(notified),
                 // Retry once after subscribing, in case capacity was freed in between.
-                None => notified = self.room(),
+                None => notified = self.wait_for_capacity(),
             }
         }
     }
@@ -57,7 +57,7 @@ pub trait Call: Sized {
 #[must_use = "await this future to get the result of the call"]
 pub struct Publishing<C> {
     call: C,
-    notified: Option<Room>,
+    notified: Option<CapacityWait>,
 }
 
 impl<C> Publishing<C> {
@@ -86,7 +86,7 @@ impl<C: Call> Future for Publishing<C> {
                     *notified = None;
                 }
                 // Retry once after subscribing, in case capacity was freed in between.
-                None => *notified = call.room(),
+                None => *notified = call.wait_for_capacity(),
             }
         }
     }

@@ -12,4 +12,6 @@ pub(crate) use self::backpressure::{Call, Portion};
 pub(crate) use self::change::{Change, Expected, WriteOutcome};
 pub use self::entry_options::EntryOptions;
 pub(crate) use self::publisher::{Membership, Publisher};
-pub(crate) use self::queue::{Outgoing, PublishQueue, Room, Slots, WRITE_DRAIN_TIMEOUT, WriteSlot};
+pub(crate) use self::queue::{
+    CapacityWait, Outgoing, PublishQueue, Slots, WRITE_DRAIN_TIMEOUT, WriteSlot,
+};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use weft_proto::id::{KeyHash, KeyHasher};
 use weft_proto::wire::note::Priority;
 
-use super::queue::{Outgoing, PublishQueue, Room, Slots, WriteSlot};
+use super::queue::{CapacityWait, Outgoing, PublishQueue, Slots, WriteSlot};
 use crate::types::PublishError;
 
 /// Keeps the peer in the mesh. The peer leaves in the background when the last clone is dropped.
@@ -109,7 +109,7 @@ impl Publisher {
     }
 
     /// See [`PublishQueue::wait_for_capacity`].
-    pub(crate) fn wait_for_capacity(&self) -> Option<Room> {
+    pub(crate) fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.queue.as_ref().map(|queue| queue.wait_for_capacity())
     }
 

@@ -24,7 +24,7 @@ use super::expiry::{self, NEVER, tombstone_deadline};
 use super::namespace::{ReplicaGuard, ReplicaShared, SyncState};
 use super::storage::Storage;
 use crate::publish::{
-    Call, Change, Expected, Outgoing, Portion, Publisher, Publishing, Room, WriteOutcome,
+    Call, CapacityWait, Change, Expected, Outgoing, Portion, Publisher, Publishing, WriteOutcome,
 };
 use crate::registry::{Invalidation, Registry};
 use crate::types::{PublishError, check_tag};
@@ -465,7 +465,7 @@ impl Call for Enqueue<'_> {
         Ok(())
     }
 
-    fn room(&self) -> Option<Room> {
+    fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.publisher.wait_for_capacity()
     }
 }

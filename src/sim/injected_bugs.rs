@@ -2,7 +2,7 @@
 
 use weft_proto::event::Planted;
 
-use crate::replicated::InjectedBugs as HeldPlanted;
+use crate::replicated::InjectedBugs;
 
 /// A bug that can be injected into simulated peers, to test the invariant checkers.
 #[doc(alias = "InjectedBug")]
@@ -174,12 +174,12 @@ impl Plant {
     /// Returns whether this bug affects only replicated namespaces.
     #[must_use]
     pub fn is_of_holders(self) -> bool {
-        Self::replica_switches(Some(self)) != HeldPlanted::default()
+        Self::replica_switches(Some(self)) != InjectedBugs::default()
     }
 
     /// Returns the switches that inject `plant` into replicas.
-    pub(super) fn replica_switches(plant: Option<Self>) -> HeldPlanted {
-        HeldPlanted {
+    pub(super) fn replica_switches(plant: Option<Self>) -> InjectedBugs {
+        InjectedBugs {
             lost_counts_as_seen: plant == Some(Self::GoneIsSeen),
             ignores_remote_context: plant == Some(Self::SeenNotShown),
             takes_all_shares: plant == Some(Self::SharesOfOthers),

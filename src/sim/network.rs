@@ -25,7 +25,7 @@ pub(super) enum Event {
     /// The packet in this slot of [`Transport::in_flight`] reaches its host.
     PacketArrival(u32),
     /// A process runs one event loop iteration.
-    Turn(u32),
+    Iteration(u32),
     /// A process that has left the mesh exits.
     Exit(u32),
     /// A process rereads the addresses of its host.

@@ -114,7 +114,7 @@ impl Endpoint {
         Self { process, addr, cache, inbox: Packets::default() }
     }
 
-    fn turn(&mut self, remote: SocketAddr, outbox: &mut Packets) {
+    fn run_iteration(&mut self, remote: SocketAddr, outbox: &mut Packets) {
         let Self { process, inbox, .. } = self;
         let now = process.clock.now();
         process.peer.step(&mut PairDriver { now, remote, inbox, outbox });
@@ -174,12 +174,12 @@ impl Pair {
 
     fn step_publisher(&mut self) {
         self.advance_time();
-        self.publisher.turn(self.receiver.addr, &mut self.receiver.inbox);
+        self.publisher.run_iteration(self.receiver.addr, &mut self.receiver.inbox);
     }
 
     fn step_receiver(&mut self) {
         self.advance_time();
-        self.receiver.turn(self.publisher.addr, &mut self.publisher.inbox);
+        self.receiver.run_iteration(self.publisher.addr, &mut self.publisher.inbox);
     }
 
     fn load(&self, key: u64) {

@@ -54,7 +54,7 @@ pub(super) struct Process {
     pub(super) paused: bool,
     pub(super) left: bool,
     /// The true time of its next scheduled iteration, if any.
-    pub(super) next_turn: Option<u64>,
+    pub(super) next_iteration: Option<u64>,
     /// The true time before which no iteration runs.
     pub(super) busy_until: u64,
     /// The processing time per datagram. Zero except for slow consumers.
@@ -186,7 +186,7 @@ impl Process {
             alive: true,
             paused: false,
             left: false,
-            next_turn: None,
+            next_iteration: None,
             busy_until: 0,
             per_datagram: Duration::ZERO,
             registry,
@@ -225,7 +225,7 @@ impl Process {
     }
 
     /// Runs one event loop iteration, then cache housekeeping if it is due, then invariant checks.
-    pub(super) fn turn(
+    pub(super) fn run_iteration(
         &mut self,
         handle: PeerAt,
         transport: &mut Transport,

@@ -209,7 +209,7 @@ impl Sim {
     pub fn drift(&mut self, peer: PeerAt, ppm: i64) {
         let process = &mut self.processes[peer.0];
         process.clock.update(|clock| clock.set_drift(self.transport.now, ppm));
-        process.next_turn = None;
+        process.next_iteration = None;
         self.schedule_now(peer);
     }
 
@@ -372,12 +372,12 @@ impl Sim {
         self.transport.advance(time);
         match event {
             Event::PacketArrival(slot) => self.deliver(slot),
-            Event::Turn(index) => {
+            Event::Iteration(index) => {
                 let process = &mut self.processes[index as usize];
-                if process.next_turn == Some(time) {
-                    process.next_turn = None;
+                if process.next_iteration == Some(time) {
+                    process.next_iteration = None;
                     if process.alive && !process.paused {
-                        self.turn(PeerAt(index as usize));
+                        self.run_iteration(PeerAt(index as usize));
                     }
                 }
             }
@@ -412,7 +412,7 @@ impl Sim {
             self.transport.totals.overflows += 1;
         } else if !process.paused {
             if process.busy_until <= self.transport.now {
-                self.turn(PeerAt(index));
+                self.run_iteration(PeerAt(index));
             } else {
                 self.schedule_now(PeerAt(index));
             }
@@ -447,18 +447,18 @@ impl Sim {
     fn schedule(&mut self, peer: PeerAt, when: u64) {
         let process = &mut self.processes[peer.0];
         let when = when.max(process.busy_until).max(self.transport.now);
-        if process.next_turn.is_none_or(|scheduled| when < scheduled) {
-            process.next_turn = Some(when);
-            self.transport.schedule(when, Event::Turn(index_of(peer)));
+        if process.next_iteration.is_none_or(|scheduled| when < scheduled) {
+            process.next_iteration = Some(when);
+            self.transport.schedule(when, Event::Iteration(index_of(peer)));
         }
     }
 
     /// Runs one iteration of a peer's event loop and schedules the next.
-    fn turn(&mut self, peer: PeerAt) {
+    fn run_iteration(&mut self, peer: PeerAt) {
         self.transport.totals.steps += 1;
         let process = &mut self.processes[peer.0];
         let had_left = process.left;
-        process.turn(peer, &mut self.transport, &mut self.notes);
+        process.run_iteration(peer, &mut self.transport, &mut self.notes);
         if process.left && !had_left {
             let alone = process.peer.node.live_members() == 0;
             let linger = if alone { 0 } else { nanos(LEAVE_LINGER) };

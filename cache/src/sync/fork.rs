@@ -23,7 +23,7 @@ struct ForkLocks {
 }
 
 std::thread_local! {
-    static HELD: Cell<Option<ForkLocks>> = const { Cell::new(None) };
+    static FORK_LOCKS: Cell<Option<ForkLocks>> = const { Cell::new(None) };
 }
 
 /// Fork handler to run before forking. Takes the process-wide locks.
@@ -33,18 +33,18 @@ pub extern "C" fn before_fork() {
     let _fences = FENCES.lock().unwrap_or_else(PoisonError::into_inner);
     let threads = [&DROPS, &DECODES, &LOG].map(|thread| thread.lock_for_fork());
     // If the thread is exiting and its thread-local is gone, the locks are released again.
-    let _ = HELD.try_with(|locks| locks.set(Some(ForkLocks { collector, threads, _fences })));
+    let _ = FORK_LOCKS.try_with(|locks| locks.set(Some(ForkLocks { collector, threads, _fences })));
 }
 
 /// Fork handler to run in the parent after forking.
 pub extern "C" fn after_fork() {
-    let _ = HELD.try_with(Cell::take);
+    let _ = FORK_LOCKS.try_with(Cell::take);
 }
 
 /// Fork handler to run in the child, where little more than atomic operations is safe.
 pub extern "C" fn forked() {
     count_fork();
-    if let Ok(Some(locks)) = HELD.try_with(Cell::take) {
+    if let Ok(Some(locks)) = FORK_LOCKS.try_with(Cell::take) {
         locks.collector.unpin_all_except(own_slot());
         locks.threads.into_iter().for_each(ForkGuard::reset_in_child);
         reset_queued_stores();

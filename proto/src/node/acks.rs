@@ -31,10 +31,10 @@ impl Node {
     /// Requests acknowledgements from members that are behind. Call this in every loop iteration
     /// while a caller is waiting.
     ///
-    /// Requests start a few milliseconds after the last record, or immediately if `at_once` is set,
+    /// Requests start a few milliseconds after the last record, or immediately if `immediately` is set,
     /// and are repeated.
-    pub fn ask_for_confirmations(&mut self, now: Now, at_once: bool) {
-        if at_once {
+    pub fn ask_for_confirmations(&mut self, now: Now, immediately: bool) {
+        if immediately {
             self.spread.beacon_now(now.at);
         } else {
             self.spread.keep_beacon(now.at);

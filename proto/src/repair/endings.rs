@@ -88,28 +88,28 @@ impl EndingReports {
         live: &[PeerId],
         ended: impl FnOnce() -> Vec<(Origin, Seq)>,
     ) -> EndingTurn {
-        let mut turn = EndingTurn::default();
+        let mut round = EndingTurn::default();
         if now < self.next_at {
-            return turn;
+            return round;
         }
         self.next_at = now + ENDINGS_EVERY;
         let ended = ended();
         self.reports.retain(|origin, _| ended.binary_search_by_key(origin, |s| s.0).is_ok());
         for &(origin, last_seq) in &ended {
             if self.is_reported_by_all(origin, last_seq, live, now) {
-                turn.forget.push(origin);
+                round.forget.push(origin);
             }
         }
         let start = self.cursor % ended.len().max(1);
         let selected = ended.iter().cycle().skip(start).take(ended.len().min(ENDINGS_PER_TURN));
-        for &(origin, last_seq) in selected.filter(|(origin, _)| !turn.forget.contains(origin)) {
+        for &(origin, last_seq) in selected.filter(|(origin, _)| !round.forget.contains(origin)) {
             let collector = collector(origin, own, live);
             if collector != own {
-                turn.reports.entry(collector).or_default().push((origin, last_seq));
+                round.reports.entry(collector).or_default().push((origin, last_seq));
             }
         }
         self.cursor = start + ENDINGS_PER_TURN;
-        turn
+        round
     }
 
     fn is_reported_by_all(

@@ -344,10 +344,12 @@ impl Repair {
             gap.clear_witnesses();
         }
         if let Some(hi) = gone {
-            let summary = gap.summary.take().filter(|told| {
-                told.range.origin == origin && told.range.lo <= lowest && hi <= told.range.hi
+            let summary = gap.summary.take().filter(|summary| {
+                summary.range.origin == origin
+                    && summary.range.lo <= lowest
+                    && hi <= summary.range.hi
             });
-            gap.gone.insert(from, (hi, summary.map(|told| told.touched)));
+            gap.gone.insert(from, (hi, summary.map(|summary| summary.touched)));
         } else if let Some(hi) = absent {
             gap.absent.insert(from, hi);
         }

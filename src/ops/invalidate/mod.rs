@@ -18,7 +18,7 @@ pub(crate) use self::request::{NamespaceOrCache, Target};
 use self::request::{Request, Selector, Text};
 use super::acks::Acked;
 use super::refusal::Refusal;
-use crate::publish::{Call, Portion, Publishing, Room};
+use crate::publish::{Call, CapacityWait, Portion, Publishing};
 use crate::types::{ConsistencyToken, PublishError};
 
 /// A builder that invalidates cached values on this peer and on every other peer.
@@ -339,7 +339,7 @@ impl<K: AsRef<[u8]>> Call for Invalidate<'_, K> {
         self.request.advance(portion)
     }
 
-    fn room(&self) -> Option<Room> {
+    fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.request.target.publisher.wait_for_capacity()
     }
 }

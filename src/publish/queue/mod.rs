@@ -359,11 +359,11 @@ impl PublishQueue {
     ///
     /// Create it before retrying a reservation, and await it only if the retry fails. See
     /// `release`.
-    pub(crate) fn wait_for_capacity(&self) -> Room {
+    pub(crate) fn wait_for_capacity(&self) -> CapacityWait {
         let mut notified = Box::pin(Arc::clone(&self.capacity_freed).notified_owned());
         notified.as_mut().enable(); // register now, so that waiters are woken in FIFO order
         let (times, started_at) = (Arc::clone(&self.wait_times), Instant::now());
-        Room { notified, _waiter: Arc::clone(&self.waiters), times, started_at }
+        CapacityWait { notified, _waiter: Arc::clone(&self.waiters), times, started_at }
     }
 
     /// Returns the distribution of the time that publishers waited for capacity.
@@ -589,14 +589,14 @@ impl fmt::Debug for PublishQueue {
 /// A future that completes when the queue may have capacity, or has been closed.
 #[derive(Debug)]
 #[must_use = "futures do nothing unless polled"]
-pub struct Room {
+pub struct CapacityWait {
     notified: Pin<Box<OwnedNotified>>,
     _waiter: Arc<()>,
     times: Arc<Mutex<Times>>,
     started_at: Instant,
 }
 
-impl Future for Room {
+impl Future for CapacityWait {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {

@@ -426,7 +426,7 @@ impl Checker {
     }
 
     /// Updates the model with an event at a peer.
-    pub(super) fn note(&mut self, sim: &Sim, note: &Note) {
+    pub(super) fn observe(&mut self, sim: &Sim, note: &Note) {
         self.order += 1;
         self.leases.observe(sim, note);
         self.replicated.observe(note);

@@ -333,7 +333,7 @@ impl Run {
         self.sim.take_notes(&mut self.notes);
         let mut saw_member_up = Vec::new();
         for note in &self.notes {
-            self.checker.note(&self.sim, note);
+            self.checker.observe(&self.sim, note);
             self.expiring.observe(self.sim.now(), note);
             if let Note::Member(peer, MemberEvent::Up(_)) = note {
                 saw_member_up.push(*peer);

@@ -52,8 +52,9 @@ impl Byzantine {
         let mut body = BodyBuffer::new();
         let header_bytes = &packet[..HEADER_BYTES];
         let now = Instant::from_nanos(1);
-        let standing = self.gate.open(now, self.addr, &header, header_bytes, ciphertext, &mut body);
-        assert_eq!(standing, Ok(Standing::Stranger));
+        let verification =
+            self.gate.open(now, self.addr, &header, header_bytes, ciphertext, &mut body);
+        assert_eq!(verification, Ok(Standing::Stranger));
         let mut reader = Reader::new(&body);
         packet::decode_prelude(&mut reader).unwrap();
         let section = section::next(&mut reader).unwrap().unwrap();
