@@ -42,7 +42,8 @@
 //!
 //! - **Peers and the mesh.** A peer is one running [`Mesh`]. Peers with the same cluster name find
 //!   each other through seed addresses or multicast, and track membership with the SWIM protocol.
-//!   A peer runs until it [leaves](Mesh::leave), or until its `Mesh` and all its caches are dropped.
+//!   A peer runs until it [leaves](Mesh::leave), or until its `Mesh` and all its caches are
+//!   dropped.
 //! - **Namespaces.** A namespace is a cache name. Caches with the same name on different peers
 //!   share their invalidations, but each loads and evicts its own values.
 //! - **Records.** Each [invalidation](Invalidate) is a record with a sequence number. A peer that

@@ -450,7 +450,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
 
 /// A cache entry as it is stored in a file.
 struct SavedEntry<'a> {
-    /// The time to live that remained at the save, or [`NEVER`].
+    /// The time to live that remained at the save, or [`NO_EXPIRY`].
     ttl_ms: u64,
     tags: Vec<u32>,
     key: &'a [u8],

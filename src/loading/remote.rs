@@ -72,7 +72,7 @@ const TIMED_OUT: u8 = 4;
 /// Encodes an unlimited age or time to live.
 const UNLIMITED: u64 = u64::MAX;
 
-/// A cache's state for requesting loads from other peers and serving theirs.
+/// A cache's state for requesting loads from other peers and serving their requests.
 pub(crate) struct RemoteLoader<V> {
     codec: Box<dyn Codec<V>>,
     /// The cache's staleness bound.
@@ -424,7 +424,8 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
         request.respond(encoded.unwrap_or_else(|| DECLINED.to_vec()));
     }
 
-    /// Returns the cached value if its load began at most `max_cached_age` before the request `arrived`.
+    /// Returns the cached value if its load began at most `max_cached_age` before the request
+    /// `arrived`.
     fn find(
         &self,
         shared: &Shared<V>,

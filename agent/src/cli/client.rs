@@ -31,7 +31,7 @@ const RESPONSE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Number of missed keepalives after which a watch stream is considered dead.
 const KEEPALIVES_MISSED_MAX: u32 = 3;
 
-/// What every client takes.
+/// Flags shared by all client commands.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ClientArgs {
     /// Address of the agent's admin API: a URL, HOST:PORT, or a port on this host
@@ -60,7 +60,7 @@ pub(super) struct ClientArgs {
     pub(super) output: Format,
 }
 
-/// The usual `--timeout` of a client that asks once.
+/// The `--timeout` flag of commands that send a single request.
 #[derive(Clone, Copy, Debug, Args)]
 pub(super) struct TimeoutArgs {
     /// Request timeout
@@ -75,7 +75,7 @@ pub(super) struct TimeoutArgs {
     pub(super) timeout: Duration,
 }
 
-/// Which agent a command asks, and for how long.
+/// The agent to contact and the request timeout.
 #[derive(Debug, Args)]
 pub(super) struct ConnectionArgs {
     #[command(flatten)]

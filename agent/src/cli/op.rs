@@ -42,7 +42,7 @@ pub(super) struct OpArgs {
     client: ClientArgs,
 }
 
-/// What a command waits for in other regions.
+/// Flags for waiting until a write reaches other regions.
 #[derive(Debug, Args)]
 #[group(skip)]
 pub(super) struct WaitArgs {

@@ -15,7 +15,7 @@ use super::query::Target;
 use super::{hints, namespace};
 use crate::http::types::{DeleteRequest, SetRequest, ValueLine, ValueResponse, WriteResponse};
 
-/// Which namespace, and of which agent.
+/// The replicated namespace and the agent that serves it.
 #[derive(Debug, Args)]
 struct ReplicaArgs {
     /// Namespace that the agent replicates (see `weft agent --replicated`)

@@ -124,7 +124,7 @@ const CLUSTER_DEFAULT: &str = "weft";
 const LOG_DEFAULT: &str = "info";
 const REPLICATED_LIMIT_DEFAULT: u64 = 256 << 20;
 
-/// Everything that can be set, as text: what it means is checked together with the other sources.
+/// The setting flags as unparsed text, so that all sources are validated in the same way.
 #[derive(Debug, Default, Args)]
 pub(crate) struct SettingArgs {
     /// TOML configuration file [env: WEFT_CONFIG] [default: none]

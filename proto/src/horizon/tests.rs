@@ -116,7 +116,7 @@ fn reply_is_ignored_if_listed_stream_is_untracked() {
     let mut harness = Harness::new(2, Policy::Available);
     let queries = harness.query(at(1_000));
     let query = &queries[&PeerId(2)];
-    // `Streams` is not told about peer 9, as if its table were full.
+    // `Streams` does not track peer 9, as if its table were full.
     harness.list(
         2,
         query,

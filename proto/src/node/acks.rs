@@ -31,7 +31,7 @@ impl Node {
     /// Requests acknowledgements from members that are behind. Call this in every loop iteration
     /// while a caller is waiting.
     ///
-    /// Requests start a few milliseconds after the last record, or immediately if `immediately` is set,
+    /// Requests start a few milliseconds after the last record, or now if `immediately` is set,
     /// and are repeated.
     pub fn ask_for_confirmations(&mut self, now: Now, immediately: bool) {
         if immediately {

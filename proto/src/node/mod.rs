@@ -358,7 +358,10 @@ impl Node {
 
     // Getters.
 
-    /// Returns this peer's origin. Its generation can increase once, on joining.
+    /// Returns this peer's origin.
+    ///
+    /// The generation increases if the mesh remembers a higher one, up to 8 times per name. The
+    /// name itself changes after that, or on a name conflict.
     #[must_use]
     pub const fn origin(&self) -> Origin {
         self.streams.own()

@@ -26,7 +26,7 @@ pub struct Digests {
 
 impl Digests {
     /// Returns a digest request and its recipient, if one is due. `busy` is `true` if any head has
-    /// advanced since the previous request.
+    /// advanced recently (for a node, within the last second), which shortens the interval.
     pub fn due(
         &mut self,
         now: Instant,

@@ -12,7 +12,7 @@ use crate::id::{Label, PeerId};
 use crate::limits::{REASON_BYTES_MAX, TARGETS_MAX};
 use crate::wire::bytes::{Reader, Write};
 
-/// Optional metadata for a run of records.
+/// An annotation: optional metadata for a run of records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Note {
     /// Human-readable reason for the invalidation, 1 to [`REASON_BYTES_MAX`] bytes.

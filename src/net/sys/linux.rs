@@ -149,9 +149,10 @@ impl ControlBuffer {
         let (space, len) = unsafe { (libc::CMSG_SPACE(len) as usize, libc::CMSG_LEN(len)) };
         assert!(self.used + space <= CONTROL_BYTES, "invariant: at most two control messages");
         // SAFETY: `used + space` bytes lie within `bytes` (asserted above), which is aligned for
-        // cmsghdr because `Control` is and every space is a multiple of that alignment. Zeroing
-        // first initialises the header's fields and the padding the kernel copies; CMSG_DATA stays
-        // within the space by CMSG_SPACE's definition, and the value is written unaligned.
+        // cmsghdr because `ControlBuffer` is and every space is a multiple of that alignment.
+        // Zeroing first initialises the header's fields and the padding the kernel copies;
+        // CMSG_DATA stays within the space by CMSG_SPACE's definition, and the value is written
+        // unaligned.
         unsafe {
             let header = self.bytes.as_mut_ptr().add(self.used).cast::<libc::cmsghdr>();
             ptr::write_bytes(header.cast::<u8>(), 0, space);
