@@ -479,7 +479,8 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     fn begin_change(&self) -> bool {
         let is_counted = self.shares_loads.load(Relaxed);
         if is_counted {
-            self.unqueued_changes.fetch_add(1, SeqCst); // Pairs with the load in `RemoteLoader::fetch`.
+            // Pairs with the load in `RemoteLoader::fetch`.
+            self.unqueued_changes.fetch_add(1, SeqCst);
         }
         is_counted
     }

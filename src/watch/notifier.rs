@@ -53,7 +53,8 @@ impl Work {
             // The watcher may have been dropped.
             let _ = page.map(|page| watcher.send(page));
         }
-        let wake_pending = self.wake_pending.swap(false, AcqRel); // Pairs with the store in `notify`.
+        // Pairs with the store in `notify`.
+        let wake_pending = self.wake_pending.swap(false, AcqRel);
         if wake_pending {
             self.watchers.notify_waiters();
         }

@@ -151,7 +151,8 @@ fn dropping_last_handle_frees_cache_and_keeps_queued_records() {
         std::thread::yield_now();
     }
     assert!(fixture.registry.cache_named("users").is_none());
-    let reopened = fixture.cache::<String>("users"); // The namespace can now have another value type.
+    // The namespace can now have another value type.
+    let reopened = fixture.cache::<String>("users");
     reopened.begin_write("ann").try_now().unwrap().insert("Ann".to_owned());
     assert_eq!(fixture.published(), [fixture.record("ann")]);
 }
