@@ -24,7 +24,8 @@ pub use self::scope::{InvalidScope, Scope};
 pub(crate) use self::token::TOKEN_POSITIONS_MAX;
 pub use self::token::{Behind, ConsistencyToken, InvalidToken};
 
-/// A custom metric, as `(name, value, description)`. See [`Cache::show_figures`].
+/// A custom metric, as `(name, value, description)`.
+/// See [`Cache::show_figures`](crate::Cache::show_figures).
 ///
 /// The name starts with `weft_`. A name that ends in `_total` is a counter, whose value must never
 /// decrease.

@@ -19,7 +19,8 @@ pub(super) const POLICIES_MAX: usize = 255;
 /// Overrides of a cache's settings for the keys that match a pattern.
 ///
 /// Install a policy with [`CacheBuilder::policy`](crate::CacheBuilder::policy) or
-/// [`Cache::set_policies`]. Anything that it leaves unset is taken from the cache's setting of the
+/// [`Cache::set_policies`](crate::Cache::set_policies). Anything that it leaves unset is taken from
+/// the cache's setting of the
 /// same name.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[must_use = "a policy has no effect unless it is passed to a cache"]
