@@ -14,7 +14,7 @@ use crate::id::{KeyHasher, Origin};
 use crate::limits::{LOG_AGE_DEFAULT, LOG_BYTES_DEFAULT, SUMMARY_BYTES_MAX};
 use crate::shards::Touched;
 use crate::time::Instant;
-use crate::wire::batch::Batch;
+use crate::wire::batch::{Batch, Scratch};
 use crate::wire::seal::BodyBuffer;
 
 /// Configuration of the log and its summaries.
@@ -95,6 +95,7 @@ pub(super) struct Log {
     swept_at: Instant,
     /// The buffer of the last evicted batch, kept for reuse.
     spare: Option<Arc<BodyBuffer>>,
+    scratch: Scratch,
 }
 
 fn cost(batch: &Batch) -> usize {
@@ -113,6 +114,7 @@ impl Log {
             summaries,
             swept_at: Instant::ZERO,
             spare: None,
+            scratch: Scratch::default(),
         }
     }
 
@@ -187,7 +189,9 @@ impl Log {
         let Some((_, run)) = stream.runs.range_mut(..=first).next_back() else { return false };
         let index = run.partition_point(|batch| batch.first.0 < first);
         let Some(batch) = run.get_mut(index) else { return false };
-        let Some(hashed) = batch.with_keys_hashed(&self.config.hasher) else { return false };
+        let Some(hashed) = batch.with_keys_hashed(&self.config.hasher, &mut self.scratch) else {
+            return false;
+        };
         let saved = cost(batch) - cost(&hashed);
         *batch = hashed;
         stream.bytes -= saved;

@@ -244,14 +244,21 @@ impl<'a> ValueRecord<'a> {
     /// Returns `None` if [`VALUE_KEY_BYTES_MAX`] or [`VALUE_BYTES_MAX`] is exceeded.
     #[must_use]
     pub fn text(&self) -> Option<Vec<u8>> {
+        let mut text = Vec::new();
+        self.put(&mut text).map(|()| text)
+    }
+
+    /// Like [`text`](Self::text), but appends to `out`, which is unchanged on failure.
+    #[must_use]
+    pub fn put(&self, out: &mut Vec<u8>) -> Option<()> {
         let len = |bytes: &[u8]| u16::try_from(bytes.len()).ok().map(u16::to_le_bytes);
         let field_len = |field: &[u8]| len(field).filter(|_| field.len() <= VALUE_KEY_BYTES_MAX);
         match self.change {
             ValueChange::Set { lives_ms, tags: Tags(tags), value } => {
-                self.encode(0, lives_ms, &[&len(tags)?, tags, value])
+                self.encode(out, 0, lives_ms, &[&len(tags)?, tags, value])
             }
-            ValueChange::Delete => self.encode(1, 0, &[]),
-            ValueChange::Clear => self.encode(2, 0, &[]),
+            ValueChange::Delete => self.encode(out, 1, 0, &[]),
+            ValueChange::Clear => self.encode(out, 2, 0, &[]),
             ValueChange::Share {
                 lives_ms,
                 tags: Tags(tags),
@@ -266,18 +273,18 @@ impl<'a> ValueRecord<'a> {
                 let writer = &[&writer.to_le_bytes()[..], &[u8::from(keeps_time)]].concat();
                 let names = [&tags_len, tags, &field_len, field].concat();
                 let parts = [&names, &replaced_len[..], replaced, writer, value];
-                self.encode(3, lives_ms, &parts)
+                self.encode(out, 3, lives_ms, &parts)
             }
             ValueChange::Piece { number, place: (index, count), text } => {
                 let head = [&number.to_le_bytes()[..], &index.to_le_bytes(), &count.to_le_bytes()];
-                self.encode(6, 0, &[&head.concat(), text])
+                self.encode(out, 6, 0, &[&head.concat(), text])
             }
-            ValueChange::Cut => self.encode(7, 0, &[]),
+            ValueChange::Cut => self.encode(out, 7, 0, &[]),
             ValueChange::Remove { field: None, replaced: RecordRanges(replaced) } => {
-                self.encode(4, 0, &[replaced])
+                self.encode(out, 4, 0, &[replaced])
             }
             ValueChange::Remove { field: Some(field), replaced: RecordRanges(replaced) } => {
-                self.encode(5, 0, &[&field_len(field)?, field, replaced])
+                self.encode(out, 5, 0, &[&field_len(field)?, field, replaced])
             }
         }
     }
@@ -291,12 +298,13 @@ impl<'a> ValueRecord<'a> {
         }
     }
 
-    fn encode(&self, opcode: u8, ttl_ms: u32, parts: &[&[u8]]) -> Option<Vec<u8>> {
+    fn encode(&self, text: &mut Vec<u8>, opcode: u8, ttl_ms: u32, parts: &[&[u8]]) -> Option<()> {
         let len: usize = self.key.len() + parts.iter().map(|part| part.len()).sum::<usize>();
         let key_len = u16::try_from(self.key.len()).ok()?;
         let fits = self.key.len() <= VALUE_KEY_BYTES_MAX && self.content_bytes() <= VALUE_BYTES_MAX;
         (fits && len <= VALUE_BYTES_MAX + OVERHEAD_BYTES_MAX).then_some(())?;
-        let mut text = Vec::with_capacity(len + 16 + RecordRanges::RANGE_BYTES);
+        // The exact size, so that boxing a new text does not reallocate it.
+        text.reserve(len + 15 + self.of.map_or(0, |_| RecordRanges::RANGE_BYTES));
         text.put_u16(key_len);
         text.extend_from_slice(self.key);
         text.put_u8(opcode | if self.of.is_some() { FLAG_IMPORTED } else { 0 });
@@ -304,7 +312,7 @@ impl<'a> ValueRecord<'a> {
         text.put_u32(ttl_ms);
         text.extend(RecordRanges::bytes(self.of.as_slice()));
         parts.iter().for_each(|part| text.extend_from_slice(part));
-        Some(text)
+        Some(())
     }
 
     /// Returns the number of fragments needed for a text of `len` bytes.
@@ -331,13 +339,14 @@ impl<'a> ValueRecord<'a> {
         !matches!(Self::read(text), Some(Self { change: ValueChange::Piece { place, .. }, .. }) if has_more(place))
     }
 
-    /// Returns the text with its value removed, to save space in the log. Returns `None` if the
-    /// text is malformed or carries no value.
-    pub(crate) fn strip_value(text: &'a [u8]) -> Option<Vec<u8>> {
+    /// Sets `stripped` to the text with its value removed, to save space in the log. Returns `false`
+    /// if the text is malformed or carries no value.
+    pub(crate) fn strip_value(text: &'a [u8], stripped: &mut Vec<u8>) -> bool {
+        stripped.clear();
         let record = Self::read(text).filter(|record| {
             record.change.adds() || matches!(record.change, ValueChange::Piece { .. })
         });
-        record.and_then(|read| Self { change: ValueChange::Cut, ..read }.text())
+        record.is_some_and(|read| Self { change: ValueChange::Cut, ..read }.put(stripped).is_some())
     }
 
     /// Overwrites the version in an encoded text.

@@ -1,5 +1,6 @@
 //! Validation of received batches, and zero-copy iteration over their runs of records.
 
+use std::mem;
 use std::sync::Arc;
 
 use rkyv::api::high::access;
@@ -90,14 +91,29 @@ impl Body {
 
     /// Calls `visit` with each run, in order.
     pub fn for_each_run<'a>(&'a self, mut visit: impl FnMut(Run<'a>)) {
+        self.walk(&mut TextPool::default(), |run, _| visit(run));
+    }
+
+    /// Like [`for_each_run`](Self::for_each_run), but lends each run and returns the buffers of its
+    /// texts to `pool`, so that a caller that keeps the pool does not allocate for each record.
+    pub fn for_each_run_in<'a>(&'a self, pool: &mut TextPool, mut visit: impl FnMut(&Run<'a>)) {
+        self.walk(pool, |run, pool| {
+            visit(&run);
+            if let Records::Texts(texts) = run.records {
+                pool.recycle(texts);
+            }
+        });
+    }
+
+    fn walk<'a>(&'a self, pool: &mut TextPool, mut visit: impl FnMut(Run<'a>, &mut TextPool)) {
         let columns = self.columns().expect("invariant: the body was validated");
         let names = |index: usize| {
             let name = columns.namespaces.as_slice().split(|&b| b == b' ').nth(index);
             let name = name.expect("invariant: namespace indices were validated");
             std::str::from_utf8(name).expect("invariant: namespace names were validated as ASCII")
         };
-        let (mut hash_count, mut text_count) = (0, 0);
-        let mut texts = TextCursor { columns, index: 0, offset: 0, previous: Vec::new() };
+        let mut hash_count = 0;
+        let mut texts = TextCursor { columns, index: 0, offset: 0, prefix: Vec::new() };
         let mut notes = self.notes.iter();
         for (run_index, run) in columns.runs.iter().enumerate() {
             let count = run.count.to_native() as usize;
@@ -106,19 +122,15 @@ impl Body {
                 hash_count += count;
                 Records::Hashes(Hashes { hashes })
             } else {
-                text_count += count;
-                let mut run_texts = Vec::with_capacity(count);
-                while texts.index < text_count {
-                    run_texts.push(texts.next_text());
-                }
-                Records::Texts(run_texts)
+                Records::Texts(texts.take(count, pool))
             };
-            visit(Run {
+            let run = Run {
                 namespace: names(usize::from(run.namespace.to_native())),
                 kind: RecordKind::from_wire(run.kind),
                 note: notes.note_for(run_index),
                 records,
-            });
+            };
+            visit(run, pool);
         }
     }
 }
@@ -173,21 +185,56 @@ pub struct Hashes<'a> {
     pub(super) hashes: &'a [rkyv::rend::u64_le],
 }
 
+/// Spare buffers for [`Body::for_each_run_in`].
+///
+/// A pool keeps at most [`BATCH_RECORDS_MAX`] buffers of up to 512 bytes each.
+#[derive(Debug, Default)]
+pub struct TextPool {
+    list: Vec<Vec<u8>>,
+    buffers: Vec<Vec<u8>>,
+}
+
+impl TextPool {
+    /// Beyond this size, copying a text costs more than allocating for it.
+    const BUFFER_BYTES_MAX: usize = 512;
+
+    fn recycle(&mut self, mut texts: Vec<Vec<u8>>) {
+        self.buffers
+            .extend(texts.drain(..).filter(|text| text.capacity() <= Self::BUFFER_BYTES_MAX));
+        self.list = texts;
+    }
+}
+
+/// Expands prefix-compressed texts in order.
 struct TextCursor<'a> {
     columns: &'a ArchivedColumns,
     index: usize,
     offset: usize,
-    previous: Vec<u8>,
+    /// The bytes that the next text shares with the last one of the previous run.
+    prefix: Vec<u8>,
 }
 
 impl TextCursor<'_> {
-    fn next_text(&mut self) -> Vec<u8> {
-        let suffix = self.columns.suffixes[self.index].to_native() as usize;
-        self.previous.truncate(usize::from(self.columns.prefixes[self.index]));
-        self.previous
-            .extend_from_slice(&self.columns.text.as_slice()[self.offset..self.offset + suffix]);
-        self.index += 1;
-        self.offset += suffix;
-        self.previous.clone()
+    fn take(&mut self, count: usize, pool: &mut TextPool) -> Vec<Vec<u8>> {
+        let ArchivedColumns { prefixes, suffixes, text, .. } = self.columns;
+        let mut texts = mem::take(&mut pool.list);
+        texts.reserve(count);
+        for index in self.index..self.index + count {
+            let prefix = &texts.last().unwrap_or(&self.prefix)[..usize::from(prefixes[index])];
+            let suffix = &text[self.offset..][..suffixes[index].to_native() as usize];
+            self.offset += suffix.len();
+            let mut buffer = pool.buffers.pop().unwrap_or_default();
+            buffer.clear();
+            buffer.reserve_exact(prefix.len() + suffix.len());
+            buffer.extend_from_slice(prefix);
+            buffer.extend_from_slice(suffix);
+            texts.push(buffer);
+        }
+        self.index += count;
+        if let (Some(last), Some(&shared)) = (texts.last(), prefixes.get(self.index)) {
+            self.prefix.clear();
+            self.prefix.extend_from_slice(&last[..usize::from(shared)]);
+        }
+        texts
     }
 }

@@ -18,7 +18,7 @@ use rkyv::rancor::Failure;
 use rkyv::{Archive, Serialize};
 
 use self::body::validate;
-pub use self::body::{Body, Hashes, Records, Run};
+pub use self::body::{Body, Hashes, Records, Run, TextPool};
 use crate::clock::hlc::Hlc;
 use crate::error::DropReason;
 use crate::id::{KeyHash, KeyHasher, Namespace, Seq};
@@ -180,7 +180,7 @@ impl BatchBuilder {
         self.columns.text.extend_from_slice(&text[shared..]);
         self.bytes -= shared;
         self.last_text.clear();
-        self.last_text.extend_from_slice(text);
+        self.last_text.extend_from_slice(&text[..text.len().min(255)]);
     }
 
     /// Finishes the batch with the sequence numbers `first..first + len()`, and resets the builder.
@@ -232,6 +232,14 @@ fn compress(archive: &BodyBuffer) -> Option<BodyBuffer> {
     let mut aligned = BodyBuffer::with_capacity(compressed.len());
     aligned.extend_from_slice(&compressed);
     Some(aligned)
+}
+
+/// Buffers that [`Batch::with_keys_hashed`] reuses, because a full log compacts every batch.
+#[derive(Debug, Default)]
+pub(crate) struct Scratch {
+    builder: BatchBuilder,
+    pool: TextPool,
+    stripped: Vec<u8>,
 }
 
 /// The encoding flags of a batch.
@@ -289,13 +297,17 @@ impl Batch {
     ///
     /// Returns `None` if that saves less than half, or if the batch has a record kind that this
     /// version does not know.
-    pub(crate) fn with_keys_hashed(&self, hasher: &KeyHasher) -> Option<Self> {
+    pub(crate) fn with_keys_hashed(
+        &self,
+        hasher: &KeyHasher,
+        scratch: &mut Scratch,
+    ) -> Option<Self> {
         let body = self.reopen()?;
         let is_known =
             |run: &ArchivedRunHead| RecordKind::from_wire(run.kind).to_wire() == run.kind;
         body.columns()?.runs.iter().all(is_known).then_some(())?;
-        let mut builder = BatchBuilder::default();
-        body.for_each_run(|Run { namespace, kind, note, records }| {
+        let Scratch { builder, pool, stripped } = scratch;
+        body.for_each_run_in(pool, |&Run { namespace, kind, ref note, ref records }| {
             let Ok(namespace) = Namespace::new(namespace) else { return };
             let key = Record { kind, note: note.as_ref(), ..Record::key(&namespace, KeyHash(0)) };
             match records {
@@ -313,10 +325,9 @@ impl Batch {
                     })
                 }
                 Records::Texts(texts) if kind.needs_text() => texts.iter().for_each(|text| {
-                    let stripped = (kind == RecordKind::Value)
-                        .then(|| ValueRecord::strip_value(text))
-                        .flatten();
-                    let text = stripped.as_deref().unwrap_or(text);
+                    let is_stripped =
+                        kind == RecordKind::Value && ValueRecord::strip_value(text, stripped);
+                    let text = if is_stripped { &*stripped } else { text };
                     builder.push(&Record { text: Some(text), ..key }, usize::MAX);
                 }),
                 keys => keys.for_each_hash(hasher, |hash| {
@@ -430,6 +441,33 @@ mod tests {
     }
 
     #[test]
+    fn pooled_walk_restores_prefixes_across_runs_and_batches() {
+        let [users, pages] = ["users", "pages"].map(|name| Namespace::new(name).unwrap());
+        let long = [b'k'; 600];
+        let keys: [(&Namespace, &[u8]); 5] = [
+            (&users, &long),
+            (&pages, &long[..300]),
+            (&pages, b"key"),
+            (&users, b"keys"),
+            (&users, b""),
+        ];
+        let mut pool = TextPool::default();
+        for skipped in 0..keys.len() {
+            let mut builder = BatchBuilder::default();
+            for &(namespace, key) in &keys[skipped..] {
+                let record = Record { text: Some(key), ..Record::key(namespace, KeyHash(0)) };
+                assert!(builder.push(&record, usize::MAX));
+            }
+            let mut found = Vec::new();
+            builder.finish(Seq(1), Hlc(0)).open().unwrap().for_each_run_in(&mut pool, |run| {
+                let Records::Texts(texts) = &run.records else { panic!("expected texts") };
+                found.extend_from_slice(texts);
+            });
+            assert!(found.iter().eq(keys[skipped..].iter().map(|(_, key)| key)));
+        }
+    }
+
+    #[test]
     fn with_keys_hashed_replaces_keys_and_preserves_other_records() {
         let (users, pages) = (ns("users"), ns("pages"));
         let long: Vec<u8> = (0..500).map(|n| crate::rng::mix(n).to_le_bytes()[0]).collect();
@@ -451,8 +489,9 @@ mod tests {
             }
             builder.finish(Seq(3), Hlc(4))
         };
-        let compacted =
-            batch(false).with_keys_hashed(&hasher).expect("hashing the keys saves more than half");
+        let compacted = batch(false)
+            .with_keys_hashed(&hasher, &mut Scratch::default())
+            .expect("hashing the keys saves more than half");
         assert_eq!((compacted.first, compacted.count, compacted.base), (Seq(3), 6, Hlc(4)));
         let hash = hasher.hash(&long).0;
         let want = |record: &Record<'_>| {
@@ -465,11 +504,11 @@ mod tests {
         };
         assert_eq!(flatten(&compacted.open().unwrap()), records.each_ref().map(want));
         assert!(
-            compacted.with_keys_hashed(&hasher).is_none(),
+            compacted.with_keys_hashed(&hasher, &mut Scratch::default()).is_none(),
             "a compacted batch cannot shrink further"
         );
         assert!(
-            batch(true).with_keys_hashed(&hasher).is_none(),
+            batch(true).with_keys_hashed(&hasher, &mut Scratch::default()).is_none(),
             "unknown record kinds must not be re-encoded"
         );
     }
