@@ -62,6 +62,8 @@ pub use lease::{LEASES_MAX, LeaseRefused, is_lease};
 pub use pattern::{InvalidPattern, Pattern};
 pub use policy::{KeyPolicy, Times};
 pub use raw::NoMemory;
+#[doc(hidden)]
+pub use raw::prefetch;
 pub use removal::{Removal, RemovalCause};
 pub use settings::{CAPACITY_MAX, Settings, is_foreign};
 pub use stats::CacheStats;

@@ -35,89 +35,94 @@ impl Peer {
             self.replicas.apply_remote(&self.node, &self.arrivals, driver.now());
         }
         let (own_id, zone) = (self.node.origin().peer, &self.node.config().zone);
-        let Self { registry, hasher, hashes, .. } = self;
+        let Self { registry, hasher, hashes, text_pool, .. } = self;
         let mut current: Option<(&str, Arc<dyn AnyCache>)> = None;
         for arrival in &self.arrivals {
             // A lease renewed before this peer joined may have expired since. Skip such renewals
             // and wait for the next one.
             let is_past = self.node.is_past(arrival.origin, arrival.first);
             let is_stale_renewal = |text: &[u8]| is_past && LeaseRecord::only_keeps(text);
-            arrival.body.for_each_run(|Run { namespace, kind, records, note }| {
-                if kind == RecordKind::Message {
-                    return;
-                }
-                let targets = note.as_ref().and_then(|note| note.targets.as_ref());
-                let is_targeted = targets.is_none_or(|targets| targets.include(own_id, zone));
-                // During a warm restart, the record may have targeted the previous process.
-                if !is_targeted && !registry.resumption().is_pending() {
-                    return;
-                }
-                if let Some(reason) = note.as_ref().and_then(|note| note.reason.clone()) {
-                    let (origin, first, kind) = (arrival.origin, arrival.first.0, kind.label());
-                    let namespace = namespace.to_owned();
-                    log::debug!(%origin, first, namespace, kind, %reason, "invalidated");
-                }
-                if let Some(trace) = note.as_ref().and_then(|note| note.trace) {
-                    trace::applied(trace, arrival.origin, namespace, kind);
-                }
-                let has_targets = targets.is_some();
-                let (soft, group) = note.map_or((false, false), |note| (note.soft, note.group));
-                if current.as_ref().is_none_or(|(name, _)| *name != namespace) {
-                    apply_pending_keys(current.take(), hashes);
-                    current = registry.cache_named(namespace).map(|cache| (namespace, cache));
-                }
-                let Some((_, cache)) = &current else {
-                    return registry.resumption().mark_missed(namespace);
-                };
-                if has_targets {
-                    cache.mark_local_invalidation();
-                }
-                #[cfg(feature = "planted")]
-                if self.ignores_broad && kind != RecordKind::Key {
-                    return;
-                }
-                if kind == RecordKind::Key && !soft && !group {
-                    return records.hashes_into(hasher, hashes);
-                }
-                match (kind, &records) {
-                    (RecordKind::Value, Records::Texts(texts)) => {
-                        return invalidate_value_keys(&**cache, texts, hasher, hashes);
+            arrival.body.for_each_run_in(
+                text_pool,
+                |&Run { namespace, kind, ref records, ref note }| {
+                    if kind == RecordKind::Message {
+                        return;
                     }
-                    (RecordKind::Push, Records::Texts(texts)) => {
-                        return apply_pushes(cache, texts, hasher, hashes);
+                    let targets = note.as_ref().and_then(|note| note.targets.as_ref());
+                    let is_targeted = targets.is_none_or(|targets| targets.include(own_id, zone));
+                    // During a warm restart, the record may have targeted the previous process.
+                    if !is_targeted && !registry.resumption().is_pending() {
+                        return;
                     }
-                    _ => {}
-                }
-                // Apply pending keys first. Otherwise a value derived from a key's old value, after
-                // the invalidation below, would survive.
-                cache.apply(Invalidation::Keys(hashes));
-                hashes.clear();
-                match (kind, records) {
-                    (RecordKind::Key, records) => {
-                        records.hashes_into(hasher, hashes);
-                        if soft {
-                            cache.soften(Invalidation::Keys(hashes));
-                        } else {
-                            cache.apply(Invalidation::Group(hashes));
+                    if let Some(reason) = note.as_ref().and_then(|note| note.reason.clone()) {
+                        let (origin, first, kind) = (arrival.origin, arrival.first.0, kind.label());
+                        let namespace = namespace.to_owned();
+                        log::debug!(%origin, first, namespace, kind, %reason, "invalidated");
+                    }
+                    if let Some(trace) = note.as_ref().and_then(|note| note.trace) {
+                        trace::applied(trace, arrival.origin, namespace, kind);
+                    }
+                    let has_targets = targets.is_some();
+                    let (soft, group) =
+                        note.as_ref().map_or((false, false), |note| (note.soft, note.group));
+                    if current.as_ref().is_none_or(|(name, _)| *name != namespace) {
+                        apply_pending_keys(current.take(), hashes);
+                        current = registry.cache_named(namespace).map(|cache| (namespace, cache));
+                    }
+                    let Some((_, cache)) = &current else {
+                        return registry.resumption().mark_missed(namespace);
+                    };
+                    if has_targets {
+                        cache.mark_local_invalidation();
+                    }
+                    #[cfg(feature = "planted")]
+                    if self.ignores_broad && kind != RecordKind::Key {
+                        return;
+                    }
+                    if kind == RecordKind::Key && !soft && !group {
+                        return records.hashes_into(hasher, hashes);
+                    }
+                    match (kind, records) {
+                        (RecordKind::Value, Records::Texts(texts)) => {
+                            return invalidate_value_keys(&**cache, texts, hasher, hashes);
                         }
-                        hashes.clear();
+                        (RecordKind::Push, Records::Texts(texts)) => {
+                            return apply_pushes(cache, texts, hasher, hashes);
+                        }
+                        _ => {}
                     }
-                    (RecordKind::Cascade, records) => {
-                        records.hashes_into(hasher, hashes);
-                        let keys = hashes.drain(..).map(KeyHash);
-                        keys.for_each(|hash| cache.apply_as(soft, Invalidation::Cascade(hash)));
+                    // Apply pending keys first. Otherwise a value derived from a key's old value, after
+                    // the invalidation below, would survive.
+                    cache.apply(Invalidation::Keys(hashes));
+                    hashes.clear();
+                    match (kind, records) {
+                        (RecordKind::Key, records) => {
+                            records.hashes_into(hasher, hashes);
+                            if soft {
+                                cache.soften(Invalidation::Keys(hashes));
+                            } else {
+                                cache.apply(Invalidation::Group(hashes));
+                            }
+                            hashes.clear();
+                        }
+                        (RecordKind::Cascade, records) => {
+                            records.hashes_into(hasher, hashes);
+                            let keys = hashes.drain(..).map(KeyHash);
+                            keys.for_each(|hash| cache.apply_as(soft, Invalidation::Cascade(hash)));
+                        }
+                        (RecordKind::Namespace, _) | (_, Records::Hashes(_)) => {
+                            cache.apply_as(soft, Invalidation::ALL);
+                        }
+                        (_, Records::Texts(texts)) => {
+                            let texts = texts.iter();
+                            let texts = texts.filter(|text| {
+                                kind != RecordKind::Lease || !is_stale_renewal(text)
+                            });
+                            texts.for_each(|text| cache.apply_text(soft, kind, text));
+                        }
                     }
-                    (RecordKind::Namespace, _) | (_, Records::Hashes(_)) => {
-                        cache.apply_as(soft, Invalidation::ALL);
-                    }
-                    (_, Records::Texts(texts)) => {
-                        let texts = texts.iter();
-                        let texts = texts
-                            .filter(|text| kind != RecordKind::Lease || !is_stale_renewal(text));
-                        texts.for_each(|text| cache.apply_text(soft, kind, text));
-                    }
-                }
-            });
+                },
+            );
         }
         apply_pending_keys(current.take(), hashes);
         driver.on_event(&self.node, Event::Applied(&self.arrivals));

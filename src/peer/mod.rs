@@ -18,6 +18,7 @@ use weft_proto::id::{KeyHasher, Namespace};
 use weft_proto::member::{MemberEvent, MemberState};
 use weft_proto::node::{Destination, Node};
 use weft_proto::time::{Instant, Now};
+use weft_proto::wire::batch::TextPool;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
@@ -96,6 +97,7 @@ pub(crate) struct Peer {
     packet: Vec<u8>,
     arrivals: Vec<Arrival>,
     hashes: Vec<u64>,
+    text_pool: TextPool,
 }
 
 impl Peer {
@@ -123,6 +125,7 @@ impl Peer {
             packet: Vec::new(),
             arrivals: Vec::new(),
             hashes: Vec::new(),
+            text_pool: TextPool::default(),
         }
     }
 
@@ -219,9 +222,15 @@ impl Peer {
     /// must wait for those records. The clock and the length are read here, after all received
     /// packets have been handled.
     fn dequeue_records(&mut self, now: Now, driver: &impl Driver) {
-        let queue = &self.queue;
-        self.node.handle_queued(driver.now(), queue.queued());
-        self.requests.accept(self.registry.mailbox(), || queue.queued());
+        // An open batch counts as queued until its last record is published.
+        let queued = || {
+            let mut queued = self.queue.queued();
+            queued[Priority::Normal as usize] += usize::from(self.replicas.has_open_batch());
+            queued
+        };
+        self.node.handle_queued(driver.now(), queued());
+        self.requests.accept(self.registry.mailbox(), queued);
+        self.publish_batch(now);
         let published = |is_last| self.requests.on_fragment_published(is_last);
         self.replicas.publish_fragments(&mut self.node, now, published);
         for _ in 0..RECORDS_PER_STEP {
@@ -229,7 +238,7 @@ impl Peer {
                 let is_urgent = priority == Priority::High;
                 self.node.has_room_for(priority) && (is_urgent || self.replicas.has_capacity())
             };
-            let Some(record) = queue.pop(can_publish) else {
+            let Some(record) = self.queue.pop(can_publish) else {
                 break;
             };
             let (priority, keys) = (record.priority(), record.keys());
@@ -238,6 +247,7 @@ impl Peer {
                     Published::Rejected => self.requests.on_dequeued(priority, 0),
                     Published::Record => self.requests.on_dequeued(priority, 1),
                     Published::Fragments => self.requests.on_dequeued_fragmented(priority),
+                    Published::Batch => self.publish_batch(now),
                 }
                 continue;
             }
@@ -250,12 +260,25 @@ impl Peer {
         }
         let has_expired = |deadline: Instant| deadline <= now.at;
         let is_done = |deadline| {
-            queue.is_done(has_expired(deadline))
+            self.queue.is_done(has_expired(deadline))
                 && (has_expired(deadline) || !self.replicas.is_publishing())
         };
         if self.leave_deadline.is_some_and(is_done) {
             self.leave_deadline = None;
             self.node.leave(now);
+        }
+    }
+
+    /// Continues the open batch of replicated writes, if there is one.
+    fn publish_batch(&mut self, now: Now) {
+        if !self.replicas.has_open_batch() {
+            return;
+        }
+        let count = self.replicas.publish_batch(&mut self.node, now);
+        if self.replicas.has_open_batch() {
+            self.requests.on_partly_published(count);
+        } else {
+            self.requests.on_dequeued(Priority::Normal, count);
         }
     }
 

@@ -102,6 +102,11 @@ impl Requests {
         self.on_dequeued(priority, 0);
     }
 
+    /// Accounts for `seq_count` records of a batch that still counts as queued.
+    pub(crate) const fn on_partly_published(&mut self, seq_count: usize) {
+        self.numbered += seq_count as u64;
+    }
+
     /// Accounts for one published fragment of the oldest fragmented write.
     pub(crate) fn on_fragment_published(&mut self, is_last: bool) {
         self.numbered += 1;

@@ -1,5 +1,6 @@
 //! A write queued for the event loop: its precondition and the channel that reports its outcome.
 
+use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -37,6 +38,9 @@ pub(crate) struct Change {
     /// The number of other replicas that must confirm the write, and how long to wait for them.
     pub(crate) copies: usize,
     pub(crate) timeout: Duration,
+    /// For a batch, the key hash of each record and its place in the concatenated texts. Empty for
+    /// a single write.
+    pub(crate) batch: Vec<(u64, Range<usize>)>,
     /// Dropped if the event loop ends before the write completes.
     reply: Mutex<Option<oneshot::Sender<WriteOutcome>>>,
 }
@@ -48,13 +52,7 @@ impl Change {
     ) -> (Self, oneshot::Receiver<WriteOutcome>) {
         let (reply, outcome) = oneshot::channel();
         let reply = Mutex::new(Some(reply));
-        (Self { expects, keeps_deadline, copies, timeout, reply }, outcome)
-    }
-
-    /// Creates an unconditional write whose outcome is not reported.
-    pub(crate) fn unawaited() -> Self {
-        let (timeout, reply) = (Duration::ZERO, Mutex::new(None));
-        Self { expects: None, keeps_deadline: false, copies: 0, timeout, reply }
+        (Self { expects, keeps_deadline, copies, timeout, batch: Vec::new(), reply }, outcome)
     }
 
     /// Returns `true` if the writer is still waiting for the outcome.

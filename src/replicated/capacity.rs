@@ -1,10 +1,13 @@
 //! Checks a local write against the size limit of its namespace.
 
+use std::ops::Range;
+
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::causal_context::Dot;
 use super::entry::{ENTRY_BYTES, Entry, WRITER_BYTES};
 use super::namespace::ReplicaShared;
+use super::storage::PREFETCH_GROUP;
 
 /// The number of expired values that are removed at a time to free capacity.
 const EXPIRED_PER_STEP: usize = 64;
@@ -42,4 +45,24 @@ pub(super) fn admit(
     let fits = || growth == 0 || shared.storage.bytes() + pending_bytes + growth <= shared.limit;
     while !fits() && shared.storage.expire(now, EXPIRED_PER_STEP, &mut on_discard) {}
     fits().then_some(growth)
+}
+
+/// Checks a whole batch, and returns how many bytes each of its records adds.
+pub(super) fn admit_batch(
+    shared: &ReplicaShared,
+    (records, texts): (&[(u64, Range<usize>)], &[u8]),
+    (mut pending_bytes, now): (usize, u64),
+    mut on_discard: impl FnMut(Dot),
+) -> Option<Vec<usize>> {
+    let mut growths = Vec::with_capacity(records.len());
+    for group in records.chunks(PREFETCH_GROUP) {
+        group.iter().for_each(|&(hash, _)| shared.storage.prefetch(hash));
+        for (hash, range) in group {
+            let record = ValueRecord::read(&texts[range.clone()])?;
+            let growth = admit(shared, (*hash, &record), (pending_bytes, now), &mut on_discard)?;
+            pending_bytes += growth;
+            growths.push(growth);
+        }
+    }
+    Some(growths)
 }

@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 
+use smallvec::SmallVec;
 use triomphe::ThinArc;
 use weft_cache::TAGS_MAX;
 use weft_proto::id::Origin;
@@ -80,7 +81,13 @@ impl Entry {
         });
         let header =
             EntryHeader { stamp, seq, is_tombstone: false, key_len, share_id_len, tags_len };
-        let bytes = [key, share_id, tags, value].concat();
+        // Small entries are assembled on the stack, which saves an allocation.
+        let mut bytes = SmallVec::<[u8; 256]>::with_capacity(
+            key.len() + share_id.len() + tags.len() + value.len(),
+        );
+        for part in [key, share_id, tags, value] {
+            bytes.extend_from_slice(part);
+        }
         Self { hash, deadline, data: ThinArc::from_header_and_slice(header, &bytes) }
     }
 

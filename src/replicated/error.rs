@@ -132,6 +132,34 @@ pub enum ReplicatedError {
         /// The maximum time to live.
         max: Duration,
     },
+    /// A batch has too many entries or bytes. Nothing was changed.
+    #[error(
+        "batch is too large: the limit is {entries_max} entries and {bytes_max} bytes of keys, \
+         values and tags; split it"
+    )]
+    BatchTooLarge {
+        /// The maximum number of entries.
+        entries_max: usize,
+        /// The maximum total size in bytes.
+        bytes_max: usize,
+    },
+    /// An entry is too large to be part of a batch. Nothing was changed.
+    #[error(
+        "entry {index} of the batch has {len} bytes of key, value and tags, but the limit in a \
+         batch is {max}; write it with `set`"
+    )]
+    BatchEntryTooLong {
+        /// The position of the entry in the batch, from zero.
+        index: usize,
+        /// Its size in bytes.
+        len: usize,
+        /// The maximum size in bytes.
+        max: usize,
+    },
+    /// The namespace merges values, and only last-writer-wins namespaces accept batches. Nothing was
+    /// changed.
+    #[error("a namespace with a merge function accepts no batches; use `set` or `delete`")]
+    BatchMerged,
     /// The write could not be published. Nothing was changed.
     #[error(transparent)]
     Publish(#[from] PublishError),

@@ -1,5 +1,6 @@
 //! The public handle of a replicated namespace.
 
+use std::borrow::Borrow;
 use std::fmt;
 use std::slice;
 use std::sync::Arc;
@@ -7,6 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::try_join_all;
 
+use super::batch::Batch;
 use super::crdt::OwnShares;
 use super::entry::Entry;
 use super::error::ReplicatedError;
@@ -182,6 +184,71 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
             _ => Operation::Shares(ShareWrite::replace_all(None)),
         };
         self.inner.write(key.as_ref(), Ok(operation))
+    }
+
+    /// Sets several keys in one write, which is much cheaper than setting each on its own.
+    ///
+    /// The batch is admitted whole: if any entry is invalid, or the batch does not fit in the
+    /// namespace, nothing is written. It is not a transaction, however. Readers can see some entries
+    /// before others, and concurrent writes are resolved for each key separately. If a key occurs
+    /// twice, the last value wins.
+    ///
+    /// A [time to live](ReplicatedWrite::ttl) and [tags](ReplicatedWrite::tag) apply to every
+    /// value, and [`acked`](ReplicatedWrite::acked) waits for replicas that have the whole batch.
+    /// The write starts when it is awaited.
+    ///
+    /// # Errors
+    ///
+    /// Besides the errors of any [`ReplicatedWrite`], awaiting the batch can return:
+    ///
+    /// - [`ReplicatedError::BatchTooLarge`] above 16,384 entries or 4 MiB.
+    /// - [`ReplicatedError::BatchEntryTooLong`] if an entry exceeds 63 KiB.
+    /// - [`ReplicatedError::BatchMerged`] if the namespace uses
+    ///   [`join`](crate::ReplicatedBuilder::join) or [`fold`](crate::ReplicatedBuilder::fold).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let prices = mesh.replicated::<String>("prices", weft::Raw).open().await?;
+    /// prices.set_many([("tea", "3.50".to_owned()), ("cake", "4.20".to_owned())]).await?;
+    /// prices.delete_many(["tea", "coffee"]).await?;
+    /// assert_eq!(prices.len(), 1);
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias("mset", "batch"))]
+    pub fn set_many<K: AsRef<[u8]>>(
+        &self,
+        entries: impl IntoIterator<Item = (K, impl Borrow<V>)>,
+    ) -> ReplicatedWrite<'_> {
+        self.write_batch(entries, |batch, (key, value)| {
+            let value = self.inner.codec.encode(value.borrow()).map_err(ReplicatedError::Encode)?;
+            batch.push(key.as_ref(), Some(&value))
+        })
+    }
+
+    /// Deletes several keys in one write, with the guarantees and limits of
+    /// [`set_many`](Self::set_many). Deleting a missing key is not an error.
+    pub fn delete_many<K: AsRef<[u8]>>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+    ) -> ReplicatedWrite<'_> {
+        self.write_batch(keys, |batch, key| batch.push(key.as_ref(), None))
+    }
+
+    fn write_batch<T>(
+        &self,
+        items: impl IntoIterator<Item = T>,
+        push: impl Fn(&mut Batch, T) -> Result<(), ReplicatedError>,
+    ) -> ReplicatedWrite<'_> {
+        let mut batch = Batch::default();
+        let pushed = match self.inner.merge {
+            Merge::LastWriterWins => items.into_iter().try_for_each(|item| push(&mut batch, item)),
+            _ => Err(ReplicatedError::BatchMerged),
+        };
+        self.inner.write(&[], pushed.map(|()| Operation::Batch(batch)))
     }
 
     /// Deletes all keys on all replicas. The write starts when it is awaited.

@@ -18,6 +18,8 @@
 //! | `handle` | [`Replicated`], the public handle |
 //! | `maps` | [`ReplicatedMaps`]: keys with fields |
 //! | `write` | [`ReplicatedWrite`]: write options and publishing |
+//! | `batch` | The entries of a batch write, and their limits |
+//! | `standalone` | Writes in a mesh without an event loop |
 //! | `merge` | Conflict resolution strategies |
 //! | `meta` | Value metadata |
 //! | `snapshot` | Snapshot files |
@@ -42,6 +44,7 @@
 //! | `recovery_check` | An RPC that asks whether a peer's replicas may lack values |
 
 mod anti_entropy;
+mod batch;
 mod builder;
 mod capacity;
 mod causal_context;
@@ -64,6 +67,7 @@ mod recovery_check;
 mod replica;
 mod service;
 mod snapshot;
+mod standalone;
 mod storage;
 mod write;
 
@@ -115,4 +119,6 @@ pub(crate) struct InjectedBugs {
     pub(crate) syncs_without_asking: bool,
     /// Counts the time to live of a late record from its arrival, and never verifies it.
     pub(crate) deadlines_unverified: bool,
+    /// Counts a batch as acknowledged when its last record is.
+    pub(crate) acks_cover_last_record: bool,
 }

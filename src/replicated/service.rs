@@ -17,7 +17,8 @@ use weft_proto::id::{Namespace, Origin};
 use weft_proto::limits::KEY_BYTES_MAX;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
-use weft_proto::wire::batch::Records;
+use weft_proto::wire::batch::{Records, TextPool};
+use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::{Record, RecordKind};
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
@@ -31,13 +32,31 @@ use crate::registry::{Invalidation, Registry};
 
 /// A write that is published but has no sequence number yet.
 struct InFlightWrite {
-    change: Arc<Change>,
+    /// `None` if no writer waits for this record: it was forwarded, or its batch continues.
+    change: Option<Arc<Change>>,
+    /// Whether this record continues the batch of the previous one.
+    continues_batch: bool,
     hash: u64,
     is_clear: bool,
     /// The bytes that the write will add to the namespace.
     bytes: usize,
     /// The complete text, if the write was fragmented.
     text: Option<Box<[u8]>>,
+}
+
+impl InFlightWrite {
+    const fn new(hash: u64, is_clear: bool, bytes: usize) -> Self {
+        Self { change: None, continues_batch: false, hash, is_clear, bytes, text: None }
+    }
+}
+
+/// An admitted batch whose records are being published as the send window allows.
+struct OpenBatch {
+    record: Outgoing,
+    change: Arc<Change>,
+    /// The bytes that each record will add to the namespace.
+    growths: Vec<usize>,
+    next: usize,
 }
 
 /// A write that is too large for one record and is being published in fragments.
@@ -71,6 +90,8 @@ pub(crate) enum Published {
     /// [`ReplicaService::publish_fragments`] publishes the write later, with a sequence number for
     /// each fragment.
     Fragments,
+    /// [`ReplicaService::publish_batch`] publishes the records of the write.
+    Batch,
 }
 
 /// Drives all open replicas of a peer from the event loop.
@@ -93,6 +114,12 @@ pub(crate) struct ReplicaService {
     /// Large writes that still have fragments to publish.
     fragmented: VecDeque<FragmentedWrite>,
     last_text_id: u32,
+    /// While there is one, no other write of normal priority is published, so the order of versions
+    /// stays that of the stream.
+    batch: Option<OpenBatch>,
+    /// The first record of the latest local write that has a sequence number.
+    write_start: Option<Dot>,
+    text_pool: TextPool,
     #[cfg(feature = "planted")]
     pub(crate) bugs: super::InjectedBugs,
 }
@@ -113,6 +140,9 @@ impl ReplicaService {
             in_flight: VecDeque::new(),
             fragmented: VecDeque::new(),
             last_text_id: 0,
+            batch: None,
+            write_start: None,
+            text_pool: TextPool::default(),
             #[cfg(feature = "planted")]
             bugs: super::InjectedBugs::default(),
         }
@@ -181,14 +211,19 @@ impl ReplicaService {
         take(&mut self.unannounced)
     }
 
-    /// Returns whether a large write still has fragments to publish.
+    /// Returns whether a large write or a batch still has records to publish.
     pub(crate) fn is_publishing(&self) -> bool {
-        !self.fragmented.is_empty()
+        !self.fragmented.is_empty() || self.has_open_batch()
+    }
+
+    /// Returns whether a batch has left the publish queue but is not completely published.
+    pub(crate) const fn has_open_batch(&self) -> bool {
+        self.batch.is_some()
     }
 
     /// Returns whether the service can accept another write.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.fragmented.len() < FRAGMENTED_WRITES_MAX
+        self.fragmented.len() < FRAGMENTED_WRITES_MAX && !self.has_open_batch()
     }
 
     /// Publishes further fragments of large writes. Other records may come between them.
@@ -200,6 +235,10 @@ impl ReplicaService {
         now: Now,
         mut on_fragment: impl FnMut(bool),
     ) {
+        // The records of a batch must stay adjacent in `in_flight`.
+        if self.has_open_batch() {
+            return;
+        }
         for _ in 0..FRAGMENTS_PER_ITERATION {
             let Some(front) = self.fragmented.front_mut() else { return };
             if !node.has_room_for(front.record.priority()) {
@@ -224,9 +263,69 @@ impl ReplicaService {
         }
     }
 
+    /// Publishes records of the open batch until it is complete or the send window is full. Returns
+    /// the number of records.
+    pub(crate) fn publish_batch(&mut self, node: &mut Node, now: Now) -> usize {
+        let Some(OpenBatch { record, change, growths, next }) = &mut self.batch else { return 0 };
+        let (start, texts) = (*next, record.text.as_deref().unwrap_or_default());
+        while node.has_room() {
+            let (hash, range) = change.batch[*next].clone();
+            let continues_batch = *next > 0;
+            let write = InFlightWrite {
+                continues_batch,
+                ..InFlightWrite::new(hash, false, growths[*next])
+            };
+            let part = Record { text: Some(&texts[range]), ..record.record() };
+            *next += 1;
+            if *next < growths.len() {
+                node.publish_more(now, &part);
+                self.in_flight.push_back(write);
+                continue;
+            }
+            // The batch was one entry of the publish queue, and this record stands for it.
+            node.publish(now, &part);
+            self.in_flight.push_back(InFlightWrite { change: Some(Arc::clone(change)), ..write });
+            let count = *next - start;
+            self.batch = None;
+            return count;
+        }
+        *next - start
+    }
+
+    /// Admits all records of a batch and gives them versions, or rejects all of them.
+    fn accept_batch(
+        &mut self,
+        now: Now,
+        mut record: Outgoing,
+        change: Arc<Change>,
+    ) -> Option<OpenBatch> {
+        let (replica, texts) = (self.replicas.get_mut(&record.namespace)?, record.text.as_mut()?);
+        if change.copies > replica.replica_count() {
+            change.complete(WriteOutcome::TooFewReplicas(replica.replica_count()));
+            return None;
+        }
+        let Some(growths) = replica.admit_batch((&change.batch, texts), now.at) else {
+            change.complete(WriteOutcome::Full);
+            return None;
+        };
+        for ((hash, range), &bytes) in change.batch.iter().zip(&growths) {
+            replica.pending.insert(*hash, false, bytes);
+            ValueRecord::stamp(&mut texts[range.clone()], replica.next_version(now, false));
+        }
+        Some(OpenBatch { record, change, growths, next: 0 })
+    }
+
     /// Publishes a write, if its preconditions hold.
     pub(crate) fn publish(&mut self, node: &mut Node, now: Now, mut record: Outgoing) -> Published {
         let write = match record.change.take() {
+            Some(change) if !change.batch.is_empty() => {
+                self.batch = self.accept_batch(now, record, change);
+                if self.has_open_batch() {
+                    return Published::Batch;
+                }
+                node.skip(Priority::Normal);
+                return Published::Rejected;
+            }
             Some(change) => self.accept(node, now, &mut record, change),
             None => self.accept_forwarded(&record),
         };
@@ -301,17 +400,17 @@ impl ReplicaService {
         }
         replica.pending.insert(hash, is_clear, bytes);
         ValueRecord::stamp(text, replica.next_version(now, change.keeps_deadline));
-        Some(InFlightWrite { change, hash, is_clear, bytes, text: None })
+        Some(InFlightWrite { change: Some(change), ..InFlightWrite::new(hash, is_clear, bytes) })
     }
 
     /// Accepts a write from another region, which keeps its version.
     fn accept_forwarded(&mut self, record: &Outgoing) -> Option<InFlightWrite> {
         let is_clear = ValueRecord::read(record.text.as_deref()?)?.change == ValueChange::Clear;
-        let (change, hash) = (Arc::new(Change::unawaited()), record.hash.0);
+        let hash = record.hash.0;
         if let Some(Replica { pending, .. }) = self.replicas.get_mut(&record.namespace) {
             pending.insert(hash, is_clear, 0);
         }
-        Some(InFlightWrite { change, hash, is_clear, bytes: 0, text: None })
+        Some(InFlightWrite::new(hash, is_clear, 0))
     }
 
     /// Applies local records that have received their sequence numbers, and notifies the writers.
@@ -321,27 +420,32 @@ impl ReplicaService {
             let origin = arrival.origin;
             let final_records =
                 (first..).zip(texts).filter(|(_, text)| ValueRecord::ends_write(text));
-            let writes = final_records
-                .map_while(|(seq, _)| Some((Dot { origin, seq }, this.in_flight.pop_front()?)));
+            let writes = final_records.map_while(|(seq, _)| {
+                let (write, dot) = (this.in_flight.pop_front()?, Dot { origin, seq });
+                let start = this.write_start.filter(|_| write.continues_batch).unwrap_or(dot);
+                this.write_start = Some(start);
+                Some(((start, dot), write))
+            });
             let mut writes: Vec<_> = writes.collect();
             this.update(namespace, |replica, _| {
                 replica.catch_up_with((origin, lo, first - 1));
                 replica.apply(delivery, first, texts);
-                for (record, write) in writes.drain(..) {
+                for ((start, record), write) in writes.drain(..) {
                     replica.pending.remove(write.hash, write.is_clear, write.bytes);
                     write
                         .text
                         .iter()
                         .for_each(|text| replica.apply_reassembled(record, text, delivery));
-                    if write.change.copies > 0 {
-                        replica.wait_for_acks(record, write.change, now.at);
-                    } else {
-                        done.push(write.change);
+                    match write.change {
+                        Some(change) if change.copies > 0 => {
+                            replica.wait_for_acks((start, record), change, now.at)
+                        }
+                        change => done.extend(change),
                     }
                 }
             });
             // Any writes that remain belong to a namespace that has been closed.
-            done.extend(writes.into_iter().map(|(_, write)| write.change));
+            done.extend(writes.into_iter().filter_map(|(_, write)| write.change));
         });
         self.invalidate_caches(registry);
         done.iter().for_each(|change| change.complete(WriteOutcome::Done));
@@ -395,13 +499,15 @@ impl ReplicaService {
             }
             None => seq,
         };
-        arrival.body.for_each_run(|run| {
+        let mut pool = take(&mut self.text_pool);
+        arrival.body.for_each_run_in(&mut pool, |run| {
             let first = seq;
             seq += run.records.len() as u64;
-            if let (RecordKind::Value, Records::Texts(texts)) = (run.kind, run.records) {
-                visit(self, run.namespace, (lo, first), &texts);
+            if let (RecordKind::Value, Records::Texts(texts)) = (run.kind, &run.records) {
+                visit(self, run.namespace, (lo, first), texts);
             }
         });
+        self.text_pool = pool;
         self.contiguous.insert(origin, (lo, seq - 1));
     }
 
@@ -466,6 +572,7 @@ impl ReplicaService {
     pub(crate) fn stop(&mut self) {
         self.in_flight.clear();
         self.fragmented.clear();
+        self.batch = None;
         self.table.stop();
         self.replicas.clear();
         self.schedule.clear();

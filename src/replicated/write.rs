@@ -5,23 +5,25 @@ use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use weft_cache::TAGS_MAX;
 use weft_cache::sync::woken;
-use weft_proto::id::{KeyHash, KeyHasher};
+use weft_proto::id::KeyHash;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{
     RecordRanges, Tags, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX, ValueChange, ValueRecord,
 };
 
-use super::capacity::admit;
+use super::batch::{Batch, EncodedBatch};
 use super::causal_context::CausalState;
-use super::crdt::{self, OwnShares, field_hash, field_range, fingerprint_of, records_of};
-use super::entry::{Content, Entry, Stamp, tags_of};
+use super::crdt::{OwnShares, field_hash, field_range, fingerprint_of, records_of};
+use super::entry::{Entry, tags_of};
 use super::error::ReplicatedError;
-use super::expiry::{self, NEVER, tombstone_deadline};
+use super::expiry::NEVER;
 use super::namespace::{ReplicaGuard, ReplicaShared, SyncState};
+use super::standalone::{apply_batch_standalone, apply_standalone};
 use super::storage::Storage;
 use crate::publish::{
     Call, CapacityWait, Change, Expected, Outgoing, Portion, Publisher, Publishing, WriteOutcome,
@@ -119,22 +121,10 @@ impl LocalReplica {
             });
         };
         let outcome = if publisher.has_queue() {
-            let (change, receiver) = Change::new(expects, acks);
-            let record = Outgoing {
-                kind: RecordKind::Value,
-                namespace: shared.name.clone(),
-                hash: KeyHash(hash),
-                text: Some(text.into()),
-                note: None,
-                others: Box::default(),
-                change: Some(Arc::new(change)),
-            };
-            Publishing::new(Enqueue { publisher, record: Some(record) }).await?;
-            woken(receiver).await.map_err(|_| ReplicatedError::Over)?
+            self.publish(hash, text, Change::new(expects, acks)).await?
+        } else if acks.0 > 0 {
+            WriteOutcome::TooFewReplicas(0)
         } else {
-            if acks.0 > 0 {
-                return Err(ReplicatedError::TooFewHolders { wanted: acks.0, holders: 0 });
-            }
             let outcome =
                 apply_standalone(shared, publisher.hasher(), (hash, &text), expects, self.now());
             let (is_clear, keys) = (change == ValueChange::Clear, [publisher.hash(key).0]);
@@ -145,6 +135,56 @@ impl LocalReplica {
             });
             outcome
         };
+        self.result_of(outcome, acks.0)
+    }
+
+    /// Publishes a batch, and waits until all of it is visible locally.
+    async fn write_batch(
+        &self,
+        EncodedBatch { texts, records }: EncodedBatch,
+        acks: (usize, Duration),
+    ) -> Result<bool, ReplicatedError> {
+        let outcome = if records.is_empty() {
+            WriteOutcome::Done
+        } else if self.publisher.has_queue() {
+            let (mut change, receiver) = Change::new((None, false), acks);
+            change.batch = records;
+            self.publish(0, texts, (change, receiver)).await?
+        } else if acks.0 > 0 {
+            WriteOutcome::TooFewReplicas(0)
+        } else {
+            let hasher = self.publisher.hasher();
+            let outcome =
+                apply_batch_standalone(self.shared(), hasher, (&records, &texts), self.now());
+            let hashes: Vec<u64> = records.iter().map(|&(hash, _)| hash).collect();
+            self.invalidate_cache(Invalidation::Keys(&hashes));
+            outcome
+        };
+        self.result_of(outcome, acks.0)
+    }
+
+    /// Queues a write for the event loop, and waits for its outcome.
+    async fn publish(
+        &self,
+        hash: u64,
+        text: Vec<u8>,
+        (change, receiver): (Change, oneshot::Receiver<WriteOutcome>),
+    ) -> Result<WriteOutcome, ReplicatedError> {
+        let record = Outgoing {
+            kind: RecordKind::Value,
+            namespace: self.shared().name.clone(),
+            hash: KeyHash(hash),
+            text: Some(text.into()),
+            note: None,
+            others: Box::default(),
+            change: Some(Arc::new(change)),
+        };
+        Publishing::new(Enqueue { publisher: &self.publisher, record: Some(record) }).await?;
+        woken(receiver).await.map_err(|_| ReplicatedError::Over)
+    }
+
+    fn result_of(&self, outcome: WriteOutcome, wanted: usize) -> Result<bool, ReplicatedError> {
+        let shared = self.shared();
         match outcome {
             WriteOutcome::Done => Ok(true),
             WriteOutcome::Conflict => Ok(false),
@@ -152,10 +192,10 @@ impl LocalReplica {
                 Err(ReplicatedError::Full { bytes: shared.storage.bytes(), limit: shared.limit })
             }
             WriteOutcome::UnderReplicated(holders) => {
-                Err(ReplicatedError::Uncopied { wanted: acks.0, holders })
+                Err(ReplicatedError::Uncopied { wanted, holders })
             }
             WriteOutcome::TooFewReplicas(holders) => {
-                Err(ReplicatedError::TooFewHolders { wanted: acks.0, holders })
+                Err(ReplicatedError::TooFewHolders { wanted, holders })
             }
         }
     }
@@ -167,6 +207,7 @@ pub(super) enum Operation<'a> {
     Delete,
     Clear,
     Shares(ShareWrite<'a>),
+    Batch(Batch),
 }
 
 /// A write of shares. It is computed from the current shares, and recomputed if they change before
@@ -239,7 +280,7 @@ const _: () = assert!(REMOVED_RANGES_MAX * RecordRanges::RANGE_BYTES < u16::MAX 
 #[must_use = "nothing is written until the write is awaited"]
 pub struct ReplicatedWrite<'a> {
     replica: &'a LocalReplica,
-    key: Box<[u8]>,
+    key: SmallVec<[u8; 32]>,
     ttl: Option<Duration>,
     /// Whether `ttl` is what remains of the current value's time to live.
     keeps_deadline: bool,
@@ -256,7 +297,7 @@ impl<'a> ReplicatedWrite<'a> {
         key: &[u8],
         operation: Result<Operation<'a>, ReplicatedError>,
     ) -> Self {
-        let (key, acks) = (key.into(), (0, ACK_TIMEOUT_DEFAULT));
+        let (key, acks) = (SmallVec::from_slice(key), (0, ACK_TIMEOUT_DEFAULT));
         let (ttl, keeps_deadline) = (None, false);
         Self { replica, key, ttl, keeps_deadline, tags: Vec::new(), acks, operation, expects: None }
     }
@@ -319,7 +360,7 @@ impl<'a> ReplicatedWrite<'a> {
         let Self { replica, key, ttl, keeps_deadline, tags, acks, operation, expects } = self;
         let options = ((expects, keeps_deadline), acks);
         let (hash, hasher) = (replica.publisher.hash(&key).0, replica.publisher.hasher());
-        let ShareWrite { field, compute } = match operation? {
+        let shares = match operation? {
             Operation::Set(value) => {
                 let (ttl_ms, tags) = (ttl.map_or(Ok(0), ttl_millis)?, encode_tags(&tags)?);
                 let change =
@@ -332,13 +373,35 @@ impl<'a> ReplicatedWrite<'a> {
             Operation::Clear => {
                 return replica.write(hash, &key, ValueChange::Clear, options).await;
             }
+            Operation::Batch(batch) => {
+                let (ttl_ms, tags) = (ttl.map_or(Ok(0), ttl_millis)?, encode_tags(&tags)?);
+                let encoded = batch.encode(hasher, ttl_ms, as_tags(&tags))?;
+                return Box::pin(replica.write_batch(encoded, acks)).await;
+            }
             Operation::Shares(shares) => shares,
         };
+        // Boxed, so that the far more frequent plain writes have a small future.
+        Box::pin(shares.run(replica, &key, (ttl, &tags), options)).await
+    }
+}
+
+impl ShareWrite<'_> {
+    /// Performs the write, recomputing it after each conflict. Returns `false` if the caller's
+    /// precondition did not hold.
+    async fn run(
+        self,
+        replica: &LocalReplica,
+        key: &[u8],
+        (ttl, tags): (Option<Duration>, &[Box<[u8]>]),
+        ((expects, keeps_deadline), acks): ((Option<Expected>, bool), (usize, Duration)),
+    ) -> Result<bool, ReplicatedError> {
+        let Self { field, compute } = self;
+        let (hash, hasher) = (replica.publisher.hash(key).0, replica.publisher.hasher());
         let single_hash = field.as_ref().map(|field| field_hash(hasher, hash, field));
         let hashes = single_hash.map_or_else(|| field_range(hash), |hash| (hash, hash));
         loop {
             let (own_shares, now) = (replica.shared().own_shares(), replica.now());
-            let current = replica.storage()?.live_entries(hashes, &key, now);
+            let current = replica.storage()?.live_entries(hashes, key, now);
             let update = compute(&current, &own_shares)?;
             let replaced = records_of(&update.replaced);
             // Only a limited number of ranges fit in the record with the value. The rest are
@@ -350,8 +413,7 @@ impl<'a> ReplicatedWrite<'a> {
             if let Some(value) = &update.value {
                 let expected =
                     expected.take().unwrap_or_else(|| Expected::from_entries(hashes, &current));
-                let (ttl_ms, keeps_time, tags) =
-                    update.ttl_and_tags(&current, now, (ttl, &tags))?;
+                let (ttl_ms, keeps_time, tags) = update.ttl_and_tags(&current, now, (ttl, tags))?;
                 let keeps_time = keeps_time || keeps_deadline;
                 let (writer, field) = (own_shares.writer, field.as_deref().unwrap_or_default());
                 let (tags, replaced) = (as_tags(&tags), RecordRanges::bytes(inline));
@@ -366,7 +428,7 @@ impl<'a> ReplicatedWrite<'a> {
                     replaced,
                 };
                 let options = ((Some(expected), keeps_time), acks);
-                if !replica.write(hashes.0, &key, change, options).await? {
+                if !replica.write(hashes.0, key, change, options).await? {
                     if expects.is_some() {
                         return Ok(false);
                     }
@@ -377,7 +439,7 @@ impl<'a> ReplicatedWrite<'a> {
                 let replaced = RecordRanges::bytes(chunk);
                 let (field, replaced) = (field.as_deref(), as_ranges(&replaced));
                 let change = ValueChange::Remove { field, replaced };
-                if !replica.write(hashes.0, &key, change, ((expected.take(), false), acks)).await? {
+                if !replica.write(hashes.0, key, change, ((expected.take(), false), acks)).await? {
                     return Ok(false);
                 }
             }
@@ -468,62 +530,6 @@ impl Call for Enqueue<'_> {
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.publisher.wait_for_capacity()
     }
-}
-
-/// A standalone mesh has no event loop, so each write removes this many expired values or
-/// tombstones. A write causes at most two.
-const EXPIRED_PER_WRITE: usize = 8;
-
-/// Applies a write in a standalone mesh.
-fn apply_standalone(
-    shared: &ReplicaShared,
-    hasher: &KeyHasher,
-    (entry_hash, text): (u64, &[u8]),
-    (expects, keeps_deadline): (Option<Expected>, bool),
-    now: u64,
-) -> WriteOutcome {
-    let mut last_version = shared.standalone_version.lock().unwrap_or_else(PoisonError::into_inner);
-    let record = ValueRecord::read(text).expect("invariant: the caller just encoded the record");
-    let ValueRecord { key, change, .. } = record;
-    if expects.is_some_and(|expected| !expected.is_met(&shared.storage, key, now)) {
-        return WriteOutcome::Conflict;
-    }
-    shared.storage.expire(now, EXPIRED_PER_WRITE, drop);
-    if admit(shared, (entry_hash, &record), (0, now), drop).is_none() {
-        return WriteOutcome::Full;
-    }
-    let version = expiry::mark_version(*last_version + 1, keeps_deadline);
-    *last_version = version;
-    let stamp = Stamp { version, origin: shared.standalone_origin };
-    let hash = hasher.hash(key).0;
-    let entry = |tags: Tags<'_>, value, deadline| {
-        let content = Content { key, share_id: &[], tags: tags.as_bytes(), value };
-        Entry::new(hash, stamp, version, content, deadline)
-    };
-    match change {
-        ValueChange::Clear => shared.storage.clear(version),
-        ValueChange::Set { lives_ms: ttl_ms, tags, value } => {
-            // This write has the highest version, so it cannot lose.
-            let _ = shared.storage.put(entry(tags, value, expiry::deadline(now, ttl_ms)));
-        }
-        ValueChange::Delete => {
-            let _ = shared
-                .storage
-                .put(entry(Tags::default(), &[], NEVER).to_tombstone(tombstone_deadline(now)));
-        }
-        _ => {
-            let times = (now, crdt::MESH_TRANSIT_MAX);
-            crdt::apply(
-                &shared.storage,
-                hasher,
-                (hash, key),
-                (stamp, version),
-                change,
-                (true, times),
-            );
-        }
-    }
-    WriteOutcome::Done
 }
 
 impl Expected {

@@ -190,6 +190,7 @@ impl Plant {
             clear_not_copied: plant == Some(Self::ClearNotCopied),
             syncs_without_asking: plant == Some(Self::WholeUnasked),
             deadlines_unverified: false,
+            acks_cover_last_record: false,
         }
     }
 

@@ -24,7 +24,8 @@ pub use zeroed::NoMemory;
 pub(super) use zeroed::Zeroed;
 
 /// Prefetches the cache line at `address`.
-pub(super) fn prefetch<T>(address: *const T) {
+#[inline]
+pub fn prefetch<T>(address: *const T) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
     // SAFETY: A prefetch is only a hint and does not dereference the pointer. Every x86-64 CPU
     // supports the instruction.

@@ -25,7 +25,10 @@ const REQUEST_TTL: Duration = Duration::from_secs(1);
 /// A local write that is waiting for acknowledgements.
 #[derive(Debug)]
 struct UnackedWrite {
+    /// The last record of the write.
     record: Dot,
+    /// The sequence number of its first record, which differs for a batch.
+    first_seq: u64,
     change: Arc<Change>,
     /// The replicas that have acknowledged the write.
     acked_by: BTreeSet<PeerId>,
@@ -57,16 +60,20 @@ impl Replica {
     /// have acknowledged it.
     pub(in crate::replicated) fn wait_for_acks(
         &mut self,
-        record: Dot,
+        (first, record): (Dot, Dot),
         change: Arc<Change>,
         now: Instant,
     ) {
-        if self.acks.unacked.len() >= UNACKED_MAX {
+        #[cfg(feature = "planted")]
+        let first = if self.bugs.acks_cover_last_record { record } else { first };
+        // A batch spans two streams if this peer changed its generation while publishing it.
+        if self.acks.unacked.len() >= UNACKED_MAX || first.origin != record.origin {
             return change.complete(WriteOutcome::UnderReplicated(0));
         }
         let deadline = now + change.timeout;
         self.acks.unacked.push(UnackedWrite {
             record,
+            first_seq: first.seq,
             change,
             acked_by: BTreeSet::new(),
             deadline,
@@ -90,7 +97,7 @@ impl Replica {
     /// Handles another replica's acknowledgement of local records.
     pub(super) fn handle_ack(&mut self, from: PeerId, boot: Boot, (lo, hi): (u64, u64)) {
         self.acks.unacked.retain_mut(|write| {
-            if write.record.origin.boot == boot && (lo..=hi).contains(&write.record.seq) {
+            if write.record.origin.boot == boot && lo <= write.first_seq && write.record.seq <= hi {
                 write.acked_by.insert(from);
             }
             let is_enough = write.acked_by.len() >= write.change.copies;
@@ -130,7 +137,7 @@ impl Replica {
         let replicas: Vec<PeerId> = self.replicas().collect();
         for peer in replicas {
             let missing = self.acks.unacked.iter().filter(|write| !write.acked_by.contains(&peer));
-            let seqs = missing.map(|write| write.record.seq);
+            let seqs = missing.flat_map(|write| [write.first_seq, write.record.seq]);
             if let (Some(lo), Some(hi)) = (seqs.clone().min(), seqs.max()) {
                 self.send(node, peer, &Message::AckRequest { lo, hi }, now);
             }

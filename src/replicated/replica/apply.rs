@@ -9,6 +9,7 @@ use weft_proto::event::{Flush, FlushReason};
 use weft_proto::id::Origin;
 use weft_proto::node::Node;
 use weft_proto::time::Instant;
+use weft_proto::wire::record::split_message;
 use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
 
 use super::Replica;
@@ -17,6 +18,7 @@ use crate::replicated::causal_context::Dot;
 use crate::replicated::crdt;
 use crate::replicated::entry::{Content, Entry, Stamp, field_of};
 use crate::replicated::expiry::{self, NEVER, tombstone_deadline};
+use crate::replicated::storage::PREFETCH_GROUP;
 
 /// How a batch of records arrived.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +47,13 @@ impl Replica {
         let (accepts_values, end) = (self.accepts_values(), first + texts.len() as u64);
         // Records whose effect is not in storage.
         let mut unseen = BTreeSet::new();
-        for (seq, text) in (first..).zip(texts) {
+        for (index, (seq, text)) in (first..).zip(texts).enumerate() {
+            if index % PREFETCH_GROUP == 0 && texts.len() > 1 {
+                let records = texts[index..].iter().take(PREFETCH_GROUP);
+                records.for_each(|text| {
+                    self.shared.storage.prefetch(self.hasher.hash(split_message(text).0).0)
+                });
+            }
             let Some(record) = ValueRecord::read(text) else { continue };
             let dot = Dot { origin, seq };
             match record.change {

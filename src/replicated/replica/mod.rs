@@ -13,8 +13,11 @@ mod apply;
 mod injected_bugs;
 mod verify;
 
-use std::collections::BTreeMap;
+use std::collections::hash_map::Entry::Occupied;
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasherDefault, Hasher};
 use std::mem::take;
+use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -93,10 +96,30 @@ struct MemberState {
 /// Local writes that are published but have no sequence number yet.
 #[derive(Debug, Default)]
 pub(super) struct PendingWrites {
-    /// The number of pending writes for each hash.
-    pub(super) hashes: BTreeMap<u64, usize>,
+    /// The number of pending writes for each hash. It is never iterated, so runs stay
+    /// deterministic.
+    pub(super) hashes: HashMap<u64, usize, BuildHasherDefault<Prehashed>>,
     pub(super) clears: usize,
     pub(super) bytes: usize,
+}
+
+/// A hasher for keys that are hashes already.
+#[derive(Default)]
+pub(super) struct Prehashed(u64);
+
+impl Hasher for Prehashed {
+    fn write(&mut self, bytes: &[u8]) {
+        bytes.iter().for_each(|&byte| self.0 = self.0 << 8 | u64::from(byte));
+    }
+
+    fn write_u64(&mut self, hash: u64) {
+        self.0 = hash;
+    }
+
+    fn finish(&self) -> u64 {
+        // The fields of one map share their high bits, which the table uses as tags.
+        mix(self.0)
+    }
 }
 
 impl PendingWrites {
@@ -110,10 +133,10 @@ impl PendingWrites {
     /// Removes a write that has received its sequence number. It may be unknown, if the namespace
     /// was reopened after it was published.
     pub(super) fn remove(&mut self, hash: u64, is_clear: bool, bytes: usize) {
-        if let Some(count) = self.hashes.get_mut(&hash) {
-            *count -= 1;
-            if *count == 0 {
-                self.hashes.remove(&hash);
+        if let Occupied(mut count) = self.hashes.entry(hash) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
             }
         }
         self.clears = self.clears.saturating_sub(usize::from(is_clear));
@@ -256,6 +279,16 @@ impl Replica {
     pub(super) fn admit(&mut self, write: (u64, &ValueRecord<'_>), now: Instant) -> Option<usize> {
         let on_discard = |dot| self.context.insert_dot(dot);
         capacity::admit(&self.shared, write, (self.pending.bytes, now.as_nanos()), on_discard)
+    }
+
+    /// Checks a local batch against the size limit. See [`capacity::admit_batch`].
+    pub(super) fn admit_batch(
+        &mut self,
+        batch: (&[(u64, Range<usize>)], &[u8]),
+        now: Instant,
+    ) -> Option<Vec<usize>> {
+        let on_discard = |dot| self.context.insert_dot(dot);
+        capacity::admit_batch(&self.shared, batch, (self.pending.bytes, now.as_nanos()), on_discard)
     }
 
     /// Accounts for a contiguous range of a stream, whose records for this namespace have been

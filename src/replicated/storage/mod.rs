@@ -36,6 +36,10 @@ pub(super) const LEAVES: usize = 1 << LEAF_BITS;
 /// The number of locks. A shard is also one group of leaves in anti-entropy.
 const SHARDS: usize = 64;
 const LEAVES_PER_SHARD: usize = LEAVES / SHARDS;
+/// The bits in which the hashes of one shard differ.
+const SHARD_HASH_MASK: u64 = u64::MAX / SHARDS as u64;
+/// How many accesses to [prefetch](Storage::prefetch) at a time: about 10 KiB of cache lines.
+pub(super) const PREFETCH_GROUP: usize = 16;
 /// The memory limit for tombstones. Above it, no new ones are kept.
 const TOMBSTONE_BYTES_MAX: usize = 16 << 20;
 
@@ -111,6 +115,12 @@ impl Storage {
         let shard = self.read(shard_of(hashes.0));
         let matching = shard.range(hashes).filter(|entry| entry.key() == key);
         matching.filter(|entry| entry.is_live(now, self.cleared_version())).cloned().collect()
+    }
+
+    /// Starts loading the memory that an access to `hash` will need. Doing so for several hashes
+    /// before accessing them overlaps the cache misses, which dominate in a large replica.
+    pub(super) fn prefetch(&self, hash: u64) {
+        self.read(shard_of(hash)).prefetch(hash);
     }
 
     /// Returns all entries with a hash, including tombstones and expired values.
@@ -292,7 +302,7 @@ impl Storage {
                     return;
                 }
             }
-            next = next_chunk.or_else(|| (from | (u64::MAX / SHARDS as u64)).checked_add(1));
+            next = next_chunk.or_else(|| (from | SHARD_HASH_MASK).checked_add(1));
         }
     }
 

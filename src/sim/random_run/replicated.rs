@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_proto::limits::{KEY_BYTES_MAX, PACKET_BYTES_MAX};
+use weft_proto::rng::mix;
 
 use super::Run;
 use super::actions::Action;
@@ -31,6 +32,10 @@ const DELETE_RATE: f64 = 0.4;
 const CLEAR_RATE: f64 = 0.002;
 const LARGE_RATE: f64 = 0.1;
 const HUGE_RATE: f64 = 0.01;
+/// The fraction of writes that are batches, and the most keys in one. The largest exceed the
+/// smallest send window.
+const BATCH_RATE: f64 = 0.03;
+const BATCH_KEYS_MAX: usize = 12;
 /// The delay after which late peers open the namespace.
 const OPEN_DELAY: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(10);
 /// The time allowed for replicas to converge on a healthy network. Each runs anti-entropy every ten
@@ -129,6 +134,9 @@ impl Run {
         else {
             return;
         };
+        if self.rng.chance(BATCH_RATE) {
+            return self.write_batch(peer, replica);
+        }
         let (deletes, clears) = (self.rng.chance(DELETE_RATE), self.rng.chance(CLEAR_RATE));
         // Most keys are written only once, so a lost write is not masked by a later one. Deletions
         // mostly target keys that exist.
@@ -164,6 +172,19 @@ impl Run {
                 replica.set(key, &value).await
             }
         });
+        self.call(Call { peer, kind: CallKind::ReplicatedWrite { future } });
+    }
+
+    fn write_batch(&mut self, peer: PeerAt, replica: Replicated<Vec<u8>>) {
+        let value_len = if self.rng.chance(LARGE_RATE) { 60_000 } else { 300 };
+        let mut entries = Vec::new();
+        for _ in 0..=self.rng.below(BATCH_KEYS_MAX) {
+            let mut value = self.checker.replicated.next_number().to_le_bytes().to_vec();
+            let seed = self.rng.bits();
+            value.extend((0..value_len / 8).flat_map(|index| mix(seed ^ index).to_le_bytes()));
+            entries.push((self.pick_replicated_key(), value));
+        }
+        let future = Box::pin(async move { replica.set_many(entries).await });
         self.call(Call { peer, kind: CallKind::ReplicatedWrite { future } });
     }
 

@@ -2,6 +2,7 @@
 //! bugs are detected.
 
 mod backpressure;
+mod batches;
 mod deadlines;
 mod injected_bugs;
 mod replicas;
