@@ -3,7 +3,8 @@
 #
 # Builds weft-bench in release mode and runs its cluster benchmark: five processes on loopback
 # exchange invalidations of distinct random keys, and every receiver is checked for lost records.
-# Reports medians of five rounds at 1,000 records/s, 10,000 records/s and full speed.
+# Reports medians of five rounds at 1,000 records/s, 10,000 records/s and full speed. Weft runs
+# both without encryption (weft) and with it (weft-sealed); the performance targets use the latter.
 #
 #   scripts/bench-local.sh                         full run, as a table (several minutes)
 #   scripts/bench-local.sh --quick                 one round, fewer records
@@ -18,6 +19,9 @@
 #                                                  delay and loss between regions (requires root)
 #   scripts/bench-local.sh idle                    traffic and CPU usage of an idle mesh
 #   scripts/bench-local.sh replicated              replicated values: writes, joining, reads
+#   scripts/bench-local.sh replicated --writes-only --plot writes.svg
+#                                                  only the write comparison with Redis
+#   scripts/bench-local.sh reads                   reads from Weft and from a Redis server
 #   scripts/bench-local.sh regions                 two regions: catch-up, failover, replication
 #
 # Flags are passed to weft-bench; see --help. Results go to stdout, everything else to stderr.
@@ -46,7 +50,7 @@ done
 
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
 case "${1-}" in
-  cluster | replicated | held | regions | scaling | idle | help) ;;
+  cluster | replicated | held | reads | regions | scaling | idle | help) ;;
   *) set -- cluster "$@" ;;
 esac
 exec cargo run --release --manifest-path "$root/Cargo.toml" --package weft-bench -- "$@"

@@ -12,6 +12,9 @@ pub(crate) type Key = [u8; KEY_BYTES];
 
 /// The cluster name, which determines the hash function.
 pub(crate) const CLUSTER: &str = "weft-bench";
+/// Cluster key of an encrypted mesh. It is not secret, because it is used only locally during a
+/// run.
+pub(crate) const MESH_KEY: [u8; 32] = *b"measured, not kept secret: a key";
 /// The Weft namespace, NATS subject and Redis channel, so that its length is the same for all.
 pub(crate) const NAMESPACE: &str = "bench";
 

@@ -3,6 +3,7 @@
 //! Results go to stdout as a table or JSON, and progress goes to stderr. Exit codes: 0 success, 1
 //! records were lost, 2 invalid arguments, 4 the benchmark failed to run, 130 interrupted.
 
+mod bar_chart;
 mod baseline;
 mod cache;
 mod chart;
@@ -12,10 +13,13 @@ mod fleet;
 mod idle;
 mod journal;
 mod keys;
+mod local_mesh;
 mod machine;
 mod network;
 mod pacer;
 mod progress;
+mod reads;
+mod redis_client;
 mod regions;
 mod replicated;
 mod report;
@@ -26,7 +30,9 @@ mod suite;
 mod summary;
 mod sys;
 mod system;
+mod target;
 mod task;
+mod values;
 
 use std::net::Ipv4Addr;
 use std::process::ExitCode;
@@ -65,6 +71,8 @@ enum Command {
     /// Measure writes, initial synchronisation and reads of a replicated namespace.
     #[command(alias = "held")]
     Replicated(replicated::Options),
+    /// Compare reads from a Weft cache with reads from a Redis server.
+    Reads(reads::Options),
     /// Measure catch-up, gateway failover and replication between two regions.
     Regions(regions::Options),
     /// Measure how the cost of an operation changes when unrelated data grows tenfold.
@@ -87,6 +95,8 @@ enum Command {
     FloorChild { mode: String, ip: Ipv4Addr },
     #[command(name = regions::failover::CHILD_COMMAND, hide = true)]
     GatewayChild { task: String },
+    #[command(name = replicated::CHILD_COMMAND, hide = true)]
+    WriteChild(replicated::WriteRound),
 }
 
 /// How results are printed.
@@ -123,6 +133,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
         }
         Command::FloorChild { mode, ip } => baseline::child(&mode, ip).map(|()| true),
         Command::GatewayChild { task } => regions::failover::child(&task).map(|()| true),
+        Command::WriteChild(round) => round.child().map(|()| true),
         Command::Cache(options) => {
             sys::catch_interrupts();
             cache::run(&options)
@@ -132,6 +143,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
             suite::run(&options)
         }
         Command::Replicated(options) => replicated::run(&options).map(|()| true),
+        Command::Reads(options) => reads::run(&options).map(|()| true),
         Command::Regions(options) => regions::run(&options).map(|()| true),
         Command::Scaling(options) => scaling::run(&options).map(|()| true),
         Command::Idle { peers, seconds, output } => {

@@ -73,8 +73,9 @@ pub(crate) struct Options {
     /// Comma-separated systems to measure.
     ///
     /// Each round runs the selected systems in the order listed below. For weft-regions and
-    /// nats-regions, --network delays and drops only the packets between the regions.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [System::Weft, System::Nats, System::Redis])]
+    /// nats-regions, --network delays and drops only the packets between the regions. The
+    /// performance targets apply to weft-sealed, because every mesh between hosts is encrypted.
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [System::Weft, System::WeftSealed, System::Nats, System::Redis])]
     systems: Vec<System>,
     /// Random seed for the keys.
     #[arg(long, default_value_t = 1)]
@@ -180,6 +181,7 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
         }
         let mut report = build_report(options, rate, &rounds, &skipped, &baselines);
         report.network = network.as_ref().map(Network::take_delay_stats);
+        report.ratios = report.targets(options.network);
         progress.clear();
         match options.output {
             Output::Table => println!("{}", report.table()),
@@ -244,6 +246,7 @@ fn build_report(
         peers_compared,
         floor: Baseline::median(baselines),
         network: None,
+        ratios: Vec::new(),
         machine: machine::describe(),
         commit: machine::commit(),
         command: machine::command(),
@@ -270,7 +273,10 @@ mod tests {
     fn defaults_measure_all_rates_and_systems() {
         let options = options(&[]);
         assert_eq!(options.rate, [1_000, 10_000, 0]);
-        assert_eq!(options.systems, [System::Weft, System::Nats, System::Redis]);
+        assert_eq!(
+            options.systems,
+            [System::Weft, System::WeftSealed, System::Nats, System::Redis]
+        );
         assert_eq!((options.rounds(), options.peers, options.publishers), (5, 5, 1));
         let records = [1_000, 10_000, 0].map(|rate| options.records(rate));
         assert_eq!(records, [5_000, 50_000, 1_000_000]);

@@ -1,8 +1,89 @@
 //! End-to-end tests of `weft-bench`.
 
+use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
+
+/// Runs `weft-bench` with the space-separated `flags` and returns its standard output.
+fn run(flags: &str, plot: Option<&Path>) -> String {
+    let mut bench = Command::new(env!("CARGO_BIN_EXE_weft-bench"));
+    bench.args(flags.split(' '));
+    if let Some(plot) = plot {
+        bench.arg("--plot").arg(plot);
+    }
+    let output = bench.output().expect("run weft-bench");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{}: {stderr}", output.status);
+    String::from_utf8(output.stdout).expect("stdout should be UTF-8")
+}
+
+/// Runs `weft-bench` and returns its JSON report, after checking that its plot shows `labels`.
+fn report(flags: &str, labels: &[&str]) -> Value {
+    let plot = tempfile::NamedTempFile::new().expect("create a file for the plot");
+    let stdout = run(&format!("{flags} --output json"), Some(plot.path()));
+    let svg = fs::read_to_string(plot.path()).expect("read the plot");
+    weft_plot::assert_well_formed(&svg);
+    for label in labels {
+        assert!(svg.contains(&format!(">{label}<")), "{label} in {svg}");
+    }
+    serde_json::from_str(&stdout).expect("stdout should be one JSON report")
+}
+
+fn number(report: &Value, path: &str) -> f64 {
+    let number = report.pointer(path).and_then(Value::as_f64);
+    number.unwrap_or_else(|| panic!("{path} should be a number in {report}"))
+}
+
+/// Asserts that target `index` has the threshold `needed` and is the ratio of two reported values.
+fn assert_ratio(report: &Value, index: usize, needed: f64, [weft, peer]: [&str; 2]) {
+    let ratio = number(report, weft) / number(report, peer);
+    let measured = number(report, &format!("/ratios/{index}/measured"));
+    assert!((measured / ratio - 1.0).abs() < 1e-9, "{measured} should be {ratio}");
+    assert_eq!(report["ratios"][index]["needed"], needed);
+}
+
+#[test]
+fn replicated_reports_every_field_and_compares_writes_with_redis() {
+    // The last batch of 2,500 writes is a partial one.
+    let flags = "replicated --entries 1000 --writes 2500 --rounds 1 --seconds 1";
+    let report = report(flags, &["weft, batched", "weft, single", "redis, pipelined"]);
+    assert_eq!((&report["entries"], &report["value_bytes"]), (&1000.into(), &100.into()));
+    for path in ["/invalidations_per_second", "/copied_per_second", "/read_ns", "/cache_read_ns"] {
+        assert!(number(&report, path) > 0.0, "{path} in {report}");
+    }
+    for field in ["write_p99_us", "copying_write_p99_us", "entry_bytes"] {
+        assert!(report[field].is_number(), "{field} in {report}");
+    }
+    assert_ratio(&report, 0, 2.0, ["/batched_writes_per_second", "/redis_writes_per_second"]);
+    assert_ratio(&report, 1, 1.2, ["/writes_per_second", "/redis_writes_per_second"]);
+}
+
+#[test]
+fn replicated_writes_only_splits_large_values_into_smaller_batches() {
+    let table = run("held --writes-only --writes 300 --bytes 4000 --rounds 1", None);
+    assert!(table.contains("writes in batches: weft / redis"), "{table}");
+    assert!(!table.contains("per entry"), "{table}");
+}
+
+#[test]
+fn reads_reports_throughput_and_p99_of_weft_and_redis() {
+    let flags = "reads --keys 1000 --rounds 2 --slice-ms 10";
+    let report = report(flags, &["weft", "redis", "redis, pipelined"]);
+    for system in ["weft", "redis", "redis_pipelined"] {
+        for field in ["ops_per_second", "p99_ns"] {
+            assert!(number(&report, &format!("/{system}/{field}")) > 0.0, "{system}: {report}");
+        }
+    }
+}
+
+#[test]
+fn cluster_measures_encrypted_weft_by_default() {
+    let report = report("cluster --rate 0 --records 1000 --rounds 1", &["weft", "weft-sealed"]);
+    assert_eq!((&report["records"], &report["lost"]), (&1000.into(), &0.into()));
+    assert!(number(&report, "/peers_compared/weft-sealed/records_per_second") > 0.0, "{report}");
+}
 
 #[test]
 fn scaling_reports_positive_costs_for_every_case() {
@@ -37,6 +118,15 @@ fn scaling_reports_positive_costs_for_every_case() {
 /// Tests that require root.
 mod netns {
     use super::*;
+
+    #[test]
+    fn simulated_network_compares_encrypted_latency_with_the_best_broker() {
+        let flags = "cluster --network 1ms --peers 2 --systems weft-sealed,redis --records 50";
+        let report = report(&format!("{flags} --rounds 1"), &["weft-sealed", "redis"]);
+        let p50 =
+            ["/peers_compared/weft-sealed/latency_us/p50", "/peers_compared/redis/latency_us/p50"];
+        assert_ratio(&report, 0, 0.6, p50);
+    }
 
     #[test]
     fn latency_is_at_least_the_simulated_network_delay() {

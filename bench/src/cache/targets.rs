@@ -5,9 +5,10 @@
 
 use super::contender::{PLAIN, WEFT, WITH_MAX_STALENESS, WITH_TTL};
 use super::hit_ratio::{self, ReplayResult};
-use super::results::{Results, Target};
+use super::results::Results;
 use super::row::{Row, RowKind};
 use super::scenario::Scenario;
+use crate::target::Target;
 
 /// Maximum amount by which Weft's hit ratio may be below moka's.
 const BELOW_MOKA_MAX: f64 = 0.003;
@@ -129,12 +130,14 @@ fn zipf(rows: &Rows<'_>) -> Vec<Target> {
 fn mixed(scenario: Scenario, rows: &Rows<'_>) -> Vec<Target> {
     let name = scenario.name();
     let moka = rows.row("moka").and_then(|row| row.hit_ratio);
-    // A competitor is eligible if it stays within its capacity and matches moka's hit ratio.
+    // Exceeding the capacity or missing more often can buy speed, so such competitors are excluded.
     let is_eligible = |row: &Row| {
-        let matches_moka =
-            moka.zip(row.hit_ratio).is_none_or(|(moka, weft)| weft >= moka - BELOW_MOKA_MAX);
-        row.is_within_capacity() && matches_moka
+        let hit_ratios = row.hit_ratio.zip(rows.weft.hit_ratio);
+        row.is_within_capacity() && hit_ratios.is_none_or(|(competitor, weft)| competitor >= weft)
     };
+    let quick_one_thread = rows
+        .ratio_to("quick_cache", 1)
+        .map(|ratio| Target::at_least(format!("{name}, 1 thread: weft / quick_cache"), 1.0, ratio));
     let quick = rows
         .ratio_to("quick_cache", 2)
         .map(|ratio| Target::at_least(format!("{name}: weft / quick_cache"), 1.0, ratio));
@@ -152,10 +155,13 @@ fn mixed(scenario: Scenario, rows: &Rows<'_>) -> Vec<Target> {
         let share = resident as f64 / rows.weft.capacity as f64;
         Target::at_most(format!("{name}: weft's resident entries / capacity"), 1.005, share)
     });
-    [quick, best, hits, resident].into_iter().flatten().collect()
+    [quick_one_thread, quick, best, hits, resident].into_iter().flatten().collect()
 }
 
 fn storm(rows: &Rows<'_>) -> Vec<Target> {
+    let scc = rows
+        .ratio_to("scc::HashCache", 1)
+        .map(|ratio| Target::at_least("storm: weft's reader / scc::HashCache's", 0.9, ratio));
     let speed = rows
         .ratio_to_best(1, |_| true)
         .map(|ratio| Target::at_least("storm: weft's reader / fastest competitor's", 0.85, ratio));
@@ -170,7 +176,7 @@ fn storm(rows: &Rows<'_>) -> Vec<Target> {
     let removal_rate = rows.weft.removes_mops.map(|mops| {
         Target::at_least("storm: removals concurrent with weft's reader, Mops/s", 0.99, mops)
     });
-    [speed, tail, best, removal_rate].into_iter().flatten().collect()
+    [scc, speed, tail, best, removal_rate].into_iter().flatten().collect()
 }
 
 /// Returns the targets for the single-threaded cost that expiry and staleness checks add to a hit.

@@ -280,5 +280,5 @@ async fn measure(options: &Options) -> anyhow::Result<Results> {
 
 /// Runs the benchmark and prints the results.
 pub(crate) fn run(options: &Options) -> anyhow::Result<()> {
-    summary::run(measure(options), options.output)
+    summary::print(&summary::block_on(measure(options))?, options.output)
 }

@@ -1,104 +1,106 @@
 //! Maximum write throughput of Redis with replicas, for comparison with replicated namespaces.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::net::{SocketAddr, TcpStream};
-use std::time::Instant;
+use std::thread;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{anyhow, ensure};
 
-use crate::server::{Server, unavailable};
-use crate::task::System;
+use super::workload::{BATCH_WRITERS, OTHER_REPLICAS, batch_len, key, sample};
+use crate::redis_client::{self, Client};
+use crate::server::Server;
 
-/// Commands sent before reading their responses.
-const PIPELINE_DEPTH: u64 = 1_000;
+/// Time allowed for the replicas to connect, and later to catch up.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(120);
 
-struct Client {
-    stream: BufReader<TcpStream>,
+/// Encoded commands that are sent before their responses are read.
+struct Pipeline {
+    bytes: Vec<u8>,
+    commands: usize,
 }
 
-impl Client {
-    fn connect(address: SocketAddr) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(address)?;
-        stream.set_nodelay(true)?;
-        Ok(Self { stream: BufReader::new(stream) })
-    }
-
-    fn send(&mut self, commands: &[u8]) -> anyhow::Result<()> {
-        Ok(self.stream.get_mut().write_all(commands)?)
-    }
-
-    /// Reads a single-line response.
-    fn read_response(&mut self) -> anyhow::Result<String> {
-        let mut line = String::new();
-        self.stream.read_line(&mut line)?;
-        if line.is_empty() || line.starts_with('-') {
-            bail!("unexpected Redis response: {line:?}");
-        }
-        Ok(line.trim_end().to_owned())
-    }
-
-    fn request(&mut self, args: &[&[u8]]) -> anyhow::Result<String> {
-        let mut command = Vec::new();
-        encode_command(&mut command, args);
-        self.send(&command)?;
-        self.read_response()
-    }
-}
-
-fn encode_command(out: &mut Vec<u8>, args: &[&[u8]]) {
-    out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
-    for arg in args {
-        out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        out.extend_from_slice(arg);
-        out.extend_from_slice(b"\r\n");
-    }
-}
-
-/// Returns the writes per second, measured until all replicas have them, or `None` if Redis is not
-/// installed.
-pub(crate) fn writes_per_second(
-    count: u64,
-    value: &[u8],
-    replicas: usize,
-) -> anyhow::Result<Option<f64>> {
-    if unavailable(System::Redis).is_some() {
-        return Ok(None);
-    }
+/// Writes `values` to new servers and verifies the replicas. Returns the writes per second,
+/// measured until all replicas have them.
+pub(super) fn writes_per_second(values: &[Vec<u8>]) -> anyhow::Result<f64> {
     let directory = tempfile::tempdir()?;
-    let start = || {
-        let mut server = Server::start(System::Redis, directory.path(), &[])?;
-        server.pop().context("no Redis server was started")
-    };
+    let start = || redis_client::start_server(directory.path());
     let primary = start()?;
-    let replica_servers = (0..replicas).map(|_| start()).collect::<anyhow::Result<Vec<_>>>()?;
+    let replicas = (0..OTHER_REPLICAS).map(|_| start()).collect::<anyhow::Result<Vec<_>>>()?;
     let port = primary.address.port().to_string();
-    for replica in &replica_servers {
-        let args = [&b"REPLICAOF"[..], b"127.0.0.1", port.as_bytes()];
-        Client::connect(replica.address)?.request(&args)?;
+    for replica in &replicas {
+        Client::connect(replica)?.request(&[b"REPLICAOF", b"127.0.0.1", port.as_bytes()])?;
     }
-    let mut client = Client::connect(primary.address)?;
-    let all_acked = format!(":{replicas}");
-    let replica_count = replicas.to_string();
-    let wait = |client: &mut Client| {
-        client.request(&[b"SET", b"mark", b"1"])?;
-        client.request(&[b"WAIT", replica_count.as_bytes(), b"1000"])
-    };
-    while wait(&mut client)? != all_acked {}
+    let pipelines = encode_pipelines(values);
+    let mut control = Client::connect(&primary)?;
+    let clients = (0..BATCH_WRITERS).map(|_| Client::connect(&primary));
+    let clients = clients.collect::<anyhow::Result<Vec<_>>>()?;
+    wait_for_replicas(&mut control)?;
     let started_at = Instant::now();
-    let mut commands = Vec::new();
-    let mut sent = 0;
-    while sent < count {
-        let batch_len = PIPELINE_DEPTH.min(count - sent);
-        commands.clear();
-        for number in sent..sent + batch_len {
-            encode_command(&mut commands, &[b"SET", &number.to_be_bytes(), value]);
+    thread::scope(|scope| {
+        let mut writers = Vec::new();
+        for (index, client) in clients.into_iter().enumerate() {
+            let share = pipelines.iter().skip(index).step_by(BATCH_WRITERS);
+            writers.push(scope.spawn(move || write(client, share)));
         }
-        client.send(&commands)?;
-        for _ in 0..batch_len {
-            client.read_response()?;
+        writers
+            .into_iter()
+            .try_for_each(|writer| writer.join().map_err(|_| anyhow!("a Redis writer panicked"))?)
+    })?;
+    wait_for_replicas(&mut control)?;
+    let seconds = started_at.elapsed().as_secs_f64();
+    replicas.iter().try_for_each(|replica| verify(replica, values))?;
+    Ok(values.len() as f64 / seconds)
+}
+
+/// Encodes all commands in advance, so that the client takes little CPU time from the servers.
+fn encode_pipelines(values: &[Vec<u8>]) -> Vec<Pipeline> {
+    let mut numbers = 0..;
+    let pipeline = |batch: &[Vec<u8>]| {
+        let mut bytes = Vec::new();
+        for (value, number) in batch.iter().zip(&mut numbers) {
+            redis_client::encode(&mut bytes, &[b"SET", &key(number), value]);
         }
-        sent += batch_len;
+        Pipeline { bytes, commands: batch.len() }
+    };
+    values.chunks(batch_len(values)).map(pipeline).collect()
+}
+
+fn write<'a>(
+    mut client: Client,
+    pipelines: impl Iterator<Item = &'a Pipeline>,
+) -> anyhow::Result<()> {
+    for pipeline in pipelines {
+        client.send(&pipeline.bytes)?;
+        for _ in 0..pipeline.commands {
+            client.read_line()?;
+        }
     }
-    while wait(&mut client)? != all_acked {}
-    Ok(Some(count as f64 / started_at.elapsed().as_secs_f64()))
+    Ok(())
+}
+
+/// Waits until every replica has all writes so far. `WAIT` covers only what precedes the last write
+/// of its own connection, so this writes a marker key first.
+fn wait_for_replicas(client: &mut Client) -> anyhow::Result<()> {
+    let (count, deadline) = (OTHER_REPLICAS.to_string(), Instant::now() + REPLICATION_TIMEOUT);
+    loop {
+        client.request(&[b"SET", b"mark", b"1"])?;
+        if client.request(&[b"WAIT", count.as_bytes(), b"1000"])? == format!(":{count}") {
+            return Ok(());
+        }
+        ensure!(
+            Instant::now() < deadline,
+            "the Redis replicas did not catch up within {REPLICATION_TIMEOUT:?}"
+        );
+    }
+}
+
+fn verify(replica: &Server, values: &[Vec<u8>]) -> anyhow::Result<()> {
+    let mut client = Client::connect(replica)?;
+    // The marker is one more key.
+    let expected = (values.len() + 1).to_string();
+    let found = client.request(&[b"DBSIZE"])?.trim_start_matches(':');
+    ensure!(found == expected, "a Redis replica has {found} keys instead of {expected}");
+    for (number, value) in sample(values) {
+        ensure!(client.get(&key(number))? == *value, "value {number} differs on a Redis replica");
+    }
+    Ok(())
 }

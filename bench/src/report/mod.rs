@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -12,7 +13,14 @@ use crate::baseline::Baseline;
 use crate::machine::Machine;
 use crate::network;
 use crate::stats::{Latency, NANOS_PER_MICRO, median, rounded, to_f64};
-use crate::task::{Quantiles, Traffic};
+use crate::target::{self, Target};
+use crate::task::{Quantiles, System, Traffic};
+
+/// Minimum full-speed throughput of encrypted Weft, relative to NATS.
+const THROUGHPUT_RATIO_MIN: f64 = 3.0;
+/// Maximum p50 latency of encrypted Weft between hosts, relative to the best broker. A broker adds
+/// a second hop, so the limit that the network allows is about 0.5.
+const LATENCY_RATIO_MAX: f64 = 0.6;
 
 /// Returns the bytes per record.
 #[must_use]
@@ -208,6 +216,9 @@ pub(crate) struct Report {
     /// Delay statistics of the simulated network. `None` on loopback.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) network: Option<network::DelayStats>,
+    /// The performance targets that apply to this rate and these systems.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) ratios: Vec<Target>,
     pub(crate) machine: Machine,
     /// The commit this was built from, if known.
     pub(crate) commit: Option<String>,
@@ -226,6 +237,49 @@ impl Report {
             })
     }
 
+    /// Evaluates the targets of encrypted Weft: throughput at full speed on loopback, and latency
+    /// at a limited rate if the network has a simulated `delay`.
+    #[must_use]
+    pub(crate) fn targets(&self, delay: Option<Duration>) -> Vec<Target> {
+        let target = match (self.rate, delay) {
+            (0, None) => self.throughput_target(),
+            (1.., Some(delay)) => self.latency_target(delay),
+            _ => None,
+        };
+        target.into_iter().collect()
+    }
+
+    fn throughput_target(&self) -> Option<Target> {
+        let (weft, nats) = (self.complete(System::WeftSealed)?, self.complete(System::Nats)?);
+        let receivers = weft.peers - weft.publishers;
+        Some(Target::at_least(
+            format!("records/s at full speed, {receivers} receivers: weft-sealed / nats"),
+            THROUGHPUT_RATIO_MIN,
+            weft.records_per_second / nats.records_per_second,
+        ))
+    }
+
+    fn latency_target(&self, delay: Duration) -> Option<Target> {
+        let p50 = |system| Some((system, self.complete(system)?.latency_us.p50));
+        let (_, weft) = p50(System::WeftSealed)?;
+        let brokers = [System::Nats, System::Redis].into_iter().filter_map(p50);
+        let (broker, best) = brokers.min_by(|(_, a), (_, b)| a.total_cmp(b))?;
+        let (micros, broker) = (delay.as_micros(), broker.name());
+        Some(Target::at_most(
+            format!("p50 with {micros} us one-way delay: weft-sealed / best broker ({broker})"),
+            LATENCY_RATIO_MAX,
+            weft / best,
+        ))
+    }
+
+    /// Returns the results of a compared system if it ran and delivered every record.
+    fn complete(&self, system: System) -> Option<&Measurements> {
+        match self.peers_compared.get(system.name())? {
+            Compared::Measured(measurements) if measurements.is_complete() => Some(measurements),
+            _ => None,
+        }
+    }
+
     /// Renders the report as a human-readable table.
     #[must_use]
     pub(crate) fn table(&self) -> String {
@@ -238,7 +292,7 @@ impl Report {
             1 => "1 round".to_owned(),
             count => format!("medians of {count} rounds"),
         };
-        writeln!(text, "{rate_label}, {rounds}").ok();
+        writeln!(text, "{rate_label}, {rounds}; {ENCRYPTION_NOTE}").ok();
         writeln!(text, "{TABLE_HEAD}").ok();
         if let Some(measurements) = &self.weft {
             row(&mut text, "weft", measurements);
@@ -284,10 +338,11 @@ impl Report {
             )
             .ok();
         }
-        text
+        text + &target::table(&self.ratios)
     }
 }
 
+const ENCRYPTION_NOTE: &str = "weft-sealed is encrypted, while weft and the brokers are not";
 const TABLE_HEAD: &str = "system        records/s    p50 us    p99 us  p99.9 us    max us  B/record  \
                           packets/record  cpu us/record  publish ns p50/p99    lost  duplicates";
 

@@ -32,6 +32,7 @@ fn report(weft: Option<Measurements>) -> Report {
         acked_share: None,
         floor: Baseline::default(),
         network: None,
+        ratios: Vec::new(),
         machine: Machine { cpu: "cpu".into(), cores: 2, kernel: "6".into() },
         commit: None,
         command: "weft-bench cluster".into(),
@@ -126,6 +127,30 @@ fn encryption_cost_is_compared_within_each_round() {
     assert_eq!(throughput_ratio(&encrypted, &[]), None);
     let report = Report { sealed_share: Some(0.8), ..report(Some(measurements(1.0))) };
     assert!(report.table().contains("80.0 % of weft's records/s"), "{}", report.table());
+}
+
+#[test]
+fn targets_compare_encrypted_weft_with_the_brokers() {
+    let measured = |seconds, p50, lost| {
+        let latency_us = Latency { p50, ..Latency::default() };
+        Compared::Measured(Box::new(Measurements { latency_us, lost, ..measurements(seconds) }))
+    };
+    let verdicts = |rate, delay, lost| -> Vec<(f64, f64, bool)> {
+        let peers_compared = BTreeMap::from([
+            ("weft-sealed", measured(1.0, 400.0, lost)),
+            ("nats", measured(2.0, 1_000.0, 0)),
+            ("redis", measured(1.0, 800.0, 0)),
+        ]);
+        let targets =
+            Report { rate, peers_compared, ..report(Some(measurements(0.1))) }.targets(delay);
+        targets.iter().map(|target| (target.needed, target.measured, target.holds)).collect()
+    };
+    let delay = Some(Duration::from_micros(250));
+    assert_eq!(verdicts(0, None, 0), [(3.0, 2.0, false)]);
+    assert_eq!(verdicts(1_000, delay, 0), [(0.6, 0.5, true)]);
+    assert_eq!(verdicts(1_000, delay, 1), [], "a run that lost records meets no target");
+    assert_eq!(verdicts(1_000, None, 0), []);
+    assert_eq!(verdicts(0, delay, 0), []);
 }
 
 #[test]

@@ -18,7 +18,7 @@ use weft::{
 };
 
 use super::{AppliedLog, Publisher, Receiver, StopSignal, TrafficProbe};
-use crate::keys::{CLUSTER, Key, NAMESPACE};
+use crate::keys::{CLUSTER, Key, MESH_KEY, NAMESPACE};
 use crate::task::{Role, System, Task, Traffic};
 
 /// Time allowed for the members to discover each other.
@@ -29,9 +29,6 @@ const CAPACITY_PER_KEY: usize = 2;
 /// the time. Waking a second thread per packet would load the measured cores with work that neither
 /// real applications nor the other clients do.
 const JOURNAL_INTERVAL: Duration = Duration::from_millis(10);
-/// Cluster key of an encrypted mesh. It is not secret, because it is used only locally during a
-/// run.
-const MESH_KEY: [u8; 32] = *b"measured, not kept secret: a key";
 /// Region names, with the publishers' region first.
 const REGIONS: [&str; 2] = ["eu", "us"];
 /// In larger regions, publishers start with empty caches and do not wait for the link, because one

@@ -14,6 +14,7 @@ use super::row::{Row, RowKind};
 use super::scenario::Scenario;
 use super::weft_ops::WeftOpCosts;
 use crate::machine::Machine;
+use crate::target::{self, Target};
 
 /// The parameters and environment of a run.
 #[derive(Clone, Debug, Serialize)]
@@ -33,51 +34,6 @@ pub(crate) struct RunSettings {
     pub(crate) others_cpu_share: Option<f64>,
     /// A description of each contender.
     pub(crate) contenders: BTreeMap<&'static str, &'static str>,
-}
-
-/// A performance target and its measured value.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct Target {
-    /// Description of the measured quantity.
-    pub(crate) what: String,
-    /// The threshold.
-    pub(crate) needed: f64,
-    /// Whether the threshold is a minimum instead of a maximum.
-    pub(crate) at_least: bool,
-    pub(crate) measured: f64,
-    /// Whether the target is met.
-    pub(crate) holds: bool,
-}
-
-impl Target {
-    pub(super) fn at_least(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
-        Self {
-            what: description.into(),
-            needed: threshold,
-            at_least: true,
-            measured,
-            holds: measured >= threshold,
-        }
-    }
-
-    pub(super) fn at_most(description: impl Into<String>, threshold: f64, measured: f64) -> Self {
-        Self {
-            what: description.into(),
-            needed: threshold,
-            at_least: false,
-            measured,
-            holds: measured <= threshold,
-        }
-    }
-
-    /// Formats the target as a table row.
-    #[must_use]
-    pub(crate) fn line(&self) -> String {
-        let Self { what: description, needed: threshold, measured, .. } = self;
-        let (verdict, bound) =
-            (if self.holds { "pass" } else { "FAIL" }, if self.at_least { ">=" } else { "<=" });
-        format!("  {verdict}  {measured:>9.3} {bound} {threshold:<8} {description}\n")
-    }
 }
 
 /// All results of a run.
@@ -174,11 +130,7 @@ impl Results {
         for percent in self.percents() {
             self.hit_table(&mut text, percent);
         }
-        if !self.targets.is_empty() {
-            text.push_str("\nPerformance targets\n");
-            self.targets.iter().for_each(|target| text.push_str(&target.line()));
-        }
-        text
+        text + &target::table(&self.targets)
     }
 
     fn header(&self) -> String {

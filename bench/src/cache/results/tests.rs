@@ -128,6 +128,48 @@ fn targets_are_checked_against_the_right_rows() {
     );
 }
 
+/// Returns the threshold, measured value and verdict of one target of a scenario with these rows.
+fn verdict(scenario: Scenario, rows: &[(&'static str, Row)], what: &str) -> (f64, f64, bool) {
+    let speed = vec![(scenario, rows.to_vec())];
+    let targets = targets::check(&Results { speed, ..results(row(RowKind::Weft, 1.0, 1.0)) });
+    let target = targets.iter().find(|target| target.what == what).expect(what);
+    (target.needed, target.measured, target.holds)
+}
+
+#[test]
+fn fastest_competitor_includes_those_that_hit_at_least_as_often_as_weft() {
+    let hitting = |kind, mops, ratio| Row { hit_ratio: Some(ratio), ..row(kind, mops, mops) };
+    let against_quick_cache_hitting = |ratio| {
+        let rows = [
+            (WEFT, hitting(RowKind::Weft, 4.0, 0.80)),
+            ("moka", hitting(RowKind::Peer, 1.0, 0.82)),
+            ("quick_cache", hitting(RowKind::Peer, 5.0, ratio)),
+        ];
+        let what = "mixed_95_5: weft / fastest competitor within its capacity";
+        verdict(Scenario::Mixed95, &rows, what)
+    };
+    assert_eq!(against_quick_cache_hitting(0.81), (0.9, 0.8, false), "below moka, above weft");
+    assert_eq!(against_quick_cache_hitting(0.80), (0.9, 0.8, false), "equal to weft");
+    assert_eq!(against_quick_cache_hitting(0.79), (0.9, 4.0, true), "below weft");
+}
+
+#[test]
+fn overwrite_and_storm_targets_compare_with_the_named_competitor() {
+    let rows = [
+        (WEFT, row(RowKind::Weft, 4.0, 10.0)),
+        ("quick_cache", row(RowKind::Peer, 5.0, 8.0)),
+        ("scc::HashCache", Row { p999_ns: Some(450), ..row(RowKind::Peer, 2.0, 2.0) }),
+    ];
+    for scenario in [Scenario::Mixed95, Scenario::Mixed80] {
+        let check = |what| verdict(scenario, &rows, &format!("{}{what}", scenario.name()));
+        assert_eq!(check(", 1 thread: weft / quick_cache"), (1.0, 0.8, false));
+        assert_eq!(check(": weft / quick_cache"), (1.0, 1.25, true));
+    }
+    let check = |what| verdict(Scenario::Storm, &rows, what);
+    assert_eq!(check("storm: weft's reader / scc::HashCache's"), (0.9, 2.0, true));
+    assert_eq!(check("storm: weft's p99.9 / best competitor's p99.9"), (1.0, 2.0, false));
+}
+
 #[test]
 fn table_marks_contenders_over_capacity() {
     let table = results(row(RowKind::Weft, 70.0, 130.0)).table();
