@@ -9,6 +9,7 @@ use weft_proto::shards::{ShardSet, shard_of};
 
 use super::StoreExt;
 use crate::fence::bucket;
+use crate::store::FREE_INTERVAL;
 use crate::{EntryMeta, Settings, Store, Ticket, TimeSource};
 
 /// The hashes of the model's keys. The first two are equal, the third shares their fence bucket,
@@ -145,7 +146,8 @@ fn invalidate(store: &Store<u64>, step: &Step) -> Vec<Target> {
             vec![Target::All]
         }
         Step::Sweep => {
-            while store.housekeep().is_zero() {}
+            // Readers in concurrent tests can delay the end of a sweep, and so the next sweep.
+            while store.housekeep() != FREE_INTERVAL {}
             Vec::new()
         }
         Step::Begin(_) | Step::End(_) | Step::Write(_) => unreachable!("not an invalidation"),
