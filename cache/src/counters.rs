@@ -31,36 +31,32 @@ impl LookupCounters {
     /// Counts a lookup. Called before the table is read, so that the store overlaps with the read.
     #[inline]
     pub(super) fn record_lookup(&self, guard: &Guard) {
-        let stripe = stripe_index(guard);
-        add(&self.0[stripe].lookups, stripe);
+        self.increment(guard, |stripe| &stripe.lookups);
     }
 
     /// Counts a miss for a lookup that has already been counted.
+    #[inline]
     pub(super) fn record_miss(&self, guard: &Guard) {
-        let stripe = stripe_index(guard);
-        add(&self.0[stripe].misses, stripe);
+        self.increment(guard, |stripe| &stripe.misses);
     }
 
     pub(super) fn hits_and_misses(&self) -> (u64, u64) {
-        // Load misses first, so that they never exceed lookups. Pairs with the Release in `add`.
+        // Load misses first, so that they never exceed lookups. Pairs with the Release writes
+        // in `increment`.
         let misses: u64 = self.0.iter().map(|stripe| stripe.misses.load(Acquire)).sum();
         let lookups: u64 = self.0.iter().map(|stripe| stripe.lookups.load(Relaxed)).sum();
         (lookups.saturating_sub(misses), misses)
     }
-}
 
-#[inline]
-fn add(count: &AtomicU64, stripe: usize) {
-    if stripe < EXCLUSIVE_STRIPES {
-        count.store(count.load(Relaxed) + 1, Release);
-    } else {
-        count.fetch_add(1, Release);
+    /// Increments a count in the stripe of the thread that holds `guard`.
+    #[inline]
+    fn increment(&self, guard: &Guard, count_of: impl Fn(&Stripe) -> &AtomicU64) {
+        let thread = guard.thread();
+        if thread < EXCLUSIVE_STRIPES {
+            let count = count_of(&self.0[thread]);
+            count.store(count.load(Relaxed) + 1, Release);
+        } else {
+            count_of(&self.0[EXCLUSIVE_STRIPES + thread % SHARED_STRIPES]).fetch_add(1, Release);
+        }
     }
-}
-
-/// Returns the stripe of the thread that holds `guard`.
-#[inline]
-fn stripe_index(guard: &Guard) -> usize {
-    let thread = guard.thread();
-    if thread < EXCLUSIVE_STRIPES { thread } else { EXCLUSIVE_STRIPES + thread % SHARED_STRIPES }
 }

@@ -24,6 +24,7 @@ pub struct EntryMeta<'a> {
 
 impl EntryMeta<'_> {
     /// Checks the number of tags, and returns the caller-supplied rejection if there is one.
+    #[inline]
     pub(super) fn check(&self) -> Result<(), NotStored> {
         if self.tags.len() > TAGS_MAX {
             return Err(NotStored::TooManyTags { tags: self.tags.len() });

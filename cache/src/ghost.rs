@@ -3,7 +3,7 @@
 //! A key that returns while it is in the table was evicted too early. Lost fingerprints and false
 //! positives affect only the hit rate.
 
-use super::raw::Zeroed;
+use super::raw::{Zeroed, prefetch_for_write};
 
 /// Number of evictions for which a key is remembered, as a fraction of the capacity.
 const WINDOW_NUMERATOR: usize = 3;
@@ -38,6 +38,7 @@ impl Ghost {
     }
 
     /// Records an eviction, overwriting the older of the hash's two candidate slots.
+    #[inline]
     pub(super) fn insert(&mut self, hash: u64) {
         self.evictions += 1;
         let now = self.now();
@@ -52,6 +53,7 @@ impl Ghost {
     }
 
     /// Removes a hash, and returns `true` if it was evicted within the window.
+    #[inline]
     pub(super) fn take(&mut self, hash: u64) -> bool {
         let (now, wanted) = (self.now(), fingerprint(hash));
         let (first, second) = self.candidate_slots(hash);
@@ -67,11 +69,20 @@ impl Ghost {
         false
     }
 
+    /// Prefetches the hash's candidate slots, which share a cache line.
+    #[inline]
+    pub(super) fn prefetch(&self, hash: u64) {
+        if let Some(slots) = &self.slots {
+            prefetch_for_write(slots.as_ptr().wrapping_add(self.candidate_slots(hash).0));
+        }
+    }
+
     /// Returns the current timestamp, which wraps around.
     const fn now(&self) -> u16 {
         (self.evictions / self.step) as u16
     }
 
+    #[inline]
     fn candidate_slots(&self, hash: u64) -> (usize, usize) {
         // The lower 32 bits of the hash are evenly distributed within a shard.
         let slot = ((u64::from(hash as u32) * self.slot_count as u64) >> 32) as usize;

@@ -63,8 +63,15 @@ impl Guard {
         });
     }
 
+    pub fn defer_without_collecting(&self, run: impl FnOnce() + Send + 'static) {
+        self.defer(run);
+    }
+
     /// Does nothing, because deferred work is not batched here.
     pub const fn collect(&self) {}
+
+    /// Does nothing, like [`collect`](Self::collect).
+    pub const fn collect_if_due(&self) {}
 }
 
 impl Drop for Guard {

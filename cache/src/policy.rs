@@ -86,6 +86,7 @@ impl Policies {
     }
 
     /// Returns the time to idle in ticks, or 0 if there is none.
+    #[inline]
     pub(super) fn idle(&self, number: u8) -> u32 {
         // Truncation selects the lower half.
         self.words[usize::from(number) * WORDS_PER_POLICY].load(Relaxed) as u32

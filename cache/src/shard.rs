@@ -13,10 +13,12 @@
 //! entry does not touch the queue.
 
 use std::collections::VecDeque;
-use std::{iter, mem};
+use std::{iter, ptr};
 
 use super::ghost::Ghost;
-use super::raw::{Bucket, Fingerprint, Garbage, NodeRef, OwnedNode, RetiredNodes, SLOTS, Word};
+use super::raw::{
+    Bucket, Fingerprint, Garbage, NodeRef, OwnedNode, RetiredNodes, SLOTS, Word, prefetch_for_write,
+};
 use super::removal::RemovalCause;
 use crate::sync::Guard;
 
@@ -43,17 +45,16 @@ const HAND_BUCKETS_MAX: usize = 256;
 const GHOST_RATE_SCALE: u32 = 1 << 16;
 /// Number of insertions over which `ghost_hit_rate` is smoothed.
 const GHOST_RATE_WINDOW: u32 = 64;
-/// Maximum number of nodes that one write frees. A write retires about one.
-const FREED_PER_WRITE: usize = 2;
 
 /// Per-shard statistics, updated under the shard's lock.
 #[derive(Clone, Copy, Default)]
+#[repr(C)] // see `Shard`
 pub(super) struct Counts {
+    pub(super) invalidated: u64,
     pub(super) writes: u64,
     pub(super) writes_overtaken: u64,
     pub(super) fills: u64,
     pub(super) fills_refused: u64,
-    pub(super) invalidated: u64,
     pub(super) evictions: u64,
     pub(super) expired: u64,
     pub(super) pushed: u64,
@@ -71,8 +72,9 @@ struct Position {
 struct Probationer {
     word: Word,
     hash: u64,
-    /// Index of the hash's primary bucket.
-    home: usize,
+    /// A shard has at most 2^24 buckets. The narrow types keep the element at three words.
+    bucket: u32,
+    slot: u8,
 }
 
 /// The state outside the shard's lock that a writer needs.
@@ -89,7 +91,16 @@ pub(super) struct WriteContext<'a, V> {
 }
 
 /// The writer-side state of one table shard: occupancy, eviction order and retired nodes.
+///
+/// The fields that a removal writes come first and share one cache line with the lock. A thread
+/// that applies invalidations then takes only that line away from the threads that insert.
+#[repr(C)]
 pub(super) struct Shard<V> {
+    retired: RetiredNodes<V>,
+    live: usize,
+    /// Number of entries in the main set.
+    main_len: usize,
+    pub(super) counts: Counts,
     probation: VecDeque<Probationer>,
     probation_max: usize,
     ghost: Ghost,
@@ -98,25 +109,12 @@ pub(super) struct Shard<V> {
     hand: Position,
     /// Whether `skip_referenced` aged the last entry that it skipped.
     aged_last: bool,
-    live: usize,
-    /// Number of entries in the main set.
-    main_len: usize,
     capacity: usize,
     /// Number of primary buckets, which precede the overflow buckets.
     primary: usize,
     /// Number of overflow buckets in use.
     overflow: usize,
     weight: u64,
-    retired: RetiredNodes<V>,
-    /// Nodes that no reader can access, which writers free incrementally.
-    freeing: Vec<OwnedNode<V>>,
-    pub(super) counts: Counts,
-}
-
-/// Nodes that the caller frees after unlocking, to keep the critical section short.
-#[must_use = "drop it after unlocking"]
-pub(super) struct Freed<V> {
-    _nodes: [Option<OwnedNode<V>>; FREED_PER_WRITE],
 }
 
 /// Returns the number of primary buckets and the total number of buckets for a shard's capacity.
@@ -149,7 +147,6 @@ impl<V: Send + Sync + 'static> Shard<V> {
             overflow: 0,
             weight: 0,
             retired: RetiredNodes::new(),
-            freeing: Vec::new(),
             counts: Counts::default(),
         }
     }
@@ -167,6 +164,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
     pub(super) fn put(&mut self, context: &WriteContext<'_, V>, home: usize, node: OwnedNode<V>) {
         let new = node.as_ref();
         let hash = new.hash();
+        self.retired.prefetch();
         let existing = self.find(context, home, hash, new.key());
         let old_weight = existing.map_or(0, |(_, old)| u64::from(old.weight()));
         self.weight += u64::from(new.weight());
@@ -178,6 +176,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
                 (position, bucket.is_main(position.slot))
             }
             None => {
+                self.prefetch_eviction(context, hash);
                 let position = self.allocate_slot(context, home);
                 self.live += 1;
                 let is_main = self.has_spare_capacity() || self.should_readmit(context, hash);
@@ -195,9 +194,29 @@ impl<V: Send + Sync + 'static> Shard<V> {
         if !is_main {
             // A replaced probationary entry is queued again. Its old queue element no longer
             // matches the slot and is skipped.
-            self.probation.push_back(Probationer { word: bucket.word(position.slot), hash, home });
+            self.probation.push_back(Probationer {
+                word: bucket.word(position.slot),
+                hash,
+                bucket: position.bucket as u32,
+                slot: position.slot as u8,
+            });
         }
         self.enforce_capacity(context);
+    }
+
+    /// Prefetches the memory that admitting `hash` and evicting another entry will write.
+    #[inline]
+    fn prefetch_eviction(&self, context: &WriteContext<'_, V>, hash: u64) {
+        if self.has_spare_capacity() {
+            return;
+        }
+        self.ghost.prefetch(hash);
+        if let (Some(oldest), Some(newest)) = (self.probation.front(), self.probation.back()) {
+            // The last byte of the element that will be queued next.
+            prefetch_for_write(ptr::from_ref(newest).wrapping_add(2).wrapping_byte_sub(1));
+            prefetch_for_write(&raw const context.buckets[oldest.bucket as usize]);
+            self.ghost.prefetch(oldest.hash);
+        }
     }
 
     /// Removes every entry that may have this hash.
@@ -205,15 +224,14 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// Unless the context is exact, only fingerprints are compared, so about one removal in tens of
     /// thousands also removes an unrelated entry. Reading the full hash would cost more than the
     /// resulting misses.
+    #[inline]
     pub(super) fn remove(&mut self, context: &WriteContext<'_, V>, home: usize, hash: u64) {
         let fingerprint = Fingerprint::from_hash(hash);
         for bucket in chain(context.buckets, home) {
-            for slot in 0..SLOTS {
-                let is_other = || {
-                    context.is_exact
-                        && bucket.node(slot, context.guard).is_some_and(|node| node.hash() != hash)
-                };
-                if bucket.matches(slot, fingerprint) && !is_other() {
+            for slot in bucket.matching(fingerprint) {
+                let is_other = context.is_exact
+                    && bucket.node(slot, context.guard).is_some_and(|node| node.hash() != hash);
+                if !is_other {
                     self.counts.invalidated += 1;
                     self.take(context, bucket, slot, RemovalCause::Invalidated);
                 }
@@ -269,25 +287,9 @@ impl<V: Send + Sync + 'static> Shard<V> {
         }
     }
 
-    /// Takes a few unreachable nodes for the caller to free after unlocking. Returns none if
-    /// dropping them would run application code.
-    pub(super) fn free_some(&mut self, context: &WriteContext<'_, V>) -> Freed<V> {
-        if self.freeing.is_empty()
-            && let Some(batch) = context.garbage.pop()
-        {
-            self.freeing = batch;
-        }
-        let freed = Freed { _nodes: std::array::from_fn(|_| self.freeing.pop()) };
-        // These nodes are probably not in the CPU cache, so prefetch them for the next write.
-        self.freeing.iter().rev().take(FREED_PER_WRITE).for_each(OwnedNode::prefetch);
-        freed
-    }
-
-    /// Takes all nodes that are ready to be freed, and defers reclamation of the other retired
-    /// nodes.
-    pub(super) fn free_all(&mut self, context: &WriteContext<'_, V>) -> Vec<OwnedNode<V>> {
+    /// Defers reclamation of the retired nodes without waiting for a full batch.
+    pub(super) fn flush_retired(&mut self, context: &WriteContext<'_, V>) {
         self.retired.flush(context.guard, context.garbage);
-        mem::take(&mut self.freeing)
     }
 
     /// Returns the key's entry, even if it is dead.
@@ -311,7 +313,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         let fingerprint = Fingerprint::from_hash(hash);
         let mut bucket = home;
         loop {
-            for slot in 0..SLOTS {
+            for slot in context.buckets[bucket].matching(fingerprint) {
                 if let Some(node) =
                     context.buckets[bucket].node_matching(slot, fingerprint, context.guard)
                     && node.hash() == hash
@@ -328,34 +330,34 @@ impl<V: Send + Sync + 'static> Shard<V> {
     ///
     /// If the chain is full, links an overflow bucket. If that is not possible, evicts the chain's
     /// least frequently hit entry.
+    #[inline]
     fn allocate_slot(&mut self, context: &WriteContext<'_, V>, home: usize) -> Position {
-        let mut bucket = home;
-        let mut coldest = None;
-        for length in 1.. {
-            let line = &context.buckets[bucket];
-            for slot in 0..SLOTS {
-                let position = Position { bucket, slot };
-                if line.is_free(slot) {
-                    return position;
-                }
-                let mark = line.mark(slot);
-                if coldest.is_none_or(|(other, _)| mark < other) {
-                    coldest = Some((mark, position));
-                }
-            }
-            if let Some(next) = line.next() {
-                bucket = next;
-                continue;
-            }
-            let next = self.primary + self.overflow;
-            if length < CHAIN_MAX && next < context.buckets.len() {
-                self.overflow += 1;
-                line.set_next(next);
-                return Position { bucket: next, slot: 0 };
-            }
-            break;
+        match context.buckets[home].free_slots().next() {
+            Some(slot) => Position { bucket: home, slot },
+            None => self.allocate_overflow_slot(context, home),
         }
-        let (_, position) = coldest.expect("invariant: a bucket has slots");
+    }
+
+    /// Continues [`allocate_slot`](Self::allocate_slot) if the primary bucket is full.
+    #[cold]
+    fn allocate_overflow_slot(&mut self, context: &WriteContext<'_, V>, home: usize) -> Position {
+        let (mut last, mut length) = (&context.buckets[home], 1);
+        while let Some(bucket) = last.next() {
+            (last, length) = (&context.buckets[bucket], length + 1);
+            if let Some(slot) = last.free_slots().next() {
+                return Position { bucket, slot };
+            }
+        }
+        let next = self.primary + self.overflow;
+        if length < CHAIN_MAX && next < context.buckets.len() {
+            self.overflow += 1;
+            last.set_next(next);
+            return Position { bucket: next, slot: 0 };
+        }
+        let position = iter::successors(Some(home), |&bucket| context.buckets[bucket].next())
+            .flat_map(|bucket| (0..SLOTS).map(move |slot| Position { bucket, slot }))
+            .min_by_key(|position| context.buckets[position.bucket].mark(position.slot))
+            .expect("invariant: a bucket has slots");
         self.counts.evictions += 1;
         self.take(context, &context.buckets[position.bucket], position.slot, RemovalCause::Evicted);
         position
@@ -399,7 +401,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         for _ in 0..HAND_BUCKETS_MAX {
             let Position { bucket: index, slot } = self.hand;
             let bucket = &context.buckets[index];
-            if let Some(slot) = (slot..SLOTS).find(|&slot| bucket.is_main(slot)) {
+            if let Some(slot) = bucket.main_slots_from(slot).next() {
                 let mark = bucket.mark(slot);
                 if mark == 0 {
                     return false;
@@ -423,15 +425,9 @@ impl<V: Send + Sync + 'static> Shard<V> {
         &mut self,
         context: &WriteContext<'d, V>,
     ) -> Option<(&'d Bucket<V>, usize)> {
-        let Probationer { word, home, .. } = self.probation.pop_front()?;
-        for bucket in chain(context.buckets, home) {
-            for slot in 0..SLOTS {
-                if bucket.word(slot) == word && !bucket.is_main(slot) {
-                    return Some((bucket, slot));
-                }
-            }
-        }
-        None
+        let Probationer { word, bucket, slot, .. } = self.probation.pop_front()?;
+        let (bucket, slot) = (&context.buckets[bucket as usize], usize::from(slot));
+        (bucket.word(slot) == word && !bucket.is_main(slot)).then_some((bucket, slot))
     }
 
     /// Evicts or promotes the oldest probationary entry. Returns `true` if it was evicted.
@@ -463,10 +459,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         while steps < HAND_BUCKETS_MAX || last_visited.is_none() {
             let Position { bucket: index, slot } = self.hand;
             let bucket = &context.buckets[index];
-            for slot in slot..SLOTS {
-                if bucket.is_free(slot) || !bucket.is_main(slot) {
-                    continue;
-                }
+            for slot in bucket.main_slots_from(slot) {
                 let mark = bucket.mark(slot);
                 if mark == 0 {
                     self.hand.slot = slot + 1;
@@ -489,6 +482,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
     }
 
     /// Removes and retires the entry in a slot, whether it is probationary or main.
+    #[inline]
     fn take(
         &mut self,
         context: &WriteContext<'_, V>,

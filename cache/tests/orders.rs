@@ -2,8 +2,8 @@
 //!
 //! The production source, `cache/src/sync/epoch.rs`, is compiled here against loom's atomics, which
 //! explore every ordering that the memory model allows. In contrast, `cache/interleaved/tests`
-//! samples random, sequentially consistent schedules. Readers issue their own fences here, as they
-//! do without `membarrier`. The collector's process-wide barrier is at least as strong.
+//! samples random, sequentially consistent schedules. Each model runs twice: with readers that
+//! issue their own fences, and with a stand-in for `membarrier`.
 //!
 //! A cell stands in for a node. Freeing the node writes to the cell that readers read, and loom
 //! reports any execution in which the two accesses race.
@@ -22,14 +22,34 @@ mod sync {
     pub(crate) use loom::sync::{Mutex, MutexGuard, atomic};
     pub(crate) use std::sync::PoisonError;
 
-    use atomic::Ordering::SeqCst;
+    use std::cell::Cell;
+
+    use atomic::Ordering::{AcqRel, SeqCst};
+
+    std::thread_local! {
+        /// Loom runs all threads of a model on one thread of the operating system.
+        pub(crate) static HAS_MEMBARRIER: Cell<bool> = const { Cell::new(false) };
+        /// Number of calls to `fence_all`.
+        pub(crate) static BARRIERS: Cell<u64> = const { Cell::new(0) };
+    }
+
+    loom::lazy_static! {
+        /// Updates of one atomic are totally ordered, and each synchronises with the previous one.
+        /// Like `membarrier`, this orders a reader with a barrier, but not with a plain fence.
+        pub(crate) static ref BARRIER: atomic::AtomicU8 = atomic::AtomicU8::new(0);
+    }
 
     pub(crate) fn fence_own() {
-        atomic::fence(SeqCst);
+        if HAS_MEMBARRIER.get() {
+            BARRIER.fetch_add(0, AcqRel);
+        } else {
+            atomic::fence(SeqCst);
+        }
     }
 
     pub(crate) fn fence_all() -> bool {
-        atomic::fence(SeqCst);
+        BARRIERS.set(BARRIERS.get() + 1);
+        fence_own();
         true
     }
 }
@@ -80,9 +100,18 @@ impl Table {
 
 /// Runs `run` under every schedule with at most `preemptions` preemptions.
 fn check_model(preemptions: usize, run: impl Fn() + Send + Sync + 'static) {
-    let mut model = Builder::new();
-    model.preemption_bound = Some(preemptions);
-    model.check(run);
+    let run = std::sync::Arc::new(run);
+    for has_membarrier in [false, true] {
+        sync::HAS_MEMBARRIER.set(has_membarrier);
+        let mut model = Builder::new();
+        model.preemption_bound = Some(preemptions);
+        let run = std::sync::Arc::clone(&run);
+        model.check(move || {
+            // Initialise it before there are threads that this would synchronise.
+            let _ = &*sync::BARRIER;
+            run();
+        });
+    }
 }
 
 /// Asserts that two collections without readers free the replaced node.
@@ -174,5 +203,60 @@ fn two_collections_without_readers_free_everything() {
         Table::replace(&table, &slot.pin());
         other.join().expect("collector does not panic");
         assert_reclaimed(collector, &table);
+    });
+}
+
+/// Races the replacement of a node with a reader that pinned earlier and then stayed idle for
+/// `idle_collections`.
+fn check_returning_reader(idle_collections: usize) {
+    check_model(2, move || {
+        let (collector, table) = (collector(), Table::new());
+        let (reader_slot, writer_slot) = (collector.register(), collector.register());
+        drop(reader_slot.pin());
+        (0..idle_collections).for_each(|_| collector.collect());
+        let reader = {
+            let table = Arc::clone(&table);
+            thread::spawn(move || {
+                for _ in 0..2 {
+                    assert_ne!(table.read(&reader_slot.pin(), || {}), 0, "use after free");
+                }
+            })
+        };
+        Table::replace(&table, &writer_slot.pin());
+        collector.collect();
+        // The writer stays current, so only the reader can make a barrier necessary.
+        drop(writer_slot.pin());
+        collector.collect();
+        reader.join().expect("reader does not panic");
+        assert_reclaimed(collector, &table);
+    });
+}
+
+#[test]
+fn lagging_reader_is_protected_by_the_barrier() {
+    check_returning_reader(0);
+}
+
+#[test]
+fn dormant_reader_is_protected_without_a_barrier() {
+    check_returning_reader(2);
+}
+
+#[test]
+fn barrier_is_issued_only_after_a_thread_stops_reading() {
+    check_model(0, || {
+        let collector = collector();
+        let (busy, stopping) = (collector.register(), collector.register());
+        let barriers_in_three_epochs = |readers: &[&'static epoch::Slot]| {
+            let before = sync::BARRIERS.get();
+            for _ in 0..3 {
+                readers.iter().for_each(|reader| drop(reader.pin()));
+                collector.collect();
+            }
+            sync::BARRIERS.get() - before
+        };
+        assert_eq!(barriers_in_three_epochs(&[busy, stopping]), 0);
+        assert_eq!(barriers_in_three_epochs(&[busy]), 1);
+        assert_eq!(barriers_in_three_epochs(&[busy]), 0);
     });
 }

@@ -5,13 +5,13 @@
 
 use std::any::type_name;
 use std::fmt;
-use std::mem;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
+use crossbeam::utils::CachePadded;
 use weft_cache::flight::Flights;
 use weft_cache::sync::drop_later;
 use weft_cache::{CacheStats, Entry, LeaseRefused, NoMemory, Settings, Store};
@@ -20,6 +20,7 @@ use weft_proto::wire::push::PushRecord;
 
 use super::Shared;
 use super::config::Config;
+use super::counted::Handles;
 use super::push::PushState;
 use super::reservation::{Reservation, Reservations};
 use crate::ops::{Invalidate, Lease, NamespaceOrCache, Target};
@@ -134,12 +135,13 @@ use crate::types::{Figure, Rules, check_key};
 /// also remove unrelated entries. A child that needs to cache values must start its own mesh.
 pub struct Cache<V: Clone + Send + Sync + 'static> {
     pub(crate) shared: Arc<Shared<V>>,
+    pub(super) handles: Arc<Handles<V>>,
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Creates a handle. The caller must already have counted it in `Shared::handles`.
     pub(crate) fn new(shared: Arc<Shared<V>>) -> Self {
-        Self { shared }
+        Self { handles: Arc::new(Handles::new(Arc::clone(&shared))), shared }
     }
 
     /// Returns a clone of the cached value for `key`, or `None` on a miss.
@@ -266,15 +268,16 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// Call this before reading the source, then pass the value to [`Reservation::fill`]. The value
     /// is rejected if the key was invalidated in between.
+    #[inline]
     pub fn reserve(&self, key: impl AsRef<[u8]>) -> Reservation<V> {
-        Reservation::new(&self.shared, key.as_ref())
+        Reservation::new(self.handles.for_operation(), key.as_ref())
     }
 
     /// Starts a manual load of keys that are not known in advance, such as the rows of a query.
     ///
     /// Call this before reading the source. See [`Reservations`] for an example.
     pub fn reserve_any(&self) -> Reservations<V> {
-        Reservations::new(&self.shared)
+        Reservations::new(self.handles.for_operation())
     }
 
     /// Returns the number of entries that currently occupy memory.
@@ -343,14 +346,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 
 impl<V: Clone + Send + Sync + 'static> Clone for Cache<V> {
     fn clone(&self) -> Self {
-        self.shared.handles.fetch_add(1, Relaxed);
-        Self::new(Arc::clone(&self.shared))
-    }
-}
-
-impl<V: Clone + Send + Sync + 'static> Drop for Cache<V> {
-    fn drop(&mut self) {
-        self.shared.on_handle_drop();
+        Self { shared: Arc::clone(&self.shared), handles: Arc::clone(&self.handles) }
     }
 }
 
@@ -393,19 +389,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             registered_at,
             shares_loads: AtomicBool::new(false),
             unqueued_changes: AtomicUsize::new(0),
-            unshared_invalidation_at: AtomicU64::new(0),
+            unshared_invalidation_at: CachePadded::default(),
             custom_metrics,
         })
-    }
-
-    /// Releases one handle's share of the cache.
-    pub(super) fn on_handle_drop(self: &Arc<Self>) {
-        self.drop_handle();
-        if !self.store.is_here() {
-            // In a forked child the state may be partially updated, so leak it instead of running
-            // its destructor.
-            mem::forget(Arc::clone(self));
-        }
     }
 
     /// Returns `true` if the cache depends on invalidations that no longer arrive.

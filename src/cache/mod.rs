@@ -5,6 +5,7 @@
 mod answer;
 mod builder;
 mod config;
+mod counted;
 mod group;
 mod handle;
 mod load;
@@ -42,6 +43,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use arc_swap::ArcSwapOption;
+use crossbeam::utils::CachePadded;
 use weft_cache::Store;
 use weft_cache::flight::Flights;
 
@@ -54,8 +56,8 @@ use crate::types::{Figure, Rules};
 /// The state shared by all handles of one cache.
 pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     pub(crate) store: Store<V>,
-    /// The number of handles, including in-flight writes and reservations. Unlike the `Arc`'s
-    /// count, it excludes the references that the event loop and the housekeeper hold briefly.
+    /// The number of [counted handles](counted). Unlike the `Arc`'s count, it excludes the
+    /// references that the event loop and the housekeeper hold briefly.
     handles: AtomicUsize,
     /// Released with the last handle, so that an abandoned load does not keep the peer in the mesh.
     membership: Mutex<Option<Membership>>,
@@ -79,8 +81,9 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     /// Counted only if `shares_loads` is set.
     pub(crate) unqueued_changes: AtomicUsize,
     /// When the cache last applied an invalidation that other peers may not have applied, in
-    /// nanoseconds since system boot, or 0 if it never has.
-    pub(crate) unshared_invalidation_at: AtomicU64,
+    /// nanoseconds since system boot, or 0 if it never has. Padded, because every local
+    /// invalidation writes it and every lookup reads the neighbouring fields.
+    pub(crate) unshared_invalidation_at: CachePadded<AtomicU64>,
     /// The callback that reports custom metrics alongside the cache's own.
     custom_metrics: ArcSwapOption<MetricsCallback>,
 }

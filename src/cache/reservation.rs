@@ -2,15 +2,13 @@
 //! invalidations that arrive in between.
 
 use std::fmt;
-use std::sync::Arc;
 
 use smallvec::SmallVec;
-use weft_cache::Ticket;
+use weft_cache::{Store, Ticket};
 use weft_proto::id::KeyHash;
 
-use super::Shared;
+use super::counted::OperationHandle;
 use crate::publish::EntryOptions;
-use crate::registry::AnyCache as _;
 use crate::types::check_key;
 
 /// The longest key that is stored without allocating. Most keys are shorter.
@@ -18,31 +16,31 @@ const INLINE_KEY_BYTES: usize = 40;
 
 /// A key and the fence ticket taken when its load or write began.
 pub(super) struct FencedKey<V: Clone + Send + Sync + 'static> {
-    pub(super) shared: Arc<Shared<V>>,
+    pub(super) shared: OperationHandle<V>,
     pub(super) key: SmallVec<[u8; INLINE_KEY_BYTES]>,
     pub(super) hash: KeyHash,
     pub(super) ticket: Ticket,
 }
 
 impl<V: Clone + Send + Sync + 'static> FencedKey<V> {
-    /// Takes a fence ticket for `key`, which must be within the length limit.
-    pub(super) fn new(shared: &Arc<Shared<V>>, key: &[u8]) -> Self {
-        // Count as a handle, so that the operation completes in the cache that its namespace refers
-        // to. Otherwise the cache could be closed and replaced by a new one in the meantime.
-        let is_open = shared.add_handle();
-        debug_assert!(is_open, "the caller holds a handle");
-        let (hash, ticket) = (shared.hash(key), shared.store.begin_fill());
-        Self { shared: Arc::clone(shared), key: SmallVec::from_slice(key), hash, ticket }
+    /// Takes a fence ticket for `key`, which must be within the length limit, and calls `prefetch`
+    /// with its hash.
+    ///
+    /// The key is read last. If it is not in the CPU cache, that miss and the prefetches then
+    /// overlap with the caller's next accesses.
+    #[inline]
+    pub(super) fn new(
+        shared: OperationHandle<V>,
+        key: &[u8],
+        prefetch: impl FnOnce(&Store<V>, KeyHash),
+    ) -> Self {
+        let (ticket, hash) = (shared.store.begin_fill(), shared.hash(key));
+        prefetch(&shared.store, hash);
+        Self { shared, key: SmallVec::from_slice(key), hash, ticket }
     }
 
     pub(super) fn is_overtaken(&self) -> bool {
         self.shared.store.overtaken(self.hash, &self.key, self.ticket)
-    }
-}
-
-impl<V: Clone + Send + Sync + 'static> Drop for FencedKey<V> {
-    fn drop(&mut self) {
-        self.shared.on_handle_drop();
     }
 }
 
@@ -74,9 +72,11 @@ pub struct Reservation<V: Clone + Send + Sync + 'static> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Reservation<V> {
-    pub(super) fn new(shared: &Arc<Shared<V>>, key: &[u8]) -> Self {
+    #[inline]
+    pub(super) fn new(shared: OperationHandle<V>, key: &[u8]) -> Self {
         let is_key_valid = check_key(key).is_ok();
-        Self { fenced: FencedKey::new(shared, if is_key_valid { key } else { &[] }), is_key_valid }
+        let key = if is_key_valid { key } else { &[] };
+        Self { fenced: FencedKey::new(shared, key, Store::prefetch_fill), is_key_valid }
     }
 
     /// Stores the value in the local cache, and returns whether it was stored.
@@ -136,17 +136,20 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
 /// # Ok(()) }
 /// ```
 #[must_use = "reservations store nothing until you call `of` and `fill`"]
-pub struct Reservations<V: Clone + Send + Sync + 'static>(FencedKey<V>);
+pub struct Reservations<V: Clone + Send + Sync + 'static> {
+    shared: OperationHandle<V>,
+    ticket: Ticket,
+}
 
 impl<V: Clone + Send + Sync + 'static> Reservations<V> {
-    pub(super) fn new(shared: &Arc<Shared<V>>) -> Self {
-        Self(FencedKey::new(shared, &[]))
+    pub(super) fn new(shared: OperationHandle<V>) -> Self {
+        Self { ticket: shared.store.begin_fill(), shared }
     }
 
     /// Returns a reservation for `key` that dates from when `self` was created.
     pub fn of(&self, key: impl AsRef<[u8]>) -> Reservation<V> {
-        let mut reservation = Reservation::new(&self.0.shared, key.as_ref());
-        reservation.fenced.ticket = self.0.ticket;
+        let mut reservation = Reservation::new(self.shared.clone(), key.as_ref());
+        reservation.fenced.ticket = self.ticket;
         reservation
     }
 }

@@ -13,12 +13,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use thiserror::Error;
-use weft_cache::{EntryMeta, NotStored, TAGS_MAX};
+use weft_cache::{EntryMeta, NotStored, Store, TAGS_MAX};
 use weft_proto::limits::TAG_BYTES_MAX;
 use weft_proto::wire::note::Note;
 use weft_proto::wire::record::RecordKind;
 
-use super::Shared;
 use super::handle::Cache;
 use super::reservation::FencedKey;
 use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
@@ -43,14 +42,14 @@ use crate::types::{PublishError, check_key, check_reason};
 /// [`PublishError::TooManyWrites`] or [`PublishError::Closed`]. No write has begun in that case.
 #[must_use = "the write does not begin until you `.await` this or call `try_now` or `blocking`"]
 pub struct BeginWrite<'a, V: Clone + Send + Sync + 'static, K> {
-    shared: &'a Arc<Shared<V>>,
+    cache: &'a Cache<V>,
     key: K,
     annotation: Option<Arc<Note>>,
 }
 
 impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> {
-    pub(super) fn new(shared: &'a Arc<Shared<V>>, key: K) -> Self {
-        Self { shared, key, annotation: trace::note() }
+    pub(super) fn new(cache: &'a Cache<V>, key: K) -> Self {
+        Self { cache, key, annotation: trace::note() }
     }
 
     /// Attaches a reason of at most 128 bytes, which watchers on all peers can read.
@@ -70,6 +69,7 @@ impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> 
     ///
     /// Returns [`PublishError::Backpressure`] if the publish queue is full. See [`BeginWrite`] for
     /// the other errors.
+    #[inline]
     pub fn try_now(mut self) -> Result<Write<V>, PublishError> {
         self.attempt(Portion::Whole)
     }
@@ -89,21 +89,23 @@ impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> 
 impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V, K> {
     type Done = Write<V>;
 
+    #[inline]
     fn attempt(&mut self, _portion: Portion) -> Result<Write<V>, PublishError> {
         let key = self.key.as_ref();
         check_key(key)?;
         check_reason(self.annotation.as_deref())?;
-        if !self.shared.store.is_here() {
+        let Cache { shared, handles } = self.cache;
+        if !shared.store.is_here() {
             return Err(PublishError::Closed);
         }
-        let is_local = self.shared.is_local_key(key);
-        let slot = if is_local { None } else { self.shared.publisher.try_begin(1)? };
-        let (fenced, annotation) = (FencedKey::new(self.shared, key), self.annotation.clone());
+        let slot = if shared.is_local_key(key) { None } else { shared.publisher.try_begin(1)? };
+        let annotation = self.annotation.clone();
+        let fenced = FencedKey::new(handles.for_operation(), key, Store::prefetch_write);
         Ok(Write { fenced, slot, is_open: true, cascade: false, annotation })
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
-        self.shared.publisher.wait_for_capacity()
+        self.cache.shared.publisher.wait_for_capacity()
     }
 }
 
@@ -206,6 +208,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     ///
     /// Call this after the source has committed the change. If the write was
     /// [overtaken](Written::Overtaken), the key is removed locally instead.
+    #[inline]
     pub fn insert(self, value: V) -> Written {
         self.insert_with_options(value, &EntryOptions::new())
     }
@@ -228,11 +231,14 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         }
         let has_capacity = self.slot.as_ref().is_some_and(WriteSlot::accepts_text);
         let can_push = has_capacity && !self.cascade && options.are_default();
-        // Wrap the value so that it is dropped safely if the codec panics.
-        let value = shared.store.hold(value);
-        let pushes = shared.pushes.as_ref().filter(|_| can_push);
-        let push = pushes.and_then(|pushes| pushes.encode_record(key, value.value()));
-        let value = value.into_value();
+        let (push, value) = match shared.pushes.as_ref().filter(|_| can_push) {
+            Some(pushes) => {
+                // Wrap the value so that it is dropped safely if the codec panics.
+                let value = shared.store.hold(value);
+                (pushes.encode_record(key, value.value()), value.into_value())
+            }
+            None => (None, value),
+        };
         let store = |meta: EntryMeta<'_>| shared.store.write(*ticket, *hash, key, value, meta);
         let lease = |name: &[u8]| shared.store.lease_tag(name, *ticket);
         let written = Written::from(options.with_meta(&shared.publisher, lease, store));
@@ -365,8 +371,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// [`PublishError::TooManyWrites`], because waiting for the application's own writes could
     /// deadlock. See [`BeginWrite`] for the other errors.
     #[doc(alias("insert", "put", "set"))]
+    #[inline]
     pub fn begin_write<K: AsRef<[u8]>>(&self, key: K) -> BeginWrite<'_, V, K> {
-        BeginWrite::new(&self.shared, key)
+        BeginWrite::new(self, key)
     }
 
     /// Updates the source by calling `change`, then caches and returns the new value.

@@ -205,10 +205,12 @@ pub(crate) type PolicyList = Vec<(Box<[u8]>, Policy)>;
 
 impl Rules {
     /// Returns the ID and policy that apply to `key`.
+    #[inline]
     pub(crate) fn find(&self, key: &[u8]) -> Option<(u8, Policy)> {
-        if !self.has_rules.load(Relaxed) {
-            return None;
-        }
+        if self.has_rules.load(Relaxed) { self.search(key) } else { None }
+    }
+
+    fn search(&self, key: &[u8]) -> Option<(u8, Policy)> {
         let rules = if self.home.is_here() {
             Arc::clone(&self.rules.read().unwrap_or_else(PoisonError::into_inner))
         } else {
@@ -227,6 +229,7 @@ impl Rules {
     }
 
     /// Returns the settings with which the table stores `key`.
+    #[inline]
     pub(crate) fn key_policy(&self, key: &[u8]) -> KeyPolicy {
         self.find(key).map_or_else(KeyPolicy::default, |(id, policy)| KeyPolicy {
             number: id,

@@ -34,7 +34,7 @@ use weft_proto::id::KeyHash;
 use weft_proto::shards::{SHARDS, ShardSet, shard_of};
 
 use crate::pattern::Pattern;
-use crate::raw::{NoMemory, NodeRef, Zeroed, prefetch};
+use crate::raw::{NoMemory, NodeRef, Zeroed, prefetch, prefetch_for_write};
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use crate::sync::{Home, INTERLEAVED, Mutex, MutexGuard, PoisonError};
@@ -161,6 +161,7 @@ impl Fence {
     ///
     /// The Acquire load pairs with [`advance`](Self::advance): a load that sees an invalidation's
     /// number reads the source afterwards, and sees the change that caused the invalidation.
+    #[inline]
     pub(super) fn begin(&self, started_at: u64) -> Ticket {
         Ticket { seq: self.counter.load(Acquire), started_at }
     }
@@ -172,6 +173,7 @@ impl Fence {
 
     /// Takes the number for an invalidation or a batch of invalidations. Loads that started earlier
     /// have lower tickets. The Release half pairs with the load in [`begin`](Self::begin).
+    #[inline]
     pub(super) fn advance(&self) -> FenceSeq {
         FenceSeq(self.counter.fetch_add(1, AcqRel) + 1)
     }
@@ -185,6 +187,7 @@ impl Fence {
     /// so it may predate this change and must be rejected.
     ///
     /// The Release store pairs with the load in [`overtaken`](Self::overtaken).
+    #[inline]
     pub(super) fn stamp(&self, hash: KeyHash, seq: FenceSeq) {
         let stamp = &self.buckets[bucket(hash)];
         let seq = if stamp.load(Relaxed) <= seq.0 { seq } else { self.advance() };
@@ -194,9 +197,22 @@ impl Fence {
         }
     }
 
-    /// Prefetches a stamp that is about to be written.
+    /// Prefetches a stamp that is about to be compared.
+    #[inline]
     pub(super) fn prefetch(&self, hash: KeyHash) {
         prefetch(&raw const self.buckets[bucket(hash)]);
+    }
+
+    /// Prefetches a stamp that is about to be written.
+    #[inline]
+    pub(super) fn prefetch_for_stamp(&self, hash: KeyHash) {
+        prefetch_for_write(&raw const self.buckets[bucket(hash)]);
+    }
+
+    /// Prefetches the counter before an [`advance`](Self::advance).
+    #[inline]
+    pub(super) fn prefetch_counter(&self) {
+        prefetch_for_write(Arc::as_ptr(&self.counter));
     }
 
     /// Invalidates hash shards. Their entries are dead when this returns.
@@ -355,6 +371,7 @@ impl Fence {
     /// Under the shard's lock, this and [`covers`](Self::covers) decide whether a fill is stored.
     /// Without the lock, it still reports every invalidation that returned before this call,
     /// because the Acquire loads pair with the Release stores of the stamps.
+    #[inline]
     pub(super) fn overtaken(&self, hash: KeyHash, ticket: Ticket) -> bool {
         self.buckets[bucket(hash)].load(Acquire) > ticket.seq
             || self.hash_shard_since(hash, ticket.seq)
@@ -362,6 +379,7 @@ impl Fence {
 
     /// Returns `true` if a tag, prefix or pattern that covers a load's entry was invalidated after
     /// `ticket` was taken.
+    #[inline]
     pub(super) fn covers(&self, key: &[u8], tags: &[u32], ticket: Ticket) -> bool {
         self.tag_bucket_since(tags, ticket.seq)
             || (self.latest_prefix.load(Acquire) > ticket.seq
@@ -369,10 +387,12 @@ impl Fence {
     }
 
     /// Returns `true` if the hash shard of `hash` was invalidated after `since`.
+    #[inline]
     pub(super) fn hash_shard_since(&self, hash: KeyHash, since: u64) -> bool {
         self.hash_shards[shard_of(hash)].load(Acquire) > since
     }
 
+    #[inline]
     fn tag_bucket_since(&self, tags: &[u32], since: u64) -> bool {
         tags.iter().any(|&tag| self.tags[tag as usize % TAG_BUCKETS].load(Acquire) > since)
     }

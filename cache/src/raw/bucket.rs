@@ -5,6 +5,7 @@
 //! synchronisation, because a lost count is harmless. Everything else is written only under the
 //! lock of the bucket's shard.
 
+use std::num::NonZeroU32;
 use std::ptr::{self, NonNull};
 
 use crate::sync::Guard;
@@ -46,6 +47,24 @@ impl Fingerprint {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Word(usize);
 
+/// A set of slots of one bucket. Iterates in ascending order.
+pub(crate) struct SlotSet(u32);
+
+impl SlotSet {
+    const ALL: u32 = (1 << SLOTS) - 1;
+}
+
+impl Iterator for SlotSet {
+    type Item = usize;
+
+    #[inline]
+    fn next(&mut self) -> Option<usize> {
+        let slot = NonZeroU32::new(self.0)?.trailing_zeros();
+        self.0 &= self.0 - 1;
+        Some(slot as usize)
+    }
+}
+
 /// One cache line of the table, with seven slots for entries.
 #[repr(align(64))]
 pub(crate) struct Bucket<V> {
@@ -65,6 +84,25 @@ impl<V> Bucket<V> {
     pub(crate) fn matches(&self, slot: usize, fingerprint: Fingerprint) -> bool {
         // Relaxed: the value is only compared. A reader reloads it before dereferencing.
         self.slots[slot].load(Relaxed).addr() >> FINGERPRINT_SHIFT == fingerprint.0
+    }
+
+    /// Returns the slots that have this fingerprint, without a branch that could be mispredicted.
+    /// Readers stop at the first match instead, which is faster for a hot key.
+    #[inline]
+    pub(crate) fn matching(&self, fingerprint: Fingerprint) -> SlotSet {
+        let bit = |slot| u32::from(self.matches(slot, fingerprint)) << slot;
+        SlotSet((0..SLOTS).fold(0, |set, slot| set | bit(slot)))
+    }
+
+    /// Returns the free slots, which are the only ones with a fingerprint of zero.
+    #[inline]
+    pub(crate) fn free_slots(&self) -> SlotSet {
+        self.matching(Fingerprint(0))
+    }
+
+    /// Returns the slots from `first` on whose entries are in the main set.
+    pub(crate) fn main_slots_from(&self, first: usize) -> SlotSet {
+        SlotSet(self.links.load(Relaxed) & SlotSet::ALL & SlotSet::ALL << first)
     }
 
     /// Returns the slot's node if it has this fingerprint.

@@ -11,28 +11,21 @@
 //! | `bucket` | One cache line: seven slots, access marks and an overflow link |
 //! | `zeroed` | Lazily committed memory for tables |
 //! | `retired` | Deferred reclamation of unlinked nodes |
+//! | `freeing` | Incremental freeing of reclaimed nodes by writers |
+//! | `prefetch` | Cache prefetch hints |
 
 mod bucket;
+mod freeing;
 mod node;
+mod prefetch;
 mod retired;
 mod zeroed;
 
 pub(super) use bucket::{Bucket, Fingerprint, SLOTS, Word};
+pub(super) use freeing::FreeLists;
 pub(super) use node::{Header, NodeRef, OwnedNode};
+pub use prefetch::prefetch;
+pub(super) use prefetch::{prefetch_for_write, prefetch_lines_for_write};
 pub(super) use retired::{Garbage, RetiredNodes, STORE_BACKLOG_MAX};
 pub use zeroed::NoMemory;
 pub(super) use zeroed::Zeroed;
-
-/// Prefetches the cache line at `address`.
-#[inline]
-pub fn prefetch<T>(address: *const T) {
-    #[cfg(all(target_arch = "x86_64", not(miri)))]
-    // SAFETY: A prefetch is only a hint and does not dereference the pointer. Every x86-64 CPU
-    // supports the instruction.
-    unsafe {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        _mm_prefetch::<_MM_HINT_T0>(address.cast());
-    }
-    #[cfg(not(all(target_arch = "x86_64", not(miri))))]
-    let _ = address;
-}

@@ -15,6 +15,7 @@ use crate::sync::atomic::AtomicU32;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::quietly;
 
+use super::prefetch::{LINE_BYTES, prefetch_for_write};
 use crate::clock::Tick;
 
 /// Width of the key length in `lengths`. It is followed by the tag count and the policy number.
@@ -94,6 +95,7 @@ impl<V> OwnedNode<V> {
     /// # Panics
     /// Panics if the key has 128 KiB or more, or there are 128 tags or more. Callers enforce lower
     /// limits.
+    #[inline]
     pub(crate) fn new(header: Header, tags: &[u32], key: &[u8], value: V) -> Self {
         let fits = key.len() <= KEY_LEN_MASK as usize && tags.len() <= TAG_COUNT_MASK as usize;
         assert!(fits, "key or tags too long");
@@ -123,9 +125,12 @@ impl<V> OwnedNode<V> {
         Self { node, owns: PhantomData }
     }
 
-    /// Prefetches the node's first cache line.
-    pub(crate) fn prefetch(&self) {
-        super::prefetch(self.node.as_ptr());
+    /// Prefetches the node before it is freed: the allocator's header in the word before it, and
+    /// the lines that the next node in this block will use if its key is short.
+    pub(super) fn prefetch(&self) {
+        let start = self.node.as_ptr().cast::<u8>().wrapping_sub(size_of::<usize>());
+        prefetch_for_write(start);
+        prefetch_for_write(start.wrapping_add(LINE_BYTES));
     }
 
     pub(crate) fn as_ref(&self) -> NodeRef<'_, V> {

@@ -15,6 +15,7 @@ use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::{Guard, Home, INTERLEAVED, SegQueue, drop_later, quietly, stores_leaving};
 
 use super::node::{Node, OwnedNode};
+use super::prefetch::prefetch_for_write;
 use crate::removal::{Listener, Removal, RemovalCause};
 
 /// Number of nodes that are retired together. Larger batches cost less per node, but each of up to
@@ -170,8 +171,7 @@ impl<V: Send + Sync + 'static> Garbage<V> {
     }
 
     /// Takes a batch for a writer to free.
-    #[inline]
-    pub(crate) fn pop(&self) -> Option<Vec<OwnedNode<V>>> {
+    pub(super) fn pop(&self) -> Option<Vec<OwnedNode<V>>> {
         self.0.batches.pop()
     }
 
@@ -223,6 +223,12 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         Self { retired: Vec::new(), weight: 0 }
     }
 
+    /// Prefetches the memory that the next [`push`](Self::push) writes.
+    pub(crate) fn prefetch(&self) {
+        prefetch_for_write(self.retired.as_ptr_range().end);
+    }
+
+    #[inline]
     pub(crate) fn push(
         &mut self,
         node: (Retired<V>, RemovalCause),
@@ -237,7 +243,9 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         }
     }
 
-    /// Defers the current batch until all active readers have unpinned.
+    /// Defers the current batch until all active readers have unpinned. The caller must call
+    /// [`Guard::collect_if_due`] after unlocking the shard.
+    #[inline(never)]
     pub(crate) fn flush(&mut self, guard: &Guard, garbage: &Garbage<V>) {
         if self.retired.is_empty() {
             return;
@@ -245,7 +253,7 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         let batch = std::mem::replace(&mut self.retired, Vec::with_capacity(BATCH));
         let weight = std::mem::take(&mut self.weight);
         let garbage = garbage.clone();
-        guard.defer(move || {
+        guard.defer_without_collecting(move || {
             let nodes = batch.into_iter();
             // SAFETY: Each node was unlinked before this closure was deferred, and the closure runs
             // only after all guards held at that time are dropped. Guards created later cannot have

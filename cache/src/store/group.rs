@@ -17,7 +17,7 @@ use crate::entry::{Entry, EntryMeta, Version};
 use crate::error::{NotStored, TooHeavy};
 use crate::fence::{FenceSeq, Ticket};
 use crate::raw::NodeRef;
-use crate::shard::{Freed, Shard, WriteContext};
+use crate::shard::{Shard, WriteContext};
 use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use crate::sync::atomic::{AtomicU64, fence};
 use crate::sync::{Guard, INTERLEAVED, MutexGuard, pin};
@@ -121,6 +121,13 @@ impl<V: Send + Sync + 'static> LockedShards<'_, V> {
     }
 }
 
+impl<V> Drop for LockedShards<'_, V> {
+    fn drop(&mut self) {
+        self.shards.clear();
+        self.guard.collect_if_due();
+    }
+}
+
 /// A change whose value has been weighed.
 struct WeighedChange<'a, V: Send + Sync + 'static> {
     hash: KeyHash,
@@ -202,7 +209,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let weighed = weighed.inspect_err(|_| self.remove_all(&hashes))?;
         let seq = self.fence.advance();
         let guard = pin();
-        let _freed = {
+        {
             let mut shards = self.lock_shards(weighed.iter().map(|change| change.hash), &guard);
             let is_overtaken = |change: &WeighedChange<'_, V>| {
                 self.fence.overtaken(change.hash, ticket)
@@ -218,9 +225,9 @@ impl<V: Send + Sync + 'static> Store<V> {
                 });
                 return Err(NotStored::Overtaken);
             }
-            self.replace(&mut shards, weighed, meta, ticket, (seq, false))
-        };
-        self.enforce_weight_after_group(&hashes);
+            self.replace(&mut shards, weighed, meta, ticket, (seq, false));
+        }
+        self.finish_group(&hashes);
         Ok(())
     }
 
@@ -239,7 +246,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let hashes: Vec<u64> = changes.iter().map(|change| change.hash.0).collect();
         let weighed = self.weigh_all(changes)?;
         let guard = pin();
-        let (version, _freed) = {
+        let version = {
             let conditioned = conditions.iter().map(|condition| condition.hash);
             let written = weighed.iter().map(|change| change.hash);
             let mut shards = self.lock_shards(conditioned.chain(written), &guard);
@@ -259,13 +266,14 @@ impl<V: Send + Sync + 'static> Store<V> {
             let seq = self.fence.advance();
             let ticket = Ticket { seq: seq.0, started_at: self.now_nanos() };
             let meta = EntryMeta::default();
-            (Version(seq.0), self.replace(&mut shards, weighed, meta, ticket, (seq, true)))
+            self.replace(&mut shards, weighed, meta, ticket, (seq, true));
+            Version(seq.0)
         };
-        self.enforce_weight_after_group(&hashes);
+        self.finish_group(&hashes);
         Ok(version)
     }
 
-    /// Applies all changes atomically. The caller must drop the result after unlocking.
+    /// Applies all changes atomically.
     ///
     /// All old values are removed before the first new one is inserted, unless `in_place` is set.
     /// In that case values are overwritten, so a key that has a value before and after is never
@@ -277,7 +285,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         meta: EntryMeta<'_>,
         ticket: Ticket,
         (seq, in_place): (FenceSeq, bool),
-    ) -> Vec<Freed<V>> {
+    ) {
         self.groups.atomically(|| {
             for WeighedChange { hash, incoming, .. } in &changes {
                 shards.change(*hash, |shard, context, home| {
@@ -293,18 +301,16 @@ impl<V: Send + Sync + 'static> Store<V> {
                     }
                 });
             }
-            let put = |WeighedChange { hash, key, incoming }: WeighedChange<'_, V>| {
-                let incoming = incoming?;
+            for WeighedChange { hash, key, incoming } in changes {
+                let Some(incoming) = incoming else { continue };
                 let weight = incoming.weight;
                 let node = self.new_node(hash, key, incoming.take(), meta, weight, ticket);
-                Some(shards.change(hash, |shard, context, home| {
+                shards.change(hash, |shard, context, home| {
                     shard.counts.writes += 1;
                     shard.put(context, home, node);
-                    shard.free_some(context)
-                }))
-            };
-            changes.into_iter().filter_map(put).collect()
-        })
+                });
+            }
+        });
     }
 
     fn weigh_all<'a>(
@@ -345,11 +351,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         LockedShards { store: self, guard, shards: shards.collect() }
     }
 
-    /// Enforces the weight limit after a group write.
-    fn enforce_weight_after_group(&self, hashes: &[u64]) {
-        if let Some(&last) = hashes.last() {
-            self.enforce_weight(self.shard_of(KeyHash(last)));
-        }
+    /// Frees nodes and enforces the weight limit after a group write.
+    fn finish_group(&self, hashes: &[u64]) {
+        // The first call does all the evictions, and spares the entry that was stored last.
+        hashes.iter().rev().for_each(|&hash| self.finish_insertion(KeyHash(hash)));
     }
 }
 

@@ -1,17 +1,20 @@
 //! Bounded concurrent hash table for one namespace, with sharded writes and lock-free reads.
 //!
 //! This module has the single-key write path. The submodules add lock-free reads (`lookup`),
-//! multi-key operations (`group`), soft invalidation (`stale`), pushed values (`push`), warm
-//! restart (`restore`), background maintenance (`sweep`) and deferred drops (`ownership`).
+//! batches of invalidations (`batch`), multi-key operations (`group`), soft invalidation (`stale`),
+//! pushed values (`push`), warm restart (`restore`), background maintenance (`sweep`), deferred
+//! drops (`ownership`) and cache prefetching (`prefetch`).
 //!
 //! A writer locks the key's shard once. Application code never runs under that lock, and the
 //! weigher is the only application code that this module calls (see `ownership`, and `Garbage` in
 //! `raw`). A bucket's fence stamp is written under the same lock as the removal it records, and is
 //! compared under the same lock as the fill it guards.
 
+mod batch;
 mod group;
 mod lookup;
 mod ownership;
+mod prefetch;
 mod push;
 mod restore;
 mod stale;
@@ -31,7 +34,7 @@ use crate::fence::{self, ChangedKeys, Fence, Ticket};
 use crate::lease::{LeaseRefused, Leases, is_lease};
 use crate::pattern::Pattern;
 use crate::policy::{KeyPolicy, Policies, Times};
-use crate::raw::{Bucket, Garbage, Header, NoMemory, OwnedNode, Zeroed, prefetch};
+use crate::raw::{Bucket, FreeLists, Garbage, Header, NoMemory, OwnedNode, Zeroed};
 use crate::settings::{CAPACITY_MAX, Settings};
 use crate::shard::{Shard, WriteContext, buckets_for};
 use crate::stats::{CacheStats, LoadCounters};
@@ -51,8 +54,6 @@ pub(crate) use sweep::FREE_INTERVAL;
 /// Number of shards in a large store. Several times the number of concurrent writers, to keep
 /// contention low.
 const SHARDS_MAX: usize = if INTERLEAVED { 2 } else { 64 };
-/// Smallest batch that is sorted by shard. In smaller batches, few hashes share a shard.
-const SORTED_BATCH_MIN: usize = if INTERLEAVED { 3 } else { 64 };
 /// Minimum capacity of a shard. Hashes are not spread perfectly evenly, so smaller shards cause
 /// more evictions before the store is full (a few percent at 1,000 entries per shard).
 const SHARD_ENTRIES_MIN: usize = if INTERLEAVED { 2 } else { 1_024 };
@@ -77,6 +78,7 @@ pub struct Store<V> {
     primary: usize,
     shard_capacity: usize,
     garbage: Garbage<V>,
+    free_lists: FreeLists<V>,
     counters: LookupCounters,
     groups: CachePadded<GroupSeqLock>,
     /// Total weight of all entries.
@@ -125,6 +127,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             primary,
             shard_capacity,
             garbage,
+            free_lists: FreeLists::new(),
             counters: LookupCounters::new(),
             groups: CachePadded::default(),
             weight: CachePadded::new(AtomicU64::new(0)),
@@ -158,19 +161,19 @@ impl<V: Send + Sync + 'static> Store<V> {
         let weight = self.validate(key, &mut incoming, meta).inspect_err(|_| self.remove(hash))?;
         let node = self.new_node(hash, key, incoming.take(), meta, weight, ticket);
         let seq = self.fence.advance();
-        let (stored, _freed) = self.with_shard_of(hash, |shard, context, home| {
+        let stored = self.with_shard_of(hash, |shard, context, home| {
             let overtaken = self.fence.overtaken(hash, ticket);
             self.fence.stamp(hash, seq);
             if overtaken || self.fence.covers(key, meta.tags, ticket) {
                 shard.counts.writes_overtaken += 1;
                 shard.remove(context, home, hash.0);
-                return (Err(node), None);
+                return Err(node);
             }
             shard.counts.writes += 1;
             shard.put(context, home, node);
-            (Ok(()), Some(shard.free_some(context)))
+            Ok(())
         });
-        self.enforce_weight(self.shard_of(hash));
+        self.finish_insertion(hash);
         stored.map_err(|node| self.reject_overtaken(node, weight))
     }
 
@@ -181,40 +184,12 @@ impl<V: Send + Sync + 'static> Store<V> {
             hash_shards.insert(shard_of(hash));
             return self.flush(&hash_shards);
         }
+        self.prefetch(hash);
         let seq = self.fence.advance();
         self.with_shard_of(hash, |shard, context, home| {
             self.fence.stamp(hash, seq);
             shard.remove(context, home, hash.0);
         });
-    }
-
-    /// Invalidates a batch of hashes, as [`remove`](Self::remove) does for one.
-    ///
-    /// The batch shares one fence number, taken first, so a load that begins later reads its source
-    /// after every change in the batch. A large batch is sorted to lock each shard once. Order does
-    /// not matter because invalidations commute.
-    pub fn apply(&self, hashes: &[u64]) {
-        if hashes.len() < SORTED_BATCH_MIN || !self.is_here() {
-            for &hash in hashes {
-                self.remove(KeyHash(hash));
-            }
-            return;
-        }
-        let seq = self.fence.advance();
-        let mut sorted = hashes.to_vec();
-        let shard_of = |hash| self.shard_of(KeyHash(hash));
-        sorted.sort_unstable_by_key(|&hash| shard_of(hash));
-        for group in sorted.chunk_by(|&a, &b| shard_of(a) == shard_of(b)) {
-            // Prefetch the whole group first. The lookups are independent, so their cache misses
-            // can overlap.
-            group.iter().for_each(|&hash| self.prefetch(KeyHash(hash)));
-            self.with_shard_of(KeyHash(group[0]), |shard, context, _| {
-                for &hash in group {
-                    self.fence.stamp(KeyHash(hash), seq);
-                    shard.remove(context, self.home_bucket(KeyHash(hash)), hash);
-                }
-            });
-        }
     }
 
     /// Invalidates all entries in constant time.
@@ -281,6 +256,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     /// Returns a fence ticket. Call this before a load reads the source or a write changes it.
+    #[inline]
     pub fn begin_fill(&self) -> Ticket {
         let started_at = self.now_nanos();
         if self.settings.has_versions {
@@ -325,16 +301,16 @@ impl<V: Send + Sync + 'static> Store<V> {
         is_overtaken: impl FnOnce() -> bool,
     ) -> Result<(), NotStored> {
         let node = self.new_node(hash, key, incoming.take(), meta, weight, ticket);
-        let (stored, _freed) = self.with_shard_of(hash, |shard, context, home| {
+        let stored = self.with_shard_of(hash, |shard, context, home| {
             if is_overtaken() || self.fence.covers(key, meta.tags, ticket) {
                 shard.counts.fills_refused += 1;
-                return (Err(node), None);
+                return Err(node);
             }
             shard.counts.fills += 1;
             shard.put(context, home, node);
-            (Ok(()), Some(shard.free_some(context)))
+            Ok(())
         });
-        self.enforce_weight(self.shard_of(hash));
+        self.finish_insertion(hash);
         stored.map_err(|node| self.reject_overtaken(node, weight))
     }
 
@@ -494,11 +470,13 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns the current time in nanoseconds. It is precise only if a staleness bound depends on
     /// it.
+    #[inline]
     fn now_nanos(&self) -> u64 {
         let is_exact = self.settings.max_staleness.is_some();
         if is_exact { self.clock.nanos() } else { self.clock.now_for(Tick::NEVER).nanos() }
     }
 
+    #[inline]
     fn new_node(
         &self,
         hash: KeyHash,
@@ -522,6 +500,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     /// Returns the expiry of an entry stored now, and the latest time to which hits may extend it.
+    #[inline]
     fn compute_expiry(
         &self,
         hash: KeyHash,
@@ -565,6 +544,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     /// Validates the metadata and returns the value's weight.
+    #[inline]
     fn validate(
         &self,
         key: &[u8],
@@ -575,6 +555,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         Ok(self.weigh(key, incoming)?)
     }
 
+    #[inline]
     fn weigh(&self, key: &[u8], incoming: &mut Incoming<'_, V>) -> Result<u32, TooHeavy> {
         let Some((weigher, max)) = &self.settings.weigher else { return Ok(0) };
         let weight = weigher(key, incoming.value());
@@ -585,10 +566,24 @@ impl<V: Send + Sync + 'static> Store<V> {
         Ok(weight)
     }
 
+    /// Does the part of an insertion that needs no shard to be locked.
+    #[inline]
+    fn finish_insertion(&self, hash: KeyHash) {
+        let thread = pin().thread();
+        self.free_lists.free_one(thread, &self.garbage);
+        if self.settings.weigher.is_some() {
+            // One heavy entry can evict many light ones. If that surplus did not shrink, later
+            // insertions would replace its nodes with heavy ones.
+            self.free_lists.free_one(thread, &self.garbage);
+        }
+        self.enforce_weight(self.shard_of(hash));
+    }
+
     /// Evicts entries until the total weight is within the limit.
     ///
     /// Shards are visited round-robin, so there is no per-shard limit. The entry just stored in
     /// `written_shard` is evicted last.
+    #[inline]
     fn enforce_weight(&self, written_shard: usize) {
         let Some((_, max)) = &self.settings.weigher else { return };
         while self.weight.load(Relaxed) > *max {
@@ -615,6 +610,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.with_shard(self.shard_of(hash), |shard, context| change(shard, context, home))
     }
 
+    #[inline]
     fn with_shard<R>(
         &self,
         index: usize,
@@ -622,8 +618,9 @@ impl<V: Send + Sync + 'static> Store<V> {
     ) -> R {
         let guard = pin();
         let context = self.context(index, &guard);
-        let mut shard = lock(&self.shards[index]);
-        self.with_locked_shard(&mut shard, &context, change)
+        let result = self.with_locked_shard(&mut lock(&self.shards[index]), &context, change);
+        guard.collect_if_due();
+        result
     }
 
     #[inline]
@@ -641,21 +638,13 @@ impl<V: Send + Sync + 'static> Store<V> {
         context: &WriteContext<'_, V>,
         change: impl FnOnce(&mut Shard<V>, &WriteContext<'_, V>) -> R,
     ) -> R {
-        let before = shard.weight();
+        let before = context.is_weighted.then(|| shard.weight());
         let result = change(shard, context);
-        if context.is_weighted {
+        if let Some(before) = before {
             // A decrease wraps around, which gives the correct sum.
             self.weight.fetch_add(shard.weight().wrapping_sub(before), Relaxed);
         }
         result
-    }
-
-    /// Prefetches the memory that a change to this hash will touch.
-    pub fn prefetch(&self, hash: KeyHash) {
-        let index = self.shard_of(hash);
-        prefetch(&raw const self.shards[index]);
-        prefetch(&raw const self.buckets[index * self.stride + self.home_bucket(hash)]);
-        self.fence.prefetch(hash);
     }
 
     #[inline]

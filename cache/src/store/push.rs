@@ -88,20 +88,20 @@ impl<V: Send + Sync + 'static> Store<V> {
         let header =
             Header { hash: hash.0, fence_seq, filled_at, expires, expires_max, weight, policy };
         let node = OwnedNode::new(header, &[], key, incoming.take());
-        let (stored, _freed) = self.with_shard_of(hash, |shard, context, home| {
+        let stored = self.with_shard_of(hash, |shard, context, home| {
             // A value that was loaded or written in the meantime is at least as new.
             let current = shard.get(context, home, hash.0, key);
             if current.is_some_and(|current| !self.is_dead(current))
                 || self.fence.overtaken(hash, ticket)
                 || self.fence.covers(key, &[], ticket)
             {
-                return (Err(node), None);
+                return Err(node);
             }
             shard.counts.replaced += 1;
             shard.put(context, home, node);
-            (Ok(()), Some(shard.free_some(context)))
+            Ok(())
         });
-        self.enforce_weight(self.shard_of(hash));
+        self.finish_insertion(hash);
         stored.map_err(|node| self.reject_overtaken(node, weight))
     }
 }

@@ -11,6 +11,7 @@ use super::Store;
 use super::restore::RESTORE_TIMEOUT;
 use super::stale::SweepStarts;
 use crate::clock::Tick;
+use crate::shard::Shard;
 use crate::sync::atomic::AtomicBool;
 use crate::sync::atomic::Ordering::{Acquire, Release};
 use crate::sync::{MutexGuard, PoisonError, pin};
@@ -126,15 +127,12 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Frees removed entries that no reader can still access.
     pub fn free(&self) {
         for index in 0..self.shard_count() {
-            let freed = self.with_shard(index, |shard, context| shard.free_all(context));
-            drop(freed);
+            self.with_shard(index, Shard::flush_retired);
         }
         for _ in 0..EPOCHS {
             pin().collect();
         }
-        while let Some(freed) = self.garbage.pop() {
-            drop(freed);
-        }
+        self.free_lists.free_all(&self.garbage);
     }
 
     /// Requests a sweep after a bulk invalidation. If `can_wait` is `false` because the pending set

@@ -3,26 +3,36 @@
 //! The scheme is crossbeam's, with the cost moved from readers to collectors. A reader announces
 //! its epoch in its own slot and then reads the table. Most processors can reorder that read before
 //! the write unless a fence separates them, and a fence costs as much as the rest of a hit. Readers
-//! therefore omit it. A collector, which runs once per thousand removals, makes the system run a
-//! fence on every processor that is running this process (Linux's `membarrier`). Where that call is
-//! unavailable, readers use a fence.
+//! therefore run it only on their first pin in each epoch, where they *acknowledge* the epoch.
 //!
-//! Correctness: let C be a collection and, for each reader, let P be the point of C's fence.
-//! - A reader that announced itself before P is seen when C scans the slots.
-//! - A reader that announces itself after P cannot reach anything unlinked before C began.
+//! A collection runs once per thousand removals. Garbage that it finds in epoch `e - 1` is freed
+//! when the epoch advances from `e`, which requires every slot to be unpinned or pinned in `e`.
+//! That garbage was unlinked before `e` was published. The scan may miss an announcement that had
+//! no fence, so the collector first establishes that each thread is in one of three states:
 //!
-//! The garbage that C found can therefore be held only by readers that C saw, or that have already
-//! left, and whose epoch is C's or older. The epoch advances only when every visible reader is in
-//! the current epoch. After two advances all such readers have left, and the garbage is freed.
+//! - *Current:* it has acknowledged `e`. Its earlier reads are over, and its later reads follow an
+//!   Acquire load of `e`, so they cannot reach the garbage.
+//! - *Lagging:* it has not, and may be reading without a visible announcement. The collector then
+//!   makes the system run a barrier on every processor that is running this process (Linux's
+//!   `membarrier`). An announcement before the barrier is visible to the scan. After the barrier, a
+//!   pin finds a new epoch and acknowledges it.
+//! - *Dormant:* it has acknowledged nothing since it was lagging at an earlier barrier, so all its
+//!   announcements without a fence are visible. It acknowledges and runs a fence before it reads
+//!   again. If the collector, after its own fence, does not see that acknowledgement, the
+//!   collector's fence came first and the thread cannot reach the garbage.
+//!
+//! The barrier interrupts running threads, and is thus needed only after a thread stops reading.
+//! Where it is unavailable, readers run a fence on every pin.
 
 use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::mem;
+use std::ops::Range;
 
 use crossbeam::utils::CachePadded;
 
-use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use crate::sync::atomic::{AtomicU32, AtomicU64};
+use crate::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use crate::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, fence};
 use crate::sync::{Mutex, MutexGuard, PoisonError, fence_all, fence_own};
 
 /// A closure that runs once no earlier reader remains.
@@ -45,8 +55,9 @@ pub(super) struct Collector {
 }
 
 /// State that is locked for the duration of a collection.
-#[derive(Default)]
 struct Collection {
+    /// The epoch during the latest barrier. Threads that acknowledged only older ones are dormant.
+    barrier_epoch: u64,
     /// Batches of deferred work with the epoch in which they were collected, oldest first.
     batches: VecDeque<(u64, Vec<Deferred>)>,
 }
@@ -70,8 +81,13 @@ pub(super) struct CollectorLocks {
 pub(super) struct Slot {
     /// The epoch in which the thread is pinned, or [`UNPINNED`].
     epoch: AtomicU64,
+    /// The latest epoch that the thread has acknowledged. Written only by that thread.
+    acknowledged: AtomicU64,
     /// Number of guards that the thread holds. Accessed only by that thread.
     depth: AtomicU32,
+    /// Whether the thread has filled the deferred list and not collected yet. Accessed only by that
+    /// thread.
+    is_collection_due: AtomicBool,
     /// The slot's index, which is unique among running threads.
     index: usize,
     collector: &'static Collector,
@@ -89,7 +105,10 @@ impl Collector {
         Self {
             epoch: CachePadded::new(AtomicU64::new(FIRST_EPOCH)),
             deferred: Mutex::new(Vec::new()),
-            collection: Mutex::new(Collection::default()),
+            collection: Mutex::new(Collection {
+                barrier_epoch: FIRST_EPOCH,
+                batches: VecDeque::new(),
+            }),
             slots: Mutex::new(Slots::default()),
         }
     }
@@ -103,7 +122,10 @@ impl Collector {
         }
         let slot: &CachePadded<Slot> = Box::leak(Box::new(CachePadded::new(Slot {
             epoch: AtomicU64::new(UNPINNED),
+            // Older than any epoch, so a new thread is dormant.
+            acknowledged: AtomicU64::new(UNPINNED),
             depth: AtomicU32::new(0),
+            is_collection_due: AtomicBool::new(false),
             index: slots.all.len(),
             collector: self,
         })));
@@ -126,14 +148,11 @@ impl Collector {
         }
     }
 
-    fn defer(&self, run: Deferred) {
+    /// Adds deferred work, and returns `true` if a collection is due.
+    fn defer(&self, run: Deferred) -> bool {
         let mut deferred = lock(&self.deferred);
         deferred.push(run);
-        let is_full = deferred.len() >= COLLECT_THRESHOLD;
-        drop(deferred);
-        if is_full {
-            self.collect();
-        }
+        deferred.len() >= COLLECT_THRESHOLD
     }
 
     /// Advances the epoch if possible, and runs the deferred work that is two epochs old. Does
@@ -141,19 +160,24 @@ impl Collector {
     pub(super) fn collect(&self) {
         let Ok(mut collection) = self.collection.try_lock() else { return };
         let deferred = mem::take(&mut *lock(&self.deferred));
-        if !fence_all() {
-            lock(&self.deferred).extend(deferred);
-            return;
-        }
-        // Relaxed, here and in the store below: the epoch changes only under this lock, and readers
-        // do not depend on seeing its latest value.
+        // Relaxed: the epoch changes only under this lock.
         let mut epoch = self.epoch.load(Relaxed);
+        // Pairs with the fence in `Slot::acknowledge`.
+        fence(SeqCst);
+        if self.has_acknowledgement_in(collection.barrier_epoch..epoch) {
+            if !fence_all() {
+                lock(&self.deferred).extend(deferred);
+                return;
+            }
+            collection.barrier_epoch = epoch;
+        }
         if !deferred.is_empty() {
             collection.batches.push_back((epoch, deferred));
         }
         if self.all_readers_in(epoch) {
             epoch += 1;
-            self.epoch.store(epoch, Relaxed);
+            // Pairs with the Acquire load in `Slot::acknowledge`.
+            self.epoch.store(epoch, Release);
         }
         let due = collection.batches.iter().take_while(|(found, _)| found + 2 <= epoch).count();
         let due: Vec<_> = collection.batches.drain(..due).collect();
@@ -166,6 +190,13 @@ impl Collector {
     pub(super) fn is_empty(&self) -> bool {
         let Ok(collection) = self.collection.try_lock() else { return false };
         collection.batches.is_empty() && lock(&self.deferred).is_empty()
+    }
+
+    /// Returns `true` if the latest acknowledgement of any thread is one of these epochs.
+    fn has_acknowledgement_in(&self, epochs: Range<u64>) -> bool {
+        // Pairs with the Release store in `Slot::acknowledge`, so the thread's earlier reads happen
+        // before any memory is freed.
+        lock(&self.slots).all.iter().any(|slot| epochs.contains(&slot.acknowledged.load(Acquire)))
     }
 
     /// Returns `true` if every pinned reader is in `epoch`.
@@ -197,12 +228,26 @@ impl Slot {
         let depth = self.depth.load(Relaxed);
         self.depth.store(depth + 1, Relaxed);
         if depth == 0 {
-            // Relaxed: the fence provides the ordering. Announcing an outdated epoch is harmless,
-            // because it only blocks the next advance until this reader unpins.
-            self.epoch.store(self.collector.epoch.load(Relaxed), Relaxed);
+            // Announce before checking the epoch, so that a barrier either makes the announcement
+            // visible or makes the check fail. Relaxed: the barrier provides the ordering.
+            let acknowledged = self.acknowledged.load(Relaxed);
+            self.epoch.store(acknowledged, Relaxed);
             fence_own();
+            if self.collector.epoch.load(Relaxed) != acknowledged {
+                self.acknowledge();
+            }
         }
         Guard { slot: self, not_send: PhantomData }
+    }
+
+    /// Announces and acknowledges the current epoch. The thread must not have started to read.
+    #[cold]
+    fn acknowledge(&self) {
+        // If the epoch advances meanwhile, this reader only blocks the advance after that.
+        let epoch = self.collector.epoch.load(Acquire);
+        self.epoch.store(epoch, Release);
+        self.acknowledged.store(epoch, Release);
+        fence(SeqCst);
     }
 }
 
@@ -215,7 +260,25 @@ impl Guard {
 
     /// Runs `run` some time after all currently held guards are dropped.
     pub fn defer(&self, run: impl FnOnce() + Send + 'static) {
-        self.slot.collector.defer(Box::new(run));
+        self.defer_without_collecting(run);
+        self.collect_if_due();
+    }
+
+    /// Like [`defer`](Self::defer), for callers that hold a lock. A collection takes microseconds,
+    /// so they call [`collect_if_due`](Self::collect_if_due) after unlocking.
+    pub(crate) fn defer_without_collecting(&self, run: impl FnOnce() + Send + 'static) {
+        if self.slot.collector.defer(Box::new(run)) {
+            self.slot.is_collection_due.store(true, Relaxed);
+        }
+    }
+
+    /// Runs a collection if work that this thread deferred has reached the threshold.
+    #[inline]
+    pub(crate) fn collect_if_due(&self) {
+        if self.slot.is_collection_due.load(Relaxed) {
+            self.slot.is_collection_due.store(false, Relaxed);
+            self.collect();
+        }
     }
 
     /// Runs a collection now, instead of leaving deferred work to other threads.

@@ -76,6 +76,21 @@ fn keys_with_the_same_hash_are_distinct_and_removed_together() {
 }
 
 #[test]
+fn batch_of_any_size_removes_and_fences_exactly_its_keys() {
+    for size in [0, 1, 2, 16, 17, 127, 128, 1_000] {
+        let store = store(100_000);
+        (0..size + 10).for_each(|number| store.put(hash_of(number), b"k", number));
+        let ticket = store.begin_fill();
+        store.apply(&(0..size).map(|number| hash_of(number).0).collect::<Vec<_>>());
+        for number in 0..size + 10 {
+            assert_eq!(store.get(hash_of(number), b"k"), (number >= size).then_some(number));
+            assert!(number >= size || !store.try_fill(ticket, hash_of(number), b"k", number));
+        }
+        store.check_invariants();
+    }
+}
+
+#[test]
 fn keys_and_tags_of_any_length_are_stored_exactly() {
     let store = store(1_000);
     for (number, len) in [0, 1, 7, 8, 22, 23, 300, 65_536].into_iter().enumerate() {

@@ -158,6 +158,19 @@ fn dropping_last_handle_frees_cache_and_keeps_queued_records() {
 }
 
 #[test]
+fn reservation_keeps_cache_open_after_its_thread_and_handle_are_gone() {
+    let fixture = Fixture::standalone();
+    let users = fixture.cache::<u8>("users");
+    let reservation = std::thread::spawn(move || users.reserve("ann")).join().unwrap();
+    let reopened = fixture.cache::<u8>("users");
+    assert!(reservation.fill(1));
+    assert_eq!(reopened.get("ann"), Some(1));
+    drop(reopened);
+    // That was the last handle, so the namespace can have another value type.
+    assert!(fixture.builder::<String>("users").build().is_ok());
+}
+
+#[test]
 fn namespace_limit_is_not_consumed_by_past_names() {
     let fixture = Fixture::with_queue(1);
     for number in 0..=NAMESPACES_MAX {

@@ -135,6 +135,12 @@ pub(crate) fn reset() {
     });
 }
 
+/// Returns the number of values that have been created and not dropped.
+pub(crate) fn alive() -> usize {
+    let is_alive = |lifecycle: &&Lifecycle| lifecycle.dropped.load(SeqCst) == 0;
+    ARENA.with(|arena| arena[..NEXT.get()].iter().filter(is_alive).count())
+}
+
 /// Asserts that every value was dropped exactly once. Call this after all stores are dropped.
 pub(crate) fn assert_all_dropped_once() {
     ARENA.with(|arena| {

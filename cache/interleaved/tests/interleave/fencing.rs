@@ -42,6 +42,11 @@ fn no_stale_read_after_batch_removal() {
 }
 
 #[test]
+fn no_stale_read_after_unsorted_batch_removal() {
+    assert_no_stale_reads(|store, _| store.apply(&[DAN.hash.0, ANN.hash.0]));
+}
+
+#[test]
 fn no_stale_read_after_hash_shard_flush() {
     assert_no_stale_reads(|store, _| {
         let mut hash_shards = ShardSet::NONE;

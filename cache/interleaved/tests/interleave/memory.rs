@@ -3,7 +3,7 @@
 use shuttle::thread;
 
 use crate::canary::{self, Canary};
-use crate::explore::{ANN, BOB, CAT, Key, META, TAG, explore, get, store, write};
+use crate::explore::{ANN, BOB, CAT, DAN, Key, META, TAG, explore, get, store, write};
 use weft_cache_interleaved::Store;
 use weft_cache_interleaved::sync::drop_left;
 
@@ -92,6 +92,43 @@ fn concurrent_removals_drop_each_value_once() {
         });
         assert_eq!((get(&store, ANN), get(&store, BOB)), (None, None));
         store.check_invariants();
+    });
+}
+
+/// All threads share one free list here. A writer that finds it locked frees nothing.
+#[test]
+fn writers_and_housekeeper_sharing_a_free_list_drop_each_value_once() {
+    explore(|| {
+        let store = store(|_| {});
+        let keys = [ANN, BOB, DAN];
+        keys.iter().for_each(|&key| write(&store, key, 0));
+        store.apply(&keys.map(|key| key.hash.0));
+        thread::scope(|scope| {
+            for key in [ANN, DAN] {
+                let store = &store;
+                scope.spawn(move || (1..4).for_each(|version| write(store, key, version)));
+            }
+            scope.spawn(|| (0..2).for_each(|_| _ = get(&store, ANN)));
+            scope.spawn(|| store.free());
+        });
+        assert_eq!((get(&store, ANN), get(&store, DAN)), (Some(3), Some(3)));
+        store.free();
+        assert_eq!(canary::alive(), 2, "a removed value was not freed");
+        store.check_invariants();
+    });
+}
+
+#[test]
+fn insertions_free_removed_values_without_housekeeping() {
+    explore(|| {
+        let store = store(|_| {});
+        write(&store, ANN, 0);
+        thread::scope(|scope| {
+            scope.spawn(|| store.remove(ANN.hash));
+            scope.spawn(|| _ = get(&store, ANN));
+        });
+        write(&store, DAN, 0);
+        assert_eq!(canary::alive(), 1);
     });
 }
 
