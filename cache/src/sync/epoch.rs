@@ -243,7 +243,7 @@ impl Slot {
     /// Announces and acknowledges the current epoch. The thread must not have started to read.
     #[cold]
     fn acknowledge(&self) {
-        // If the epoch advances meanwhile, this reader only blocks the advance after that.
+        // If the epoch advances concurrently, this reader only blocks the advance after that.
         let epoch = self.collector.epoch.load(Acquire);
         self.epoch.store(epoch, Release);
         self.acknowledged.store(epoch, Release);

@@ -118,7 +118,8 @@ fn premature_acks(has_bug: bool) -> usize {
     sim.run_until("replicas synchronise", 30 * SECOND, |_| replicas.iter().all(is_ready));
     sim.links_mut().loss = 0.1;
     let is_premature = |&batch: &u64| {
-        write(&mut sim, a, replicas[0].set_many(entries(batch, 300, 104)).acked(1)).unwrap();
+        write(&mut sim, a, replicas[0].set_many(entries(batch, 300, 104)).acked(1))
+            .expect("batch is acknowledged");
         !has_all(&replicas[1], entries(batch, 300, 104))
     };
     (0..20).filter(is_premature).count()
