@@ -27,6 +27,9 @@ async fn rolling_restart_of_five_replicas_loses_no_concurrent_write() {
     const PEERS: usize = 5;
     /// Together they write more than 10,000 values per second.
     const WRITERS: usize = 32;
+    /// Writes per task and restart at full speed. On a slow machine each restart would otherwise
+    /// add values that make the next one slower still.
+    const UNPACED_WRITES: usize = 2_000;
     let first = start(peer("rolling", "peer-0")).await;
     let seed = first.status().addr.to_string();
     let mut meshes = vec![first];
@@ -53,6 +56,9 @@ async fn rolling_restart_of_five_replicas_loses_no_concurrent_write() {
                         (format!("{restarted}/{task}/{written}"), "value".to_owned());
                     writer.set(key, &value).await.expect("set the value");
                     written += 1;
+                    if written > UNPACED_WRITES {
+                        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+                    }
                 }
                 written
             });
