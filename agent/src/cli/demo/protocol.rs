@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// What the parent tells a peer on its command line.
+/// Command-line arguments with which `weft demo` starts each of its peers.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct PeerArgs {
     /// The peer's name.
