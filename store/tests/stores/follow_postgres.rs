@@ -33,7 +33,6 @@ async fn follow_postgres_publishes_once_and_survives_publisher_exit() {
     let database = Server::start(Kind::Postgres).await;
     let pool = PgPool::connect(&database.url()).await.expect("the server is running");
     let peers = peers(3).await;
-    let followers: Vec<Follower> = peers.iter().map(|peer| peer.follow_postgres(&pool)).collect();
     let change = async |keys: RangeInclusive<usize>| {
         let [first, last] = [*keys.start(), *keys.end()]
             .map(|key| i32::try_from(key).expect("the key fits in i32"));
@@ -41,17 +40,27 @@ async fn follow_postgres_publishes_once_and_survives_publisher_exit() {
         let notify = sqlx::query(notify).bind(first).bind(last);
         notify.execute(&pool).await.expect("the server is running");
     };
-    eventually("all three listen", async || {
-        let listen = "SELECT count(*) FROM pg_stat_activity WHERE query ILIKE 'listen%'";
-        sqlx::query_scalar::<_, i64>(listen).fetch_one(&pool).await.expect("the server is running")
-            == 3
-    })
-    .await;
+    let wait_for_listeners = async |count: i64| {
+        eventually("the followers listen", async || {
+            let listen = "SELECT count(*) FROM pg_stat_activity WHERE query ILIKE 'listen%'";
+            let listeners = sqlx::query_scalar::<_, i64>(listen).fetch_one(&pool).await;
+            listeners.expect("the server is running") == count
+        })
+        .await;
+    };
 
-    // Earlier changes are unknown, so the first publisher invalidates the whole namespace.
+    // Followers that start together may both publish for a moment, so the first one starts alone.
+    let publisher = peers[0].follow_postgres(&pool);
+    wait_for_listeners(1).await;
+    // Earlier changes are unknown, so it invalidates the whole namespace, and then the key.
     fill(&peers, 0..=0);
     change(0..=0).await;
     wait_until_invalidated(&peers, 0..=0).await;
+    eventually("both records are published", async || issued(&peers).await >= 2).await;
+    peers[0].mesh.acked(2).await.expect("the other peers are running");
+    let _standbys: Vec<Follower> =
+        peers[1..].iter().map(|peer| peer.follow_postgres(&pool)).collect();
+    wait_for_listeners(3).await;
     let before = issued(&peers).await;
     assert_eq!(before, 2);
 
@@ -74,8 +83,6 @@ async fn follow_postgres_publishes_once_and_survives_publisher_exit() {
         heartbeats.recv().await.expect("the server is running");
     }
     fill(&peers, 1..=CHANGES);
-    let publisher = (0..3).max_by_key(|&index| peers[index].mesh.metrics().records_issued);
-    let publisher = &followers[publisher.expect("three followers")];
     for part in 0..10 {
         change(part * CHANGES / 10 + 1..=(part + 1) * CHANGES / 10).await;
         if part == 4 {
