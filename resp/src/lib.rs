@@ -1,1 +1,8 @@
-//! x
+//! A Redis-protocol server whose databases are replicated over a Weft mesh.
+
+mod acl;
+mod config;
+mod protocol;
+
+pub use acl::{Users, UsersError};
+pub use config::{Config, DATABASES, Events, Eviction, ParseSettingError};

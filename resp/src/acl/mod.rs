@@ -1,0 +1,9 @@
+//! Access control: users, their passwords, and the commands, keys and channels that each may use.
+
+mod categories;
+mod permissions;
+mod users;
+
+pub(crate) use categories::Categories;
+pub(crate) use permissions::Permissions;
+pub use users::{Users, UsersError};
