@@ -17,7 +17,7 @@ fn key_file(bytes: &[u8]) {
     }
 }
 
-/// Returns the fuzz targets of the protocol core, the library and the agent.
+/// Returns the fuzz targets of the protocol core, the library, the Redis server and the agent.
 #[doc(alias = "fuzz")]
 #[must_use]
 pub fn targets() -> Vec<Target> {
@@ -26,5 +26,6 @@ pub fn targets() -> Vec<Target> {
         Target { name: "http", make: || Box::new(request_target()) },
         Target { name: "key-file", make: || Box::new(key_file) },
     ];
-    weft::hostile::targets().chain(agent_targets).collect()
+    let resp_targets = weft_resp::hostile::TARGETS.iter().copied();
+    weft::hostile::targets().chain(resp_targets).chain(agent_targets).collect()
 }

@@ -204,3 +204,28 @@ impl fmt::Display for Events {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn events_display_in_canonical_order() {
+        for (text, expected) in
+            [("", ""), ("KEA", "AKE"), ("Egxx", "gxE"), ("dtexzhsl$g", "A"), ("nAK", "AnK")]
+        {
+            assert_eq!(text.parse::<Events>().unwrap().to_string(), expected);
+        }
+        let all: Events = "A".parse().unwrap();
+        assert!(all.contains(Events::EVICTED) && !all.contains(Events::NEW));
+        assert!("Km".parse::<Events>().is_err());
+    }
+
+    #[test]
+    fn eviction_parses_only_supported_policies() {
+        for policy in [Eviction::NoEviction, Eviction::AllKeysLru, Eviction::VolatileLru] {
+            assert_eq!(policy.to_string().to_uppercase().parse(), Ok(policy));
+        }
+        assert!("allkeys-lfu".parse::<Eviction>().unwrap_err().to_string().contains("allkeys-lru"));
+    }
+}

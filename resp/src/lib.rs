@@ -2,6 +2,8 @@
 
 mod acl;
 mod config;
+#[doc(hidden)]
+pub mod hostile;
 mod protocol;
 
 pub use acl::{Users, UsersError};

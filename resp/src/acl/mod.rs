@@ -2,6 +2,8 @@
 
 mod categories;
 mod permissions;
+#[cfg(test)]
+mod tests;
 mod users;
 
 pub(crate) use categories::Categories;

@@ -7,6 +7,8 @@ mod inline;
 mod number;
 mod parser;
 mod reply;
+#[cfg(test)]
+mod tests;
 
 pub(crate) use error::ProtocolError;
 pub(crate) use glob::glob_matches;
