@@ -29,6 +29,7 @@ pub fn targets() -> impl Iterator<Item = Target> {
         #[cfg(feature = "regions")]
         Target { name: "asks", make: || Box::new(crate::region::fuzz_gateway_request) },
         Target { name: "question", make: || Box::new(rpc_message) },
+        Target { name: "channel", make: || Box::new(crate::channel::fuzz_packets) },
         Target { name: "token", make: || Box::new(token) },
     ];
     weft_proto::hostile::TARGETS.iter().copied().chain(own)

@@ -77,8 +77,10 @@
 #![deny(unsafe_code)]
 
 mod cache;
+mod channel;
 mod compat;
 mod directory;
+pub mod extension;
 #[doc(hidden)]
 pub mod file;
 #[doc(hidden)]

@@ -9,6 +9,7 @@ mod tests;
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use weft_cache::BootTime;
@@ -28,6 +29,7 @@ pub use self::readiness::Gate;
 use self::readiness::Readiness;
 use crate::cache::{Cache, CacheBuilder};
 pub use crate::directory::InvalidFact;
+use crate::extension::{Extension, ExtensionError};
 use crate::log;
 use crate::mailbox::AckEvents;
 pub use crate::net::{AdvertiseError, BindError, MulticastError};
@@ -209,6 +211,22 @@ impl Mesh {
     {
         let Inner { replicas, publisher, .. } = &*self.inner;
         ReplicatedBuilder::new(namespace, Arc::new(codec), Arc::clone(replicas), publisher.clone())
+    }
+
+    /// Opens an [extension](crate::extension), which connects to those of the same name on other
+    /// peers.
+    ///
+    /// The event loop calls `waker` when [`Extension::poll`] has something new, so the waker must
+    /// not block.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`ExtensionError`] if the mesh is standalone or has stopped, or if the name is
+    /// invalid or in use.
+    pub fn extension(&self, name: &str, waker: Waker) -> Result<Extension, ExtensionError> {
+        let Inner { running, registry, publisher, .. } = &*self.inner;
+        let running = running.as_ref().ok_or(ExtensionError::Standalone)?;
+        Extension::open(name, &waker, (&running.shared.extensions, registry), publisher.clone())
     }
 
     /// Invalidates `key` in `namespace` on every peer.

@@ -6,6 +6,7 @@
 
 mod ack_waits;
 mod apply;
+mod extensions;
 mod requests;
 mod token_waits;
 
@@ -23,6 +24,7 @@ use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
 use self::requests::Requests;
+use crate::extension::{ExtensionService, ExtensionTable};
 use crate::mailbox::KnownMember;
 use crate::publish::{PublishQueue, WRITE_DRAIN_TIMEOUT};
 use crate::registry::{Discovery, Registry};
@@ -82,6 +84,9 @@ pub(crate) struct Peer {
     hasher: KeyHasher,
     /// Drives the replicas of this process.
     pub(crate) replicas: ReplicaService,
+    pub(crate) extensions: ExtensionService,
+    /// Whether extensions may use the send window before the publish queue does.
+    extensions_go_first: bool,
     pub(crate) discovery: Discovery,
     /// Whether the membership changed since the member list was last published to the mailbox.
     members_changed: bool,
@@ -104,6 +109,7 @@ impl Peer {
     pub(crate) fn new(
         node: Node,
         replica_table: &Arc<ReplicaTable>,
+        extension_table: Arc<ExtensionTable>,
         queue: Arc<PublishQueue>,
     ) -> Self {
         let registry = Arc::clone(replica_table.registry());
@@ -111,6 +117,8 @@ impl Peer {
         Self {
             hasher: node.config().cluster.key_hasher(),
             replicas: ReplicaService::new(replica_table),
+            extensions: ExtensionService::new(extension_table, node.origin()),
+            extensions_go_first: false,
             discovery: Discovery::default(),
             node,
             registry,
@@ -140,13 +148,19 @@ impl Peer {
         self.apply_now(driver);
         // Must come first, so that a newly opened namespace sees every record from here on.
         self.replicas.begin_iteration(&self.node, now.at);
+        self.extensions.begin_iteration(&mut self.replicas, &self.node, now.at);
         self.receive(now, driver);
-        self.dequeue_records(now, driver);
+        if self.extensions.is_publishing(&self.replicas) {
+            self.publish_with_extensions(now, driver);
+        } else {
+            self.dequeue_records(now, driver);
+        }
         // Called unconditionally, because checking for a due timer costs as much.
         self.node.handle_timeout(now);
         self.handle_outputs(now.at, driver);
         self.replicas.drive(&mut self.node, &self.registry, now.at);
         self.requests.drive_rpc(&mut self.node, &self.registry, now.at);
+        self.extensions.transmit(&mut self.node, now.at);
         while let Some(to) = self.node.poll_transmit(now, &mut self.packet) {
             driver.send(to, &self.packet);
         }
@@ -159,6 +173,7 @@ impl Peer {
         }
         // The horizon covers everything that the node has output, so apply all outputs first.
         self.advance_horizon();
+        self.extensions.commit(&self.replicas, &self.node, now.at);
         if std::mem::take(&mut self.members_changed) {
             self.registry.mailbox().set_members(known_members(&self.node));
         }
@@ -179,6 +194,7 @@ impl Peer {
     pub(crate) fn terminate(&mut self) {
         self.queue.end();
         self.replicas.stop();
+        self.extensions.stop();
         self.registry.mailbox().close();
         self.requests = Requests::default();
     }
@@ -188,16 +204,22 @@ impl Peer {
         // Queued records wait for the send window to open, which needs no timer.
         let writes = self.queue.writes();
         let writes = self.leave_deadline.filter(|_| writes > 0 && self.queue.in_use() == writes);
-        let has_fragments = self.replicas.is_publishing() && self.node.has_room();
-        let fragments = has_fragments.then_some(Instant::ZERO);
+        let unqueued =
+            (self.has_unqueued_records() && self.node.has_room()).then_some(Instant::ZERO);
         let due = [
             self.node.poll_timeout(),
             self.requests.deadline(),
             self.replicas.deadline(),
+            self.extensions.deadline(),
             writes,
-            fragments,
+            unqueued,
         ];
         due.into_iter().flatten().min()
+    }
+
+    /// Returns whether records outside the publish queue wait for the send window.
+    fn has_unqueued_records(&self) -> bool {
+        self.replicas.is_publishing() || self.extensions.is_publishing(&self.replicas)
     }
 
     fn receive(&mut self, now: Now, driver: &mut impl Driver) {
@@ -261,10 +283,11 @@ impl Peer {
         let has_expired = |deadline: Instant| deadline <= now.at;
         let is_done = |deadline| {
             self.queue.is_done(has_expired(deadline))
-                && (has_expired(deadline) || !self.replicas.is_publishing())
+                && (has_expired(deadline) || !self.has_unqueued_records())
         };
         if self.leave_deadline.is_some_and(is_done) {
             self.leave_deadline = None;
+            self.extensions.begin_leaving();
             self.node.leave(now);
         }
     }
@@ -300,7 +323,9 @@ impl Peer {
                 }
                 Output::Holding(from, bytes) => {
                     let (node, message) = (&mut self.node, (from, &bytes[..]));
-                    if !self.requests.handle_message(node, &self.registry, message, now) {
+                    if !self.extensions.handle_message(node, message, now)
+                        && !self.requests.handle_message(node, &self.registry, message, now)
+                    {
                         self.replicas.handle_message(
                             node,
                             &self.registry,
@@ -318,11 +343,15 @@ impl Peer {
                 }
                 Output::Member(event) => {
                     self.members_changed = true;
+                    self.extensions.members_changed();
                     self.replicas.members_changed(&self.node, now);
                     Event::Member(event)
                 }
                 Output::Directory(from, bytes) => Event::Directory(from, bytes),
-                Output::Left(confirmed) => Event::Left(confirmed),
+                Output::Left(confirmed) => {
+                    self.extensions.finish_leaving();
+                    Event::Left(confirmed)
+                }
             };
             driver.on_event(&self.node, event);
         }

@@ -102,7 +102,8 @@ impl Requests {
         self.on_dequeued(priority, 0);
     }
 
-    /// Accounts for `seq_count` records of a batch that still counts as queued.
+    /// Accounts for `seq_count` records of a batch that still counts as queued, or that bypasses
+    /// the queue.
     pub(crate) const fn on_partly_published(&mut self, seq_count: usize) {
         self.numbered += seq_count as u64;
     }

@@ -12,9 +12,18 @@ use weft_proto::wire::value::Tags;
 use super::causal_context::Dot;
 
 /// The memory of an entry in addition to its key and value, as `weft-bench held` measures it.
-pub(super) const ENTRY_BYTES: usize = 120;
+pub(crate) const ENTRY_BYTES: usize = 120;
 /// The size of the writer ID, which follows the field in a share ID.
 pub(super) const WRITER_BYTES: usize = size_of::<u64>();
+
+/// The tag of entries that only an [extension](crate::extension) can interpret.
+///
+/// [`Replicated::get`](crate::Replicated::get) fails for such an entry, and
+/// [`Replicated::scan`](crate::Replicated::scan) skips it.
+pub const HIDDEN_TAG: &[u8] = b"\0hidden";
+
+/// The immutable header of an entry, followed by the bytes of its [`Content`].
+pub(super) type EntryData = ThinArc<EntryHeader, u8>;
 
 /// Orders the writes to a key. The greatest stamp wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,8 +40,7 @@ pub(crate) struct Entry {
     /// The expiry time, in nanoseconds on this process's clock. A tombstone is discarded at this
     /// time.
     pub(super) deadline: u64,
-    /// The immutable header, followed by the bytes of the [`Content`].
-    data: ThinArc<EntryHeader, u8>,
+    data: EntryData,
 }
 
 /// The immutable header of an entry.
@@ -56,6 +64,17 @@ pub(super) struct Content<'a> {
     /// The tags, in the encoding of [`Tags`].
     pub(super) tags: &'a [u8],
     pub(super) value: &'a [u8],
+}
+
+impl<'a> Content<'a> {
+    #[inline]
+    pub(super) fn of(data: &'a EntryData) -> Self {
+        let header = &data.header.header;
+        let (key, rest) = data.slice.split_at(header.key_len.into());
+        let (share_id, rest) = rest.split_at(header.share_id_len.into());
+        let (tags, value) = rest.split_at(header.tags_len.into());
+        Self { key, share_id, tags, value }
+    }
 }
 
 impl Deref for Entry {
@@ -105,11 +124,11 @@ impl Entry {
     }
 
     pub(super) fn content(&self) -> Content<'_> {
-        let bytes = &self.data.slice;
-        let (key, rest) = bytes.split_at(self.key_len.into());
-        let (share_id, rest) = rest.split_at(self.share_id_len.into());
-        let (tags, value) = rest.split_at(self.tags_len.into());
-        Content { key, share_id, tags, value }
+        Content::of(&self.data)
+    }
+
+    pub(super) const fn data(&self) -> &EntryData {
+        &self.data
     }
 
     pub(super) fn key(&self) -> &[u8] {

@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 
 use super::batch::Batch;
 use super::crdt::OwnShares;
-use super::entry::Entry;
+use super::entry::{Entry, HIDDEN_TAG};
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
 use super::history::{Past, time_of, version_at};
@@ -72,6 +72,11 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Replicated<V> {
 impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     pub(super) const fn new(inner: Arc<Inner<V>>) -> Self {
         Self { inner }
+    }
+
+    /// Returns the replica, unless the namespace merges values.
+    pub(super) fn last_writer_wins_replica(&self) -> Option<&LocalReplica> {
+        matches!(self.inner.merge, Merge::LastWriterWins).then_some(&self.inner.replica)
     }
 
     /// Returns the value of `key` from the local replica, without waiting for other peers.
@@ -468,7 +473,9 @@ impl<V: Clone + Send + Sync + 'static> Iterator for Pages<V> {
             let storage = inner.replica.storage().ok().filter(|_| *leaf < LEAVES)?;
             storage.walk(leaf_range(*leaf), inner.replica.now(), |_, entries| {
                 let by_key = entries.chunk_by(|entry, next| entry.key() == next.key());
-                let matching = by_key.filter(|entries| entries[0].key().starts_with(prefix));
+                let matching = by_key.filter(|entries| {
+                    entries[0].key().starts_with(prefix) && !entries[0].has_tag(HIDDEN_TAG)
+                });
                 found.extend(matching.map(<[Entry]>::to_vec));
                 true
             });
@@ -503,6 +510,11 @@ impl<V: Clone + Send + Sync + 'static> Inner<V> {
 
     /// Decodes the entries of a key and merges them into one value.
     fn decode(&self, entries: &[Entry]) -> Result<Option<V>, ReplicatedError> {
+        if entries.iter().any(|entry| entry.has_tag(HIDDEN_TAG)) {
+            let reason = "the key belongs to a data structure of an extension, such as a Redis hash \
+                          or list; read it through that extension";
+            return Err(ReplicatedError::Decode(reason.into()));
+        }
         let values = entries.iter().map(|entry| self.codec.decode(entry.value()));
         let values = values.collect::<Result<Vec<V>, _>>().map_err(ReplicatedError::Decode)?;
         self.merge.reduce(values)

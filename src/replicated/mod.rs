@@ -24,6 +24,11 @@
 //! | `meta` | Value metadata |
 //! | `snapshot` | Snapshot files |
 //! | `error` | Errors |
+//! | **Extensions** | |
+//! | `feed` | The change feed |
+//! | `followed` | Access to a followed replica |
+//! | `write_batch` | [`WriteBatch`] |
+//! | `batch_writer` | Publishes such a batch from the event loop |
 //! | **Data** | |
 //! | `namespace` | State shared between handles and the event loop |
 //! | `storage` | Entries, ordered by key hash |
@@ -45,6 +50,7 @@
 
 mod anti_entropy;
 mod batch;
+mod batch_writer;
 mod builder;
 mod capacity;
 mod causal_context;
@@ -55,6 +61,8 @@ mod cross_region;
 mod entry;
 mod error;
 mod expiry;
+mod feed;
+mod followed;
 mod fragments;
 mod handle;
 mod history;
@@ -70,13 +78,20 @@ mod snapshot;
 mod standalone;
 mod storage;
 mod write;
+mod write_batch;
 
+pub(crate) use self::batch_writer::BatchWriter;
 pub use self::builder::ReplicatedBuilder;
 #[cfg(feature = "regions")]
 pub(crate) use self::cross_region::{
     CrossRegionRound, RoundFailure, is_replicated, respond, with_remaining_ttl,
 };
+pub(crate) use self::entry::ENTRY_BYTES;
+pub use self::entry::HIDDEN_TAG;
 pub use self::error::ReplicatedError;
+pub use self::feed::{Change, ChangeKind, Entry};
+pub(crate) use self::feed::{Changes, Feed};
+pub(crate) use self::followed::Followed;
 #[cfg(feature = "regions")]
 pub(crate) use self::fragments::Reassembler;
 pub use self::handle::{Pages, Replicated};
@@ -92,6 +107,7 @@ pub(crate) use self::recovery_check::is_up_to_date;
 pub(crate) use self::service::{Published, ReplicaService};
 pub use self::snapshot::Snapshot;
 pub use self::write::ReplicatedWrite;
+pub use self::write_batch::{PUBLISH_BYTES_MAX, SetOptions, WriteBatch};
 
 /// Injected bugs, each of which disables one safeguard to prove that the checkers detect it.
 #[cfg(feature = "planted")]

@@ -19,7 +19,7 @@ use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 use weft_proto::wire::batch::{Records, TextPool};
 use weft_proto::wire::note::Priority;
-use weft_proto::wire::record::{Record, RecordKind};
+use weft_proto::wire::record::{Record, RecordKind, split_message};
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::causal_context::Dot;
@@ -201,6 +201,30 @@ impl ReplicaService {
         self.schedule.first().map(|&(at, _)| at)
     }
 
+    pub(super) fn replica(&self, name: &Namespace) -> Option<&Replica> {
+        self.replicas.get(name)
+    }
+
+    /// Returns a replica for changes that do not affect its timers.
+    pub(super) fn replica_mut(&mut self, name: &Namespace) -> Option<&mut Replica> {
+        self.replicas.get_mut(name)
+    }
+
+    /// Returns the ID for the fragments of a large write.
+    pub(super) const fn next_text_id(&mut self) -> u32 {
+        self.last_text_id = self.last_text_id.wrapping_add(1);
+        self.last_text_id
+    }
+
+    /// Applies `text` when its last fragment, which has just been published, gets its number.
+    pub(super) fn await_last_fragment(&mut self, name: &Namespace, text: &[u8]) {
+        let Some(replica) = self.replicas.get_mut(name) else { return };
+        let hash = replica.hasher.hash(split_message(text).0).0;
+        replica.pending.insert(hash, false, 0);
+        let write = InFlightWrite::new(hash, false, 0);
+        self.in_flight.push_back(InFlightWrite { text: Some(text.into()), ..write });
+    }
+
     /// Returns whether no namespace is open and no write is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         self.replicas.is_empty() && self.in_flight.is_empty()
@@ -334,8 +358,7 @@ impl ReplicaService {
             return Published::Rejected;
         };
         if record.text.as_ref().is_some_and(|text| text.len() > KEY_BYTES_MAX) {
-            self.last_text_id = self.last_text_id.wrapping_add(1);
-            let (origin, text_id) = (node.origin(), self.last_text_id);
+            let (origin, text_id) = (node.origin(), self.next_text_id());
             node.skip(record.priority());
             self.fragmented.push_back(FragmentedWrite {
                 record,
@@ -416,7 +439,7 @@ impl ReplicaService {
     /// Applies local records that have received their sequence numbers, and notifies the writers.
     pub(crate) fn apply_local(&mut self, registry: &Registry, arrival: &Arrival, now: Now) {
         let (delivery, mut done) = (self.delivery(arrival, true, now), Vec::new());
-        self.for_each_run(arrival, |this, namespace, (lo, first), texts| {
+        self.for_each_run(arrival, false, |this, namespace, (lo, first), texts| {
             let origin = arrival.origin;
             let final_records =
                 (first..).zip(texts).filter(|(_, text)| ValueRecord::ends_write(text));
@@ -456,7 +479,7 @@ impl ReplicaService {
         for arrival in arrivals {
             let is_past = node.is_past(arrival.origin, arrival.first);
             let delivery = Delivery { is_past, ..self.delivery(arrival, false, now) };
-            self.for_each_run(arrival, |this, namespace, (lo, first), texts| {
+            self.for_each_run(arrival, is_past, |this, namespace, (lo, first), texts| {
                 this.update(namespace, |replica, _| {
                     replica.catch_up_with((arrival.origin, lo, first - 1));
                     replica.apply(delivery, first, texts);
@@ -482,10 +505,12 @@ impl ReplicaService {
     }
 
     /// Adds a batch to its stream's contiguous range. Passes each run of replicated writes to
-    /// `visit`, with the first record of that range and the first record of the run.
+    /// `visit`, with the first record of that range and the first record of the run. Passes
+    /// messages to the followers of their namespace, unless the batch `is_past`.
     fn for_each_run(
         &mut self,
         arrival: &Arrival,
+        is_past: bool,
         mut visit: impl FnMut(&mut Self, &str, (u64, u64), &[Vec<u8>]),
     ) {
         let (origin, mut seq) = (arrival.origin, arrival.first.0);
@@ -503,8 +528,17 @@ impl ReplicaService {
         arrival.body.for_each_run_in(&mut pool, |run| {
             let first = seq;
             seq += run.records.len() as u64;
-            if let (RecordKind::Value, Records::Texts(texts)) = (run.kind, &run.records) {
-                visit(self, run.namespace, (lo, first), texts);
+            match (run.kind, &run.records) {
+                (RecordKind::Value, Records::Texts(texts)) => {
+                    visit(self, run.namespace, (lo, first), texts);
+                }
+                (RecordKind::Message, Records::Texts(texts)) if !is_past => {
+                    if let Some(replica) = self.replicas.get(run.namespace) {
+                        let followers = replica.shared.storage.followers();
+                        texts.iter().for_each(|text| followers.published(text));
+                    }
+                }
+                _ => {}
             }
         });
         self.text_pool = pool;
@@ -544,7 +578,7 @@ impl ReplicaService {
     }
 
     /// Changes a replica, if the namespace is open, and reschedules it.
-    fn update(&mut self, name: &str, change: impl FnOnce(&mut Replica, &Contiguous)) {
+    pub(super) fn update(&mut self, name: &str, change: impl FnOnce(&mut Replica, &Contiguous)) {
         let Some(replica) = self.replicas.get_mut(name) else { return };
         change(replica, &self.contiguous);
         let (due, is_unannounced) = (replica.next_wakeup(), replica.take_unannounced());

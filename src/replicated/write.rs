@@ -488,7 +488,7 @@ fn encode_tags(tags: &[Box<[u8]>]) -> Result<Vec<u8>, PublishError> {
 }
 
 /// Returns a time to live in milliseconds, rounded up so that the value never expires early.
-fn ttl_millis(ttl: Duration) -> Result<u32, ReplicatedError> {
+pub(super) fn ttl_millis(ttl: Duration) -> Result<u32, ReplicatedError> {
     let max = Duration::from_millis(u32::MAX.into());
     u32::try_from(ttl.as_nanos().div_ceil(1_000_000))
         .map(|millis| millis.max(1))

@@ -90,7 +90,12 @@ impl EventLoop {
         let mut event_loop = Self {
             _shutdown: ShutdownGuard(Arc::clone(&shared)),
             settings,
-            peer: Peer::new(node, &shared.replicas, Arc::clone(&shared.queue)),
+            peer: Peer::new(
+                node,
+                &shared.replicas,
+                Arc::clone(&shared.extensions),
+                Arc::clone(&shared.queue),
+            ),
             io: Io::new(sockets, directory, watchers),
             shared,
             commands,

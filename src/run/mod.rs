@@ -40,6 +40,7 @@ use weft_proto::time::{Instant, Now, Wall};
 pub use self::error::StartError;
 pub use self::settings::Multicast;
 pub(crate) use self::settings::Settings;
+use crate::extension::ExtensionTable;
 use crate::log;
 use crate::net::Waker;
 use crate::publish::PublishQueue;
@@ -82,6 +83,7 @@ pub(crate) struct Shared {
     pub(crate) queue: Arc<PublishQueue>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) replicas: Arc<ReplicaTable>,
+    pub(crate) extensions: Arc<ExtensionTable>,
     pub(crate) view: ArcSwap<View>,
     /// Set when the current view has been read, which shortens the interval until the next one.
     pub(crate) view_read: AtomicBool,
@@ -311,6 +313,7 @@ mod tests {
         Arc::new(Shared {
             queue: Arc::new(PublishQueue::new(4, Box::new(|| {}))),
             replicas: ReplicaTable::new(Arc::clone(&registry)),
+            extensions: Arc::default(),
             registry,
             view: ArcSwap::from_pointee(View::default()),
             view_read: AtomicBool::new(false),

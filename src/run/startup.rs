@@ -193,6 +193,7 @@ impl EventLoop {
         let queue = Arc::new(PublishQueue::new(settings.queue_capacity, Box::new(wake_fn())));
         let watchers = Arc::new(Channel::new(settings.watch_batches, Box::new(wake_fn())));
         let shared = Arc::new(Shared {
+            extensions: Arc::default(),
             queue,
             registry,
             replicas,

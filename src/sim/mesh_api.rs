@@ -2,10 +2,12 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::task::Waker;
 
 use super::options::PeerAt;
 use super::process::Process;
 use super::world::Sim;
+use crate::extension::Extension;
 use crate::ops::{Acked, Message};
 use crate::replicated::{Replicated, ReplicatedBuilder, ReplicatedError};
 use crate::types::{Codec, ConsistencyToken, PublishError, Raw};
@@ -54,6 +56,18 @@ impl Sim {
         let opened = open(ReplicatedBuilder::new(name, Arc::new(codec), spaces, publisher));
         self.schedule_now(peer);
         opened
+    }
+
+    /// Opens an extension at a peer, like [`Mesh::extension`](crate::Mesh::extension).
+    ///
+    /// # Panics
+    /// Panics if the name is invalid or in use, or if the peer has stopped.
+    pub fn extension(&mut self, peer: PeerAt, name: &str, waker: Waker) -> Extension {
+        let process = &self.processes[peer.0];
+        let tables = (process.peer.extensions.table(), &process.registry);
+        let opened = Extension::open(name, &waker, tables, process.publisher.clone());
+        self.wake(peer);
+        opened.expect("cannot open the extension")
     }
 
     /// Requests a consistency token for everything a peer has published, like

@@ -179,7 +179,7 @@ impl Process {
         let spaces = ReplicaTable::new(Arc::clone(&registry));
         let node = Node::new(config, clock.now());
         Self {
-            peer: Peer::new(node, &spaces, Arc::clone(&queue)),
+            peer: Peer::new(node, &spaces, Arc::default(), Arc::clone(&queue)),
             host,
             seeds: Vec::new(),
             clock,

@@ -421,7 +421,8 @@ impl Sim {
 
     /// Schedules a peer's event loop to run, so that it sends what its application has published.
     ///
-    /// [`run_for`](Self::run_for) and [`run_to`](Self::run_to) do this for queued records;
+    /// [`run_for`](Self::run_for) and [`run_to`](Self::run_to) do this for queued records and
+    /// for calls on extensions;
     /// [`step`](Self::step) does not.
     pub fn wake(&mut self, peer: PeerAt) {
         let process = &self.processes[peer.0];
@@ -432,7 +433,8 @@ impl Sim {
 
     fn wake_publishers(&mut self) {
         for index in 0..self.processes.len() {
-            if self.processes[index].queue.len() > 0 {
+            let process = &self.processes[index];
+            if process.queue.len() > 0 || process.peer.extensions.table().has_input() {
                 self.wake(PeerAt(index));
             }
         }

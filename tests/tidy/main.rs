@@ -34,6 +34,8 @@ fn library_layers() -> Vec<Layer> {
         "cache",
         "loading",
         "replicated",
+        "channel",
+        "extension",
     ];
     const DRIVER: &[&str] = &["net", "directory", "view", "watch"];
     let core_and = |modules: &[&'static str]| [CORE, modules].concat();

@@ -237,6 +237,29 @@ impl Node {
         self.add_to_batch(now, slice::from_ref(record));
     }
 
+    /// Like [`publish_more`](Self::publish_more), for records that must share a batch. Unlike a
+    /// group, they carry no note.
+    ///
+    /// The records must differ only in their texts. Several may not exceed
+    /// [`GROUP_KEYS_MAX`](crate::limits::GROUP_KEYS_MAX) and
+    /// [`GROUP_BYTES_MAX`](crate::limits::GROUP_BYTES_MAX).
+    pub fn publish_together<'a>(
+        &mut self,
+        now: Now,
+        mut records: impl ExactSizeIterator<Item = Record<'a>> + Clone,
+    ) {
+        if records.len() > 1 {
+            let bytes = records.clone().filter_map(|record| record.text).map(<[u8]>::len).sum();
+            if !self.spread.has_space(records.len(), bytes) {
+                self.close_batch(now);
+            }
+        }
+        if let Some(first) = records.next() {
+            self.publish_more(now, &first);
+        }
+        records.for_each(|record| self.spread.push_beyond_packet(&record));
+    }
+
     fn add_to_batch(&mut self, now: Now, records: &[Record<'_>]) {
         #[cfg(feature = "planted")]
         if self.config.planted.groups_cut && records.len() > 1 {
@@ -254,7 +277,8 @@ impl Node {
     }
 
     /// Assigns sequence numbers to the current batch, logs it and queues it for delivery.
-    fn close_batch(&mut self, now: Now) {
+    /// [`Node::poll_transmit`] does this too.
+    pub fn close_batch(&mut self, now: Now) {
         if !self.spread.is_gathering() {
             return;
         }

@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 use crate::id::{Origin, PeerId, Seq};
 use crate::limits::{
-    BEACON_DELAYS, DIRECT_RECEIVERS_MAX, MTU_PROBE_SPACING, MTU_PROBED_MEMBERS_MAX,
-    PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, RELAY_QUEUE_MAX,
+    BATCH_BYTES_MAX, BATCH_RECORDS_MAX, BEACON_DELAYS, DIRECT_RECEIVERS_MAX, MTU_PROBE_SPACING,
+    MTU_PROBED_MEMBERS_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, RELAY_QUEUE_MAX,
 };
 use crate::rng::Rng;
 use crate::time::Instant;
@@ -285,6 +285,20 @@ impl Spread {
         let has_text = records.first().is_some_and(|record| record.text.is_some());
         let scale = if has_text { self.compression_ratio } else { 1 };
         self.builder.push_group(records, self.archive_bytes() * scale)
+    }
+
+    /// Returns `true` if `count` records with `bytes` bytes of text fit in the current batch.
+    pub(crate) fn has_space(&self, count: usize, bytes: usize) -> bool {
+        // Each text also has a prefix length and a suffix length.
+        self.builder.len() as usize + count <= BATCH_RECORDS_MAX
+            && self.builder.bytes() + bytes + 5 * count
+                <= self.archive_bytes() * self.compression_ratio
+    }
+
+    /// Adds a record to the last run of the current batch, even if the batch outgrows a packet.
+    pub(crate) fn push_beyond_packet(&mut self, record: &Record<'_>) {
+        let added = self.builder.push(record, BATCH_BYTES_MAX);
+        debug_assert!(added, "a group must fit in a batch");
     }
 
     /// Returns `true` if the current batch contains records.

@@ -213,7 +213,7 @@ impl Replica {
     /// replica exited: other peers may still have it in their logs, without the deletions that
     /// followed. If a synchronized replica does exist, anti-entropy copies the skipped values from
     /// it.
-    pub(super) fn accepts_values(&self) -> bool {
+    pub(in crate::replicated) fn accepts_values(&self) -> bool {
         self.has_met_synced || self.shared.is_synced()
     }
 

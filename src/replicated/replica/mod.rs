@@ -65,6 +65,8 @@ const FIRST_ROUND_DELAY: Duration = Duration::from_secs(1);
 const ROUND_BACKOFF: Duration = Duration::from_secs(1);
 /// How often expired values are removed, and unfinished work is retried.
 const TICK: Duration = Duration::from_secs(1);
+/// How often expired values are removed while an extension follows the namespace.
+const FOLLOWED_EXPIRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The number of expired values that one event loop iteration removes: a few milliseconds of work.
 const EXPIRED_PER_ITERATION: usize = 4_096;
 
@@ -147,7 +149,7 @@ impl PendingWrites {
 /// The event loop's state for one open replicated namespace.
 pub(super) struct Replica {
     pub(super) shared: Arc<ReplicaShared>,
-    hasher: KeyHasher,
+    pub(super) hasher: KeyHasher,
     context: CausalContext,
     /// The highest version that this replica has seen, directly or through anti-entropy.
     highest_version: u64,
@@ -173,7 +175,7 @@ pub(super) struct Replica {
     /// When a new member last appeared.
     member_joined_at: Instant,
     /// Expired values are not removed before this, so that one wake-up handles many.
-    expire_at: Instant,
+    pub(super) expire_at: Instant,
     /// When to next check whether previous generations of this peer have ended.
     generation_check_at: Instant,
     /// When the timers other than expiry run next.
@@ -273,6 +275,13 @@ impl Replica {
         let next = (now.wall.as_millis() << VERSION_SHIFT).max(self.highest_version + 1);
         self.highest_version = mark_version(next, keeps_deadline);
         self.highest_version
+    }
+
+    /// Returns the lowest version for a local write that supersedes `version`.
+    pub(super) fn version_after(&mut self, version: u64) -> u64 {
+        let next = mark_version(version + 1, false);
+        self.highest_version = self.highest_version.max(next);
+        next
     }
 
     /// Checks a local write against the size limit. See [`capacity::admit`].
@@ -595,10 +604,7 @@ impl Replica {
         if self.round.is_none() && self.can_bootstrap(node, now) {
             self.mark_synced(node, now);
         }
-        let may_have_more = |member: &MemberState| {
-            matches!(member.role, Role::Unknown | Role::Synced) && member.reconciled_at.is_none()
-        };
-        self.shared.is_recovering.store(self.members.values().any(may_have_more), Relaxed);
+        self.shared.is_recovering.store(self.may_lack_values(), Relaxed);
         has_work |= self.members.values().any(|member| match member.role {
             Role::Unknown | Role::Syncing => true,
             Role::Synced => member.reconciled_at.is_none() || now >= self.next_round_at,
@@ -617,12 +623,21 @@ impl Replica {
         self.wake_at = timers.chain(periodic).fold(now + pause, Instant::min);
     }
 
+    /// Returns whether another replica may have values that this one missed.
+    pub(super) fn may_lack_values(&self) -> bool {
+        self.members.values().any(|member| {
+            matches!(member.role, Role::Unknown | Role::Synced) && member.reconciled_at.is_none()
+        })
+    }
+
     /// Removes expired values, so that they count neither for the size limit nor in fingerprints.
     fn expire(&mut self, now: Instant) {
         let on_discard = |dot| self.context.insert_dot(dot);
         let has_more =
             self.shared.storage.expire(now.as_nanos(), EXPIRED_PER_ITERATION, on_discard);
-        self.expire_at = if has_more { now } else { now + TICK };
+        let is_followed = self.shared.storage.followers().any();
+        let interval = if is_followed { FOLLOWED_EXPIRY_INTERVAL } else { TICK };
+        self.expire_at = if has_more { now } else { now + interval };
     }
 
     /// Asks the members that are unknown or unsynchronized for their role.

@@ -28,6 +28,7 @@ use self::shard::Shard;
 use super::causal_context::Dot;
 use super::entry::{Entry, Stamp};
 use super::expiry::{self, NEVER, tombstone_deadline};
+use super::feed::Followers;
 use super::history::History;
 
 /// The highest bits of a hash select its leaf (W-70).
@@ -62,6 +63,7 @@ pub(crate) struct Storage {
     /// The total size of all tombstones.
     tombstone_bytes: AtomicUsize,
     history: Option<History>,
+    followers: Followers,
 }
 
 pub(super) const fn leaf_of(hash: u64) -> usize {
@@ -88,11 +90,16 @@ impl Storage {
             bytes: AtomicUsize::new(0),
             tombstone_bytes: AtomicUsize::new(0),
             history,
+            followers: Followers::default(),
         }
     }
 
     pub(super) const fn history(&self) -> Option<&History> {
         self.history.as_ref()
+    }
+
+    pub(super) const fn followers(&self) -> &Followers {
+        &self.followers
     }
 
     /// Returns the number of values, including expired ones that [`expire`](Self::expire) has not
@@ -142,6 +149,9 @@ impl Storage {
                 && old.dot() == new.dot()
         };
         if before.len() != after.len() || !before.iter().zip(after.iter()).all(is_same) {
+            if self.followers.any() {
+                self.followers.edited(before, &after);
+            }
             let mut fingerprint_delta = 0;
             for entry in after.as_slice() {
                 fingerprint_delta ^= self.track(entry);
@@ -212,6 +222,7 @@ impl Storage {
             return;
         }
         self.history.iter().for_each(|history| history.record_clear(version));
+        self.followers.cleared();
         // Few entries survive, so rebuilding is cheaper than removing the others one by one.
         let (deadlines, mut removed) = (mem::take(&mut *self.deadlines()), Vec::new());
         for index in 0..SHARDS {
@@ -225,6 +236,7 @@ impl Storage {
                 let kept: Bucket = kept.cloned().collect();
                 if let Some(hash) = kept.first().map(|entry| entry.hash) {
                     let fingerprint = kept.iter().fold(0, |sum, entry| sum ^ self.track(entry));
+                    self.followers.edited(&[], &kept);
                     let position = shard.locate(hash);
                     shard.replace(hash, position, kept, fingerprint);
                 }

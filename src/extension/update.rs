@@ -1,0 +1,123 @@
+//! The values that an extension exchanges with the event loop.
+
+use std::fmt;
+use std::time::Duration;
+
+use thiserror::Error;
+use weft_proto::id::{InvalidName, Origin};
+
+use crate::replicated::Change;
+
+/// Identifies one process in the mesh. A peer that restarts gets a new ID.
+///
+/// All peers order IDs in the same way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MemberId(pub(super) Origin);
+
+impl fmt::Display for MemberId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The writes that a receiver applies before it is given a message.
+///
+/// If the receiver cannot recover some of them, it gets the message with
+/// [`Update::is_recovering`] set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum After {
+    /// None. The message waits only for earlier messages.
+    Nothing,
+    /// The sending peer's own writes, except those of a batch that it is still writing.
+    OwnWrites,
+    /// Also the writes of every other peer, as far as the sender has applied them without a gap.
+    AllWrites,
+}
+
+/// An event on the channel to the extension of the same name on another peer.
+///
+/// After an `Up` or a `Reset`, an extension receives a prefix of the messages that the other sent
+/// after one of its own, in order and exactly once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Event {
+    /// The member has this extension. Messages can be sent to it from now on.
+    Up {
+        /// The member.
+        member: MemberId,
+        /// Its peer name.
+        name: String,
+    },
+    /// Messages in either direction may have been lost, and the channel continues afresh. The other
+    /// side gets `Reset` too, or `Down` and then `Up`.
+    ///
+    /// This happens if a queue overflows, if a message waits five seconds to be delivered, or if
+    /// the member had declared this peer down.
+    Reset(MemberId),
+    /// The member was declared down, has left or restarted, or has dropped its extension. A live
+    /// member that is merely silent stays up.
+    Down(MemberId),
+    /// A message has arrived.
+    Message {
+        /// The sender.
+        from: MemberId,
+        /// The message.
+        message: Vec<u8>,
+    },
+}
+
+impl Event {
+    pub(super) const fn member(&self) -> MemberId {
+        match *self {
+            Self::Up { member, .. }
+            | Self::Reset(member)
+            | Self::Down(member)
+            | Self::Message { from: member, .. } => member,
+        }
+    }
+}
+
+/// What has happened since the previous [`Extension::poll`](super::Extension::poll), and the
+/// current state.
+///
+/// An update ends between two iterations of the event loop. Apply its changes before handling its
+/// events.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Update {
+    /// The changes to followed namespaces, in the order in which this peer applied them.
+    pub changes: Vec<Change>,
+    /// Whether earlier changes are missing, because a namespace has just been followed or too many
+    /// were waiting. Rebuild the index with [`Extension::scan`](super::Extension::scan).
+    pub is_lagged: bool,
+    /// The events of all channels.
+    pub events: Vec<Event>,
+    /// Whether some live member has neither said if it has this extension nor been silent for three
+    /// seconds.
+    pub is_discovering: bool,
+    /// Whether a followed replica may lack values until anti-entropy has run.
+    pub is_recovering: bool,
+    /// The freshness watermark, on the clock of [`Extension::now`](super::Extension::now). Unless
+    /// `is_recovering` is set, the changes so far include every write that members made before it.
+    /// Its advance does not wake the extension.
+    pub horizon: Option<Duration>,
+    /// Whether the mesh has stopped. Nothing is written, sent or received any more.
+    pub is_stopped: bool,
+}
+
+/// An error from [`Mesh::extension`](crate::Mesh::extension).
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ExtensionError {
+    /// The name is invalid. It must follow the rules for namespace names.
+    #[error("cannot open the extension: {0}")]
+    Name(InvalidName),
+    /// This mesh already has an extension with the name.
+    #[error("cannot open the extension {0:?}: it is already open; drop it or use another name")]
+    InUse(String),
+    /// The mesh has no event loop.
+    #[error("cannot open an extension in a standalone mesh; use `Mesh::builder`")]
+    Standalone,
+    /// The mesh has stopped, or runs in another process.
+    #[error("cannot open the extension: this peer has left the mesh")]
+    Stopped,
+}

@@ -1,0 +1,211 @@
+//! Publishes an extension's batch from the event loop, as the send window allows.
+//!
+//! These records bypass the publish queue. The caller numbers and applies all earlier records
+//! before each pass, and those of the pass right after it. No other write can therefore observe
+//! them as pending, and they need no bookkeeping per record.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use weft_proto::id::{KeyHash, Namespace, Origin};
+use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX, KEY_BYTES_MAX};
+use weft_proto::node::Node;
+use weft_proto::time::Now;
+use weft_proto::wire::record::{Record, RecordKind, split_message};
+use weft_proto::wire::value::ValueRecord;
+
+use super::followed::Followed;
+use super::replica::Replica;
+use super::service::ReplicaService;
+use super::write_batch::{Slot, WriteBatch};
+
+/// The most records in one pass, which is a few milliseconds of work.
+const RECORDS_PER_PASS: usize = 4_096;
+
+/// A batch, and how much of it has been published.
+pub(crate) struct BatchWriter {
+    batch: WriteBatch,
+    next_value: usize,
+    next_message: usize,
+    /// The end of the current group, if it is too large to be published as a unit.
+    ungrouped_end: usize,
+    /// The progress of the next value, if it needs fragments and the first has been published.
+    fragments: Option<Fragments>,
+}
+
+struct Fragments {
+    origin: Origin,
+    text_id: u32,
+    next: usize,
+}
+
+/// What the records of the current pass, which are not in storage yet, have changed. It is kept
+/// only if some write of the batch keeps its version.
+#[derive(Default)]
+struct Unapplied {
+    /// The highest version by namespace and key hash.
+    versions: BTreeMap<(usize, u64), u64>,
+    has_clear: bool,
+}
+
+impl BatchWriter {
+    pub(crate) const fn new(batch: WriteBatch) -> Self {
+        Self { batch, next_value: 0, next_message: 0, ungrouped_end: 0, fragments: None }
+    }
+
+    pub(crate) const fn is_done(&self) -> bool {
+        self.next_value == self.batch.values.len() && self.next_message == self.batch.messages.len()
+    }
+
+    /// Returns `false` while the next write is for a replica that would ignore it, because it is
+    /// still looking for a synchronized replica.
+    pub(crate) fn is_ready(&self, service: &ReplicaService, namespaces: &[Followed]) -> bool {
+        self.batch.values.get(self.next_value).is_none_or(|slot| {
+            service.replica(namespaces[slot.namespace].name()).is_some_and(Replica::accepts_values)
+        })
+    }
+
+    /// Publishes further records, and returns their number.
+    pub(crate) fn publish(
+        &mut self,
+        (service, namespaces): (&mut ReplicaService, &[Followed]),
+        node: &mut Node,
+        now: Now,
+    ) -> usize {
+        let (first, mut unapplied) = (self.next_value, Unapplied::default());
+        let can_continue = |node: &Node, count| count < RECORDS_PER_PASS && node.has_room();
+        while let Some(slot) = self.batch.values.get(self.next_value)
+            && can_continue(node, self.next_value - first)
+            && self.is_ready(service, namespaces)
+        {
+            let (namespace, name) = (slot.namespace, namespaces[slot.namespace].name());
+            if is_large(slot) {
+                // A fragmented write is applied after the other records of its wire batch, so it
+                // gets a pass of its own.
+                if self.next_value > first {
+                    break;
+                }
+                return self.publish_fragments(service, name, node, now);
+            }
+            let Some(replica) = service.replica_mut(name) else { break };
+            let is_next = |slot: &Slot| slot.namespace == namespace && !is_large(slot);
+            while self.batch.values.get(self.next_value).is_some_and(is_next)
+                && can_continue(node, self.next_value - first)
+            {
+                let unit = self.next_unit();
+                unit.clone().for_each(|index| self.stamp(index, replica, &mut unapplied, now));
+                self.next_value = unit.end;
+                let WriteBatch { texts, values, .. } = &self.batch;
+                let to_record =
+                    |slot: &Slot| record(RecordKind::Value, name, &texts[slot.text.clone()]);
+                node.publish_together(now, values[unit].iter().map(to_record));
+            }
+        }
+        let mut count = self.next_value - first;
+        while self.next_value == self.batch.values.len()
+            && let Some(slot) = self.batch.messages.get(self.next_message)
+            && can_continue(node, count)
+        {
+            let (name, text) =
+                (namespaces[slot.namespace].name(), &self.batch.texts[slot.text.clone()]);
+            node.publish_more(now, &record(RecordKind::Message, name, text));
+            self.next_message += 1;
+            count += 1;
+        }
+        count
+    }
+
+    /// Returns the next values to publish in one wire batch: a group, or one value of a group that
+    /// exceeds the limits.
+    fn next_unit(&mut self) -> Range<usize> {
+        let start = self.next_value;
+        if start >= self.ungrouped_end {
+            let group = self.group_at(start);
+            let bytes: usize = group.iter().map(|slot| slot.text.len()).sum();
+            let is_uniform = group.iter().all(|slot| slot.namespace == group[0].namespace);
+            if is_uniform && group.len() <= GROUP_KEYS_MAX && bytes <= GROUP_BYTES_MAX {
+                return start..start + group.len();
+            }
+            self.ungrouped_end = start + group.len();
+        }
+        start..start + 1
+    }
+
+    fn group_at(&self, start: usize) -> &[Slot] {
+        self.batch.values[start..]
+            .split_inclusive(|slot| slot.ends_group)
+            .next()
+            .unwrap_or_default()
+    }
+
+    /// Gives a value its version.
+    fn stamp(&mut self, index: usize, replica: &mut Replica, unapplied: &mut Unapplied, now: Now) {
+        let slot = &self.batch.values[index];
+        let text = &mut self.batch.texts[slot.text.clone()];
+        if !self.batch.has_kept_versions {
+            return ValueRecord::stamp(text, replica.next_version(now, false));
+        }
+        let (key, _) = split_message(text);
+        let hash = replica.hasher.hash(key).0;
+        let pending = unapplied.versions.entry((slot.namespace, hash)).or_default();
+        let current = (slot.keeps_version && !unapplied.has_clear).then(|| {
+            let bucket = replica.shared.storage.bucket(hash);
+            let stored = bucket.iter().filter(|entry| entry.key() == key);
+            stored.map(|entry| entry.stamp.version).fold(*pending, u64::max)
+        });
+        let version = match current {
+            Some(current @ 1..) => replica.version_after(current),
+            _ => replica.next_version(now, false),
+        };
+        *pending = version;
+        unapplied.has_clear |= slot.is_clear;
+        ValueRecord::stamp(text, version);
+    }
+
+    /// Publishes further fragments of the next value, and returns their number.
+    fn publish_fragments(
+        &mut self,
+        service: &mut ReplicaService,
+        name: &Namespace,
+        node: &mut Node,
+        now: Now,
+    ) -> usize {
+        if service.has_open_batch() {
+            return 0;
+        }
+        let (index, origin) = (self.next_value, node.origin());
+        // Fragments from different streams cannot be reassembled, so start over in a new one.
+        let mut fragments = match self.fragments.take() {
+            Some(fragments) if fragments.origin == origin => fragments,
+            _ => {
+                let Some(replica) = service.replica_mut(name) else { return 0 };
+                self.stamp(index, replica, &mut Unapplied::default(), now);
+                Fragments { origin, text_id: service.next_text_id(), next: 0 }
+            }
+        };
+        let (text, first) =
+            (&self.batch.texts[self.batch.values[index].text.clone()], fragments.next);
+        while node.has_room()
+            && let Some(fragment) = ValueRecord::piece(text, fragments.text_id, fragments.next)
+        {
+            node.publish_more(now, &record(RecordKind::Value, name, &fragment));
+            fragments.next += 1;
+        }
+        let count = fragments.next - first;
+        if fragments.next == ValueRecord::pieces(text.len()) {
+            service.await_last_fragment(name, text);
+            self.next_value += 1;
+        } else {
+            self.fragments = Some(fragments);
+        }
+        count
+    }
+}
+
+fn is_large(slot: &Slot) -> bool {
+    slot.text.len() > KEY_BYTES_MAX
+}
+
+fn record<'a>(kind: RecordKind, namespace: &'a Namespace, text: &'a [u8]) -> Record<'a> {
+    Record { kind, text: Some(text), ..Record::key(namespace, KeyHash(0)) }
+}

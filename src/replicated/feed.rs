@@ -1,0 +1,236 @@
+//! The change feed: every change to the entries of followed namespaces, in storage order.
+
+use std::fmt;
+use std::mem::take;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use weft_cache::sync::drop_later;
+use weft_proto::wire::record::split_message;
+use weft_proto::wire::value::Tags;
+
+use super::entry::{self, Content, EntryData};
+use super::expiry::NEVER;
+
+/// The most changes that wait for an extension: 16 MiB, and more than a tenth of a second of writes.
+const CHANGES_MAX: usize = 1 << 18;
+/// The most bytes of keys, values and messages that those changes keep alive.
+const CHANGE_BYTES_MAX: usize = 128 << 20;
+
+/// A key with its value and tags.
+///
+/// An entry is one pointer to memory that it shares with the replica, so cloning is cheap and an
+/// index of entries does not copy the data.
+#[derive(Clone)]
+pub struct Entry(EntryData);
+
+const _: () = assert!(size_of::<Option<Entry>>() == size_of::<usize>());
+
+impl Entry {
+    /// Returns an entry and its deadline.
+    pub(super) fn with_deadline(entry: &entry::Entry) -> (Self, Option<Duration>) {
+        let deadline = (entry.deadline != NEVER).then(|| Duration::from_nanos(entry.deadline));
+        (Self(entry.data().clone()), deadline)
+    }
+
+    /// Returns the key.
+    #[inline]
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        Content::of(&self.0).key
+    }
+
+    /// Returns the value.
+    #[inline]
+    #[must_use]
+    pub fn value(&self) -> &[u8] {
+        Content::of(&self.0).value
+    }
+
+    /// Returns the tags, in the order in which they were written.
+    #[inline]
+    pub fn tags(&self) -> impl Iterator<Item = &[u8]> {
+        Tags::read(Content::of(&self.0).tags).unwrap_or_default().iter()
+    }
+}
+
+impl fmt::Debug for Entry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Entry")
+            .field("key", &format_args!("{}", self.key().escape_ascii()))
+            .field("value_len", &self.value().len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// A change to a followed namespace.
+#[derive(Clone, Debug)]
+pub struct Change {
+    /// The number that [`Extension::follow`](crate::extension::Extension::follow) returned.
+    pub namespace: usize,
+    /// Whether a batch of this extension made the change.
+    pub is_own: bool,
+    /// What changed.
+    pub kind: ChangeKind,
+}
+
+/// The effect of a [`Change`].
+#[derive(Clone, Debug)]
+pub enum ChangeKind {
+    /// A key has a new entry or a new deadline, which is measured on the clock of
+    /// [`Extension::now`](crate::extension::Extension::now).
+    Set(Entry, Option<Duration>),
+    /// This entry was deleted or has expired.
+    Removed(Entry),
+    /// All entries were deleted. Those that are newer than the deletion follow as `Set`.
+    Cleared,
+    /// A message was published in the namespace.
+    Published {
+        /// The key that the message was published under.
+        key: Box<[u8]>,
+        /// The message.
+        message: Box<[u8]>,
+    },
+}
+
+impl ChangeKind {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Set(entry, _) | Self::Removed(entry) => entry.0.slice.len(),
+            Self::Cleared => 0,
+            Self::Published { key, message } => key.len() + message.len(),
+        }
+    }
+}
+
+/// A bounded list of consecutive changes.
+#[derive(Debug, Default)]
+pub(crate) struct Changes {
+    pub(crate) list: Vec<Change>,
+    bytes: usize,
+    /// Whether changes before those in the list were dropped.
+    pub(crate) is_lagged: bool,
+}
+
+impl Changes {
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.list.is_empty() && !self.is_lagged
+    }
+
+    /// Appends later changes.
+    pub(crate) fn append(&mut self, mut later: Self) {
+        if later.is_lagged {
+            self.discard();
+        }
+        if self.list.is_empty() {
+            self.list = later.list;
+        } else {
+            self.list.append(&mut later.list);
+        }
+        self.grow(later.bytes);
+    }
+
+    fn grow(&mut self, bytes: usize) {
+        self.bytes += bytes;
+        if self.list.len() > CHANGES_MAX || self.bytes > CHANGE_BYTES_MAX {
+            self.discard();
+        }
+    }
+
+    fn discard(&mut self) {
+        drop_later(take(&mut self.list));
+        (self.bytes, self.is_lagged) = (0, true);
+    }
+}
+
+/// The changes of one extension's namespaces during the current iteration of the event loop.
+#[derive(Debug, Default)]
+pub(crate) struct Feed {
+    staged: Mutex<Changes>,
+    /// Whether the event loop is applying the extension's batch. Relaxed: only it changes storage.
+    is_own: AtomicBool,
+}
+
+impl Feed {
+    pub(crate) fn take(&self) -> Changes {
+        take(&mut self.staged())
+    }
+
+    pub(crate) fn set_own(&self, is_own: bool) {
+        self.is_own.store(is_own, Relaxed);
+    }
+
+    fn push(&self, namespace: usize, kind: ChangeKind) {
+        let (mut staged, bytes) = (self.staged(), kind.bytes());
+        staged.list.push(Change { namespace, is_own: self.is_own.load(Relaxed), kind });
+        staged.grow(bytes);
+    }
+
+    fn staged(&self) -> MutexGuard<'_, Changes> {
+        self.staged.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The feeds that follow one namespace, each with its number for the namespace.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    feeds: Mutex<Vec<(Arc<Feed>, usize)>>,
+    /// Whether there are any. Relaxed: only the event loop changes storage and followers.
+    is_followed: AtomicBool,
+}
+
+impl Followers {
+    #[inline]
+    pub(super) fn any(&self) -> bool {
+        self.is_followed.load(Relaxed)
+    }
+
+    pub(super) fn add(&self, feed: &Arc<Feed>, namespace: usize) {
+        self.feeds().push((Arc::clone(feed), namespace));
+        self.is_followed.store(true, Relaxed);
+    }
+
+    pub(super) fn remove(&self, feed: &Arc<Feed>) {
+        let mut feeds = self.feeds();
+        feeds.retain(|(other, _)| !Arc::ptr_eq(other, feed));
+        self.is_followed.store(!feeds.is_empty(), Relaxed);
+    }
+
+    /// Reports the difference between two states of the entries with one hash.
+    #[inline(never)]
+    pub(super) fn edited(&self, before: &[entry::Entry], after: &[entry::Entry]) {
+        for old in before.iter().filter(|old| !old.is_tombstone) {
+            if !after.iter().any(|new| !new.is_tombstone && new.name() == old.name()) {
+                self.push(|| ChangeKind::Removed(Entry(old.data().clone())));
+            }
+        }
+        for new in after.iter().filter(|new| !new.is_tombstone) {
+            if new.find_in(before).is_none_or(|old| old.deadline != new.deadline) {
+                self.push(|| {
+                    let (entry, deadline) = Entry::with_deadline(new);
+                    ChangeKind::Set(entry, deadline)
+                });
+            }
+        }
+    }
+
+    pub(super) fn cleared(&self) {
+        self.push(|| ChangeKind::Cleared);
+    }
+
+    /// Reports the text of a message record.
+    pub(super) fn published(&self, text: &[u8]) {
+        let (key, message) = split_message(text);
+        self.push(|| ChangeKind::Published { key: key.into(), message: message.into() });
+    }
+
+    fn push(&self, kind: impl Fn() -> ChangeKind) {
+        self.feeds().iter().for_each(|(feed, namespace)| feed.push(*namespace, kind()));
+    }
+
+    fn feeds(&self) -> MutexGuard<'_, Vec<(Arc<Feed>, usize)>> {
+        self.feeds.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

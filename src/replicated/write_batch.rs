@@ -1,0 +1,191 @@
+//! An extension's batch of writes, encoded as record texts.
+
+use std::fmt;
+use std::ops::Range;
+use std::time::Duration;
+
+use weft_cache::TAGS_MAX;
+use weft_proto::limits;
+use weft_proto::wire::bytes::Write as _;
+use weft_proto::wire::value::{
+    Tags, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX, ValueChange, ValueRecord,
+};
+
+use super::error::ReplicatedError;
+use super::write::ttl_millis;
+use crate::types::{PublishError, check_tag};
+
+/// The maximum combined size of the key and the message in [`WriteBatch::publish`].
+pub const PUBLISH_BYTES_MAX: usize = limits::KEY_BYTES_MAX - size_of::<u16>();
+
+/// Options for [`WriteBatch::set`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SetOptions<'a> {
+    /// The time to live, rounded up to milliseconds. By default the value does not expire.
+    pub ttl: Option<Duration>,
+    /// Up to 64 tags of 1 to 256 bytes each.
+    pub tags: &'a [&'a [u8]],
+    /// Gives the write the lowest version that supersedes the key's current entry on this peer, so
+    /// that concurrent writes and deletions on other peers win. Use it to change only the time to
+    /// live.
+    pub keeps_version: bool,
+}
+
+/// Writes to followed namespaces, which [`Extension::write`](crate::extension::Extension::write)
+/// applies in order.
+///
+/// A batch can have any size. Namespaces are identified by the numbers that
+/// [`Extension::follow`](crate::extension::Extension::follow) returned. A method that fails leaves
+/// the batch unchanged.
+#[derive(Default)]
+pub struct WriteBatch {
+    /// The texts of all records.
+    pub(super) texts: Vec<u8>,
+    pub(super) values: Vec<Slot>,
+    pub(super) messages: Vec<Slot>,
+    pub(super) has_kept_versions: bool,
+    /// A buffer for encoding tags.
+    tags: Vec<u8>,
+}
+
+/// One record of a batch.
+pub(super) struct Slot {
+    pub(super) namespace: usize,
+    pub(super) text: Range<usize>,
+    pub(super) is_clear: bool,
+    pub(super) keeps_version: bool,
+    pub(super) ends_group: bool,
+}
+
+impl Slot {
+    const fn new(namespace: usize, text: Range<usize>) -> Self {
+        Self { namespace, text, is_clear: false, keeps_version: false, ends_group: false }
+    }
+}
+
+impl WriteBatch {
+    /// Sets the value of `key`.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ReplicatedError::KeyLength`], [`ReplicatedError::TooLong`] or
+    /// [`ReplicatedError::Ttl`] if a limit is exceeded, and [`ReplicatedError::Publish`] if the
+    /// tags are invalid.
+    pub fn set(
+        &mut self,
+        namespace: usize,
+        key: &[u8],
+        value: &[u8],
+        options: SetOptions<'_>,
+    ) -> Result<(), ReplicatedError> {
+        let SetOptions { ttl, tags, keeps_version } = options;
+        let lives_ms = ttl.map_or(Ok(0), ttl_millis)?;
+        if tags.len() > TAGS_MAX {
+            return Err(PublishError::TooManyTags { tags: tags.len(), max: TAGS_MAX }.into());
+        }
+        self.tags.clear();
+        for tag in tags {
+            check_tag(tag)?;
+            self.tags.put_u16(u16::try_from(tag.len()).expect("invariant: the tag was checked"));
+            self.tags.extend_from_slice(tag);
+        }
+        let tags = Tags::read(&self.tags).expect("invariant: the tags were just encoded");
+        let text = encode(&mut self.texts, key, ValueChange::Set { lives_ms, tags, value })?;
+        self.values.push(Slot { keeps_version, ..Slot::new(namespace, text) });
+        self.has_kept_versions |= keeps_version;
+        Ok(())
+    }
+
+    /// Deletes `key`. Deleting a missing key is not an error.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ReplicatedError::KeyLength`] if the key is too long.
+    pub fn delete(&mut self, namespace: usize, key: &[u8]) -> Result<(), ReplicatedError> {
+        let text = encode(&mut self.texts, key, ValueChange::Delete)?;
+        self.values.push(Slot::new(namespace, text));
+        Ok(())
+    }
+
+    /// Deletes all keys of a namespace.
+    pub fn clear(&mut self, namespace: usize) {
+        let text = encode(&mut self.texts, &[], ValueChange::Clear);
+        let text = text.expect("invariant: the record has no key or value");
+        self.values.push(Slot { is_clear: true, ..Slot::new(namespace, text) });
+    }
+
+    /// Publishes a message, like [`Mesh::publish`](crate::Mesh::publish), after all writes of the
+    /// batch.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`PublishError::MessageTooLong`] above [`PUBLISH_BYTES_MAX`].
+    pub fn publish(
+        &mut self,
+        namespace: usize,
+        key: &[u8],
+        message: &[u8],
+    ) -> Result<(), PublishError> {
+        let (len, max, start) = (key.len() + message.len(), PUBLISH_BYTES_MAX, self.texts.len());
+        let key_len = u16::try_from(key.len()).ok().filter(|_| len <= max);
+        self.texts.put_u16(key_len.ok_or(PublishError::MessageTooLong { len, max })?);
+        self.texts.extend_from_slice(key);
+        self.texts.extend_from_slice(message);
+        self.messages.push(Slot::new(namespace, start..self.texts.len()));
+        Ok(())
+    }
+
+    /// Ends a group: the writes since the previous call, or since the start of the batch.
+    ///
+    /// A group of at most 256 writes and 60 KiB in one namespace travels as a unit, so other
+    /// extensions get all of it in one update. That does not hold for values that a replica
+    /// recovers by anti-entropy.
+    pub fn end_group(&mut self) {
+        if let Some(last) = self.values.last_mut() {
+            last.ends_group = true;
+        }
+    }
+
+    /// Returns `true` if the batch has no writes and no messages.
+    #[must_use]
+    pub const fn is_empty(&self) -> bool {
+        self.texts.is_empty()
+    }
+
+    /// Returns the encoded size of the writes and messages.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.texts.len()
+    }
+
+    /// Returns whether all namespace numbers are below `count`.
+    pub(crate) fn is_within(&self, count: usize) -> bool {
+        self.values.iter().chain(&self.messages).all(|slot| slot.namespace < count)
+    }
+}
+
+impl fmt::Debug for WriteBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WriteBatch")
+            .field("writes", &self.values.len())
+            .field("messages", &self.messages.len())
+            .finish_non_exhaustive()
+    }
+}
+
+/// Appends the text of a record, whose version the event loop fills in. Returns its place.
+fn encode(
+    texts: &mut Vec<u8>,
+    key: &[u8],
+    change: ValueChange<'_>,
+) -> Result<Range<usize>, ReplicatedError> {
+    if key.len() > VALUE_KEY_BYTES_MAX {
+        return Err(ReplicatedError::KeyLength { len: key.len(), max: VALUE_KEY_BYTES_MAX });
+    }
+    let start = texts.len();
+    let value_len = if let ValueChange::Set { value, .. } = change { value.len() } else { 0 };
+    match (ValueRecord { version: 1, key, of: None, change }).put(texts) {
+        Some(()) => Ok(start..texts.len()),
+        None => Err(ReplicatedError::TooLong { len: key.len() + value_len, max: VALUE_BYTES_MAX }),
+    }
+}
