@@ -154,6 +154,13 @@ fn parser_yields_no_arguments_for_empty_requests() {
 }
 
 #[test]
+fn parser_forgets_its_progress_after_each_request() {
+    let input = b"*1\r\n$1\r\na\r\n\nlong line\n*1\r\n$1\r\nb\r\nc\n";
+    assert_eq!(parse(input).requests.len(), 5);
+    hostile::requests(input);
+}
+
+#[test]
 fn parser_does_not_rescan_an_incomplete_request() {
     // Damage to the checked part goes unnoticed only if the parser does not read it again.
     for (first, second) in
