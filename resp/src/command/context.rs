@@ -1,0 +1,70 @@
+//! What a command handler works with.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::error::Error;
+use crate::acl::Permissions;
+use crate::config::Config;
+use crate::keyspace::Keyspace;
+use crate::protocol::Reply;
+
+pub(crate) struct Context<'a> {
+    pub(crate) keys: &'a mut Keyspace,
+    pub(crate) reply: &'a mut Reply,
+    pub(crate) rng: &'a mut fastrand::Rng,
+    pub(crate) permissions: &'a Permissions,
+    pub(crate) config: &'a Config,
+    /// Counts the matching subscriptions on the client's agent, given a channel and whether it is a
+    /// shard channel.
+    pub(crate) subscribers: &'a dyn Fn(&[u8], bool) -> usize,
+    pub(crate) effects: &'a mut Effects,
+}
+
+/// What the engine and a command tell each other, besides arguments and the reply.
+#[derive(Debug, Default)]
+pub(crate) struct Effects {
+    pub(crate) block: Option<Block>,
+    /// Set by the engine if commands that need the leader must fail, to their error.
+    pub(crate) write_refusal: Option<Error>,
+    /// The keys that read-only commands have named, if the client tracks its reads.
+    pub(crate) read_keys: Option<Vec<Box<[u8]>>>,
+}
+
+/// The wait of a blocking command that found nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Block {
+    pub(crate) keys: Vec<Vec<u8>>,
+    pub(crate) timeout: Option<Duration>,
+}
+
+impl Context<'_> {
+    /// Asks to run the command again once one of `keys` has changed.
+    ///
+    /// The handler must also write the reply that applies where a client cannot wait: in a
+    /// transaction or a script.
+    pub(crate) fn block(&mut self, keys: &[&[u8]], timeout: Option<Duration>) {
+        let keys = keys.iter().map(|key| key.to_vec()).collect();
+        self.effects.block = Some(Block { keys, timeout });
+    }
+
+    /// Returns whether the reply has outgrown a client's output buffer. A handler whose reply can
+    /// exceed the stored data must then stop, and the dispatcher replaces the reply with an error.
+    pub(crate) const fn reply_is_full(&self) -> bool {
+        self.reply.bytes.len() > self.config.max_output_bytes
+    }
+
+    /// Returns a context that writes to another reply.
+    pub(crate) const fn with_reply<'b>(&'b mut self, reply: &'b mut Reply) -> Context<'b> {
+        Context {
+            keys: self.keys,
+            reply,
+            rng: self.rng,
+            permissions: self.permissions,
+            config: self.config,
+            subscribers: self.subscribers,
+            effects: self.effects,
+        }
+    }
+}

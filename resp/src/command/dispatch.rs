@@ -1,0 +1,101 @@
+//! Runs a data command, after the checks that all of them share.
+
+use super::args::{check_len, check_value_len};
+use super::context::Context;
+use super::error::Error;
+use super::spec::Spec;
+use crate::acl::{Categories, Permissions};
+use crate::keyspace::KEY_BYTES_MAX;
+
+/// The most bytes of writes that may wait for the mesh before further ones are refused. The engine
+/// pauses clients far earlier, so only a single script or transaction can reach this.
+const JOURNAL_BYTES_MAX: usize = 256 << 20;
+
+/// Returns whether a command must run on the leader.
+pub(crate) fn needs_leader(spec: &Spec) -> bool {
+    spec.is_write() || spec.is(Categories::PUBSUB)
+}
+
+/// Checks the arity of a command, and that the user may run it.
+pub(crate) fn admit<H: Copy>(
+    spec: &Spec<H>,
+    args: &[&[u8]],
+    permissions: &Permissions,
+) -> Result<(), Error> {
+    if !spec.accepts_arity(args.len()) {
+        return Err(Error::arity(spec.name));
+    }
+    if permissions.is_unrestricted() {
+        return Ok(());
+    }
+    if !permissions.allows_command(spec.name, args.get(1).copied(), spec.categories()) {
+        let name = spec.name;
+        return Err(Error::new(format!(
+            "NOPERM this user has no permissions to run the '{name}' command"
+        )));
+    }
+    if !spec.keys_in(args).all(|key| permissions.allows_key(key)) {
+        return Err(Error::fixed(
+            "NOPERM this user has no permissions to access one of the keys used as arguments",
+        ));
+    }
+    let channels = match spec.name {
+        "publish" | "spublish" => &args[1..2],
+        "subscribe" | "psubscribe" | "ssubscribe" => &args[1..],
+        _ => &[],
+    };
+    let is_pattern = spec.name == "psubscribe";
+    if !channels.iter().all(|channel| permissions.allows_channel(channel, is_pattern)) {
+        return Err(Error::fixed(
+            "NOPERM this user has no permissions to access one of the channels used as arguments",
+        ));
+    }
+    Ok(())
+}
+
+/// Runs a command. After an error, the reply is unchanged.
+pub(crate) fn execute(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
+    admit(spec, args, cx.permissions)?;
+    if needs_leader(spec) {
+        admit_write(cx, spec, args)?;
+    }
+    let (start, is_read) = (cx.reply.bytes.len(), spec.is(Categories::READ));
+    cx.keys.counts_lookups = is_read;
+    let mut result = (spec.handler)(cx, args);
+    cx.keys.commit();
+    // An error would hide that a write took effect. Its client is disconnected instead.
+    if result.is_ok() && !spec.is_write() && cx.reply_is_full() {
+        let max = cx.config.max_output_bytes;
+        result = Err(Error::new(format!(
+            "ERR the reply exceeds the output limit of {max} bytes; request less at a time"
+        )));
+    }
+    if result.is_err() {
+        cx.reply.bytes.truncate(start);
+    } else if is_read && let Some(read_keys) = &mut cx.effects.read_keys {
+        read_keys.extend(spec.keys_in(args).map(Box::from));
+    }
+    result
+}
+
+fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
+    if let Some(refusal) = &cx.effects.write_refusal {
+        return Err(refusal.clone());
+    }
+    if args.iter().any(|arg| arg.len() > KEY_BYTES_MAX) {
+        spec.keys_in(args).try_for_each(|key| check_len("key", key.len(), KEY_BYTES_MAX))?;
+        args.iter().try_for_each(|arg| check_value_len(arg.len()))?;
+    }
+    if cx.keys.journal().bytes() > JOURNAL_BYTES_MAX {
+        return Err(Error::new(format!(
+            "OOM the script or transaction has written more than {JOURNAL_BYTES_MAX} bytes; split it"
+        )));
+    }
+    if spec.is_growing()
+        && let Some(max_bytes) = cx.config.max_memory
+        && !cx.keys.make_room(max_bytes, cx.config.eviction)
+    {
+        return Err(Error::fixed("OOM command not allowed when used memory > 'maxmemory'."));
+    }
+    Ok(())
+}

@@ -1,0 +1,39 @@
+//! `PING`, `PUBLISH` and `SPUBLISH`, which also run in transactions and scripts.
+
+use weft::extension::PUBLISH_BYTES_MAX;
+
+use super::args::is;
+use super::context::Context;
+use super::error::Error;
+use super::spec::Spec;
+use crate::acl::Categories;
+
+pub(super) const COMMANDS: &[Spec] = &[
+    Spec::new("ping", -1, Categories::CONNECTION, ping).fast(),
+    Spec::new("publish", 3, Categories::PUBSUB, publish).fast(),
+    Spec::new("spublish", 3, Categories::PUBSUB, publish).fast(),
+];
+
+fn ping(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    match args {
+        [_] => cx.reply.status("PONG"),
+        [_, message] => cx.reply.bulk(message),
+        _ => return Err(Error::arity("ping")),
+    }
+    Ok(())
+}
+
+/// Runs on the leader, so that subscribers see the writes that preceded a message.
+fn publish(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let (channel, message) = (args[1], args[2]);
+    let is_shard = is(args[0], "spublish");
+    if !cx.keys.publish(channel, is_shard, message) {
+        let len = channel.len() + message.len();
+        return Err(Error::new(format!(
+            "ERR channel and message of {len} bytes exceed the maximum allowed size of \
+             {PUBLISH_BYTES_MAX} bytes; store the data in a key and publish its name"
+        )));
+    }
+    cx.reply.integer((cx.subscribers)(channel, is_shard));
+    Ok(())
+}

@@ -1,0 +1,39 @@
+//! The commands that read or change data, by family.
+//!
+//! They know nothing of connections or leadership, so the same code runs for a local client, a
+//! forwarded request, a transaction and a script. To add a command, add a [`Spec`] to its family.
+
+pub(crate) mod args;
+mod context;
+mod dispatch;
+mod error;
+mod spec;
+mod table;
+#[cfg(test)]
+pub(crate) mod testing;
+
+mod message;
+
+use std::sync::LazyLock;
+
+pub(crate) use self::context::{Block, Context, Effects};
+pub(crate) use self::dispatch::{admit, execute, needs_leader};
+pub(crate) use self::error::Error;
+pub(crate) use self::spec::{Handler, KeyPositions, Spec, numkeys_at};
+pub(crate) use self::table::CommandTable;
+
+const FAMILIES: &[&[Spec]] = &[
+    // Strings and keys.
+    message::COMMANDS,
+    // Collections.
+];
+
+/// Returns all data commands.
+pub(crate) fn all() -> impl Iterator<Item = &'static Spec> {
+    FAMILIES.iter().copied().flatten()
+}
+
+pub(crate) fn find(name: &[u8]) -> Option<&'static Spec> {
+    static TABLE: LazyLock<CommandTable<Handler>> = LazyLock::new(|| CommandTable::new(all()));
+    TABLE.find(name)
+}

@@ -1,0 +1,26 @@
+//! The view of a collection as replicated elements, each with a name and a value.
+
+use super::edit_log::EditLog;
+
+/// A collection whose elements are replicated one by one.
+///
+/// | Type | Name | Value |
+/// | --- | --- | --- |
+/// | Hash | The field | Its value |
+/// | Set | The member | Empty |
+/// | Sorted set | The member | The score, as a big-endian `f64` |
+/// | List | The position, as a big-endian `u64` | The item |
+pub(crate) trait Elements {
+    /// Returns the number of elements.
+    fn len(&self) -> usize;
+
+    fn log(&self) -> &EditLog;
+
+    fn log_mut(&mut self) -> &mut EditLog;
+
+    /// Sets or removes an element that another agent changed. Changes arrive in any order, and
+    /// malformed ones are ignored.
+    fn apply(&mut self, name: &[u8], value: Option<&[u8]>);
+
+    fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8]));
+}

@@ -1,0 +1,107 @@
+//! The hash type: a map from fields to values, in insertion order while it is small.
+
+use indexmap::IndexMap;
+
+use super::edit_log::EditLog;
+use super::elements::Elements;
+
+/// The largest hash that keeps its order on removal and is scanned in one step. Applications rely
+/// on both because Redis stores a hash of up to this size as a flat array.
+const SMALL_LEN_MAX: usize = 512;
+
+/// A Redis hash. Each field is replicated as one element.
+#[derive(Debug, Default)]
+pub(crate) struct Hash {
+    fields: IndexMap<Box<[u8]>, Box<[u8]>>,
+    log: EditLog,
+}
+
+impl Hash {
+    pub(crate) fn len(&self) -> usize {
+        self.fields.len()
+    }
+
+    pub(crate) fn get(&self, field: &[u8]) -> Option<&[u8]> {
+        self.fields.get(field).map(|value| &**value)
+    }
+
+    /// Returns the field and value at `index`, which must be below [`Self::len`].
+    pub(crate) fn at(&self, index: usize) -> (&[u8], &[u8]) {
+        let entry = self.fields.get_index(index);
+        let (field, value) = entry.expect("the index is below the length");
+        (field, value)
+    }
+
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
+        (0..self.len()).map(|index| self.at(index))
+    }
+
+    /// Sets a field and returns whether it is new.
+    pub(crate) fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
+        if let Some(old) = self.fields.get_mut(field) {
+            self.log.set(field, value, Some(old.len()));
+            *old = value.into();
+            return false;
+        }
+        self.log.set(field, value, None);
+        self.fields.insert(field.into(), value.into());
+        true
+    }
+
+    /// Removes a field and returns whether it existed.
+    pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
+        let removed = if self.len() <= SMALL_LEN_MAX {
+            self.fields.shift_remove(field)
+        } else {
+            self.fields.swap_remove(field)
+        };
+        let Some(value) = removed else { return false };
+        self.log.remove(field, value.len());
+        true
+    }
+
+    /// Returns the indexes that one step of a scan visits. Their start is the next cursor.
+    pub(crate) fn scan(&self, cursor: u64, count: usize) -> std::ops::Range<usize> {
+        scan_step(self.len(), cursor, count)
+    }
+}
+
+/// Returns the indexes that one step of a scan visits in an index map of `len` elements.
+///
+/// A scan moves from the end to the start. Removal only ever moves elements toward the start, so
+/// an element that stays may be visited twice but is never missed.
+pub(super) fn scan_step(len: usize, cursor: u64, count: usize) -> std::ops::Range<usize> {
+    if len <= SMALL_LEN_MAX {
+        return 0..len;
+    }
+    let end = match usize::try_from(cursor) {
+        Ok(0) | Err(_) => len,
+        Ok(cursor) => cursor.min(len),
+    };
+    end.saturating_sub(count)..end
+}
+
+impl Elements for Hash {
+    fn len(&self) -> usize {
+        self.fields.len()
+    }
+
+    fn log(&self) -> &EditLog {
+        &self.log
+    }
+
+    fn log_mut(&mut self) -> &mut EditLog {
+        &mut self.log
+    }
+
+    fn apply(&mut self, name: &[u8], value: Option<&[u8]>) {
+        match value {
+            Some(value) => self.insert(name, value),
+            None => self.remove(name),
+        };
+    }
+
+    fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        self.iter().for_each(|(field, value)| visit(field, value));
+    }
+}

@@ -1,0 +1,211 @@
+//! The list type: items ordered by sparse positions.
+//!
+//! An item is replicated under its position, so a push, a pop or a removal changes one element
+//! however long the list is. An insertion takes a position between its neighbours, and relabels a
+//! few successors when there is none left (Dietz and Sleator's order maintenance).
+
+use std::collections::BTreeMap;
+use std::ops::{Bound, Range};
+
+use super::edit_log::EditLog;
+use super::elements::Elements;
+
+/// The position of a list's first item, with equal space on both sides.
+const ORIGIN: u64 = 1 << 63;
+
+/// The distance between pushed items. It allows 16 insertions at one point before any item moves,
+/// and 2^47 pushes in one direction before the whole list is renumbered.
+const GAP: u64 = 1 << 16;
+
+/// One end of a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    Left,
+    Right,
+}
+
+/// A Redis list.
+#[derive(Debug, Default)]
+pub(crate) struct List {
+    items: BTreeMap<u64, Box<[u8]>>,
+    log: EditLog,
+}
+
+impl List {
+    pub(crate) fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &[u8]> + ExactSizeIterator {
+        self.items.values().map(|item| &**item)
+    }
+
+    /// Returns the items at `indexes`, which are reached from the nearer end.
+    pub(crate) fn range(&self, indexes: Range<usize>) -> impl Iterator<Item = &[u8]> {
+        let first = self.position(indexes.start);
+        let items = first.into_iter().flat_map(|first| self.items.range(first..));
+        items.take(indexes.len()).map(|(_, item)| &**item)
+    }
+
+    pub(crate) fn push(&mut self, end: End, item: &[u8]) {
+        let position = self.position_beyond(end).unwrap_or_else(|| {
+            self.renumber();
+            let position = self.position_beyond(end);
+            position.expect("a renumbered list has space at both ends")
+        });
+        self.put(position, item.into());
+    }
+
+    pub(crate) fn pop(&mut self, end: End) -> Option<Box<[u8]>> {
+        self.take(self.position_at(end)?)
+    }
+
+    /// Replaces the item at `index` and returns whether there is one.
+    pub(crate) fn replace(&mut self, index: usize, item: &[u8]) -> bool {
+        let Some(position) = self.position(index) else {
+            return false;
+        };
+        self.put(position, item.into());
+        true
+    }
+
+    /// Inserts an item so that it has the given index, or at the right end if that is too large.
+    pub(crate) fn insert(&mut self, index: usize, item: &[u8]) {
+        if index == 0 {
+            return self.push(End::Left, item);
+        }
+        let Some(base) = self.position(index - 1) else {
+            return self.push(End::Right, item);
+        };
+        let Some((step, crowded)) = self.space_after(base) else {
+            self.renumber();
+            return self.insert(index, item);
+        };
+        let moved: Vec<_> = crowded.into_iter().filter_map(|p| self.take(p)).collect();
+        let mut position = base;
+        for item in std::iter::once(item.into()).chain(moved) {
+            position += step;
+            self.put(position, item);
+        }
+    }
+
+    /// Removes up to `limit` items equal to `item`, nearest to `from` first, and counts them.
+    pub(crate) fn remove_equal(&mut self, item: &[u8], from: End, limit: usize) -> usize {
+        let equal = self.items.iter().filter(|(_, other)| ***other == *item);
+        let equal = equal.map(|(position, _)| *position);
+        let positions: Vec<_> = match from {
+            End::Left => equal.take(limit).collect(),
+            End::Right => equal.rev().take(limit).collect(),
+        };
+        for &position in &positions {
+            self.take(position);
+        }
+        positions.len()
+    }
+
+    /// Removes every item outside `indexes`.
+    pub(crate) fn trim(&mut self, indexes: Range<usize>) {
+        for _ in indexes.end..self.len() {
+            self.pop(End::Right);
+        }
+        for _ in 0..indexes.start.min(self.len()) {
+            self.pop(End::Left);
+        }
+    }
+
+    fn position(&self, index: usize) -> Option<u64> {
+        let from_right = self.len().checked_sub(index)?.checked_sub(1)?;
+        if index <= from_right {
+            self.items.keys().nth(index).copied()
+        } else {
+            self.items.keys().nth_back(from_right).copied()
+        }
+    }
+
+    fn position_at(&self, end: End) -> Option<u64> {
+        let entry = match end {
+            End::Left => self.items.first_key_value(),
+            End::Right => self.items.last_key_value(),
+        };
+        entry.map(|(position, _)| *position)
+    }
+
+    /// Returns the position for a push, unless the positions at that end are exhausted.
+    fn position_beyond(&self, end: End) -> Option<u64> {
+        match (self.position_at(end), end) {
+            (None, _) => Some(ORIGIN),
+            (Some(first), End::Left) => first.checked_sub(GAP),
+            (Some(last), End::Right) => last.checked_add(GAP),
+        }
+    }
+
+    /// Finds the successors of `base` that must move for an insertion, and the distance at which to
+    /// place the new item and them. The more items move, the larger the distance has to be, which
+    /// keeps the amortised number of moves logarithmic.
+    fn space_after(&self, base: u64) -> Option<(u64, Vec<u64>)> {
+        let mut crowded = Vec::new();
+        let mut placed = 1;
+        for (&position, _) in self.items.range((Bound::Excluded(base), Bound::Unbounded)) {
+            let step = (position - base) / (placed + 1);
+            if step >= placed {
+                return Some((step, crowded));
+            }
+            crowded.push(position);
+            placed += 1;
+        }
+        base.checked_add(placed.checked_mul(GAP)?)?;
+        Some((GAP, crowded))
+    }
+
+    /// Moves all items back to the middle of the position space.
+    fn renumber(&mut self) {
+        let items: Vec<_> = std::iter::from_fn(|| self.pop(End::Left)).collect();
+        let mut position = ORIGIN;
+        for item in items {
+            self.put(position, item);
+            position += GAP;
+        }
+    }
+
+    fn put(&mut self, position: u64, item: Box<[u8]>) {
+        let old_len = self.items.get(&position).map(|old| old.len());
+        self.log.set(&position.to_be_bytes(), &item, old_len);
+        self.items.insert(position, item);
+    }
+
+    fn take(&mut self, position: u64) -> Option<Box<[u8]>> {
+        let item = self.items.remove(&position)?;
+        self.log.remove(&position.to_be_bytes(), item.len());
+        Some(item)
+    }
+}
+
+impl Elements for List {
+    fn len(&self) -> usize {
+        self.items.len()
+    }
+
+    fn log(&self) -> &EditLog {
+        &self.log
+    }
+
+    fn log_mut(&mut self) -> &mut EditLog {
+        &mut self.log
+    }
+
+    fn apply(&mut self, name: &[u8], value: Option<&[u8]>) {
+        let Ok(position) = name.try_into().map(u64::from_be_bytes) else {
+            return;
+        };
+        match value {
+            Some(item) => self.put(position, item.into()),
+            None => drop(self.take(position)),
+        }
+    }
+
+    fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        for (position, item) in &self.items {
+            visit(&position.to_be_bytes(), item);
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Hashes, sets, lists and sorted sets, in the form in which commands use them.
+
+mod edit_log;
+mod elements;
+mod hash;
+mod list;
+mod set;
+mod sorted_set;
+
+pub(crate) use self::elements::Elements;
+pub(crate) use self::hash::*;
+pub(crate) use self::list::*;
+pub(crate) use self::set::*;
+pub(crate) use self::sorted_set::*;
+use super::layout::Kind;
+
+/// One of the four collection types.
+pub(crate) trait Collection: Elements + Default {
+    const KIND: Kind;
+
+    fn wrap(self) -> AnyCollection;
+    fn downcast(any: &AnyCollection) -> Option<&Self>;
+    fn downcast_mut(any: &mut AnyCollection) -> Option<&mut Self>;
+}
+
+macro_rules! collections {
+    ($($name:ident),*) => {
+        /// A collection of any type.
+        #[derive(Debug)]
+        pub(crate) enum AnyCollection {
+            $($name(Box<$name>)),*
+        }
+
+        impl AnyCollection {
+            /// Returns an empty collection, or `None` if `kind` is not a collection type.
+            pub(super) fn new(kind: Kind) -> Option<Self> {
+                match kind {
+                    Kind::String => None,
+                    $(Kind::$name => Some(Self::$name(Box::default()))),*
+                }
+            }
+
+            pub(super) const fn kind(&self) -> Kind {
+                match self {
+                    $(Self::$name(_) => Kind::$name),*
+                }
+            }
+
+            pub(super) fn elements(&self) -> &dyn Elements {
+                match self {
+                    $(Self::$name(collection) => &**collection),*
+                }
+            }
+
+            pub(super) fn elements_mut(&mut self) -> &mut dyn Elements {
+                match self {
+                    $(Self::$name(collection) => &mut **collection),*
+                }
+            }
+        }
+
+        $(impl Collection for $name {
+            const KIND: Kind = Kind::$name;
+
+            fn wrap(self) -> AnyCollection {
+                AnyCollection::$name(Box::new(self))
+            }
+
+            fn downcast(any: &AnyCollection) -> Option<&Self> {
+                if let AnyCollection::$name(collection) = any { Some(collection) } else { None }
+            }
+
+            fn downcast_mut(any: &mut AnyCollection) -> Option<&mut Self> {
+                if let AnyCollection::$name(collection) = any { Some(collection) } else { None }
+            }
+        })*
+    };
+}
+
+collections!(Hash, Set, List, SortedSet);

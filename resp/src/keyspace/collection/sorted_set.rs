@@ -1,0 +1,248 @@
+//! Sorted sets: members ordered by score, then by their bytes.
+//!
+//! Each member is one replicated element, whose value is the score as a big-endian `f64`.
+
+use std::cmp::Ordering;
+use std::ops::Range;
+use std::rc::Rc;
+
+use indexmap::IndexMap;
+use indexset::BTreeSet;
+
+use super::edit_log::EditLog;
+use super::elements::Elements;
+use super::hash::scan_step;
+
+const SCORE_BYTES: usize = size_of::<f64>();
+
+/// Entries in one node of the order index. An insertion shifts up to a node, and a split rebuilds
+/// a table of all nodes; this size keeps both cheap up to millions of members.
+const NODE_ENTRIES_MAX: usize = 512;
+
+/// A set of members with scores. A score is never NaN or negative zero.
+#[derive(Debug)]
+pub(crate) struct SortedSet {
+    scores: IndexMap<Rc<[u8]>, f64>,
+    order: BTreeSet<Entry>,
+    log: EditLog,
+}
+
+impl SortedSet {
+    pub(crate) fn len(&self) -> usize {
+        self.scores.len()
+    }
+
+    pub(crate) fn score(&self, member: &[u8]) -> Option<f64> {
+        self.scores.get(member).copied()
+    }
+
+    /// Sets the score of `member`, which must not be NaN, and returns the previous one.
+    pub(crate) fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
+        debug_assert!(!score.is_nan());
+        // The two zeros are equal scores, but `total_cmp` would order them.
+        let score = if score == 0.0 { 0.0 } else { score };
+        let (shared, old) = match self.scores.get_full_mut(member) {
+            Some((_, _, current)) if *current == score => return Some(score),
+            Some((_, shared, current)) => {
+                let old = std::mem::replace(current, score);
+                self.order.remove(&Entry { score: old, member: Rc::clone(shared) });
+                (Rc::clone(shared), Some(old))
+            }
+            None => {
+                let shared = Rc::from(member);
+                self.scores.insert(Rc::clone(&shared), score);
+                (shared, None)
+            }
+        };
+        self.order.insert(Entry { score, member: shared });
+        self.log.set(member, &score.to_be_bytes(), old.map(|_| SCORE_BYTES));
+        old
+    }
+
+    /// Removes `member` and returns its score.
+    pub(crate) fn remove(&mut self, member: &[u8]) -> Option<f64> {
+        let (shared, score) = self.scores.swap_remove_entry(member)?;
+        self.order.remove(&Entry { score, member: shared });
+        self.log.remove(member, SCORE_BYTES);
+        Some(score)
+    }
+
+    /// Removes the members with these ranks.
+    pub(crate) fn remove_range(&mut self, ranks: Range<usize>) {
+        for rank in (ranks.start..ranks.end.min(self.len())).rev() {
+            let entry = self.order.pop_index(rank);
+            self.scores.swap_remove(&entry.member);
+            self.log.remove(&entry.member, SCORE_BYTES);
+        }
+    }
+
+    /// Returns the number of members that precede `member`, and its score.
+    pub(crate) fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
+        let (shared, &score) = self.scores.get_key_value(member)?;
+        Some((self.order.rank(&Entry { score, member: Rc::clone(shared) }), score))
+    }
+
+    /// Returns the rank of the first member for which `precedes` is false, by binary search.
+    pub(crate) fn partition_point(&self, precedes: impl Fn(&[u8], f64) -> bool) -> usize {
+        let (mut low, mut high) = (0, self.len());
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.order.get_index(middle).is_some_and(|at| precedes(&at.member, at.score)) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
+        }
+        low
+    }
+
+    /// Iterates over all members and their scores in ascending order.
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], f64)> {
+        self.range(0..self.len())
+    }
+
+    /// Iterates over the members with these ranks in ascending order.
+    pub(crate) fn range(
+        &self,
+        ranks: Range<usize>,
+    ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> {
+        self.order.range_idx(ranks).map(|entry| (&*entry.member, entry.score))
+    }
+
+    /// Returns the member in `slot`, in constant time. Slots are unrelated to ranks.
+    pub(crate) fn get_slot(&self, slot: usize) -> Option<(&[u8], f64)> {
+        self.scores.get_index(slot).map(|(member, &score)| (&**member, score))
+    }
+
+    /// Returns the next cursor and the members of one step of a scan.
+    pub(crate) fn scan(&self, cursor: u64, count: usize) -> (usize, Vec<(&[u8], f64)>) {
+        let slots = scan_step(self.len(), cursor, count);
+        if slots.len() == self.len() {
+            // Redis lists a small set in order, and applications come to depend on that.
+            return (0, self.iter().collect());
+        }
+        (slots.start, slots.filter_map(|slot| self.get_slot(slot)).collect())
+    }
+}
+
+impl Default for SortedSet {
+    fn default() -> Self {
+        // A new index reserves a whole node, 12 KiB even for one member. Its clone reserves none.
+        let reserved = BTreeSet::with_maximum_node_size(NODE_ENTRIES_MAX);
+        Self { scores: IndexMap::new(), order: reserved.clone(), log: EditLog::default() }
+    }
+}
+
+impl Elements for SortedSet {
+    fn len(&self) -> usize {
+        self.scores.len()
+    }
+
+    fn log(&self) -> &EditLog {
+        &self.log
+    }
+
+    fn log_mut(&mut self) -> &mut EditLog {
+        &mut self.log
+    }
+
+    fn apply(&mut self, name: &[u8], value: Option<&[u8]>) {
+        match value.map(|bytes| bytes.try_into().map(f64::from_be_bytes)) {
+            None => _ = self.remove(name),
+            Some(Ok(score)) if !score.is_nan() => _ = self.insert(name, score),
+            Some(_) => {}
+        }
+    }
+
+    fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        for (member, score) in &self.scores {
+            visit(member, &score.to_be_bytes());
+        }
+    }
+}
+
+/// A member's key in the order index.
+#[derive(Clone, Debug)]
+struct Entry {
+    score: f64,
+    member: Rc<[u8]>,
+}
+
+impl Ord for Entry {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.score.total_cmp(&other.score).then_with(|| self.member.cmp(&other.member))
+    }
+}
+
+impl PartialOrd for Entry {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Entry {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Entry {}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::{BTreeSet, Elements, SortedSet};
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        #[test]
+        fn sorted_set_matches_a_sorted_vec(
+            steps in prop::collection::vec((0..8_u8, 0..60_u8, -4..4_i8), 0..150),
+        ) {
+            // Small nodes make the index split and drop nodes often.
+            let order = BTreeSet::with_maximum_node_size(4);
+            let mut set = SortedSet { order, ..SortedSet::default() };
+            let mut model: Vec<(i8, u8)> = Vec::new();
+            for (operation, member, score) in steps {
+                let start = usize::from(member).min(model.len());
+                let ranks = start..(start + usize::from(score.unsigned_abs())).min(model.len());
+                if operation == 0 {
+                    set.remove_range(ranks.clone());
+                    model.drain(ranks.clone());
+                } else {
+                    let at = model.iter().position(|entry| entry.1 == member);
+                    let old = at.map(|at| f64::from(model.remove(at).0));
+                    if operation == 1 {
+                        prop_assert_eq!(set.remove(&[member]), old);
+                    } else {
+                        prop_assert_eq!(set.insert(&[member], score.into()), old);
+                        model.push((score, member));
+                        model.sort_unstable();
+                    }
+                }
+                let plain = |(member, score): (&[u8], f64)| (score as i8, member[0]);
+                prop_assert!(set.iter().map(plain).eq(model.iter().copied()));
+                let expected = model.iter().copied().take(ranks.end).skip(ranks.start).rev();
+                prop_assert!(set.range(ranks).rev().map(plain).eq(expected));
+                let rank = model.iter().position(|entry| entry.1 == member);
+                prop_assert_eq!(set.rank(&[member]).map(|(rank, _)| rank), rank);
+                let below = model.partition_point(|entry| entry.0 < score);
+                prop_assert_eq!(set.partition_point(|_, other| other < score.into()), below);
+                prop_assert_eq!(set.len(), model.len());
+            }
+        }
+    }
+
+    #[test]
+    fn apply_ignores_malformed_scores() {
+        let mut set = SortedSet::default();
+        set.apply(b"a", Some(&1.5_f64.to_be_bytes()));
+        set.apply(b"a", Some(&f64::NAN.to_be_bytes()));
+        set.apply(b"b", Some(b"short"));
+        assert_eq!(set.iter().collect::<Vec<_>>(), [(&b"a"[..], 1.5)]);
+        set.apply(b"a", None);
+        assert_eq!(set.len(), 0);
+    }
+}

@@ -1,0 +1,122 @@
+//! The index of one database: its keys, and the elements of its collections.
+//!
+//! A header and its elements are separate entries, which can arrive in any order. Elements are
+//! therefore kept by collection ID, whether or not a header refers to them yet.
+
+use indexmap::IndexMap;
+use smallvec::SmallVec;
+
+use super::collection::AnyCollection;
+use super::layout::Kind;
+use super::record::{NEVER, Record};
+use super::table::Table;
+
+#[derive(Debug)]
+pub(super) struct Database {
+    /// Change it only through [`insert`](Self::insert) and [`remove`](Self::remove), or in ways
+    /// that keep a record's content.
+    pub(super) table: Table,
+    pub(super) bodies: IndexMap<u64, Body>,
+    /// The memory that the entries take in a replica.
+    pub(super) stored_bytes: usize,
+    /// The number of keys that have a deadline.
+    pub(super) expiring: usize,
+}
+
+/// The elements of a collection.
+#[derive(Debug)]
+pub(super) struct Body {
+    pub(super) collection: AnyCollection,
+    /// The keys whose headers refer to it. There are two while a rename has partly arrived.
+    pub(super) owners: SmallVec<[Box<[u8]>; 1]>,
+    /// When the periodic sweep first found it without an owner.
+    pub(super) orphaned_at: Option<u64>,
+    /// Its share of [`Database::stored_bytes`].
+    counted_bytes: usize,
+}
+
+impl Body {
+    pub(super) fn is_empty(&self) -> bool {
+        self.collection.elements().len() == 0
+    }
+}
+
+impl Database {
+    pub(super) fn new(secret: u64) -> Self {
+        Self { table: Table::new(secret), bodies: IndexMap::new(), stored_bytes: 0, expiring: 0 }
+    }
+
+    /// Returns whether commands see `record`: it has not expired and is not an empty collection.
+    pub(super) fn is_live(&self, record: &Record, now: u64) -> bool {
+        now < record.deadline
+            && record.collection().is_none_or(|(kind, id)| {
+                let body = self.bodies.get(&id);
+                body.is_some_and(|body| body.collection.kind() == kind && !body.is_empty())
+            })
+    }
+
+    pub(super) fn live(&self, key: &[u8], now: u64) -> Option<&Record> {
+        self.table.get(key).filter(|record| self.is_live(record, now))
+    }
+
+    /// Returns the record that this one replaces. The elements of its collection remain.
+    pub(super) fn insert(&mut self, record: Record, now: u64) -> Option<Record> {
+        record.mark_accessed(now);
+        self.stored_bytes += record.stored_bytes();
+        self.expiring += usize::from(record.deadline != NEVER);
+        if let Some((kind, id)) = record.collection()
+            && let Some(body) = self.body(kind, id)
+        {
+            body.owners.push(record.key().into());
+            body.orphaned_at = None;
+        }
+        self.table.insert(record).inspect(|old| self.release(old))
+    }
+
+    /// Removes a record. The elements of its collection remain.
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Record> {
+        self.table.remove(key).inspect(|old| self.release(old))
+    }
+
+    fn release(&mut self, record: &Record) {
+        self.stored_bytes -= record.stored_bytes();
+        self.expiring -= usize::from(record.deadline != NEVER);
+        let Some((_, id)) = record.collection() else { return };
+        if let Some(Body { owners, .. }) = self.bodies.get_mut(&id)
+            && let Some(index) = owners.iter().position(|owner| **owner == *record.key())
+        {
+            owners.remove(index);
+        }
+        self.settle(id);
+    }
+
+    /// Returns a collection's body, creating it if necessary. Call [`settle`](Self::settle) after
+    /// changing its elements.
+    pub(super) fn body(&mut self, kind: Kind, id: u64) -> Option<&mut Body> {
+        if !self.bodies.contains_key(&id) {
+            let (collection, owners) = (AnyCollection::new(kind)?, SmallVec::new());
+            self.bodies.insert(id, Body { collection, owners, orphaned_at: None, counted_bytes: 0 });
+        }
+        self.bodies.get_mut(&id)
+    }
+
+    /// Accounts for a body's current size, and drops it if it has neither elements nor an owner.
+    pub(super) fn settle(&mut self, id: u64) {
+        let Some(body) = self.bodies.get_mut(&id) else { return };
+        let bytes = body.collection.elements().log().stored_bytes();
+        self.stored_bytes = self.stored_bytes + bytes - body.counted_bytes;
+        body.counted_bytes = bytes;
+        let has_edits = body.collection.elements().log().has_edits();
+ if body.owners.is_empty() && body.is_empty() && !has_edits {
+            self.bodies.swap_remove(&id);
+        }
+    }
+
+    /// Removes a body that has no owner.
+    pub(super) fn take_orphan(&mut self, id: u64) -> Option<AnyCollection> {
+        self.bodies.get(&id).filter(|body| body.owners.is_empty())?;
+        let body = self.bodies.swap_remove(&id)?;
+        self.stored_bytes -= body.counted_bytes;
+        Some(body.collection)
+    }
+}

@@ -1,0 +1,109 @@
+//! Collects the effects of commands: entries to replicate, and the keys that changed.
+
+use std::time::Duration;
+
+use weft::extension::{SetOptions, TTL_MAX, WriteBatch};
+
+use super::collection::AnyCollection;
+use super::layout::{Kind, Metadata, element_key};
+use super::record::{NEVER, Record};
+
+const CHECKED: &str = "invariant: commands limit the sizes of keys, members and values";
+/// Channels belong to no database. Their messages travel in the namespace of this one.
+pub(crate) const CHANNEL_DATABASE: usize = 0;
+/// The same for shard channels, whose names are separate.
+pub(crate) const SHARD_CHANNEL_DATABASE: usize = 1;
+
+/// The writes that have not been submitted to the mesh yet.
+#[derive(Default)]
+pub(super) struct Journal {
+    pub(super) batch: WriteBatch,
+}
+
+impl Journal {
+    /// Writes a string or a header. With `keeps_version`, any concurrent write wins against it.
+    pub(super) fn write(&mut self, db: usize, record: &Record, keeps_version: bool, now: u64) {
+        // Computed from the fixed deadline, so that rewriting a key does not move it. Beyond the
+        // mesh's limit, agents enforce the deadline in the tag.
+        let ttl = Duration::from_millis(record.deadline.saturating_sub(now).max(1));
+        let ttl = (record.deadline != NEVER && ttl <= TTL_MAX).then_some(ttl);
+        let written = record.metadata().with_tags(|tags| {
+            let options = SetOptions { ttl, tags, keeps_version };
+            self.batch.set(db, record.key(), record.value(), options)
+        });
+        written.expect(CHECKED);
+    }
+
+    pub(super) fn delete(&mut self, db: usize, key: &[u8]) {
+        self.batch.delete(db, key).expect(CHECKED);
+    }
+
+    /// Sets or deletes one element of a collection.
+    pub(super) fn edit(
+        &mut self,
+        db: usize,
+        (kind, id): (Kind, u64),
+        name: &[u8],
+        value: Option<&[u8]>,
+    ) {
+        let key = element_key(id, name);
+        let Some(value) = value else { return self.delete(db, &key) };
+        let written = Metadata::element(kind).with_tags(|tags| {
+            self.batch.set(db, &key, value, SetOptions { tags, ..SetOptions::default() })
+        });
+        written.expect(CHECKED);
+    }
+
+    pub(super) fn write_elements(&mut self, db: usize, id: u64, collection: &AnyCollection) {
+        let target = (collection.kind(), id);
+        let mut write = |name: &[u8], value: &[u8]| self.edit(db, target, name, Some(value));
+        collection.elements().for_each_element(&mut write);
+    }
+
+    pub(super) fn delete_elements(&mut self, db: usize, id: u64, collection: &AnyCollection) {
+        let mut delete = |name: &[u8], _: &[u8]| self.delete(db, &element_key(id, name));
+        collection.elements().for_each_element(&mut delete);
+    }
+
+    /// Returns `false` if the channel and the message are too long.
+    pub(super) fn publish(&mut self, channel: &[u8], is_shard: bool, message: &[u8]) -> bool {
+        let db = if is_shard { SHARD_CHANNEL_DATABASE } else { CHANNEL_DATABASE };
+        self.batch.publish(db, channel, message).is_ok()
+    }
+}
+
+/// The keys that have changed, for client tracking, `WATCH` and blocked clients.
+///
+/// The engine drains it after every command and every group of replicated changes.
+#[derive(Debug, Default)]
+pub(super) struct Touched {
+    keys: Vec<u8>,
+    /// The database and the length of each key, or `None` for the whole database.
+    entries: Vec<(usize, Option<usize>)>,
+}
+
+impl Touched {
+    /// Buffers beyond this size are freed after use.
+    const RETAINED_MAX: usize = 64 << 10;
+
+    pub(super) fn key(&mut self, db: usize, key: &[u8]) {
+        self.keys.extend_from_slice(key);
+        self.entries.push((db, Some(key.len())));
+    }
+
+    pub(super) fn database(&mut self, db: usize) {
+        self.entries.push((db, None));
+    }
+
+    pub(super) fn drain(&mut self, mut visit: impl FnMut(usize, Option<&[u8]>)) {
+        let mut rest = &self.keys[..];
+        for (db, len) in self.entries.drain(..) {
+            let key;
+            (key, rest) = rest.split_at(len.unwrap_or(0));
+            visit(db, len.map(|_| key));
+        }
+        self.keys.clear();
+        self.keys.shrink_to(Self::RETAINED_MAX);
+        self.entries.shrink_to(Self::RETAINED_MAX);
+    }
+}

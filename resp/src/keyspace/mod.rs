@@ -1,0 +1,252 @@
+//! The sixteen databases, as an index of their replicated namespaces.
+//!
+//! Commands read and change the index directly. On the leader, every change is also journalled as
+//! replicated entries (`write`), and on every agent the mesh's change feed updates the index
+//! (`replay`). `layout` defines the entries. This file holds the state and the reads.
+
+mod collection;
+mod database;
+mod journal;
+mod layout;
+mod record;
+mod reclaim;
+mod replay;
+mod table;
+mod write;
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use weft::extension::WriteBatch;
+
+pub(crate) use self::collection::*;
+use self::database::Database;
+pub(crate) use self::journal::{CHANNEL_DATABASE, SHARD_CHANNEL_DATABASE};
+use self::journal::{Journal, Touched};
+pub(crate) use self::layout::{KEY_BYTES_MAX, Kind, MEMBER_BYTES_MAX, VALUE_BYTES_MAX};
+use self::record::{NEVER, Record};
+use self::table::SHARDS;
+use crate::config::{DATABASES, Events};
+
+/// The most that a writer's Unix deadline may differ from the local one and still be reported.
+/// Beyond it the wall clocks disagree, and only the remaining time is meaningful.
+const CLOCK_TOLERANCE_MS: u64 = 1_000;
+
+/// The key holds another type than the command works on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct WrongType;
+
+/// The expiry of a string that is being set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ttl {
+    None,
+    /// That of the current value.
+    Keep,
+    /// A time in Unix milliseconds. One in the past deletes the key.
+    At(i64),
+}
+
+/// Counts of events since the start.
+#[derive(Debug, Default)]
+pub(crate) struct Counters {
+    pub(crate) hits: Cell<u64>,
+    pub(crate) misses: Cell<u64>,
+    pub(crate) expired: u64,
+    pub(crate) evicted: u64,
+}
+
+/// All databases. Methods that take a key act on the [selected](Self::select) one.
+pub(crate) struct Keyspace {
+    databases: Vec<Database>,
+    selected: usize,
+    /// Milliseconds on the mesh's monotonic clock. Time stands still during a command.
+    now: u64,
+    unix_ms: i64,
+    rng: fastrand::Rng,
+    journal: Journal,
+    touched: Touched,
+    /// The database, ID and key of each collection that the current command may have changed.
+    open: Vec<OpenCollection>,
+    /// The number of sweeps so far, which selects the part that the next one visits.
+    sweeps: usize,
+    /// The keyspace events to publish.
+    pub(crate) events: Events,
+    /// Whether lookups count as hits and misses, as those of read-only commands do.
+    pub(crate) counts_lookups: bool,
+    pub(crate) counters: Counters,
+    /// Every event, published or not, as "event key".
+    #[cfg(test)]
+    pub(crate) emitted: Vec<String>,
+}
+
+/// A collection that the current command has borrowed mutably.
+#[derive(Debug)]
+struct OpenCollection {
+    db: usize,
+    id: u64,
+    key: Box<[u8]>,
+    /// Whether its header has not been journalled yet.
+    is_new: bool,
+}
+
+impl Keyspace {
+    pub(crate) fn new(seed: u64) -> Self {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        Self {
+            databases: (0..DATABASES).map(|_| Database::new(rng.u64(..))).collect(),
+            selected: 0,
+            now: 0,
+            unix_ms: 0,
+            rng,
+            journal: Journal::default(),
+            touched: Touched::default(),
+            open: Vec::new(),
+            sweeps: 0,
+            events: Events::default(),
+            counts_lookups: false,
+            counters: Counters::default(),
+            #[cfg(test)]
+            emitted: Vec::new(),
+        }
+    }
+
+    /// Sets the time on the mesh's monotonic clock and on the wall clock.
+    pub(crate) const fn set_time(&mut self, now: Duration, unix_ms: i64) {
+        (self.now, self.unix_ms) = (millis(now), unix_ms);
+    }
+
+    /// Returns the time in Unix milliseconds.
+    pub(crate) const fn now_ms(&self) -> i64 {
+        self.unix_ms
+    }
+
+    pub(crate) const fn selected(&self) -> usize {
+        self.selected
+    }
+
+    pub(crate) const fn select(&mut self, db: usize) {
+        self.selected = db;
+    }
+
+    pub(crate) fn kind(&self, key: &[u8]) -> Option<Kind> {
+        self.live(key).map(|record| record.metadata().kind)
+    }
+
+    pub(crate) fn contains(&self, key: &[u8]) -> bool {
+        self.live(key).is_some()
+    }
+
+    /// Returns the number of keys. Expired ones may count for a moment longer.
+    pub(crate) fn len(&self) -> usize {
+        self.database().table.len()
+    }
+
+    /// Returns the number of keys in a database, and how many of them expire.
+    pub(crate) fn counts(&self, db: usize) -> (usize, usize) {
+        (self.databases[db].table.len(), self.databases[db].expiring)
+    }
+
+    /// Returns the memory that the entries of all databases take in a replica.
+    pub(crate) fn used_bytes(&self) -> usize {
+        self.databases.iter().map(|database| database.stored_bytes).sum()
+    }
+
+    pub(crate) fn idle_ms(&self, key: &[u8]) -> Option<u64> {
+        self.live(key).map(|record| record.idle_ms(self.now))
+    }
+
+    pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&[u8]>, WrongType> {
+        match self.access(key) {
+            Some(record) if record.metadata().kind != Kind::String => Err(WrongType),
+            record => Ok(record.map(Record::value)),
+        }
+    }
+
+    pub(crate) fn get<C: Collection>(&self, key: &[u8]) -> Result<Option<&C>, WrongType> {
+        let body = self.collection_id::<C>(key)?.and_then(|id| self.database().bodies.get(&id));
+        Ok(body.and_then(|body| C::downcast(&body.collection)))
+    }
+
+    /// Returns when a key expires, in Unix milliseconds, or `None` if it is missing or persistent.
+    pub(crate) fn expires_at(&self, key: &[u8]) -> Option<i64> {
+        let record = self.live(key).filter(|record| record.deadline != NEVER)?;
+        let local = self.unix_ms.saturating_add_unsigned(record.deadline - self.now);
+        let is_plausible = |at: &i64| at.abs_diff(local) <= CLOCK_TOLERANCE_MS && *at > self.unix_ms;
+        Some(record.metadata().expires_at.filter(is_plausible).unwrap_or(local))
+    }
+
+    /// Visits whole shards from `cursor` until it has found `count` keys. Returns the next cursor,
+    /// which is zero at the end.
+    pub(crate) fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        mut visit: impl FnMut(&[u8], Kind),
+    ) -> u64 {
+        let (database, mut found) = (self.database(), 0);
+        for shard in usize::try_from(cursor).unwrap_or(SHARDS)..SHARDS {
+            let mut records = database.table.shard(shard).peekable();
+            // Skipping empty shards lets the last page end the iteration.
+            if found >= count.max(1) && records.peek().is_some() {
+                return shard as u64;
+            }
+            for record in records.filter(|record| database.is_live(record, self.now)) {
+                visit(record.key(), record.metadata().kind);
+                found += 1;
+            }
+        }
+        0
+    }
+
+    pub(crate) fn random_key(&self, rng: &mut fastrand::Rng) -> Option<&[u8]> {
+        let database = self.database();
+        let mut records = database.table.iter_from_random(rng);
+        records.find(|record| database.is_live(record, self.now)).map(Record::key)
+    }
+
+    /// Passes the keys that have changed since the last call to `visit`, with their databases.
+    /// `None` stands for all keys of a database.
+    pub(crate) fn drain_touched(&mut self, visit: impl FnMut(usize, Option<&[u8]>)) {
+        self.touched.drain(visit);
+    }
+
+    /// Returns the writes that have not been submitted to the mesh yet.
+    pub(crate) const fn journal(&mut self) -> &mut WriteBatch {
+        &mut self.journal.batch
+    }
+
+    fn database(&self) -> &Database {
+        &self.databases[self.selected]
+    }
+
+    fn live(&self, key: &[u8]) -> Option<&Record> {
+        self.database().live(key, self.now)
+    }
+
+    /// Like [`live`](Self::live), but counts as a use of the key.
+    fn access(&self, key: &[u8]) -> Option<&Record> {
+        let record = self.live(key).inspect(|record| record.mark_accessed(self.now));
+        let counter = if record.is_some() { &self.counters.hits } else { &self.counters.misses };
+        counter.set(counter.get() + u64::from(self.counts_lookups));
+        record
+    }
+
+    fn collection_id<C: Collection>(&self, key: &[u8]) -> Result<Option<u64>, WrongType> {
+        match self.access(key).map(Record::collection) {
+            None => Ok(None),
+            Some(Some((kind, id))) if kind == C::KIND => Ok(Some(id)),
+            Some(_) => Err(WrongType),
+        }
+    }
+
+    /// Converts a time in Unix milliseconds to a deadline on the monotonic clock.
+    fn deadline_of(&self, expires_at: Option<i64>) -> u64 {
+        let remaining = |at: i64| at.saturating_sub(self.unix_ms);
+        expires_at.map_or(NEVER, |at| self.now.saturating_add_signed(remaining(at)))
+    }
+}
+
+const fn millis(time: Duration) -> u64 {
+    // A monotonic clock needs millions of years to overflow this.
+    time.as_millis() as u64
+}

@@ -1,0 +1,72 @@
+//! Frees memory on the leader: LRU eviction, and a sweep for entries that nothing else removes.
+
+use super::Keyspace;
+use super::record::NEVER;
+use super::table::SHARDS;
+use crate::config::{DATABASES, Events, Eviction};
+
+/// The number of keys per database among which an eviction picks the least recently used.
+const EVICTION_SAMPLES: usize = 10;
+/// How long elements may lack a header before they are deleted. It may still be on its way.
+const ORPHAN_GRACE_MS: u64 = 60_000;
+/// The number of collections per database that one sweep visits.
+const BODIES_PER_SWEEP: usize = 256;
+
+impl Keyspace {
+    /// Evicts keys until at most `max_bytes` are used. Returns `false` if that is not possible.
+    pub(crate) fn make_room(&mut self, max_bytes: usize, policy: Eviction) -> bool {
+        while self.used_bytes() > max_bytes {
+            let Some((db, key)) = self.eviction_candidate(policy) else { return false };
+            if self.remove_from(db, &key) {
+                self.counters.evicted += 1;
+                self.notify_in(db, Events::EVICTED, "evicted", &key);
+            }
+        }
+        true
+    }
+
+    fn eviction_candidate(&mut self, policy: Eviction) -> Option<(usize, Box<[u8]>)> {
+        let is_volatile_only = match policy {
+            Eviction::NoEviction => return None,
+            Eviction::AllKeysLru => false,
+            Eviction::VolatileLru => true,
+        };
+        let databases = self.databases.iter().enumerate();
+        let databases = databases.filter(|(_, database)| !is_volatile_only || database.expiring > 0);
+        let samples = databases.flat_map(|(db, database)| {
+            let records = database.table.iter_from_random(&mut self.rng);
+            let records = records.filter(|record| !is_volatile_only || record.deadline != NEVER);
+            records.take(EVICTION_SAMPLES).map(move |record| (db, record))
+        });
+        let (db, record) = samples.max_by_key(|(_, record)| record.idle_ms(self.now))?;
+        Some((db, record.key().into()))
+    }
+
+    /// Visits the next small part of each database, and deletes expired keys and orphaned elements.
+    ///
+    /// The mesh expires most keys itself, but not those whose time to live exceeded its limit.
+    /// Orphans remain when a leader fails in the middle of a command, or a Rust peer overwrites a
+    /// header.
+    pub(crate) fn sweep(&mut self) {
+        self.sweeps = self.sweeps.wrapping_add(1);
+        for db in 0..DATABASES {
+            let (database, now) = (&mut self.databases[db], self.now);
+            let records = database.table.shard(self.sweeps % SHARDS);
+            // The grace period leaves ordinary expiry to the mesh, which needs no deletion.
+            let expired = records.filter(|record| record.deadline < now.saturating_sub(1_000));
+            let expired: Vec<Box<[u8]>> = expired.map(|record| record.key().into()).collect();
+            let parts = database.bodies.len().div_ceil(BODIES_PER_SWEEP).max(1);
+            let bodies = database.bodies.iter_mut().skip(self.sweeps % parts * BODIES_PER_SWEEP);
+            let orphans = bodies.take(BODIES_PER_SWEEP).filter(|(_, body)| body.owners.is_empty());
+            let orphans = orphans.filter_map(|(&id, body)| {
+                (now >= *body.orphaned_at.get_or_insert(now) + ORPHAN_GRACE_MS).then_some(id)
+            });
+            for id in orphans.collect::<Vec<_>>() {
+                self.delete_orphan(db, id);
+            }
+            for key in expired {
+                self.remove_from(db, &key);
+            }
+        }
+    }
+}

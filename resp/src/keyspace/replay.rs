@@ -1,0 +1,122 @@
+//! Applies the mesh's change feed to the index.
+//!
+//! The index of the leader is ahead of its replica, so its own writes come back as echoes that must
+//! not overwrite later ones. Changes by others are applied only while the journal is empty and no
+//! write is in flight, when the replica is the truth.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use weft::extension::{Change, ChangeKind, Entry};
+
+use super::layout::{Metadata, split_element_key};
+use super::record::Record;
+use super::{Keyspace, millis};
+
+impl Keyspace {
+    /// Returns whether `changes` can be applied while the journal has writes.
+    pub(crate) fn are_echoes(changes: &[Change]) -> bool {
+        changes.iter().all(|change| !is_foreign(change))
+    }
+
+    /// Applies changes in the order of the feed. The leader also reports the keys that have
+    /// expired, and deletes their elements.
+    pub(crate) fn replay(&mut self, changes: Vec<Change>, is_leader: bool) {
+        let is_effective = effective(&changes);
+        for (change, is_effective) in changes.into_iter().zip(is_effective) {
+            let db = change.namespace;
+            match change.kind {
+                ChangeKind::Set(entry, deadline) if is_effective => self.load(db, entry, deadline),
+                ChangeKind::Set(entry, _) => {
+                    if let Some(record) = self.databases[db].table.get_mut(entry.key()) {
+                        record.share(entry);
+                    }
+                }
+                ChangeKind::Removed(entry) if is_effective => self.unload(db, &entry, is_leader),
+                ChangeKind::Cleared if is_effective => self.reset(db),
+                _ => {}
+            }
+        }
+    }
+
+    /// Replaces a database with the entries that `scan` passes to its argument.
+    pub(crate) fn reload(
+        &mut self,
+        db: usize,
+        scan: impl FnOnce(&mut dyn FnMut(Entry, Option<Duration>)),
+    ) {
+        self.reset(db);
+        scan(&mut |entry, deadline| {
+            self.load(db, entry, deadline);
+            self.touched.drain(|_, _| {});
+        });
+        self.touched.database(db);
+    }
+
+    fn load(&mut self, db: usize, entry: Entry, deadline: Option<Duration>) {
+        let Some(metadata) = Metadata::of(&entry) else { return };
+        if metadata.is_element {
+            return self.edit_element(db, &entry, metadata, Some(entry.value()));
+        }
+        let deadline = deadline.map_or_else(|| self.deadline_of(metadata.expires_at), millis);
+        self.touched.key(db, entry.key());
+        self.databases[db].insert(Record::shared(entry, deadline), self.now);
+    }
+
+    fn unload(&mut self, db: usize, entry: &Entry, is_leader: bool) {
+        let Some(metadata) = Metadata::of(entry) else { return };
+        if metadata.is_element {
+            return self.edit_element(db, entry, metadata, None);
+        }
+        let Some(old) = self.databases[db].remove(entry.key()) else { return };
+        self.touched.key(db, entry.key());
+        if is_leader && old.deadline <= self.now {
+            self.retire(db, &old);
+        }
+    }
+
+    fn edit_element(&mut self, db: usize, entry: &Entry, metadata: Metadata, value: Option<&[u8]>) {
+        let Some((id, name)) = split_element_key(entry.key()) else { return };
+        let Some(body) = self.databases[db].body(metadata.kind, id) else { return };
+        let elements = body.collection.elements_mut();
+        elements.apply(name, value);
+        elements.log_mut().drain(|_, _| {});
+        body.owners.iter().for_each(|owner| self.touched.key(db, owner));
+        self.databases[db].settle(id);
+    }
+}
+
+const fn is_foreign(change: &Change) -> bool {
+    !change.is_own && !matches!(change.kind, ChangeKind::Published { .. })
+}
+
+/// Returns for each change whether the index must apply it.
+///
+/// An echo is already in the index, unless a foreign change of the same entry came near it. For
+/// such an entry only the last change counts, so that the index never goes back in time.
+fn effective(changes: &[Change]) -> Vec<bool> {
+    fn name(change: &Change) -> Option<(usize, &[u8])> {
+        match &change.kind {
+            ChangeKind::Set(entry, _) | ChangeKind::Removed(entry) => {
+                Some((change.namespace, entry.key()))
+            }
+            _ => None,
+        }
+    }
+    let has_foreign = changes.iter().any(is_foreign);
+    let is_clear = |change: &Change| matches!(change.kind, ChangeKind::Cleared);
+    if !has_foreign || !changes.iter().any(|change| change.is_own) || changes.iter().any(is_clear) {
+        return vec![has_foreign; changes.len()];
+    }
+    let mut last = HashMap::new();
+    for (index, change) in changes.iter().enumerate() {
+        if let Some(name) = name(change)
+            && (is_foreign(change) || last.contains_key(&name))
+        {
+            last.insert(name, index);
+        }
+    }
+    let mut is_effective = vec![false; changes.len()];
+    last.into_values().for_each(|index| is_effective[index] = true);
+    is_effective
+}

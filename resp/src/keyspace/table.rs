@@ -1,0 +1,104 @@
+//! The hash table of one database's records, in shards that every agent assigns alike.
+//!
+//! A `SCAN` cursor is a shard number, so it needs no state and is valid on any agent. Shards also
+//! keep the pause short when a large table grows.
+
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry::{Occupied, Vacant};
+use rapidhash::v3::rapidhash_v3;
+
+use super::record::Record;
+
+const SHARD_BITS: u32 = 10;
+pub(super) const SHARDS: usize = 1 << SHARD_BITS;
+
+#[derive(Debug)]
+pub(super) struct Table {
+    /// Empty until the first insertion, because most databases stay unused.
+    shards: Vec<HashTable<Record>>,
+    len: usize,
+    /// Random and odd, so that clients cannot predict positions within a shard.
+    multiplier: u64,
+}
+
+impl Table {
+    pub(super) const fn new(secret: u64) -> Self {
+        Self { shards: Vec::new(), len: 0, multiplier: secret | 1 }
+    }
+
+    pub(super) const fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Record> {
+        let (shard, hash) = self.locate(key);
+        self.shards.get(shard)?.find(widen(hash), matches(hash, key))
+    }
+
+    pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Record> {
+        let (shard, hash) = self.locate(key);
+        self.shards.get_mut(shard)?.find_mut(widen(hash), matches(hash, key))
+    }
+
+    /// Returns the record that this one replaces.
+    pub(super) fn insert(&mut self, mut record: Record) -> Option<Record> {
+        let (shard, hash) = self.locate(record.key());
+        record.hash = hash;
+        self.shards.resize_with(SHARDS, HashTable::new);
+        let rehash = |record: &Record| widen(record.hash);
+        match self.shards[shard].entry(widen(hash), matches(hash, record.key()), rehash) {
+            Occupied(mut old) => Some(std::mem::replace(old.get_mut(), record)),
+            Vacant(slot) => {
+                slot.insert(record);
+                self.len += 1;
+                None
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<Record> {
+        let (shard, hash) = self.locate(key);
+        let shard = self.shards.get_mut(shard)?;
+        let (record, _) = shard.find_entry(widen(hash), matches(hash, key)).ok()?.remove();
+        self.len -= 1;
+        if shard.len() * 8 < shard.capacity() {
+            shard.shrink_to_fit(|record| widen(record.hash));
+        }
+        Some(record)
+    }
+
+    pub(super) fn shard(&self, index: usize) -> impl Iterator<Item = &Record> {
+        self.shards.get(index).into_iter().flatten()
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
+        self.shards.iter().flatten()
+    }
+
+    /// Iterates over all records once, from a random position.
+    pub(super) fn iter_from_random(
+        &self,
+        rng: &mut fastrand::Rng,
+    ) -> impl Iterator<Item = &Record> + use<'_> {
+        let (before, after) = self.shards.split_at(rng.usize(..SHARDS).min(self.shards.len()));
+        let shards = after.iter().chain(before).filter(|shard| !shard.is_empty());
+        let skipped = shards.clone().next().map_or(0, |first| rng.usize(..first.len()));
+        let records = shards.flatten();
+        records.clone().skip(skipped).chain(records.take(skipped))
+    }
+
+    fn locate(&self, key: &[u8]) -> (usize, u32) {
+        let hash = rapidhash_v3(key);
+        let shard = (hash >> (u64::BITS - SHARD_BITS)) as usize;
+        (shard, (hash.wrapping_mul(self.multiplier) >> u32::BITS) as u32)
+    }
+}
+
+fn matches(hash: u32, key: &[u8]) -> impl Fn(&Record) -> bool {
+    move |record| record.hash == hash && record.key() == key
+}
+
+/// The table takes positions from the low bits of a hash and tags from the high ones.
+const fn widen(hash: u32) -> u64 {
+    (hash as u64) << u32::BITS | hash as u64
+}

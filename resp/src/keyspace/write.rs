@@ -1,0 +1,269 @@
+//! Changes by commands on the leader, which update the index and journal their entries.
+
+use std::mem;
+
+use super::collection::{AnyCollection, Collection};
+use super::database::Database;
+use super::layout::{Kind, Metadata};
+use super::record::{NEVER, Record};
+use super::{Keyspace, OpenCollection, Ttl, WrongType};
+use crate::config::Events;
+
+impl Keyspace {
+    /// Sets a string, replacing a value of any type.
+    pub(crate) fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) {
+        let (expires_at, deadline) = match ttl {
+            Ttl::At(at) if at <= self.unix_ms => {
+ self.remove(key);
+ return;
+ }
+            Ttl::At(at) => (Some(at), self.deadline_of(Some(at))),
+            Ttl::Keep => self
+                .live(key)
+                .map_or((None, NEVER), |current| (current.metadata().expires_at, current.deadline)),
+            Ttl::None => (None, NEVER),
+        };
+        let record = Record::owned(key, value, Metadata::key(Kind::String, expires_at), deadline);
+        self.put(self.selected, key, record);
+    }
+
+    /// Borrows a collection to change it. [`commit`](Self::commit) journals the changes.
+    pub(crate) fn get_mut<C: Collection>(
+        &mut self,
+        key: &[u8],
+    ) -> Result<Option<&mut C>, WrongType> {
+        let id = self.collection_id::<C>(key)?;
+        Ok(id.and_then(|id| self.open(key, id, false)))
+    }
+
+    /// Like [`get_mut`](Self::get_mut), but creates the key if it is missing. It is discarded if it
+    /// stays empty.
+    pub(crate) fn get_or_create<C: Collection>(&mut self, key: &[u8]) -> Result<&mut C, WrongType> {
+        // A command may empty a collection and then fill it again, which keeps its deadline.
+        let is_this = |open: &&OpenCollection| open.db == self.selected && *open.key == *key;
+        let emptied = self.open.iter().find(is_this).map(|open| open.id);
+        if let Some(id) = self.collection_id::<C>(key)?.or(emptied) {
+            return self.open(key, id, false).ok_or(WrongType);
+        }
+        self.remove(key);
+        let id = self.rng.u64(..);
+        let header = Record::owned(key, &id.to_be_bytes(), Metadata::key(C::KIND, None), NEVER);
+        self.databases[self.selected].insert(header, self.now);
+        self.notify(Events::NEW, "new", key);
+        self.open(key, id, true).ok_or(WrongType)
+    }
+
+    /// Replaces a key with a collection, or removes the key if the collection is empty.
+    pub(crate) fn store<C: Collection>(&mut self, key: &[u8], collection: C) {
+        if collection.len() == 0 {
+            self.remove(key);
+        } else {
+            self.put_collection(self.selected, key, collection.wrap(), (None, NEVER));
+        }
+    }
+
+    /// Returns whether the key existed.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
+        self.remove_from(self.selected, key)
+    }
+
+    /// Sets or removes the deadline of an existing key. One in the past deletes the key.
+    pub(crate) fn set_expiry(&mut self, key: &[u8], at: Option<i64>) {
+        if at.is_some_and(|at| at <= self.unix_ms) {
+self.remove(key);
+ return;
+        }
+        let Some(current) = self.live(key) else { return };
+        let metadata = Metadata { expires_at: at, ..current.metadata() };
+        let record = Record::owned(key, current.value(), metadata, self.deadline_of(at));
+        // With a fresh version, extending a session on one side of a partition would undo a logout
+        // on the other.
+        self.journal.write(self.selected, &record, true, self.now);
+        self.databases[self.selected].insert(record, self.now);
+        self.touched.key(self.selected, key);
+    }
+
+    /// Moves an existing key to another name, replacing what is there.
+    pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) {
+        let Some(current) = self.live(from).filter(|_| from != to) else { return };
+        let record = Record::owned(to, current.value(), current.metadata(), current.deadline);
+        // Redis reports the target as new even if it existed.
+        self.remove(to);
+        self.put(self.selected, to, record);
+        self.remove(from);
+    }
+
+    /// Copies an existing key with its deadline, replacing what is at the target.
+    pub(crate) fn copy(&mut self, from: &[u8], to_db: usize, to: &[u8]) {
+        let Some(current) = self.live(from) else { return };
+        let (metadata, deadline) = (current.metadata(), current.deadline);
+        let Some((kind, id)) = current.collection() else {
+            let record = Record::owned(to, current.value(), metadata, deadline);
+            self.remove_from(to_db, to);
+            return self.put(to_db, to, record);
+        };
+        let Some(mut copy) = AnyCollection::new(kind) else { return };
+        let mut add = |name: &[u8], value: &[u8]| copy.elements_mut().apply(name, Some(value));
+        self.database().bodies[&id].collection.elements().for_each_element(&mut add);
+        self.remove_from(to_db, to);
+        self.put_collection(to_db, to, copy, (metadata.expires_at, deadline));
+    }
+
+    /// Removes all keys of a database.
+    pub(crate) fn flush(&mut self, db: usize) {
+        self.reset(db);
+        self.journal.batch.clear(db);
+    }
+
+    /// Exchanges two databases, by rewriting both.
+    pub(crate) fn swap(&mut self, a: usize, b: usize) {
+        if a == b {
+            return;
+        }
+        self.databases.swap(a, b);
+        for db in [a, b] {
+            self.touched.database(db);
+            self.journal.batch.clear(db);
+            let Database { table, bodies, .. } = &self.databases[db];
+            table.iter().for_each(|record| self.journal.write(db, record, false, self.now));
+            for (&id, body) in bodies {
+                self.journal.write_elements(db, id, &body.collection);
+            }
+        }
+    }
+
+    /// Publishes a message to the subscribers on all agents. Returns `false` if it is too long.
+    pub(crate) fn publish(&mut self, channel: &[u8], is_shard: bool, message: &[u8]) -> bool {
+        self.journal.publish(channel, is_shard, message)
+    }
+
+    /// Publishes a keyspace event, if its class is enabled.
+    pub(crate) fn notify(&mut self, class: Events, event: &str, key: &[u8]) {
+        self.notify_in(self.selected, class, event, key);
+    }
+
+    /// Journals the changes to the collections that the current command has borrowed, and removes
+    /// those that it has emptied.
+    pub(crate) fn commit(&mut self) {
+        if self.open.is_empty() {
+            return;
+        }
+        for OpenCollection { db, id, key, is_new } in mem::take(&mut self.open) {
+            let database = &mut self.databases[db];
+            let Some(body) = database.bodies.get_mut(&id) else { continue };
+            let (kind, is_empty) = (body.collection.kind(), body.is_empty());
+            let log = body.collection.elements_mut().log_mut();
+            if log.has_edits() {
+                self.touched.key(db, &key);
+            }
+            log.drain(|name, value| self.journal.edit(db, (kind, id), name, value));
+            database.settle(id);
+            let header = database.table.get(&key);
+            let Some(header) = header.filter(|header| header.collection() == Some((kind, id)))
+            else {
+                continue;
+            };
+            match (is_new, is_empty) {
+                (true, true) => drop(database.remove(&key)),
+                (true, false) => self.journal.write(db, header, false, self.now),
+                (false, true) => {
+                    self.remove_from(db, &key);
+                    self.notify_in(db, Events::GENERIC, "del", &key);
+                }
+                (false, false) => {}
+            }
+        }
+    }
+
+    pub(super) fn notify_in(&mut self, db: usize, class: Events, event: &str, key: &[u8]) {
+        #[cfg(test)]
+        if class != Events::NEW {
+            self.emitted.push(format!("{event} {}", String::from_utf8_lossy(key)));
+        }
+        if !self.events.contains(class) {
+            return;
+        }
+        // Both fit, because a key is far shorter than the longest message.
+        if self.events.contains(Events::KEYSPACE) {
+            let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();
+            self.journal.publish(&channel, false, event.as_bytes());
+        }
+        if self.events.contains(Events::KEYEVENT) {
+            self.journal.publish(format!("__keyevent@{db}__:{event}").as_bytes(), false, key);
+        }
+    }
+
+    /// Empties the index of a database.
+    pub(super) fn reset(&mut self, db: usize) {
+        self.databases[db] = Database::new(self.rng.u64(..));
+        self.touched.database(db);
+    }
+
+    pub(super) fn remove_from(&mut self, db: usize, key: &[u8]) -> bool {
+        let was_live = self.databases[db].live(key, self.now).is_some();
+        let Some(old) = self.databases[db].remove(key) else { return false };
+        self.journal.delete(db, key);
+        self.touched.key(db, key);
+        self.retire(db, &old);
+        was_live
+    }
+
+    /// Finishes with a record that has left the index: reports it if it had expired, and deletes
+    /// the elements of its collection.
+    pub(super) fn retire(&mut self, db: usize, old: &Record) {
+        if old.deadline <= self.now {
+            self.counters.expired += 1;
+            self.notify_in(db, Events::EXPIRED, "expired", old.key());
+        }
+        if let Some((_, id)) = old.collection() {
+            self.delete_orphan(db, id);
+        }
+    }
+
+    /// Deletes the elements of a collection, unless a key refers to it.
+    pub(super) fn delete_orphan(&mut self, db: usize, id: u64) {
+        let Some(mut collection) = self.databases[db].take_orphan(id) else { return };
+        // Elements that the current command has removed are still in the replica.
+        let target = (collection.kind(), id);
+        let log = collection.elements_mut().log_mut();
+        log.drain(|name, _| self.journal.edit(db, target, name, None));
+        self.journal.delete_elements(db, id, &collection);
+    }
+
+    fn put(&mut self, db: usize, key: &[u8], record: Record) {
+        self.journal.write(db, &record, false, self.now);
+        self.touched.key(db, key);
+        let old = self.databases[db].insert(record, self.now);
+        old.iter().for_each(|old| self.retire(db, old));
+        if old.is_none_or(|old| old.deadline <= self.now) {
+            self.notify_in(db, Events::NEW, "new", key);
+        }
+    }
+
+    fn put_collection(
+        &mut self,
+        db: usize,
+        key: &[u8],
+        mut collection: AnyCollection,
+        (expires_at, deadline): (Option<i64>, u64),
+    ) {
+        let (kind, id) = (collection.kind(), self.rng.u64(..));
+        collection.elements_mut().log_mut().drain(|_, _| {});
+        // The header follows its elements, so that replicas show the collection complete.
+        self.journal.write_elements(db, id, &collection);
+        if let Some(body) = self.databases[db].body(kind, id) {
+            body.collection = collection;
+        }
+        let metadata = Metadata::key(kind, expires_at);
+        self.put(db, key, Record::owned(key, &id.to_be_bytes(), metadata, deadline));
+        self.databases[db].settle(id);
+    }
+
+    fn open<C: Collection>(&mut self, key: &[u8], id: u64, is_new: bool) -> Option<&mut C> {
+        let db = self.selected;
+        if !self.open.iter().any(|open| (open.db, open.id) == (db, id)) {
+            self.open.push(OpenCollection { db, id, key: key.into(), is_new });
+        }
+        C::downcast_mut(&mut self.databases[db].bodies.get_mut(&id)?.collection)
+    }
+}
