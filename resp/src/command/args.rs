@@ -26,7 +26,8 @@ pub(crate) fn is(arg: &[u8], word: &str) -> bool {
 
 /// Parses the timeout of a blocking command, in seconds. Zero means none.
 pub(crate) fn timeout(arg: &[u8]) -> Result<Option<Duration>, Error> {
-    let seconds = parse_f64(arg).ok_or(Error::fixed("ERR timeout is not a float or out of range"))?;
+    let seconds =
+        parse_f64(arg).ok_or(Error::fixed("ERR timeout is not a float or out of range"))?;
     let millis = (seconds * 1_000.0).ceil();
     if millis < 0.0 {
         return Err(Error::fixed("ERR timeout is negative"));

@@ -86,7 +86,7 @@ fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), 
         spec.keys_in(args).try_for_each(|key| check_len("key", key.len(), KEY_BYTES_MAX))?;
         args.iter().try_for_each(|arg| check_value_len(arg.len()))?;
     }
-    if cx.keys.journal().bytes() > JOURNAL_BYTES_MAX {
+    if cx.keys.journal_bytes() > JOURNAL_BYTES_MAX {
         return Err(Error::new(format!(
             "OOM the script or transaction has written more than {JOURNAL_BYTES_MAX} bytes; split it"
         )));

@@ -139,10 +139,8 @@ impl<H: Copy> Spec<H> {
     /// Returns the keys among `args`, which must have an acceptable arity.
     pub(crate) fn keys_in<'a>(&self, args: &[&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
         let (first, last, step) = self.key_range;
-        let end = usize::try_from(last).map_or_else(
-            |_| (args.len() + 1).saturating_add_signed(last),
-            |last| last + 1,
-        );
+        let end = usize::try_from(last)
+            .map_or_else(|_| (args.len() + 1).saturating_add_signed(last), |last| last + 1);
         let fixed = if self.key_finder.is_none() && step > 0 { first..end } else { 0..0 };
         let found = self.key_finder.map(|finder| finder(args)).unwrap_or_default();
         fixed.step_by(step.max(1)).chain(found).filter_map(|index| args.get(index).copied())

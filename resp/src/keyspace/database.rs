@@ -95,7 +95,8 @@ impl Database {
     pub(super) fn body(&mut self, kind: Kind, id: u64) -> Option<&mut Body> {
         if !self.bodies.contains_key(&id) {
             let (collection, owners) = (AnyCollection::new(kind)?, SmallVec::new());
-            self.bodies.insert(id, Body { collection, owners, orphaned_at: None, counted_bytes: 0 });
+            self.bodies
+                .insert(id, Body { collection, owners, orphaned_at: None, counted_bytes: 0 });
         }
         self.bodies.get_mut(&id)
     }
@@ -107,7 +108,7 @@ impl Database {
         self.stored_bytes = self.stored_bytes + bytes - body.counted_bytes;
         body.counted_bytes = bytes;
         let has_edits = body.collection.elements().log().has_edits();
- if body.owners.is_empty() && body.is_empty() && !has_edits {
+        if body.owners.is_empty() && body.is_empty() && !has_edits {
             self.bodies.swap_remove(&id);
         }
     }

@@ -76,7 +76,7 @@ impl Journal {
 ///
 /// The engine drains it after every command and every group of replicated changes.
 #[derive(Debug, Default)]
-pub(super) struct Touched {
+pub(crate) struct Touched {
     keys: Vec<u8>,
     /// The database and the length of each key, or `None` for the whole database.
     entries: Vec<(usize, Option<usize>)>,
@@ -95,7 +95,20 @@ impl Touched {
         self.entries.push((db, None));
     }
 
-    pub(super) fn drain(&mut self, mut visit: impl FnMut(usize, Option<&[u8]>)) {
+    /// Iterates over the changed keys of one database.
+    pub(super) fn keys_of(&self, db: usize) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.keys[..];
+        let keys =
+            self.entries.iter().filter_map(move |&(db, len)| Some((db, rest.split_off(..len?)?)));
+        keys.filter(move |&(key_db, _)| key_db == db).map(|(_, key)| key)
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Passes each key to `visit` with its database. `None` stands for all keys of a database.
+    pub(crate) fn drain(&mut self, mut visit: impl FnMut(usize, Option<&[u8]>)) {
         let mut rest = &self.keys[..];
         for (db, len) in self.entries.drain(..) {
             let key;

@@ -8,8 +8,8 @@ mod collection;
 mod database;
 mod journal;
 mod layout;
-mod record;
 mod reclaim;
+mod record;
 mod replay;
 mod table;
 mod write;
@@ -21,8 +21,8 @@ use weft::extension::WriteBatch;
 
 pub(crate) use self::collection::*;
 use self::database::Database;
-pub(crate) use self::journal::{CHANNEL_DATABASE, SHARD_CHANNEL_DATABASE};
-use self::journal::{Journal, Touched};
+use self::journal::Journal;
+pub(crate) use self::journal::{CHANNEL_DATABASE, SHARD_CHANNEL_DATABASE, Touched};
 pub(crate) use self::layout::{KEY_BYTES_MAX, Kind, MEMBER_BYTES_MAX, VALUE_BYTES_MAX};
 use self::record::{NEVER, Record};
 use self::table::SHARDS;
@@ -129,7 +129,7 @@ impl Keyspace {
     }
 
     pub(crate) fn kind(&self, key: &[u8]) -> Option<Kind> {
-        self.live(key).map(|record| record.metadata().kind)
+        self.kind_in(self.selected, key)
     }
 
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
@@ -171,7 +171,8 @@ impl Keyspace {
     pub(crate) fn expires_at(&self, key: &[u8]) -> Option<i64> {
         let record = self.live(key).filter(|record| record.deadline != NEVER)?;
         let local = self.unix_ms.saturating_add_unsigned(record.deadline - self.now);
-        let is_plausible = |at: &i64| at.abs_diff(local) <= CLOCK_TOLERANCE_MS && *at > self.unix_ms;
+        let is_plausible =
+            |at: &i64| at.abs_diff(local) <= CLOCK_TOLERANCE_MS && *at > self.unix_ms;
         Some(record.metadata().expires_at.filter(is_plausible).unwrap_or(local))
     }
 
@@ -204,10 +205,33 @@ impl Keyspace {
         records.find(|record| database.is_live(record, self.now)).map(Record::key)
     }
 
-    /// Passes the keys that have changed since the last call to `visit`, with their databases.
-    /// `None` stands for all keys of a database.
-    pub(crate) fn drain_touched(&mut self, visit: impl FnMut(usize, Option<&[u8]>)) {
-        self.touched.drain(visit);
+    /// Returns a hash of a string's value, or of a key's absence. A collection has none.
+    pub(crate) fn digest(&self, key: &[u8]) -> Option<u64> {
+        let Some(record) = self.live(key) else { return Some(0) };
+        let digest = rapidhash::v3::rapidhash_v3(record.value());
+        let expires_at = record.metadata().expires_at.unwrap_or(0).cast_unsigned();
+        record.collection().is_none().then_some(digest ^ expires_at)
+    }
+
+    /// Returns the [digests](Self::digest) of the keys that have changed.
+    pub(crate) fn touched_digests(&self) -> impl Iterator<Item = (Vec<u8>, u64)> {
+        let keys = self.touched.keys_of(self.selected);
+        keys.filter_map(|key| Some((key.to_vec(), self.digest(key)?)))
+    }
+
+    /// Returns the keys that have changed. The engine drains them after every command.
+    pub(crate) const fn touched(&mut self) -> &mut Touched {
+        &mut self.touched
+    }
+
+    /// Like [`kind`](Self::kind), for any database.
+    pub(crate) fn kind_in(&self, db: usize, key: &[u8]) -> Option<Kind> {
+        self.databases[db].live(key, self.now).map(|record| record.metadata().kind)
+    }
+
+    /// Returns the size of the writes that have not been submitted to the mesh yet.
+    pub(crate) fn journal_bytes(&self) -> usize {
+        if self.journal.batch.is_empty() { 0 } else { self.journal.batch.bytes().max(1) }
     }
 
     /// Returns the writes that have not been submitted to the mesh yet.

@@ -32,7 +32,8 @@ impl Keyspace {
             Eviction::VolatileLru => true,
         };
         let databases = self.databases.iter().enumerate();
-        let databases = databases.filter(|(_, database)| !is_volatile_only || database.expiring > 0);
+        let databases =
+            databases.filter(|(_, database)| !is_volatile_only || database.expiring > 0);
         let samples = databases.flat_map(|(db, database)| {
             let records = database.table.iter_from_random(&mut self.rng);
             let records = records.filter(|record| !is_volatile_only || record.deadline != NEVER);

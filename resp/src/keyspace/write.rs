@@ -14,9 +14,9 @@ impl Keyspace {
     pub(crate) fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) {
         let (expires_at, deadline) = match ttl {
             Ttl::At(at) if at <= self.unix_ms => {
- self.remove(key);
- return;
- }
+                self.remove(key);
+                return;
+            }
             Ttl::At(at) => (Some(at), self.deadline_of(Some(at))),
             Ttl::Keep => self
                 .live(key)
@@ -70,8 +70,8 @@ impl Keyspace {
     /// Sets or removes the deadline of an existing key. One in the past deletes the key.
     pub(crate) fn set_expiry(&mut self, key: &[u8], at: Option<i64>) {
         if at.is_some_and(|at| at <= self.unix_ms) {
-self.remove(key);
- return;
+            self.remove(key);
+            return;
         }
         let Some(current) = self.live(key) else { return };
         let metadata = Metadata { expires_at: at, ..current.metadata() };

@@ -1,0 +1,114 @@
+//! Clients that wait in a blocking command.
+//!
+//! A client waits on its own agent. When one of its keys has items, the command runs on the leader
+//! again, and the client keeps its place if another agent's client was faster.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::mem::take;
+
+use super::Engine;
+use super::client::{Activity, ClientId, Ending, Pending};
+use crate::command::{Block, Error};
+use crate::config::DATABASES;
+use crate::keyspace::Kind;
+
+#[derive(Debug, Default)]
+pub(super) struct BlockedClients {
+    /// The clients that wait for each key, oldest first.
+    by_key: [BTreeMap<Vec<u8>, VecDeque<ClientId>>; DATABASES],
+    /// The keys among those that may have items.
+    changed: BTreeSet<(usize, Vec<u8>)>,
+}
+
+impl BlockedClients {
+    /// Notes a change of a key, or of all keys of a database.
+    pub(super) fn touch(&mut self, db: usize, key: Option<&[u8]>) {
+        match key {
+            Some(key) if self.by_key[db].contains_key(key) => {
+                self.changed.insert((db, key.to_vec()));
+            }
+            Some(_) => {}
+            None => self.changed.extend(self.by_key[db].keys().map(|key| (db, key.clone()))),
+        }
+    }
+}
+
+impl Engine {
+    /// Makes a client wait, after its blocking command found nothing.
+    pub(super) fn park(&mut self, id: ClientId, pending: Box<Pending>, block: Block) {
+        let client = &mut self.clients[id];
+        // An item may have arrived here since the leader looked.
+        self.blocked.changed.extend(block.keys.iter().map(|key| (client.db, key.clone())));
+        if client.blocked.is_none() {
+            for key in &block.keys {
+                self.blocked.by_key[client.db].entry(key.clone()).or_default().push_back(id);
+            }
+            let deadline = block.timeout.map(|timeout| self.now.saturating_add(timeout));
+            client.blocked = Some((block, deadline));
+        }
+        client.activity = Activity::Parked(pending);
+        self.mark_ready(id);
+    }
+
+    /// Runs the command of the oldest client again, for each key that has items.
+    pub(super) fn wake_blocked(&mut self) {
+        while let Some((db, key)) = self.blocked.changed.pop_first() {
+            if !matches!(self.keyspace.kind_in(db, &key), Some(Kind::List | Kind::SortedSet)) {
+                continue;
+            }
+            let mut waiting = self.blocked.by_key[db].get(&key).into_iter().flatten().copied();
+            let Some(id) = waiting.find(|&id| self.clients[id].ending == Ending::Open) else {
+                continue;
+            };
+            // If its command is in flight, the outcome marks the key as changed again.
+            match take(&mut self.clients[id].activity) {
+                Activity::Parked(pending) => {
+                    self.submit(id, pending);
+                    self.runnable.push(id);
+                }
+                activity => self.clients[id].activity = activity,
+            }
+        }
+    }
+
+    /// Times out a parked client whose deadline has passed.
+    pub(super) fn expire_block(&mut self, id: ClientId) {
+        let deadline = self.clients[id].blocked.as_ref().and_then(|(_, deadline)| *deadline);
+        if deadline.is_some_and(|deadline| deadline <= self.now) {
+            self.unblock(id, None);
+        }
+    }
+
+    /// Ends a parked client's wait with an error, or as a timeout. Returns whether it was parked.
+    pub(super) fn unblock(&mut self, id: ClientId, error: Option<&Error>) -> bool {
+        let client = &mut self.clients[id];
+        if !matches!(client.activity, Activity::Parked(_)) {
+            return false;
+        }
+        client.activity = Activity::Idle;
+        match error {
+            _ if client.is_muted => {}
+            Some(error) => self.reply_error(id, error),
+            None => client.output.reply.null_array(),
+        }
+        self.stop_blocking(id);
+        self.runnable.push(id);
+        true
+    }
+
+    /// Removes a client from the queues of its keys, and lets the next ones try.
+    pub(super) fn stop_blocking(&mut self, id: ClientId) {
+        let client = &mut self.clients[id];
+        let keys = client.blocked.take().into_iter().flat_map(|(block, _)| block.keys);
+        for key in keys {
+            let by_key = &mut self.blocked.by_key[client.db];
+            let Some(waiting) = by_key.get_mut(&key) else { continue };
+            waiting.retain(|&other| other != id);
+            if waiting.is_empty() {
+                by_key.remove(&key);
+            } else {
+                self.blocked.changed.insert((client.db, key));
+            }
+        }
+    }
+}

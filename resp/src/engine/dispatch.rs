@@ -1,0 +1,268 @@
+//! Parses a client's input, and decides where and when each command runs.
+//!
+//! Reads run at once, and so do writes on the leader. Elsewhere a client's consecutive writes are
+//! gathered into one request, and its next command waits for the outcome.
+
+use std::mem::take;
+use std::rc::Rc;
+
+use super::client::{Activity, ClientId, Ending, ReplyMode};
+use super::{Command, Engine};
+use crate::acl::Categories;
+use crate::command::{self, Context, Effects, Error, Spec};
+use crate::leader::Commands;
+use crate::protocol::Protocol;
+
+/// Limits on the commands that are gathered into one request.
+const GATHERED_MAX: usize = 1_024;
+const GATHERED_BYTES_MAX: usize = 256 << 10;
+/// The largest request of a client that has not authenticated.
+const ANONYMOUS_REQUEST_BYTES_MAX: usize = 16 << 10;
+
+impl Engine {
+    /// Runs a client's commands until its input ends or it has to wait.
+    pub(super) fn run_client(&mut self, id: ClientId) {
+        self.buffers.lend(&mut self.clients[id].output.reply.bytes);
+        if self.can_run(id)
+            && let Some(postponed) = self.clients[id].postponed.take()
+        {
+            postponed.iter().for_each(|args| self.dispatch(id, &args));
+        }
+        let (mut input, mut consumed) = (take(&mut self.clients[id].input), 0);
+        while consumed < input.len() && self.can_run(id) {
+            let client = &mut self.clients[id];
+            let bytes_max = if client.permissions.is_some() {
+                self.config.max_request_bytes
+            } else {
+                ANONYMOUS_REQUEST_BYTES_MAX
+            };
+            match client.parser.parse(&mut input[consumed..], bytes_max) {
+                Ok(None) => break,
+                Ok(Some((len, args))) => {
+                    consumed += len;
+                    if !args.is_empty() {
+                        self.dispatch(id, &args);
+                    }
+                }
+                // Replies to earlier commands come first, and the error is found again.
+                Err(_) if matches!(client.activity, Activity::Gathering(_)) => {
+                    client.parser = Default::default();
+                    self.send_gathered(id);
+                }
+                Err(error) => {
+                    self.reply_error(id, &Error::new(error.to_string()));
+                    self.close(id, Ending::AfterReply);
+                }
+            }
+        }
+        self.send_gathered(id);
+        let client = &mut self.clients[id];
+        if client.ending < Ending::AfterReply {
+            input.drain(..consumed);
+            self.buffers.reclaim(&mut input);
+            client.input = input;
+        }
+        self.buffers.reclaim(&mut client.output.reply.bytes);
+        self.settle(id);
+        self.enforce_buffer_limit();
+    }
+
+    fn can_run(&self, id: ClientId) -> bool {
+        let client = &self.clients[id];
+        matches!(client.activity, Activity::Idle | Activity::Gathering(_))
+            && client.ending < Ending::AfterReply
+            && client.output.len() <= self.config.max_output_bytes
+    }
+
+    fn dispatch(&mut self, id: ClientId, args: &[&[u8]]) {
+        let admitted = self.admit(id, args);
+        if matches!(self.clients[id].activity, Activity::Gathering(_)) {
+            if self.gather(id, admitted.as_ref().ok().copied(), args) {
+                return;
+            }
+            self.send_gathered(id);
+            if !self.can_run(id) {
+                self.clients[id].postponed = Some(Commands::one(args));
+                return;
+            }
+        }
+        self.counters.commands += 1;
+        let client = &mut self.clients[id];
+        let (start, is_skipped) =
+            (client.output.reply.bytes.len(), client.reply_mode == ReplyMode::Skip);
+        if is_skipped {
+            client.reply_mode = ReplyMode::On;
+        }
+        client.is_muted = is_skipped || client.reply_mode == ReplyMode::Off;
+        if let Err(error) = admitted.and_then(|command| self.run_command(id, command, args)) {
+            let client = &mut self.clients[id];
+            let is_queueing = !is_transaction_control(args[0]);
+            client.transaction.iter_mut().for_each(|queue| queue.has_failed |= is_queueing);
+            client.output.truncate(start);
+            self.reply_error(id, &error);
+        }
+        let client = &mut self.clients[id];
+        // `CLIENT REPLY ON` gets a reply.
+        client.is_muted &= is_skipped || client.reply_mode == ReplyMode::Off;
+        if client.is_muted {
+            client.output.truncate(start);
+        }
+        if client.transaction.is_none()
+            && client.last_command.1 != "client"
+            && let Some(tracking) = &mut client.tracking
+        {
+            tracking.is_inverted = false;
+        }
+        self.announce_changes(Some(id));
+    }
+
+    /// Finds a command, and checks that the client may run it now.
+    fn admit(&self, id: ClientId, args: &[&[u8]]) -> Result<Command, Error> {
+        let command = Command::find(args[0]).ok_or_else(|| Error::unknown_command(args))?;
+        let (spec, client) = (command.describe(), &self.clients[id]);
+        let is_public = matches!(spec.name, "auth" | "hello" | "quit" | "reset");
+        match &client.permissions {
+            _ if !spec.accepts_arity(args.len()) => return Err(Error::arity(spec.name)),
+            _ if is_public => {}
+            None => return Err(Error::fixed("NOAUTH Authentication required.")),
+            Some(permissions) => command::admit(&spec, args, permissions)?,
+        }
+        if self.is_subscribed_resp2(id)
+            && !matches!(spec.name, "ping" | "quit" | "reset")
+            && !spec.name.ends_with("subscribe")
+        {
+            return Err(Error::new(format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
+                 RESET are allowed in this context",
+                spec.name
+            )));
+        }
+        if !self.progress.is_loaded && needs_data(command) {
+            return Err(Error::fixed("LOADING Redis is loading the dataset in memory"));
+        }
+        Ok(command)
+    }
+
+    fn run_command(&mut self, id: ClientId, command: Command, args: &[&[u8]]) -> Result<(), Error> {
+        let client = &mut self.clients[id];
+        client.last_command = (self.now, command.describe().name);
+        if client.transaction.is_some() && !is_transaction_control(args[0]) {
+            return self.queue_command(id, command, args);
+        }
+        let spec = match command {
+            Command::Session(spec) => return (spec.handler)(self, id, args),
+            Command::Data(spec) => spec,
+        };
+        if spec.name == "ping" && args.len() <= 2 && self.is_subscribed_resp2(id) {
+            let message = args.get(1).copied().unwrap_or_default();
+            self.clients[id].output.reply.bulks([b"pong", message].into_iter());
+        } else if !command::needs_leader(spec) {
+            self.check_freshness(spec)?;
+            return self.run_data_command(id, spec, args);
+        } else if spec.is(Categories::BLOCKING) {
+            self.request(id, Commands::one(args), false);
+        } else if self.can_execute() {
+            let start = self.clients[id].output.reply.bytes.len();
+            let result = self.run_data_command(id, spec, args);
+            self.keyspace.journal().end_group();
+            self.hold_reply(id, start);
+            return result;
+        } else {
+            self.clients[id].activity = Activity::Gathering(Commands::one(args));
+        }
+        Ok(())
+    }
+
+    /// Runs a command on this agent's index, straight into the client's output.
+    fn run_data_command(&mut self, id: ClientId, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
+        let write_refusal = if spec.is_write() { self.write_refusal() } else { None };
+        let client = &mut self.clients[id];
+        let read_keys = client.tracks_reads().then(Vec::new);
+        let mut effects = Effects { block: None, write_refusal, read_keys };
+        let permissions = client.permissions.as_ref().map(Rc::as_ref);
+        self.keyspace.select(client.db);
+        let mut cx = Context {
+            keys: &mut self.keyspace,
+            reply: &mut client.output.reply,
+            rng: &mut self.rng,
+            permissions: permissions.expect("invariant: only authenticated clients are admitted"),
+            config: &self.config,
+            subscribers: &|channel, is_shard| self.subscribers.count(channel, is_shard),
+            effects: &mut effects,
+        };
+        command::execute(&mut cx, spec, args)?;
+        client.db = self.keyspace.selected();
+        effects.read_keys.into_iter().flatten().for_each(|key| self.track(id, key));
+        Ok(())
+    }
+
+    /// Adds a command to those being gathered, if it can travel with them.
+    ///
+    /// A read goes along, which saves a round trip for each one in a pipeline, unless the client
+    /// caches what it reads.
+    fn gather(&mut self, id: ClientId, command: Option<Command>, args: &[&[u8]]) -> bool {
+        let client = &mut self.clients[id];
+        let (Some(Command::Data(spec)), Activity::Gathering(commands)) =
+            (command, &mut client.activity)
+        else {
+            return false;
+        };
+        let is_read = spec.is(Categories::READ) && client.tracking.is_none();
+        let fits = (command::needs_leader(spec) || is_read)
+            && !spec.is(Categories::BLOCKING)
+            && client.is_muted == (client.reply_mode == ReplyMode::Off)
+            && commands.len() < GATHERED_MAX
+            && commands.bytes() < GATHERED_BYTES_MAX;
+        if fits {
+            commands.push(args);
+            self.counters.commands += 1;
+        }
+        fits
+    }
+
+    fn send_gathered(&mut self, id: ClientId) {
+        if let Activity::Gathering(commands) = &mut self.clients[id].activity {
+            let commands = take(commands);
+            self.request(id, commands, false);
+        }
+    }
+
+    pub(super) fn reply_error(&mut self, id: ClientId, error: &Error) {
+        self.counters.errors += 1;
+        self.clients[id].output.reply.error(error.text());
+    }
+
+    /// Refuses a read whose result could be older than the staleness bound.
+    pub(super) fn check_freshness<H: Copy>(&self, spec: &Spec<H>) -> Result<(), Error> {
+        if self.progress.is_stale && (spec.is(Categories::READ) || spec.is(Categories::SCRIPTING)) {
+            return Err(Error::fixed(
+                "STALE this agent has not heard from its peers within the staleness bound; \
+                 check the mesh with `weft status`",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns whether a client can only receive messages, because RESP2 has no pushes.
+    pub(super) fn is_subscribed_resp2(&self, id: ClientId) -> bool {
+        let client = &self.clients[id];
+        client.subscription_bytes > 0 && client.output.reply.protocol == Protocol::Resp2
+    }
+}
+
+/// Returns whether a command runs at once even within `MULTI`.
+fn is_transaction_control(name: &[u8]) -> bool {
+    ["exec", "discard", "multi", "watch", "quit", "reset"]
+        .into_iter()
+        .any(|word| command::args::is(name, word))
+}
+
+/// Returns whether a command must wait until the databases have loaded.
+fn needs_data(command: Command) -> bool {
+    match command {
+        Command::Data(spec) => !matches!(spec.name, "select" | "echo" | "time"),
+        Command::Session(spec) => {
+            spec.name.starts_with("eval") || matches!(spec.name, "wait" | "watch")
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! Executes requests, and on the leader serves those of the other agents.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
+
+use super::Engine;
+use super::forward::REQUEST_TIMEOUT;
+use super::watch::Watcher;
+use crate::acl::Permissions;
+use crate::command::args::is;
+use crate::command::{self, Context, Effects, Error};
+use crate::config::DATABASES;
+use crate::leader::{Message, Outcome, Request};
+use crate::protocol::Reply;
+
+/// How long a request may wait here. Its refusal must arrive before its client's timeout.
+const QUEUE_TIME_MAX: Duration = REQUEST_TIMEOUT.saturating_sub(Duration::from_secs(1));
+/// The most bytes of requests and responses that wait. Further requests are refused.
+const QUEUED_BYTES_MAX: usize = 256 << 20;
+/// What a request counts in addition to its commands.
+const REQUEST_OVERHEAD_BYTES: usize = 256;
+/// How long a pass may execute requests. A longer one would look like a pause of this agent.
+const PASS_TIME_MAX: Duration = Duration::from_millis(100);
+
+/// The requests of other agents.
+#[derive(Debug, Default)]
+pub(super) struct Served {
+    waiting: VecDeque<Incoming>,
+    /// Encoded responses, each with the batch that must complete before it is sent.
+    responses: VecDeque<(u64, MemberId, Vec<u8>)>,
+    queued_bytes: usize,
+}
+
+#[derive(Debug)]
+struct Incoming {
+    from: MemberId,
+    id: u64,
+    request: Request,
+    arrived_at: Duration,
+}
+
+impl Incoming {
+    const fn bytes(&self) -> usize {
+        REQUEST_OVERHEAD_BYTES + self.request.commands.bytes()
+    }
+}
+
+impl Served {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.responses.is_empty()
+    }
+
+    /// Drops the waiting requests of an agent, or of one of its clients, who no longer expects them
+    /// to run.
+    pub(super) fn forget(&mut self, from: MemberId, client: Option<u64>) {
+        self.waiting.retain(|incoming| {
+            let is_match =
+                incoming.from == from && client.is_none_or(|id| id == incoming.request.client);
+            self.queued_bytes -= if is_match { incoming.bytes() } else { 0 };
+            !is_match
+        });
+    }
+}
+
+impl Engine {
+    pub(super) fn on_request(&mut self, from: MemberId, id: u64, request: Request) {
+        if self.served.queued_bytes > QUEUED_BYTES_MAX || request.db >= DATABASES {
+            return self.send(from, &Message::Response { id, outcome: None }, After::Nothing);
+        }
+        let incoming = Incoming { from, id, request, arrived_at: self.now };
+        self.served.queued_bytes += incoming.bytes();
+        self.served.waiting.push_back(incoming);
+    }
+
+    /// Executes waiting requests while this agent can, and refuses those that it will not execute.
+    pub(super) fn serve_requests(&mut self) {
+        while let Some(arrived_at) = self.served.waiting.front().map(|next| next.arrived_at) {
+            let is_refused = !self.election.is_chosen() || self.now >= arrived_at + QUEUE_TIME_MAX;
+            if !is_refused && !self.can_execute() {
+                break;
+            }
+            let Some(incoming) = self.served.waiting.pop_front() else { break };
+            let Incoming { from, id, ref request, .. } = incoming;
+            let outcome = (!is_refused).then(|| self.execute(Some(from), request, false));
+            self.announce_changes(None);
+            let mut response = Message::Response { id, outcome }.encode();
+            if response.len() > MESSAGE_BYTES_MAX {
+                response = Message::Response { id, outcome: Some(too_large(request)) }.encode();
+            }
+            self.served.queued_bytes = self.served.queued_bytes + response.len() - incoming.bytes();
+            let batch = self.current_batch();
+            self.served.responses.push_back((batch, from, response));
+        }
+        self.send_responses();
+    }
+
+    /// Sends the responses whose writes have their sequence numbers.
+    pub(super) fn send_responses(&mut self) {
+        let after = After::OwnWrites;
+        #[cfg(test)]
+        let after = if self.election.bugs.responds_early { After::Nothing } else { after };
+        while self.served.responses.front().is_some_and(|next| next.0 <= self.progress.completed)
+            && let Some((_, to, response)) = self.served.responses.pop_front()
+        {
+            self.served.queued_bytes -= response.len();
+            self.extension.send(to, response, after);
+        }
+    }
+
+    /// Runs a request of the agent `from`, or of this one. Unless it `is_local`, this agent must
+    /// be the leader.
+    pub(super) fn execute(
+        &mut self,
+        from: Option<MemberId>,
+        request: &Request,
+        is_local: bool,
+    ) -> Outcome {
+        let watcher = Watcher { agent: from, client: request.client };
+        let mut outcome = Outcome { db: request.db, ..Outcome::default() };
+        if let Some(count) = request.transaction.filter(|&count| count > 0) {
+            outcome.is_aborted = !self.watches.finish(watcher, count, &self.keyspace);
+            if outcome.is_aborted {
+                return outcome;
+            }
+        }
+        let read_only = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
+        let write_refusal = if is_local { Some(read_only) } else { self.write_refusal() };
+        let read_keys = request.wants_read_keys.then(Vec::new);
+        let mut effects = Effects { block: None, write_refusal, read_keys };
+        let mut reply = Reply::new(request.protocol);
+        let scripts_end_at = self.extension.now() + self.config.script_timeout;
+        self.keyspace.select(request.db);
+        for args in request.commands.iter() {
+            let start = reply.bytes.len();
+            let result = if is(args[0], "watch") {
+                self.watches.add(watcher, &args[1..], &self.keyspace).map(|()| reply.ok())
+            } else {
+                self.run_in_request(request, &args, (&mut reply, &mut effects), scripts_end_at)
+            };
+            if let Err(error) = result {
+                reply.bytes.truncate(start);
+                reply.error(error.text());
+            }
+            outcome.lengths.push(reply.bytes.len() - start);
+            if request.transaction.is_none() {
+                self.keyspace.journal().end_group();
+            }
+            // Only a blocking command on its own waits.
+            let is_alone = request.transaction.is_none() && command::find(args[0]).is_some();
+            outcome.block = effects.block.take().filter(|_| is_alone);
+        }
+        self.keyspace.journal().end_group();
+        self.progress.is_overdue |= self.extension.now() > self.now + PASS_TIME_MAX;
+        if request.wants_digests && from.is_some() {
+            outcome.digests = self.keyspace.touched_digests().collect();
+        }
+        let (db, read_keys) = (self.keyspace.selected(), effects.read_keys.unwrap_or_default());
+        Outcome { replies: reply.bytes, db, read_keys, ..outcome }
+    }
+
+    fn run_in_request(
+        &mut self,
+        request: &Request,
+        args: &[&[u8]],
+        (reply, effects): (&mut Reply, &mut Effects),
+        scripts_end_at: Duration,
+    ) -> Result<(), Error> {
+        let subscribers = |channel: &[u8], is_shard| {
+            let counted = request.subscribers.get(&(is_shard, channel.to_vec())).copied();
+            counted.unwrap_or_else(|| self.subscribers.count(channel, is_shard))
+        };
+        let unrestricted = Permissions::all();
+        let mut cx = Context {
+            keys: &mut self.keyspace,
+            reply,
+            rng: &mut self.rng,
+            permissions: request.permissions.as_ref().unwrap_or(&unrestricted),
+            config: &self.config,
+            subscribers: &subscribers,
+            effects,
+        };
+        if let Some(spec) = command::find(args[0]) {
+            return command::execute(&mut cx, spec, args);
+        }
+        let is_read_only = is(args[0], "eval_ro");
+        if !(is_read_only || is(args[0], "eval")) || args.len() < 3 {
+            return Err(Error::unknown_command(args));
+        }
+        if self.extension.now() > scripts_end_at {
+            return Err(Error::fixed(
+                "ERR the transaction has used up the time limit for scripts; this one did not run",
+            ));
+        }
+        self.scripts.eval(&mut cx, args, is_read_only)
+    }
+
+    /// Returns the error for writes while too few agents follow this one.
+    pub(super) fn write_refusal(&self) -> Option<Error> {
+        let wanted = self.config.min_replicas_to_write;
+        (wanted > 0 && self.election.followers() < wanted)
+            .then_some(Error::fixed("NOREPLICAS Not enough good replicas to write."))
+    }
+}
+
+/// Returns the outcome of a request whose replies are too large to send to its agent.
+fn too_large(request: &Request) -> Outcome {
+    let mut reply = Reply::new(request.protocol);
+    reply.error(&format!(
+        "ERR the command was executed, but its reply exceeds {MESSAGE_BYTES_MAX} bytes"
+    ));
+    let count = request.commands.len();
+    let (replies, lengths) = (reply.bytes.repeat(count), vec![reply.bytes.len(); count]);
+    Outcome { replies, lengths, db: request.db, ..Outcome::default() }
+}

@@ -1,0 +1,253 @@
+//! A client's request, from the time that it needs the leader until its outcome arrives.
+//!
+//! A request is executed at most once. It is sent again only after the receiver has refused it, and
+//! otherwise fails with an error that says whether it may have run. Closing the connection instead
+//! would make common clients repeat the command.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::mem::take;
+use std::time::Duration;
+
+use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
+
+use super::Engine;
+use super::client::{Activity, ClientId, Ending, Pending};
+use crate::command::Error;
+use crate::command::args::is;
+use crate::leader::{Commands, Message, Outcome, Request};
+
+/// How long a command waits for the leader. It covers the detection of a crash and an election.
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long after a refusal requests wait, so that the agents can agree on a leader.
+const RETRY_DELAY: Duration = Duration::from_millis(20);
+
+const NOT_EXECUTED: Error = Error::fixed(
+    "TRYAGAIN no leader executed the command in time; it had no effect and can be repeated",
+);
+const UNKNOWN_OUTCOME: Error = Error::fixed(
+    "ERR contact with the leader was lost; the command may or may not have been executed",
+);
+
+/// The requests of this agent's clients, of which each has at most one.
+#[derive(Debug, Default)]
+pub(super) struct Requests {
+    /// Clients whose requests wait for a leader, oldest first.
+    unsent: VecDeque<ClientId>,
+    sent: BTreeMap<u64, ClientId>,
+    last_id: u64,
+    /// No request is sent before this time.
+    retry_at: Duration,
+}
+
+impl Requests {
+    /// Returns when unsent requests can next make progress without an event, if they can.
+    pub(super) fn retry_at(&self, now: Duration) -> Option<Duration> {
+        Some(self.retry_at).filter(|&at| at > now && !self.unsent.is_empty())
+    }
+}
+
+impl Engine {
+    /// Runs commands on the leader, or on this agent if they are `is_local`. The client waits.
+    pub(super) fn request(&mut self, id: ClientId, commands: Commands, is_local: bool) {
+        let pending = self.new_request(id, commands, is_local);
+        self.submit(id, pending);
+    }
+
+    pub(super) fn new_request(
+        &self,
+        id: ClientId,
+        commands: Commands,
+        is_local: bool,
+    ) -> Box<Pending> {
+        let client = &self.clients[id];
+        let publications = commands.iter().filter_map(|args| {
+            let is_shard = is(args[0], "spublish");
+            let channel = *args.get(1).filter(|_| is_shard || is(args[0], "publish"))?;
+            Some(((is_shard, channel.to_vec()), self.subscribers.count(channel, is_shard)))
+        });
+        let permissions = client.permissions.as_deref();
+        let request = Request {
+            client: id.number,
+            db: client.db,
+            protocol: client.output.reply.protocol,
+            subscribers: publications.collect(),
+            commands,
+            transaction: None,
+            permissions: permissions.filter(|permissions| !permissions.is_unrestricted()).cloned(),
+            wants_read_keys: client.tracks_reads(),
+            wants_digests: client.tracking.as_ref().is_some_and(|tracking| tracking.is_noloop),
+        };
+        Box::new(Pending { request, is_local, queued: None, sent: None, deadline: self.now })
+    }
+
+    pub(super) fn submit(&mut self, id: ClientId, mut pending: Box<Pending>) {
+        (pending.sent, pending.deadline) = (None, self.now + REQUEST_TIMEOUT);
+        self.clients[id].activity = Activity::Requesting(pending);
+        if !self.route(id) {
+            self.requests.unsent.push_back(id);
+        }
+    }
+
+    /// Executes or sends the requests that have waited, as far as that is possible now.
+    pub(super) fn route_unsent(&mut self) {
+        for id in take(&mut self.requests.unsent) {
+            if self.route(id) {
+                self.runnable.push(id);
+            } else {
+                self.requests.unsent.push_back(id);
+            }
+        }
+    }
+
+    /// Executes or sends a client's request. Returns `false` if it has to wait.
+    fn route(&mut self, id: ClientId) -> bool {
+        let (can_execute, is_idle) = (self.can_execute(), self.is_idle());
+        let Some(client) = self.clients.get_mut(id) else { return true };
+        let Activity::Requesting(pending) = &mut client.activity else { return true };
+        if pending.sent.is_some() {
+            return true;
+        }
+        if can_execute || pending.is_local && !self.progress.is_overdue {
+            let Activity::Requesting(pending) = take(&mut client.activity) else { return true };
+            let outcome = self.execute(None, &pending.request, pending.is_local);
+            self.complete(id, pending, outcome);
+            return true;
+        }
+        let is_due = is_idle && !pending.is_local && self.now >= self.requests.retry_at;
+        let Some(leader) = self.election.followed().filter(|_| is_due) else { return false };
+        self.requests.last_id += 1;
+        let request_id = self.requests.last_id;
+        let message =
+            Message::Request { id: request_id, request: pending.request.clone() }.encode();
+        if message.len() > MESSAGE_BYTES_MAX {
+            let error = format!("ERR the request exceeds {MESSAGE_BYTES_MAX} bytes; split it");
+            self.fail_request(id, &Error::new(error));
+            return true;
+        }
+        pending.sent = Some((leader, request_id));
+        if client.watches > 0 {
+            client.watched_at = Some(leader);
+        }
+        self.counters.forwarded += pending.request.commands.len() as u64;
+        self.requests.sent.insert(request_id, id);
+        self.extension.send(leader, message, After::Nothing);
+        true
+    }
+
+    pub(super) fn on_response(
+        &mut self,
+        from: MemberId,
+        request_id: u64,
+        outcome: Option<Outcome>,
+    ) {
+        let Some(&id) = self.requests.sent.get(&request_id) else { return };
+        let is_addressee = |pending: &Pending| pending.sent == Some((from, request_id));
+        if !matches!(&self.clients[id].activity, Activity::Requesting(pending) if is_addressee(pending))
+        {
+            return;
+        }
+        let Some(mut pending) = self.abandon_request(id) else { return };
+        if let Some(outcome) = outcome {
+            self.complete(id, pending, outcome);
+            self.runnable.push(id);
+        } else {
+            pending.sent = None;
+            self.clients[id].activity = Activity::Requesting(pending);
+            self.requests.retry_at = self.now + RETRY_DELAY;
+            self.requests.unsent.push_back(id);
+        }
+    }
+
+    /// Fails the requests that were sent to an agent whose responses may have been lost.
+    pub(super) fn fail_requests_to(&mut self, member: MemberId) {
+        for id in self.requests.sent.values().copied().collect::<Vec<_>>() {
+            let Activity::Requesting(pending) = &self.clients[id].activity else { continue };
+            let Some((_, _request_id)) = pending.sent.filter(|&(to, _)| to == member) else {
+                continue;
+            };
+            #[cfg(test)]
+            if self.election.bugs.resends_unknown {
+                self.on_response(member, _request_id, None);
+                continue;
+            }
+            self.fail_request(id, &UNKNOWN_OUTCOME);
+        }
+    }
+
+    /// Fails the requests whose deadlines are before `now`.
+    pub(super) fn expire_requests(&mut self, now: Duration) {
+        let waiting = self.requests.unsent.iter().chain(self.requests.sent.values());
+        for id in waiting.copied().collect::<Vec<_>>() {
+            if let Some(Activity::Requesting(pending)) = self.clients.get(id).map(|c| &c.activity)
+                && pending.deadline <= now
+            {
+                let error = if pending.sent.is_some() { UNKNOWN_OUTCOME } else { NOT_EXECUTED };
+                self.fail_request(id, &error);
+            }
+        }
+    }
+
+    /// Stops waiting for a client's request, and returns it.
+    pub(super) fn abandon_request(&mut self, id: ClientId) -> Option<Box<Pending>> {
+        let Activity::Requesting(pending) = take(&mut self.clients[id].activity) else {
+            return None;
+        };
+        if let Some((_, request_id)) = pending.sent {
+            self.requests.sent.remove(&request_id);
+        }
+        Some(pending)
+    }
+
+    fn fail_request(&mut self, id: ClientId, error: &Error) {
+        let Some(pending) = self.abandon_request(id) else { return };
+        self.stop_blocking(id);
+        let replies = if pending.queued.is_some() { 1 } else { pending.request.commands.len() };
+        if pending.queued.is_some() {
+            self.unwatch(id);
+        }
+        if !self.clients[id].is_muted {
+            (0..replies).for_each(|_| self.reply_error(id, error));
+        }
+        self.runnable.push(id);
+    }
+
+    /// Delivers the outcome of a request to its client, which becomes idle or parked.
+    fn complete(&mut self, id: ClientId, pending: Box<Pending>, mut outcome: Outcome) {
+        if let Some(block) = outcome.block.take() {
+            return self.park(id, pending, block);
+        }
+        self.stop_blocking(id);
+        let client = &mut self.clients[id];
+        if client.ending == Ending::Now {
+            return self.announce_changes(None);
+        }
+        let start = client.output.reply.bytes.len();
+        client.db = outcome.db.min(crate::config::DATABASES - 1);
+        self.counters.errors +=
+            replies(&outcome).filter(|reply| reply.starts_with(b"-")).count() as u64;
+        match &pending.queued {
+            Some(queued) => {
+                self.finish_transaction(id, queued, outcome.is_aborted, replies(&outcome))
+            }
+            None => client.output.reply.raw(&outcome.replies),
+        }
+        let client = &mut self.clients[id];
+        if client.is_muted {
+            client.output.truncate(start);
+        }
+        if pending.sent.is_some() {
+            return self.settle_forwarded_tracking(id, outcome);
+        }
+        if !pending.is_local {
+            self.hold_reply(id, start);
+        }
+        outcome.read_keys.into_iter().for_each(|key| self.track(id, key));
+        self.announce_changes(Some(id));
+    }
+}
+
+/// Iterates over the reply to each command.
+fn replies(outcome: &Outcome) -> impl Iterator<Item = &[u8]> {
+    let mut rest = &outcome.replies[..];
+    outcome.lengths.iter().map_while(move |&len| rest.split_off(..len))
+}

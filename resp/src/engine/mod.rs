@@ -1,0 +1,236 @@
+//! The server without its sockets: connections, command dispatch and the cooperation of agents.
+//!
+//! The socket thread and the simulator drive it in passes: [`begin_pass`](Engine::begin_pass)
+//! takes in what the mesh has delivered, clients' input runs, and [`end_pass`](Engine::end_pass)
+//! submits the pass's writes as one batch.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | `pass` | The steps of a pass, timers and the handover at shutdown |
+//! | `connection`, `client`, `output` | Connections and their buffers |
+//! | `dispatch` | Decides where and when each command runs |
+//! | `forward` | A client's requests, until their outcomes arrive |
+//! | `execute` | Runs requests, and answers those of other agents |
+//! | `transaction`, `watch` | `MULTI`, `EXEC` and `WATCH` |
+//! | `scripting`, `blocking`, `pubsub`, `tracking`, `replicas` | The commands of those names |
+//! | `admin` | Connection and introspection commands |
+
+mod admin;
+mod blocking;
+mod client;
+mod connection;
+mod dispatch;
+mod execute;
+mod forward;
+mod output;
+mod pass;
+mod pubsub;
+mod replicas;
+mod scripting;
+mod tracking;
+mod transaction;
+mod watch;
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use weft::extension::Extension;
+
+pub(crate) use self::client::ClientId;
+use self::client::Clients;
+use self::output::BufferPool;
+use crate::command::{self, CommandTable, Error, Spec};
+use crate::config::Config;
+use crate::keyspace::Keyspace;
+use crate::leader::Election;
+use crate::script::Scripts;
+
+/// What the engine needs from the mesh besides its extension.
+pub(crate) trait Host {
+    /// Invalidates keys in the caches of a namespace, on all peers.
+    fn invalidate(&self, namespace: &str, keys: &[&[u8]]) -> Result<(), String>;
+}
+
+/// The state of a server, and counts of events since it started.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Stats {
+    /// Whether the databases are still being copied. Commands on data then get `-LOADING`.
+    pub is_loading: bool,
+    /// Whether this server executes the writes of all.
+    pub is_leader: bool,
+    /// The peer name of the leader, or `None` during an election.
+    pub leader: Option<String>,
+    /// How often a leader other than the previous one took over.
+    pub leader_changes: u64,
+    /// The number of servers that have loaded the databases, including this one.
+    pub agents: usize,
+    /// The number of open connections.
+    pub connections: usize,
+    /// The number of accepted connections.
+    pub connections_total: u64,
+    /// The number of connections that were refused at the client limit.
+    pub connections_rejected: u64,
+    /// The number of commands that clients have sent to this server.
+    pub commands: u64,
+    /// The number of error replies.
+    pub errors: u64,
+    /// The number of commands that were sent to the leader.
+    pub forwarded: u64,
+    /// The number of keys that reads found.
+    pub hits: u64,
+    /// The number of keys that reads did not find.
+    pub misses: u64,
+    /// The number of keys in all databases.
+    pub keys: usize,
+    /// The size of all databases, as [`Config::max_memory`] counts it.
+    pub used_bytes: usize,
+    /// The number of keys that expired while this server led.
+    pub expired: u64,
+    /// The number of keys that this server evicted.
+    pub evicted: u64,
+    /// The number of keys that clients may have cached.
+    pub tracked_keys: usize,
+    /// Whether reads are refused because of [`Config::max_staleness`].
+    pub is_stale: bool,
+}
+
+/// Runs a command that concerns the connection or this agent, and writes its reply.
+type SessionHandler = fn(&mut Engine, ClientId, &[&[u8]]) -> Result<(), Error>;
+type SessionSpec = Spec<SessionHandler>;
+
+const SESSION_FAMILIES: &[&[SessionSpec]] = &[
+    admin::COMMANDS,
+    pubsub::COMMANDS,
+    replicas::COMMANDS,
+    scripting::COMMANDS,
+    transaction::COMMANDS,
+];
+
+/// A command of either sort.
+#[derive(Clone, Copy)]
+enum Command {
+    Data(&'static Spec),
+    Session(&'static SessionSpec),
+}
+
+impl Command {
+    fn find(name: &[u8]) -> Option<Self> {
+        static SESSION: LazyLock<CommandTable<SessionHandler>> =
+            LazyLock::new(|| CommandTable::new(SESSION_FAMILIES.iter().copied().flatten()));
+        command::find(name).map(Self::Data).or_else(|| SESSION.find(name).map(Self::Session))
+    }
+
+    fn all() -> impl Iterator<Item = Self> {
+        let session = SESSION_FAMILIES.iter().copied().flatten();
+        command::all().map(Self::Data).chain(session.map(Self::Session))
+    }
+
+    const fn describe(self) -> Spec<()> {
+        match self {
+            Self::Data(spec) => spec.describe(),
+            Self::Session(spec) => spec.describe(),
+        }
+    }
+}
+
+pub(crate) struct Engine {
+    config: Config,
+    /// This peer's name.
+    name: String,
+    extension: Extension,
+    host: Box<dyn Host>,
+    keyspace: Keyspace,
+    scripts: Scripts,
+    election: Election,
+    rng: fastrand::Rng,
+    /// The time of the current pass, on the mesh's clock.
+    now: Duration,
+    started_at: Duration,
+    /// The counters among the statistics. [`stats`](Self::stats) adds the rest.
+    counters: Stats,
+
+    clients: Clients,
+    /// Clients whose output or state has changed.
+    ready: Vec<ClientId>,
+    /// Clients whose wait has ended, and whose input has not run since.
+    runnable: Vec<ClientId>,
+    /// Clients with output that waits for a batch.
+    held: Vec<ClientId>,
+    buffers: BufferPool,
+    buffered_bytes: usize,
+
+    progress: pass::Progress,
+    requests: forward::Requests,
+    served: execute::Served,
+    watches: watch::Watches,
+    blocked: blocking::BlockedClients,
+    subscribers: pubsub::Subscribers,
+    tracked: tracking::TrackedKeys,
+    syncs: replicas::Syncs,
+}
+
+impl Engine {
+    /// Creates an engine that is loading. `seed` must differ between agents and restarts, because
+    /// it determines the IDs of collections.
+    pub(crate) fn new(
+        config: Config,
+        name: String,
+        extension: Extension,
+        host: Box<dyn Host>,
+        seed: u64,
+    ) -> Self {
+        let (mut rng, now) = (fastrand::Rng::with_seed(seed), extension.now());
+        Self {
+            keyspace: Keyspace::new(rng.u64(..)),
+            scripts: Scripts::new(config.script_timeout, config.script_memory_bytes),
+            election: Election::new(),
+            config,
+            name,
+            extension,
+            host,
+            rng,
+            now,
+            started_at: now,
+            counters: Stats::default(),
+            clients: Clients::default(),
+            ready: Vec::new(),
+            runnable: Vec::new(),
+            held: Vec::new(),
+            buffers: BufferPool::default(),
+            buffered_bytes: 0,
+            progress: pass::Progress::default(),
+            requests: forward::Requests::default(),
+            served: execute::Served::default(),
+            watches: watch::Watches::default(),
+            blocked: blocking::BlockedClients::default(),
+            subscribers: pubsub::Subscribers::default(),
+            tracked: tracking::TrackedKeys::default(),
+            syncs: replicas::Syncs::default(),
+        }
+    }
+
+    pub(crate) fn stats(&self) -> Stats {
+        let counters = &self.keyspace.counters;
+        Stats {
+            is_loading: !self.progress.is_loaded,
+            is_leader: self.election.is_leader(),
+            leader: self.leader_name().map(str::to_owned),
+            agents: self.election.ranked().count() + usize::from(self.progress.is_loaded),
+            connections: self.clients.len(),
+            hits: counters.hits.get(),
+            misses: counters.misses.get(),
+            keys: (0..crate::config::DATABASES).map(|db| self.keyspace.counts(db).0).sum(),
+            used_bytes: self.keyspace.used_bytes(),
+            expired: counters.expired,
+            evicted: counters.evicted,
+            tracked_keys: self.tracked.len(),
+            is_stale: self.progress.is_stale,
+            ..self.counters.clone()
+        }
+    }
+
+    fn leader_name(&self) -> Option<&str> {
+        if self.election.is_leader() { Some(&self.name) } else { self.election.followed_name() }
+    }
+}

@@ -1,0 +1,388 @@
+//! The steps of one pass: applying what the mesh delivers, timers, and submitting the writes.
+//!
+//! One batch of writes is in flight at a time, while the next one accumulates in the journal.
+
+use std::mem::take;
+use std::time::Duration;
+
+use weft::Replicated;
+use weft::extension::{After, Change, ChangeKind, Event, MemberId};
+
+use super::Engine;
+use super::client::{Activity, ClientId, Ending};
+use crate::config::DATABASES;
+use crate::keyspace::Keyspace;
+use crate::leader::{Conditions, Message};
+
+/// The interval of the timers for requests, blocked clients and the election.
+const TICK: Duration = Duration::from_millis(100);
+/// A longer interval between two passes is a pause, during which another agent may have led.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The size of the journal at which further writes wait for the batch in flight.
+const JOURNAL_BYTES_MAX: usize = 1 << 20;
+/// How long leaving may take.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The first round of confirmations shows that no agent sends further requests, and the second that
+/// all have their responses.
+const FAREWELL_ROUNDS: u8 = 2;
+
+/// How far the index is, relative to the mesh.
+#[derive(Default)]
+pub(super) struct Progress {
+    is_open: bool,
+    pub(super) is_loaded: bool,
+    /// The numbers of the last batch that was submitted, and of the last that is complete.
+    submitted: u64,
+    pub(super) completed: u64,
+    /// Changes that wait for the journal to drain. Writes pause meanwhile, so these are the changes
+    /// of at most two updates.
+    deferred: Vec<Change>,
+    /// Whether changes were lost, so that the index must be rebuilt.
+    is_lagged: bool,
+    pub(super) is_recovering: bool,
+    is_discovering: bool,
+    /// The index reflects every write that was acknowledged before this time.
+    fresh_at: Option<Duration>,
+    pub(super) is_stale: bool,
+    /// Whether this pass has run so long that further requests wait for the next.
+    pub(super) is_overdue: bool,
+    next_tick: Duration,
+    last_leader: Option<String>,
+    leaving: Option<Leaving>,
+}
+
+struct Leaving {
+    deadline: Duration,
+    /// The number of rounds of confirmations so far, and the `Sync` of the last.
+    round: (u8, u64),
+}
+
+impl Progress {
+    pub(super) const fn is_leaving(&self) -> bool {
+        self.leaving.is_some()
+    }
+}
+
+impl Engine {
+    /// Loads the databases from their synchronised replicas.
+    pub(crate) fn open(&mut self, databases: &[Replicated<Vec<u8>>]) {
+        assert_eq!(databases.len(), DATABASES, "every database needs a replica");
+        for database in databases {
+            self.extension.follow(database);
+        }
+        self.progress.is_open = true;
+    }
+
+    pub(crate) fn begin_pass(&mut self, unix_ms: i64) {
+        let now = self.extension.now();
+        if now > self.now + PAUSE_MIN {
+            self.election.on_pause();
+        }
+        (self.now, self.progress.is_overdue) = (now, false);
+        self.keyspace.set_time(now, unix_ms);
+        self.keyspace.events = self.config.keyspace_events;
+
+        let update = self.extension.poll();
+        let progress = &mut self.progress;
+        (progress.is_recovering, progress.is_discovering) =
+            (update.is_recovering, update.is_discovering);
+        self.apply_changes(update.changes, update.is_lagged);
+        self.update_staleness(update.horizon);
+        if !self.extension.is_writing() && self.progress.completed < self.progress.submitted {
+            self.complete_batch();
+        }
+        update.events.into_iter().for_each(|event| self.handle_event(event));
+        self.step_election();
+        if now >= self.progress.next_tick {
+            self.tick();
+        }
+        if update.is_stopped {
+            self.leave();
+            self.progress.leaving.iter_mut().for_each(|leaving| leaving.deadline = now);
+        }
+        self.run_waiting();
+    }
+
+    pub(crate) fn end_pass(&mut self) {
+        self.run_waiting();
+        if !self.extension.is_writing() && self.keyspace.journal_bytes() > 0 {
+            self.progress.submitted += 1;
+            self.extension.write(take(self.keyspace.journal()));
+        }
+        self.step_election();
+        self.step_leaving();
+    }
+
+    /// Returns how long the next pass can wait if nothing happens.
+    pub(crate) fn timeout(&self) -> Duration {
+        if self.progress.is_overdue || !self.runnable.is_empty() {
+            return Duration::ZERO;
+        }
+        let stale_at = self.stale_at().filter(|_| !self.progress.is_stale);
+        let timers = stale_at.into_iter().chain(self.requests.retry_at(self.now));
+        timers.fold(self.progress.next_tick, Duration::min).saturating_sub(self.now)
+    }
+
+    /// Stops taking commands, finishes those in flight and hands over the leadership.
+    pub(crate) fn leave(&mut self) {
+        if self.progress.leaving.is_none() {
+            self.progress.leaving =
+                Some(Leaving { deadline: self.now + LEAVE_TIMEOUT, round: (0, 0) });
+            self.election.leave();
+            self.clients
+                .select(|_| true)
+                .into_iter()
+                .for_each(|id| self.close(id, Ending::AfterReply));
+        }
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        let Some(Leaving { deadline, round }) = self.progress.leaving else { return false };
+        #[cfg(test)]
+        if self.election.bugs.skips_handover {
+            return true;
+        }
+        let has_handed_over = round.0 > FAREWELL_ROUNDS && self.election.has_successor();
+        self.now >= deadline || has_handed_over && self.clients.len() == 0
+    }
+
+    /// Returns whether this agent can execute a write now.
+    pub(super) fn can_execute(&self) -> bool {
+        self.election.is_leader()
+            && self.is_current()
+            && !self.progress.is_overdue
+            && self.keyspace.journal_bytes() < JOURNAL_BYTES_MAX
+    }
+
+    /// Returns whether the index equals the replica.
+    pub(super) fn is_idle(&self) -> bool {
+        self.is_current() && self.current_batch() == self.progress.completed
+    }
+
+    /// Returns whether the index reflects all changes that the mesh has delivered.
+    fn is_current(&self) -> bool {
+        self.progress.deferred.is_empty() && !self.progress.is_lagged
+    }
+
+    /// Returns the number of the batch that completes all writes so far.
+    pub(super) fn current_batch(&self) -> u64 {
+        self.progress.submitted + u64::from(self.keyspace.journal_bytes() > 0)
+    }
+
+    /// Holds a client's output from offset `start` until the writes so far are complete.
+    pub(super) fn hold_reply(&mut self, id: ClientId, start: usize) {
+        let batch = self.current_batch();
+        if batch > self.progress.completed {
+            let output = &mut self.clients[id].output;
+            if !output.is_held() {
+                self.held.push(id);
+            }
+            output.hold(start, batch);
+        }
+    }
+
+    pub(super) fn send(&mut self, to: MemberId, message: &Message, after: After) {
+        self.extension.send(to, message.encode(), after);
+    }
+
+    /// Tells watchers, blocked clients and tracking clients about the keys that have changed.
+    /// `writer` is the client whose command changed them, if it is known.
+    pub(super) fn announce_changes(&mut self, writer: Option<ClientId>) {
+        if self.keyspace.touched().is_empty() {
+            return;
+        }
+        let mut touched = take(self.keyspace.touched());
+        touched.drain(|db, key| {
+            self.watches.touch(db, key, &self.keyspace);
+            self.blocked.touch(db, key);
+            match key {
+                Some(key) => self.invalidate_key(key, writer),
+                None => self.invalidate_all(),
+            }
+        });
+        *self.keyspace.touched() = touched;
+    }
+
+    fn apply_changes(&mut self, mut changes: Vec<Change>, is_lagged: bool) {
+        let is_only_echoes = self.is_current() && !is_lagged && Keyspace::are_echoes(&changes);
+        self.progress.is_lagged |= is_lagged && self.progress.is_open;
+        let is_busy = self.extension.is_writing() || self.keyspace.journal_bytes() > 0;
+        if is_busy && !is_only_echoes {
+            return self.progress.deferred.append(&mut changes);
+        }
+        if !self.progress.deferred.is_empty() {
+            changes.splice(..0, take(&mut self.progress.deferred));
+        }
+        if take(&mut self.progress.is_lagged) {
+            return self.reload();
+        }
+        let is_message = |change: &mut Change| matches!(change.kind, ChangeKind::Published { .. });
+        let messages: Vec<Change> = changes.extract_if(.., is_message).collect();
+        self.keyspace.replay(changes, self.election.is_leader());
+        self.announce_changes(None);
+        for Change { namespace, kind, .. } in messages {
+            if let ChangeKind::Published { key, message } = kind {
+                self.deliver(namespace, &key, &message);
+            }
+        }
+    }
+
+    /// Builds the index from the replicas.
+    fn reload(&mut self) {
+        if self.progress.is_loaded {
+            tracing::warn!("the Redis server fell behind the mesh and rebuilds its index");
+            // They have missed messages, and can only learn that by losing their connections.
+            let subscribers = self.clients.select(|client| client.subscription_count() > 0);
+            subscribers.into_iter().for_each(|id| self.close(id, Ending::AfterReply));
+        }
+        for db in 0..DATABASES {
+            self.keyspace.reload(db, |visit| self.extension.scan(db, visit));
+            self.announce_changes(None);
+        }
+        self.progress.is_loaded = true;
+    }
+
+    fn complete_batch(&mut self) {
+        self.progress.completed = self.progress.submitted;
+        for id in take(&mut self.held) {
+            let Some(client) = self.clients.get_mut(id) else { continue };
+            client.output.release(self.progress.completed);
+            if client.output.is_held() {
+                self.held.push(id);
+            }
+            self.mark_ready(id);
+        }
+        self.send_responses();
+    }
+
+    fn update_staleness(&mut self, horizon: Option<Duration>) {
+        if self.config.max_staleness.is_none() {
+            return;
+        }
+        // The horizon covers records, but not values that anti-entropy has yet to bring.
+        if self.is_current() && !self.progress.is_recovering {
+            self.progress.fresh_at = self.progress.fresh_at.max(horizon);
+        }
+        let is_stale = self.stale_at().is_none_or(|at| self.now >= at);
+        #[cfg(test)]
+        let is_stale = is_stale && !self.election.bugs.ignores_staleness;
+        if is_stale && !self.progress.is_stale {
+            self.invalidate_all();
+        }
+        self.progress.is_stale = is_stale;
+    }
+
+    /// Returns when reads must stop. A tenth of the bound is left for the flush to reach clients.
+    fn stale_at(&self) -> Option<Duration> {
+        let bound = self.config.max_staleness?;
+        Some(self.progress.fresh_at?.saturating_add(bound - bound / 10))
+    }
+
+    fn handle_event(&mut self, event: Event) {
+        match event {
+            Event::Up { member, name } => self.election.on_up(member, name, self.now),
+            Event::Reset(member) => {
+                self.forget_agent(member);
+                self.election.on_reset(member);
+            }
+            Event::Down(member) => {
+                self.forget_agent(member);
+                self.election.on_down(member);
+            }
+            Event::Message { from, message } => {
+                // A later release may send messages that this one does not know.
+                let Some(message) = Message::decode(&message) else { return };
+                self.election.on_message(from, &message, self.now);
+                match message {
+                    Message::Request { id, request } => self.on_request(from, id, request),
+                    Message::Response { id, outcome } => self.on_response(from, id, outcome),
+                    Message::Unwatch { client } => {
+                        self.served.forget(from, Some(client));
+                        self.watches.remove_agent(from, Some(client));
+                    }
+                    Message::Sync { number } => self.syncs.on_sync(from, number),
+                    Message::Synced { number } => self.syncs.on_synced(from, number),
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    /// Drops all state that depends on messages from or to an agent.
+    fn forget_agent(&mut self, member: MemberId) {
+        self.fail_requests_to(member);
+        self.served.forget(member, None);
+        self.watches.remove_agent(member, None);
+        self.syncs.forget(member);
+    }
+
+    fn step_election(&mut self) {
+        let conditions = Conditions {
+            own: self.extension.id(),
+            is_loaded: self.progress.is_loaded,
+            is_idle: self.is_idle(),
+            is_recovering: self.progress.is_recovering,
+            is_discovering: self.progress.is_discovering,
+        };
+        self.election.step(self.now, conditions);
+        for (to, message, after) in take(&mut self.election.outbox) {
+            self.send(to, &message, after);
+        }
+        if !self.election.is_chosen() {
+            self.watches.clear();
+        }
+        if let Some(leader) = self.leader_name()
+            && self.progress.last_leader.as_deref() != Some(leader)
+        {
+            tracing::info!(leader, "the Redis databases have a new leader");
+            let previous = self.progress.last_leader.replace(leader.to_owned());
+            self.counters.leader_changes += u64::from(previous.is_some());
+        }
+    }
+
+    fn step_leaving(&mut self) {
+        let Some(Leaving { deadline, round: (count, number) }) = self.progress.leaving else {
+            return;
+        };
+        if self.now >= deadline {
+            return self.expire_requests(Duration::MAX);
+        }
+        let is_confirmed = self.confirmations(number) == self.election.ranked().count();
+        if count <= FAREWELL_ROUNDS && is_confirmed && self.is_idle() && self.served.is_empty() {
+            let round = (count + 1, self.start_sync());
+            self.progress.leaving = Some(Leaving { deadline, round });
+            self.step_leaving();
+        }
+    }
+
+    fn tick(&mut self) {
+        self.progress.next_tick = self.now + TICK;
+        self.expire_requests(self.now);
+        for id in self.clients.select(|client| !matches!(client.activity, Activity::Idle)) {
+            self.expire_block(id);
+            self.release_undecided(id);
+        }
+        if self.can_execute() {
+            self.keyspace.sweep();
+            self.announce_changes(None);
+        }
+    }
+
+    /// Runs everything that has waited and can proceed.
+    fn run_waiting(&mut self) {
+        self.serve_requests();
+        self.route_unsent();
+        loop {
+            self.wake_blocked();
+            self.step_syncs();
+            if self.runnable.is_empty() {
+                return;
+            }
+            for id in take(&mut self.runnable) {
+                if self.clients.get(id).is_some() {
+                    self.run_client(id);
+                }
+            }
+        }
+    }
+}

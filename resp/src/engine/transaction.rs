@@ -1,0 +1,178 @@
+//! `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH` on the client's agent.
+//!
+//! The data commands and scripts of a transaction run as one request. Commands that concern the
+//! connection run on this agent afterwards, and their replies are put in their places.
+
+use std::mem::take;
+
+use weft::extension::After;
+
+use super::client::{Activity, ClientId, Transaction};
+use super::{Command, Engine, SessionSpec};
+use crate::acl::Categories;
+use crate::command::{self, Error};
+use crate::leader::{Commands, Message};
+use crate::protocol::Args;
+
+pub(super) const COMMANDS: &[SessionSpec] = &[
+    SessionSpec::with_handler("multi", 1, Categories::TRANSACTION, multi).fast(),
+    SessionSpec::with_handler("exec", 1, Categories::TRANSACTION, exec),
+    SessionSpec::with_handler("discard", 1, Categories::TRANSACTION, discard).fast(),
+    SessionSpec::with_handler("watch", -2, Categories::TRANSACTION, watch).fast().keys(1, -1, 1),
+    SessionSpec::with_handler("unwatch", 1, Categories::TRANSACTION, unwatch).fast(),
+];
+
+fn multi(engine: &mut Engine, id: ClientId, _: &[&[u8]]) -> Result<(), Error> {
+    let client = &mut engine.clients[id];
+    if client.transaction.is_some() {
+        return Err(Error::fixed("ERR MULTI calls can not be nested"));
+    }
+    client.transaction = Some(Transaction::default());
+    client.output.reply.ok();
+    Ok(())
+}
+
+fn exec(engine: &mut Engine, id: ClientId, _: &[&[u8]]) -> Result<(), Error> {
+    let transaction = engine.clients[id].transaction.take();
+    let Transaction { commands: queued, has_failed } =
+        transaction.ok_or(Error::fixed("ERR EXEC without MULTI"))?;
+    if has_failed {
+        engine.unwatch(id);
+        return Err(Error::fixed("EXECABORT Transaction discarded because of previous errors."));
+    }
+    let watches = engine.clients[id].watches;
+    let (mut commands, mut is_local, mut freshness) = (Commands::default(), watches == 0, Ok(()));
+    for args in queued.iter() {
+        let Some(command) = Command::find(args[0]).filter(|&command| is_requested(command)) else {
+            continue;
+        };
+        commands.push(&args);
+        freshness = freshness.and(engine.check_freshness(&command.describe()));
+        is_local &= match command {
+            Command::Data(spec) => !command::needs_leader(spec),
+            Command::Session(spec) => spec.name == "eval_ro",
+        };
+    }
+    if is_local {
+        freshness?;
+    }
+    let mut pending = engine.new_request(id, commands, is_local);
+    (pending.request.transaction, pending.queued) = (Some(watches), Some(queued));
+    engine.submit(id, pending);
+    Ok(())
+}
+
+fn discard(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
+    engine.clients[id].transaction.take().ok_or(Error::fixed("ERR DISCARD without MULTI"))?;
+    unwatch(engine, id, args)
+}
+
+/// Runs on the leader. When its reply arrives, this agent's reads are at least as recent.
+fn watch(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
+    let client = &mut engine.clients[id];
+    if client.transaction.is_some() {
+        return Err(Error::fixed("ERR WATCH inside MULTI is not allowed"));
+    }
+    // Counted even if it fails, so that the transaction then aborts.
+    client.watches = client.watches.saturating_add(1);
+    engine.request(id, Commands::one(args), false);
+    Ok(())
+}
+
+fn unwatch(engine: &mut Engine, id: ClientId, _: &[&[u8]]) -> Result<(), Error> {
+    engine.unwatch(id);
+    engine.clients[id].output.reply.ok();
+    Ok(())
+}
+
+/// Returns whether a queued command is part of the transaction's request.
+fn is_requested(command: Command) -> bool {
+    match command {
+        Command::Data(_) => true,
+        Command::Session(spec) => matches!(spec.name, "eval" | "eval_ro"),
+    }
+}
+
+impl Engine {
+    pub(super) fn queue_command(
+        &mut self,
+        id: ClientId,
+        command: Command,
+        args: &[&[u8]],
+    ) -> Result<(), Error> {
+        let source = self.script_for_queue(command.describe().name, args);
+        let mut args = Args::from_slice(args);
+        if let Some((name, source)) = &source {
+            (args[0], args[1]) = (name.as_bytes(), source);
+        }
+        let (client, max) = (&mut self.clients[id], self.config.max_request_bytes);
+        let Some(Transaction { commands, .. }) = &mut client.transaction else { return Ok(()) };
+        if commands.bytes() + args.iter().map(|arg| arg.len()).sum::<usize>() > max {
+            return Err(Error::new(format!("ERR the transaction exceeds {max} bytes; split it")));
+        }
+        commands.push(&args);
+        client.output.reply.status("QUEUED");
+        Ok(())
+    }
+
+    /// Writes the reply to `EXEC`, given the replies to the commands of its request.
+    pub(super) fn finish_transaction<'a>(
+        &mut self,
+        id: ClientId,
+        queued: &Commands,
+        is_aborted: bool,
+        mut replies: impl Iterator<Item = &'a [u8]>,
+    ) {
+        let client = &mut self.clients[id];
+        // The leader has removed the watches.
+        (client.watches, client.watched_at) = (0, None);
+        if is_aborted {
+            return client.output.reply.null_array();
+        }
+        client.output.reply.array(queued.len());
+        for args in queued.iter() {
+            let result = match Command::find(args[0]) {
+                Some(command @ Command::Session(spec)) if !is_requested(command) => {
+                    self.run_queued_session_command(id, spec, &args)
+                }
+                _ => replies
+                    .next()
+                    .map(|reply| self.clients[id].output.reply.raw(reply))
+                    .ok_or(Error::fixed("ERR the leader sent no reply to this command")),
+            };
+            if let Err(error) = result {
+                self.reply_error(id, &error);
+            }
+        }
+    }
+
+    fn run_queued_session_command(
+        &mut self,
+        id: ClientId,
+        spec: &SessionSpec,
+        args: &[&[u8]],
+    ) -> Result<(), Error> {
+        if spec.name.starts_with("evalsha") {
+            // Had the script been known, the command would have been queued with its source.
+            return Err(Self::NO_SCRIPT);
+        }
+        (spec.handler)(self, id, args)?;
+        // `WAIT` cannot wait within a transaction.
+        let client = &mut self.clients[id];
+        if matches!(take(&mut client.activity), Activity::Syncing { .. }) {
+            client.output.reply.integer(0);
+        }
+        Ok(())
+    }
+
+    /// Ends a client's watches, wherever they are.
+    pub(super) fn unwatch(&mut self, id: ClientId) {
+        let client = &mut self.clients[id];
+        if take(&mut client.watches) > 0 {
+            self.watches.remove_local(id.number);
+        }
+        if let Some(leader) = client.watched_at.take() {
+            self.send(leader, &Message::Unwatch { client: id.number }, After::Nothing);
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! Choosing the agent that executes writes, and the messages between agents.
+//!
+//! Leadership follows from membership, without votes or a log. Decision 056 in `docs/decisions`
+//! gives the rules and their limits.
+
+mod election;
+mod message;
+
+pub(crate) use self::election::{Conditions, Election};
+pub(crate) use self::message::{Commands, Message, Outcome, Request};
+
+/// Switches that each disable one safeguard, to prove that the simulator's checkers notice.
+#[cfg(test)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct InjectedBugs {
+    /// Takes the lowest rank before the databases have loaded.
+    pub(crate) ranks_while_loading: bool,
+    /// Executes without asking the other agents for their records.
+    pub(crate) skips_barrier: bool,
+    /// Keeps executing when an agent joins or returns.
+    pub(crate) ignores_returns: bool,
+    /// Keeps executing after a pause.
+    pub(crate) ignores_pauses: bool,
+    /// Exits without waiting for a successor.
+    pub(crate) skips_handover: bool,
+    /// Answers a forwarded request before its agent has the records.
+    pub(crate) responds_early: bool,
+    /// Sends a request again although its outcome is unknown.
+    pub(crate) resends_unknown: bool,
+    /// Serves reads and keeps client caches beyond the staleness bound.
+    pub(crate) ignores_staleness: bool,
+}
