@@ -13,6 +13,7 @@ pub(crate) type Handler = fn(&mut Context<'_>, &[&[u8]]) -> Result<(), Error>;
 
 /// The positions of the arguments that are keys.
 pub(crate) type KeyPositions = SmallVec<[usize; 4]>;
+type KeyFinder = fn(&[&[u8]]) -> KeyPositions;
 
 /// A command. The engine describes its own commands with another type of handler.
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +25,7 @@ pub(crate) struct Spec<H = Handler> {
     pub(crate) handler: H,
     /// The first key, the last key (negative from the end) and the step. All are zero without keys.
     pub(crate) key_range: (usize, isize, usize),
-    key_finder: Option<fn(&[&[u8]]) -> KeyPositions>,
+    key_finder: Option<KeyFinder>,
     categories: Categories,
     grows: bool,
     allows_scripts: bool,
@@ -88,7 +89,7 @@ impl<H: Copy> Spec<H> {
     }
 
     /// Sets a function that finds the keys, for a command in which their positions vary.
-    pub(crate) const fn keys_by(self, finder: fn(&[&[u8]]) -> KeyPositions) -> Self {
+    pub(crate) const fn keys_by(self, finder: KeyFinder) -> Self {
         Self { key_finder: Some(finder), ..self }
     }
 

@@ -36,7 +36,8 @@ impl Output {
     /// Holds the output from offset `start` until `batch` is complete.
     pub(super) fn hold(&mut self, start: usize, batch: u64) {
         if self.holds.last().is_none_or(|&(last, _)| last < batch) {
-            self.holds.push((batch, start));
+            // Closing the connection may have emptied the buffer.
+            self.holds.push((batch, start.min(self.reply.bytes.len())));
         }
     }
 

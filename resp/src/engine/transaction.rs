@@ -47,7 +47,7 @@ fn exec(engine: &mut Engine, id: ClientId, _: &[&[u8]]) -> Result<(), Error> {
             continue;
         };
         commands.push(&args);
-        freshness = freshness.and(engine.check_freshness(&command.describe()));
+        freshness = freshness.and_then(|()| engine.check_freshness(&command.describe()));
         is_local &= match command {
             Command::Data(spec) => !command::needs_leader(spec),
             Command::Session(spec) => spec.name == "eval_ro",
