@@ -70,6 +70,12 @@ pub(crate) fn range(start: i64, end: i64, len: usize) -> Range<usize> {
     if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
+/// Resolves indexes as `GETRANGE` does: unlike in [`range`], an end before the string selects its
+/// first unit.
+pub(crate) fn string_range(start: i64, end: i64, len: usize) -> Range<usize> {
+    range(start, end.max(-(len as i64)), len)
+}
+
 /// Parses the count of a random selection, which allows repetition if it is negative.
 pub(crate) fn random_count(arg: &[u8]) -> Result<i64, Error> {
     let count = Some(integer(arg)?).filter(|&count| count >= -REPEATED_COUNT_MAX);

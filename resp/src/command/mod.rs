@@ -5,14 +5,21 @@
 
 pub(crate) mod args;
 mod context;
+mod deadline;
 mod dispatch;
 mod error;
+mod float;
 mod spec;
 mod table;
 #[cfg(test)]
 pub(crate) mod testing;
 
+mod bitmap;
+mod expiry;
+mod hyperloglog;
+mod key;
 mod message;
+mod string;
 
 use std::sync::LazyLock;
 
@@ -24,6 +31,11 @@ pub(crate) use self::table::CommandTable;
 
 const FAMILIES: &[&[Spec]] = &[
     // Strings and keys.
+    string::COMMANDS,
+    key::COMMANDS,
+    expiry::COMMANDS,
+    bitmap::COMMANDS,
+    hyperloglog::COMMANDS,
     message::COMMANDS,
     // Collections.
 ];

@@ -60,6 +60,14 @@ impl Session {
         self.run_args(&args)
     }
 
+    /// Runs each command and compares its reply.
+    #[track_caller]
+    pub(crate) fn check(&mut self, steps: &[(&str, &str)]) {
+        for (line, expected) in steps {
+            assert_eq!(self.run(line), *expected, "{line}");
+        }
+    }
+
     pub(crate) fn run_args(&mut self, args: &[&[u8]]) -> String {
         self.with_context(|cx| {
             let spec = find(args[0]).ok_or_else(|| Error::unknown_command(args))?;
