@@ -61,7 +61,8 @@ return {ok = table.concat(lines, '\t')}
 
 #[test]
 fn replaced_functions_agree_with_the_c_library() {
-    let original: mlua::Table = Lua::new().load(RANDOM_CALLS).eval().unwrap();
+    let lua = Lua::new();
+    let original: mlua::Table = lua.load(RANDOM_CALLS).eval().unwrap();
     let expected = format!("+{}", original.get::<String>("ok").unwrap());
     let actual = Client::new().eval(RANDOM_CALLS);
     for (actual, expected) in actual.split('\t').zip(expected.split('\t')) {
