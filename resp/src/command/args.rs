@@ -15,6 +15,11 @@ pub(crate) fn integer(arg: &[u8]) -> Result<i64, Error> {
     parse_i64(arg).ok_or(Error::NOT_INTEGER)
 }
 
+/// Parses a count of at least `min`. The error text varies by command, so the caller supplies it.
+pub(crate) fn at_least(arg: &[u8], min: usize) -> Option<usize> {
+    usize::try_from(parse_i64(arg)?).ok().filter(|&count| count >= min)
+}
+
 pub(crate) fn float(arg: &[u8]) -> Result<f64, Error> {
     parse_f64(arg).ok_or(Error::NOT_FLOAT)
 }
