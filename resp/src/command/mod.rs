@@ -9,6 +9,7 @@ mod deadline;
 mod dispatch;
 mod error;
 mod float;
+mod sample;
 mod spec;
 mod table;
 #[cfg(test)]
@@ -17,8 +18,11 @@ pub(crate) mod testing;
 mod bitmap;
 mod expiry;
 mod hyperloglog;
+mod hash;
 mod key;
+mod list;
 mod message;
+mod set;
 mod string;
 
 use std::sync::LazyLock;
@@ -38,6 +42,9 @@ const FAMILIES: &[&[Spec]] = &[
     hyperloglog::COMMANDS,
     message::COMMANDS,
     // Collections.
+    hash::COMMANDS,
+    list::COMMANDS,
+    set::COMMANDS,
 ];
 
 /// Returns all data commands.

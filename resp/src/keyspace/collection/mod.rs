@@ -4,6 +4,8 @@ mod edit_log;
 mod elements;
 mod hash;
 mod list;
+#[cfg(test)]
+mod replay_tests;
 mod set;
 mod sorted_set;
 
