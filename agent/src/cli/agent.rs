@@ -1,23 +1,25 @@
-//! `weft agent`: runs one peer and its admin API.
+//! `weft agent`: runs one peer, its admin API and optionally a Redis-protocol server.
 //!
-//! Startup loads the configuration, starts logging, binds the admin port and starts the mesh. Any
+//! Startup loads the configuration, starts logging, binds the TCP ports and starts the mesh. Any
 //! failure prints one line and sets the exit code. A signal or a fatal error starts the
 //! [shutdown](super::shutdown).
 
 use std::convert::Infallible;
 use std::error::Error as _;
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use tracing::{info, warn};
 use weft::{GatewayError, Key, Mesh, StartError};
+use weft_resp::{Listener, Server};
 
 use super::exit::{AGENT, CONFIG, EXIT_CODES_HELP, Failure};
 use super::notify::notify;
 use super::shutdown::{Stop, shut_down};
 use super::signals::Signals;
-use super::snapshot_dir;
+use super::{sidecar, snapshot_dir};
 use crate::config::{
     AgentConfig, ConfigError, HttpListen, LinkKeys, SettingArgs, load_with_flags, read_keys,
     read_link_keys,
@@ -50,6 +52,7 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
   weft agent --name b --bind 127.0.0.1:7947 --seed 127.0.0.1:7946 --http 127.0.0.1:7981
   weft agent --bind 10.0.0.5:7946 --key-file /etc/weft/key --seed weft.internal:7946
   weft agent --replicated carts --replicated-dir /var/lib/weft
+  weft agent --resp 127.0.0.1:6380
   weft agent --config /etc/weft/weft.toml
 
 {EXIT_CODES_HELP}"
@@ -63,7 +66,7 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
     let config = load_with_flags(&args.settings)?;
     // Read all files before installing signal handlers. File I/O can block indefinitely, and until
     // then a signal still terminates the process immediately.
-    let (keys, link_keys, token) = read_secrets(&config)?;
+    let secrets = read_secrets(&config)?;
     let _snapshot_dir_lock = snapshot_dir::claim(&config)?;
     let _log = logs::start(&config.log.value, config.log_format.value)
         .map_err(|problem| Failure::new(CONFIG, problem))?;
@@ -74,19 +77,27 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(AGENT, format!("cannot start the runtime: {error}")))?;
-    let result = runtime.block_on(run_peer(config, keys, link_keys, token));
+    let result = runtime.block_on(run_peer(config, secrets));
     // A blocked DNS lookup must not delay the exit.
     runtime.shutdown_background();
     result
 }
 
-/// Reads the mesh keys, link keys and bearer token from their files or variables.
-pub(super) fn read_secrets(
-    config: &AgentConfig,
-) -> Result<(Vec<Key>, LinkKeys, Option<BearerToken>), ConfigError> {
+/// The parts of the configuration that come from secret files or variables.
+pub(super) struct Secrets {
+    keys: Vec<Key>,
+    link_keys: LinkKeys,
+    token: Option<BearerToken>,
+    /// The settings of the Redis-protocol server, which include its users.
+    resp: weft_resp::Config,
+}
+
+/// Reads the mesh keys, link keys, bearer token and users from their files or variables.
+pub(super) fn read_secrets(config: &AgentConfig) -> Result<Secrets, ConfigError> {
     let keys = read_keys(&config.keys)?;
     let link_keys = read_link_keys(&config.link_key, &config.links.value, keys.first())?;
-    Ok((keys, link_keys, config.http_token.read(BearerToken::new)?))
+    let token = config.http_token.read(BearerToken::new)?;
+    Ok(Secrets { keys, link_keys, token, resp: config.resp.read(config.replicated_limit.value)? })
 }
 
 fn agent_failure(message: String) -> Failure {
@@ -94,15 +105,11 @@ fn agent_failure(message: String) -> Failure {
 }
 
 /// Runs the peer and its admin API, from binding the ports to the end of shutdown.
-async fn run_peer(
-    config: AgentConfig,
-    keys: Vec<Key>,
-    link_keys: LinkKeys,
-    token: Option<BearerToken>,
-) -> Result<ExitCode, Failure> {
+async fn run_peer(config: AgentConfig, secrets: Secrets) -> Result<ExitCode, Failure> {
+    let Secrets { keys, link_keys, token, resp } = secrets;
     let mut signals = Signals::listen()
         .map_err(|error| agent_failure(format!("cannot listen for signals: {error}")))?;
-    let (listeners, mesh) = tokio::select! {
+    let (listeners, resp_listeners, mesh) = tokio::select! {
         result = bind_and_start(&config, keys) => result?,
         signal = signals.wait_for_shutdown() => {
             info!(signal, "stopped by a signal during startup");
@@ -110,11 +117,15 @@ async fn run_peer(
         }
     };
     log_startup(&config, &mesh, listeners.as_ref());
+    let resp = sidecar::start(&mesh, resp, resp_listeners)?;
 
     let limit = usize::try_from(config.replicated_limit.value).unwrap_or(usize::MAX);
     let dir = config.replicated_dir.value.as_deref();
-    let namespaces = Namespaces::open(&mesh, &config.replicated.value, limit, dir);
-    let admin = Admin::new(mesh.clone(), namespaces.clone(), token);
+    let namespaces = Namespaces::open(&mesh, &config.namespaces(), limit, dir);
+    let mut admin = Admin::new(mesh.clone(), namespaces.clone(), token);
+    if let Some(server) = resp.as_ref().map(Arc::clone) {
+        admin.set_resp(move || sidecar::status(&server));
+    }
     let server = async {
         match listeners {
             Some(listeners) => serve(listeners, router(admin.clone())).await,
@@ -129,9 +140,9 @@ async fn run_peer(
                 let cause = error.source().map_or_else(String::new, |cause| format!(": {cause}"));
                 Stop::Failed(format!("cannot start the gateway: {error}{cause}; see --gateway"))
             }
-            never = notify_when_ready(&mesh, &namespaces) => match never {},
+            problem = supervise(&config, &mesh, &namespaces, resp.as_deref()) => Stop::Failed(problem),
         };
-        let result = shut_down(stop, &mesh, &namespaces, &mut signals).await;
+        let result = shut_down(stop, &mesh, resp.as_deref(), &namespaces, &mut signals).await;
         // A watcher that has not read the last event by then sees the connection close.
         let _ = tokio::time::timeout(WATCHER_DRAIN_TIMEOUT, admin.wait_for_watchers()).await;
         result
@@ -177,11 +188,11 @@ async fn run_gateway(config: &AgentConfig, admin: &Admin, keys: &LinkKeys) -> Ga
     }
 }
 
-/// Binds the admin API's listeners, then starts the mesh.
+/// Binds the listeners of the admin API and the Redis-protocol server, then starts the mesh.
 async fn bind_and_start(
     config: &AgentConfig,
     keys: Vec<Key>,
-) -> Result<(Option<Listeners>, Mesh), Failure> {
+) -> Result<(Option<Listeners>, Vec<Listener>, Mesh), Failure> {
     let listeners = match config.http.value {
         HttpListen::Off => None,
         HttpListen::At(addr) => {
@@ -189,9 +200,11 @@ async fn bind_and_start(
             Some(result.map_err(|error| agent_failure(error + "; see --http"))?)
         }
     };
-    let builder = announce_replicas(config.mesh_builder(keys), &config.replicated.value);
+    let resp_listeners = sidecar::bind(&config.resp)?;
+    let names: Vec<String> = config.namespaces().into_iter().map(|spec| spec.name).collect();
+    let builder = announce_replicas(config.mesh_builder(keys), &names);
     let mesh = builder.start().await.map_err(|error| start_failure(&error))?;
-    Ok((listeners, mesh))
+    Ok((listeners, resp_listeners, mesh))
 }
 
 /// Maps a startup error to an exit code: `CONFIG` if a setting caused it, and `AGENT` for problems
@@ -237,6 +250,27 @@ fn log_startup(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>)
         && !addr.ip().is_loopback()
     {
         warn!(%addr, "http-insecure: any client of the admin API can read this peer's state");
+    }
+}
+
+/// Loads the Redis-protocol server, if there is one, and reports readiness. Returns only if that
+/// server fails.
+async fn supervise(
+    config: &AgentConfig,
+    mesh: &Mesh,
+    namespaces: &Namespaces,
+    server: Option<&Server>,
+) -> String {
+    let Some(server) = server else { match notify_when_ready(mesh, namespaces).await {} };
+    let start = async {
+        match sidecar::load(server, &config.resp.databases(), namespaces).await {
+            Ok(()) => match notify_when_ready(mesh, namespaces).await {},
+            Err(problem) => problem,
+        }
+    };
+    tokio::select! {
+        problem = start => problem,
+        () = server.closed() => "the Redis-protocol server stopped unexpectedly".to_owned(),
     }
 }
 

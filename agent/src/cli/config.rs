@@ -48,8 +48,8 @@ enum ConfigCommand {
     },
     /// Validate a configuration file.
     ///
-    /// Checks the file and the key, token and seed files it names, and that the current user can
-    /// write to the snapshot directory. Ignores the environment, and does not check ports or
+    /// Checks the file and the key, token, users and seed files it names, and that the current user
+    /// can write to the snapshot directory. Ignores the environment, and does not check ports or
     /// interfaces. Exits 78 if the configuration is invalid.
     #[command(after_long_help = format!(
         "Examples:\n  weft config check /etc/weft/weft.toml\n\n{EXIT_CODES_HELP}"

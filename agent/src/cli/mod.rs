@@ -26,6 +26,7 @@ mod publish;
 mod query;
 mod regions;
 mod shutdown;
+mod sidecar;
 mod signals;
 mod snapshot_dir;
 mod status;

@@ -1,4 +1,5 @@
-//! The agent's shutdown: saves snapshots, leaves the mesh and reports data that was not saved.
+//! The agent's shutdown: stops the Redis-protocol server, saves snapshots, leaves the mesh and
+//! reports data that was not saved.
 
 use std::pin::pin;
 use std::process::ExitCode;
@@ -7,13 +8,16 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::{error, info, warn};
 use weft::Mesh;
+use weft_resp::Server;
 
 use super::exit::{self, AGENT, Failure, INTERRUPTED};
 use super::notify::notify;
 use super::signals::Signals;
 use crate::http::Namespaces;
 
-/// How long saving may delay the leave.
+/// The Redis-protocol server takes up to three seconds to hand leadership over.
+const HANDOVER_TIMEOUT: Duration = Duration::from_millis(3_250);
+/// How long the handover and saving together may delay the leave.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The mesh waits two seconds for another peer to confirm its last records, then announces its
 /// departure.
@@ -33,6 +37,7 @@ pub(super) enum Stop {
 pub(super) async fn shut_down(
     stop: Stop,
     mesh: &Mesh,
+    server: Option<&Server>,
     namespaces: &Namespaces,
     signals: &mut Signals,
 ) -> Result<ExitCode, Failure> {
@@ -42,7 +47,15 @@ pub(super) async fn shut_down(
         Stop::Failed(problem) => problems.push(problem),
     }
     notify("STOPPING=1");
-    let is_interrupted = mesh.is_running() && save_and_leave(mesh, namespaces, signals).await;
+    let started_at = Instant::now();
+    // The server goes first, so that the snapshots contain every write that it has acknowledged.
+    if let Some(server) = server
+        && timeout(HANDOVER_TIMEOUT, server.leave()).await.is_err()
+    {
+        warn!("the Redis-protocol server did not stop in time; its latest writes may be lost");
+    }
+    let is_interrupted =
+        mesh.is_running() && save_and_leave(mesh, namespaces, signals, started_at).await;
     if let Some(unsaved) = namespaces.unsaved() {
         error!(unsaved, "exiting with unsaved replicated data");
         problems.push(format!(
@@ -59,14 +72,19 @@ pub(super) async fn shut_down(
 }
 
 /// Returns `true` if another signal cut the shutdown short.
-async fn save_and_leave(mesh: &Mesh, namespaces: &Namespaces, signals: &mut Signals) -> bool {
-    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+async fn save_and_leave(
+    mesh: &Mesh,
+    namespaces: &Namespaces,
+    signals: &mut Signals,
+    started_at: Instant,
+) -> bool {
+    let deadline = started_at + SHUTDOWN_TIMEOUT;
     let mut save = pin!(async {
         namespaces.stop_writes().await;
         namespaces.save().await;
     });
     // A signal does not interrupt this wait, so that pressing Ctrl-C twice loses no values.
-    let is_slow = timeout(SAVE_TIMEOUT, &mut save).await.is_err();
+    let is_slow = timeout_at(started_at + SAVE_TIMEOUT, &mut save).await.is_err();
     let finish = async {
         // A failed event loop may have left the values inconsistent, so they are not saved.
         if !mesh.is_running() {

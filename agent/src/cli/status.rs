@@ -9,7 +9,7 @@ use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure};
 use super::output::printable;
 use super::table::{Align, Table};
-use crate::http::types::{Link, SnapshotStatus, StatusDocument, Stream};
+use crate::http::types::{Link, RespStatus, SnapshotStatus, StatusDocument, Stream};
 
 /// Horizon age from which the status names the peer that delays it. A healthy mesh stays below
 /// this.
@@ -88,6 +88,10 @@ fn write_status(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
     for link in &status.links {
         line("link", describe_link(link))?;
     }
+    if let Some(resp) = &status.resp {
+        line("redis", describe_resp(resp))?;
+        line("redis leader", describe_leader(resp))?;
+    }
     line("published", format!("{} records", status.head))?;
     line("queue", format!("{} of {} records", status.queue.records, status.queue.capacity))?;
     let buffers = format!(
@@ -110,6 +114,21 @@ fn write_status(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
         write!(out, "\n{}", streams(status).render())?;
     }
     Ok(())
+}
+
+fn describe_resp(resp: &RespStatus) -> String {
+    let state = match (resp.loading, resp.stale) {
+        (true, _) => "loading".to_owned(),
+        (false, true) => "too stale to serve reads".to_owned(),
+        (false, false) => format!("{} keys", resp.keys),
+    };
+    format!("listens at {}; {} clients, {state}", resp.listen.join(", "), resp.connections)
+}
+
+fn describe_leader(resp: &RespStatus) -> String {
+    let Some(leader) = &resp.leader else { return "none".to_owned() };
+    let here = if resp.is_leader { " (this agent)" } else { "" };
+    format!("{leader}{here}, of {} agents", resp.agents)
 }
 
 fn snapshot_state(snapshot: &SnapshotStatus) -> String {
@@ -226,6 +245,7 @@ mod tests {
                       "send_buffer_granted_bytes":2,"kernel_drops":0},
             "snapshots":[{"namespace":"carts","unsaved":true,"age_ms":61234,"failures":1,"error":"disk full"},
                          {"namespace":"users","unsaved":false,"age_ms":1234,"failures":0,"error":null}],
+            "resp":{"listen":["127.0.0.1:6380","unix:/run/r"],"connections":4,"keys":12,"leader":"a","is_leader":true,"agents":2},
             "warnings":["small receive buffer"]}"#;
         let status: StatusDocument = serde_json::from_str(json).expect("valid");
         assert_eq!(
@@ -244,6 +264,8 @@ gateway       listens at 10.1.0.1:7990
 link          us: 2 connected, imports, 0.412 s behind; the gateways forward different namespaces
 link          ap: not connected (no route)
 link          sa: 1 connected, paused
+redis         listens at 127.0.0.1:6380, unix:/run/r; 4 clients, 12 keys
+redis leader  a (this agent), of 2 agents
 published     10 records
 queue         0 of 65536 records
 socket        receive 4 of 8 bytes, send 2 of 2 bytes, 0 dropped by the kernel

@@ -25,6 +25,11 @@ pub(crate) fn parse_timeout(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Parses a time limit of at least one millisecond.
+pub(super) fn parse_millis(text: &str) -> Result<Duration, String> {
+    lifetime(text, WAIT_MAX)
+}
+
 /// Parses the time to live of a replicated value.
 pub(crate) fn parse_ttl(text: &str) -> Result<Duration, String> {
     lifetime(text, TTL_MAX)

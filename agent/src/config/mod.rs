@@ -18,6 +18,7 @@ mod layer;
 mod path;
 mod print;
 mod resolver;
+mod resp;
 mod schema;
 mod secret;
 mod settings;
@@ -34,6 +35,7 @@ pub(crate) use self::check::check_paths;
 pub(crate) use self::environment::misspelt_variables;
 pub(crate) use self::error::ConfigError;
 use self::layer::Layer;
+pub(crate) use self::resp::RespConfig;
 pub(crate) use self::secret::{
     LinkKeys, Secret, parse_keys, read_keys, read_link_keys, read_secret, secret_file_name,
 };

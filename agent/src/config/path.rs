@@ -16,6 +16,8 @@ const PATH_BYTES_MAX: usize = 4096;
 pub(super) enum PathKind {
     File,
     SnapshotDirectory,
+    /// A file or socket whose setting was never resolved against the working directory.
+    Plain,
 }
 
 /// Expands a leading `~` in the path of a file to read, unless only the literal path exists.
@@ -44,7 +46,8 @@ pub(super) fn resolve(
     let is_distinct =
         |path: &PathBuf| path != given && path.canonicalize().ok() != literal.canonicalize().ok();
     let shown = given.display();
-    if !literal.exists() || intended.as_ref().is_ok_and(|path| !is_distinct(path)) {
+    let has_earlier_location = kind != PathKind::Plain && literal.exists();
+    if !has_earlier_location || intended.as_ref().is_ok_and(|path| !is_distinct(path)) {
         let warning = given.to_string_lossy().starts_with('$').then(|| {
             format!("{shown} is used literally, because variables in paths are not expanded")
         });
@@ -53,7 +56,7 @@ pub(super) fn resolve(
 
     let exists_only_here = !intended.as_ref().is_ok_and(|path| path.exists());
     let keep = match kind {
-        PathKind::File => exists_only_here,
+        PathKind::File | PathKind::Plain => exists_only_here,
         // An empty directory literally named `~` is a mistake of an earlier run, not a choice.
         PathKind::SnapshotDirectory => has_snapshots(&literal) || (exists_only_here && !is_tilde),
     };

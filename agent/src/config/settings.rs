@@ -8,6 +8,8 @@
 //! 3. Add its field to [`AgentConfig`], with a default and a parser in `AgentConfig::from_layers`.
 //! 4. Pass it to the library in [`AgentConfig::mesh_builder`] or [`AgentConfig::gateway_builder`].
 //! 5. Add its line to the expected output in the tests at the end.
+//!
+//! The settings of the Redis-protocol server are in [`resp`].
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,10 +28,12 @@ use super::layer::Layer;
 use super::path::PathKind;
 use super::print::{self, Entry};
 use super::resolver::Resolver;
+use super::resp::{self, RespArgs, RespConfig};
 use super::schema::Shape::{List, Number, Switch, Text};
 use super::schema::{Setting, Sourced};
 use super::secret::{LinkKeys, SecretConfig};
 use super::value::{self, HttpListen, MulticastConfig, switch};
+use crate::http::NamespaceSpec;
 use crate::telemetry::logs::LogFormat;
 
 pub(super) const CLUSTER: Setting = Setting::new("cluster", Text);
@@ -289,6 +293,9 @@ pub(crate) struct SettingArgs {
     /// Log format: text or json [default: text]
     #[arg(long, value_name = "FORMAT", help_heading = "Admin")]
     log_format: Option<String>,
+
+    #[command(flatten)]
+    resp: RespArgs,
 }
 
 impl SettingArgs {
@@ -323,6 +330,7 @@ impl SettingArgs {
         layer.flag_switch(HTTP_INSECURE, self.http_insecure);
         layer.flag_text(LOG, self.log.as_ref());
         layer.flag_text(LOG_FORMAT, self.log_format.as_ref());
+        self.resp.add_to(&mut layer)?;
         Ok(layer)
     }
 }
@@ -366,6 +374,7 @@ pub(crate) struct AgentConfig {
     pub(crate) http_insecure: Sourced<bool>,
     pub(crate) log: Sourced<String>,
     pub(crate) log_format: Sourced<LogFormat>,
+    pub(crate) resp: RespConfig,
     /// Likely mistakes that do not prevent the agent from starting.
     pub(crate) warnings: Vec<String>,
 }
@@ -417,6 +426,7 @@ impl AgentConfig {
             log: resolver.text(LOG, LOG_DEFAULT, value::log_filter)?,
             log_format: resolver
                 .text_or(LOG_FORMAT, LogFormat::Text, |text| text.to_ascii_lowercase().parse())?,
+            resp: RespConfig::resolve(&resolver)?,
             warnings: resolver.into_warnings(),
         })
     }
@@ -475,6 +485,14 @@ impl AgentConfig {
         gateway
     }
 
+    /// Returns the namespaces to replicate, including the databases of the Redis-protocol server.
+    pub(crate) fn namespaces(&self) -> Vec<NamespaceSpec> {
+        let databases = self.resp.databases();
+        let is_other = |name: &&String| databases.iter().all(|database| database.name != **name);
+        let others = self.replicated.value.iter().filter(is_other);
+        others.map(|name| NamespaceSpec::raw(name)).chain(databases.iter().cloned()).collect()
+    }
+
     /// Returns the parsed rules that limit which regions receive a write.
     pub(crate) fn scopes(&self) -> impl Iterator<Item = Scope> {
         self.scopes
@@ -506,7 +524,8 @@ impl AgentConfig {
 
 /// Returns every setting, in the order of `weft config print`.
 pub(super) fn all() -> impl Iterator<Item = Setting> {
-    SETTINGS.iter().map(|(setting, _)| *setting)
+    let resp = resp::SETTINGS.iter().map(|(setting, _)| *setting);
+    SETTINGS.iter().map(|(setting, _)| *setting).chain(resp)
 }
 
 /// Looks a setting up by its key or alias.
@@ -523,7 +542,9 @@ pub(super) fn from_variable(name: &str) -> Option<Setting> {
 
 /// Renders the configuration as TOML. With `origins`, each line also gives the value's source.
 pub(crate) fn print(config: &AgentConfig, origins: bool) -> String {
-    print::render(SETTINGS.iter().map(|(setting, printer)| (*setting, printer(config))), origins)
+    let entries = SETTINGS.iter().map(|(setting, printer)| (*setting, printer(config)));
+    let resp = resp::SETTINGS.iter().map(|(setting, printer)| (*setting, printer(&config.resp)));
+    print::render(entries.chain(resp), origins)
 }
 
 #[cfg(test)]
@@ -599,6 +620,22 @@ http = \"127.0.0.1:7980\"                  # default
 http-insecure = false                    # default
 log = \"info\"                             # default
 log-format = \"text\"                      # default
+resp = []                                # default
+# resp-users: none                       # default
+resp-insecure = false                    # default
+resp-database = []                       # default
+# resp-maxmemory: replicated-limit       # default
+resp-maxmemory-policy = \"noeviction\"     # default
+# resp-max-staleness: none               # default
+resp-min-replicas = 0                    # default
+resp-keyspace-events = \"\"                # default
+resp-max-clients = 10000                 # default
+resp-max-request = \"32MiB\"               # default
+resp-max-output = \"64MiB\"                # default
+resp-max-buffers = \"512MiB\"              # default
+resp-max-tracked-keys = 1000000          # default
+resp-script-timeout = \"1000ms\"           # default
+resp-script-memory = \"64MiB\"             # default
 "
         );
     }

@@ -206,6 +206,101 @@ fn printed_configuration_round_trips() {
     assert_eq!(print(&once, false), print(&twice, false));
 }
 
+fn resp_config(text: &str) -> AgentConfig {
+    let layer = file::parse("f", &format!("resp = \"127.0.0.1:6380\"\n{text}")).expect("valid");
+    resolve(&[&layer]).expect("valid")
+}
+
+#[test]
+fn resp_settings_reach_the_server_and_round_trip() {
+    let config = resp_config(
+        r#"resp-maxmemory = "100MB"
+        resp-maxmemory-policy = "allkeys-lru"
+        resp-max-staleness = "2.5s"
+        resp-min-replicas = 1
+        resp-keyspace-events = "Ex"
+        resp-max-clients = 2
+        resp-max-request = "3MB"
+        resp-max-output = "4MB"
+        resp-max-buffers = "5MB"
+        resp-max-tracked-keys = 6
+        resp-script-timeout = "7ms"
+        resp-script-memory = "8MB"
+        resp-database = "1 = users""#,
+    );
+    let printed = print(&config, false);
+    let reloaded = resolve(&[&file::parse("f", &printed).unwrap()]).unwrap();
+    assert_eq!(print(&reloaded, false), printed);
+    let server = reloaded.resp.read(u64::MAX).unwrap();
+    let sizes = [server.max_request_bytes, server.max_output_bytes, server.max_buffer_bytes];
+    assert_eq!(sizes, [3_000_000, 4_000_000, 5_000_000]);
+    assert_eq!(
+        [server.min_replicas_to_write, server.max_clients, server.max_tracked_keys],
+        [1, 2, 6]
+    );
+    assert_eq!((server.max_memory, server.script_memory_bytes), (Some(100_000_000), 8_000_000));
+    assert_eq!(format!("{} {}", server.eviction, server.keyspace_events), "allkeys-lru xE");
+    assert_eq!(format!("{:?} {:?}", server.max_staleness, server.script_timeout), "Some(2.5s) 7ms");
+}
+
+#[test]
+fn resp_maxmemory_defaults_to_the_replicated_limit() {
+    assert_eq!(resp_config("").resp.read(5_000_000).unwrap().max_memory, Some(5_000_000));
+}
+
+#[test]
+fn resp_databases_are_replicated_once_with_their_codec() {
+    let config = resp_config("replicated = \"carts,a:b,redis0\"\nresp-database = \"1=a:b:json\"");
+    let names: Vec<_> =
+        config.namespaces().iter().map(|s| format!("{} {}", s.name, s.codec)).collect();
+    assert_eq!(names[..4], ["carts raw", "redis0 raw", "a:b json", "redis2 raw"]);
+    assert_eq!(names.len(), 17);
+}
+
+#[test]
+fn resp_errors_give_the_remedy() {
+    for (text, expected) in [
+        ("resp-maxmemory = \"1GiB\"", "set --replicated-limit 1024MiB on every replica"),
+        ("resp-maxmemory-policy = \"allkeys-lfu\"", "use noeviction, allkeys-lru or volatile-lru"),
+        ("resp-max-clients = 0", "at least 1"),
+        ("resp-script-timeout = \"0s\"", "at least 1ms"),
+        ("resp-database = \"16=users\"", "from 0 to 15"),
+        ("resp-database = \"users\"", "use N=NAMESPACE[:CODEC]"),
+        ("resp-database = \"1=users:\"", "codec name"),
+        ("resp-database = \"1=a,1=b\"", "database 1 is mapped twice"),
+        ("resp-database = \"1=redis0\"", "databases 0 and 1 both use the namespace redis0"),
+        ("scope = \"redis0 = us\"", "cannot have a scope"),
+    ] {
+        let error = error_for(&format!("resp = \"127.0.0.1:6380\"\n{text}"));
+        assert!(error.starts_with("weft.toml:2: ") && error.contains(expected), "{error}");
+    }
+}
+
+#[test]
+fn resp_on_a_non_loopback_address_requires_passwords_or_resp_insecure() {
+    let exposed = "resp = \"192.0.2.1:6380\"";
+    assert!(error_for(exposed).contains("add users (--resp-users), or add --resp-insecure"));
+    let read = |rule: &str, insecure: bool| {
+        let mut users = tempfile::NamedTempFile::new().unwrap();
+        writeln!(users, "user default on >secret\nuser web on {rule}").unwrap();
+        let text =
+            format!("{exposed}\nresp-users = {:?}\nresp-insecure = {insecure}", users.path());
+        resolve(&[&file::parse("f", &text)?])?.resp.read(0)
+    };
+    assert!(read(">other", false).is_ok() && read("nopass", true).is_ok());
+    assert!(read("nopass", false).unwrap_err().to_string().contains("give every user a password"));
+}
+
+#[test]
+fn resp_setting_without_an_address_is_a_warning() {
+    let warnings = |text: &str| resolve(&[&file::parse("f", text).unwrap()]).unwrap().warnings;
+    assert_eq!(
+        warnings("resp-max-clients = 5"),
+        ["f:1: resp-max-clients has no effect without --resp"]
+    );
+    assert_eq!(warnings(&print(&resolve(&[]).unwrap(), false)), [""; 0]);
+}
+
 #[test]
 fn min_members_is_a_positive_integer() {
     let from_file = |value: &str| {

@@ -13,7 +13,12 @@ pub(super) fn validate(config: &AgentConfig) -> Result<Vec<String>, ConfigError>
     check_exposure(config)?;
     check_multicast(config)?;
     check_regions(config)?;
-    let warnings = [link_warning(config), link_key_warning(&config.link_key, &config.links.value)];
+    let resp_warning = config.resp.validate(config.replicated_limit.value)?;
+    let warnings = [
+        resp_warning,
+        link_warning(config),
+        link_key_warning(&config.link_key, &config.links.value),
+    ];
     Ok(warnings.into_iter().flatten().collect())
 }
 
@@ -75,10 +80,8 @@ fn check_regions(config: &AgentConfig) -> Result<(), ConfigError> {
             "separate regions require a region for this peer: add --region",
         );
     }
-    if config
-        .scopes()
-        .any(|scope| config.replicated.value.iter().any(|name| name == scope.namespace()))
-    {
+    let replicated = config.namespaces();
+    if config.scopes().any(|scope| replicated.iter().any(|spec| spec.name == scope.namespace())) {
         return reject(
             &config.scopes.origin,
             "a replicated namespace cannot have a scope: every region stores all its values",

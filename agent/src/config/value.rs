@@ -129,6 +129,11 @@ pub(super) fn member_count(text: &str) -> Result<usize, String> {
     count.ok_or_else(|| "expected a number of members, at least 1 (this peer)".to_owned())
 }
 
+pub(super) fn count(text: &str, min: usize) -> Result<usize, String> {
+    let count = trim(text).parse().ok().filter(|&count| count >= min);
+    count.ok_or_else(|| format!("{} is not a whole number of at least {min}", excerpt(text)))
+}
+
 pub(super) fn label(text: &str) -> Result<Label, String> {
     Label::new(text).map_err(|error| error.to_string())
 }

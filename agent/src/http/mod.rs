@@ -40,5 +40,5 @@ pub(crate) use self::replicas::announce_replicas;
 pub(crate) use self::routes::records::{LeaseRequest, MessageRequest};
 pub(crate) use self::routes::router;
 pub(crate) use self::serve::serve;
-pub(crate) use self::state::{Admin, Namespaces};
+pub(crate) use self::state::{Admin, NamespaceSpec, Namespaces};
 pub(crate) use self::token::BearerToken;

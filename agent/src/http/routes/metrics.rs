@@ -6,13 +6,14 @@ use axum::response::IntoResponse;
 use weft::{Family, MetricKind};
 
 use crate::http::state::Admin;
-use crate::http::types::SnapshotStatus;
+use crate::http::types::{RespStatus, SnapshotStatus};
 use crate::telemetry::{process, prometheus};
 
 pub(super) async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {
     admin.refresh().await;
     let mut families = agent_families(admin.gates().iter().all(|gate| gate.open));
     families.extend(snapshot_families(&admin.namespaces.snapshots()));
+    families.extend(admin.resp_status().iter().flat_map(resp_families));
     families.extend(admin.mesh.metrics().families());
     families.extend(process::families());
     ([(CONTENT_TYPE, prometheus::CONTENT_TYPE)], prometheus::render(&families))
@@ -77,6 +78,72 @@ fn snapshot_families(snapshots: &[SnapshotStatus]) -> Vec<Family> {
     ]
 }
 
+fn resp_families(resp: &RespStatus) -> Vec<Family> {
+    let family = |name, help, kind, value| Family {
+        name,
+        help,
+        kind,
+        samples: vec![(Vec::new(), value)],
+        times: Vec::new(),
+    };
+    let counter = |name, help, value: u64| family(name, help, MetricKind::Counter, value as f64);
+    let gauge = |name, help, value: usize| family(name, help, MetricKind::Gauge, value as f64);
+    let flag = |name, help, value: bool| gauge(name, help, value.into());
+    vec![
+        counter("weft_resp_commands_total", "Commands received from Redis clients.", resp.commands),
+        counter("weft_resp_errors_total", "Error replies sent to Redis clients.", resp.errors),
+        counter("weft_resp_forwarded_total", "Requests forwarded to the leader.", resp.forwarded),
+        gauge("weft_resp_connections", "Open connections of Redis clients.", resp.connections),
+        counter(
+            "weft_resp_connections_accepted_total",
+            "Connections accepted.",
+            resp.connections_total,
+        ),
+        counter(
+            "weft_resp_connections_rejected_total",
+            "Connections refused at the client limit.",
+            resp.connections_rejected,
+        ),
+        counter("weft_resp_hits_total", "Reads that found their key.", resp.hits),
+        counter("weft_resp_misses_total", "Reads that did not find their key.", resp.misses),
+        gauge("weft_resp_keys", "Keys in all databases.", resp.keys),
+        gauge(
+            "weft_resp_used_bytes",
+            "Size of all databases, as counted against maxmemory.",
+            resp.used_bytes,
+        ),
+        counter("weft_resp_expired_keys_total", "Keys that have expired.", resp.expired),
+        counter(
+            "weft_resp_evicted_keys_total",
+            "Keys that this agent has evicted as the leader.",
+            resp.evicted,
+        ),
+        gauge("weft_resp_tracked_keys", "Keys that client tracking remembers.", resp.tracked_keys),
+        gauge(
+            "weft_resp_agents",
+            "Live agents that serve Redis clients, including this one.",
+            resp.agents,
+        ),
+        counter(
+            "weft_resp_leader_changes_total",
+            "Changes of the leader that this agent follows.",
+            resp.leader_changes,
+        ),
+        flag(
+            "weft_resp_has_leader",
+            "1 if this agent knows a leader, otherwise 0.",
+            resp.leader.is_some(),
+        ),
+        flag("weft_resp_is_leader", "1 if this agent is the leader, otherwise 0.", resp.is_leader),
+        flag("weft_resp_loading", "1 until the databases have loaded, then 0.", resp.loading),
+        flag(
+            "weft_resp_stale",
+            "1 while the staleness bound is exceeded, otherwise 0.",
+            resp.stale,
+        ),
+    ]
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
@@ -112,6 +179,7 @@ mod tests {
         }
         let mut families = agent_families(true);
         families.extend(snapshot_families(&[SnapshotStatus::default()]));
+        families.extend(resp_families(&RespStatus::default()));
         families.extend(metrics.families());
         families.extend(process::families());
         families

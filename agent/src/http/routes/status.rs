@@ -22,6 +22,7 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
     });
     status.warnings.extend(mismatched.chain(admin.namespaces.warnings()));
     status.snapshots = admin.namespaces.snapshots();
+    status.resp = admin.resp_status();
     Json(StatusDocument { gateway: admin.gateway_addr(), ..status })
 }
 

@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore};
 use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
-pub(crate) use self::namespaces::Namespaces;
+pub(crate) use self::namespaces::{NamespaceSpec, Namespaces};
 use super::guard::Guard;
 use super::limits::{LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
 use super::token::BearerToken;
-use super::types::Gate;
+use super::types::{Gate, RespStatus};
 
 /// State shared by all handlers of one admin interface.
 #[derive(Clone)]
@@ -28,6 +28,8 @@ pub(crate) struct Admin {
     gateway: Arc<OnceLock<Gateway>>,
     regions: Arc<OnceCell<Regions>>,
     pub(super) guard: Arc<Guard>,
+    /// Reports the state of the Redis-protocol server, if there is one.
+    resp: Option<Arc<dyn Fn() -> RespStatus + Send + Sync>>,
 }
 
 impl Admin {
@@ -36,13 +38,32 @@ impl Admin {
         let (gateway, regions) = (Arc::default(), Arc::default());
         let waits = Arc::new(Semaphore::new(WAITS_MAX));
         let guard = Guard::new(token);
-        Self { mesh, watches, waits, namespaces, is_embedded: false, gateway, regions, guard }
+        Self {
+            mesh,
+            watches,
+            waits,
+            namespaces,
+            is_embedded: false,
+            gateway,
+            regions,
+            guard,
+            resp: None,
+        }
     }
 
     /// Marks the interface as embedded in a service, which serves no replicated values.
     pub(crate) const fn embedded(mut self) -> Self {
         self.is_embedded = true;
         self
+    }
+
+    /// Includes a Redis-protocol server in the status, metrics and readiness checks.
+    pub(crate) fn set_resp(&mut self, status: impl Fn() -> RespStatus + Send + Sync + 'static) {
+        self.resp = Some(Arc::new(status));
+    }
+
+    pub(super) fn resp_status(&self) -> Option<RespStatus> {
+        self.resp.as_ref().map(|status| status())
     }
 
     /// Takes ownership of the peer's gateway and includes it in status responses.
@@ -81,7 +102,8 @@ impl Admin {
     /// Returns the readiness checks that must pass before this peer receives traffic.
     pub(super) fn gates(&self) -> Vec<Gate> {
         let gates = self.mesh.gates();
-        gates.into_iter().map(Gate::from).chain(self.namespaces.gate()).collect()
+        let resp = self.resp_status().map(|status| status.gate());
+        gates.into_iter().map(Gate::from).chain(self.namespaces.gate()).chain(resp).collect()
     }
 
     /// Asks the event loop to refresh the mesh status.

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use axum::http::StatusCode;
 use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit};
 use tracing::{error, info};
-use weft::{Mesh, Raw, Replicated};
+use weft::{Codec, CodecError, Mesh, Raw, Replicated};
 
 use super::snapshots::{SAVE_INTERVAL, SnapshotFile};
 use crate::http::error::ApiError;
@@ -15,6 +15,38 @@ use crate::http::types::{Gate, SnapshotStatus};
 
 /// The limit on writes in flight. It is never reached, because there are fewer connections.
 const WRITES_MAX: u32 = 65_536;
+
+/// A namespace to replicate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct NamespaceSpec {
+    pub(crate) name: String,
+    /// The codec name that the other replicas use. The agent never interprets values.
+    pub(crate) codec: String,
+}
+
+impl NamespaceSpec {
+    /// Describes a namespace whose replicas use [`Raw`].
+    pub(crate) fn raw(name: &str) -> Self {
+        Self { name: name.to_owned(), codec: Codec::<Vec<u8>>::name(&Raw).to_owned() }
+    }
+}
+
+/// A codec of the given name that leaves bytes unchanged.
+struct PassThrough(String);
+
+impl Codec<Vec<u8>> for PassThrough {
+    fn name(&self) -> &str {
+        &self.0
+    }
+
+    fn encode(&self, value: &Vec<u8>) -> Result<Vec<u8>, CodecError> {
+        Raw.encode(value)
+    }
+
+    fn decode(&self, bytes: &[u8]) -> Result<Vec<u8>, CodecError> {
+        Raw.decode(bytes)
+    }
+}
 
 /// The namespaces that the agent is configured to replicate. Clones share their state.
 #[derive(Clone, Debug)]
@@ -55,19 +87,25 @@ impl Namespaces {
     /// Opens the namespaces, of up to `limit` bytes each, in tasks of the current runtime.
     ///
     /// With a `dir`, they are restored from it and saved to it periodically.
-    pub(crate) fn open(mesh: &Mesh, names: &[String], limit: usize, dir: Option<&Path>) -> Self {
-        let namespace = |name: &String| {
+    pub(crate) fn open(
+        mesh: &Mesh,
+        specs: &[NamespaceSpec],
+        limit: usize,
+        dir: Option<&Path>,
+    ) -> Self {
+        let namespace = |NamespaceSpec { name, .. }: &NamespaceSpec| {
             let file = dir.map(|dir| SnapshotFile::new(dir, name));
             (name.clone(), Namespace { replica: OnceLock::new(), file })
         };
         let namespaces = Self {
-            by_name: Arc::new(names.iter().map(namespace).collect()),
+            by_name: Arc::new(specs.iter().map(namespace).collect()),
             synchronised: Arc::default(),
             writes: Arc::new(Semaphore::new(WRITES_MAX as usize)),
             saving: Arc::default(),
         };
-        for name in namespaces.by_name.keys() {
-            tokio::spawn(namespaces.clone().open_replica(mesh.clone(), name.clone(), limit));
+        let distinct: BTreeMap<_, _> = specs.iter().map(|spec| (&spec.name, spec)).collect();
+        for spec in distinct.into_values() {
+            tokio::spawn(namespaces.clone().open_replica(mesh.clone(), spec.clone(), limit));
         }
         if dir.is_some() {
             tokio::spawn(namespaces.clone().save_periodically());
@@ -75,9 +113,10 @@ impl Namespaces {
         namespaces
     }
 
-    async fn open_replica(self, mesh: Mesh, name: String, limit: usize) {
+    async fn open_replica(self, mesh: Mesh, spec: NamespaceSpec, limit: usize) {
+        let NamespaceSpec { name, codec } = spec;
         let namespace = &self.by_name[&name];
-        let mut builder = mesh.replicated(&name, Raw).limit_bytes(limit);
+        let mut builder = mesh.replicated(&name, PassThrough(codec)).limit_bytes(limit);
         if let Some(file) = &namespace.file {
             builder = builder.restore(file.path());
         }
@@ -179,6 +218,17 @@ impl Namespaces {
             let synchronised = self.synchronised.notified();
             if self.missing().is_none() {
                 return;
+            }
+            synchronised.await;
+        }
+    }
+
+    /// Waits until a configured namespace has synchronised or failed to open.
+    pub(crate) async fn wait_opened(&self, name: &str) -> Result<Replicated<Vec<u8>>, String> {
+        loop {
+            let synchronised = self.synchronised.notified();
+            if let Some(replica) = self.by_name[name].replica.get() {
+                return replica.clone();
             }
             synchronised.await;
         }

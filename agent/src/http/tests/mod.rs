@@ -48,7 +48,8 @@ impl Server {
                 let mesh = builder.start().await.expect("start mesh");
                 let listeners = Listeners::open(any_port).await.expect("bind");
                 let addr = listeners.addr().expect("local address");
-                let namespaces = Namespaces::open(&mesh, &["carts".to_owned()], 1 << 20, None);
+                let namespaces =
+                    Namespaces::open(&mesh, &[NamespaceSpec::raw("carts")], 1 << 20, None);
                 namespaces.wait_synchronised().await;
                 sender.send((addr, mesh.clone())).expect("the test is waiting for the address");
                 let admin = Admin::new(mesh.clone(), namespaces, token);

@@ -10,6 +10,7 @@ mod invalidate;
 mod keys;
 mod members;
 mod regions;
+mod resp;
 mod schema;
 mod status;
 mod values;
@@ -26,6 +27,7 @@ pub(crate) use self::regions::{
     OperationRequest, OperationResponse, OperationsDocument, PauseRequest, RegionRow,
     RegionsDocument, ResyncRequest, WaitRequest, WhyResponse,
 };
+pub(crate) use self::resp::RespStatus;
 pub(crate) use self::schema::{ErrorBody, SCHEMA};
 pub(crate) use self::status::{Link, SnapshotStatus, StatusDocument, Stream, multicast_summary};
 pub(crate) use self::values::{DeleteRequest, SetRequest, ValueLine, ValueResponse, WriteResponse};

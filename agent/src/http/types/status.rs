@@ -8,6 +8,7 @@ use weft::{Flushes, HorizonStatus, MulticastStatus, RegionStatus, Status, Stream
 
 use super::health::Gate;
 use super::keys::encryption_label;
+use super::resp::RespStatus;
 use super::schema::SCHEMA;
 
 /// The response to `GET /v1/status`.
@@ -56,6 +57,9 @@ pub(crate) struct StatusDocument {
     /// One per replicated namespace, if the agent has a snapshot directory.
     #[serde(default)]
     pub(crate) snapshots: Vec<SnapshotStatus>,
+    /// The Redis-protocol server, if the agent runs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) resp: Option<RespStatus>,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -239,6 +243,7 @@ impl StatusDocument {
                 packet_bytes: socket.packet_bytes,
             },
             snapshots: Vec::new(),
+            resp: None,
             warnings: status.warnings,
         }
     }
