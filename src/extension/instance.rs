@@ -119,9 +119,19 @@ impl Instance {
             .for_each(|link| link.transmit(&self.shared.name, node, buffer, now));
     }
 
-    pub(super) fn deliver(&mut self, node: &Node, sessions: &mut Sessions, now: Instant) {
+    pub(super) fn deliver(
+        &mut self,
+        replicas: &ReplicaService,
+        node: &Node,
+        sessions: &mut Sessions,
+        now: Instant,
+    ) {
+        let has_seen = |range| {
+            !self.followed.is_empty()
+                && self.followed.iter().all(|followed| followed.has_seen(replicas, range))
+        };
         for link in self.links.values_mut() {
-            link.deliver(node, (&mut self.events, sessions), now);
+            link.deliver(node, has_seen, (&mut self.events, sessions), now);
         }
     }
 

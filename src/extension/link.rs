@@ -10,6 +10,7 @@ use weft_proto::limits::{HOLDING_BYTES_LEAST, NAMESPACE_BYTES_MAX, STREAMS_MAX};
 use weft_proto::node::Node;
 use weft_proto::time::Instant;
 use weft_proto::wire::bytes::{Reader, Write as _};
+use weft_proto::wire::value::RecordRange;
 
 use super::MESSAGE_BYTES_MAX;
 use super::shared::Incoming;
@@ -166,6 +167,7 @@ impl Link {
     pub(super) fn deliver(
         &mut self,
         node: &Node,
+        has_seen: impl Fn(RecordRange) -> bool,
         (events, sessions): (&mut Events, &mut Sessions),
         now: Instant,
     ) {
@@ -173,7 +175,7 @@ impl Link {
             let Some((len, positions)) = split_frame(frame) else {
                 return self.reset(node, (events, sessions), now);
             };
-            if events.is_full() || !has_applied(node, positions) {
+            if events.is_full() || !has_applied(node, positions, &has_seen) {
                 if now >= *self.blocked_at.get_or_insert(now) + BLOCKED_TIMEOUT {
                     self.reset(node, (events, sessions), now);
                 }
@@ -231,10 +233,19 @@ fn split_frame(frame: &[u8]) -> Option<(usize, &[u8])> {
     Some((len, &rest[len..]))
 }
 
-fn has_applied(node: &Node, positions: &[u8]) -> bool {
+/// Returns whether the node has applied all `positions`.
+///
+/// If a publisher is gone and its records have left the logs, the node waits up to two minutes
+/// before it gives up on them. Such records also count once anti-entropy has copied their effect,
+/// which `has_seen` reports.
+fn has_applied(node: &Node, positions: &[u8], has_seen: impl Fn(RecordRange) -> bool) -> bool {
+    let is_live =
+        |origin| node.members().any(|(member, state)| state.is_live() && member.origin() == origin);
     let mut reader = Reader::new(positions);
     while let (Ok(peer), Ok(boot), Ok(seq)) = (reader.u64(), reader.u64(), reader.u64()) {
-        if node.applied_of(Origin { peer: PeerId(peer), boot: Boot(boot) }) < Seq(seq) {
+        let origin = Origin { peer: PeerId(peer), boot: Boot(boot) };
+        let Seq(applied) = node.applied_of(origin);
+        if applied < seq && (!has_seen((origin, applied + 1, seq)) || is_live(origin)) {
             return false;
         }
     }

@@ -212,7 +212,7 @@ impl ExtensionService {
     pub(crate) fn commit(&mut self, replicas: &ReplicaService, node: &Node, now: Instant) {
         // Before links are removed, so that the last messages of a leaving member are delivered.
         for instance in &mut self.instances {
-            instance.deliver(node, &mut self.sessions, now);
+            instance.deliver(replicas, node, &mut self.sessions, now);
         }
         if take(&mut self.has_stale_links) && !self.instances.is_empty()
             || node.origin() != self.origin

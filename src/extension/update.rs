@@ -23,7 +23,7 @@ impl fmt::Display for MemberId {
 /// The writes that a receiver applies before it is given a message.
 ///
 /// If the receiver cannot recover some of them, it gets the message with
-/// [`Update::is_recovering`] set.
+/// [`Update::is_recovering`] set, or after anti-entropy has copied their values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum After {
     /// None. The message waits only for earlier messages.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use weft_proto::id::Namespace;
 use weft_proto::time::Instant;
+use weft_proto::wire::value::RecordRange;
 
 use super::feed::{Entry, Feed};
 use super::handle::Replicated;
@@ -47,6 +48,11 @@ impl Followed {
     pub(crate) fn is_recovering(&self, service: &ReplicaService) -> bool {
         let replica = service.replica(self.name());
         !self.0.is_synced() || replica.is_none_or(|replica| replica.may_lack_values())
+    }
+
+    /// Returns whether the replica's values reflect all records in a range.
+    pub(crate) fn has_seen(&self, service: &ReplicaService, range: RecordRange) -> bool {
+        service.replica(self.name()).is_some_and(|replica| replica.has_seen(range))
     }
 
     /// Passes the entries that are live at `now` to `visit`, which runs without any lock held.

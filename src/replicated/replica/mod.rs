@@ -623,6 +623,11 @@ impl Replica {
         self.wake_at = timers.chain(periodic).fold(now + pause, Instant::min);
     }
 
+    /// Returns whether the values reflect all records in a range.
+    pub(super) fn has_seen(&self, range: RecordRange) -> bool {
+        self.context.first_gap(range).is_none()
+    }
+
     /// Returns whether another replica may have values that this one missed.
     pub(super) fn may_lack_values(&self) -> bool {
         self.members.values().any(|member| {
