@@ -8,6 +8,8 @@
 mod packet;
 mod receiver;
 mod sender;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
