@@ -125,9 +125,17 @@ fn store_layers() -> Vec<Layer> {
     ]
 }
 
+fn resp_layers() -> Vec<Layer> {
+    let order = [
+        "protocol", "acl", "config", "keyspace", "command", "script", "leader", "engine", "server",
+        "hostile",
+    ];
+    order.map(layer).into()
+}
+
 /// Every directory that is checked.
 const ALL: &[&str] =
-    &["src", "proto", "cache", "store", "agent", "sim", "bench", "tests", "examples"];
+    &["src", "proto", "cache", "store", "resp", "agent", "sim", "bench", "tests", "examples"];
 
 const BANS: &[Ban] = &[
     Ban {
@@ -166,6 +174,8 @@ const BANS: &[Ban] = &[
             "src/file",
             "src/log",
             "src/trace",
+            "src/channel",
+            "src/extension",
             "src/peer",
             "src/presets",
             "src/sim",
@@ -181,7 +191,7 @@ const BANS: &[Ban] = &[
     },
     Ban {
         pattern: Paths(&["thread::sleep"]),
-        within: &["src", "proto/src", "cache/src", "agent/src"],
+        within: &["src", "proto/src", "cache/src", "resp/src", "agent/src"],
         // Commands may pace their output or poll an agent.
         except: &["agent/src/cli"],
         reason: "wait for a condition, with a deadline",
@@ -200,7 +210,7 @@ const BANS: &[Ban] = &[
     },
     Ban {
         pattern: Word("unsafe"),
-        within: &["src", "proto/src", "cache/src", "agent/src", "sim/src"],
+        within: &["src", "proto/src", "cache/src", "resp/src", "agent/src", "sim/src"],
         except: &["cache/src/raw", "src/net/sys"],
         reason: "unsafe code belongs in cache/src/raw or src/net/sys",
     },
@@ -268,6 +278,11 @@ fn agent_is_layered() {
 #[test]
 fn store_is_layered() {
     assert_layered("store/src", &store_layers());
+}
+
+#[test]
+fn resp_is_layered() {
+    assert_layered("resp/src", &resp_layers());
 }
 
 #[test]
