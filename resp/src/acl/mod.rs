@@ -8,4 +8,5 @@ mod users;
 
 pub(crate) use categories::Categories;
 pub(crate) use permissions::Permissions;
+pub(crate) use users::DEFAULT_USER;
 pub use users::{Users, UsersError};

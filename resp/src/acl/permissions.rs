@@ -64,13 +64,15 @@ impl Permissions {
             && matches!((&self.keys, &self.channels), (Patterns::All, Patterns::All))
     }
 
-    /// Checks a command, given its first argument as `subcommand`. Names ignore case.
+    /// Checks a command, given its first argument as `subcommand`. Names ignore case, and `name`
+    /// may include the subcommand, as in `client|kill`.
     pub(crate) fn allows_command(
         &self,
         name: &str,
         subcommand: Option<&[u8]>,
         categories: Categories,
     ) -> bool {
+        let name = name.split_once('|').map_or(name, |(command, _)| command);
         let applies = |rule: &&Rule| match &rule.selector {
             Selector::Category(category) => categories.contains(*category),
             Selector::Command(command) => command.eq_ignore_ascii_case(name),
@@ -91,6 +93,14 @@ impl Permissions {
     pub(crate) fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.channels.any(|pattern| {
             if is_pattern { pattern == channel } else { glob_matches(pattern, channel) }
+        })
+    }
+
+    pub(super) fn named_commands(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
+        self.rules.iter().filter_map(|rule| match &rule.selector {
+            Selector::Category(_) => None,
+            Selector::Command(command) => Some((command.as_str(), None)),
+            Selector::Subcommand(command, word) => Some((command.as_str(), Some(word.as_str()))),
         })
     }
 

@@ -10,7 +10,7 @@ use super::categories::Categories;
 use super::permissions::{Patterns, Permissions, Selector};
 
 /// The user of connections that have not authenticated, and of `AUTH password`.
-const DEFAULT_USER: &str = "default";
+pub(crate) const DEFAULT_USER: &str = "default";
 
 type PasswordHash = [u8; 32];
 
@@ -130,6 +130,13 @@ impl Users {
             user.passwords.iter().fold(Choice::from(0), |any, known| any | known.ct_eq(&given));
         let is_accepted = user.is_enabled && (user.accepts_any_password || bool::from(matches));
         is_accepted.then_some(&user.permissions)
+    }
+
+    /// Returns the user, the command and the subcommand of each rule that names a command.
+    pub(crate) fn named_commands(&self) -> impl Iterator<Item = (&str, &str, Option<&str>)> {
+        self.by_name.iter().flat_map(|(name, user)| {
+            user.permissions.named_commands().map(|(command, word)| (name.as_str(), command, word))
+        })
     }
 
     /// Returns the names of all users, in order.

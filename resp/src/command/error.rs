@@ -63,6 +63,11 @@ impl From<WrongType> for Error {
     }
 }
 
+/// Returns as much of a client's argument as an error may repeat.
+pub(crate) fn excerpt(arg: &[u8]) -> Cow<'_, str> {
+    quoted(arg, QUOTED_BYTES_MAX)
+}
+
 fn quoted(arg: &[u8], bytes_max: usize) -> Cow<'_, str> {
     String::from_utf8_lossy(&arg[..arg.len().min(bytes_max)])
 }

@@ -29,7 +29,7 @@ use std::sync::LazyLock;
 
 pub(crate) use self::context::{Block, Context, Effects};
 pub(crate) use self::dispatch::{admit, execute, needs_leader};
-pub(crate) use self::error::Error;
+pub(crate) use self::error::{Error, excerpt};
 pub(crate) use self::spec::{Handler, KeyPositions, Spec, numkeys_at};
 pub(crate) use self::table::CommandTable;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use weft::extension::MemberId;
 
 use super::output::Output;
-use crate::acl::Permissions;
+use crate::acl::{DEFAULT_USER, Permissions};
 use crate::command::Block;
 use crate::leader::{Commands, Request};
 use crate::protocol::Parser;
@@ -42,6 +42,9 @@ pub(super) struct Client {
     /// `None` until it has authenticated.
     pub(super) permissions: Option<Rc<Permissions>>,
     pub(super) db: usize,
+    /// The settings of `CLIENT NO-EVICT` and `CLIENT NO-TOUCH`.
+    pub(super) is_no_evict: bool,
+    pub(super) is_no_touch: bool,
 
     pub(super) input: Vec<u8>,
     pub(super) parser: Parser,
@@ -209,9 +212,11 @@ impl Clients {
             last_command: (now, "NULL"),
             name: String::new(),
             library: Default::default(),
-            user: "default".to_owned(),
+            user: DEFAULT_USER.to_owned(),
             permissions,
             db: 0,
+            is_no_evict: false,
+            is_no_touch: false,
             input: Vec::new(),
             parser: Parser::default(),
             postponed: None,

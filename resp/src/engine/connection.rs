@@ -130,7 +130,11 @@ impl Engine {
     pub(super) fn enforce_buffer_limit(&mut self) {
         while self.buffered_bytes > self.config.max_buffer_bytes {
             let open = self.clients.iter().filter(|client| client.ending != Ending::Now);
-            let Some(client) = open.max_by_key(|client| client.counted_bytes) else { return };
+            let Some(client) = open.max_by_key(|client| {
+                (client.counted_bytes > 0, !client.is_no_evict, client.counted_bytes)
+            }) else {
+                return;
+            };
             let (id, bytes) = (client.id, client.counted_bytes);
             tracing::warn!(client = client.addr, bytes, "closing a client to bound buffer memory");
             self.close(id, Ending::Now);

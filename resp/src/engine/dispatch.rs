@@ -7,7 +7,7 @@ use std::mem::take;
 use std::rc::Rc;
 
 use super::client::{Activity, ClientId, Ending, ReplyMode};
-use super::{Command, Engine};
+use super::{Command, Engine, admin};
 use crate::acl::Categories;
 use crate::command::{self, Context, Effects, Error, Spec};
 use crate::leader::Commands;
@@ -108,7 +108,7 @@ impl Engine {
             client.output.truncate(start);
         }
         if client.transaction.is_none()
-            && client.last_command.1 != "client"
+            && !client.last_command.1.starts_with("client")
             && let Some(tracking) = &mut client.tracking
         {
             tracking.is_inverted = false;
@@ -119,7 +119,7 @@ impl Engine {
     /// Finds a command, and checks that the client may run it now.
     fn admit(&self, id: ClientId, args: &[&[u8]]) -> Result<Command, Error> {
         let command = Command::find(args[0]).ok_or_else(|| Error::unknown_command(args))?;
-        let (spec, client) = (command.describe(), &self.clients[id]);
+        let (spec, client) = (admin::describe(command, args)?, &self.clients[id]);
         let is_public = matches!(spec.name, "auth" | "hello" | "quit" | "reset");
         match &client.permissions {
             _ if !spec.accepts_arity(args.len()) => return Err(Error::arity(spec.name)),
@@ -136,6 +136,10 @@ impl Engine {
                  RESET are allowed in this context",
                 spec.name
             )));
+        }
+        // The reply to `EXEC` needs an element for every command.
+        if client.transaction.is_some() && spec.name == "client|reply" {
+            return Err(Error::fixed("ERR Command not allowed inside a transaction"));
         }
         if !self.progress.is_loaded && needs_data(command) {
             return Err(Error::fixed("LOADING Redis is loading the dataset in memory"));
@@ -190,7 +194,10 @@ impl Engine {
             subscribers: &|channel, is_shard| self.subscribers.count(channel, is_shard),
             effects: &mut effects,
         };
-        command::execute(&mut cx, spec, args)?;
+        cx.keys.marks_access = !client.is_no_touch || spec.name == "touch";
+        let result = command::execute(&mut cx, spec, args);
+        self.keyspace.marks_access = true;
+        result?;
         client.db = self.keyspace.selected();
         effects.read_keys.into_iter().flatten().for_each(|key| self.track(id, key));
         Ok(())

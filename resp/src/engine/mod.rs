@@ -149,6 +149,8 @@ pub(crate) struct Engine {
     started_at: Duration,
     /// The counters among the statistics. [`stats`](Self::stats) adds the rest.
     counters: Stats,
+    /// The statistics at the last `CONFIG RESETSTAT`.
+    stats_at_reset: Stats,
 
     clients: Clients,
     /// Clients whose output or state has changed.
@@ -180,6 +182,7 @@ impl Engine {
         host: Box<dyn Host>,
         seed: u64,
     ) -> Self {
+        admin::warn_of_unknown_commands(&config.users);
         let (mut rng, now) = (fastrand::Rng::with_seed(seed), extension.now());
         Self {
             keyspace: Keyspace::new(rng.u64(..)),
@@ -193,6 +196,7 @@ impl Engine {
             now,
             started_at: now,
             counters: Stats::default(),
+            stats_at_reset: Stats::default(),
             clients: Clients::default(),
             ready: Vec::new(),
             runnable: Vec::new(),

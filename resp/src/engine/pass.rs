@@ -300,6 +300,7 @@ impl Engine {
                         self.served.forget(from, Some(client));
                         self.watches.remove_agent(from, Some(client));
                     }
+                    Message::Configure { settings } => self.on_configure(&settings),
                     Message::Sync { number } => self.syncs.on_sync(from, number),
                     Message::Synced { number } => self.syncs.on_synced(from, number),
                     _ => {}

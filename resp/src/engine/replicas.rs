@@ -106,6 +106,21 @@ impl Engine {
         }
     }
 
+    /// Ends a client's `WAIT` with an error, or as a timeout. Returns whether it was waiting.
+    pub(super) fn interrupt_wait(&mut self, id: ClientId, error: Option<&Error>) -> bool {
+        let Activity::Syncing { number, .. } = self.clients[id].activity else { return false };
+        let count = number.map_or(0, |number| self.confirmations(number));
+        match error {
+            _ if self.clients[id].is_muted => {}
+            Some(error) => self.reply_error(id, error),
+            None => self.clients[id].output.reply.integer(count),
+        }
+        self.clients[id].activity = Activity::Idle;
+        self.syncs.waiting.retain(|&other| other != id);
+        self.runnable.push(id);
+        true
+    }
+
     fn send_syncs(&mut self) {
         let number = self.syncs.last_number;
         for member in self.election.ranked() {

@@ -73,6 +73,8 @@ pub(crate) struct Keyspace {
     pub(crate) events: Events,
     /// Whether lookups count as hits and misses, as those of read-only commands do.
     pub(crate) counts_lookups: bool,
+    /// Whether a lookup makes its key the most recently used.
+    pub(crate) marks_access: bool,
     pub(crate) counters: Counters,
     /// Every event, published or not, as "event key".
     #[cfg(test)]
@@ -104,6 +106,7 @@ impl Keyspace {
             sweeps: 0,
             events: Events::default(),
             counts_lookups: false,
+            marks_access: true,
             counters: Counters::default(),
             #[cfg(test)]
             emitted: Vec::new(),
@@ -249,7 +252,8 @@ impl Keyspace {
 
     /// Like [`live`](Self::live), but counts as a use of the key.
     fn access(&self, key: &[u8]) -> Option<&Record> {
-        let record = self.live(key).inspect(|record| record.mark_accessed(self.now));
+        let record = self.live(key);
+        record.filter(|_| self.marks_access).inspect(|record| record.mark_accessed(self.now));
         let counter = if record.is_some() { &self.counters.hits } else { &self.counters.misses };
         counter.set(counter.get() + u64::from(self.counts_lookups));
         record

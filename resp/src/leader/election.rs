@@ -108,6 +108,11 @@ impl Election {
         leader.has_begun.then_some(&leader.name)
     }
 
+    /// Returns all other agents, including those that are loading or leaving.
+    pub(crate) fn members(&self) -> impl Iterator<Item = MemberId> {
+        self.agents.keys().copied()
+    }
+
     /// Returns the other agents that have loaded their databases and are not leaving.
     pub(crate) fn ranked(&self) -> impl Iterator<Item = MemberId> {
         self.agents.iter().filter(|(_, agent)| agent.rank.flatten().is_some()).map(|(&id, _)| id)

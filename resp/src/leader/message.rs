@@ -34,6 +34,8 @@ pub(crate) enum Message {
     Sync { number: u64 },
     /// The sender has everything that preceded this `Sync`.
     Synced { number: u64 },
+    /// The parameters and values of a `CONFIG SET` on the sender.
+    Configure { settings: Vec<(String, String)> },
 }
 
 impl Message {
