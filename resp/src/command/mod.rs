@@ -23,6 +23,7 @@ mod key;
 mod list;
 mod message;
 mod set;
+mod sorted_set;
 mod string;
 
 use std::sync::LazyLock;
@@ -45,6 +46,7 @@ const FAMILIES: &[&[Spec]] = &[
     hash::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
+    sorted_set::COMMANDS,
 ];
 
 /// Returns all data commands.
