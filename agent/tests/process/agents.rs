@@ -11,11 +11,13 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::{SocketAddr as LocalAddr, UnixStream};
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::Value;
 
 use crate::netns::{Host, in_namespace};
@@ -38,6 +40,8 @@ pub(crate) struct AgentSpec {
     args: Vec<String>,
     env: Vec<(String, String)>,
     namespace: Option<String>,
+    /// The soft and hard limits on open files.
+    open_files: Option<(u64, u64)>,
 }
 
 impl AgentSpec {
@@ -51,13 +55,20 @@ impl AgentSpec {
         if !args.iter().any(|arg| arg == "--http" || arg.starts_with("--http=")) {
             args.extend(["--http".to_owned(), "127.0.0.1:0".to_owned()]);
         }
-        Self { bin: bin.into(), args, env: Vec::new(), namespace: None }
+        Self { bin: bin.into(), args, env: Vec::new(), namespace: None, open_files: None }
     }
 
     /// Runs the agent in the network namespace of `host`.
     #[must_use]
     pub(crate) fn on(mut self, host: &Host) -> Self {
         self.namespace = Some(host.namespace().to_owned());
+        self
+    }
+
+    /// Starts the agent with these limits on open files.
+    #[must_use]
+    pub(crate) fn open_files(mut self, soft: u64, hard: u64) -> Self {
+        self.open_files = Some((soft, hard));
         self
     }
 
@@ -89,6 +100,11 @@ impl AgentSpec {
             }
             None => Command::new(&self.bin),
         };
+        if let Some((soft, hard)) = self.open_files {
+            let limit = Rlimit { current: Some(soft), maximum: Some(hard) };
+            // SAFETY: the closure makes one system call and does not allocate.
+            unsafe { command.pre_exec(move || Ok(setrlimit(Resource::Nofile, limit)?)) };
+        }
         // Isolate the agent from settings in the test runner's environment.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("WEFT_") {

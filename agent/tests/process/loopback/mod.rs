@@ -21,6 +21,7 @@ mod process_faults;
 mod regions;
 mod released;
 mod replicated;
+mod resp;
 mod settings;
 mod shutdown;
 mod single_flight;
