@@ -3,7 +3,7 @@
 use super::args::{integer, is};
 use super::context::Context;
 use super::deadline::{TimeFormat, clear_deadline, set_deadline};
-use super::error::Error;
+use super::error::{Error, excerpt};
 use super::spec::{Handler, Spec};
 use crate::acl::Categories;
 
@@ -49,8 +49,7 @@ impl Conditions {
             } else if is(option, "lt") {
                 parsed.if_earlier = true;
             } else {
-                let option = String::from_utf8_lossy(option);
-                return Err(Error::new(format!("ERR Unsupported option {option}")));
+                return Err(Error::new(format!("ERR Unsupported option {}", excerpt(option))));
             }
         }
         if parsed.if_persistent && (parsed.if_expiring || parsed.if_later || parsed.if_earlier) {

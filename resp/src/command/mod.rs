@@ -23,6 +23,7 @@ mod key;
 mod list;
 mod message;
 mod set;
+mod sort;
 mod sorted_set;
 mod string;
 
@@ -47,6 +48,7 @@ const FAMILIES: &[&[Spec]] = &[
     list::COMMANDS,
     set::COMMANDS,
     sorted_set::COMMANDS,
+    sort::COMMANDS,
 ];
 
 /// Returns all data commands.

@@ -21,7 +21,8 @@ pub(super) fn lcs(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::fixed("ERR The specified keys must contain string values"));
     };
     let (a, b) = (a.unwrap_or_default(), b.unwrap_or_default());
-    let (mut wants_len, mut wants_runs, mut with_run_len, mut run_len_min) = (false, false, false, 0);
+    let (mut wants_len, mut wants_runs, mut with_run_len, mut run_len_min) =
+        (false, false, false, 0);
     let mut options = args[3..].iter();
     while let Some(option) = options.next() {
         if is(option, "len") {
@@ -38,7 +39,9 @@ pub(super) fn lcs(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
     }
     if wants_len && wants_runs {
-        return Err(Error::fixed("ERR If you want both the length and indexes, please just use IDX."));
+        return Err(Error::fixed(
+            "ERR If you want both the length and indexes, please just use IDX.",
+        ));
     }
     if a.len().saturating_mul(b.len()) > CELLS_MAX {
         return Err(Error::new(format!(
