@@ -239,13 +239,12 @@ function string.gsub(text, pattern, replacement, limit)
   text, pattern = as_string(text, 1, "gsub"), as_string(pattern, 2, "gsub")
   limit = limit == nil and #text + 1 or floor(expect(tonumber(limit), "number", 4, "gsub"))
   if sub(pattern, 1, 1) == "^" and limit > 1 then limit = 1 end
-  local template
   if type(replacement) ~= "function" and type(replacement) ~= "table" then
-    template = as_string(replacement, 3, "gsub")
+    replacement = as_string(replacement, 3, "gsub")
   end
   local parts, count, offset, copied = {}, 0, 0, 0
   while count < limit do
-    local start, stop, value = replace(replacement, next_match(text, pattern, offset, template))
+    local start, stop, value = replace(replacement, next_match(text, pattern, offset, replacement))
     if not start then break end
     if value then
       if type(value) ~= "string" and type(value) ~= "number" then

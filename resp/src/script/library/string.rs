@@ -55,19 +55,20 @@ fn first_match(
 }
 
 /// The step of `gmatch` and `gsub` in `sandbox.lua`. Returns the offsets at which the next match
-/// starts and ends, followed by the expanded template if there is one, or else by the captures.
+/// starts and ends, followed by the expanded replacement if that is a string, or else by captures.
 fn next_match(
     lua: &Lua,
     budget: &Budget,
-    (text, pattern, from, template): (LuaString, LuaString, usize, Option<LuaString>),
+    (text, pattern, from, replacement): (LuaString, LuaString, usize, Value),
 ) -> Result<MultiValue> {
     let text = text.as_bytes();
     let Some(found) = pattern::find(budget, &text, &pattern.as_bytes(), from)? else {
         return Ok(MultiValue::new());
     };
     let (start, end, captures) = (found.range.start, found.range.end, captures_or_whole(&found));
-    let Some(template) = template else {
-        return (start, end, values(lua, &text, &captures)?).into_lua_multi(lua);
+    let Value::String(template) = replacement else {
+        let used = if replacement.is_table() { &captures[..1] } else { &captures };
+        return (start, end, values(lua, &text, used)?).into_lua_multi(lua);
     };
     let (template, mut output) = (template.as_bytes(), Vec::new());
     let mut bytes = template.iter().copied();

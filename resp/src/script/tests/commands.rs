@@ -52,7 +52,15 @@ fn replies_convert_in_both_protocols() {
         ("redis.setresp(3), redis.call('smembers', 's').set.m", "nil|true"),
         ("redis.setresp(3), redis.call('zscore', 'z', 'm').double", "nil|1.5"),
         ("redis.call('get', 'absent'), unpack(redis.call('hgetall', 'h'))", "false|f|v"),
-        ("redis.call('blpop', 'absent', 0)", "false"),
+    ]);
+}
+
+#[test]
+fn blocking_commands_are_refused_or_return_at_once() {
+    let mut client = Client::new();
+    client.check(&[
+        ("redis.call('blpop', 'k', 0)", "-ERR This Redis command is not allowed from script"),
+        ("return {redis.call('blmpop', 0, 1, 'k', 'left')}", "*1 $-1"),
     ]);
     assert_eq!(client.session.effects.block, None);
 }
