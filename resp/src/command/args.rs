@@ -44,7 +44,8 @@ pub(crate) fn timeout(arg: &[u8]) -> Result<Option<Duration>, Error> {
 }
 
 pub(crate) fn database(arg: &[u8]) -> Result<usize, Error> {
-    let index = usize::try_from(integer(arg)?).ok().filter(|&index| index < DATABASES);
+    let index = i32::try_from(integer(arg)?).map_err(|_| out_of_range(i32::MIN, i32::MAX))?;
+    let index = usize::try_from(index).ok().filter(|&index| index < DATABASES);
     index.ok_or(Error::fixed("ERR DB index is out of range"))
 }
 
@@ -83,8 +84,15 @@ pub(crate) fn string_range(start: i64, end: i64, len: usize) -> Range<usize> {
 
 /// Parses the count of a random selection, which allows repetition if it is negative.
 pub(crate) fn random_count(arg: &[u8]) -> Result<i64, Error> {
-    let count = Some(integer(arg)?).filter(|&count| count >= -REPEATED_COUNT_MAX);
-    count.ok_or(Error::fixed("ERR value is out of range"))
+    match integer(arg)? {
+        i64::MIN => Err(out_of_range(-i64::MAX, i64::MAX)),
+        count if count < -REPEATED_COUNT_MAX => Err(Error::fixed("ERR value is out of range")),
+        count => Ok(count),
+    }
+}
+
+fn out_of_range<T: std::fmt::Display>(min: T, max: T) -> Error {
+    Error::new(format!("ERR value is out of range, value must between {min} and {max}"))
 }
 
 /// The cursor and options of `SCAN`, `HSCAN`, `SSCAN` and `ZSCAN`.
