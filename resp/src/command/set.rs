@@ -86,6 +86,8 @@ fn smove(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let is_member = source.contains(member);
     if is_member && from != to {
         remove(cx.keys, from, &[member])?;
+        // The `del` event of an emptied source precedes the events of the destination.
+        cx.keys.commit();
         add(cx.keys, to, &[member])?;
     }
     cx.reply.integer(is_member);

@@ -25,20 +25,24 @@ pub(super) fn set_bit(bytes: &mut [u8], offset: usize, bit: bool) {
 }
 
 /// Pads the string at `key` to include `last_bit`, applies `edit`, and stores any change.
+///
+/// `edit` learns whether the string has grown, and returns whether to emit a keyspace event.
 pub(super) fn edit_bits(
     keys: &mut Keyspace,
     key: &[u8],
     last_bit: usize,
-    edit: impl FnOnce(&mut [u8]),
+    edit: impl FnOnce(&mut [u8], bool) -> bool,
 ) -> Result<(), Error> {
     let old = keys.string(key)?.unwrap_or_default();
     let len = old.len().max(last_bit / 8 + 1);
     check_value_len(len)?;
     let mut value = old.to_vec();
     value.resize(len, 0);
-    edit(&mut value);
+    let notifies = edit(&mut value, len > old.len());
     if value != old {
         keys.set_string(key, &value, Ttl::Keep);
+    }
+    if notifies {
         keys.notify(Events::STRING, "setbit", key);
     }
     Ok(())

@@ -96,14 +96,19 @@ pub(super) fn bitfield(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error
     let Some(last_bit) = last_written_bit(&operations) else {
         return read_fields(cx, args[1], &operations);
     };
-    edit_bits(cx.keys, args[1], last_bit, |bytes| {
+    edit_bits(cx.keys, args[1], last_bit, |bytes, has_grown| {
         cx.reply.array(operations.len());
+        let mut notifies = false;
         for (field, action) in operations {
-            match field.apply(bytes, action) {
-                Some(value) => cx.reply.integer(value),
-                None => cx.reply.null(),
-            }
+            let old = field.read(bytes);
+            let Some(value) = field.apply(bytes, action) else {
+                cx.reply.null();
+                continue;
+            };
+            cx.reply.integer(value);
+            notifies |= !matches!(action, Action::Get) && (has_grown || field.read(bytes) != old);
         }
+        notifies
     })
 }
 
