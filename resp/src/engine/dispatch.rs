@@ -94,10 +94,11 @@ impl Engine {
             client.reply_mode = ReplyMode::On;
         }
         client.is_muted = is_skipped || client.reply_mode == ReplyMode::Off;
+        let fails_transaction = admitted.is_err() || !is_transaction_control(args[0]);
+        let admitted = admitted.map_err(|error| self.abort_rejected_exec(id, args[0], error));
         if let Err(error) = admitted.and_then(|command| self.run_command(id, command, args)) {
             let client = &mut self.clients[id];
-            let is_queueing = !is_transaction_control(args[0]);
-            client.transaction.iter_mut().for_each(|queue| queue.has_failed |= is_queueing);
+            client.transaction.iter_mut().for_each(|queue| queue.has_failed |= fails_transaction);
             client.output.truncate(start);
             self.reply_error(id, &error);
         }

@@ -115,6 +115,17 @@ impl Engine {
         Ok(())
     }
 
+    /// Ends the transaction if the rejected command is `EXEC`. Returns the error to reply with.
+    pub(super) fn abort_rejected_exec(&mut self, id: ClientId, name: &[u8], error: Error) -> Error {
+        if !command::args::is(name, "exec") {
+            return error;
+        }
+        self.clients[id].transaction = None;
+        self.unwatch(id);
+        let cause = error.text().trim_start_matches("ERR ");
+        Error::new(format!("EXECABORT Transaction discarded because of: {cause}"))
+    }
+
     /// Writes the reply to `EXEC`, given the replies to the commands of its request.
     pub(super) fn finish_transaction<'a>(
         &mut self,
