@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 tools=$PWD/target/tools
-export PATH="$PATH:/usr/sbin:/sbin:$tools/bin"
+export PATH="$tools/node/bin:$PATH:/usr/sbin:/sbin:$tools/bin"
 mkdir -p "$tools/bin"
 
 die() { echo "scripts/install-tools.sh: $*" >&2; exit 2; }
@@ -21,12 +21,16 @@ need ip iproute2
 need iptables iptables
 need mariadbd mariadb-server-core
 need my_print_defaults mariadb-client-core
+need node nodejs
+need npm npm
 need openssl openssl
+need redis-benchmark redis-tools
 need redis-server redis-server
 need shellcheck shellcheck
 need systemd-analyze systemd
 need vagrant vagrant
 need valgrind valgrind
+python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
 compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql
 if ((${#missing[@]} > 0)); then
   if [ "$(id -u)" != 0 ] || ! has apt-get; then
@@ -43,6 +47,13 @@ if ! has promtool; then
   (cd "$tools" && apt-get download -qq prometheus && dpkg-deb -x prometheus_*.deb prometheus)
   mv "$tools/prometheus/usr/bin/promtool" "$tools/bin"
   rm -r "$tools"/prometheus*
+fi
+
+# The pinned Redis clients need newer interpreters than some distributions have.
+python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || die "install Python 3.11 or newer"
+if (($(node --print 'parseInt(process.versions.node)') < 20)); then
+  has micromamba || die "install Node.js 20 or newer"
+  micromamba create --yes --quiet --prefix "$tools/node" --channel conda-forge nodejs=20
 fi
 
 # conda-forge's build saves several minutes of compiling.

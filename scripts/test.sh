@@ -15,6 +15,7 @@ toolchain=1.95.0
 workspace=(--workspace --locked --features "weft-store/all,weft-mesh/opentelemetry")
 # The tests that start real processes or servers.
 integration='binary(=process) or binary(=stores) or binary(=bench) or binary(=traces)'
+integration+=' or binary(=differential) or binary(=server)'
 simulator=target/debug/weft-sim
 
 root=yes
@@ -78,6 +79,11 @@ stop_if_failed() {
     cat "$scratch/steps"
     exit 1
   fi
+}
+
+install_tools() {
+  scripts/install-tools.sh
+  [ "$quick" = yes ] || scripts/test-clients.sh install
 }
 
 list_tests() {
@@ -153,7 +159,7 @@ cpu_bound_checks() {
   cat "$scratch/simulator"
 }
 
-step "install tools" scripts/install-tools.sh &
+step "install tools" install_tools &
 installer=$!
 step "build the tests" cargo test "${workspace[@]}" --no-run
 wait "$installer"
@@ -176,8 +182,13 @@ if [ "$quick" = yes ]; then
   step "Clippy" lint_rust
 else
   filter=$integration
-  [ "$root" = yes ] || filter="($filter) and not test(/netns/)"
+  clients=(scripts/test-clients.sh)
+  if [ "$root" = no ]; then
+    filter="($filter) and not test(/netns/)"
+    clients+=(--no-root)
+  fi
   step "integration tests" run_tests --profile integration -E "$filter"
+  step "Redis clients" "${clients[@]}"
   step "examples" run_examples
   step "demo" timeout 300 target/debug/weft demo
   echo "waiting for Clippy, rustdoc and the simulator"
