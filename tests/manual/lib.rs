@@ -20,6 +20,7 @@ pages! {
     Caching: "docs/guide/caching.md",
     Invalidation: "docs/guide/invalidation.md",
     Loading: "docs/guide/loading.md",
+    Redis: "docs/guide/redis.md",
     Regions: "docs/guide/regions.md",
     ReplicatedValues: "docs/guide/replicated-values.md",
     Stores: "docs/guide/stores.md",
