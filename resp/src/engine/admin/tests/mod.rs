@@ -3,3 +3,4 @@
 mod connections;
 mod fleet;
 mod introspection;
+mod reference;
