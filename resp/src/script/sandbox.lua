@@ -1,4 +1,4 @@
--- Builds the environment of scripts. This chunk runs with the real globals, which scripts never see.
+-- Builds the environment of scripts. Only this chunk sees the real globals.
 --
 -- The instruction hook enforces the time limit, but it cannot interrupt a C function. Functions
 -- whose running time is not bounded by the size of the heap are therefore replaced here.
@@ -34,7 +34,8 @@ local function refuse_write()
 end
 
 local function read_only(target)
-  local proxy = setmetatable({}, { __index = target, __newindex = refuse_write, __metatable = false })
+  local metatable = { __index = target, __newindex = refuse_write, __metatable = false }
+  local proxy = setmetatable({}, metatable)
   targets[proxy] = target
   return proxy
 end

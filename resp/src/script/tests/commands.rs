@@ -83,10 +83,14 @@ fn errors_name_the_script_and_line() {
         ("redis.call('nope')", "-ERR Unknown Redis command called from script"),
         ("redis.call('get')", "-ERR Wrong number of args calling Redis command from script"),
         ("redis.call()", "-ERR Please specify at least one argument for this redis lib call"),
-        ("redis.call('get', {})", "-ERR Lua redis lib command arguments must be strings or integers"),
+        (
+            "redis.call('get', {})",
+            "-ERR Lua redis lib command arguments must be strings or integers",
+        ),
         (
             "return (",
-            "-ERR Error compiling script (new function): user_script:1: unexpected symbol near '<eof>'",
+            "-ERR Error compiling script (new function): \
+             user_script:1: unexpected symbol near '<eof>'",
         ),
     ]);
 }

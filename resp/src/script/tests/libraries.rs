@@ -25,8 +25,8 @@ local function record(label, ok, ...)
   lines[#lines + 1] = ok and line or label .. ' fails'
 end
 local items = {
-  'a', 'b', '.', '%a', '%d', '%S', '%p', '[ab]', '[^a]', '[a-c1]', '[]%d]', '[a-]', '*', '+', '-', '?',
-  '(', ')', '()', '(a*)', '(.)', '%1', '%b()', '%f[%w]', '^', '$', '%(', '[', '%',
+  'a', 'b', '.', '%a', '%d', '%S', '%p', '[ab]', '[^a]', '[a-c1]', '[]%d]', '[a-]', '*', '+', '-',
+  '?', '(', ')', '()', '(a*)', '(.)', '%1', '%b()', '%f[%w]', '^', '$', '%(', '[', '%',
 }
 local function all_matches(text, pattern)
   local found = ''

@@ -60,7 +60,8 @@ fn time_limit_stops_every_kind_of_loop() {
         "while true do xpcall(spin, spin) end",
         "xpcall(error, spin) return 1",
         "coroutine.resume(coroutine.create(spin)) return 1",
-        "local function f(n) if n > 0 then coroutine.wrap(f)(n - 1) coroutine.wrap(f)(n - 1) end end f(60)",
+        "local function f(n) if n > 0 then \
+         coroutine.wrap(f)(n - 1) coroutine.wrap(f)(n - 1) end end f(60)",
         "while true do redis.pcall('get', 'k') end",
         "string.find(('a'):rep(100), ('a*'):rep(50) .. 'b')",
         "string.match(('a'):rep(100), ('.-'):rep(50) .. 'b')",
@@ -96,7 +97,8 @@ fn memory_limit_aborts_the_script_and_keeps_its_writes() {
 #[test]
 fn compiled_scripts_do_not_exhaust_memory() {
     let mut client = Client::new();
-    let padding = "x".repeat(MEMORY_BYTES / 32);
+    client.scripts.memory_bytes = 1 << 20;
+    let padding = "x".repeat(client.scripts.memory_bytes / 32);
     for index in 10..50 {
         let reply = client.eval(&format!("return #'{index}{padding}'"));
         assert_eq!(reply, format!(":{}", padding.len() + 2));
@@ -139,7 +141,8 @@ fn argument_counts_near_the_stack_limit_do_not_panic() {
     let mut client = Client::new();
     let mut call = |count: usize| {
         client.eval(&format!(
-            "local t = {{}} for i = 1, {count} do t[i] = 'k' end return redis.call('mget', unpack(t))"
+            "local t = {{}} for i = 1, {count} do t[i] = 'k' end \
+             return redis.call('mget', unpack(t))"
         ))
     };
     assert!(call(7900).starts_with("*7900 "));
