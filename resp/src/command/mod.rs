@@ -17,8 +17,8 @@ pub(crate) mod testing;
 
 mod bitmap;
 mod expiry;
-mod hyperloglog;
 mod hash;
+mod hyperloglog;
 mod key;
 mod list;
 mod message;

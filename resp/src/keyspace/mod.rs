@@ -12,6 +12,8 @@ mod reclaim;
 mod record;
 mod replay;
 mod table;
+#[cfg(test)]
+mod tests;
 mod write;
 
 use std::cell::Cell;

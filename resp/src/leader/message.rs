@@ -129,3 +129,43 @@ impl Commands {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Agents of different releases exchange these bytes, so the vectors are append-only.
+    #[test]
+    fn messages_keep_their_encoding() {
+        let commands = Commands::one(&[b"GET", b"k"]);
+        let request =
+            Request { client: 5, db: 2, commands, transaction: Some(1), ..Request::default() };
+        let outcome =
+            Outcome { replies: b"_".into(), lengths: vec![1], db: 2, ..Outcome::default() };
+        let vectors = [
+            (Message::Status { rank: Some(3) }, "01000103"),
+            (Message::Prepare { epoch: 4 }, "010104"),
+            (Message::Wait { epoch: 4 }, "010204"),
+            (Message::Promise { epoch: 4 }, "010304"),
+            (Message::Begin, "0104"),
+            (Message::Request { id: 9, request }, "010509050200044745546b0203010102010100000000"),
+            (Message::Response { id: 9, outcome: Some(outcome) }, "01060901015f01010200000000"),
+            (Message::Unwatch { client: 5 }, "010705"),
+            (Message::Sync { number: 6 }, "010806"),
+            (Message::Synced { number: 6 }, "010906"),
+        ];
+        for (message, expected) in vectors {
+            let bytes = message.encode();
+            assert_eq!(hex::encode(&bytes), expected, "{message:?}");
+            assert_eq!(Message::decode(&bytes).unwrap().encode(), bytes);
+            assert!(Message::decode(&bytes[..bytes.len() - 1]).is_none());
+        }
+    }
+
+    #[test]
+    fn inconsistent_command_list_ends_early() {
+        let commands =
+            Commands { text: b"ab".into(), lengths: vec![1, 9], counts: vec![1, 1, usize::MAX] };
+        assert_eq!(commands.iter().count(), 1);
+    }
+}

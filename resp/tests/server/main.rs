@@ -3,5 +3,9 @@
 #[path = "../common/mod.rs"]
 pub mod common;
 mod connections;
+mod coordination;
 mod lifecycle;
 mod listeners;
+mod pair;
+mod storage;
+mod tracking;
