@@ -1,7 +1,7 @@
 //! Subscriptions to channels, patterns and shard channels, and the delivery of messages.
 //!
-//! Subscriptions are local to an agent. Messages come from the leader's stream, so every agent gets
-//! them in one order, after the writes that preceded them.
+//! Subscriptions are local to an agent. Messages come from the leader's stream, so unless packets
+//! are lost, every agent gets them in one order, after the writes that preceded them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -110,9 +110,6 @@ impl Commands {
         self.counts.len()
     }
 
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.counts.is_empty()
-    }
 
     /// Returns the memory that the commands take.
     pub(crate) const fn bytes(&self) -> usize {
