@@ -111,6 +111,7 @@ fn clients(report: &mut Report<'_>) {
 fn memory(report: &mut Report<'_>) {
     let engine = report.engine;
     report.size("used_memory", report.stats.used_bytes);
+    report.field("number_of_cached_scripts", engine.scripts.len());
     report.size("maxmemory", engine.config.max_memory.unwrap_or(0));
     report.field("maxmemory_policy", engine.config.eviction);
     report.field("mem_clients_normal", engine.buffered_bytes);
