@@ -128,7 +128,7 @@ fn describe_resp(resp: &RespStatus) -> String {
 fn describe_leader(resp: &RespStatus) -> String {
     let Some(leader) = &resp.leader else { return "none".to_owned() };
     let here = if resp.is_leader { " (this agent)" } else { "" };
-    format!("{leader}{here}, of {} agents", resp.agents)
+    format!("{leader}{here}, 1 of {}", resp.agents)
 }
 
 fn snapshot_state(snapshot: &SnapshotStatus) -> String {
@@ -265,7 +265,7 @@ link          us: 2 connected, imports, 0.412 s behind; the gateways forward dif
 link          ap: not connected (no route)
 link          sa: 1 connected, paused
 redis         listens at 127.0.0.1:6380, unix:/run/r; 4 clients, 12 keys
-redis leader  a (this agent), of 2 agents
+redis leader  a (this agent), 1 of 2
 published     10 records
 queue         0 of 65536 records
 socket        receive 4 of 8 bytes, send 2 of 2 bytes, 0 dropped by the kernel

@@ -109,8 +109,17 @@ fn resp_writes_through_followers_survive_a_killed_leader() {
 }
 
 #[test]
-fn resp_rolling_restart_loses_no_acknowledged_write() {
-    let mut agents = start_all(["a", "b", "c"].map(resp_agent));
+fn resp_rolling_restart_of_two_agents_loses_no_acknowledged_write() {
+    restart_in_turn(&["a", "b"]);
+}
+
+#[test]
+fn resp_rolling_restart_of_three_agents_loses_no_acknowledged_write() {
+    restart_in_turn(&["a", "b", "c"]);
+}
+
+fn restart_in_turn(names: &[&str]) {
+    let mut agents = start_all(names.iter().copied().map(resp_agent));
     // A restarted agent ranks last, so starting with the leader makes for several handovers.
     let leader = wait_for_leader(&agents);
     agents.rotate_left(leader);
