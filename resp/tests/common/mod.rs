@@ -70,7 +70,10 @@ impl Node {
 
 /// Returns a builder for a peer on a free loopback port.
 pub fn peer(name: &str) -> MeshBuilder {
-    Mesh::builder("test").name(name).bind(([127, 0, 0, 1], 0).into())
+    // Peers keep contacting the ports of stopped members, which another test may have been given
+    // since. A cluster name per test thread keeps the meshes apart.
+    let cluster = format!("resp-{}-{:?}", std::process::id(), std::thread::current().id());
+    Mesh::builder(cluster).name(name).bind(([127, 0, 0, 1], 0).into())
 }
 
 /// Starts `count` servers named `n0`, `n1` and so on, and waits until they agree on a leader.

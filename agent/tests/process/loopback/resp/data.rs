@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use weft::{Json, Raw};
 use weft_test_support::wait_until;
 
-use super::{cli, connect, resp_agent, run, start_all, start_one, wait_for_reply};
+use super::{cli, cluster, connect, resp_agent, run, start_all, start_one, wait_for_reply};
 use crate::agents::Agent;
 use crate::loopback::{peer, start};
 use crate::support::TIMEOUT;
@@ -38,7 +38,7 @@ fn resp_writes_through_either_agent_are_read_through_the_other() {
 #[test]
 fn resp_clients_share_values_and_invalidations_with_an_embedded_peer() {
     let agent = start_one(resp_agent("a").with("--resp-database", "1=users:json"));
-    let mesh = block_on(start(peer("weft", "service").seed(agent.mesh().to_string())));
+    let mesh = block_on(start(peer(&cluster(), "service").seed(agent.mesh().to_string())));
     let prices = mesh.cache::<u32>("prices").unwrap();
     let strings = block_on(mesh.replicated::<String>("redis0", Raw).open()).unwrap();
     let users = block_on(mesh.replicated::<Value>("users", Json).open()).unwrap();

@@ -16,7 +16,13 @@ use crate::support::{TIMEOUT, loopback_agent, wait_for_agreement, weft};
 
 /// Returns the spec of an agent that serves Redis clients on a free loopback port.
 fn resp_agent(name: &str) -> AgentSpec {
-    loopback_agent(name).with("--resp", "127.0.0.1:0")
+    loopback_agent(name).with("--cluster", cluster()).with("--resp", "127.0.0.1:0")
+}
+
+/// Returns a cluster name that only the current test uses. Agents keep contacting the ports of
+/// stopped members, which another test's agents may have been given since.
+fn cluster() -> String {
+    format!("resp-{}-{:?}", std::process::id(), std::thread::current().id())
 }
 
 /// Starts a mesh of agents with the first as the seed, and waits until it has a leader.
