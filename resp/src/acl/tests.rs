@@ -80,6 +80,7 @@ fn errors_give_the_position_and_never_the_password() {
         ("", "no user is enabled"),
         ("user a >hunter2", "no user is enabled"),
         ("\nhunter2", "line 2: expected `user NAME"),
+        ("user\u{a0}a on >hunter2", "line 1: contains a non-breaking space"),
         ("user >hunter2 on", "line 1: invalid user name"),
         ("user a on", "line 1: the user has no password"),
         ("user a on >hunter2\nuser a off", "line 2: the user is already defined"),

@@ -86,6 +86,9 @@ impl Users {
                 (None, _) => continue,
                 (Some(first), _) if first.starts_with('#') => continue,
                 (Some("user"), Some(name)) => name,
+                _ if content.contains('\u{a0}') => {
+                    return Err(invalid("contains a non-breaking space; use ordinary spaces"));
+                }
                 _ => return Err(invalid("expected `user NAME RULE...`, or `#` before a comment")),
             };
             if name.starts_with(['>', '#']) || name.contains(char::is_control) {
