@@ -249,6 +249,7 @@ fn ltrim(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (start, end) = (args::integer(args[2])?, args::integer(args[3])?);
     if let Some(list) = cx.keys.get_mut::<List>(args[1])? {
         list.trim(args::range(start, end, list.len()));
+        cx.keys.mark_modified(args[1]);
         cx.keys.notify(Events::LIST, "ltrim", args[1]);
     }
     cx.reply.ok();

@@ -142,6 +142,11 @@ impl Keyspace {
         self.notify_in(self.selected, class, event, key);
     }
 
+    /// Aborts the transactions that watch `key`, although its value may be unchanged.
+    pub(crate) fn mark_modified(&mut self, key: &[u8]) {
+        self.touched.key(self.selected, key);
+    }
+
     /// Journals the changes to the collections that the current command has borrowed, and removes
     /// those that it has emptied.
     pub(crate) fn commit(&mut self) {

@@ -43,6 +43,7 @@ pub(super) fn edit_bits(
         keys.set_string(key, &value, Ttl::Keep);
     }
     if notifies {
+        keys.mark_modified(key);
         keys.notify(Events::STRING, "setbit", key);
     }
     Ok(())
