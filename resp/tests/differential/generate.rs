@@ -65,10 +65,15 @@ pub(crate) fn sequence(seed: u64) -> Vec<Batch> {
     for _ in 0..BATCHES {
         let client = usize::from(generator.one_in(5));
         let mut commands = generator.commands(focus);
-        if generator.one_in(8) {
-            if generator.rng.bool() {
-                batches.push(Batch { client, commands: generator.expand("WATCH $key+") });
-                batches.push(Batch { client: 1 - client, commands: generator.commands(focus) });
+        if generator.one_in(5) {
+            if !generator.one_in(3) {
+                // Watching a command's arguments shows whether it counts as a modification.
+                let template = generator.pick(focus);
+                let interfering = generator.expand(template);
+                let mut watch = generator.expand("=WATCH $key");
+                watch[0].0.extend_from_slice(&interfering[0].0[1..]);
+                batches.push(Batch { client, commands: watch });
+                batches.push(Batch { client: 1 - client, commands: interfering });
             }
             commands.insert(0, Command::new(&["MULTI"]));
             commands.extend(generator.expand("=EXEC|EXEC|EXEC|EXEC|DISCARD"));
@@ -133,6 +138,7 @@ impl Generator {
     fn word(&mut self, word: &str, args: &mut Vec<String>) {
         match word.split_at(1) {
             ("$", "weights") => args.extend((0..self.last_count).map(|_| self.value("score"))),
+            ("$", "many") => args.extend((0..400).map(|_| self.rng.u32(..500).to_string())),
             ("$", "get") => {
                 args.extend(["GET", self.pick(&["#", "w:*", "o:*->f", "x"])].map(String::from));
             }

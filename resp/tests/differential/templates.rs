@@ -8,8 +8,20 @@
 //! The generator damages some commands, unless their template starts with `=`. That prefix marks
 //! commands that could otherwise block forever or get a reply that Redis leaves unspecified.
 
-pub(crate) const FAMILIES: &[&[&str]] =
-    &[STRINGS, BITMAPS, KEYS, EXPIRY, HASHES, SETS, LISTS, SORTED_SETS, SORT, DATABASES, SCRIPTS];
+pub(crate) const FAMILIES: &[&[&str]] = &[
+    STRINGS,
+    BITMAPS,
+    KEYS,
+    EXPIRY,
+    HASHES,
+    SETS,
+    LISTS,
+    SORTED_SETS,
+    SORT,
+    DATABASES,
+    SCRIPTS,
+    LARGE,
+];
 
 /// Commands that give a sequence some data to start with.
 pub(crate) const POPULATE: &[&str] = &[
@@ -158,6 +170,16 @@ const SORT: &[&str] = &[
     "SORT $key DESC? ALPHA STORE $key",
     "=SORT sort:list|sort:set|sort:zset BY,w:*|BY,o:*->f? LIMIT,$index,$index? $get+ DESC?",
     "=SORT|SORT_RO sort:list|sort:zset BY nosort LIMIT,$index,$index? $get? DESC? STORE,$list?",
+];
+
+/// Both servers treat collections differently beyond 128 elements.
+const LARGE: &[&str] = &[
+    "=RPUSH big:list $many ; LREM big:list $index $count ; LINSERT big:list AFTER $bit x",
+    "=SADD|SREM big:set $many ; SINTERCARD 2 big:set sort:set",
+    "=HSET|HDEL big:hash $many ; HMGET big:hash $bit+",
+    "=ZADD|ZREM big:zset $many ; ZRANK big:zset $bit ; ZRANGE big:zset $bit $bit BYSCORE",
+    "=RENAME|COPY big:list|big:set|big:hash|big:zset big:copy",
+    "=MOVE big:list|big:set|big:hash|big:zset $db",
 ];
 
 const DATABASES: &[&str] = &[
