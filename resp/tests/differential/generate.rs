@@ -72,7 +72,10 @@ pub(crate) fn sequence(seed: u64) -> Vec<Batch> {
                 let interfering = generator.expand(template);
                 let mut watch = generator.expand("=WATCH $key");
                 watch[0].0.extend_from_slice(&interfering[0].0[1..]);
-                batches.push(Batch { client, commands: watch });
+                // Redis overlooks that a failed BITFIELD write has extended a watched string.
+                if !watch[0].0.iter().any(|arg| arg.eq_ignore_ascii_case("fail")) {
+                    batches.push(Batch { client, commands: watch });
+                }
                 batches.push(Batch { client: 1 - client, commands: interfering });
             }
             commands.insert(0, Command::new(&["MULTI"]));
@@ -182,6 +185,7 @@ impl Generator {
             "at" => &["7000000000", "7000000001", "8000000000"],
             "at_ms" => &["7000000000000", "7000000000499", "7000000000500", "8000000000000"],
             "member" => &["a", "b", "c", "ab", "B", "", "1", "2", "10", "-3", "\u{e9}\0"],
+            // None starts with a NUL, which SORT reads as the number zero in Redis but not in Weft.
             "value" => {
                 &["", "a", "hello world", "\u{ff}\0\r\n", "0", "7", "-12", "2.5", "007", MAX]
             }
