@@ -46,6 +46,17 @@ fn large_batch_is_applied_in_order_beyond_the_size_limit() {
 }
 
 #[test]
+fn own_changes_do_not_overflow_the_feed() {
+    let mut world = World::new(1, 1);
+    let (scans, value, mut batch) =
+        (world.services[0].scans, vec![0; 60_000], WriteBatch::default());
+    // More than the 128 MiB that the feed holds of other changes.
+    (0..2_300).for_each(|_| batch.set(0, b"key", &value, PLAIN).unwrap());
+    world.write(0, batch);
+    assert_eq!((world.services[0].scans, world.services[0].changes.concat().len()), (scans, 2_300));
+}
+
+#[test]
 fn changes_and_causal_messages_are_withheld_while_writing() {
     let mut world = World::new(2, 2);
     world.sim.delay(0, 1, 50 * MILLISECOND);

@@ -27,6 +27,10 @@ mod pass;
 mod pubsub;
 mod replicas;
 mod scripting;
+#[cfg(test)]
+mod testing;
+#[cfg(test)]
+mod tests;
 mod tracking;
 mod transaction;
 mod watch;

@@ -110,7 +110,6 @@ impl Commands {
         self.counts.len()
     }
 
-
     /// Returns the memory that the commands take.
     pub(crate) const fn bytes(&self) -> usize {
         self.text.len() + size_of::<usize>() * (self.lengths.len() + self.counts.len())

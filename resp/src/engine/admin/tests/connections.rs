@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::fleet::Fleet;
 use crate::acl::Users;
 use crate::config::Config;
 use crate::engine::admin::users::unknown_commands;
+use crate::engine::testing::Fleet;
 
 const USERS: &str = "user default on >secret ~* &* +@all
                      user web on >w ~web:* +@all -@dangerous +config|get

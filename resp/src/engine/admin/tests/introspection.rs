@@ -2,9 +2,9 @@
 
 use redis_protocol::{resp2, resp3};
 
-use super::fleet::Fleet;
 use crate::config::Config;
 use crate::engine::Command;
+use crate::engine::testing::Fleet;
 
 #[test]
 fn command_describes_arity_flags_and_keys() {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::fleet::Fleet;
 use crate::engine::admin::all_specs;
+use crate::engine::testing::Fleet;
 
 const REFERENCE: &str =
     include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/redis-commands.md"));

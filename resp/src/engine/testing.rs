@@ -18,7 +18,7 @@ pub(super) type Connection = (usize, ClientId);
 
 pub(super) struct Fleet {
     pub(super) engines: Vec<Engine>,
-    sim: Sim,
+    pub(super) sim: Sim,
     next_port: u16,
 }
 

@@ -1,0 +1,116 @@
+//! Corner cases of limits, invalidations, pauses and shutdown, on simulated agents.
+
+use std::time::Duration;
+
+use weft::extension::ENTRY_BYTES_MAX;
+
+use super::testing::{Connection, Fleet};
+use crate::config::{Config, Eviction};
+use crate::keyspace::Ttl;
+
+const INVALIDATION: &str = ">2 $10 invalidate *1 $1 k";
+
+/// Returns two agents, with a client of the leader and one of the follower.
+fn pair(config: &Config) -> (Fleet, Connection, Connection) {
+    let mut fleet = Fleet::new(2, config);
+    let leader = usize::from(fleet.engines[1].stats().is_leader);
+    let [first, second] =
+        [leader, 1 - leader].map(|agent| fleet.connect_to(agent).expect("accepted"));
+    (fleet, first, second)
+}
+
+#[test]
+fn transaction_reply_is_bounded_even_for_writes() {
+    let (mut fleet, _, client) = pair(&Config { max_output_bytes: 100_000, ..Config::default() });
+    fleet.run(client, "SETRANGE big 30000 x");
+    fleet.run(client, &format!("MULTI{}", ";GETEX big".repeat(100)));
+    let reply = fleet.run(client, "EXEC");
+    assert_eq!(reply.matches("-ERR the command was executed, but").count(), 97);
+}
+
+#[test]
+fn value_that_only_a_rust_peer_can_store_is_not_copied() {
+    let mut fleet = Fleet::single();
+    let client = fleet.connect();
+    fleet.engines[0].keyspace.set_string(b"a", &vec![1; ENTRY_BYTES_MAX - 1], Ttl::None);
+    fleet.run(client, "RPUSH list a");
+    for command in ["RENAME a bb", "COPY a bb", "BITOP NOT bb a", "SORT list BY no GET * STORE bb"]
+    {
+        fleet.check(client, &[(command, "-ERR value of 1048575 bytes exceeds")]);
+    }
+}
+
+#[test]
+fn request_that_outlasts_shutdown_gets_an_error() {
+    let (mut fleet, _, client @ (agent, id)) = pair(&Config::default());
+    fleet.sim.links_mut().loss = 1.0;
+    fleet.send(client, "INCR n");
+    let engine = &mut fleet.engines[agent];
+    engine.leave();
+    engine.take_ready();
+    engine.now += Duration::from_secs(3);
+    engine.end_pass();
+    assert_eq!(engine.take_ready(), [id]);
+    assert!(engine.output(id).starts_with(b"-ERR contact with the leader was lost"));
+}
+
+#[test]
+fn pause_within_a_pass_stops_writes() {
+    let (mut fleet, (agent, id), _) = pair(&Config::default());
+    fleet.sim.run_for(Duration::from_secs(2));
+    fleet.engines[agent].receive(id, b"SET k v\r\n");
+    assert!(!fleet.engines[agent].keyspace.contains(b"k"));
+    assert_eq!(fleet.read((agent, id)), "+OK");
+}
+
+#[test]
+fn noloop_invalidation_survives_a_failed_request() {
+    let (mut fleet, _, client @ (agent, _)) = pair(&Config::default());
+    fleet.run(client, "HELLO 3;CLIENT TRACKING ON NOLOOP;GET k");
+    fleet.sim.links_mut().loss = 1.0;
+    fleet.send(client, "SET other v");
+    fleet.engines[agent].invalidate_key(b"k", None);
+    fleet.engines[agent].expire_requests(Duration::MAX);
+    fleet.run_for(Duration::from_millis(200));
+    assert!(fleet.read(client).contains(INVALIDATION));
+}
+
+#[test]
+fn skipped_reply_does_not_skip_an_invalidation() {
+    let mut fleet = Fleet::single();
+    let client = fleet.connect();
+    fleet.run(client, "HELLO 3;CLIENT TRACKING ON;GET k");
+    fleet.send(client, r#"CLIENT REPLY SKIP;EVAL "redis.call('SET', 'k', 1)" 0"#);
+    assert_eq!(fleet.read(client), INVALIDATION);
+}
+
+#[test]
+fn noloop_client_learns_what_its_write_evicted() {
+    let config =
+        Config { max_memory: Some(1), eviction: Eviction::AllKeysLru, ..Config::default() };
+    let (mut fleet, first, second) = pair(&config);
+    for client in [first, second] {
+        fleet.run(client, "SET k v");
+        fleet.run(client, "HELLO 3;CLIENT TRACKING ON NOLOOP;GET k");
+        fleet.send(client, "SET other v");
+        fleet.run_for(Duration::from_millis(200));
+        assert!(fleet.read(client).contains(INVALIDATION));
+    }
+}
+
+#[test]
+fn stale_agent_refuses_a_read_behind_a_forwarded_write() {
+    let config = Config { max_staleness: Some(Duration::from_millis(1)), ..Config::default() };
+    let (mut fleet, _, client) = pair(&config);
+    fleet.send(client, "SET k v;GET k");
+    fleet.run_for(Duration::from_millis(200));
+    assert!(fleet.read(client).starts_with("+OK -STALE"));
+}
+
+#[test]
+fn parked_client_is_read_so_that_its_disconnection_shows() {
+    let mut fleet = Fleet::single();
+    let client @ (agent, id) = fleet.connect();
+    fleet.send(client, &format!("BLPOP jobs 0{}", ";PING".repeat(20_000)));
+    assert!(fleet.engines[agent].wants_input(id));
+}
