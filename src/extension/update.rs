@@ -28,7 +28,8 @@ impl fmt::Display for MemberId {
 pub enum After {
     /// None. The message waits only for earlier messages.
     Nothing,
-    /// The sending peer's own writes, except those of a batch that it is still writing.
+    /// The sending peer's completed writes. Records that are still queued, and those of a batch that
+    /// it is still writing, are not included.
     OwnWrites,
     /// Also the writes of every other peer, as far as the sender has applied them without a gap.
     AllWrites,

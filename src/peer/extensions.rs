@@ -9,6 +9,8 @@ impl Peer {
     /// other goes first when it reopens.
     pub(super) fn publish_with_extensions(&mut self, now: Now, driver: &mut impl Driver) {
         if self.extensions_go_first || self.leave_deadline.is_some() {
+            // A large value cannot begin within a batch of the queue, so finish that first.
+            self.publish_batch(now);
             self.extensions_go_first = !self.node.has_room();
             self.publish_extension_batches(now, driver);
             self.dequeue_records(now, driver);

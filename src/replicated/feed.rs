@@ -86,7 +86,8 @@ pub enum ChangeKind {
     Removed(Entry),
     /// All entries were deleted. Those that are newer than the deletion follow as `Set`.
     Cleared,
-    /// A message was published in the namespace.
+    /// A message was published in the namespace. Messages whose records cannot be recovered are
+    /// lost without notice.
     Published {
         /// The key that the message was published under.
         key: Box<[u8]>,
@@ -109,7 +110,9 @@ impl ChangeKind {
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     pub(crate) list: Vec<Change>,
-    bytes: usize,
+    /// The number and size of the changes that count against the limits. The extension's own do
+    /// not, because its batch bounds them.
+    counted: (usize, usize),
     /// Whether changes before those in the list were dropped.
     pub(crate) is_lagged: bool,
 }
@@ -129,19 +132,19 @@ impl Changes {
         } else {
             self.list.append(&mut later.list);
         }
-        self.grow(later.bytes);
+        self.grow(later.counted);
     }
 
-    fn grow(&mut self, bytes: usize) {
-        self.bytes += bytes;
-        if self.list.len() > CHANGES_MAX || self.bytes > CHANGE_BYTES_MAX {
+    fn grow(&mut self, (count, bytes): (usize, usize)) {
+        self.counted = (self.counted.0 + count, self.counted.1 + bytes);
+        if self.counted.0 > CHANGES_MAX || self.counted.1 > CHANGE_BYTES_MAX {
             self.discard();
         }
     }
 
     fn discard(&mut self) {
         drop_later(take(&mut self.list));
-        (self.bytes, self.is_lagged) = (0, true);
+        (self.counted, self.is_lagged) = ((0, 0), true);
     }
 }
 
@@ -163,9 +166,10 @@ impl Feed {
     }
 
     fn push(&self, namespace: usize, kind: ChangeKind) {
-        let (mut staged, bytes) = (self.staged(), kind.bytes());
-        staged.list.push(Change { namespace, is_own: self.is_own.load(Relaxed), kind });
-        staged.grow(bytes);
+        let (mut staged, is_own) = (self.staged(), self.is_own.load(Relaxed));
+        let counted = if is_own { (0, 0) } else { (1, kind.bytes()) };
+        staged.list.push(Change { namespace, is_own, kind });
+        staged.grow(counted);
     }
 
     fn staged(&self) -> MutexGuard<'_, Changes> {

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::args::{integer, is};
+use super::args::{check_value_len, integer, is};
 use super::context::Context;
 use super::error::Error;
 use super::spec::{KeyPositions, Spec};
@@ -104,6 +104,7 @@ fn sort(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     for element in source.sorted(args[1], &options)? {
         for pattern in &options.gets {
             let item = source.look_up(pattern, element, "GET")?.unwrap_or_default();
+            check_value_len(item.len())?;
             bytes += item.len() + ITEM_OVERHEAD_BYTES;
             if bytes > STORED_BYTES_MAX {
                 return Err(Error::new(format!(

@@ -160,7 +160,8 @@ impl Client {
 
     /// Returns whether the keys that the current command reads must be tracked.
     pub(super) fn tracks_reads(&self) -> bool {
-        self.tracking.as_ref().is_some_and(|tracking| match tracking.mode {
+        let tracking = self.tracking.as_ref().filter(|_| !self.is_muted);
+        tracking.is_some_and(|tracking| match tracking.mode {
             TrackingMode::All => true,
             TrackingMode::OptIn => tracking.is_inverted,
             TrackingMode::OptOut => !tracking.is_inverted,

@@ -39,6 +39,7 @@ impl Engine {
 
     /// Adds to a client's input, and runs the commands that are complete.
     pub(crate) fn receive(&mut self, id: ClientId, bytes: &[u8]) {
+        self.check_for_pause();
         let client = &mut self.clients[id];
         if client.ending == Ending::Open {
             self.buffers.lend(&mut client.input);
@@ -55,8 +56,13 @@ impl Engine {
     /// Returns whether to read from a client. If not, ask again when it is next ready.
     pub(crate) fn wants_input(&self, id: ClientId) -> bool {
         let client = &self.clients[id];
-        let is_idle = matches!(client.activity, Activity::Idle);
-        client.ending == Ending::Open && (is_idle || client.input.len() < WAITING_INPUT_BYTES_MAX)
+        let bytes_max = match client.activity {
+            Activity::Idle => usize::MAX,
+            // Only reading shows that it has disconnected, and must not be given an item.
+            Activity::Parked(_) => self.config.max_request_bytes,
+            _ => WAITING_INPUT_BYTES_MAX,
+        };
+        client.ending == Ending::Open && client.input.len() < bytes_max
     }
 
     /// Returns the clients that may have output, want input again or should be closed.

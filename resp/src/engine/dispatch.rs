@@ -215,7 +215,8 @@ impl Engine {
         else {
             return false;
         };
-        let is_read = spec.is(Categories::READ) && client.tracking.is_none();
+        let is_read =
+            spec.is(Categories::READ) && client.tracking.is_none() && !self.progress.is_stale;
         let fits = (command::needs_leader(spec) || is_read)
             && !spec.is(Categories::BLOCKING)
             && client.is_muted == (client.reply_mode == ReplyMode::Off)

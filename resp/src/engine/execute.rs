@@ -139,7 +139,10 @@ impl Engine {
             } else {
                 self.run_in_request(request, &args, (&mut reply, &mut effects), scripts_end_at)
             };
-            if let Err(error) = result {
+            let max = self.config.max_output_bytes;
+            let fits =
+                |()| if reply.bytes.len() > max { Err(reply_too_large(max)) } else { Ok(()) };
+            if let Err(error) = result.and_then(fits) {
                 reply.bytes.truncate(start);
                 reply.error(error.text());
             }
@@ -207,10 +210,14 @@ impl Engine {
 /// Returns the outcome of a request whose replies are too large to send to its agent.
 fn too_large(request: &Request) -> Outcome {
     let mut reply = Reply::new(request.protocol);
-    reply.error(&format!(
-        "ERR the command was executed, but its reply exceeds {MESSAGE_BYTES_MAX} bytes"
-    ));
+    reply.error(reply_too_large(MESSAGE_BYTES_MAX).text());
     let count = request.commands.len();
     let (replies, lengths) = (reply.bytes.repeat(count), vec![reply.bytes.len(); count]);
     Outcome { replies, lengths, db: request.db, ..Outcome::default() }
+}
+
+fn reply_too_large(max: usize) -> Error {
+    Error::new(format!(
+        "ERR the command was executed, but its reply exceeds the limit of {max} bytes"
+    ))
 }

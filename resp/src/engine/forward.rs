@@ -208,6 +208,8 @@ impl Engine {
         if !self.clients[id].is_muted {
             (0..replies).for_each(|_| self.reply_error(id, error));
         }
+        // At shutdown no further pass runs the client.
+        self.mark_ready(id);
         self.runnable.push(id);
     }
 
@@ -232,7 +234,8 @@ impl Engine {
             None => client.output.reply.raw(&outcome.replies),
         }
         let client = &mut self.clients[id];
-        if client.is_muted {
+        // Clearing the flag keeps the dispatcher from discarding the invalidations that follow.
+        if take(&mut client.is_muted) {
             client.output.truncate(start);
         }
         if pending.sent.is_some() {

@@ -9,7 +9,7 @@ use weft::Replicated;
 use weft::extension::{After, Change, ChangeKind, Event, MemberId};
 
 use super::Engine;
-use super::client::{Activity, ClientId, Ending};
+use super::client::{ClientId, Ending};
 use crate::config::DATABASES;
 use crate::keyspace::Keyspace;
 use crate::leader::{Conditions, Message};
@@ -74,10 +74,7 @@ impl Engine {
     }
 
     pub(crate) fn begin_pass(&mut self, unix_ms: i64) {
-        let now = self.extension.now();
-        if now > self.now + PAUSE_MIN {
-            self.election.on_pause();
-        }
+        let now = self.check_for_pause();
         (self.now, self.progress.is_overdue) = (now, false);
         self.keyspace.set_time(now, unix_ms);
         self.keyspace.events = self.config.keyspace_events;
@@ -146,6 +143,15 @@ impl Engine {
         self.now >= deadline || has_handed_over && self.clients.len() == 0
     }
 
+    /// Stops executing writes if the process was suspended since the pass began. Returns the time.
+    pub(super) fn check_for_pause(&mut self) -> Duration {
+        let now = self.extension.now();
+        if now > self.now + PAUSE_MIN {
+            self.election.on_pause();
+        }
+        now
+    }
+
     /// Returns whether this agent can execute a write now.
     pub(super) fn can_execute(&self) -> bool {
         self.election.is_leader()
@@ -192,6 +198,8 @@ impl Engine {
             return;
         }
         let mut touched = take(self.keyspace.touched());
+        // A client does not know what its write has evicted.
+        let writer = writer.filter(|_| !touched.has_evictions());
         touched.drain(|db, key| {
             self.watches.touch(db, key, &self.keyspace);
             self.blocked.touch(db, key);
@@ -359,7 +367,9 @@ impl Engine {
     fn tick(&mut self) {
         self.progress.next_tick = self.now + TICK;
         self.expire_requests(self.now);
-        for id in self.clients.select(|client| !matches!(client.activity, Activity::Idle)) {
+        for id in
+            self.clients.select(|client| client.blocked.is_some() || client.tracking.is_some())
+        {
             self.expire_block(id);
             self.release_undecided(id);
         }
@@ -371,6 +381,7 @@ impl Engine {
 
     /// Runs everything that has waited and can proceed.
     fn run_waiting(&mut self) {
+        self.check_for_pause();
         self.serve_requests();
         self.route_unsent();
         loop {

@@ -80,6 +80,7 @@ pub(crate) struct Touched {
     keys: Vec<u8>,
     /// The database and the length of each key, or `None` for the whole database.
     entries: Vec<(usize, Option<usize>)>,
+    pub(super) has_evictions: bool,
 }
 
 impl Touched {
@@ -103,6 +104,11 @@ impl Touched {
         keys.filter(move |&(key_db, _)| key_db == db).map(|(_, key)| key)
     }
 
+    /// Returns whether some of the keys were evicted rather than written.
+    pub(crate) const fn has_evictions(&self) -> bool {
+        self.has_evictions
+    }
+
     pub(crate) const fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -115,6 +121,7 @@ impl Touched {
             (key, rest) = rest.split_at(len.unwrap_or(0));
             visit(db, len.map(|_| key));
         }
+        self.has_evictions = false;
         self.keys.clear();
         self.keys.shrink_to(Self::RETAINED_MAX);
         self.entries.shrink_to(Self::RETAINED_MAX);

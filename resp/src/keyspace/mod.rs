@@ -218,9 +218,9 @@ impl Keyspace {
         record.collection().is_none().then_some(digest ^ expires_at)
     }
 
-    /// Returns the [digests](Self::digest) of the keys that have changed.
+    /// Returns the [digests](Self::digest) of the keys that have changed, unless some were evicted.
     pub(crate) fn touched_digests(&self) -> impl Iterator<Item = (Vec<u8>, u64)> {
-        let keys = self.touched.keys_of(self.selected);
+        let keys = self.touched.keys_of(self.selected).filter(|_| !self.touched.has_evictions);
         keys.filter_map(|key| Some((key.to_vec(), self.digest(key)?)))
     }
 

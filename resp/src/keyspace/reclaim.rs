@@ -17,6 +17,7 @@ impl Keyspace {
     pub(crate) fn make_room(&mut self, max_bytes: usize, policy: Eviction) -> bool {
         while self.used_bytes() > max_bytes {
             let Some((db, key)) = self.eviction_candidate(policy) else { return false };
+            self.touched.has_evictions = true;
             if self.remove_from(db, &key) {
                 self.counters.evicted += 1;
                 self.notify_in(db, Events::EVICTED, "evicted", &key);

@@ -1,7 +1,7 @@
 //! `SETBIT` and `BITOP`.
 
 use super::bits::{edit_bits, get_bit, parse_offset, set_bit};
-use crate::command::args::is;
+use crate::command::args::{check_value_len, is};
 use crate::command::context::Context;
 use crate::command::error::Error;
 use crate::config::Events;
@@ -47,6 +47,7 @@ pub(super) fn bitop(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
             pairs.for_each(|(byte, other)| *byte ^= other);
         }
     }
+    check_value_len(result.len())?;
     if !result.is_empty() {
         cx.keys.set_string(destination, &result, Ttl::None);
         cx.keys.notify(Events::STRING, "set", destination);

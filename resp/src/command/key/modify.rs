@@ -1,6 +1,6 @@
 //! Commands that delete, rename, copy or move keys.
 
-use crate::command::args::{database, is};
+use crate::command::args::{check_value_len, database, is};
 use crate::command::context::Context;
 use crate::command::error::Error;
 use crate::config::Events;
@@ -50,6 +50,7 @@ pub(super) fn copy(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let copies =
         cx.keys.contains(from) && (replaces || !in_database(cx.keys, db, |keys| keys.contains(to)));
     if copies {
+        check_movable(cx.keys, from)?;
         cx.keys.copy(from, db, to);
         in_database(cx.keys, db, |keys| keys.notify(Events::GENERIC, "copy_to", to));
     }
@@ -81,10 +82,16 @@ fn rename_key(keys: &mut Keyspace, from: &[u8], to: &[u8], replaces: bool) -> Re
     if from == to || (!replaces && keys.contains(to)) {
         return Ok(false);
     }
+    check_movable(keys, from)?;
     keys.rename(from, to);
     keys.notify(Events::GENERIC, "rename_from", from);
     keys.notify(Events::GENERIC, "rename_to", to);
     Ok(true)
+}
+
+/// Checks that a key's value fits under any name. One that a Rust peer wrote may not.
+fn check_movable(keys: &Keyspace, key: &[u8]) -> Result<(), Error> {
+    check_value_len(keys.string(key).ok().flatten().map_or(0, <[u8]>::len))
 }
 
 fn in_database<T>(keys: &mut Keyspace, db: usize, action: impl FnOnce(&mut Keyspace) -> T) -> T {
