@@ -45,6 +45,8 @@ fn to_api_error(error: &ReplicatedError) -> ApiError {
         ReplicatedError::Full { .. } => {
             ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
         }
+        // The agent stores raw bytes, so the key holds a Redis collection.
+        ReplicatedError::Decode(cause) => ApiError::bad_request(cause.to_string()),
         _ => ApiError::unavailable(error.to_string()),
     }
 }
