@@ -7,7 +7,9 @@ use std::os::unix::net::UnixListener;
 use redis::RedisResult;
 use weft_test_support::wait_until;
 
-use super::{addr, cli, connect, connect_to, query, resp_agent, run, start_one, wait_for_leader};
+use super::{
+    addr, cli, connect, connect_to, query, resp_agent, run, start_all, start_one, wait_for_leader,
+};
 use crate::agents::Agent;
 use crate::support::{TIMEOUT, weft};
 
@@ -96,4 +98,20 @@ fn resp_metrics_count_commands_and_connections() {
     assert!(metric("hits_total") >= 2.0 && metric("used_bytes") > 0.0);
     drop((idle, client));
     wait_until("the connections are gone", TIMEOUT, || metric("connections") == 0.0);
+}
+
+#[test]
+fn resp_server_stops_before_the_agent_leaves_the_mesh() {
+    let mut agents = start_all(["a", "b"].map(resp_agent));
+    let leader = agents.remove(wait_for_leader(&agents));
+    let mut client = connect(&leader);
+    run::<()>(&mut client, "SET k v");
+    // A successor that does not respond makes the handover last until its timeout.
+    agents[0].pause();
+    leader.signal(libc::SIGTERM);
+    wait_until("the client is disconnected", TIMEOUT, || query::<()>(&mut client, "PING").is_err());
+    let readiness = leader.get("/readyz").unwrap_err().to_string();
+    assert!(readiness.contains("the Redis-protocol server is shutting down"), "{readiness}");
+    assert!(readiness.contains(r#"{"name":"staying","open":true}"#), "{readiness}");
+    wait_until("the agent has left", TIMEOUT, || leader.log().contains("shutdown: left"));
 }
