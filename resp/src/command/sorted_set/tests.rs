@@ -1,3 +1,5 @@
+//! Tests of the sorted-set commands.
+
 use std::collections::BTreeSet;
 
 use crate::command::testing::Session;
