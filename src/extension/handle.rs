@@ -14,7 +14,7 @@ use super::shared::{ExtensionTable, ITEM_OVERHEAD_BYTES, Inbox, Incoming, Outgoi
 use super::update::{After, Event, ExtensionError, MemberId, Update};
 use crate::publish::Publisher;
 use crate::registry::Registry;
-use crate::replicated::{Entry, Followed, Replicated, WriteBatch};
+use crate::replicated::{Entry, Followed, ReadPoint, Replicated, WriteBatch};
 
 /// The most message bytes that wait for the event loop to take them.
 const OUTBOX_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
@@ -123,7 +123,8 @@ impl Extension {
         let mut inbox = self.shared.inbox();
         self.id = MemberId(inbox.origin);
         self.is_writing &= !take(&mut inbox.is_written);
-        let mut update = Update::default();
+        let read_point = ReadPoint { at: self.now(), version: inbox.version };
+        let mut update = Update { read_point, ..Update::default() };
         if self.is_writing {
             self.is_recovering |= inbox.is_recovering;
         } else {

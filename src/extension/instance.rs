@@ -19,6 +19,8 @@ pub(super) struct Instance {
     pub(super) feed: Arc<Feed>,
     followed: Vec<Followed>,
     writer: Option<BatchWriter>,
+    /// The highest version in the batches that are complete.
+    last_version: u64,
     /// One link for every other live member.
     pub(super) links: BTreeMap<Origin, Link>,
     pub(super) events: Events,
@@ -36,6 +38,7 @@ impl Instance {
             feed: Arc::default(),
             followed: Vec::new(),
             writer: None,
+            last_version: 0,
             links: BTreeMap::new(),
             events: Events::default(),
             outgoing: Vec::new(),
@@ -51,7 +54,7 @@ impl Instance {
             self.followed.push(namespace);
         }
         if let Some(batch) = batch {
-            self.writer = Some(BatchWriter::new(batch));
+            self.writer = Some(BatchWriter::new(batch, self.last_version));
         }
         (self.outgoing, self.overflowed) = (messages, overflowed);
         if self.events.committed_bytes > 0 {
@@ -138,10 +141,16 @@ impl Instance {
     /// Moves everything that this iteration has staged to the inbox, and wakes the extension if
     /// there is news.
     pub(super) fn commit(&mut self, replicas: &ReplicaService, node: &Node, now: Instant) {
-        let changes = self.feed.take();
-        let is_written = self.writer.take_if(|writer| writer.is_done()).is_some();
+        let mut changes = self.feed.take();
+        let written = self.writer.take_if(|writer| writer.is_done());
+        let is_written = written.is_some();
+        if let Some(writer) = written {
+            self.last_version = writer.last_version;
+            changes.is_lagged |= writer.is_overruled;
+        }
         let is_discovering = self.links.values().any(|link| link.is_discovering(now));
-        let is_recovering = self.followed.iter().any(|followed| followed.is_recovering(replicas));
+        let progress = self.followed.iter().map(|followed| followed.progress(replicas));
+        let (is_recovering, version) = progress.fold((false, 0), |a, b| (a.0 || b.0, a.1.max(b.1)));
         let state = (node.origin(), self.followed.len(), is_discovering, is_recovering);
         let was_full = self.events.is_full();
 
@@ -152,6 +161,7 @@ impl Instance {
             || state != (inbox.origin, inbox.followed, inbox.is_discovering, inbox.is_recovering);
         (inbox.origin, inbox.followed, inbox.is_discovering, inbox.is_recovering) = state;
         inbox.horizon = node.horizon().map(|proven| Duration::from_nanos(proven.as_nanos()));
+        inbox.version = version;
         inbox.is_written |= is_written;
         inbox.changes.append(changes);
         inbox.events.append(&mut self.events.staged);

@@ -69,6 +69,8 @@ pub(super) struct Inbox {
     pub(super) is_discovering: bool,
     pub(super) is_recovering: bool,
     pub(super) horizon: Option<Duration>,
+    /// The highest version that the followed replicas have seen.
+    pub(super) version: u64,
     pub(super) is_stopped: bool,
 }
 
@@ -125,6 +127,7 @@ impl ExtensionTable {
             is_discovering: true,
             is_recovering: false,
             horizon: None,
+            version: 0,
             is_stopped: false,
         });
         let shared =

@@ -6,7 +6,7 @@ use std::time::Duration;
 use thiserror::Error;
 use weft_proto::id::{InvalidName, Origin};
 
-use crate::replicated::Change;
+use crate::replicated::{Change, ReadPoint};
 
 /// Identifies one process in the mesh. A peer that restarts gets a new ID.
 ///
@@ -87,8 +87,9 @@ impl Event {
 pub struct Update {
     /// The changes to followed namespaces, in the order in which this peer applied them.
     pub changes: Vec<Change>,
-    /// Whether earlier changes are missing, because a namespace has just been followed or too many
-    /// were waiting. Rebuild the index with [`Extension::scan`](super::Extension::scan).
+    /// Whether earlier changes are missing, because a namespace has just been followed, too many
+    /// were waiting, or a [late write](super::WriteBatch::set_read_point) lost against a deletion.
+    /// Rebuild the index with [`Extension::scan`](super::Extension::scan).
     pub is_lagged: bool,
     /// The events of all channels.
     pub events: Vec<Event>,
@@ -101,6 +102,8 @@ pub struct Update {
     /// `is_recovering` is set, the changes so far include every write that members made before it.
     /// Its advance does not wake the extension.
     pub horizon: Option<Duration>,
+    /// Identifies this state, for [`WriteBatch::set_read_point`](super::WriteBatch::set_read_point).
+    pub read_point: ReadPoint,
     /// Whether the mesh has stopped. Nothing is written, sent or received any more.
     pub is_stopped: bool,
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use weft_proto::id::{KeyHash, Namespace, Origin};
 use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX, KEY_BYTES_MAX};
@@ -17,10 +18,13 @@ use weft_proto::wire::value::ValueRecord;
 use super::followed::Followed;
 use super::replica::Replica;
 use super::service::ReplicaService;
-use super::write_batch::{Slot, WriteBatch};
+use super::write_batch::{ReadPoint, Slot, WriteBatch};
 
 /// The most records in one pass, which is a few milliseconds of work.
 const RECORDS_PER_PASS: usize = 4_096;
+/// A write that is published this long after its read point is late. Other peers need longer to
+/// declare this one down and take over its work.
+const LATE_AFTER: Duration = Duration::from_secs(1);
 
 /// A batch, and how much of it has been published.
 pub(crate) struct BatchWriter {
@@ -31,6 +35,10 @@ pub(crate) struct BatchWriter {
     ungrouped_end: usize,
     /// The progress of the next value, if it needs fragments and the first has been published.
     fragments: Option<Fragments>,
+    /// The highest version of the extension's writes, including those of earlier batches.
+    pub(crate) last_version: u64,
+    /// Whether a late write has lost against a deletion. The change feed cannot express that.
+    pub(crate) is_overruled: bool,
 }
 
 struct Fragments {
@@ -49,8 +57,16 @@ struct Unapplied {
 }
 
 impl BatchWriter {
-    pub(crate) const fn new(batch: WriteBatch) -> Self {
-        Self { batch, next_value: 0, next_message: 0, ungrouped_end: 0, fragments: None }
+    pub(crate) const fn new(batch: WriteBatch, last_version: u64) -> Self {
+        Self {
+            batch,
+            next_value: 0,
+            next_message: 0,
+            ungrouped_end: 0,
+            fragments: None,
+            last_version,
+            is_overruled: false,
+        }
     }
 
     pub(crate) const fn is_done(&self) -> bool {
@@ -140,12 +156,39 @@ impl BatchWriter {
 
     /// Gives a value its version.
     fn stamp(&mut self, index: usize, replica: &mut Replica, unapplied: &mut Unapplied, now: Now) {
+        let is_late =
+            |point: &ReadPoint| Duration::from_nanos(now.at.as_nanos()) > point.at + LATE_AFTER;
+        let version = match self.batch.read_point.filter(is_late) {
+            Some(point) => self.late_version(index, replica, point),
+            None if self.batch.has_kept_versions => {
+                self.kept_version(index, replica, unapplied, now)
+            }
+            None => replica.next_version(now, false),
+        };
+        self.last_version = self.last_version.max(version);
+        ValueRecord::stamp(&mut self.batch.texts[self.batch.values[index].text.clone()], version);
+    }
+
+    /// Returns the lowest version that supersedes `point` and the extension's earlier writes.
+    fn late_version(&mut self, index: usize, replica: &mut Replica, point: ReadPoint) -> u64 {
+        let version = replica.version_after(point.version.max(self.last_version));
+        let (key, _) = split_message(&self.batch.texts[self.batch.values[index].text.clone()]);
+        let bucket = replica.shared.storage.bucket(replica.hasher.hash(key).0);
+        self.is_overruled |=
+            bucket.iter().any(|entry| entry.is_tombstone && entry.stamp.version >= version);
+        version
+    }
+
+    /// Returns the version of a value in a batch of which some writes keep their versions.
+    fn kept_version(
+        &self,
+        index: usize,
+        replica: &mut Replica,
+        unapplied: &mut Unapplied,
+        now: Now,
+    ) -> u64 {
         let slot = &self.batch.values[index];
-        let text = &mut self.batch.texts[slot.text.clone()];
-        if !self.batch.has_kept_versions {
-            return ValueRecord::stamp(text, replica.next_version(now, false));
-        }
-        let (key, _) = split_message(text);
+        let (key, _) = split_message(&self.batch.texts[slot.text.clone()]);
         let hash = replica.hasher.hash(key).0;
         let pending = unapplied.versions.entry((slot.namespace, hash)).or_default();
         let current = (slot.keeps_version && !unapplied.has_clear).then(|| {
@@ -159,7 +202,7 @@ impl BatchWriter {
         };
         *pending = version;
         unapplied.has_clear |= slot.is_clear;
-        ValueRecord::stamp(text, version);
+        version
     }
 
     /// Publishes further fragments of the next value, and returns their number.

@@ -44,10 +44,11 @@ impl Followed {
         self.0.storage.followers().remove(feed);
     }
 
-    /// Returns whether the replica may lack values until anti-entropy has run.
-    pub(crate) fn is_recovering(&self, service: &ReplicaService) -> bool {
-        let replica = service.replica(self.name());
-        !self.0.is_synced() || replica.is_none_or(|replica| replica.may_lack_values())
+    /// Returns whether the replica may lack values until anti-entropy has run, and the highest
+    /// version that it has seen.
+    pub(crate) fn progress(&self, service: &ReplicaService) -> (bool, u64) {
+        let Some(replica) = service.replica(self.name()) else { return (true, 0) };
+        (!self.0.is_synced() || replica.may_lack_values(), replica.highest_version())
     }
 
     /// Returns whether the replica's values reflect all records in a range.

@@ -31,6 +31,15 @@ pub struct SetOptions<'a> {
     pub keeps_version: bool,
 }
 
+/// The state of the followed replicas at one poll. See [`WriteBatch::set_read_point`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ReadPoint {
+    /// The time of the poll, on the mesh's monotonic clock.
+    pub(crate) at: Duration,
+    /// The highest version that the replicas had seen.
+    pub(crate) version: u64,
+}
+
 /// Writes to followed namespaces, which [`Extension::write`](crate::extension::Extension::write)
 /// applies in order.
 ///
@@ -44,6 +53,7 @@ pub struct WriteBatch {
     pub(super) values: Vec<Slot>,
     pub(super) messages: Vec<Slot>,
     pub(super) has_kept_versions: bool,
+    pub(super) read_point: Option<ReadPoint>,
     /// A buffer for encoding tags.
     tags: Vec<u8>,
 }
@@ -144,6 +154,15 @@ impl WriteBatch {
         if let Some(last) = self.values.last_mut() {
             last.ends_group = true;
         }
+    }
+
+    /// Declares that the writes were computed from the state at `point`.
+    ///
+    /// A write normally gets its version when the event loop publishes it. If that is over a second
+    /// after `point`, for example because the process was suspended, it gets the lowest version that
+    /// supersedes that state, and so loses against what other peers have written since.
+    pub const fn set_read_point(&mut self, point: ReadPoint) {
+        self.read_point = Some(point);
     }
 
     /// Returns `true` if the batch has no writes and no messages.

@@ -121,6 +121,10 @@ impl Engine {
         let mut outcome = Outcome { db: request.db, ..Outcome::default() };
         if let Some(count) = request.transaction.filter(|&count| count > 0) {
             outcome.is_aborted = !self.watches.finish(watcher, count, &self.keyspace);
+            #[cfg(test)]
+            if self.election.bugs.ignores_watches {
+                outcome.is_aborted = false;
+            }
             if outcome.is_aborted {
                 return outcome;
             }

@@ -74,12 +74,22 @@ impl Engine {
     }
 
     pub(crate) fn begin_pass(&mut self, unix_ms: i64) {
+        let update = self.extension.poll();
+        // After the poll, so that no update from after a pause is mistaken for one from before it.
         let now = self.check_for_pause();
         (self.now, self.progress.is_overdue) = (now, false);
         self.keyspace.set_time(now, unix_ms);
         self.keyspace.events = self.config.keyspace_events;
 
-        let update = self.extension.poll();
+        // If a pause delays these writes, they must not overwrite those of a successor.
+        if self.keyspace.journal_bytes() == 0 {
+            self.keyspace.journal().set_read_point(update.read_point);
+            #[cfg(test)]
+            if self.election.bugs.versions_late_writes {
+                take(self.keyspace.journal());
+            }
+        }
+
         let progress = &mut self.progress;
         (progress.is_recovering, progress.is_discovering) =
             (update.is_recovering, update.is_discovering);

@@ -206,6 +206,11 @@ impl Election {
             Some(id) if id == conditions.own => self.run_barrier(now, conditions),
             leader => {
                 self.role = Role::Follower(leader);
+                #[cfg(test)]
+                let conditions = Conditions {
+                    is_idle: conditions.is_idle || self.bugs.promises_early,
+                    ..conditions
+                };
                 if let Some(leader) = leader.filter(|_| conditions.is_idle)
                     && let Some(agent) = self.agents.get_mut(&leader)
                     && let Some(epoch) = agent.requested_epoch.take()
@@ -266,7 +271,13 @@ impl Election {
         let is_complete =
             conditions.is_idle && !conditions.is_recovering && self.agents.values().all(is_settled);
         #[cfg(test)]
-        let is_complete = is_complete || self.bugs.skips_barrier;
+        let is_complete = match self.bugs {
+            bugs if bugs.ranks_while_loading => is_complete && conditions.is_loaded,
+            bugs if bugs.waits_for_silent => {
+                is_complete && self.agents.values().all(|agent| agent.has_promised)
+            }
+            bugs => is_complete || bugs.skips_barrier,
+        };
         if is_complete {
             self.role = Role::Leader;
             self.outbox

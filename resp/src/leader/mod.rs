@@ -17,10 +17,18 @@ pub(crate) struct InjectedBugs {
     pub(crate) ranks_while_loading: bool,
     /// Executes without asking the other agents for their records.
     pub(crate) skips_barrier: bool,
+    /// Promises to follow another agent before its own writes are complete.
+    pub(crate) promises_early: bool,
+    /// Never completes a barrier without an agent that is silent.
+    pub(crate) waits_for_silent: bool,
+    /// Runs a transaction whose watches are broken, or were with an earlier leader.
+    pub(crate) ignores_watches: bool,
     /// Keeps executing when an agent joins or returns.
     pub(crate) ignores_returns: bool,
     /// Keeps executing after a pause.
     pub(crate) ignores_pauses: bool,
+    /// Gives new versions to writes that a pause has delayed.
+    pub(crate) versions_late_writes: bool,
     /// Exits without waiting for a successor.
     pub(crate) skips_handover: bool,
     /// Answers a forwarded request before its agent has the records.

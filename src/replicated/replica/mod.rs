@@ -277,6 +277,10 @@ impl Replica {
         self.highest_version
     }
 
+    pub(super) const fn highest_version(&self) -> u64 {
+        self.highest_version
+    }
+
     /// Returns the lowest version for a local write that supersedes `version`.
     pub(super) fn version_after(&mut self, version: u64) -> u64 {
         let next = mark_version(version + 1, false);
