@@ -28,6 +28,8 @@ mod pubsub;
 mod replicas;
 mod scripting;
 #[cfg(test)]
+mod simulation;
+#[cfg(test)]
 mod testing;
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,35 @@
+//! Runs real engines on simulated peers in virtual time, with clients that speak RESP.
+//!
+//! | Module | Contents |
+//! | --- | --- |
+//! | `value`, `cluster` | Replies, and the agents with their connections |
+//! | `history`, `workload` | What clients send, and the record of what they saw |
+//! | `checkers` | The guarantees, as properties of that record alone |
+//! | `run`, `scenarios` | Seeded runs of the workload under each kind of fault |
+//! | `injected_bugs` | Proof that the checkers notice when a safeguard is missing |
+//! | `races` | The same proof for races that random runs rarely hit |
+//! | `guarantees` | One test for each documented outcome, including the unwelcome ones |
+//!
+//! A failure names its seed. To repeat it, or to run more seeds than usual, set `WEFT_RESP_SEEDS`
+//! to a range such as `17..18` and run `cargo test -p weft-resp --lib simulation::scenarios`.
+
+mod checkers;
+mod cluster;
+mod guarantees;
+mod history;
+mod injected_bugs;
+mod races;
+mod run;
+mod scenarios;
+mod value;
+mod workload;
+
+use std::time::Duration;
+
+const fn millis(count: u64) -> Duration {
+    Duration::from_millis(count)
+}
+
+const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}

@@ -1,0 +1,130 @@
+//! Forces one race for each safeguard that random runs rarely need, with and without it.
+
+use weft::sim::Draw;
+
+use super::cluster::{Cluster, ConnectionId, Settings};
+use super::guarantees::{converged, partition, three_agents};
+use super::value::Value::{Integer, Null};
+use super::{millis, seconds};
+use crate::leader::InjectedBugs;
+
+/// Asserts that `is_correct` holds, but not with the injected bug.
+#[track_caller]
+fn assert_safeguard_works(inject: fn(&mut InjectedBugs), is_correct: fn(Settings) -> bool) {
+    let mut settings = Settings::default();
+    assert!(is_correct(settings.clone()), "the safeguard failed");
+    inject(&mut settings.bugs);
+    assert!(!is_correct(settings), "the injected bug had no effect");
+}
+
+/// Writes so much incompressible data that replicating it takes several round trips.
+fn send_backlog(cluster: &mut Cluster, id: ConnectionId) {
+    let mut rng = Draw::new(1);
+    let noise: String = (0..4_000).map(|_| format!("{:x}", rng.bits())).collect();
+    let pairs: String = (0..14).map(|key| format!(" {key} {noise}")).collect();
+    cluster.send(id, &format!("MSET{pairs}"));
+}
+
+#[test]
+fn leader_fetches_the_writes_of_a_returning_agent_before_serving_it() {
+    assert_safeguard_works(
+        |bugs| bugs.ignores_returns = true,
+        |settings| {
+            let (mut cluster, [_, follower, _]) = three_agents(settings);
+            partition(&mut cluster, follower);
+            cluster.run_for(seconds(3));
+            let id = cluster.connect(follower);
+            send_backlog(&mut cluster, id);
+            cluster.reply(id);
+            assert_eq!(cluster.call(follower, "SET lock first NX"), "OK".into());
+            cluster.sim.mend();
+            cluster.sim.links_mut().delay = millis(10);
+            cluster.run_until("the agent follows", |cluster| cluster.is_following(follower));
+            cluster.call(follower, "SET lock second NX") == Null
+        },
+    );
+}
+
+#[test]
+fn leaving_leader_finishes_its_writes_before_it_promises() {
+    assert_safeguard_works(
+        |bugs| bugs.promises_early = true,
+        |settings| {
+            let (mut cluster, [leader, follower, _]) = three_agents(settings);
+            // A peer that acknowledges nothing closes the send window for a second.
+            let slow = cluster.sim.start("slow");
+            cluster.run_for(seconds(2));
+            cluster.sim.pause(slow, true);
+            let id = cluster.connect(leader);
+            send_backlog(&mut cluster, id);
+            cluster.run_until("the backlog is in flight", |cluster| cluster.is_writing(leader));
+            cluster.send(id, "INCR counter");
+            cluster.run_for(millis(10));
+            assert!(cluster.is_writing(leader));
+            cluster.leave(leader);
+            cluster.run_for(millis(10));
+            let sum = cluster.call(follower, "INCR counter");
+            assert_eq!([cluster.reply(id), cluster.reply(id)], ["OK".into(), Integer(1)]);
+            sum == Integer(2)
+        },
+    );
+}
+
+#[test]
+fn writes_in_flight_at_a_pause_lose_against_the_successor() {
+    assert_safeguard_works(
+        |bugs| bugs.versions_late_writes = true,
+        |settings| {
+            let (mut cluster, [leader, follower, _]) = three_agents(settings);
+            let id = cluster.connect(leader);
+            cluster.send(id, "MSET replaced old deleted old untouched old");
+            cluster.run_until("the write is in flight", |cluster| cluster.is_writing(leader));
+            cluster.sim.pause(leader, true);
+            cluster.run_until("another agent leads", |cluster| cluster.leaders().len() == 2);
+            cluster.pipeline(follower, &["MSET replaced new deleted new", "DEL deleted"]);
+            cluster.run_for(millis(100));
+            cluster.sim.pause(leader, false);
+            assert_eq!(cluster.reply(id), "OK".into());
+            assert_eq!(converged(&mut cluster, "untouched"), "old".into());
+            cluster.call(leader, "MGET replaced deleted").items() == ["new".into(), Null]
+        },
+    );
+}
+
+#[test]
+fn one_bad_link_does_not_stop_a_new_leader() {
+    assert_safeguard_works(
+        |bugs| bugs.waits_for_silent = true,
+        |settings| {
+            let (mut cluster, [leader, a, b]) = three_agents(settings);
+            // It relays the probes and records of the other two.
+            let relay = cluster.start(3);
+            cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+            cluster.cut(a, b, true);
+            cluster.cut(b, a, true);
+            cluster.leave(leader);
+            cluster.run_until("the leader exits", |cluster| !cluster.sim.is_alive(leader));
+            cluster.call(relay, "INCR counter") == Integer(1)
+        },
+    );
+}
+
+#[test]
+fn change_of_leader_aborts_watches() {
+    assert_safeguard_works(
+        |bugs| bugs.ignores_watches = true,
+        |settings| {
+            let (mut cluster, [leader, follower, _]) = three_agents(settings);
+            let id = cluster.connect(follower);
+            cluster.send(id, "WATCH key");
+            cluster.reply(id);
+            cluster.leave(leader);
+            cluster.run_until("the leader exits", |cluster| !cluster.sim.is_alive(leader));
+            let replies = ["MULTI", "SET key 1", "EXEC"].map(|command| {
+                cluster.send(id, command);
+                cluster.reply(id)
+            });
+            replies[2] == Null
+        },
+    );
+}
