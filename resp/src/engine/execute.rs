@@ -1,6 +1,6 @@
 //! Executes requests, and on the leader serves those of the other agents.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
@@ -31,6 +31,9 @@ pub(super) struct Served {
     /// Encoded responses, each with the batch that must complete before it is sent.
     responses: VecDeque<(u64, MemberId, Vec<u8>)>,
     queued_bytes: usize,
+    /// The agents for which a response has waited on other peers' writes, since the last of those
+    /// reached the index. Further responses need only wait for this agent's own.
+    pub(super) caught_up: BTreeSet<MemberId>,
 }
 
 #[derive(Debug)]
@@ -98,13 +101,17 @@ impl Engine {
 
     /// Sends the responses whose writes have their sequence numbers.
     pub(super) fn send_responses(&mut self) {
-        let after = After::OwnWrites;
-        #[cfg(test)]
-        let after = if self.election.bugs.responds_early { After::Nothing } else { after };
         while self.served.responses.front().is_some_and(|next| next.0 <= self.progress.completed)
             && let Some((_, to, response)) = self.served.responses.pop_front()
         {
             self.served.queued_bytes -= response.len();
+            // An outcome can also depend on the writes of a Rust peer or of another leader.
+            let is_behind = self.served.caught_up.insert(to);
+            #[cfg(test)]
+            let is_behind = is_behind && !self.election.bugs.omits_foreign_writes;
+            let after = if is_behind { After::AllWrites } else { After::OwnWrites };
+            #[cfg(test)]
+            let after = if self.election.bugs.responds_early { After::Nothing } else { after };
             self.extension.send(to, response, after);
         }
     }

@@ -228,6 +228,9 @@ impl Engine {
         if is_busy && !is_only_echoes {
             return self.progress.deferred.append(&mut changes);
         }
+        if !is_only_echoes {
+            self.served.caught_up.clear();
+        }
         if !self.progress.deferred.is_empty() {
             changes.splice(..0, take(&mut self.progress.deferred));
         }
@@ -331,6 +334,7 @@ impl Engine {
     fn forget_agent(&mut self, member: MemberId) {
         self.fail_requests_to(member);
         self.served.forget(member, None);
+        self.served.caught_up.remove(&member);
         self.watches.remove_agent(member, None);
         self.syncs.forget(member);
     }

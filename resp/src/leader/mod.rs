@@ -33,6 +33,8 @@ pub(crate) struct InjectedBugs {
     pub(crate) skips_handover: bool,
     /// Answers a forwarded request before its agent has the records.
     pub(crate) responds_early: bool,
+    /// Answers a forwarded request before its agent has the writes of other peers.
+    pub(crate) omits_foreign_writes: bool,
     /// Sends a request again although its outcome is unknown.
     pub(crate) resends_unknown: bool,
     /// Serves reads and keeps client caches beyond the staleness bound.

@@ -1,8 +1,11 @@
 //! Forces one race for each safeguard that random runs rarely need, with and without it.
 
+use std::pin::pin;
+use std::task::{Context, Waker};
+
 use weft::sim::Draw;
 
-use super::cluster::{Cluster, ConnectionId, Settings};
+use super::cluster::{Cluster, ConnectionId, DATABASE_BYTES_MAX, Settings};
 use super::guarantees::{converged, partition, three_agents};
 use super::value::Value::{Integer, Null};
 use super::{millis, seconds};
@@ -125,6 +128,29 @@ fn change_of_leader_aborts_watches() {
                 cluster.reply(id)
             });
             replies[2] == Null
+        },
+    );
+}
+
+#[test]
+fn failed_lock_attempt_waits_for_the_write_of_a_rust_peer() {
+    assert_safeguard_works(
+        |bugs| bugs.omits_foreign_writes = true,
+        |settings| {
+            let (mut cluster, [leader, follower, _]) = three_agents(settings);
+            cluster.call(follower, "SET warm 1");
+            let peer = cluster.sim.start("embedded");
+            let values = cluster.sim.replicated(peer, "redis0", DATABASE_BYTES_MAX);
+            cluster.run_for(seconds(3));
+            cluster.cut(peer, follower, true);
+            let owner = b"first".to_vec();
+            let mut write = pin!(values.set("lock", &owner).into_future());
+            let mut context = Context::from_waker(Waker::noop());
+            cluster
+                .run_until("the write completes", |_| write.as_mut().poll(&mut context).is_ready());
+            cluster.run_until("the leader has the lock", |c| c.call(leader, "GET lock") != Null);
+            assert_eq!(cluster.call(follower, "SET lock second NX"), Null);
+            cluster.call(follower, "GET lock") == "first".into()
         },
     );
 }
