@@ -220,7 +220,7 @@ def start_weft(binary: Path, stack: contextlib.ExitStack, count: int) -> Group:
     for index, (port, mesh_port) in enumerate(zip(ports[:count], ports[count:], strict=True)):
         command = [str(binary), "agent", "--name", f"bench-{index}", "--http", "off"]
         command += ["--bind", f"{HOST}:{mesh_port}", "--key-file", str(key_file)]
-        command += ["--resp", f"{HOST}:{port}"]
+        command += ["--resp", f"{HOST}:{port}", "--replicated-limit", "1GiB"]
         if index > 0:
             command += ["--seed", f"{HOST}:{ports[count]}"]
         group.append(Server(stack, command, port))

@@ -10,14 +10,17 @@ use super::client::{Activity, ClientId, Ending, ReplyMode};
 use super::{Command, Engine, admin};
 use crate::acl::Categories;
 use crate::command::{self, Context, Effects, Error, Spec};
+use crate::keyspace::WARMED_MAX;
 use crate::leader::Commands;
-use crate::protocol::Protocol;
+use crate::protocol::{Parser, Protocol};
 
 /// Limits on the commands that are gathered into one request.
 const GATHERED_MAX: usize = 1_024;
 const GATHERED_BYTES_MAX: usize = 256 << 10;
 /// The largest request of a client that has not authenticated.
 const ANONYMOUS_REQUEST_BYTES_MAX: usize = 16 << 10;
+/// The largest request that is parsed ahead of its turn.
+const WARMED_REQUEST_BYTES_MAX: usize = 16 << 10;
 
 impl Engine {
     /// Runs a client's commands until its input ends or it has to wait.
@@ -29,7 +32,13 @@ impl Engine {
             postponed.iter().for_each(|args| self.dispatch(id, &args));
         }
         let (mut input, mut consumed) = (take(&mut self.clients[id].input), 0);
+        let mut count = 0;
         while consumed < input.len() && self.can_run(id) {
+            // A client that does not pipeline never gets to its second command here.
+            if count % WARMED_MAX == 1 {
+                self.warm_pipeline(id, &mut input[consumed..]);
+            }
+            count += 1;
             let client = &mut self.clients[id];
             let bytes_max = if client.permissions.is_some() {
                 self.config.max_request_bytes
@@ -46,7 +55,7 @@ impl Engine {
                 }
                 // Replies to earlier commands come first, and the error is found again.
                 Err(_) if matches!(client.activity, Activity::Gathering(_)) => {
-                    client.parser = Default::default();
+                    client.parser = Parser::default();
                     self.send_gathered(id);
                 }
                 Err(error) => {
@@ -65,6 +74,22 @@ impl Engine {
         self.buffers.reclaim(&mut client.output.reply.bytes);
         self.settle(id);
         self.enforce_buffer_limit();
+    }
+
+    /// Prepares for the next commands of a pipeline. The second argument of most is a key.
+    fn warm_pipeline(&self, id: ClientId, input: &mut [u8]) {
+        self.keyspace.warm(self.clients[id].db, |add| {
+            let mut consumed = 0;
+            for _ in 0..WARMED_MAX {
+                // Parsing an inline command changes it, so it cannot be parsed twice.
+                let rest = Some(&mut input[consumed..]).filter(|rest| rest.starts_with(b"*"));
+                let parsed =
+                    rest.map(|rest| Parser::default().parse(rest, WARMED_REQUEST_BYTES_MAX));
+                let Some(Ok(Some((len, args)))) = parsed else { return };
+                args.get(1).into_iter().for_each(|key| add(key));
+                consumed += len;
+            }
+        });
     }
 
     fn can_run(&self, id: ClientId) -> bool {

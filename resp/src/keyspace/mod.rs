@@ -19,6 +19,7 @@ mod write;
 use std::cell::Cell;
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use weft::extension::WriteBatch;
 
 pub(crate) use self::collection::*;
@@ -28,6 +29,7 @@ pub(crate) use self::journal::{CHANNEL_DATABASE, SHARD_CHANNEL_DATABASE, Touched
 pub(crate) use self::layout::{KEY_BYTES_MAX, Kind, MEMBER_BYTES_MAX, VALUE_BYTES_MAX};
 use self::record::{NEVER, Record};
 use self::table::SHARDS;
+pub(crate) use self::table::WARMED_MAX;
 use crate::config::{DATABASES, Events};
 
 /// The most that a writer's Unix deadline may differ from the local one and still be reported.
@@ -208,6 +210,17 @@ impl Keyspace {
         let database = self.database();
         let mut records = database.table.iter_from_random(rng);
         records.find(|record| database.is_live(record, self.now)).map(Record::key)
+    }
+
+    /// Prepares for lookups of up to [`WARMED_MAX`] keys, which `list` passes to its argument. It is
+    /// called only if the database is large enough to gain.
+    pub(crate) fn warm(&self, db: usize, list: impl FnOnce(&mut dyn FnMut(&[u8]))) {
+        let table = &self.databases[db].table;
+        if table.is_large() {
+            let mut locations = SmallVec::<[_; WARMED_MAX]>::new();
+            list(&mut |key| locations.push(table.locate(key)));
+            table.warm(&locations);
+        }
     }
 
     /// Returns a hash of a string's value, or of a key's absence. A collection has none.

@@ -5,13 +5,14 @@
 //! write is in flight, when the replica is the truth.
 
 use std::collections::HashMap;
+use std::hint::black_box;
 use std::time::Duration;
 
 use weft::extension::{Change, ChangeKind, Entry};
 
 use super::layout::{Metadata, split_element_key};
 use super::record::Record;
-use super::{Keyspace, millis};
+use super::{Keyspace, WARMED_MAX, millis};
 
 impl Keyspace {
     /// Returns whether `changes` can be applied while the journal has writes.
@@ -23,7 +24,12 @@ impl Keyspace {
     /// expired, and deletes their elements.
     pub(crate) fn replay(&mut self, changes: Vec<Change>, is_leader: bool) {
         let is_effective = effective(&changes);
-        for (change, is_effective) in changes.into_iter().zip(is_effective) {
+        let mut changes = changes.into_iter();
+        for (index, is_effective) in is_effective.into_iter().enumerate() {
+            if index % WARMED_MAX == 0 {
+                self.warm_for(changes.as_slice());
+            }
+            let Some(change) = changes.next() else { break };
             let db = change.namespace;
             match change.kind {
                 ChangeKind::Set(entry, deadline) if is_effective => self.load(db, entry, deadline),
@@ -51,6 +57,17 @@ impl Keyspace {
             self.touched.drain(|_, _| {});
         });
         self.touched.database(db);
+    }
+
+    /// Prepares for the first of `changes`. Most are in one database.
+    fn warm_for(&self, changes: &[Change]) {
+        let [first, _, ..] = changes else { return };
+        self.warm(first.namespace, |add| {
+            let entries = changes.iter().take(WARMED_MAX).filter_map(name);
+            // Another thread wrote these entries, so they are not in this core's cache either.
+            black_box(entries.clone().map(|(_, key)| key.len()).sum::<usize>());
+            entries.for_each(|(_, key)| add(key));
+        });
     }
 
     fn load(&mut self, db: usize, entry: Entry, deadline: Option<Duration>) {
@@ -95,14 +112,6 @@ const fn is_foreign(change: &Change) -> bool {
 /// An echo is already in the index, unless a foreign change of the same entry came near it. For
 /// such an entry only the last change counts, so that the index never goes back in time.
 fn effective(changes: &[Change]) -> Vec<bool> {
-    fn name(change: &Change) -> Option<(usize, &[u8])> {
-        match &change.kind {
-            ChangeKind::Set(entry, _) | ChangeKind::Removed(entry) => {
-                Some((change.namespace, entry.key()))
-            }
-            _ => None,
-        }
-    }
     let has_foreign = changes.iter().any(is_foreign);
     let is_clear = |change: &Change| matches!(change.kind, ChangeKind::Cleared);
     if !has_foreign || !changes.iter().any(|change| change.is_own) || changes.iter().any(is_clear) {
@@ -119,4 +128,14 @@ fn effective(changes: &[Change]) -> Vec<bool> {
     let mut is_effective = vec![false; changes.len()];
     last.into_values().for_each(|index| is_effective[index] = true);
     is_effective
+}
+
+/// Returns the database and key of the entry that a change concerns.
+fn name(change: &Change) -> Option<(usize, &[u8])> {
+    match &change.kind {
+        ChangeKind::Set(entry, _) | ChangeKind::Removed(entry) => {
+            Some((change.namespace, entry.key()))
+        }
+        _ => None,
+    }
 }

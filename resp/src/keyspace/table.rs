@@ -3,6 +3,8 @@
 //! A `SCAN` cursor is a shard number, so it needs no state and is valid on any agent. Shards also
 //! keep the pause short when a large table grows.
 
+use std::hint::black_box;
+
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry::{Occupied, Vacant};
 use rapidhash::v3::rapidhash_v3;
@@ -11,6 +13,13 @@ use super::record::Record;
 
 const SHARD_BITS: u32 = 10;
 pub(super) const SHARDS: usize = 1 << SHARD_BITS;
+/// The most keys that [`Table::warm`] takes, and the most cache lines that it loads of each value.
+pub(crate) const WARMED_MAX: usize = 32;
+const WARMED_LINES_MAX: usize = 8;
+const CACHE_LINE_BYTES: usize = 64;
+
+/// The shard of a key, and its hash within the shard.
+pub(super) type Location = (usize, u32);
 
 #[derive(Debug)]
 pub(super) struct Table {
@@ -67,6 +76,30 @@ impl Table {
         Some(record)
     }
 
+    /// Loads the records of some keys into the processor's cache.
+    ///
+    /// A lookup in a large table waits for three cache misses in turn. Each loop here takes one
+    /// step for all keys, and its iterations are independent, so their misses overlap.
+    pub(super) fn warm(&self, locations: &[Location]) {
+        let find = |&(shard, hash): &Location| {
+            self.shards.get(shard)?.find(widen(hash), |record| record.hash == hash)
+        };
+        let mut records = [None; WARMED_MAX];
+        locations.iter().zip(&mut records).for_each(|(location, found)| *found = find(location));
+        for record in records.iter().flatten() {
+            black_box(record.key().len());
+        }
+        for record in records.iter().flatten() {
+            let lines = record.value().iter().step_by(CACHE_LINE_BYTES).take(WARMED_LINES_MAX);
+            black_box(lines.chain(record.value().last()).fold(0, |sum, byte| sum ^ byte));
+        }
+    }
+
+    /// Returns whether the table is too large to stay in the processor's cache.
+    pub(super) const fn is_large(&self) -> bool {
+        self.len >= 4 * SHARDS
+    }
+
     pub(super) fn shard(&self, index: usize) -> impl Iterator<Item = &Record> {
         self.shards.get(index).into_iter().flatten()
     }
@@ -87,7 +120,7 @@ impl Table {
         records.clone().skip(skipped).chain(records.take(skipped))
     }
 
-    fn locate(&self, key: &[u8]) -> (usize, u32) {
+    pub(super) fn locate(&self, key: &[u8]) -> Location {
         let hash = rapidhash_v3(key);
         let shard = (hash >> (u64::BITS - SHARD_BITS)) as usize;
         (shard, (hash.wrapping_mul(self.multiplier) >> u32::BITS) as u32)
