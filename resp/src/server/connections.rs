@@ -20,7 +20,7 @@ use crate::engine::{ClientId, Engine};
 const READ_BYTES_MAX: usize = 64 * 1024;
 /// A pass stops reading after this much input, which bounds the delay of its first reply. The
 /// remaining clients come first in the next pass.
-const PASS_BYTES_MAX: usize = 4 * READ_BYTES_MAX;
+const PASS_BYTES_MAX: usize = READ_BYTES_MAX;
 
 /// All connections. Each list has at most one entry per connection.
 pub(super) struct Connections {
