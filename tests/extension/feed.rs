@@ -1,5 +1,6 @@
 //! The change feed.
 
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use weft::extension::{ChangeKind, SetOptions, WriteBatch};
@@ -143,10 +144,18 @@ fn overflow_drops_changes_and_reports_lag() {
     let mut world = World::new(4, 1);
     let (mut batch, value) = (WriteBatch::default(), vec![0; 60_000]);
     batch.set(1, b"early", b"", SetOptions::default()).unwrap();
-    for _ in 0..2_300 {
-        batch.set(0, b"key", &value, SetOptions::default()).unwrap();
-    }
+    batch.set(0, b"key", &value, SetOptions::default()).unwrap();
     world.write(0, batch);
+    // Only the changes of other writers count against the limit.
+    let replica = world.services[0].replicas[0].clone();
+    world.services[0].is_polling = false;
+    for _ in 0..40 {
+        let mut write = replica.set_many([("key", &value); 60]).into_future();
+        while write.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
+            world.run_for(MILLISECOND);
+        }
+    }
+    world.services[0].poll();
     let service = &world.services[0];
     assert_eq!((service.scans, service.index[0].len(), service.index[1].len()), (2, 1, 1));
     assert!(service.changes.iter().flatten().count() < 100);
