@@ -149,7 +149,8 @@ fn overflow_drops_changes_and_reports_lag() {
     // Only the changes of other writers count against the limit.
     let replica = world.services[0].replicas[0].clone();
     world.services[0].is_polling = false;
-    for _ in 0..40 {
+    // The last of these batches exceeds 128 MiB.
+    for _ in 0..38 {
         let mut write = replica.set_many([("key", &value); 60]).into_future();
         while write.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending() {
             world.run_for(MILLISECOND);
