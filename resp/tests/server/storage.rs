@@ -4,11 +4,11 @@ use std::path::Path;
 
 use futures_util::future::join_all;
 use pollster::block_on;
-use weft::{Raw, Replicated};
+use weft::{Mesh, Raw, Replicated};
 use weft_resp::{Config, DATABASES, Eviction};
 use weft_test_support::wait_until;
 
-use crate::common::{Node, TIMEOUT, peer, wait_for_leader};
+use crate::common::{Node, TIMEOUT, wait_for_leader};
 use crate::pair::{both_ways, expect, pair, write};
 
 fn replica(node: &Node) -> Replicated<Vec<u8>> {
@@ -18,7 +18,9 @@ fn replica(node: &Node) -> Replicated<Vec<u8>> {
 #[test]
 fn snapshot_of_format_1_opens_with_every_type() {
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/redis0-v1.held");
-    let node = Node::start(peer("n0"), Config::default(), &[]);
+    // A snapshot opens only in the cluster that wrote it.
+    let mesh = Mesh::builder("test").bind(([127, 0, 0, 1], 0).into());
+    let node = Node::start(mesh, Config::default(), &[]);
     let open = async |index| {
         let builder = node.mesh.replicated(&format!("redis{index}"), Raw);
         if index == 0 { builder.restore(&fixture) } else { builder }.open().await.unwrap()
