@@ -1,6 +1,25 @@
 //! Records that are routed through an intermediate region.
 
+use tokio::net::TcpListener;
+use tokio::task::{JoinHandle, JoinSet};
+
 use super::*;
+
+/// Forwards connections to `target` until its task is aborted, which also closes them.
+async fn start_proxy(target: SocketAddr) -> (SocketAddr, JoinHandle<()>) {
+    let listener = TcpListener::bind(ANY_PORT).await.expect("a free port");
+    let addr = listener.local_addr().expect("a bound listener");
+    let forward = async move {
+        let mut connections = JoinSet::new();
+        while let Ok((mut client, _)) = listener.accept().await {
+            connections.spawn(async move {
+                let mut server = TcpStream::connect(target).await?;
+                tokio::io::copy_bidirectional(&mut client, &mut server).await
+            });
+        }
+    };
+    (addr, tokio::spawn(forward))
+}
 
 #[tokio::test]
 async fn unlinked_regions_exchange_records_through_a_hub() {
@@ -24,8 +43,9 @@ async fn link_failure_reroutes_without_a_flush() {
     let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
     let eu_gateway = gateway(&eu.meshes[0], &[("us", None), ("hub", None)]).await;
     let us_gateway = gateway(&us.meshes[0], &[("eu", None), ("hub", None)]).await;
-    // A second gateway provides the direct link until it is dropped.
-    let direct = gateway(&eu.meshes[1], &[("us", us_gateway.addr())]).await;
+    // A second gateway provides the direct link, through a proxy that later fails.
+    let (proxy_addr, proxy) = start_proxy(us_gateway.addr().expect("a listening gateway")).await;
+    let _direct = gateway(&eu.meshes[1], &[("us", Some(proxy_addr))]).await;
     for (side, other) in [(&us, "eu"), (&eu, "us")] {
         wait_for_region(side, other, |known| known.gateways == 1 && known.age.is_some()).await;
     }
@@ -39,8 +59,11 @@ async fn link_failure_reroutes_without_a_flush() {
     }
     // A younger gateway cannot account for records from before its start.
     tokio::time::sleep(GATEWAY_WARMUP).await;
-    let cleared = [&hub_gateway, &us_gateway].map(|gateway| gateway.status().cleared);
-    drop(direct);
+    let cleared =
+        || [&eu_gateway, &hub_gateway, &us_gateway].map(|gateway| gateway.status().cleared);
+    let cleared_before = cleared();
+    proxy.abort();
+    assert!(proxy.await.is_err_and(|error| error.is_cancelled()));
     for key in 100..200_u64 {
         assert!(us.users.reserve(key.to_le_bytes()).fill(key));
         eu.users.invalidate(key.to_le_bytes()).await.expect("published");
@@ -49,8 +72,10 @@ async fn link_failure_reroutes_without_a_flush() {
         (100..200_u64).all(|key| us.users.get(key.to_le_bytes()).is_none())
     })
     .await;
+    // Barrier: the opposite direction has changed its route too.
+    assert_propagates(&us, &eu, 2).await;
     assert_eq!([&eu, &us].map(|side| side.users.get("kept")), [Some(1); 2]);
-    assert_eq!([&hub_gateway, &us_gateway].map(|gateway| gateway.status().cleared), cleared);
+    assert_eq!(cleared(), cleared_before);
 }
 
 #[tokio::test]
