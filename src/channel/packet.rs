@@ -41,7 +41,7 @@ pub(super) enum Body<'a> {
     },
 }
 
-/// What a receiver has of the stream.
+/// The parts of the stream that a receiver has.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ack {
     /// The offset of the first missing byte.

@@ -12,7 +12,7 @@ use super::{ACK_DELAY, FRAME_BYTES_MAX, SEGMENTS_MAX, SPAN_BYTES_MAX};
 /// While complete messages of this size wait to be taken, segments are ignored, which stops the
 /// sender.
 const READY_BYTES_MAX: usize = 16 << 20;
-/// What a waiting message counts in addition to its bytes.
+/// The memory charged for a waiting message in addition to its bytes.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 /// The most memory that is allocated for a message before its bytes arrive.
 const RESERVED_BYTES_MAX: usize = 64 << 10;

@@ -62,7 +62,7 @@ pub use crate::replicated::{
 pub const KEY_BYTES_MAX: usize = VALUE_KEY_BYTES_MAX;
 /// The maximum combined size of a key and its value.
 pub const ENTRY_BYTES_MAX: usize = VALUE_BYTES_MAX;
-/// What an entry counts against the size limit of its namespace, besides its key, value and tags.
+/// The bytes charged to a namespace's size limit for each entry, besides its key, value and tags.
 pub const ENTRY_OVERHEAD_BYTES: usize = crate::replicated::ENTRY_BYTES;
 /// The maximum time to live, about 49 days.
 pub const TTL_MAX: Duration = Duration::from_millis(u32::MAX as u64);

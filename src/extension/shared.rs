@@ -13,7 +13,7 @@ use weft_proto::id::{Namespace, Origin};
 use super::update::{After, Event, ExtensionError, MemberId};
 use crate::replicated::{Changes, Followed, WriteBatch};
 
-/// What a queued message or event counts in addition to its bytes.
+/// The memory charged for a queued message or event in addition to its bytes.
 pub(super) const ITEM_OVERHEAD_BYTES: usize = 64;
 
 /// A message for the event loop to send.
@@ -25,7 +25,7 @@ pub(super) struct Outgoing {
     pub(super) after: After,
 }
 
-/// What an extension has asked of the event loop.
+/// Pending requests from an extension to the event loop.
 #[derive(Default)]
 pub(super) struct Outbox {
     pub(super) followed: Vec<Followed>,
@@ -54,7 +54,7 @@ impl Incoming {
     }
 }
 
-/// What the event loop has committed for an extension.
+/// The changes, events and state that the event loop has committed for an extension.
 pub(super) struct Inbox {
     pub(super) origin: Origin,
     pub(super) changes: Changes,

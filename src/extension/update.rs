@@ -77,7 +77,7 @@ impl Event {
     }
 }
 
-/// What has happened since the previous [`Extension::poll`](super::Extension::poll), and the
+/// The changes since the previous [`Extension::poll`](super::Extension::poll), and the
 /// current state.
 ///
 /// An update ends between two iterations of the event loop. Apply its changes before handling its

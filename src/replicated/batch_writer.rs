@@ -47,7 +47,7 @@ struct Fragments {
     next: usize,
 }
 
-/// What the records of the current pass, which are not in storage yet, have changed. It is kept
+/// The effects of the current pass's records, which are not in storage yet. They are tracked
 /// only if some write of the batch keeps its version.
 #[derive(Default)]
 struct Unapplied {

@@ -72,7 +72,7 @@ pub struct Change {
     pub namespace: usize,
     /// Whether a batch of this extension made the change.
     pub is_own: bool,
-    /// What changed.
+    /// The effect of the change.
     pub kind: ChangeKind,
 }
 

@@ -16,7 +16,7 @@ type PasswordHash = [u8; 32];
 
 /// The users that may connect.
 ///
-/// By default there is one unrestricted user, `default`, who needs no password.
+/// By default there is one unrestricted user, `default`, without a password.
 #[derive(Clone)]
 pub struct Users {
     by_name: BTreeMap<String, User>,

@@ -1,4 +1,4 @@
-//! What a command handler works with.
+//! The state that is passed to a command handler.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ pub(crate) struct Context<'a> {
     pub(crate) effects: &'a mut Effects,
 }
 
-/// What the engine and a command tell each other, besides arguments and the reply.
+/// State that the engine and a command exchange, besides the arguments and the reply.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) block: Option<Block>,

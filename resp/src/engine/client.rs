@@ -16,7 +16,7 @@ use crate::protocol::Parser;
 /// Identifies a connection. Its slot is reused after it closes, but its number is not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ClientId {
-    /// What `CLIENT ID` reports.
+    /// The ID that `CLIENT ID` reports.
     pub(super) number: u64,
     slot: usize,
 }
@@ -36,7 +36,7 @@ pub(super) struct Client {
     /// When its last command began, and that command's name.
     pub(super) last_command: (Duration, &'static str),
     pub(super) name: String,
-    /// What the client has said about itself with `CLIENT SETINFO`: a name and a version.
+    /// The name and version of the client library, from `CLIENT SETINFO`.
     pub(super) library: (String, String),
     pub(super) user: String,
     /// `None` until it has authenticated.
@@ -83,7 +83,7 @@ pub(super) enum ReplyMode {
     Skip,
 }
 
-/// What a client is doing. It runs commands only while it is idle or gathering.
+/// The execution state of a client. It runs commands only while it is idle or gathering.
 #[derive(Debug, Default)]
 pub(super) enum Activity {
     #[default]

@@ -86,7 +86,7 @@ impl Engine {
 
     pub(crate) fn should_close(&self, id: ClientId) -> bool {
         let client = &self.clients[id];
-        // A parked client is not waited for: it would take an item that nobody reads.
+        // Close a blocked client at once. Otherwise it would pop an item that is never delivered.
         let is_done = matches!(
             client.activity,
             Activity::Idle | Activity::Parked(_) | Activity::Syncing { deadline: None, .. }

@@ -19,7 +19,7 @@ use crate::protocol::Reply;
 const QUEUE_TIME_MAX: Duration = REQUEST_TIMEOUT.saturating_sub(Duration::from_secs(1));
 /// The most bytes of requests and responses that wait. Further requests are refused.
 const QUEUED_BYTES_MAX: usize = 256 << 20;
-/// What a request counts in addition to its commands.
+/// The memory charged for a request in addition to its commands.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
 /// How long a pass may execute requests. A longer one would look like a pause of this agent.
 const PASS_TIME_MAX: Duration = Duration::from_millis(100);
@@ -55,8 +55,8 @@ impl Served {
         self.waiting.is_empty() && self.responses.is_empty()
     }
 
-    /// Drops the waiting requests of an agent, or of one of its clients, who no longer expects them
-    /// to run.
+    /// Drops the waiting requests of an agent, or of one of its clients, after a reset or a
+    /// disconnection.
     pub(super) fn forget(&mut self, from: MemberId, client: Option<u64>) {
         self.waiting.retain(|incoming| {
             let is_match =

@@ -51,7 +51,7 @@ use crate::keyspace::Keyspace;
 use crate::leader::Election;
 use crate::script::Scripts;
 
-/// What the engine needs from the mesh besides its extension.
+/// The mesh operations that the engine needs besides its extension.
 pub(crate) trait Host {
     /// Invalidates keys in the caches of a namespace, on all peers.
     fn invalidate(&self, namespace: &str, keys: &[&[u8]]) -> Result<(), String>;

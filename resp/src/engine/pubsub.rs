@@ -17,9 +17,9 @@ use crate::protocol::glob_matches;
 const CHANNEL: usize = 0;
 const PATTERN: usize = 1;
 const SHARD: usize = 2;
-/// What the commands and messages of each sort begin with.
+/// The command name prefixes for channels, patterns and shard channels.
 const PREFIXES: [&str; 3] = ["", "p", "s"];
-/// What a subscription counts against the buffer limit in addition to its name.
+/// The memory charged to the buffer limit for a subscription, in addition to its name.
 const OVERHEAD_BYTES: usize = 160;
 
 pub(super) const COMMANDS: &[SessionSpec] = &[

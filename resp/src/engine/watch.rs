@@ -11,7 +11,7 @@ use crate::keyspace::Keyspace;
 
 /// The most memory that all watches may take.
 const BYTES_MAX: usize = 64 << 20;
-/// What a watch counts in addition to its key.
+/// The memory charged for a watch in addition to its key.
 const OVERHEAD_BYTES: usize = 160;
 
 /// A client that watches keys.

@@ -21,7 +21,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How often a barrier asks again, which tells an agent that disagrees from a silent one.
 const PREPARE_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What the election needs to know about the rest of this agent.
+/// The agent's state that the election depends on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Conditions {
     pub(crate) own: MemberId,

@@ -57,7 +57,7 @@ pub(crate) struct Request {
     pub(crate) commands: Commands,
     /// For a transaction, the number of `WATCH` commands that it depends on.
     pub(crate) transaction: Option<u32>,
-    /// What scripts may do, unless the user is unrestricted.
+    /// The user's permissions, which also apply to scripts. `None` if they are unrestricted.
     pub(crate) permissions: Option<Permissions>,
     /// The number of subscriptions on the client's agent, by whether the channel is a shard channel
     /// and its name.

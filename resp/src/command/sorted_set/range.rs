@@ -97,7 +97,7 @@ fn remove(cx: &mut Context<'_>, args: &[&[u8]], by: By, event: &str) -> Result<(
     Ok(())
 }
 
-/// What a command's name determines. The options may choose only the rest.
+/// The range options that the command's name implies. Arguments may set only the others.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     General,

@@ -6,7 +6,7 @@ use weft::sim::PeerAt;
 
 use super::value::Value;
 
-/// What an operation does. Tokens are unique within a run.
+/// The type of an operation. Tokens are unique within a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     /// Adds one to the counter, by any means, and gets the sum.

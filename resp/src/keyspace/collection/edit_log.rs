@@ -2,7 +2,7 @@
 
 use weft::extension::ENTRY_OVERHEAD_BYTES;
 
-/// What the key prefix and the tags add to the entry of an element, approximately.
+/// The approximate size of the key prefix and the tags in an element's entry.
 const FRAMING_BYTES: usize = 32;
 
 /// The unjournalled edits of a collection, and the size of its replicated entries.
