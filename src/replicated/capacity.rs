@@ -56,7 +56,7 @@ pub(super) fn admit_batch(
 ) -> Option<Vec<usize>> {
     let mut growths = Vec::with_capacity(records.len());
     for group in records.chunks(PREFETCH_GROUP) {
-        group.iter().for_each(|&(hash, _)| shared.storage.prefetch(hash));
+        shared.storage.prefetch(group.iter().map(|&(hash, _)| hash));
         for (hash, range) in group {
             let record = ValueRecord::read(&texts[range.clone()])?;
             let growth = admit(shared, (*hash, &record), (pending_bytes, now), &mut on_discard)?;

@@ -123,7 +123,7 @@ pub(super) fn apply(
         let deadline =
             expiry::merged_deadline(&shares, &new, keeps_time.then_some(transit_max), now);
         bucket.retain(|entry| entry.key() != key || !superseded.contains(entry.dot()));
-        let previous = storage.put_into(bucket, new.clone()).ok()?;
+        let previous = storage.put_into(bucket, new.clone()).ok()?.map(|old| old.dot());
         if new.find_in(bucket).is_some() {
             let is_live = |entry: &Entry| !entry.is_tombstone && entry.deadline > now;
             let shares =

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 
 use smallvec::SmallVec;
-use triomphe::ThinArc;
+use triomphe::{Arc, ThinArc};
 use weft_cache::TAGS_MAX;
 use weft_proto::id::Origin;
 use weft_proto::rng::mix;
@@ -21,6 +21,12 @@ pub(super) const WRITER_BYTES: usize = size_of::<u64>();
 /// [`Replicated::get`](crate::Replicated::get) fails for such an entry, and
 /// [`Replicated::scan`](crate::Replicated::scan) skips it.
 pub const HIDDEN_TAG: &[u8] = b"\0hidden";
+
+/// Allocators round sizes up to a multiple of this, so padding an entry to one costs no memory.
+pub(super) const SIZE_STEP: usize = 16;
+/// The size of the reference count, the header and the length that precede an entry's content.
+const PREFIX_BYTES: usize = size_of::<(usize, EntryHeader, usize)>();
+pub(super) const CACHE_LINE_BYTES: usize = 64;
 
 /// The immutable header of an entry, followed by the bytes of its [`Content`].
 pub(super) type EntryData = ThinArc<EntryHeader, u8>;
@@ -53,6 +59,8 @@ pub(crate) struct EntryHeader {
     key_len: u16,
     share_id_len: u16,
     tags_len: u16,
+    /// The number of unused bytes after the content.
+    padding: u8,
 }
 
 /// The variable-length parts of an entry. All but the value are shorter than 64 KiB.
@@ -72,8 +80,17 @@ impl<'a> Content<'a> {
         let header = &data.header.header;
         let (key, rest) = data.slice.split_at(header.key_len.into());
         let (share_id, rest) = rest.split_at(header.share_id_len.into());
-        let (tags, value) = rest.split_at(header.tags_len.into());
-        Self { key, share_id, tags, value }
+        let (tags, rest) = rest.split_at(header.tags_len.into());
+        Self { key, share_id, tags, value: &rest[..rest.len() - usize::from(header.padding)] }
+    }
+
+    const fn len(&self) -> usize {
+        self.key.len() + self.share_id.len() + self.tags.len() + self.value.len()
+    }
+
+    /// Returns the length of the content with its padding.
+    pub(super) const fn padded_len(&self) -> usize {
+        (PREFIX_BYTES + self.len()).next_multiple_of(SIZE_STEP) - PREFIX_BYTES
     }
 }
 
@@ -94,25 +111,49 @@ impl Entry {
         content: Content<'_>,
         deadline: u64,
     ) -> Self {
+        Self::reusing(None, (hash, stamp, seq), content, deadline)
+    }
+
+    /// Like [`new`](Self::new), but overwrites `spare` if it has the right size and is not shared.
+    pub(super) fn reusing(
+        spare: Option<EntryData>,
+        (hash, stamp, seq): (u64, Stamp, u64),
+        content: Content<'_>,
+        deadline: u64,
+    ) -> Self {
         let Content { key, share_id, tags, value } = content;
         let [key_len, share_id_len, tags_len] = [key, share_id, tags].map(|bytes| {
             u16::try_from(bytes.len()).expect("invariant: a record limits these lengths")
         });
-        let header =
-            EntryHeader { stamp, seq, is_tombstone: false, key_len, share_id_len, tags_len };
+        let len = content.padded_len();
+        let padding = (len - content.len()) as u8;
+        let header = EntryHeader {
+            stamp,
+            seq,
+            is_tombstone: false,
+            key_len,
+            share_id_len,
+            tags_len,
+            padding,
+        };
+        let parts = [key, share_id, tags, value];
+        if let Some(mut data) = spare.filter(|data| data.slice.len() == len)
+            && overwrite(&mut data, header, parts)
+        {
+            return Self { hash, deadline, data };
+        }
         // Small entries are assembled on the stack, which saves an allocation.
-        let mut bytes = SmallVec::<[u8; 256]>::with_capacity(
-            key.len() + share_id.len() + tags.len() + value.len(),
-        );
-        for part in [key, share_id, tags, value] {
+        let mut bytes = SmallVec::<[u8; 1024]>::with_capacity(len);
+        for part in parts {
             bytes.extend_from_slice(part);
         }
+        bytes.extend_from_slice(&[0; SIZE_STEP][..padding.into()]);
         Self { hash, deadline, data: ThinArc::from_header_and_slice(header, &bytes) }
     }
 
     /// Returns a tombstone for this entry, to be discarded at `deadline`.
     pub(super) fn to_tombstone(&self, deadline: u64) -> Self {
-        let header = EntryHeader { is_tombstone: true, tags_len: 0, ..**self };
+        let header = EntryHeader { is_tombstone: true, tags_len: 0, padding: 0, ..**self };
         let Content { key, share_id, .. } = self.content();
         let name = [key, share_id].concat();
         Self { hash: self.hash, deadline, data: ThinArc::from_header_and_slice(header, &name) }
@@ -120,7 +161,7 @@ impl Entry {
 
     /// Returns the size of the content in bytes.
     pub(super) fn len(&self) -> usize {
-        self.data.slice.len()
+        self.data.slice.len() - usize::from(self.padding)
     }
 
     pub(super) fn content(&self) -> Content<'_> {
@@ -129,6 +170,10 @@ impl Entry {
 
     pub(super) const fn data(&self) -> &EntryData {
         &self.data
+    }
+
+    pub(super) fn into_data(self) -> EntryData {
+        self.data
     }
 
     pub(super) fn key(&self) -> &[u8] {
@@ -180,6 +225,30 @@ impl Entry {
     pub(super) fn size(&self) -> usize {
         ENTRY_BYTES + self.len()
     }
+}
+
+/// Starts loading the header of an entry and the first `len` bytes of its content.
+pub(super) fn prefetch(data: &EntryData, len: usize) {
+    let (start, last) = (data.heap_ptr().cast::<u8>(), PREFIX_BYTES + len - 1);
+    for offset in (0..last).step_by(CACHE_LINE_BYTES) {
+        weft_cache::prefetch(start.wrapping_add(offset));
+    }
+    weft_cache::prefetch(start.wrapping_add(last));
+}
+
+/// Replaces the header and content of an entry. Returns `false` if the entry is shared.
+fn overwrite(data: &mut EntryData, header: EntryHeader, parts: [&[u8]; 4]) -> bool {
+    data.with_arc_mut(|data| {
+        let Some(data) = Arc::get_mut(data) else { return false };
+        *data.header_mut() = header;
+        let mut rest = data.slice_mut();
+        for part in parts.into_iter().filter(|part| !part.is_empty()) {
+            let target;
+            (target, rest) = rest.split_at_mut(part.len());
+            target.copy_from_slice(part);
+        }
+        true
+    })
 }
 
 /// Returns the field of a share, which is empty outside maps.

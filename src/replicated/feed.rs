@@ -18,6 +18,8 @@ use super::expiry::NEVER;
 const CHANGES_MAX: usize = 1 << 18;
 /// The most bytes of keys, values and messages that those changes keep alive.
 const CHANGE_BYTES_MAX: usize = 128 << 20;
+/// How many changes ahead the list is prefetched.
+const PREFETCH_AHEAD: usize = 4;
 
 /// A key with its value and tags.
 ///
@@ -168,6 +170,8 @@ impl Feed {
     fn push(&self, namespace: usize, kind: ChangeKind) {
         let (mut staged, is_own) = (self.staged(), self.is_own.load(Relaxed));
         let counted = if is_own { (0, 0) } else { (1, kind.bytes()) };
+        // Unlocking would otherwise wait for each new cache line of the list.
+        weft_cache::prefetch(staged.list.as_ptr().wrapping_add(staged.list.len() + PREFETCH_AHEAD));
         staged.list.push(Change { namespace, is_own, kind });
         staged.grow(counted);
     }
@@ -212,12 +216,16 @@ impl Followers {
         }
         for new in after.iter().filter(|new| !new.is_tombstone) {
             if new.find_in(before).is_none_or(|old| old.deadline != new.deadline) {
-                self.push(|| {
-                    let (entry, deadline) = Entry::with_deadline(new);
-                    ChangeKind::Set(entry, deadline)
-                });
+                self.set(new);
             }
         }
+    }
+
+    pub(super) fn set(&self, entry: &entry::Entry) {
+        self.push(|| {
+            let (entry, deadline) = Entry::with_deadline(entry);
+            ChangeKind::Set(entry, deadline)
+        });
     }
 
     pub(super) fn cleared(&self) {

@@ -75,6 +75,7 @@ mod recovery_check;
 mod replica;
 mod service;
 mod snapshot;
+mod spares;
 mod standalone;
 mod storage;
 mod write;

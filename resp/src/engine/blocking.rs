@@ -21,6 +21,10 @@ pub(super) struct BlockedClients {
 }
 
 impl BlockedClients {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_key.iter().all(BTreeMap::is_empty)
+    }
+
     /// Notes a change of a key, or of all keys of a database.
     pub(super) fn touch(&mut self, db: usize, key: Option<&[u8]>) {
         match key {

@@ -9,6 +9,7 @@ use std::rc::Rc;
 use super::client::{Activity, ClientId, Ending, ReplyMode};
 use super::{Command, Engine, admin};
 use crate::acl::Categories;
+use crate::command::args::is;
 use crate::command::{self, Context, Effects, Error, Spec};
 use crate::keyspace::WARMED_MAX;
 use crate::leader::Commands;
@@ -86,7 +87,7 @@ impl Engine {
                 let parsed =
                     rest.map(|rest| Parser::default().parse(rest, WARMED_REQUEST_BYTES_MAX));
                 let Some(Ok(Some((len, args)))) = parsed else { return };
-                args.get(1).into_iter().for_each(|key| add(key));
+                args.get(1).into_iter().for_each(|key| add(key, !is(args[0], "set")));
                 consumed += len;
             }
         });
@@ -286,9 +287,7 @@ impl Engine {
 
 /// Returns whether a command runs at once even within `MULTI`.
 fn is_transaction_control(name: &[u8]) -> bool {
-    ["exec", "discard", "multi", "watch", "quit", "reset"]
-        .into_iter()
-        .any(|word| command::args::is(name, word))
+    ["exec", "discard", "multi", "watch", "quit", "reset"].into_iter().any(|word| is(name, word))
 }
 
 /// Returns whether a command must wait until the databases have loaded.

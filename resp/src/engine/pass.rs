@@ -239,7 +239,9 @@ impl Engine {
         }
         let is_message = |change: &mut Change| matches!(change.kind, ChangeKind::Published { .. });
         let messages: Vec<Change> = changes.extract_if(.., is_message).collect();
-        self.keyspace.replay(changes, self.election.is_leader());
+        let is_observed =
+            !(self.watches.is_empty() && self.blocked.is_empty() && self.tracked.is_empty());
+        self.keyspace.replay(changes, self.election.is_leader(), is_observed);
         self.announce_changes(None);
         for Change { namespace, kind, .. } in messages {
             if let ChangeKind::Published { key, message } = kind {

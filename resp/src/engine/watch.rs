@@ -39,6 +39,10 @@ pub(super) struct Watches {
 }
 
 impl Watches {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_watcher.is_empty()
+    }
+
     /// Runs `WATCH` in the selected database.
     pub(super) fn add(
         &mut self,

@@ -212,13 +212,13 @@ impl Keyspace {
         records.find(|record| database.is_live(record, self.now)).map(Record::key)
     }
 
-    /// Prepares for lookups of up to [`WARMED_MAX`] keys, which `list` passes to its argument. It is
-    /// called only if the database is large enough to gain.
-    pub(crate) fn warm(&self, db: usize, list: impl FnOnce(&mut dyn FnMut(&[u8]))) {
+    /// Prepares for lookups of up to [`WARMED_MAX`] keys. `list` passes each to its argument, with
+    /// whether its value will be read, and is called only if the database is large enough to gain.
+    pub(crate) fn warm(&self, db: usize, list: impl FnOnce(&mut dyn FnMut(&[u8], bool))) {
         let table = &self.databases[db].table;
         if table.is_large() {
             let mut locations = SmallVec::<[_; WARMED_MAX]>::new();
-            list(&mut |key| locations.push(table.locate(key)));
+            list(&mut |key, is_read| locations.push((table.locate(key), is_read)));
             table.warm(&locations);
         }
     }

@@ -57,6 +57,7 @@ impl Record {
         }
     }
 
+    #[inline]
     pub(super) fn key(&self) -> &[u8] {
         match &self.data {
             Data::Shared(entry) => entry.key(),
@@ -64,6 +65,7 @@ impl Record {
         }
     }
 
+    #[inline]
     pub(super) fn value(&self) -> &[u8] {
         match &self.data {
             Data::Shared(entry) => entry.value(),

@@ -21,13 +21,16 @@ impl Keyspace {
     }
 
     /// Applies changes in the order of the feed. The leader also reports the keys that have
-    /// expired, and deletes their elements.
-    pub(crate) fn replay(&mut self, changes: Vec<Change>, is_leader: bool) {
+    /// expired, and deletes their elements. The changed keys are collected only if `is_observed`.
+    pub(crate) fn replay(&mut self, changes: Vec<Change>, is_leader: bool, is_observed: bool) {
         let is_effective = effective(&changes);
         let mut changes = changes.into_iter();
         for (index, is_effective) in is_effective.into_iter().enumerate() {
             if index % WARMED_MAX == 0 {
                 self.warm_for(changes.as_slice());
+                if !is_observed {
+                    self.touched.drain(|_, _| {});
+                }
             }
             let Some(change) = changes.next() else { break };
             let db = change.namespace;
@@ -65,8 +68,9 @@ impl Keyspace {
         self.warm(first.namespace, |add| {
             let entries = changes.iter().take(WARMED_MAX).filter_map(name);
             // Another thread wrote these entries, so they are not in this core's cache either.
-            black_box(entries.clone().map(|(_, key)| key.len()).sum::<usize>());
-            entries.for_each(|(_, key)| add(key));
+            black_box(entries.clone().filter_map(|(_, key)| key.last()).fold(0, |a, b| a ^ b));
+            // An echo is compared with the stored value.
+            entries.for_each(|(_, key)| add(key, first.is_own));
         });
     }
 
@@ -131,6 +135,7 @@ fn effective(changes: &[Change]) -> Vec<bool> {
 }
 
 /// Returns the database and key of the entry that a change concerns.
+#[inline]
 fn name(change: &Change) -> Option<(usize, &[u8])> {
     match &change.kind {
         ChangeKind::Set(entry, _) | ChangeKind::Removed(entry) => {

@@ -76,20 +76,21 @@ impl Table {
         Some(record)
     }
 
-    /// Loads the records of some keys into the processor's cache.
+    /// Loads the records of some keys into the processor's cache, and the values of those flagged.
     ///
     /// A lookup in a large table waits for three cache misses in turn. Each loop here takes one
     /// step for all keys, and its iterations are independent, so their misses overlap.
-    pub(super) fn warm(&self, locations: &[Location]) {
-        let find = |&(shard, hash): &Location| {
+    pub(super) fn warm(&self, locations: &[(Location, bool)]) {
+        let find = |&((shard, hash), _): &(Location, bool)| {
             self.shards.get(shard)?.find(widen(hash), |record| record.hash == hash)
         };
         let mut records = [None; WARMED_MAX];
         locations.iter().zip(&mut records).for_each(|(location, found)| *found = find(location));
         for record in records.iter().flatten() {
-            black_box(record.key().len());
+            black_box(record.key().last().copied());
         }
-        for record in records.iter().flatten() {
+        for (record, _) in records.iter().zip(locations).filter(|(_, location)| location.1) {
+            let Some(record) = record else { continue };
             let lines = record.value().iter().step_by(CACHE_LINE_BYTES).take(WARMED_LINES_MAX);
             black_box(lines.chain(record.value().last()).fold(0, |sum, byte| sum ^ byte));
         }

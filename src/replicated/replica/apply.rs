@@ -50,9 +50,8 @@ impl Replica {
         for (index, (seq, text)) in (first..).zip(texts).enumerate() {
             if index % PREFETCH_GROUP == 0 && texts.len() > 1 {
                 let records = texts[index..].iter().take(PREFETCH_GROUP);
-                records.for_each(|text| {
-                    self.shared.storage.prefetch(self.hasher.hash(split_message(text).0).0)
-                });
+                let hashes = records.map(|text| self.hasher.hash(split_message(text).0).0);
+                self.shared.storage.prefetch(hashes);
             }
             let Some(record) = ValueRecord::read(text) else { continue };
             let dot = Dot { origin, seq };
@@ -230,9 +229,10 @@ impl Replica {
         #[cfg(feature = "planted")]
         let is_seen = is_seen && !self.bugs.reapplies_seen_records;
         let (stamp, now) = (Stamp { version: record.version, origin: dot.origin }, now.as_nanos());
-        let entry = |tags: Tags<'_>, value, deadline| {
+        let mut entry = |tags: Tags<'_>, value, deadline| {
             let content = Content { key: record.key, share_id: &[], tags: tags.as_bytes(), value };
-            Entry::new(hash, stamp, dot.seq, content, deadline)
+            let spare = self.spares.take(content.padded_len());
+            Entry::reusing(spare, (hash, stamp, dot.seq), content, deadline)
         };
         let entry = match record.change {
             ValueChange::Clear => {
@@ -270,7 +270,11 @@ impl Replica {
             }
         };
         match self.shared.storage.put(entry) {
-            Ok(replaced) => replaced.into_iter().for_each(|dot| self.context.insert_dot(dot)),
+            Ok(None) => {}
+            Ok(Some(replaced)) => {
+                self.context.insert_dot(replaced.dot());
+                self.spares.add(replaced);
+            }
             Err(winner) if winner != stamp && !is_seen => {
                 self.shared.ignored.fetch_add(1, Relaxed);
                 // The two writes were concurrent. Only the winning peer counts the conflict.

@@ -41,6 +41,7 @@ use super::expiry::mark_version;
 use super::fragments::Reassembler;
 use super::message::{CONTEXT_HEADER_BYTES, Message};
 use super::namespace::{ReplicaShared, SyncState};
+use super::spares::Spares;
 
 /// A version is the wall-clock time in milliseconds, followed by a counter of this many bits.
 pub(super) const VERSION_SHIFT: u32 = 16;
@@ -197,6 +198,7 @@ pub(super) struct Replica {
     /// Fragmented writes that have not arrived completely.
     reassembler: Reassembler,
     acks: Acks,
+    spares: Spares,
     #[cfg(feature = "planted")]
     bugs: super::InjectedBugs,
 }
@@ -242,6 +244,7 @@ impl Replica {
             pending: PendingWrites::default(),
             reassembler: Reassembler::default(),
             acks: Acks::default(),
+            spares: Spares::default(),
             #[cfg(feature = "planted")]
             bugs: super::InjectedBugs::default(),
         };
@@ -596,6 +599,7 @@ impl Replica {
         if !has_work {
             self.generation_check_at = now + TICK;
             has_work = !self.adopt_previous_generations(node);
+            self.spares.release_if_idle();
         }
         self.unverified.prune(now, |peer| self.members.contains_key(&peer));
         self.probe_members(node, now);

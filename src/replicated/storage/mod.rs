@@ -24,7 +24,7 @@ use smallvec::SmallVec;
 use weft_cache::sync::drop_later;
 
 pub(super) use self::join::JoinChange;
-use self::shard::Shard;
+use self::shard::{Position, Shard};
 use super::causal_context::Dot;
 use super::entry::{Entry, Stamp};
 use super::expiry::{self, NEVER, tombstone_deadline};
@@ -39,8 +39,10 @@ const SHARDS: usize = 64;
 const LEAVES_PER_SHARD: usize = LEAVES / SHARDS;
 /// The bits in which the hashes of one shard differ.
 const SHARD_HASH_MASK: u64 = u64::MAX / SHARDS as u64;
-/// How many accesses to [prefetch](Storage::prefetch) at a time: about 10 KiB of cache lines.
-pub(super) const PREFETCH_GROUP: usize = 16;
+/// How many accesses to [prefetch](Storage::prefetch) at a time: about 16 KiB of cache lines.
+pub(super) const PREFETCH_GROUP: usize = 32;
+/// A smaller replica stays in the processor's cache.
+const PREFETCH_ENTRIES_MIN: usize = 1_024;
 /// The memory limit for tombstones. Above it, no new ones are kept.
 const TOMBSTONE_BYTES_MAX: usize = 16 << 20;
 
@@ -124,10 +126,24 @@ impl Storage {
         matching.filter(|entry| entry.is_live(now, self.cleared_version())).cloned().collect()
     }
 
-    /// Starts loading the memory that an access to `hash` will need. Doing so for several hashes
-    /// before accessing them overlaps the cache misses, which dominate in a large replica.
-    pub(super) fn prefetch(&self, hash: u64) {
-        self.read(shard_of(hash)).prefetch(hash);
+    /// Starts loading the memory that writes to up to [`PREFETCH_GROUP`] hashes will need.
+    ///
+    /// Cache misses dominate in a large replica. Each loop takes one step for all hashes, so that
+    /// their misses overlap. The locks are taken first, because each waits for all earlier loads.
+    pub(super) fn prefetch(&self, hashes: impl Iterator<Item = u64>) {
+        if self.len() < PREFETCH_ENTRIES_MIN {
+            return;
+        }
+        // Waiting for a lock while holding others could deadlock with a writer.
+        let lock = |hash| Some((hash, self.shards[shard_of(hash)].try_read().ok()?, (0, 0)));
+        let mut targets: SmallVec<[_; PREFETCH_GROUP]> = hashes.filter_map(lock).collect();
+        for (hash, shard, estimate) in &mut targets {
+            *estimate = shard.estimate(*hash);
+            shard.prefetch_position(*estimate, *hash);
+        }
+        for (hash, shard, estimate) in &targets {
+            shard.prefetch_entry(*estimate, *hash);
+        }
     }
 
     /// Returns all entries with a hash, including tombstones and expired values.
@@ -140,6 +156,15 @@ impl Storage {
     pub(super) fn edit<R>(&self, hash: u64, change: impl FnOnce(&mut Bucket) -> R) -> R {
         let mut shard = self.write(shard_of(hash));
         let position = shard.locate(hash);
+        self.edit_at(&mut shard, (hash, position), change)
+    }
+
+    fn edit_at<R>(
+        &self,
+        shard: &mut Shard,
+        (hash, position): (u64, Position),
+        change: impl FnOnce(&mut Bucket) -> R,
+    ) -> R {
         let (before, mut after) = (shard.bucket(&position), Bucket::new());
         before.iter().for_each(|entry| after.push(entry.clone()));
         let result = change(&mut after);
@@ -185,10 +210,28 @@ impl Storage {
         }
     }
 
-    /// Applies a write and returns the record of the entry that it replaced, if any. If the stored
-    /// entry is at least as new, keeps it and returns its stamp as the error.
-    pub(super) fn put(&self, entry: Entry) -> Result<Option<Dot>, Stamp> {
-        self.edit(entry.hash, |bucket| self.put_into(bucket, entry))
+    /// Applies a write and returns the entry that it replaced, if any. If the stored entry is at
+    /// least as new, keeps it and returns its stamp as the error.
+    pub(super) fn put(&self, mut entry: Entry) -> Result<Option<Entry>, Stamp> {
+        let mut shard = self.write(shard_of(entry.hash));
+        let position = shard.locate(entry.hash);
+        // The common case of one value replacing another needs no copy of the bucket. The stored
+        // value has survived every clear, so the newer one does too.
+        if let [stored] = shard.bucket(&position)
+            && !(stored.is_tombstone || entry.is_tombstone)
+            && stored.stamp < entry.stamp
+            && stored.name() == entry.name()
+        {
+            expiry::inherit(&mut entry, stored);
+            self.record_history(&entry);
+            if self.followers.any() {
+                self.followers.set(&entry);
+            }
+            let fingerprint_delta = self.track(&entry) ^ self.untrack(stored);
+            self.unschedule(stored);
+            return Ok(Some(shard.swap(&position, entry, fingerprint_delta)));
+        }
+        self.edit_at(&mut shard, (entry.hash, position), |bucket| self.put_into(bucket, entry))
     }
 
     /// Like [`put`](Self::put), within an [`edit`](Self::edit).
@@ -196,7 +239,7 @@ impl Storage {
         &self,
         bucket: &mut Bucket,
         mut entry: Entry,
-    ) -> Result<Option<Dot>, Stamp> {
+    ) -> Result<Option<Entry>, Stamp> {
         if entry.stamp.version <= self.cleared_version() {
             return Ok(None);
         }
@@ -213,7 +256,7 @@ impl Storage {
         if !entry.is_tombstone || self.can_add_tombstone() {
             bucket.insert(index, entry);
         }
-        Ok(replaced.as_ref().map(Entry::dot))
+        Ok(replaced)
     }
 
     /// Permanently deletes all entries with this version or a lower one.

@@ -6,11 +6,15 @@
 use std::ops::Range;
 
 use super::{Bucket, LEAVES_PER_SHARD, SHARD_HASH_MASK, leaf_of};
-use crate::replicated::entry::Entry;
+use crate::replicated::entry::{self, CACHE_LINE_BYTES, Entry};
 
 /// A chunk is split when it reaches this many entries: 1.5 KiB to search and move at most.
 const CHUNK_ENTRIES_MAX: usize = 64;
-const CACHE_LINE_BYTES: usize = 64;
+/// The entries on either side of an estimated position that are prefetched. In a chunk of average
+/// size, the estimate is off by about three.
+const ESTIMATE_MARGIN: usize = 4;
+/// The length of a typical key, which a write compares with the stored one.
+const PREFETCHED_KEY_BYTES: usize = 32;
 
 #[derive(Debug, Default)]
 pub(super) struct Shard {
@@ -32,27 +36,57 @@ pub(super) struct Position {
 
 impl Shard {
     pub(super) fn locate(&self, hash: u64) -> Position {
-        let chunk = self.chunk_of(hash);
-        // A chunk is rarely cached. A backward scan reads only the memory that an insertion must
-        // move anyway, and in sequence, where a binary search would wait for each step.
-        let entries = self.chunk(chunk);
-        let to = entries.iter().rposition(|entry| entry.hash <= hash).map_or(0, |last| last + 1);
-        let len = entries[..to].iter().rev().take_while(|entry| entry.hash == hash).count();
-        Position { chunk, entries: to - len..to }
+        self.locate_from(self.estimate(hash), hash)
     }
 
-    /// Starts loading the memory that [`locate`](Self::locate) and an insertion will need.
-    pub(super) fn prefetch(&self, hash: u64) {
-        let index = self.chunk_of(hash);
-        let Some(entries) = self.chunks.get(index) else { return };
-        // Hashes are uniform, so the position in the chunk is roughly proportional.
-        let first = self.firsts[index].max(hash & !SHARD_HASH_MASK);
-        let last = self.firsts.get(index + 1).copied().unwrap_or(hash | SHARD_HASH_MASK);
-        let estimate = (hash - first) / ((last - first) / entries.len().max(1) as u64 + 1);
-        let from = (estimate as usize).saturating_sub(4) * size_of::<Entry>();
-        let to = (entries.len() + 1) * size_of::<Entry>();
-        for offset in (from..to).step_by(CACHE_LINE_BYTES) {
-            weft_cache::prefetch(entries.as_ptr().wrapping_byte_add(offset));
+    /// Returns the chunk of a hash and its likely index there. Hashes are uniform, so the index is
+    /// roughly proportional.
+    pub(super) fn estimate(&self, hash: u64) -> (usize, usize) {
+        let chunk = self.chunk_of(hash);
+        let Some(&first) = self.firsts.get(chunk) else { return (0, 0) };
+        let first = first.max(hash & !SHARD_HASH_MASK);
+        let last = self.firsts.get(chunk + 1).copied().unwrap_or(hash | SHARD_HASH_MASK);
+        let share = (hash - first) as f32 / ((last - first) as f32 + 1.0);
+        let len = self.chunks[chunk].len();
+        (chunk, ((share * len as f32) as usize).min(len))
+    }
+
+    /// A chunk is rarely cached. A scan from the estimate reads one or two cache lines, where a
+    /// binary search would wait for a new one at each step.
+    fn locate_from(&self, (chunk, estimate): (usize, usize), hash: u64) -> Position {
+        let entries = self.chunk(chunk);
+        let (before, after) = entries.split_at(estimate);
+        let from = estimate - before.iter().rev().take_while(|entry| entry.hash >= hash).count()
+            + after.iter().take_while(|entry| entry.hash < hash).count();
+        let len = entries[from..].iter().take_while(|entry| entry.hash == hash).count();
+        Position { chunk, entries: from..from + len }
+    }
+
+    /// Starts loading the memory that a search from an [estimate](Self::estimate) will need.
+    pub(super) fn prefetch_position(&self, (chunk, estimate): (usize, usize), hash: u64) {
+        self.prefetch_slots(
+            chunk,
+            estimate.saturating_sub(ESTIMATE_MARGIN)..estimate + ESTIMATE_MARGIN,
+        );
+        if let Some(fingerprints) = &self.fingerprints {
+            weft_cache::prefetch(&raw const fingerprints[leaf_of(hash) % LEAVES_PER_SHARD]);
+        }
+    }
+
+    /// Starts loading the entry that a write will replace, or the slots that it will move.
+    pub(super) fn prefetch_entry(&self, estimate: (usize, usize), hash: u64) {
+        let position = self.locate_from(estimate, hash);
+        let Position { chunk, ref entries } = position;
+        match self.bucket(&position).first() {
+            Some(stored) => entry::prefetch(stored.data(), PREFETCHED_KEY_BYTES),
+            None => self.prefetch_slots(chunk, entries.start..self.chunk(chunk).len() + 1),
+        }
+    }
+
+    fn prefetch_slots(&self, chunk: usize, slots: Range<usize>) {
+        let bytes = slots.start * size_of::<Entry>()..slots.end * size_of::<Entry>();
+        for offset in bytes.step_by(CACHE_LINE_BYTES) {
+            weft_cache::prefetch(self.chunk(chunk).as_ptr().wrapping_byte_add(offset));
         }
     }
 
@@ -84,8 +118,7 @@ impl Shard {
         mut bucket: Bucket,
         fingerprint_delta: u64,
     ) {
-        let fingerprints = self.fingerprints.get_or_insert_with(|| Box::new([0; LEAVES_PER_SHARD]));
-        fingerprints[leaf_of(hash) % LEAVES_PER_SHARD] ^= fingerprint_delta;
+        self.update_fingerprint(hash, fingerprint_delta);
         if self.chunks.is_empty() {
             self.firsts.push(0);
             self.chunks.push(Vec::new());
@@ -119,6 +152,22 @@ impl Shard {
         } else if entries.len() * 8 <= entries.capacity() {
             entries.shrink_to_fit();
         }
+    }
+
+    /// Like [`replace`](Self::replace), for a position with one entry, which it returns.
+    pub(super) fn swap(
+        &mut self,
+        position: &Position,
+        entry: Entry,
+        fingerprint_delta: u64,
+    ) -> Entry {
+        self.update_fingerprint(entry.hash, fingerprint_delta);
+        std::mem::replace(&mut self.chunks[position.chunk][position.entries.start], entry)
+    }
+
+    fn update_fingerprint(&mut self, hash: u64, delta: u64) {
+        let fingerprints = self.fingerprints.get_or_insert_with(|| Box::new([0; LEAVES_PER_SHARD]));
+        fingerprints[leaf_of(hash) % LEAVES_PER_SHARD] ^= delta;
     }
 
     /// Returns all entries, in order.

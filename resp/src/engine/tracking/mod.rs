@@ -38,6 +38,11 @@ pub(super) struct TrackedKeys {
 }
 
 impl TrackedKeys {
+    /// Returns whether no client has tracking turned on.
+    pub(super) fn is_empty(&self) -> bool {
+        self.clients.is_empty()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.readers.len()
     }
@@ -75,7 +80,7 @@ impl Engine {
 
     /// Invalidates a changed key. `writer` is the client that changed it, if it is known.
     pub(super) fn invalidate_key(&mut self, key: &[u8], writer: Option<ClientId>) {
-        if self.tracked.clients.is_empty() {
+        if self.tracked.is_empty() {
             return;
         }
         let mut receivers = self.tracked.remove(key);
