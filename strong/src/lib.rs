@@ -1,1 +1,47 @@
-//! Strong mode.
+//! The Raft group behind Weft's strong mode. Applications use it through `weft::strong`.
+//!
+//! A [`Node`] is one peer's part, without threads, sockets or clocks. Every node is a *client*,
+//! which finds the leader, retries calls exactly once, and renews locks and read leases. Some are
+//! also *voters*, which store the log and apply it to values, sessions and locks. Consensus comes
+//! from the crate `raft`, and a [`Directory`] keeps a voter's state in `redb`.
+
+#![forbid(unsafe_code)]
+
+mod bugs;
+mod client;
+mod context;
+mod disk;
+mod error;
+mod event;
+mod group;
+pub mod limits;
+mod message;
+mod node;
+mod request;
+mod state;
+mod status;
+mod transfer;
+mod txn;
+mod voter;
+
+pub use bytes::Bytes;
+
+pub use crate::bugs::Bug;
+pub use crate::disk::{Checkpoint, DiskWrite, HardState, Identity, LogEntry, Stored};
+pub use crate::error::{Error, Outage};
+pub use crate::event::{
+    Backup, CallId, Config, LeaseEvent, LockEvent, Now, Output, Tuning, VoterConfig,
+};
+pub use crate::group::{Group, Learner, Member, Membership, check_voters};
+pub use crate::node::Node;
+pub use crate::request::{
+    Command, Holder, LockSpec, LockState, Owner, Position, Query, Reply, Request, VoterChange,
+};
+pub use crate::state::{LockRequest, Meta, Row, RowKey, Session, StoredValue};
+pub use crate::status::{Metrics, Role, Status, Usage, VoterMetrics, VoterStatus};
+pub use crate::txn::{Compare, Expiry, Key, Op, OpResult, Txn, TxnResult, Value};
+
+/// Encodes a message, an entry or a row.
+fn encode(value: &impl serde::Serialize) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("invariant: all sequences have a known length")
+}

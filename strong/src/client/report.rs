@@ -1,0 +1,113 @@
+//! Builds the group's status from the announcements that answered a probe.
+
+use std::time::Duration;
+
+use super::discovery::Discovery;
+use crate::context::Context;
+use crate::error::Error;
+use crate::message::Announcement;
+use crate::status::{Role, Status, VoterStatus};
+
+/// A voter that is more entries than this behind the leader is not up to date. Followers learn of a
+/// commit up to a tick later, and this is a few ticks of writes at full speed.
+const LAG_ENTRIES_MAX: u64 = 10_000;
+
+pub(super) fn status(discovery: &Discovery, asked_at: Duration, cx: &Context) -> Status {
+    let (group, membership) = (discovery.group_id(), discovery.membership());
+    let fresh = cx.voters.iter().filter(|(link, _)| discovery.has_heard_since(**link, asked_at));
+    let (answers, foreign): (Vec<&Announcement>, Vec<_>) =
+        fresh.map(|(_, voter)| voter).partition(|it| it.group.is_none() || it.is_in(group));
+    let leader = answers.iter().filter(|it| it.role == Role::Leader).max_by_key(|it| it.term);
+    let newest = answers.iter().max_by_key(|it| it.applied);
+
+    let mut voters: Vec<_> = answers.iter().map(|it| answered(it, discovery)).collect();
+    let silent = membership.all().filter(|it| answers.iter().all(|a| a.member.id != it.id));
+    voters.extend(silent.map(|member| VoterStatus {
+        name: member.name.clone(),
+        id: member.id,
+        role: Role::Unreachable,
+        is_voter: membership.is_voter(member.id),
+        applied: None,
+    }));
+    voters.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+
+    let mut problems: Vec<String> = answers
+        .iter()
+        .filter_map(|it| Some(format!("voter {}: {}", it.member.name, it.problem.as_ref()?)))
+        .collect();
+    let applied = newest.map_or(0, |it| it.applied);
+    let faults: Vec<_> = voters.iter().filter_map(|it| fault(it, applied, &voters)).collect();
+    let works =
+        |it: &&VoterStatus| it.is_voter && !matches!(it.role, Role::Unreachable | Role::Stopped);
+    let working = voters.iter().filter(works).count();
+    let has_majority = working * 2 > membership.voters.len();
+    let is_changing = membership.learner.is_some() || !membership.outgoing.is_empty();
+    let is_member = |it: &&&Announcement| membership.is_voter(it.member.id);
+    let is_troubled = answers.iter().filter(is_member).any(|it| it.problem.is_some());
+    let is_available = has_majority && leader.is_some();
+    let is_healthy = is_available && faults.is_empty() && !is_changing && !is_troubled;
+
+    problems.extend(faults);
+    problems.extend(foreign.iter().filter(|it| it.role != Role::Stopped).map(|it| {
+        format!(
+            "voter {} belongs to another group; a mesh must have one, so restart the voters of the \
+             unwanted group with empty directories",
+            it.member.name
+        )
+    }));
+    let overall = match discovery.group {
+        None if answers.is_empty() => Some(Error::NotConfigured.to_string()),
+        None => None,
+        Some(_) if !has_majority => Some(
+            "no majority of the voters is reachable; start or reconnect them, or if their \
+             directories are lost, run `weft strong recover`"
+                .into(),
+        ),
+        Some(_) if leader.is_none() => Some("the voters are electing a leader".into()),
+        Some(_) => is_changing.then(|| "a change of the voters is in progress".into()),
+    };
+    problems.extend(overall);
+    Status {
+        group: discovery.group.as_ref().map(|group| group.id),
+        term: answers.iter().map(|it| it.term).max().unwrap_or(0),
+        leader: leader.map(|it| it.member.name.clone()),
+        is_available,
+        is_healthy,
+        voters,
+        usage: newest.map(|it| it.usage).unwrap_or_default(),
+        problems,
+    }
+}
+
+fn answered(voter: &Announcement, discovery: &Discovery) -> VoterStatus {
+    let (id, membership) = (voter.member.id, discovery.membership());
+    // A voter does not always learn that it was added or removed, so the group's view counts.
+    let role = match voter.role {
+        Role::Forming | Role::Stopped => voter.role,
+        Role::Standby | Role::Learner if membership.is_voter(id) => Role::Follower,
+        role if membership.is_voter(id) => role,
+        _ if membership.all().any(|member| member.id == id) => Role::Learner,
+        _ => Role::Standby,
+    };
+    let (name, is_voter) = (voter.member.name.clone(), membership.is_voter(id));
+    VoterStatus { name, id, role, is_voter, applied: Some(voter.applied) }
+}
+
+/// Returns the reason why a voter cannot be relied on, if there is one.
+fn fault(voter: &VoterStatus, newest: u64, all: &[VoterStatus]) -> Option<String> {
+    let VoterStatus { name, id, .. } = voter;
+    let has_namesake = all.iter().any(|other| other.name == *name && other.id != *id);
+    match voter.applied {
+        _ if !voter.is_voter => None,
+        None if has_namesake => Some(format!(
+            "voter {name} has a new directory, which a majority must accept before it votes"
+        )),
+        None => Some(format!(
+            "voter {name} is unreachable; start it, or run `weft strong replace {name} NEW`"
+        )),
+        Some(applied) if newest - applied > LAG_ENTRIES_MAX => {
+            Some(format!("voter {name} is {} entries behind", newest - applied))
+        }
+        Some(_) => (voter.role == Role::Candidate).then(|| format!("voter {name} has no leader")),
+    }
+}

@@ -1,0 +1,92 @@
+//! The inputs and outputs that a peer's client and voter share during a pass.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use crate::bugs::Bug;
+use crate::event::{Now, Output};
+use crate::message::{Announcement, Link, Message, ToClient, ToVoter};
+
+pub(crate) struct Context {
+    pub(crate) now: Duration,
+    pub(crate) wall_us: u64,
+    pub(crate) is_discovering: bool,
+    pub(crate) rng: fastrand::Rng,
+    pub(crate) bug: Option<Bug>,
+    /// The last announcement of each connected peer that has a voter, including this peer.
+    pub(crate) voters: BTreeMap<Link, Announcement>,
+    pub(crate) messages: Vec<(Link, Message)>,
+    pub(crate) outputs: Vec<Output<Infallible>>,
+}
+
+impl Context {
+    pub(crate) fn new(seed: u64, bug: Option<Bug>, now: Now) -> Self {
+        Self {
+            now: now.at,
+            wall_us: now.wall_us,
+            is_discovering: true,
+            rng: fastrand::Rng::with_seed(seed),
+            bug,
+            voters: BTreeMap::new(),
+            messages: Vec::new(),
+            outputs: Vec::new(),
+        }
+    }
+
+    pub(crate) fn has_bug(&self, bug: Bug) -> bool {
+        bug.is(self.bug)
+    }
+
+    /// Returns a random ID, which is never zero.
+    pub(crate) fn new_id(&mut self) -> u64 {
+        self.rng.u64(1..)
+    }
+
+    /// Iterates over the connected voters of a group, oldest link first.
+    pub(crate) fn voters_of(
+        &self,
+        group: u64,
+    ) -> impl DoubleEndedIterator<Item = (Link, &Announcement)> + Clone {
+        self.voters
+            .iter()
+            .filter(move |(_, voter)| voter.is_in(group))
+            .map(|(link, it)| (*link, it))
+    }
+
+    /// Returns the newest link to the voter with this ID.
+    pub(crate) fn link_of(&self, group: u64, id: u64) -> Option<Link> {
+        self.voters_of(group).rfind(|(_, voter)| voter.member.id == id).map(|(link, _)| link)
+    }
+
+    pub(crate) fn send(&mut self, to: Link, message: Message) {
+        self.messages.push((to, message));
+    }
+
+    pub(crate) fn send_to_client(&mut self, to: Link, message: ToClient) {
+        self.send(to, Message::ToClient(message));
+    }
+
+    pub(crate) fn send_to_voter(&mut self, to: Link, group: u64, message: ToVoter) {
+        self.send(to, Message::ToVoter(group, message));
+    }
+
+    pub(crate) fn emit(&mut self, output: Output<Infallible>) {
+        self.outputs.push(output);
+    }
+}
+
+impl Output<Infallible> {
+    pub(crate) fn cast<P>(self) -> Output<P> {
+        match self {
+            Self::Write(write) => Output::Write(write),
+            Self::Reply(id, result) => Output::Reply(id, result),
+            Self::Status(id, status) => Output::Status(id, status),
+            Self::Backup(id, result) => Output::Backup(id, result),
+            Self::Lock(id, event) => Output::Lock(id, event),
+            Self::Lease(event) => Output::Lease(event),
+            Self::Info(text) => Output::Info(text),
+            Self::Problem(text) => Output::Problem(text),
+        }
+    }
+}

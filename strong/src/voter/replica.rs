@@ -1,0 +1,319 @@
+//! A voter that has joined a group: it follows the log, applies it and takes checkpoints.
+
+use std::time::Duration;
+
+use super::bootstrap::have_all_joined;
+use super::consensus::{Consensus, Progress};
+use super::disk_queue::DiskQueue;
+use super::leader::Leader;
+use crate::bugs::Bug;
+use crate::context::Context;
+use crate::disk::{LogEntry, Stored};
+use crate::event::{Output, Tuning};
+use crate::group::Group;
+use crate::message::{Chunk, Link, ToClient, ToVoter};
+use crate::state::{Change, Outcome, State};
+use crate::status::Role;
+use crate::transfer::{Received, Receiver};
+
+const TICK: Duration = Duration::from_millis(100);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// The log is kept this much longer while a snapshot is sent, so that its receiver can continue.
+const RETAINED_FACTOR_IN_TRANSFER: usize = 8;
+
+pub(super) struct Replica {
+    group: Group,
+    tuning: Tuning,
+    consensus: Consensus,
+    state: State,
+    leader: Option<Leader>,
+    next_tick: Duration,
+    /// The index of the last checkpoint, and when the next is due.
+    checkpoint: (u64, Duration),
+    /// The snapshot that is arriving.
+    incoming: (Link, Receiver),
+    /// A complete snapshot, until raft-rs accepts or ignores it.
+    offered: Option<State>,
+    /// The disk ticket of the last snapshot.
+    install_ticket: u64,
+    pub(super) snapshots_installed: u64,
+    /// Whether the first election may take place.
+    is_active: bool,
+    is_stalled: bool,
+    leaving: Option<Leaving>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leaving {
+    Requested,
+    HandingOver,
+    Done,
+}
+
+impl Replica {
+    pub(super) fn new(
+        (id, group): (u64, Group),
+        stored: Stored,
+        tuning: Tuning,
+        cx: &Context,
+    ) -> Result<Self, String> {
+        let Stored { hard_state, rows, entries, .. } = stored;
+        let state = State::from_rows(rows.into_values(), cx.now);
+        Ok(Self {
+            group,
+            tuning,
+            consensus: Consensus::new(id, state.meta(), (hard_state, entries), cx)?,
+            checkpoint: (state.meta().index, cx.now),
+            state,
+            leader: None,
+            next_tick: cx.now + TICK,
+            incoming: (Link::LOCAL, Receiver::default()),
+            offered: None,
+            install_ticket: 0,
+            snapshots_installed: 0,
+            is_active: false,
+            is_stalled: false,
+            leaving: None,
+        })
+    }
+
+    pub(super) const fn state(&self) -> &State {
+        &self.state
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.consensus.term()
+    }
+
+    pub(super) fn role(&self) -> Role {
+        let (id, membership) = (self.consensus.id(), &self.state.meta().membership);
+        match self.consensus.role() {
+            Role::Leader if self.is_stalled => Role::Follower,
+            Role::Leader => Role::Leader,
+            _ if membership.all().all(|member| member.id != id) => Role::Standby,
+            _ if !membership.is_voter(id) => Role::Learner,
+            _ if !self.is_active => Role::Forming,
+            role => role,
+        }
+    }
+
+    pub(super) fn problem(&self) -> Option<&'static str> {
+        if self.is_stalled {
+            return Some("it waits for a slow disk write; check the disk if this lasts");
+        }
+        (self.role() == Role::Forming)
+            .then_some("the first election waits until all voters have joined")
+    }
+
+    pub(super) const fn leave(&mut self) {
+        if self.leaving.is_none() {
+            self.leaving = Some(Leaving::Requested);
+        }
+    }
+
+    pub(super) fn has_left(&self) -> bool {
+        self.leaving == Some(Leaving::Done)
+    }
+
+    pub(super) fn deadline(&self) -> Duration {
+        let leader = self.leader.as_ref().filter(|_| !self.is_stalled);
+        leader
+            .and_then(|it| it.deadline(&self.state))
+            .map_or(self.next_tick, |at| at.min(self.next_tick))
+    }
+
+    pub(super) fn handle_disconnected(&mut self, link: Link) {
+        self.leader.iter_mut().for_each(|leader| leader.handle_disconnected(link));
+    }
+
+    pub(super) fn handle_message(
+        &mut self,
+        from: Link,
+        message: ToVoter,
+        disk: &DiskQueue,
+        cx: &mut Context,
+    ) {
+        self.check_disk(disk, cx);
+        // raft-rs would append after a snapshot that this voter has not installed yet.
+        let is_busy =
+            self.is_stalled || self.offered.is_some() || self.install_ticket > disk.completed;
+        match (message, &mut self.leader) {
+            (ToVoter::Raft(message), leader) if !is_busy && message.to == self.consensus.id() => {
+                leader.iter_mut().for_each(|leader| leader.heard_from(message.from, cx.now));
+                self.consensus.step(message);
+                self.update_role(cx);
+            }
+            (ToVoter::Snapshot { from: id, to, term, chunk }, _)
+                if !is_busy && to == self.consensus.id() =>
+            {
+                self.handle_chunk(from, (id, term), chunk, cx);
+            }
+            (ToVoter::Attempt(attempt, _), leader) if leader.is_none() || is_busy => {
+                cx.send_to_client(from, ToClient::Outcome(attempt, Outcome::Deferred));
+            }
+            (message, Some(leader)) => {
+                leader.handle_message(from, message, &mut self.consensus, cx)
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn advance(&mut self, disk: &mut DiskQueue, cx: &mut Context) -> Result<(), String> {
+        self.check_disk(disk, cx);
+        self.is_active = self.is_active || self.term() > 1 || have_all_joined(&self.group, cx);
+        self.work(disk, cx)?;
+        let is_running =
+            self.is_active && !self.is_stalled && self.install_ticket <= disk.completed;
+        let may_campaign = is_running && self.leaving.is_none();
+        let membership = &self.state.meta().membership;
+        let is_alone = membership.outgoing.is_empty()
+            && membership.voters.iter().map(|it| it.id).eq([self.consensus.id()]);
+        let is_tick = cx.now >= self.next_tick;
+        if is_tick {
+            self.next_tick = cx.now + TICK;
+        }
+        if is_alone && self.leader.is_none() {
+            if may_campaign {
+                self.consensus.elect_self();
+            }
+        } else if is_tick && (may_campaign || is_running && self.leader.is_some()) {
+            self.consensus.tick(cx);
+        }
+        self.update_role(cx);
+        self.hand_over(cx.now);
+        self.work(disk, cx)?;
+        self.take_checkpoint(disk, cx.now);
+        Ok(())
+    }
+
+    fn check_disk(&mut self, disk: &DiskQueue, cx: &Context) {
+        self.is_stalled = disk.is_stalled(cx.now) && !cx.has_bug(Bug::IgnoresStalledDisk);
+    }
+
+    /// Processes the output of raft-rs and the leader's requests, until both have nothing more.
+    fn work(&mut self, disk: &mut DiskQueue, cx: &mut Context) -> Result<(), String> {
+        loop {
+            if let Some(leader) = self.leader.as_mut().filter(|_| !self.is_stalled) {
+                leader.advance(&mut self.consensus, &mut self.state, cx);
+            }
+            let Some(progress) = self.consensus.poll(disk, cx) else { break };
+            self.handle_progress(progress, disk, cx)?;
+        }
+        self.offered = None;
+        Ok(())
+    }
+
+    fn handle_progress(
+        &mut self,
+        progress: Progress,
+        disk: &mut DiskQueue,
+        cx: &mut Context,
+    ) -> Result<(), String> {
+        for message in progress.messages {
+            if let Some(link) = cx.link_of(self.group.id, message.to) {
+                cx.send_to_voter(link, self.group.id, ToVoter::Raft(message));
+            }
+        }
+        if let Some(index) = progress.installs {
+            let offered = self.offered.take().filter(|state| state.meta().index == index);
+            self.state = offered.ok_or("raft-rs has accepted a snapshot that was not offered")?;
+            disk.next_mut().snapshot = Some(self.state.rows());
+            (self.install_ticket, self.checkpoint.0) = (disk.ticket(), index);
+            self.snapshots_installed += 1;
+            cx.emit(Output::Info(format!("this voter is installing a snapshot at index {index}")));
+        }
+        progress.committed.iter().try_for_each(|entry| self.apply(entry, cx))?;
+        let is_sending = self.leader.as_ref().is_some_and(Leader::is_sending_snapshot);
+        // raft-rs counts a snapshot as applied only once it is durable.
+        if self.install_ticket <= disk.completed {
+            let factor = if is_sending { RETAINED_FACTOR_IN_TRANSFER } else { 1 };
+            self.consensus
+                .set_applied(self.state.meta().index, self.tuning.retained_bytes * factor);
+        }
+        if let Some(leader) = &mut self.leader {
+            progress.confirmed.into_iter().for_each(|(round, index)| leader.confirm(round, index));
+            for id in progress.snapshot_requests {
+                leader.send_snapshot(id, &mut self.consensus, &self.state, cx);
+            }
+        }
+        Ok(())
+    }
+
+    fn apply(&mut self, entry: &LogEntry, cx: &mut Context) -> Result<(), String> {
+        let unknown =
+            |_| format!("a later release wrote log entry {}; upgrade this peer", entry.index);
+        if entry.is_membership
+            && let Change::Membership(change) =
+                postcard::from_bytes(&entry.payload).map_err(unknown)?
+        {
+            self.consensus.apply_membership(&change, &self.state.meta().membership, cx)?;
+            self.update_role(cx);
+        }
+        let outcome = self.state.apply(entry, cx.now, cx.bug).map_err(unknown)?;
+        let effects = self.state.take_effects();
+        if let Some(leader) = &mut self.leader {
+            leader.handle_applied((outcome, effects), &self.state, cx);
+        }
+        Ok(())
+    }
+
+    /// Starts or ends this voter's leadership, after raft-rs has.
+    fn update_role(&mut self, cx: &mut Context) {
+        let term = (self.consensus.role() == Role::Leader).then(|| self.term());
+        if let Some(leader) = self.leader.take_if(|leader| Some(leader.term) != term) {
+            leader.resign(cx);
+        }
+        if let Some(term) = term.filter(|_| self.leader.is_none()) {
+            self.leader = Some(Leader::new((self.group.id, term), self.tuning.chunk_bytes, cx.now));
+            if cx.has_bug(Bug::ElectionRenewsLocks) {
+                self.state.restart_timers(cx.now);
+            }
+        }
+    }
+
+    fn handle_chunk(&mut self, from: Link, (id, term): (u64, u64), chunk: Chunk, cx: &mut Context) {
+        if term < self.term().max(1) {
+            return;
+        }
+        if self.incoming.0 != from {
+            self.incoming = (from, Receiver::default());
+        }
+        match self.incoming.1.receive(chunk) {
+            Received::Broken => return,
+            Received::Part => {}
+            Received::Complete(rows) => {
+                let state = State::from_rows(rows, cx.now);
+                self.consensus.step_snapshot(id, term, state.meta());
+                self.offered = Some(state);
+                self.update_role(cx);
+            }
+        }
+        cx.send_to_voter(from, self.group.id, ToVoter::SnapshotReceived(self.consensus.id()));
+    }
+
+    fn hand_over(&mut self, now: Duration) {
+        let Some(leaving) = self.leaving.filter(|&it| it != Leaving::Done) else { return };
+        let membership = &self.state.meta().membership;
+        let is_waiting = match &self.leader {
+            Some(leader) if leaving == Leaving::Requested => {
+                let successor = leader.successor(&self.consensus, membership, now);
+                successor.inspect(|&id| self.consensus.transfer_leadership(id)).is_some()
+            }
+            Some(_) => true,
+            // The successor may need this voter's vote.
+            None => leaving == Leaving::HandingOver && !self.consensus.knows_leader(),
+        };
+        self.leaving = Some(if is_waiting { Leaving::HandingOver } else { Leaving::Done });
+    }
+
+    fn take_checkpoint(&mut self, disk: &mut DiskQueue, now: Duration) {
+        let (index, (last, due_at)) = (self.state.meta().index, self.checkpoint);
+        let is_due = now >= due_at || self.state.changed_rows() >= self.tuning.checkpoint_rows;
+        if index > last && is_due && !disk.is_writing() {
+            self.checkpoint = (index, now + CHECKPOINT_INTERVAL);
+            let write = disk.next_mut();
+            write.hard_state = Some(self.consensus.hard_state());
+            write.checkpoint = Some(self.state.take_checkpoint());
+        }
+    }
+}
