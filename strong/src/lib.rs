@@ -10,6 +10,7 @@
 mod bugs;
 mod client;
 mod context;
+mod directory;
 mod disk;
 mod error;
 mod event;
@@ -27,6 +28,7 @@ mod voter;
 pub use bytes::Bytes;
 
 pub use crate::bugs::Bug;
+pub use crate::directory::{Directory, DirectoryError, Recovered, recover};
 pub use crate::disk::{Checkpoint, DiskWrite, HardState, Identity, LogEntry, Stored};
 pub use crate::error::{Error, Outage};
 pub use crate::event::{
