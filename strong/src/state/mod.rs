@@ -7,6 +7,8 @@ mod change;
 mod locks;
 mod rows;
 mod sessions;
+#[cfg(test)]
+mod tests;
 mod timers;
 mod tracker;
 mod values;

@@ -1,0 +1,48 @@
+//! Tests of a group that has reached a capacity limit.
+
+use bytes::Bytes;
+
+use super::{Machine, TTL, assert_full, key, put, spec, value_row};
+use crate::limits::{ITEM_OVERHEAD_BYTES, LOCK_REQUESTS_MAX, STATE_BYTES_MAX};
+use crate::{Command, LockRequest, LockState, Op, Row};
+
+#[test]
+fn full_group_still_deletes_renews_and_releases() {
+    // The rows share one buffer, and leave one MiB.
+    let bytes = Bytes::from(vec![0; (1 << 20) - ITEM_OVERHEAD_BYTES - key("000").size()]);
+    let rows = (1..STATE_BYTES_MAX >> 20).map(|n| value_row(&format!("{n:03}"), bytes.clone()));
+    let mut machine = Machine::with_rows(rows);
+    let held = machine.acquire(1);
+    machine.acquire(2);
+    machine.ops([put("a", vec![0; 400 << 10])]).unwrap();
+    machine.ops([put("b", vec![0; 400 << 10])]).unwrap();
+    // Each command frees the previous result before it runs, and the size includes that result.
+    let room = STATE_BYTES_MAX - machine.state.usage().bytes as usize - key("c").size();
+    assert_full(machine.ops([put("c", vec![0; room + 1])]), "delete values");
+    machine.ops([put("c", vec![0; room])]).unwrap();
+
+    assert_full(machine.ops([put("c", vec![1; room]), put("d", "")]), "delete values");
+    assert_eq!((machine.get("c").unwrap().bytes[0], machine.get("d")), (0, None));
+    assert_full(machine.run(Command::Acquire(3, spec())), "delete values");
+    machine.ops([put("c", vec![1; room])]).unwrap();
+    assert_eq!(machine.lock(Command::Renew(1)), held);
+    assert_eq!(machine.lock(Command::Release(1)), held);
+    assert!(matches!(machine.state_of(2), LockState::Held(_)));
+    machine.ops([Op::Get(key("a")), Op::Delete(key("a"))]).unwrap();
+    machine.ops([put("d", "fits")]).unwrap();
+}
+
+#[test]
+fn lock_requests_are_limited_until_one_ends() {
+    let rows = (1..LOCK_REQUESTS_MAX as u64).map(|n| {
+        let (name, value) = (Bytes::from_static(b"other"), Bytes::new());
+        let request =
+            LockRequest { name, value, ttl: TTL, queued_at: n, renewed_at: n, token: None };
+        Row::Lock(u128::from(n) + 10, request)
+    });
+    let mut machine = Machine::with_rows(rows);
+    let held = machine.acquire(1);
+    assert_full(machine.run(Command::Acquire(2, spec())), "holders and waiters");
+    assert_eq!((machine.acquire(1), machine.lock(Command::Release(1))), (held, held));
+    assert!(matches!(machine.acquire(2), LockState::Held(_)));
+}
