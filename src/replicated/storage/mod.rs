@@ -227,8 +227,13 @@ impl Storage {
             if self.followers.any() {
                 self.followers.set(&entry);
             }
-            let fingerprint_delta = self.track(&entry) ^ self.untrack(stored);
+            if entry.size() != stored.size() {
+                // Wrapping addition also subtracts.
+                self.bytes.fetch_add(entry.size().wrapping_sub(stored.size()), Relaxed);
+            }
+            self.schedule(&entry);
             self.unschedule(stored);
+            let fingerprint_delta = entry.fingerprint() ^ stored.fingerprint();
             return Ok(Some(shard.swap(&position, entry, fingerprint_delta)));
         }
         self.edit_at(&mut shard, (entry.hash, position), |bucket| self.put_into(bucket, entry))
@@ -375,9 +380,7 @@ impl Storage {
 
     /// Adds an entry to the totals and the deadline index. Returns its part of the fingerprint.
     fn track(&self, entry: &Entry) -> u64 {
-        if entry.deadline != NEVER {
-            *self.deadlines().entry((entry.deadline, entry.hash)).or_default() += 1;
-        }
+        self.schedule(entry);
         if entry.is_tombstone {
             self.tombstone_bytes.fetch_add(entry.size(), Relaxed);
             return 0;
@@ -396,6 +399,13 @@ impl Storage {
         self.count.fetch_sub(1, Relaxed);
         self.bytes.fetch_sub(entry.size(), Relaxed);
         entry.fingerprint()
+    }
+
+    /// Adds an entry to the deadline index.
+    fn schedule(&self, entry: &Entry) {
+        if entry.deadline != NEVER {
+            *self.deadlines().entry((entry.deadline, entry.hash)).or_default() += 1;
+        }
     }
 
     /// Removes an entry from the deadline index.
