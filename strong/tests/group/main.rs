@@ -1,0 +1,179 @@
+//! The life of a group on a perfect network. The simulator in `weft::sim` adds the faults.
+
+mod cluster;
+
+use std::time::Duration;
+
+use weft_strong::limits::CALL_TIMEOUT;
+use weft_strong::{
+    Error, LeaseEvent, LockEvent, LockSpec, Output, Reply, Request, Role, Row, Status, VoterChange,
+};
+
+use self::cluster::{CLIENT, Cluster, key};
+
+fn voters(status: &Status) -> String {
+    status.voters.iter().filter(|voter| voter.is_voter).map(|voter| &*voter.name).collect()
+}
+
+fn fill(cluster: &mut Cluster) {
+    (0..40).for_each(|number| drop(cluster.put(&number.to_string()).expect("a write")));
+}
+
+fn refusal(cluster: &mut Cluster, change: VoterChange) -> String {
+    match cluster.call(Request::Change(change)) {
+        Err(Error::Refused(reason)) => reason,
+        other => panic!("expected a refusal, got {other:?}"),
+    }
+}
+
+fn acquire(cluster: &mut Cluster, peer: char, waits: bool) -> u64 {
+    let (id, ttl) = (cluster.next_id(), Duration::from_secs(5));
+    let spec = LockSpec { name: "job".into(), ttl, value: "".into(), waits };
+    cluster.node(peer).acquire(id, spec, CALL_TIMEOUT);
+    id
+}
+
+fn next_event(cluster: &mut Cluster, id: u64) -> LockEvent {
+    cluster.expect(|output| match output {
+        Output::Lock(other, event) if *other == id => Some(event.clone()),
+        _ => None,
+    })
+}
+
+#[test]
+fn values_survive_a_restart_of_all_voters() {
+    for names in ["a", "abc"] {
+        let mut cluster = Cluster::new(names);
+        fill(&mut cluster);
+        names.chars().for_each(|name| cluster.kill(name));
+        names.chars().for_each(|name| cluster.start(name, names));
+        assert!(cluster.has("0") && cluster.has("39") && !cluster.has("40"));
+    }
+}
+
+#[test]
+fn call_without_voters_is_not_configured() {
+    let mut cluster = Cluster::default();
+    cluster.start(CLIENT, "");
+    assert_eq!(cluster.put("a"), Err(Error::NotConfigured));
+}
+
+#[test]
+fn call_without_a_majority_names_the_unreachable_voters() {
+    let mut cluster = Cluster::new("abc");
+    cluster.kill('a');
+    cluster.kill('c');
+    cluster.run_for(Duration::from_secs(3));
+    let Err(Error::Unavailable(outage)) = cluster.put("a") else { panic!("should be unavailable") };
+    assert_eq!(outage.unreachable, ["a", "c"]);
+    assert!(!cluster.status().is_available);
+}
+
+#[test]
+fn different_voter_lists_form_no_group_and_are_reported() {
+    let mut cluster = Cluster::default();
+    cluster.start(CLIENT, "");
+    cluster.start('a', "ab");
+    cluster.start('b', "abc");
+    cluster.run_for(Duration::from_secs(3));
+    let status = cluster.status();
+    assert_eq!(status.group, None);
+    assert!(status.problems[0].contains("use the same list"), "{status:?}");
+}
+
+#[test]
+fn each_voter_is_replaced_after_losing_its_directory() {
+    let mut cluster = Cluster::new("abc");
+    fill(&mut cluster);
+    for name in "abc".chars() {
+        cluster.kill(name);
+        cluster.disks.remove(&name);
+        cluster.start(name, "abc");
+        assert_eq!(voters(&cluster.wait_for(|status| status.is_healthy)), "abc");
+        let metrics = cluster.node(name).metrics().voter.unwrap();
+        assert_eq!(metrics.snapshots_installed, 1);
+    }
+    assert!(cluster.has("0") && cluster.has("39"));
+}
+
+#[test]
+fn group_grows_is_replaced_and_shrinks() {
+    let mut cluster = Cluster::new("a");
+    fill(&mut cluster);
+    "bcd".chars().for_each(|name| cluster.start(name, "abcd"));
+    cluster
+        .wait_for(|status| status.voters.iter().filter(|it| it.role == Role::Standby).count() == 3);
+    for (change, expected) in [
+        (VoterChange::Add("b".into()), "ab"),
+        (VoterChange::Add("c".into()), "abc"),
+        (VoterChange::Replace("a".into(), "d".into()), "bcd"),
+        (VoterChange::Remove("b".into()), "cd"),
+        (VoterChange::Remove("c".into()), "d"),
+        (VoterChange::Replace("d".into(), "a".into()), "a"),
+    ] {
+        assert_eq!(cluster.call(Request::Change(change)), Ok(Reply::Done), "towards {expected}");
+        assert_eq!(voters(&cluster.wait_for(|status| status.is_healthy)), expected);
+        assert!(expected.contains(cluster.leader()) && cluster.has("39"));
+    }
+}
+
+#[test]
+fn impossible_voter_changes_are_refused() {
+    let mut cluster = Cluster::new("abc");
+    assert!(refusal(&mut cluster, VoterChange::Add("d".into())).contains("--strong-dir"));
+    assert!(refusal(&mut cluster, VoterChange::Remove("d".into())).contains("a, b, c"));
+    cluster.kill('c');
+    cluster.run_for(Duration::from_secs(5));
+    assert!(refusal(&mut cluster, VoterChange::Remove("a".into())).contains("majority"));
+    assert!(refusal(&mut Cluster::new("a"), VoterChange::Remove("a".into())).contains("last"));
+}
+
+#[test]
+fn leaving_leader_hands_over_without_an_election_timeout() {
+    let mut cluster = Cluster::new("abc");
+    let old = cluster.leader();
+    cluster.node(old).leave();
+    cluster.run_for(Duration::from_millis(200));
+    assert!(cluster.node(old).has_left());
+    assert_ne!(cluster.leader(), old);
+}
+
+#[test]
+fn lock_passes_to_the_waiter_with_a_higher_token() {
+    let mut cluster = Cluster::new("abc");
+    let holder = acquire(&mut cluster, CLIENT, true);
+    let LockEvent::Held(first, _) = next_event(&mut cluster, holder) else { panic!("not held") };
+    let attempt = acquire(&mut cluster, 'a', false);
+    assert_eq!(next_event(&mut cluster, attempt), LockEvent::Busy);
+    let waiter = acquire(&mut cluster, 'b', true);
+    cluster.run_for(Duration::from_secs(20));
+    let is_renewal = |it: &_| matches!(it, Output::Lock(id, LockEvent::Held(..)) if *id == holder);
+    assert!(cluster.outputs.drain(..).all(|output| is_renewal(&output)));
+
+    cluster.node(CLIENT).release(holder);
+    assert!(matches!(next_event(&mut cluster, waiter), LockEvent::Held(token, _) if token > first));
+}
+
+#[test]
+fn write_invalidates_a_leased_reader_before_its_reply() {
+    let mut cluster = Cluster::new("abc");
+    cluster.node('c').lease(vec!["test".into()]);
+    cluster.expect(|it| matches!(it, Output::Lease(LeaseEvent::ValidUntil(_))).then_some(()));
+    cluster.put("a").unwrap();
+    let expected = LeaseEvent::Invalidate(vec![key("a")]);
+    assert!(
+        cluster.outputs.iter().any(|it| matches!(it, Output::Lease(event) if *event == expected))
+    );
+}
+
+#[test]
+fn backup_has_all_values() {
+    let mut cluster = Cluster::new("abc");
+    fill(&mut cluster);
+    cluster.node(CLIENT).request_backup(0, CALL_TIMEOUT);
+    let backup = cluster.expect(|output| match output {
+        Output::Backup(0, result) => Some(result.clone().unwrap()),
+        _ => None,
+    });
+    assert_eq!(backup.rows.iter().filter(|row| matches!(row, Row::Value(..))).count(), 40);
+}
