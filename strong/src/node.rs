@@ -123,6 +123,12 @@ impl<P: Copy + Ord> Node<P> {
         self.client.release(id, &mut self.cx);
     }
 
+    /// Stops renewing a held lock because the host has seen its deadline pass, and lets it expire.
+    /// [`LockEvent::Lost`](crate::LockEvent::Lost) follows, unless the request has ended.
+    pub fn abandon(&mut self, id: CallId) {
+        self.client.abandon(id, &mut self.cx);
+    }
+
     /// Keeps a read lease for exactly these namespaces, as reported by [`Output::Lease`]. There may
     /// be at most [`LEASED_NAMESPACES_MAX`](crate::limits::LEASED_NAMESPACES_MAX).
     pub fn lease(&mut self, namespaces: Vec<String>) {

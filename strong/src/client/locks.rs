@@ -71,6 +71,12 @@ impl Locks {
         self.send_release(Some(id), (hold.owner, acquisition), calls, cx);
     }
 
+    pub(super) fn abandon(&mut self, id: CallId, calls: &mut Calls, cx: &mut Context) {
+        if let Some(hold) = self.take(id) {
+            self.lapse(id, hold, calls, cx);
+        }
+    }
+
     pub(super) fn stop(&mut self, cx: &mut Context) {
         (self.held, self.timers) = (0, BTreeSet::new());
         for (id, hold) in take(&mut self.holds) {

@@ -112,6 +112,10 @@ impl Client {
         self.locks.release(id, &mut self.calls, cx);
     }
 
+    pub(crate) fn abandon(&mut self, id: CallId, cx: &mut Context) {
+        self.locks.abandon(id, &mut self.calls, cx);
+    }
+
     pub(crate) const fn is_releasing(&self) -> bool {
         self.locks.releasing > 0
     }
