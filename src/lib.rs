@@ -53,6 +53,8 @@
 //!   [`Acked`] waits for other peers, and [`CacheBuilder::max_staleness`] bounds the age of a hit.
 //! - **Replicated namespaces.** [`Replicated`] keeps a full copy of its values on every replica,
 //!   with no database behind it. Concurrent writes resolve by last-writer-wins or merge as CRDTs.
+//! - **Strong mode.** With the `strong` feature, a Raft group of peers serves linearizable values,
+//!   transactions, locks and elections. See the module `strong`.
 //! - **Watchers.** [`Mesh::watch`] streams the records that a peer applies.
 //!
 //! # Runtimes
@@ -69,9 +71,11 @@
 //! - `json`: the `Json` codec, for replicated values of any `serde` type.
 //! - `postcard`: the compact `Postcard` codec, for the same.
 //! - `regions`: gateways that forward records between meshes in different regions.
+//! - `strong`: linearizable values, transactions, locks and elections. Needs Rust 1.90.
 //! - `opentelemetry`: continues the publisher's trace on each peer that applies a record.
 //! - `serde`: implements `Serialize` for status and statistics types.
 //! - `sim`: a deterministic simulator of whole meshes, for testing applications.
+//! - `linearizability`: a checker for histories of strong operations, for tests.
 //! - `planted`: injected bugs and invariant checkers, for testing Weft itself.
 
 #![deny(unsafe_code)]
@@ -103,6 +107,8 @@ mod run;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot;
+#[cfg(feature = "strong")]
+pub mod strong;
 #[doc(hidden)]
 pub mod text;
 mod trace;

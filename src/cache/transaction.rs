@@ -33,12 +33,12 @@ pub struct Transaction<'a, V: Clone + Send + Sync + 'static> {
 pub enum TransactionError {
     /// The cache is shared with other peers.
     ///
-    /// A transaction across peers needs a strongly consistent namespace, which Weft does not
-    /// provide. Use a [local](crate::CacheBuilder::local) cache, or run the transaction in the
-    /// source and use [`Cache::begin_write_all`].
+    /// A transaction across peers needs a strong namespace: see `Mesh::strong`, which requires the
+    /// `strong` feature. Otherwise use a [local](crate::CacheBuilder::local) cache, or run the
+    /// transaction in the source and use [`Cache::begin_write_all`].
     #[error(
-        "cannot run a transaction on the shared namespace {namespace:?}; use a local cache, or \
-         `begin_write_all` around a transaction in the source"
+        "cannot run a transaction on the shared namespace {namespace:?}; use a local cache, a \
+         strong namespace (`Mesh::strong`), or `begin_write_all` around a transaction in the source"
     )]
     NeedsStrong {
         /// The namespace's name.

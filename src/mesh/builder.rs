@@ -16,6 +16,8 @@ use weft_proto::limits::{LOG_BYTES_DEFAULT, LOG_BYTES_MIN, PACKET_BYTES_MAX, PAC
 use super::Mesh;
 use super::profile::Profile;
 use super::readiness::Readiness;
+#[cfg(feature = "strong")]
+use super::strong::VoterSettings;
 use crate::cache::resume_from;
 use crate::net::{self, AdvertiseError};
 use crate::registry::Registry;
@@ -40,8 +42,8 @@ pub const SOCKET_BUFFER_DEFAULT: usize = 4 * 1024 * 1024;
 ///
 /// Created by [`Mesh::builder`] or [`Mesh::standalone`]. Every setting has a default, and settings
 /// are validated by [`start`](MeshBuilder::start). A standalone mesh uses only the name, region,
-/// zone, scopes and [`clock`](MeshBuilder::clock). It names any other setting in a warning, which
-/// is logged and shown in [`Mesh::status`].
+/// zone, scopes, voter settings and [`clock`](MeshBuilder::clock). It names any other setting in a
+/// warning, which is logged and shown in [`Mesh::status`].
 ///
 /// # Examples
 ///
@@ -83,6 +85,8 @@ pub struct MeshBuilder {
     metadata: Vec<(String, String)>,
     resume: Vec<PathBuf>,
     time: Option<TimeSource>,
+    #[cfg(feature = "strong")]
+    voter: VoterSettings,
 }
 
 /// Returns the host name followed by a random number.
@@ -126,6 +130,8 @@ impl MeshBuilder {
             metadata: Vec::new(),
             resume: Vec::new(),
             time: None,
+            #[cfg(feature = "strong")]
+            voter: VoterSettings::default(),
         }
     }
 
@@ -399,6 +405,52 @@ impl MeshBuilder {
         self
     }
 
+    /// Makes this peer a voter of [strong mode](crate::strong), and names the group's first voters.
+    ///
+    /// Give the same list to each of them, together with a [`strong_dir`](Self::strong_dir). It
+    /// must include this peer's [`name`](Self::name). The group forms once all of them run, and
+    /// the list is ignored afterwards. Three voters tolerate the loss of one, and five the loss of
+    /// two. Other peers need no settings. With [separate regions](Self::separate_regions), each
+    /// region has its own group.
+    ///
+    /// A voter with an empty directory that meets an existing group replaces the member of its own
+    /// name, or else waits to be added.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mesh = weft::Mesh::builder("shop")
+    ///     .name("a")
+    ///     .bind("0.0.0.0:7946".parse()?)
+    ///     .seeds(["b.internal:7946", "c.internal:7946"])
+    ///     .key(key)
+    ///     .voters(["a", "b", "c"])
+    ///     .strong_dir("/var/lib/weft")
+    ///     .start()
+    ///     .await?;
+    /// # Ok(()) }
+    /// ```
+    #[cfg(feature = "strong")]
+    #[doc(alias = "raft")]
+    #[must_use]
+    pub fn voters<S: Into<String>>(mut self, names: impl IntoIterator<Item = S>) -> Self {
+        self.voter.voters = names.into_iter().map(Into::into).collect();
+        self
+    }
+
+    /// Sets the directory in which this [voter](Self::voters) stores its log and state.
+    ///
+    /// The directory is created if necessary, and locked while the peer runs. Never restore it from
+    /// a copy: start the voter with an empty directory instead, or see
+    /// [`recover`](crate::strong::recover).
+    #[cfg(feature = "strong")]
+    #[must_use]
+    pub fn strong_dir(mut self, path: impl Into<PathBuf>) -> Self {
+        self.voter.dir = Some(path.into());
+        self
+    }
+
     /// Replaces the clock of a [standalone](Mesh::standalone) mesh, for testing expiry.
     ///
     /// `now` returns the time elapsed since an arbitrary starting point, and must never decrease. A
@@ -439,9 +491,23 @@ impl MeshBuilder {
     /// reported as warnings in [`Mesh::status`].
     pub async fn start(self) -> Result<Mesh, StartError> {
         let cluster = ClusterName::new(&self.cluster)?;
-        let hasher = cluster.key_hasher();
         net::register_fork_handlers(before_fork, after_fork, forked);
         let profile = self.profile()?;
+        #[cfg(feature = "strong")]
+        if let Some((voter, disk)) = self.voter.clone().open(&profile.name, self.standalone).await?
+        {
+            let mesh = self.start_peer(cluster, profile).await?;
+            if let Err(error) = mesh.inner.strong.start_voter(voter, disk) {
+                mesh.leave().await;
+                return Err(StartError::Thread(error));
+            }
+            return Ok(mesh);
+        }
+        self.start_peer(cluster, profile).await
+    }
+
+    async fn start_peer(self, cluster: ClusterName, profile: Profile) -> Result<Mesh, StartError> {
+        let hasher = cluster.key_hasher();
         let mut registry = if self.standalone {
             Registry::new(Horizon::alone()).with_time(self.time.clone().unwrap_or_default())
         } else {

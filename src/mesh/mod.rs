@@ -4,6 +4,8 @@ mod builder;
 mod keys;
 mod profile;
 mod readiness;
+#[cfg(feature = "strong")]
+mod strong;
 #[cfg(test)]
 mod tests;
 
@@ -43,6 +45,8 @@ use crate::replicated::{ReplicaTable, ReplicatedBuilder, ReplicatedState};
 pub use crate::run::seeds::{InvalidSeed, SeedSpec};
 use crate::run::{LOOP_FAILED, Running};
 pub use crate::run::{Multicast, StartError};
+#[cfg(feature = "strong")]
+use crate::strong::{Host, Network};
 use crate::types::{CacheError, Codec, ConsistencyToken, PublishError, Scope};
 use crate::view::View;
 pub use crate::view::{
@@ -62,9 +66,9 @@ use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
 /// # Shutdown
 ///
 /// The peer stays in the mesh until [`leave`](Mesh::leave) is called or its last handle is dropped.
-/// Caches, replicated namespaces, watches and gateways all count as handles, so you can drop the
-/// `Mesh` and keep using them. Call `leave` before the process exits: after the last drop the peer
-/// leaves in the background, and an exit can cut that short.
+/// Caches, replicated and strong namespaces, locks, watches and gateways all count as handles, so
+/// you can drop the `Mesh` and keep using them. Call `leave` before the process exits: after the
+/// last drop the peer leaves in the background, and an exit can cut that short.
 ///
 /// # Logging
 ///
@@ -101,6 +105,8 @@ struct Inner {
     profile: Profile,
     readiness: Readiness,
     operations: Mutex<OperationStats>,
+    #[cfg(feature = "strong")]
+    strong: Host,
 }
 
 /// Returns the current time on the system's monotonic clock, in nanoseconds.
@@ -159,8 +165,17 @@ impl Mesh {
         let queue = running.as_ref().map(|running| Arc::clone(&running.shared.queue));
         let running = running.map(Arc::new);
         let membership = running.clone().map(|running| running as Membership);
-        let publisher = Publisher::new(queue, hasher.clone()).with_membership(membership);
+        let publisher = Publisher::new(queue, hasher.clone());
+        #[cfg(feature = "strong")]
+        let network = running.as_ref().map(|running| Network {
+            extensions: Arc::clone(&running.shared.extensions),
+            publisher: publisher.clone(),
+            membership: Arc::<Running>::clone(running),
+        });
+        let publisher = publisher.with_membership(membership);
         let inner = Inner {
+            #[cfg(feature = "strong")]
+            strong: Host::new(profile.name.clone(), Arc::clone(replicas.registry()), network),
             cluster,
             hasher,
             registry: Arc::clone(replicas.registry()),
@@ -652,15 +667,23 @@ impl Mesh {
     ///
     /// Afterwards, writes are rejected, caches are empty and store nothing, and reads of replicated
     /// namespaces fail. Save any snapshots first. [Local](CacheBuilder::local) caches are not
-    /// affected, and in a standalone mesh everything keeps working.
+    /// affected, and in a standalone mesh caches and replicated namespaces keep working.
+    ///
+    /// A peer that uses strong mode first spends up to one more second handing over the Raft
+    /// leadership and finishing the releases of dropped locks. Afterwards strong calls fail, also
+    /// in a standalone mesh, and a voter's directory is unlocked unless its disk has stalled.
     #[doc(alias("shutdown", "close"))]
     pub async fn leave(&self) -> LeaveReport {
         let start = Instant::now();
         self.inner.readiness.begin_leaving();
+        #[cfg(feature = "strong")]
+        self.inner.strong.leave().await;
         let (confirmed, writes_under_way) = match &self.inner.running {
             Some(running) => (running.leave().await, running.shared.queue.writes()),
             None => (false, 0),
         };
+        #[cfg(feature = "strong")]
+        self.inner.strong.closed().await;
         LeaveReport { confirmed, writes_under_way, waited: start.elapsed() }
     }
 }

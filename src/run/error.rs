@@ -59,6 +59,14 @@ pub enum StartError {
     /// A [metadata entry](crate::MeshBuilder::fact) is invalid.
     #[error(transparent)]
     Fact(#[from] InvalidFact),
+    /// The [voter settings](crate::MeshBuilder::voters) are incomplete or inconsistent.
+    #[cfg(feature = "strong")]
+    #[error("invalid voter settings: {0}")]
+    Voters(String),
+    /// The [voter's directory](crate::MeshBuilder::strong_dir) cannot be used.
+    #[cfg(feature = "strong")]
+    #[error(transparent)]
+    StrongDir(crate::strong::DirectoryError),
     /// The operating system's random number generator failed.
     #[error("cannot get random bytes from the operating system: {0}")]
     Random(io::Error),

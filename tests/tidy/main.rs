@@ -36,6 +36,7 @@ fn library_layers() -> Vec<Layer> {
         "replicated",
         "channel",
         "extension",
+        "strong",
     ];
     const DRIVER: &[&str] = &["net", "directory", "view", "watch"];
     let core_and = |modules: &[&'static str]| [CORE, modules].concat();
