@@ -43,6 +43,11 @@ impl SharedClock {
         self.clock.load().read(self.true_now.load(Relaxed))
     }
 
+    #[cfg(feature = "strong")]
+    pub(super) fn true_now(&self) -> u64 {
+        self.true_now.load(Relaxed)
+    }
+
     /// See [`Clock::true_time_of`].
     pub(super) fn true_time_of(&self, deadline: Instant) -> u64 {
         self.clock.load().true_time_of(deadline)

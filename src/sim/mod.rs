@@ -7,11 +7,13 @@
 //!
 //! - [`Sim`] tests your own code: start peers, use their caches, inject faults and advance time.
 //!   See `docs/guide/testing.md`.
+//! - With the `strong` feature, `Sim::start_voter` and `Sim::strong_client` run strong mode on
+//!   simulated disks. The `linearizability` feature adds `History`, which checks the results.
 //! - [`scale`] measures how the cost of a mesh grows with its size.
 //! - [`Pair`] isolates the cost of receiving one record, for profiling.
 //! - The `planted` feature adds Weft's own randomised tests. `random_run` runs one seed against
-//!   independent invariant checkers, `campaign` runs many seeds, and `regions` simulates meshes
-//!   joined by gateways. See `docs/simulator.md`.
+//!   independent invariant checkers, `campaign` runs many seeds, `regions` simulates meshes
+//!   joined by gateways, and `strong` tests strong mode. See `docs/simulator.md`.
 //!
 //! # Examples
 //!
@@ -56,15 +58,39 @@ pub mod random_run;
 pub mod regions;
 pub mod scale;
 
+#[cfg(feature = "strong")]
+mod disk;
+#[cfg(feature = "linearizability")]
+pub mod history;
+#[cfg(all(feature = "linearizability", feature = "planted"))]
+pub mod strong;
+#[cfg(feature = "strong")]
+mod strong_api;
+#[cfg(feature = "strong")]
+mod strong_thread;
+#[cfg(feature = "strong")]
+mod wake_flag;
+
 #[cfg(all(test, feature = "planted"))]
 mod tests;
 
+#[cfg(all(feature = "planted", feature = "strong"))]
+pub use weft_strong::Bug;
+#[cfg(feature = "strong")]
+pub use weft_strong::{Stored, Tuning};
+
+#[cfg(feature = "strong")]
+pub use self::disk::Disk;
+#[cfg(feature = "linearizability")]
+pub use self::history::History;
 #[cfg(feature = "planted")]
 pub use self::injected_bugs::Plant;
 pub use self::links::{Fate, Links};
 pub use self::options::{Note, PeerAt, StartOptions, Totals};
 pub use self::pair::Pair;
 pub use self::rng::Draw;
+#[cfg(feature = "strong")]
+pub use self::strong_api::StrongOptions;
 pub use self::world::Sim;
 
 #[cfg(feature = "planted")]

@@ -15,6 +15,8 @@ use super::clock::SharedClock;
 use super::injected_bugs::Plant;
 use super::network::{Datagram, Transport};
 use super::options::{Note, PeerAt};
+#[cfg(feature = "strong")]
+use super::strong_thread::StrongThread;
 use crate::peer::{Driver, Event, Peer};
 use crate::publish::{PublishQueue, Publisher};
 use crate::registry::Registry;
@@ -64,6 +66,9 @@ pub(super) struct Process {
     pub(super) queue: Arc<PublishQueue>,
     pub(super) publisher: Publisher,
     pub(super) socket: SocketBuffer,
+    /// Present once the process uses strong mode.
+    #[cfg(feature = "strong")]
+    pub(super) strong: Option<Box<StrongThread>>,
     /// Injected bug: the horizon runs ahead of the freshness proofs.
     #[cfg(feature = "planted")]
     horizon_optimistic: bool,
@@ -194,6 +199,8 @@ impl Process {
             publisher: Publisher::new(Some(Arc::clone(&queue)), hasher),
             queue,
             socket: SocketBuffer { datagrams: VecDeque::new(), bytes: 0, bytes_max },
+            #[cfg(feature = "strong")]
+            strong: None,
             #[cfg(feature = "planted")]
             horizon_optimistic: false,
             iterations: 0,
@@ -224,7 +231,39 @@ impl Process {
         self.peer.terminate();
     }
 
-    /// Runs one event loop iteration, then cache housekeeping if it is due, then invariant checks.
+    /// Starts a graceful shutdown. Strong mode hands over its work before the peer leaves the mesh.
+    pub(super) fn leave(&mut self) {
+        #[cfg(feature = "strong")]
+        if let Some(strong) = &mut self.strong {
+            return strong.leave();
+        }
+        self.peer.leave(self.clock.now());
+    }
+
+    /// Returns whether the application has queued work since the last iteration.
+    pub(super) fn has_input(&self) -> bool {
+        #[cfg(feature = "strong")]
+        if self.strong.as_ref().is_some_and(|strong| strong.is_woken()) {
+            return true;
+        }
+        self.queue.len() > 0 || self.peer.extensions.table().has_input()
+    }
+
+    /// Returns the true time at which a timer, or a message from strong mode, needs an iteration.
+    pub(super) fn deadline(&self) -> Option<u64> {
+        let due = self.peer.deadline().map(|due| self.clock.true_time_of(due));
+        #[cfg(feature = "strong")]
+        if let Some(strong) = &self.strong {
+            if strong.is_woken() || self.peer.extensions.table().has_input() {
+                return Some(self.clock.true_now());
+            }
+            return due.into_iter().chain(strong.deadline(&self.clock)).min();
+        }
+        due
+    }
+
+    /// Runs one event loop iteration, then strong mode and cache housekeeping if they are due, then
+    /// invariant checks.
     pub(super) fn run_iteration(
         &mut self,
         handle: PeerAt,
@@ -248,6 +287,10 @@ impl Process {
         peer.step(&mut driver);
         let (received, left) = (driver.received, driver.left);
         self.left |= left;
+        #[cfg(feature = "strong")]
+        if self.strong.as_mut().is_some_and(|strong| strong.step(now, transport.now)) {
+            self.peer.leave(now);
+        }
         #[cfg(feature = "planted")]
         if self.horizon_optimistic
             && let Some(proven) = self.peer.node.horizon()

@@ -1,6 +1,8 @@
 //! The discrete-event loop: delivers packets, runs peers and advances virtual time.
 
 use std::cmp::Reverse;
+#[cfg(feature = "strong")]
+use std::collections::BTreeMap;
 use std::collections::{BTreeSet, BinaryHeap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,6 +18,8 @@ use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
 use super::clock::{Clock, SharedClock};
+#[cfg(feature = "strong")]
+use super::disk::Disk;
 #[cfg(feature = "planted")]
 use super::injected_bugs::Plant;
 use super::links::{Links, Network, nanos};
@@ -52,7 +56,10 @@ pub struct Sim {
     pub(super) processes: Vec<Process>,
     notes: Vec<Note>,
     records_notes: bool,
-    rng: Draw,
+    pub(super) rng: Draw,
+    /// The disks that no running voter owns, by host.
+    #[cfg(feature = "strong")]
+    pub(super) disks: BTreeMap<usize, Disk>,
 }
 
 impl std::fmt::Debug for Sim {
@@ -88,6 +95,8 @@ impl Sim {
             notes: Vec::new(),
             records_notes: false,
             rng,
+            #[cfg(feature = "strong")]
+            disks: BTreeMap::new(),
         }
     }
 
@@ -167,6 +176,11 @@ impl Sim {
         if process.alive {
             process.terminate();
             self.transport.hosts[process.host] = None;
+            #[cfg(feature = "strong")]
+            if let Some(mut disk) = process.strong.take().and_then(|strong| strong.disk) {
+                disk.close();
+                self.disks.insert(process.host, disk);
+            }
         }
     }
 
@@ -195,8 +209,7 @@ impl Sim {
 
     /// Starts a graceful shutdown of a peer. The process exits once it has left the mesh.
     pub fn leave(&mut self, peer: PeerAt) {
-        let process = &mut self.processes[peer.0];
-        process.peer.leave(process.clock.now());
+        self.processes[peer.0].leave();
         self.schedule_now(peer);
     }
 
@@ -422,8 +435,7 @@ impl Sim {
     /// Schedules a peer's event loop to run, so that it sends what its application has published.
     ///
     /// [`run_for`](Self::run_for) and [`run_to`](Self::run_to) do this for queued records and
-    /// for calls on extensions;
-    /// [`step`](Self::step) does not.
+    /// for calls on extensions and strong-mode clients; [`step`](Self::step) does not.
     pub fn wake(&mut self, peer: PeerAt) {
         let process = &self.processes[peer.0];
         if process.alive && !process.paused {
@@ -431,10 +443,9 @@ impl Sim {
         }
     }
 
-    fn wake_publishers(&mut self) {
+    pub(super) fn wake_publishers(&mut self) {
         for index in 0..self.processes.len() {
-            let process = &self.processes[index];
-            if process.queue.len() > 0 || process.peer.extensions.table().has_input() {
+            if self.processes[index].has_input() {
                 self.wake(PeerAt(index));
             }
         }
@@ -468,8 +479,7 @@ impl Sim {
         }
         let has_work = !process.socket.is_empty()
             || process.queue.has_ready(|p| process.peer.node.has_room_for(p));
-        let due = process.peer.deadline().map(|due| process.clock.true_time_of(due));
-        let next = if has_work { Some(self.transport.now) } else { due };
+        let next = if has_work { Some(self.transport.now) } else { process.deadline() };
         if let Some(next) = next {
             self.schedule(peer, next);
         }

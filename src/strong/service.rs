@@ -155,6 +155,11 @@ impl Service {
         self.has_left
     }
 
+    #[cfg(feature = "sim")]
+    pub(crate) fn metrics(&self) -> weft_strong::Metrics {
+        self.node.metrics()
+    }
+
     /// Returns the time by which this peer has had a chance to meet the members of its seeds.
     fn discovery_end(&self) -> Option<Duration> {
         self.extension.as_ref()?;
