@@ -7,6 +7,7 @@ mod output;
 mod plants;
 mod regions;
 mod scale;
+mod strong;
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
@@ -42,6 +43,7 @@ Examples:
   weft-sim --plant fence-off --seeds 32      Inject a bug; exit 1 if it is detected
   weft-sim plants                            Inject each bug in turn; exit 1 if one is missed
   weft-sim regions --seeds 1000              Simulate regions joined by gateways
+  weft-sim strong --seeds 1000               Simulate strong mode
   weft-sim scale --peers 5,50,500            Measure cost by mesh size
 
 Exit codes:
@@ -103,7 +105,9 @@ enum Command {
     Scale(scale::ScaleArgs),
     /// Simulate two to four regions joined by gateways; exit 1 if an invariant is violated
     Regions(regions::RegionsArgs),
-    /// Inject each bug in turn, in meshes and regions; exit 1 if one goes undetected
+    /// Simulate strong mode; exit 1 if a history is not linearizable or another check fails
+    Strong(strong::StrongArgs),
+    /// Inject each bug in turn, in meshes, regions and strong mode; exit 1 if one goes undetected
     Plants,
     /// Deliver single records to one peer for profiling (see scripts/receiver-cost.sh)
     Receive {
@@ -176,6 +180,7 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
     match &args.other {
         Some(Command::Scale(args)) => return scale::run(args),
         Some(Command::Regions(args)) => return regions::run(args),
+        Some(Command::Strong(args)) => return strong::run(args),
         Some(Command::Plants) => return plants::run(),
         Some(Command::Receive { records }) => {
             let mut pair = Pair::new();
