@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::group::{Group, Member};
-use crate::state::{Row, RowKey};
+use crate::row::{Row, RowKey};
 
 /// Ties a directory to one voter and one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

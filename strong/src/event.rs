@@ -7,7 +7,7 @@ use crate::disk::{DiskWrite, Stored};
 use crate::error::Error;
 use crate::group::Group;
 use crate::request::Reply;
-use crate::state::Row;
+use crate::row::Row;
 use crate::status::Status;
 use crate::txn::Key;
 

@@ -19,6 +19,7 @@ pub mod limits;
 mod message;
 mod node;
 mod request;
+mod row;
 mod state;
 mod status;
 mod transfer;
@@ -39,7 +40,7 @@ pub use crate::node::Node;
 pub use crate::request::{
     Command, Holder, LockSpec, LockState, Owner, Position, Query, Reply, Request, VoterChange,
 };
-pub use crate::state::{LockRequest, Meta, Row, RowKey, Session, StoredValue};
+pub use crate::row::{LockRequest, Meta, Row, RowKey, Session, StoredValue};
 pub use crate::status::{Metrics, Role, Status, Usage, VoterMetrics, VoterStatus};
 pub use crate::txn::{Compare, Expiry, Key, Op, OpResult, Txn, TxnResult, Value};
 

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 use crate::disk::LogEntry;
 use crate::group::{Group, Member, Membership};
 use crate::request::{Command, Position, Query, VoterChange};
-use crate::state::{Outcome, Row};
+use crate::row::Row;
+use crate::state::Outcome;
 use crate::status::{Role, Usage};
 use crate::txn::Key;
 

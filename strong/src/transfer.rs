@@ -2,7 +2,7 @@
 
 use crate::limits::{ITEM_OVERHEAD_BYTES, STATE_BYTES_MAX};
 use crate::message::Chunk;
-use crate::state::Row;
+use crate::row::Row;
 
 /// Small results are stored even in a full state, so a transfer can exceed the state's limit.
 const TRANSFER_BYTES_MAX: usize = 4 * STATE_BYTES_MAX;

@@ -134,9 +134,31 @@ fn resp_layers() -> Vec<Layer> {
     order.map(layer).into()
 }
 
+fn strong_layers() -> Vec<Layer> {
+    /// The data types, and the state machine that applies the log to them.
+    const DATA: &[&str] = &[
+        "limits", "bugs", "error", "group", "txn", "request", "status", "row", "disk", "state",
+        "event",
+    ];
+    let mut order: Vec<_> = DATA.iter().copied().map(layer).collect();
+    order.extend([
+        layer("message"),
+        layer("transfer"),
+        layer("context"),
+        layer("client"),
+        layer("voter").except(&["client"]),
+        layer("node"),
+        // The only module that does I/O.
+        layer("directory").only(DATA),
+    ]);
+    order
+}
+
 /// Every directory that is checked.
-const ALL: &[&str] =
-    &["src", "proto", "cache", "store", "resp", "agent", "sim", "bench", "tests", "examples"];
+const ALL: &[&str] = &[
+    "src", "proto", "cache", "store", "strong", "resp", "agent", "sim", "bench", "tests",
+    "examples",
+];
 
 const BANS: &[Ban] = &[
     Ban {
@@ -192,7 +214,7 @@ const BANS: &[Ban] = &[
     },
     Ban {
         pattern: Paths(&["thread::sleep"]),
-        within: &["src", "proto/src", "cache/src", "resp/src", "agent/src"],
+        within: &["src", "proto/src", "cache/src", "strong/src", "resp/src", "agent/src"],
         // Commands may pace their output or poll an agent.
         except: &["agent/src/cli"],
         reason: "wait for a condition, with a deadline",
@@ -211,27 +233,47 @@ const BANS: &[Ban] = &[
     },
     Ban {
         pattern: Word("unsafe"),
-        within: &["src", "proto/src", "cache/src", "resp/src", "agent/src", "sim/src"],
+        within: &[
+            "src",
+            "proto/src",
+            "cache/src",
+            "strong/src",
+            "resp/src",
+            "agent/src",
+            "sim/src",
+        ],
         except: &["cache/src/raw", "src/net/sys"],
         reason: "unsafe code belongs in cache/src/raw or src/net/sys",
     },
     Ban {
         pattern: Paths(&["HashMap", "HashSet"]),
-        within: &["proto/src"],
+        within: &["proto/src", "strong/src"],
         except: &[],
         reason: "iteration order is not deterministic; use a B-tree or a sorted Vec",
     },
     Ban {
         pattern: Paths(&["std::time::Instant", "SystemTime"]),
-        within: &["proto/src"],
+        within: &["proto/src", "strong/src"],
         except: &[],
         reason: "take the time as a parameter, using the types in weft_proto::time",
     },
     Ban {
         pattern: Paths(&["std::net::UdpSocket", "std::thread"]),
-        within: &["proto/src"],
+        within: &["proto/src", "strong/src"],
         except: &[],
         reason: "the protocol does no I/O and starts no threads",
+    },
+    Ban {
+        pattern: Paths(&["raft"]),
+        within: &["strong/src"],
+        except: &["strong/src/voter/consensus"],
+        reason: "only the driver uses the types of raft-rs, so that it can be replaced",
+    },
+    Ban {
+        pattern: Paths(&["redb", "std::fs"]),
+        within: &["strong/src"],
+        except: &["strong/src/directory"],
+        reason: "the node does no I/O, so that the simulator can run it",
     },
     Ban {
         pattern: Word("tokio"),
@@ -284,6 +326,11 @@ fn store_is_layered() {
 #[test]
 fn resp_is_layered() {
     assert_layered("resp/src", &resp_layers());
+}
+
+#[test]
+fn strong_is_layered() {
+    assert_layered("strong/src", &strong_layers());
 }
 
 #[test]

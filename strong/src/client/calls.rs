@@ -14,7 +14,8 @@ use crate::event::CallId;
 use crate::limits::{CALL_TIMEOUT, CALLS_MAX, SESSION_WINDOW};
 use crate::message::{Attempt, Chunk, Link, ToVoter};
 use crate::request::{Command, Position, Query, Reply, Request};
-use crate::state::{Outcome, Row};
+use crate::row::Row;
+use crate::state::Outcome;
 use crate::transfer::{Received, Receiver};
 
 /// The pause after a refusal, which is usually followed by the announcement of another leader.

@@ -18,7 +18,7 @@ use rapidhash::v3::rapidhash_v3;
 
 use super::error::{Cause, DirectoryError};
 use crate::event::Backup;
-use crate::state::Row;
+use crate::row::Row;
 
 const MAGIC: &[u8] = b"weft backup\n";
 const VERSION: u32 = 1;

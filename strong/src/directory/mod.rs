@@ -24,7 +24,7 @@ use self::marker::Marker;
 pub use self::recover::{Recovered, recover};
 use self::tables::Tables;
 use crate::disk::{DiskWrite, Stored};
-use crate::state::{Row, RowKey};
+use crate::row::{Row, RowKey};
 
 const DATABASE_FILE: &str = "voter.redb";
 /// The database while it is being created.

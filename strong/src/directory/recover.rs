@@ -8,7 +8,8 @@ use super::{DATABASE_FILE, Directory};
 use crate::disk::{DiskWrite, HardState, Identity, Stored};
 use crate::event::Backup;
 use crate::group::{Group, Member, check_voters};
-use crate::state::{Meta, Row, State};
+use crate::row::{Meta, Row};
+use crate::state::State;
 
 /// The group that [`recover`] has created.
 #[derive(Clone, Debug, PartialEq, Eq)]

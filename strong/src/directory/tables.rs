@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use super::error::Cause;
 use crate::disk::{DiskWrite, LogEntry, Stored};
 use crate::encode;
-use crate::state::Row;
+use crate::row::Row;
 
 /// The format version of a directory.
 pub(super) const VERSION: u32 = 1;

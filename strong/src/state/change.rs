@@ -4,10 +4,10 @@ use std::mem::take;
 
 use serde::{Deserialize, Serialize};
 
-use super::rows::RowKey;
 use crate::error::Error;
 use crate::group::{Learner, Membership};
 use crate::request::{Command, Position, Reply};
+use crate::row::RowKey;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Change {

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::rows::{LockRequest, Row, RowKey};
 use super::tracker::Tracker;
 use crate::error::Error;
 use crate::limits::LOCK_REQUESTS_MAX;
 use crate::request::{Holder, LockSpec, LockState, Owner};
+use crate::row::{LockRequest, Row, RowKey};
 
 #[derive(Debug, Default)]
 pub(super) struct Locks {

@@ -5,7 +5,6 @@
 
 mod change;
 mod locks;
-mod rows;
 mod sessions;
 #[cfg(test)]
 mod tests;
@@ -17,7 +16,6 @@ use std::time::Duration;
 
 pub(crate) use self::change::{Change, MembershipChange, Outcome};
 use self::locks::Locks;
-pub use self::rows::{LockRequest, Meta, Row, RowKey, Session, StoredValue};
 use self::sessions::{Admission, Sessions};
 pub(crate) use self::tracker::Effects;
 use self::tracker::Tracker;
@@ -28,6 +26,7 @@ use crate::error::Error;
 use crate::group::{Group, Membership};
 use crate::limits::LOCK_TTL_MAX;
 use crate::request::{Command, LockState, Position, Query, Reply};
+use crate::row::{Meta, Row, RowKey};
 use crate::status::Usage;
 
 #[derive(Debug, Default)]

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::rows::{Row, RowKey, Session, result_size};
 use super::tracker::Tracker;
 use crate::error::Error;
 use crate::limits::{SESSION_IDLE_MAX, SESSION_RESULT_BYTES_MAX, SESSION_WINDOW, SESSIONS_MAX};
 use crate::request::{Position, Reply};
+use crate::row::{Row, RowKey, Session, result_size};
 
 /// Each session, with the size of its results.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::rows::RowKey;
+use crate::row::RowKey;
 
 #[derive(Debug, Default)]
 pub(super) struct Timers {

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::rows::{Meta, RowKey};
 use super::timers::Timers;
 use crate::error::Error;
 use crate::limits::STATE_BYTES_MAX;
 use crate::request::Owner;
+use crate::row::{Meta, RowKey};
 use crate::txn::Key;
 
 /// The changes that leased readers and waiting queries must learn of.

@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::locks::Locks;
-use super::rows::{Row, RowKey, StoredValue};
 use super::tracker::Tracker;
 use crate::error::Error;
 use crate::limits::{PREFIX_DELETIONS_MAX, TXN_BYTES_MAX};
+use crate::row::{Row, RowKey, StoredValue};
 use crate::txn::{Compare, Expiry, Key, Op, OpResult, Txn, TxnResult, Value};
 
 #[derive(Debug, Default)]

@@ -17,7 +17,8 @@ use crate::disk::{DiskWrite, HardState, Identity, Stored};
 use crate::event::{Output, Tuning, VoterConfig};
 use crate::group::{Group, Member, Membership};
 use crate::message::{Announcement, Link, ToClient, ToVoter, VERSION};
-use crate::state::{Outcome, Row, State};
+use crate::row::Row;
+use crate::state::{Outcome, State};
 use crate::status::{Role, Usage, VoterMetrics};
 
 const SUPERSEDED: &str = "its group was replaced by a recovered one; restart it with an empty \

@@ -22,7 +22,8 @@ use crate::context::Context;
 use crate::disk::{HardState, LogEntry};
 use crate::group::Membership;
 use crate::message::RaftMessage;
-use crate::state::{Change, MembershipChange, Meta};
+use crate::row::Meta;
+use crate::state::{Change, MembershipChange};
 use crate::status::Role;
 
 /// A follower campaigns after this many ticks without a leader, and at most twice as many.

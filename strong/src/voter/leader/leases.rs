@@ -12,7 +12,8 @@ use crate::bugs::Bug;
 use crate::context::Context;
 use crate::limits::{LEASE_DURATION, LEASED_NAMESPACES_MAX, LEASED_READERS_MAX};
 use crate::message::{LeaseTicket, Link, ToClient};
-use crate::state::{Change, Meta, Outcome};
+use crate::row::Meta;
+use crate::state::{Change, Outcome};
 use crate::txn::Key;
 
 /// A reader that owes an acknowledgement for this long is not renewed, so it cannot keep writes slow.

@@ -13,7 +13,8 @@ use crate::group::{Learner, Member, Membership};
 use crate::limits::VOTERS_MAX;
 use crate::message::{Link, ToClient};
 use crate::request::{Reply, VoterChange};
-use crate::state::{MembershipChange, Meta, Outcome};
+use crate::row::Meta;
+use crate::state::{MembershipChange, Outcome};
 use crate::status::Role;
 use crate::voter::consensus::Consensus;
 

@@ -6,7 +6,8 @@ use std::time::Duration;
 use crate::context::Context;
 use crate::error::Error;
 use crate::message::{Chunk, Link, ToClient, ToVoter};
-use crate::state::{Outcome, Row, State};
+use crate::row::Row;
+use crate::state::{Outcome, State};
 use crate::transfer::Sender;
 use crate::voter::consensus::Consensus;
 
