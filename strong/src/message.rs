@@ -104,6 +104,8 @@ pub(crate) enum ToVoter {
         nonce: u64,
         member: Member,
     },
+    /// The reader has cleared its cache, and no longer relies on its lease.
+    EndLease,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -135,8 +135,9 @@ impl<P: Copy + Ord> Node<P> {
         self.client.lease(namespaces, &mut self.cx);
     }
 
-    /// Starts handing over the leadership, if this peer has it.
+    /// Returns the read lease and starts handing over the leadership, if this peer has them.
     pub fn leave(&mut self) {
+        self.client.leave(&mut self.cx);
         self.voter.iter_mut().for_each(Voter::leave);
     }
 

@@ -118,6 +118,10 @@ impl Discovery {
         self.probed_at.is_empty() && is_settled
     }
 
+    pub(super) fn awaits_answer(&self, link: Link) -> bool {
+        self.probed_at.contains_key(&link)
+    }
+
     pub(super) fn has_heard_since(&self, link: Link, since: Duration) -> bool {
         self.heard_at.get(&link).is_some_and(|&at| at >= since)
     }

@@ -34,6 +34,16 @@ impl Lease {
         cx.emit(Output::Lease(LeaseEvent::Clear));
     }
 
+    /// Returns the lease, so that writes do not wait for it. Returns the leader's link if there was
+    /// a lease.
+    pub(super) fn end(&mut self, cx: &mut Context) -> Option<Link> {
+        let leader = self.leader.filter(|_| self.current.is_some());
+        self.set_namespaces(Vec::new(), cx);
+        let Leader { link, group, .. } = leader?;
+        cx.send_to_voter(link, group, ToVoter::EndLease);
+        Some(link)
+    }
+
     pub(super) fn handle_grant(
         &mut self,
         ticket: LeaseTicket,

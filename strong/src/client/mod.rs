@@ -30,6 +30,7 @@ pub(crate) struct Client {
     numbers: BTreeMap<CallId, u64>,
     locks: Locks,
     lease: Lease,
+    lease_returned_to: Option<Link>,
     /// The requests for the status, oldest first, with their times.
     statuses: Vec<(CallId, Duration)>,
     metrics: Metrics,
@@ -43,6 +44,7 @@ impl Client {
             numbers: BTreeMap::new(),
             locks: Locks::default(),
             lease: Lease::default(),
+            lease_returned_to: None,
             statuses: Vec::new(),
             metrics: Metrics::default(),
         }
@@ -116,8 +118,18 @@ impl Client {
         self.locks.abandon(id, &mut self.calls, cx);
     }
 
-    pub(crate) const fn is_releasing(&self) -> bool {
+    pub(crate) fn leave(&mut self, cx: &mut Context) {
+        if let Some(link) = self.lease.end(cx) {
+            // Channels are ordered, so the answer shows that the end of the lease has arrived.
+            self.discovery.probe(cx);
+            self.lease_returned_to = Some(link);
+        }
+    }
+
+    /// Returns whether the release of a lock or of the lease is in progress.
+    pub(crate) fn is_releasing(&self) -> bool {
         self.locks.releasing > 0
+            || self.lease_returned_to.is_some_and(|link| self.discovery.awaits_answer(link))
     }
 
     pub(crate) fn lease(&mut self, namespaces: Vec<String>, cx: &mut Context) {

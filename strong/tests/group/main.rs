@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use weft_strong::limits::CALL_TIMEOUT;
 use weft_strong::{
-    Error, LeaseEvent, LockEvent, LockSpec, Output, Reply, Request, Role, Row, Status, VoterChange,
+    Command, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Op, Output, Reply, Request, Role, Row,
+    Status, Txn, VoterChange,
 };
 
 use self::cluster::{CLIENT, Cluster, key};
@@ -136,6 +137,29 @@ fn leaving_leader_hands_over_without_an_election_timeout() {
     cluster.run_for(Duration::from_millis(200));
     assert!(cluster.node(old).has_left());
     assert_ne!(cluster.leader(), old);
+}
+
+#[test]
+fn leaving_reader_returns_its_lease_so_that_writes_do_not_wait() {
+    let mut cluster = Cluster::new("abc");
+    cluster.start('r', "");
+    cluster.node('r').lease(vec!["test".into()]);
+    cluster.run_for(Duration::from_secs(2));
+    cluster.expect(|it| matches!(it, Output::Lease(LeaseEvent::ValidUntil(_))).then_some(()));
+    cluster.node('r').leave();
+    assert!(!cluster.node('r').has_left());
+    cluster.run_for(Duration::from_millis(20));
+    assert!(cluster.node('r').has_left());
+    assert!(matches!(cluster.outputs.last(), Some(Output::Lease(LeaseEvent::Clear))));
+    cluster.kill('r');
+
+    let (id, put) = (cluster.next_id(), Op::Put(key("a"), "".into(), Expiry::Never));
+    let command = Command::Txn(Txn { then: vec![put], ..Txn::default() });
+    cluster.node(CLIENT).call(id, Request::Command(command), Duration::from_millis(300));
+    assert!(cluster.expect(|output| match output {
+        Output::Reply(_, result) => Some(result.is_ok()),
+        _ => None,
+    }));
 }
 
 #[test]

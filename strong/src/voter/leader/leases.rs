@@ -137,6 +137,10 @@ impl Leases {
         }
     }
 
+    pub(super) fn end(&mut self, reader: Link) {
+        self.readers.remove(&reader);
+    }
+
     /// Returns the entry that records whether leases are in use, if the log is wrong about it.
     pub(super) fn poll_change(&self, meta: &Meta, now: Duration) -> Option<Change> {
         let is_recent = |at: Duration| now < at + UNUSED_AFTER;

@@ -129,6 +129,7 @@ impl Leader {
                 self.reads.push(Read::Lease(from, ticket, namespaces));
             }
             ToVoter::Invalidated(index) => self.leases.handle_ack(from, index),
+            ToVoter::EndLease => self.leases.end(from),
             ToVoter::SnapshotReceived(id) => self.transfers.continue_snapshot(id, consensus, cx),
             _ => {}
         }
