@@ -670,8 +670,9 @@ impl Mesh {
     /// affected, and in a standalone mesh caches and replicated namespaces keep working.
     ///
     /// A peer that uses strong mode first spends up to one more second handing over the Raft
-    /// leadership and finishing the releases of dropped locks. Afterwards strong calls fail, also
-    /// in a standalone mesh, and a voter's directory is unlocked unless its disk has stalled.
+    /// leadership, returning its read lease and finishing the releases of dropped locks. Afterwards
+    /// strong calls fail, also in a standalone mesh, and a voter's directory is unlocked. If its
+    /// disk has stalled, the call waits ten more seconds and the directory may stay locked.
     #[doc(alias("shutdown", "close"))]
     pub async fn leave(&self) -> LeaveReport {
         let start = Instant::now();

@@ -48,7 +48,7 @@ impl Client {
 }
 
 impl Election {
-    /// Sets how long a leader stays in office after its last renewal. See [`Lock::ttl`].
+    /// Sets how long a leadership lasts after its last renewal. See [`Lock::ttl`].
     pub fn ttl(self, ttl: Duration) -> Self {
         Self(self.0.ttl(ttl))
     }
@@ -96,8 +96,8 @@ impl Election {
 }
 
 impl Observer {
-    /// Returns the current leader on the first call, and afterwards waits for a change. `None` means
-    /// that there is no leader. A term of office that ends before it is reported is skipped.
+    /// Returns the current leader on the first call, and afterwards waits for a change. `None`
+    /// means that there is no leader. A leadership that ends before it is reported is skipped.
     ///
     /// Dropping the future loses no change.
     ///

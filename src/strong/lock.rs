@@ -94,8 +94,8 @@ impl Lock {
         self
     }
 
-    /// Sets how long joining the queue may take. Defaults to 5 seconds. The wait in the queue has no
-    /// limit; drop the future to end it.
+    /// Sets how long joining the queue may take. Defaults to 5 seconds. The wait in the queue has
+    /// no limit; drop the future to end it.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self

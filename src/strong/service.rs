@@ -93,8 +93,8 @@ impl Service {
         (service, Client { inbox, membership: None })
     }
 
-    /// Runs one pass. Call it after a waker was called, after [`handle_written`](Self::handle_written)
-    /// or [`leave`](Self::leave), and at the [deadline](Self::deadline).
+    /// Runs one pass. Call it after a waker was called, after a write has completed, after
+    /// [`leave`](Self::leave), and at the [deadline](Self::deadline).
     pub(crate) fn step(&mut self, wall_us: u64) {
         let mut inputs = take(&mut self.inputs);
         if self.inbox.take(&mut inputs) {

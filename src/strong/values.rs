@@ -56,7 +56,8 @@ pub struct StrongBuilder<V> {
 ///
 /// // Increment a counter that other peers may be changing too.
 /// loop {
-///     let (count, revision) = counters.get("orders").await?.map_or((0, 0), |v| (v.value, v.revision));
+///     let old = counters.get("orders").await?;
+///     let (count, revision) = old.map_or((0, 0), |old| (old.value, old.revision));
 ///     match counters.compare_and_swap("orders", revision, &(count + 1)).await {
 ///         Ok(_) => break,
 ///         Err(Error::Conflict(_)) => continue,
@@ -113,7 +114,8 @@ impl<V: Clone + Send + Sync + 'static> StrongBuilder<V> {
     /// leased reader has dropped the key or lost its lease. This has three costs:
     ///
     /// - Writes to the namespace take an additional round trip.
-    /// - A reader that crashes, or a change of the leader, stalls the group for up to a second.
+    /// - A reader that stops without [leaving](crate::Mesh::leave), or a change of the leader,
+    ///   stalls the group for up to a second.
     /// - A reader whose monotonic clock stops, as in a frozen virtual machine, can read stale
     ///   values.
     ///

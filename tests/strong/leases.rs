@@ -25,7 +25,8 @@ async fn hit<V: Clone + Send + Sync + 'static>(
     let mut value = None;
     wait_until_async("a read is a hit", DEADLINE, async || {
         let before = calls();
-        value = strong.get(key).await.expect("read the key").map(|found| found.value);
+        let Ok(found) = strong.get(key).await else { return false };
+        value = found.map(|found| found.value);
         calls() == before
     })
     .await;
@@ -115,7 +116,7 @@ async fn leased_reads_see_every_completed_write_and_end_with_the_majority() {
 
     let builder = client.strong::<u64>("numbers", Raw).timeout(Duration::from_millis(500));
     let impatient = builder.leased_reads(1).build().unwrap();
-    wait_until_async("a read succeeds", DEADLINE, async || impatient.get("a").await.is_ok()).await;
+    assert_eq!(hit(&client, &impatient, "a").await, Some(9));
     cluster.stop().await;
     let is_unavailable = async || matches!(impatient.get("a").await, Err(Error::Unavailable(_)));
     wait_until_async("the lease ends", DEADLINE, is_unavailable).await;

@@ -167,3 +167,15 @@ async fn separate_regions_have_separate_groups() {
     assert_eq!(read(&numbers(&west), "a").await, None);
     tokio::join!(east.leave(), west.leave());
 }
+
+#[tokio::test]
+async fn preset_makes_only_the_listed_peers_voters() {
+    let (cluster, dir) = (format!("strong-preset-{}", std::process::id()), temp_dir());
+    let open = |name| weft::presets::mesh_strong::<u64>(&cluster, name, &["a"], dir.path());
+    let ((voter, at_voter), (client, at_client)) = tokio::try_join!(open("a"), open("b")).unwrap();
+    wait_until_async("a write succeeds", DEADLINE, async || at_client.put("n", &1).await.is_ok())
+        .await;
+    assert_eq!(read(&at_voter, "n").await, Some(1));
+    assert_eq!(["a", "b"].map(|name| dir.path().join(name).exists()), [true, false]);
+    tokio::join!(voter.leave(), client.leave());
+}

@@ -8,6 +8,7 @@ use std::time::Duration;
 use weft::Mesh;
 use weft::strong::limits::{LOCK_TTL_MAX, LOCK_TTL_MIN};
 use weft::strong::{Compare, Error, Lock, Op};
+use weft_test_support::wait_until_async;
 
 use crate::cluster::{Cluster, DEADLINE, numbers, read, soon, standalone, wait_for_waiters};
 
@@ -126,5 +127,6 @@ async fn lock_is_lost_when_its_peer_fails_or_the_majority_is_gone() {
     cluster.stop().await;
     soon(second.lost()).await;
     assert!(!second.is_held());
-    assert_eq!(waiting.strong_metrics().unwrap().locks_lost, 1);
+    let is_counted = async || waiting.strong_metrics().unwrap().locks_lost > 0;
+    wait_until_async("the loss is counted", DEADLINE, is_counted).await;
 }

@@ -1,13 +1,14 @@
 //! Values, compare-and-swap, transactions and their limits.
 
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use weft::Raw;
-use weft::strong::limits::{KEY_BYTES_MAX, TXN_BYTES_MAX, TXN_OPS_MAX};
+use weft::strong::limits::{CALLS_MAX, KEY_BYTES_MAX, LOCK_TTL_MAX, TXN_BYTES_MAX, TXN_OPS_MAX};
+use weft::strong::raw::{Bytes, Query, Reply, Request};
 use weft::strong::{Compare, Error, Op, OpResult, Strong, Versioned};
 use weft_test_support::wait_until_async;
 
@@ -164,4 +165,36 @@ async fn voters_and_clients_share_exact_counters_and_large_values() {
         assert!(blobs(mesh).get("blob").await.unwrap().unwrap().value == blob);
     }
     cluster.stop().await;
+}
+
+#[test]
+fn queue_of_a_stalled_service_is_limited() {
+    /// Blocks the thread that wakes it.
+    struct Blocks(Barrier);
+    impl Wake for Blocks {
+        fn wake(self: Arc<Self>) {
+            self.0.wait();
+            self.0.wait();
+        }
+    }
+    pollster::block_on(async {
+        let (client, blocks) =
+            (standalone().await.strong_client(), Arc::new(Blocks(Barrier::new(2))));
+        let guard = client.lock("job").ttl(LOCK_TTL_MAX).acquire().await.unwrap();
+        let (waker, name) = (Waker::from(Arc::clone(&blocks)), Bytes::from("job"));
+        let query = |after| {
+            client.call(Request::Query(Query::Lock { name: name.clone(), after }), DEADLINE)
+        };
+        let mut change = query(Some(guard.token()));
+        assert!(change.poll_unpin(&mut Context::from_waker(&waker)).is_pending());
+        drop(guard);
+        blocks.0.wait();
+        let queued: Vec<_> = (0..CALLS_MAX).map(|_| query(None)).collect();
+        let excess = query(None).now_or_never();
+        blocks.0.wait();
+        assert!(matches!(excess, Some(Err(Error::Full(_)))), "{excess:?}");
+        for call in queued {
+            assert_eq!(call.await, Ok(Reply::Lock(None, 0)));
+        }
+    });
 }
