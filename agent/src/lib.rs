@@ -40,6 +40,8 @@
 //!
 //! - `cli` (default): the `weft` binary and the `cli`, `hostile` and `journal` modules. A service
 //!   that needs only [`admin`] should set `default-features = false`.
+//! - `strong` (default): the voter settings, the `/v1/strong` routes and their commands. Needs Rust
+//!   1.90.
 
 #![deny(unsafe_code)]
 

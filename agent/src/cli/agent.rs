@@ -21,16 +21,16 @@ use super::shutdown::{Stop, shut_down};
 use super::signals::Signals;
 use super::{sidecar, snapshot_dir};
 use crate::config::{
-    AgentConfig, ConfigError, HttpListen, LinkKeys, SettingArgs, load_with_flags, read_keys,
-    read_link_keys,
+    AgentConfig, ConfigError, HttpListen, LinkKeys, SettingArgs, check_strong_dir, load_with_flags,
+    read_keys, read_link_keys,
 };
 use crate::http::types::{encryption_label, multicast_summary};
 use crate::http::{Admin, BearerToken, Listeners, Namespaces, announce_replicas, router, serve};
 use crate::telemetry::logs;
 
-/// Time that watchers get to receive the final event at shutdown. A watcher that is reading needs
-/// far less.
-const WATCHER_DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+/// Time that clients get to receive their final event or response at shutdown. A client that is
+/// reading needs far less.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// Interval between scope checks, long enough for gateways that start with this agent to discover
 /// their routes.
 const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -38,9 +38,9 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Run a peer until SIGTERM or SIGINT.
 ///
 /// The peer joins the mesh through its seeds or by multicast, and retries the seeds indefinitely.
-/// On SIGTERM or SIGINT it leaves gracefully, waiting up to two seconds for another peer to confirm
-/// its last records. A second signal skips that wait. The exit code is not 0 if replicated values
-/// could not be saved to --replicated-dir.
+/// On SIGTERM or SIGINT it leaves gracefully: it hands over the leadership of strong mode, and
+/// waits up to two seconds for another peer to confirm its last records. A second signal skips that
+/// wait. The exit code is not 0 if replicated values could not be saved to --replicated-dir.
 ///
 /// Each option is also an environment variable (--log-format is WEFT_LOG_FORMAT) and a key in the
 /// configuration file. Flags override the environment, which overrides the file. Repeatable options
@@ -53,6 +53,7 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
   weft agent --bind 10.0.0.5:7946 --key-file /etc/weft/key --seed weft.internal:7946
   weft agent --replicated carts --replicated-dir /var/lib/weft
   weft agent --resp 127.0.0.1:6380
+  weft agent --name a --voters a,b,c --strong-dir /var/lib/weft/strong
   weft agent --config /etc/weft/weft.toml
 
 {EXIT_CODES_HELP}"
@@ -68,6 +69,7 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
     // then a signal still terminates the process immediately.
     let secrets = read_secrets(&config)?;
     let _snapshot_dir_lock = snapshot_dir::claim(&config)?;
+    check_strong_dir(&config)?;
     let _log = logs::start(&config.log.value, config.log_format.value)
         .map_err(|problem| Failure::new(CONFIG, problem))?;
     for warning in &config.warnings {
@@ -143,8 +145,8 @@ async fn run_peer(config: AgentConfig, secrets: Secrets) -> Result<ExitCode, Fai
             problem = supervise(&config, &mesh, &namespaces, resp.as_deref()) => Stop::Failed(problem),
         };
         let result = shut_down(stop, &mesh, resp.as_deref(), &namespaces, &mut signals).await;
-        // A watcher that has not read the last event by then sees the connection close.
-        let _ = tokio::time::timeout(WATCHER_DRAIN_TIMEOUT, admin.wait_for_watchers()).await;
+        // A client that has not read its response by then sees the connection close.
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, admin.drain()).await;
         result
     };
     tokio::select! {

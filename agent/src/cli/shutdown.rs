@@ -19,9 +19,9 @@ use crate::http::Namespaces;
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(3_250);
 /// How long the handover and saving together may delay the leave.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The mesh waits two seconds for another peer to confirm its last records, then announces its
-/// departure.
-const LEAVE_TIMEOUT: Duration = Duration::from_millis(2_250);
+/// The mesh takes up to a second to hand the Raft leadership over, waits two seconds for another
+/// peer to confirm its last records, then announces its departure.
+const LEAVE_TIMEOUT: Duration = Duration::from_millis(3_250);
 /// The whole shutdown ends before the SIGKILL that systemd and Docker send after ten seconds.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 

@@ -1,4 +1,4 @@
-//! Checks the seed files and the snapshot directory of a configuration, without starting an agent.
+//! Checks the seed files and the directories of a configuration, without starting an agent.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -9,7 +9,7 @@ use weft::SeedSpec;
 use super::error::ConfigError;
 use super::settings::AgentConfig;
 
-/// Checks that seed files are readable and valid, and that snapshots can be written.
+/// Checks that seed files are readable and valid, and that the directories can be written.
 ///
 /// Returns a warning for each seed file that is empty, which is normal before a cluster starts.
 pub(crate) fn check_paths(config: &AgentConfig) -> Result<Vec<String>, ConfigError> {
@@ -28,7 +28,21 @@ pub(crate) fn check_paths(config: &AgentConfig) -> Result<Vec<String>, ConfigErr
             problem: format!("cannot write snapshots to {}: {error}", directory.display()),
         })?;
     }
+    check_strong_dir(config)?;
     Ok(warnings)
+}
+
+/// Checks that the voter directory, if one is set, is writable or can be created.
+pub(crate) fn check_strong_dir(config: &AgentConfig) -> Result<(), ConfigError> {
+    let Some(directory) = &config.strong_dir.value else { return Ok(()) };
+    check_writable(directory).map_err(|error| ConfigError::BadValue {
+        origin: config.strong_dir.origin.clone(),
+        problem: format!(
+            "cannot write to the voter directory {}: {error}; choose a directory that the agent's \
+             user can write",
+            directory.display()
+        ),
+    })
 }
 
 /// Writes a temporary file in the directory, or in its nearest ancestor if it does not exist yet.

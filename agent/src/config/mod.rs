@@ -22,6 +22,7 @@ mod resp;
 mod schema;
 mod secret;
 mod settings;
+mod strong;
 mod suggest;
 mod validate;
 mod value;
@@ -31,7 +32,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-pub(crate) use self::check::check_paths;
+pub(crate) use self::check::{check_paths, check_strong_dir};
 pub(crate) use self::environment::misspelt_variables;
 pub(crate) use self::error::ConfigError;
 use self::layer::Layer;

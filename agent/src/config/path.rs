@@ -16,7 +16,7 @@ const PATH_BYTES_MAX: usize = 4096;
 pub(super) enum PathKind {
     File,
     SnapshotDirectory,
-    /// A file or socket whose setting was never resolved against the working directory.
+    /// A path whose setting was never resolved against the working directory.
     Plain,
 }
 

@@ -56,6 +56,8 @@ pub(super) const REPLICATED_DIR: Setting =
     Setting::new("replicated-dir", Text).with_alias("held-dir");
 pub(super) const REPLICATED_LIMIT: Setting =
     Setting::new("replicated-limit", Text).with_alias("held-limit");
+pub(super) const VOTERS: Setting = Setting::new("voters", List);
+pub(super) const STRONG_DIR: Setting = Setting::new("strong-dir", Text);
 pub(super) const GATEWAY: Setting = Setting::new("gateway", Text);
 pub(super) const LINK: Setting = Setting::new("link", List);
 pub(super) const CARRY: Setting = Setting::new("carry", List);
@@ -96,6 +98,10 @@ const SETTINGS: &[(Setting, Printer)] = &[
     }),
     (REPLICATED_LIMIT, |config| {
         print::text(&config.replicated_limit.map(|&bytes| value::format_size(bytes)))
+    }),
+    (VOTERS, |config| print::list(&config.voters)),
+    (STRONG_DIR, |config| {
+        print::optional(&config.strong_dir.map(|dir| dir.as_deref().map(Path::display)), "none")
     }),
     (GATEWAY, |config| print::optional(&config.gateway, "none")),
     (LINK, |config| print::list(&config.links)),
@@ -264,6 +270,19 @@ pub(crate) struct SettingArgs {
     #[arg(long, alias = "held-limit", value_name = "SIZE", help_heading = "Replication")]
     replicated_limit: Option<String>,
 
+    /// Peer names of the voters, including this peer; repeatable
+    ///
+    /// Set it with --strong-dir on one, three or five agents, such as a,b,c on each of a, b and c.
+    /// Other peers need neither. The list only creates the group; change the voters afterwards with
+    /// `weft strong`.
+    #[arg(long, value_name = "NAMES", help_heading = "Strong mode")]
+    voters: Vec<String>,
+    /// Directory for this voter's log and state [default: none]
+    ///
+    /// Use one directory per agent, on a local disk. Never copy it or restore it from a copy.
+    #[arg(long, value_name = "DIR", help_heading = "Strong mode")]
+    strong_dir: Option<String>,
+
     /// TCP address of the admin API, or off [default: 127.0.0.1:7980]
     #[arg(long, value_name = "IP:PORT", help_heading = "Admin")]
     http: Option<String>,
@@ -325,6 +344,8 @@ impl SettingArgs {
         layer.flag_list(REPLICATED, &self.replicated)?;
         layer.flag_text(REPLICATED_DIR, self.replicated_dir.as_ref());
         layer.flag_text(REPLICATED_LIMIT, self.replicated_limit.as_ref());
+        layer.flag_list(VOTERS, &self.voters)?;
+        layer.flag_text(STRONG_DIR, self.strong_dir.as_ref());
         layer.flag_text(HTTP, self.http.as_ref());
         layer.flag_text(HTTP_TOKEN_FILE, self.http_token_file.as_ref());
         layer.flag_switch(HTTP_INSECURE, self.http_insecure);
@@ -360,6 +381,9 @@ pub(crate) struct AgentConfig {
     pub(crate) replicated_dir: Sourced<Option<PathBuf>>,
     /// Size limit of each replicated namespace, in bytes.
     pub(crate) replicated_limit: Sourced<u64>,
+    /// Peer names of the first voters of strong mode. Empty unless this peer is a voter.
+    pub(crate) voters: Sourced<Vec<String>>,
+    pub(crate) strong_dir: Sourced<Option<PathBuf>>,
     /// Address on which to accept connections from other regions' gateways.
     pub(crate) gateway: Sourced<Option<SocketAddr>>,
     /// Linked regions, each with an optional gateway address, as in `us=gw.us.example:7990`.
@@ -412,6 +436,11 @@ impl AgentConfig {
                 REPLICATED_LIMIT_DEFAULT,
                 value::size,
             )?,
+            voters: resolver.list(VOTERS, value::voter)?,
+            strong_dir: resolver.text_or(STRONG_DIR, None, |path| match path {
+                "" => Err("the path is empty: name a directory".to_owned()),
+                path => resolver.path(STRONG_DIR, path.as_ref(), PathKind::Plain).map(Some),
+            })?,
             gateway: resolver.text_or(GATEWAY, None, |text| {
                 value::address(value::without_scheme(text, "tcp")).map(Some)
             })?,
@@ -462,6 +491,10 @@ impl AgentConfig {
             let interfaces = self.multicast_interfaces.value.clone();
             builder = builder.multicast(Multicast { group, interfaces });
         }
+        #[cfg(feature = "strong")]
+        if let Some(dir) = &self.strong_dir.value {
+            builder = builder.voters(self.voters.value.clone()).strong_dir(dir);
+        }
         builder
     }
 
@@ -506,7 +539,7 @@ impl AgentConfig {
     /// The name should be stable across restarts, because other peers track this peer's history by
     /// it. An ephemeral port allows no stable name, so this returns `None` and the mesh generates
     /// one.
-    fn peer_name(&self) -> Option<String> {
+    pub(super) fn peer_name(&self) -> Option<String> {
         if let Some(name) = &self.name.value {
             return Some(name.to_string());
         }
@@ -607,6 +640,8 @@ horizon = \"available\"                    # default
 replicated = []                          # default
 # replicated-dir: none                   # default
 replicated-limit = \"256MiB\"              # default
+voters = []                              # default
+# strong-dir: none                       # default
 # gateway: none                          # default
 link = []                                # default
 carry = []                               # default

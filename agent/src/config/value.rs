@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use weft::text::{excerpt, list, trim};
 use weft::{HorizonPolicy, Scope};
-use weft_proto::id::{Label, Namespace};
+use weft_proto::id::{Label, Namespace, PeerName};
 
 const MIB: u64 = 1 << 20;
 /// 1 MB to 1 TiB.
@@ -162,6 +162,11 @@ pub(super) fn horizon(text: &str) -> Result<HorizonPolicy, String> {
 
 pub(super) fn namespace(text: &str) -> Result<String, String> {
     Namespace::new(text).map(|name| name.to_string()).map_err(|error| error.to_string())
+}
+
+pub(super) fn voter(text: &str) -> Result<String, String> {
+    let name = PeerName::new(trim(text));
+    name.map(|name| name.to_string()).map_err(|error| format!("{error}; separate names by commas"))
 }
 
 pub(super) fn scope(text: &str) -> Result<String, String> {

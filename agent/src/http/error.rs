@@ -42,6 +42,11 @@ impl ApiError {
         self.published = Some(published);
         self
     }
+
+    pub(super) fn into_parts(self) -> (StatusCode, ErrorBody) {
+        let (error, published) = (abridge(&self.message).into_owned(), self.published);
+        (self.status, ErrorBody { error, published, code: None, unreachable: Vec::new() })
+    }
 }
 
 impl From<JsonRejection> for ApiError {
@@ -59,9 +64,8 @@ impl From<JsonRejection> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let body =
-            ErrorBody { error: abridge(&self.message).into_owned(), published: self.published };
-        (self.status, Json(body)).into_response()
+        let (status, body) = self.into_parts();
+        (status, Json(body)).into_response()
     }
 }
 

@@ -56,7 +56,7 @@ pub(super) struct AuthenticatedRequest {
 }
 
 /// Extends the timeout of one request. A handler sets it once it knows that the request waits for
-/// other regions.
+/// other regions or for the Raft group.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExtraTime(Arc<OnceLock<Duration>>);
 
@@ -69,6 +69,19 @@ impl ExtraTime {
 impl Guard {
     pub(super) fn new(token: Option<BearerToken>) -> Arc<Self> {
         Arc::new(Self { token, slots: Arc::new(Semaphore::new(AUTHENTICATED_REQUESTS_MAX)) })
+    }
+
+    /// Returns how many more authenticated requests can be in flight.
+    #[cfg(feature = "strong")]
+    pub(super) fn free_slots(&self) -> usize {
+        self.slots.available_permits()
+    }
+
+    /// Waits until no authenticated request is in flight. New ones get 503 meanwhile.
+    pub(super) async fn drain(&self) {
+        // The semaphore is never closed.
+        let permits = u32::try_from(AUTHENTICATED_REQUESTS_MAX).unwrap_or(u32::MAX);
+        drop(self.slots.acquire_many(permits).await);
     }
 
     /// Validates and authorises a request, then runs its handler under the request timeout.

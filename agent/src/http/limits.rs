@@ -18,13 +18,13 @@ pub(super) const AUTHENTICATED_REQUESTS_MAX: usize = 96;
 pub(super) const WATCHES_MAX: usize = 32;
 const _: () = assert!(WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 
-/// Maximum number of requests waiting for other regions; further requests get 503. Even together
-/// with watch streams, they cannot lock an operator out.
+/// Maximum number of requests waiting for locks or other regions; further requests get 503. Even
+/// together with watch streams, they cannot lock an operator out.
 pub(super) const WAITS_MAX: usize = 48;
 const _: () = assert!(WAITS_MAX + WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 
-/// The longest wait for other regions, in addition to [`REQUEST_TIMEOUT`]. Clients that need longer
-/// repeat the request.
+/// The longest wait for a lock or other regions, in addition to [`REQUEST_TIMEOUT`]. Clients that
+/// need longer repeat the request.
 pub(super) const WAIT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// Maximum size of the request line and headers. Fits the longest URI, the longest cursor and

@@ -52,6 +52,14 @@ pub(super) fn optional_key(
     (text.is_some() || hex.is_some()).then(|| key(name, text, hex)).transpose()
 }
 
+/// Returns `bytes` as text if they are valid UTF-8, and otherwise in hexadecimal.
+pub(super) fn text_or_hex(bytes: Vec<u8>) -> (Option<String>, Option<String>) {
+    match String::from_utf8(bytes) {
+        Ok(text) => (Some(text), None),
+        Err(error) => (None, Some(hex::encode(error.as_bytes()))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,6 +14,8 @@ pub(super) async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {
     let mut families = agent_families(admin.gates().iter().all(|gate| gate.open));
     families.extend(snapshot_families(&admin.namespaces.snapshots()));
     families.extend(admin.resp_status().iter().flat_map(resp_families));
+    #[cfg(feature = "strong")]
+    families.extend(admin.mesh.strong_metrics().iter().flat_map(super::strong::metrics::families));
     families.extend(admin.mesh.metrics().families());
     families.extend(process::families());
     ([(CONTENT_TYPE, prometheus::CONTENT_TYPE)], prometheus::render(&families))
@@ -180,9 +182,24 @@ mod tests {
         let mut families = agent_families(true);
         families.extend(snapshot_families(&[SnapshotStatus::default()]));
         families.extend(resp_families(&RespStatus::default()));
+        #[cfg(feature = "strong")]
+        families.extend(strong_families());
         families.extend(metrics.families());
         families.extend(process::families());
         families
+    }
+
+    /// Returns the families of a voter.
+    #[cfg(feature = "strong")]
+    fn strong_families() -> Vec<Family> {
+        let mesh = pollster::block_on(weft::Mesh::standalone("test").start()).expect("start");
+        let _client = mesh.strong_client();
+        weft_test_support::wait_until(
+            "the voter starts",
+            std::time::Duration::from_secs(20),
+            || mesh.strong_metrics().is_some_and(|metrics| metrics.voter.is_some()),
+        );
+        crate::http::routes::strong::metrics::families(&mesh.strong_metrics().expect("in use"))
     }
 
     #[test]
@@ -246,7 +263,8 @@ mod tests {
                 .iter()
                 .any(|kind| line.contains(&format!("` | {kind}")))
         };
-        let rows = REFERENCE.lines().filter(is_metric);
+        let is_built = |line: &&str| cfg!(feature = "strong") || !line.contains("`weft_strong_");
+        let rows = REFERENCE.lines().filter(is_metric).filter(is_built);
         let listed: BTreeSet<String> = rows.map(str::to_owned).collect();
         let missing: Vec<_> = exported.difference(&listed).collect();
         let unknown: Vec<_> = listed.difference(&exported).collect();

@@ -8,6 +8,8 @@ pub(super) mod operations;
 pub(super) mod records;
 mod regions;
 mod status;
+#[cfg(feature = "strong")]
+mod strong;
 mod values;
 mod watch;
 
@@ -26,7 +28,7 @@ use super::error::ApiError;
 use super::guard::{Access, not_found};
 use super::state::Admin;
 
-/// Returns every route. [`Access`] states whether it needs a bearer token.
+/// Returns the routes of every build. [`Access`] states whether one needs a bearer token.
 fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
     use Access::{Authenticated, PeerState, Public};
     vec![
@@ -57,11 +59,34 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
     ]
 }
 
+/// Returns the routes of strong mode.
+#[cfg(feature = "strong")]
+fn strong_routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
+    use Access::{Authenticated, PeerState};
+    use strong::{group, locks, values};
+    vec![
+        ("/v1/strong/values", Authenticated, get(values::get)),
+        ("/v1/strong/txn", Authenticated, post(values::txn)),
+        ("/v1/strong/sessions", Authenticated, post(values::open_session)),
+        ("/v1/strong/locks", Authenticated, get(locks::observe)),
+        ("/v1/strong/locks/acquire", Authenticated, post(locks::acquire)),
+        ("/v1/strong/locks/renew", Authenticated, post(locks::renew)),
+        ("/v1/strong/locks/wait", Authenticated, post(locks::wait)),
+        ("/v1/strong/locks/release", Authenticated, post(locks::release)),
+        ("/v1/strong/status", PeerState, get(group::status)),
+        ("/v1/strong/voters", Authenticated, post(group::change_voters)),
+        ("/v1/strong/backup", Authenticated, get(group::backup)),
+    ]
+}
+
 /// Builds the router, with the guard in front of every route.
 pub(crate) fn router(admin: Admin) -> Router {
     let mut router = Router::new();
     let mut access_by_path = BTreeMap::new();
-    for (path, access, handlers) in routes() {
+    let routes = routes();
+    #[cfg(feature = "strong")]
+    let routes = routes.into_iter().chain(strong_routes());
+    for (path, access, handlers) in routes {
         let previous = access_by_path.insert(path, access);
         assert!(previous.is_none(), "{path} is listed twice in the route table");
         router = router.route(path, handlers);

@@ -50,7 +50,8 @@ pub(in crate::http) async fn reserve_wait<'a>(
     extra_time.extend(timeout);
     let full = |_| {
         ApiError::unavailable(format!(
-            "too many requests are waiting for other regions (limit {WAITS_MAX}); retry later"
+            "too many requests are waiting for locks or other regions (limit {WAITS_MAX}); \
+             retry later"
         ))
     };
     admin.waits.try_acquire().map_err(full)

@@ -21,6 +21,10 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
         )
     });
     status.warnings.extend(mismatched.chain(admin.namespaces.warnings()));
+    #[cfg(feature = "strong")]
+    if let Some(problem) = admin.mesh.strong_metrics().and_then(|metrics| metrics.voter?.problem) {
+        status.warnings.push(format!("this peer's voter: {problem}"));
+    }
     status.snapshots = admin.namespaces.snapshots();
     status.resp = admin.resp_status();
     Json(StatusDocument { gateway: admin.gateway_addr(), ..status })

@@ -22,7 +22,7 @@ use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::guard::AuthenticatedRequest;
 use crate::http::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, WATCH_CHUNK_BYTES};
-use crate::http::params;
+use crate::http::params::{self, text_or_hex};
 use crate::http::replicas::find_replica;
 use crate::http::state::Admin;
 use crate::http::stream::{ChunkBody, ChunkSource};
@@ -72,14 +72,6 @@ fn check_served(admin: &Admin, namespace: &str) -> Result<(), ApiError> {
         )
     };
     Err(ApiError::new(StatusCode::NOT_FOUND, message))
-}
-
-/// Returns `bytes` as text if they are valid UTF-8, and otherwise in hexadecimal.
-fn text_or_hex(bytes: Vec<u8>) -> (Option<String>, Option<String>) {
-    match String::from_utf8(bytes) {
-        Ok(text) => (Some(text), None),
-        Err(error) => (None, Some(hex::encode(error.as_bytes()))),
-    }
 }
 
 #[derive(Debug, Deserialize)]

@@ -22,6 +22,9 @@ pub(crate) struct Admin {
     pub(super) mesh: Mesh,
     pub(super) watches: Arc<Semaphore>,
     pub(super) waits: Arc<Semaphore>,
+    /// Admits one backup at a time, because each holds the group's whole state in memory.
+    #[cfg(feature = "strong")]
+    pub(super) backups: Arc<Semaphore>,
     pub(super) namespaces: Namespaces,
     /// Whether a service embeds this interface, as opposed to an agent.
     pub(super) is_embedded: bool,
@@ -42,6 +45,8 @@ impl Admin {
             mesh,
             watches,
             waits,
+            #[cfg(feature = "strong")]
+            backups: Arc::new(Semaphore::new(1)),
             namespaces,
             is_embedded: false,
             gateway,
@@ -91,12 +96,13 @@ impl Admin {
         &self.mesh
     }
 
-    /// Waits until every watch stream has ended. After the peer leaves the mesh, this lets the
-    /// streams deliver their final event.
-    pub(crate) async fn wait_for_watchers(&self) {
+    /// Waits until every watch stream and authenticated request has ended. After the peer leaves
+    /// the mesh, this lets streams deliver their final event and strong calls their outcome.
+    pub(crate) async fn drain(&self) {
         // Each stream holds one permit, and the semaphore is never closed.
         let permits = u32::try_from(WATCHES_MAX).unwrap_or(u32::MAX);
         drop(self.watches.acquire_many(permits).await);
+        self.guard.drain().await;
     }
 
     /// Returns the readiness checks that must pass before this peer receives traffic.

@@ -58,7 +58,7 @@ impl Server {
                     let _ = stopped.await;
                     mesh.leave().await;
                     // Streams write their last line before the connections are closed.
-                    let ended = tokio::time::timeout(TIMEOUT, admin.wait_for_watchers());
+                    let ended = tokio::time::timeout(TIMEOUT, admin.drain());
                     ended.await.expect("watch streams should end");
                 };
                 tokio::select! {

@@ -13,6 +13,8 @@ mod regions;
 mod resp;
 mod schema;
 mod status;
+#[cfg(feature = "strong")]
+pub(crate) mod strong;
 mod values;
 mod watch;
 

@@ -12,4 +12,10 @@ pub(crate) struct ErrorBody {
     /// The number of keys that were published before the request failed.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub(crate) published: Option<usize>,
+    /// The machine-readable cause, on the `/v1/strong` routes.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub(crate) code: Option<String>,
+    /// The voters that did not answer this agent.
+    #[serde(skip_serializing_if = "Vec::is_empty", default)]
+    pub(crate) unreachable: Vec<String>,
 }

@@ -27,6 +27,8 @@ mod shutdown;
 mod single_flight;
 mod snapshots;
 mod startup_errors;
+#[cfg(feature = "strong")]
+mod strong;
 mod thread_limit;
 mod value_drop;
 mod wakers;
