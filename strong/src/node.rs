@@ -159,7 +159,7 @@ impl<P: Copy + Ord> Node<P> {
     pub fn finish(&mut self) {
         loop {
             self.client.advance(&mut self.cx);
-            self.route_messages();
+            let has_local = self.route_messages();
             if let Some(voter) = &mut self.voter {
                 voter.advance(&mut self.cx);
                 if let Some(news) = voter.announcement_unlike(self.announced.as_ref()) {
@@ -168,7 +168,7 @@ impl<P: Copy + Ord> Node<P> {
                     links.into_iter().for_each(|link| self.announce_to(link));
                 }
             }
-            if !self.route_messages() {
+            if !self.route_messages() && !has_local {
                 return self.collect_outputs();
             }
         }

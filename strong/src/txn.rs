@@ -157,6 +157,16 @@ impl Txn {
     ///
     /// Returns [`Error::Invalid`] with the limit that is exceeded.
     pub fn validate(&self) -> Result<(), Error> {
+        self.checked_size().map(drop)
+    }
+
+    /// Returns the most bytes that the transaction and its results can have together.
+    pub(crate) fn traffic_max(&self) -> Result<usize, Error> {
+        let has_results = self.then.iter().chain(&self.otherwise).any(Op::is_read);
+        Ok(self.checked_size()? + if has_results { TXN_BYTES_MAX } else { 0 })
+    }
+
+    fn checked_size(&self) -> Result<usize, Error> {
         let count = self.when.len().max(self.then.len()).max(self.otherwise.len());
         if count > TXN_OPS_MAX {
             return Err(Error::Invalid(format!(
@@ -171,7 +181,7 @@ impl Txn {
         });
         let operated = self.then.iter().chain(&self.otherwise).map(Op::checked_size);
         match compared.chain(operated).sum::<Result<usize, Error>>()? {
-            ..=TXN_BYTES_MAX => Ok(()),
+            bytes @ ..=TXN_BYTES_MAX => Ok(bytes),
             bytes => Err(Error::Invalid(format!(
                 "the request has {bytes} bytes of keys and values, and the limit is \
                  {TXN_BYTES_MAX}; store large data elsewhere and write a reference to it"

@@ -20,6 +20,9 @@ use crate::transfer::{Received, Receiver};
 
 /// The pause after a refusal, which is usually followed by the announcement of another leader.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The most bytes of transactions in flight and of the results that they can have. More could
+/// overflow a channel, whose reset would cause all of them to be sent again.
+const TRAFFIC_BYTES_MAX: usize = 64 << 20;
 /// How often the voters are probed while a call is slow.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// A query that waits for a change counts as slow only this close to its timeout, which leaves the
@@ -59,6 +62,8 @@ pub(super) struct Finished {
 struct Call {
     caller: Caller,
     work: Work,
+    /// The share of [`TRAFFIC_BYTES_MAX`] that an attempt takes.
+    bytes: usize,
     slow_at: Duration,
     deadline: Duration,
     /// The position in this peer's session.
@@ -86,7 +91,9 @@ pub(super) struct Calls {
     session: Session,
     /// The commands that wait for a position, by urgency and number. Locks go first.
     unsequenced: BTreeSet<(bool, u64)>,
-    unsent: BTreeSet<u64>,
+    /// The calls that can be sent, by whether they count as traffic and by number.
+    unsent: BTreeSet<(bool, u64)>,
+    traffic: usize,
     /// The call of each attempt. All were sent to `target`.
     attempts: BTreeMap<u64, u64>,
     target: Option<Leader>,
@@ -114,32 +121,40 @@ impl Calls {
             }
             work => work,
         };
-        let (slow_at, validity) = match &work {
+        let slow_at = match &work {
             Work::Request(Request::Query(Query::Grant(_) | Query::Lock { after: Some(_), .. })) => {
-                (deadline.saturating_sub(WAIT_PROBED_LAST), Ok(()))
+                deadline.saturating_sub(WAIT_PROBED_LAST)
             }
-            Work::Request(Request::Query(Query::Txn(txn))) => (cx.now, txn.validate()),
-            Work::Request(Request::Command(command) | Request::CommandAt(_, command)) => {
-                (cx.now, command.validate())
-            }
-            _ => (cx.now, Ok(())),
+            _ => cx.now,
         };
+        let validity = match &work {
+            Work::Request(Request::Query(Query::Txn(txn))) => txn.traffic_max(),
+            Work::Request(Request::Command(command) | Request::CommandAt(_, command)) => {
+                match command {
+                    Command::Txn(txn) => txn.traffic_max(),
+                    command => command.validate().map(|()| 0),
+                }
+            }
+            _ => Ok(0),
+        };
+        let bytes = *validity.as_ref().unwrap_or(&0);
         let is_full = self.calls.len() >= CALLS_MAX && matches!(caller, Caller::Host(_));
         if self.calls.is_empty() {
             self.probe_at = cx.now + PROBE_INTERVAL;
         }
         let (slow_at, backup) = (slow_at + PROBE_INTERVAL, Receiver::default());
         let (position, attempt, is_in_doubt) = (None, None, false);
-        let call = Call { caller, work, slow_at, deadline, position, attempt, is_in_doubt, backup };
+        let call =
+            Call { caller, work, bytes, slow_at, deadline, position, attempt, is_in_doubt, backup };
         self.calls.insert(number, call);
         self.deadlines.insert((deadline, number));
         match validity {
             Err(error) => self.finish(number, Err(error), cx),
-            Ok(()) if is_full => {
+            Ok(_) if is_full => {
                 let text = format!("this peer has {CALLS_MAX} unfinished calls; await some first");
                 self.finish(number, Err(Error::Full(text)), cx);
             }
-            Ok(()) => self.enqueue(number),
+            Ok(_) => self.enqueue(number),
         }
         number
     }
@@ -176,7 +191,8 @@ impl Calls {
         let Some((number, call)) = self.call_of(attempt) else { return };
         call.attempt = None;
         call.is_in_doubt |= outcome == Outcome::Unknown;
-        let (is_in_doubt, position) = (call.is_in_doubt, call.position);
+        let (is_in_doubt, position, bytes) = (call.is_in_doubt, call.position, call.bytes);
+        self.traffic -= bytes;
         self.attempts.remove(&attempt.1);
         match outcome {
             Outcome::Done(Err(Error::SessionExpired)) => {
@@ -243,7 +259,12 @@ impl Calls {
         if let Some(leader) = leader.filter(|_| self.retry_at.is_none()) {
             self.target = Some(leader);
             self.assign_positions(cx);
-            take(&mut self.unsent).into_iter().for_each(|number| self.send(number, leader, cx));
+            while let Some(&(is_traffic, number)) = self.unsent.first()
+                && (!is_traffic || self.traffic < TRAFFIC_BYTES_MAX)
+            {
+                self.unsent.pop_first();
+                self.send(number, leader, cx);
+            }
         }
     }
 
@@ -265,13 +286,13 @@ impl Calls {
         if is_command && call.position.is_none() {
             self.unsequenced.insert((matches!(call.caller, Caller::Host(_)), number));
         } else {
-            self.unsent.insert(number);
+            self.unsent.insert((call.bytes > 0, number));
         }
     }
 
     fn abandon_target(&mut self, cx: &mut Context) {
         let Some(Leader { link, group, .. }) = self.target.take() else { return };
-        self.retry_at = None;
+        (self.retry_at, self.traffic) = (None, 0);
         for (attempt, number) in take(&mut self.attempts) {
             cx.send_to_voter(link, group, ToVoter::Cancel(attempt));
             self.calls.entry(number).and_modify(|it| (it.attempt, it.is_in_doubt) = (None, true));
@@ -295,7 +316,7 @@ impl Calls {
             awaited.insert(*next_seq);
             let position = Position { session, seq: *next_seq, floor: *next_seq };
             self.calls.entry(number).and_modify(|call| call.position = Some(position));
-            self.unsent.insert(number);
+            self.unsent.insert((self.calls[&number].bytes > 0, number));
             *next_seq += 1;
         }
     }
@@ -326,6 +347,7 @@ impl Calls {
         self.last_number += 1;
         call.attempt = Some(self.last_number);
         self.attempts.insert(self.last_number, number);
+        self.traffic += call.bytes;
         cx.send_to_voter(leader.link, leader.group, ToVoter::Attempt(self.last_number, attempt));
     }
 
@@ -333,9 +355,10 @@ impl Calls {
         let call = self.calls.remove(&number)?;
         self.deadlines.remove(&(call.deadline, number));
         self.unsequenced.remove(&(matches!(call.caller, Caller::Host(_)), number));
-        self.unsent.remove(&number);
+        self.unsent.remove(&(call.bytes > 0, number));
         if let (Some(attempt), Some(Leader { link, group, .. })) = (call.attempt, self.target) {
             self.attempts.remove(&attempt);
+            self.traffic -= call.bytes;
             cx.send_to_voter(link, group, ToVoter::Cancel(attempt));
         }
         if let Some(position) = call.position.filter(|it| self.session.id == Some(it.session)) {

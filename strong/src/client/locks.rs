@@ -13,9 +13,11 @@ use crate::bugs::Bug;
 use crate::context::Context;
 use crate::error::{Error, Outage};
 use crate::event::{CallId, LockEvent, Output};
-use crate::limits::{CALL_TIMEOUT, LOCK_REQUESTS_MAX, trusted_part};
+use crate::limits::{CALL_TIMEOUT, LOCK_REQUESTS_MAX, SESSION_IDLE_MAX, trusted_part};
 use crate::request::{Command, LockSpec, LockState, Owner, Position, Query, Reply, Request};
 
+/// Renewals also keep the session open, since a full group could not open another.
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(SESSION_IDLE_MAX.as_secs() / 2);
 /// The pause before a failed renewal is repeated.
 const RENEWAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long one query waits for the grant. The next renewal starts another.
@@ -170,7 +172,8 @@ impl Locks {
             return self.lapse(id, hold, calls, cx);
         };
         hold.until = Some(until);
-        hold.wake_at = sent_at.map(|sent_at| sent_at + ttl / 3).or(hold.wake_at);
+        hold.wake_at =
+            sent_at.map(|sent_at| sent_at + (ttl / 3).min(RENEWAL_INTERVAL_MAX)).or(hold.wake_at);
         if let LockState::Held(token) = state {
             hold.token = Some(token);
         }

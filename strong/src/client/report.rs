@@ -48,6 +48,14 @@ pub(super) fn status(discovery: &Discovery, asked_at: Duration, cx: &Context) ->
     let is_healthy = is_available && faults.is_empty() && !is_changing && !is_troubled;
 
     problems.extend(faults);
+    let is_outgrown = |it: &&&Announcement| it.voters.len() == 1 && membership.voters.len() > 1;
+    problems.extend(answers.iter().filter(is_member).filter(is_outgrown).map(|it| {
+        format!(
+            "voter {} lists only itself, so without its directory it could create a second \
+             group; restart it with all voters in --voters",
+            it.member.name
+        )
+    }));
     problems.extend(foreign.iter().filter(|it| it.role != Role::Stopped).map(|it| {
         format!(
             "voter {} belongs to another group; a mesh must have one, so restart the voters of the \

@@ -18,7 +18,7 @@ use crate::transfer::{Received, Receiver};
 
 const TICK: Duration = Duration::from_millis(100);
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
-/// The log is kept this much longer while a snapshot is sent, so that its receiver can continue.
+/// The log is kept this much longer after a snapshot is sent, so that its receiver can continue.
 const RETAINED_FACTOR_IN_TRANSFER: usize = 8;
 
 pub(super) struct Replica {
@@ -36,6 +36,8 @@ pub(super) struct Replica {
     offered: Option<State>,
     /// The disk ticket of the last snapshot.
     install_ticket: u64,
+    /// The disk ticket of the commit index that covers the current members.
+    membership_ticket: u64,
     pub(super) snapshots_installed: u64,
     /// Whether the first election may take place.
     is_active: bool,
@@ -70,6 +72,7 @@ impl Replica {
             incoming: (Link::LOCAL, Receiver::default()),
             offered: None,
             install_ticket: 0,
+            membership_ticket: 0,
             snapshots_installed: 0,
             is_active: false,
             is_stalled: false,
@@ -123,6 +126,9 @@ impl Replica {
     }
 
     pub(super) fn handle_disconnected(&mut self, link: Link) {
+        if self.incoming.0 == link {
+            self.incoming.1 = Receiver::default();
+        }
         self.leader.iter_mut().for_each(|leader| leader.handle_disconnected(link));
     }
 
@@ -195,6 +201,9 @@ impl Replica {
         loop {
             if let Some(leader) = self.leader.as_mut().filter(|_| !self.is_stalled) {
                 leader.advance(&mut self.consensus, &mut self.state, cx);
+                if self.membership_ticket <= disk.completed {
+                    leader.change_members(&mut self.consensus, &self.state, cx);
+                }
             }
             let Some(progress) = self.consensus.poll(disk, cx) else { break };
             self.handle_progress(progress, disk, cx)?;
@@ -223,7 +232,12 @@ impl Replica {
             cx.emit(Output::Info(format!("this voter is installing a snapshot at index {index}")));
         }
         progress.committed.iter().try_for_each(|entry| self.apply(entry, cx))?;
-        let is_sending = self.leader.as_ref().is_some_and(Leader::is_sending_snapshot);
+        if progress.committed.iter().any(|entry| entry.is_membership) {
+            // After a restart, this voter must not wait for the vote of one that was removed.
+            disk.next_mut().hard_state = Some(self.consensus.hard_state());
+            self.membership_ticket = disk.ticket();
+        }
+        let is_sending = self.leader.as_ref().is_some_and(|it| it.has_recent_snapshot(cx.now));
         // raft-rs counts a snapshot as applied only once it is durable.
         if self.install_ticket <= disk.completed {
             let factor = if is_sending { RETAINED_FACTOR_IN_TRANSFER } else { 1 };

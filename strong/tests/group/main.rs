@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use weft_strong::limits::CALL_TIMEOUT;
 use weft_strong::{
-    Command, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Op, Output, Reply, Request, Role, Row,
-    Status, Txn, VoterChange,
+    Command, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Op, Output, Query, Reply, Request,
+    Role, Row, Status, Txn, VoterChange,
 };
 
 use self::cluster::{CLIENT, Cluster, key};
@@ -200,4 +200,38 @@ fn backup_has_all_values() {
         _ => None,
     });
     assert_eq!(backup.rows.iter().filter(|row| matches!(row, Row::Value(..))).count(), 40);
+}
+
+#[test]
+fn finished_removal_survives_a_restart() {
+    let mut cluster = Cluster::new("ab");
+    let kept = cluster.leader();
+    let removed = if kept == 'a' { 'b' } else { 'a' };
+    cluster.call(Request::Change(VoterChange::Remove(removed.into()))).unwrap();
+    cluster.kill('a');
+    cluster.kill('b');
+    cluster.start(kept, "ab");
+    assert_eq!(voters(&cluster.wait_for(|status| status.is_healthy)), kept.to_string());
+}
+
+#[test]
+fn voter_that_lists_only_itself_in_a_larger_group_is_reported() {
+    let mut cluster = Cluster::new("a");
+    cluster.start('b', "ab");
+    cluster.run_for(Duration::from_secs(1));
+    cluster.call(Request::Change(VoterChange::Add("b".into()))).unwrap();
+    let status = cluster.wait_for(|status| status.is_healthy);
+    assert!(status.problems[0].starts_with("voter a lists only itself"), "{status:?}");
+}
+
+#[test]
+fn reads_in_flight_are_limited_by_the_size_that_their_results_can_have() {
+    let mut cluster = Cluster::new("a");
+    let read = Txn { then: vec![Op::Get(key("a"))], ..Txn::default() };
+    for id in 1_000..2_000 {
+        cluster.node(CLIENT).call(id, Request::Query(Query::Txn(read.clone())), CALL_TIMEOUT);
+    }
+    cluster.expect(|output| matches!(output, Output::Reply(1_000, Ok(_))).then_some(()));
+    assert_eq!(cluster.outputs.len(), 127);
+    cluster.expect(|output| matches!(output, Output::Reply(1_999, Ok(_))).then_some(()));
 }

@@ -271,6 +271,9 @@ impl Consensus {
         let mut messages = ready.take_persisted_messages();
         if self.term_ticket <= durable {
             progress.add(ready.take_messages());
+            // These promise only the term, and reads would otherwise wait for the follower's disk.
+            let is_heartbeat = |it: &mut Message| it.msg_type == MessageType::MsgHeartbeatResponse;
+            progress.add(messages.extract_if(.., is_heartbeat).collect());
         } else {
             messages.append(&mut ready.take_messages());
         }

@@ -18,6 +18,8 @@ use crate::txn::Key;
 
 /// A reader that owes an acknowledgement for this long is not renewed, so it cannot keep writes slow.
 const LAG_MAX: Duration = Duration::from_millis(200);
+/// How long such a reader gets no lease.
+const LAG_PENALTY: Duration = Duration::from_secs(5);
 /// After this time without readers, the log records that the next leader need not wait for any.
 const UNUSED_AFTER: Duration = Duration::from_secs(60);
 /// The most keys in one invalidation: about a megabyte.
@@ -46,6 +48,8 @@ pub(super) struct Leases {
     term: u64,
     readers: BTreeMap<Link, Reader>,
     registrations: u64,
+    /// Until when each slow reader is refused.
+    refused: BTreeMap<Link, Duration>,
     /// When the leases of all earlier leaders have ended, unless that time has passed.
     inherited_until: Option<Duration>,
     requested_at: Option<Duration>,
@@ -62,6 +66,7 @@ impl Leases {
             term,
             readers: BTreeMap::new(),
             registrations: 0,
+            refused: BTreeMap::new(),
             inherited_until: Some(now + LEASE_DURATION),
             requested_at: None,
             elected_at: now,
@@ -96,7 +101,9 @@ impl Leases {
         self.expire(cx.now);
         let is_recorded = meta.has_leases && meta.index >= self.change_index;
         let is_full = self.readers.len() >= LEASED_READERS_MAX && !self.readers.contains_key(&link);
-        if !is_recorded || is_full || namespaces.len() > LEASED_NAMESPACES_MAX {
+        self.refused.retain(|_, until| cx.now < *until);
+        let is_refused = is_full || self.refused.contains_key(&link);
+        if !is_recorded || is_refused || namespaces.len() > LEASED_NAMESPACES_MAX {
             return;
         }
         let reader = self.readers.entry(link).or_insert_with(|| {
@@ -108,6 +115,8 @@ impl Leases {
             (reader.namespaces, reader.ends_at) = (namespaces, cx.now + LEASE_DURATION);
             reader.flush(link, cx);
             cx.send_to_client(link, ToClient::Grant(ticket, (self.term, reader.registration)));
+        } else {
+            self.refused.insert(link, cx.now + LAG_PENALTY);
         }
     }
 
@@ -131,8 +140,11 @@ impl Leases {
         }
     }
 
-    pub(super) fn handle_ack(&mut self, from: Link, index: u64) {
+    pub(super) fn handle_ack(&mut self, from: Link, index: u64, now: Duration) {
         if let Some(Reader { owed, .. }) = self.readers.get_mut(&from) {
+            if owed.front().is_some_and(|oldest| now >= oldest.since + LAG_MAX) {
+                self.refused.insert(from, now + LAG_PENALTY);
+            }
             owed.drain(..owed.partition_point(|it| it.index <= index));
         }
     }

@@ -137,6 +137,11 @@ impl Members {
             VoterChange::Remove(old) => (Some(old), None),
             VoterChange::Replace(old, new) => (Some(old), Some(new)),
         };
+        let leaving = old.and_then(|old| members.voter_named(old));
+        let has_new = new.is_none_or(|new| members.voter_named(new).is_some());
+        if has_new && leaving.is_none() && (old.is_none() || request.is_started) {
+            return Ok(Step::Done);
+        }
         if let Some(Learner { member, .. }) = &members.learner {
             return match new {
                 None if old == Some(&member.name)
@@ -152,11 +157,6 @@ impl Members {
             return Err(
                 "a voter that restarts with an empty directory is replaced automatically".into()
             );
-        }
-        let leaving = old.and_then(|old| members.voter_named(old));
-        let has_new = new.is_none_or(|new| members.voter_named(new).is_some());
-        if has_new && leaving.is_none() && (old.is_none() || request.is_started) {
-            return Ok(Step::Done);
         }
         if let Some(old) = old.filter(|_| leaving.is_none()) {
             let names: Vec<_> = members.voters.iter().map(|voter| &*voter.name).collect();

@@ -91,8 +91,8 @@ impl Leader {
         others.filter(|&id| self.members.is_live(id, now)).max_by_key(|&id| consensus.matched(id))
     }
 
-    pub(super) fn is_sending_snapshot(&self) -> bool {
-        self.transfers.has_snapshots()
+    pub(super) fn has_recent_snapshot(&self, now: Duration) -> bool {
+        self.transfers.is_catching_up(now)
     }
 
     pub(super) fn send_snapshot(
@@ -106,6 +106,9 @@ impl Leader {
     }
 
     pub(super) fn handle_disconnected(&mut self, link: Link) {
+        for reads in self.rounds.iter_mut().map(|round| &mut round.reads).chain([&mut self.reads]) {
+            reads.retain(|read| !matches!(read, Read::Query((from, _), _) if *from == link));
+        }
         self.parked.remove_link(link);
         self.members.cancel(|caller| caller.0 == link);
     }
@@ -128,7 +131,7 @@ impl Leader {
             ToVoter::Lease(ticket, namespaces) if self.backlog() < BACKLOG_MAX => {
                 self.reads.push(Read::Lease(from, ticket, namespaces));
             }
-            ToVoter::Invalidated(index) => self.leases.handle_ack(from, index),
+            ToVoter::Invalidated(index) => self.leases.handle_ack(from, index, cx.now),
             ToVoter::EndLease => self.leases.end(from),
             ToVoter::SnapshotReceived(id) => self.transfers.continue_snapshot(id, consensus, cx),
             _ => {}
@@ -173,11 +176,22 @@ impl Leader {
             }
             let change = self.leases.poll_change(state.meta(), cx.now);
             self.proposals.extend(change.map(|change| (None, change)));
-            self.members.advance(consensus, state.meta(), cx);
         }
         self.propose(consensus, cx);
         self.transfers.expire(consensus, cx);
         self.leases.release(state.meta(), cx);
+    }
+
+    /// Takes the next step of a change of the voters. The current membership must be durable.
+    pub(super) fn change_members(
+        &mut self,
+        consensus: &mut Consensus,
+        state: &State,
+        cx: &mut Context,
+    ) {
+        if state.meta().term == self.term {
+            self.members.advance(consensus, state.meta(), cx);
+        }
     }
 
     /// Returns when [`advance`](Self::advance) has work that cannot wait for the next tick.

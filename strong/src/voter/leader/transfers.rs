@@ -13,6 +13,8 @@ use crate::voter::consensus::Consensus;
 
 /// A transfer fails if a chunk is not acknowledged within this time.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that a member has to install a snapshot and to catch up from the log.
+const CATCH_UP_TIME: Duration = Duration::from_secs(60);
 /// Each backup keeps the values that it has yet to send in memory.
 const BACKUPS_MAX: usize = 4;
 
@@ -22,15 +24,18 @@ pub(super) struct Transfers {
     /// Each transfer has the time of its last chunk.
     snapshots: BTreeMap<u64, (Link, Sender, Duration)>,
     backups: BTreeMap<(Link, u64), (Sender, Duration)>,
+    catch_up_until: Duration,
 }
 
 impl Transfers {
-    pub(super) const fn new(group: u64, chunk_bytes: usize) -> Self {
-        Self { group, chunk_bytes, snapshots: BTreeMap::new(), backups: BTreeMap::new() }
+    pub(super) fn new(group: u64, chunk_bytes: usize) -> Self {
+        let (snapshots, backups) = (BTreeMap::new(), BTreeMap::new());
+        Self { group, chunk_bytes, snapshots, backups, catch_up_until: Duration::ZERO }
     }
 
-    pub(super) fn has_snapshots(&self) -> bool {
-        !self.snapshots.is_empty()
+    /// Returns whether a member may still need the entries that follow a recent snapshot.
+    pub(super) fn is_catching_up(&self, now: Duration) -> bool {
+        now < self.catch_up_until
     }
 
     pub(super) fn start_snapshot(
@@ -55,7 +60,7 @@ impl Transfers {
     ) {
         let Some((link, sender, sent_at)) = self.snapshots.get_mut(&to) else { return };
         if let Some(chunk) = sender.next_chunk(self.chunk_bytes) {
-            *sent_at = cx.now;
+            (*sent_at, self.catch_up_until) = (cx.now, cx.now + CATCH_UP_TIME);
             let (from, term) = (consensus.id(), consensus.term());
             cx.send_to_voter(*link, self.group, ToVoter::Snapshot { from, to, term, chunk });
         } else {
