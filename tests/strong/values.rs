@@ -189,8 +189,10 @@ fn queue_of_a_stalled_service_is_limited() {
         assert!(change.poll_unpin(&mut Context::from_waker(&waker)).is_pending());
         drop(guard);
         blocks.0.wait();
-        let queued: Vec<_> = (0..CALLS_MAX).map(|_| query(None)).collect();
+        let mut queued: Vec<_> = (0..CALLS_MAX).map(|_| query(None)).collect();
         let excess = query(None).now_or_never();
+        // A full queue still accepts cancellations.
+        queued.truncate(10);
         blocks.0.wait();
         assert!(matches!(excess, Some(Err(Error::Full(_)))), "{excess:?}");
         for call in queued {
