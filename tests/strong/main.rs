@@ -1,5 +1,5 @@
-//! Strong mode through the library's public API, in a standalone mesh and with real voters on
-//! loopback.
+//! Strong mode through the library's public API, in a standalone mesh, with real voters on
+//! loopback and in virtual time.
 
 mod cluster;
 mod elections;
@@ -8,3 +8,4 @@ mod lifecycle;
 mod locks;
 mod outages;
 mod values;
+mod virtual_time;
