@@ -24,6 +24,11 @@ use crate::http::types::HealthDocument;
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct CheckArgs {
+    /// Also require a healthy strong group: every voter works and is up to date, so that one can be
+    /// restarted
+    #[cfg(feature = "strong")]
+    #[arg(long)]
+    strong: bool,
     #[command(flatten)]
     client: ClientArgs,
     #[command(flatten)]
@@ -31,7 +36,11 @@ pub(super) struct CheckArgs {
 }
 
 pub(super) fn run(args: &CheckArgs) -> Result<ExitCode, Failure> {
-    let response = Client::new(&args.client, args.timeout.timeout)?.get_any("/readyz")?;
+    let client = Client::new(&args.client, args.timeout.timeout)?;
+    let response = client.get_any("/readyz")?;
+    #[cfg(feature = "strong")]
+    let response =
+        if args.strong { super::strong::status::add_gate(&client, response)? } else { response };
     let ok = response.read::<HealthDocument>()?.ok;
     response.print(args.client.output, render)?;
     Ok(if ok { ExitCode::SUCCESS } else { exit::code(NEGATIVE) })

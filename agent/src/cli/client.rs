@@ -1,5 +1,6 @@
 //! Blocking HTTP client for the admin API, and the flags shared by all client commands.
 
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -159,11 +160,23 @@ impl ApiResponse {
     }
 }
 
-/// An HTTP client for one agent.
+/// The reason why a `POST` has no response.
+#[derive(Debug)]
+pub(super) enum PostError {
+    /// The request never left this process.
+    NotSent(Failure),
+    /// The agent may have received the request.
+    MaybeSent(Failure),
+}
+
+/// An HTTP client for one agent. Clones share their connections.
+#[derive(Clone)]
 pub(super) struct Client {
     http: Agent,
     base: String,
     token: Option<BearerToken>,
+    /// Overrides the timeout that the client was created with.
+    timeout: Option<Duration>,
 }
 
 impl Client {
@@ -192,10 +205,20 @@ impl Client {
             let connector = UnixConnector.chain(TcpConnector::default());
             Agent::with_parts(config, connector, DefaultResolver::default())
         };
-        Ok(Self { http, base: args.agent.clone(), token })
+        Ok(Self { http, base: args.agent.clone(), token, timeout: None })
     }
 
-    fn authorised<B>(&self, request: RequestBuilder<B>) -> RequestBuilder<B> {
+    /// Returns a clone whose requests must complete within `timeout`.
+    #[cfg(feature = "strong")]
+    pub(super) fn with_timeout(&self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self.clone() }
+    }
+
+    /// Adds the timeout and the bearer token to a request.
+    fn prepare<B>(&self, mut request: RequestBuilder<B>) -> RequestBuilder<B> {
+        if self.timeout.is_some() {
+            request = request.config().timeout_global(self.timeout).build();
+        }
         match &self.token {
             Some(token) => request.header("authorization", format!("Bearer {}", token.text())),
             None => request,
@@ -209,23 +232,37 @@ impl Client {
 
     /// Like [`get`](Self::get), but also returns error responses.
     pub(super) fn get_any(&self, target: &str) -> Result<ApiResponse, Failure> {
-        self.read_response(self.authorised(self.http.get(self.url(target)?)).call())
+        self.read_response(self.prepare(self.http.get(self.url(target)?)).call())
     }
 
     pub(super) fn post(&self, path: &str, body: &impl Serialize) -> Result<ApiResponse, Failure> {
+        match self.post_any(path, body) {
+            Ok(response) => check_response(response),
+            Err(PostError::NotSent(failure) | PostError::MaybeSent(failure)) => Err(failure),
+        }
+    }
+
+    /// Like [`post`](Self::post), but also returns error responses.
+    pub(super) fn post_any(
+        &self,
+        path: &str,
+        body: &impl Serialize,
+    ) -> Result<ApiResponse, PostError> {
         let bytes = serde_json::to_vec(body).expect("invariant: request types serialise");
-        check_size("body", bytes.len(), BODY_BYTES_MAX)?;
-        let result = self
-            .authorised(self.http.post(self.url(path)?))
-            .header("content-type", "application/json")
-            .send(&bytes);
-        check_response(self.read_response(result)?)
+        check_size("body", bytes.len(), BODY_BYTES_MAX).map_err(PostError::NotSent)?;
+        let request = self.prepare(self.http.post(self.url(path).map_err(PostError::NotSent)?));
+        match request.header("content-type", "application/json").send(&bytes) {
+            Err(error) if is_before_sending(&error) => {
+                Err(PostError::NotSent(self.unreachable(&error)))
+            }
+            result => self.read_response(result).map_err(PostError::MaybeSent),
+        }
     }
 
     /// Sends a `GET` and returns the response body as a stream.
     pub(super) fn stream(&self, target: &str, headers: &[(&str, String)]) -> Result<Body, Failure> {
         let header_bytes: usize = headers.iter().map(|(_, value)| value.len()).sum();
-        let mut request = self.authorised(self.http.get(self.url(target)?));
+        let mut request = self.prepare(self.http.get(self.url(target)?));
         check_size("head", target.len() + header_bytes + STANDARD_HEADERS_BYTES, HEAD_BYTES_MAX)?;
         for (name, value) in headers {
             request = request.header(*name, value);
@@ -276,6 +313,17 @@ impl Client {
     }
 }
 
+/// Returns whether an error can only occur before a connection exists.
+fn is_before_sending(error: &ureq::Error) -> bool {
+    match error {
+        ureq::Error::Io(error) => {
+            matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::AddrNotAvailable)
+        }
+        ureq::Error::HostNotFound | ureq::Error::ConnectionFailed => true,
+        _ => false,
+    }
+}
+
 /// Reads the bearer token from the token file, or else from the environment.
 fn token(args: &ClientArgs) -> Result<Option<BearerToken>, String> {
     let file = args.token_file.as_ref().filter(|path| !path.as_os_str().is_empty());
@@ -300,7 +348,7 @@ fn base_config() -> ureq::config::ConfigBuilder<ureq::typestate::AgentScope> {
 }
 
 /// Rejects a response that has an error status or an unsupported schema version.
-fn check_response(response: ApiResponse) -> Result<ApiResponse, Failure> {
+pub(super) fn check_response(response: ApiResponse) -> Result<ApiResponse, Failure> {
     let ApiResponse { status, document } = &response;
     if !(200..300).contains(status) {
         let reason =

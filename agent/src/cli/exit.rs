@@ -10,6 +10,12 @@ pub(super) const USAGE: u8 = 2;
 pub(super) const UNREACHABLE: u8 = 3;
 /// The agent returned an error, failed to start, or failed while running.
 pub(super) const AGENT: u8 = 4;
+/// A strong write may have taken effect, or may still.
+#[cfg(feature = "strong")]
+pub(super) const OUTCOME_UNKNOWN: u8 = 5;
+/// A lock or a leadership was lost while it was held.
+#[cfg(feature = "strong")]
+pub(super) const LOCK_LOST: u8 = 6;
 /// The configuration is invalid (`EX_CONFIG` in `sysexits.h`).
 pub(super) const CONFIG: u8 = 78;
 /// A signal interrupted the demo, or a second signal interrupted the agent's shutdown (128 +
@@ -20,10 +26,12 @@ pub(super) const INTERRUPTED: u8 = 130;
 pub(super) const EXIT_CODES_HELP: &str = "\
 Exit codes:
   0    success
-  1    negative result (not ready, not found, timed out waiting, demo failed)
+  1    negative result (not ready, not found, comparison failed, timed out waiting, demo failed)
   2    invalid command line
   3    agent unreachable
   4    the agent returned an error, failed to start, or failed while running
+  5    the outcome of a strong write is unknown
+  6    a lock or leadership was lost
   78   invalid configuration
   130  interrupted";
 

@@ -30,6 +30,8 @@ mod sidecar;
 mod signals;
 mod snapshot_dir;
 mod status;
+#[cfg(feature = "strong")]
+mod strong;
 mod table;
 mod unix_socket;
 mod values;
@@ -79,6 +81,12 @@ enum Command {
     Set(values::SetArgs),
     Delete(values::DeleteArgs),
     Dump(values::DumpArgs),
+    #[cfg(feature = "strong")]
+    Lock(strong::lock::LockArgs),
+    #[cfg(feature = "strong")]
+    Elect(strong::elect::ElectArgs),
+    #[cfg(feature = "strong")]
+    Strong(strong::admin::StrongArgs),
     Lease(lease::LeaseArgs),
     Publish(publish::PublishArgs),
     Regions(regions::RegionsArgs),
@@ -96,6 +104,10 @@ enum Command {
     /// Run one peer of `weft demo` (internal).
     #[command(hide = true)]
     DemoPeer(demo::protocol::PeerArgs),
+    /// Supervise the command of `weft lock` or `weft elect` (internal).
+    #[cfg(feature = "strong")]
+    #[command(hide = true, name = strong::supervisor::SUBCOMMAND)]
+    Supervisor(strong::supervisor::SupervisorArgs),
     /// Point to the separate `weft-sim` program.
     #[command(hide = true, disable_help_flag = true)]
     Sim {
@@ -154,8 +166,11 @@ fn one_line(text: &str) -> String {
 }
 
 fn run(command: Command) -> Result<ExitCode, Failure> {
-    if !matches!(command, Command::Agent(_) | Command::Config(_) | Command::DemoPeer(_)) {
-        config::warn_of_misspelt_variables();
+    match command {
+        Command::Agent(_) | Command::Config(_) | Command::DemoPeer(_) => {}
+        #[cfg(feature = "strong")]
+        Command::Supervisor(_) => {}
+        _ => config::warn_of_misspelt_variables(),
     }
     match command {
         Command::Agent(args) => agent::run(&args),
@@ -167,6 +182,14 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Set(args) => values::set(&args),
         Command::Delete(args) => values::delete(&args),
         Command::Dump(args) => values::dump(&args),
+        #[cfg(feature = "strong")]
+        Command::Lock(args) => strong::lock::run(&args),
+        #[cfg(feature = "strong")]
+        Command::Elect(args) => strong::elect::run(&args),
+        #[cfg(feature = "strong")]
+        Command::Strong(args) => strong::admin::run(&args),
+        #[cfg(feature = "strong")]
+        Command::Supervisor(args) => strong::supervisor::run(&args),
         Command::Lease(args) => lease::run(&args),
         Command::Publish(args) => publish::run(&args),
         Command::Regions(args) => regions::list(&args),

@@ -1,4 +1,4 @@
-//! `weft get`, `set`, `delete` and `dump`: access to replicated namespaces.
+//! `weft get`, `set`, `delete` and `dump`: access to replicated and strong namespaces.
 
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::ExitCode;
@@ -7,18 +7,25 @@ use std::time::Duration;
 use clap::Args;
 use weft_proto::wire::value::VALUE_BYTES_MAX;
 
-use super::client::{Client, ConnectionArgs};
+use super::client::{ApiResponse, Client, ConnectionArgs};
 use super::exit::{self, AGENT, EXIT_CODES_HELP, Failure, NEGATIVE, USAGE};
 use super::invalidate::ack_timeout_ms;
 use super::output::{self, Format, PipeState};
 use super::query::Target;
+#[cfg(feature = "strong")]
+use super::strong::values::{self as strong, WriteArgs};
 use super::{hints, namespace};
 use crate::http::types::{DeleteRequest, SetRequest, ValueLine, ValueResponse, WriteResponse};
 
-/// The replicated namespace and the agent that serves it.
+/// Returns `lines` if this build has strong mode.
+const fn strong_examples(lines: &str) -> &str {
+    if cfg!(feature = "strong") { lines } else { "" }
+}
+
+/// The namespace and the agent that serves it.
 #[derive(Debug, Args)]
 struct ReplicaArgs {
-    /// Namespace that the agent replicates (see `weft agent --replicated`)
+    /// Namespace; unless it is strong, the agent must replicate it (see `weft agent --replicated`)
     #[arg(short, long, value_name = "NAME", value_parser = namespace::parse_one)]
     namespace: String,
     #[command(flatten)]
@@ -35,12 +42,13 @@ impl ReplicaArgs {
     }
 }
 
-/// Print a replicated value.
+/// Print a replicated or strong value.
 ///
-/// Reads the agent's own replica. Prints the value and a newline, in hexadecimal if it is not valid
-/// UTF-8. On a terminal, control characters are escaped. Exits 1 if the key does not exist.
+/// Reads the agent's own replica, or with --strong the latest value that the voters have committed.
+/// Prints the value and a newline, in hexadecimal if it is not valid UTF-8. On a terminal, control
+/// characters are escaped. Exits 1 if the key does not exist.
 #[derive(Debug, Args)]
-#[command(after_long_help = format!("Examples:\n  weft get -n carts ann\n  weft get -n pictures logo --raw > logo.png\n\n{EXIT_CODES_HELP}"))]
+#[command(after_long_help = format!("Examples:\n  weft get -n carts ann\n  weft get -n pictures logo --raw > logo.png\n{}\n{EXIT_CODES_HELP}", strong_examples("  weft get --strong -n config mode --output json\n")))]
 pub(super) struct GetArgs {
     #[command(flatten)]
     replica: ReplicaArgs,
@@ -50,11 +58,25 @@ pub(super) struct GetArgs {
     /// Print the exact bytes, without hexadecimal encoding, escaping or a trailing newline
     #[arg(long, conflicts_with = "output")]
     raw: bool,
+    /// Read a strong value; --output json also shows its revision
+    #[cfg(feature = "strong")]
+    #[arg(long)]
+    strong: bool,
+}
+
+impl GetArgs {
+    fn fetch(&self) -> Result<ApiResponse, Failure> {
+        #[cfg(feature = "strong")]
+        if self.strong {
+            return strong::get(&self.replica.connection, &self.replica.namespace, &self.key);
+        }
+        let target = self.replica.target("/v1/values").key("key", &*self.key)?;
+        self.replica.connection.client()?.get(target.as_str())
+    }
 }
 
 pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
-    let target = args.replica.target("/v1/values").key("key", &*args.key)?;
-    let response = args.replica.connection.client()?.get(target.as_str())?;
+    let response = args.fetch()?;
     let body: ValueResponse = response.read()?;
     if !body.found && args.replica.is_table_output() {
         return Ok(exit::code(NEGATIVE));
@@ -72,17 +94,22 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
     Ok(if body.found { ExitCode::SUCCESS } else { exit::code(NEGATIVE) })
 }
 
-/// Set a replicated value.
+/// Set a replicated or strong value.
 ///
 /// The write is visible on this agent immediately and reaches the other replicas asynchronously.
 /// With --acked, exits 1 if too few replicas confirm it in time; the write is not rolled back.
+///
+/// With --strong, the command returns once a majority of the voters has stored the write. It exits
+/// 1 if the comparison of --if-revision fails, and 5 if the outcome is unknown. After any other
+/// error the write did not happen.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
   weft set -n carts ann '3 apples'
   weft set -n sessions 42 --ttl 30m --tag ann --acked 1 < session.json
-
-{EXIT_CODES_HELP}"
+{}
+{EXIT_CODES_HELP}",
+    strong_examples("  weft set --strong -n config mode active --if-revision 0\n")
 ))]
 pub(super) struct SetArgs {
     #[command(flatten)]
@@ -102,19 +129,34 @@ pub(super) struct SetArgs {
     /// Wait until this many other replicas have the value
     #[arg(long, value_name = "N")]
     acked: Option<usize>,
+    #[cfg(feature = "strong")]
+    #[command(flatten)]
+    write: WriteArgs,
+}
+
+impl SetArgs {
+    fn read_value(&self) -> Result<Vec<u8>, Failure> {
+        if let Some(text) = &self.value {
+            return Ok(text.clone().into_bytes());
+        }
+        let mut value = Vec::new();
+        // Read one byte past the limit to detect oversized input.
+        let read = std::io::stdin().lock().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);
+        read.map_err(|error| Failure::new(USAGE, format!("cannot read stdin: {error}")))?;
+        Ok(value)
+    }
 }
 
 pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
-    let mut value = Vec::new();
-    match &args.value {
-        Some(text) => value.extend_from_slice(text.as_bytes()),
-        None => {
-            // Read one byte past the limit to detect oversized input.
-            let read =
-                std::io::stdin().lock().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value);
-            read.map_err(|error| Failure::new(USAGE, format!("cannot read stdin: {error}")))?;
-        }
+    #[cfg(feature = "strong")]
+    if args.write.strong {
+        strong::refuse("--tag", !args.tags.is_empty(), "strong values have no tags, so omit it")?;
+        let remedy = "a strong write always waits for a majority of the voters, so omit it";
+        strong::refuse("--acked", args.acked.is_some(), remedy)?;
+        let ReplicaArgs { namespace, connection } = &args.replica;
+        return args.write.set(connection, namespace, &args.key, &args.read_value()?, args.ttl);
     }
+    let value = args.read_value()?;
     if args.key.len() + value.len() > VALUE_BYTES_MAX {
         let message = format!("key and value together exceed the limit of {VALUE_BYTES_MAX} bytes");
         return Err(Failure::new(USAGE, message));
@@ -151,17 +193,21 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
     Ok(if written.acked_only.is_none() { ExitCode::SUCCESS } else { exit::code(NEGATIVE) })
 }
 
-/// Delete replicated values.
+/// Delete replicated or strong values.
 ///
 /// Deletes by key, by tag, or the whole namespace, on every replica.
+///
+/// With --strong, deletes up to 128 keys in one transaction. It exits 1 if the comparison of
+/// --if-revision fails, and 5 if the outcome is unknown. After any other error nothing was deleted.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
   weft delete -n carts ann bob
   weft delete -n sessions --tag ann
   weft delete -n carts --all
-
-{EXIT_CODES_HELP}"
+{}
+{EXIT_CODES_HELP}",
+    strong_examples("  weft delete --strong -n config mode\n")
 ))]
 pub(super) struct DeleteArgs {
     #[command(flatten)]
@@ -175,9 +221,22 @@ pub(super) struct DeleteArgs {
     /// Delete every value with this tag
     #[arg(long, value_name = "TAG", conflicts_with = "all")]
     tag: Option<String>,
+    #[cfg(feature = "strong")]
+    #[command(flatten)]
+    write: WriteArgs,
 }
 
 pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
+    #[cfg(feature = "strong")]
+    if args.write.strong {
+        strong::refuse(
+            "--tag",
+            args.tag.is_some(),
+            "strong values have no tags, so name the keys",
+        )?;
+        strong::refuse("--all", args.all, "name the keys to delete")?;
+        return args.write.delete(&args.replica.connection, &args.replica.namespace, &args.keys);
+    }
     let (namespace, keys) = (args.replica.namespace.clone(), args.keys.clone());
     let (all, tag) = (args.all, args.tag.clone());
     let request = DeleteRequest { namespace, keys, all, tag, ..DeleteRequest::default() };

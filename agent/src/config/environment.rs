@@ -11,8 +11,9 @@ use super::schema::{SettingSource, Shape};
 use super::{settings, suggest, value};
 
 const PREFIX: &str = "WEFT_";
-/// Variables that the command line reads, in addition to the settings.
-const COMMAND_VARIABLES: [&str; 4] = ["WEFT_AGENT", "WEFT_CONFIG", "WEFT_OUTPUT", "WEFT_TIMEOUT"];
+/// Variables that the command line reads or sets, in addition to the settings.
+const COMMAND_VARIABLES: [&str; 5] =
+    ["WEFT_AGENT", "WEFT_CONFIG", "WEFT_FENCING_TOKEN", "WEFT_OUTPUT", "WEFT_TIMEOUT"];
 
 /// Reads the settings among `variables`. An empty variable counts as unset, because deployment
 /// templates often leave variables empty.

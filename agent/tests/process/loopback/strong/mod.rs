@@ -1,5 +1,6 @@
 //! Strong mode in agent processes.
 
+mod cli;
 mod http;
 
 use std::path::Path;

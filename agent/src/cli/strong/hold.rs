@@ -1,0 +1,299 @@
+//! Holds a lock while a command runs, or until a signal arrives. Used by `lock` and `elect`.
+
+use std::ffi::OsString;
+use std::future::pending;
+use std::io;
+use std::os::fd::AsFd as _;
+use std::process::{Child, ExitCode};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use tokio::sync::mpsc;
+use weft::strong::limits::LOCK_TTL_MAX;
+use weft::strong::raw::LockSpec;
+
+use super::clock::{self, Timer};
+use super::control::{Control, Order, Report};
+use super::group::{cause, usage};
+use super::keeper::{Event, Keeper, Terms};
+use super::signals::{self, Handlers, TERMINATING};
+use super::{supervisor, terminal};
+use crate::cli::client::ConnectionArgs;
+use crate::cli::exit::{AGENT, Failure, LOCK_LOST};
+use crate::cli::output;
+
+/// How often a background job checks whether it can lend the terminal. `fg` sends no signal to a
+/// job that is running.
+const FOREGROUND_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The timeout for releasing a lost lock, which is about to expire anyway.
+const LOST_RELEASE_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The flags that `weft lock` and `weft elect` share.
+#[derive(Debug, Args)]
+pub(super) struct HoldArgs {
+    /// Time after which the lock passes on if this process stops renewing it; 2s to 5m
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::config::duration::parse)]
+    ttl: Duration,
+    /// Exit 1 at once if the lock is taken
+    #[arg(long, conflicts_with = "wait")]
+    no_wait: bool,
+    /// Exit 1 if the lock is still taken after this long [default: wait indefinitely]
+    #[arg(long, value_name = "DURATION", value_parser = crate::config::duration::parse)]
+    wait: Option<Duration>,
+    #[command(flatten)]
+    pub(super) connection: ConnectionArgs,
+}
+
+/// Acquires a lock and passes its token to `on_grant`. Then holds it until `command` ends, or, if
+/// that is empty, until a signal arrives.
+pub(super) fn run(
+    args: &HoldArgs,
+    name: &str,
+    value: Option<&str>,
+    command: &[OsString],
+    on_grant: impl FnOnce(u64) -> Result<(), Failure>,
+) -> Result<ExitCode, Failure> {
+    let (name, value, ttl) = (name.to_owned(), value.map(str::to_owned), args.ttl);
+    let bytes = value.clone().unwrap_or_default().into();
+    LockSpec { name: name.clone().into(), ttl, value: bytes, waits: true }
+        .validate()
+        .map_err(usage)?;
+    let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
+    let timeout = args.connection.timeout.timeout;
+    let client = args.connection.client()?;
+
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.context("cannot start the runtime")?;
+    let _context = runtime.enter();
+    let mut handlers = Handlers::default();
+    handlers.add(&TERMINATING).context("cannot handle signals")?;
+    let timer = Timer::new().context("cannot create a timer")?;
+    // The supervisor starts during the wait, so that it does not delay the handover.
+    let mut supervised = Supervised::spawn(command).context("cannot start the supervisor")?;
+    let (keeper, events) = Keeper::start(client, Terms { name, value, ttl, wait, timeout })
+        .context("cannot start a thread")?;
+
+    let mut holder = Holder { keeper: &keeper, events, handlers, timer, problem: None };
+    let result = runtime.block_on(holder.run(supervised.as_mut(), on_grant));
+    if result.as_ref().is_err_and(|failure| failure.code == LOCK_LOST) {
+        drop(keeper.release(LOST_RELEASE_TIMEOUT));
+    } else if let Err(failure) = keeper.release(timeout.min(ttl)) {
+        let cause = cause(&failure);
+        output::warn(&format!("cannot release the lock, which will expire instead: {cause}"));
+    }
+    result.map(ExitCode::from)
+}
+
+/// The state of a process that waits for a lock or holds it.
+struct Holder<'a> {
+    keeper: &'a Keeper,
+    events: mpsc::Receiver<Event>,
+    handlers: Handlers,
+    timer: Timer,
+    /// The reason why the lock has not been renewed.
+    problem: Option<String>,
+}
+
+impl Holder<'_> {
+    async fn run(
+        &mut self,
+        supervised: Option<&mut Supervised>,
+        on_grant: impl FnOnce(u64) -> Result<(), Failure>,
+    ) -> Result<u8, Failure> {
+        let (token, deadline) = tokio::select! {
+            biased;
+            signal = self.handlers.next() => return Ok(signals::exit_code(signal.as_raw())),
+            event = self.events.recv() => match event {
+                Some(Event::Granted { token, deadline }) => (token, deadline),
+                Some(Event::Failed(failure)) => return Err(failure),
+                _ => return Err(Failure::new(AGENT, "the thread that requests the lock failed")),
+            },
+        };
+        if clock::now() >= deadline {
+            return Err(self.lost(""));
+        }
+        on_grant(token)?;
+        let Some(supervised) = supervised else {
+            return self.hold(deadline, None).await.unwrap_or_else(|| Err(self.lost("")));
+        };
+        self.handlers.add(&[Signal::TSTP]).context("cannot handle signals")?;
+        supervised.control.send(&Order::Start { token, deadline }, Some(io::stdin().as_fd()));
+        let result = match self.hold(deadline, Some(supervised)).await {
+            Some(result) => Some(result),
+            None => supervised.kill().await,
+        };
+        result.unwrap_or_else(|| {
+            let fate = if supervised.group.is_some() { "killed" } else { "not started" };
+            Err(self.lost(&format!(", so the command was {fate}")))
+        })
+    }
+
+    /// Holds the lock until there is a result. Returns `None` if the lock is lost first.
+    async fn hold(
+        &mut self,
+        mut deadline: Duration,
+        mut supervised: Option<&mut Supervised>,
+    ) -> Option<Result<u8, Failure>> {
+        loop {
+            tokio::select! {
+                biased;
+                _ = self.timer.sleep_until(deadline) => return None,
+                result = Supervised::end_of(supervised.as_deref_mut()) => return result,
+                signal = self.handlers.next() => match &supervised {
+                    Some(supervised) => supervised.forward(signal),
+                    None => return Some(Ok(0)),
+                },
+                Some(event) = self.events.recv() => match event {
+                    Event::Renewed(later) if clock::now() < deadline => {
+                        (deadline, self.problem) = (later, None);
+                        if let Some(supervised) = &supervised {
+                            supervised.control.send(&Order::Extend(later), None);
+                        }
+                    }
+                    // The first failure had the most time to find the cause.
+                    Event::RenewalFailed(cause) => _ = self.problem.get_or_insert(cause),
+                    Event::Expired => {
+                        self.problem = Some("the group has ended the request".to_owned());
+                        return None;
+                    }
+                    _ => return None,
+                },
+            }
+        }
+    }
+
+    fn lost(&self, consequence: &str) -> Failure {
+        let Terms { name, ttl, .. } = &self.keeper.terms;
+        let cause = self.problem.as_deref().unwrap_or(
+            "it was not renewed in time, because this process was paused or the agent was slow",
+        );
+        let remedy =
+            if *ttl < LOCK_TTL_MAX { "; a longer --ttl survives longer outages" } else { "" };
+        Failure::new(LOCK_LOST, format!("lost {name:?}{consequence}: {cause}{remedy}"))
+    }
+}
+
+/// A command under its supervisor.
+struct Supervised {
+    program: OsString,
+    supervisor: Child,
+    control: Control,
+    /// The command's process group, once it has started.
+    group: Option<Pid>,
+    /// Whether the command is stopped until it gets the terminal.
+    needs_terminal: bool,
+    /// Whether the supervisor has sent its last report.
+    has_ended: bool,
+}
+
+impl Supervised {
+    fn spawn(command: &[OsString]) -> io::Result<Option<Self>> {
+        let Some(program) = command.first().cloned() else { return Ok(None) };
+        let (supervisor, control) = supervisor::spawn(command)?;
+        let (needs_terminal, has_ended) = (false, false);
+        Ok(Some(Self { program, supervisor, control, group: None, needs_terminal, has_ended }))
+    }
+
+    /// Like [`end`](Self::end), but waits forever if there is no command.
+    async fn end_of(supervised: Option<&mut Self>) -> Option<Result<u8, Failure>> {
+        match supervised {
+            Some(supervised) => supervised.end().await,
+            None => pending().await,
+        }
+    }
+
+    /// Waits for the command's result, or returns `None` if the supervisor killed it. Cancel safe.
+    async fn end(&mut self) -> Option<Result<u8, Failure>> {
+        let result = loop {
+            let report = tokio::select! {
+                report = self.control.receive() => report.map(|(report, _)| report),
+                () = tokio::time::sleep(FOREGROUND_POLL_INTERVAL), if self.needs_terminal => {
+                    self.lend_terminal();
+                    continue;
+                }
+            };
+            match report {
+                Some(Report::Started(pid)) => {
+                    self.group = Pid::from_raw(pid);
+                    if terminal::is_sole_user() {
+                        self.lend_terminal();
+                    }
+                }
+                Some(Report::Stopped(signal)) => self.handle_stop(signal),
+                Some(Report::Exited(code)) => break Some(Ok(code)),
+                Some(Report::Killed) => break None,
+                Some(Report::NotStarted { code, reason }) => {
+                    let message = format!("cannot run {:?}: {reason}", self.program);
+                    break Some(Err(Failure::new(code, message)));
+                }
+                None => {
+                    // The group is gone already if this fails.
+                    _ = self.group.map(|group| kill_process_group(group, Signal::KILL));
+                    let message = "the supervisor process has died, so the command was killed";
+                    break Some(Err(Failure::new(LOCK_LOST, message)));
+                }
+            }
+        };
+        self.has_ended = true;
+        result
+    }
+
+    /// Has the command killed. Returns its result instead if it ended while the lock was held.
+    async fn kill(&mut self) -> Option<Result<u8, Failure>> {
+        if self.has_ended {
+            return None;
+        }
+        self.close();
+        self.end().await
+    }
+
+    fn close(&self) {
+        self.control.close();
+        // The supervisor is an unreaped child, so this cannot fail.
+        _ = kill_process(Pid::from_child(&self.supervisor), Signal::CONT);
+    }
+
+    fn forward(&self, signal: Signal) {
+        if signal == Signal::TSTP {
+            output::warn("the command cannot be suspended while it holds the lock");
+        } else {
+            self.control.send(&Order::Signal(signal.as_raw()), None);
+        }
+        // A stopped command would not act on the signal.
+        self.resume();
+    }
+
+    fn resume(&self) {
+        self.control.send(&Order::Signal(Signal::CONT.as_raw()), None);
+    }
+
+    fn handle_stop(&mut self, signal: i32) {
+        match Signal::from_named_raw(signal) {
+            Some(Signal::TSTP) => self.forward(Signal::TSTP),
+            Some(Signal::TTIN | Signal::TTOU) => {
+                self.needs_terminal = true;
+                self.lend_terminal();
+                if self.needs_terminal {
+                    output::warn("the command holds the lock and waits for the terminal; run `fg`");
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn lend_terminal(&mut self) {
+        if self.group.is_some_and(terminal::lend) {
+            self.needs_terminal = false;
+            self.resume();
+        }
+    }
+}
+
+impl Drop for Supervised {
+    fn drop(&mut self) {
+        self.close();
+        drop(self.supervisor.wait());
+    }
+}

@@ -1,0 +1,49 @@
+//! `weft lock`: runs a command while holding a distributed lock.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::Args;
+
+use super::hold::{self, HoldArgs};
+use crate::cli::exit::{EXIT_CODES_HELP, Failure};
+
+/// Run a command while holding a distributed lock.
+///
+/// Waits for the lock in a fair queue, runs the command without a shell, and releases the lock when
+/// the command ends. The command inherits stdin, stdout and stderr, receives SIGINT, SIGTERM, SIGHUP
+/// and SIGQUIT, and determines the exit code. Processes that it leaves behind in its process group
+/// are killed before the release.
+///
+/// If the lock cannot be renewed, or this process is stopped or killed, the command's process group
+/// is killed with SIGKILL before the lock can pass on. A frozen host can still act late, so the
+/// command gets a fencing token in WEFT_FENCING_TOKEN. Tokens rise with each holder: the protected
+/// resource should reject one that is lower than the highest it has seen.
+///
+/// Needs voters in the mesh (see `weft agent --voters`). Without a majority of them, the command is
+/// not started, and `weft lock` fails after --timeout.
+#[derive(Debug, Args)]
+#[command(after_long_help = format!(
+    "Examples:
+  weft lock backup -- ./backup.sh
+  weft lock nightly-report --no-wait -- ./report.py --date today
+  weft lock deploy --wait 5m --ttl 30s -- sh -c 'deploy --token $WEFT_FENCING_TOKEN'
+
+{EXIT_CODES_HELP}
+Once it has the lock, `weft lock` exits with the command's code, with 128 + N if signal N ended the
+command, with 126 if the command cannot be run, or with 127 if it does not exist."
+))]
+pub(in crate::cli) struct LockArgs {
+    /// Name of the lock
+    #[arg(value_name = "NAME")]
+    name: String,
+    /// Program to run, and its arguments
+    #[arg(value_name = "COMMAND", last = true, required = true)]
+    command: Vec<OsString>,
+    #[command(flatten)]
+    hold: HoldArgs,
+}
+
+pub(in crate::cli) fn run(args: &LockArgs) -> Result<ExitCode, Failure> {
+    hold::run(&args.hold, &args.name, None, &args.command, |_| Ok(()))
+}

@@ -1,0 +1,102 @@
+//! `weft strong recover`: creates a new group from a voter directory or a backup, offline.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Args;
+use serde_json::json;
+use weft::strong::limits::LOCK_TTL_MAX;
+use weft::text::duration;
+
+use crate::cli::exit::{AGENT, EXIT_CODES_HELP, Failure, USAGE};
+use crate::cli::output::{self, Format, printable};
+use crate::http::types::SCHEMA;
+
+/// Recover from the permanent loss of a majority of the voters.
+///
+/// Turns the directory of a surviving voter, or a backup, into a new group with one voter. Stop all
+/// voters first, and run this once, as the agent's user. It does not contact any agent.
+///
+/// This can lose acknowledged writes: those that the survivor had not received, or all since the
+/// backup. It also ends all locks. If a majority of the voters can be restarted, do that instead.
+#[derive(Debug, Args)]
+#[command(after_long_help = format!(
+    "Examples:
+  weft strong recover --strong-dir /var/lib/weft --yes
+  weft strong recover --strong-dir /var/lib/weft --from weft.backup --name a --yes
+
+{EXIT_CODES_HELP}"
+))]
+pub(super) struct RecoverArgs {
+    /// Directory of the surviving voter, or with --from the directory to create or overwrite
+    #[arg(long, value_name = "DIR")]
+    strong_dir: PathBuf,
+    /// File from `weft strong backup` to take the values from
+    #[arg(long, value_name = "FILE")]
+    from: Option<PathBuf>,
+    /// Name of the agent that will use the directory [default: the name stored in it]
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Confirm that acknowledged writes may be lost
+    #[arg(long)]
+    yes: bool,
+    /// Output format
+    #[arg(short, long, env = "WEFT_OUTPUT", value_name = "FORMAT", default_value = "table")]
+    output: Format,
+}
+
+pub(super) fn run(args: &RecoverArgs) -> Result<ExitCode, Failure> {
+    if !args.yes {
+        let loss = match args.from {
+            Some(_) => "overwrites the directory, loses every write since the backup",
+            None => "loses the acknowledged writes that this voter had not received",
+        };
+        let message = format!(
+            "nothing was changed: recovery {loss}, ends all locks, and permanently retires the \
+             other voters' directories. If a majority of the voters can be restarted, do that \
+             instead. Otherwise stop all voters and repeat this command with --yes"
+        );
+        return Err(Failure::new(USAGE, message));
+    }
+    let recovered =
+        weft::strong::recover(&args.strong_dir, args.name.as_deref(), args.from.as_deref())
+            .map_err(|error| Failure::new(AGENT, error.to_string()))?;
+
+    let (name, revision, keys) = (&recovered.name, recovered.revision, recovered.keys);
+    let group = format!("{:016x}", recovered.group);
+    let text = match args.output {
+        Format::Json => {
+            let document = json!({
+                "schema": SCHEMA, "name": name, "group": group, "revision": revision, "keys": keys,
+            });
+            format!("{document}\n")
+        }
+        Format::Table => {
+            let directory = shell_word(&args.strong_dir.to_string_lossy());
+            let (name, blocked) = (shell_word(name), duration::format(LOCK_TTL_MAX));
+            let voters = shell_word(&recovered.name.replace(',', "\\,"));
+            format!(
+                "recovered group {group} at revision {revision}; keys: {keys}
+
+Next steps:
+  1. Start the only voter, with its other settings as before:
+       weft agent --name {name} --voters {voters} --strong-dir {directory}
+  2. Start each further voter with an empty directory, and run `weft strong add NAME`.
+  3. Check the result with `weft strong status`.
+
+The group grants no locks for its first {blocked}, until every earlier holder has given up.
+"
+            )
+        }
+    };
+    output::print_as(args.output, &text)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Quotes `text` if a shell would not take it as one literal word.
+fn shell_word(text: &str) -> String {
+    if text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:".contains(c)) {
+        return text.to_owned();
+    }
+    format!("'{}'", printable(text).replace('\'', r"'\''"))
+}

@@ -1,0 +1,46 @@
+//! Signal handling for processes that run a command on behalf of the user.
+
+use std::future::poll_fn;
+use std::io;
+use std::task::Poll;
+
+use rustix::process::Signal;
+use tokio::signal::unix::{self, SignalKind};
+
+/// The signals that ask a process to end.
+pub(super) const TERMINATING: [Signal; 4] = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT];
+
+/// Handlers that replace the default actions of signals for the rest of the process's life.
+#[derive(Default)]
+pub(super) struct Handlers(Vec<(Signal, unix::Signal)>);
+
+impl Handlers {
+    /// Handles `signals`, except those that this process inherited as ignored, such as SIGHUP under
+    /// `nohup`. A handler would keep the command from inheriting that in turn.
+    pub(super) fn add(&mut self, signals: &[Signal]) -> io::Result<()> {
+        let status = std::fs::read("/proc/self/status")?;
+        let status = String::from_utf8_lossy(&status);
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+        let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
+        for &signal in signals.iter().filter(|signal| (ignored >> (signal.as_raw() - 1)) & 1 == 0) {
+            self.0.push((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
+        }
+        Ok(())
+    }
+
+    /// Waits for the next signal. Cancel safe.
+    pub(super) async fn next(&mut self) -> Signal {
+        poll_fn(|cx| {
+            let mut handlers = self.0.iter_mut();
+            let received = handlers
+                .find_map(|(signal, handler)| handler.poll_recv(cx).is_ready().then_some(*signal));
+            received.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+/// Returns the exit code that shells report for a process that `signal` has ended.
+pub(super) fn exit_code(signal: i32) -> u8 {
+    u8::try_from(128 + signal).unwrap_or(u8::MAX)
+}

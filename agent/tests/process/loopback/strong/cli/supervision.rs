@@ -1,0 +1,151 @@
+//! The command of `weft lock`: its streams, signals and terminal, and its end when the lock is lost.
+
+use std::path::Path;
+
+use rustix::process::{Pid, Signal, kill_process};
+use weft_test_support::wait_until;
+
+use super::super::three_voters;
+use super::{Running, command, one_voter, run, start_script};
+use crate::agents::Agent;
+use crate::support::{TIMEOUT, WEFT};
+
+/// Ignores SIGTERM, starts a child, and prints the IDs of both processes.
+const STUBBORN: &str = "trap '' TERM; sleep 100 & echo $$ $!; wait";
+
+/// Queues a command that fails if any of the processes `pids` exists when it gets the lock.
+fn successor(agent: &Agent, pids: &str) -> Running {
+    start_script(
+        agent,
+        "lock job",
+        &format!("for p in {pids}; do test ! -e /proc/$p || exit 9; done"),
+    )
+}
+
+fn wait_until_dead(pids: &str) {
+    let is_dead = |pid| {
+        let stat = std::fs::read_to_string(Path::new("/proc").join(pid).join("stat"));
+        stat.ok().is_none_or(|stat| stat.contains(") Z "))
+    };
+    wait_until("the command is dead", TIMEOUT, || pids.split(' ').all(is_dead));
+}
+
+#[test]
+fn streams_arguments_and_exit_status_pass_through() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let mut filter = start_script(&agent, "lock job", "cat; echo problem >&2; exit 42");
+    filter.write("input\n");
+    assert_eq!(filter.finish().fails(42, "problem").stdout, "input\n");
+    let words = "$HOME ; * -- --ttl";
+    assert_eq!(run(&agent, &format!("lock job -- echo {words}")).succeeds().trim(), words);
+    start_script(&agent, "lock job", "kill -KILL $$").finish().fails(137, "");
+    run(&agent, "lock job --no-wait -- /no/such/program").fails(127, "cannot run");
+    run(&agent, "lock job --no-wait -- /").fails(126, "cannot run");
+}
+
+#[test]
+fn signals_are_forwarded_unless_they_were_ignored() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let start = |dispositions: &[&str]| {
+        let mut env = command("env", agent.http());
+        env.args(dispositions).args([WEFT, "lock", "job", "--", "sh", "-c"]);
+        let running = Running::start(env.arg("echo started; exec sleep 100"));
+        running.line();
+        running
+    };
+    for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP] {
+        let holder = start(&["--default-signal"]);
+        holder.signal(signal);
+        holder.finish().fails(128 + signal, "");
+    }
+    let holder = start(&["--default-signal", "--ignore-signal=HUP"]);
+    holder.signal(libc::SIGHUP);
+    holder.signal(libc::SIGTSTP);
+    holder.reports("cannot be suspended");
+    holder.signal(libc::SIGTERM);
+    holder.finish().fails(128 + libc::SIGTERM, "");
+}
+
+#[test]
+fn command_reads_the_terminal_and_returns_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    for script in [
+        // Within a script, the command gets the terminal when it first reads.
+        r#""$WEFT" lock job -- sh -c 'read a; echo "<$a>"'; read b; echo "<$b>""#,
+        // As a job of its own it gets it at once. `timeout` ignores the signal that reports a read.
+        r#"exec "$WEFT" lock job -- timeout 100 sh -c 'read a; read b; echo "<$a> <$b>"'"#,
+    ] {
+        let mut terminal = command("script", agent.http());
+        let mut session = Running::start(terminal.args(["-qec", script, "/dev/null"]));
+        session.write("one\ntwo\n");
+        let screen = session.finish().succeeds();
+        assert!(screen.contains("<one>") && screen.contains("<two>"), "{screen}");
+    }
+}
+
+#[test]
+fn leftover_children_are_killed_before_the_release() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let holder = start_script(&agent, "lock job", "sleep 100 & echo $!; exec cat");
+    let next = successor(&agent, &holder.line());
+    next.reports("waiting");
+    holder.finish().succeeds();
+    next.finish().succeeds();
+}
+
+#[test]
+fn command_dies_at_once_with_the_holder_or_the_supervisor() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let holder = start_script(&agent, "lock first --ttl 5m", STUBBORN);
+    let pids = holder.line();
+    holder.signal(libc::SIGKILL);
+    wait_until_dead(&pids);
+
+    let script = format!("echo $PPID; {STUBBORN}");
+    let holder = start_script(&agent, "lock second --ttl 5m", &script);
+    let (supervisor, pids) = (holder.line(), holder.line());
+    let send = |pid: &str, signal| {
+        kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), signal).unwrap();
+    };
+    // The warning shows that the holder has read the supervisor's reports.
+    send(pids.split(' ').next().unwrap(), Signal::TSTP);
+    holder.reports("cannot be suspended");
+    send(&supervisor, Signal::KILL);
+    holder.finish().fails(6, "the supervisor process has died");
+    wait_until_dead(&pids);
+}
+
+#[test]
+fn command_of_a_stopped_holder_dies_before_the_next_starts() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let holder = start_script(&agent, "lock job --ttl 4s", STUBBORN);
+    let next = successor(&agent, &holder.line());
+    holder.signal(libc::SIGSTOP);
+    next.finish().succeeds();
+    holder.signal(libc::SIGCONT);
+    holder.finish().fails(6, "lost \"job\", so the command was killed");
+}
+
+#[test]
+fn command_dies_before_the_next_starts_when_its_agent_or_the_majority_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let agents = three_voters(dir.path());
+    let holder = start_script(&agents[0], "lock job --ttl 4s", STUBBORN);
+    let next = successor(&agents[1], &holder.line());
+    next.reports("waiting");
+    agents[0].pause();
+    next.finish().succeeds();
+    holder.finish().fails(6, "no response from the agent");
+
+    let holder = start_script(&agents[1], "lock job --ttl 5s", STUBBORN);
+    let pids = holder.line();
+    agents[2].pause();
+    holder.finish().fails(6, "unreachable voters: a, c");
+    wait_until_dead(&pids);
+}
