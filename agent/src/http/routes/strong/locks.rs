@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
 use serde::Deserialize;
-use weft::strong::limits::LOCK_TTL_DEFAULT;
+use weft::strong::limits::{KEY_BYTES_MAX, LOCK_TTL_DEFAULT};
 use weft::strong::raw::{self, Command, LockSpec, Owner, Reply, Request};
 
 use super::call::{Caller, Timeouts};
@@ -99,6 +99,9 @@ pub(in crate::http) async fn observe(
     query: Result<Query<ObserveQuery>, QueryRejection>,
 ) -> Result<Json<LockResponse>, StrongError> {
     let Query(ObserveQuery { name, after, wait_ms, timeout_ms }) = query?;
+    if !(1..=KEY_BYTES_MAX).contains(&name.len()) {
+        return Err(StrongError::invalid(format!("name must have 1 to {KEY_BYTES_MAX} bytes")));
+    }
     if wait_ms.is_some() && after.is_none() {
         return Err(StrongError::invalid("wait_ms requires after, the last token that was seen"));
     }

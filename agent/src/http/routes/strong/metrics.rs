@@ -55,7 +55,7 @@ fn voter_families(voter: &VoterMetrics) -> Vec<Family> {
         ),
         gauge(
             "weft_strong_has_problem",
-            "1 if this voter has stopped or cannot join, otherwise 0.",
+            "1 if this voter has stopped, waits for its disk or cannot join, otherwise 0.",
             voter.problem.is_some().into(),
         ),
         gauge("weft_strong_term", "This voter's Raft term.", voter.term),

@@ -105,6 +105,7 @@ fn invalid_lock_requests_are_rejected() {
         assert_error(&api.post(path, &body), (400, "invalid"), words);
     }
     assert_error(&api.get("locks?name=job&wait_ms=1"), (400, "invalid"), "requires after");
+    assert_error(&api.get("locks?name="), (400, "invalid"), "1 to 1024");
     let uuid = with(request(1), json!({"owner": "00000000-0000-0000-0000-00000000000A"}));
     assert_eq!(api.ok("locks/acquire", &uuid), api.ok("locks/release", &owner(10)));
 }

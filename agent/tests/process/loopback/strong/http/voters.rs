@@ -143,31 +143,23 @@ fn full_disk_stops_the_voter_and_keeps_acknowledged_writes() {
     prlimit(pid, Resource::Fsize, Rlimit { current: limit, maximum: limit }).unwrap();
 
     let value = "x".repeat(100_000);
-    let write = |key: &usize| {
-        let body = with(put(&key.to_string(), &value), json!({"timeout_ms": 3_000}));
-        Api(agent.http()).post("txn", &body)
-    };
-    let (mut written, mut failure) = (Vec::new(), None);
-    for key in 0..200 {
-        match write(&key) {
-            (200, _) => written.push(key),
-            response => failure = Some(response),
-        }
-        if agent.metric("weft_strong_has_problem").unwrap() > 0.0 {
-            break;
-        }
-    }
+    let (mut keys, mut written) = (0.., Vec::new());
     wait_until("the status warns of the stopped voter", TIMEOUT, || {
+        let key = keys.next().unwrap().to_string();
+        let body = with(put(&key, &value), json!({"timeout_ms": 1_000}));
+        match Api(agent.http()).post("txn", &body) {
+            (200, _) => written.push(key),
+            (status, body) => assert!([503, 504].contains(&status), "{body}"),
+        }
         agent.status().unwrap()["warnings"].to_string().contains("File too large")
     });
-    assert!(failure.is_none_or(|(status, _)| [503, 504].contains(&status)));
     assert_eq!(group_status(&agent)["voters"][0]["role"], "stopped");
     publish(&agent, "key", 1);
 
     let agent = Agent::start(agent.kill());
     assert!(!written.is_empty());
     for key in written {
-        assert!(Api(agent.http()).read(&key.to_string())["value"] == value, "{key} was lost");
+        assert!(Api(agent.http()).read(&key)["value"] == value, "{key} was lost");
     }
 }
 
@@ -177,12 +169,15 @@ fn unusable_directory_prevents_startup() {
     let (spec, path) = (voter("a", "a", dir.path()), dir.path().join("a"));
     let agent = Agent::start(spec.clone());
     wait_until_healthy(&agent);
-    assert_fails(&spec, 4, "in use");
+    assert_fails(&spec, 4, "a running voter is using it");
     assert!(agent.terminate(TIMEOUT).success());
 
-    let shown = path.display().to_string();
-    assert_fails(&voter("b", "b", dir.path()).with("--strong-dir", &shown), 4, "belongs to");
+    assert_fails(
+        &voter("b", "b", dir.path()).with("--strong-dir", path.display()),
+        4,
+        "belongs to",
+    );
     let (size, file) = database(&path);
     fs::write(file, vec![0xa5; size.try_into().unwrap()]).unwrap();
-    assert_fails(&spec, 4, &shown);
+    assert_fails(&spec, 4, "it is corrupt");
 }
