@@ -77,7 +77,7 @@ impl Guard {
         self.slots.available_permits()
     }
 
-    /// Waits until no authenticated request is in flight. New ones get 503 meanwhile.
+    /// Waits until no authenticated request is in flight. New ones get 503 during the wait.
     pub(super) async fn drain(&self) {
         // The semaphore is never closed.
         let permits = u32::try_from(AUTHENTICATED_REQUESTS_MAX).unwrap_or(u32::MAX);
