@@ -5,6 +5,8 @@ mod consensus;
 mod disk_queue;
 mod leader;
 mod replica;
+#[cfg(test)]
+mod tests;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;

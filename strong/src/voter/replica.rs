@@ -154,6 +154,8 @@ impl Replica {
             {
                 self.handle_chunk(from, (id, term), chunk, cx);
             }
+            // The next chunk could belong to a transfer that began with this one.
+            (ToVoter::Snapshot { .. }, _) => self.incoming.1 = Receiver::default(),
             (ToVoter::Attempt(attempt, _), leader) if leader.is_none() || is_busy => {
                 cx.send_to_client(from, ToClient::Outcome(attempt, Outcome::Deferred));
             }
