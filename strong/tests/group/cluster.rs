@@ -26,6 +26,8 @@ pub(crate) struct Cluster {
     last_id: u64,
     peers: BTreeMap<char, Peer>,
     pub(crate) disks: BTreeMap<char, Stored>,
+    /// The voters whose writes do not complete.
+    pub(crate) slow_disks: Vec<char>,
     /// The outputs that end or advance a call.
     pub(crate) outputs: Vec<Output<char>>,
 }
@@ -149,7 +151,7 @@ impl Cluster {
         let (now, mut sent) = (self.clock(), Vec::new());
         for (&name, Peer { node, inbox, write }) in &mut self.peers {
             node.begin(now, false);
-            if let Some(write) = write.take() {
+            if let Some(write) = write.take_if(|_| !self.slow_disks.contains(&name)) {
                 self.disks.entry(name).or_default().apply(*write);
                 node.handle_written(Ok(()));
             }

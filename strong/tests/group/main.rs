@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use weft_strong::limits::CALL_TIMEOUT;
 use weft_strong::{
-    Command, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Op, Output, Query, Reply, Request,
-    Role, Row, Status, Txn, VoterChange,
+    Command, Directory, DiskWrite, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Op, Output,
+    Query, Reply, Request, Role, Row, Status, Stored, Txn, VoterChange, recover,
 };
 
 use self::cluster::{CLIENT, Cluster, key};
@@ -98,6 +98,30 @@ fn each_voter_is_replaced_after_losing_its_directory() {
 }
 
 #[test]
+fn one_snapshot_suffices_although_writes_continue() {
+    let mut cluster = Cluster::new("abc");
+    (0..3).for_each(|round| (0..40).for_each(|key| drop(cluster.put(&format!("{round}/{key}")))));
+    let follower = if cluster.leader() == 'a' { 'b' } else { 'a' };
+    cluster.kill(follower);
+    fill(&mut cluster);
+    cluster.start(follower, "abc");
+    (0..3).for_each(|_| fill(&mut cluster));
+    cluster.run_for(Duration::from_secs(2));
+    assert_eq!(cluster.node(follower).metrics().voter.unwrap().snapshots_installed, 1);
+}
+
+#[test]
+fn read_does_not_wait_for_the_disks_of_followers() {
+    let mut cluster = Cluster::new("abc");
+    cluster.put("a").unwrap();
+    let leader = cluster.leader();
+    cluster.slow_disks = "abc".chars().filter(|&name| name != leader).collect();
+    cluster.node(CLIENT).call(0, Request::OpenSession, CALL_TIMEOUT);
+    cluster.run_for(Duration::from_millis(50));
+    assert!(cluster.has("a"));
+}
+
+#[test]
 fn group_grows_is_replaced_and_shrinks() {
     let mut cluster = Cluster::new("a");
     fill(&mut cluster);
@@ -116,6 +140,22 @@ fn group_grows_is_replaced_and_shrinks() {
         assert_eq!(voters(&cluster.wait_for(|status| status.is_healthy)), expected);
         assert!(expected.contains(cluster.leader()) && cluster.has("39"));
     }
+}
+
+#[test]
+fn removal_of_a_learner_takes_effect_across_a_change_of_the_leader() {
+    let mut cluster = Cluster::new("abc");
+    let has = |role| move |status: &Status| status.voters.iter().any(|it| it.role == role);
+    cluster.start('d', "abcd");
+    cluster.wait_for(has(Role::Standby));
+    cluster.slow_disks = vec!['d'];
+    cluster.call(Request::Change(VoterChange::Add("d".into()))).unwrap_err();
+    let leader = cluster.leader();
+    cluster.node(CLIENT).call(0, Request::Change(VoterChange::Remove("d".into())), CALL_TIMEOUT);
+    cluster.run_for(Duration::from_millis(5));
+    cluster.kill(leader);
+    cluster.expect(|output| matches!(output, Output::Reply(0, Ok(Reply::Done))).then_some(()));
+    assert!(!has(Role::Learner)(&cluster.status()));
 }
 
 #[test]
@@ -234,4 +274,28 @@ fn reads_in_flight_are_limited_by_the_size_that_their_results_can_have() {
     cluster.expect(|output| matches!(output, Output::Reply(1_000, Ok(_))).then_some(()));
     assert_eq!(cluster.outputs.len(), 127);
     cluster.expect(|output| matches!(output, Output::Reply(1_999, Ok(_))).then_some(()));
+}
+
+#[test]
+fn client_follows_a_recovered_group_that_blocks_locks_and_grows() {
+    let mut cluster = Cluster::new("abc");
+    fill(&mut cluster);
+    let before = cluster.status();
+    "abc".chars().for_each(|name| cluster.kill(name));
+    let Stored { identity, hard_state, rows, entries } = cluster.disks.remove(&'b').unwrap();
+    let (hard_state, snapshot) = (Some(hard_state), Some(rows.into_values().collect()));
+    let survivor = DiskWrite { identity, hard_state, snapshot, entries, checkpoint: None };
+    let directory = tempfile::tempdir().unwrap();
+    Directory::open(directory.path(), "b").unwrap().0.write(&survivor).unwrap();
+    let recovered = recover(directory.path(), None, None, 1_000, 0).unwrap();
+
+    cluster.disks = [('b', Directory::open(directory.path(), "b").unwrap().1)].into();
+    "abc".chars().for_each(|name| cluster.start(name, "abc"));
+    let status = cluster.wait_for(|status| status.is_healthy);
+    assert_eq!((status.group, &*voters(&status)), (Some(recovered.group), "b"));
+    assert!(status.usage.revision > before.usage.revision);
+    assert!(cluster.has("39") && cluster.put("new").is_ok());
+    let attempt = acquire(&mut cluster, CLIENT, false);
+    assert_eq!(next_event(&mut cluster, attempt), LockEvent::Busy);
+    assert_eq!(cluster.call(Request::Change(VoterChange::Add("a".into()))), Ok(Reply::Done));
 }

@@ -139,7 +139,9 @@ impl Members {
         };
         let leaving = old.and_then(|old| members.voter_named(old));
         let has_new = new.is_none_or(|new| members.voter_named(new).is_some());
-        if has_new && leaving.is_none() && (old.is_none() || request.is_started) {
+        let learner = members.learner.as_ref().map(|learner| &learner.member.name);
+        let has_left = request.is_started && leaving.is_none() && (new.is_some() || old != learner);
+        if has_new && (old.is_none() || has_left) {
             return Ok(Step::Done);
         }
         if let Some(Learner { member, .. }) = &members.learner {
@@ -210,7 +212,7 @@ impl Members {
         }
         let matched = consensus.matched(member.id);
         let is_ready = matched > 0
-            && matched + CAUGHT_UP_ENTRIES >= meta.index
+            && meta.index.saturating_sub(matched) <= CAUGHT_UP_ENTRIES
             && self.is_live(member.id, cx.now)
             && self.has_majority_after(members, (*replaces, true), cx.now);
         is_ready.then_some(MembershipChange::Promote)
