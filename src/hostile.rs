@@ -19,7 +19,7 @@ fn rpc_message(bytes: &[u8]) {
     crate::rpc::fuzz_message(bytes, crate::loading::fuzz_load_messages);
 }
 
-/// Returns the fuzz targets for the decoders of `weft-proto` and of this crate.
+/// Returns the fuzz targets for the decoders of `weft-proto`, `weft-strong` and this crate.
 pub fn targets() -> impl Iterator<Item = Target> {
     let own = [
         Target { name: "directory", make: || Box::new(crate::directory::fuzz_sections()) },
@@ -30,6 +30,12 @@ pub fn targets() -> impl Iterator<Item = Target> {
         Target { name: "asks", make: || Box::new(crate::region::fuzz_gateway_request) },
         Target { name: "question", make: || Box::new(rpc_message) },
         Target { name: "channel", make: || Box::new(crate::channel::fuzz_packets) },
+        #[cfg(feature = "strong")]
+        Target { name: "strong-voter", make: || Box::new(weft_strong::hostile::voter_messages) },
+        #[cfg(feature = "strong")]
+        Target { name: "strong-client", make: || Box::new(weft_strong::hostile::client_messages) },
+        #[cfg(feature = "strong")]
+        Target { name: "strong-backup", make: || Box::new(weft_strong::hostile::backup) },
         Target { name: "token", make: || Box::new(token) },
     ];
     weft_proto::hostile::TARGETS.iter().copied().chain(own)

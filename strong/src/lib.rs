@@ -15,6 +15,8 @@ mod disk;
 mod error;
 mod event;
 mod group;
+#[doc(hidden)]
+pub mod hostile;
 pub mod limits;
 mod message;
 mod node;

@@ -150,6 +150,7 @@ fn strong_layers() -> Vec<Layer> {
         layer("node"),
         // The only module that does I/O.
         layer("directory").only(DATA),
+        layer("hostile"),
     ]);
     order
 }

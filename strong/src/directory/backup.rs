@@ -60,7 +60,7 @@ impl Backup {
 }
 
 /// Adds the header and the checksum to a body.
-pub(super) fn frame(body: &[u8]) -> Vec<u8> {
+pub(crate) fn frame(body: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(MAGIC.len() + 4 + 8 + body.len() + 8);
     for part in [MAGIC, &VERSION.to_le_bytes(), &(body.len() as u64).to_le_bytes(), body] {
         bytes.extend_from_slice(part);

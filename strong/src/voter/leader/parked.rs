@@ -40,6 +40,8 @@ impl Parked {
             Query::Grant(owner) => Subject::Request(*owner),
             Query::Txn(_) => return,
         };
+        // A faulty client may repeat the number of an attempt.
+        self.remove(caller);
         if !self.cancelled.contains_key(&caller) {
             self.by_subject.insert((subject.clone(), caller));
             self.queries.insert(caller, (subject, query));
