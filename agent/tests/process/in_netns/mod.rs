@@ -13,6 +13,8 @@ mod mtu;
 mod partition_recovery;
 mod regions;
 mod replicated;
+#[cfg(feature = "strong")]
+mod strong_chaos;
 mod tutorial;
 mod unix_users;
 

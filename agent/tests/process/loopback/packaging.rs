@@ -20,6 +20,12 @@ const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 /// Location of the key, token and configuration on a real host.
 const ETC: &str = "/etc/weft";
 
+/// An agent that runs with a container's settings.
+struct Pod {
+    agent: Agent,
+    settings: BTreeMap<String, String>,
+}
+
 fn read(path: &str) -> String {
     std::fs::read_to_string(Path::new(ROOT).join(path)).unwrap_or_else(|e| panic!("{path}: {e}"))
 }
@@ -71,10 +77,10 @@ fn texts(node: &Yaml<'_>, key: &str) -> Vec<String> {
 }
 
 /// Returns a container's `WEFT_*` variables, with Kubernetes' substitutions applied.
-fn variables(container: &Yaml<'_>) -> BTreeMap<String, String> {
+fn variables(container: &Yaml<'_>, pod_name: &str) -> BTreeMap<String, String> {
     let resolve = |item: &Yaml<'_>| {
         let value = text(item, "value").replace("$(POD_IP)", "10.0.0.5");
-        let value = value.replace("$(POD_NAME)", "pod-0");
+        let value = value.replace("$(POD_NAME)", pod_name);
         // An empty value stands for a `valueFrom` reference to a pod field.
         let value = if value.is_empty() { "node-1".to_owned() } else { value };
         (text(item, "name").to_owned(), value)
@@ -83,28 +89,28 @@ fn variables(container: &Yaml<'_>) -> BTreeMap<String, String> {
     all.filter(|(name, _)| name.starts_with("WEFT_")).collect()
 }
 
-/// Runs one of a container's probes as Kubernetes would, until it passes.
-fn probe(container: &Yaml<'_>, kind: &str, agent: &Agent, settings: &BTreeMap<String, String>) {
-    let Some(probe) = container.as_mapping_get(kind) else { return };
+/// Runs one of a container's probes as Kubernetes would. A probe that it lacks passes.
+fn passes(container: &Yaml<'_>, kind: &str, pod: &Pod) -> bool {
+    let Some(probe) = container.as_mapping_get(kind) else { return true };
     if let Some(get) = probe.as_mapping_get("httpGet") {
-        let path = text(get, "path");
-        wait_until(path, TIMEOUT, || agent.get_unauthenticated(path).is_ok());
-        return;
+        return pod.agent.get_unauthenticated(text(get, "path")).is_ok();
     }
     let argv = texts(probe.as_mapping_get("exec").expect("httpGet or exec"), "command");
     assert_eq!(argv[0], "weft");
-    let succeeds = || {
-        let mut command = Command::new(WEFT);
-        command.env_clear().envs(settings).args(&argv[1..]);
-        command.env("WEFT_AGENT", format!("http://{}", agent.http()));
-        command.output().expect("run the binary").status.success()
-    };
-    wait_until(&argv.join(" "), TIMEOUT, succeeds);
+    let mut command = Command::new(WEFT);
+    command.env_clear().envs(&pod.settings).args(&argv[1..]);
+    command.env("WEFT_AGENT", format!("http://{}", pod.agent.http()));
+    command.output().expect("run the binary").status.success()
 }
 
-fn assert_manifest_runs(manifest: &str) {
-    let source = read(manifest);
-    let documents = Yaml::load_from_str(&source).expect("YAML");
+fn wait_for_probes(container: &Yaml<'_>, pod: &Pod) {
+    for kind in ["startupProbe", "livenessProbe", "readinessProbe"] {
+        wait_until(kind, TIMEOUT, || passes(container, kind, pod));
+    }
+}
+
+/// Returns the only container of a manifest that runs Weft.
+fn weft_container<'y>(documents: &'y [Yaml<'y>]) -> &'y Yaml<'y> {
     let pods = documents.iter().filter_map(|document| {
         document.as_mapping_get("spec")?.as_mapping_get("template")?.as_mapping_get("spec")
     });
@@ -112,26 +118,79 @@ fn assert_manifest_runs(manifest: &str) {
         .flat_map(|pod| list(pod, "initContainers").iter().chain(list(pod, "containers")))
         .filter(|container| text(container, "image").contains("/weft:"))
         .collect();
-    let [container] = containers[..] else { panic!("{manifest}: expected one weft container") };
+    let [container] = containers[..] else { panic!("expected one weft container") };
     assert_eq!(texts(container, "args"), ["agent"]);
+    container
+}
 
-    let mut settings = variables(container);
+/// Returns a pod's settings, with the files of its Secret in `secrets`. `instructions` must show how
+/// to create each of them.
+fn pod_settings(
+    container: &Yaml<'_>,
+    pod_name: &str,
+    secrets: &TempDir,
+    instructions: &str,
+) -> BTreeMap<String, String> {
+    let mut settings = variables(container, pod_name);
     assert_accepted(&settings, &[]);
-    let dir = secrets();
     for value in settings.values_mut().filter(|value| value.starts_with(ETC)) {
         let name = value.trim_start_matches(ETC).trim_start_matches('/').to_owned();
-        assert!(
-            source.contains(&format!("--from-file={name}")),
-            "{manifest}: no secret for {name}"
-        );
-        *value = dir.path().join(name).display().to_string();
+        assert!(instructions.contains(&format!("--from-file={name}")), "no secret for {name}");
+        *value = secrets.path().join(name).display().to_string();
     }
-    let agent = start(&settings, &[]);
-    for kind in ["startupProbe", "livenessProbe", "readinessProbe"] {
-        probe(container, kind, &agent, &settings);
-    }
-    let error = agent.get_unauthenticated("/v1/status").expect_err("a token is required");
+    settings
+}
+
+fn assert_manifest_runs(manifest: &str) {
+    let (source, secrets) = (read(manifest), secrets());
+    let documents = Yaml::load_from_str(&source).expect("YAML");
+    let container = weft_container(&documents);
+    let settings = pod_settings(container, "pod-0", &secrets, &source);
+    let pod = Pod { agent: start(&settings, &[]), settings };
+    wait_for_probes(container, &pod);
+    let error = pod.agent.get_unauthenticated("/v1/status").expect_err("a token is required");
     assert!(error.to_string().contains("401"), "{error}");
+}
+
+#[cfg(feature = "strong")]
+#[test]
+fn stateful_set_is_ready_only_while_all_voters_run() {
+    let (source, secrets) = (read("packaging/kubernetes/voters.yaml"), secrets());
+    let instructions = read("packaging/kubernetes/daemonset.yaml");
+    let documents = Yaml::load_from_str(&source).expect("YAML");
+    let container = weft_container(&documents);
+    let set = documents.iter().find(|document| text(document, "kind") == "StatefulSet").unwrap();
+    assert_eq!(text(&set["spec"], "podManagementPolicy"), "Parallel");
+    let claim = text(&list(&set["spec"], "volumeClaimTemplates")[0]["metadata"], "name");
+    let mount = list(container, "volumeMounts").iter().find(|mount| text(mount, "name") == claim);
+    let mount = text(mount.expect("the claim is mounted"), "mountPath");
+
+    let volumes = tempfile::tempdir().unwrap();
+    let start_pod = |ordinal: i64, seed: Option<&Pod>| {
+        let name = format!("{}-{ordinal}", text(&set["metadata"], "name"));
+        let mut settings = pod_settings(container, &name, &secrets, &instructions);
+        let volume = volumes.path().join(&name);
+        std::fs::create_dir_all(&volume).unwrap();
+        let dir = settings.get_mut("WEFT_STRONG_DIR").unwrap();
+        let within = Path::new(dir).strip_prefix(mount).expect("the directory is on the volume");
+        *dir = volume.join(within).display().to_string();
+        // The first pod's seed stands for a Service without other endpoints.
+        let seed = seed.map_or_else(weft_test_support::ports::reserve, |pod| pod.agent.mesh());
+        Pod { agent: start(&settings, &["--seed", &seed.to_string()]), settings }
+    };
+    let replicas = set["spec"]["replicas"].as_integer().unwrap();
+    let mut pods = Vec::new();
+    for ordinal in 0..replicas {
+        pods.push(start_pod(ordinal, pods.first()));
+    }
+    pods.iter().for_each(|pod| wait_for_probes(container, pod));
+
+    // One step of a rolling update.
+    assert!(pods.pop().unwrap().agent.terminate(TIMEOUT).success());
+    assert!(!passes(container, "readinessProbe", &pods[0]));
+    assert!(passes(container, "livenessProbe", &pods[0]));
+    pods.push(start_pod(replicas - 1, pods.first()));
+    pods.iter().for_each(|pod| wait_for_probes(container, pod));
 }
 
 #[test]

@@ -1,0 +1,217 @@
+# Runs the three voters of strong mode, in the mesh of daemonset.yaml. Apply that manifest first: it
+# creates the namespace, and shows how to create the Secret.
+#
+# A voter is ready only while the whole group is healthy, so a rolling update or a node drain stops
+# one voter at a time, and waits until it has caught up. If one voter is down, all three pods are
+# not ready, although the group still serves requests.
+#
+# Do not change `replicas` without changing the group; see docs/operations/strong.md.
+apiVersion: v1
+kind: Service
+metadata:
+  name: weft-voters
+  namespace: weft
+  labels:
+    app.kubernetes.io/name: weft-voter
+spec:
+  # Headless, and includes pods that are not ready: voters must find each other to become ready.
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: weft-voter
+  ports:
+    - name: mesh
+      port: 7946
+      targetPort: mesh
+      protocol: UDP
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: weft-voter
+  namespace: weft
+  labels:
+    app.kubernetes.io/name: weft-voter
+spec:
+  serviceName: weft-voters
+  replicas: 3
+  # The group forms only when all voters run, so the first pod cannot become ready alone.
+  podManagementPolicy: Parallel
+  updateStrategy:
+    type: RollingUpdate
+  minReadySeconds: 5
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: weft-voter
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: weft-voter
+    spec:
+      automountServiceAccountToken: false
+      # Service links could inject variables that start with WEFT_ and override settings.
+      enableServiceLinks: false
+      # After SIGTERM, a leader hands over to another voter before it exits.
+      terminationGracePeriodSeconds: 15
+      affinity:
+        # Two voters on one node would make that node a single point of failure.
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: weft-voter
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: weft-voter
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        # Lets this group read the key and the token, and create the directory on the volume.
+        fsGroup: 65532
+        # Keeps the permissions of the voter's files when the volume is mounted again.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: weft
+          # Placeholder: build an image with `weft` on its PATH and name it here.
+          image: registry.example/weft:0.1.0
+          args: ["agent"]
+          env:
+            - name: POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
+            - name: POD_NAME
+              valueFrom:
+                fieldRef:
+                  fieldPath: metadata.name
+            - name: WEFT_NAME
+              value: "$(POD_NAME)"
+            - name: WEFT_VOTERS
+              value: "weft-voter-0,weft-voter-1,weft-voter-2"
+            # A subdirectory, because the root of a volume may contain lost+found.
+            - name: WEFT_STRONG_DIR
+              value: "/var/lib/weft/strong"
+            - name: WEFT_CLUSTER
+              value: "weft"
+            # An IPv6 address needs brackets: "[$(POD_IP)]:7946".
+            - name: WEFT_BIND
+              value: "$(POD_IP):7946"
+            - name: WEFT_SEED
+              value: "weft-voters.weft.svc.cluster.local:7946,weft-peers.weft.svc.cluster.local:7946"
+            - name: WEFT_KEY_FILE
+              value: "/etc/weft/key"
+            # Listens on the pod address so that the kubelet and Prometheus can connect.
+            - name: WEFT_HTTP
+              value: "$(POD_IP):7980"
+            - name: WEFT_HTTP_TOKEN_FILE
+              value: "/etc/weft/token"
+            # For the readiness probe, and for `kubectl exec POD -- weft strong status`.
+            - name: WEFT_AGENT
+              value: "http://$(POD_IP):7980"
+            - name: WEFT_LOG_FORMAT
+              value: "json"
+          ports:
+            - name: mesh
+              containerPort: 7946
+              protocol: UDP
+            - name: http
+              containerPort: 7980
+              protocol: TCP
+          # Liveness ignores the group: restarting a voter does not bring back a majority.
+          startupProbe:
+            httpGet:
+              path: /livez
+              port: http
+            periodSeconds: 1
+            failureThreshold: 120
+          livenessProbe:
+            httpGet:
+              path: /livez
+              port: http
+            periodSeconds: 10
+            timeoutSeconds: 3
+            failureThreshold: 3
+          readinessProbe:
+            exec:
+              command: ["weft", "check", "--strong", "--timeout", "3s"]
+            periodSeconds: 5
+            timeoutSeconds: 7
+            failureThreshold: 1
+          resources:
+            requests:
+              cpu: 250m
+              memory: 256Mi
+            limits:
+              # The state takes up to 256 MiB, and a snapshot needs a second copy.
+              memory: 1Gi
+          volumeMounts:
+            - name: secret
+              mountPath: /etc/weft
+              readOnly: true
+            - name: data
+              mountPath: /var/lib/weft
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: ["ALL"]
+      volumes:
+        - name: secret
+          secret:
+            secretName: weft
+            defaultMode: 0440
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: ["ReadWriteOnce"]
+        resources:
+          requests:
+            storage: 2Gi
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: weft-voter
+  namespace: weft
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: weft-voter
+---
+# Adds to the policy in daemonset.yaml, so that voters and agents can reach each other.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: weft-voter
+  namespace: weft
+spec:
+  podSelector:
+    matchExpressions:
+      - { key: app.kubernetes.io/name, operator: In, values: [weft, weft-voter] }
+  policyTypes: ["Ingress"]
+  ingress:
+    - from:
+        - podSelector:
+            matchExpressions:
+              - { key: app.kubernetes.io/name, operator: In, values: [weft, weft-voter] }
+      ports:
+        - port: mesh
+          protocol: UDP
+    # Change this selector to match your Prometheus.
+    - from:
+        - namespaceSelector:
+            matchLabels:
+              kubernetes.io/metadata.name: monitoring
+      ports:
+        - port: http
+          protocol: TCP
