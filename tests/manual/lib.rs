@@ -24,6 +24,7 @@ pages! {
     Regions: "docs/guide/regions.md",
     ReplicatedValues: "docs/guide/replicated-values.md",
     Stores: "docs/guide/stores.md",
+    Strong: "docs/guide/strong.md",
     Testing: "docs/guide/testing.md",
     Watching: "docs/guide/watching.md",
     Deployment: "docs/operations/deployment.md",
