@@ -120,7 +120,8 @@ impl Client for AgentClient {
     async fn lock(&mut self) -> Result<()> {
         self.owner = random_hex();
         let ttl_ms = LOCK_TTL_SECONDS * 1_000;
-        let body = json!({ "name": LOCK, "owner": self.owner, "ttl_ms": ttl_ms, "wait_ms": ttl_ms });
+        let body =
+            json!({ "name": LOCK, "owner": self.owner, "ttl_ms": ttl_ms, "wait_ms": ttl_ms });
         self.call_as_holder("locks/acquire", body).await
     }
 

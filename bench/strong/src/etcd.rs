@@ -28,7 +28,8 @@ impl System for Etcd {
     fn command(&self, member: &Member, members: &[Member], dir: &Path) -> Command {
         let entry = |member: &Member| format!("{}=http://{}", member.name, member.peer_addr);
         let cluster: Vec<String> = members.iter().map(entry).collect();
-        let [client, peer] = [member.client_addr, member.peer_addr].map(|at| format!("http://{at}"));
+        let [client, peer] =
+            [member.client_addr, member.peer_addr].map(|at| format!("http://{at}"));
         let mut command = Command::new("etcd");
         command.args(["--name", member.name, "--initial-cluster", &cluster.join(",")]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);

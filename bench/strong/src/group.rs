@@ -97,7 +97,8 @@ impl<S: System> Group<S> {
         let mut command = self.system.command(member, &self.members, &self.dir.join(member.name));
         // The caller's settings must not change either system.
         for (name, _) in std::env::vars_os() {
-            let is_setting = ["WEFT_", "ETCD_"].iter().any(|p| name.to_string_lossy().starts_with(p));
+            let is_setting =
+                ["WEFT_", "ETCD_"].iter().any(|p| name.to_string_lossy().starts_with(p));
             if is_setting && command.get_envs().all(|(own, _)| own != name) {
                 command.env_remove(name);
             }

@@ -40,7 +40,7 @@ impl Sizes {
 
 /// A key that does not have the value whose write was acknowledged.
 #[derive(Debug)]
-pub(crate) struct MissingData(String);
+pub(crate) struct MissingData(pub(crate) String);
 
 impl std::fmt::Display for MissingData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

@@ -53,7 +53,8 @@ impl Fleet {
         let spec = |(index, name): (usize, &str)| {
             let host = &net.hosts()[index];
             let spec = AgentSpec::new(&binary, ["--name", name, "--http", HTTP, "--insecure"]);
-            let spec = spec.on(host).with("--bind", host.addr(PORT)).with("--seed", seeds.join(","));
+            let spec =
+                spec.on(host).with("--bind", host.addr(PORT)).with("--seed", seeds.join(","));
             if index >= VOTERS {
                 return spec;
             }
