@@ -57,12 +57,12 @@ impl Net {
     /// Panics if privileges or tools are missing, or if the kernel rejects a step.
     pub(crate) fn new(count: usize) -> Self {
         assert!((1..=HOSTS_MAX).contains(&count), "1 to {HOSTS_MAX} hosts, not {count}");
-        require_tools();
-        remove_leftovers();
         static NETS: AtomicU32 = AtomicU32::new(0);
         // Relaxed: the number only has to be unique.
         let number = NETS.fetch_add(1, Ordering::Relaxed);
         let tag = format!("{PREFIX}{}-{number}", process::id());
+        require_tools(&tag);
+        remove_leftovers();
         // From here on, `Drop` cleans up even if a later step panics.
         let mut net = Self { tag, hosts: Vec::new() };
         let switch = net.switch();
@@ -337,7 +337,7 @@ fn stderr_text(output: &Output) -> String {
 }
 
 /// Panics with instructions if the tests cannot run here, so that they are never silently skipped.
-fn require_tools() {
+fn require_tools(tag: &str) {
     let missing: Vec<&str> = [("ip", "iproute2"), ("tc", "iproute2"), ("iptables", "iptables")]
         .into_iter()
         .filter(|(tool, _)| Command::new(tool).arg("-V").output().is_err())
@@ -345,7 +345,7 @@ fn require_tools() {
         .collect();
     assert!(missing.is_empty(), "missing tools: apt-get install -y {}", missing.join(" "));
     // Probe the capability instead of checking the user ID: root in a container may lack it.
-    let probe = format!("{PREFIX}{}-probe", process::id());
+    let probe = format!("{tag}-probe");
     let output = Command::new("ip").args(["netns", "add", &probe]).output().expect("ip was found");
     assert!(
         output.status.success(),
