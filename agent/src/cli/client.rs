@@ -10,12 +10,12 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use ureq::http::Response;
 use ureq::http::uri::Authority;
-use ureq::unversioned::resolver::DefaultResolver;
-use ureq::unversioned::transport::{Connector as _, TcpConnector};
+use ureq::unversioned::transport::{Connector as _, DefaultConnector, TcpConnector};
 use ureq::{Agent, Body, RequestBuilder};
 
 use super::exit::{AGENT, CONFIG, Failure, UNREACHABLE, USAGE};
 use super::output::{self, Format, printable};
+use super::resolver::AgentResolver;
 use super::unix_socket::UnixConnector;
 use crate::config::{Secret, read_secret, secret_file_name};
 use crate::http::types::{ErrorBody, SCHEMA};
@@ -200,10 +200,10 @@ impl Client {
     fn with_config(args: &ClientArgs, config: ureq::config::Config) -> Result<Self, Failure> {
         let token = token(args).map_err(|problem| Failure::new(CONFIG, problem))?;
         let http = if token.is_some() {
-            config.new_agent()
+            Agent::with_parts(config, DefaultConnector::default(), AgentResolver)
         } else {
             let connector = UnixConnector.chain(TcpConnector::default());
-            Agent::with_parts(config, connector, DefaultResolver::default())
+            Agent::with_parts(config, connector, AgentResolver)
         };
         Ok(Self { http, base: args.agent.clone(), token, timeout: None })
     }

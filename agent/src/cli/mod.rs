@@ -25,6 +25,7 @@ mod output;
 mod publish;
 mod query;
 mod regions;
+mod resolver;
 mod shutdown;
 mod sidecar;
 mod signals;

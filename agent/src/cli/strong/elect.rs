@@ -77,6 +77,7 @@ pub(in crate::cli) fn run(args: &ElectArgs) -> Result<ExitCode, Failure> {
 }
 
 fn observe(args: &ElectArgs) -> Result<ExitCode, Failure> {
+    args.hold.validate(&args.name, "")?;
     let connection = &args.hold.connection;
     let (client, timeout) = (connection.client()?, connection.timeout.timeout);
     let target = || Target::new("/v1/strong/locks").param("name", &*args.name);

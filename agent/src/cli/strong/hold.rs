@@ -46,6 +46,14 @@ pub(super) struct HoldArgs {
     pub(super) connection: ConnectionArgs,
 }
 
+impl HoldArgs {
+    /// Checks the limits on a lock's name, value and time to live.
+    pub(super) fn validate(&self, name: &str, value: &str) -> Result<(), Failure> {
+        let (name, value) = (name.to_owned().into(), value.to_owned().into());
+        LockSpec { name, ttl: self.ttl, value, waits: true }.validate().map_err(usage)
+    }
+}
+
 /// Acquires a lock and passes its token to `on_grant`. Then holds it until `command` ends, or, if
 /// that is empty, until a signal arrives.
 pub(super) fn run(
@@ -55,11 +63,8 @@ pub(super) fn run(
     command: &[OsString],
     on_grant: impl FnOnce(u64) -> Result<(), Failure>,
 ) -> Result<ExitCode, Failure> {
+    args.validate(name, value.unwrap_or_default())?;
     let (name, value, ttl) = (name.to_owned(), value.map(str::to_owned), args.ttl);
-    let bytes = value.clone().unwrap_or_default().into();
-    LockSpec { name: name.clone().into(), ttl, value: bytes, waits: true }
-        .validate()
-        .map_err(usage)?;
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
     let timeout = args.connection.timeout.timeout;
     let client = args.connection.client()?;
@@ -225,7 +230,12 @@ impl Supervised {
                 Some(Report::Exited(code)) => break Some(Ok(code)),
                 Some(Report::Killed) => break None,
                 Some(Report::NotStarted { code, reason }) => {
-                    let message = format!("cannot run {:?}: {reason}", self.program);
+                    let hint = if self.program.as_encoded_bytes().contains(&b' ') {
+                        "; no shell is used, so pass each argument separately, or use `sh -c`"
+                    } else {
+                        ""
+                    };
+                    let message = format!("cannot run {:?}: {reason}{hint}", self.program);
                     break Some(Err(Failure::new(code, message)));
                 }
                 None => {

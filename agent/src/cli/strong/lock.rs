@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 
 use super::hold::{self, HoldArgs};
-use crate::cli::exit::{EXIT_CODES_HELP, Failure};
+use crate::cli::exit::{EXIT_CODES_HELP, Failure, USAGE};
 
 /// Run a command while holding a distributed lock.
 ///
@@ -23,13 +23,14 @@ use crate::cli::exit::{EXIT_CODES_HELP, Failure};
 /// Needs voters in the mesh (see `weft agent --voters`). Without a majority of them, the command is
 /// not started, and `weft lock` fails after --timeout.
 #[derive(Debug, Args)]
-#[command(after_long_help = format!(
+#[command(override_usage = "weft lock [OPTIONS] <NAME> -- <COMMAND>...", after_long_help = format!(
     "Examples:
   weft lock backup -- ./backup.sh
   weft lock nightly-report --no-wait -- ./report.py --date today
   weft lock deploy --wait 5m --ttl 30s -- sh -c 'deploy --token $WEFT_FENCING_TOKEN'
 
 {EXIT_CODES_HELP}
+
 Once it has the lock, `weft lock` exits with the command's code, with 128 + N if signal N ended the
 command, with 126 if the command cannot be run, or with 127 if it does not exist."
 ))]
@@ -37,13 +38,21 @@ pub(in crate::cli) struct LockArgs {
     /// Name of the lock
     #[arg(value_name = "NAME")]
     name: String,
+    /// A command without the `--` before it, accepted only to explain the mistake.
+    #[arg(hide = true)]
+    misplaced: Vec<OsString>,
     /// Program to run, and its arguments
-    #[arg(value_name = "COMMAND", last = true, required = true)]
+    #[arg(value_name = "COMMAND", last = true)]
     command: Vec<OsString>,
     #[command(flatten)]
     hold: HoldArgs,
 }
 
 pub(in crate::cli) fn run(args: &LockArgs) -> Result<ExitCode, Failure> {
+    if args.command.is_empty() || !args.misplaced.is_empty() {
+        let message =
+            "give one name, then `--` and the command: weft lock NAME -- COMMAND [ARG...]";
+        return Err(Failure::new(USAGE, message));
+    }
     hold::run(&args.hold, &args.name, None, &args.command, |_| Ok(()))
 }

@@ -141,7 +141,7 @@ fn command_dies_before_the_next_starts_when_its_agent_or_the_majority_fails() {
     next.reports("waiting");
     agents[0].pause();
     next.finish().succeeds();
-    holder.finish().fails(6, "no response from the agent");
+    holder.finish().fails(6, "so the command was killed");
 
     let holder = start_script(&agents[1], "lock job --ttl 5s", STUBBORN);
     let pids = holder.line();

@@ -50,6 +50,9 @@ fn mistakes_are_refused_with_the_remedy() {
         (&long_key, "use a shorter key"),
         ("lock job --ttl 1s -- true", "use 2s to 300s"),
         ("lock job --no-wait --wait 1s -- true", "cannot be used with"),
+        ("lock job ./backup.sh", "NAME -- COMMAND"),
+        ("lock job", "NAME -- COMMAND"),
+        ("elect  --observe", "name has 0 bytes"),
         ("elect job a --observe", "cannot be used with"),
         ("strong backup .", "not a regular file"),
     ] {
