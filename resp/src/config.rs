@@ -49,6 +49,19 @@ pub struct Config {
     pub script_timeout: Duration,
     /// The maximum memory of the Lua interpreter. Defaults to 64 MiB.
     pub script_memory_bytes: usize,
+    /// Whether each database is strong. None is by default.
+    ///
+    /// A strong database is stored by the mesh's Raft group, and its commands are linearizable even
+    /// in a partition. This needs the feature `strong`, and the same setting on every server. The
+    /// settings for memory, staleness, replicas and keyspace events do not apply to it.
+    pub strong_databases: [bool; DATABASES],
+}
+
+impl Config {
+    /// Returns whether two databases differ and one of them is strong.
+    pub(crate) const fn separates(&self, first: usize, second: usize) -> bool {
+        first != second && (self.strong_databases[first] || self.strong_databases[second])
+    }
 }
 
 impl Default for Config {
@@ -67,6 +80,7 @@ impl Default for Config {
             keyspace_events: Events::default(),
             script_timeout: Duration::from_secs(1),
             script_memory_bytes: 64 * MIB,
+            strong_databases: [false; DATABASES],
         }
     }
 }

@@ -38,6 +38,8 @@
 //!   writes are linearizable and a server's clients read their own writes. Reads on other servers
 //!   may lag. In a partition each side has a leader, so a lock can have two owners and one side's
 //!   writes can be lost.
+//! - **Strong databases.** With the feature `strong`, the mesh's Raft group stores the
+//!   [`Config::strong_databases`]. Their commands are linearizable, and fail without a majority.
 //! - **Limits.** [`Config`] bounds clients, buffers, scripts and data. The server's writes bypass
 //!   the size limits of the namespaces, so set [`Config::max_memory`] to no more than those.
 //! - **Access.** [`Users`] defines passwords and permissions. Connections are not encrypted.

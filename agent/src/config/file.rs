@@ -1,6 +1,7 @@
 //! Reads a TOML file into a [`Layer`], recording the line number of each value.
 //!
-//! All keys are at the top level, because a file configures exactly one agent.
+//! All settings are at the top level, because a file configures exactly one agent. The tables
+//! `[resp-databases.N]` are another way to write one of them.
 
 use std::path::Path;
 
@@ -12,11 +13,15 @@ use weft::text::{excerpt, list};
 use super::error::ConfigError;
 use super::layer::{Layer, Raw};
 use super::path::expand_home;
+use super::resp::STRONG_DATABASES;
 use super::schema::{Setting, SettingSource, Shape};
 use super::{settings, suggest};
 
 /// Size limit of a configuration file. Real ones are far smaller, so a larger file is a mistake.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
+
+/// The table that holds a table with a `mode` for each Redis database.
+const DATABASE_TABLES: &str = "resp-databases";
 
 /// Reads and parses the file at `path`.
 pub(super) fn read(path: &Path) -> Result<Layer, ConfigError> {
@@ -42,6 +47,21 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
     for (key, value) in entries {
         let line = line_of(text, key.span().start);
         let path = path.to_owned();
+        if key.get_ref() == DATABASE_TABLES {
+            let origin = SettingSource::File { path, line };
+            let strong = match strong_databases(value.get_ref()) {
+                Some(strong) if !table.get_ref().contains_key(STRONG_DATABASES.key) => strong,
+                _ => {
+                    let problem = format!(
+                        "give each table [{DATABASE_TABLES}.N] only the key mode = \"strong\" or \
+                         \"replicated\", or set {STRONG_DATABASES} instead of the tables"
+                    );
+                    return Err(ConfigError::BadValue { origin, problem });
+                }
+            };
+            layer.set(STRONG_DATABASES, Raw::List(strong), origin);
+            continue;
+        }
         let Some(setting) = settings::from_key(key.get_ref()) else {
             let key = key.get_ref().to_string();
             let hint = suggest::hint(&key);
@@ -71,6 +91,20 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
     Ok(layer)
 }
 
+/// Returns the names of the tables whose mode is strong, or `None` if a table is malformed.
+fn strong_databases(tables: &DeValue<'_>) -> Option<Vec<String>> {
+    let mut strong = Vec::new();
+    for (number, table) in tables.as_table()? {
+        let table = table.get_ref().as_table().filter(|table| table.len() == 1)?;
+        match table.get("mode")?.get_ref().as_str()? {
+            "strong" => strong.push(number.get_ref().to_string()),
+            "replicated" => {}
+            _ => return None,
+        }
+    }
+    Some(strong)
+}
+
 /// Converts a TOML value, checking that its type matches the shape of `setting`.
 fn to_raw(
     setting: Setting,
@@ -92,6 +126,7 @@ fn to_raw(
         (Shape::List, DeValue::Array(items)) => {
             let strings = items.iter().map(|item| match item.get_ref() {
                 DeValue::String(text) => Ok(text.to_string()),
+                DeValue::Integer(number) if setting == STRONG_DATABASES => Ok(number.to_string()),
                 other => Err(wrong_type("an array of strings only", other)),
             });
             Ok(Raw::List(strings.collect::<Result<_, _>>()?))

@@ -25,6 +25,7 @@ const RESP: Setting = Setting::new("resp", List);
 const USERS: Setting = Setting::new("resp-users", Text);
 const INSECURE: Setting = Setting::new("resp-insecure", Switch);
 const DATABASE: Setting = Setting::new("resp-database", List);
+pub(super) const STRONG_DATABASES: Setting = Setting::new("resp-strong-databases", List);
 const MAXMEMORY: Setting = Setting::new("resp-maxmemory", Text);
 const MAXMEMORY_POLICY: Setting = Setting::new("resp-maxmemory-policy", Text);
 const MAX_STALENESS: Setting = Setting::new("resp-max-staleness", Text);
@@ -47,6 +48,7 @@ pub(super) const SETTINGS: &[(Setting, Printer)] = &[
     (USERS, |config| print::secret_file(&config.users)),
     (INSECURE, |config| print::literal(&config.insecure)),
     (DATABASE, |config| print::list(&config.databases)),
+    (STRONG_DATABASES, |config| print::list(&config.strong_databases)),
     (MAXMEMORY, |config| {
         print::optional(&config.max_memory.map(|max| max.map(format_size)), "replicated-limit")
     }),
@@ -101,6 +103,12 @@ pub(super) struct RespArgs {
     /// Values pass through unchanged. Use the same mapping on all agents.
     #[arg(long, value_name = "N=NAMESPACE[:CODEC]", hide_short_help = true)]
     resp_database: Vec<String>,
+    /// Databases to keep in strong mode, such as 1,2 [default: none]
+    ///
+    /// The voters store them, so their commands are linearizable and their locks stay exclusive in
+    /// a partition. Use the same list on all agents, and see --voters.
+    #[arg(long, value_name = "N,...")]
+    resp_strong_databases: Vec<String>,
     /// Size limit of all databases together [default: --replicated-limit]
     #[arg(long, value_name = "SIZE", hide_short_help = true)]
     resp_maxmemory: Option<String>,
@@ -149,6 +157,7 @@ impl RespArgs {
         layer.flag_text(USERS, self.resp_users.as_ref());
         layer.flag_switch(INSECURE, self.resp_insecure);
         layer.flag_list(DATABASE, &self.resp_database)?;
+        layer.flag_list(STRONG_DATABASES, &self.resp_strong_databases)?;
         layer.flag_text(MAXMEMORY, self.resp_maxmemory.as_ref());
         layer.flag_text(MAXMEMORY_POLICY, self.resp_maxmemory_policy.as_ref());
         layer.flag_text(MAX_STALENESS, self.resp_max_staleness.as_ref());
@@ -174,6 +183,8 @@ pub(crate) struct RespConfig {
     insecure: Sourced<bool>,
     /// Mappings in the form `N=NAMESPACE:CODEC`.
     databases: Sourced<Vec<String>>,
+    /// Database numbers, in decimal without leading zeros.
+    strong_databases: Sourced<Vec<String>>,
     /// `None` uses the size limit of a replicated namespace.
     max_memory: Sourced<Option<u64>>,
     eviction: Sourced<Eviction>,
@@ -213,6 +224,7 @@ impl RespConfig {
             databases: resolver.list(DATABASE, |text| {
                 database(text).map(|(index, spec)| format!("{index}={}:{}", spec.name, spec.codec))
             })?,
+            strong_databases: resolver.list(STRONG_DATABASES, strong_database)?,
             max_memory: resolver.text_or(MAXMEMORY, None, |text| value::size(text).map(Some))?,
             eviction: resolver.text_or(MAXMEMORY_POLICY, default.eviction, parse)?,
             max_staleness: resolver
@@ -277,6 +289,12 @@ impl RespConfig {
         if let Some((index, _)) = self.mappings().find(|(index, _)| !indexes.insert(*index)) {
             return Err(format!("database {index} is mapped twice: remove one mapping"));
         }
+        if let Some((index, _)) = self.mappings().find(|&(index, _)| self.is_strong(index)) {
+            return Err(format!(
+                "database {index} is strong, so it has no replicated namespace: remove this mapping, \
+                 or remove {index} from {STRONG_DATABASES}"
+            ));
+        }
         let specs = self.databases();
         for (second, NamespaceSpec { name, .. }) in specs.iter().enumerate() {
             if let Some(first) = specs[..second].iter().position(|other| other.name == *name) {
@@ -292,6 +310,10 @@ impl RespConfig {
     /// Returns the addresses to listen on.
     pub(crate) fn addrs(&self) -> impl Iterator<Item = Listen> {
         self.listen.value.iter().map(|text| text.parse().expect("invariant: validated on load"))
+    }
+
+    fn is_strong(&self, index: usize) -> bool {
+        self.strong_databases.value.contains(&index.to_string())
     }
 
     fn mappings(&self) -> impl Iterator<Item = (usize, NamespaceSpec)> {
@@ -319,6 +341,7 @@ impl RespConfig {
         }
         // The server's writes bypass the namespaces' own limits, so it always needs this one.
         config.max_memory = Some(saturate(self.max_memory.value.unwrap_or(replicated_limit)));
+        config.strong_databases = std::array::from_fn(|index| self.is_strong(index));
         config.eviction = self.eviction.value;
         config.max_staleness = self.max_staleness.value;
         config.min_replicas_to_write = self.min_replicas.value;
@@ -340,8 +363,8 @@ fn database(text: &str) -> Result<(usize, NamespaceSpec), String> {
         format!("{} {problem}: use N=NAMESPACE[:CODEC], such as 1=users:json", excerpt(text))
     };
     let (index, target) = text.split_once('=').ok_or_else(|| invalid("is not a mapping"))?;
-    let index = trim(index).parse().ok().filter(|&index| index < DATABASES);
-    let index = index.ok_or_else(|| invalid("has no database number from 0 to 15"))?;
+    let index =
+        database_number(index).ok_or_else(|| invalid("has no database number from 0 to 15"))?;
     let (name, codec) = target.rsplit_once(':').map_or((target, None), |(n, c)| (n, Some(trim(c))));
     let mut spec = NamespaceSpec::raw(&value::namespace(trim(name))?);
     if let Some(codec) = codec {
@@ -351,6 +374,20 @@ fn database(text: &str) -> Result<(usize, NamespaceSpec), String> {
         codec.clone_into(&mut spec.codec);
     }
     Ok((index, spec))
+}
+
+fn strong_database(text: &str) -> Result<String, String> {
+    match database_number(text) {
+        None => Err(format!("{} is not a database number: use 0 to 15", excerpt(text))),
+        Some(index) if cfg!(feature = "strong") => Ok(index.to_string()),
+        Some(_) => {
+            Err("this build has no strong mode: rebuild with the feature `strong`".to_owned())
+        }
+    }
+}
+
+fn database_number(text: &str) -> Option<usize> {
+    trim(text).parse().ok().filter(|&index| index < DATABASES)
 }
 
 fn parse<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T, String> {

@@ -659,6 +659,7 @@ resp = []                                # default
 # resp-users: none                       # default
 resp-insecure = false                    # default
 resp-database = []                       # default
+resp-strong-databases = []               # default
 # resp-maxmemory: replicated-limit       # default
 resp-maxmemory-policy = \"noeviction\"     # default
 # resp-max-staleness: none               # default

@@ -212,6 +212,38 @@ fn resp_config(text: &str) -> AgentConfig {
 }
 
 #[test]
+#[cfg(feature = "strong")]
+fn resp_strong_databases_are_a_list_or_tables() {
+    for text in [
+        "resp-strong-databases = [1, 15]",
+        "resp-strong-databases = \"15, 01\"",
+        "[resp-databases.1]\nmode = \"strong\"\n[resp-databases.2]\nmode = \"replicated\"\n\
+         [resp-databases.15]\nmode = \"strong\"",
+    ] {
+        let printed = print(&resp_config(text), false);
+        let reloaded = resolve(&[&file::parse("f", &printed).unwrap()]).unwrap();
+        let strong = reloaded.resp.read(u64::MAX).unwrap().strong_databases;
+        assert_eq!(strong, std::array::from_fn(|db| db == 1 || db == 15), "{text}");
+    }
+}
+
+#[test]
+#[cfg(feature = "strong")]
+fn resp_strong_database_mistakes_are_refused() {
+    for (text, expected) in [
+        ("resp-strong-databases = [16]", "is not a database number"),
+        ("[resp-databases.x]\nmode = \"strong\"", "is not a database number"),
+        ("[resp-databases.1]\nmode = \"stron\"", "only the key mode"),
+        ("[resp-databases.1]\nmode = \"strong\"\nname = \"a\"", "only the key mode"),
+        ("resp-strong-databases = [2]\n[resp-databases.1]\nmode = \"strong\"", "instead of"),
+        ("resp-strong-databases = [1]\nresp-database = \"1=users\"", "database 1 is strong"),
+    ] {
+        let error = error_for(&format!("resp = \"127.0.0.1:6380\"\n{text}"));
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
+#[test]
 fn resp_settings_reach_the_server_and_round_trip() {
     let config = resp_config(
         r#"resp-maxmemory = "100MB"

@@ -49,6 +49,15 @@ pub(crate) fn database(arg: &[u8]) -> Result<usize, Error> {
     index.ok_or(Error::fixed("ERR DB index is out of range"))
 }
 
+/// Checks the arguments of `FLUSHDB` or `FLUSHALL`. In both modes, the keys are gone at the reply.
+pub(crate) fn check_flush_mode(args: &[&[u8]]) -> Result<(), Error> {
+    match args {
+        [_] => Ok(()),
+        [_, mode] if is(mode, "sync") || is(mode, "async") => Ok(()),
+        _ => Err(Error::SYNTAX),
+    }
+}
+
 /// Checks the length of a field or member that is about to be stored.
 pub(crate) fn check_member(member: &[u8]) -> Result<(), Error> {
     check_len("field or member", member.len(), MEMBER_BYTES_MAX)
@@ -102,7 +111,7 @@ pub(crate) struct ScanOptions<'a> {
     pub(crate) count: usize,
     /// The argument of `TYPE`.
     pub(crate) kind: Option<&'a [u8]>,
-    pattern: Option<&'a [u8]>,
+    pub(crate) pattern: Option<&'a [u8]>,
 }
 
 impl<'a> ScanOptions<'a> {

@@ -1,5 +1,6 @@
 //! The state that is passed to a command handler.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ pub(crate) struct Effects {
     pub(crate) write_refusal: Option<Error>,
     /// The keys that read-only commands have named, if the client tracks its reads.
     pub(crate) read_keys: Option<Vec<Box<[u8]>>>,
+    /// In a strong database, the keys that the commands of scripts have named.
+    pub(crate) script_keys: Option<BTreeSet<Box<[u8]>>>,
 }
 
 /// The wait of a blocking command that found nothing.

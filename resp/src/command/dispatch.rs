@@ -93,6 +93,7 @@ fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), 
     }
     if spec.is_growing()
         && let Some(max_bytes) = cx.config.max_memory
+        && !cx.config.strong_databases[cx.keys.selected()]
         && !cx.keys.make_room(max_bytes, cx.config.eviction)
     {
         return Err(Error::fixed("OOM command not allowed when used memory > 'maxmemory'."));

@@ -9,6 +9,7 @@ mod deadline;
 mod dispatch;
 mod error;
 mod float;
+mod isolation;
 mod sample;
 mod spec;
 mod table;
@@ -32,6 +33,9 @@ use std::sync::LazyLock;
 pub(crate) use self::context::{Block, Context, Effects};
 pub(crate) use self::dispatch::{admit, execute, needs_leader};
 pub(crate) use self::error::{Error, excerpt};
+#[cfg(feature = "strong")]
+pub(crate) use self::isolation::covers_database;
+pub(crate) use self::isolation::{STRONG_KEYS_MAX, check_isolation, check_nested_isolation};
 pub(crate) use self::spec::{Handler, KeyPositions, Spec, numkeys_at};
 pub(crate) use self::table::CommandTable;
 

@@ -57,7 +57,9 @@ impl Engine {
     /// Runs the command of the oldest client again, for each key that has items.
     pub(super) fn wake_blocked(&mut self) {
         while let Some((db, key)) = self.blocked.changed.pop_first() {
-            if !matches!(self.keyspace.kind_in(db, &key), Some(Kind::List | Kind::SortedSet)) {
+            if self.config.strong_databases[db]
+                || !matches!(self.keyspace.kind_in(db, &key), Some(Kind::List | Kind::SortedSet))
+            {
                 continue;
             }
             let mut waiting = self.blocked.by_key[db].get(&key).into_iter().flatten().copied();
@@ -65,13 +67,24 @@ impl Engine {
                 continue;
             };
             // If its command is in flight, the outcome marks the key as changed again.
-            match take(&mut self.clients[id].activity) {
-                Activity::Parked(pending) => {
-                    self.submit(id, pending);
-                    self.runnable.push(id);
-                }
-                activity => self.clients[id].activity = activity,
+            self.retry_parked(id);
+        }
+    }
+
+    /// Runs a parked client's command again if its database is strong, and so reports no changes.
+    pub(super) fn poll_parked(&mut self, id: ClientId) {
+        if self.is_strong(id) && self.clients[id].ending == Ending::Open {
+            self.retry_parked(id);
+        }
+    }
+
+    fn retry_parked(&mut self, id: ClientId) {
+        match take(&mut self.clients[id].activity) {
+            Activity::Parked(pending) => {
+                self.submit(id, pending);
+                self.runnable.push(id);
             }
+            activity => self.clients[id].activity = activity,
         }
     }
 

@@ -90,7 +90,7 @@ pub(super) enum Activity {
     Idle,
     /// Consecutive commands are being collected into one request.
     Gathering(Commands),
-    /// A request waits for the leader.
+    /// A request waits for the leader, or for a strong database.
     Requesting(Box<Pending>),
     /// A blocking command waits for one of its keys.
     Parked(Box<Pending>),
@@ -104,6 +104,8 @@ pub(super) struct Pending {
     pub(super) request: Request,
     /// Whether it only reads, and so runs on this agent.
     pub(super) is_local: bool,
+    /// Whether it concerns a strong database, and so does not involve the leader.
+    pub(super) is_strong: bool,
     /// For `EXEC`, all queued commands, including those that the connection's own agent runs.
     pub(super) queued: Option<Commands>,
     /// The agent that it was sent to, and its ID there.

@@ -7,7 +7,7 @@ use std::mem::take;
 use std::rc::Rc;
 
 use super::client::{Activity, ClientId, Ending, ReplyMode};
-use super::{Command, Engine, admin};
+use super::{Command, Engine, admin, modes};
 use crate::acl::Categories;
 use crate::command::args::is;
 use crate::command::{self, Context, Effects, Error, Spec};
@@ -168,7 +168,7 @@ impl Engine {
         if client.transaction.is_some() && spec.name == "client|reply" {
             return Err(Error::fixed("ERR Command not allowed inside a transaction"));
         }
-        if !self.progress.is_loaded && needs_data(command) {
+        if !self.progress.is_loaded && needs_data(command, self.is_strong(id)) {
             return Err(Error::fixed("LOADING Redis is loading the dataset in memory"));
         }
         Ok(command)
@@ -184,6 +184,9 @@ impl Engine {
             Command::Session(spec) => return (spec.handler)(self, id, args),
             Command::Data(spec) => spec,
         };
+        if self.has_strong_databases() && self.divert_strong(id, spec, args)? {
+            return Ok(());
+        }
         if spec.name == "ping" && args.len() <= 2 && self.is_subscribed_resp2(id) {
             let message = args.get(1).copied().unwrap_or_default();
             self.clients[id].output.reply.bulks([b"pong", message].into_iter());
@@ -209,7 +212,7 @@ impl Engine {
         let write_refusal = if spec.is_write() { self.write_refusal() } else { None };
         let client = &mut self.clients[id];
         let read_keys = client.tracks_reads().then(Vec::new);
-        let mut effects = Effects { block: None, write_refusal, read_keys };
+        let mut effects = Effects { write_refusal, read_keys, ..Effects::default() };
         let permissions = client.permissions.as_ref().map(Rc::as_ref);
         self.keyspace.select(client.db);
         let mut cx = Context {
@@ -235,15 +238,20 @@ impl Engine {
     /// A read goes along, which saves a round trip for each one in a pipeline, unless the client
     /// caches what it reads.
     fn gather(&mut self, id: ClientId, command: Option<Command>, args: &[&[u8]]) -> bool {
+        let has_strong = self.has_strong_databases();
         let client = &mut self.clients[id];
         let (Some(Command::Data(spec)), Activity::Gathering(commands)) =
             (command, &mut client.activity)
         else {
             return false;
         };
+        let is_isolated = !has_strong
+            || !self.config.strong_databases[client.db]
+                && command::check_isolation(&self.config, client.db, spec, args).is_ok();
         let is_read =
             spec.is(Categories::READ) && client.tracking.is_none() && !self.progress.is_stale;
-        let fits = (command::needs_leader(spec) || is_read)
+        let fits = is_isolated
+            && (command::needs_leader(spec) || is_read)
             && !spec.is(Categories::BLOCKING)
             && client.is_muted == (client.reply_mode == ReplyMode::Off)
             && commands.len() < GATHERED_MAX
@@ -290,9 +298,11 @@ fn is_transaction_control(name: &[u8]) -> bool {
     ["exec", "discard", "multi", "watch", "quit", "reset"].into_iter().any(|word| is(name, word))
 }
 
-/// Returns whether a command must wait until the databases have loaded.
-fn needs_data(command: Command) -> bool {
+/// Returns whether a command must wait until the replicated databases have loaded.
+fn needs_data(command: Command, is_strong: bool) -> bool {
     match command {
+        Command::Data(spec) if is_strong && modes::uses_keys(spec) => false,
+        Command::Session(spec) if is_strong => spec.name == "wait",
         Command::Data(spec) => !matches!(spec.name, "select" | "echo" | "time"),
         Command::Session(spec) => {
             spec.name.starts_with("eval") || matches!(spec.name, "wait" | "watch")

@@ -90,7 +90,8 @@ impl Engine {
             self.announce_changes(None);
             let mut response = Message::Response { id, outcome }.encode();
             if response.len() > MESSAGE_BYTES_MAX {
-                response = Message::Response { id, outcome: Some(too_large(request)) }.encode();
+                let outcome = Some(refusal(request, &reply_too_large(MESSAGE_BYTES_MAX)));
+                response = Message::Response { id, outcome }.encode();
             }
             self.served.queued_bytes = self.served.queued_bytes + response.len() - incoming.bytes();
             let batch = self.current_batch();
@@ -126,6 +127,11 @@ impl Engine {
     ) -> Outcome {
         let watcher = Watcher { agent: from, client: request.client };
         let mut outcome = Outcome { db: request.db, ..Outcome::default() };
+        // The request's agent, or this one when it queued the request, took the database for weak.
+        if self.is_strong_request(request) {
+            self.watches.remove(watcher);
+            return refusal(request, &self.modes.disagreement(request.db));
+        }
         if let Some(count) = request.transaction.filter(|&count| count > 0) {
             outcome.is_aborted = !self.watches.finish(watcher, count, &self.keyspace);
             #[cfg(test)]
@@ -139,7 +145,22 @@ impl Engine {
         let read_only = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
         let write_refusal = if is_local { Some(read_only) } else { self.write_refusal() };
         let read_keys = request.wants_read_keys.then(Vec::new);
-        let mut effects = Effects { block: None, write_refusal, read_keys };
+        self.run_request(
+            from,
+            request,
+            &mut Effects { write_refusal, read_keys, ..Effects::default() },
+        )
+    }
+
+    /// Runs the commands of a request on the engine's keyspace.
+    pub(super) fn run_request(
+        &mut self,
+        from: Option<MemberId>,
+        request: &Request,
+        effects: &mut Effects,
+    ) -> Outcome {
+        let watcher = Watcher { agent: from, client: request.client };
+        let mut outcome = Outcome::default();
         let mut reply = Reply::new(request.protocol);
         let scripts_end_at = self.extension.now() + self.config.script_timeout;
         self.keyspace.select(request.db);
@@ -148,7 +169,7 @@ impl Engine {
             let result = if is(args[0], "watch") {
                 self.watches.add(watcher, &args[1..], &self.keyspace).map(|()| reply.ok())
             } else {
-                self.run_in_request(request, &args, (&mut reply, &mut effects), scripts_end_at)
+                self.run_in_request(request, &args, (&mut reply, effects), scripts_end_at)
             };
             let max = self.config.max_output_bytes;
             let fits =
@@ -170,7 +191,8 @@ impl Engine {
         if request.wants_digests && from.is_some() {
             outcome.digests = self.keyspace.touched_digests().collect();
         }
-        let (db, read_keys) = (self.keyspace.selected(), effects.read_keys.unwrap_or_default());
+        let (db, read_keys) =
+            (self.keyspace.selected(), effects.read_keys.take().unwrap_or_default());
         Outcome { replies: reply.bytes, db, read_keys, ..outcome }
     }
 
@@ -218,10 +240,10 @@ impl Engine {
     }
 }
 
-/// Returns the outcome of a request whose replies are too large to send to its agent.
-fn too_large(request: &Request) -> Outcome {
+/// Returns an outcome in which every command of a request gets the same error.
+fn refusal(request: &Request, error: &Error) -> Outcome {
     let mut reply = Reply::new(request.protocol);
-    reply.error(reply_too_large(MESSAGE_BYTES_MAX).text());
+    reply.error(error.text());
     let count = request.commands.len();
     let (replies, lengths) = (reply.bytes.repeat(count), vec![reply.bytes.len(); count]);
     Outcome { replies, lengths, db: request.db, ..Outcome::default() }

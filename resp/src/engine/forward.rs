@@ -77,13 +77,28 @@ impl Engine {
             wants_read_keys: client.tracks_reads(),
             wants_digests: client.tracking.as_ref().is_some_and(|tracking| tracking.is_noloop),
         };
-        Box::new(Pending { request, is_local, queued: None, sent: None, deadline: self.now })
+        let deadline = self.now;
+        Box::new(Pending {
+            request,
+            is_local,
+            is_strong: false,
+            queued: None,
+            sent: None,
+            deadline,
+        })
     }
 
     pub(super) fn submit(&mut self, id: ClientId, mut pending: Box<Pending>) {
         (pending.sent, pending.deadline) = (None, self.now + REQUEST_TIMEOUT);
+        pending.is_strong = self.is_strong_request(&pending.request);
+        let (is_strong, db) = (pending.is_strong, pending.request.db);
         self.clients[id].activity = Activity::Requesting(pending);
-        if !self.route(id) {
+        if is_strong {
+            let submitted = self.modes.check_agreement(db);
+            #[cfg(feature = "strong")]
+            let submitted = submitted.and_then(|()| self.submit_strong(id));
+            submitted.unwrap_or_else(|error| self.fail_request(id, &error));
+        } else if !self.route(id) {
             self.requests.unsent.push_back(id);
         }
     }
@@ -104,7 +119,7 @@ impl Engine {
         let (can_execute, is_idle) = (self.can_execute(), self.is_idle());
         let Some(client) = self.clients.get_mut(id) else { return true };
         let Activity::Requesting(pending) = &mut client.activity else { return true };
-        if pending.sent.is_some() {
+        if pending.sent.is_some() || pending.is_strong {
             return true;
         }
         if can_execute || pending.is_local && !self.progress.is_overdue {
@@ -176,10 +191,13 @@ impl Engine {
 
     /// Fails the requests whose deadlines are before `now`.
     pub(super) fn expire_requests(&mut self, now: Duration) {
+        #[cfg(feature = "strong")]
+        self.expire_strong(now);
         let waiting = self.requests.unsent.iter().chain(self.requests.sent.values());
         for id in waiting.copied().collect::<Vec<_>>() {
             if let Some(Activity::Requesting(pending)) = self.clients.get(id).map(|c| &c.activity)
                 && pending.deadline <= now
+                && !pending.is_strong
             {
                 let error = if pending.sent.is_some() { UNKNOWN_OUTCOME } else { NOT_EXECUTED };
                 self.fail_request(id, &error);
@@ -198,7 +216,7 @@ impl Engine {
         Some(pending)
     }
 
-    fn fail_request(&mut self, id: ClientId, error: &Error) {
+    pub(super) fn fail_request(&mut self, id: ClientId, error: &Error) {
         let Some(pending) = self.abandon_request(id) else { return };
         self.stop_blocking(id);
         let replies = if pending.queued.is_some() { 1 } else { pending.request.commands.len() };
@@ -214,7 +232,7 @@ impl Engine {
     }
 
     /// Delivers the outcome of a request to its client, which becomes idle or parked.
-    fn complete(&mut self, id: ClientId, pending: Box<Pending>, mut outcome: Outcome) {
+    pub(super) fn complete(&mut self, id: ClientId, pending: Box<Pending>, mut outcome: Outcome) {
         if let Some(block) = outcome.block.take() {
             return self.park(id, pending, block);
         }
@@ -241,7 +259,7 @@ impl Engine {
         if pending.sent.is_some() {
             return self.settle_forwarded_tracking(id, outcome);
         }
-        if !pending.is_local {
+        if !pending.is_local && !pending.is_strong {
             self.hold_reply(id, start);
         }
         outcome.read_keys.into_iter().for_each(|key| self.track(id, key));

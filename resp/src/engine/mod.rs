@@ -13,6 +13,7 @@
 //! | `execute` | Runs requests, and answers those of other agents |
 //! | `transaction`, `watch` | `MULTI`, `EXEC` and `WATCH` |
 //! | `scripting`, `blocking`, `pubsub`, `tracking`, `replicas` | The commands of those names |
+//! | `modes`, `strong` | Finds the requests to strong databases, and runs them |
 //! | `admin` | Connection and introspection commands |
 
 mod admin;
@@ -22,6 +23,7 @@ mod connection;
 mod dispatch;
 mod execute;
 mod forward;
+mod modes;
 mod output;
 mod pass;
 mod pubsub;
@@ -29,6 +31,8 @@ mod replicas;
 mod scripting;
 #[cfg(test)]
 mod simulation;
+#[cfg(feature = "strong")]
+mod strong;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]
@@ -87,7 +91,7 @@ pub struct Stats {
     pub hits: u64,
     /// The number of keys that reads did not find.
     pub misses: u64,
-    /// The number of keys in all databases.
+    /// The number of keys in all databases, except strong ones.
     pub keys: usize,
     /// The size of all databases, as [`Config::max_memory`] counts it.
     pub used_bytes: usize,
@@ -176,6 +180,9 @@ pub(crate) struct Engine {
     subscribers: pubsub::Subscribers,
     tracked: tracking::TrackedKeys,
     syncs: replicas::Syncs,
+    modes: modes::Modes,
+    #[cfg(feature = "strong")]
+    strong: strong::Strong,
 }
 
 impl Engine {
@@ -194,6 +201,9 @@ impl Engine {
             keyspace: Keyspace::new(rng.u64(..)),
             scripts: Scripts::new(config.script_timeout, config.script_memory_bytes),
             election: Election::new(),
+            modes: modes::Modes::new(config.strong_databases),
+            #[cfg(feature = "strong")]
+            strong: strong::Strong::default(),
             config,
             name,
             extension,
@@ -230,7 +240,7 @@ impl Engine {
             connections: self.clients.len(),
             hits: counters.hits.get(),
             misses: counters.misses.get(),
-            keys: (0..crate::config::DATABASES).map(|db| self.keyspace.counts(db).0).sum(),
+            keys: (0..crate::config::DATABASES).map(|db| self.key_counts(db).0).sum(),
             used_bytes: self.keyspace.used_bytes(),
             expired: counters.expired,
             evicted: counters.evicted,
@@ -238,6 +248,12 @@ impl Engine {
             is_stale: self.progress.is_stale,
             ..self.counters.clone()
         }
+    }
+
+    /// Returns the number of keys in a database, and how many of them expire. Only the group knows
+    /// those of a strong database.
+    fn key_counts(&self, db: usize) -> (usize, usize) {
+        if self.config.strong_databases[db] { (0, 0) } else { self.keyspace.counts(db) }
     }
 
     fn leader_name(&self) -> Option<&str> {

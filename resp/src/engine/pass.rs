@@ -303,13 +303,18 @@ impl Engine {
 
     fn handle_event(&mut self, event: Event) {
         match event {
-            Event::Up { member, name } => self.election.on_up(member, name, self.now),
+            Event::Up { member, name } => {
+                self.add_agent_modes(member, name.clone());
+                self.election.on_up(member, name, self.now);
+            }
             Event::Reset(member) => {
                 self.forget_agent(member);
+                self.announce_modes(member);
                 self.election.on_reset(member);
             }
             Event::Down(member) => {
                 self.forget_agent(member);
+                self.remove_agent_modes(member);
                 self.election.on_down(member);
             }
             Event::Message { from, message } => {
@@ -326,6 +331,8 @@ impl Engine {
                     Message::Configure { settings } => self.on_configure(&settings),
                     Message::Sync { number } => self.syncs.on_sync(from, number),
                     Message::Synced { number } => self.syncs.on_synced(from, number),
+                    Message::Modes { strong } => self.on_modes(from, Some(strong)),
+                    Message::Status { .. } => self.on_modes(from, None),
                     _ => {}
                 }
             }
@@ -387,6 +394,7 @@ impl Engine {
             self.clients.select(|client| client.blocked.is_some() || client.tracking.is_some())
         {
             self.expire_block(id);
+            self.poll_parked(id);
             self.release_undecided(id);
         }
         if self.can_execute() {
@@ -403,6 +411,8 @@ impl Engine {
         loop {
             self.wake_blocked();
             self.step_syncs();
+            #[cfg(feature = "strong")]
+            self.step_strong();
             if self.runnable.is_empty() {
                 return;
             }

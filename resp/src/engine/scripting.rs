@@ -39,7 +39,7 @@ fn eval_sha(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Err
 
 fn run(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
     let is_local = is(args[0], "eval_ro");
-    if is_local {
+    if is_local && !engine.is_strong(id) {
         engine.check_freshness(&COMMANDS[1])?;
     }
     engine.request(id, Commands::one(args), is_local);

@@ -8,6 +8,7 @@ use std::mem::take;
 use weft::extension::After;
 
 use super::client::{Activity, ClientId, Transaction};
+use super::watch::Watcher;
 use super::{Command, Engine, SessionSpec};
 use crate::acl::Categories;
 use crate::command::{self, Error};
@@ -53,7 +54,7 @@ fn exec(engine: &mut Engine, id: ClientId, _: &[&[u8]]) -> Result<(), Error> {
             Command::Session(spec) => spec.name == "eval_ro",
         };
     }
-    if is_local {
+    if is_local && !engine.is_strong(id) {
         freshness?;
     }
     let mut pending = engine.new_request(id, commands, is_local);
@@ -100,6 +101,9 @@ impl Engine {
         command: Command,
         args: &[&[u8]],
     ) -> Result<(), Error> {
+        if let Command::Data(spec) = command {
+            command::check_nested_isolation(&self.config, self.clients[id].db, spec, args)?;
+        }
         let source = self.script_for_queue(command.describe().name, args);
         let mut args = Args::from_slice(args);
         if let Some((name, source)) = &source {
@@ -137,6 +141,8 @@ impl Engine {
         let client = &mut self.clients[id];
         // The leader has removed the watches.
         (client.watches, client.watched_at) = (0, None);
+        #[cfg(feature = "strong")]
+        self.strong.watches.remove(&id);
         if is_aborted {
             return client.output.reply.null_array();
         }
@@ -180,7 +186,9 @@ impl Engine {
     pub(super) fn unwatch(&mut self, id: ClientId) {
         let client = &mut self.clients[id];
         if take(&mut client.watches) > 0 {
-            self.watches.remove_local(id.number);
+            self.watches.remove(Watcher { agent: None, client: id.number });
+            #[cfg(feature = "strong")]
+            self.strong.watches.remove(&id);
         }
         if let Some(leader) = client.watched_at.take() {
             self.send(leader, &Message::Unwatch { client: id.number }, After::Nothing);

@@ -71,7 +71,7 @@ impl Watches {
     /// Ends a watch that should consist of this many `commands`. Returns whether its transaction
     /// may run.
     pub(super) fn finish(&mut self, watcher: Watcher, commands: u32, keyspace: &Keyspace) -> bool {
-        self.remove(watcher).is_some_and(|watch| {
+        self.take(watcher).is_some_and(|watch| {
             // A key can expire some time before its removal is reported.
             let has_expired = |(db, key, existed): &(usize, Rc<[u8]>, bool)| {
                 *existed && keyspace.kind_in(*db, key).is_none()
@@ -95,8 +95,8 @@ impl Watches {
         }
     }
 
-    pub(super) fn remove_local(&mut self, client: u64) {
-        self.remove(Watcher { agent: None, client });
+    pub(super) fn remove(&mut self, watcher: Watcher) {
+        self.take(watcher);
     }
 
     /// Removes the watches of another agent, or of one of its clients.
@@ -114,7 +114,7 @@ impl Watches {
         }
     }
 
-    fn remove(&mut self, watcher: Watcher) -> Option<Watch> {
+    fn take(&mut self, watcher: Watcher) -> Option<Watch> {
         let watch = self.by_watcher.remove(&watcher)?;
         for (db, key, _) in &watch.keys {
             self.bytes -= OVERHEAD_BYTES + key.len();

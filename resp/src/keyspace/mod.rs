@@ -6,6 +6,8 @@
 
 mod collection;
 mod database;
+#[cfg(feature = "strong")]
+mod image;
 mod journal;
 mod layout;
 mod reclaim;

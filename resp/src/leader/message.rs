@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::acl::Permissions;
 use crate::command::Block;
+use crate::config::DATABASES;
 use crate::protocol::{Args, Protocol};
 
 const VERSION: u8 = 1;
@@ -36,6 +37,8 @@ pub(crate) enum Message {
     Synced { number: u64 },
     /// The parameters and values of a `CONFIG SET` on the sender.
     Configure { settings: Vec<(String, String)> },
+    /// Whether each database is strong on the sender. Precedes its status, unless none is.
+    Modes { strong: [bool; DATABASES] },
 }
 
 impl Message {
@@ -138,6 +141,7 @@ mod tests {
             Request { client: 5, db: 2, commands, transaction: Some(1), ..Request::default() };
         let outcome =
             Outcome { replies: b"_".into(), lengths: vec![1], db: 2, ..Outcome::default() };
+        let strong = std::array::from_fn(|db| db == 1);
         let vectors = [
             (Message::Status { rank: Some(3) }, "01000103"),
             (Message::Prepare { epoch: 4 }, "010104"),
@@ -149,6 +153,7 @@ mod tests {
             (Message::Unwatch { client: 5 }, "010705"),
             (Message::Sync { number: 6 }, "010806"),
             (Message::Synced { number: 6 }, "010906"),
+            (Message::Modes { strong }, "010b00010000000000000000000000000000"),
         ];
         for (message, expected) in vectors {
             let bytes = message.encode();

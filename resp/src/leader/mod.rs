@@ -39,4 +39,7 @@ pub(crate) struct InjectedBugs {
     pub(crate) resends_unknown: bool,
     /// Serves reads and keeps client caches beyond the staleness bound.
     pub(crate) ignores_staleness: bool,
+    /// Commits to a strong database without comparing the revisions that were read.
+    #[cfg(feature = "strong")]
+    pub(crate) commits_without_comparing: bool,
 }

@@ -9,7 +9,8 @@ use super::budget::Budget;
 use super::convert::{self, tagged};
 use super::native::{self, ErrorReply, Library, Settings};
 use super::number::{as_number, format_general};
-use crate::command::{self, Context};
+use crate::command::{self, Context, STRONG_KEYS_MAX};
+use crate::keyspace::KEY_BYTES_MAX;
 use crate::protocol::{Protocol, Reply};
 
 /// The constants of the library. The version is the one that `HELLO` reports.
@@ -57,7 +58,17 @@ impl Caller<'_, '_> {
         }
         let mut reply = Reply::new(Settings::of(lua).protocol);
         let mut cx = self.cx.borrow_mut();
-        if let Err(error) = command::execute(&mut cx.with_reply(&mut reply), spec, &args) {
+        if let Some(keys) = &mut cx.effects.script_keys {
+            // Both bounds exceed a strong database's limits, so the engine refuses what they cut.
+            for key in spec.keys_in(&args) {
+                if keys.len() <= STRONG_KEYS_MAX {
+                    keys.insert(key[..key.len().min(KEY_BYTES_MAX)].into());
+                }
+            }
+        }
+        let result = command::check_nested_isolation(cx.config, cx.keys.selected(), spec, &args)
+            .and_then(|()| command::execute(&mut cx.with_reply(&mut reply), spec, &args));
+        if let Err(error) = result {
             return ErrorReply::raise(error.text());
         }
         convert::read_reply(lua, self.budget, &mut reply.bytes.as_slice())

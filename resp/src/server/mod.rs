@@ -63,6 +63,9 @@ pub enum StartError {
     /// The operating system refused a thread or a file descriptor.
     #[error("cannot start the Redis-protocol server: {0}")]
     Io(#[from] io::Error),
+    /// [`Config::strong_databases`] names a database, but the feature `strong` is disabled.
+    #[error("cannot serve a strong Redis database: rebuild with the feature `strong`")]
+    StrongDisabled,
 }
 
 impl Server {
@@ -83,6 +86,10 @@ impl Server {
         mut config: Config,
         listeners: Vec<Listener>,
     ) -> Result<Self, StartError> {
+        let has_strong = config.strong_databases.contains(&true);
+        if has_strong && !cfg!(feature = "strong") {
+            return Err(StartError::StrongDisabled);
+        }
         config.max_clients = descriptors::fit_clients(config.max_clients);
         let poll = Poll::new()?;
         let wakeup = Arc::new(Wakeup::new(poll.registry())?);
@@ -98,10 +105,14 @@ impl Server {
             shared: Arc::clone(&shared),
         };
         let (sender, loaded) = watch::channel(false);
+        #[cfg(feature = "strong")]
+        let strong = has_strong.then(|| (mesh.strong_client(), Arc::clone(&wakeup).into()));
         let mesh = mesh.clone();
         let run = move || {
             let name = mesh.name().to_owned();
             let engine = Engine::new(config, name, extension, Box::new(mesh), fastrand::u64(..));
+            #[cfg(feature = "strong")]
+            let engine = engine.with_group(strong);
             if let Err(error) = driver.run(engine, &sender) {
                 error!(%error, "the Redis-protocol server cannot poll its sockets");
             }

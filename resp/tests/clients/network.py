@@ -1,4 +1,4 @@
-"""Two hosts in network namespaces, joined by a link that can lose packets. Needs root."""
+"""Hosts in network namespaces, joined by a bridge that can lose packets. Needs root."""
 
 import contextlib
 import os
@@ -9,11 +9,10 @@ from agents import output_of
 class Network:
     """The machine's own interfaces and firewall are never touched."""
 
-    ADDRESSES = ("10.77.0.1", "10.77.0.2")
-
-    def __init__(self):
+    def __init__(self, hosts=2):
+        self.addresses = [f"10.77.0.{n + 1}" for n in range(hosts)]
         # The Rust tests remove namespaces of this form once their process has exited.
-        self.namespaces = [f"wf{os.getpid()}-0-h{n}" for n in range(len(self.ADDRESSES))]
+        self.namespaces = [f"wf{os.getpid()}-0-h{n}" for n in range(hosts)]
         self.prefixes = [["ip", "netns", "exec", name] for name in self.namespaces]
 
     @contextlib.contextmanager
@@ -23,9 +22,13 @@ class Network:
             for name in self.namespaces:
                 output_of(["ip", "netns", "add", name])
                 stack.callback(output_of, ["ip", "netns", "delete", name])
-            first, second = self.namespaces
-            _ip(first, f"link add eth0 type veth peer name eth0 netns {second}")
-            for name, address in zip(self.namespaces, self.ADDRESSES, strict=True):
+            # The first host's interface is the bridge.
+            first, *others = self.namespaces
+            _ip(first, "link add eth0 type bridge")
+            for n, other in enumerate(others):
+                _ip(first, f"link add port{n} type veth peer name eth0 netns {other}")
+                _ip(first, f"link set port{n} master eth0 up")
+            for name, address in zip(self.namespaces, self.addresses, strict=True):
                 _ip(name, f"address add {address}/24 dev eth0")
                 _ip(name, "link set eth0 up")
                 _ip(name, "link set lo up")
@@ -39,14 +42,20 @@ class Network:
         """Drops every packet between the hosts, during the block."""
         return self._dropping("")
 
+    def isolate(self, host):
+        """Drops every packet from or to one host, during the block."""
+        address = self.addresses[host]
+        return self._dropping(f"--source {address}", f"--destination {address}")
+
     def dropped_packets(self):
         """Returns the number of packets that the current fault has dropped."""
         rules = self._iptables("--list INPUT 1 --numeric --verbose --exact")
         return sum(int(rule.splitlines()[-1].split()[0]) for rule in rules)
 
     @contextlib.contextmanager
-    def _dropping(self, condition):
-        self._iptables(f"--append INPUT --in-interface eth0 {condition} --jump DROP")
+    def _dropping(self, *conditions):
+        for condition in conditions:
+            self._iptables(f"--append INPUT --in-interface eth0 {condition} --jump DROP")
         try:
             yield
         finally:

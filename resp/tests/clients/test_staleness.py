@@ -105,7 +105,7 @@ def network():
 def counter(network, tmp_path_factory):
     directory = tmp_path_factory.mktemp("netns")
     agents = [Agent(name, directory, on) for name, on in zip("ab", network.prefixes, strict=True)]
-    addresses = [f"{address}:7946" for address in network.ADDRESSES]
+    addresses = [f"{address}:7946" for address in network.addresses]
     flags = ["--insecure", "--horizon", "strict", "--resp-max-staleness", f"{BOUND_S}s"]
     with run_mesh(agents, addresses, *flags) as (writer, reader), contextlib.ExitStack() as stack:
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}

@@ -78,10 +78,20 @@ pub fn peer(name: &str) -> MeshBuilder {
 
 /// Starts `count` servers named `n0`, `n1` and so on, and waits until they agree on a leader.
 pub fn cluster(count: usize, config: &Config) -> Vec<Node> {
+    cluster_with(count, config, |_, builder| builder)
+}
+
+/// Like [`cluster`], but passes the index and the builder of each peer to `configure`.
+pub fn cluster_with(
+    count: usize,
+    config: &Config,
+    configure: impl Fn(usize, MeshBuilder) -> MeshBuilder,
+) -> Vec<Node> {
     let mut nodes: Vec<Node> = Vec::new();
     for index in 0..count {
         let seed = nodes.first().map(|seed| seed.mesh.status().addr.to_string());
-        nodes.push(Node::start(peer(&format!("n{index}")).seeds(seed), config.clone(), &[]));
+        let builder = configure(index, peer(&format!("n{index}")).seeds(seed));
+        nodes.push(Node::start(builder, config.clone(), &[]));
     }
     block_on(join_all(nodes.iter().map(Node::open)));
     wait_for_leader(&nodes);

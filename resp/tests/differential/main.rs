@@ -12,6 +12,8 @@ pub mod common;
 mod compare;
 mod generate;
 mod servers;
+#[cfg(feature = "strong")]
+mod strong;
 mod templates;
 
 use std::error::Error;
@@ -36,11 +38,18 @@ type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 #[test]
 fn random_sequences_agree_with_redis() {
-    let servers = Servers::start();
-    let failed: Vec<u64> = seeds()
+    check_seeds(&Servers::start(), DEFAULT_SEEDS, run);
+}
+
+fn check_seeds(
+    servers: &Servers,
+    default: Range<u64>,
+    run: fn(&Servers, u64, &mut String) -> Outcome,
+) {
+    let failed: Vec<u64> = seeds(default)
         .filter(|&seed| {
             let mut transcript = String::new();
-            let outcome = run(&servers, seed, &mut transcript);
+            let outcome = run(servers, seed, &mut transcript);
             outcome.inspect_err(|error| eprintln!("{transcript}seed {seed}: {error}\n")).is_err()
         })
         .take(FAILURES_MAX)
@@ -48,8 +57,8 @@ fn random_sequences_agree_with_redis() {
     assert!(failed.is_empty(), "Weft differs from Redis with the seeds {failed:?}");
 }
 
-fn seeds() -> Range<u64> {
-    let Ok(text) = std::env::var("WEFT_DIFFERENTIAL_SEEDS") else { return DEFAULT_SEEDS };
+fn seeds(default: Range<u64>) -> Range<u64> {
+    let Ok(text) = std::env::var("WEFT_DIFFERENTIAL_SEEDS") else { return default };
     let range = text.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
     range.filter(|range| !range.is_empty()).expect("WEFT_DIFFERENTIAL_SEEDS is a range like 0..500")
 }
@@ -80,13 +89,13 @@ fn run(servers: &Servers, seed: u64, transcript: &mut String) -> Outcome {
     control.call(&["DEL", END_MARKER])?;
     control.wait_for_replica()?;
 
-    compare_contents(&mut connect(other_agent)?)
+    compare_contents(&mut connect(other_agent)?, &DATABASES)
         .map_err(|error| format!("the other agent's contents differ: {error}"))?;
     compare_events(&mut subscriber)
 }
 
-fn compare_contents(pair: &mut Pair) -> Outcome {
-    for db in DATABASES {
+fn compare_contents(pair: &mut Pair, databases: &[&str]) -> Outcome {
+    for &db in databases {
         let listing = [&["SELECT", db][..], &["DBSIZE"], &["KEYS", "*"]].map(Command::new);
         let keys: Vec<_> = pair.pipeline(&listing)?[2].items().iter().map(Value::text).collect();
         let types: Vec<_> = keys.iter().map(|key| Command::new(&["TYPE", key])).collect();

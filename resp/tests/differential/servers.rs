@@ -19,18 +19,39 @@ pub(crate) struct Servers {
     pub(crate) leader: SocketAddr,
     pub(crate) follower: SocketAddr,
     process: Child,
-    _directory: TempDir,
     _nodes: Vec<Node>,
+    _directory: TempDir,
 }
 
 impl Servers {
     pub(crate) fn start() -> Self {
         let mut config = Config::default();
         config.keyspace_events = EVENTS.parse().expect("valid event classes");
-        let nodes = cluster(2, &config);
-        let leader = wait_for_leader(&nodes);
+        Self::beside(cluster(2, &config), tempfile::tempdir().expect("a temporary directory"))
+    }
 
+    /// Starts agents whose database 0 is strong. One of them is the only voter.
+    #[cfg(feature = "strong")]
+    pub(crate) fn start_strong() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
+        let mut config = Config::default();
+        config.strong_databases[0] = true;
+        let nodes = crate::common::cluster_with(2, &config, |index, peer| match index {
+            0 => peer.voters(["n0"]).strong_dir(directory.path().join("voter")),
+            _ => peer,
+        });
+        for node in &nodes {
+            wait_until("the group serves", TIMEOUT, || {
+                let reply = Client::connect(node.addr()).and_then(|mut it| it.call(&["FLUSHDB"]));
+                reply.is_ok_and(|reply| reply.is("+OK"))
+            });
+        }
+        Self::beside(nodes, directory)
+    }
+
+    /// Starts Redis in `directory`.
+    fn beside(nodes: Vec<Node>, directory: TempDir) -> Self {
+        let leader = wait_for_leader(&nodes);
         let redis = ports::reserve();
         let process = Command::new("redis-server")
             .args(["--bind", "127.0.0.1", "--port", &redis.port().to_string(), "--save", ""])
@@ -48,8 +69,8 @@ impl Servers {
             leader: nodes[leader].addr(),
             follower: nodes[1 - leader].addr(),
             process,
-            _directory: directory,
             _nodes: nodes,
+            _directory: directory,
         };
         wait_until("redis-server accepts clients", TIMEOUT, || Client::connect(redis).is_ok());
         let info = Client::connect(redis).and_then(|mut client| client.call(&["INFO", "server"]));

@@ -1,6 +1,6 @@
 //! Commands that list, select, clear or swap databases.
 
-use crate::command::args::{ScanOptions, database, is};
+use crate::command::args::{ScanOptions, check_flush_mode, database, is};
 use crate::command::context::Context;
 use crate::command::error::Error;
 use crate::config::DATABASES;
@@ -75,15 +75,6 @@ pub(super) fn select(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> 
     cx.keys.select(database(args[1])?);
     cx.reply.ok();
     Ok(())
-}
-
-/// Both modes behave alike: the keys are gone when the command replies.
-fn check_flush_mode(args: &[&[u8]]) -> Result<(), Error> {
-    match args {
-        [_] => Ok(()),
-        [_, mode] if is(mode, "sync") || is(mode, "async") => Ok(()),
-        _ => Err(Error::SYNTAX),
-    }
 }
 
 /// The encoded elements of an array whose length is known only at the end.

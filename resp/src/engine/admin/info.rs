@@ -147,7 +147,7 @@ fn replication(report: &mut Report<'_>) {
 
 fn keyspace(report: &mut Report<'_>) {
     for db in 0..DATABASES {
-        let (keys, expires) = report.engine.keyspace.counts(db);
+        let (keys, expires) = report.engine.key_counts(db);
         if keys > 0 {
             // Parsers require `avg_ttl`. Zero means that there is no estimate, as on a Redis replica.
             report

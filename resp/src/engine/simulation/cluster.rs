@@ -32,6 +32,9 @@ pub(super) struct Settings {
     pub(super) clock_skew: Duration,
     /// The least time until an agent opens its databases, which stands for copying large ones.
     pub(super) load_time: Duration,
+    /// The agents on this many of the first hosts are voters.
+    #[cfg(feature = "strong")]
+    pub(super) voters: usize,
 }
 
 /// The contents of database 0 as a client sees them: the type and the elements of each key.
@@ -105,7 +108,7 @@ impl Cluster {
     }
 
     pub(super) fn start(&mut self, host: usize) -> PeerAt {
-        let (name, settings) = (format!("agent-{:x}-{host}", self.seed), &self.settings);
+        let (name, settings) = (self.name(host), &self.settings);
         let clock_skew = settings.clock_skew * u32::from(host % 2 == 1);
         let mut options = StartOptions::new(&name);
         options.host = Some(host);
@@ -120,6 +123,8 @@ impl Cluster {
         let (config, seed) = (settings.config.clone(), self.rng.bits());
         let mut engine = Engine::new(config, name, extension, Box::new(NoCaches), seed);
         engine.election.bugs = settings.bugs;
+        #[cfg(feature = "strong")]
+        let engine = engine.with_group(self.join_group(peer, Arc::clone(&woken).into()));
         let (due, stalled_until, clients) = (self.now(), Duration::ZERO, Vec::new());
         let agent = Agent {
             engine,
@@ -134,6 +139,24 @@ impl Cluster {
         };
         self.agents.insert(peer, agent);
         peer
+    }
+
+    fn name(&self, host: usize) -> String {
+        format!("agent-{:x}-{host}", self.seed)
+    }
+
+    #[cfg(feature = "strong")]
+    fn join_group(
+        &mut self,
+        peer: PeerAt,
+        waker: std::task::Waker,
+    ) -> Option<(weft::strong::Client, std::task::Waker)> {
+        let names: Vec<_> = (0..self.settings.voters).map(|host| self.name(host)).collect();
+        if self.sim.host(peer) < names.len() {
+            self.sim.start_voter(peer, &names.iter().map(String::as_str).collect::<Vec<_>>());
+        }
+        let has_strong = self.settings.config.strong_databases.contains(&true);
+        has_strong.then(|| (self.sim.strong_client(peer), waker))
     }
 
     pub(super) fn crash(&mut self, peer: PeerAt) {
@@ -274,9 +297,13 @@ impl Cluster {
 
     /// Sends a command whose arguments are separated by spaces.
     pub(super) fn send(&mut self, id: ConnectionId, command: &str) {
+        self.send_args(id, &command.split(' ').collect::<Vec<_>>());
+    }
+
+    pub(super) fn send_args(&mut self, id: ConnectionId, args: &[&str]) {
         let connection = &mut self.connections[id.0];
-        connection.requests.extend(format!("*{}\r\n", command.split(' ').count()).bytes());
-        for arg in command.split(' ') {
+        connection.requests.extend(format!("*{}\r\n", args.len()).bytes());
+        for arg in args {
             connection.requests.extend(format!("${}\r\n{arg}\r\n", arg.len()).bytes());
         }
         if let Some(agent) = self.agents.get(&connection.agent) {

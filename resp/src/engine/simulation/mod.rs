@@ -9,6 +9,7 @@
 //! | `injected_bugs` | Proof that the checkers notice when a safeguard is missing |
 //! | `races` | The same proof for races that random runs rarely hit |
 //! | `guarantees` | One test for each documented outcome, including the unwelcome ones |
+//! | `strong` | Strong databases: their commands, limits and behaviour under faults |
 //!
 //! A failure names its seed. To repeat it, or to run more seeds than usual, set `WEFT_RESP_SEEDS`
 //! to a range such as `17..18` and run `cargo test -p weft-resp --lib simulation::scenarios`.
@@ -21,6 +22,8 @@ mod injected_bugs;
 mod races;
 mod run;
 mod scenarios;
+#[cfg(feature = "strong")]
+mod strong;
 mod value;
 mod workload;
 

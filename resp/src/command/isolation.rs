@@ -1,0 +1,70 @@
+//! Refuses the commands that a strong database cannot run, or that reach across its boundary.
+
+use super::args::{database, is};
+use super::error::Error;
+use super::spec::Spec;
+use crate::config::Config;
+
+/// The most keys in one request to a strong database. Its transaction has two more operations.
+pub(crate) const STRONG_KEYS_MAX: usize = 126;
+
+/// Returns whether a command works on all keys of the selected database.
+pub(crate) fn covers_database(spec: &Spec) -> bool {
+    matches!(spec.name, "keys" | "scan" | "dbsize" | "randomkey" | "flushdb")
+}
+
+/// Checks a command that a client runs in database `db`. Its arity must be acceptable.
+pub(crate) fn check_isolation(
+    config: &Config,
+    db: usize,
+    spec: &Spec,
+    args: &[&[u8]],
+) -> Result<(), Error> {
+    let strong = &config.strong_databases;
+    let crosses = |other: &[u8]| database(other).is_ok_and(|other| config.separates(db, other));
+    let has_option = |first: usize, name: &str, test: &dyn Fn(&[u8]) -> bool| {
+        args[first..].windows(2).any(|pair| is(pair[0], name) && test(pair[1]))
+    };
+    let is_pattern = |arg: &[u8]| arg.contains(&b'*');
+    let problem = match spec.name {
+        "move" if crosses(args[2]) => "MOVE cannot cross the boundary of a strong database",
+        "copy" if has_option(3, "db", &crosses) => {
+            "COPY cannot cross the boundary of a strong database"
+        }
+        "swapdb" if strong[db] || args[1..].iter().any(|arg| crosses(arg)) => {
+            "SWAPDB cannot name a strong database, or run while one is selected"
+        }
+        "flushall" if strong.contains(&true) => {
+            "FLUSHALL cannot include a strong database; use FLUSHDB in each database"
+        }
+        "sort" | "sort_ro"
+            if strong[db] && ["by", "get"].iter().any(|name| has_option(2, name, &is_pattern)) =>
+        {
+            "SORT cannot use BY or GET patterns in a strong database; use a script"
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::new(format!("ERR {problem}")))
+}
+
+/// Like [`check_isolation`], for a command in a transaction or a script.
+pub(crate) fn check_nested_isolation(
+    config: &Config,
+    db: usize,
+    spec: &Spec,
+    args: &[&[u8]],
+) -> Result<(), Error> {
+    if spec.name == "select" && database(args[1]).is_ok_and(|other| config.separates(db, other)) {
+        return Err(Error::fixed(
+            "ERR a transaction or script cannot enter or leave a strong database; SELECT it first",
+        ));
+    }
+    if config.strong_databases[db] && (covers_database(spec) || spec.name.ends_with("publish")) {
+        return Err(Error::new(format!(
+            "ERR {} cannot be part of a transaction or script in a strong database; send it on \
+             its own",
+            spec.name.to_uppercase()
+        )));
+    }
+    check_isolation(config, db, spec, args)
+}
