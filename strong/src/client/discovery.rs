@@ -26,6 +26,9 @@ pub(super) struct Discovery {
     started_at: Duration,
     /// The first group that this peer met, or a group that was recovered from it.
     pub(super) group: Option<Group>,
+    /// Whether that group is known to have held an election. Until then its creator can lose it and
+    /// create another, which takes its place once it has held one.
+    is_established: bool,
     /// The newest membership that a voter of the group has announced, and the index that it had
     /// applied. It outlives the voters' links, so that errors can name them.
     membership: (u64, Membership),
@@ -42,6 +45,7 @@ impl Discovery {
         Self {
             started_at: now,
             group: None,
+            is_established: false,
             membership: Default::default(),
             leader: None,
             last_leader: None,
@@ -74,14 +78,19 @@ impl Discovery {
         self.heard_at.remove(&link);
         if let Some(voter) = cx.voters.get(&link) {
             self.heard_at.insert(link, cx.now);
+            let has_elected = voter.term > 1;
             let is_successor = |new: &&Group| {
-                self.group.as_ref().is_none_or(|old| new.ancestors.contains(&old.id))
+                self.group.as_ref().is_none_or(|old| {
+                    let is_abandoned = !self.is_established && has_elected && new.id != old.id;
+                    new.ancestors.contains(&old.id) || is_abandoned && old.ancestors.is_empty()
+                })
             };
             if let Some(group) = voter.group.as_ref().filter(is_successor) {
                 let founders =
                     Membership { voters: group.founders.clone(), ..Membership::default() };
                 (self.group, self.membership) = (Some(group.clone()), (0, founders));
             }
+            self.is_established |= has_elected && voter.is_in(self.group_id());
             if voter.is_in(self.group_id()) && voter.applied > self.membership.0 {
                 self.membership = (voter.applied, voter.membership.clone());
             }
