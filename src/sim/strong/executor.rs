@@ -57,17 +57,16 @@ impl Executor {
         self.spawned.borrow_mut().push(Task { name, peer, future: Box::pin(future), woken, waker });
     }
 
-    /// Waits for `time` of true time.
-    pub(super) async fn sleep(&self, time: Duration) {
+    /// Waits until `time` of true time has passed since this call.
+    pub(super) fn sleep(&self, time: Duration) -> impl Future<Output = ()> {
         let key = (self.now() + time, self.last_timer.replace(self.last_timer.get() + 1));
-        poll_fn(|cx| {
+        poll_fn(move |cx| {
             if self.now() >= key.0 {
                 return Poll::Ready(());
             }
             self.timers.borrow_mut().insert(key, cx.waker().clone());
             Poll::Pending
         })
-        .await;
     }
 
     /// Runs until all tasks have ended or `deadline` has passed. Returns the unfinished tasks.

@@ -7,11 +7,12 @@ use super::hosts::Hosts;
 use super::plan::{Fault, FaultKind};
 use crate::sim::links::Links;
 
-/// Waits for the fault's time, and keeps it up for its duration. Half of all faults hit the leader.
+/// Waits for the fault's time, and keeps it up for its duration.
 pub(super) async fn inject(hosts: Rc<Hosts>, fault: Fault) {
     let run = &hosts.run;
     run.executor.sleep(fault.from).await;
-    let host = hosts.leader().filter(|_| run.chance(0.5)).unwrap_or_else(|| run.pick(&hosts.all()));
+    let favourite = run.pick(&[hosts.leader(), hosts.leader(), hosts.lock_holder(), None]);
+    let host = favourite.unwrap_or_else(|| run.pick(&hosts.all()));
     let wait = run.executor.sleep(fault.duration);
     match fault.kind {
         FaultKind::Loss => {
@@ -42,6 +43,17 @@ pub(super) async fn inject(hosts: Rc<Hosts>, fault: Fault) {
             run.sim().pause(peer, true);
             wait.await;
             run.sim().pause(peer, false);
+        }
+        FaultKind::Freeze => {
+            // The process resumes before it can learn what has happened meanwhile.
+            let Some(peer) = hosts.peer(host) else { return };
+            let links = choose_links(&hosts, host, FaultKind::Isolate);
+            links.iter().for_each(|&(from, to)| run.sim().cut(from, to, true));
+            run.sim().pause(peer, true);
+            run.executor.sleep(fault.duration * 2 / 3).await;
+            run.sim().pause(peer, false);
+            wait.await;
+            links.iter().for_each(|&(from, to)| run.sim().cut(from, to, false));
         }
         FaultKind::Crash => {
             hosts.crash(host);

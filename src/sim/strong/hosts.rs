@@ -59,6 +59,11 @@ impl Hosts {
         leaders.max_by_key(|(_, voter)| voter.term).map(|(host, _)| host)
     }
 
+    /// Returns the host that acquired the lock last.
+    pub(super) fn lock_holder(&self) -> Option<usize> {
+        self.resource.borrow().last_host
+    }
+
     /// Starts a process and its clients, unless the host has one.
     pub(super) fn start(&self, host: usize) {
         if self.peer(host).is_some() {
@@ -79,11 +84,14 @@ impl Hosts {
         let values =
             |is_leased| ValueClient::new(Rc::clone(run), client.clone(), timeout, is_leased);
         run.executor.spawn("values", Some(peer), values(is_leased).work());
+        if is_leased || run.chance(0.3) {
+            run.executor.spawn("reads", Some(peer), values(is_leased).keep_reading(is_leased));
+        }
         if run.chance(0.3) {
             run.executor.spawn("expiring values", Some(peer), values(false).work_with_expiry());
         }
         if run.chance(0.7) {
-            run.executor.spawn("locks", Some(peer), self.lock_client(client).work());
+            run.executor.spawn("locks", Some(peer), self.lock_client(host).work());
         }
     }
 
@@ -101,8 +109,9 @@ impl Hosts {
         self.run.sim().drift(peer, ppm);
     }
 
-    pub(super) fn lock_client(&self, client: Client) -> LockClient {
-        LockClient { run: Rc::clone(&self.run), client, resource: Rc::clone(&self.resource) }
+    pub(super) fn lock_client(&self, host: usize) -> LockClient {
+        let client = self.client(host).expect("a running process");
+        LockClient { run: Rc::clone(&self.run), host, client, resource: Rc::clone(&self.resource) }
     }
 
     /// Checks that a voter has stopped for no other reason than an injected I/O error, and counts

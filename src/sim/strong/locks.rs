@@ -22,6 +22,7 @@ pub(super) struct Resource {
     /// The highest token that has been presented.
     token: u64,
     grants: Vec<Grant>,
+    pub(super) last_host: Option<usize>,
 }
 
 struct Grant {
@@ -34,6 +35,7 @@ struct Grant {
 /// One sequential client.
 pub(super) struct LockClient {
     pub(super) run: Rc<Run>,
+    pub(super) host: usize,
     pub(super) client: Client,
     pub(super) resource: Rc<RefCell<Resource>>,
 }
@@ -68,14 +70,15 @@ impl LockClient {
         }
         self.record(Grant { token: guard.token(), requested_at, queued_by: run.now() });
         self.resource.borrow_mut().guards.push(Rc::downgrade(&guard));
+        self.resource.borrow_mut().last_host = Some(self.host);
         self.access(&guard);
         while run.is_working() && run.chance(0.7) {
             run.sleep_ms(16..1_024).await;
             self.access(&guard);
-            if run.chance(0.3) {
-                self.write_fenced(guard.token()).await?;
-            }
         }
+        // A holder that is cut off waits here with its guard, while the lock passes to another.
+        self.write_fenced(guard.token()).await.unwrap_or_else(|error| run.check_error(&error));
+        self.access(&guard);
         run.outcome.borrow_mut().locks_lost += u64::from(!guard.is_held());
         match Rc::into_inner(guard) {
             Some(guard) if run.chance(0.7) => guard.release().await,

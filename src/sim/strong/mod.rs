@@ -18,7 +18,7 @@ use std::time::Duration;
 use weft_strong::Bug;
 use weft_strong::limits::CALL_TIMEOUT;
 
-use self::hosts::{Hosts, NAMES};
+use self::hosts::Hosts;
 pub use self::plan::Plan;
 use self::plan::WORKLOAD;
 pub use self::run::Outcome;
@@ -70,14 +70,14 @@ async fn operate(hosts: Rc<Hosts>) {
     operator::wait_until_healthy(&hosts).await;
     for host in hosts.all() {
         let client = hosts.client(host).expect("every fault has ended");
-        let values = ValueClient::new(Rc::clone(run), client, CALL_TIMEOUT, false);
+        let values = ValueClient::new(Rc::clone(run), client.clone(), CALL_TIMEOUT, false);
         // This peer may still have to rejoin the mesh.
         while !values.read_all_and_write().await {
-            hosts.problems.replace(vec![format!("peer {} is not served", NAMES[host])]);
+            hosts.problems.replace(client.status().await.unwrap_or_default().problems);
             run.sleep_ms(256..512).await;
         }
     }
-    let locks = hosts.lock_client(hosts.client(0).expect("every fault has ended"));
+    let locks = hosts.lock_client(0);
     while let Err(error) = locks.hold().await {
         hosts.problems.replace(vec![error.to_string()]);
         run.sleep_ms(256..512).await;

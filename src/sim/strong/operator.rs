@@ -24,7 +24,7 @@ pub(super) async fn change_voters(hosts: &Hosts) {
             hosts.all().into_iter().partition(|&host| voters.contains(NAMES[host]));
         let old = hosts.leader().filter(|host| inside.contains(host) && run.chance(0.4));
         let old = old.unwrap_or_else(|| run.pick(&inside));
-        let (new, name) = (run.pick(&outside), |host: usize| NAMES[host].to_owned());
+        let name = |host: usize| NAMES[host].to_owned();
         let mut target = voters.clone();
         let choice = run.rng().below(4);
         let change = match choice {
@@ -32,11 +32,12 @@ pub(super) async fn change_voters(hosts: &Hosts) {
                 restart(hosts, old, &voters, true).await;
                 None
             }
-            1 if voters.len() >= 2 => {
+            _ if outside.is_empty() || choice == 1 && voters.len() >= 2 => {
                 target.remove(NAMES[old]);
                 Some(VoterChange::Remove(name(old)))
             }
             _ => {
+                let new = run.pick(&outside);
                 target.insert(name(new));
                 restart(hosts, new, &target, run.chance(0.5)).await;
                 if choice == 2 || target.len() > VOTERS_MAX {

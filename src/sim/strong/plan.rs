@@ -21,6 +21,7 @@ pub(super) enum FaultKind {
     Split,
     OneWay,
     Pause,
+    Freeze,
     Crash,
     PowerLoss,
     Leave,
@@ -31,7 +32,7 @@ pub(super) enum FaultKind {
 }
 
 impl FaultKind {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Loss,
         Self::Reorder,
         Self::Delay,
@@ -39,6 +40,7 @@ impl FaultKind {
         Self::Split,
         Self::OneWay,
         Self::Pause,
+        Self::Freeze,
         Self::Crash,
         Self::PowerLoss,
         Self::Leave,
@@ -82,7 +84,7 @@ impl Plan {
         let mut faults: Vec<_> = (0..4 + rng.below(5))
             .map(|_| {
                 let from = WORKLOAD.mul_f64(rng.share());
-                let duration = rng.time(FAULT_DURATION_MAX / 16..FAULT_DURATION_MAX);
+                let duration = rng.time(FAULT_DURATION_MAX / 12..FAULT_DURATION_MAX);
                 Fault {
                     kind: *rng.pick(&FaultKind::ALL),
                     from,

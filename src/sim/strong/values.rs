@@ -53,6 +53,14 @@ impl ValueClient {
         }
     }
 
+    /// Only reads, and therefore is not held up by a leader that cannot commit.
+    pub(super) async fn keep_reading(self, is_leased: bool) {
+        while self.run.is_working() {
+            self.get(self.run.pick(&SINGLE_KEYS)).await;
+            self.run.sleep_ms(if is_leased { 32..128 } else { 64..512 }).await;
+        }
+    }
+
     /// Reads every key and writes one. Returns whether all calls succeeded.
     pub(super) async fn read_all_and_write(&self) -> bool {
         for key in SINGLE_KEYS.into_iter().chain(JOINT_KEYS) {
