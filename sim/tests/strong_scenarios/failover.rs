@@ -1,0 +1,48 @@
+//! Elections: their speed, their stability, and the replay of runs that contain them.
+
+use weft::sim::strong::play;
+
+use crate::cluster::{BUG, Cluster, ms, secs};
+
+#[test]
+fn writes_resume_within_three_seconds_of_killing_the_leader() {
+    for seed in 1..=10 {
+        let mut cluster = Cluster::unformed(seed, 3, 1).formed();
+        cluster.put(3, 1).unwrap();
+        cluster.crash(cluster.leader());
+        let killed_at = cluster.sim.now();
+        cluster.put(3, 2).unwrap();
+        let outage = cluster.sim.now() - killed_at;
+        assert!(outage < secs(3), "seed {seed}: writes resumed after {outage:?}");
+    }
+}
+
+#[test]
+fn leaving_leader_hands_over_without_an_election_timeout() {
+    let mut cluster = Cluster::new(3, 1);
+    let (leader, began) = (cluster.leader(), cluster.sim.now());
+    cluster.sim.leave(cluster.peer(leader));
+    cluster.put(3, 1).unwrap();
+    assert!(cluster.sim.now() - began < ms(200));
+    cluster.run(secs(2));
+    assert_ne!(cluster.leader(), leader);
+    assert_eq!(cluster.sim.live().count(), 3);
+}
+
+#[test]
+pub(crate) fn returning_voter_does_not_depose_healthy_leader() {
+    let mut cluster = Cluster::new(3, 1);
+    let [leader, follower, _] = cluster.roles();
+    let term = cluster.voter(leader).term;
+    cluster.isolate(follower, true);
+    cluster.run(secs(6));
+    cluster.isolate(follower, false);
+    cluster.wait_until_healthy();
+    cluster.run(secs(2));
+    assert_eq!(cluster.voter(leader).term, term, "the term has changed");
+}
+
+#[test]
+pub(crate) fn random_run_replays_exactly() {
+    assert_eq!(play(1, BUG.get()), play(1, BUG.get()), "a run did not replay");
+}
