@@ -103,6 +103,7 @@ lint_rust() {
   cargo clippy --locked -p weft-mesh --lib -- -D warnings
   cargo clippy --locked -p weft-mesh --lib --features sim -- -D warnings
   cargo clippy --locked -p weft-agent --lib --no-default-features -- -D warnings
+  cargo clippy --locked -p weft-agent --lib --no-default-features --features cli -- -D warnings
 }
 
 lint_other_files() {

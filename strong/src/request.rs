@@ -121,7 +121,7 @@ pub enum Request {
     /// Executes a command exactly once, in this process's session. A read-only transaction is sent
     /// as a query.
     Command(Command),
-    /// Executes a command in a session of the caller, who may repeat the call on any peer.
+    /// Executes a command in the caller's own session. The call can be repeated on any peer.
     CommandAt(Position, Command),
     /// Opens a session for [`CommandAt`](Self::CommandAt). The reply is [`Reply::Session`].
     OpenSession,
