@@ -139,11 +139,15 @@ regions --threads 1 --seeds 50 --from 1
 regions --threads 1 --seeds 50 --from 51
 regions --threads 1 --small --seeds 250 --from 1
 regions --threads 1 --small --seeds 250 --from 251
+strong --threads 1 --seeds 50 --from 1
+strong --threads 1 --seeds 50 --from 51
 scale --peers 5,50 --loaded 100
 RUNS
   # A seed must replay exactly.
   "$simulator" --seeds 60 --from 500 --output json > "$scratch/first"
   "$simulator" --seeds 60 --from 500 --output json | diff "$scratch/first" -
+  "$simulator" strong --seeds 10 --from 101 > "$scratch/first"
+  "$simulator" strong --seeds 10 --from 101 | diff "$scratch/first" -
 }
 
 cpu_bound_checks() {

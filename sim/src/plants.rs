@@ -3,15 +3,27 @@
 use std::process::ExitCode;
 
 use weft::sim::campaign;
-use weft::sim::{Plant, regions};
+use weft::sim::{Bug, Plant, regions, strong};
 
 use crate::SeedArgs;
 use crate::output::{self, EXIT_CHECK_FAILED};
+use crate::strong::bug_name;
 
 /// Number of seeds within which each mesh bug must be detected.
 const SEEDS: u64 = 32;
 /// Number of seeds within which each gateway bug must be detected.
 const REGION_SEEDS: u64 = 1_000;
+/// Number of seeds within which each of [`STRONG_BUGS`] must be detected.
+const STRONG_SEEDS: u64 = 200;
+/// The bugs of strong mode that random runs expose. Scripted tests detect these and all others.
+const STRONG_BUGS: [Bug; 6] = [
+    Bug::UnconfirmedReads,
+    Bug::EarlyAcknowledgement,
+    Bug::NoDeduplication,
+    Bug::UnconditionalExpiry,
+    Bug::LateLockDeadline,
+    Bug::SkipsInvalidationWait,
+];
 
 pub(crate) fn run() -> anyhow::Result<ExitCode> {
     let first_seeds =
@@ -20,7 +32,7 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
     let mut report = |name: &str, count: u64, detected: bool| {
         missed += usize::from(!detected);
         let result = if detected { "found" } else { "NOT FOUND" };
-        output::write(&format!("{name:<20} {result} within {count} seeds\n"))
+        output::write(&format!("{name:<24} {result} within {count} seeds\n"))
     };
     for bug in Plant::ALL.into_iter().filter(|bug| !bug.is_scripted()) {
         let results = campaign::run(&first_seeds(SEEDS)?, Some(bug), |_| {});
@@ -30,6 +42,11 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         let detected = !first_seeds(REGION_SEEDS)?
             .play(|seed| regions::play(seed, bug, regions::Size::Small).is_empty());
         report(name, REGION_SEEDS, detected)?;
+    }
+    for bug in STRONG_BUGS {
+        let detected = !first_seeds(STRONG_SEEDS)?
+            .play(|seed| strong::play(seed, Some(bug)).findings.is_empty());
+        report(&bug_name(bug), STRONG_SEEDS, detected)?;
     }
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }

@@ -78,8 +78,8 @@ impl Sim {
     /// Starts strong mode on a peer with the given options.
     ///
     /// # Panics
-    /// Panics if the peer has stopped or already uses strong mode, if the list of voters is invalid,
-    /// or if the host's disk belongs to a voter of another name.
+    /// Panics if the peer has stopped or already uses strong mode, if the list of voters is
+    /// invalid, or if the host's disk belongs to a voter of another name.
     pub fn start_strong(&mut self, peer: PeerAt, options: StrongOptions) {
         assert!(
             self.processes[peer.0].strong.is_none(),

@@ -28,7 +28,7 @@ use super::campaign::catch_panic;
 
 /// The virtual time after the last fault within which all checks must be complete.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The real time for the linearizability check of one set of keys, which usually takes milliseconds.
+/// The real time for the linearizability check of one set of keys, which needs far less.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs one seed, optionally with an injected bug. A panic is caught and reported as a finding.

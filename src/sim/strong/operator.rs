@@ -76,7 +76,7 @@ async fn restart(hosts: &Hosts, host: usize, voters: &BTreeSet<String>, is_wiped
     hosts.start(host);
 }
 
-/// Repeats a change until it succeeds, or until an attempt with an unknown outcome has taken effect.
+/// Repeats a change until it succeeds, or the status shows that an attempt has taken effect.
 async fn complete(hosts: &Hosts, change: VoterChange, target: &BTreeSet<String>) {
     loop {
         if let Some(client) = hosts.client(hosts.run.pick(&hosts.all())) {
