@@ -30,14 +30,18 @@ impl Peer {
             return;
         }
         // Update replicas first, so that a cache miss cannot reload the old value from them.
+        let mut is_done = Vec::new();
         if !self.replicas.is_idle() {
             // Times to live count from this reading. An earlier one would end them early.
-            self.replicas.apply_remote(&self.node, &self.arrivals, driver.now());
+            is_done = self.replicas.apply_remote(&self.node, &self.arrivals, driver.now());
         }
         let (own_id, zone) = (self.node.origin().peer, &self.node.config().zone);
         let Self { registry, hasher, hashes, text_pool, .. } = self;
         let mut current: Option<(&str, Arc<dyn AnyCache>)> = None;
-        for arrival in &self.arrivals {
+        for (index, arrival) in self.arrivals.iter().enumerate() {
+            if is_done.get(index) == Some(&true) {
+                continue;
+            }
             // A lease renewed before this peer joined may have expired since. Skip such renewals
             // and wait for the next one.
             let is_past = self.node.is_past(arrival.origin, arrival.first);

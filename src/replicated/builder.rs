@@ -276,6 +276,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             sync_state: watch::Sender::new(sync_state),
             replica_count: 0.into(),
             is_recovering: false.into(),
+            has_readers: (!decoded.is_empty()).into(),
             conflicts: 0.into(),
             ignored: 0.into(),
             own_shares: OwnShares { writer: random(), ..OwnShares::default() }.into(),

@@ -18,6 +18,8 @@ use super::expiry::NEVER;
 const CHANGES_MAX: usize = 1 << 18;
 /// The most bytes of keys, values and messages that those changes keep alive.
 const CHANGE_BYTES_MAX: usize = 128 << 20;
+/// The most changes for which an iteration allocates in advance.
+const PREALLOCATED_MAX: usize = 4_096;
 /// How many changes ahead the list is prefetched.
 const PREFETCH_AHEAD: usize = 4;
 
@@ -160,7 +162,10 @@ pub(crate) struct Feed {
 
 impl Feed {
     pub(crate) fn take(&self) -> Changes {
-        take(&mut self.staged())
+        let mut staged = self.staged();
+        // The next iteration is likely to be as busy, and growing the list would copy it.
+        let list = Vec::with_capacity(staged.list.len().min(PREALLOCATED_MAX));
+        std::mem::replace(&mut staged, Changes { list, ..Changes::default() })
     }
 
     pub(crate) fn set_own(&self, is_own: bool) {

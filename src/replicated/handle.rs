@@ -4,6 +4,7 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::slice;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::try_join_all;
@@ -97,6 +98,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// Handles a cache miss: decodes the value from storage and caches it.
     fn load(&self, key: &[u8]) -> Result<Option<V>, ReplicatedError> {
         let inner = &*self.inner;
+        inner.replica.shared().has_readers.store(true, Relaxed);
         // Reserve before reading storage, so that a value that changes concurrently is not cached.
         let reservation = inner.decoded.reserve(key);
         let entries = inner.find(key)?;

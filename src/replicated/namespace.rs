@@ -73,6 +73,9 @@ pub(super) struct ReplicaShared {
     /// Whether another replica may have values that this one missed, until anti-entropy has run.
     /// Relaxed: a reader outside the event loop first exchanges a message with it.
     pub(super) is_recovering: AtomicBool,
+    /// Whether the cache of decoded values has been used, and therefore needs invalidations.
+    /// Relaxed: a reader sets it before it locks storage, and the event loop reads it after.
+    pub(super) has_readers: AtomicBool,
     /// See [`ReplicatedState::conflicts`].
     pub(super) conflicts: AtomicU64,
     /// See [`ReplicatedState::ignored`].

@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use weft_proto::event::{Arrival, Flush};
@@ -475,19 +476,33 @@ impl ReplicaService {
     }
 
     /// Applies the records of other peers. The caller then invalidates their keys in the caches.
-    pub(crate) fn apply_remote(&mut self, node: &Node, arrivals: &[Arrival], now: Now) {
-        for arrival in arrivals {
+    ///
+    /// Returns for each batch whether it is done, because no cache needs its invalidations.
+    pub(crate) fn apply_remote(
+        &mut self,
+        node: &Node,
+        arrivals: &[Arrival],
+        now: Now,
+    ) -> Vec<bool> {
+        let apply = |arrival: &Arrival| {
             let is_past = node.is_past(arrival.origin, arrival.first);
             let delivery = Delivery { is_past, ..self.delivery(arrival, false, now) };
-            self.for_each_run(arrival, is_past, |this, namespace, (lo, first), texts| {
-                this.update(namespace, |replica, _| {
-                    replica.catch_up_with((arrival.origin, lo, first - 1));
-                    replica.apply(delivery, first, texts);
-                    replica.changed_hashes.clear();
-                    replica.was_cleared = false;
+            let mut is_unread = true;
+            let is_plain =
+                self.for_each_run(arrival, is_past, |this, namespace, (lo, first), texts| {
+                    let mut has_readers = true;
+                    this.update(namespace, |replica, _| {
+                        replica.catch_up_with((arrival.origin, lo, first - 1));
+                        replica.apply(delivery, first, texts);
+                        replica.changed_hashes.clear();
+                        replica.was_cleared = false;
+                        has_readers = replica.shared.has_readers.load(Relaxed);
+                    });
+                    is_unread &= !has_readers;
                 });
-            });
-        }
+            is_plain && is_unread
+        };
+        arrivals.iter().map(apply).collect()
     }
 
     fn delivery(&self, arrival: &Arrival, is_own: bool, now: Now) -> Delivery {
@@ -507,12 +522,14 @@ impl ReplicaService {
     /// Adds a batch to its stream's contiguous range. Passes each run of replicated writes to
     /// `visit`, with the first record of that range and the first record of the run. Passes
     /// messages to the followers of their namespace, unless the batch `is_past`.
+    ///
+    /// Returns whether the batch consists of replicated writes without notes.
     fn for_each_run(
         &mut self,
         arrival: &Arrival,
         is_past: bool,
         mut visit: impl FnMut(&mut Self, &str, (u64, u64), &[Vec<u8>]),
-    ) {
+    ) -> bool {
         let (origin, mut seq) = (arrival.origin, arrival.first.0);
         let lo = match self.contiguous.get(&origin) {
             Some(&(lo, hi)) if hi + 1 == seq => lo,
@@ -524,10 +541,12 @@ impl ReplicaService {
             }
             None => seq,
         };
-        let mut pool = take(&mut self.text_pool);
+        let (mut pool, mut is_plain) = (take(&mut self.text_pool), true);
         arrival.body.for_each_run_in(&mut pool, |run| {
             let first = seq;
             seq += run.records.len() as u64;
+            is_plain &= run.note.is_none()
+                && matches!((run.kind, &run.records), (RecordKind::Value, Records::Texts(_)));
             match (run.kind, &run.records) {
                 (RecordKind::Value, Records::Texts(texts)) => {
                     visit(self, run.namespace, (lo, first), texts);
@@ -543,6 +562,7 @@ impl ReplicaService {
         });
         self.text_pool = pool;
         self.contiguous.insert(origin, (lo, seq - 1));
+        is_plain
     }
 
     pub(crate) fn handle_flush(&mut self, flush: &Flush, now: Instant) {
@@ -617,7 +637,9 @@ impl ReplicaService {
         while let Some(name) = self.changed.pop_first() {
             let Some(replica) = self.replicas.get_mut(&name) else { continue };
             let was_cleared = take(&mut replica.was_cleared);
-            if let Some(cache) = registry.cache_named(name.as_str()) {
+            if replica.shared.has_readers.load(Relaxed)
+                && let Some(cache) = registry.cache_named(name.as_str())
+            {
                 let all = Invalidation::ALL;
                 cache.apply(if was_cleared {
                     all
