@@ -41,8 +41,12 @@ pub(super) fn status(discovery: &Discovery, asked_at: Duration, cx: &Context) ->
         |it: &&VoterStatus| it.is_voter && !matches!(it.role, Role::Unreachable | Role::Stopped);
     let working = voters.iter().filter(works).count();
     let has_majority = working * 2 > membership.voters.len();
-    let is_changing = membership.learner.is_some() || !membership.outgoing.is_empty();
     let is_member = |it: &&&Announcement| membership.is_voter(it.member.id);
+    // A voter that has not applied the end of a change still needs a majority of the former voters.
+    let is_behind = |it: &&Announcement| it.role != Role::Stopped && it.membership != *membership;
+    let is_changing = membership.learner.is_some()
+        || !membership.outgoing.is_empty()
+        || answers.iter().filter(is_member).any(is_behind);
     let is_troubled = answers.iter().filter(is_member).any(|it| it.problem.is_some());
     let is_available = has_majority && leader.is_some();
     let is_healthy = is_available && faults.is_empty() && !is_changing && !is_troubled;

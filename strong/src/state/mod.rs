@@ -1,6 +1,6 @@
 //! The replicated state machine: values, sessions and locks.
 //!
-//! Applying an entry is deterministic. The time only starts [`Timers`], which are local to a voter
+//! Applying an entry is deterministic. The time only starts timers, which are local to a voter
 //! and affect the state solely through the expiries that a leader proposes.
 
 mod change;

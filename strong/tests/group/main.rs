@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use weft_strong::limits::CALL_TIMEOUT;
 use weft_strong::{
-    Command, Directory, DiskWrite, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Op, Output,
-    Query, Reply, Request, Role, Row, Status, Stored, Txn, VoterChange, recover,
+    Command, Directory, DiskWrite, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Node, Op,
+    Output, Query, Reply, Request, Role, Row, Status, Stored, Txn, VoterChange, recover,
 };
 
 use self::cluster::{CLIENT, Cluster, key};
@@ -298,4 +298,25 @@ fn client_follows_a_recovered_group_that_blocks_locks_and_grows() {
     let attempt = acquire(&mut cluster, CLIENT, false);
     assert_eq!(next_event(&mut cluster, attempt), LockEvent::Busy);
     assert_eq!(cluster.call(Request::Change(VoterChange::Add("a".into()))), Ok(Reply::Done));
+}
+
+#[test]
+fn healthy_group_survives_the_loss_of_its_leader_right_after_a_replacement() {
+    // The delays shift the status requests against the steps of the replacement.
+    for delay_ms in [0, 5, 10] {
+        let mut cluster = Cluster::new("abc");
+        let leader = cluster.leader();
+        let wiped = if leader == 'a' { 'b' } else { 'a' };
+        cluster.kill(wiped);
+        cluster.disks.remove(&wiped);
+        cluster.start(wiped, "abc");
+        cluster.run_for(Duration::from_millis(delay_ms));
+        cluster.wait_for(|status| status.is_healthy);
+        for name in "abc".chars().filter(|&name| name != leader) {
+            let applied = |node: &mut Node<char>| node.metrics().voter.unwrap().applied;
+            assert_eq!(applied(cluster.node(name)), applied(cluster.node(leader)));
+        }
+        cluster.kill(leader);
+        cluster.put("a").unwrap();
+    }
 }
