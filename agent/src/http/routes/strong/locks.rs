@@ -110,7 +110,8 @@ pub(in crate::http) async fn observe(
     let wait = wait_ms.map_or(OBSERVE_WAIT_DEFAULT, Duration::from_millis);
     let mut changed = None;
     if after.is_some() && !wait.is_zero() {
-        changed = caller.long_poll(read(after), wait, caller.reserve_wait()?).await?;
+        // A short wait can end before the voters are known. The read below reports real errors.
+        changed = caller.long_poll(read(after), wait, caller.reserve_wait()?).await.ok().flatten();
     }
     let reply = match changed {
         Some(reply) => reply,
