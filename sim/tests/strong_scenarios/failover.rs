@@ -44,5 +44,8 @@ pub(crate) fn returning_voter_does_not_depose_healthy_leader() {
 
 #[test]
 pub(crate) fn random_run_replays_exactly() {
-    assert_eq!(play(1, BUG.get()), play(1, BUG.get()), "a run did not replay");
+    // A run with few elections can draw the same unseeded timeouts twice, so one is not enough.
+    for seed in 1..=5 {
+        assert_eq!(play(seed, BUG.get()), play(seed, BUG.get()), "a run did not replay");
+    }
 }
