@@ -38,7 +38,7 @@ pub(super) struct Subscriber {
 #[derive(Default)]
 pub(super) struct Leases {
     namespaces: BTreeMap<String, BTreeMap<CallId, Subscriber>>,
-    /// Whether the set of namespaces has changed since the node was told.
+    /// Whether the set of namespaces has changed since it was last passed to the node.
     is_changed: bool,
 }
 

@@ -90,7 +90,7 @@ impl Executor {
         }
     }
 
-    /// Polls a task unless its process is paused. Returns whether the task goes on.
+    /// Polls a task unless its process is paused. Returns whether the task is unfinished.
     fn poll(&self, task: &mut Task, has_polled: &mut bool) -> bool {
         match task.peer {
             Some(peer) if !self.sim().is_alive(peer) => return false,

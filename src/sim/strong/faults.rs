@@ -45,7 +45,7 @@ pub(super) async fn inject(hosts: Rc<Hosts>, fault: Fault) {
             run.sim().pause(peer, false);
         }
         FaultKind::Freeze => {
-            // The process resumes before it can learn what has happened meanwhile.
+            // The process resumes while it is still partitioned, so its state is outdated.
             let Some(peer) = hosts.peer(host) else { return };
             let links = choose_links(&hosts, host, FaultKind::Isolate);
             links.iter().for_each(|&(from, to)| run.sim().cut(from, to, true));

@@ -101,7 +101,7 @@ impl Run {
         self.executor.now() - self.started
     }
 
-    /// Returns whether the workload goes on.
+    /// Returns whether the workload is still running.
     pub(super) fn is_working(&self) -> bool {
         self.now() < WORKLOAD
     }
