@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use weft_strong::limits::CALL_TIMEOUT;
 use weft_strong::{
-    Command, Directory, DiskWrite, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Node, Op,
-    Output, Query, Reply, Request, Role, Row, Status, Stored, Txn, VoterChange, recover,
+    Command, Directory, DiskWrite, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Op, Output,
+    Query, Reply, Request, Role, Row, Status, Stored, Txn, VoterChange, recover,
 };
 
 use self::cluster::{CLIENT, Cluster, key};
@@ -301,22 +301,16 @@ fn client_follows_a_recovered_group_that_blocks_locks_and_grows() {
 }
 
 #[test]
-fn healthy_group_survives_the_loss_of_its_leader_right_after_a_replacement() {
-    // The delays shift the status requests against the steps of the replacement.
-    for delay_ms in [0, 5, 10] {
-        let mut cluster = Cluster::new("abc");
-        let leader = cluster.leader();
-        let wiped = if leader == 'a' { 'b' } else { 'a' };
-        cluster.kill(wiped);
-        cluster.disks.remove(&wiped);
-        cluster.start(wiped, "abc");
-        cluster.run_for(Duration::from_millis(delay_ms));
-        cluster.wait_for(|status| status.is_healthy);
-        for name in "abc".chars().filter(|&name| name != leader) {
-            let applied = |node: &mut Node<char>| node.metrics().voter.unwrap().applied;
-            assert_eq!(applied(cluster.node(name)), applied(cluster.node(leader)));
-        }
-        cluster.kill(leader);
-        cluster.put("a").unwrap();
-    }
+fn group_is_not_healthy_until_every_voter_has_applied_a_change() {
+    let mut cluster = Cluster::new("abcde");
+    let leader = cluster.leader();
+    let followers: Vec<_> = "abcde".chars().filter(|&name| name != leader).collect();
+    cluster.slow_disks = vec![followers[0]];
+    cluster.call(Request::Change(VoterChange::Remove(followers[1].into()))).unwrap();
+    let status = cluster.status();
+    assert!(status.is_available && !status.is_healthy, "{status:?}");
+    assert_eq!(status.problems, ["a change of the voters is in progress"]);
+
+    cluster.slow_disks.clear();
+    cluster.wait_for(|status| status.is_healthy);
 }
