@@ -117,6 +117,7 @@ mod view;
 mod watch;
 
 pub use weft_cache::{CacheStats, Entry, InvalidPattern, Removal, RemovalCause, Version};
+pub use weft_proto::clock::vector::{ParseClockError, VectorClock};
 pub use weft_proto::time::Times;
 pub use weft_proto::wire::note::Priority;
 
@@ -151,7 +152,7 @@ pub use crate::region::{
 };
 pub use crate::replicated::{
     Pages, Past, RecordId, Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedMaps,
-    ReplicatedMeta, ReplicatedState, ReplicatedWrite, Snapshot, check_join,
+    ReplicatedMeta, ReplicatedState, ReplicatedWrite, Sibling, Snapshot, check_join, resolvers,
 };
 #[cfg(feature = "json")]
 pub use crate::types::Json;

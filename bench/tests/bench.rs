@@ -58,6 +58,7 @@ fn replicated_reports_every_field_and_compares_writes_with_redis() {
     }
     assert_ratio(&report, 0, 2.0, ["/batched_writes_per_second", "/redis_writes_per_second"]);
     assert_ratio(&report, 1, 1.2, ["/writes_per_second", "/redis_writes_per_second"]);
+    assert_ratio(&report, 2, 0.5, ["/causal_writes_per_second", "/writes_per_second"]);
 }
 
 #[test]

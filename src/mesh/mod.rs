@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use weft_cache::BootTime;
 use weft_cache::sync::woken;
+use weft_proto::clock::vector::VectorClock;
 pub use weft_proto::id::InvalidName;
 use weft_proto::id::{ClusterName, KeyHasher, PeerName};
 pub use weft_proto::key::{Key, KeyError, KeyId};
@@ -224,8 +225,9 @@ impl Mesh {
     where
         V: Clone + Send + Sync + 'static,
     {
-        let Inner { replicas, publisher, .. } = &*self.inner;
+        let Inner { replicas, publisher, profile, .. } = &*self.inner;
         ReplicatedBuilder::new(namespace, Arc::new(codec), Arc::clone(replicas), publisher.clone())
+            .written_in(profile.region.as_str())
     }
 
     /// Opens an [extension](crate::extension), which connects to those of the same name on other
@@ -518,6 +520,17 @@ impl Mesh {
         if let Some(running) = &self.inner.running {
             running.refresh().await;
         }
+    }
+
+    /// Returns this peer's version vector: how many records it has applied from each stream.
+    ///
+    /// Each generation of each peer is one actor. If the clock of one peer is at most that of
+    /// another, the other has applied everything that the first had. A stream drops out some time
+    /// after its peer has left, so compare only clocks that were taken at about the same time. The
+    /// clock of a standalone mesh is empty.
+    pub async fn vector_clock(&self) -> VectorClock {
+        self.refresh().await;
+        self.view().map(|view| view.vector_clock.clone()).unwrap_or_default()
     }
 
     /// Calls [`refresh`](Self::refresh), unless the current snapshot is more recent than `age`.

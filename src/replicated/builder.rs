@@ -17,6 +17,7 @@ use super::history::History;
 use super::maps::ReplicatedMaps;
 use super::merge::Merge;
 use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
+use super::resolvers::Sibling;
 use super::snapshot::restore;
 use super::storage::Storage;
 use super::write::LocalReplica;
@@ -40,8 +41,8 @@ const NAME_BYTES_MAX: usize = 32;
 /// Configures and opens a replicated namespace.
 ///
 /// Created by [`Mesh::replicated`](crate::Mesh::replicated). Concurrent writes resolve by
-/// last-writer-wins unless you choose [`join`](Self::join), [`fold`](Self::fold) or
-/// [`open_maps`](Self::open_maps).
+/// last-writer-wins unless you choose [`causal`](Self::causal), [`join`](Self::join),
+/// [`fold`](Self::fold) or [`open_maps`](Self::open_maps).
 #[doc(alias = "HeldBuilder")]
 #[must_use = "the namespace is not opened until you call `open`"]
 pub struct ReplicatedBuilder<V> {
@@ -52,6 +53,7 @@ pub struct ReplicatedBuilder<V> {
     ready_values: Option<usize>,
     history: Option<(usize, usize)>,
     restore_path: Option<PathBuf>,
+    region: Option<String>,
     table: Arc<ReplicaTable>,
     publisher: Publisher,
 }
@@ -71,9 +73,16 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             ready_values: None,
             history: None,
             restore_path: None,
+            region: None,
             table,
             publisher,
         }
+    }
+
+    /// Sets the region that causal writes name. An empty one means none.
+    pub(crate) fn written_in(mut self, region: &str) -> Self {
+        self.region = (!region.is_empty()).then(|| region.to_owned());
+        self
     }
 
     /// Merges values with `join`, such as a maximum or a set union, making each a state-based CRDT.
@@ -126,6 +135,55 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         self
     }
 
+    /// Gives each write a [vector clock](crate::VectorClock), and keeps concurrent writes to a key
+    /// as *siblings* until a later write replaces them.
+    ///
+    /// [`Replicated::get`] returns the newest sibling, unless you set a [resolver](Self::resolve).
+    /// [`Replicated::siblings`] returns all of them. All replicas must open the namespace as causal.
+    /// Overrides [`join`](Self::join) and [`fold`](Self::fold).
+    ///
+    /// A sibling takes 131 bytes in addition to its key, value and region name, and 16 bytes for
+    /// each other process that has written the key, up to 31.
+    #[doc(alias("vector_clock", "multi_value_register"))]
+    pub fn causal(mut self) -> Self {
+        if !self.merge.is_causal() {
+            self.merge = Merge::Causal(None);
+        }
+        self
+    }
+
+    /// Makes the namespace [causal](Self::causal), and resolves concurrent values with `resolve`.
+    ///
+    /// The function receives two or more siblings, oldest first, in the same order on every
+    /// replica. It must be deterministic. Its result is not stored, so the siblings remain until the
+    /// next write. All replicas must use the same function and the same `name` (1 to 32 bytes). Only
+    /// the name can be checked. [`resolvers`](crate::resolvers) has ready-made functions.
+    ///
+    /// The function runs on the reading thread, with no lock held. If it panics, the read fails with
+    /// [`ReplicatedError::Merge`]; [`Replicated::siblings`] and [`Replicated::set`] still work.
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let concatenate = |all: Vec<weft::Sibling<String>>| all.into_iter().map(|s| s.value).collect();
+    /// let notes = mesh.replicated("notes", weft::Raw).resolve("concat", concatenate).open().await?;
+    ///
+    /// // Two clients found no value, so neither write replaces the other.
+    /// let nothing = weft::VectorClock::new();
+    /// notes.set("ann", &"tea;".to_owned()).after(&nothing).await?;
+    /// notes.set("ann", &"cake;".to_owned()).after(&nothing).await?;
+    /// assert_eq!(notes.get("ann")?.as_deref(), Some("tea;cake;"));
+    /// # Ok(()) }
+    /// ```
+    pub fn resolve(
+        mut self,
+        name: &str,
+        resolve: impl Fn(Vec<Sibling<V>>) -> V + Send + Sync + 'static,
+    ) -> Self {
+        self.merge = Merge::Causal(Some((name.to_owned(), Arc::new(resolve))));
+        self
+    }
+
     /// Sets the size limit of the namespace in bytes. Defaults to 256 MiB.
     ///
     /// The size counts keys, values and 120 bytes per entry. Writes beyond the limit fail with
@@ -150,7 +208,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     ///
     /// `bytes` limits the history of all keys together, counting 150 bytes of overhead per version.
     /// The oldest versions are discarded first. Read the history with [`Replicated::history`] and
-    /// [`Replicated::at`]. Namespaces that use `join`, `fold` or `open_maps` keep no history.
+    /// [`Replicated::at`]. Only last-writer-wins namespaces keep a history.
     pub const fn history(mut self, versions: usize, bytes: usize) -> Self {
         self.history = Some((versions, bytes));
         self
@@ -192,7 +250,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
 
     /// Opens the namespace as a collection of maps or sets, in which each key has fields.
     ///
-    /// Waits like [`open`](Self::open). Overrides [`join`](Self::join) and [`fold`](Self::fold).
+    /// Waits like [`open`](Self::open). Overrides [`causal`](Self::causal), [`join`](Self::join) and
+    /// [`fold`](Self::fold).
     ///
     /// # Errors
     ///
@@ -249,7 +308,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     fn open_inner(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
         let schema = self.schema()?;
         let Self { name, codec, merge, limit, ready_values, history, .. } = self;
-        let Self { restore_path, table, publisher, .. } = self;
+        let Self { restore_path, region, table, publisher, .. } = self;
         let registry = Arc::clone(table.registry());
         let config = ReplicaConfig { history, restore: restore_path.clone() };
         let history = history.filter(|_| matches!(merge, Merge::LastWriterWins));
@@ -259,7 +318,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             .default_capacity(DECODED_VALUES_DEFAULT)
             .replica(ready_values, config)
             .build()?;
-        let (is_standalone, storage) = (!publisher.has_queue(), Storage::new(history));
+        let is_standalone = !publisher.has_queue();
+        let storage = if merge.is_causal() { Storage::causal() } else { Storage::new(history) };
         let mut restored = CausalState::default();
         if let Some(path) = restore_path {
             let (target, now) = ((&storage, &*schema), registry.time().now().as_nanos());
@@ -279,6 +339,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             has_readers: (!decoded.is_empty()).into(),
             conflicts: 0.into(),
             ignored: 0.into(),
+            region,
             own_shares: OwnShares { writer: random(), ..OwnShares::default() }.into(),
             // Random, because other replicas may later restore a snapshot of these writes.
             standalone_origin: Origin { peer: PeerId(random()), boot: Boot(random()) },

@@ -65,6 +65,24 @@ impl OwnShares {
     }
 }
 
+/// A new share, and the shares that it supersedes.
+pub(super) struct ShareUpdate {
+    /// The encoded share, or `None` for a removal.
+    pub(super) value: Option<Vec<u8>>,
+    pub(super) replaced: Vec<Entry>,
+    /// Whether the share inherits the current deadline and the tags of the shares that it
+    /// supersedes, unless the caller sets them.
+    pub(super) is_merged: bool,
+    /// The share's writer ID, if it is not [`OwnShares::writer`].
+    pub(super) writer: Option<u64>,
+}
+
+impl ShareUpdate {
+    pub(super) const fn new(value: Option<Vec<u8>>, replaced: Vec<Entry>) -> Self {
+        Self { value, replaced, is_merged: false, writer: None }
+    }
+}
+
 /// Returns a fingerprint that changes when any of the entries changes.
 pub(crate) fn fingerprint_of(entries: &[Entry]) -> u64 {
     entries.iter().fold(0, |sum, entry| sum ^ mix(entry.fingerprint()))

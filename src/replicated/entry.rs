@@ -263,7 +263,6 @@ pub(super) fn is_same_value(entry: &Entry, other: &Entry) -> bool {
 }
 
 /// Returns the writer ID of a share.
-#[cfg(feature = "regions")]
 pub(super) fn writer_of(entry: &Entry) -> Option<u64> {
     entry.content().share_id.last_chunk().map(|writer| u64::from_be_bytes(*writer))
 }

@@ -41,9 +41,26 @@ pub enum ReplicatedError {
         /// The codec and merge function names of this replica.
         ours: String,
     },
-    /// The application's merge function panicked. Nothing was changed.
+    /// The application's merge function or resolver panicked. Nothing was changed.
     #[error("the merge function panicked")]
     Merge,
+    /// The call needs a [causal](crate::ReplicatedBuilder::causal) namespace, or a write of one key
+    /// in it. Nothing was changed.
+    #[error(
+        "only the keys of a causal namespace have vector clocks and siblings; open the namespace \
+         as causal on all replicas"
+    )]
+    NotCausal,
+    /// This process has already written as many concurrent values of the key as it can. Nothing was
+    /// changed.
+    #[error(
+        "the key already has {max} siblings that were written through this peer; read it again, and \
+         write after the clock of that read"
+    )]
+    TooManySiblings {
+        /// The maximum number of siblings of one key per writing process.
+        max: usize,
+    },
     /// The codec failed to encode the value. Nothing was changed.
     #[error("failed to encode the value")]
     Encode(#[source] CodecError),
@@ -156,9 +173,11 @@ pub enum ReplicatedError {
         /// The maximum size in bytes.
         max: usize,
     },
-    /// The namespace merges values, and only last-writer-wins namespaces accept batches. Nothing was
-    /// changed.
-    #[error("a namespace with a merge function accepts no batches; use `set` or `delete`")]
+    /// The namespace is causal or merges values, and only last-writer-wins namespaces accept
+    /// batches. Nothing was changed.
+    #[error(
+        "a causal namespace or one with a merge function accepts no batches; use `set` or `delete`"
+    )]
     BatchMerged,
     /// The write could not be published. Nothing was changed.
     #[error(transparent)]

@@ -10,17 +10,20 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::try_join_all;
 
 use super::batch::Batch;
-use super::crdt::OwnShares;
-use super::entry::{Entry, HIDDEN_TAG};
+use super::causal::{CausalWrite, clock_of, siblings_of};
+use super::causal_write::CausalChange;
+use super::crdt::{OwnShares, ShareUpdate};
+use super::entry::{Entry, HIDDEN_TAG, writer_of};
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
 use super::history::{Past, time_of, version_at};
 use super::merge::Merge;
 use super::meta::ReplicatedMeta;
 use super::namespace::{ReplicaShared, ReplicatedState, SyncState};
+use super::resolvers::Sibling;
 use super::snapshot::Snapshot;
 use super::storage::{LEAVES, leaf_range};
-use super::write::{LocalReplica, Operation, ReplicatedWrite, ShareUpdate, ShareWrite};
+use super::write::{LocalReplica, Operation, ReplicatedWrite, ShareWrite};
 use crate::cache::Cache;
 use crate::publish::{EntryOptions, Expected};
 use crate::snapshot::Owner;
@@ -61,7 +64,7 @@ pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
 #[derive(Clone)]
 #[doc(alias = "Held")]
 pub struct Replicated<V: Clone + Send + Sync + 'static> {
-    inner: Arc<Inner<V>>,
+    pub(super) inner: Arc<Inner<V>>,
 }
 
 impl<V: Clone + Send + Sync + 'static> fmt::Debug for Replicated<V> {
@@ -85,7 +88,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// # Errors
     ///
     /// - [`ReplicatedError::Decode`] if the codec cannot decode the value.
-    /// - [`ReplicatedError::Merge`] if the merge function panics.
+    /// - [`ReplicatedError::Merge`] if the merge function or resolver panics.
     /// - [`ReplicatedError::Over`] if the mesh has shut down.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, ReplicatedError> {
         let key = key.as_ref();
@@ -140,13 +143,16 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// Sets the value of `key`.
     ///
     /// If the namespace uses [`join`](crate::ReplicatedBuilder::join) or
-    /// [`fold`](crate::ReplicatedBuilder::fold), merges `value` into the current value instead. The
-    /// write starts when it is awaited.
+    /// [`fold`](crate::ReplicatedBuilder::fold), merges `value` into the current value instead. In a
+    /// [causal](crate::ReplicatedBuilder::causal) namespace, replaces the siblings that this peer
+    /// has; see [`ReplicatedWrite::after`]. The write starts when it is awaited.
     #[doc(alias("insert", "put"))]
     pub fn set(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
         let inner = &*self.inner;
         let is_fold = match &inner.merge {
-            Merge::LastWriterWins | Merge::Fields => return self.reset(key, value),
+            Merge::LastWriterWins | Merge::Fields | Merge::Causal(_) => {
+                return self.reset(key, value);
+            }
             Merge::Join(..) => false,
             Merge::Fold(..) => true,
         };
@@ -158,11 +164,8 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
             let (old, new) = (inner.decode(&replaced)?, value.clone());
             let merged = inner.merge.reduce(old.into_iter().chain([new]))?;
             let value = merged.map(|value| inner.codec.encode(&value)).transpose();
-            Ok(ShareUpdate {
-                value: value.map_err(ReplicatedError::Encode)?,
-                replaced,
-                is_merged: true,
-            })
+            let value = value.map_err(ReplicatedError::Encode)?;
+            Ok(ShareUpdate { is_merged: true, ..ShareUpdate::new(value, replaced) })
         };
         inner.write(key.as_ref(), Ok(Operation::Shares(ShareWrite::new(compute))))
     }
@@ -175,6 +178,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         let value = self.inner.codec.encode(value).map_err(ReplicatedError::Encode);
         let operation = value.map(|value| match self.inner.merge {
             Merge::LastWriterWins => Operation::Set(value),
+            Merge::Causal(_) => Operation::Causal(CausalChange { value: Some(value), seen: None }),
             _ => Operation::Shares(ShareWrite::replace_all(Some(value))),
         });
         self.inner.write(key.as_ref(), operation)
@@ -182,12 +186,13 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
 
     /// Deletes `key`. Deleting a missing key is not an error.
     ///
-    /// In a namespace that merges values, concurrent contributions of other peers survive. The
-    /// write starts when it is awaited.
+    /// In a causal namespace or one that merges values, concurrent writes of other peers survive.
+    /// The write starts when it is awaited.
     #[doc(alias = "remove")]
     pub fn delete(&self, key: impl AsRef<[u8]>) -> ReplicatedWrite<'_> {
         let operation = match self.inner.merge {
             Merge::LastWriterWins => Operation::Delete,
+            Merge::Causal(_) => Operation::Causal(CausalChange { value: None, seen: None }),
             _ => Operation::Shares(ShareWrite::replace_all(None)),
         };
         self.inner.write(key.as_ref(), Ok(operation))
@@ -210,7 +215,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     ///
     /// - [`ReplicatedError::BatchTooLarge`] above 16,384 entries or 4 MiB.
     /// - [`ReplicatedError::BatchEntryTooLong`] if an entry exceeds 63 KiB.
-    /// - [`ReplicatedError::BatchMerged`] if the namespace uses
+    /// - [`ReplicatedError::BatchMerged`] if the namespace is causal, or uses
     ///   [`join`](crate::ReplicatedBuilder::join) or [`fold`](crate::ReplicatedBuilder::fold).
     ///
     /// # Examples
@@ -295,7 +300,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// meantime, `change` is called again.
     ///
     /// The update is atomic on this peer only. It does not see a concurrent write on another peer:
-    /// one of the two wins, or both are merged.
+    /// one of the two wins, or both are merged or kept as siblings.
     ///
     /// # Errors
     ///
@@ -378,7 +383,12 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// Returns [`ReplicatedError::Over`] if the mesh has shut down, or in a forked child process.
     pub fn meta(&self, key: impl AsRef<[u8]>) -> Result<Option<ReplicatedMeta>, ReplicatedError> {
         let entries = self.inner.find(key.as_ref())?;
-        Ok(ReplicatedMeta::from_entries(&entries, self.inner.replica.now()))
+        let now = self.inner.replica.now();
+        Ok(if self.inner.merge.is_causal() {
+            ReplicatedMeta::from_causal_entries(&entries, now)
+        } else {
+            ReplicatedMeta::from_entries(&entries, now)
+        })
     }
 
     /// Returns an iterator over batches of the entries whose keys start with `prefix`.
@@ -421,7 +431,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     }
 
     /// Returns the number of entries in memory. Expired entries may count for a few more seconds,
-    /// and a merged value counts once for each peer that wrote it.
+    /// a merged value counts once for each peer that wrote it, and so does each sibling.
     #[must_use]
     pub fn len(&self) -> usize {
         self.inner.replica.shared().storage.len()
@@ -504,22 +514,50 @@ impl<V: Clone + Send + Sync + 'static> Inner<V> {
     }
 
     /// Returns the entries of a key.
-    fn find(&self, key: &[u8]) -> Result<Vec<Entry>, ReplicatedError> {
+    pub(super) fn find(&self, key: &[u8]) -> Result<Vec<Entry>, ReplicatedError> {
         self.check_running()?;
         let (storage, hash) = (self.replica.storage()?, self.replica.publisher.hash(key).0);
         Ok(storage.live_entries((hash, hash), key, self.replica.now()))
     }
 
     /// Decodes the entries of a key and merges them into one value.
-    fn decode(&self, entries: &[Entry]) -> Result<Option<V>, ReplicatedError> {
+    pub(super) fn decode(&self, entries: &[Entry]) -> Result<Option<V>, ReplicatedError> {
         if entries.iter().any(|entry| entry.has_tag(HIDDEN_TAG)) {
             let reason = "the key belongs to a data structure of an extension, such as a Redis hash \
                           or list; read it through that extension";
             return Err(ReplicatedError::Decode(reason.into()));
         }
+        match self.merge {
+            Merge::Causal(_) => return self.merge.resolve(self.decode_siblings(entries)?),
+            Merge::LastWriterWins if entries.iter().any(|entry| writer_of(entry).is_some()) => {
+                let reason = "the key was written by a replica that opened the namespace as causal \
+                              or with a merge function; open it in the same way in every region";
+                return Err(ReplicatedError::Decode(reason.into()));
+            }
+            _ => {}
+        }
         let values = entries.iter().map(|entry| self.codec.decode(entry.value()));
         let values = values.collect::<Result<Vec<V>, _>>().map_err(ReplicatedError::Decode)?;
         self.merge.reduce(values)
+    }
+
+    /// Decodes the siblings among the entries of a key in a causal namespace, oldest first.
+    pub(super) fn decode_siblings(
+        &self,
+        entries: &[Entry],
+    ) -> Result<Vec<Sibling<V>>, ReplicatedError> {
+        let decode = |write: CausalWrite<'_>| {
+            let reason = "the value has no vector clock in a known format; open the namespace as \
+                          causal in every region, and upgrade this peer if others are newer";
+            Ok(Sibling {
+                value: self.codec.decode(write.value.ok_or(reason)?)?,
+                clock: clock_of(&[write]),
+                written_at: time_of(write.entry.stamp.version),
+                region: write.region.map(str::to_owned),
+            })
+        };
+        let siblings: Result<_, _> = siblings_of(entries).into_iter().map(decode).collect();
+        siblings.map_err(ReplicatedError::Decode)
     }
 
     /// Returns the error that corresponds to a failed or stopped replica.

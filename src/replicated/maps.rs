@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use super::crdt::{field_hash, field_range};
+use super::crdt::{ShareUpdate, field_hash, field_range};
 use super::entry::{Entry, field_of};
 use super::error::ReplicatedError;
 use super::handle::Inner;
 use super::namespace::ReplicatedState;
-use super::write::{Operation, ReplicatedWrite, ShareUpdate, ShareWrite};
+use super::write::{Operation, ReplicatedWrite, ShareWrite};
 
 /// A [replicated](crate::Replicated) namespace in which each key holds a map from fields to values.
 ///
@@ -135,7 +135,7 @@ fn replace_field<'a>(field: Vec<u8>, value: Option<Vec<u8>>) -> Operation<'a> {
     let target = field.clone();
     let compute = move |current: &[Entry], _: &_| {
         let replaced = current.iter().filter(|entry| field_of(entry) == target).cloned().collect();
-        Ok(ShareUpdate { value: value.clone(), replaced, is_merged: false })
+        Ok(ShareUpdate::new(value.clone(), replaced))
     };
     Operation::Shares(ShareWrite { field: Some(field), compute: Box::new(compute) })
 }

@@ -1,13 +1,17 @@
-//! Conflict resolution: last-writer-wins and application-defined merge functions.
+//! Conflict resolution: last-writer-wins, and the application's merge functions and resolvers.
 
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use super::error::ReplicatedError;
+use super::resolvers::Sibling;
 
 /// An application's merge function, which takes the current value and the new one.
 pub(super) type Combine<V> = Arc<dyn Fn(V, V) -> V + Send + Sync>;
+
+/// An application's function that turns the concurrent values of a key into one.
+pub(super) type Resolve<V> = Arc<dyn Fn(Vec<Sibling<V>>) -> V + Send + Sync>;
 
 /// The strategy for resolving several writes to a key.
 pub(super) enum Merge<V> {
@@ -19,17 +23,42 @@ pub(super) enum Merge<V> {
     Fold(&'static str, Combine<V>),
     /// Keeps the newest write of each field.
     Fields,
+    /// Keeps all concurrent writes. Readers resolve them with a named function, or else by
+    /// last-writer-wins.
+    Causal(Option<(String, Resolve<V>)>),
 }
 
 impl<V> Merge<V> {
     /// Returns the parts of the schema that follow the codec name: the kind of merge, and the name
     /// of the function if there is one.
-    pub(super) const fn schema(&self) -> (&'static str, Option<&'static str>) {
+    pub(super) fn schema(&self) -> (&'static str, Option<&str>) {
         match self {
             Self::LastWriterWins => ("", None),
             Self::Join(name, _) => (" join ", Some(name)),
             Self::Fold(name, _) => (" fold ", Some(name)),
             Self::Fields => (" maps", None),
+            Self::Causal(None) => (" causal", None),
+            Self::Causal(Some((name, _))) => (" causal ", Some(name)),
+        }
+    }
+
+    pub(super) const fn is_causal(&self) -> bool {
+        matches!(self, Self::Causal(_))
+    }
+
+    /// Resolves `siblings`, which are sorted by age, or returns `None` if there are none.
+    ///
+    /// The application's function runs on the calling thread, and a panic in it becomes an error.
+    pub(super) fn resolve(
+        &self,
+        mut siblings: Vec<Sibling<V>>,
+    ) -> Result<Option<V>, ReplicatedError> {
+        match self {
+            Self::Causal(Some((_, resolve))) if siblings.len() > 1 => {
+                let resolved = catch_unwind(AssertUnwindSafe(|| resolve(siblings)));
+                resolved.map(Some).map_err(|_| ReplicatedError::Merge)
+            }
+            _ => Ok(siblings.pop().map(|sibling| sibling.value)),
         }
     }
 

@@ -2,8 +2,10 @@
 
 use std::time::{Duration, SystemTime};
 
+use weft_proto::clock::vector::VectorClock;
 use weft_proto::id::Origin;
 
+use super::causal::{clock_of, siblings_of};
 use super::entry::{Entry, tags_of};
 use super::expiry::NEVER;
 use super::history::time_of;
@@ -36,9 +38,14 @@ impl RecordId {
 pub struct ReplicatedMeta {
     /// The time of the last write, on the writer's wall clock.
     pub written_at: SystemTime,
-    /// The record that set the value, or one record per writer for a merged value. Together they
-    /// form the value's vector clock.
+    /// The record that set the value, one record per writer for a merged value, or one per sibling
+    /// in a causal namespace.
     pub records: Vec<RecordId>,
+    /// The merged vector clock of the siblings. Empty unless the namespace is
+    /// [causal](crate::ReplicatedBuilder::causal).
+    pub clock: VectorClock,
+    /// The region of the last writer. Known only in a causal namespace.
+    pub region: Option<String>,
     /// The remaining time to live, or `None` if the value does not expire.
     pub ends_in: Option<Duration>,
     /// The [tags](crate::ReplicatedWrite::tag) of the value.
@@ -55,9 +62,23 @@ impl ReplicatedMeta {
         Some(Self {
             written_at: time_of(newest.stamp.version),
             records: entries.iter().map(RecordId::from_entry).collect(),
+            clock: VectorClock::new(),
+            region: None,
             ends_in: deadline.map(|deadline| Duration::from_nanos(deadline.saturating_sub(now))),
             tags: tags_of(entries).into_iter().map(Vec::from).collect(),
             bytes: entries.iter().map(|entry| entry.value().len()).sum(),
+        })
+    }
+
+    /// Like [`from_entries`](Self::from_entries), for a causal namespace.
+    pub(super) fn from_causal_entries(entries: &[Entry], now: u64) -> Option<Self> {
+        let siblings = siblings_of(entries);
+        let entries: Vec<Entry> = siblings.iter().map(|write| write.entry.clone()).collect();
+        Some(Self {
+            clock: clock_of(&siblings),
+            region: siblings.last()?.region.map(str::to_owned),
+            bytes: siblings.iter().filter_map(|write| write.value).map(<[u8]>::len).sum(),
+            ..Self::from_entries(&entries, now)?
         })
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! Every peer that opens a namespace is a full replica. Writes travel as ordinary records, which
 //! the mesh numbers, logs, repairs and relays. This module adds conflict resolution
-//! (last-writer-wins or a CRDT merge) and anti-entropy, which copies the values a replica missed.
-//! Decisions 038, 039 and 055 in `docs/decisions` explain the design, and W-70 in `proto/WIRE.md`
-//! specifies the messages.
+//! (last-writer-wins, vector clocks or a CRDT merge) and anti-entropy, which copies the values a
+//! replica missed. Decisions 038, 039, 055 and 061 in `docs/decisions` explain the design, and W-70
+//! in `proto/WIRE.md` specifies the messages.
 //!
 //! A write goes from a `handle` through `write` and the publish queue to the event loop. There,
 //! `service` gives it a version and publishes it, and `replica` applies it to `storage` once it has
@@ -16,8 +16,11 @@
 //! | **Public API** | |
 //! | `builder` | [`ReplicatedBuilder`]: configuration and opening |
 //! | `handle` | [`Replicated`], the public handle |
+//! | `siblings` | Its methods for causal namespaces |
+//! | `resolvers` | [`Sibling`], and functions that pick one |
 //! | `maps` | [`ReplicatedMaps`]: keys with fields |
 //! | `write` | [`ReplicatedWrite`]: write options and publishing |
+//! | `causal_write` | The siblings that a causal write replaces |
 //! | `batch` | The entries of a batch write, and their limits |
 //! | `standalone` | Writes in a mesh without an event loop |
 //! | `merge` | Conflict resolution strategies |
@@ -34,6 +37,7 @@
 //! | `storage` | Entries, ordered by key hash |
 //! | `entry` | One stored value |
 //! | `crdt` | Per-writer CRDT state (shares) |
+//! | `causal` | The vector clocks in the shares of a causal namespace |
 //! | `expiry` | Rules that give a value one deadline on all replicas |
 //! | `capacity` | The size limit |
 //! | `history` | Previous versions of keys |
@@ -53,7 +57,9 @@ mod batch;
 mod batch_writer;
 mod builder;
 mod capacity;
+mod causal;
 mod causal_context;
+mod causal_write;
 mod contiguous;
 mod crdt;
 #[cfg(feature = "regions")]
@@ -73,7 +79,9 @@ mod meta;
 mod namespace;
 mod recovery_check;
 mod replica;
+pub mod resolvers;
 mod service;
+mod siblings;
 mod snapshot;
 mod spares;
 mod standalone;
@@ -105,6 +113,7 @@ pub(crate) use self::namespace::ReplicaTable;
 pub use self::namespace::ReplicatedState;
 #[cfg(feature = "regions")]
 pub(crate) use self::recovery_check::is_up_to_date;
+pub use self::resolvers::Sibling;
 pub(crate) use self::service::{Published, ReplicaService};
 pub use self::snapshot::Snapshot;
 pub use self::write::ReplicatedWrite;

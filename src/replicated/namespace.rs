@@ -49,7 +49,9 @@ pub struct ReplicatedState {
     pub holders: u64,
     /// The number of remote writes that lost against a concurrent write of this peer.
     ///
-    /// Only the winning peer counts a conflict. Merged values have no conflicts.
+    /// Only the winning peer counts a conflict. Merged values have no conflicts. In a
+    /// [causal](crate::ReplicatedBuilder::causal) namespace, every replica instead counts each time
+    /// that a key gains a concurrent sibling.
     pub conflicts: u64,
     /// The number of writes that were ignored because they arrived after a newer write to the key.
     pub ignored: u64,
@@ -80,6 +82,8 @@ pub(super) struct ReplicaShared {
     pub(super) conflicts: AtomicU64,
     /// See [`ReplicatedState::ignored`].
     pub(super) ignored: AtomicU64,
+    /// The region that this peer's causal writes name.
+    pub(super) region: Option<String>,
     /// The shares that this peer's merged writes build on.
     pub(super) own_shares: Mutex<OwnShares>,
     /// A random origin for the writes of a standalone mesh, which has no stream.
@@ -112,7 +116,7 @@ impl ReplicaShared {
             bytes: self.storage.bytes(),
             limit: self.limit,
             holders: self.replica_count.load(Relaxed),
-            conflicts: self.conflicts.load(Relaxed),
+            conflicts: self.storage.conflicts().unwrap_or_else(|| self.conflicts.load(Relaxed)),
             ignored: self.ignored.load(Relaxed),
             history_bytes: self.storage.history().map_or(0, History::bytes),
         }

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use weft_cache::TAGS_MAX;
 use weft_cache::sync::woken;
+use weft_proto::clock::vector::VectorClock;
 use weft_proto::id::KeyHash;
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
@@ -18,7 +19,8 @@ use weft_proto::wire::value::{
 
 use super::batch::{Batch, EncodedBatch};
 use super::causal_context::CausalState;
-use super::crdt::{OwnShares, field_hash, field_range, fingerprint_of, records_of};
+use super::causal_write::CausalChange;
+use super::crdt::{OwnShares, ShareUpdate, field_hash, field_range, fingerprint_of, records_of};
 use super::entry::{Entry, tags_of};
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
@@ -207,6 +209,7 @@ pub(super) enum Operation<'a> {
     Delete,
     Clear,
     Shares(ShareWrite<'a>),
+    Causal(CausalChange),
     Batch(Batch),
 }
 
@@ -232,25 +235,13 @@ impl<'a> ShareWrite<'a> {
     /// Returns a write that replaces all current shares with `value`, or deletes them if it is
     /// `None`.
     pub(super) fn replace_all(value: Option<Vec<u8>>) -> Self {
-        Self::new(move |current, _| {
-            Ok(ShareUpdate { value: value.clone(), replaced: current.to_vec(), is_merged: false })
-        })
+        Self::new(move |current, _| Ok(ShareUpdate::new(value.clone(), current.to_vec())))
     }
 }
 
 /// Computes an update from the current shares and the set of shares that belong to this writer.
 type ComputeUpdate<'a> =
     dyn Fn(&[Entry], &OwnShares) -> Result<ShareUpdate, ReplicatedError> + Send + Sync + 'a;
-
-/// A new share, and the shares that it supersedes.
-pub(super) struct ShareUpdate {
-    /// The encoded share, or `None` for a removal.
-    pub(super) value: Option<Vec<u8>>,
-    pub(super) replaced: Vec<Entry>,
-    /// Whether the share inherits the current deadline and the tags of the shares that it
-    /// supersedes, unless the caller sets them.
-    pub(super) is_merged: bool,
-}
 
 /// The default for [`ReplicatedWrite::timeout`].
 const ACK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
@@ -273,6 +264,8 @@ const _: () = assert!(REMOVED_RANGES_MAX * RecordRanges::RANGE_BYTES < u16::MAX 
 /// - [`ReplicatedError::Publish`] if a tag is invalid or the write cannot be queued.
 /// - [`ReplicatedError::Decode`] or [`ReplicatedError::Merge`] if merging fails.
 /// - [`ReplicatedError::TooFewHolders`] if there are too few replicas for [`acked`](Self::acked).
+/// - [`ReplicatedError::NotCausal`] or [`ReplicatedError::TooManySiblings`] with
+///   [`after`](Self::after).
 ///
 /// After [`ReplicatedError::Uncopied`] the write has taken effect, and after
 /// [`ReplicatedError::Over`] it may have.
@@ -338,6 +331,25 @@ impl<'a> ReplicatedWrite<'a> {
         self
     }
 
+    /// Replaces or deletes only the siblings that `clock` covers, in a
+    /// [causal](crate::ReplicatedBuilder::causal) namespace.
+    ///
+    /// Pass the clock that [`get_with_clock`](crate::Replicated::get_with_clock) returned for this
+    /// key, or an empty one if it found no value. Writes made since that read then survive as
+    /// siblings, even those made through this peer. By default, a write replaces all siblings that
+    /// this peer has at the time of the write.
+    ///
+    /// The clock may come from another peer. A deletion, though, removes only the siblings that have
+    /// reached this one.
+    pub fn after(mut self, clock: &VectorClock) -> Self {
+        match &mut self.operation {
+            Ok(Operation::Causal(change)) => change.seen = Some(clock.clone()),
+            Ok(_) => self.operation = Err(ReplicatedError::NotCausal),
+            Err(_) => {}
+        }
+        self
+    }
+
     /// Copies the remaining time to live and the tags of `entries`.
     pub(super) fn inherit_from(mut self, entries: &[Entry]) -> Self {
         let deadline =
@@ -379,6 +391,9 @@ impl<'a> ReplicatedWrite<'a> {
                 return Box::pin(replica.write_batch(encoded, acks)).await;
             }
             Operation::Shares(shares) => shares,
+            Operation::Causal(change) => ShareWrite::new(move |current, own_shares| {
+                change.compute(current, own_shares.writer, replica.shared().region.as_deref())
+            }),
         };
         // Boxed, so that the far more frequent plain writes have a small future.
         Box::pin(shares.run(replica, &key, (ttl, &tags), options)).await
@@ -415,7 +430,8 @@ impl ShareWrite<'_> {
                     expected.take().unwrap_or_else(|| Expected::from_entries(hashes, &current));
                 let (ttl_ms, keeps_time, tags) = update.ttl_and_tags(&current, now, (ttl, tags))?;
                 let keeps_time = keeps_time || keeps_deadline;
-                let (writer, field) = (own_shares.writer, field.as_deref().unwrap_or_default());
+                let writer = update.writer.unwrap_or(own_shares.writer);
+                let field = field.as_deref().unwrap_or_default();
                 let (tags, replaced) = (as_tags(&tags), RecordRanges::bytes(inline));
                 let replaced = as_ranges(&replaced);
                 let change = ValueChange::Share {

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use weft_proto::horizon::Policy;
-use weft_proto::id::PeerId;
+use weft_proto::id::{Origin, PeerId};
 use weft_proto::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
 use weft_proto::member::{Identity, MemberState as State};
+use weft_proto::rng::mix;
 use weft_proto::spread::PathFault;
 use weft_proto::stream::OriginState;
 use weft_proto::time::Now;
@@ -34,8 +35,11 @@ impl EventLoop {
             .map(|(identity, state)| self.member(identity, state))
             .collect();
         let (status, metrics) = (self.status(now, &members), self.metrics());
-        let made_at = monotonic_nanos();
-        View { built_at: made_at, status, metrics, members, horizon: self.horizon_status() }
+        let actor = |origin: Origin| mix(origin.peer.0 ^ mix(origin.boot.0));
+        let streams = self.peer.node.streams();
+        let vector_clock = streams.map(|stream| (actor(stream.origin), stream.applied.0)).collect();
+        let (built_at, horizon) = (monotonic_nanos(), self.horizon_status());
+        View { built_at, status, metrics, members, horizon, vector_clock }
     }
 
     /// Returns the name of `peer`, which may be an earlier generation of this peer, or its ID if

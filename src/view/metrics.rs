@@ -275,7 +275,7 @@ pub struct ReplicatedMetrics {
     pub bytes: u64,
     /// The maximum size of the replica in bytes.
     pub limit: u64,
-    /// The number of concurrent writes by other peers that lost to a write by this peer. See
+    /// The number of conflicts between concurrent writes. See
     /// [`ReplicatedState::conflicts`](crate::ReplicatedState::conflicts).
     pub conflicts: u64,
     /// The number of writes ignored because a newer write of the key had been applied. See

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
+use weft_proto::clock::vector::VectorClock;
 use weft_proto::key::KeyId;
 use weft_proto::wire::seal::Suite;
 
@@ -18,6 +19,8 @@ pub(crate) struct View {
     pub(crate) status: Status,
     pub(crate) metrics: Metrics,
     pub(crate) horizon: HorizonStatus,
+    /// The applied position in every stream. `status` lists only a limited number of them.
+    pub(crate) vector_clock: VectorClock,
 }
 
 /// The state of a member, according to this peer's SWIM failure detector.

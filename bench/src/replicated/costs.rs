@@ -55,7 +55,7 @@ pub(super) async fn measure(
     write_duration: Duration,
 ) -> anyhow::Result<Costs> {
     let values: Arc<[Vec<u8>]> = values::generate(entries, bytes).into();
-    let group = Replicas::start().await?;
+    let group = Replicas::start(Mode::Single).await?;
     let users = Arc::new(group.mesh.cache::<Arc<[u8]>>("users")?);
     let invalidations_per_second = group.invalidate(&users, entries).await?;
     group.write(Mode::Batched, &values).await?;

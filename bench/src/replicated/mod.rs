@@ -25,11 +25,13 @@ use crate::target::Target;
 
 pub(crate) use self::rounds::{CHILD_COMMAND, WriteRound};
 
-/// Keeps a default run of fifteen write measurements to about two minutes on two cores.
+/// Keeps a default run of twenty write measurements to about three minutes on two cores.
 const WRITES_DEFAULT_MAX: usize = 500_000;
 /// Minimum throughput of batched and of single writes, relative to Redis.
 const BATCHED_RATIO_MIN: f64 = 2.0;
 const SINGLE_RATIO_MIN: f64 = 1.2;
+/// Minimum throughput of causal writes, relative to plain ones.
+const CAUSAL_RATIO_MIN: f64 = 0.5;
 /// Maximum bytes per entry, excluding the key and the value.
 const ENTRY_BYTES_MAX: f64 = 120.0;
 /// Maximum time by which a replicated read may exceed a cache hit.
@@ -96,6 +98,7 @@ impl Summary for Results {
         let mut rows = vec![
             ("batched writes applied by 4 other replicas", rates.batched_writes_per_second, "/s"),
             ("single writes applied by 4 other replicas", rates.writes_per_second, "/s"),
+            ("causal writes applied by 4 other replicas", rates.causal_writes_per_second, "/s"),
         ];
         let redis = rates.redis_writes_per_second;
         rows.extend(redis.map(|rate| ("pipelined Redis writes with 4 replicas", rate, "/s")));
@@ -123,6 +126,8 @@ impl Summary for Results {
                 Target::at_least("writes awaited singly: weft / redis", SINGLE_RATIO_MIN, single),
             ]);
         }
+        let causal = self.rates.causal_writes_per_second / self.rates.writes_per_second;
+        targets.push(Target::at_least("single writes: causal / plain", CAUSAL_RATIO_MIN, causal));
         if let Some(costs) = &self.costs {
             let (bytes, extra_ns) = (costs.entry_bytes, costs.read_ns - costs.cache_read_ns);
             targets.extend([

@@ -8,7 +8,7 @@ use std::time::Instant;
 use anyhow::ensure;
 use clap::ValueEnum;
 use tokio::task::JoinSet;
-use weft::{Cache, Mesh, Raw, Replicated};
+use weft::{Cache, Mesh, Raw, Replicated, ReplicatedBuilder};
 
 use super::workload::{BATCH_WRITERS, OTHER_REPLICAS, batch_len, key, sample};
 use crate::local_mesh;
@@ -27,6 +27,8 @@ pub(super) enum Mode {
     Single,
     /// Await each batch of writes.
     Batched,
+    /// Await each write, in a causal namespace.
+    Causal,
 }
 
 /// The peers of one measurement, each with a replica of the namespace.
@@ -38,13 +40,17 @@ pub(super) struct Replicas {
 }
 
 impl Replicas {
-    /// Starts the peers and opens their empty replicas.
-    pub(super) async fn start() -> anyhow::Result<Self> {
+    /// Starts the peers and opens their empty replicas, for writes in `mode`.
+    pub(super) async fn start(mode: Mode) -> anyhow::Result<Self> {
         let (mesh, meshes) = local_mesh::start(OTHER_REPLICAS).await?;
-        let writer = open_replica(&mesh).await?;
+        let open = async |mesh: &Mesh| match mode {
+            Mode::Causal => Ok(builder(mesh).causal().open().await?),
+            Mode::Single | Mode::Batched => open_replica(mesh).await,
+        };
+        let writer = open(&mesh).await?;
         let mut others = Vec::new();
         for mesh in meshes {
-            let replica = open_replica(&mesh).await?;
+            let replica = open(&mesh).await?;
             others.push((mesh, replica));
         }
         Ok(Self { mesh, writer, others })
@@ -53,7 +59,7 @@ impl Replicas {
     /// Writes `values` and verifies the other replicas. Returns the writes per second.
     pub(super) async fn write(&self, mode: Mode, values: &Arc<[Vec<u8>]>) -> anyhow::Result<f64> {
         let (tasks, step) = match mode {
-            Mode::Single => (SINGLE_WRITERS, 1),
+            Mode::Single | Mode::Causal => (SINGLE_WRITERS, 1),
             Mode::Batched => (BATCH_WRITERS, batch_len(values)),
         };
         let writer = |work: Arc<Work>| {
@@ -61,7 +67,7 @@ impl Replicas {
             async move {
                 while let Some(numbers) = work.take(step) {
                     match mode {
-                        Mode::Single => {
+                        Mode::Single | Mode::Causal => {
                             replica.set(key(numbers.start), &values[numbers.start]).await?;
                         }
                         Mode::Batched => write_batch(&replica, &values, numbers).await?,
@@ -117,7 +123,11 @@ impl Replicas {
 
 /// Opens the replicated namespace and waits until it is synchronised.
 pub(super) async fn open_replica(mesh: &Mesh) -> anyhow::Result<Replica> {
-    Ok(mesh.replicated("carts", Raw).limit_bytes(LIMIT_BYTES).open().await?)
+    Ok(builder(mesh).open().await?)
+}
+
+fn builder(mesh: &Mesh) -> ReplicatedBuilder<Vec<u8>> {
+    mesh.replicated("carts", Raw).limit_bytes(LIMIT_BYTES)
 }
 
 /// The numbers `0..count`, which concurrent tasks take in order.

@@ -25,6 +25,8 @@ pub(super) struct WriteRates {
     pub(super) writes_per_second: f64,
     /// Weft, awaiting each batch.
     pub(super) batched_writes_per_second: f64,
+    /// Weft, awaiting each write in a causal namespace.
+    pub(super) causal_writes_per_second: f64,
     /// Redis, with pipelines of the same length as Weft's batches. `None` if it is not installed.
     pub(super) redis_writes_per_second: Option<f64>,
 }
@@ -41,7 +43,7 @@ impl WriteRound {
     /// Measures in this process and prints the writes per second.
     pub(crate) fn child(&self) -> anyhow::Result<()> {
         let values = values::generate(self.writes, self.bytes).into();
-        let write = async { Replicas::start().await?.write(self.mode, &values).await };
+        let write = async { Replicas::start(self.mode).await?.write(self.mode, &values).await };
         println!("{}", summary::block_on(write)?);
         Ok(())
     }
@@ -50,8 +52,8 @@ impl WriteRound {
 /// Runs `rounds` rounds of `writes` values of `bytes` bytes. The order rotates by one each round.
 pub(super) fn measure(rounds: usize, writes: usize, bytes: u16) -> anyhow::Result<WriteRates> {
     let values = values::generate(writes, bytes);
-    let (mut single, mut batched, mut redis) = (Vec::new(), Vec::new(), Vec::new());
-    let systems = 2 + usize::from(redis_client::is_installed());
+    let [mut single, mut batched, mut causal, mut redis] = [const { Vec::new() }; 4];
+    let systems = 3 + usize::from(redis_client::is_installed());
     let mut progress = Progress::new(rounds * systems);
     for round in 0..rounds {
         for offset in 0..systems {
@@ -59,6 +61,7 @@ pub(super) fn measure(rounds: usize, writes: usize, bytes: u16) -> anyhow::Resul
             match (round + offset) % systems {
                 0 => single.push(run_child("single", writes, bytes)?),
                 1 => batched.push(run_child("batched", writes, bytes)?),
+                2 => causal.push(run_child("causal", writes, bytes)?),
                 _ => redis.push(redis::writes_per_second(&values)?),
             }
         }
@@ -66,6 +69,7 @@ pub(super) fn measure(rounds: usize, writes: usize, bytes: u16) -> anyhow::Resul
     Ok(WriteRates {
         writes_per_second: median(single).context("no write round ran")?,
         batched_writes_per_second: median(batched).context("no write round ran")?,
+        causal_writes_per_second: median(causal).context("no write round ran")?,
         redis_writes_per_second: median(redis),
     })
 }

@@ -1,3 +1,4 @@
-//! The hybrid logical clock that timestamps records.
+//! Logical clocks: the hybrid clock that timestamps records, and vector clocks.
 
 pub mod hlc;
+pub mod vector;

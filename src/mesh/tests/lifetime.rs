@@ -14,7 +14,7 @@ async fn eventually(what: &str, done: impl Fn() -> bool) {
     }
 }
 
-async fn pair() -> (Mesh, Mesh) {
+pub(super) async fn pair() -> (Mesh, Mesh) {
     let first = peer().start().await.unwrap();
     let second = peer().seed(first.status().addr.to_string()).start().await.unwrap();
     let has_joined = |status: Status| status.members_alive == 2 && status.joined;

@@ -31,6 +31,31 @@ async fn refresh_older_skips_a_recent_snapshot() {
 }
 
 #[tokio::test]
+async fn vector_clock_counts_the_applied_records_of_each_peer() {
+    let (first, second) = lifetime::pair().await;
+    let before = second.vector_clock().await;
+    first.invalidate_keys("users", ["ann", "bob"]).acked(1).await.unwrap();
+    second.invalidate("users", "cid").acked(1).await.unwrap();
+    let after = second.vector_clock().await;
+    assert!(before.happens_before(&after));
+    assert_eq!(first.vector_clock().await, after);
+    let mut counters: Vec<u64> = after.iter().map(|(_, counter)| counter).collect();
+    counters.sort_unstable();
+    assert_eq!(counters, [1, 2]);
+}
+
+#[tokio::test]
+async fn causal_write_names_the_region_of_its_mesh() {
+    for region in [None, Some("eu")] {
+        let mesh = Mesh::standalone("test").region(region.unwrap_or_default()).start().await;
+        let carts = mesh.unwrap().replicated("carts", crate::Raw).causal().open().await.unwrap();
+        carts.set("ann", &1_u64).await.unwrap();
+        assert_eq!(carts.siblings("ann").unwrap()[0].region.as_deref(), region);
+        assert_eq!(carts.meta("ann").unwrap().unwrap().region.as_deref(), region);
+    }
+}
+
+#[tokio::test]
 async fn standalone_mesh_applies_its_identity_and_scopes() {
     let builder = Mesh::standalone("test").name("web-1").region("eu").zone("eu-1a");
     let mesh = builder.scope("users = us".parse().unwrap()).start().await.unwrap();

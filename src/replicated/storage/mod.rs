@@ -25,6 +25,7 @@ use weft_cache::sync::drop_later;
 
 pub(super) use self::join::JoinChange;
 use self::shard::{Position, Shard};
+use super::causal::conflicts_in;
 use super::causal_context::Dot;
 use super::entry::{Entry, Stamp};
 use super::expiry::{self, NEVER, tombstone_deadline};
@@ -66,6 +67,8 @@ pub(crate) struct Storage {
     tombstone_bytes: AtomicUsize,
     history: Option<History>,
     followers: Followers,
+    /// In a causal namespace, the number of times that a key gained a concurrent sibling.
+    conflicts: Option<AtomicU64>,
 }
 
 pub(super) const fn leaf_of(hash: u64) -> usize {
@@ -93,7 +96,21 @@ impl Storage {
             tombstone_bytes: AtomicUsize::new(0),
             history,
             followers: Followers::default(),
+            conflicts: None,
         }
+    }
+
+    /// Returns the storage of a causal namespace, which counts conflicts.
+    pub(super) fn causal() -> Self {
+        let mut storage = Self::new(None);
+        storage.conflicts = Some(AtomicU64::new(0));
+        storage
+    }
+
+    /// Returns how often a key has gained a concurrent sibling, or `None` unless the namespace is
+    /// causal.
+    pub(super) fn conflicts(&self) -> Option<u64> {
+        self.conflicts.as_ref().map(|conflicts| conflicts.load(Relaxed))
     }
 
     pub(super) const fn history(&self) -> Option<&History> {
@@ -176,6 +193,10 @@ impl Storage {
         if before.len() != after.len() || !before.iter().zip(after.iter()).all(is_same) {
             if self.followers.any() {
                 self.followers.edited(before, &after);
+            }
+            if let Some(conflicts) = self.conflicts.as_ref().filter(|_| after.len() > 1) {
+                let added = conflicts_in(&after).saturating_sub(conflicts_in(before));
+                conflicts.fetch_add(added as u64, Relaxed);
             }
             let mut fingerprint_delta = 0;
             for entry in after.as_slice() {

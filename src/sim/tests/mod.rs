@@ -8,6 +8,7 @@ mod injected_bugs;
 mod replicas;
 pub(super) mod replicated;
 mod scenarios;
+mod siblings;
 mod snapshots;
 mod watch;
 
