@@ -281,22 +281,6 @@ async fn causal_calls_are_refused_in_other_namespaces() {
 #[tokio::test]
 async fn snapshot_fixture_keeps_siblings_clocks_and_regions() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/snapshots/causal.held");
-    // GEN
-    if !std::path::Path::new(path).exists() {
-        for region in ["eu", "us"] {
-            let mesh = Mesh::standalone("shop").region(region).start().await.unwrap();
-            let carts = union(mesh.replicated("causal", Raw)).restore(path).open().await.unwrap();
-            if region == "eu" {
-                carts.set("ann", &b"a".to_vec()).await.unwrap();
-            } else {
-                let read = clock(&carts);
-                carts.set("ann", &b"ab".to_vec()).after(&read).await.unwrap();
-                carts.set("ann", &b"ac".to_vec()).after(&read).await.unwrap();
-            }
-            carts.snapshot().await.unwrap().write_to(path).unwrap();
-        }
-    }
-    // END
     let mesh = Mesh::standalone("shop").start().await.unwrap();
     let carts = union(mesh.replicated("causal", Raw)).restore(path).open().await.unwrap();
     assert_eq!(values(&carts), ["ab", "ac"]);
