@@ -70,30 +70,30 @@ async fn profiles(eu: &Mesh, us: &Mesh, ap: &Mesh) -> Result<()> {
     Ok(())
 }
 
-/// Invalidates a price, then many stock levels. The remote region applies the price first, and the
-/// cascade also removes the page that depends on it.
+/// Invalidates many stock levels, then a price. The price overtakes those that are still queued, and
+/// the cascade also removes the page that depends on it.
 async fn prices(eu: &Mesh, us: &Mesh) -> Result<()> {
     let shop = with_value(us, "shop", "price/7", &EntryOptions::new())?;
     let page = EntryOptions::new().depends_on("price/7");
     assert!(shop.reserve("page/7").fill_with_options("12.00".to_owned(), &page));
     let mut watch = us.watch(WatchFilter::namespace("shop")).await;
+    let stock: Vec<String> = (0..20_000).map(|product| format!("stock/{product}")).collect();
+    eu.cache::<String>("shop")?.invalidate_keys(&stock).await?;
     eu.invalidate("shop", "price/7")
         .cascade()
         .priority(Priority::High)
         .reason("sale started")
         .await?;
-    let stock: Vec<String> = (0..20_000).map(|product| format!("stock/{product}")).collect();
-    eu.cache::<String>("shop")?.invalidate_keys(&stock).await?;
     let mut applied = 0;
-    while applied <= stock.len() {
+    loop {
         let Some(WatchEvent::Applied(record)) = watch.next().await else { continue };
         if record.reason.as_deref() == Some("sale started") {
             assert_eq!((shop.get("price/7"), shop.get("page/7")), (None, None));
-            println!("prices: {applied} stock invalidations arrived before the price");
+            println!("prices: the price overtook {} stock invalidations", stock.len() - applied);
+            return Ok(());
         }
         applied += 1;
     }
-    Ok(())
 }
 
 /// Stores sessions in a replicated namespace. Writes and deletions reach the backup region.

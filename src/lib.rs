@@ -163,6 +163,7 @@ pub use crate::types::{
     KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError, PublishError, Raw,
     Scope,
 };
+pub use crate::view::RegionTraffic;
 pub use crate::watch::{
     Applied, AppliedBatch, AppliedRun, BatchWatch, Cursor, FlushCause, Flushed, FlushedNamespace,
     InvalidCursor, InvalidTopic, RecordKind, Watch, WatchBatch, WatchEvent, WatchFilter,

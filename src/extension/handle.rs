@@ -79,11 +79,11 @@ impl Extension {
     ///
     /// # Panics
     ///
-    /// Panics if the namespace belongs to another mesh, or merges values instead of resolving
-    /// conflicts by last-writer-wins.
+    /// Panics if the namespace belongs to another mesh, merges values instead of resolving
+    /// conflicts by last-writer-wins, or names [regions](crate::ReplicatedBuilder::regions).
     pub fn follow(&mut self, replicated: &Replicated<Vec<u8>>) -> usize {
         let followed = Followed::new(replicated, &self.registry)
-            .expect("an extension can follow only last-writer-wins namespaces of its own mesh");
+            .expect("an extension can follow only last-writer-wins namespaces of its own mesh that name no regions");
         self.shared.outbox().followed.push(followed.clone());
         self.followed.push((followed, replicated.clone()));
         self.wake_loop();

@@ -398,6 +398,7 @@ impl Mesh {
             caches: self.inner.registry.stats(),
             figures: self.inner.registry.custom_metrics(),
             held: self.replicated_metrics(),
+            regions: self.inner.registry.region_traffic().clone().into_iter().collect(),
             housekeeping_late: self.inner.registry.housekeeping_delay(),
             drop_panics: Registry::drop_panics(),
             log_events_lost: log::lost_events(),

@@ -38,7 +38,7 @@ impl Importer {
                 names.iter().filter(is_carried).for_each(|name| self.track_flush(gaps, name));
             }
             Frame::Records(records)
-                if records.kind == RecordKind::Value as u8
+                if records.record_kind() == Some(RecordKind::Value)
                     && self.carried.contains(records.namespace) =>
             {
                 gaps.values_arrived(
@@ -92,6 +92,9 @@ impl Importer {
         else {
             return Ok(RoundOutcome::NoLocalReplica);
         };
+        if round.residency().is_some_and(|regions| !regions.contains(from.region.as_str())) {
+            return Ok(RoundOutcome::Reconciled(0)); // That region has no values to contribute.
+        }
         let mut count = 0;
         #[cfg(feature = "planted")]
         let merges_early = self.planted.seen_early;
@@ -110,8 +113,8 @@ impl Importer {
                 if merges_early {
                     round.merge_remote_context();
                 }
-                forward(&self.registry, &self.publisher, self.recovered_records(from, name, texts))
-                    .await?;
+                let records = self.recovered_records(from, (name, round.residency()), texts);
+                forward(&self.registry, &self.publisher, records).await?;
                 if is_last {
                     break;
                 }

@@ -125,6 +125,13 @@ pub(super) async fn accept(
     Ok((remote.to_owned(), sender, receiver))
 }
 
+/// Returns the bytes of TCP payload that a frame takes if it is sent alone.
+#[cfg(all(test, feature = "planted"))]
+pub(crate) const fn wire_bytes(frame: &[u8]) -> usize {
+    let plaintext = size_of::<u32>() + frame.len();
+    plaintext + plaintext.div_ceil(MESSAGE_BYTES) * (size_of::<u16>() + TAG_BYTES)
+}
+
 fn prologue(cluster: &str, names: &str) -> Vec<u8> {
     [MAGIC, cluster.as_bytes(), b"\n", names.as_bytes()].concat()
 }

@@ -7,7 +7,7 @@ use std::fmt;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
@@ -24,7 +24,7 @@ use crate::mesh::Mesh;
 use crate::replicated::ReplicatedError;
 use crate::rpc::call;
 use crate::types::{Behind, ConsistencyToken};
-use crate::view::MemberState;
+use crate::view::{MemberState, RegionTraffic};
 
 /// The interval at which gateways are polled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -50,6 +50,8 @@ pub(super) enum GatewayRequest<'a> {
     Resync(&'a str),
     /// Requests [`Regions::names`]. Gateways of `b31bfee` respond like any other peer, with `None`.
     Names,
+    /// Requests the gateway's [`RegionTraffic`] with a linked region. Unknown to `b31bfee`.
+    Traffic(&'a str),
 }
 
 /// Fuzz target: arbitrary bytes either fail to decode or yield a request that round-trips.
@@ -104,6 +106,9 @@ pub struct KnownRegion {
     pub via: Option<String>,
     /// Whether importing from it is [paused](Regions::pause).
     pub is_paused: bool,
+    /// The traffic on the links to it, summed over the live gateways that respond. It decreases
+    /// when a gateway stops, and is zero for a region without a direct link.
+    pub traffic: RegionTraffic,
 }
 
 /// A freshness watermark for a set of remote regions.
@@ -239,9 +244,11 @@ impl Regions {
         let states = self.names().into_iter().map(async |region| {
             let is_connected = |gateway: &&LiveGateway| gateway.links.connected.contains(&region);
             let via = routes.get(&region).filter(|path| path.len() > 1);
+            let (freshness, traffic) = join(self.freshness(&region), self.traffic(&region)).await;
             KnownRegion {
+                traffic,
                 gateways: gateways.iter().filter(is_connected).count(),
-                age: self.freshness(&region).await.map(|freshness| freshness.age()),
+                age: freshness.map(|freshness| freshness.age()),
                 via: via.map(|path| path[0].clone()),
                 is_paused: self.shared.is_paused(&region),
                 region,
@@ -333,6 +340,14 @@ impl Regions {
         let responses =
             gateways.map(|gateway| self.call_gateway::<Freshness>(gateway.peer, &request));
         join_all(responses).await.into_iter().flatten().min_by_key(Freshness::age)
+    }
+
+    /// Queries all gateways, and returns the sum of their traffic with `region`.
+    async fn traffic(&self, region: &str) -> RegionTraffic {
+        let (request, mut sum) = (GatewayRequest::Traffic(region), RegionTraffic::default());
+        let calls = self.gateways().map(|peer| self.call_gateway::<RegionTraffic>(peer, &request));
+        join_all(calls).await.into_iter().flatten().for_each(|traffic| sum += traffic);
+        sum
     }
 
     /// Returns the lag of `region` as of the start of this call, once this peer has applied the

@@ -9,14 +9,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_proto::clock::hlc::Hlc;
 use weft_proto::id::{Boot, Label, Origin, PeerId};
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::split_message;
 
-use super::frame::{Frame, Frames, Records};
+use super::frame::{Frame, Frames, KIND_LIMITED_VALUE, Records};
 use super::values::{Exported, ValueExporter};
-use super::{CarriedNamespaces, is_invalidation};
-use crate::replicated::{ReplicaTable, with_remaining_ttl};
+use super::{CarriedNamespaces, has_value, is_invalidation};
+use crate::replicated::{ReplicaTable, residency, with_remaining_ttl};
+use crate::view::RegionTraffic;
 use crate::watch::{AppliedBatch, AppliedRun, Chunk, RecordKind, Watch};
 
 /// Encoding stops once this many bytes are ready to send, or the source is drained.
@@ -100,7 +102,8 @@ impl FrameBuilder {
             template;
         let texts = texts.iter().map(Option::as_deref).collect();
         let (soft, is_group, reason) = (*soft, *is_group, reason.as_deref());
-        let kind = *kind as u8;
+        let is_limited = *kind == RecordKind::Value && regions.is_some();
+        let kind = if is_limited { KIND_LIMITED_VALUE } else { *kind as u8 };
         out.push(&Frame::Records(Records {
             namespace,
             kind,
@@ -183,6 +186,13 @@ pub(crate) struct Exporter {
     missing_values: BTreeSet<Arc<str>>,
     /// The total number of records exported.
     pub(crate) records_exported: u64,
+    /// The invalidations and values that were encoded in stream order, until the caller takes them.
+    pub(super) sent: RegionTraffic,
+    /// Pushed values that were published before this wall-clock time are sent as invalidations.
+    pub(super) pushes_expire_before: Duration,
+    /// Injected bug: values pass through regions that they do not name, as invalidations do.
+    #[cfg(feature = "planted")]
+    pub(crate) values_transit: bool,
     #[cfg(feature = "planted")]
     pub(crate) planted: super::Planted,
 }
@@ -209,6 +219,10 @@ impl Exporter {
             replicas,
             missing_values: BTreeSet::new(),
             records_exported: 0,
+            sent: RegionTraffic::default(),
+            pushes_expire_before: Duration::ZERO,
+            #[cfg(feature = "planted")]
+            values_transit: false,
             #[cfg(feature = "planted")]
             planted: super::Planted::NONE,
         }
@@ -355,11 +369,15 @@ impl Exporter {
         #[cfg(feature = "planted")]
         let has_destinations_left =
             has_destinations_left && (self.is_destination(run) || !self.planted.transit_refused);
+        let may_enter = run.kind != RecordKind::Value || self.is_destination(run);
+        #[cfg(feature = "planted")]
+        let may_enter = may_enter || self.values_transit;
         let is_wanted = match &run.region {
             None => !run.is_targeted,
             Some(source) => self.relayed.contains(&**source),
         };
         has_destinations_left
+            && may_enter
             && is_wanted
             && !has_visited(&self.destination)
             && carried.contains(&run.namespace)
@@ -369,7 +387,8 @@ impl Exporter {
         run.regions.as_ref().is_none_or(|regions| regions.contains(&self.destination))
     }
 
-    /// Encodes the high-priority invalidations of `batch` ahead of the backlog.
+    /// Encodes the high-priority invalidations of `batch` ahead of the backlog, and returns their
+    /// number.
     ///
     /// Cursors ignore this copy, so the records are sent again in stream order.
     pub(crate) fn encode_high_priority(
@@ -377,7 +396,8 @@ impl Exporter {
         carried: &CarriedNamespaces,
         batch: &AppliedBatch,
         out: &mut Frames,
-    ) -> io::Result<()> {
+    ) -> io::Result<u64> {
+        let mut records = 0;
         let is_high_priority =
             |run: &&AppliedRun| run.priority == Priority::High && is_invalidation(run.kind);
         for run in batch
@@ -392,8 +412,19 @@ impl Exporter {
                 builder.add(run, batch.hashes[index], text);
             }
             builder.finish(out)?;
+            records += run.records.len() as u64;
         }
-        Ok(())
+        Ok(records)
+    }
+
+    /// Leaves values to anti-entropy if their records have lost their list of regions, which happens
+    /// when a peer of `b31bfee` compacts its log.
+    fn skip_unaddressed(&mut self, carried: &CarriedNamespaces, namespace: &Arc<str>) {
+        self.values.reset();
+        let regions = residency(&self.replicas, namespace).filter(|_| carried.contains(namespace));
+        if regions.is_some_and(|regions| regions.contains(self.destination.as_str())) {
+            self.missing_values.insert(Arc::clone(namespace));
+        }
     }
 
     fn encode_batch(
@@ -404,18 +435,23 @@ impl Exporter {
         out: &mut Frames,
     ) -> io::Result<()> {
         let mut records = 0;
+        let is_old = Duration::from_millis(Hlc(batch.version).millis()) < self.pushes_expire_before;
         for run in &batch.runs {
             // After a route change, the destination reads these records from its last cursor. A
             // recent cursor keeps that replay short.
             self.has_traffic |=
                 run.region.as_deref().is_some_and(|region| region != self.destination.as_str());
+            if run.kind == RecordKind::Value && run.regions.as_deref() == Some(&[]) {
+                self.skip_unaddressed(carried, &run.namespace);
+            }
             if run.records.end <= start || !self.should_export(carried, run) {
                 continue;
             }
             let first = run.records.start.max(start);
-            // A pushed value goes only to its destination regions. Transit regions get an
-            // invalidation of the key instead.
-            let as_invalidation = (run.kind == RecordKind::Push && !self.is_destination(run))
+            // A pushed value goes only to its destination regions, and only while it is recent.
+            // Otherwise its key is invalidated.
+            let is_withheld = is_old || !self.is_destination(run);
+            let as_invalidation = (run.kind == RecordKind::Push && is_withheld)
                 .then(|| AppliedRun { kind: RecordKind::Key, ..run.clone() });
             for index in first..run.records.end {
                 let text = batch.keys.as_ref().and_then(|keys| keys[index].as_ref());
@@ -454,6 +490,8 @@ impl Exporter {
                 }
                 builder.add(run, hash, text);
                 records += 1;
+                self.sent.invalidations_sent += u64::from(is_invalidation(run.kind));
+                self.sent.values_sent += u64::from(has_value(run.kind));
             }
             if run.is_group {
                 builder.finish(out)?;

@@ -10,12 +10,17 @@ use tokio_util::bytes::{Bytes, BytesMut};
 #[cfg(feature = "planted")]
 use tokio_util::codec::Decoder as _;
 use tokio_util::codec::{Encoder as _, LengthDelimitedCodec};
+use weft_proto::wire::record::RecordKind;
 
 use super::progress::{Progress, StatusQuery};
 
 /// The maximum size of a frame. Fits a run of records, one more record of the maximum size, and
 /// their metadata.
 pub(super) const FRAME_BYTES_MAX: usize = 2 << 20;
+
+/// The kind of value records that name their regions. A gateway of `b31bfee` would relay them
+/// through other regions, so they have a kind that it does not know and replaces with a flush.
+pub(super) const KIND_LIMITED_VALUE: u8 = 0x80 | RecordKind::Value as u8;
 
 /// A message between the gateways of two regions.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,7 +76,7 @@ pub(super) enum Frame<'a> {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Records<'a> {
     pub(super) namespace: &'a str,
-    /// The record kind, numbered as in the mesh protocol (W-10).
+    /// The record kind, numbered as in the mesh protocol (W-10), or [`KIND_LIMITED_VALUE`].
     pub(super) kind: u8,
     pub(super) soft: bool,
     pub(super) is_group: bool,
@@ -89,6 +94,21 @@ pub(super) struct Records<'a> {
     pub(super) hashes: &'a [u8],
     #[serde(borrow)]
     pub(super) texts: Vec<Option<&'a [u8]>>,
+}
+
+impl Records<'_> {
+    /// Returns the kind of the records, or `None` if a later version has added it.
+    pub(super) fn record_kind(&self) -> Option<RecordKind> {
+        match self.kind {
+            KIND_LIMITED_VALUE => Some(RecordKind::Value),
+            kind => RecordKind::ALL.get(usize::from(kind)).copied(),
+        }
+    }
+
+    /// Returns the number of records.
+    pub(super) const fn count(&self) -> usize {
+        self.hashes.len() / size_of::<u64>() + self.texts.len()
+    }
 }
 
 /// Returns the codec that delimits frames with a four-byte length prefix.

@@ -53,20 +53,28 @@ pub(super) fn watermark_from_echo((echo_ns, age_ns): (u64, u64), now: BootTime) 
 /// that the horizon should cover but does not.
 ///
 /// A seed that has never answered is treated like a peer that is down. The strict policy waits for
-/// it, and the available policy leaves it out.
-pub(crate) fn covers_region(registry: &Registry) -> bool {
+/// it, and the available policy leaves it out. Under either policy, `min_members` peers must be
+/// live, and the horizon must have passed the time at which that became true.
+pub(crate) fn covers_region(registry: &Registry, min_members: usize) -> bool {
     let discovered = registry.discovered.load();
+    let proven = registry.horizon().proven();
+    let has_members = min_members
+        .checked_sub(2)
+        .is_none_or(|index| discovered.live_since.get(index).is_some_and(|&since| proven > since));
     let awaits_seeds = discovered.is_strict && !discovered.silent_seeds.is_empty();
-    !awaits_seeds && registry.horizon().proven() > discovered.last_met_at.unwrap_or(BootTime::NEVER)
+    has_members && !awaits_seeds && proven > discovered.last_met_at.unwrap_or(BootTime::NEVER)
 }
 
 /// Returns an age such that everything this region published that long ago is applied here, or
 /// `None` if this peer cannot [vouch for the region](covers_region).
-pub(crate) async fn local_age(registry: &Registry) -> Result<Option<Duration>, PublishError> {
+pub(crate) async fn local_age(
+    registry: &Registry,
+    min_members: usize,
+) -> Result<Option<Duration>, PublishError> {
     // No horizon covers records in this peer's publish queue, so wait until they are sequenced.
     registry.mailbox().issue().await?;
     let age = || registry.time().now().saturating_since(registry.horizon().proven());
-    Ok(covers_region(registry).then(age))
+    Ok(covers_region(registry, min_members).then(age))
 }
 
 /// The local streams that contain imported records, most recent first: this gateway's and those of

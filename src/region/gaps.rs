@@ -197,8 +197,8 @@ impl Gaps {
                      every gateway"
                 }
                 Some(RoundOutcome::Incompatible) => {
-                    "that region uses a different codec or merge function; use the same in all \
-                     regions"
+                    "that region uses a different codec or merge function, or names other regions; \
+                     use the same in all regions"
                 }
                 Some(RoundOutcome::Refused) => {
                     "that region has values or versions that this gateway cannot import; check its \

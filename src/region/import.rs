@@ -28,7 +28,7 @@ use super::{CarriedNamespaces, is_invalidation};
 use crate::ops::forward;
 use crate::publish::{Outgoing, Publisher};
 use crate::registry::Registry;
-use crate::replicated::{ReplicaTable, ReplicatedError, is_up_to_date};
+use crate::replicated::{ReplicaTable, ReplicatedError, Residency, is_up_to_date};
 use crate::rpc::has_reached;
 use crate::types::{ConsistencyToken, PublishError};
 
@@ -86,8 +86,8 @@ impl RecordDecoder<'_> {
     }
 
     fn decode(&self, name: &Namespace, incoming: &Records<'_>) -> Option<Vec<Outgoing>> {
-        let &Records { kind, soft, is_group, reason, hashes, ref texts, .. } = incoming;
-        let kind = *RecordKind::ALL.get(usize::from(kind))?;
+        let &Records { soft, is_group, reason, hashes, ref texts, .. } = incoming;
+        let kind = incoming.record_kind()?;
         let note = match incoming.region {
             None => self.note(&self.from.region, None),
             Some(region) => {
@@ -303,10 +303,11 @@ impl Importer {
     pub(super) fn recovered_records(
         &self,
         from: &Neighbour,
-        name: &str,
+        (name, residency): (&str, Option<&Residency>),
         texts: Vec<Vec<u8>>,
     ) -> Vec<Outgoing> {
-        let note = Arc::new(Note { region: Some(from.region.clone()), ..Note::default() });
+        let note = residency.map(Residency::note).unwrap_or_default();
+        let note = Arc::new(Note { region: Some(from.region.clone()), ..note });
         let name = Namespace::new(name).ok();
         name.map_or_else(Vec::new, |name| self.carried.value_records(&name, &note, texts))
     }
@@ -319,6 +320,9 @@ impl Importer {
         gaps: &Gaps,
         frame: &Frame<'_>,
     ) -> Result<usize, ImportError> {
+        if matches!(frame, Frame::Records(records) if !self.admits(from, records, gaps)) {
+            return Ok(0);
+        }
         let count = self.publish(from, frame, Some(gaps)).await?;
         self.track_gaps(gaps, frame);
         Ok(count)
@@ -413,7 +417,7 @@ impl Importer {
         let Frame::Records(incoming) = frame else {
             return self.publish(from, frame, None).await;
         };
-        match RecordKind::ALL.get(usize::from(incoming.kind)) {
+        match incoming.record_kind() {
             // The pushed value was correct, but it may have been removed and an older one loaded
             // since. Invalidate the key instead.
             Some(RecordKind::Push) => {

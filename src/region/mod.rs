@@ -21,6 +21,7 @@
 //! | `freshness` | Cross-region freshness watermarks |
 //! | `values` | Export of replicated values |
 //! | `anti_entropy` | Anti-entropy between regions |
+//! | `residency` | Keeps values within the regions that their namespace names |
 //! | `gaps` | Replicated namespaces in which an import may have missed values |
 //! | `delayed` | Repeated invalidation for lagging database replicas |
 //! | `status` | Gateway status and metrics |
@@ -38,6 +39,7 @@ mod import;
 mod key;
 mod operation;
 mod progress;
+mod residency;
 mod routes;
 mod shared_state;
 mod status;
@@ -51,6 +53,8 @@ use weft_proto::wire::value::VERSION_MAX;
 
 #[cfg(feature = "planted")]
 pub(crate) use self::anti_entropy::RemoteReplica;
+#[cfg(all(test, feature = "planted"))]
+pub(crate) use self::channel::wire_bytes;
 pub(crate) use self::client::fuzz_gateway_request;
 pub use self::client::{KnownRegion, RegionHorizon, Regions};
 #[cfg(feature = "planted")]
@@ -147,6 +151,11 @@ impl CarriedNamespaces {
 /// reordered or applied twice.
 const fn is_invalidation(kind: RecordKind) -> bool {
     !matches!(kind, RecordKind::Lease | RecordKind::Message | RecordKind::Value | RecordKind::Push)
+}
+
+/// Returns `true` for replicated writes and pushed values.
+const fn has_value(kind: RecordKind) -> bool {
+    matches!(kind, RecordKind::Value | RecordKind::Push)
 }
 
 /// Bugs that can be injected into gateways, to test the simulator's invariant checkers.

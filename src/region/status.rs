@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use crate::types::Figure;
+use crate::view::RegionTraffic;
 
 /// The state of a gateway's link to one remote region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub struct RegionStatus {
     pub carries_others: bool,
     /// Why the last connection attempt failed, if this gateway dials and is not connected.
     pub trouble: Option<String>,
+    /// The records that this gateway has sent to that region and received from it.
+    pub traffic: RegionTraffic,
 }
 
 /// A gateway's counters since it started, and the state of its links.

@@ -24,15 +24,20 @@ pub(crate) struct Discovered {
     /// When this peer last met a seed for the first time, or else its first member. An older
     /// horizon does not cover the records that those peers had already published.
     pub(crate) last_met_at: Option<BootTime>,
+    /// Has one element per other live member: element `n` is the time since which there have been
+    /// more than `n`.
+    #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "only read by gateways"))]
+    pub(crate) live_since: Vec<BootTime>,
 }
 
-/// The event loop's side of [`Discovered`]. The number of seeds bounds all collections.
+/// The event loop's side of [`Discovered`]. The numbers of seeds and members bound its size.
 #[derive(Debug, Default)]
 pub(crate) struct Discovery {
     seeds: BTreeSet<SocketAddr>,
     silent: BTreeSet<SocketAddr>,
     unresolved: Vec<String>,
     last_met_at: Option<BootTime>,
+    live_since: Vec<BootTime>,
     has_new_seeds: bool,
 }
 
@@ -79,11 +84,13 @@ impl Discovery {
             self.last_met_at = Some(BootTime::from_nanos(now.at.as_nanos()));
         }
         if is_changed || self.silent.len() != before {
+            self.live_since.resize(node.live_members(), BootTime::from_nanos(now.at.as_nanos()));
             let silent = self.silent.iter().map(ToString::to_string);
             registry.discovered.store(Arc::new(Discovered {
                 silent_seeds: silent.chain(self.unresolved.iter().cloned()).collect(),
                 is_strict: node.config().horizon.policy == Policy::Strict,
                 last_met_at: self.last_met_at,
+                live_since: self.live_since.clone(),
             }));
         }
     }

@@ -22,11 +22,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 #[cfg(feature = "sim")]
 use std::mem;
-#[cfg(feature = "sim")]
-use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -44,6 +44,7 @@ pub(crate) use self::resumption::{Resumption, State};
 use crate::mailbox::Mailbox;
 use crate::rpc::Handlers;
 use crate::types::{CacheError, Figure, NAMESPACES_MAX, NamespaceError, Scopes};
+use crate::view::RegionTraffic;
 
 /// A housekeeping delay beyond this suggests that the thread has exited.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
@@ -81,6 +82,8 @@ pub(crate) struct Registry {
     pub(crate) discovered: ArcSwap<Discovered>,
     /// The current warnings of this peer's gateway, if it runs one.
     pub(crate) gateway_warnings: ArcSwap<Vec<String>>,
+    /// The counters of this peer's gateway, with one entry per configured link.
+    region_traffic: Mutex<BTreeMap<String, RegionTraffic>>,
     /// `None` if the simulator drives housekeeping.
     housekeeper: Option<Housekeeper>,
     /// The progress of a warm restart.
@@ -104,6 +107,7 @@ impl Registry {
             scopes: Scopes::default(),
             discovered: ArcSwap::default(),
             gateway_warnings: ArcSwap::default(),
+            region_traffic: Mutex::default(),
             housekeeper: Some(Housekeeper::new()),
             resumption: Resumption::default(),
             time: TimeSource::default(),
@@ -150,6 +154,10 @@ impl Registry {
 
     pub(crate) fn time(&self) -> TimeSource {
         self.time.clone()
+    }
+
+    pub(crate) fn region_traffic(&self) -> MutexGuard<'_, BTreeMap<String, RegionTraffic>> {
+        self.region_traffic.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the freshness horizon of this mesh's caches.

@@ -17,6 +17,7 @@ use super::history::History;
 use super::maps::ReplicatedMaps;
 use super::merge::Merge;
 use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
+use super::residency::Residency;
 use super::resolvers::Sibling;
 use super::snapshot::restore;
 use super::storage::Storage;
@@ -53,6 +54,7 @@ pub struct ReplicatedBuilder<V> {
     ready_values: Option<usize>,
     history: Option<(usize, usize)>,
     restore_path: Option<PathBuf>,
+    regions: Option<Vec<String>>,
     region: Option<String>,
     table: Arc<ReplicaTable>,
     publisher: Publisher,
@@ -73,6 +75,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             ready_values: None,
             history: None,
             restore_path: None,
+            regions: None,
             region: None,
             table,
             publisher,
@@ -214,6 +217,24 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         self
     }
 
+    /// Replicates the values only to the named regions. By default, a namespace that gateways
+    /// carry is
+    /// replicated to all.
+    ///
+    /// No key or value is sent to another region, not even in transit, so the named regions must be
+    /// linked directly or through each other. All replicas, including the gateways of those regions,
+    /// must use the same names, in any order. A snapshot can be restored only with the same names.
+    ///
+    /// Opening fails with [`ReplicatedError::NoRegions`], [`ReplicatedError::TooManyRegions`] or
+    /// [`ReplicatedError::InvalidRegion`] unless there are 1 to 32 valid names. Except in a
+    /// standalone mesh, it fails with [`ReplicatedError::RegionsNotSeparate`] or
+    /// [`ReplicatedError::OutsideRegions`] unless this peer's mesh is one of those regions.
+    #[doc(alias = "residency")]
+    pub fn regions(mut self, names: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        self.regions = Some(names.into_iter().map(Into::into).collect());
+        self
+    }
+
     /// Loads a [snapshot](Replicated::snapshot) from `path` when opening, if the file exists.
     ///
     /// Newer writes and deletions on other replicas take precedence over the snapshot, so after all
@@ -306,7 +327,14 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     }
 
     fn open_inner(self) -> Result<Arc<Inner<V>>, ReplicatedError> {
-        let schema = self.schema()?;
+        let mut schema = self.schema()?;
+        let residency = self.regions.clone().map(Residency::new).transpose()?;
+        if let Some(residency) = &residency {
+            if self.publisher.has_queue() {
+                residency.admit(self.table.registry().mailbox().region())?;
+            }
+            schema = residency.extend_schema(&schema, self.publisher.hasher());
+        }
         let Self { name, codec, merge, limit, ready_values, history, .. } = self;
         let Self { restore_path, region, table, publisher, .. } = self;
         let registry = Arc::clone(table.registry());
@@ -331,6 +359,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         let create = || ReplicaShared {
             name: decoded.name().clone(),
             schema: schema.clone(),
+            residency,
             limit: limit.unwrap_or(LIMIT_BYTES_DEFAULT),
             storage,
             sync_state: watch::Sender::new(sync_state),

@@ -25,6 +25,7 @@ use super::entry::{Entry, Stamp, field_of, writer_of};
 use super::expiry::NEVER;
 use super::message::{Message, remaining_ttl_ms};
 use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
+use super::residency::Residency;
 use super::write::LocalReplica;
 use crate::publish::Publisher;
 
@@ -47,6 +48,17 @@ pub(crate) enum RoundFailure {
 /// Returns whether this peer has a replica of a namespace.
 pub(crate) fn is_replicated(table: &ReplicaTable, name: &str) -> bool {
     table.get(name).is_some()
+}
+
+/// Returns whether this peer has a replica that has checked its schema against the others of its
+/// region, and copied their values.
+pub(crate) fn is_synced(table: &ReplicaTable, name: &str) -> bool {
+    table.get(name).is_some_and(|guard| guard.shared.is_synced())
+}
+
+/// Returns the regions to which this peer's replica is limited, if it has one that names any.
+pub(crate) fn residency(table: &ReplicaTable, name: &str) -> Option<Residency> {
+    table.get(name)?.shared.residency.clone()
 }
 
 /// Replaces the time to live in a record's text with what remains of it on this replica, because
@@ -105,12 +117,12 @@ fn announcement(replica: &LocalReplica, wants_reply: bool) -> Message {
     Message::IsReplica { is_synced: true, wants_reply, is_restored: false, limit, schema }
 }
 
-/// Returns the encoded responses to an anti-entropy request from another region. Messages that are
-/// not requests get no response.
+/// Returns the encoded responses to an anti-entropy request from `region`. Messages that are not
+/// requests get no response.
 pub(crate) async fn respond(
     table: &ReplicaTable,
     publisher: &Publisher,
-    request: &[u8],
+    (region, request): (&str, &[u8]),
 ) -> Vec<Vec<u8>> {
     let now = table.registry().time().now().as_nanos();
     let Ok((name, message)) = Message::decode(request, now) else { return Vec::new() };
@@ -122,6 +134,10 @@ pub(crate) async fn respond(
     let Some(replica) = replica else { return vec![Message::NotReplica.encode(name, now)] };
     let (shared, packet_bytes) = (replica.shared(), MESSAGE_BYTES_MAX);
     let responses = match message {
+        Message::IsReplica { .. } => vec![announcement(&replica, false)],
+        _ if shared.residency.as_ref().is_some_and(|regions| !regions.contains(region)) => {
+            vec![Message::NotReplica]
+        }
         Message::ContextRequest { round, instance: requested, after: Some(_) }
         | Message::FingerprintRequest { round, instance: requested, .. }
         | Message::EntriesRequest { round, instance: requested, .. }
@@ -129,7 +145,6 @@ pub(crate) async fn respond(
         {
             vec![Message::Reopened { round }]
         }
-        Message::IsReplica { .. } => vec![announcement(&replica, false)],
         Message::ContextRequest { round, after, .. } => {
             let Ok(CausalState { context, highest_version }) = replica.causal_state().await else {
                 return Vec::new();
@@ -207,6 +222,11 @@ impl CrossRegionRound {
             has_ended,
             fragmented,
         })
+    }
+
+    /// Returns the regions to which the local replica is limited.
+    pub(crate) fn residency(&self) -> Option<&Residency> {
+        self.replica.shared().residency.as_ref()
     }
 
     /// Returns the next encoded request, or `None` if the round has ended.

@@ -28,7 +28,7 @@ pub enum ReplicatedError {
         max: usize,
     },
     /// The namespace was not opened because another peer, or another handle in this process, uses a
-    /// different codec or merge function.
+    /// different codec, merge function or list of regions.
     #[error(
         "codec or merge function mismatch: {peer} uses {theirs:?}, but this replica uses {ours:?}; \
          use the same on all replicas"
@@ -41,6 +41,46 @@ pub enum ReplicatedError {
         /// The codec and merge function names of this replica.
         ours: String,
     },
+    /// The namespace was not opened because its list of
+    /// [regions](crate::ReplicatedBuilder::regions) is empty.
+    #[error("the list of regions is empty; name at least this peer's region")]
+    NoRegions,
+    /// The namespace was not opened because it names too many regions.
+    #[error("the namespace names {len} regions; the limit is {max}")]
+    TooManyRegions {
+        /// The number of different names.
+        len: usize,
+        /// The maximum number.
+        max: usize,
+    },
+    /// The namespace was not opened because one of its regions has an invalid name.
+    #[error(
+        "invalid region name {name:?}: use 1 to {max} printable ASCII characters and no spaces"
+    )]
+    InvalidRegion {
+        /// The invalid name.
+        name: String,
+        /// The maximum length in bytes.
+        max: usize,
+    },
+    /// The namespace was not opened because this peer's region is not one of its regions.
+    #[error(
+        "the namespace is limited to regions {regions:?}, but this peer is in {region:?}; open it \
+         only in those regions"
+    )]
+    OutsideRegions {
+        /// This peer's region.
+        region: String,
+        /// The regions of the namespace.
+        regions: Vec<String>,
+    },
+    /// The namespace was not opened because it names regions, but peers of any region can join this
+    /// mesh. See [`MeshBuilder::separate_regions`](crate::MeshBuilder::separate_regions).
+    #[error(
+        "cannot limit the namespace to regions, because peers of any region can join this mesh; \
+         set a region and enable separate regions on every peer"
+    )]
+    RegionsNotSeparate,
     /// The application's merge function or resolver panicked. Nothing was changed.
     #[error("the merge function panicked")]
     Merge,

@@ -19,9 +19,11 @@ use crate::registry::Registry;
 pub(crate) struct Followed(Arc<ReplicaShared>);
 
 impl Followed {
-    /// Returns `None` if the namespace merges values or belongs to another mesh.
+    /// Returns `None` if the namespace merges values, names regions or belongs to another mesh.
     pub(crate) fn new(replicated: &Replicated<Vec<u8>>, registry: &Arc<Registry>) -> Option<Self> {
         let replica = replicated.last_writer_wins_replica()?;
+        // The records of an extension have no notes, so gateways would forward them everywhere.
+        replica.shared().residency.is_none().then_some(())?;
         Arc::ptr_eq(&replica.registry, registry).then(|| Self(Arc::clone(&replica.guard.shared)))
     }
 

@@ -44,7 +44,8 @@ pub struct ReplicatedMeta {
     /// The merged vector clock of the siblings. Empty unless the namespace is
     /// [causal](crate::ReplicatedBuilder::causal).
     pub clock: VectorClock,
-    /// The region of the last writer. Known only in a causal namespace.
+    /// The region of the last writer. Known only in a causal namespace: other values do not store it,
+    /// and the writer's peer ID does not imply it.
     pub region: Option<String>,
     /// The remaining time to live, or `None` if the value does not expire.
     pub ends_in: Option<Duration>,

@@ -25,6 +25,7 @@
 //! | `standalone` | Writes in a mesh without an event loop |
 //! | `merge` | Conflict resolution strategies |
 //! | `meta` | Value metadata |
+//! | `residency` | Limits a namespace to named regions |
 //! | `snapshot` | Snapshot files |
 //! | `error` | Errors |
 //! | **Extensions** | |
@@ -79,6 +80,7 @@ mod meta;
 mod namespace;
 mod recovery_check;
 mod replica;
+mod residency;
 pub mod resolvers;
 mod service;
 mod siblings;
@@ -93,7 +95,8 @@ pub(crate) use self::batch_writer::BatchWriter;
 pub use self::builder::ReplicatedBuilder;
 #[cfg(feature = "regions")]
 pub(crate) use self::cross_region::{
-    CrossRegionRound, RoundFailure, is_replicated, respond, with_remaining_ttl,
+    CrossRegionRound, RoundFailure, is_replicated, is_synced, residency, respond,
+    with_remaining_ttl,
 };
 pub(crate) use self::entry::ENTRY_BYTES;
 pub use self::entry::HIDDEN_TAG;
@@ -113,6 +116,8 @@ pub(crate) use self::namespace::ReplicaTable;
 pub use self::namespace::ReplicatedState;
 #[cfg(feature = "regions")]
 pub(crate) use self::recovery_check::is_up_to_date;
+#[cfg(feature = "regions")]
+pub(crate) use self::residency::Residency;
 pub use self::resolvers::Sibling;
 pub(crate) use self::service::{Published, ReplicaService};
 pub use self::snapshot::Snapshot;

@@ -11,6 +11,7 @@ use weft_proto::id::{Namespace, Origin};
 use super::causal_context::CausalState;
 use super::crdt::OwnShares;
 use super::history::History;
+use super::residency::Residency;
 use super::storage::Storage;
 use crate::registry::Registry;
 
@@ -65,6 +66,8 @@ pub(super) struct ReplicaShared {
     pub(super) name: Namespace,
     /// The names of the codec and merge function, which must match on all replicas.
     pub(super) schema: String,
+    /// The regions that may hold the values, or `None` for all. Also part of `schema`.
+    pub(super) residency: Option<Residency>,
     /// The size limit in bytes, which counts keys, values and the overhead per entry. Local writes
     /// that would exceed it are rejected.
     pub(super) limit: usize,

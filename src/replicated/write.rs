@@ -177,7 +177,7 @@ impl LocalReplica {
             namespace: self.shared().name.clone(),
             hash: KeyHash(hash),
             text: Some(text.into()),
-            note: None,
+            note: self.shared().residency.as_ref().map(|regions| Arc::new(regions.note())),
             others: Box::default(),
             change: Some(Arc::new(change)),
         };

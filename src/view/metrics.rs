@@ -9,6 +9,8 @@ use weft_proto::error::DropReason;
 use weft_proto::event::{FlushReason, NodeStats, Queue};
 use weft_proto::time::Times;
 
+use super::region_traffic::RegionTraffic;
+
 /// The type of a metric, as in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MetricKind {
@@ -87,6 +89,8 @@ macro_rules! metrics {
             /// The metrics of each replicated namespace.
             #[doc(alias = "replicated")]
             pub held: Vec<ReplicatedMetrics>,
+            /// The traffic of this peer's gateway, by linked region.
+            pub regions: Vec<(String, RegionTraffic)>,
             /// Time that publishers spent waiting because the publish queue was full.
             #[cfg_attr(feature = "serde", serde(skip))]
             pub publish_wait_times: Times,
@@ -139,6 +143,7 @@ macro_rules! metrics {
                 }),+];
                 families.extend(self.cache_families());
                 families.extend(self.replicated_families());
+                families.extend(self.region_families());
                 families.extend(self.histogram_families());
                 families.extend(self.deprecated_families(&families));
                 families
@@ -336,6 +341,18 @@ impl Metrics {
                 |replica| replica.ignored,
             ),
         ]
+    }
+
+    fn region_families(&self) -> Vec<Family> {
+        let Some((_, first)) = self.regions.first() else { return Vec::new() };
+        let family = |(index, (name, help, _)): (usize, _)| {
+            let sample = |(region, traffic): &(String, RegionTraffic)| {
+                (vec![("region", region.clone())], to_f64(traffic.metrics()[index].2))
+            };
+            let samples = self.regions.iter().map(sample).collect();
+            Family { name, help, kind: MetricKind::Counter, samples, times: Vec::new() }
+        };
+        first.metrics().into_iter().enumerate().map(family).collect()
     }
 
     fn histogram_families(&self) -> Vec<Family> {

@@ -15,7 +15,8 @@ use crate::http::types::{PauseRequest, RegionRow, RegionsDocument, ResyncRequest
 /// List the other regions and their replication lag.
 ///
 /// Any agent in the region can answer, because it queries the gateways. BEHIND S is an upper bound,
-/// in seconds, on how far this region lags behind the other.
+/// in seconds, on how far this region lags behind the other. A second table counts the records that
+/// the live gateways have sent (OUT) and received (IN) on each link.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -76,7 +77,10 @@ pub(super) struct WhyArgs {
 }
 
 pub(super) fn list(RegionsArgs { connection }: &RegionsArgs) -> Result<ExitCode, Failure> {
-    connection.client()?.get("/v1/regions")?.print(connection.client.output, table)?;
+    connection
+        .client()?
+        .get("/v1/regions")?
+        .print(connection.client.output, |document| table(document) + &traffic_table(document))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -114,6 +118,33 @@ pub(super) fn why(WhyArgs { namespace, key, connection }: &WhyArgs) -> Result<Ex
 
 fn table(document: &RegionsDocument) -> String {
     rows(&document.regions)
+}
+
+/// Renders the traffic after an empty line, or nothing if the agent reports none.
+fn traffic_table(document: &RegionsDocument) -> String {
+    if document.regions.iter().all(|row| row.traffic.is_none()) {
+        return String::new();
+    }
+    let mut table = Table::new([
+        ("REGION", Align::Left),
+        ("INVALIDATIONS OUT", Align::Right),
+        ("INVALIDATIONS IN", Align::Right),
+        ("VALUES OUT", Align::Right),
+        ("VALUES IN", Align::Right),
+        ("POSSIBLE REPEATS", Align::Right),
+    ]);
+    for row in &document.regions {
+        let traffic = row.traffic.unwrap_or_default();
+        table.row([
+            row.region.clone(),
+            traffic.invalidations_sent.to_string(),
+            traffic.invalidations_received.to_string(),
+            traffic.values_sent.to_string(),
+            traffic.values_received.to_string(),
+            traffic.possible_repeats.to_string(),
+        ]);
+    }
+    format!("\n{}", table.render())
 }
 
 fn rows(regions: &[RegionRow]) -> String {

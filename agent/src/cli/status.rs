@@ -157,7 +157,7 @@ fn horizon(status: &StatusDocument) -> String {
 
 /// Describes a link to another region: its connections, its lag, and whether this gateway imports.
 fn describe_link(link: &Link) -> String {
-    let Link { region, connections, imports, age_ms, carries_others, paused, trouble } = link;
+    let Link { region, connections, imports, age_ms, carries_others, paused, trouble, .. } = link;
     let behind = age_ms.map(|age| format!(", {}.{:03} s behind", age / 1_000, age % 1_000));
     let behind = behind.unwrap_or_default();
     if *connections == 0 {

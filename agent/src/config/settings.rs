@@ -63,6 +63,9 @@ pub(super) const LINK: Setting = Setting::new("link", List);
 pub(super) const CARRY: Setting = Setting::new("carry", List);
 pub(super) const SCOPE: Setting = Setting::new("scope", List);
 pub(super) const SOURCE_LAG: Setting = Setting::new("source-lag", Text);
+pub(super) const PUSH_TTL: Setting = Setting::new("push-ttl", Text);
+pub(super) const COMPARE_EVERY: Setting = Setting::new("compare-every", Text);
+pub(super) const GATEWAY_MIN_MEMBERS: Setting = Setting::new("gateway-min-members", Number);
 pub(super) const LINK_KEY: Setting = Setting::secret("link-key");
 pub(super) const LINK_KEY_FILE: Setting = Setting::new("link-key-file", Text);
 pub(super) const HTTP: Setting = Setting::new("http", Text);
@@ -71,6 +74,9 @@ pub(super) const HTTP_TOKEN_FILE: Setting = Setting::new("http-token-file", Text
 pub(super) const HTTP_INSECURE: Setting = Setting::new("http-insecure", Switch);
 pub(super) const LOG: Setting = Setting::new("log", Text);
 pub(super) const LOG_FORMAT: Setting = Setting::new("log-format", Text);
+
+/// The default of `push-ttl` and `compare-every`, as in the library.
+const GATEWAY_PERIOD_DEFAULT: Duration = Duration::from_secs(300);
 
 /// Formats one setting of a configuration.
 type Printer = fn(&AgentConfig) -> Entry;
@@ -110,6 +116,13 @@ const SETTINGS: &[(Setting, Printer)] = &[
     (SOURCE_LAG, |config| {
         print::text(&config.source_lag.map(|lag| format!("{}ms", lag.as_millis())))
     }),
+    (PUSH_TTL, |config| {
+        print::text(&config.push_ttl.map(|&ttl| weft::text::duration::format(ttl)))
+    }),
+    (COMPARE_EVERY, |config| {
+        print::text(&config.compare_every.map(|&time| weft::text::duration::format(time)))
+    }),
+    (GATEWAY_MIN_MEMBERS, |config| print::literal(&config.gateway_min_members)),
     (LINK_KEY, |config| print::secret(&config.link_key)),
     (LINK_KEY_FILE, |config| print::secret_file(&config.link_key)),
     (HTTP, |config| print::text(&config.http)),
@@ -190,6 +203,17 @@ pub(crate) struct SettingArgs {
     /// were loaded from a lagging database replica.
     #[arg(long, value_name = "DURATION", help_heading = "Regions")]
     source_lag: Option<String>,
+    /// Age beyond which a pushed value is sent to other regions as an invalidation [default: 5m]
+    #[arg(long, value_name = "DURATION", help_heading = "Regions")]
+    push_ttl: Option<String>,
+    /// Interval of anti-entropy with other regions, at least 100ms [default: 5m]
+    #[arg(long, value_name = "DURATION", help_heading = "Regions")]
+    compare_every: Option<String>,
+    /// Live members that the gateway needs to vouch for its region [default: 1]
+    ///
+    /// With fewer, counting this peer, it reports neither the region's lag nor the `applied` stage.
+    #[arg(long, value_name = "COUNT", help_heading = "Regions")]
+    gateway_min_members: Option<String>,
     /// File with encryption keys for links [default: the mesh key]
     ///
     /// A line 'REGION KEY' applies to one link, and a line 'KEY' to all others.
@@ -331,6 +355,9 @@ impl SettingArgs {
         layer.flag_list(CARRY, &self.carry)?;
         layer.flag_list_with(SCOPE, &self.scope, value::is_one_scope)?;
         layer.flag_text(SOURCE_LAG, self.source_lag.as_ref());
+        layer.flag_text(PUSH_TTL, self.push_ttl.as_ref());
+        layer.flag_text(COMPARE_EVERY, self.compare_every.as_ref());
+        layer.flag_text(GATEWAY_MIN_MEMBERS, self.gateway_min_members.as_ref());
         layer.flag_text(LINK_KEY_FILE, self.link_key_file.as_ref());
         layer.flag_text(BIND, self.bind.as_ref());
         layer.flag_text(ADVERTISE, self.advertise.as_ref());
@@ -392,6 +419,9 @@ pub(crate) struct AgentConfig {
     pub(crate) carries: Sourced<Vec<String>>,
     pub(crate) scopes: Sourced<Vec<String>>,
     pub(crate) source_lag: Sourced<Duration>,
+    pub(crate) push_ttl: Sourced<Duration>,
+    pub(crate) compare_every: Sourced<Duration>,
+    pub(crate) gateway_min_members: Sourced<usize>,
     pub(crate) link_key: Sourced<SecretConfig>,
     pub(crate) http: Sourced<HttpListen>,
     pub(crate) http_token: Sourced<SecretConfig>,
@@ -448,6 +478,13 @@ impl AgentConfig {
             carries: resolver.list(CARRY, value::namespace)?,
             scopes: resolver.list(SCOPE, value::scope)?,
             source_lag: resolver.text_or(SOURCE_LAG, Duration::ZERO, duration::parse)?,
+            push_ttl: resolver.text_or(PUSH_TTL, GATEWAY_PERIOD_DEFAULT, duration::parse)?,
+            compare_every: resolver.text_or(
+                COMPARE_EVERY,
+                GATEWAY_PERIOD_DEFAULT,
+                value::compare_interval,
+            )?,
+            gateway_min_members: resolver.text_or(GATEWAY_MIN_MEMBERS, 1, value::member_count)?,
             link_key: resolver.secret(LINK_KEY, LINK_KEY_FILE)?,
             http: resolver.text_or(HTTP, HttpListen::At(HTTP_DEFAULT), value::http)?,
             http_token: resolver.secret(HTTP_TOKEN, HTTP_TOKEN_FILE)?,
@@ -501,7 +538,11 @@ impl AgentConfig {
     /// Returns a gateway builder with these settings and the given link keys.
     pub(crate) fn gateway_builder(&self, mesh: &Mesh, keys: &LinkKeys) -> GatewayBuilder {
         let mut gateway = Gateway::builder(mesh).carry(self.carries.value.iter().cloned());
-        gateway = gateway.source_lag(self.source_lag.value);
+        gateway = gateway
+            .source_lag(self.source_lag.value)
+            .push_ttl(self.push_ttl.value)
+            .compare_every(self.compare_every.value)
+            .min_members(self.gateway_min_members.value);
         for link in &self.links.value {
             let (region, addr) = link.split_once('=').unwrap_or((link, ""));
             gateway = keys
@@ -647,6 +688,9 @@ link = []                                # default
 carry = []                               # default
 scope = []                               # default
 source-lag = \"0ms\"                       # default
+push-ttl = \"5m\"                          # default
+compare-every = \"5m\"                     # default
+gateway-min-members = 1                  # default
 # link-key: none                         # default
 # link-key-file: none                    # default
 http = \"127.0.0.1:7980\"                  # default

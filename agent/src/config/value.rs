@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use weft::text::{excerpt, list, trim};
 use weft::{HorizonPolicy, Scope};
@@ -127,6 +128,14 @@ pub(super) fn format_size(bytes: u64) -> String {
 pub(super) fn member_count(text: &str) -> Result<usize, String> {
     let count = text.parse().ok().filter(|&count| count > 0);
     count.ok_or_else(|| "expected a number of members, at least 1 (this peer)".to_owned())
+}
+
+pub(super) fn compare_interval(text: &str) -> Result<Duration, String> {
+    let interval = super::duration::parse(text)?;
+    if interval < Duration::from_millis(100) {
+        return Err("the interval is too short: use at least 100ms".to_owned());
+    }
+    Ok(interval)
 }
 
 pub(super) fn count(text: &str, min: usize) -> Result<usize, String> {

@@ -11,6 +11,7 @@ use crate::error::DropReason;
 use crate::id::{Label, PeerId};
 use crate::limits::{REASON_BYTES_MAX, TARGETS_MAX};
 use crate::wire::bytes::{Reader, Write};
+use crate::wire::record::RecordKind;
 
 /// An annotation: optional metadata for a run of records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +35,7 @@ pub struct Note {
     /// The regions that forwarded the records.
     pub via: Option<Arc<[Label]>>,
     /// The other regions that gateways forward the records to, at most [`TARGETS_MAX`]. `None`
-    /// means all regions.
+    /// means all regions. Value records may not even pass through a region that is not listed.
     pub regions: Option<Arc<[Label]>>,
 }
 
@@ -125,6 +126,7 @@ const PART_TRACE: u8 = 8;
 const PART_REGION: u8 = 9;
 const PART_REGIONS: u8 = 10;
 const PART_VIA: u8 = 11;
+const PART_VALUE_REGIONS: u8 = 12;
 /// Separator between zone or region names, which cannot contain it.
 const SPACE: u8 = b' ';
 const PART_GROUP: u8 = 6;
@@ -133,6 +135,7 @@ impl Note {
     /// Returns an upper bound on the note's encoded size, including the batch's offset of the
     /// notes.
     pub(crate) fn wire_bytes_max(&self) -> usize {
+        // Only values have `PART_VALUE_REGIONS`, and they never have `PART_GROUP`.
         const PARTS: usize = 11;
         let reason = self.reason.as_ref().map_or(0, |reason| reason.len());
         let targets = self.targets.as_ref().map_or(0, |targets| {
@@ -148,7 +151,7 @@ impl Note {
 }
 
 /// Appends the encoded parts of the note for the run with index `run`.
-pub(crate) fn put_note(run: usize, note: &Note, out: &mut Vec<u8>) {
+pub(crate) fn put_note((run, records): (usize, RecordKind), note: &Note, out: &mut Vec<u8>) {
     let mut put = |kind, bytes: &[u8]| {
         out.put_u8(kind);
         out.put_u16(u16::try_from(run).expect("invariant: a batch has no more runs than records"));
@@ -185,8 +188,15 @@ pub(crate) fn put_note(run: usize, note: &Note, out: &mut Vec<u8>) {
     if let Some(region) = &note.region {
         put(PART_REGION, region.as_str().as_bytes());
     }
-    if let Some(regions) = &note.regions {
-        put(PART_REGIONS, &join_names(regions));
+    match &note.regions {
+        // A gateway of `b31bfee` would send the values to any neighbour that could relay them. It
+        // reads only the first part, which tells it that they stay in its region.
+        Some(regions) if records == RecordKind::Value => {
+            put(PART_REGIONS, &[]);
+            put(PART_VALUE_REGIONS, &join_names(regions));
+        }
+        Some(regions) => put(PART_REGIONS, &join_names(regions)),
+        None => {}
     }
     if let Some(via) = &note.via {
         put(PART_VIA, &join_names(via));
@@ -257,7 +267,7 @@ fn read_part<'a>(reader: &mut Reader<'a>) -> Result<Part<'a>, DropReason> {
             let valid = |text: &&str| !text.is_empty() && Label::new(text).is_ok();
             PartValue::Region(text.filter(valid).ok_or(DropReason::BadBatch)?)
         }
-        PART_REGIONS => {
+        PART_REGIONS | PART_VALUE_REGIONS => {
             let text = str::from_utf8(bytes)
                 .ok()
                 .filter(|text| text.is_empty() || is_valid_name_list(text));
@@ -388,6 +398,21 @@ mod tests {
         assert_eq!(cursor.note_for(1), Some(Note { urgent: true, ..Note::default() }));
         assert_eq!(cursor.note_for(2), None);
         assert_eq!(cursor.note_for(3), Some(Note { group: true, ..Note::default() }));
+    }
+
+    #[test]
+    fn w10_regions_of_values_are_empty_for_readers_that_skip_part_12() {
+        let regions = Some(["eu", "us"].map(|name| Label::new(name).unwrap()).into());
+        let note = Note { regions, ..Note::default() };
+        let encode = |kind| {
+            let mut out = Vec::new();
+            put_note((0, kind), &note, &mut out);
+            Notes::new(out.into())
+        };
+        let (values, keys) = (encode(RecordKind::Value), encode(RecordKind::Key));
+        assert_eq!(values.bytes(), parts(&[(10, 0, b""), (12, 0, b"eu us")]).bytes());
+        assert_eq!(keys.bytes(), parts(&[(10, 0, b"eu us")]).bytes());
+        assert_eq!(values.iter().note_for(0), Some(note));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
+use weft_proto::id::Label;
 
 use super::Inner;
 use super::connection::Connection;
@@ -20,9 +21,9 @@ use crate::region::frame::{Frame, Frames};
 use crate::region::gaps::RoundOutcome;
 use crate::replicated::respond;
 
-/// The interval between rounds when no values are known to be missing.
-const ROUND_INTERVAL: Duration = Duration::from_secs(300);
-/// The delay before the first periodic round of an import.
+/// Longer intervals are clamped to this, so that adding one to the time cannot overflow.
+const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+/// The delay before the first periodic round of an import, unless the interval is shorter.
 const FIRST_ROUND_DELAY: Duration = Duration::from_secs(10);
 /// The delay before a failed round is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -35,6 +36,8 @@ const MESSAGES_MAX: usize = 64;
 
 /// The schedule of periodic rounds and retries. Rounds for new gaps run immediately instead.
 struct Schedule {
+    /// The interval between rounds when no values are known to be missing.
+    interval: Duration,
     /// When the next round over all carried namespaces is due.
     periodic_at: Instant,
     /// Namespaces whose last round failed or was incomplete.
@@ -43,8 +46,10 @@ struct Schedule {
 }
 
 impl Schedule {
-    fn new(now: Instant) -> Self {
-        Self { periodic_at: now + FIRST_ROUND_DELAY, retries: BTreeSet::new(), retry_at: now }
+    fn new(now: Instant, interval: Duration) -> Self {
+        let (interval, periodic_at) =
+            (interval.min(INTERVAL_MAX), now + FIRST_ROUND_DELAY.min(interval));
+        Self { interval, periodic_at, retries: BTreeSet::new(), retry_at: now }
     }
 
     fn next(&self) -> Instant {
@@ -53,7 +58,8 @@ impl Schedule {
 
     /// Postpones all rounds while the connection is not importing.
     fn postpone(&mut self, now: Instant) {
-        (self.periodic_at, self.retry_at) = (now + FIRST_ROUND_DELAY, now + FIRST_ROUND_DELAY);
+        let first_at = now + FIRST_ROUND_DELAY.min(self.interval);
+        (self.periodic_at, self.retry_at) = (first_at, first_at);
     }
 
     /// Returns the namespaces that are due, and advances the schedule.
@@ -64,7 +70,7 @@ impl Schedule {
         }
         if now >= self.periodic_at {
             names.extend(carried.into_iter().map(ToOwned::to_owned));
-            self.periodic_at = now + ROUND_INTERVAL;
+            self.periodic_at = now + self.interval;
         }
         names
     }
@@ -95,7 +101,7 @@ impl Inner {
         self: Arc<Self>,
         connection: Arc<Connection>,
     ) -> io::Result<()> {
-        let mut schedule = Schedule::new(Instant::now());
+        let mut schedule = Schedule::new(Instant::now(), self.compare_every);
         loop {
             // Wait for a gap or for the next scheduled round, whichever comes first.
             let _ = timeout_at(schedule.next(), connection.gaps.due()).await;
@@ -142,10 +148,11 @@ impl Inner {
     pub(super) async fn respond_to_anti_entropy(
         self: Arc<Self>,
         connection: Arc<Connection>,
+        region: Label,
         request: Vec<u8>,
     ) -> io::Result<()> {
         let (replicas, publisher) = (&self.importer.replicas, &self.importer.publisher);
-        for response in respond(replicas, publisher, &request).await {
+        for response in respond(replicas, publisher, (region.as_str(), &request)).await {
             connection.send(&Frames::single(&Frame::AntiEntropyResponse(&response))?).await?;
         }
         connection.is_serving_anti_entropy.store(false, Relaxed);
@@ -158,9 +165,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn periodic_round_is_never_more_than_one_interval_away() {
+        for interval in [1, 7, 300].map(Duration::from_secs) {
+            let mut now = Instant::now();
+            let mut schedule = Schedule::new(now, interval);
+            for round in 0..5 {
+                if round == 3 {
+                    schedule.postpone(now);
+                }
+                assert!(now < schedule.next() && schedule.next() <= now + interval);
+                now = schedule.next();
+                assert_eq!(schedule.take_due(now, vec!["carts"]).len(), 1);
+            }
+        }
+    }
+
+    #[test]
     fn postponed_retries_do_not_wake_idle_connection() {
         let mut now = Instant::now();
-        let mut schedule = Schedule::new(now);
+        let mut schedule = Schedule::new(now, Duration::MAX);
         schedule.retries.insert("users".to_owned());
         for _ in 0..3 {
             now += RETRY_DELAY;

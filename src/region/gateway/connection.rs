@@ -40,6 +40,8 @@ pub(super) struct Connection {
     pub(super) is_import_stopped: AtomicBool,
     /// Whether the import started without a cursor, so that its first flush is expected.
     pub(super) is_initial_import: AtomicBool,
+    /// Whether the import resumed from a cursor and has not caught up yet.
+    pub(super) is_replaying: AtomicBool,
     /// Whether the remote gateway carries different namespaces than this one.
     pub(super) namespaces_differ: AtomicBool,
     /// The replicated namespaces in which this import may have missed values.
@@ -60,6 +62,7 @@ impl Connection {
             sender: AsyncMutex::new(sender),
             is_exporting: AtomicBool::new(false),
             is_initial_import: AtomicBool::new(false),
+            is_replaying: AtomicBool::new(false),
             is_unsubscribed: AtomicBool::new(false),
             relayed: Mutex::default(),
             import_source: OnceLock::new(),

@@ -166,6 +166,7 @@ impl Inner {
             }
             let (region, is_new) = (from.region.clone(), cursor.is_none());
             connection.is_initial_import.store(is_new, Relaxed);
+            connection.is_replaying.store(!is_new, Relaxed);
             if !is_new {
                 self.importer.resume(&connection.gaps);
             }

@@ -25,6 +25,7 @@ use crate::region::export::{CATCH_UP_INTERVAL, Exporter};
 use crate::region::frame::{Frame, Frames};
 use crate::region::progress::QUERY_BYTES_MAX;
 use crate::region::routes::PATHS_MAX;
+use crate::snapshot::wall_clock;
 use crate::watch::{Cursor, WatchBatch, WatchFilter};
 
 /// The time limit for a handshake.
@@ -255,7 +256,11 @@ impl Inner {
                 Frame::AntiEntropyRequest(request)
                     if !connection.is_serving_anti_entropy.swap(true, Relaxed) =>
                 {
-                    tasks.spawn(inner.respond_to_anti_entropy(task_connection, request.to_vec()));
+                    tasks.spawn(inner.respond_to_anti_entropy(
+                        task_connection,
+                        region.clone(),
+                        request.to_vec(),
+                    ));
                 }
                 Frame::TokenRequest { .. }
                 | Frame::StatusRequest { .. }
@@ -306,6 +311,7 @@ impl Inner {
         frame: &Frame<'_>,
     ) -> io::Result<()> {
         let Some(from) = connection.import_source.get() else { return Ok(()) };
+        self.count_received(&from.region, connection, frame);
         if let Frame::Checkpoint(text) = frame
             && !self.carried.is_own_cursor(text)
             && !connection.namespaces_differ.swap(true, Relaxed)
@@ -388,11 +394,11 @@ impl Inner {
         *connection.relayed.lock().unwrap_or_else(PoisonError::into_inner) =
             relayed.iter().filter_map(horizon).collect();
         let (start, replicas) = (Instant::now(), Arc::clone(&self.importer.replicas));
-        let mut exporter = Exporter::new(replicas, destination, relayed, after.is_none());
+        let mut exporter = Exporter::new(replicas, destination.clone(), relayed, after.is_none());
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
         // Values may predate the cursor, and an importer without a replica cannot know of them.
-        let replicated = self.carried.replicated(&self.importer.replicas);
+        let replicated = self.importer.replicated_to(destination.as_str());
         if !replicated.is_empty() {
             exporter.push_barrier(&mut watch, Frames::single(&Frame::ValuesMissing(replicated))?);
         }
@@ -403,17 +409,22 @@ impl Inner {
             for frames in connection.take_barriers() {
                 exporter.push_barrier(&mut watch, frames);
             }
-            let mut high_priority = Frames::default();
+            let (mut high_priority, mut overtaking) = (Frames::default(), 0);
             while let Some(batch) = live.try_next() {
                 if let WatchBatch::Applied(batch) = batch {
-                    exporter.encode_high_priority(&self.carried, &batch, &mut high_priority)?;
+                    overtaking +=
+                        exporter.encode_high_priority(&self.carried, &batch, &mut high_priority)?;
                 }
             }
             let (mut frames, before) = (Frames::default(), exporter.records_exported);
+            exporter.pushes_expire_before = wall_clock().saturating_sub(self.push_ttl);
             let has_more =
                 exporter.encode(&self.carried, start.elapsed(), &mut watch, &mut frames)?;
             self.counters.exported.fetch_add(exporter.records_exported - before, Relaxed);
-            if !high_priority.0.is_empty() && (has_more || watch.is_behind()) {
+            let overtakes = overtaking > 0 && (has_more || watch.is_behind());
+            exporter.sent.invalidations_sent += if overtakes { overtaking } else { 0 };
+            self.add_traffic(&destination, std::mem::take(&mut exporter.sent));
+            if overtakes {
                 connection.send(&high_priority).await?;
             }
             if !frames.0.is_empty() {

@@ -11,6 +11,7 @@ mod election;
 mod links;
 mod responder;
 mod status_requests;
+mod traffic;
 mod warnings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,13 @@ use super::status::{Counters, GatewayStatus, RegionStatus};
 use crate::mesh::{InvalidName, Key, Mesh};
 use crate::replicated::ReplicatedError;
 
+/// The default for [`GatewayBuilder::push_ttl`].
+const PUSH_TTL_DEFAULT: Duration = Duration::from_secs(300);
+/// The default for [`GatewayBuilder::compare_every`].
+const COMPARE_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
+/// A round takes several round trips between regions, so a shorter interval would never pause.
+const COMPARE_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
 /// The error returned when [`GatewayBuilder::start`] fails. No gateway is running afterwards.
 #[derive(Debug, Error)]
 #[non_exhaustive]
@@ -63,6 +71,9 @@ pub enum GatewayError {
     /// [`dial`](GatewayBuilder::dial) names a region that has no [`link`](GatewayBuilder::link).
     #[error("cannot dial region {0:?}: it has no link key; configure a link to that region")]
     NoLink(String),
+    /// The interval passed to [`compare_every`](GatewayBuilder::compare_every) is too short.
+    #[error("cannot compare regions every {0:?}; use at least {COMPARE_INTERVAL_MIN:?}")]
+    CompareInterval(Duration),
 }
 
 /// Configures a [`Gateway`]. Created by [`Gateway::builder`].
@@ -75,6 +86,9 @@ pub struct GatewayBuilder {
     keys: BTreeMap<String, Key>,
     dials: BTreeMap<String, Vec<String>>,
     source_lag: Duration,
+    push_ttl: Duration,
+    compare_every: Duration,
+    min_members: usize,
 }
 
 /// Forwards records between this peer's region and other regions.
@@ -143,6 +157,9 @@ struct Inner {
     counters: Counters,
     keys: BTreeMap<String, Key>,
     source_lag: Duration,
+    push_ttl: Duration,
+    compare_every: Duration,
+    min_members: usize,
     /// The recent checkpoints of each neighbouring region.
     histories: Mutex<BTreeMap<Label, CheckpointHistory>>,
     next_request_id: AtomicU64,
@@ -165,6 +182,7 @@ impl GatewayBuilder {
     ///
     /// All gateways, in all regions, must carry the same namespaces. They must also open every
     /// carried [replicated namespace](Mesh::replicated), or its writes are not reported as applied.
+    /// A namespace that names [regions](crate::ReplicatedBuilder::regions) is opened only there.
     #[doc(alias = "forward")]
     pub fn carry(mut self, namespaces: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.carries.extend(namespaces.into_iter().map(Into::into));
@@ -209,15 +227,55 @@ impl GatewayBuilder {
         self
     }
 
+    /// Sets the age beyond which a pushed value is exported as an invalidation of its key. Five
+    /// minutes by default.
+    ///
+    /// After an outage, other regions then load the current value instead of receiving old ones.
+    /// Invalidations and replicated values never expire. The age is measured on the wall clock,
+    /// from the time at which the value was published in this region or imported into it.
+    pub const fn push_ttl(mut self, ttl: Duration) -> Self {
+        self.push_ttl = ttl;
+        self
+    }
+
+    /// Sets the interval of anti-entropy with each linked region. Five minutes by default, and at
+    /// least 100 ms.
+    ///
+    /// Losses that the gateway detects are repaired at once. This interval bounds how long other
+    /// differences last, for example after all replicas of this region have been reopened empty.
+    #[doc(alias = "anti_entropy_interval")]
+    pub const fn compare_every(mut self, interval: Duration) -> Self {
+        self.compare_every = interval;
+        self
+    }
+
+    /// Sets how many members of this region, including this peer, must be live for the gateway to
+    /// report the region's lag or the [`Applied`](crate::Stage::Applied) stage. One by default.
+    ///
+    /// Gateways that restart behind a partition cannot know of the peers on its other side, and
+    /// would leave them out of both reports. Choose a number that the gateways cannot reach on their
+    /// own, or the size of the region to exclude any partition. Records are forwarded regardless.
+    ///
+    /// Unlike [`MeshBuilder::min_members`](crate::MeshBuilder::min_members), which delays readiness
+    /// once, this applies whenever fewer members are live.
+    pub const fn min_members(mut self, members: usize) -> Self {
+        self.min_members = members;
+        self
+    }
+
     /// Starts the gateway as background tasks on the current tokio runtime.
     ///
     /// This does not wait for links to connect. Use [`Gateway::status`] to check them.
     ///
     /// # Errors
-    /// Returns [`GatewayError`] if a region name or link is invalid, the listening address cannot
-    /// be bound, or the gateways' shared state cannot be opened.
+    /// Returns [`GatewayError`] if a region name, link or interval is invalid, the listening
+    /// address cannot be bound, or the gateways' shared state cannot be opened.
     pub async fn start(self) -> Result<Gateway, GatewayError> {
-        let Self { mesh, carries, listen, keys, dials, source_lag } = self;
+        let Self { mesh, carries, listen, keys, dials, source_lag, .. } = self;
+        let Self { push_ttl, compare_every, min_members, .. } = self;
+        if compare_every < COMPARE_INTERVAL_MIN {
+            return Err(GatewayError::CompareInterval(compare_every));
+        }
         let region = mesh.status().region;
         let name = |region: &String| {
             let invalid =
@@ -243,6 +301,9 @@ impl GatewayBuilder {
         let addr = listener.as_ref().and_then(|listener| listener.local_addr().ok());
         let shared = SharedState::open(&mesh).await?;
         let (registry, publisher) = mesh.parts();
+        for region in keys.keys() {
+            registry.region_traffic().entry(region.clone()).or_default();
+        }
         let carried = Arc::new(CarriedNamespaces::new(
             local_region.clone(),
             carries,
@@ -271,6 +332,9 @@ impl GatewayBuilder {
             counters: Counters::default(),
             keys,
             source_lag,
+            push_ttl,
+            compare_every,
+            min_members,
             histories: Mutex::default(),
             next_request_id: AtomicU64::new(0),
             sessions: Mutex::default(),
@@ -308,6 +372,9 @@ impl Gateway {
             keys: BTreeMap::new(),
             dials: BTreeMap::new(),
             source_lag: Duration::ZERO,
+            push_ttl: PUSH_TTL_DEFAULT,
+            compare_every: COMPARE_INTERVAL_DEFAULT,
+            min_members: 1,
         }
     }
 
@@ -363,6 +430,7 @@ impl Inner {
                 connections: of_region.clone().count(),
                 imports,
                 is_paused,
+                traffic: self.traffic(region).unwrap_or_default(),
                 age: self
                     .importer
                     .freshness(region)

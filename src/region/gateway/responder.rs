@@ -54,7 +54,9 @@ impl Inner {
         }
         // Skip this heartbeat if the age is unknown, for example under overload. The next one
         // follows soon.
-        let Ok(Some(age)) = local_age(&self.importer.registry).await else { return Ok(()) };
+        let Ok(Some(age)) = local_age(&self.importer.registry, self.min_members).await else {
+            return Ok(());
+        };
         let fingerprint = self.carried.fingerprint();
         connection.push_barrier(&Frame::Freshness {
             echo_ns,
@@ -123,6 +125,10 @@ impl Inner {
                 Ok(GatewayRequest::Age(region)) => {
                     let freshness = self.importer.freshness(region);
                     respond(request, freshness);
+                }
+                Ok(GatewayRequest::Traffic(region)) => {
+                    let traffic = self.traffic(region);
+                    respond(request, traffic);
                 }
                 Ok(GatewayRequest::Names) => respond(request, Some(self.regions().names())),
                 Ok(GatewayRequest::Arrival { token, time_limit })

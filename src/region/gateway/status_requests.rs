@@ -115,8 +115,8 @@ impl Inner {
         query.time_limit = query.time_limit.min(TIMEOUT_MAX);
         // The rest of the time is for the link and for the peers' confirmations.
         let (gaps, time_limit) = (&connection.gaps, query.time_limit / 3);
-        if timeout(time_limit, gaps.closed(query.namespace.as_deref(), gaps.mark())).await.is_err()
-        {
+        let closed = timeout(time_limit, gaps.closed(query.namespace.as_deref(), gaps.mark()));
+        if closed.await.is_err() {
             return Some(Progress::at(Stage::Exported));
         }
         // Records that are still in the publish queue could be lost with this gateway.
@@ -124,6 +124,9 @@ impl Inner {
         if query.region != self.region.as_str() {
             (1..=TARGETS_MAX).contains(&query.path.len()).then_some(())?;
             return self.regions().query_status(&token, query).await;
+        }
+        if self.importer.is_route_barred(&query) {
+            return Some(Progress::at(Stage::Exported));
         }
         if query.stage < Stage::Applied {
             return Some(Progress::at(Stage::Imported));
@@ -137,7 +140,7 @@ impl Inner {
         let discovered = registry.discovered.load_full();
         let silent = discovered.silent_seeds.iter();
         let silent = silent.map(|seed| seed.chars().take(SEED_CHARS_MAX).collect::<String>());
-        if !covers_region(registry) || self.awaits_discovery() {
+        if !covers_region(registry, self.min_members) || self.awaits_discovery() {
             let laggards = silent.take(LISTED_PEERS_MAX).collect();
             return Some(Progress { laggards, ..Progress::at(Stage::Imported) });
         }

@@ -55,6 +55,7 @@ impl Inner {
 
     fn problems(&self) -> Vec<String> {
         let mut problems = Vec::from_iter(self.discovery_problem());
+        problems.extend(self.importer.barred_routes(&self.importer.shared.routes(&self.mesh)));
         for session in self.sessions().values().filter(|session| session.imports) {
             let region = session.region.as_str();
             problems.extend(session.connection.gaps.warnings(region));
@@ -72,7 +73,15 @@ impl Inner {
     fn discovery_problem(&self) -> Option<String> {
         const WITHHELD: &str = "other regions get no lag and no `applied` from this gateway";
         let registry = &self.importer.registry;
-        let (discovered, is_covered) = (registry.discovered.load(), covers_region(registry));
+        let (discovered, is_covered) =
+            (registry.discovered.load(), covers_region(registry, self.min_members));
+        let (live, min) = (discovered.live_since.len() + 1, self.min_members);
+        if live < min {
+            return Some(format!(
+                "only {live} of the {min} members that this gateway requires are live, so \
+                 {WITHHELD}; restore the connection, or lower its minimum"
+            ));
+        }
         if !discovered.silent_seeds.is_empty() {
             let seeds = discovered.silent_seeds.join(", ");
             let effect = if is_covered {

@@ -131,6 +131,17 @@ fn checker_detects_gateways_that_overlook_a_partitioned_peer() {
 }
 
 #[test]
+fn min_members_withholds_claims_of_gateways_that_know_no_other_peer() {
+    let config = RegionConfig { few_seeds: true, min_members: 3, ..RegionConfig::default() };
+    let mut world = restart_gateways_behind_partition(config);
+    assert_eq!(world.findings, [""; 0]);
+    let healed = world.now;
+    world.regions[FROM].sim.mend();
+    assert!(world.run_with_queries(25 * SECOND) > 0);
+    assert_eq!(world.check(healed), [""; 0]);
+}
+
+#[test]
 fn clock_far_ahead_does_not_stop_sets_deletes_or_clears() {
     for (ahead, by_link) in [(2 * DAY, true), (2 * DAY, false), (3_650 * DAY, false)] {
         let log_age = (!by_link).then_some(SECOND / 2);

@@ -153,6 +153,7 @@ impl World {
                         cursor.is_none(),
                     );
                     exports.planted = self.planted;
+                    exports.values_transit = self.regions[from].config.values_transit;
                     let filter = cursor.into_iter().fold(WatchFilter::all(), WatchFilter::after);
                     let order = Sequencer::new(filter, &hasher);
                     link.exports = Some((order, Unpacker::new(hasher), exports));
@@ -219,7 +220,8 @@ impl World {
             link.freshness_request.take_if(|(arrival_time, _)| *arrival_time <= self.now)
         {
             let registry = Arc::clone(&region.importers[exporter.0].registry);
-            let age = async move { local_age(&registry).await.ok().flatten() };
+            let min_members = region.config.min_members;
+            let age = async move { local_age(&registry, min_members).await.ok().flatten() };
             link.freshness_response = Some((requested_at, Box::pin(age)));
         }
         if let Some((requested_at, age)) = &mut link.freshness_response {
@@ -252,6 +254,11 @@ impl World {
         assert!(result.is_ok(), "{result:?}");
         let last = link.pipe.back().map_or(self.now, |(arrival_time, _)| *arrival_time);
         let arrival_time = last.max(self.now + self.rng.time(LINK_DELAY));
-        link.pipe.extend(split_frames(frames).map(|frame| (arrival_time, frame)));
+        for frame in split_frames(frames) {
+            if self.regions[to].is_unlisted() {
+                self.wiretap.inspect("a frame", &self.regions[to].name, &frame);
+            }
+            link.pipe.push_back((arrival_time, frame));
+        }
     }
 }

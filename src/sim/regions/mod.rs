@@ -12,6 +12,9 @@ mod freshness_tests;
 mod links;
 mod operations;
 mod replicated;
+mod residency;
+#[cfg(test)]
+mod residency_tests;
 mod scopes;
 #[cfg(test)]
 mod tests;
@@ -32,6 +35,7 @@ use weft_proto::wire::note::Priority;
 use self::faults::{ActiveFaults, FaultRates, draw_clock_skew};
 use self::operations::Inquiry;
 use self::replicated::{AntiEntropy, Change};
+use self::residency::{Listed, Wiretap};
 use self::scopes::{Scope, ScopeChecker};
 use super::campaign::catch_panic;
 use super::options::{Note, PeerAt, StartOptions};
@@ -124,6 +128,8 @@ struct Region {
     caches: Vec<Cache<u32>>,
     /// The replica of each process.
     replicas: Vec<Replicated<Vec<u8>>>,
+    /// The replica of the limited namespace of each process, if the run uses it.
+    vaults: Vec<Replicated<Vec<u8>>>,
     importers: Vec<Importer>,
     /// The freshness reports received, by process and remote region.
     claims: Vec<[PendingWatermarks; REGIONS_MAX]>,
@@ -172,6 +178,13 @@ struct RegionConfig {
     few_seeds: bool,
     /// Injected bug: gateways refuse versions that are more than a day ahead of their wall clocks.
     versions_refused: bool,
+    /// See [`GatewayBuilder::min_members`](crate::GatewayBuilder::min_members).
+    min_members: usize,
+    listed: Listed,
+    /// Injected bug: gateways send limited values to any neighbour that could relay them.
+    values_transit: bool,
+    /// Injected bug: gateways serve anti-entropy without checking which region asks.
+    requester_trusted: bool,
 }
 
 /// A completed write of a cached key.
@@ -212,6 +225,8 @@ struct World {
     source: Vec<u32>,
     scopes: Vec<Scope>,
     changes: Vec<Change>,
+    vault_changes: Vec<residency::Change>,
+    wiretap: Wiretap,
     /// Whether inquiries concern replicated values or cached items. Random unless set.
     inquire_replicated: Option<bool>,
     /// The number of inquiries that ended as applied.
@@ -240,6 +255,7 @@ impl Region {
             faults: ActiveFaults::default(),
             caches: Vec::new(),
             replicas: Vec::new(),
+            vaults: Vec::new(),
             importers: Vec::new(),
             claims: Vec::new(),
             watermarks: Vec::new(),
@@ -260,7 +276,8 @@ impl Region {
     }
 
     fn start(&mut self, slot: usize, rng: &mut Draw) {
-        let RegionConfig { log_age, is_strict, planted, few_seeds, versions_refused } = self.config;
+        let RegionConfig { log_age, is_strict, planted, few_seeds, versions_refused, .. } =
+            self.config;
         let mut options = StartOptions::new(format!("{}-{slot}", self.name));
         (options.host, options.log_age, options.strict) = (Some(slot), log_age, is_strict);
         options.queue_records = QUEUE_RECORDS_AMPLE;
@@ -273,9 +290,11 @@ impl Region {
         let process = &self.sim.processes[peer.0];
         let (registry, publisher) = (Arc::clone(&process.registry), process.publisher.clone());
         let spaces = Arc::clone(&process.spaces);
-        let names = [NAMESPACE, replicated::NAMESPACE].map(ToOwned::to_owned);
+        let vault = self.config.listed.is_used().then_some(residency::NAMESPACE);
+        let names = [NAMESPACE, replicated::NAMESPACE].into_iter().chain(vault);
+        let names = names.map(ToOwned::to_owned).collect();
         let mut carried =
-            CarriedNamespaces::new(self.name.clone(), names.into(), publisher.hasher().clone());
+            CarriedNamespaces::new(self.name.clone(), names, publisher.hasher().clone());
         if versions_refused {
             carried.version_max = (self.sim.time_at(peer).wall.as_millis() + 86_400_000) << 16;
         }
@@ -299,6 +318,7 @@ impl Region {
             replicated::NAMESPACE,
             replicated::LIMIT_BYTES,
         ));
+        self.open_vault(peer);
         self.claims.push(Default::default());
         self.watermarks.push([(BootTime::ZERO, Duration::ZERO); REGIONS_MAX]);
         // Half of the peers publish full keys, and the others only hashes.
@@ -391,6 +411,7 @@ impl World {
             log_age,
             is_strict: rng.chance(0.5),
             planted,
+            listed: Listed::draw(&mut Draw::new(!seed)),
             ..RegionConfig::default()
         };
         let is_small = size == Size::Small;
@@ -428,6 +449,8 @@ impl World {
             source: vec![0; KEYS],
             scopes,
             changes: Vec::new(),
+            vault_changes: Vec::new(),
+            wiretap: Wiretap::default(),
             inquire_replicated: None,
             applied: 0,
             clock: Arc::default(),
@@ -524,6 +547,7 @@ impl World {
         let mut findings = self.findings.clone();
         findings.extend(self.check_replicated());
         findings.extend(self.check_scopes());
+        findings.extend(self.check_residency());
         for region in &self.regions {
             for peer in &region.named_peers {
                 for (other, (_, watermark)) in self.regions.iter().zip(region.watermarks[peer.0]) {
@@ -585,6 +609,7 @@ fn run(seed: u64, planted: Planted, size: Size) -> Vec<String> {
         world.tick(TICK);
         world.run_workload();
         world.run_scoped_workload();
+        world.run_vault_workload();
         world.run_replicated_workload();
         world.inject_faults();
         world.drive_links();

@@ -142,7 +142,7 @@ impl World {
         let members: Vec<_> = members.map(|peer| (peer, sim.node(peer).origin().peer)).collect();
         let is_overlooked = |peer: &PeerAt| life.is_strict && state_of(*peer).is_none();
         let overlooked: Vec<_> = names[*gateways..].iter().copied().filter(is_overlooked).collect();
-        let is_covered = covers_region(&importer.registry);
+        let is_covered = covers_region(&importer.registry, life.min_members);
         Box::pin(async move {
             is_covered.then_some(())?;
             let ids = members.iter().map(|&(_, id)| id).collect();

@@ -12,6 +12,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use weft_proto::id::Label;
+
+use super::residency::{self, Wiretap};
 use super::{LINK_DELAY, Link, Size, World};
 use crate::publish::Publisher;
 use crate::region::{RemoteReplica, RoundOutcome};
@@ -58,6 +61,10 @@ pub(super) struct AntiEntropy {
 struct RemoteGateway {
     spaces: Arc<ReplicaTable>,
     publisher: Publisher,
+    /// The region that the gateway takes the requester to be in.
+    requester: Label,
+    /// Inspects the responses, if the requester is in this region that is not listed.
+    wiretap: Option<(Wiretap, Label)>,
     now: Arc<AtomicU64>,
     rng: Draw,
     request: Option<Vec<u8>>,
@@ -83,7 +90,11 @@ impl RemoteReplica for RemoteGateway {
     async fn recv(&mut self) -> Option<Vec<u8>> {
         if let Some(request) = self.request.take() {
             self.wait_latency().await;
-            self.responses = respond(&self.spaces, &self.publisher, &request).await.into();
+            let request = (self.requester.as_str(), &*request);
+            self.responses = respond(&self.spaces, &self.publisher, request).await.into();
+            if let Some((wiretap, to)) = &self.wiretap {
+                self.responses.iter().for_each(|bytes| wiretap.inspect("anti-entropy", to, bytes));
+            }
             self.wait_latency().await;
         }
         self.responses.pop_front()
@@ -173,6 +184,7 @@ impl World {
     }
 
     pub(super) fn poll_writes(&mut self) {
+        self.poll_vault_writes();
         for change in &mut self.changes {
             let Some(future) = &mut change.future else { continue };
             if !self.regions[change.region].is_running(change.peer) {
@@ -198,7 +210,12 @@ impl World {
             (link.anti_entropy.is_due, link.anti_entropy.started_at) = (false, self.now);
             let local = self.regions[to].importers[importer.0].clone();
             let exporter_state = &self.regions[from].importers[exporter.0];
+            let (source, target) = (&self.regions[from], &self.regions[to]);
+            let (has_vault, is_unlisted) = (target.config.listed.is_used(), target.is_unlisted());
+            let requester = if source.config.requester_trusted { source } else { target };
             let mut remote = RemoteGateway {
+                requester: requester.name.clone(),
+                wiretap: is_unlisted.then(|| (self.wiretap.clone(), target.name.clone())),
                 spaces: Arc::clone(&exporter_state.replicas),
                 publisher: exporter_state.publisher.clone(),
                 now: Arc::clone(&self.clock),
@@ -208,9 +225,13 @@ impl World {
             };
             let (neighbour, gaps) = (self.neighbour(from, &link.others), Arc::clone(&link.gaps));
             link.anti_entropy.task = Some(Box::pin(async move {
-                let compared =
-                    local.run_anti_entropy(&neighbour, &gaps, NAMESPACE, &mut remote).await;
-                matches!(compared, Ok(RoundOutcome::Reconciled(_)))
+                let mut reconciles = async |name| {
+                    let outcome = local.run_anti_entropy(&neighbour, &gaps, name, &mut remote);
+                    matches!(outcome.await, Ok(RoundOutcome::Reconciled(_)))
+                };
+                let is_same = reconciles(NAMESPACE).await;
+                // A region that is not listed is refused, and tries again only in the next round.
+                (!has_vault || reconciles(residency::NAMESPACE).await || is_unlisted) && is_same
             }));
         }
         if let Some(task) = &mut link.anti_entropy.task {

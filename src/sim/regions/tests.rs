@@ -3,6 +3,7 @@
 use futures_util::FutureExt as _;
 
 use super::*;
+use crate::region::wire_bytes;
 use crate::sim::tests::replicated::finish;
 
 /// Returns whether a peer accepts the freshness report of a gateway that published a record and
@@ -170,4 +171,41 @@ fn new_gateway_does_not_skip_writers_that_left_before_it_started() {
     };
     assert!(!is_stale(&[3], Planted::NONE) && !is_stale(&[1, 2, 3], Planted::NONE));
     assert!(is_stale(&[1, 2, 3], Planted { youth_untold: true, ..Planted::NONE }));
+}
+
+#[test]
+fn high_priority_price_sent_last_overtakes_the_stock_backlog() {
+    let mut world = World::scripted(Planted::NONE);
+    let stock: Vec<_> = (0..50).map(|product| format!("stock/{product}")).collect();
+    let cache = world.regions[TO].caches[3].clone();
+    assert!(stock.iter().all(|key| cache.reserve(key).fill(1)) && cache.reserve("price").fill(1));
+    let cached_stock = || stock.iter().filter(|key| cache.get(key).is_some()).count();
+    world.links[0].log_delayed_until = world.now + 3 * SECOND;
+    stock.iter().for_each(|key| world.invalidate((FROM, 3), key));
+    world.run_for(SECOND);
+    let price = world.regions[FROM].caches[3].invalidate("price").priority(Priority::High);
+    price.try_now().expect("queue has capacity");
+    world.regions[FROM].sim.wake(PeerAt(3));
+    world.run_for(SECOND);
+    assert_eq!((cache.get("price"), cached_stock()), (None, stock.len()));
+    world.run_for(5 * SECOND);
+    assert_eq!(cached_stock(), 0);
+}
+
+#[test]
+fn link_needs_under_12_bytes_per_record_at_60_records_per_frame() {
+    const RECORDS: usize = 60;
+    const ROUNDS: usize = 50;
+    let (mut world, mut bytes) = (World::scripted(Planted::NONE), 0);
+    for round in 0..ROUNDS {
+        // This peer publishes key hashes, which is the default.
+        (0..RECORDS).for_each(|key| world.invalidate((FROM, 3), &format!("{round}/{key}")));
+        world.tick(HEALED_TICK);
+        world.links[0].stalled_until = Duration::MAX;
+        world.drive_links();
+        // Assume the worst case, in which each frame is encrypted separately.
+        bytes += world.links[0].pipe.drain(..).map(|(_, frame)| wire_bytes(&frame)).sum::<usize>();
+    }
+    let records = RECORDS * ROUNDS;
+    assert!((8 * records..12 * records).contains(&bytes), "{bytes} bytes for {records} records");
 }

@@ -168,6 +168,7 @@ mod tests {
         let mut metrics = Metrics::default();
         metrics.caches = vec![("users".to_owned(), CacheStats::default())];
         metrics.held = vec![ReplicatedMetrics::default()];
+        metrics.regions = vec![("us".to_owned(), weft::RegionTraffic::default())];
         for by_reason in [
             &mut metrics.flushes,
             &mut metrics.drops,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use weft::{KnownRegion, Operation, Progress, Stage};
+use weft::{KnownRegion, Operation, Progress, RegionTraffic, Stage};
 
 use super::schema::SCHEMA;
 
@@ -30,6 +30,9 @@ pub(crate) struct RegionRow {
     pub(crate) via: Option<String>,
     /// Whether imports from the region are paused.
     pub(crate) paused: bool,
+    /// The sum over the live gateways. Agents of `b31bfee` do not report it.
+    #[serde(default)]
+    pub(crate) traffic: Option<RegionTraffic>,
 }
 
 impl From<KnownRegion> for RegionRow {
@@ -40,6 +43,7 @@ impl From<KnownRegion> for RegionRow {
             age_ms: known.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
             via: known.via,
             paused: known.is_paused,
+            traffic: Some(known.traffic),
         }
     }
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
-use weft::{Flushes, HorizonStatus, MulticastStatus, RegionStatus, Status, StreamState};
+use weft::{
+    Flushes, HorizonStatus, MulticastStatus, RegionStatus, RegionTraffic, Status, StreamState,
+};
 
 use super::health::Gate;
 use super::keys::encryption_label;
@@ -165,6 +167,9 @@ pub(crate) struct Link {
     /// The latest connection error, while disconnected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) trouble: Option<String>,
+    /// The records that this gateway has exchanged with the region.
+    #[serde(default)]
+    pub(crate) traffic: RegionTraffic,
 }
 
 impl From<RegionStatus> for Link {
@@ -176,6 +181,7 @@ impl From<RegionStatus> for Link {
             age_ms: status.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
             carries_others: status.carries_others,
             paused: status.is_paused,
+            traffic: status.traffic,
             trouble: status.trouble,
         }
     }

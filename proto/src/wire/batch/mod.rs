@@ -164,7 +164,7 @@ impl BatchBuilder {
             named: u8::from(text.is_some()),
         });
         if let Some(note) = note {
-            put_note(self.columns.runs.len() - 1, note, &mut self.notes);
+            put_note((self.columns.runs.len() - 1, kind), note, &mut self.notes);
         }
         self.note = note.cloned();
     }

@@ -20,6 +20,10 @@ mod multi_hop;
 mod operations;
 mod progress_reports;
 mod replicated;
+mod residency;
+mod sites;
+mod topologies;
+mod traffic;
 
 const ANY_PORT: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
@@ -219,6 +223,9 @@ fn cli_lists_waits_for_and_pauses_regions() {
         "0 1 published",
         "us applied -",
     );
+    expect_output("regions", "0", "VALUES IN POSSIBLE REPEATS us 1 0 0 0 0");
+    let sent = r#"weft_region_invalidations_sent_total{region="us"} 1"#;
+    assert!(eu.get("/metrics").expect("metrics").lines().any(|line| line == sent));
     us_peer.pause();
     // Whether the stopped peer has been declared down yet depends on the machine's speed.
     wait_until("the stopped peer is named", TIMEOUT, || {

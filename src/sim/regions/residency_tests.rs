@@ -1,0 +1,94 @@
+//! Scripted scenarios with a namespace that is limited to `eu` and `us`.
+
+use weft_proto::id::Namespace;
+use weft_proto::wire::note::Note;
+use weft_proto::wire::record::RecordKind;
+use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
+
+use super::tests::SECOND;
+use super::*;
+use crate::ops::forward;
+use crate::publish::Outgoing;
+use crate::sim::tests::replicated::finish;
+
+const EU: usize = 1;
+const US: usize = 2;
+const WRITER: PeerAt = PeerAt(1);
+
+/// Links `hub`, `eu` and `us`. `eu` writes before the links are up, and both regions afterwards.
+fn run_scenario(is_star: bool, config: RegionConfig) -> World {
+    let config = RegionConfig { listed: Listed(1 << EU | 1 << US), ..config };
+    let mut rng = Draw::new(1);
+    let regions = NAMES[..3].iter().map(|name| Region::new(name, (1, 2), config, &mut rng));
+    let mut world = World::from_regions(regions.collect(), config, rng);
+    (world.size, world.is_star) = (Size::Small, is_star);
+    world.heal();
+    world.run_for(5 * SECOND);
+    let write = |world: &mut World, region| {
+        world.change_vault((region, WRITER), None);
+        for _ in 0..2 {
+            world.poll_writes();
+            world.run_for(SECOND);
+        }
+    };
+    write(&mut world, EU);
+    world.link_all();
+    world.run_for(5 * SECOND);
+    write(&mut world, EU);
+    write(&mut world, US);
+    world.run_for(3 * SECOND);
+    world
+}
+
+fn value_counts(world: &World) -> Vec<usize> {
+    world.regions.iter().map(|region| region.vaults[WRITER.0].len()).collect()
+}
+
+#[test]
+fn limited_values_reach_only_listed_regions() {
+    let world = run_scenario(false, RegionConfig::default());
+    assert_eq!((world.check_residency(), value_counts(&world)), (vec![], vec![0, 3, 3]));
+}
+
+#[test]
+fn limited_values_do_not_pass_through_an_unlisted_hub() {
+    let world = run_scenario(true, RegionConfig::default());
+    assert_eq!((world.check_residency(), value_counts(&world)), (vec![], vec![0, 2, 1]));
+}
+
+#[test]
+fn limited_value_whose_record_lost_its_regions_is_recovered() {
+    let mut world = run_scenario(false, RegionConfig::default());
+    let Region { sim, importers, .. } = &mut world.regions[EU];
+    let Importer { registry, publisher, .. } = &importers[WRITER.0];
+    let change = ValueChange::Set { lives_ms: 0, tags: Tags::default(), value: b"compacted" };
+    // The record as a peer of `b31bfee` encodes it again, without the part that it does not know.
+    let record = Outgoing {
+        kind: RecordKind::Value,
+        namespace: Namespace::new(residency::NAMESPACE).unwrap(),
+        hash: publisher.hash(b"old"),
+        text: ValueRecord { version: 1, key: b"old", of: None, change }.text().map(Into::into),
+        note: Some(Arc::new(Note { regions: Some([].into()), ..Note::default() })),
+        others: Box::default(),
+        change: None,
+    };
+    finish(sim, WRITER, forward(registry, publisher, vec![record])).unwrap();
+    world.change_vault((EU, WRITER), None);
+    world.poll_writes();
+    world.run_for(3 * SECOND);
+    assert_eq!(value_counts(&world), [0, 5, 5]);
+}
+
+#[test]
+fn checker_detects_limited_values_in_transit() {
+    let config = RegionConfig { values_transit: true, ..RegionConfig::default() };
+    let findings = run_scenario(true, config).check_residency();
+    assert_eq!(findings, ["a frame carried a restricted value to hub"]);
+}
+
+#[test]
+fn checker_detects_anti_entropy_with_an_unlisted_region() {
+    let config = RegionConfig { requester_trusted: true, ..RegionConfig::default() };
+    let findings = run_scenario(false, config).check_residency();
+    assert!(findings.contains(&"anti-entropy carried a restricted value to hub".to_owned()));
+}
