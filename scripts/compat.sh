@@ -3,7 +3,8 @@
 # region link. Needs the repository's history. The tests are in
 # agent/tests/process/loopback/mixed_versions.rs.
 #
-# Exits with 0 if every invalidation and replicated value reached every agent.
+# Exits with 0 if every invalidation and replicated value reached every agent, and a released
+# replica of a causal namespace was refused.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 

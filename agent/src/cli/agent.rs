@@ -52,6 +52,7 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
   weft agent --name b --bind 127.0.0.1:7947 --seed 127.0.0.1:7946 --http 127.0.0.1:7981
   weft agent --bind 10.0.0.5:7946 --key-file /etc/weft/key --seed weft.internal:7946
   weft agent --replicated carts --replicated-dir /var/lib/weft
+  weft agent --replicated 'carts causal'
   weft agent --resp 127.0.0.1:6380
   weft agent --name a --voters a,b,c --strong-dir /var/lib/weft/strong
   weft agent --config /etc/weft/weft.toml

@@ -27,6 +27,7 @@ mod query;
 mod regions;
 mod resolver;
 mod shutdown;
+mod siblings;
 mod sidecar;
 mod signals;
 mod snapshot_dir;

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use weft::VectorClock;
 use weft_proto::wire::value::VALUE_BYTES_MAX;
 
 use super::client::{ApiResponse, Client, ConnectionArgs};
@@ -14,8 +15,12 @@ use super::output::{self, Format, PipeState};
 use super::query::Target;
 #[cfg(feature = "strong")]
 use super::strong::values::{self as strong, WriteArgs};
-use super::{hints, namespace};
+use super::{hints, namespace, siblings};
 use crate::http::types::{DeleteRequest, SetRequest, ValueLine, ValueResponse, WriteResponse};
+
+/// The remedy for `--after` with `--strong`.
+#[cfg(feature = "strong")]
+const USE_REVISION: &str = "strong values have no clocks, so use --if-revision";
 
 /// Returns `lines` if this build has strong mode.
 const fn strong_examples(lines: &str) -> &str {
@@ -47,8 +52,12 @@ impl ReplicaArgs {
 /// Reads the agent's own replica, or with --strong the latest value that the voters have committed.
 /// Prints the value and a newline, in hexadecimal if it is not valid UTF-8. On a terminal, control
 /// characters are escaped. Exits 1 if the key does not exist.
+///
+/// In a causal namespace, --output json also gives the clock for `weft set --after`. Of several
+/// concurrent values the newest is printed, with a warning. If the namespace has a resolver, which
+/// the agent cannot run, the command exits 4 instead.
 #[derive(Debug, Args)]
-#[command(after_long_help = format!("Examples:\n  weft get -n carts ann\n  weft get -n pictures logo --raw > logo.png\n{}\n{EXIT_CODES_HELP}", strong_examples("  weft get --strong -n config mode --output json\n")))]
+#[command(after_long_help = format!("Examples:\n  weft get -n carts ann\n  weft get -n carts ann --siblings\n  weft get -n pictures logo --raw > logo.png\n{}\n{EXIT_CODES_HELP}", strong_examples("  weft get --strong -n config mode --output json\n")))]
 pub(super) struct GetArgs {
     #[command(flatten)]
     replica: ReplicaArgs,
@@ -58,6 +67,9 @@ pub(super) struct GetArgs {
     /// Print the exact bytes, without hexadecimal encoding, escaping or a trailing newline
     #[arg(long, conflicts_with = "output")]
     raw: bool,
+    /// List the concurrent values of a key in a causal namespace, and the clock that covers them
+    #[arg(long, conflicts_with = "raw")]
+    siblings: bool,
     /// Read a strong value; --output json also shows its revision
     #[cfg(feature = "strong")]
     #[arg(long)]
@@ -68,16 +80,24 @@ impl GetArgs {
     fn fetch(&self) -> Result<ApiResponse, Failure> {
         #[cfg(feature = "strong")]
         if self.strong {
+            strong::refuse("--siblings", self.siblings, "strong values have none, so omit it")?;
             return strong::get(&self.replica.connection, &self.replica.namespace, &self.key);
         }
-        let target = self.replica.target("/v1/values").key("key", &*self.key)?;
+        let path = if self.siblings { "/v1/values/siblings" } else { "/v1/values" };
+        let target = self.replica.target(path).key("key", &*self.key)?;
         self.replica.connection.client()?.get(target.as_str())
     }
 }
 
 pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
     let response = args.fetch()?;
+    if args.siblings {
+        return siblings::print(&response, args.replica.connection.client.output);
+    }
     let body: ValueResponse = response.read()?;
+    if let Some(count @ 2..) = body.siblings.filter(|_| args.replica.is_table_output()) {
+        output::warn(&format!("this is the newest of {count} concurrent values; see --siblings"));
+    }
     if !body.found && args.replica.is_table_output() {
         return Ok(exit::code(NEGATIVE));
     }
@@ -99,6 +119,9 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
 /// The write is visible on this agent immediately and reaches the other replicas asynchronously.
 /// With --acked, exits 1 if too few replicas confirm it in time; the write is not rolled back.
 ///
+/// In a causal namespace, the write replaces all siblings that the agent has. With --after, it
+/// replaces only those that you have read, and a value that arrived since stays as a sibling.
+///
 /// With --strong, the command returns once a majority of the voters has stored the write. It exits
 /// 1 if the comparison of --if-revision fails, and 5 if the outcome is unknown. After any other
 /// error the write did not happen.
@@ -106,6 +129,7 @@ pub(super) fn get(args: &GetArgs) -> Result<ExitCode, Failure> {
 #[command(after_long_help = format!(
     "Examples:
   weft set -n carts ann '3 apples'
+  weft set -n carts ann '3 apples, 1 pear' --after \"$clock\"
   weft set -n sessions 42 --ttl 30m --tag ann --acked 1 < session.json
 {}
 {EXIT_CODES_HELP}",
@@ -129,6 +153,9 @@ pub(super) struct SetArgs {
     /// Wait until this many other replicas have the value
     #[arg(long, value_name = "N")]
     acked: Option<usize>,
+    /// Replace only the siblings that this clock from `weft get` covers
+    #[arg(long, value_name = "CLOCK")]
+    after: Option<VectorClock>,
     #[cfg(feature = "strong")]
     #[command(flatten)]
     write: WriteArgs,
@@ -153,6 +180,7 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
         strong::refuse("--tag", !args.tags.is_empty(), "strong values have no tags, so omit it")?;
         let remedy = "a strong write always waits for a majority of the voters, so omit it";
         strong::refuse("--acked", args.acked.is_some(), remedy)?;
+        strong::refuse("--after", args.after.is_some(), USE_REVISION)?;
         let ReplicaArgs { namespace, connection } = &args.replica;
         return args.write.set(connection, namespace, &args.key, &args.read_value()?, args.ttl);
     }
@@ -167,6 +195,7 @@ pub(super) fn set(args: &SetArgs) -> Result<ExitCode, Failure> {
         ttl_ms: args.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)),
         tags: args.tags.clone(),
         acked: args.acked,
+        after: args.after.as_ref().map(VectorClock::to_string),
         timeout_ms: args.acked.map(|_| ack_timeout_ms(args.replica.connection.timeout.timeout)),
         ..SetRequest::default()
     };
@@ -221,6 +250,9 @@ pub(super) struct DeleteArgs {
     /// Delete every value with this tag
     #[arg(long, value_name = "TAG", conflicts_with = "all")]
     tag: Option<String>,
+    /// Delete only the siblings of one key that this clock from `weft get` covers
+    #[arg(long, value_name = "CLOCK", conflicts_with_all = ["all", "tag"])]
+    after: Option<VectorClock>,
     #[cfg(feature = "strong")]
     #[command(flatten)]
     write: WriteArgs,
@@ -235,11 +267,19 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
             "strong values have no tags, so name the keys",
         )?;
         strong::refuse("--all", args.all, "name the keys to delete")?;
+        strong::refuse("--after", args.after.is_some(), USE_REVISION)?;
         return args.write.delete(&args.replica.connection, &args.replica.namespace, &args.keys);
     }
+    if args.after.is_some() && args.keys.len() > 1 {
+        return Err(Failure::new(
+            USAGE,
+            "a clock belongs to one key: give exactly one with --after",
+        ));
+    }
+    let after = args.after.as_ref().map(VectorClock::to_string);
     let (namespace, keys) = (args.replica.namespace.clone(), args.keys.clone());
     let (all, tag) = (args.all, args.tag.clone());
-    let request = DeleteRequest { namespace, keys, all, tag, ..DeleteRequest::default() };
+    let request = DeleteRequest { namespace, keys, all, tag, after, ..DeleteRequest::default() };
     let response = args.replica.connection.client()?.post("/v1/values/delete", &request)?;
     response
         .print(args.replica.connection.client.output, |_: &WriteResponse| "deleted\n".to_owned())?;
@@ -254,6 +294,9 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<ExitCode, Failure> {
 ///
 /// Prints one entry per line in unspecified order: key and value separated by a tab, or one JSON
 /// object with --output json.
+///
+/// If the agent cannot read a value, for example because its siblings need a resolver, the JSON
+/// object has an error instead. Text output omits the key with a warning, and the command exits 4.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -280,15 +323,21 @@ pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
     if let Some(warning) = hints::wildcard("--prefix", [&args.prefix], hints::OMIT_WILDCARD) {
         output::warn(&warning);
     }
+    let mut omitted = 0_u64;
     for line in BufReader::new(body.into_reader()).lines() {
         let incomplete = |error| Failure::new(AGENT, format!("the dump is incomplete: {error}"));
         let line = line.map_err(incomplete)?;
         let rendered = if args.replica.is_table_output() {
             let invalid = |error| Failure::new(AGENT, format!("invalid agent response: {error}"));
-            let ValueLine { key, key_hex, value, value_hex } =
+            let ValueLine { key, key_hex, value, value_hex, error } =
                 serde_json::from_str(&line).map_err(invalid)?;
             let (key, value) = (key.or(key_hex), value.or(value_hex));
             let text = |text: Option<String>| output::printable(&text.unwrap_or_default());
+            if let Some(error) = error {
+                output::warn(&format!("omitted {}: {error}", text(key)));
+                omitted += 1;
+                continue;
+            }
             format!("{}\t{}\n", text(key), text(value))
         } else {
             format!("{line}\n")
@@ -297,6 +346,10 @@ pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
         {
             break;
         }
+    }
+    if omitted > 0 {
+        let message = format!("the dump is incomplete: {omitted} of the values cannot be read");
+        return Err(Failure::new(AGENT, message));
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -17,6 +17,7 @@ mod file;
 mod layer;
 mod path;
 mod print;
+mod replicated;
 mod resolver;
 mod resp;
 mod schema;

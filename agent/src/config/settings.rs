@@ -27,6 +27,7 @@ use super::error::ConfigError;
 use super::layer::Layer;
 use super::path::PathKind;
 use super::print::{self, Entry};
+use super::replicated;
 use super::resolver::Resolver;
 use super::resp::{self, RespArgs, RespConfig};
 use super::schema::Shape::{List, Number, Switch, Text};
@@ -279,6 +280,11 @@ pub(crate) struct SettingArgs {
     ///
     /// Every replica keeps all values of the namespace in memory, with no backing store. Access
     /// them with `weft get`, `set`, `delete` and `dump`.
+    ///
+    /// Options follow the name after spaces, as in 'carts causal', and must be the same on all
+    /// replicas. 'causal' keeps concurrent writes as siblings. 'resolver=NAME' does so for
+    /// applications that merge siblings with that resolver, which the agent cannot run. 'codec=NAME'
+    /// gives the applications' codec, such as json.
     #[arg(long, alias = "held", value_name = "NAMESPACE", help_heading = "Replication")]
     replicated: Vec<String>,
     /// Directory for snapshots of replicated values [default: none]
@@ -404,6 +410,7 @@ pub(crate) struct AgentConfig {
     pub(crate) keys: Sourced<SecretConfig>,
     pub(crate) insecure: Sourced<bool>,
     pub(crate) horizon: Sourced<HorizonPolicy>,
+    /// Namespaces, each with its options, as in `carts causal`.
     pub(crate) replicated: Sourced<Vec<String>>,
     pub(crate) replicated_dir: Sourced<Option<PathBuf>>,
     /// Size limit of each replicated namespace, in bytes.
@@ -457,7 +464,7 @@ impl AgentConfig {
             keys: resolver.secret(KEY, KEY_FILE)?,
             insecure: resolver.switch(INSECURE),
             horizon: resolver.text_or(HORIZON, HorizonPolicy::default(), value::horizon)?,
-            replicated: resolver.list(REPLICATED, value::namespace)?,
+            replicated: resolver.list(REPLICATED, replicated::normalize)?,
             replicated_dir: resolver.text_or(REPLICATED_DIR, None, |path| {
                 resolver.path(REPLICATED_DIR, path.as_ref(), PathKind::SnapshotDirectory).map(Some)
             })?,
@@ -561,10 +568,7 @@ impl AgentConfig {
 
     /// Returns the namespaces to replicate, including the databases of the Redis-protocol server.
     pub(crate) fn namespaces(&self) -> Vec<NamespaceSpec> {
-        let databases = self.resp.databases();
-        let is_other = |name: &&String| databases.iter().all(|database| database.name != **name);
-        let others = self.replicated.value.iter().filter(is_other);
-        others.map(|name| NamespaceSpec::raw(name)).chain(databases.iter().cloned()).collect()
+        replicated::namespaces(&self.replicated.value, &self.resp.databases())
     }
 
     /// Returns the parsed rules that limit which regions receive a write.

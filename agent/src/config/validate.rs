@@ -6,8 +6,8 @@ use super::error::ConfigError;
 use super::schema::SettingSource;
 use super::secret::{SecretConfig, link_key_warning};
 use super::settings::AgentConfig;
-use super::strong;
 use super::value::{HttpListen, MulticastConfig};
+use super::{replicated, strong};
 
 /// Rejects invalid combinations of settings, and returns warnings about suspicious ones.
 pub(super) fn validate(config: &AgentConfig) -> Result<Vec<String>, ConfigError> {
@@ -17,6 +17,7 @@ pub(super) fn validate(config: &AgentConfig) -> Result<Vec<String>, ConfigError>
     let resp_warning = config.resp.validate(config.replicated_limit.value)?;
     let warnings = [
         resp_warning,
+        replicated::validate(&config.replicated, &config.resp.databases())?,
         strong::validate(config)?,
         link_warning(config),
         link_key_warning(&config.link_key, &config.links.value),

@@ -8,6 +8,7 @@
 //! ([`state`]) and never access the event loop directly.
 
 mod body;
+mod causal;
 mod error;
 #[cfg(feature = "cli")]
 mod fuzz;
@@ -40,5 +41,5 @@ pub(crate) use self::replicas::announce_replicas;
 pub(crate) use self::routes::records::{LeaseRequest, MessageRequest};
 pub(crate) use self::routes::router;
 pub(crate) use self::serve::serve;
-pub(crate) use self::state::{Admin, NamespaceSpec, Namespaces};
+pub(crate) use self::state::{Admin, Conflicts, NamespaceSpec, Namespaces};
 pub(crate) use self::token::BearerToken;

@@ -50,6 +50,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/publish", Authenticated, post(records::publish)),
         ("/v1/watch", Authenticated, get(watch::watch)),
         ("/v1/values", Authenticated, get(values::get)),
+        ("/v1/values/siblings", Authenticated, get(values::siblings)),
         ("/v1/values/set", Authenticated, post(values::set)),
         ("/v1/values/delete", Authenticated, post(values::delete)),
         ("/v1/values/dump", Authenticated, get(values::dump)),

@@ -16,18 +16,19 @@ use serde::Deserialize;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use weft::text::excerpt;
-use weft::{PublishError, ReplicatedError, ReplicatedWrite};
+use weft::{PublishError, Replicated, ReplicatedError, ReplicatedWrite};
 
 use crate::http::body::JsonBody;
+use crate::http::causal::{Siblings, check_causal, parse_after};
 use crate::http::error::ApiError;
 use crate::http::guard::AuthenticatedRequest;
 use crate::http::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, WATCH_CHUNK_BYTES};
 use crate::http::params::{self, text_or_hex};
 use crate::http::replicas::find_replica;
-use crate::http::state::Admin;
+use crate::http::state::{Admin, Conflicts};
 use crate::http::stream::{ChunkBody, ChunkSource};
 use crate::http::types::{
-    DeleteRequest, SCHEMA, SetRequest, ValueLine, ValueResponse, WriteResponse,
+    DeleteRequest, SCHEMA, SetRequest, SiblingsResponse, ValueLine, ValueResponse, WriteResponse,
 };
 
 /// The longest wait for acknowledgements from other replicas. Shorter than [`PUBLISH_TIMEOUT`], so
@@ -44,6 +45,9 @@ fn to_api_error(error: &ReplicatedError) -> ApiError {
         ) => ApiError::bad_request(error.to_string()),
         ReplicatedError::Full { .. } => {
             ApiError::new(StatusCode::INSUFFICIENT_STORAGE, error.to_string())
+        }
+        ReplicatedError::TooManySiblings { .. } => {
+            ApiError::new(StatusCode::CONFLICT, error.to_string())
         }
         // The agent stores raw bytes, so the key holds a Redis collection.
         ReplicatedError::Decode(cause) => ApiError::bad_request(cause.to_string()),
@@ -82,32 +86,62 @@ pub(super) struct GetQuery {
     key_hex: Option<String>,
 }
 
+/// Returns the replica and the key that a read names.
+fn locate(
+    admin: &Admin,
+    query: Result<Query<GetQuery>, QueryRejection>,
+) -> Result<(&Replicated<Vec<u8>>, Vec<u8>), ApiError> {
+    let Query(GetQuery { namespace, key, key_hex }) =
+        query.map_err(|error| ApiError::bad_request(error.body_text()))?;
+    check_served(admin, &namespace)?;
+    Ok((admin.namespaces.get(&namespace)?, params::key("key", key, key_hex)?))
+}
+
 pub(super) async fn get(
     State(admin): State<Admin>,
     query: Result<Query<GetQuery>, QueryRejection>,
 ) -> Result<Json<ValueResponse>, ApiError> {
-    let Query(GetQuery { namespace, key, key_hex }) =
-        query.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    check_served(&admin, &namespace)?;
-    let replica = admin.namespaces.get(&namespace)?;
-    let found =
-        replica.get(params::key("key", key, key_hex)?).map_err(|error| to_api_error(&error))?;
+    let (replica, key) = locate(&admin, query)?;
+    let (found, clock, siblings) = if replica.is_causal() {
+        let siblings = read_siblings(replica, &key)?;
+        let (clock, count) = (siblings.clock(), siblings.len());
+        let found = siblings.resolve(admin.namespaces.conflicts(replica.namespace()));
+        (found?, Some(clock), Some(count))
+    } else {
+        (replica.get(key).map_err(|error| to_api_error(&error))?, None, None)
+    };
     let is_found = found.is_some();
     let (value, value_hex) = found.map_or((None, None), text_or_hex);
-    Ok(Json(ValueResponse { schema: SCHEMA, found: is_found, value, value_hex }))
+    Ok(Json(ValueResponse { schema: SCHEMA, found: is_found, value, value_hex, clock, siblings }))
+}
+
+fn read_siblings(replica: &Replicated<Vec<u8>>, key: &[u8]) -> Result<Siblings, ApiError> {
+    replica.siblings(key).map(Siblings).map_err(|error| to_api_error(&error))
+}
+
+pub(super) async fn siblings(
+    State(admin): State<Admin>,
+    query: Result<Query<GetQuery>, QueryRejection>,
+) -> Result<Json<SiblingsResponse>, ApiError> {
+    let (replica, key) = locate(&admin, query)?;
+    check_causal(replica)?;
+    let siblings = read_siblings(replica, &key)?;
+    let (clock, siblings) = (siblings.clock(), siblings.into_rows());
+    Ok(Json(SiblingsResponse { schema: SCHEMA, found: !siblings.is_empty(), clock, siblings }))
 }
 
 pub(super) async fn set(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<SetRequest>,
 ) -> Result<Json<WriteResponse>, ApiError> {
-    let SetRequest { namespace, key, key_hex, value, value_hex, ttl_ms, tags, acked, timeout_ms } =
-        request;
+    let SetRequest { namespace, key, key_hex, value, value_hex, after, .. } = request;
+    let SetRequest { ttl_ms, tags, acked, timeout_ms, .. } = request;
     check_served(&admin, &namespace)?;
     let (replica, _permit) = admin.namespaces.for_write(&namespace)?;
     let (key, value) =
         (params::key("key", key, key_hex)?, params::bytes("value", value, value_hex)?);
-    let mut write = replica.set(key, &value);
+    let after = parse_after(replica, after.as_deref())?;
+    let mut write = after.iter().fold(replica.set(key, &value), ReplicatedWrite::after);
     match ttl_ms {
         Some(0) => return Err(ApiError::bad_request("ttl_ms must be at least 1")),
         Some(millis) => write = write.ttl(Duration::from_millis(millis)),
@@ -128,13 +162,19 @@ pub(super) async fn delete(
     State(admin): State<Admin>,
     JsonBody(request): JsonBody<DeleteRequest>,
 ) -> Result<Json<WriteResponse>, ApiError> {
-    let DeleteRequest { namespace, keys, keys_hex, all, tag } = request;
+    let DeleteRequest { namespace, keys, keys_hex, all, tag, after } = request;
     check_served(&admin, &namespace)?;
     let (replica, _permit) = admin.namespaces.for_write(&namespace)?;
     let count = keys.len() + keys_hex.len();
     if usize::from(all) + usize::from(count > 0) + usize::from(tag.is_some()) != 1 {
         return Err(ApiError::bad_request(
             "exactly one of keys, tag and \"all\": true is required",
+        ));
+    }
+    let after = parse_after(replica, after.as_deref())?;
+    if after.is_some() && count != 1 {
+        return Err(ApiError::bad_request(
+            "a clock belongs to one key: give exactly one with after",
         ));
     }
     if count > INVALIDATE_KEYS_MAX {
@@ -155,7 +195,8 @@ pub(super) async fn delete(
         check_write(timeout_at(deadline, replica.clear().into_future()).await)?;
     }
     for (index, key) in keys.iter().enumerate() {
-        let deleted = check_write(timeout_at(deadline, replica.delete(key).into_future()).await);
+        let delete = after.iter().fold(replica.delete(key), ReplicatedWrite::after);
+        let deleted = check_write(timeout_at(deadline, delete.into_future()).await);
         deleted.map_err(|error| error.after_publishing(index))?;
     }
     let written = count.max(usize::from(all));
@@ -188,6 +229,8 @@ pub(super) async fn dump(
     let prefix = params::optional_key("prefix", prefix, prefix_hex)?.unwrap_or_default();
     let body = Body::new(ChunkBody::new(Dump {
         pages: replica.pages(prefix),
+        conflicts: admin.namespaces.conflicts(&namespace).clone(),
+        replica,
         _authenticated: authenticated,
     }));
     Ok(([(CONTENT_TYPE, "application/x-ndjson")], body).into_response())
@@ -198,6 +241,27 @@ struct Dump {
     /// Protects the connection from eviction until the dump ends.
     _authenticated: Arc<AuthenticatedRequest>,
     pages: weft::Pages<Vec<u8>>,
+    replica: Replicated<Vec<u8>>,
+    conflicts: Conflicts,
+}
+
+impl Dump {
+    /// Returns the line for an entry of a page, or `None` if the key has been deleted since.
+    fn line(&self, key: Vec<u8>, value: Result<Vec<u8>, ReplicatedError>) -> Option<ValueLine> {
+        let value = match self.conflicts {
+            // The page holds the newest sibling, which is the value only if there is no other.
+            Conflicts::Resolver(_) => read_siblings(&self.replica, &key)
+                .and_then(|siblings| siblings.resolve(&self.conflicts))
+                .transpose()?,
+            _ => value.map_err(|error| to_api_error(&error)),
+        };
+        let ((value, value_hex), error) = match value {
+            Ok(value) => (text_or_hex(value), None),
+            Err(error) => ((None, None), Some(error.into_parts().1.error)),
+        };
+        let (key, key_hex) = text_or_hex(key);
+        Some(ValueLine { key, key_hex, value, value_hex, error })
+    }
 }
 
 impl ChunkSource for Dump {
@@ -206,9 +270,7 @@ impl ChunkSource for Dump {
         while chunk.len() < WATCH_CHUNK_BYTES {
             let Some(page) = self.pages.next() else { break };
             for (key, value) in page {
-                let ((key, key_hex), (value, value_hex)) =
-                    (text_or_hex(key), text_or_hex(value.unwrap_or_default()));
-                let line = ValueLine { key, key_hex, value, value_hex };
+                let Some(line) = self.line(key, value) else { continue };
                 serde_json::to_writer(&mut chunk, &line).ok()?;
                 chunk.push(b'\n');
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::{OnceCell, Semaphore};
 use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
-pub(crate) use self::namespaces::{NamespaceSpec, Namespaces};
+pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
 use super::guard::Guard;
 use super::limits::{LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
 use super::token::BearerToken;

@@ -22,12 +22,25 @@ pub(crate) struct NamespaceSpec {
     pub(crate) name: String,
     /// The codec name that the other replicas use. The agent never interprets values.
     pub(crate) codec: String,
+    pub(crate) conflicts: Conflicts,
+}
+
+/// The treatment of concurrent writes to a key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Conflicts {
+    /// The later write replaces the earlier one.
+    Overwrite,
+    /// Both are kept as siblings, and a read returns the later one.
+    Siblings,
+    /// Both are kept as siblings, and only applications have the resolver of this name.
+    Resolver(String),
 }
 
 impl NamespaceSpec {
     /// Describes a namespace whose replicas use [`Raw`].
     pub(crate) fn raw(name: &str) -> Self {
-        Self { name: name.to_owned(), codec: Codec::<Vec<u8>>::name(&Raw).to_owned() }
+        let codec = Codec::<Vec<u8>>::name(&Raw).to_owned();
+        Self { name: name.to_owned(), codec, conflicts: Conflicts::Overwrite }
     }
 }
 
@@ -66,6 +79,7 @@ struct Namespace {
     replica: OnceLock<Result<Replicated<Vec<u8>>, String>>,
     /// `None` without a snapshot directory.
     file: Option<SnapshotFile>,
+    conflicts: Conflicts,
 }
 
 impl Namespace {
@@ -93,9 +107,12 @@ impl Namespaces {
         limit: usize,
         dir: Option<&Path>,
     ) -> Self {
-        let namespace = |NamespaceSpec { name, .. }: &NamespaceSpec| {
+        let namespace = |NamespaceSpec { name, conflicts, .. }: &NamespaceSpec| {
             let file = dir.map(|dir| SnapshotFile::new(dir, name));
-            (name.clone(), Namespace { replica: OnceLock::new(), file })
+            (
+                name.clone(),
+                Namespace { replica: OnceLock::new(), file, conflicts: conflicts.clone() },
+            )
         };
         let namespaces = Self {
             by_name: Arc::new(specs.iter().map(namespace).collect()),
@@ -114,9 +131,15 @@ impl Namespaces {
     }
 
     async fn open_replica(self, mesh: Mesh, spec: NamespaceSpec, limit: usize) {
-        let NamespaceSpec { name, codec } = spec;
+        let NamespaceSpec { name, codec, conflicts } = spec;
         let namespace = &self.by_name[&name];
         let mut builder = mesh.replicated(&name, PassThrough(codec)).limit_bytes(limit);
+        builder = match conflicts {
+            Conflicts::Overwrite => builder,
+            Conflicts::Siblings => builder.causal(),
+            // Replicas compare only the name. The routes never return this function's result.
+            Conflicts::Resolver(name) => builder.resolve(&name, weft::resolvers::last_writer_wins),
+        };
         if let Some(file) = &namespace.file {
             builder = builder.restore(file.path());
         }
@@ -151,7 +174,7 @@ impl Namespaces {
     /// Takes a snapshot of every synchronised replica. One that is still copying would replace a
     /// complete file with a partial one, and a file that was refused must stay as it is.
     async fn prepare_snapshots(&self) {
-        for Namespace { replica, file } in self.by_name.values() {
+        for Namespace { replica, file, .. } in self.by_name.values() {
             if let (Some(Ok(replica)), Some(file)) = (replica.get(), file) {
                 file.prepare(replica).await;
             }
@@ -239,6 +262,11 @@ impl Namespaces {
         let missing = self.missing();
         let reason = missing.as_deref().unwrap_or_default();
         (!self.by_name.is_empty()).then(|| Gate::new("holding", missing.is_none(), reason))
+    }
+
+    /// Returns the treatment of concurrent writes in a configured namespace.
+    pub(in crate::http) fn conflicts(&self, name: &str) -> &Conflicts {
+        &self.by_name[name].conflicts
     }
 
     /// Returns a replica for a write. Shutdown waits for the write until the permit is dropped.

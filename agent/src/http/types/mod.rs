@@ -32,5 +32,8 @@ pub(crate) use self::regions::{
 pub(crate) use self::resp::RespStatus;
 pub(crate) use self::schema::{ErrorBody, SCHEMA};
 pub(crate) use self::status::{Link, SnapshotStatus, StatusDocument, Stream, multicast_summary};
-pub(crate) use self::values::{DeleteRequest, SetRequest, ValueLine, ValueResponse, WriteResponse};
+pub(crate) use self::values::{
+    DeleteRequest, SetRequest, SiblingRow, SiblingsResponse, ValueLine, ValueResponse,
+    WriteResponse,
+};
 pub(crate) use self::watch::{WatchLine, WatchLineWithCursor};

@@ -11,6 +11,38 @@ pub(crate) struct ValueResponse {
     pub(crate) value: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value_hex: Option<String>,
+    /// In a causal namespace, the clock that covers all siblings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) clock: Option<String>,
+    /// In a causal namespace, the number of siblings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) siblings: Option<usize>,
+}
+
+/// The response to `GET /v1/values/siblings`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SiblingsResponse {
+    pub(crate) schema: u32,
+    pub(crate) found: bool,
+    /// The clock that covers all siblings.
+    pub(crate) clock: String,
+    /// Oldest first.
+    pub(crate) siblings: Vec<SiblingRow>,
+}
+
+/// One of the concurrent values of a key.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SiblingRow {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) value_hex: Option<String>,
+    pub(crate) clock: String,
+    /// Unix time on the writer's wall clock.
+    pub(crate) written_at_ms: u64,
+    /// The writer's region, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) region: Option<String>,
 }
 
 /// The body of `POST /v1/values/set`.
@@ -37,6 +69,9 @@ pub(crate) struct SetRequest {
     /// The longest wait for those replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) timeout_ms: Option<u64>,
+    /// The clock of an earlier read. Only the siblings that it covers are replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) after: Option<String>,
 }
 
 /// The body of `POST /v1/values/delete`.
@@ -53,6 +88,9 @@ pub(crate) struct DeleteRequest {
     /// Deletes every value that was set with this tag.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tag: Option<String>,
+    /// The clock of an earlier read. Only the siblings that it covers are deleted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) after: Option<String>,
 }
 
 /// The response to a [`SetRequest`] or [`DeleteRequest`].
@@ -76,4 +114,7 @@ pub(crate) struct ValueLine {
     pub(crate) value: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) value_hex: Option<String>,
+    /// The reason why the value cannot be read, in place of the value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) error: Option<String>,
 }

@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use serde_json::{Value, json};
 use weft_test_support::{ports, wait_until};
 
+use super::causal::{get, succeed};
 use crate::agents::{Agent, AgentSpec};
 use crate::support::{NAMESPACE, TIMEOUT, WEFT, flushes, publish, wait_for_agreement};
 
@@ -87,6 +88,40 @@ fn mixed_versions_share_a_mesh() {
     wait_for_values(&new, values);
     agents.clear();
     wait_for_values(&Agent::start(spec(&old, "old-3", &[]).with("--seed", new.mesh())), values);
+}
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn mixed_versions_refuse_only_a_causal_namespace() {
+    let new = Agent::start(spec(WEFT, "new", &["--replicated", "lists causal"]));
+    wait_for_agreement(std::slice::from_ref(&new));
+    let write = |value| succeed(&new, &format!("set -n lists ann {value} --after 0"));
+    write("tea");
+    let join =
+        |name, extra| Agent::start(spec(&released(), name, extra).with("--seed", new.mesh()));
+    let (refused, bystander) = (join("old-1", &["--held", "lists"]), join("old-2", &[]));
+    let agents = [&new, &refused, &bystander];
+    wait_until("the released replica is refused", TIMEOUT, || {
+        let read = refused.get("/v1/values?namespace=lists&key=ann");
+        read.is_err_and(|error| error.to_string().contains("causal"))
+    });
+    assert!(refused.get("/readyz").is_err());
+    let set = json!({"namespace": "lists", "key": "ann", "value": "lost"}).to_string();
+    assert!(refused.request("POST", "/v1/values/set", &set).is_err());
+    wait_until("the other namespace is open everywhere", TIMEOUT, || {
+        let is_open = |agent: &&Agent| agent.get("/v1/values?namespace=carts&key=0").is_ok();
+        agents.iter().all(|agent| agent.alive() == agents.len() && is_open(agent))
+    });
+
+    // Causal records now pass through the released agents' streams, ahead of all others.
+    let flushes = || agents.map(|agent| flushes(std::slice::from_ref(agent)));
+    let before = flushes();
+    write("jam");
+    assert_nothing_is_lost(&agents);
+    assert_eq!(flushes(), before, "no agent flushed");
+    assert!(bystander.get("/readyz").is_ok() && new.get("/readyz").is_ok());
+    let kept = get(&new, "/v1/values/siblings?namespace=lists&key=ann");
+    assert_eq!([0, 1].map(|index| &kept["siblings"][index]["value"]), ["tea", "jam"]);
 }
 
 #[test]

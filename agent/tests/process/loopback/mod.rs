@@ -4,6 +4,7 @@ mod acks;
 mod agent_lifecycle;
 mod bad_input;
 mod caches;
+mod causal;
 mod client_errors;
 mod commands;
 mod encryption;

@@ -16,6 +16,7 @@ use super::{TIMEOUT, eventually, peer, start, wait_for_membership};
 use crate::agents::{Agent, POLL_INTERVAL};
 use crate::support::{WEFT, loopback_agent, new_key_file, weft};
 
+mod causal;
 mod multi_hop;
 mod operations;
 mod progress_reports;

@@ -1,0 +1,187 @@
+//! The items of the `replicated` setting: a namespace, followed by options separated by spaces.
+//!
+//! Names cannot contain spaces, so an item without options is always a plain namespace.
+
+use weft::text::excerpt;
+
+use super::error::ConfigError;
+use super::schema::Sourced;
+use super::value;
+use crate::http::{Conflicts, NamespaceSpec};
+
+/// The library's limit on the name of a codec or resolver.
+const NAME_BYTES_MAX: usize = 32;
+
+/// Validates an item, and returns it with single spaces between its words.
+pub(super) fn normalize(text: &str) -> Result<String, String> {
+    parse(text)?;
+    Ok(text.split_whitespace().collect::<Vec<_>>().join(" "))
+}
+
+/// Returns the namespaces of validated `items`, and the Redis `databases` that they do not name.
+///
+/// A namespace can be both. It then has the options of its item and the codec of its database.
+pub(super) fn namespaces(items: &[String], databases: &[NamespaceSpec]) -> Vec<NamespaceSpec> {
+    let mut specs: Vec<_> = specs(items).collect();
+    for database in databases {
+        let mut is_listed = false;
+        for spec in specs.iter_mut().filter(|spec| spec.name == database.name) {
+            spec.codec.clone_from(&database.codec);
+            is_listed = true;
+        }
+        specs.extend((!is_listed).then(|| database.clone()));
+    }
+    specs
+}
+
+/// Rejects options that contradict each other or a Redis database, and warns about an option that
+/// a comma has turned into a namespace.
+pub(super) fn validate(
+    items: &Sourced<Vec<String>>,
+    databases: &[NamespaceSpec],
+) -> Result<Option<String>, ConfigError> {
+    let reject = |problem| Err(ConfigError::BadValue { origin: items.origin.clone(), problem });
+    let specs: Vec<_> = specs(&items.value).collect();
+    for (index, spec) in specs.iter().enumerate() {
+        let name = &spec.name;
+        if specs[..index].iter().any(|other| other.name == *name && other != spec) {
+            return reject(format!("{name} is listed twice with different options: remove one"));
+        }
+        let Some(number) = databases.iter().position(|database| database.name == *name) else {
+            continue;
+        };
+        if spec.conflicts != Conflicts::Overwrite {
+            return reject(format!(
+                "{name} cannot be causal, because it stores Redis database {number} and Redis \
+                 clients cannot read siblings: use another namespace, or move the database with \
+                 --resp-database"
+            ));
+        }
+        if spec.codec != databases[number].codec && spec.codec != NamespaceSpec::raw(name).codec {
+            return reject(format!(
+                "{name} stores Redis database {number}, which has another codec: set \
+                 --resp-database {number}={name}:{}",
+                spec.codec
+            ));
+        }
+    }
+    let is_option = |name: &str| name == "causal" || name.split_once('=').is_some_and(is_known);
+    let stray = specs.windows(2).find(|pair| is_option(&pair[1].name));
+    Ok(stray.map(|pair| {
+        let (origin, previous, name) = (&items.origin, &pair[0].name, &pair[1].name);
+        format!("{origin}: {name} is read as a namespace; for an option, write '{previous} {name}'")
+    }))
+}
+
+fn is_known((option, _): (&str, &str)) -> bool {
+    matches!(option, "resolver" | "codec")
+}
+
+fn specs(items: &[String]) -> impl Iterator<Item = NamespaceSpec> {
+    items.iter().map(|item| parse(item).expect("invariant: items are validated on load"))
+}
+
+/// Parses `NAMESPACE [causal] [resolver=NAME] [codec=NAME]`, with the options in any order.
+fn parse(text: &str) -> Result<NamespaceSpec, String> {
+    let mut words = text.split_whitespace();
+    let mut spec = NamespaceSpec::raw(&value::namespace(words.next().unwrap_or_default())?);
+    let (mut resolver, mut codec) = (None, None);
+    for word in words {
+        match word.split_once('=') {
+            None if word == "causal" => spec.conflicts = Conflicts::Siblings,
+            Some((option @ "resolver", name)) => set_name(&mut resolver, option, name)?,
+            Some((option @ "codec", name)) => set_name(&mut codec, option, name)?,
+            _ => {
+                return Err(format!(
+                    "{} is not an option of the namespace {}: use causal, resolver=NAME or \
+                     codec=NAME, and separate namespaces by commas",
+                    excerpt(word),
+                    spec.name
+                ));
+            }
+        }
+    }
+    spec.conflicts = resolver.map_or(spec.conflicts, Conflicts::Resolver);
+    spec.codec = codec.unwrap_or(spec.codec);
+    Ok(spec)
+}
+
+/// Stores the value of an option that names a codec or resolver.
+fn set_name(slot: &mut Option<String>, option: &str, name: &str) -> Result<(), String> {
+    if !(1..=NAME_BYTES_MAX).contains(&name.len()) || name.contains(char::is_control) {
+        return Err(format!(
+            "{} is not the name of a {option}: write {option}=NAME without spaces, with the name \
+             of 1 to {NAME_BYTES_MAX} bytes that the other replicas use",
+            excerpt(name)
+        ));
+    }
+    match slot.replace(name.to_owned()) {
+        Some(_) => Err(format!("a namespace has one {option}: remove one {option}=NAME")),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::schema::SettingSource;
+
+    fn check(items: &[&str], databases: &[NamespaceSpec]) -> Result<Option<String>, String> {
+        let value = items.iter().map(|item| normalize(item)).collect::<Result<_, _>>()?;
+        let items = Sourced { value, origin: SettingSource::Default };
+        validate(&items, databases).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn options_select_causality_resolver_and_codec() {
+        assert_eq!(parse("a=b:causal"), Ok(NamespaceSpec::raw("a=b:causal")));
+        assert_eq!(parse("carts causal").unwrap().conflicts, Conflicts::Siblings);
+        for text in ["carts resolver=union codec=json", "carts codec=json resolver=union causal"] {
+            let spec = parse(text).unwrap();
+            assert_eq!((&*spec.name, &*spec.codec), ("carts", "json"));
+            assert_eq!(spec.conflicts, Conflicts::Resolver("union".to_owned()));
+        }
+        assert_eq!(normalize(" carts \t causal\u{a0}").unwrap(), "carts causal");
+    }
+
+    #[test]
+    fn invalid_options_are_rejected_with_a_remedy() {
+        let long = format!("carts codec={}", "x".repeat(NAME_BYTES_MAX + 1));
+        for (items, words) in [
+            (&["carts users"][..], "separate namespaces by commas"),
+            (&["carts casual"], "use causal"),
+            (&["carts resolver= union"], "write resolver=NAME without spaces"),
+            (&[&long], "1 to 32 bytes"),
+            (&["carts resolver=a resolver=b"], "one resolver"),
+            (&["carts", "carts causal"], "listed twice"),
+            (&[" "], "namespace"),
+        ] {
+            let error = check(items, &[]).unwrap_err();
+            assert!(error.contains(words), "{items:?}: {error}");
+        }
+        assert_eq!(check(&["carts causal", "carts  causal"], &[]), Ok(None));
+    }
+
+    #[test]
+    fn option_after_a_comma_is_a_warning() {
+        for option in ["causal", "resolver=union"] {
+            let warning = check(&["carts", option], &[]).unwrap().unwrap();
+            assert!(warning.contains(&format!("'carts {option}'")), "{warning}");
+        }
+    }
+
+    #[test]
+    fn redis_database_keeps_its_codec_and_cannot_be_causal() {
+        let users = NamespaceSpec { codec: "json".to_owned(), ..NamespaceSpec::raw("users") };
+        let databases = [NamespaceSpec::raw("redis0"), users.clone()];
+        assert_eq!(namespaces(&["users".to_owned()], &databases), [users, databases[0].clone()]);
+        assert_eq!(check(&["users", "carts causal"], &databases), Ok(None));
+        for (item, words) in [
+            ("redis0 causal", "Redis database 0"),
+            ("users resolver=union", "Redis database 1"),
+            ("users codec=postcard", "1=users:postcard"),
+        ] {
+            assert!(check(&[item], &databases).unwrap_err().contains(words), "{item}");
+        }
+    }
+}
