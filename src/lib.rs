@@ -72,7 +72,7 @@
 //! - `postcard`: the compact `Postcard` codec, for the same.
 //! - `regions`: gateways that forward records between meshes in different regions.
 //! - `strong`: linearizable values, transactions, locks and elections. Needs Rust 1.90.
-//! - `opentelemetry`: continues the publisher's trace on each peer that applies a record.
+//! - `opentelemetry`: spans for loads and writes, continued on each peer that applies a record.
 //! - `serde`: implements `Serialize` for status and statistics types.
 //! - `sim`: a deterministic simulator of whole meshes, for testing applications.
 //! - `linearizability`: a checker for histories of strong operations, for tests.
@@ -122,9 +122,10 @@ pub use weft_proto::time::Times;
 pub use weft_proto::wire::note::Priority;
 
 pub use crate::cache::{
-    Answer, BeginGroupWrite, BeginWrite, Cache, CacheBuilder, CoherenceState, GroupWrite, Load,
-    Loaded, Reservation, Reservations, RestoreError, Restored, Scan, Stale, Transaction,
-    TransactionError, Versioned, Write, WriteError, Written,
+    Answer, BeginGroupWrite, BeginWrite, Cache, CacheBuilder, CoherenceState, Description,
+    Explanation, GroupWrite, Load, Loaded, Plan, ReplicationStrategy, Reservation, Reservations,
+    RestoreError, Restored, Scan, Stale, Transaction, TransactionError, Unconfirmed, Versioned,
+    Write, WriteError, WriteFacts, Written,
 };
 #[doc(hidden)]
 #[expect(deprecated, reason = "re-exports the deprecated names")]
@@ -161,7 +162,7 @@ pub use crate::types::Postcard;
 pub use crate::types::{
     Behind, CacheError, Codec, CodecError, ConsistencyToken, Figure, InvalidScope, InvalidToken,
     KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError, PublishError, Raw,
-    Scope,
+    Scope, Tier,
 };
 pub use crate::view::RegionTraffic;
 pub use crate::watch::{

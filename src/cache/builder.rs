@@ -10,11 +10,16 @@ use weft_proto::time::unslewed;
 
 use super::Shared;
 use super::config::{Config, Reopened, ReplicaConfig};
+#[cfg(feature = "regions")]
+use super::confirm::RegionWaiter;
 use super::handle::Cache;
 use super::push::{PushState, Versioned};
+use super::state::CoherenceState;
+use super::strategy::ReplicationStrategy;
+use super::tiering::{Hooks, check_tiers, needs_push};
 use crate::publish::Publisher;
 use crate::registry::{NamespaceRef, Registry};
-use crate::types::{CacheError, Codec, Policy, Rules};
+use crate::types::{CacheError, Codec, Policy, Rules, Tier};
 
 /// Configures and creates a [`Cache`].
 ///
@@ -41,6 +46,7 @@ pub struct CacheBuilder<V> {
     horizon: Option<Arc<Horizon>>,
     is_local: bool,
     pushes: Option<PushState<V>>,
+    hooks: Option<Box<Hooks>>,
     registry: Arc<Registry>,
     publisher: Publisher,
 }
@@ -54,6 +60,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
             horizon: None,
             is_local: false,
             pushes: None,
+            hooks: None,
             registry,
             publisher,
         }
@@ -255,6 +262,82 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
+    /// Sets how writes reach the other peers, for keys whose [policy](Policy::tier) does not.
+    ///
+    /// See [`Tier`] for the default. [`Tier::Async`] and [`Tier::Auto`] require
+    /// [`push`](CacheBuilder::push). `Auto` counts reads in a 128 KiB table, which slows hits.
+    #[doc(alias = "replication")]
+    pub const fn tier(mut self, tier: Tier) -> Self {
+        self.config.tier = Some(tier);
+        self
+    }
+
+    /// Sets how long an [immediate](Tier::Immediate) write waits for other peers before it fails
+    /// with [`Unconfirmed`](crate::Unconfirmed).
+    ///
+    /// Defaults to 30 seconds. It must not be zero, and values above one hour are treated as one
+    /// hour. As with [`Acked::timeout`](crate::Acked::timeout), time in the publish queue is extra.
+    pub const fn immediate_timeout(mut self, timeout: Duration) -> Self {
+        self.config.immediate_timeout = Some(timeout);
+        self
+    }
+
+    #[cfg(feature = "regions")]
+    pub(crate) fn with_region_waiter(mut self, waiter: RegionWaiter) -> Self {
+        self.config.immediate_across = Some(true);
+        self.hooks.get_or_insert_default().regions = Some(waiter);
+        self
+    }
+
+    /// Lets `strategy` choose the tier, priority and quorum of each write, in place of the
+    /// configured tier.
+    ///
+    /// The cache then counts reads as it does for [`Tier::Auto`].
+    pub fn strategy(mut self, strategy: impl ReplicationStrategy) -> Self {
+        self.config.strategy = Some(Any::type_id(&strategy));
+        self.hooks.get_or_insert_default().strategy = Some(Box::new(strategy));
+        self
+    }
+
+    /// Sets a function that can refuse a write before the source changes.
+    ///
+    /// `guard` receives the key and its state when a write begins, and each key of a group write.
+    /// If it returns an error or panics, the write fails with
+    /// [`PublishError::Refused`](crate::PublishError::Refused). It runs on the writer's thread
+    /// with no lock or queue slot held, so it may block or use the cache.
+    ///
+    /// The guard is not a lock: the state can change once it returns. Invalidations, loads,
+    /// transactions and other peers' writes are never refused.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let users = mesh.cache_builder::<String>("users").write_guard(|key, _state| {
+    ///     if key.starts_with(b"eu/") { Ok(()) } else { Err("this service owns only eu/".into()) }
+    /// });
+    /// assert!(users.build()?.begin_write("us/ann").await.is_err());
+    /// # Ok(()) }
+    /// ```
+    pub fn write_guard(
+        mut self,
+        guard: impl Fn(&[u8], CoherenceState) -> Result<(), String> + Send + Sync + 'static,
+    ) -> Self {
+        self.config.write_guard = Some(Any::type_id(&guard));
+        self.hooks.get_or_insert_default().guard = Some(Box::new(guard));
+        self
+    }
+
+    /// Sets whether each read within a sampled span emits a `weft get` span. Defaults to `false`.
+    ///
+    /// A span costs far more than a hit. Loads and writes emit their spans regardless.
+    #[cfg(feature = "opentelemetry")]
+    pub const fn trace_reads(mut self, is_traced: bool) -> Self {
+        self.config.trace_reads = Some(is_traced);
+        self
+    }
+
     /// Injects a bug: granting a lease again revives the entries that were attached to it before it
     /// ended.
     #[cfg(feature = "planted")]
@@ -286,9 +369,10 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Creates the cache, or returns a handle to it if the namespace is already open in this mesh.
     ///
     /// An open cache keeps its settings. Those that this builder leaves unset are inherited, and
-    /// those that it sets must match. A [removal listener](Self::on_removal) matches only the same
-    /// closure or function. For [`max_weight`](Self::max_weight), only the limit is compared. In
-    /// both cases the first builder's callback stays in use.
+    /// those that it sets must match. A [removal listener](Self::on_removal) or write guard matches
+    /// only the same closure or function, and a strategy only the same type. For
+    /// [`max_weight`](Self::max_weight), only the limit is compared. In all cases the
+    /// first builder's callback stays in use.
     ///
     /// # Errors
     ///
@@ -314,7 +398,14 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         if let Some((factor, _)) = settings.growth.filter(|growth| !grows(growth)) {
             return Err(CacheError::Growth { factor });
         }
+        if pushes.is_none() && needs_push(config.tier) {
+            return Err(CacheError::NeedsPush);
+        }
+        if config.immediate_timeout == Some(Duration::ZERO) {
+            return Err(CacheError::ZeroTimeout);
+        }
         // Validate the policies before creating anything.
+        check_tiers(&config.policies, pushes.is_some())?;
         Rules::default().set(config.policies.clone(), config.max_staleness.is_some(), |_, _| {})?;
         let serves_stale = settings.keeps_stale || settings.grace.is_some();
         if serves_stale && config.max_staleness.is_some() {
@@ -337,11 +428,18 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
                 registry.wake_housekeeper();
             }
         }));
-        let shared_registry = Arc::clone(&registry);
+        let (shared_registry, hooks) = (Arc::clone(&registry), self.hooks);
         let create = |namespace| {
             let effective = config.clone().with_defaults(capacity);
-            let shared =
-                Shared::new(settings, namespace, shared_registry, publisher, pushes, effective)?;
+            let shared = Shared::new(
+                settings,
+                namespace,
+                shared_registry,
+                publisher,
+                pushes,
+                hooks,
+                effective,
+            )?;
             shared
                 .set_policies(config.policies.clone())
                 .expect("invariant: the policies were validated above");
@@ -361,7 +459,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<Versioned<V>> {
     ///
     /// A peer that has an older version of the key replaces it with the new value, which saves a
     /// miss and a load. Use this for values that change often and are read by many peers.
-    /// [`CacheStats::replaced`](crate::CacheStats::replaced) counts the replacements.
+    /// [`CacheStats::replaced`](crate::CacheStats::replaced) counts the replacements. A [`Tier`]
+    /// can limit pushing to some keys.
     ///
     /// # Examples
     ///

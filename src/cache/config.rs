@@ -8,7 +8,8 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::types::{CacheError, PolicyList, Rules};
+use super::tiering::IMMEDIATE_TIMEOUT_DEFAULT;
+use crate::types::{CacheError, PolicyList, Rules, Tier};
 
 /// The comparable settings of a cache. `None` means unset.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +30,13 @@ pub(crate) struct Config {
     pub(super) full_keys: Option<bool>,
     /// The name of the codec for pushed values.
     pub(super) push: Option<String>,
+    pub(super) tier: Option<Tier>,
+    pub(super) immediate_timeout: Option<Duration>,
+    /// Set if immediate writes wait for other regions.
+    pub(super) immediate_across: Option<bool>,
+    pub(super) strategy: Option<TypeId>,
+    pub(super) write_guard: Option<TypeId>,
+    pub(super) trace_reads: Option<bool>,
     pub(super) policies: PolicyList,
     /// Set if the cache holds the decoded values of a replicated namespace.
     pub(super) replica: Option<ReplicaConfig>,
@@ -48,6 +56,8 @@ impl Config {
         self.jitter.get_or_insert(0.0);
         self.keeps_stale.get_or_insert(false);
         self.full_keys.get_or_insert(false);
+        self.immediate_timeout.get_or_insert(IMMEDIATE_TIMEOUT_DEFAULT);
+        self.trace_reads.get_or_insert(false);
         self
     }
 
@@ -80,9 +90,19 @@ impl Config {
         open.check("grace", self.grace, requested.grace)?;
         open.check("full_keys", self.full_keys, requested.full_keys)?;
         open.check("push", self.push.as_ref(), requested.push.as_ref())?;
-        if requested.on_removal.is_some() && requested.on_removal != self.on_removal {
-            let existing = self.on_removal.map(|_| "another listener".to_owned());
-            return Err(open.mismatch("on_removal", existing, "this listener".to_owned()));
+        open.check("tier", self.tier, requested.tier)?;
+        open.check("immediate_timeout", self.immediate_timeout, requested.immediate_timeout)?;
+        open.check("immediate_across", self.immediate_across, requested.immediate_across)?;
+        open.check("trace_reads", self.trace_reads, requested.trace_reads)?;
+        for (setting, noun, existing, requested) in [
+            ("on_removal", "listener", self.on_removal, requested.on_removal),
+            ("strategy", "strategy", self.strategy, requested.strategy),
+            ("write_guard", "guard", self.write_guard, requested.write_guard),
+        ] {
+            if requested.is_some() && requested != existing {
+                let existing = existing.map(|_| format!("another {noun}"));
+                return Err(open.mismatch(setting, existing, format!("this {noun}")));
+            }
         }
         for rule @ (pattern, policy) in &requested.policies {
             let existing = current.with_pattern(pattern);

@@ -6,13 +6,17 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::sync::oneshot;
 use weft_cache::{Change, EntryMeta, Held, Ticket};
 use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX};
 use weft_proto::wire::note::Note;
 
+use super::confirm::Unconfirmed;
 use super::handle::Cache;
-use super::write::Written;
+use super::tiering::Admitted;
+use super::write::{WriteSpans, Written, confirmed};
 use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
 use crate::registry::OwnedChangeGuard;
 use crate::trace;
@@ -49,9 +53,19 @@ pub(super) fn check_group(keys: &[GroupKey]) -> Result<(), PublishError> {
 pub struct BeginGroupWrite<'a, V: Clone + Send + Sync + 'static, K> {
     cache: &'a Cache<V>,
     keys: Vec<K>,
+    timeout: Option<Duration>,
+    /// Kept between attempts, so that the guard and the strategy run once.
+    admitted: Option<Box<Admitted>>,
 }
 
 impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginGroupWrite<'_, V, K> {
+    /// Limits how long the call waits for capacity in the publish queue, like
+    /// [`BeginWrite::timeout`](crate::BeginWrite::timeout).
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
+        self
+    }
+
     /// Begins the write without waiting.
     ///
     /// # Errors
@@ -85,13 +99,23 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginGroupWrite<
         if !shared.store.is_here() {
             return Err(PublishError::Closed);
         }
+        if shared.tiering.is_active() && self.admitted.is_none() {
+            self.admitted = Some(shared.admit_group(&keys)?);
+        }
         let slot = shared.publisher.try_begin(keys.len())?;
+        let (mut annotation, admitted) = (trace::note(), self.admitted.take());
+        let spans = WriteSpans::start(&mut annotation, self.cache.namespace(), admitted.as_deref());
         let (cache, ticket) = (self.cache.clone(), shared.store.begin_fill());
-        Ok(GroupWrite { cache, keys, ticket, slot, is_open: true, annotation: trace::note() })
+        Ok(GroupWrite { cache, keys, ticket, slot, is_open: true, annotation, admitted, spans })
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.cache.shared.publisher.wait_for_capacity()
+    }
+
+    fn start_timer(&self) -> Option<oneshot::Receiver<()>> {
+        let registry = self.cache.registry();
+        Some(registry.mailbox().timer(&registry.time(), self.timeout?))
     }
 }
 
@@ -129,6 +153,9 @@ pub struct GroupWrite<V: Clone + Send + Sync + 'static> {
     /// Whether the write has yet to be completed or cancelled.
     is_open: bool,
     annotation: Option<Arc<Note>>,
+    /// `None` if the cache has no tiers, strategy or guard.
+    admitted: Option<Box<Admitted>>,
+    spans: WriteSpans,
 }
 
 impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
@@ -171,6 +198,28 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         if self.publish() { written } else { Written::Unpublished }
     }
 
+    /// Like [`insert_with_options`](Self::insert_with_options), but returns a future that waits for
+    /// other peers if any key's tier is [`Tier::Immediate`](crate::Tier::Immediate).
+    ///
+    /// The write ends before this method returns. Dropping the future abandons only the wait.
+    ///
+    /// # Errors
+    ///
+    /// The future fails with [`Unconfirmed`] if an immediate write is not confirmed in time.
+    pub fn commit<I: IntoIterator<Item = Option<V>>>(
+        self,
+        values: I,
+        options: &EntryOptions,
+    ) -> impl Future<Output = Result<Written, Unconfirmed>> + Send + use<V, I> {
+        let admitted = self.admitted.as_ref().filter(|_| self.slot.is_some());
+        let confirmation = admitted.and_then(|write| {
+            let keys: Vec<&[u8]> = self.keys.iter().map(|(_, key)| &key[..]).collect();
+            self.cache.shared.confirmation(&write.plan, Some(&keys))
+        });
+        let span = self.spans.write();
+        confirmed(self.insert_with_options(values, options), confirmation, span)
+    }
+
     /// Ends the write without invalidating anything.
     ///
     /// Call this only if the source has not changed and will not. If in doubt, drop the write.
@@ -189,8 +238,14 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
     /// later invalidations either.
     fn publish(&mut self) -> bool {
         self.is_open = false;
+        let shared = &self.cache.shared;
+        if let Some(admitted) = &self.admitted {
+            self.keys.iter().for_each(|(hash, _)| shared.count_write(admitted, *hash, None));
+        }
         let Some(slot) = self.slot.take() else { return true };
-        let record = self.cache.shared.namespace.group_record(&self.keys);
+        let record = shared.namespace.group_record(&self.keys);
+        self.spans.publish =
+            trace::publishing(&mut self.annotation, self.cache.namespace(), record.kind);
         let keys = self.keys.iter().map(|(_, key)| &key[..]);
         let annotation = self.cache.registry().scopes.for_keys(
             self.cache.namespace(),
@@ -262,6 +317,11 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         &self,
         keys: impl IntoIterator<Item = K>,
     ) -> BeginGroupWrite<'_, V, K> {
-        BeginGroupWrite { cache: self, keys: keys.into_iter().collect() }
+        BeginGroupWrite {
+            cache: self,
+            keys: keys.into_iter().collect(),
+            timeout: None,
+            admitted: None,
+        }
     }
 }

@@ -22,11 +22,13 @@ use super::Shared;
 use super::config::Config;
 use super::counted::Handles;
 use super::push::PushState;
+use super::reads::UNOBSERVED;
 use super::reservation::{Reservation, Reservations};
+use super::tiering::{Hooks, Tiering};
 use crate::ops::{Invalidate, Lease, NamespaceOrCache, Target};
 use crate::publish::Publisher;
 use crate::registry::{AnyCache, Invalidation, NamespaceRef, Registry};
-use crate::types::{Figure, Rules, check_key};
+use crate::types::{Figure, Rules};
 
 /// A concurrent in-memory cache that stays coherent with the caches of the same name on other
 /// peers.
@@ -89,6 +91,7 @@ use crate::types::{Figure, Rules, check_key};
 /// | Change the source and the cache | [`write_through`](Self::write_through), [`begin_write`](Self::begin_write), [`begin_write_all`](Self::begin_write_all) |
 /// | Remove entries on all peers | [`invalidate`](Self::invalidate), [`invalidate_tag`](Self::invalidate_tag), [`invalidate_prefix`](Self::invalidate_prefix), [`invalidate_all`](Self::invalidate_all) |
 /// | Read your writes on another peer | [`get_at_least`](Self::get_at_least) |
+/// | Inspect a key | [`describe`](Self::describe), [`explain`](Self::explain) |
 /// | Keep entries across a restart | [`save_to`](Self::save_to), [`restore_from`](Self::restore_from) |
 ///
 /// There is no plain `insert`. To reject a stale value, the cache must know when you started to
@@ -176,7 +179,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         read: impl FnOnce(Entry<'_, V>) -> R,
     ) -> Option<R> {
         let key = key.as_ref();
-        check_key(key).ok()?;
+        self.shared.begin_read(key).ok()?;
         self.shared.store.with(self.shared.hash(key), key, read)
     }
 
@@ -193,6 +196,10 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let keys: Vec<K> = keys.into_iter().collect();
         let hashed = keys.iter().map(AsRef::as_ref).map(|key| (self.shared.hash(key), key));
         let hashed: Vec<(KeyHash, &[u8])> = hashed.collect();
+        if self.shared.observes_reads() {
+            // An over-long key is an ordinary miss here.
+            hashed.iter().for_each(|(_, key)| self.shared.begin_read(key).unwrap_or_default());
+        }
         self.shared.store.with_all(&hashed, |entry| entry.value().clone())
     }
 
@@ -366,6 +373,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         registry: Arc<Registry>,
         mut publisher: Publisher,
         pushes: Option<PushState<V>>,
+        hooks: Option<Box<Hooks>>,
         config: Config,
     ) -> Result<Self, NoMemory> {
         let rules = Arc::<Rules>::default();
@@ -374,6 +382,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         let store = Store::new(Settings { policy_of, ..settings })?;
         let (handles, flights) = (AtomicUsize::new(1), Flights::default());
         let (registered_at, custom_metrics) = (OnceLock::new(), ArcSwapOption::empty());
+        let plain_read_below = if config.trace_reads == Some(true) { 0 } else { UNOBSERVED };
         Ok(Self {
             store,
             handles,
@@ -385,6 +394,8 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             registry,
             publisher,
             pushes,
+            tiering: Tiering::new(hooks),
+            plain_read_below: AtomicUsize::new(plain_read_below),
             rules,
             registered_at,
             shares_loads: AtomicBool::new(false),
@@ -531,7 +542,8 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
 impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
     fn drop(&mut self) {
         self.store.retire();
-        // The codec's destructor is application code, and this may be the event loop's thread.
+        // These destructors are application code, and this may be the event loop's thread.
+        self.tiering.hooks.take().into_iter().for_each(drop_later);
         self.pushes.take().into_iter().for_each(drop_later);
         self.registry.unregister(&self.namespace.name);
     }

@@ -10,7 +10,8 @@ use weft_proto::id::KeyHash;
 use super::Shared;
 use super::answer::{Answer, FillMode, Load};
 use super::handle::Cache;
-use crate::types::{LoadError, check_key};
+use crate::trace::LoadTrace;
+use crate::types::LoadError;
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Returns the cached value for `key`, or calls `loader` and caches its result.
@@ -75,13 +76,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         E: Send + Sync + 'static,
     {
         let key = key.as_ref();
-        check_key(key)?;
         let shared = &self.shared;
+        shared.begin_read(key)?;
         let hash = shared.hash(key);
         if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
             return Ok(found);
         }
-        Ok(flight::load(shared, hash, key, loader).await?)
+        let trace = LoadTrace::current(self.namespace());
+        Ok(flight::load(shared, hash, key, move || trace.run(loader)).await?)
     }
 }
 
@@ -120,8 +122,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         E: Send + Sync + 'static,
     {
         let key = key.as_ref();
-        check_key(key)?;
         let shared = &self.shared;
+        shared.begin_read(key)?;
         let hash = shared.hash(key);
         if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
             return Ok(found);
@@ -130,7 +132,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         // Look up the stale value only after the load has begun, so that the fence covers it.
         let load =
             move || loader(load_request(&owner, hash, &owned_key)).map_ok(Answer::into_load_result);
-        Ok(flight::load(shared, hash, key, load).await?)
+        let trace = LoadTrace::current(self.namespace());
+        Ok(flight::load(shared, hash, key, move || trace.run(load)).await?)
     }
 }
 
@@ -202,8 +205,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         E: Send + Sync + 'static,
     {
         let key = key.as_ref();
-        check_key(key)?;
         let shared = &self.shared;
+        shared.begin_read(key)?;
         let hash = shared.hash(key);
         let is_loading = || shared.flights.is_loading::<E>(&shared.store, hash, key);
         let found = shared.store.with_stale(hash, key, |entry, is_stale| {
@@ -216,7 +219,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             }
             return Ok(found);
         }
-        Ok(Loaded { value: flight::load(shared, hash, key, loader).await?, stale: None })
+        let trace = LoadTrace::current(self.namespace());
+        let value = flight::load(shared, hash, key, move || trace.run(loader)).await?;
+        Ok(Loaded { value, stale: None })
     }
 }
 

@@ -5,19 +5,25 @@
 mod answer;
 mod builder;
 mod config;
+mod confirm;
 mod counted;
+mod describe;
 mod group;
 mod handle;
 mod load;
 mod policies;
 mod push;
 mod read_your_writes;
+mod reads;
 mod reservation;
 mod scan;
 mod state;
+mod strategy;
 #[cfg(test)]
 mod tests;
+mod tiering;
 mod transaction;
+mod usage;
 mod warm_restart;
 mod write;
 
@@ -25,6 +31,10 @@ pub(crate) use self::answer::FillMode;
 pub use self::answer::{Answer, Load};
 pub use self::builder::CacheBuilder;
 pub(crate) use self::config::{Reopened, ReplicaConfig};
+#[cfg(feature = "regions")]
+pub(crate) use self::confirm::RegionWait;
+pub use self::confirm::Unconfirmed;
+pub use self::describe::{Description, Explanation};
 pub use self::group::{BeginGroupWrite, GroupWrite};
 pub use self::handle::Cache;
 pub(crate) use self::load::load_request;
@@ -33,6 +43,7 @@ pub use self::push::Versioned;
 pub use self::reservation::{Reservation, Reservations};
 pub use self::scan::Scan;
 pub use self::state::CoherenceState;
+pub use self::strategy::{Plan, ReplicationStrategy, WriteFacts};
 pub use self::transaction::{Transaction, TransactionError};
 pub(crate) use self::warm_restart::resume_from;
 pub use self::warm_restart::{RestoreError, Restored};
@@ -49,6 +60,7 @@ use weft_cache::flight::Flights;
 
 use self::config::Config;
 use self::push::PushState;
+use self::tiering::Tiering;
 use crate::publish::{Membership, Publisher};
 use crate::registry::{NamespaceRef, Registry};
 use crate::types::{Figure, Rules};
@@ -71,6 +83,9 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     publisher: Publisher,
     /// Set if written values are pushed along with their invalidations.
     pushes: Option<PushState<V>>,
+    tiering: Tiering,
+    /// Reads of keys shorter than this are neither counted nor traced. See [`reads`].
+    plain_read_below: AtomicUsize,
     /// The per-key policies, shared with the table.
     pub(crate) rules: Arc<Rules>,
     /// A time by which the cache was in the registry, in nanoseconds since system boot.

@@ -4,14 +4,16 @@ use weft_cache::Times;
 
 use super::Shared;
 use super::handle::Cache;
+use super::tiering::check_tiers;
 use crate::types::{Policy, PolicyError, PolicyList};
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Replaces all of the cache's policies.
     ///
-    /// The new policies apply to entries stored from now on. If a pattern has a policy both before
-    /// and after the call, its grace period, time-to-live growth and refresh-ahead also apply to
-    /// existing entries. See [`CacheBuilder::policy`](crate::CacheBuilder::policy).
+    /// The new policies apply to entries stored and writes begun from now on. If a pattern has a
+    /// policy both before and after the call, its grace period, time-to-live growth and
+    /// refresh-ahead also apply to existing entries. See
+    /// [`CacheBuilder::policy`](crate::CacheBuilder::policy).
     ///
     /// # Errors
     ///
@@ -27,6 +29,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
     pub(crate) fn set_policies(&self, policies: PolicyList) -> Result<(), PolicyError> {
+        check_tiers(&policies, self.pushes.is_some())?;
+        self.activate_tiers(&policies);
         let set = |index, times: &Times| self.store.set_times(index, times);
         self.rules.set(policies, self.store.is_bounded(), set)
     }

@@ -51,6 +51,7 @@ impl<V> Deref for Versioned<V> {
 /// A type-erased codec for versioned values.
 pub(super) trait PushCodec<V>: Send + Sync {
     fn name(&self) -> &str;
+    fn version(&self, value: &V) -> u64;
     /// Returns the version and the encoded value.
     fn encode(&self, value: &V) -> Option<(u64, Vec<u8>)>;
     fn decode(&self, version: u64, bytes: &[u8]) -> Option<V>;
@@ -59,6 +60,10 @@ pub(super) trait PushCodec<V>: Send + Sync {
 impl<V, C: Codec<V>> PushCodec<Versioned<V>> for C {
     fn name(&self) -> &str {
         Codec::name(self)
+    }
+
+    fn version(&self, value: &Versioned<V>) -> u64 {
+        value.version
     }
 
     fn encode(&self, value: &Versioned<V>) -> Option<(u64, Vec<u8>)> {
@@ -84,11 +89,22 @@ impl<V> PushState<V> {
         Self { codec: Box::new(codec), name, backlog_bytes: AtomicUsize::new(0) }
     }
 
+    pub(super) fn version(&self, value: &V) -> u64 {
+        self.codec.version(value)
+    }
+
     /// Encodes the payload of a push record. Runs application code.
     ///
-    /// Returns `None` if the codec fails or the payload is too long.
-    pub(super) fn encode_record(&self, key: &[u8], value: &V) -> Option<Vec<u8>> {
-        let (version, value) = self.codec.encode(value)?;
+    /// Returns `None` if the codec fails, `accepts` rejects the size of the encoded value, or the
+    /// payload is too long.
+    pub(super) fn encode_record(
+        &self,
+        key: &[u8],
+        value: &V,
+        accepts: impl FnOnce(usize) -> bool,
+    ) -> Option<Vec<u8>> {
+        let (version, value) =
+            self.codec.encode(value).filter(|(_, value)| accepts(value.len()))?;
         PushRecord { key, version, codec: &self.name, value: &value }.text()
     }
 

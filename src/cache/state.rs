@@ -1,14 +1,24 @@
 //! MOESI-style coherence states, derived from a key's entry and in-flight loads.
 //!
-//! The states are for diagnostics only. The coherence protocol does not use them.
+//! The states are for diagnostics and write guards. The coherence protocol does not use them.
 
-use super::handle::Cache;
-use crate::types::check_key;
-
-/// The state of a key in one cache, for diagnostics. Returned by [`Cache::state`].
+/// The state of a key in one cache, for diagnostics. Returned by
+/// [`Cache::state`](crate::Cache::state).
 ///
 /// The states are modelled on the MOESI protocol. *Modified* and *Owned* never occur, because a
-/// write changes the source first, so no cache has the only copy. Any peer may write in any state.
+/// write changes the source first, so no cache has the only copy.
+///
+/// | State | `can_read` | `is_shared` | `is_exclusive` | `is_stale` | `awaits_load` |
+/// | --- | --- | --- | --- | --- | --- |
+/// | `Invalid` | | | | | |
+/// | `Pending` | | | | | yes |
+/// | `Shared` | yes | yes | | | |
+/// | `Exclusive` | yes | | yes | | |
+/// | `Degraded` | | | | yes | |
+/// | `Syncing` | | | | yes | yes |
+///
+/// There is no `can_write`, because any peer may write in any state. To forbid writes in some
+/// states, use a [write guard](crate::CacheBuilder::write_guard).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CoherenceState {
@@ -27,10 +37,46 @@ pub enum CoherenceState {
 }
 
 impl CoherenceState {
-    /// Returns `true` if [`Cache::get`] returns a value in this state.
+    /// Derives the state of a key. `is_stale` is `None` if no usable value is cached.
+    pub(super) const fn new(is_stale: Option<bool>, is_loading: bool, is_local: bool) -> Self {
+        match is_stale {
+            None if is_loading => Self::Pending,
+            None => Self::Invalid,
+            Some(false) if is_local => Self::Exclusive,
+            Some(false) => Self::Shared,
+            Some(true) if is_loading => Self::Syncing,
+            Some(true) => Self::Degraded,
+        }
+    }
+
+    /// Returns `true` if [`Cache::get`](crate::Cache::get) returns a value in this state.
     #[must_use]
     pub const fn can_read(self) -> bool {
         matches!(self, Self::Shared | Self::Exclusive)
+    }
+
+    /// Returns `true` if a fresh value is cached and its changes are published to other peers.
+    #[must_use]
+    pub const fn is_shared(self) -> bool {
+        matches!(self, Self::Shared)
+    }
+
+    /// Returns `true` if a fresh value is cached and its changes stay in this process.
+    #[must_use]
+    pub const fn is_exclusive(self) -> bool {
+        matches!(self, Self::Exclusive)
+    }
+
+    /// Returns `true` if a value is cached that only reads which accept stale values return.
+    #[must_use]
+    pub const fn is_stale(self) -> bool {
+        matches!(self, Self::Degraded | Self::Syncing)
+    }
+
+    /// Returns `true` if no fresh value is cached and a load is in flight.
+    #[must_use]
+    pub const fn awaits_load(self) -> bool {
+        matches!(self, Self::Pending | Self::Syncing)
     }
 
     /// Returns `true` if a single event can move a key from this state to `next`.
@@ -48,30 +94,5 @@ impl CoherenceState {
             Syncing => &[Invalid, Pending, Degraded, Shared, Exclusive],
         };
         self == next || successors.contains(&next)
-    }
-}
-
-impl<V: Clone + Send + Sync + 'static> Cache<V> {
-    /// Returns the current [`CoherenceState`] of `key` in this cache.
-    ///
-    /// This counts as neither a hit nor a miss. Use [`with`](Self::with) to read an entry's age,
-    /// version and remaining time to live.
-    #[must_use]
-    pub fn state(&self, key: impl AsRef<[u8]>) -> CoherenceState {
-        let (shared, key) = (&self.shared, key.as_ref());
-        if check_key(key).is_err() {
-            return CoherenceState::Invalid;
-        }
-        let hash = shared.hash(key);
-        let is_loading = shared.flights.has_any(&shared.store, hash, key);
-        let is_local = shared.namespace.is_local || shared.is_local_key(key);
-        match shared.store.peek_stale(hash, key, |_, is_stale| is_stale) {
-            None if is_loading => CoherenceState::Pending,
-            None => CoherenceState::Invalid,
-            Some(false) if is_local => CoherenceState::Exclusive,
-            Some(false) => CoherenceState::Shared,
-            Some(true) if is_loading => CoherenceState::Syncing,
-            Some(true) => CoherenceState::Degraded,
-        }
     }
 }

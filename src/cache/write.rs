@@ -11,19 +11,23 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use thiserror::Error;
+use tokio::sync::oneshot;
 use weft_cache::{EntryMeta, NotStored, Store, TAGS_MAX};
 use weft_proto::limits::TAG_BYTES_MAX;
-use weft_proto::wire::note::Note;
+use weft_proto::wire::note::{Note, Priority};
 use weft_proto::wire::record::RecordKind;
 
+use super::confirm::{Confirmation, Unconfirmed};
 use super::handle::Cache;
 use super::reservation::FencedKey;
+use super::tiering::Admitted;
 use crate::publish::{Call, CapacityWait, EntryOptions, Outgoing, Portion, Publishing, WriteSlot};
 use crate::registry::OwnedChangeGuard;
-use crate::trace;
-use crate::types::{PublishError, check_key, check_reason};
+use crate::trace::{self, Span};
+use crate::types::{PublishError, Tier, check_key, check_reason};
 
 /// A request to begin a write, returned by [`Cache::begin_write`].
 ///
@@ -39,17 +43,21 @@ use crate::types::{PublishError, check_key, check_reason};
 /// # Errors
 ///
 /// All three can fail with [`PublishError::KeyTooLong`], [`PublishError::ReasonTooLong`],
-/// [`PublishError::TooManyWrites`] or [`PublishError::Closed`]. No write has begun in that case.
+/// [`PublishError::TooManyWrites`], [`PublishError::TierDisabled`], [`PublishError::Refused`] or
+/// [`PublishError::Closed`]. No write has begun in that case.
 #[must_use = "the write does not begin until you `.await` this or call `try_now` or `blocking`"]
 pub struct BeginWrite<'a, V: Clone + Send + Sync + 'static, K> {
     cache: &'a Cache<V>,
     key: K,
     annotation: Option<Arc<Note>>,
+    timeout: Option<Duration>,
+    /// Kept between attempts, so that the guard and the strategy run once.
+    admitted: Option<Box<Admitted>>,
 }
 
 impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> {
     pub(super) fn new(cache: &'a Cache<V>, key: K) -> Self {
-        Self { cache, key, annotation: trace::note() }
+        Self { cache, key, annotation: trace::note(), timeout: None, admitted: None }
     }
 
     /// Attaches a reason of at most 128 bytes, which watchers on all peers can read.
@@ -60,6 +68,15 @@ impl<'a, V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> BeginWrite<'a, V, K> 
             let annotation = Arc::make_mut(self.annotation.get_or_insert_default());
             annotation.reason = Some(reason.as_ref().into());
         }
+        self
+    }
+
+    /// Limits how long the call waits for capacity in the publish queue. Unlimited by default.
+    ///
+    /// On expiry it fails with [`PublishError::Backpressure`], and no write has begun. See
+    /// [`Invalidate::timeout`](crate::Invalidate::timeout).
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
         self
     }
 
@@ -98,14 +115,23 @@ impl<V: Clone + Send + Sync + 'static, K: AsRef<[u8]>> Call for BeginWrite<'_, V
         if !shared.store.is_here() {
             return Err(PublishError::Closed);
         }
+        if shared.tiering.is_active() && self.admitted.is_none() {
+            self.admitted = Some(shared.admit(key, shared.pushes.is_some())?);
+        }
         let slot = if shared.is_local_key(key) { None } else { shared.publisher.try_begin(1)? };
-        let annotation = self.annotation.clone();
+        let (mut annotation, admitted) = (self.annotation.take(), self.admitted.take());
+        let spans = WriteSpans::start(&mut annotation, self.cache.namespace(), admitted.as_deref());
         let fenced = FencedKey::new(handles.for_operation(), key, Store::prefetch_write);
-        Ok(Write { fenced, slot, is_open: true, cascade: false, annotation })
+        Ok(Write { fenced, slot, is_open: true, cascade: false, annotation, admitted, spans })
     }
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.cache.shared.publisher.wait_for_capacity()
+    }
+
+    fn start_timer(&self) -> Option<oneshot::Receiver<()>> {
+        let registry = self.cache.registry();
+        Some(registry.mailbox().timer(&registry.time(), self.timeout?))
     }
 }
 
@@ -131,7 +157,7 @@ impl<V: Clone + Send + Sync + 'static, K> fmt::Debug for BeginWrite<'_, V, K> {
 /// or a cancelled future. Call [`cancel`](Self::cancel) if it certainly did not.
 ///
 /// None of these waits or returns an error, because the write already has its slot in the publish
-/// queue.
+/// queue. To wait as the key's [`Tier`] requires, end the write with [`commit`](Self::commit).
 #[must_use = "dropping a write invalidates its key; call `insert` or `cancel`"]
 pub struct Write<V: Clone + Send + Sync + 'static> {
     fenced: FencedKey<V>,
@@ -143,6 +169,52 @@ pub struct Write<V: Clone + Send + Sync + 'static> {
     /// Whether the entries that depend on the key are invalidated too.
     cascade: bool,
     annotation: Option<Arc<Note>>,
+    /// `None` if the cache has no tiers, strategy or guard.
+    admitted: Option<Box<Admitted>>,
+    spans: WriteSpans,
+}
+
+/// The spans of a write. They end when it is dropped, so an exporter cannot delay its record.
+pub(super) struct WriteSpans {
+    pub(super) publish: Span,
+    write: Span,
+}
+
+impl WriteSpans {
+    #[inline]
+    pub(super) fn start(
+        annotation: &mut Option<Arc<Note>>,
+        namespace: &str,
+        admitted: Option<&Admitted>,
+    ) -> Self {
+        let write = Span::write(annotation, namespace);
+        if let Some(Admitted { plan, .. }) = admitted {
+            write.set("weft.tier", &plan.tier);
+            write.set("weft.tier_reason", &plan.reason);
+        }
+        Self { publish: Span::NONE, write }
+    }
+
+    /// Returns the span that must last until the write is confirmed.
+    pub(super) fn write(&self) -> Span {
+        self.write.clone()
+    }
+}
+
+/// Waits for the `confirmation` of a write that has ended, if it needs one.
+pub(super) async fn confirmed(
+    written: Written,
+    confirmation: Option<Confirmation>,
+    span: Span,
+) -> Result<Written, Unconfirmed> {
+    let result = match confirmation {
+        None => Ok(()),
+        Some(_) if written == Written::Unpublished => {
+            Err(Unconfirmed::because(PublishError::Closed))
+        }
+        Some(confirmation) => confirmation.await,
+    };
+    result.map(|()| written).inspect_err(|error| span.fail(error))
 }
 
 /// The outcome of a [`Write`] or a [`GroupWrite`](crate::GroupWrite).
@@ -224,18 +296,27 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
             let _value = shared.store.hold(value);
             shared.store.remove(*hash);
             let is_stopped = shared.is_stopped();
-            let published = self.publish(None) && !is_stopped;
+            let published = self.publish(None, None) && !is_stopped;
             drop(change_guard);
             drop(self);
             return if published { Written::Clogged } else { Written::Unpublished };
         }
         let has_capacity = self.slot.as_ref().is_some_and(WriteSlot::accepts_text);
-        let can_push = has_capacity && !self.cascade && options.are_default();
+        let admitted = self.admitted.as_deref();
+        // A lazy write is still encoded if its size decides the tier of the next one.
+        let encodes =
+            admitted.is_none_or(|write| write.plan.tier != Tier::Lazy || write.is_counted);
+        let can_push = has_capacity && encodes && !self.cascade && options.are_default();
+        let mut value_bytes = None;
         let (push, value) = match shared.pushes.as_ref().filter(|_| can_push) {
             Some(pushes) => {
                 // Wrap the value so that it is dropped safely if the codec panics.
                 let value = shared.store.hold(value);
-                (pushes.encode_record(key, value.value()), value.into_value())
+                let accepts = |bytes| {
+                    value_bytes = Some(bytes);
+                    admitted.is_none_or(|write| write.plan.pushes(bytes))
+                };
+                (pushes.encode_record(key, value.value(), accepts), value.into_value())
             }
             None => (None, value),
         };
@@ -243,7 +324,29 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         let lease = |name: &[u8]| shared.store.lease_tag(name, *ticket);
         let written = Written::from(options.with_meta(&shared.publisher, lease, store));
         let push = push.filter(|_| written == Written::Stored);
-        if self.publish(push) { written } else { Written::Unpublished }
+        if self.publish(push, value_bytes) { written } else { Written::Unpublished }
+    }
+
+    /// Like [`insert_with_options`](Self::insert_with_options), but returns a future that waits for
+    /// other peers if the write's tier is [`Tier::Immediate`].
+    ///
+    /// The write ends before this method returns. Dropping the future abandons only the wait.
+    ///
+    /// # Errors
+    ///
+    /// The future fails with [`Unconfirmed`] if an immediate write is not confirmed in time.
+    pub fn commit(
+        self,
+        value: V,
+        options: &EntryOptions,
+    ) -> impl Future<Output = Result<Written, Unconfirmed>> + Send + use<V> {
+        let FencedKey { shared, key, .. } = &self.fenced;
+        let admitted = self.admitted.as_ref().filter(|_| self.slot.is_some());
+        let keys = [&key[..]];
+        let keys = (!self.cascade).then_some(&keys[..]);
+        let confirmation = admitted.and_then(|write| shared.confirmation(&write.plan, keys));
+        let span = self.spans.write();
+        confirmed(self.insert_with_options(value, options), confirmation, span)
     }
 
     /// Also invalidates the entries that depend on this key, on all peers, when the write ends.
@@ -271,15 +374,20 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     }
 
     /// Publishes the change, which must already have been applied locally. `push` is the payload
-    /// that carries the new value, if any.
+    /// that carries the new value, if any, and `value_bytes` the size of that value if it is known.
     ///
     /// If publishing fails, removes the key and returns `false`, because the cache would not
     /// receive later invalidations either.
-    fn publish(&mut self, push: Option<Vec<u8>>) -> bool {
+    fn publish(&mut self, push: Option<Vec<u8>>, value_bytes: Option<usize>) -> bool {
         self.is_open = false;
         let FencedKey { shared, key, hash, .. } = &self.fenced;
         if self.cascade {
             shared.store.remove_tag(shared.publisher.dependents(*hash));
+        }
+        let mut priority = Priority::Normal;
+        if let Some(admitted) = &self.admitted {
+            shared.count_write(admitted, *hash, value_bytes);
+            priority = admitted.plan.priority;
         }
         let Some(slot) = self.slot.take() else { return true };
         let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
@@ -287,13 +395,18 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
             Some(payload) => shared.namespace.push_record(*hash, payload),
             None => Outgoing { kind, ..shared.namespace.record(*hash, key) },
         };
-        let scopes = &shared.registry().scopes;
-        let annotation = scopes.for_one(
-            shared.namespace.name.as_str(),
-            (!self.cascade).then_some(&key[..]),
-            self.annotation.take(),
-        );
-        let record = Outgoing { note: annotation, ..record };
+        let namespace = shared.namespace.name.as_str();
+        self.spans.publish = trace::publishing(&mut self.annotation, namespace, record.kind);
+        let scope_key = (!self.cascade).then_some(&key[..]);
+        let note = shared.registry().scopes.for_one(namespace, scope_key, self.annotation.take());
+        let mut record = Outgoing { note, ..record };
+        if priority == Priority::High
+            && let Ok(Some(mut slots)) = shared.publisher.try_reserve(1, priority)
+        {
+            Arc::make_mut(record.note.get_or_insert_default()).priority = priority;
+            slots.push(record);
+            return true;
+        }
         let published = slot.push(record);
         if !published {
             shared.store.remove(*hash);
@@ -307,7 +420,7 @@ impl<V: Clone + Send + Sync + 'static> Drop for Write<V> {
         if self.is_open {
             let _change_guard = OwnedChangeGuard::begin(&self.fenced.shared);
             self.fenced.shared.store.remove(self.fenced.hash);
-            self.publish(None);
+            self.publish(None, None);
         }
     }
 }
@@ -331,6 +444,9 @@ pub enum WriteError<E> {
     /// Updating the source failed. The key was invalidated, in case the source changed anyway.
     #[error("failed to write to the source; the key was invalidated")]
     Source(#[source] E),
+    /// The source and the cache were updated, but an immediate write was not confirmed in time.
+    #[error(transparent)]
+    Unconfirmed(Unconfirmed),
 }
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
@@ -378,9 +494,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
 
     /// Updates the source by calling `change`, then caches and returns the new value.
     ///
-    /// This is shorthand for [`begin_write`](Self::begin_write), `change` and [`Write::insert`].
-    /// If `change` panics or this future is dropped while it runs, the key is invalidated on all
-    /// peers.
+    /// This is shorthand for [`begin_write`](Self::begin_write), `change` and [`Write::commit`],
+    /// so it waits for other peers if the key's tier is [`Tier::Immediate`]. If `change` panics or
+    /// this future is dropped while it runs, the key is invalidated on all peers.
     ///
     /// # Examples
     ///
@@ -398,6 +514,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// - [`WriteError::Publish`] if the write could not begin. `change` was not called.
     /// - [`WriteError::Source`] if `change` failed. The key was invalidated on all peers.
+    /// - [`WriteError::Unconfirmed`] if the write succeeded but other peers did not confirm it.
     pub async fn write_through<K, F, L, E>(&self, key: K, change: F) -> Result<V, WriteError<E>>
     where
         K: AsRef<[u8]>,
@@ -408,7 +525,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let value = change().await.map_err(WriteError::Source)?;
         // Wrap the value so that, if `clone` panics, the write ends before the value is dropped.
         let value = self.shared.store.hold(value);
-        write.insert(value.value().clone());
+        let committed = write.commit(value.value().clone(), &EntryOptions::new());
+        committed.await.map_err(WriteError::Unconfirmed)?;
         Ok(value.into_value())
     }
 }

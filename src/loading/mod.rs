@@ -47,6 +47,7 @@ use self::failures::{Failures, RetryState};
 use self::loader::{AnyLoader, BoxFuture, LoadResult, LoaderError};
 use self::waiting::{SoftTimeout, Waiter};
 use crate::cache::{Answer, Cache, FillMode, Load, Loaded, Shared, Stale, load_request};
+use crate::trace::LoadTrace;
 use crate::types::{KeyTooLong, check_key};
 
 /// An upper bound on timeouts: effectively infinite, but within the range of tokio's timers.
@@ -176,7 +177,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
     /// Same as [`fetch`](Self::fetch).
     pub async fn fetch_marked(&self, key: impl AsRef<[u8]>) -> Result<Loaded<V>, FetchError> {
         let key = key.as_ref();
-        check_key(key)?;
+        self.cache.shared.begin_read(key)?;
         let hash = self.cache.shared.hash(key);
         if !self.cache.shared.store.is_here() {
             return self.fetch_in_fork(hash, key).await;
@@ -204,7 +205,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
             self.loading.loader.batch_size() > 1 && self.loading.settings.remote.is_none();
         for key in keys.iter().map(AsRef::as_ref) {
             let hash = self.cache.shared.hash(key);
-            if !self.cache.shared.store.is_here() || check_key(key).is_err() {
+            if !self.cache.shared.store.is_here() || self.cache.shared.begin_read(key).is_err() {
                 results.push(self.fetch(key).await);
                 continue;
             }
@@ -531,6 +532,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         let key_override =
             self.cache.shared.rules.find(key).and_then(|(_, policy)| policy.retry_after);
         let retry_after = key_override.unwrap_or(loading.settings.retry_after);
+        let trace = LoadTrace::current(self.cache.namespace());
         move || {
             Box::pin(async move {
                 let mut outcome = OutcomeGuard {
@@ -540,7 +542,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
                     retry_after,
                     failed: true,
                 };
-                let Answer { value, mut mode } = load.await?;
+                let Answer { value, mut mode } = trace.run(|| load).await?;
                 outcome.failed = false;
                 if let Some(NegativeCaching { is_none, ttl }) = &loading.settings.negative
                     && is_none(&value)

@@ -31,6 +31,8 @@ use crate::types::{Behind, ConsistencyToken, PublishError};
 const REQUESTS_MAX: usize = 4_096;
 /// The maximum number of acknowledgement waits. Further calls are rejected before they publish.
 pub(crate) const ACKS_MAX: usize = 4_096;
+/// Longer timers are clamped to this, like the other timeouts of a call.
+const TIMER_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// A request to the event loop.
 pub(crate) enum Request {
@@ -263,13 +265,21 @@ impl Mailbox {
     /// Sleeps for `duration` on the event loop's clock, which needs no async runtime. Never
     /// completes if the mailbox rejects the request.
     pub(super) async fn sleep(&self, clock: &TimeSource, duration: Duration) {
-        let deadline = Duration::from_nanos(clock.now().as_nanos()) + duration;
-        let deadline = BootTime::from_nanos(u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX));
         let (timer, elapsed) = oneshot::channel();
-        if !self.send(Request::Sleep(deadline, timer)) {
+        if !self.send(Request::Sleep(deadline_after(clock, duration), timer)) {
             return std::future::pending().await;
         }
         let _ = woken(elapsed).await;
+    }
+
+    /// Returns a channel that closes after `duration`, at most [`TIMER_MAX`], on the event loop's
+    /// clock. It closes at once if the mailbox rejects the request, so it never outlasts a timeout.
+    pub(crate) fn timer(&self, clock: &TimeSource, duration: Duration) -> oneshot::Receiver<()> {
+        let (timer, elapsed) = oneshot::channel();
+        if !duration.is_zero() {
+            self.send(Request::Sleep(deadline_after(clock, duration.min(TIMER_MAX)), timer));
+        }
+        elapsed
     }
 
     /// Waits until this peer has reached `token`. Fails with [`Behind`] at `deadline`, which is
@@ -290,6 +300,11 @@ impl Mailbox {
         }
         woken(is_reached).await.map_err(|_| Behind)
     }
+}
+
+fn deadline_after(clock: &TimeSource, duration: Duration) -> BootTime {
+    let deadline = Duration::from_nanos(clock.now().as_nanos()) + duration;
+    BootTime::from_nanos(u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX))
 }
 
 impl fmt::Debug for Mailbox {

@@ -24,7 +24,7 @@ use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
 use crate::run::seeds::InvalidSeed;
 use crate::run::{Multicast, Running, Settings, StartError, random_bytes};
-use crate::types::{Scope, Scopes};
+use crate::types::{MeshTiers, Scope, Scopes, Tier};
 use crate::view::HorizonPolicy;
 
 /// The default UDP port for mesh traffic.
@@ -42,8 +42,8 @@ pub const SOCKET_BUFFER_DEFAULT: usize = 4 * 1024 * 1024;
 ///
 /// Created by [`Mesh::builder`] or [`Mesh::standalone`]. Every setting has a default, and settings
 /// are validated by [`start`](MeshBuilder::start). A standalone mesh uses only the name, region,
-/// zone, scopes, voter settings and [`clock`](MeshBuilder::clock). It names any other setting in a
-/// warning, which is logged and shown in [`Mesh::status`].
+/// zone, scopes, tiers, voter settings and [`clock`](MeshBuilder::clock). It names any other
+/// setting in a warning, which is logged and shown in [`Mesh::status`].
 ///
 /// # Examples
 ///
@@ -72,6 +72,7 @@ pub struct MeshBuilder {
     region: String,
     separate_regions: bool,
     scopes: Vec<Scope>,
+    tiers: MeshTiers,
     zone: String,
     insecure: bool,
     keys: Vec<Key>,
@@ -117,6 +118,7 @@ impl MeshBuilder {
             region: String::new(),
             separate_regions: false,
             scopes: Vec::new(),
+            tiers: MeshTiers::default(),
             zone: String::new(),
             insecure: false,
             keys: Vec::new(),
@@ -238,6 +240,37 @@ impl MeshBuilder {
     #[must_use]
     pub fn scope(mut self, scope: Scope) -> Self {
         self.scopes.push(scope);
+        self
+    }
+
+    /// Sets the [`Tier`] of keys whose policy and cache set none.
+    ///
+    /// By default it is [`Tier::Async`] in caches with a [push](crate::CacheBuilder::push) codec
+    /// and [`Tier::Lazy`] in the others, which also treat `Async` and `Auto` as `Lazy`.
+    #[must_use]
+    pub const fn default_tier(mut self, tier: Tier) -> Self {
+        self.tiers.default = Some(tier);
+        self
+    }
+
+    /// Sets whether this peer's cache writes may use [`Tier::Immediate`]. Defaults to `true`.
+    ///
+    /// If not, such a write fails with [`TierDisabled`](crate::PublishError::TierDisabled) before
+    /// it begins. Explicit waits, such as [`acked`](crate::Invalidate::acked), are not affected.
+    #[must_use]
+    pub const fn allow_sync(mut self, is_allowed: bool) -> Self {
+        self.tiers.allows_sync = is_allowed;
+        self
+    }
+
+    /// Sets whether this peer's cache writes may use [`Tier::Async`]. Defaults to `true`.
+    ///
+    /// If not, such a write fails with [`TierDisabled`](crate::PublishError::TierDisabled) before
+    /// it begins, and [`Tier::Auto`] always chooses [`Tier::Lazy`]. Invalidations and
+    /// [replicated](crate::Replicated) values are not affected.
+    #[must_use]
+    pub const fn allow_async(mut self, is_allowed: bool) -> Self {
+        self.tiers.allows_async = is_allowed;
         self
     }
 
@@ -514,6 +547,7 @@ impl MeshBuilder {
             Registry::new(Horizon::unproven())
         };
         registry.scopes = Scopes::new(self.scopes.clone());
+        registry.tiers = self.tiers;
         let registry = Arc::new(registry);
         let replicas = ReplicaTable::new(Arc::clone(&registry));
         if self.standalone {

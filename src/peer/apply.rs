@@ -61,10 +61,10 @@ impl Peer {
                     if let Some(reason) = note.as_ref().and_then(|note| note.reason.clone()) {
                         let (origin, first, kind) = (arrival.origin, arrival.first.0, kind.label());
                         let namespace = namespace.to_owned();
-                        log::debug!(%origin, first, namespace, kind, %reason, "invalidated");
+                        log::debug!(%origin, first, namespace, kind, reason = &*reason, "invalidated");
                     }
-                    if let Some(trace) = note.as_ref().and_then(|note| note.trace) {
-                        trace::applied(trace, arrival.origin, namespace, kind);
+                    if let Some(note) = note {
+                        trace::applied(note, arrival.origin, namespace, kind);
                     }
                     let has_targets = targets.is_some();
                     let (soft, group) =

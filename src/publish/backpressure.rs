@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use pollster::block_on;
+use tokio::sync::oneshot;
 use weft_cache::sync::contained;
 
 use super::queue::CapacityWait;
@@ -33,19 +34,21 @@ pub trait Call: Sized {
     /// Returns a future that completes when capacity may be free, or `None` without a queue.
     fn wait_for_capacity(&self) -> Option<CapacityWait>;
 
+    /// Starts the call's timeout, if it has one. The channel closes when the timeout expires.
+    fn start_timer(&self) -> Option<oneshot::Receiver<()>> {
+        None
+    }
+
+    /// Abandons the call after its timeout, and returns the error that says how much was done.
+    fn time_out(&mut self) -> PublishError {
+        PublishError::Backpressure
+    }
+
     /// Performs the call, blocking the thread while the queue is full.
     fn block(mut self) -> Result<Self::Done, PublishError> {
-        let mut notified = None;
-        loop {
-            match self.attempt(Portion::Some) {
-                Err(PublishError::Backpressure) => {}
-                done => return done,
-            }
-            match notified.take() {
-                Some(notified) => block_on(notified),
-                // Retry once after subscribing, in case capacity was freed in between.
-                None => notified = self.wait_for_capacity(),
-            }
+        match self.attempt(Portion::Some) {
+            Err(PublishError::Backpressure) => block_on(Publishing::new(self)),
+            done => done,
         }
     }
 }
@@ -58,11 +61,13 @@ pub trait Call: Sized {
 pub struct Publishing<C> {
     call: C,
     notified: Option<CapacityWait>,
+    /// Started when the call first has to wait.
+    timer: Option<oneshot::Receiver<()>>,
 }
 
 impl<C> Publishing<C> {
     pub(crate) const fn new(call: C) -> Self {
-        Self { call, notified: None }
+        Self { call, notified: None, timer: None }
     }
 }
 
@@ -73,7 +78,7 @@ impl<C: Call> Future for Publishing<C> {
     type Output = Result<C::Done, PublishError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let Self { call, notified } = &mut *self;
+        let Self { call, notified, timer } = &mut *self;
         loop {
             match call.attempt(Portion::Some) {
                 Err(PublishError::Backpressure) => {}
@@ -82,8 +87,16 @@ impl<C: Call> Future for Publishing<C> {
             match notified {
                 Some(future) => {
                     let waker = contained(cx.waker()); // the event loop will call this waker
-                    ready!(Pin::new(future).poll(&mut Context::from_waker(&waker)));
-                    *notified = None;
+                    let cx = &mut Context::from_waker(&waker);
+                    if Pin::new(future).poll(cx).is_ready() {
+                        *notified = None;
+                        continue;
+                    }
+                    if timer.is_none() {
+                        *timer = call.start_timer();
+                    }
+                    let Some(timer) = timer else { return Poll::Pending };
+                    return Pin::new(timer).poll(cx).map(|_| Err(call.time_out()));
                 }
                 // Retry once after subscribing, in case capacity was freed in between.
                 None => *notified = call.wait_for_capacity(),

@@ -35,6 +35,7 @@ mod frame;
 mod freshness;
 mod gaps;
 mod gateway;
+mod immediate;
 mod import;
 mod key;
 mod operation;

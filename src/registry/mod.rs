@@ -43,7 +43,7 @@ pub(crate) use self::namespace::NamespaceRef;
 pub(crate) use self::resumption::{Resumption, State};
 use crate::mailbox::Mailbox;
 use crate::rpc::Handlers;
-use crate::types::{CacheError, Figure, NAMESPACES_MAX, NamespaceError, Scopes};
+use crate::types::{CacheError, Figure, MeshTiers, NAMESPACES_MAX, NamespaceError, Scopes};
 use crate::view::RegionTraffic;
 
 /// A housekeeping delay beyond this suggests that the thread has exited.
@@ -78,6 +78,7 @@ pub(crate) struct Registry {
     rpc: Arc<Handlers>,
     /// The rules that select the regions to which changes are forwarded.
     pub(crate) scopes: Scopes,
+    pub(crate) tiers: MeshTiers,
     /// Whether the member list may be incomplete.
     pub(crate) discovered: ArcSwap<Discovered>,
     /// The current warnings of this peer's gateway, if it runs one.
@@ -105,6 +106,7 @@ impl Registry {
             rpc: Arc::new(Handlers::new(Arc::clone(&mailbox))),
             mailbox,
             scopes: Scopes::default(),
+            tiers: MeshTiers::default(),
             discovered: ArcSwap::default(),
             gateway_warnings: ArcSwap::default(),
             region_traffic: Mutex::default(),

@@ -13,6 +13,7 @@ use weft_proto::limits::{KEY_BYTES_MAX, REASON_BYTES_MAX, TAG_BYTES_MAX};
 use weft_proto::wire::note::Note;
 
 use super::policy::PolicyError;
+use super::tier::Tier;
 
 /// The maximum number of caches that one mesh can have at a time in a process.
 ///
@@ -233,6 +234,23 @@ pub enum PublishError {
     /// The namespace cannot be used.
     #[error(transparent)]
     Namespace(#[from] NamespaceError),
+    /// The write's tier is disabled by [`allow_sync`](crate::MeshBuilder::allow_sync) or
+    /// [`allow_async`](crate::MeshBuilder::allow_async).
+    #[error(
+        "cannot write: this mesh disables the {tier} tier; give the key another tier, or enable \
+         `MeshBuilder::{}`",
+        if *tier == Tier::Immediate { "allow_sync" } else { "allow_async" }
+    )]
+    TierDisabled {
+        /// The tier that the write would have used.
+        tier: Tier,
+    },
+    /// The cache's [write guard](crate::CacheBuilder::write_guard) refused the write or panicked.
+    #[error("the write guard refused the write: {reason}")]
+    Refused {
+        /// The reason that the guard returned.
+        reason: String,
+    },
 }
 
 impl From<KeyTooLong> for PublishError {
@@ -446,4 +464,11 @@ pub enum CacheError {
         /// The requested value type.
         wanted: &'static str,
     },
+    /// The cache's [tier](crate::CacheBuilder::tier) is [`Tier::Async`] or [`Tier::Auto`], but it
+    /// cannot send values.
+    #[error("the async and auto tiers need `CacheBuilder::push`; add a codec or use another tier")]
+    NeedsPush,
+    /// The [timeout of immediate writes](crate::CacheBuilder::immediate_timeout) is zero.
+    #[error("immediate_timeout must be greater than zero")]
+    ZeroTimeout,
 }

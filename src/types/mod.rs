@@ -4,6 +4,7 @@ mod codec;
 mod error;
 mod policy;
 mod scope;
+mod tier;
 mod token;
 
 use weft_proto::id::KeyHash;
@@ -21,6 +22,8 @@ pub use self::policy::{Policy, PolicyError};
 pub(crate) use self::policy::{PolicyList, Rules};
 pub(crate) use self::scope::Scopes;
 pub use self::scope::{InvalidScope, Scope};
+pub(crate) use self::tier::MeshTiers;
+pub use self::tier::Tier;
 pub(crate) use self::token::TOKEN_POSITIONS_MAX;
 pub use self::token::{Behind, ConsistencyToken, InvalidToken};
 

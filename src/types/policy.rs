@@ -13,6 +13,8 @@ use thiserror::Error;
 use weft_cache::sync::Home;
 use weft_cache::{InvalidPattern, KeyPolicy, Pattern, Times};
 
+use super::tier::Tier;
+
 /// The maximum number of policies per cache.
 pub(super) const POLICIES_MAX: usize = 255;
 
@@ -34,6 +36,7 @@ pub struct Policy {
     pub(crate) soft_timeout: Option<Duration>,
     pub(crate) retry_after: Option<Duration>,
     pub(crate) is_local: bool,
+    pub(crate) tier: Option<Tier>,
 }
 
 impl Policy {
@@ -49,6 +52,7 @@ impl Policy {
             soft_timeout: None,
             retry_after: None,
             is_local: false,
+            tier: None,
         }
     }
 
@@ -114,6 +118,12 @@ impl Policy {
         self
     }
 
+    /// Overrides [`CacheBuilder::tier`](crate::CacheBuilder::tier).
+    pub const fn tier(mut self, tier: Tier) -> Self {
+        self.tier = Some(tier);
+        self
+    }
+
     fn check(&self, pattern: &[u8]) -> Result<(), PolicyError> {
         let is_fraction = |value: Option<f32>| value.is_none_or(|part| (0.0..=1.0).contains(&part));
         let grows = self.growth.is_none_or(|(factor, _)| factor > 1.0 && factor.is_finite());
@@ -168,6 +178,12 @@ pub enum PolicyError {
     /// [`max_staleness`](crate::CacheBuilder::max_staleness) and so cannot serve stale values.
     #[error("invalid policy for {pattern:?}: grace cannot be combined with max_staleness")]
     StaleAndBounded {
+        /// The policy's pattern.
+        pattern: String,
+    },
+    /// A policy sets [`Tier::Async`] or [`Tier::Auto`], but the cache cannot send values.
+    #[error("invalid policy for {pattern:?}: the async and auto tiers need `CacheBuilder::push`")]
+    NeedsPush {
         /// The policy's pattern.
         pattern: String,
     },

@@ -26,6 +26,7 @@ pages! {
     Stores: "docs/guide/stores.md",
     Strong: "docs/guide/strong.md",
     Testing: "docs/guide/testing.md",
+    Tiers: "docs/guide/tiers.md",
     Watching: "docs/guide/watching.md",
     Deployment: "docs/operations/deployment.md",
     Security: "docs/operations/security.md",

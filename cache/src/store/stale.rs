@@ -132,6 +132,26 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.read_stale(self.find(hash, key, &guard), (hash, key), &guard, read)
     }
 
+    /// Like [`peek_stale`](Self::peek_stale), but neither extends the entry's expiry nor protects
+    /// it from eviction.
+    pub fn inspect_stale<R>(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        read: impl FnOnce(Entry<'_, V>, bool) -> R,
+    ) -> Option<R> {
+        let guard = pin();
+        let oldest = self.oldest_allowed();
+        let (_, _, node) = self.find_entry(hash, key, &guard)?;
+        let is_stale = self.is_dead(node);
+        let is_usable = if is_stale {
+            self.serves_stale() && self.settings.max_staleness.is_none() && self.is_servable(node)
+        } else {
+            self.is_fresh_enough(node, oldest)
+        };
+        is_usable.then(|| read(Entry::new(node, &self.clock), is_stale))
+    }
+
     fn read_stale<R>(
         &self,
         found: Option<NodeRef<'_, V>>,

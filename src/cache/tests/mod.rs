@@ -27,6 +27,7 @@ mod loads;
 mod policies;
 mod pushes;
 mod states;
+mod tiers;
 mod writes;
 
 /// Far longer than any test takes, so reaching it indicates a hang.

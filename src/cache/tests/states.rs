@@ -34,6 +34,8 @@ fn states(key: &'static str, events: &str) -> Vec<CoherenceState> {
         }
         let state = cache.state(key);
         assert_eq!(state.can_read(), cache.get(key).is_some());
+        assert_eq!(state.is_shared(), state.can_read() && key != "own");
+        assert_eq!(state.is_exclusive(), state.can_read() && key == "own");
         state
     };
     events.chars().map(after).collect()
@@ -43,6 +45,19 @@ fn states(key: &'static str, events: &str) -> Vec<CoherenceState> {
 fn key_passes_through_every_state() {
     assert_eq!(states("ann", "leslxi"), [Pending, Shared, Degraded, Syncing, Degraded, Invalid]);
     assert_eq!(states("own", "fi"), [Exclusive, Invalid]);
+}
+
+#[test]
+fn state_predicates_match_the_documented_table() {
+    let states_where = |predicate: fn(CoherenceState) -> bool| {
+        let all = [Invalid, Pending, Shared, Exclusive, Degraded, Syncing];
+        Vec::from_iter(all.into_iter().filter(|state| predicate(*state)))
+    };
+    assert_eq!(states_where(CoherenceState::can_read), [Shared, Exclusive]);
+    assert_eq!(states_where(CoherenceState::is_shared), [Shared]);
+    assert_eq!(states_where(CoherenceState::is_exclusive), [Exclusive]);
+    assert_eq!(states_where(CoherenceState::is_stale), [Degraded, Syncing]);
+    assert_eq!(states_where(CoherenceState::awaits_load), [Pending, Syncing]);
 }
 
 #[test]

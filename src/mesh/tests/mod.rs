@@ -1,7 +1,10 @@
 //! Tests of the `Mesh` handle and its builder, with real peers on loopback.
 
+mod describe;
 mod lifetime;
 mod reopening;
+#[cfg(feature = "regions")]
+mod tiers;
 
 use std::error::Error;
 use std::io;

@@ -35,7 +35,7 @@ impl Request<'_> {
             return result;
         }
         self.publishes_on_drop = false;
-        result.map_err(|error| self.incomplete().unwrap_or(error))
+        result.map_err(|error| self.fail(error))
     }
 
     #[cold]

@@ -9,7 +9,9 @@ mod request;
 use std::fmt;
 use std::marker::PhantomData;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::sync::oneshot;
 use weft_proto::id::{Label, PeerName};
 use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
@@ -205,6 +207,20 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
         self
     }
 
+    /// Limits how long the call waits for capacity in the publish queue. Unlimited by default.
+    ///
+    /// On expiry it fails with [`PublishError::Backpressure`] and has changed nothing, not even
+    /// locally. If some of several keys were already invalidated, the error is
+    /// [`PublishError::Incomplete`]. Either way the remaining keys stay cached, so repeat the call.
+    ///
+    /// The timeout works on any executor and with [`blocking`](Self::blocking). Values above one
+    /// hour are treated as one hour. The call fails early if the mesh's event loop already has
+    /// 4,096 unread requests. To limit the wait for other peers, see [`Acked::timeout`].
+    pub const fn timeout(mut self, timeout: Duration) -> Self {
+        self.request.options.timeout = Some(timeout);
+        self
+    }
+
     /// Makes the invalidation do nothing more if it is dropped unfinished.
     ///
     /// Use this to validate several invalidations with [`check`](Self::check) before publishing
@@ -281,7 +297,7 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
     /// the publish queue cannot take a record for every key.
     pub fn try_now(mut self) -> Result<(), PublishError> {
         self.request.publishes_on_drop = false;
-        self.request.attempt(Portion::Whole)
+        self.request.attempt(Portion::Whole).map_err(|error| self.request.fail(error))
     }
 
     /// Invalidates, blocking the thread while the publish queue is full.
@@ -341,6 +357,16 @@ impl<K: AsRef<[u8]>> Call for Invalidate<'_, K> {
 
     fn wait_for_capacity(&self) -> Option<CapacityWait> {
         self.request.target.publisher.wait_for_capacity()
+    }
+
+    fn start_timer(&self) -> Option<oneshot::Receiver<()>> {
+        let registry = self.request.target.registry;
+        Some(registry.mailbox().timer(&registry.time(), self.request.options.timeout?))
+    }
+
+    fn time_out(&mut self) -> PublishError {
+        self.request.publishes_on_drop = false;
+        self.request.fail(PublishError::Backpressure)
     }
 }
 

@@ -4,6 +4,7 @@
 //! reserved first, so a rejected call changes nothing and an applied change is always published.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use smallvec::SmallVec;
 use weft_cache::Pattern;
@@ -17,7 +18,7 @@ use weft_proto::wire::record::RecordKind;
 use crate::ops::refusal::Refusal;
 use crate::publish::{Outgoing, Portion, Publisher, Slots};
 use crate::registry::{AnyCache, ChangeGuard, Invalidation, NamespaceRef, Registry};
-use crate::trace;
+use crate::trace::{self, Span};
 use crate::types::{PublishError, check_key, check_reason, check_tag};
 
 /// A key, tag, prefix or pattern. A UUID with a short prefix fits without allocating.
@@ -31,6 +32,8 @@ pub(super) struct Request<'a> {
     /// Cleared once the caller has the result, or has opted out.
     pub(super) publishes_on_drop: bool,
     pub(super) refusal: Option<Refusal>,
+    /// The publish span, from the first attempt on.
+    pub(super) span: Option<Span>,
 }
 
 /// The namespace to invalidate, and the mesh it belongs to.
@@ -65,6 +68,8 @@ pub(super) struct Options {
     pub(super) cascade: bool,
     /// Whether records may use the queue's reserve for dropped invalidations.
     pub(super) uses_reserve: bool,
+    /// How long the call waits for queue capacity, if that is limited.
+    pub(super) timeout: Option<Duration>,
     /// The error for an unknown peer or zone, or for an invalid region name.
     pub(super) bad_target: Option<Box<PublishError>>,
 }
@@ -73,13 +78,21 @@ impl<'a> Request<'a> {
     #[inline]
     pub(super) fn new(target: Target<'a>, selector: Selector) -> Self {
         let options = Options { note: trace::note(), ..Options::default() };
-        Self { target, selector, options, publishes_on_drop: true, refusal: None }
+        Self { target, selector, options, publishes_on_drop: true, refusal: None, span: None }
     }
 
     /// Returns the error for a request that stops now, if it has already published some keys.
     pub(super) fn incomplete(&self) -> Option<PublishError> {
         let Selector::Keys(published @ 1.., keys) = &self.selector else { return None };
         Some(PublishError::Incomplete { published: *published, total: keys.len() })
+    }
+
+    /// Records on the publish span that the caller receives `error`, and returns it.
+    #[cold]
+    pub(super) fn fail(&self, error: PublishError) -> PublishError {
+        let error = self.incomplete().unwrap_or(error);
+        self.span.iter().for_each(|span| span.fail(&error));
+        error
     }
 
     pub(super) fn check(&self) -> Result<(), PublishError> {
@@ -138,7 +151,14 @@ impl<'a> Request<'a> {
         if !matches!(self.selector, Selector::Keys(1.., _)) {
             self.check()?;
         }
-        let Self { target, selector, options, .. } = self;
+        let Self { target, selector, options, span, .. } = self;
+        if options.note.is_some() && span.is_none() && target.publisher.has_queue() {
+            let kind = match selector {
+                Selector::Broad(kind, _) => *kind,
+                _ => options.key_kind(),
+            };
+            *span = Some(trace::publishing(&mut options.note, target.namespace(), kind));
+        }
         if options.note.as_ref().is_some_and(|note| note.targets.is_some()) {
             target.with_namespace(|_, cache| {
                 cache.into_iter().for_each(AnyCache::mark_local_invalidation);
@@ -199,6 +219,10 @@ impl Options {
         Arc::make_mut(self.note().targets.get_or_insert_default())
     }
 
+    const fn key_kind(&self) -> RecordKind {
+        if self.cascade { RecordKind::Cascade } else { RecordKind::Key }
+    }
+
     fn is_soft(&self) -> bool {
         self.note.as_ref().is_some_and(|note| note.soft)
     }
@@ -248,7 +272,7 @@ impl Options {
         hash: KeyHash,
         key: &[u8],
     ) -> Outgoing {
-        let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
+        let kind = self.key_kind();
         let note = self.scoped_note(target, namespace.name.as_str(), Some(key));
         Outgoing { kind, note, ..namespace.record(hash, key) }
     }

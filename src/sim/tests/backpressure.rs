@@ -1,6 +1,9 @@
 //! A full publish queue, in virtual time: no accepted or dropped invalidation is lost.
 
+use std::pin::pin;
 use std::time::Duration;
+
+use futures_util::{FutureExt as _, TryFutureExt as _};
 
 use crate::cache::Cache;
 use crate::sim::{Sim, StartOptions};
@@ -54,4 +57,70 @@ fn full_queue_flushes_the_namespace_for_dropped_invalidations_beyond_the_reserve
     sim.check_invariants();
     sim.run_for(Duration::from_secs(10));
     assert_eq!(cached(&reader), [0; 0]);
+}
+
+/// Polls `call` once per virtual millisecond while other publishers keep the queue full. Returns
+/// its output and the time that it took.
+fn under_overload<T>(
+    sim: &mut Sim,
+    writer: &Cache<u8>,
+    call: impl Future<Output = T>,
+) -> (T, u128) {
+    let (mut call, start) = (pin!(call), sim.now());
+    loop {
+        while writer.invalidate("other").try_now().is_ok() {}
+        let elapsed = (sim.now() - start).as_millis();
+        if let Some(output) = call.as_mut().now_or_never() {
+            return (output, elapsed);
+        }
+        assert!(elapsed < 1_000, "the call should have timed out");
+        sim.run_for(Duration::from_millis(1));
+    }
+}
+
+#[test]
+fn full_queue_fails_calls_at_their_timeout_and_changes_nothing() {
+    let (mut sim, writer, reader) = mesh();
+    assert!(writer.reserve([0]).fill(0));
+    for millis in [0, 50] {
+        let timeout = Duration::from_millis(millis);
+        let calls = [
+            writer.invalidate([0]).timeout(timeout).into_future().boxed(),
+            writer.begin_write([0]).timeout(timeout).into_future().map_ok(drop).boxed(),
+            writer.begin_write_all([[0]]).timeout(timeout).into_future().map_ok(drop).boxed(),
+        ];
+        for call in calls {
+            let (result, elapsed) = under_overload(&mut sim, &writer, call);
+            assert_eq!(result, Err(PublishError::Backpressure));
+            assert!((0..=1).contains(&(elapsed - u128::from(millis))), "{elapsed} ms");
+        }
+    }
+    let blocked = writer.invalidate([0]).timeout(Duration::ZERO).blocking();
+    assert_eq!(blocked, Err(PublishError::Backpressure));
+    sim.run_for(Duration::from_secs(10));
+    assert_eq!((writer.get([0]), cached(&reader).len()), (Some(0), KEYS.into()));
+}
+
+#[test]
+fn full_queue_timeout_reports_the_keys_that_were_published() {
+    let (mut sim, writer, reader) = mesh();
+    let call = writer.invalidate_keys((0..KEYS).map(|key| [key]));
+    let mut call = call.timeout(Duration::from_millis(50)).into_future();
+    assert!((&mut call).now_or_never().is_none());
+    let (published, total) = (QUEUE_RECORDS.into(), KEYS.into());
+    let (result, _) = under_overload(&mut sim, &writer, call);
+    assert_eq!(result, Err(PublishError::Incomplete { published, total }));
+    sim.run_for(Duration::from_secs(10));
+    assert_eq!(cached(&reader), Vec::from_iter(QUEUE_RECORDS..KEYS));
+}
+
+#[test]
+fn full_queue_timeout_is_not_reached_if_capacity_frees_up() {
+    let (mut sim, writer, _) = mesh();
+    let call = || writer.invalidate([0]).timeout(Duration::MAX).into_future();
+    (0..QUEUE_RECORDS).for_each(|_| assert_eq!(call().now_or_never(), Some(Ok(()))));
+    let mut waiting = call();
+    assert!((&mut waiting).now_or_never().is_none());
+    sim.run_for(Duration::from_millis(100));
+    assert_eq!(waiting.now_or_never(), Some(Ok(())));
 }

@@ -10,6 +10,7 @@ pub(super) mod replicated;
 mod scenarios;
 mod siblings;
 mod snapshots;
+mod tiers;
 mod watch;
 
 use std::time::Duration;

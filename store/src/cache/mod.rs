@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::task::JoinHandle;
-use weft::{CodecError, EntryOptions, LoadingCache, PublishError, Written};
+use weft::{CodecError, EntryOptions, LoadingCache, PublishError, Unconfirmed, Written};
 
 pub use self::builder::StoredBuilder;
 use self::compare::Differences;
@@ -128,10 +128,17 @@ pub enum SaveError {
     /// The store operation failed. After a transient error, the write may still have been applied.
     #[error(transparent)]
     Store(#[from] StoreError),
+    /// The write succeeded, but its tier is [immediate](weft::Tier::Immediate) and other peers did
+    /// not confirm it in time.
+    #[error(transparent)]
+    Unconfirmed(Unconfirmed),
 }
 
 impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
     /// Writes a value to the store, then caches it here and invalidates it on other peers.
+    ///
+    /// If the key's tier is [immediate](weft::Tier::Immediate), this and the other writes wait
+    /// until those peers have applied the invalidation.
     ///
     /// # Errors
     ///
@@ -204,7 +211,8 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         // An error drops this, which invalidates the keys.
         let write = cache.begin_write_all(&keys).await?;
         let saved = writer.save(changes).await?;
-        match write.insert_with_options(written.into_iter().map(Some), &options) {
+        let committed = write.commit(written.into_iter().map(Some), &options);
+        match committed.await.map_err(SaveError::Unconfirmed)? {
             Written::Unpublished => Err(PublishError::Closed.into()),
             _ => Ok(saved),
         }

@@ -16,4 +16,5 @@ mod sql_errors;
 mod sql_limits;
 mod sql_tables;
 mod suite;
+mod tiers;
 mod tls;
