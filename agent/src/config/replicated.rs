@@ -57,6 +57,12 @@ pub(super) fn validate(
                  --resp-database"
             ));
         }
+        if !spec.regions.is_empty() {
+            return reject(format!(
+                "{name} cannot be limited to regions, because it stores Redis database {number}: \
+                 use another namespace, or leave it out of --carry to keep it in this region"
+            ));
+        }
         if spec.codec != databases[number].codec && spec.codec != NamespaceSpec::raw(name).codec {
             return reject(format!(
                 "{name} stores Redis database {number}, which has another codec: set \
@@ -73,15 +79,40 @@ pub(super) fn validate(
     }))
 }
 
+/// Checks that each namespace with regions names this peer's `region`, which is `None` unless it
+/// has a separate mesh.
+pub(super) fn check_regions(
+    items: &Sourced<Vec<String>>,
+    region: Option<&str>,
+) -> Result<(), ConfigError> {
+    let is_outside = |spec: &NamespaceSpec| {
+        !spec.regions.is_empty() && region.is_none_or(|region| !spec.regions.contains(region))
+    };
+    let Some(NamespaceSpec { name, .. }) = specs(&items.value).find(is_outside) else {
+        return Ok(());
+    };
+    let problem = match region {
+        Some(region) => format!(
+            "{name} is limited to other regions than this peer's: remove the namespace here, or add \
+             the option region={region} on all replicas; each region needs its own region=NAME"
+        ),
+        None => format!(
+            "{name} can be limited to regions only if each has its own mesh: add --region and \
+             --separate-regions on every peer"
+        ),
+    };
+    Err(ConfigError::BadValue { origin: items.origin.clone(), problem })
+}
+
 fn is_known((option, _): (&str, &str)) -> bool {
-    matches!(option, "resolver" | "codec")
+    matches!(option, "resolver" | "codec" | "region")
 }
 
 fn specs(items: &[String]) -> impl Iterator<Item = NamespaceSpec> {
     items.iter().map(|item| parse(item).expect("invariant: items are validated on load"))
 }
 
-/// Parses `NAMESPACE [causal] [resolver=NAME] [codec=NAME]`, with the options in any order.
+/// Parses `NAMESPACE [causal] [resolver=NAME] [codec=NAME] [region=NAME]...`, in any order.
 fn parse(text: &str) -> Result<NamespaceSpec, String> {
     let mut words = text.split_whitespace();
     let mut spec = NamespaceSpec::raw(&value::namespace(words.next().unwrap_or_default())?);
@@ -91,10 +122,13 @@ fn parse(text: &str) -> Result<NamespaceSpec, String> {
             None if word == "causal" => spec.conflicts = Conflicts::Siblings,
             Some((option @ "resolver", name)) => set_name(&mut resolver, option, name)?,
             Some((option @ "codec", name)) => set_name(&mut codec, option, name)?,
+            Some(("region", name)) if !name.is_empty() => {
+                spec.regions.insert(value::label(name)?.to_string());
+            }
             _ => {
                 return Err(format!(
-                    "{} is not an option of the namespace {}: use causal, resolver=NAME or \
-                     codec=NAME, and separate namespaces by commas",
+                    "{} is not an option of the namespace {}: use causal, resolver=NAME, \
+                     codec=NAME or region=NAME, and separate namespaces by commas",
                     excerpt(word),
                     spec.name
                 ));
@@ -129,7 +163,8 @@ mod tests {
     fn check(items: &[&str], databases: &[NamespaceSpec]) -> Result<Option<String>, String> {
         let value = items.iter().map(|item| normalize(item)).collect::<Result<_, _>>()?;
         let items = Sourced { value, origin: SettingSource::Default };
-        validate(&items, databases).map_err(|error| error.to_string())
+        let regions = check_regions(&items, Some("eu"));
+        regions.and_then(|()| validate(&items, databases)).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -154,12 +189,25 @@ mod tests {
             (&[&long], "1 to 32 bytes"),
             (&["carts resolver=a resolver=b"], "one resolver"),
             (&["carts", "carts causal"], "listed twice"),
+            (&["carts region="], "region=NAME"),
+            (&["carts region=us", "eu"], "each region needs its own"),
             (&[" "], "namespace"),
         ] {
             let error = check(items, &[]).unwrap_err();
             assert!(error.contains(words), "{items:?}: {error}");
         }
         assert_eq!(check(&["carts causal", "carts  causal"], &[]), Ok(None));
+    }
+
+    #[test]
+    fn regions_are_unordered_and_need_separate_meshes() {
+        let value = ["carts region=us region=eu", "carts region=eu region=us"];
+        assert_eq!(check(&value, &[]), Ok(None));
+        let items =
+            Sourced { value: value.map(String::from).into(), origin: SettingSource::Default };
+        assert!(
+            check_regions(&items, None).unwrap_err().to_string().contains("--separate-regions")
+        );
     }
 
     #[test]
@@ -179,6 +227,7 @@ mod tests {
         for (item, words) in [
             ("redis0 causal", "Redis database 0"),
             ("users resolver=union", "Redis database 1"),
+            ("users region=eu", "cannot be limited to regions"),
             ("users codec=postcard", "1=users:postcard"),
         ] {
             assert!(check(&[item], &databases).unwrap_err().contains(words), "{item}");

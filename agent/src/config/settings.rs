@@ -284,7 +284,8 @@ pub(crate) struct SettingArgs {
     /// Options follow the name after spaces, as in 'carts causal', and must be the same on all
     /// replicas. 'causal' keeps concurrent writes as siblings. 'resolver=NAME' does so for
     /// applications that merge siblings with that resolver, which the agent cannot run. 'codec=NAME'
-    /// gives the applications' codec, such as json.
+    /// gives the applications' codec, such as json. 'region=NAME', once for each region, keeps the
+    /// values within those regions.
     #[arg(long, alias = "held", value_name = "NAMESPACE", help_heading = "Replication")]
     replicated: Vec<String>,
     /// Directory for snapshots of replicated values [default: none]

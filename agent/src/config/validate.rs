@@ -83,11 +83,14 @@ fn check_regions(config: &AgentConfig) -> Result<(), ConfigError> {
             "separate regions require a region for this peer: add --region",
         );
     }
+    let region = config.separate_regions.value.then_some(config.region.value.as_str());
+    replicated::check_regions(&config.replicated, region)?;
     let replicated = config.namespaces();
     if config.scopes().any(|scope| replicated.iter().any(|spec| spec.name == scope.namespace())) {
         return reject(
             &config.scopes.origin,
-            "a replicated namespace cannot have a scope: every region stores all its values",
+            "a replicated namespace cannot have a scope: limit it as a whole, as in --replicated \
+             'NAMESPACE region=eu region=us'",
         );
     }
     let AgentConfig { links, gateway, carries, .. } = config;

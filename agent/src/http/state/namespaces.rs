@@ -1,6 +1,6 @@
 //! The agent's replicated namespaces: opening them, scheduling snapshots and reporting readiness.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
@@ -23,6 +23,8 @@ pub(crate) struct NamespaceSpec {
     /// The codec name that the other replicas use. The agent never interprets values.
     pub(crate) codec: String,
     pub(crate) conflicts: Conflicts,
+    /// The only regions that receive the values. Empty for all regions.
+    pub(crate) regions: BTreeSet<String>,
 }
 
 /// The treatment of concurrent writes to a key.
@@ -40,7 +42,12 @@ impl NamespaceSpec {
     /// Describes a namespace whose replicas use [`Raw`].
     pub(crate) fn raw(name: &str) -> Self {
         let codec = Codec::<Vec<u8>>::name(&Raw).to_owned();
-        Self { name: name.to_owned(), codec, conflicts: Conflicts::Overwrite }
+        Self {
+            name: name.to_owned(),
+            codec,
+            conflicts: Conflicts::Overwrite,
+            regions: BTreeSet::new(),
+        }
     }
 }
 
@@ -131,7 +138,7 @@ impl Namespaces {
     }
 
     async fn open_replica(self, mesh: Mesh, spec: NamespaceSpec, limit: usize) {
-        let NamespaceSpec { name, codec, conflicts } = spec;
+        let NamespaceSpec { name, codec, conflicts, regions } = spec;
         let namespace = &self.by_name[&name];
         let mut builder = mesh.replicated(&name, PassThrough(codec)).limit_bytes(limit);
         builder = match conflicts {
@@ -140,6 +147,9 @@ impl Namespaces {
             // Replicas compare only the name. The routes never return this function's result.
             Conflicts::Resolver(name) => builder.resolve(&name, weft::resolvers::last_writer_wins),
         };
+        if !regions.is_empty() {
+            builder = builder.regions(regions);
+        }
         if let Some(file) = &namespace.file {
             builder = builder.restore(file.path());
         }

@@ -1,4 +1,4 @@
-//! A causal namespace on real agents in two regions, through a partition and a restart.
+//! Causal namespaces on real agents in two regions: partitions, restarts and chosen regions.
 
 use std::path::Path;
 
@@ -22,10 +22,11 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn new(dir: &Path, replicated: &str) -> Self {
+    /// `replicated` has that setting for `eu` and for `us`.
+    fn new(dir: &Path, replicated: [&str; 2]) -> Self {
         let (relay, us_gateway) = (ports::reserve(), ports::reserve());
         let mut specs = Vec::new();
-        for region in ["eu", "us"] {
+        for (region, replicated) in ["eu", "us"].into_iter().zip(replicated) {
             let seed = ports::reserve();
             let [gateway, other] = [1, 2].map(|number| {
                 let name = format!("{region}-{number}");
@@ -107,7 +108,7 @@ fn assert_conflicts(agents: &[Agent], expected: f64) {
 #[test]
 fn causal_siblings_survive_a_partition_and_a_restart_of_all_agents() {
     let dir = tempfile::tempdir().unwrap();
-    let fleet = Fleet::new(dir.path(), "carts causal");
+    let fleet = Fleet::new(dir.path(), ["carts causal"; 2]);
     let link = fleet.link();
     let agents = fleet.start();
 
@@ -154,4 +155,30 @@ fn causal_siblings_survive_a_partition_and_a_restart_of_all_agents() {
     succeed(&agents[0], &format!("set -n carts ann milk+cake+jam --after {}", clock(&conflict)));
     let merged = converged(&agents, "ann", &["milk+cake+jam"]);
     assert!(vector(&conflict).happens_before(&vector(&merged)));
+}
+
+#[test]
+fn causal_values_reach_only_the_regions_in_the_agents_settings() {
+    let dir = tempfile::tempdir().unwrap();
+    // The gateways carry both namespaces, and `us` has replicas that would accept the orders.
+    let in_eu = "carts causal region=eu region=us, orders causal region=eu";
+    let fleet = Fleet::new(dir.path(), [in_eu, "carts causal region=us region=eu, orders causal"]);
+    let _link = fleet.link();
+    let agents = fleet.start();
+    let cross = |cart: &str| {
+        succeed(&agents[1], &format!("set -n carts ann {cart}"));
+        converged(&agents, "ann", &[cart]);
+    };
+    cross("tea");
+    succeed(&agents[1], "set -n orders ann paid");
+    // This write follows the order in the same stream.
+    cross("jam");
+    let orders: Vec<_> = agents.iter().map(|agent| succeed(agent, "dump -n orders")).collect();
+    assert_eq!(orders, ["ann\tpaid\n", "ann\tpaid\n", "", ""]);
+
+    let outside = fleet.specs[3].clone().with("--replicated", in_eu).command().output().unwrap();
+    assert_eq!(outside.status.code(), Some(78));
+    assert!(
+        String::from_utf8_lossy(&outside.stderr).contains("orders is limited to other regions")
+    );
 }
