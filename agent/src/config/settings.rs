@@ -205,15 +205,15 @@ pub(crate) struct SettingArgs {
     #[arg(long, value_name = "DURATION", help_heading = "Regions")]
     source_lag: Option<String>,
     /// Age beyond which a pushed value is sent to other regions as an invalidation [default: 5m]
-    #[arg(long, value_name = "DURATION", help_heading = "Regions")]
+    #[arg(long, value_name = "DURATION", help_heading = "Regions", hide_short_help = true)]
     push_ttl: Option<String>,
     /// Interval of anti-entropy with other regions, at least 100ms [default: 5m]
-    #[arg(long, value_name = "DURATION", help_heading = "Regions")]
+    #[arg(long, value_name = "DURATION", help_heading = "Regions", hide_short_help = true)]
     compare_every: Option<String>,
     /// Live members that the gateway needs to vouch for its region [default: 1]
     ///
     /// With fewer, counting this peer, it reports neither the region's lag nor the `applied` stage.
-    #[arg(long, value_name = "COUNT", help_heading = "Regions")]
+    #[arg(long, value_name = "COUNT", help_heading = "Regions", hide_short_help = true)]
     gateway_min_members: Option<String>,
     /// File with encryption keys for links [default: the mesh key]
     ///
