@@ -116,7 +116,9 @@ mod types;
 mod view;
 mod watch;
 
-pub use weft_cache::{CacheStats, Entry, InvalidPattern, Removal, RemovalCause, Version};
+pub use weft_cache::{
+    CacheStats, DynamicTtl, Entry, HotTtl, InvalidPattern, Removal, RemovalCause, Version,
+};
 pub use weft_proto::clock::vector::{ParseClockError, VectorClock};
 pub use weft_proto::time::Times;
 pub use weft_proto::wire::note::Priority;

@@ -33,6 +33,9 @@ pub(crate) struct Tick(pub u32);
 impl Tick {
     /// Later than any other tick.
     pub(crate) const NEVER: Self = Self(u32::MAX);
+    /// The latest expiry. Also the placeholder expiry of an entry that never expires, but whose
+    /// hits need the checks that only entries with an expiry get.
+    pub(crate) const DISTANT: Self = Self(u32::MAX - 1);
     /// Earlier than any other tick. Used as the expiry of a [softly
     /// invalidated](crate::Store::with_stale) entry.
     pub(crate) const STALE: Self = Self(0);

@@ -18,6 +18,7 @@ const SHARED_STRIPES: usize = 8;
 struct Stripe {
     lookups: AtomicU64,
     misses: AtomicU64,
+    federation_hits: AtomicU64,
 }
 
 /// The hit and miss counters of one cache.
@@ -38,6 +39,15 @@ impl LookupCounters {
     #[inline]
     pub(super) fn record_miss(&self, guard: &Guard) {
         self.increment(guard, |stripe| &stripe.misses);
+    }
+
+    /// Counts a hit on a value from another region, for a lookup that has already been counted.
+    pub(super) fn record_federation_hit(&self, guard: &Guard) {
+        self.increment(guard, |stripe| &stripe.federation_hits);
+    }
+
+    pub(super) fn federation_hits(&self) -> u64 {
+        self.0.iter().map(|stripe| stripe.federation_hits.load(Relaxed)).sum()
     }
 
     pub(super) fn hits_and_misses(&self) -> (u64, u64) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::clock::{Clock, Tick};
 use super::error::NotStored;
+use super::fence::is_from_other_region;
 use super::raw::NodeRef;
 
 /// Maximum number of tags on one entry.
@@ -84,7 +85,7 @@ impl<'a, V> Entry<'a, V> {
     #[must_use]
     pub fn has_passed(&self, part: f32) -> bool {
         let (filled_at, expires_max) = (self.node.filled_at(), self.node.expires_max());
-        if expires_max == Tick::NEVER {
+        if expires_max >= Tick::DISTANT {
             return false;
         }
         // The cast rounds down by less than a tick.
@@ -102,8 +103,14 @@ impl<'a, V> Entry<'a, V> {
     pub fn expires_in(&self) -> Option<Duration> {
         let expires = self.node.expires();
         let remaining = || expires.nanos().saturating_sub(self.clock.nanos());
-        // An entry attached to a lease has a placeholder expiry that is years away.
-        (expires < Tick(u32::MAX - 1)).then(|| Duration::from_nanos(remaining()))
+        (expires < Tick::DISTANT).then(|| Duration::from_nanos(remaining()))
+    }
+
+    /// Returns `true` if the value was written in another region, and was pushed or replicated to
+    /// this one.
+    #[must_use]
+    pub fn is_from_other_region(&self) -> bool {
+        is_from_other_region(self.node.fence_seq())
     }
 
     /// Returns the number of the key's [`KeyPolicy`](super::KeyPolicy).

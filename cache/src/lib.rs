@@ -22,6 +22,7 @@
 //! | `lease` | Leases, implemented as tags that expire |
 //! | `horizon`, `clock` | Freshness watermark for bounded staleness; time for expiry checks |
 //! | `settings`, `policy` | Configuration; per-key expiry settings |
+//! | `adaptive` | Times to live that follow a key's read history |
 //! | `entry`, `removal`, `error` | Entry views and metadata; removal notifications; errors |
 //! | `counters`, `stats` | Striped hit and miss counters; statistics |
 //! | `raw` | Entry memory shared with lock-free readers; the only unsafe code |
@@ -29,6 +30,7 @@
 
 #![deny(unsafe_code)]
 
+mod adaptive;
 mod clock;
 mod counters;
 mod entry;
@@ -53,6 +55,7 @@ pub mod sync;
 #[path = "interleaved.rs"]
 pub mod sync;
 
+pub use adaptive::{AdaptiveTtl, DynamicTtl, HotTtl};
 pub use clock::TimeSource;
 pub use entry::{Entry, EntryMeta, TAGS_MAX, Version};
 pub use error::NotStored;

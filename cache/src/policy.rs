@@ -12,7 +12,7 @@ use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::atomic::{AtomicBool, AtomicU64};
 
 /// Number of policies per store. Policy 0 holds the store's own settings.
-const POLICIES: usize = 1 << u8::BITS;
+pub(super) const POLICIES: usize = 1 << u8::BITS;
 const WORDS_PER_POLICY: usize = 2;
 
 /// Policy settings applied when an entry is stored. `None` selects the store's setting.
@@ -48,8 +48,10 @@ pub(super) struct Policies {
     defaults: Times,
     /// Whether any policy has ever had a grace period.
     any_grace: AtomicBool,
-    /// Whether any policy has ever extended an entry's expiry on a hit.
+    /// Whether a hit has ever had work to do: extending an entry's expiry, or being observed.
     any_extension: AtomicBool,
+    /// Whether the store has ever had an adaptive TTL or an entry from another region.
+    any_observation: AtomicBool,
 }
 
 /// Packs two optional values into one word, encoding `None` as 0.
@@ -60,8 +62,8 @@ fn pack(low: Option<u32>, high: Option<u32>) -> u64 {
 impl Policies {
     pub(super) fn new(defaults: Times) -> Result<Self, NoMemory> {
         let words = Zeroed::new(POLICIES * WORDS_PER_POLICY)?;
-        let [any_grace, any_extension] = [false; 2].map(AtomicBool::new);
-        let policies = Self { words, defaults, any_grace, any_extension };
+        let [any_grace, any_extension, any_observation] = [false; 3].map(AtomicBool::new);
+        let policies = Self { words, defaults, any_grace, any_extension, any_observation };
         policies.set(0, &defaults);
         Ok(policies)
     }
@@ -102,10 +104,25 @@ impl Policies {
         self.any_grace.load(Relaxed)
     }
 
-    /// Returns `true` if a hit may extend an entry's expiry.
+    /// Returns `true` if a hit may extend an entry's expiry, or is [observed](Self::observe_hits).
     #[inline]
-    pub(super) fn extend_on_hit(&self) -> bool {
+    pub(super) fn act_on_hit(&self) -> bool {
         self.any_extension.load(Relaxed)
+    }
+
+    /// Sends all later hits on entries that have an expiry through the store's slow path.
+    pub(super) fn observe_hits(&self) {
+        // Test first, because every hit reads these flags.
+        for flag in [&self.any_observation, &self.any_extension] {
+            if !flag.load(Relaxed) {
+                flag.store(true, Relaxed);
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn are_hits_observed(&self) -> bool {
+        self.any_observation.load(Relaxed)
     }
 
     /// Returns the growth factor of the adaptive TTL, or 0 if there is none.

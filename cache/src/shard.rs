@@ -59,6 +59,10 @@ pub(super) struct Counts {
     pub(super) expired: u64,
     pub(super) pushed: u64,
     pub(super) replaced: u64,
+    /// Insertions of a key that was in the ghost cache.
+    pub(super) ghost_hits: u64,
+    /// The ghost hits that were fills.
+    pub(super) capacity_misses: u64,
 }
 
 /// The position of an entry: a bucket index within the shard, and a slot.
@@ -388,6 +392,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// finds an unreferenced entry to replace.
     fn should_readmit(&mut self, context: &WriteContext<'_, V>, hash: u64) -> bool {
         let is_ghost_hit = self.ghost.take(hash);
+        self.counts.ghost_hits += u64::from(is_ghost_hit);
         let sample = if is_ghost_hit { GHOST_RATE_SCALE } else { 0 };
         self.ghost_hit_rate = self.ghost_hit_rate - self.ghost_hit_rate / GHOST_RATE_WINDOW
             + sample / GHOST_RATE_WINDOW;

@@ -24,6 +24,19 @@ pub struct CacheStats {
     pub hits: u64,
     /// Lookups that found no value.
     pub misses: u64,
+    /// Hits on a value that was written in another region, and was pushed or replicated to this
+    /// one. A subset of [`hits`](Self::hits).
+    pub federation_hits: u64,
+    /// Fills of a key that had recently been evicted, which a larger capacity might have avoided. A
+    /// subset of [`fills`](Self::fills).
+    ///
+    /// This is a lower bound. The cache remembers only the keys that it evicted soon after storing
+    /// them, for 1.5 times as many evictions as its capacity. A cache that reaches its weight limit
+    /// well before its capacity remembers none.
+    pub capacity_misses: u64,
+    /// Current number of keys that exceed the threshold of their [`HotTtl`](crate::HotTtl), whether
+    /// or not they are cached.
+    pub hot_keys: u64,
     /// Values stored by writes.
     pub writes: u64,
     #[doc(hidden)]
@@ -129,7 +142,9 @@ impl CacheStats {
     /// Returns the statistics as `(metric name, value, description)` tuples.
     ///
     /// Names that end in `_total` are counters, and the others are gauges. Every field is included
-    /// except the [`load_times`](Self::load_times) histogram.
+    /// except the [`load_times`](Self::load_times) histogram,
+    /// [`federation_hits`](Self::federation_hits), [`capacity_misses`](Self::capacity_misses) and
+    /// [`hot_keys`](Self::hot_keys).
     #[doc(alias = "metrics")]
     #[must_use]
     #[expect(deprecated, reason = "the pattern names every field")]
@@ -153,6 +168,9 @@ impl CacheStats {
             loads_by_others,
             load_times: _,
             inserts: _,
+            federation_hits: _,
+            capacity_misses: _,
+            hot_keys: _,
             stale,
             weight,
             leaving,

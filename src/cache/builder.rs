@@ -5,7 +5,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cache::{CAPACITY_MAX, Horizon, Removal, Settings, is_foreign};
+use weft_cache::{
+    AdaptiveTtl, CAPACITY_MAX, DynamicTtl, Horizon, HotTtl, Removal, Settings, is_foreign,
+};
 use weft_proto::time::unslewed;
 
 use super::Shared;
@@ -162,6 +164,55 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     #[doc(alias = "adaptive_ttl")]
     pub const fn time_to_live_grows(mut self, factor: f32, max: Duration) -> Self {
         self.config.growth = Some((factor, max));
+        self
+    }
+
+    /// Lengthens the time to live of keys that are read often, and shortens that of keys that are
+    /// read rarely. Off by default.
+    ///
+    /// Unlike [`time_to_live_grows`](Self::time_to_live_grows), this remembers a key's time to live
+    /// when its value is reloaded. The cache tracks up to 65,536 keys in a table of at most 1 MiB.
+    /// Entries with [their own time to live](crate::EntryOptions::ttl) do not adapt.
+    ///
+    /// Replaces an earlier [`hot_ttl`](Self::hot_ttl). Cannot be combined with
+    /// [`time_to_idle`](Self::time_to_idle) or `time_to_live_grows`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let ttl = weft::DynamicTtl::between(Duration::from_secs(10), Duration::from_secs(600));
+    /// let ttl = ttl.gap(Duration::from_secs(2));
+    /// let pages = mesh.cache_builder::<String>("pages").dynamic_ttl(ttl).build()?;
+    /// # Ok(()) }
+    /// ```
+    pub const fn dynamic_ttl(mut self, dynamic: DynamicTtl) -> Self {
+        self.config.adaptive = Some(AdaptiveTtl::Dynamic(dynamic));
+        self
+    }
+
+    /// Gives a longer time to live to keys with many hits in a sliding window. Off by default.
+    ///
+    /// Requires a [`time_to_live`](Self::time_to_live) for the other keys.
+    /// [`CacheStats::hot_keys`](crate::CacheStats::hot_keys) counts the hot ones. This replaces an
+    /// earlier [`dynamic_ttl`](Self::dynamic_ttl), and has the same limits.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let hot = weft::HotTtl::new(Duration::from_secs(600)).threshold(100);
+    /// let pages = mesh.cache_builder::<String>("pages").time_to_live(Duration::from_secs(30));
+    /// let pages = pages.hot_ttl(hot).build()?;
+    /// # Ok(()) }
+    /// ```
+    #[doc(alias = "sliding_window_ttl")]
+    pub const fn hot_ttl(mut self, hot: HotTtl) -> Self {
+        self.config.adaptive = Some(AdaptiveTtl::Hot(hot));
         self
     }
 
@@ -398,6 +449,10 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         if let Some((factor, _)) = settings.growth.filter(|growth| !grows(growth)) {
             return Err(CacheError::Growth { factor });
         }
+        if let Some(adaptive) = config.adaptive {
+            let extends = config.idle.is_some() || config.growth.is_some();
+            adaptive.check(config.ttl, extends).map_err(|what| CacheError::AdaptiveTtl { what })?;
+        }
         if pushes.is_none() && needs_push(config.tier) {
             return Err(CacheError::NeedsPush);
         }
@@ -406,7 +461,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         }
         // Validate the policies before creating anything.
         check_tiers(&config.policies, pushes.is_some())?;
-        Rules::default().set(config.policies.clone(), config.max_staleness.is_some(), |_, _| {})?;
+        let is_bounded = config.max_staleness.is_some();
+        Rules::default().set(config.policies.clone(), is_bounded, config.ttl, |_, _| {})?;
         let serves_stale = settings.keeps_stale || settings.grace.is_some();
         if serves_stale && config.max_staleness.is_some() {
             return Err(CacheError::StaleAndBounded);
@@ -440,6 +496,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
                 hooks,
                 effective,
             )?;
+            shared.store.set_adaptive_ttl(0, config.adaptive);
             shared
                 .set_policies(config.policies.clone())
                 .expect("invariant: the policies were validated above");

@@ -8,6 +8,8 @@ use std::fmt::Debug;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use weft_cache::AdaptiveTtl;
+
 use super::tiering::IMMEDIATE_TIMEOUT_DEFAULT;
 use crate::types::{CacheError, PolicyList, Rules, Tier};
 
@@ -21,6 +23,7 @@ pub(crate) struct Config {
     pub(super) ttl: Option<Duration>,
     pub(super) idle: Option<Duration>,
     pub(super) growth: Option<(f32, Duration)>,
+    pub(super) adaptive: Option<AdaptiveTtl>,
     pub(super) jitter: Option<f32>,
     pub(crate) max_staleness: Option<Duration>,
     /// The other regions that the staleness bound covers, sorted.
@@ -79,6 +82,9 @@ impl Config {
         let capacity = if self.replica.is_some() { "ready_values" } else { "capacity" };
         open.check(capacity, self.capacity, requested.capacity)?;
         open.check("max_weight", self.max_weight, requested.max_weight)?;
+        let is_hot = matches!(requested.adaptive, Some(AdaptiveTtl::Hot(_)));
+        let adaptive = if is_hot { "hot_ttl" } else { "dynamic_ttl" };
+        open.check(adaptive, self.adaptive, requested.adaptive)?;
         open.check("time_to_live", self.ttl, requested.ttl)?;
         open.check("time_to_idle", self.idle, requested.idle)?;
         open.check("time_to_live_grows", self.growth, requested.growth)?;

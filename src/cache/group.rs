@@ -302,13 +302,20 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// - [`get_many`](Self::get_many) never mixes the group's new values with the old values that
     ///   they replaced. On other peers it never sees the group partially invalidated.
+    /// - `get_many` sees all or none of an invalidation by tag, prefix or pattern, or of the whole
+    ///   cache. One that covers every key of the group therefore removes them together.
     /// - Once a single-key lookup has returned one of the new values, later lookups return none of
     ///   the old ones.
     ///
     /// # Limitations
     ///
     /// A group is not isolated from other writers. A concurrent write of one key either turns all
-    /// keys into misses or replaces only that key.
+    /// keys into misses or replaces only that key. Expiry, eviction and the flushes that replace
+    /// lost records also affect keys individually.
+    ///
+    /// A group has no conditions. For compare-and-swap across peers, use strong mode
+    /// (`Mesh::strong`, with the `strong` feature). Within one process, use a
+    /// [transaction](Self::transaction) on a local cache.
     ///
     /// Loads ignore groups. A peer that loads one key after the source has changed has that new
     /// value next to old ones until the group finishes or its invalidation arrives. Store values

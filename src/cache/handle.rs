@@ -186,10 +186,12 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Returns the cached values for `keys`, in order, with `None` for each miss.
     ///
     /// The result reflects either all or none of a [group write](Self::begin_write_all) or a
-    /// [transaction](Self::transaction). It is not a snapshot with respect to single-key loads and
-    /// writes: each key is read at a slightly different time.
+    /// [transaction](Self::transaction), and of an invalidation by tag, prefix or pattern or of the
+    /// whole cache. It is not a snapshot with respect to single-key loads and writes: each key is
+    /// read at a slightly different time.
     ///
-    /// This costs one lookup per key. It takes locks only if it repeatedly races with group writes.
+    /// This costs one lookup per key. It locks the table only if it repeatedly races with such
+    /// changes.
     #[doc(alias = "mget")]
     #[must_use]
     pub fn get_many<K: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = K>) -> Vec<Option<V>> {
@@ -469,8 +471,8 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
         }
     }
 
-    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>) {
-        self.apply_push(hash, push);
+    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>, is_from_other_region: bool) {
+        self.apply_push(hash, push, is_from_other_region);
     }
 
     fn begin_change(&self) -> bool {

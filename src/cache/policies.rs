@@ -1,7 +1,5 @@
 //! Changes and looks up the per-key policies of a cache.
 
-use weft_cache::Times;
-
 use super::Shared;
 use super::handle::Cache;
 use super::tiering::check_tiers;
@@ -12,7 +10,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// The new policies apply to entries stored and writes begun from now on. If a pattern has a
     /// policy both before and after the call, its grace period, time-to-live growth and
-    /// refresh-ahead also apply to existing entries. See
+    /// refresh-ahead also apply to existing entries. So does a changed dynamic or hot TTL, but no
+    /// entry outlives the maximum that it was stored with. See
     /// [`CacheBuilder::policy`](crate::CacheBuilder::policy).
     ///
     /// # Errors
@@ -31,8 +30,11 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     pub(crate) fn set_policies(&self, policies: PolicyList) -> Result<(), PolicyError> {
         check_tiers(&policies, self.pushes.is_some())?;
         self.activate_tiers(&policies);
-        let set = |index, times: &Times| self.store.set_times(index, times);
-        self.rules.set(policies, self.store.is_bounded(), set)
+        let install = |index, policy: &Policy| {
+            self.store.set_times(index, &policy.times());
+            self.store.set_adaptive_ttl(index, policy.adaptive_ttl(self.config.adaptive));
+        };
+        self.rules.set(policies, self.store.is_bounded(), self.config.ttl, install)
     }
 
     /// Returns `true` if `key` has a local policy, so that single-key writes of it are not

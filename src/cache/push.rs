@@ -120,9 +120,16 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
     ///
     /// An older cached value is removed before this returns. The new one is decoded and stored
     /// asynchronously.
-    pub(super) fn apply_push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>) {
+    pub(super) fn apply_push(
+        self: Arc<Self>,
+        hash: KeyHash,
+        push: &PushRecord<'_>,
+        is_from_other_region: bool,
+    ) {
         let &PushRecord { key, version, codec, value } = push;
         let Some(replacement) = self.store.outdate(hash, key, version) else { return };
+        let replacement =
+            if is_from_other_region { replacement.for_other_region() } else { replacement };
         let bytes = key.len() + value.len() + BACKLOG_OVERHEAD_BYTES;
         let accepts = |pushes: &PushState<V>| *pushes.name == *codec && pushes.try_reserve(bytes);
         if !self.pushes.as_ref().is_some_and(accepts) {

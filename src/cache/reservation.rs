@@ -79,6 +79,11 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
         Self { fenced: FencedKey::new(shared, key, Store::prefetch_fill), is_key_valid }
     }
 
+    /// Makes hits on the value count as federation hits.
+    pub(crate) const fn mark_from_other_region(&mut self) {
+        self.fenced.ticket = self.fenced.ticket.for_other_region();
+    }
+
     /// Stores the value in the local cache, and returns whether it was stored.
     ///
     /// Returns `false` if the key was invalidated after the reservation, the key is longer than

@@ -29,6 +29,29 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         let (cache, prefix) = (self.clone(), prefix.as_ref().into());
         Scan { cache, prefix, buffer: VecDeque::new(), next: Some(0) }
     }
+
+    /// Returns at most `count` cached keys, starting with the most frequently used.
+    ///
+    /// Keys are ranked by the counter that eviction uses. It counts hits and overwrites up to 3,
+    /// and falls only while the cache is full, so the order among popular keys is arbitrary. This
+    /// visits every entry, and does not count as a hit or as use of an entry.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let users = mesh.cache::<u32>("users")?;
+    /// users.reserve("ann").fill(7);
+    /// users.reserve("bob").fill(8);
+    /// assert_eq!(users.get("bob"), Some(8));
+    /// assert_eq!(users.hottest(1), [b"bob"]);
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn hottest(&self, count: usize) -> Vec<Vec<u8>> {
+        self.shared.store.hottest(count)
+    }
 }
 
 /// An iterator over the keys and values of a cache, returned by [`Cache::scan`].

@@ -77,6 +77,7 @@ impl Call for Forward<'_> {
 fn apply_locally(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
     let Outgoing { kind, hash, text, note, others, .. } = record;
     let soft = note.as_ref().is_some_and(|note| note.soft);
+    let is_from_other_region = note.as_ref().is_some_and(|note| note.region.is_some());
     match kind {
         RecordKind::Key if others.is_empty() => {
             cache.apply_as(soft, Invalidation::Keys(&[hash.0]));
@@ -94,7 +95,7 @@ fn apply_locally(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
             cache.apply(if is_single_key { Invalidation::Keys(&keys) } else { Invalidation::ALL });
         }
         RecordKind::Push => match text.as_deref().and_then(PushRecord::read) {
-            Some(push) => Arc::clone(cache).push(*hash, &push),
+            Some(push) => Arc::clone(cache).push(*hash, &push, is_from_other_region),
             None => cache.apply(Invalidation::ALL),
         },
         kind => cache.apply_text(soft, *kind, text.as_deref().unwrap_or_default()),

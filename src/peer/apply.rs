@@ -6,6 +6,7 @@ use std::sync::Arc;
 use weft_proto::id::{KeyHash, KeyHasher};
 use weft_proto::wire::batch::{Records, Run};
 use weft_proto::wire::lease::LeaseRecord;
+use weft_proto::wire::note::Note;
 use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
@@ -91,7 +92,7 @@ impl Peer {
                             return invalidate_value_keys(&**cache, texts, hasher, hashes);
                         }
                         (RecordKind::Push, Records::Texts(texts)) => {
-                            return apply_pushes(cache, texts, hasher, hashes);
+                            return apply_pushes(cache, texts, note.as_ref(), hasher, hashes);
                         }
                         _ => {}
                     }
@@ -163,6 +164,7 @@ fn invalidate_value_keys(
 fn apply_pushes(
     cache: &Arc<dyn AnyCache>,
     texts: &[Vec<u8>],
+    note: Option<&Note>,
     hasher: &KeyHasher,
     hashes: &mut Vec<u64>,
 ) {
@@ -182,5 +184,8 @@ fn apply_pushes(
             *latest = push;
         }
     }
-    newest.into_values().for_each(|push| Arc::clone(cache).push(hasher.hash(push.key), &push));
+    let is_from_other_region = note.is_some_and(|note| note.region.is_some());
+    for push in newest.into_values() {
+        Arc::clone(cache).push(hasher.hash(push.key), &push, is_from_other_region);
+    }
 }

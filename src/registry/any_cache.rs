@@ -48,7 +48,7 @@ pub(crate) trait AnyCache: Any + Send + Sync {
     /// Marks the entries as stale, or removes them if the cache does not keep stale values.
     fn soften(&self, invalidation: Invalidation<'_>);
     /// Applies a remote write that carries the key's new value.
-    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>);
+    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>, is_from_other_region: bool);
     /// Records that the next invalidation may not be applied on other peers.
     fn mark_local_invalidation(&self);
     /// Starts a local change whose record is not queued yet. Returns `true` if the caller must call

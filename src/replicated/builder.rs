@@ -17,6 +17,7 @@ use super::history::History;
 use super::maps::ReplicatedMaps;
 use super::merge::Merge;
 use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
+use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
 use super::resolvers::Sibling;
 use super::snapshot::restore;
@@ -375,6 +376,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             standalone_version: restored.highest_version.into(),
             restored_state: restored.into(),
             imported_states: Mutex::default(),
+            remote_writers: RemoteWriters::default(),
             state_requests: Mutex::default(),
             snapshot_lock: Mutex::default(),
         };

@@ -103,7 +103,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         let inner = &*self.inner;
         inner.replica.shared().has_readers.store(true, Relaxed);
         // Reserve before reading storage, so that a value that changes concurrently is not cached.
-        let reservation = inner.decoded.reserve(key);
+        let mut reservation = inner.decoded.reserve(key);
         let entries = inner.find(key)?;
         let Some(value) = inner.decode(&entries)? else {
             inner.check_sync_state(&inner.replica.shared().sync_state.borrow())?;
@@ -115,6 +115,11 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         if let Some(deadline) = deadline {
             options =
                 options.ttl(Duration::from_nanos(deadline.saturating_sub(inner.replica.now())));
+        }
+        let newest = entries.iter().map(|entry| entry.stamp).max();
+        if newest.is_some_and(|stamp| inner.replica.shared().remote_writers.contains(stamp.origin))
+        {
+            reservation.mark_from_other_region();
         }
         reservation.fill_with_options(value.clone(), &options);
         Ok(Some(value))

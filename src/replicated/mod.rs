@@ -79,6 +79,7 @@ mod message;
 mod meta;
 mod namespace;
 mod recovery_check;
+mod remote_writers;
 mod replica;
 mod residency;
 pub mod resolvers;

@@ -11,6 +11,7 @@ use weft_proto::id::{Namespace, Origin};
 use super::causal_context::CausalState;
 use super::crdt::OwnShares;
 use super::history::History;
+use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
 use super::storage::Storage;
 use crate::registry::Registry;
@@ -99,6 +100,7 @@ pub(super) struct ReplicaShared {
     pub(super) restored_state: Mutex<CausalState>,
     /// Causal states from anti-entropy with other regions, until the event loop merges them.
     pub(super) imported_states: Mutex<Vec<CausalState>>,
+    pub(super) remote_writers: RemoteWriters,
     /// Pending requests for the causal state, which the event loop owns.
     pub(super) state_requests: Mutex<Vec<oneshot::Sender<CausalState>>>,
 }

@@ -403,6 +403,13 @@ pub enum CacheError {
         /// The requested factor.
         factor: f32,
     },
+    /// The [`dynamic_ttl`](crate::CacheBuilder::dynamic_ttl) or
+    /// [`hot_ttl`](crate::CacheBuilder::hot_ttl) setting is invalid.
+    #[error("{what}")]
+    AdaptiveTtl {
+        /// A description of the parameter and its valid range.
+        what: &'static str,
+    },
     /// [`max_staleness`](crate::CacheBuilder::max_staleness) was combined with a setting that
     /// serves stale values.
     #[error("max_staleness cannot be combined with stale_while_revalidate or grace")]

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 use weft_cache::sync::Home;
-use weft_cache::{InvalidPattern, KeyPolicy, Pattern, Times};
+use weft_cache::{AdaptiveTtl, DynamicTtl, HotTtl, InvalidPattern, KeyPolicy, Pattern, Times};
 
 use super::tier::Tier;
 
@@ -22,13 +22,14 @@ pub(super) const POLICIES_MAX: usize = 255;
 ///
 /// Install a policy with [`CacheBuilder::policy`](crate::CacheBuilder::policy) or
 /// [`Cache::set_policies`](crate::Cache::set_policies). Anything that it leaves unset is taken from
-/// the cache's setting of the
-/// same name.
+/// the cache's setting of the same name. As an exception, a policy that sets a time to live, a time
+/// to idle or a growth factor inherits neither `dynamic_ttl` nor `hot_ttl`.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[must_use = "a policy has no effect unless it is passed to a cache"]
 pub struct Policy {
     ttl: Option<Duration>,
     growth: Option<(f32, Duration)>,
+    adaptive: Option<AdaptiveTtl>,
     idle: Option<Duration>,
     jitter: Option<f32>,
     grace: Option<Duration>,
@@ -45,6 +46,7 @@ impl Policy {
         Self {
             ttl: None,
             growth: None,
+            adaptive: None,
             idle: None,
             jitter: None,
             grace: None,
@@ -65,6 +67,22 @@ impl Policy {
     /// Overrides [`CacheBuilder::time_to_live_grows`](crate::CacheBuilder::time_to_live_grows).
     pub const fn time_to_live_grows(mut self, factor: f32, max: Duration) -> Self {
         self.growth = Some((factor, max));
+        self
+    }
+
+    /// Overrides [`CacheBuilder::dynamic_ttl`](crate::CacheBuilder::dynamic_ttl), and the cache's
+    /// other settings that let reads extend a lifetime. Replaces an earlier
+    /// [`hot_ttl`](Self::hot_ttl).
+    pub const fn dynamic_ttl(mut self, dynamic: DynamicTtl) -> Self {
+        self.adaptive = Some(AdaptiveTtl::Dynamic(dynamic));
+        self
+    }
+
+    /// Overrides [`CacheBuilder::hot_ttl`](crate::CacheBuilder::hot_ttl), and the cache's other
+    /// settings that let reads extend a lifetime. Replaces an earlier
+    /// [`dynamic_ttl`](Self::dynamic_ttl).
+    pub const fn hot_ttl(mut self, hot: HotTtl) -> Self {
+        self.adaptive = Some(AdaptiveTtl::Hot(hot));
         self
     }
 
@@ -124,19 +142,34 @@ impl Policy {
         self
     }
 
-    fn check(&self, pattern: &[u8]) -> Result<(), PolicyError> {
+    fn check(&self, pattern: &[u8], cache_ttl: Option<Duration>) -> Result<(), PolicyError> {
         let is_fraction = |value: Option<f32>| value.is_none_or(|part| (0.0..=1.0).contains(&part));
         let grows = self.growth.is_none_or(|(factor, _)| factor > 1.0 && factor.is_finite());
         let what = match () {
             () if !is_fraction(self.jitter) => "jitter must be between 0 and 1",
             () if !is_fraction(self.refresh_ahead) => "refresh_ahead must be between 0 and 1",
             () if !grows => "the time_to_live_grows factor must be finite and greater than 1",
-            () => return Ok(()),
+            () => {
+                let (base, extends) = (self.ttl.or(cache_ttl), self.extends_on_hit());
+                match self.adaptive.map(|adaptive| adaptive.check(base, extends)) {
+                    Some(Err(what)) => what,
+                    _ => return Ok(()),
+                }
+            }
         };
         Err(PolicyError::OutOfRange { pattern: String::from_utf8_lossy(pattern).into(), what })
     }
 
-    fn times(&self) -> Times {
+    const fn extends_on_hit(&self) -> bool {
+        self.idle.is_some() || self.growth.is_some()
+    }
+
+    /// Returns the adaptive time to live of the policy's keys, given that of the cache.
+    pub(crate) fn adaptive_ttl(&self, of_cache: Option<AdaptiveTtl>) -> Option<AdaptiveTtl> {
+        self.adaptive.or(of_cache.filter(|_| self.ttl.is_none() && !self.extends_on_hit()))
+    }
+
+    pub(crate) fn times(&self) -> Times {
         let Self { idle, grace, refresh_ahead, .. } = *self;
         Times { idle, grace, growth: self.growth.map(|(factor, _)| factor), refresh_ahead }
     }
@@ -255,12 +288,13 @@ impl Rules {
         })
     }
 
-    /// Replaces all policies. Calls `set_times` with the new timing settings of each affected ID.
+    /// Replaces all policies. Calls `install` with each affected ID and its new policy.
     pub(crate) fn set(
         &self,
         policies: PolicyList,
         is_bounded: bool,
-        mut set_times: impl FnMut(u8, &Times),
+        cache_ttl: Option<Duration>,
+        mut install: impl FnMut(u8, &Policy),
     ) -> Result<(), PolicyError> {
         if policies.len() > POLICIES_MAX {
             return Err(PolicyError::TooMany { policies: policies.len() });
@@ -270,7 +304,7 @@ impl Rules {
             let pattern_text = || String::from_utf8_lossy(&text).into_owned();
             let pattern = Pattern::new(&text)
                 .map_err(|error| PolicyError::Pattern { pattern: pattern_text(), error })?;
-            policy.check(&text)?;
+            policy.check(&text, cache_ttl)?;
             if is_bounded && policy.grace.is_some() {
                 return Err(PolicyError::StaleAndBounded { pattern: pattern_text() });
             }
@@ -300,8 +334,8 @@ impl Rules {
                 None => unused.remove(0).1,
             };
         }
-        unused.iter().for_each(|(_, id)| set_times(*id, &Times::default()));
-        rules.iter().for_each(|rule| set_times(rule.id, &rule.policy.times()));
+        unused.iter().for_each(|(_, id)| install(*id, &Policy::new()));
+        rules.iter().for_each(|rule| install(rule.id, &rule.policy));
         unused.extend(rules.iter().map(|rule| (rule.text.clone(), rule.id)));
         *ids = unused;
         self.has_rules.store(!rules.is_empty(), Relaxed);

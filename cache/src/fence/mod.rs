@@ -53,6 +53,12 @@ const BUCKET_SHIFT: u32 = 32;
 /// Number of tag stamps per store (512 KiB). Loads with tags suffer collisions at the same rate as
 /// described for [`BUCKETS`]. For existing entries, these stamps only filter out most exact checks.
 const TAG_BUCKETS: usize = if INTERLEAVED { 4 } else { 1 << 16 };
+/// Fence numbers are even. The lowest bit of a ticket's number, and so of its entry's, marks a value
+/// from another region. It changes the result of no comparison with a stamp, so hits need not mask
+/// it, and it takes no space in an entry.
+const OTHER_REGION: u64 = 1;
+/// The distance between consecutive fence numbers.
+pub(super) const SEQ_STEP: u64 = 2;
 
 /// The fence's counter at the start of a load or write, used to detect later invalidations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +77,18 @@ impl Ticket {
         // The cast truncates only durations of centuries.
         Self { started_at: self.started_at.saturating_sub(by.as_nanos() as u64), ..self }
     }
+
+    /// Marks the value that is stored with this ticket as having come from another region. See
+    /// [`CacheStats::federation_hits`](crate::CacheStats::federation_hits).
+    pub const fn for_other_region(self) -> Self {
+        Self { seq: self.seq | OTHER_REGION, ..self }
+    }
+}
+
+/// Returns `true` if the entry with this fence number came from another region.
+#[inline]
+pub(super) const fn is_from_other_region(fence_seq: u64) -> bool {
+    fence_seq & OTHER_REGION != 0
 }
 
 /// The fence number of one invalidation, or of a batch of invalidations.
@@ -175,7 +193,7 @@ impl Fence {
     /// have lower tickets. The Release half pairs with the load in [`begin`](Self::begin).
     #[inline]
     pub(super) fn advance(&self) -> FenceSeq {
-        FenceSeq(self.counter.fetch_add(1, AcqRel) + 1)
+        FenceSeq(self.counter.fetch_add(SEQ_STEP, AcqRel) + SEQ_STEP)
     }
 
     /// Stamps the bucket of `hash`. The caller must hold the lock of its shard, so no

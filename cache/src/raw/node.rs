@@ -249,10 +249,10 @@ impl<'g, V> NodeRef<'g, V> {
         }
     }
 
-    /// Extends the expiry from `expires` to `extended`, unless another thread has changed it.
-    pub(crate) fn extend_expiry(self, expires: Tick, extended: Tick) {
+    /// Changes the expiry from `expires` to `changed`, unless another thread has changed it.
+    pub(crate) fn change_expiry(self, expires: Tick, changed: Tick) {
         // If another thread wins the race, its value is equally valid.
-        let _ = self.node().expires.compare_exchange(expires.0, extended.0, Relaxed, Relaxed);
+        let _ = self.node().expires.compare_exchange(expires.0, changed.0, Relaxed, Relaxed);
     }
 
     #[inline]

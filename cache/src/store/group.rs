@@ -6,13 +6,14 @@
 //!
 //! A writer locks all affected shards in ascending order. A multi-key read takes no lock and works
 //! like a seqlock: it loads the count of finished groups before reading, and the count of started
-//! groups afterwards. If they are equal, no group changed anything in between. Single-key reads and
-//! removals do not take part in this protocol.
+//! groups afterwards. If they are equal, no group changed anything in between. Bulk invalidations
+//! count as groups. Single-key reads and removals do not take part in this protocol.
 
 use weft_proto::id::KeyHash;
 
 use super::ownership::Incoming;
 use super::{Store, lock};
+use crate::clock::Tick;
 use crate::entry::{Entry, EntryMeta, Version};
 use crate::error::{NotStored, TooHeavy};
 use crate::fence::{FenceSeq, Ticket};
@@ -74,11 +75,12 @@ pub(super) struct GroupSeqLock {
 }
 
 impl GroupSeqLock {
-    /// Runs `change` so that multi-key reads see all or none of it. The caller must hold the locks
-    /// of all affected shards.
-    fn atomically<R>(&self, change: impl FnOnce() -> R) -> R {
-        // Relaxed is enough: the slots are written with Release after this, so a reader that sees a
-        // changed slot also sees this increment.
+    /// Runs `change` so that multi-key reads see all or none of it. For the sake of a read that
+    /// has run out of attempts, `change` must run under the locks of all affected shards, or under
+    /// the fence's lock for bulk invalidations.
+    pub(super) fn atomically<R>(&self, change: impl FnOnce() -> R) -> R {
+        // Relaxed is enough: slots and stamps are written with Release after this, so a reader that
+        // sees a change also sees this increment.
         self.started.fetch_add(1, Relaxed);
         let result = change();
         // Pairs with the Acquire load in `find_all`: a reader that counts this group sees all of
@@ -137,7 +139,7 @@ struct WeighedChange<'a, V: Send + Sync + 'static> {
 
 impl<V: Send + Sync + 'static> Store<V> {
     /// Looks up several keys in order, and calls `read` with each entry found. The results reflect
-    /// either all or none of each atomic multi-key change.
+    /// either all or none of each atomic multi-key change and of each bulk invalidation.
     pub fn with_all<R>(
         &self,
         keys: &[(KeyHash, &[u8])],
@@ -145,6 +147,11 @@ impl<V: Send + Sync + 'static> Store<V> {
     ) -> Vec<Option<R>> {
         let guard = pin();
         let found = self.find_all(keys, &guard);
+        if self.policies.are_hits_observed() {
+            // Observe only the final attempt.
+            let now = Tick::at(self.clock.nanos());
+            found.iter().flatten().for_each(|&node| self.observe_hit(node, now));
+        }
         let counted = found.into_iter().map(|node| {
             self.counters.record_lookup(&guard);
             if node.is_none() {
@@ -173,11 +180,15 @@ impl<V: Send + Sync + 'static> Store<V> {
             }
         }
         if !self.is_here() {
-            // The process forked during a group write, which stays half applied in the child.
+            // The process forked during a group, which stays half applied in the child.
             return vec![None; keys.len()];
         }
         let _locked = self.lock_shards(keys.iter().map(|&(hash, _)| hash), guard);
-        find()
+        let found = find();
+        // Bulk invalidations lock no shard, and a lookup may need their lock, so they can only be
+        // blocked afterwards. One that has hidden an entry from `find` is complete by then.
+        let bulk = self.fence.block_bulk();
+        found.into_iter().map(|node| node.filter(|&node| !bulk.covers(node))).collect()
     }
 
     /// Invalidates several keys atomically.

@@ -5,6 +5,9 @@
 //! only if neither it nor an attached lease has expired, no later invalidation covers it, and it is
 //! within the staleness bound, if there is one.
 
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
 use weft_proto::id::KeyHash;
 
 use super::{Store, lock};
@@ -30,7 +33,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     ) -> Option<R> {
         let guard = pin();
         self.counters.record_lookup(&guard);
-        let found = self.find(hash, key, &guard);
+        let found = self.find_counted(hash, key, &guard);
         if found.is_none() {
             self.counters.record_miss(&guard);
         }
@@ -48,6 +51,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.find(hash, key, &guard).map(|node| read(Entry::new(node, &self.clock)))
     }
 
+    /// Finds the entry for a lookup that counts as neither a hit nor a miss.
     #[inline(always)]
     pub(super) fn find<'g>(
         &'g self,
@@ -55,8 +59,29 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
+        self.find_fresh::<false>(hash, key, guard)
+    }
+
+    /// Finds the entry for a lookup that the caller counts as a hit or a miss.
+    #[inline(always)]
+    pub(super) fn find_counted<'g>(
+        &'g self,
+        hash: KeyHash,
+        key: &[u8],
+        guard: &'g Guard,
+    ) -> Option<NodeRef<'g, V>> {
+        self.find_fresh::<true>(hash, key, guard)
+    }
+
+    #[inline(always)]
+    fn find_fresh<'g, const IS_COUNTED: bool>(
+        &'g self,
+        hash: KeyHash,
+        key: &[u8],
+        guard: &'g Guard,
+    ) -> Option<NodeRef<'g, V>> {
         let Some((max_nanos, horizon)) = &self.settings.max_staleness else {
-            return self.find_any(hash, key, guard);
+            return self.find_any::<IS_COUNTED>(hash, key, guard);
         };
         // Measure staleness at the start of the call, so that the CPU can overlap the clock read
         // with the lookup.
@@ -67,7 +92,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             return None;
         }
         let proven = self.clock.since_base(proven.as_nanos());
-        let node = self.find_any(hash, key, guard)?;
+        let node = self.find_any::<IS_COUNTED>(hash, key, guard)?;
         let age = now.saturating_sub(proven.max(node.filled_at().nanos()));
         (age <= *max_nanos).then_some(node)
     }
@@ -91,14 +116,14 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     #[inline(always)]
-    fn find_any<'g>(
+    fn find_any<'g, const IS_COUNTED: bool>(
         &'g self,
         hash: KeyHash,
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
         let (bucket, slot, node) = self.find_entry(hash, key, guard)?;
-        self.access(bucket, slot, node)
+        self.access::<IS_COUNTED>(bucket, slot, node)
     }
 
     /// Returns a key's entry and its position, even if the entry is dead.
@@ -133,7 +158,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns the entry and records a hit on it, unless it is dead.
     #[inline]
-    fn access<'g>(
+    fn access<'g, const IS_COUNTED: bool>(
         &self,
         bucket: &Bucket<V>,
         slot: usize,
@@ -145,7 +170,13 @@ impl<V: Send + Sync + 'static> Store<V> {
             if expires <= now || !self.leases.are_active(node, &self.clock) {
                 return None;
             }
-            self.extend_expiry(node, expires, now);
+            if self.policies.act_on_hit() {
+                if self.policies.are_hits_observed() {
+                    self.observe_lookup(node, expires, now, IS_COUNTED);
+                } else {
+                    self.extend_expiry(node, expires, now);
+                }
+            }
         }
         if self.fence.is_dead(node) {
             return None;
@@ -154,11 +185,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         Some(node)
     }
 
-    /// Extends the expiry of an entry with a time to idle or an adaptive TTL after a hit.
-    fn extend_expiry(&self, node: NodeRef<'_, V>, expires: Tick, now: Tick) {
-        if !self.policies.extend_on_hit() {
-            return;
-        }
+    /// Extends the expiry of an entry with a time to idle or a growth factor after a hit.
+    pub(super) fn extend_expiry(&self, node: NodeRef<'_, V>, expires: Tick, now: Tick) {
         let (expires_max, policy) = (node.expires_max(), node.policy());
         if expires == expires_max {
             return;
@@ -173,7 +201,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         };
         let extended = Tick(extended).min(expires_max);
         if extended > expires {
-            node.extend_expiry(expires, extended);
+            node.change_expiry(expires, extended);
         }
     }
 
@@ -199,6 +227,37 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// No lock is held during `show`. Entries never move, so an entry that is present for the whole
     /// scan is visited exactly once.
     pub fn scan(&self, from: usize, mut show: impl FnMut(Entry<'_, V>)) -> Option<usize> {
+        self.scan_slots(from, |_, _, node| show(Entry::new(node, &self.clock)))
+    }
+
+    /// Returns the keys of at most `count` live entries, from the highest access mark downwards.
+    ///
+    /// Among equal marks, entries in the main set come first. This visits the whole table.
+    pub fn hottest(&self, count: usize) -> Vec<Vec<u8>> {
+        // The top of the heap is the coldest key so far.
+        let mut hottest = BinaryHeap::new();
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            cursor = self.scan_slots(from, |bucket, slot, node| {
+                let rank = (bucket.mark(slot), bucket.is_main(slot));
+                if hottest.len() < count {
+                    hottest.push(Reverse((rank, node.key().to_vec())));
+                } else if let Some(mut coldest) = hottest.peek_mut()
+                    && coldest.0.0 < rank
+                {
+                    *coldest = Reverse((rank, node.key().to_vec()));
+                }
+            });
+        }
+        hottest.into_sorted_vec().into_iter().map(|Reverse((_, key))| key).collect()
+    }
+
+    /// Like [`scan`](Self::scan), but passes each entry's bucket and slot.
+    fn scan_slots(
+        &self,
+        from: usize,
+        mut show: impl FnMut(&Bucket<V>, usize, NodeRef<'_, V>),
+    ) -> Option<usize> {
         let (shard, bucket) = (from / self.stride, from % self.stride);
         let next_shard = (shard + 1) * self.stride;
         // Skip empty shards, to avoid touching uncommitted memory.
@@ -207,9 +266,14 @@ impl<V: Send + Sync + 'static> Store<V> {
         let guard = pin();
         let oldest = self.oldest_allowed();
         for bucket in self.buckets[from..end].iter().filter(|_| !is_empty) {
-            let nodes = (0..SLOTS).filter_map(|slot| bucket.node(slot, &guard));
-            let is_visible = |node: &_| !self.is_dead(*node) && self.is_fresh_enough(*node, oldest);
-            nodes.filter(is_visible).for_each(|node| show(Entry::new(node, &self.clock)));
+            for slot in 0..SLOTS {
+                if let Some(node) = bucket.node(slot, &guard)
+                    && !self.is_dead(node)
+                    && self.is_fresh_enough(node, oldest)
+                {
+                    show(bucket, slot, node);
+                }
+            }
         }
         (end < self.buckets.len()).then_some(end)
     }

@@ -3,7 +3,7 @@
 //! This module has the single-key write path. The submodules add lock-free reads (`lookup`),
 //! batches of invalidations (`batch`), multi-key operations (`group`), soft invalidation (`stale`),
 //! pushed values (`push`), warm restart (`restore`), background maintenance (`sweep`), deferred
-//! drops (`ownership`) and cache prefetching (`prefetch`).
+//! drops (`ownership`), cache prefetching (`prefetch`) and the slow path of hits (`observe`).
 //!
 //! A writer locks the key's shard once. Application code never runs under that lock, and the
 //! weigher is the only application code that this module calls (see `ownership`, and `Garbage` in
@@ -13,6 +13,7 @@
 mod batch;
 mod group;
 mod lookup;
+mod observe;
 mod ownership;
 mod prefetch;
 mod push;
@@ -20,17 +21,19 @@ mod restore;
 mod stale;
 mod sweep;
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use crossbeam::utils::CachePadded;
 use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
 
+use crate::adaptive::AdaptiveTtls;
 use crate::clock::{Clock, Tick, ticks};
 use crate::counters::LookupCounters;
 use crate::entry::EntryMeta;
 use crate::error::{NotStored, TooHeavy};
-use crate::fence::{self, ChangedKeys, Fence, Ticket};
+use crate::fence::{self, ChangedKeys, Fence, SEQ_STEP, Ticket};
 use crate::lease::{LeaseRefused, Leases, is_lease};
 use crate::pattern::Pattern;
 use crate::policy::{KeyPolicy, Policies, Times};
@@ -70,6 +73,8 @@ pub struct Store<V> {
     clock: Clock,
     leases: Leases,
     policies: Policies,
+    /// Allocated when the first adaptive time to live is set.
+    adaptive: OnceLock<AdaptiveTtls>,
     buckets: Zeroed<Bucket<V>>,
     shards: Shards<V>,
     /// Total number of buckets per shard.
@@ -121,6 +126,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             clock: Clock::new(settings.time.clone()),
             leases: Leases::new()?,
             policies: Policies::new(times)?,
+            adaptive: OnceLock::new(),
             buckets: Zeroed::new(count * stride)?,
             shards: (0..count).map(|_| shard()).collect(),
             stride,
@@ -249,7 +255,8 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// The main fence goes first. A load that starts between the two steps predates the hard
     /// fence's stamp, but its value is still current.
     fn invalidate(&self, invalidate: impl Fn(&Fence) -> bool) {
-        let can_wait = invalidate(&self.fence) & self.hard_fence.as_ref().is_none_or(&invalidate);
+        let can_wait = self.groups.atomically(|| invalidate(&self.fence))
+            & self.hard_fence.as_ref().is_none_or(&invalidate);
         if self.is_here() {
             self.request_sweep(can_wait);
         }
@@ -286,6 +293,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     ) -> Result<(), NotStored> {
         let mut incoming = Incoming::new(value, &self.garbage);
         let weight = self.validate(key, &mut incoming, meta)?;
+        self.observe_load(hash.0, key);
         let is_overtaken = || self.fence.overtaken(hash, ticket);
         self.fill_unless(ticket, (hash, key), incoming, (meta, weight), is_overtaken)
     }
@@ -307,7 +315,9 @@ impl<V: Send + Sync + 'static> Store<V> {
                 return Err(node);
             }
             shard.counts.fills += 1;
+            let ghost_hits = shard.counts.ghost_hits;
             shard.put(context, home, node);
+            shard.counts.capacity_misses += shard.counts.ghost_hits - ghost_hits;
             Ok(())
         });
         self.finish_insertion(hash);
@@ -443,10 +453,15 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns the store's statistics, summed shard by shard.
     pub fn stats(&self) -> CacheStats {
-        let capacity = (self.shard_capacity * self.shards.len()) as u64;
+        let capacity = self.capacity() as u64;
         let (hits, misses) = self.counters.hits_and_misses();
         let weight = self.weight.load(Relaxed);
         let mut stats = CacheStats { capacity, hits, misses, weight, ..CacheStats::default() };
+        // A lookup that races with an invalidation can be counted as a federation hit and then miss.
+        stats.federation_hits = self.counters.federation_hits().min(hits);
+        if let Some(adaptive) = self.adaptive.get() {
+            stats.hot_keys = adaptive.hot_keys(Tick::at(self.clock.nanos()));
+        }
         (stats.leaving, _) = self.garbage.backlog();
         stats.overflows = self.fence.overflows();
         stats.patterns_widened = self.fence.patterns_widened();
@@ -463,6 +478,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             stats.expired += shard.counts.expired;
             stats.pushed += shard.counts.pushed;
             stats.replaced += shard.counts.replaced;
+            stats.capacity_misses += shard.counts.capacity_misses;
         }
         #[expect(deprecated, reason = "fills in the field's earlier name")]
         CacheStats { inserts: stats.writes, ..stats }
@@ -488,15 +504,19 @@ impl<V: Send + Sync + 'static> Store<V> {
     ) -> OwnedNode<V> {
         // Readers check leases only for entries that have an expiry, so a leased entry needs one.
         let is_leased = meta.tags.first().is_some_and(|&tag| is_lease(tag));
-        let key_policy = self.settings.policy_of.as_ref().map(|policy_of| policy_of(key));
-        let key_policy = key_policy.unwrap_or_default();
+        let key_policy = self.policy_of(key);
         let (expires, expires_max) =
             self.compute_expiry(hash, ticket, (meta.ttl, is_leased), &key_policy);
         let (fence_seq, filled_at) = (ticket.seq, Tick::at(ticket.started_at));
         let policy = key_policy.number;
         let header =
             Header { hash: hash.0, fence_seq, filled_at, expires, expires_max, weight, policy };
-        OwnedNode::new(header, meta.tags, key, value)
+        OwnedNode::new(self.mark_for_observation(header), meta.tags, key, value)
+    }
+
+    #[inline]
+    fn policy_of(&self, key: &[u8]) -> KeyPolicy {
+        self.settings.policy_of.as_ref().map(|policy_of| policy_of(key)).unwrap_or_default()
     }
 
     /// Returns the expiry of an entry stored now, and the latest time to which hits may extend it.
@@ -508,10 +528,11 @@ impl<V: Send + Sync + 'static> Store<V> {
         (own_ttl, is_leased): (Option<Duration>, bool),
         policy: &KeyPolicy,
     ) -> (Tick, Tick) {
-        let ttl = own_ttl.or(policy.ttl).or(self.settings.ttl);
-        let ttl = ttl.or_else(|| is_leased.then_some(Duration::MAX));
+        let configured = own_ttl.or(policy.ttl).or(self.settings.ttl);
+        let ttl = configured.or_else(|| is_leased.then_some(Duration::MAX));
         let idle = self.policies.idle(policy.number);
-        if ttl.is_none() && idle == 0 {
+        let adaptive = self.adaptive_for(policy.number);
+        if ttl.is_none() && idle == 0 && adaptive.is_none() {
             return (Tick::NEVER, Tick::NEVER);
         }
         if !self.has_expiring_entries() {
@@ -522,7 +543,8 @@ impl<V: Send + Sync + 'static> Store<V> {
         let jitter = policy.jitter.unwrap_or(self.settings.jitter);
         let jittered_expiry = |ttl: Duration| {
             // Any well-mixed value will do. An `f32` represents 24 bits exactly.
-            let mixed = (hash.0 ^ ticket.seq).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
+            let mixed =
+                (hash.0 ^ (ticket.seq / SEQ_STEP)).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40;
             let fraction = jitter * (mixed as f32 / (1_u32 << 24) as f32);
             let ttl_nanos = u64::try_from(ttl.as_nanos()).unwrap_or(u64::MAX);
             // The cast loses less than a nanosecond. The reduction exceeds the TTL only by
@@ -531,6 +553,15 @@ impl<V: Send + Sync + 'static> Store<V> {
             after(Duration::from_nanos(ttl_nanos.saturating_sub(reduction)))
         };
         let initial = ttl.map_or(Tick::NEVER, jittered_expiry);
+        if let Some(adaptive) = adaptive {
+            let key = (hash.0, policy.number);
+            let lifetimes = adaptive.lifetimes(key, configured, Tick(ticks(now)));
+            let Some((ttl, max)) = lifetimes.filter(|_| own_ttl.is_none()) else {
+                return (initial, initial);
+            };
+            // The extra tick distinguishes an entry at its longest lifetime from a fixed one.
+            return (jittered_expiry(ttl), Tick(jittered_expiry(max).0 + 1));
+        }
         let adaptive_max = policy.ttl_max.or_else(|| self.settings.growth.map(|(_, max)| max));
         // The adaptive TTL applies neither to an entry with its own TTL nor to one with a time to
         // idle.
@@ -658,6 +689,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         // Multiply-shift range reduction of the lower 32 bits. The product is below `primary *
         // 2^32`, so the result is below `primary`.
         ((u64::from(hash.0 as u32) * self.primary as u64) >> u32::BITS) as usize
+    }
+
+    fn capacity(&self) -> usize {
+        self.shard_capacity * self.shards.len()
     }
 
     fn shard_count(&self) -> usize {

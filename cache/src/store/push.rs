@@ -28,6 +28,13 @@ pub struct Replacement {
     policy: u8,
 }
 
+impl Replacement {
+    /// Marks the new value as having come from another region. See [`Ticket::for_other_region`].
+    pub const fn for_other_region(self) -> Self {
+        Self { ticket: self.ticket.for_other_region(), ..self }
+    }
+}
+
 impl<V: Send + Sync + 'static> Store<V> {
     /// Invalidates a key whose new value has the given source version.
     ///
@@ -58,11 +65,13 @@ impl<V: Send + Sync + 'static> Store<V> {
             // The new value might have the same tags, and one of them may be invalidated before it
             // arrives.
             let older = current.filter(|node| ordering == Some(Less) && node.tags().is_empty());
+            // The new value does not inherit a placeholder expiry, because it may be local.
+            let inherit = |tick| if tick == Tick::DISTANT { Tick::NEVER } else { tick };
             let replacement = older.map(|node| Replacement {
                 ticket: Ticket { seq: seq.0, started_at: 0 },
                 filled_at: node.filled_at(),
-                expires: node.expires(),
-                expires_max: node.expires_max(),
+                expires: inherit(node.expires()),
+                expires_max: inherit(node.expires_max()),
                 policy: node.policy(),
             });
             shard.remove(context, home, hash.0);
@@ -87,7 +96,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let fence_seq = ticket.seq;
         let header =
             Header { hash: hash.0, fence_seq, filled_at, expires, expires_max, weight, policy };
-        let node = OwnedNode::new(header, &[], key, incoming.take());
+        let node = OwnedNode::new(self.mark_for_observation(header), &[], key, incoming.take());
         let stored = self.with_shard_of(hash, |shard, context, home| {
             // A value that was loaded or written in the meantime is at least as new.
             let current = shard.get(context, home, hash.0, key);

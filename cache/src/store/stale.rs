@@ -60,7 +60,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.can_soften() {
             return self.remove_tag(tag);
         }
-        self.request_sweep(self.fence.invalidate_tag(tag));
+        self.request_sweep(self.groups.atomically(|| self.fence.invalidate_tag(tag)));
     }
 
     /// Softly invalidates all entries whose keys begin with `prefix`.
@@ -68,7 +68,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.can_soften() {
             return self.remove_prefix(prefix);
         }
-        self.request_sweep(self.fence.invalidate_prefix(prefix));
+        self.request_sweep(self.groups.atomically(|| self.fence.invalidate_prefix(prefix)));
     }
 
     /// Softly invalidates all entries whose keys match `pattern`.
@@ -76,7 +76,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.can_soften() {
             return self.remove_pattern(pattern);
         }
-        self.request_sweep(self.fence.invalidate_pattern(pattern));
+        self.request_sweep(self.groups.atomically(|| self.fence.invalidate_pattern(pattern)));
     }
 
     /// Softly invalidates all entries.
@@ -84,7 +84,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.can_soften() {
             return self.clear();
         }
-        self.fence.invalidate_hash_shards(&ShardSet::ALL);
+        self.groups.atomically(|| self.fence.invalidate_hash_shards(&ShardSet::ALL));
         self.request_sweep(true);
     }
 
@@ -104,7 +104,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     ) -> Option<R> {
         let guard = pin();
         self.counters.record_lookup(&guard);
-        let found = self.find(hash, key, &guard);
+        let found = self.find_counted(hash, key, &guard);
         if found.is_none() {
             self.counters.record_miss(&guard);
         }

@@ -201,3 +201,38 @@ fn every_value_is_dropped_exactly_once() {
         crate::sync::pin().collect();
     }
 }
+
+#[test]
+fn capacity_misses_count_only_fills_of_evicted_keys() {
+    let load = |store: &Store<()>, number| {
+        if store.get(hash_of(number), b"k").is_none() {
+            store.try_fill(store.begin_fill(), hash_of(number), b"k", ());
+        }
+    };
+    let (small, large, written) = (store(1_000), store(4_000), store(1_000));
+    for number in 0..1_500 {
+        [&small, &large, &written].into_iter().for_each(|store| load(store, number));
+    }
+    assert_eq!(small.stats().capacity_misses, 0, "first loads are not capacity misses");
+    large.remove(hash_of(7));
+    for number in 0..1_500 {
+        [&small, &large].into_iter().for_each(|store| load(store, number));
+        written.put(hash_of(number), b"k", ());
+    }
+    let (reloads, counted) = (small.stats().fills - 1_500, small.stats().capacity_misses);
+    assert!((reloads / 2..=reloads).contains(&counted), "{counted} of {reloads}");
+    assert_eq!((large.stats().capacity_misses, written.stats().capacity_misses), (0, 0));
+}
+
+#[test]
+fn hottest_keys_are_live_and_ordered_by_hits() {
+    let store = store(10_000);
+    (0..200_u8).for_each(|key| store.put(hash_of(key.into()), &[key], ()));
+    for key in [5, 5, 9, 7, 7, 7, 8, 8, 8] {
+        assert!(store.get(hash_of(key.into()), &[key]).is_some());
+    }
+    store.remove_prefix(&[8]);
+    assert_eq!(store.hottest(3), [[7], [5], [9]]);
+    assert_eq!((store.hottest(0).len(), store.hottest(usize::MAX).len()), (0, 199));
+    assert_eq!(store.stats().hits, 9);
+}

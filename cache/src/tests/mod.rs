@@ -10,10 +10,13 @@ use weft_proto::shards::ShardSet;
 
 use super::{EntryMeta, NotStored, Pattern, Settings, Store, Ticket, TimeSource};
 
+mod adaptive;
 mod bulk_invalidation;
 mod capacity;
 mod drops;
 mod expiry;
+mod federation;
+mod hit_ratio;
 mod model;
 mod patterns;
 mod policy;

@@ -17,6 +17,7 @@ use crate::publish::{Outgoing, PublishQueue, Publisher};
 use crate::registry::{AnyCache, Invalidation, Registry};
 use crate::*;
 
+mod adaptive_ttl;
 #[cfg(feature = "planted")]
 mod compat;
 mod drop_backlog;

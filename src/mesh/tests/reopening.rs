@@ -25,12 +25,18 @@ fn seconds(count: u8) -> Duration {
 
 #[tokio::test]
 async fn reopening_a_cache_rejects_each_different_setting() {
-    let cases: [Case<CacheBuilder<Versioned<u64>>>; 13] = [
+    let cases: [Case<CacheBuilder<Versioned<u64>>>; 15] = [
         ("capacity", |cache, n| cache.capacity(n.into())),
         ("max_weight", |cache, n| cache.max_weight(n.into(), |_, _| 1)),
         ("time_to_live", |cache, n| cache.time_to_live(seconds(n))),
         ("time_to_idle", |cache, n| cache.time_to_idle(seconds(n))),
         ("time_to_live_grows", |cache, n| cache.time_to_live_grows(2.0, seconds(n))),
+        ("dynamic_ttl", |cache, n| {
+            cache.dynamic_ttl(crate::DynamicTtl::between(SECOND, seconds(n)))
+        }),
+        ("hot_ttl", |cache, n| {
+            cache.time_to_live(SECOND).hot_ttl(crate::HotTtl::new(seconds(n + 1)))
+        }),
         ("jitter", |cache, n| cache.jitter(f32::from(n) / 4.0)),
         ("max_staleness", |cache, n| cache.max_staleness(seconds(n))),
         ("stale_while_revalidate", |cache, n| cache.stale_while_revalidate(n == 1)),

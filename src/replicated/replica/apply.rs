@@ -139,6 +139,10 @@ impl Replica {
         if !self.check_deadline(dot, record, delivery) {
             return false;
         }
+        // Anti-entropy between regions can return a write to the region that made it.
+        if record.of.is_some() && !self.is_in_mesh(dot.origin) {
+            self.shared.remote_writers.insert(dot.origin);
+        }
         let is_seen = self.apply_change(dot, record, delivery.now);
         if let Some(range) = record.of {
             // The original writer may have further records that only its own region has.
@@ -148,6 +152,12 @@ impl Replica {
             }
         }
         is_seen
+    }
+
+    /// Returns whether `origin` is this peer or a current member of its mesh.
+    fn is_in_mesh(&self, origin: Origin) -> bool {
+        origin == Origin { peer: self.peer_id, boot: self.boot }
+            || self.members.get(&origin.peer).is_some_and(|member| member.boot == origin.boot)
     }
 
     /// Schedules the verification of a late record's deadline. Returns `false` if the record must

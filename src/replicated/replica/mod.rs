@@ -168,6 +168,8 @@ pub(super) struct Replica {
     round_number: u32,
     /// This peer's ID, which determines the shares that it builds on.
     peer_id: PeerId,
+    /// This peer's generation.
+    boot: Boot,
     /// Identifies this opening of the namespace. The causal context of one instance is not valid
     /// for the values of the next.
     instance: u32,
@@ -227,6 +229,7 @@ impl Replica {
             round: None,
             round_number: instance,
             peer_id: origin.peer,
+            boot: origin.boot,
             instance,
             next_round_at: now + ROUND_INTERVAL,
             member_joined_at: now,

@@ -4,10 +4,10 @@
 use shuttle::thread;
 
 use crate::canary::Canary;
-use crate::explore::{ANN, DAN, Key, META, explore, get, store};
+use crate::explore::{ANN, DAN, Key, META, TAG, explore, get, store};
 use weft_cache_interleaved::sync::atomic::AtomicU64;
 use weft_cache_interleaved::sync::atomic::Ordering::SeqCst;
-use weft_cache_interleaved::{Change, Condition, NotCommitted, Store, Version};
+use weft_cache_interleaved::{Change, Condition, NotCommitted, Pattern, Store, Version};
 
 /// One key in each table shard.
 const GROUP: [Key; 2] = [ANN, DAN];
@@ -56,6 +56,66 @@ fn multi_key_read_sees_all_or_none_of_a_group() {
             });
         });
         store.check_invariants();
+    });
+}
+
+/// Reads a cached group while `invalidate` covers all of it, and asserts that no read sees half.
+fn assert_no_half_group(store: &Store<Canary>, invalidate: impl FnOnce() + Send) {
+    assert!(write_all(store, GROUP, 0));
+    thread::scope(|scope| {
+        scope.spawn(invalidate);
+        scope.spawn(|| {
+            let found = get_all(store);
+            assert_eq!(found[0].is_some(), found[1].is_some(), "read half of a group");
+        });
+    });
+    assert_eq!(get_all(store), [None, None]);
+}
+
+fn explore_bulk_invalidation(hard: fn(&Store<Canary>), soft: fn(&Store<Canary>)) {
+    for (keeps_stale, invalidate) in [(false, hard), (true, soft)] {
+        explore(move || {
+            let store = store(|settings| settings.keeps_stale = keeps_stale);
+            assert_no_half_group(&store, || invalidate(&store));
+        });
+    }
+}
+
+#[test]
+fn multi_key_read_sees_all_or_none_of_a_clear() {
+    explore_bulk_invalidation(Store::clear, Store::soften_all);
+}
+
+#[test]
+fn multi_key_read_sees_all_or_none_of_a_tag_invalidation() {
+    explore_bulk_invalidation(|store| store.remove_tag(TAG), |store| store.soften_tag(TAG));
+}
+
+#[test]
+fn multi_key_read_sees_all_or_none_of_a_prefix_invalidation() {
+    explore_bulk_invalidation(
+        |store| store.remove_prefix(b"user/"),
+        |store| store.soften_prefix(b"user/"),
+    );
+}
+
+#[test]
+fn multi_key_read_sees_all_or_none_of_a_pattern_invalidation() {
+    explore_bulk_invalidation(
+        |store| store.remove_pattern(&Pattern::new(b"user/?*n").unwrap()),
+        |store| store.soften_pattern(&Pattern::new(b"user/?*n").unwrap()),
+    );
+}
+
+#[test]
+fn locked_multi_key_read_sees_all_or_none_of_a_bulk_invalidation() {
+    explore(|| {
+        let store = store(|_| {});
+        assert_no_half_group(&store, || {
+            // Unrelated invalidations use up the reader's optimistic attempts.
+            (0..6).for_each(|_| store.remove_tag(TAG + 1));
+            store.remove_tag(TAG);
+        });
     });
 }
 
