@@ -270,3 +270,36 @@ async fn older_write_arriving_late_is_ignored_and_counted() {
         |replica: &Replicated<String>| (replica.state().ignored, replica.state().conflicts);
     assert_eq!([&eu_carts[2], &us_carts[2]].map(counts), [(0, 0), (1, 1)]);
 }
+
+#[tokio::test]
+async fn federation_hits_count_replicated_values_from_the_other_region() {
+    let (eu, us) = (region("eu").await, region("us").await);
+    let (eu_carts, us_carts) = tokio::join!(carts(&eu), carts(&us));
+    let listening = gateway_builder(&us.meshes[0], "eu").listen(ANY_PORT);
+    let us_gateway = listening.start().await.expect("a free port");
+    let addr = us_gateway.addr().expect("the gateway listens").to_string();
+    let dialing = gateway_builder(&eu.meshes[0], "us").dial("us", addr);
+    let _eu_gateway = dialing.start().await.expect("start the gateway");
+    eu_carts[2].set("ann", &"eu".to_owned()).await.expect("set the value");
+    us_carts[2].set("bob", &"us".to_owned()).await.expect("set the value");
+    assert_eq!(converged(&[&eu_carts, &us_carts]).await.len(), 2);
+
+    // The gateway and an ordinary peer, neither of which wrote a value.
+    for peer in [0, 1] {
+        for (key, reads) in [("ann", 5), ("bob", 3)] {
+            let counts = || {
+                let caches = us.meshes[peer].metrics().caches;
+                let (_, stats) = caches.iter().find(|(name, _)| name == "carts").expect("a cache");
+                (stats.hits, stats.federation_hits)
+            };
+            let before = counts();
+            // A read that has to decode the value is a miss.
+            eventually("the reads are hits", || {
+                assert!(us_carts[peer].get(key).expect("valid UTF-8").is_some());
+                counts().0 == before.0 + reads
+            })
+            .await;
+            assert_eq!(counts().1 - before.1, if key == "ann" { reads } else { 0 }, "{key}");
+        }
+    }
+}
