@@ -3,6 +3,7 @@
 #
 #   scripts/campaign.sh --seeds 100000          the simulator; arguments are passed to weft-sim
 #   scripts/campaign.sh regions --seeds 5000
+#   scripts/campaign.sh causal --regions --seeds 5000
 #   scripts/campaign.sh strong --seeds 5000
 #   scripts/campaign.sh properties [SEED]       the property and fuzz tests
 #
@@ -15,7 +16,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 case ${1-} in
-  -h | --help) sed -n '2,13s/^# \{0,1\}//p' "$0"; exit 0 ;;
+  -h | --help) sed -n '2,14s/^# \{0,1\}//p' "$0"; exit 0 ;;
   properties)
     export PROPTEST_RNG_SEED=${2-$RANDOM$RANDOM$RANDOM}
     echo "seed: $PROPTEST_RNG_SEED"
@@ -43,6 +44,7 @@ if [ ! -f "$profile" ]; then
   "$sim" --seeds 60 --from 1 --threads 1 > /dev/null
   "$sim" regions --small --seeds 60 --from 1 --threads 1 > /dev/null
   "$sim" regions --seeds 6 --from 1 --threads 1 > /dev/null
+  "$sim" causal --seeds 20 --from 1 --threads 1 > /dev/null
   "$sim" strong --seeds 30 --from 1 --threads 1 > /dev/null
   llvm-profdata merge --output "$profile" "$counts"
 fi

@@ -139,6 +139,9 @@ regions --threads 1 --seeds 50 --from 1
 regions --threads 1 --seeds 50 --from 51
 regions --threads 1 --small --seeds 250 --from 1
 regions --threads 1 --small --seeds 250 --from 251
+causal --threads 1 --seeds 60 --from 1
+causal --threads 1 --regions --seeds 10 --from 1
+causal --threads 1 --regions --small --seeds 60 --from 1
 strong --threads 1 --seeds 50 --from 1
 strong --threads 1 --seeds 50 --from 51
 scale --peers 5,50 --loaded 100

@@ -2,6 +2,7 @@
 //!
 //! Results go to stdout; progress and diagnostics go to stderr.
 
+mod causal;
 mod chart;
 mod output;
 mod plants;
@@ -43,6 +44,7 @@ Examples:
   weft-sim --plant fence-off --seeds 32      Inject a bug; exit 1 if it is detected
   weft-sim plants                            Inject each bug in turn; exit 1 if one is missed
   weft-sim regions --seeds 1000              Simulate regions joined by gateways
+  weft-sim causal --seeds 1000               Check vector clocks against true causality
   weft-sim strong --seeds 1000               Simulate strong mode
   weft-sim scale --peers 5,50,500            Measure cost by mesh size
 
@@ -105,6 +107,8 @@ enum Command {
     Scale(scale::ScaleArgs),
     /// Simulate two to four regions joined by gateways; exit 1 if an invariant is violated
     Regions(regions::RegionsArgs),
+    /// Simulate a causal namespace; exit 1 if a clock is wrong or a write is lost
+    Causal(causal::CausalArgs),
     /// Simulate strong mode; exit 1 if a history is not linearizable or another check fails
     Strong(strong::StrongArgs),
     /// Inject each bug in turn, in meshes, regions and strong mode; exit 1 if one goes undetected
@@ -180,6 +184,7 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
     match &args.other {
         Some(Command::Scale(args)) => return scale::run(args),
         Some(Command::Regions(args)) => return regions::run(args),
+        Some(Command::Causal(args)) => return causal::run(args),
         Some(Command::Strong(args)) => return strong::run(args),
         Some(Command::Plants) => return plants::run(),
         Some(Command::Receive { records }) => {

@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use weft::sim::campaign;
-use weft::sim::{Bug, Plant, regions, strong};
+use weft::sim::{Bug, Plant, causal, random_run, regions, strong};
 
 use crate::SeedArgs;
 use crate::output::{self, EXIT_CHECK_FAILED};
 use crate::strong::bug_name;
 
-/// Number of seeds within which each mesh bug must be detected.
+/// Number of seeds within which each bug of meshes or causal namespaces must be detected.
 const SEEDS: u64 = 32;
 /// Number of seeds within which each gateway bug must be detected.
 const REGION_SEEDS: u64 = 1_000;
@@ -42,6 +42,13 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         let detected = !first_seeds(REGION_SEEDS)?
             .play(|seed| regions::play(seed, bug, regions::Size::Small).is_empty());
         report(name, REGION_SEEDS, detected)?;
+    }
+    for &(name, bug) in causal::BUGS {
+        let in_mesh = |seed| random_run::play_causal(seed, Some(bug));
+        let in_regions = |seed| regions::play_causal(seed, Some(bug), regions::Size::Small);
+        let detected = !first_seeds(SEEDS)?.play(|seed| in_mesh(seed).findings.is_empty())
+            && !first_seeds(SEEDS)?.play(|seed| in_regions(seed).findings.is_empty());
+        report(name, SEEDS, detected)?;
     }
     for bug in STRONG_BUGS {
         let detected = !first_seeds(STRONG_SEEDS)?

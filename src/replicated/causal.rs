@@ -9,6 +9,8 @@ use std::cmp::Reverse;
 
 use weft_proto::clock::vector::VectorClock;
 
+#[cfg(feature = "planted")]
+use super::causal_bugs::CausalBug;
 use super::entry::{Entry, writer_of};
 
 /// The most entries in the clock of one write, including its own: half a kilobyte.
@@ -88,8 +90,14 @@ pub(super) fn siblings_of<'a>(
     let mut writes: Vec<_> = entries.into_iter().map(CausalWrite::of).collect();
     if writes.len() > 1 {
         let past: VectorClock = writes.iter().flat_map(|write| write.past()).collect();
+        #[cfg(feature = "planted")]
+        let past = if CausalBug::KeepsDominated.is_injected() { VectorClock::new() } else { past };
         writes.retain(|write| !write.is_covered_by(&past));
         writes.sort_unstable_by_key(|write| write.entry.stamp);
+        #[cfg(feature = "planted")]
+        if CausalBug::DropsSiblings.is_injected() {
+            writes.drain(..writes.len() - 1);
+        }
     }
     writes
 }
@@ -101,6 +109,10 @@ pub(super) fn conflicts_in(bucket: &[Entry]) -> usize {
         // Live siblings share one deadline, so an entry with an earlier one has expired.
         let deadline = values().map(|entry| entry.deadline).max();
         let live = values().filter(|entry| Some(entry.deadline) == deadline);
+        #[cfg(feature = "planted")]
+        if CausalBug::CountsOverwrites.is_injected() {
+            return live.count().saturating_sub(1);
+        }
         siblings_of(live).len().saturating_sub(1)
     };
     let by_key = bucket.chunk_by(|entry, next| entry.key() == next.key());
@@ -120,6 +132,8 @@ pub(super) fn encode(
     let mut clock = clock_of(parents);
     clock.extend(seen.into_iter().flat_map(VectorClock::iter));
     let mut past: Vec<_> = clock.iter().filter(|&(other, _)| other != actor).collect();
+    #[cfg(feature = "planted")]
+    past.retain(|_| !CausalBug::OmitsSeen.is_injected());
     if past.len() >= CLOCK_ENTRIES_MAX {
         let dots: VectorClock = parents.iter().map(|parent| parent.dot()).collect();
         past.sort_by_key(|&(actor, counter)| Reverse((dots.get(actor) > 0, counter)));

@@ -3,6 +3,8 @@
 use weft_proto::clock::vector::VectorClock;
 
 use super::causal::{self, CausalWrite};
+#[cfg(feature = "planted")]
+use super::causal_bugs::CausalBug;
 use super::crdt::ShareUpdate;
 use super::entry::Entry;
 use super::error::ReplicatedError;
@@ -39,6 +41,9 @@ impl CausalChange {
         let actor = actors
             .find(|&actor| kept.iter().all(|write| write.dot().0 != actor))
             .ok_or(ReplicatedError::TooManySiblings { max: ACTORS_MAX })?;
+        #[cfg(feature = "planted")]
+        let parents =
+            if CausalBug::ClaimsUnseen.is_injected() { [parents, kept].concat() } else { parents };
         let share = causal::encode(actor, (&parents, seen), region, value);
         Ok(ShareUpdate { writer: Some(actor), ..ShareUpdate::new(Some(share), replaced) })
     }

@@ -39,6 +39,7 @@
 //! | `entry` | One stored value |
 //! | `crdt` | Per-writer CRDT state (shares) |
 //! | `causal` | The vector clocks in the shares of a causal namespace |
+//! | `causal_bugs` | Injected bugs in those clocks |
 //! | `expiry` | Rules that give a value one deadline on all replicas |
 //! | `capacity` | The size limit |
 //! | `history` | Previous versions of keys |
@@ -59,6 +60,8 @@ mod batch_writer;
 mod builder;
 mod capacity;
 mod causal;
+#[cfg(feature = "planted")]
+mod causal_bugs;
 mod causal_context;
 mod causal_write;
 mod contiguous;
@@ -94,6 +97,8 @@ mod write_batch;
 
 pub(crate) use self::batch_writer::BatchWriter;
 pub use self::builder::ReplicatedBuilder;
+#[cfg(feature = "planted")]
+pub use self::causal_bugs::CausalBug;
 #[cfg(feature = "regions")]
 pub(crate) use self::cross_region::{
     CrossRegionRound, RoundFailure, is_replicated, is_synced, residency, respond,

@@ -1,11 +1,11 @@
 //! Runs a range of seeds in parallel and aggregates the results.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::findings::catch_panic;
 use super::injected_bugs::Plant;
 use super::random_run::{self, Merged, Outcome, Plan};
 
@@ -152,20 +152,6 @@ pub fn play(seed: u64, plant: Option<Plant>) -> Outcome {
     }
     catch_panic(|| random_run::run(plan))
         .unwrap_or_else(|finding| Outcome { findings: vec![finding], ..Outcome::default() })
-}
-
-/// Calls `run` and converts a panic into a finding.
-///
-/// Asserting unwind safety is sound because any half-updated state is dropped with the run.
-pub(super) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, String> {
-    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| {
-        let text = panic
-            .downcast_ref::<String>()
-            .map(String::as_str)
-            .or_else(|| panic.downcast_ref::<&str>().copied())
-            .unwrap_or("non-string panic payload");
-        format!("panicked: {text}")
-    })
 }
 
 /// Runs all `seeds`, optionally with an injected bug, and aggregates the results.

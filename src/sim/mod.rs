@@ -13,7 +13,8 @@
 //! - [`Pair`] isolates the cost of receiving one record, for profiling.
 //! - The `planted` feature adds Weft's own randomised tests. `random_run` runs one seed against
 //!   independent invariant checkers, `campaign` runs many seeds, `regions` simulates meshes
-//!   joined by gateways, and `strong` tests strong mode. See `docs/simulator.md`.
+//!   joined by gateways, `causal` tests causal namespaces in both, and `strong` tests strong mode.
+//!   See `docs/simulator.md`.
 //!
 //! # Examples
 //!
@@ -47,9 +48,13 @@ mod world;
 #[cfg(feature = "planted")]
 pub mod campaign;
 #[cfg(feature = "planted")]
+pub mod causal;
+#[cfg(feature = "planted")]
 mod checker;
 #[cfg(feature = "planted")]
 mod faults;
+#[cfg(feature = "planted")]
+mod findings;
 #[cfg(feature = "planted")]
 mod injected_bugs;
 #[cfg(feature = "planted")]
@@ -68,7 +73,7 @@ pub mod strong;
 mod strong_api;
 #[cfg(feature = "strong")]
 mod strong_thread;
-#[cfg(feature = "strong")]
+#[cfg(any(feature = "planted", feature = "strong"))]
 mod wake_flag;
 
 #[cfg(all(test, feature = "planted"))]

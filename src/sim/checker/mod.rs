@@ -10,6 +10,7 @@
 //! surviving peer has issued or applied it, and another has neither applied it nor flushed after it
 //! was published.
 
+pub(super) mod causal;
 mod confirmations;
 pub(super) mod crdt;
 mod flushes;

@@ -17,6 +17,7 @@
 //! | `replicated` | Replicated namespaces |
 //! | `deadlines` | Replicated values that expire |
 //! | `crdt` | Merged (CRDT) values |
+//! | `causal` | A separate kind of run, for causal namespaces |
 //! | `calls` | Asynchronous calls, such as waits for tokens and acknowledgements |
 //! | `injection` | Applies faults to the network and the peers |
 //! | `snapshots` | Cache snapshots restored after a restart |
@@ -26,6 +27,7 @@
 
 mod actions;
 mod calls;
+mod causal;
 mod crdt;
 mod deadlines;
 mod final_checks;
@@ -53,6 +55,7 @@ use weft_proto::time::Instant;
 
 use self::actions::{Action, Pending};
 use self::calls::{Call, IssuedToken, ReadyQueue};
+pub use self::causal::play_causal;
 use self::crdt::CrdtReplica;
 pub use self::crdt::Merged;
 use self::deadlines::Expiring;
@@ -373,14 +376,7 @@ impl Run {
         let end = self.sim.now() + plan::WORKLOAD_DURATION;
         self.schedule_workload(end);
         self.schedule_leases();
-        for (index, fault) in (0_u32..).zip(self.plan.faults.clone()) {
-            let start = self.sim.now() + fault.from;
-            self.schedule(start, Action::BeginFault(index));
-            // Faults that last until the end of the workload are ended by `heal`.
-            if fault.to < plan::WORKLOAD_DURATION {
-                self.schedule(start + (fault.to - fault.from), Action::EndFault(index));
-            }
-        }
+        self.schedule_faults();
         self.run_until(end);
         let outlives_workload = |action: &Action| {
             !matches!(
@@ -394,6 +390,17 @@ impl Run {
             )
         };
         self.actions.retain(|Reverse((_, _, action))| outlives_workload(action));
+    }
+
+    fn schedule_faults(&mut self) {
+        for (index, fault) in (0_u32..).zip(self.plan.faults.clone()) {
+            let start = self.sim.now() + fault.from;
+            self.schedule(start, Action::BeginFault(index));
+            // Faults that last until the end of the workload are ended by `heal`.
+            if fault.to < plan::WORKLOAD_DURATION {
+                self.schedule(start + (fault.to - fault.from), Action::EndFault(index));
+            }
+        }
     }
 
     /// Returns the running processes.

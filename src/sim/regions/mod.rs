@@ -5,6 +5,7 @@
 //! once, while faults are injected. After all faults are healed, no cache may contain a value that
 //! differs from the source.
 
+mod causal;
 mod faults;
 mod freshness;
 #[cfg(test)]
@@ -37,7 +38,7 @@ use self::operations::Inquiry;
 use self::replicated::{AntiEntropy, Change};
 use self::residency::{Listed, Wiretap};
 use self::scopes::{Scope, ScopeChecker};
-use super::campaign::catch_panic;
+use super::findings::catch_panic;
 use super::options::{Note, PeerAt, StartOptions};
 use super::random_run::QUEUE_RECORDS_AMPLE;
 use super::rng::Draw;
@@ -52,6 +53,7 @@ use crate::watch::{
     Chunk, FlushCause, FlushHistory, Sequencer, Unpacker, WatchBatch, WatchFilter, read_page,
 };
 
+pub use self::causal::play_causal;
 pub use crate::region::Planted;
 
 /// The bugs that can be injected into gateways, by their `weft-sim regions --plant` names.
@@ -174,6 +176,8 @@ struct RegionConfig {
     /// true watermarks.
     is_strict: bool,
     planted: Planted,
+    /// Whether the causal workload opens the replicated namespace, which leaves `replicas` empty.
+    is_causal: bool,
     /// Injected bug: only gateways are seeds, so a restarted one cannot miss an application peer.
     few_seeds: bool,
     /// Injected bug: gateways refuse versions that are more than a day ahead of their wall clocks.
@@ -313,11 +317,10 @@ impl Region {
             watermarks: Arc::default(),
             planted,
         });
-        self.replicas.push(self.sim.replicated(
-            peer,
-            replicated::NAMESPACE,
-            replicated::LIMIT_BYTES,
-        ));
+        if !self.config.is_causal {
+            let (name, limit) = (replicated::NAMESPACE, replicated::LIMIT_BYTES);
+            self.replicas.push(self.sim.replicated(peer, name, limit));
+        }
         self.open_vault(peer);
         self.claims.push(Default::default());
         self.watermarks.push([(BootTime::ZERO, Duration::ZERO); REGIONS_MAX]);
@@ -404,16 +407,11 @@ impl Region {
 }
 
 impl World {
-    fn new(seed: u64, planted: Planted, size: Size) -> Self {
+    /// Draws a world. The settings in `base` that are not drawn apply to all regions.
+    fn new(seed: u64, base: RegionConfig, size: Size) -> Self {
         let mut rng = Draw::new(seed);
         let log_age = rng.chance(0.4).then(|| rng.time(LOG_AGES));
-        let config = RegionConfig {
-            log_age,
-            is_strict: rng.chance(0.5),
-            planted,
-            listed: Listed::draw(&mut Draw::new(!seed)),
-            ..RegionConfig::default()
-        };
+        let config = RegionConfig { log_age, is_strict: rng.chance(0.5), ..base };
         let is_small = size == Size::Small;
         let count = 2 + rng.below(if is_small { 2 } else { REGIONS_MAX - 1 });
         let region = |name: &&str| {
@@ -599,7 +597,9 @@ pub fn play(seed: u64, planted: Planted, size: Size) -> Vec<String> {
 }
 
 fn run(seed: u64, planted: Planted, size: Size) -> Vec<String> {
-    let mut world = World::new(seed, planted, size);
+    let listed = Listed::draw(&mut Draw::new(!seed));
+    let mut world =
+        World::new(seed, RegionConfig { planted, listed, ..RegionConfig::default() }, size);
     let mut end = world.now + WORKLOAD_DURATION;
     if size == Size::Small {
         world.link_all();

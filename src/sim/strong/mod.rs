@@ -24,7 +24,7 @@ use self::plan::WORKLOAD;
 pub use self::run::Outcome;
 use self::run::Run;
 use self::values::ValueClient;
-use super::campaign::catch_panic;
+use super::findings::catch_panic;
 
 /// The virtual time after the last fault within which all checks must be complete.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
