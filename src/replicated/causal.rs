@@ -19,11 +19,13 @@ const FORMAT_VERSION: u8 = 1;
 /// The size of an actor and its counter.
 const CLOCK_ENTRY_BYTES: usize = 16;
 
+type EncodedClock = [[u8; CLOCK_ENTRY_BYTES]];
+
 /// A stored write of a causal namespace, with its header decoded.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CausalWrite<'a> {
     pub(super) entry: &'a Entry,
-    past: &'a [[u8; CLOCK_ENTRY_BYTES]],
+    past: &'a EncodedClock,
     pub(super) region: Option<&'a str>,
     /// The encoded value, or `None` if the header is malformed.
     pub(super) value: Option<&'a [u8]>,
@@ -41,15 +43,9 @@ impl<'a> CausalWrite<'a> {
     }
 
     fn decode(entry: &'a Entry) -> Option<Self> {
-        let (&[FORMAT_VERSION, count, region_len], rest) = entry.value().split_first_chunk()?
-        else {
-            return None;
-        };
-        let count = Some(usize::from(count)).filter(|&count| count < CLOCK_ENTRIES_MAX)?;
-        let (past, rest) = rest.split_at_checked(count * CLOCK_ENTRY_BYTES)?;
-        let (region, value) = rest.split_at_checked(region_len.into())?;
+        let (past, region, value) = split_share(entry.value())?;
         let region = Some(str::from_utf8(region).ok()?).filter(|region| !region.is_empty());
-        Some(Self { entry, past: past.as_chunks().0, region, value: Some(value) })
+        Some(Self { entry, past, region, value: Some(value) })
     }
 
     /// Returns the write's own clock entry.
@@ -69,10 +65,30 @@ impl<'a> CausalWrite<'a> {
     /// A write can follow only lower versions. That keeps the order acyclic, and keeps a made-up
     /// clock from hiding future writes.
     fn past(self) -> impl Iterator<Item = (u64, u64)> + 'a {
-        let entries = self.past.iter().map(|&bytes| u128::from_le_bytes(bytes));
-        let entries = entries.map(|entry| (entry as u64, (entry >> u64::BITS) as u64));
-        entries.filter(move |&(_, counter)| counter < self.entry.stamp.version)
+        decode_clock(self.past).filter(move |&(_, counter)| counter < self.entry.stamp.version)
     }
+}
+
+/// Splits a share into its clock entries, its region and its value.
+fn split_share(share: &[u8]) -> Option<(&EncodedClock, &[u8], &[u8])> {
+    let (&[FORMAT_VERSION, count, region_len], rest) = share.split_first_chunk()? else {
+        return None;
+    };
+    let count = Some(usize::from(count)).filter(|&count| count < CLOCK_ENTRIES_MAX)?;
+    let (past, rest) = rest.split_at_checked(count * CLOCK_ENTRY_BYTES)?;
+    let (region, value) = rest.split_at_checked(region_len.into())?;
+    Some((past.as_chunks().0, region, value))
+}
+
+fn decode_clock(clock: &EncodedClock) -> impl Iterator<Item = (u64, u64)> + '_ {
+    let entries = clock.iter().map(|&bytes| u128::from_le_bytes(bytes));
+    entries.map(|entry| (entry as u64, (entry >> u64::BITS) as u64))
+}
+
+/// Returns the counters of the writes that a new share follows, which its version has to exceed.
+pub(super) fn counters_in(share: &[u8]) -> impl Iterator<Item = u64> + '_ {
+    let past = split_share(share).map_or(&[][..], |(past, ..)| past);
+    decode_clock(past).map(|(_, counter)| counter)
 }
 
 /// Returns the merged clock of `writes`.

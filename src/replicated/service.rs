@@ -23,6 +23,7 @@ use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::{Record, RecordKind, split_message};
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
+use super::causal::counters_in;
 use super::causal_context::Dot;
 use super::contiguous::Contiguous;
 use super::message::{Message, remaining_ttl_ms};
@@ -409,6 +410,11 @@ impl ReplicaService {
             return reject(WriteOutcome::Full);
         };
         let is_clear = write.change == ValueChange::Clear;
+        if let ValueChange::Share { value, .. } = write.change
+            && replica.shared.storage.is_causal()
+        {
+            replica.advance_past(now, counters_in(value));
+        }
         // The write may have waited in the queue since its remaining time was computed.
         if change.keeps_deadline
             && let ValueChange::Set { lives_ms: ttl_ms, .. }

@@ -107,6 +107,10 @@ impl Storage {
         storage
     }
 
+    pub(super) const fn is_causal(&self) -> bool {
+        self.conflicts.is_some()
+    }
+
     /// Returns how often a key has gained a concurrent sibling, or `None` unless the namespace is
     /// causal.
     pub(super) fn conflicts(&self) -> Option<u64> {

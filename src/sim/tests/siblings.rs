@@ -107,6 +107,34 @@ fn ordered_writes_do_not_conflict_despite_clock_skew() {
 }
 
 #[test]
+fn write_after_clock_supersedes_write_that_has_not_arrived_despite_clock_skew() {
+    let (mut sim, [a, b], replicas) = causal_mesh(Builder::causal);
+    sim.set_calendar_wrong(b, 30 * SECOND, true);
+    sim.split(&[0], &[1], true);
+    set(&mut sim, a, &replicas[0], "ann", "read");
+    let read = clock(&replicas[0]);
+    write(&mut sim, b, replicas[1].set("ann", &b"next".to_vec()).after(&read)).unwrap();
+    assert!(read.happens_before(&clock(&replicas[1])));
+    sim.mend();
+    sim.run_for(SETTLE);
+    for replica in &replicas {
+        assert_eq!((values(replica), replica.state().conflicts), (vec!["next".to_owned()], 0));
+    }
+}
+
+#[test]
+fn counter_days_ahead_does_not_advance_versions() {
+    let (mut sim, [a], [replica]) = causal_mesh(Builder::causal);
+    set(&mut sim, a, &replica, "ann", "first");
+    let (first, mut seen) = (replica.meta("ann").unwrap().unwrap().written_at, clock(&replica));
+    let (actor, counter) = seen.iter().next().unwrap();
+    seen.extend([(!actor, counter + ((2 * 86_400_000) << 16)), (actor ^ 1 << 40, u64::MAX)]);
+    write(&mut sim, a, replica.set("ann", &b"next".to_vec()).after(&seen)).unwrap();
+    assert!(replica.meta("ann").unwrap().unwrap().written_at < first + SECOND);
+    assert_eq!((values(&replica), clock(&replica).len()), (vec!["next".to_owned()], 1));
+}
+
+#[test]
 fn write_concurrent_with_deletion_survives() {
     let (mut sim, [a, b], replicas) = causal_mesh(Builder::causal);
     write(&mut sim, a, replicas[0].set("ann", &b"old".to_vec()).acked(1)).unwrap();
