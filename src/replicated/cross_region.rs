@@ -19,8 +19,9 @@ use weft_proto::wire::value::{RecordRange, RecordRanges, Tags, ValueChange, Valu
 
 use super::anti_entropy::round::Round;
 use super::anti_entropy::serve;
+use super::causal::{CausalWrite, clock_of};
 use super::causal_context::{CausalContext, CausalState, Dot};
-use super::crdt;
+use super::crdt::{self, records_of};
 use super::entry::{Entry, Stamp, field_of, writer_of};
 use super::expiry::NEVER;
 use super::message::{Message, remaining_ttl_ms};
@@ -33,6 +34,9 @@ use crate::publish::Publisher;
 /// because every further request costs a round trip between regions.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
+/// The most entries that an imported share removes, which keeps its record small. Further ones get
+/// records of their own.
+const SUPERSEDED_MAX: usize = 64;
 
 /// Why a round with another region cannot complete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -341,30 +345,33 @@ impl CrossRegionRound {
             index.ok().map(|index| (entries[index].dot(), entries[index].stamp))
         };
         let is_new = |dot| !self.context.contains(dot);
-        for candidate in
-            local.iter().filter(|entry| self.round.remote_context.contains(entry.dot()))
-        {
+        let is_missing = |entry: &&Entry| {
+            is_new(entry.dot())
+                && counterpart(&local, entry).is_none_or(|(dot, _)| dot != entry.dot())
+        };
+        let is_deleted = |entry: &&Entry| {
             // A newer remote entry replaces this one when it is applied. A separate removal would
             // let readers see no value in between.
             let is_kept_or_replaced =
-                |(dot, stamp)| dot == candidate.dot() || stamp > candidate.stamp && is_new(dot);
-            if !counterpart(remote, candidate).is_some_and(is_kept_or_replaced) {
-                let Dot { origin, seq } = candidate.dot();
-                let replaced = RecordRanges::bytes(&[(origin, seq, seq)]);
-                let replaced = RecordRanges::read(&replaced).unwrap_or_default();
-                // Naming the field spares the replicas a scan of all fields of the key.
-                let change = ValueChange::Remove { field: Some(field_of(candidate)), replaced };
-                repairs.extend(
-                    ValueRecord { version: 1, key: candidate.key(), of: None, change }.text(),
-                );
+                |(dot, stamp)| dot == entry.dot() || stamp > entry.stamp && is_new(dot);
+            self.round.remote_context.contains(entry.dot())
+                && !counterpart(remote, entry).is_some_and(is_kept_or_replaced)
+        };
+        let missing: Vec<&Entry> = remote.iter().filter(is_missing).collect();
+        // For the same reason, a causal write removes the entries that it follows in its own record.
+        let mut superseded = vec![Vec::new(); missing.len()];
+        let is_causal = self.replica.shared().storage.is_causal();
+        for deleted in local.iter().filter(is_deleted) {
+            let successor = is_causal.then(|| find_successor(&missing, deleted)).flatten();
+            if let Some(index) = successor.filter(|&at| superseded[at].len() < SUPERSEDED_MAX) {
+                superseded[index].push(deleted.clone());
+            } else {
+                repairs.extend(removal_record(deleted));
             }
         }
-        for new in remote.iter().filter(|entry| is_new(entry.dot())) {
-            if counterpart(&local, new).is_some_and(|(dot, _)| dot == new.dot()) {
-                continue;
-            }
-            let Some(text) =
-                import_record(new, now).filter(|_| new.stamp.version <= self.version_max)
+        for (new, superseded) in missing.into_iter().zip(superseded) {
+            let Some(text) = import_record(new, &superseded, now)
+                .filter(|_| new.stamp.version <= self.version_max)
             else {
                 self.failure = Some(RoundFailure::Refused);
                 continue;
@@ -409,8 +416,33 @@ impl CrossRegionRound {
     }
 }
 
-/// Returns the text of a record that imports `entry` from another region.
-fn import_record(entry: &Entry, now: u64) -> Option<Vec<u8>> {
+/// Returns the index of a causal write that follows `entry`, among `writes` sorted by hash.
+fn find_successor(writes: &[&Entry], entry: &Entry) -> Option<usize> {
+    let first = writes.partition_point(|write| write.hash < entry.hash);
+    let follows = |write: &&Entry| {
+        // Only the record of a share can list the entries that it replaces.
+        write.key() == entry.key()
+            && writer_of(write).is_some()
+            && CausalWrite::of(entry).is_covered_by(&clock_of(&[CausalWrite::of(write)]))
+    };
+    let mut bucket = writes[first..].iter().take_while(|write| write.hash == entry.hash);
+    bucket.position(follows).map(|offset| first + offset)
+}
+
+/// Returns the text of a record that removes `entry`.
+fn removal_record(entry: &Entry) -> Option<Vec<u8>> {
+    let Dot { origin, seq } = entry.dot();
+    let replaced = RecordRanges::bytes(&[(origin, seq, seq)]);
+    let replaced = RecordRanges::read(&replaced).unwrap_or_default();
+    // Naming the field spares the replicas a scan of all fields of the key.
+    let change = ValueChange::Remove { field: Some(field_of(entry)), replaced };
+    ValueRecord { version: 1, key: entry.key(), of: None, change }.text()
+}
+
+/// Returns the text of a record that imports `entry` from another region. If it is a share, the
+/// record also removes `superseded`.
+fn import_record(entry: &Entry, superseded: &[Entry], now: u64) -> Option<Vec<u8>> {
+    let replaced = RecordRanges::bytes(&records_of(superseded));
     let content = entry.content();
     let (tags, value) = (Tags::read(content.tags)?, content.value);
     let ttl_ms = remaining_ttl_ms(entry, now);
@@ -418,7 +450,7 @@ fn import_record(entry: &Entry, now: u64) -> Option<Vec<u8>> {
         ValueChange::Set { lives_ms: ttl_ms, tags, value }
     } else {
         let (field, writer) = (field_of(entry), writer_of(entry)?);
-        let (keeps_time, replaced) = (false, RecordRanges::default());
+        let (keeps_time, replaced) = (false, RecordRanges::read(&replaced)?);
         ValueChange::Share { lives_ms: ttl_ms, tags, keeps_time, writer, field, value, replaced }
     };
     let Stamp { version, origin } = entry.stamp;

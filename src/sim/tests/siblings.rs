@@ -134,6 +134,41 @@ fn counter_days_ahead_does_not_advance_versions() {
     assert_eq!((values(&replica), clock(&replica).len()), (vec!["next".to_owned()], 1));
 }
 
+#[cfg(feature = "regions")]
+#[test]
+fn anti_entropy_between_regions_replaces_sibling_in_one_record() {
+    use weft_proto::wire::value::{ValueChange, ValueRecord};
+
+    use crate::replicated::{CrossRegionRound, respond};
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("carts");
+    let (mut eu, [a], [old]) = causal_mesh(Builder::causal);
+    set(&mut eu, a, &old, "ann", "old");
+    finish(&mut eu, a, old.snapshot()).unwrap().write_to(&path).unwrap();
+    let mut us = Sim::new(2);
+    let b = us.start("us");
+    let new = open(&mut us, b, |builder| builder.causal().restore(&path));
+    us.run_until("replica synchronises", SETTLE, |_| new.state().is_whole);
+    set(&mut us, b, &new, "ann", "new");
+
+    let [local, remote] = [&eu.processes[a.0], &us.processes[b.0]]
+        .map(|process| (Arc::clone(&process.spaces), process.publisher.clone()));
+    let start = CrossRegionRound::start(&local.0, &local.1, "carts", u64::MAX);
+    let (mut round, mut repairs) = (finish(&mut eu, a, start).unwrap(), Vec::new());
+    while let Some(request) = round.next_request() {
+        for response in finish(&mut us, b, respond(&remote.0, &remote.1, ("eu", &request))) {
+            repairs.extend(round.handle_response(&response).0);
+        }
+    }
+    // With a separate removal, a replica could find the key empty before the new value arrives.
+    assert_eq!(repairs.len(), 1);
+    let change = ValueRecord::read(&repairs[0]).unwrap().change;
+    let ValueChange::Share { value, replaced, .. } = change else { panic!("{change:?}") };
+    assert!(value.ends_with(b"new"));
+    assert!(replaced.ranges().map(|(origin, ..)| origin).eq([eu.node(a).origin()]));
+}
+
 #[test]
 fn write_concurrent_with_deletion_survives() {
     let (mut sim, [a, b], replicas) = causal_mesh(Builder::causal);
