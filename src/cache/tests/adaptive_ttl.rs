@@ -64,10 +64,10 @@ fn adaptive_ttl_of_the_cache_yields_to_a_policy_with_its_own_expiry() {
     let users = users.policy("local", Policy::new().local()).build().unwrap();
     assert_eq!(read(&users, "new", 1), 10);
     assert_eq!(["any", "local", "fixed"].map(|key| read(&users, key, 9)), [60, 60, 5]);
-    users.set_policies([("any", Policy::new().time_to_live(SECOND).hot_ttl(HOT))]).unwrap();
-    assert!(read(&users, "any", 9) <= 60, "an entry must keep the maximum it was stored with");
-    users.invalidate("any").local().unwrap();
-    assert_eq!(read(&users, "any", 1), 300);
+    users.set_policies([("local", Policy::new().time_to_live(SECOND).hot_ttl(HOT))]).unwrap();
+    assert!(read(&users, "local", 9) <= 60, "an entry must keep the maximum it was stored with");
+    users.invalidate("local").local().unwrap();
+    assert_eq!(read(&users, "local", 1), 300);
 }
 
 #[test]
