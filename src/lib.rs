@@ -52,7 +52,8 @@
 //! - **Consistency.** Caches are eventually consistent. [`ConsistencyToken`] adds read-your-writes,
 //!   [`Acked`] waits for other peers, and [`CacheBuilder::max_staleness`] bounds the age of a hit.
 //! - **Replicated namespaces.** [`Replicated`] keeps a full copy of its values on every replica,
-//!   with no database behind it. Concurrent writes resolve by last-writer-wins or merge as CRDTs.
+//!   with no database behind it. Concurrent writes resolve by last-writer-wins, merge as CRDTs,
+//!   or remain as siblings with a [`VectorClock`] each.
 //! - **Strong mode.** With the `strong` feature, a Raft group of peers serves linearizable values,
 //!   transactions, locks and elections. See the module `strong`.
 //! - **Watchers.** [`Mesh::watch`] streams the records that a peer applies.
