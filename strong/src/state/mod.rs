@@ -118,7 +118,7 @@ impl State {
 
     /// Applies the next entry, and returns the outcome for the client that proposed it.
     ///
-    /// Fails if the entry cannot be decoded, because a later release wrote it.
+    /// Fails if the entry cannot be decoded, because a later release or a faulty leader wrote it.
     pub(crate) fn apply(
         &mut self,
         entry: &LogEntry,
@@ -127,6 +127,11 @@ impl State {
     ) -> Result<Option<Outcome>, postcard::Error> {
         let payload = Some(&entry.payload).filter(|payload| !payload.is_empty());
         let change = payload.map(|payload| postcard::from_bytes(payload)).transpose()?;
+        // raft-rs sees only marked changes of the members. After an unmarked one, a leader would
+        // propose forever to finish a change that raft-rs has not begun.
+        if !entry.is_membership && matches!(change, Some(Change::Membership(_))) {
+            return Err(postcard::Error::DeserializeBadEnum);
+        }
         let tracker = &mut self.tracker;
         (tracker.meta.index, tracker.meta.term, tracker.now) = (entry.index, entry.term, now);
         match change {

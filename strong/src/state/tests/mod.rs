@@ -42,7 +42,8 @@ impl Machine {
 
     fn apply(&mut self, change: &Change) -> Option<Outcome> {
         let (index, payload) = (self.state.meta().index + 1, crate::encode(change).into());
-        let entry = LogEntry { index, term: 1, is_membership: false, payload };
+        let is_membership = matches!(change, Change::Membership(_));
+        let entry = LogEntry { index, term: 1, is_membership, payload };
         self.state.apply(&entry, self.now, None).expect("the entry decodes")
     }
 
