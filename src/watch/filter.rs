@@ -21,6 +21,7 @@ pub struct WatchFilter {
     namespace: Option<String>,
     keys: Keys,
     topic: Option<Topic>,
+    is_named_only: bool,
     after: Option<Cursor>,
 }
 
@@ -59,7 +60,8 @@ impl WatchFilter {
     ///
     /// By default, a key invalidation carries only the key's hash. Such records cannot be compared
     /// with the prefix, so all of them are delivered. Enable
-    /// [`full_keys`](crate::CacheBuilder::full_keys) on the publishers to filter them.
+    /// [`full_keys`](crate::CacheBuilder::full_keys) on the publishers to filter them, or omit
+    /// them with [`named_only`](Self::named_only).
     #[must_use]
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
         Self { keys: Keys::Prefix(prefix.as_ref().to_vec()), ..self }
@@ -68,13 +70,27 @@ impl WatchFilter {
     /// Restricts the filter to records that may affect a key that matches `pattern`.
     ///
     /// The syntax is that of [`Cache::invalidate_pattern`](crate::Cache::invalidate_pattern). As
-    /// with [`prefix`](Self::prefix), records that carry only a hash are always delivered.
+    /// with [`prefix`](Self::prefix), records that carry only a hash are delivered by default.
     ///
     /// # Errors
     ///
     /// Returns [`InvalidPattern`] if `pattern` is not a valid pattern.
     pub fn pattern(self, pattern: impl AsRef<[u8]>) -> Result<Self, InvalidPattern> {
         Ok(Self { keys: Keys::Pattern(Pattern::new(pattern.as_ref())?), ..self })
+    }
+
+    /// Omits key invalidations that carry only a hash, and counts them in
+    /// [`Watch::unnamed`](super::Watch::unnamed) instead.
+    ///
+    /// A [`prefix`](Self::prefix) or [`pattern`](Self::pattern) watcher then receives no event for
+    /// a key outside its filter. In exchange, it misses changes of matching keys that were published
+    /// without [`full_keys`](crate::CacheBuilder::full_keys), or whose key a full repair log has
+    /// discarded. Records that can affect many keys, such as tag invalidations, are still delivered.
+    ///
+    /// This has no effect on a [`key`](Self::key) filter, which recognises the hash of its key.
+    #[must_use]
+    pub fn named_only(self) -> Self {
+        Self { is_named_only: true, ..self }
     }
 
     /// Restricts the filter to records whose topic matches `pattern`.
@@ -121,14 +137,18 @@ pub(super) struct Matcher {
     topic: Option<Topic>,
     /// The hash of the key for [`Keys::One`], and otherwise 0.
     hash: u64,
+    omits_unnamed: bool,
+    /// The number of hash-only records omitted so far.
+    pub(super) unnamed: u64,
 }
 
 impl Matcher {
     /// Splits a filter into its matcher and its starting cursor.
     pub(super) fn new(filter: WatchFilter, hasher: &KeyHasher) -> (Self, Option<Cursor>) {
-        let WatchFilter { namespace, keys, topic, after } = filter;
+        let WatchFilter { namespace, keys, topic, is_named_only, after } = filter;
         let hash = if let Keys::One(key) = &keys { hasher.hash(key).0 } else { 0 };
-        (Self { namespace, keys, topic, hash }, after)
+        let omits_unnamed = is_named_only && !matches!(keys, Keys::One(_));
+        (Self { namespace, keys, topic, hash, omits_unnamed, unnamed: 0 }, after)
     }
 
     /// Returns `true` if a record may affect a key that the filter selects.
@@ -157,7 +177,7 @@ impl Matcher {
     }
 
     /// Returns the first matching record of `batch` at or after index `from`.
-    pub(super) fn find(&self, batch: &AppliedBatch, from: usize) -> Option<Applied> {
+    pub(super) fn find(&mut self, batch: &AppliedBatch, from: usize) -> Option<Applied> {
         let first_run = batch.runs.partition_point(|run| run.records.end <= from);
         for run in &batch.runs[first_run..] {
             let region = run.region.as_deref().unwrap_or(batch.local_region.as_str());
@@ -170,6 +190,10 @@ impl Matcher {
             }
             for index in run.records.start.max(from)..run.records.end {
                 let payload = batch.keys.as_ref().and_then(|keys| keys[index].as_deref());
+                if self.omits_unnamed && run.kind == RecordKind::Key && payload.is_none() {
+                    self.unnamed += 1;
+                    continue;
+                }
                 if !self.may_match(run.kind, batch.hashes[index], payload) {
                     continue;
                 }

@@ -292,6 +292,15 @@ impl Watch {
         self.sequencer.cursor()
     }
 
+    /// Returns the number of key invalidations that [`WatchFilter::named_only`] has omitted.
+    ///
+    /// Any of them may have affected a matching key. The count covers the records up to the
+    /// [`cursor`](Self::cursor), so it advances only while [`next`](Self::next) is being awaited.
+    #[must_use]
+    pub const fn unnamed(&self) -> u64 {
+        self.sequencer.unnamed()
+    }
+
     /// Returns the next chunk of records if one is ready.
     #[cfg(feature = "regions")]
     pub(crate) fn try_next_chunk(&mut self) -> Option<Chunk> {

@@ -87,6 +87,11 @@ impl Sequencer {
         self.is_initialized.then_some(&self.cursor)
     }
 
+    /// Returns the number of hash-only records that the filter has omitted.
+    pub(super) const fn unnamed(&self) -> u64 {
+        self.matcher.unnamed
+    }
+
     /// Returns `true` if a page must be requested before any more live batches are processed.
     pub(super) const fn is_behind(&self) -> bool {
         self.is_behind || self.requests < self.required_requests

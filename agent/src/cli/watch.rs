@@ -24,7 +24,7 @@ use crate::http::types::{SCHEMA, WatchLine};
 /// the last record of a batch has a cursor, so --count may stop before one is printed.
 ///
 /// Key invalidations normally carry only a hash of the key. --prefix and --pattern cannot filter
-/// those, and show all of them.
+/// those, and show all of them unless --named-only is given.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -43,12 +43,15 @@ pub(super) struct WatchArgs {
     /// Show only records that affect this key
     #[arg(short, long, value_name = "KEY", group = "keys")]
     key: Option<String>,
-    /// Filter by key prefix; records with only a key hash always match
+    /// Filter by key prefix; records with only a key hash match unless --named-only
     #[arg(long, value_name = "TEXT", group = "keys")]
     prefix: Option<String>,
-    /// Filter by key glob (* any bytes, ? one byte); records with only a key hash always match
+    /// Filter by key glob (* any bytes, ? one byte); hashes are treated as for --prefix
     #[arg(long, value_name = "PATTERN", group = "keys")]
     pattern: Option<String>,
+    /// Omit invalidations that carry only a key hash, even though their key may match
+    #[arg(long, conflicts_with = "key")]
+    named_only: bool,
     /// Filter by topic, such as invalidation.eu.users (* matches one word, # the rest)
     #[arg(long, value_name = "PATTERN")]
     topic: Option<String>,
@@ -70,6 +73,7 @@ pub(super) fn run(args: &WatchArgs) -> Result<ExitCode, Failure> {
         .key("key", args.key.as_deref())?
         .key("prefix", args.prefix.as_deref())?
         .param("pattern", args.pattern.as_deref())
+        .param("named_only", args.named_only.then_some("true"))
         .param("topic", args.topic.as_deref());
     let client = Client::streaming(&args.client, args.timeout.timeout)?;
     // Send the cursor in a header, as browsers do. The cursor of a large mesh does not fit in a
@@ -123,10 +127,12 @@ impl WatchArgs {
     /// Describes the ways in which the filters may not do what the user expects.
     fn warnings(&self) -> impl Iterator<Item = String> {
         let flag = self.prefix.as_ref().map(|_| "--prefix");
-        let hashes = flag.or_else(|| self.pattern.as_ref().map(|_| "--pattern")).map(|flag| {
+        let flag = flag.or_else(|| self.pattern.as_ref().map(|_| "--pattern"));
+        let hashes = flag.filter(|_| !self.named_only).map(|flag| {
             format!(
                 "{flag} cannot filter invalidations that carry only a key hash, so all of those \
-                 are shown; use --key, or enable `full_keys` on the caches that publish them"
+                 are shown; use --key or --named-only, or enable `full_keys` on the caches that \
+                 publish them"
             )
         });
         let key = hints::wildcard("--key", &self.key, hints::USE_PATTERN);

@@ -47,6 +47,8 @@ pub(super) struct WatchQuery {
     prefix: Option<String>,
     prefix_hex: Option<String>,
     pattern: Option<String>,
+    #[serde(default)]
+    named_only: bool,
     topic: Option<String>,
     after: Option<String>,
 }
@@ -111,6 +113,9 @@ fn filter(query: WatchQuery, headers: &HeaderMap) -> Result<WatchFilter, ApiErro
         }
         _ => return Err(bad_request(&"key, prefix and pattern are mutually exclusive")),
     };
+    if query.named_only {
+        filter = filter.named_only();
+    }
     if let Some(topic) = &query.topic {
         filter = filter.topic(topic).map_err(|error| bad_request(&error))?;
     }

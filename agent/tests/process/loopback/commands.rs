@@ -340,6 +340,16 @@ fn watch_warns_that_key_filters_pass_hashed_records() {
     }
 }
 
+#[test]
+fn watch_with_named_only_omits_hashed_records() {
+    let agent = replica();
+    let watcher = watch(&agent, &["--prefix", "user:", "--named-only", "--count", "1"]);
+    clean_stdout(&run_client(&agent, &["invalidate", "-n", "users", "other"]));
+    clean_stdout(&run_client(&agent, &["invalidate", "-n", "users", "--all"]));
+    let stdout = clean_stdout(&watcher.wait_with_output().unwrap());
+    assert!(stdout.trim_end().ends_with("users all keys"), "{stdout}");
+}
+
 /// Runs a client against a mock agent that serves one request. Returns the request body.
 fn mock(status: u16, response: &Value, client: impl FnOnce(&str)) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");

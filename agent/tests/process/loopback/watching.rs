@@ -54,6 +54,36 @@ async fn keys_up_to_64_kib_reach_watchers_and_longer_ones_are_rejected() {
 }
 
 #[tokio::test]
+async fn named_only_delivers_no_key_outside_the_prefix_and_counts_hashes() {
+    let hashing = start(peer("named", "hashing")).await;
+    let seed = hashing.status().addr.to_string();
+    let meshes = [hashing, start(peer("named", "naming").seed(seed)).await];
+    wait_for_membership(&meshes).await;
+    let named = meshes[1].cache_builder::<u32>("users").full_keys(true).build().unwrap();
+    let filter = WatchFilter::namespace("users").named_only();
+    let mut by_prefix = meshes[1].watch(filter.clone().prefix("eu/")).await;
+    let mut by_key = meshes[1].watch(filter.key("eu/1")).await;
+
+    for (namespace, key) in [("users", "us/1"), ("pages", "eu/1"), ("users", "eu/1")] {
+        meshes[0].invalidate(namespace, key).acked(1).await.unwrap();
+    }
+    let WatchEvent::Applied(hashed) = next(&mut by_key).await else { panic!("not applied") };
+    assert_eq!((hashed.seq, hashed.key, by_key.unnamed()), (3, None, 0));
+
+    // Origins are not ordered, so a record of each marks its end.
+    meshes[0].publish("users", "eu/end", "").await.unwrap();
+    let WatchEvent::Applied(end) = next(&mut by_prefix).await else { panic!("not applied") };
+    assert_eq!((end.kind, by_prefix.unnamed()), (RecordKind::Message, 2));
+    named.invalidate_keys(["eu/2", "us/2", "eu/3"]).await.unwrap();
+    named.invalidate_tag("staff").await.unwrap();
+    for expected in ["eu/2", "eu/3", "staff"] {
+        let WatchEvent::Applied(event) = next(&mut by_prefix).await else { panic!("not applied") };
+        assert_eq!(event.key.as_deref(), Some(expected.as_bytes()));
+    }
+    assert_eq!(by_prefix.unnamed(), 2);
+}
+
+#[tokio::test]
 async fn message_reaches_watchers_of_its_key_and_leaves_caches_alone() {
     let one = start(peer("news", "one")).await;
     let seed = one.status().addr.to_string();
