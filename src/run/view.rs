@@ -205,6 +205,13 @@ impl EventLoop {
         warnings.extend(
             self.peer.node.path_faults().map(|(peer, fault)| self.path_warning(peer, fault)),
         );
+        warnings.extend(self.peer.node.narrow_senders().map(|peer| {
+            format!(
+                "packets of {PACKET_BYTES_SAFE} bytes from {} do not arrive, so it sends records \
+                 in less efficient packets of {PACKET_BYTES_LEAST} bytes; check the path MTU",
+                self.name_of(peer)
+            )
+        }));
         warnings
     }
 

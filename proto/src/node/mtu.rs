@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use super::{Node, PacketSource};
 use crate::id::PeerId;
-use crate::limits::{PACKET_BYTES_LEAST, PROBE_BYTES_LEAST};
+use crate::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, PROBE_BYTES_LEAST};
 use crate::spread::{MtuProbe, PathFault};
 use crate::time::Now;
-use crate::wire::section::{PROBE_BLOCKED, Section};
+use crate::wire::section::{PROBE_BLOCKED, PROBE_NARROW, Section};
 
 impl Node {
     /// Reports that the operating system rejected a packet of `bytes` to `to` as too large.
@@ -29,6 +29,11 @@ impl Node {
         self.spread.path_faults()
     }
 
+    /// Returns the live members that report a [`PathFault::Narrow`] path to this peer.
+    pub fn narrow_senders(&self) -> impl Iterator<Item = PeerId> {
+        self.spread.narrow_senders()
+    }
+
     /// Probes the path to a peer that pulled more than a minimum-size packet holds, because the
     /// original packet may have been too large.
     pub(super) fn suspect_path(&mut self, peer: PeerId, now: Now) {
@@ -40,9 +45,13 @@ impl Node {
     }
 
     pub(super) fn probe_path(&mut self, probe: &MtuProbe) {
+        let is_narrow = self.spread.packet_bytes_to(probe.peer) < PACKET_BYTES_SAFE;
         for &bytes in &probe.sizes {
-            let reports_blockage = probe.is_blocked && bytes == PROBE_BYTES_LEAST;
-            let flags = if reports_blockage { PROBE_BLOCKED } else { 0 };
+            let flags = match bytes {
+                PROBE_BYTES_LEAST if probe.is_blocked => PROBE_BLOCKED,
+                PACKET_BYTES_LEAST if is_narrow => PROBE_NARROW,
+                _ => 0,
+            };
             self.control.probe(probe.to, (bytes, flags), self.gate.overhead());
         }
     }
@@ -52,6 +61,10 @@ impl Node {
         let blocked = section.flags & PROBE_BLOCKED != 0;
         if blocked || from.bytes >= PACKET_BYTES_LEAST {
             self.spread.told_of_path(from.origin.peer, blocked);
+        }
+        let narrow = section.flags & PROBE_NARROW != 0;
+        if narrow || from.bytes >= PACKET_BYTES_SAFE {
+            self.spread.told_of_narrow_path(from.origin.peer, narrow);
         }
     }
 }

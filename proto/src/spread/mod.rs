@@ -117,6 +117,8 @@ struct Receiver {
     mtu: PathMtu,
     /// Whether the receiver has reported that its batches cannot reach this peer.
     is_inbound_blocked: bool,
+    /// Whether the receiver has reported that only small packets reach this peer.
+    is_inbound_narrow: bool,
 }
 
 impl Receiver {
@@ -197,7 +199,13 @@ impl Spread {
         }
         self.paths.add(peer, &mtu);
         let multicast_until = Instant::ZERO;
-        let receiver = Receiver { addr, multicast_until, mtu, is_inbound_blocked: false };
+        let receiver = Receiver {
+            addr,
+            multicast_until,
+            mtu,
+            is_inbound_blocked: false,
+            is_inbound_narrow: false,
+        };
         self.receivers.insert(peer, receiver);
         self.window.add(peer, now);
         if let Err(index) = self.members.binary_search(&peer) {
@@ -482,6 +490,20 @@ impl Spread {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
             receiver.is_inbound_blocked = is_inbound_blocked;
         }
+    }
+
+    /// Records a peer's report of whether only its small packets reach this peer.
+    pub(crate) fn told_of_narrow_path(&mut self, peer: PeerId, is_narrow: bool) {
+        if let Some(receiver) = self.receivers.get_mut(&peer) {
+            receiver.is_inbound_narrow = is_narrow;
+        }
+    }
+
+    /// Returns the peers whose batches reach this peer, but only in small packets.
+    pub(crate) fn narrow_senders(&self) -> impl Iterator<Item = PeerId> {
+        self.receivers.iter().filter_map(|(&peer, receiver)| {
+            (receiver.is_inbound_narrow && !receiver.is_inbound_blocked).then_some(peer)
+        })
     }
 
     /// Returns the paths that cannot carry normal-size packets.

@@ -65,8 +65,9 @@ pub(super) struct PathMtu {
     largest_acked: usize,
     /// Whether small packets arrive but those of [`PACKET_BYTES_LEAST`] do not.
     blocked: bool,
-    /// Whether the receiver was notified of the blockage, and so must learn when it ends.
-    blockage_reported: bool,
+    /// Whether the receiver was told that the path is narrow or blocked, and so must learn when
+    /// that ends.
+    fault_reported: bool,
     /// The delay after a round that did not confirm the normal packet size.
     backoff: Duration,
     /// When the next attempt or round is due.
@@ -83,7 +84,7 @@ impl PathMtu {
             tries: (bytes_max > PACKET_BYTES_SAFE).then_some(0),
             largest_acked: 0,
             blocked: false,
-            blockage_reported: false,
+            fault_reported: false,
             backoff: MTU_REST_MIN,
             due_at: now,
             trusted_until: Instant::ZERO,
@@ -137,6 +138,7 @@ impl PathMtu {
         if tries < FULL_SIZE_TRIES {
             return vec![self.bytes_max];
         }
+        self.fault_reported |= self.is_narrow();
         // Ascending order keeps the probes from reaching the kernel as one run of datagrams, which
         // would be rejected or lost as a whole.
         let mut sizes =
@@ -156,7 +158,7 @@ impl PathMtu {
         if self.largest_acked > 0 {
             self.bytes = self.largest_acked.clamp(PACKET_BYTES_LEAST, self.bytes_max);
             self.blocked = self.largest_acked < PACKET_BYTES_LEAST;
-            self.blockage_reported |= self.blocked;
+            self.fault_reported |= self.blocked;
         }
         if self.largest_acked >= PACKET_BYTES_SAFE {
             self.on_round_success(now);
@@ -173,8 +175,8 @@ impl PathMtu {
         self.backoff = MTU_REST_MIN;
         self.due_at = now + MTU_PROBE_EVERY;
         self.trusted_until = now + MTU_DOUBT_PAUSE;
-        if std::mem::take(&mut self.blockage_reported) {
-            // The blockage report may still be in flight and arrive after the successful probe, so
+        if std::mem::take(&mut self.fault_reported) {
+            // The report may still be in flight and arrive after the successful probe, so
             // probe again.
             self.start_round(now + MTU_PROBE_RETRY);
         }

@@ -58,6 +58,21 @@ fn silent_mtu_reduction_does_not_stall_delivery() {
 }
 
 #[test]
+fn silent_mtu_reduction_to_576_makes_sender_and_receiver_warn() {
+    let net = Net::new(2);
+    net.hosts().iter().for_each(Host::disable_gso);
+    let agents = seeded_mesh(&net);
+    net.set_port_mtu(1, 576);
+    publish(&agents[0], "burst", 5_000);
+    wait_for_convergence(&agents, 5_000, TIMEOUT);
+    wait_until("both agents warn", TIMEOUT, || {
+        warns(&agents[0], "packets of 1200 bytes do not reach", &net.hosts()[1])
+            && warns(&agents[1], "packets of 1200 bytes from", &net.hosts()[0])
+    });
+    assert!(agents[1].get("/readyz").is_ok(), "a small MTU does not affect readiness");
+}
+
+#[test]
 fn path_too_narrow_for_records_is_reported_and_blocks_no_writer() {
     let net = Net::new(2);
     net.hosts().iter().for_each(Host::disable_gso);

@@ -52,6 +52,29 @@ fn mtu_decrease_is_detected_on_first_records() {
 }
 
 #[test]
+fn silent_decrease_to_576_is_reported_on_both_sides_until_it_ends() {
+    /// The MTU less the IPv4 and UDP headers.
+    const PAYLOAD_BYTES: usize = 576 - 28;
+    // The second path recovers only partly, so its full-size probes are still lost.
+    for (seed, recovered) in [(85, 1_472), (86, 1_372)] {
+        let mut net = joined_mesh(seed, 2);
+        net.run_for(SECOND);
+        let (sender, receiver) = (origin(&net, 0).peer, origin(&net, 1).peer);
+        let reports = |net: &Net| -> (Vec<_>, Vec<_>) {
+            (net.peer(0).node.path_faults().collect(), net.peer(1).node.narrow_senders().collect())
+        };
+        net.links.mtu = PAYLOAD_BYTES;
+        publish(&mut net, 0, 10_000);
+        let expected = (vec![(receiver, PathFault::Narrow)], vec![sender]);
+        let is_reported = |net: &Net| net.converged() && reports(net) == expected;
+        net.wait_until("both peers report the path", 2 * SECOND, is_reported);
+        net.links.mtu = recovered;
+        net.run_for(10 * SECOND);
+        assert_eq!(reports(&net), (vec![], vec![]), "at {recovered}");
+    }
+}
+
+#[test]
 fn retried_pull_gets_small_packets_before_probing_completes() {
     let mut net = joined_mesh(79, 8);
     net.run_for(SECOND);

@@ -34,6 +34,8 @@ pub use self::summary::Summary;
 pub const SECTION_HEADER_BYTES: usize = 8;
 /// Probe flag: the sender's batches cannot reach the addressee (W-24).
 pub const PROBE_BLOCKED: u8 = 1;
+/// Probe flag: the sender must fragment its batches for the addressee (W-24).
+pub const PROBE_NARROW: u8 = 2;
 
 const fn padded(len: usize) -> usize {
     (len + 7) & !7
