@@ -63,7 +63,7 @@ const ACCESSES_QUICK: usize = 60_000;
 ///   bytes_per_entry   {contender: bytes}
 ///   own_costs         "cache_us": creating a cache; "tag_us", "prefix_us": an invalidation that
 ///                     matches no entry; "million_us": invalidating a million entries by tag, by
-///                     prefix and by pattern
+///                     prefix and by pattern; "write_p99_us": a write in a mesh
 ///   hit_ratio         {"TRACE@SIZE%": {contender: hits per access, "optimum": best possible}}
 ///   hit_ratio_mean    mean hit ratio for each size
 ///   hit_ratio_detail  hit ratios with each contender's final entry count
@@ -204,7 +204,7 @@ fn measure(options: &Options, traces: &[trace::Trace]) -> anyhow::Result<Results
         results.memory = memory::measure(options.seed, options.keys(), &step)?;
     }
     if options.is_selected(Scenario::OwnCosts) {
-        let progress = RefCell::new(Progress::new(4 * config.rounds));
+        let progress = RefCell::new(Progress::new(5 * config.rounds));
         let step = |label: &str| progress.borrow_mut().step(&format!("own_costs {label}"));
         results.costs = Some(weft_ops::measure(&config, &step)?);
     }

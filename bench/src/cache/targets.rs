@@ -29,6 +29,10 @@ const BYTES_MAX: f64 = 96.0;
 const CACHE_US_MAX: f64 = 100.0;
 /// Maximum time to invalidate a tag, with the maximum number of tags awaiting a sweep.
 const TAG_US_MAX: f64 = 1.0;
+/// Maximum time for which a write, or an invalidation of a million entries, occupies its caller.
+const CALL_US_MAX: f64 = 1_000.0;
+/// Minimum read throughput of two threads relative to one.
+const SCALING_MIN: f64 = 1.9;
 
 /// Evaluates every target whose scenario ran.
 #[must_use]
@@ -53,6 +57,16 @@ pub(crate) fn check(results: &Results) -> Vec<Target> {
         [
             Target::at_most("own_costs: us to create a cache", CACHE_US_MAX, weft.cache_us),
             Target::at_most("own_costs: us to invalidate a tag", TAG_US_MAX, weft.tag_us),
+            Target::at_most(
+                "own_costs: us to invalidate a million entries by tag",
+                CALL_US_MAX,
+                weft.million_us[0],
+            ),
+            Target::at_most(
+                "own_costs: us to write in a mesh, p99",
+                CALL_US_MAX,
+                weft.write_p99_us,
+            ),
         ]
     }));
     targets.extend(hit_ratios(&results.hits));
@@ -102,14 +116,16 @@ fn hot_borrow(rows: &Rows<'_>) -> Vec<Target> {
         let measured = rows.ratio_to(name, 2)?;
         Some(Target::at_least(format!("hot_borrow: weft / {name}"), threshold, measured))
     };
-    let scaling = || {
-        let ratio = rows.weft.mops(2)? / rows.weft.mops(1)?;
-        Some(Target::at_least("hot_borrow: weft, 2 threads / 1 thread", 1.9, ratio))
-    };
-    [ratio_to(0.65, PLAIN), ratio_to(3.0, "quick_cache"), ratio_to(10.0, "moka"), scaling()]
+    let scaling = scaling(Scenario::HotBorrow, rows);
+    [ratio_to(0.65, PLAIN), ratio_to(3.0, "quick_cache"), ratio_to(10.0, "moka"), scaling]
         .into_iter()
         .flatten()
         .collect()
+}
+
+fn scaling(scenario: Scenario, rows: &Rows<'_>) -> Option<Target> {
+    let description = format!("{}: weft, 2 threads / 1 thread", scenario.name());
+    Some(Target::at_least(description, SCALING_MIN, rows.weft.mops(2)? / rows.weft.mops(1)?))
 }
 
 fn hot_clone(rows: &Rows<'_>) -> Option<Target> {
@@ -124,7 +140,7 @@ fn zipf(rows: &Rows<'_>) -> Vec<Target> {
     let best = rows.ratio_to_best(1, |_| true).map(|measured| {
         Target::at_least("zipf_resident, 1 thread: weft / fastest competitor", 1.0, measured)
     });
-    plain.into_iter().chain(best).collect()
+    plain.into_iter().chain(best).chain(scaling(Scenario::ZipfResident, rows)).collect()
 }
 
 fn mixed(scenario: Scenario, rows: &Rows<'_>) -> Vec<Target> {

@@ -1,5 +1,5 @@
 //! Cost of Weft-specific operations: creating a cache, invalidating a tag or prefix that matches no
-//! entry, and invalidating a million entries at once.
+//! entry, invalidating a million entries at once, and writing in a mesh.
 //!
 //! Results are microseconds per call, as medians over rounds.
 
@@ -12,8 +12,8 @@ use weft::{Cache, EntryOptions, Mesh, PublishError};
 
 use super::hash::CLUSTER;
 use super::speed::RunConfig;
-use crate::stats::median;
-use crate::sys;
+use crate::stats::{self, median};
+use crate::{local_mesh, sys};
 
 /// Caches created per round, as in a process with one namespace per database table.
 const CACHES: usize = 1_000;
@@ -25,6 +25,8 @@ const TAGS: u32 = 1_000_000;
 const PREFIXES: u32 = 10_000;
 /// Entries that match one bulk invalidation.
 const BULK_ENTRIES: u32 = 1_000_000;
+/// Writes per round. The publish queue holds more, so none has to wait for capacity.
+const WRITES: u32 = 10_000;
 
 /// Cost per call of Weft-specific operations, in microseconds.
 #[derive(Clone, Copy, Debug, Serialize)]
@@ -38,14 +40,17 @@ pub(crate) struct WeftOpCosts {
     /// One local invalidation that matches a million entries, by tag, prefix and pattern. It wakes
     /// the sweeper thread, which may preempt the caller for milliseconds on a busy machine.
     pub(crate) million_us: [f64; 3],
+    /// The p99 of `begin_write` and `insert` together, on a peer of an encrypted mesh of two.
+    pub(crate) write_p99_us: f64,
 }
 
 /// Measures each operation once per round and returns the medians.
 pub(crate) fn measure(config: &RunConfig, step: &dyn Fn(&str)) -> anyhow::Result<WeftOpCosts> {
-    let runtime = Builder::new_current_thread().build()?;
+    let runtime = Builder::new_current_thread().enable_all().build()?;
     let mesh = runtime.block_on(Mesh::standalone(CLUSTER).start()).context("cannot start Weft")?;
     let (mut caches, mut tags, mut prefixes) = (Vec::new(), Vec::new(), Vec::new());
     let mut millions = [const { Vec::new() }; 3];
+    let mut writes = Vec::new();
     for round in 0..config.rounds {
         if sys::interrupted() {
             bail!("interrupted");
@@ -65,6 +70,8 @@ pub(crate) fn measure(config: &RunConfig, step: &dyn Fn(&str)) -> anyhow::Result
             fill(&million, BULK_ENTRIES);
             costs.push(time_calls(1, |_| invalidate(&million)));
         }
+        step("writes");
+        writes.push(runtime.block_on(time_writes())?);
     }
     let median_of =
         |costs: &[f64]| median(costs.iter().copied()).context("no rounds were measured");
@@ -74,6 +81,7 @@ pub(crate) fn measure(config: &RunConfig, step: &dyn Fn(&str)) -> anyhow::Result
         tag_us: median_of(&tags)?,
         prefix_us: median_of(&prefixes)?,
         million_us: [median_of(tag)?, median_of(prefix)?, median_of(pattern)?],
+        write_p99_us: median_of(&writes)?,
     })
 }
 
@@ -94,6 +102,21 @@ fn time_cache_creation(mesh: &Mesh, round: usize, count: usize) -> anyhow::Resul
     let micros = start.elapsed().as_secs_f64() * 1e6;
     drop(caches?);
     Ok(micros / count as f64)
+}
+
+/// Writes to a cache in a new mesh. Returns the p99 of the caller's time, in microseconds.
+async fn time_writes() -> anyhow::Result<f64> {
+    let (mesh, others) = local_mesh::start(1).await?;
+    let (cache, mut latency_ns) = (mesh.cache("written")?, stats::histogram());
+    for number in 0..WRITES {
+        let start = Instant::now();
+        cache.begin_write(key(number)).await?.insert(number);
+        latency_ns.saturating_record(u64::try_from(start.elapsed().as_nanos())?);
+    }
+    for mesh in others.into_iter().chain([mesh]) {
+        mesh.leave().await;
+    }
+    Ok(stats::quantiles(&latency_ns, 1.0).p99 / 1e3)
 }
 
 /// Stores `entries` entries, each with one unique tag and one shared tag.
@@ -123,6 +146,11 @@ fn time_calls(calls: u32, call: impl Fn([u8; 4]) -> Result<(), PublishError>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn writes_are_timed_in_a_mesh() {
+        assert!(time_writes().await.expect("time the writes") > 0.0);
+    }
 
     #[test]
     fn timed_invalidations_remove_only_matching_entries() {

@@ -22,6 +22,7 @@ use weft::{Gateway, Key, Mesh, Raw, Replicated, Stage};
 use self::failover::{Outages, Victim};
 use crate::Output;
 use crate::summary::{self, Summary};
+use crate::target::Target;
 
 /// Options of the regions benchmark.
 #[derive(Debug, Parser)]
@@ -50,6 +51,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(15);
 const HORIZON_SAMPLE_TIME: Duration = Duration::from_secs(20);
 const TIMEOUT: Duration = Duration::from_secs(120);
 const LIMIT_BYTES: usize = 8 << 30;
+/// Maximum time without forwarding after a region's active gateway is killed.
+const OUTAGE_MS_MAX: f64 = 2_000.0;
 
 #[derive(Debug, Serialize)]
 struct Results {
@@ -95,6 +98,18 @@ impl Summary for Results {
             ),
             ("values copied into a region", self.copied_per_second, "/s"),
         ]
+    }
+
+    fn targets(&self) -> Vec<Target> {
+        let roles = [("importing", &self.importing_killed), ("exporting", &self.serving_killed)];
+        let targets = roles.into_iter().flat_map(|(role, outages)| {
+            let what = |what| format!("{role} gateway killed: {what}");
+            [
+                Target::at_most(what("longest outage, ms"), OUTAGE_MS_MAX, outages.worst_ms),
+                Target::at_most(what("flushes"), 0.0, outages.flushes.into()),
+            ]
+        });
+        targets.collect()
     }
 }
 

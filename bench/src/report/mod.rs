@@ -259,16 +259,21 @@ impl Report {
         ))
     }
 
-    fn latency_target(&self, delay: Duration) -> Option<Target> {
+    /// Returns the broker with the lowest p50, and encrypted Weft's p50 relative to it.
+    fn latency_ratio(&self) -> Option<(&'static str, f64)> {
         let p50 = |system| Some((system, self.complete(system)?.latency_us.p50));
         let (_, weft) = p50(System::WeftSealed)?;
         let brokers = [System::Nats, System::Redis].into_iter().filter_map(p50);
         let (broker, best) = brokers.min_by(|(_, a), (_, b)| a.total_cmp(b))?;
-        let (micros, broker) = (delay.as_micros(), broker.name());
+        Some((broker.name(), weft / best))
+    }
+
+    fn latency_target(&self, delay: Duration) -> Option<Target> {
+        let (micros, (broker, ratio)) = (delay.as_micros(), self.latency_ratio()?);
         Some(Target::at_most(
             format!("p50 with {micros} us one-way delay: weft-sealed / best broker ({broker})"),
             LATENCY_RATIO_MAX,
-            weft / best,
+            ratio,
         ))
     }
 
@@ -317,6 +322,15 @@ impl Report {
             writeln!(
                 text,
                 "weft-acked: acknowledgement by all receivers takes {share} times weft's p50 latency"
+            )
+            .ok();
+        }
+        // On loopback a broker's second hop costs almost nothing, so there is no target.
+        if let (1.., None, Some((broker, ratio))) = (self.rate, &self.network, self.latency_ratio())
+        {
+            writeln!(
+                text,
+                "weft-sealed's p50 on loopback is {ratio:.2} times {broker}'s (no target)"
             )
             .ok();
         }

@@ -151,6 +151,11 @@ fn targets_compare_encrypted_weft_with_the_brokers() {
     assert_eq!(verdicts(1_000, delay, 1), [], "a run that lost records meets no target");
     assert_eq!(verdicts(1_000, None, 0), []);
     assert_eq!(verdicts(0, delay, 0), []);
+
+    let peers_compared =
+        [("weft-sealed", measured(1.0, 120.0, 0)), ("redis", measured(1.0, 100.0, 0))].into();
+    let table = Report { rate: 1_000, peers_compared, ..report(None) }.table();
+    assert!(table.contains("on loopback is 1.20 times redis's (no target)"), "{table}");
 }
 
 #[test]

@@ -118,7 +118,9 @@ impl Results {
                 writeln!(text, "  {name:<16}{bytes:>8.1}   {resident} entries").ok();
             }
         }
-        if let Some(WeftOpCosts { cache_us, tag_us, prefix_us, million_us }) = self.costs {
+        if let Some(WeftOpCosts { cache_us, tag_us, prefix_us, million_us, write_p99_us }) =
+            self.costs
+        {
             writeln!(text, "\n{}", Scenario::OwnCosts.title()).ok();
             writeln!(text, "  {cache_us:>8.2}   create a cache").ok();
             writeln!(text, "  {tag_us:>8.2}   invalidate a tag that matches no entry").ok();
@@ -126,6 +128,7 @@ impl Results {
             for (selector, us) in ["tag", "prefix", "pattern"].iter().zip(million_us) {
                 writeln!(text, "  {us:>8.2}   invalidate a million entries by one {selector}").ok();
             }
+            writeln!(text, "  {write_p99_us:>8.2}   write in a mesh, p99").ok();
         }
         for percent in self.percents() {
             self.hit_table(&mut text, percent);

@@ -69,6 +69,7 @@ fn results(weft: Row) -> Results {
             tag_us: 3.0,
             prefix_us: 4.0,
             million_us: [5.0; 3],
+            write_p99_us: 1_200.0,
         }),
         hits: vec![replay(0.38)],
         targets: Vec::new(),
@@ -88,8 +89,10 @@ fn json_field_names_are_stable() {
     assert_eq!(object["mixed_95_5"]["moka"]["hit_ratio"], 0.8);
     assert_eq!(object["mixed_95_5"]["scc::HashCache"]["resident"], 200);
     assert_eq!(object["bytes_per_entry"], json!({"weft": 97.0}));
-    let own_costs =
-        json!({"cache_us": 50.0, "tag_us": 3.0, "prefix_us": 4.0, "million_us": [5.0, 5.0, 5.0]});
+    let own_costs = json!({
+        "cache_us": 50.0, "tag_us": 3.0, "prefix_us": 4.0, "million_us": [5.0, 5.0, 5.0],
+        "write_p99_us": 1_200.0,
+    });
     assert_eq!(object["own_costs"], own_costs);
     assert_eq!(object["hit_ratio"]["OLTP@1%"]["optimum"], 0.6);
     assert_eq!(object["hit_ratio_detail"]["OLTP@1%"]["resident"]["moka"], 11);
@@ -107,6 +110,7 @@ fn targets_are_checked_against_the_right_rows() {
     assert!(passes("hot_borrow: weft / HashMap") && passes("2 threads / 1 thread"));
     assert!(passes("hot_borrow: weft / moka") && passes("hit ratio, weft - moka"));
     assert!(passes("create a cache") && !passes("invalidate a tag"));
+    assert!(passes("a million entries by tag") && !passes("write in a mesh"));
     assert!(!passes("bytes per entry") && !passes("mean of traces: weft - moka"));
     assert!(
         passes("best policy, on the worst trace (OLTP@1%)"),
