@@ -9,6 +9,7 @@
 //!   See `docs/guide/testing.md`.
 //! - With the `strong` feature, `Sim::start_voter` and `Sim::strong_client` run strong mode on
 //!   simulated disks. The `linearizability` feature adds `History`, which checks the results.
+//! - [`HostileBytes`] generates malformed inputs for your codecs and decoders.
 //! - [`scale`] measures how the cost of a mesh grows with its size.
 //! - [`Pair`] isolates the cost of receiving one record, for profiling.
 //! - The `planted` feature adds Weft's own randomised tests. `random_run` runs one seed against
@@ -36,6 +37,7 @@
 //! ```
 
 mod clock;
+mod hostile_bytes;
 mod links;
 mod mesh_api;
 mod network;
@@ -88,6 +90,7 @@ pub use weft_strong::{Stored, Tuning};
 pub use self::disk::Disk;
 #[cfg(feature = "linearizability")]
 pub use self::history::History;
+pub use self::hostile_bytes::HostileBytes;
 #[cfg(feature = "planted")]
 pub use self::injected_bugs::Plant;
 pub use self::links::{Fate, Links};

@@ -7,5 +7,6 @@ mod leases;
 mod lifecycle;
 mod locks;
 mod outages;
+mod test_kit;
 mod values;
 mod virtual_time;

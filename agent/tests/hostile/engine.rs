@@ -1,4 +1,4 @@
-//! A mutation fuzzer that derives inputs from a corpus and bounds the heap usage of each.
+//! Runs fuzz targets on mutations of their corpus, and bounds the heap usage of each input.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -6,13 +6,12 @@ use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use weft::sim::HostileBytes;
 use weft_agent::hostile::{Decoder, Target};
 
 /// The maximum heap growth while a target processes one input. chitchat decompresses a 64 KiB
 /// message to at most 16 MiB.
 const INPUT_HEAP_MAX: usize = 32 << 20;
-/// The maximum input length: more than the largest datagram, and enough for an HTTP request.
-const INPUT_BYTES_MAX: usize = 4_096;
 
 thread_local! {
     static LIVE: Cell<usize> = const { Cell::new(0) };
@@ -45,26 +44,6 @@ unsafe impl GlobalAlloc for CountingAllocator {
     }
 }
 
-/// A small deterministic random number generator, so that a seed reproduces its inputs.
-pub(crate) struct SplitMix64(u64);
-
-impl SplitMix64 {
-    pub(crate) const fn new(seed: u64) -> Self {
-        Self(seed)
-    }
-
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let value = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        value ^ (value >> 31)
-    }
-
-    fn below(&mut self, n: usize) -> usize {
-        usize::try_from(self.next() % n.max(1) as u64).expect("the result is less than a usize")
-    }
-}
-
 /// Reads the samples of a fuzz target from its corpus directory.
 pub(crate) fn corpus(target: &Target) -> Vec<Vec<u8>> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target.name);
@@ -72,66 +51,6 @@ pub(crate) fn corpus(target: &Target) -> Vec<Vec<u8>> {
     let mut paths: Vec<_> = entries.map(|entry| entry.expect("read corpus entry").path()).collect();
     paths.sort();
     paths.iter().map(|path| std::fs::read(path).expect("read corpus file")).collect()
-}
-
-const BOUNDARY_VALUES: [u64; 12] = [
-    0,
-    1,
-    0x7f,
-    0xff,
-    0x7fff,
-    0xffff,
-    0x7fff_ffff,
-    0xffff_ffff,
-    0x7fff_ffff_ffff_ffff,
-    0xffff_ffff_ffff_ffff,
-    0xffff_ffff_ffff_fffe,
-    4_096,
-];
-
-/// Generates an input in `out`: usually a corpus sample with a few mutations.
-pub(crate) fn generate_input(rng: &mut SplitMix64, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
-    out.clear();
-    match rng.below(16) {
-        0 => {
-            let len = rng.below(300);
-            out.extend((0..len).map(|_| rng.next().to_le_bytes()[0]));
-        }
-        _ => out.extend_from_slice(&corpus[rng.below(corpus.len())]),
-    }
-    for _ in 0..rng.below(5) {
-        mutate(rng, corpus, out);
-    }
-    out.truncate(INPUT_BYTES_MAX);
-}
-
-fn mutate(rng: &mut SplitMix64, corpus: &[Vec<u8>], out: &mut Vec<u8>) {
-    let offset = rng.below(out.len());
-    match rng.below(8) {
-        0 | 1 if !out.is_empty() => out[offset] ^= 1 << rng.below(8),
-        2 if !out.is_empty() => out[offset] = rng.next().to_le_bytes()[0],
-        3 => out.truncate(offset),
-        4 => {
-            // Write a boundary value at an aligned offset, where an integer field is likely.
-            let (width, value) = ([1, 2, 4, 8][rng.below(4)], BOUNDARY_VALUES[rng.below(12)]);
-            let offset = offset & !(width - 1);
-            if let Some(field) = out.get_mut(offset..offset + width) {
-                field.copy_from_slice(&value.to_le_bytes()[..width]);
-            }
-        }
-        5 => {
-            let other = &corpus[rng.below(corpus.len())];
-            let from = rng.below(other.len());
-            out.truncate(offset);
-            out.extend_from_slice(&other[from..]);
-        }
-        6 => {
-            let end = offset + rng.below(out.len() - offset.min(out.len()));
-            let part = out[offset..end].to_vec();
-            out.extend_from_slice(&part);
-        }
-        _ => out.insert(offset, rng.next().to_le_bytes()[0]),
-    }
 }
 
 /// Runs a fuzz target on one input.
@@ -164,10 +83,9 @@ pub(crate) struct Report {
 /// Runs a new instance of `target` on `inputs` generated inputs.
 pub(crate) fn run(target: &Target, seed: u64, inputs: u64) -> Report {
     let corpus = corpus(target);
-    let (mut rng, mut decoder, mut bytes) = (SplitMix64::new(seed), (target.make)(), Vec::new());
+    let mut decoder = (target.make)();
     let (start, mut slowest) = (Instant::now(), Duration::ZERO);
-    for _ in 0..inputs {
-        generate_input(&mut rng, &corpus, &mut bytes);
+    for (_, bytes) in (0..inputs).zip(HostileBytes::new(seed, &corpus)) {
         let input_start = Instant::now();
         check_input(target, &mut decoder, &bytes);
         slowest = slowest.max(input_start.elapsed());

@@ -10,7 +10,8 @@ mod engine;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
-use engine::{CountingAllocator, SplitMix64, check_input, corpus, generate_input, run};
+use engine::{CountingAllocator, check_input, corpus, run};
+use weft::sim::HostileBytes;
 use weft_agent::hostile::{section_kinds, targets};
 
 #[global_allocator]
@@ -72,9 +73,7 @@ fn arbitrary_input_is_safe_for_every_target() {
         let bytes = prop_oneof![
             1 => prop::collection::vec(any::<u8>(), 0..1_500),
             9 => any::<u64>().prop_map(move |seed| {
-                let mut bytes = Vec::new();
-                generate_input(&mut SplitMix64::new(seed), &samples, &mut bytes);
-                bytes
+                HostileBytes::new(seed, &samples).next().expect("the iterator is endless")
             }),
         ];
         let decoder = std::cell::RefCell::new((target.make)());
