@@ -14,7 +14,7 @@ toolchain=1.95.0
 # One feature set for every command, so that each crate is built once per profile.
 workspace=(--workspace --locked --features "weft-store/all,weft-mesh/opentelemetry")
 # The tests that start real processes or servers.
-integration='binary(=process) or binary(=stores) or binary(=bench) or binary(=traces)'
+integration='binary(=process) or binary(=stores) or binary(=bench) or binary(=traces) or binary(=no_run)'
 integration+=' or binary(=differential) or binary(=server)'
 simulator=target/debug/weft-sim
 

@@ -36,6 +36,7 @@ pub enum PresetError {
 /// ```no_run
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// let users = weft::presets::local_mesh("shop").await?.cache::<String>("users")?;
+/// users.invalidate("ann").await?;
 /// # Ok(()) }
 /// ```
 ///
