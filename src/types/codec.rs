@@ -9,7 +9,9 @@ pub type CodecError = Box<dyn Error + Send + Sync>;
 ///
 /// Replicated namespaces and caches that [push values](crate::CacheBuilder::push) use a codec to
 /// send values to other peers. It runs on the threads that read and write values, or on a dedicated
-/// thread for pushed values, and never on the mesh's event loop.
+/// thread for pushed values, and never on the mesh's event loop. It may panic, block or call
+/// Weft without losing an invalidation. A `decode` that blocks the dedicated thread delays the
+/// pushed values of all caches in the process, which miss until it returns.
 #[doc(alias("serializer", "encoder"))]
 pub trait Codec<V>: Send + Sync + 'static {
     /// Returns the name of the format, 1 to 32 bytes long.

@@ -1,10 +1,12 @@
 //! Simulator tests: fixed seeds pass and replay exactly. `weft-sim plants` checks that injected
 //! bugs are detected.
 
+mod ack_events;
 mod backpressure;
 mod batches;
 mod deadlines;
 mod injected_bugs;
+mod lifecycle;
 mod replicas;
 pub(super) mod replicated;
 mod scenarios;

@@ -1,12 +1,16 @@
-//! A mesh keeps running when the application's `tracing` subscriber panics or blocks.
+//! Logging: hot paths log nothing, and a mesh keeps running when the application's `tracing`
+//! subscriber panics or blocks.
 
+use std::convert::Infallible;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Command, Stdio};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber, subscriber};
-use weft::Mesh;
+use weft::{Mesh, Raw};
 
 use super::{eventually, peer, start, wait_for_applied, wait_for_membership, wait_for_status};
 
@@ -14,6 +18,10 @@ use super::{eventually, peer, start, wait_for_applied, wait_for_membership, wait
 static BLOCKS: AtomicBool = AtomicBool::new(false);
 /// Number of events on which the subscriber has blocked.
 static BLOCKED: AtomicUsize = AtomicUsize::new(0);
+
+/// Set in the process that [`reads_and_writes_under_load_log_nothing`] starts.
+const CHILD_VAR: &str = "WEFT_TEST_LOGGED_LOAD";
+const ROUNDS: u64 = 500;
 
 struct FaultySubscriber;
 
@@ -77,4 +85,54 @@ async fn mesh_survives_a_panicking_or_blocking_subscriber() {
     add_peer(&mut meshes).await;
     assert!(meshes[0].leave().await.confirmed);
     assert_eq!(BLOCKED.load(Relaxed), 1, "only one thread is blocked");
+}
+
+/// Entry point of a child process, which has a subscriber of its own. Does nothing when run
+/// directly.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run as a child process by another test"]
+async fn logged_load_process() {
+    if std::env::var(CHILD_VAR).is_err() {
+        return;
+    }
+    let logs = tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE);
+    subscriber::set_global_default(logs.with_writer(std::io::stderr).finish()).unwrap();
+    let writer = start(peer("quiet", "writer")).await;
+    let seed = writer.status().addr.to_string();
+    let meshes = [writer, start(peer("quiet", "reader").seed(seed)).await];
+    wait_for_membership(&meshes).await;
+    let [users, copy] = meshes.each_ref().map(|mesh| mesh.cache::<u64>("users").unwrap());
+    let carts = meshes[0].replicated::<u64>("carts", Raw).open().await.unwrap();
+    let replica = meshes[1].replicated::<u64>("carts", Raw).open().await.unwrap();
+    for round in 0..ROUNDS {
+        let key = round.to_le_bytes();
+        copy.get_or_load(key, async move || Ok::<_, Infallible>(round)).await.unwrap();
+        users.begin_write(key).await.unwrap().insert(round);
+        assert_eq!(users.get(key), Some(round));
+        users.invalidate(key).acked(1).await.unwrap();
+        assert_eq!(copy.get(key), None);
+        carts.set(key, &round).acked(1).await.unwrap();
+        assert_eq!(replica.get(key).unwrap(), Some(round));
+        carts.delete(key).await.unwrap();
+    }
+    // A reason is logged at debug level. Events keep their order, so this one is the last.
+    users.invalidate("ann").reason("end of the load").acked(1).await.unwrap();
+    assert!(meshes[0].metrics().log_events_lost.iter().all(|(_, count)| *count == 0));
+    // The parent closes stdin once it has read that event.
+    std::io::stdin().read_line(&mut String::new()).unwrap();
+}
+
+#[test]
+fn reads_and_writes_under_load_log_nothing() {
+    let mut command = Command::new(std::env::current_exe().unwrap());
+    command.args(["--exact", "loopback::logging::logged_load_process", "--ignored", "--nocapture"]);
+    command.env(CHILD_VAR, "1").stdin(Stdio::piped()).stdout(Stdio::null());
+    let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+    let mut log = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+    let lines: Vec<_> = log.by_ref().take_while(|line| !line.contains("end of the load")).collect();
+    drop(child.stdin.take());
+    let rest: Vec<_> = log.collect();
+    assert!(child.wait().unwrap().success(), "{lines:#?} {rest:#?}");
+    // Starting and joining log a few lines. One for any operation of a round would add hundreds.
+    assert!((1..50).contains(&lines.len()), "{} lines, the last {:?}", lines.len(), lines.last());
 }

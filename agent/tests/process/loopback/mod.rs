@@ -6,6 +6,7 @@ mod bad_input;
 mod caches;
 mod causal;
 mod client_errors;
+mod codecs;
 mod commands;
 mod encryption;
 mod freshness;
