@@ -66,3 +66,11 @@ async fn waits_and_the_horizon_cover_two_other_regions() {
     example!("regions-waiting-for-other-regions")(&eu, &users).await.unwrap();
     assert!(copies.iter().all(|copy| copy.get("ann").is_none()));
 }
+
+#[tokio::test]
+async fn namespace_limited_to_regions_opens_in_one_of_them() {
+    let eu = start(peer_in("eu")).await;
+    let sessions = example!("regions-limiting-values-to-some-regions")(&eu).await.unwrap();
+    sessions.set("ann", &"token".to_owned()).await.unwrap();
+    assert_eq!(sessions.get("ann").unwrap().as_deref(), Some("token"));
+}
