@@ -18,6 +18,7 @@ fn seed() -> Mesh {
 }
 
 #[test]
+#[expect(clippy::unused_async, reason = "the example has a stand-in for a database query")]
 fn readme_invalidates_the_key_on_another_peer() {
     let seed = seed();
     let mut batches = seed.watch_batches();

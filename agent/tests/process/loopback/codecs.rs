@@ -122,11 +122,11 @@ async fn panicking_codec_fails_only_its_call_and_still_invalidates() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn blocking_codec_delays_no_invalidation_write_or_expiry() {
-    let (entered, blocked) = mpsc::channel();
+    let (entered, blocked) = mpsc::sync_channel(4);
     let gate = Arc::new(Mutex::new(()));
     let hook_gate = Arc::clone(&gate);
     let pair = Pair::start(move || {
-        _ = entered.send(());
+        _ = entered.try_send(());
         drop(hook_gate.lock());
     })
     .await;
