@@ -28,9 +28,10 @@
 //! - **Store.** A [`Store`] maps keys to bytes. A [`Codec`](weft::Codec) converts the values.
 //! - **Failure handling.** Store calls have a timeout, retries and a circuit breaker. Optional
 //!   [write-behind](StoredBuilder::owed_writes) queues writes during an outage.
-//! - **Warm-up.** [`StoredCache::warm_up`] fills the cache before the first request.
+//! - **Warm-up.** [`StoredCache::warm_up`] fills the cache before the first request, or keeps hot
+//!   keys from expiring.
 //! - **Consistency check.** [`StoredCache::compare`] finds cached values that differ from the
-//!   store.
+//!   store, once or periodically.
 //! - **Change data capture.** `follow_postgres` and `follow_redis` invalidate keys that other
 //!   programs change in the database.
 //!

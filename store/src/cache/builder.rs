@@ -9,6 +9,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use weft::{CacheBuilder, CacheError, Codec, LoadingBuilder};
 
 use super::compare::Differences;
+use super::counts::Counts;
 use super::in_doubt::InDoubtTracker;
 use super::order::{Order, Scope};
 use super::rows::{Rows, StoreLoader, TagsFn};
@@ -34,6 +35,7 @@ pub struct StoredBuilder<V, S, C> {
     codec: C,
     timeout: Duration,
     queue_keys_max: usize,
+    errors_as_misses: bool,
     tags: Option<TagsFn<V>>,
     loads: Option<ConfigureLoads<V>>,
 }
@@ -46,7 +48,17 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
         codec: C,
     ) -> StoredBuilder<V, S, C> {
         let (timeout, queue_keys_max, tags, loads) = (DEFAULT_TIMEOUT, 0, None, None);
-        StoredBuilder { cache, store, codec, timeout, queue_keys_max, tags, loads }
+        let errors_as_misses = false;
+        StoredBuilder {
+            cache,
+            store,
+            codec,
+            timeout,
+            queue_keys_max,
+            errors_as_misses,
+            tags,
+            loads,
+        }
     }
 }
 
@@ -71,6 +83,21 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     #[doc(alias("write_behind", "write_back"))]
     pub fn owed_writes(mut self, changes: usize) -> Self {
         self.queue_keys_max = changes;
+        self
+    }
+
+    /// Makes [`fetch`](StoredCache::fetch) and [`fetch_many`](StoredCache::fetch_many) return
+    /// `None` instead of an error while the store is down. Disabled by default.
+    ///
+    /// This applies to transient errors and timeouts, if no stale value is available. Such a miss is
+    /// counted in `weft_store_errors_as_misses_total` and is not cached. Permanent errors are still
+    /// returned, and `fetch_marked` and `refresh` return all errors.
+    ///
+    /// Use it only if the caller can recompute a missing value: the caller cannot tell an outage
+    /// from a key that does not exist.
+    #[doc(alias("fail_open", "resilient"))]
+    pub fn errors_as_misses(mut self) -> Self {
+        self.errors_as_misses = true;
         self
     }
 
@@ -109,7 +136,8 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     ///
     /// Same as [`LoadingBuilder::build`].
     pub fn build(self) -> Result<StoredCache<V>, CacheError> {
-        let Self { cache, store, codec, timeout, queue_keys_max, tags, loads } = self;
+        let Self { cache, store, codec, timeout, queue_keys_max, errors_as_misses, tags, loads } =
+            self;
         let runtime = Handle::try_current().map_err(|_| CacheError::NoRuntime)?;
         let store_scope = store.write_scope().map(Scope::Store);
         let rows = Arc::new(Rows::new(StoreClient::new(store, timeout), codec, tags));
@@ -120,7 +148,7 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
             Some(configure) => configure(builder).build()?,
             None => builder.build()?,
         };
-        let differences = Arc::<Differences>::default();
+        let (differences, counts) = (Arc::<Differences>::default(), Arc::<Counts>::default());
         let scopes = store_scope.into_iter().chain([Scope::Cache(cache.instance_id())]);
         let (client, order) = (rows.client(), Order::shared(scopes.collect()));
         let in_doubt = InDoubtTracker::default();
@@ -129,9 +157,10 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
             Writer { client: Arc::clone(client), order, queue: Arc::clone(&queue), in_doubt };
         runtime.spawn(writer.clone().replay((*cache).clone()));
         let sweep_task = runtime.spawn(sweep(Arc::clone(client), cache.namespace().to_owned()));
-        let sources = (Arc::clone(&rows), Arc::clone(&queue), Arc::clone(&differences));
+        let sources =
+            (Arc::clone(&rows), Arc::clone(&queue), Arc::clone(&differences), Arc::clone(&counts));
         cache.show_figures(move || {
-            let (rows, queue, differences) = &sources;
+            let (rows, queue, differences, counts) = &sources;
             let [attempts, failed] = rows.client().counts();
             let (queued, lost) = queue.counts();
             let mut metrics = vec![
@@ -163,9 +192,11 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
                 ),
             ];
             metrics.extend(differences.metrics());
+            metrics.extend(counts.metrics());
             metrics
         });
-        let shared = Shared { cache, rows, writer, differences, sweep_task };
+        let shared =
+            Shared { cache, rows, writer, differences, counts, errors_as_misses, sweep_task };
         Ok(StoredCache { shared: Arc::new(shared) })
     }
 }

@@ -4,6 +4,7 @@
 //! [`GRACE_PERIOD`].
 
 use std::collections::VecDeque;
+use std::convert::Infallible;
 use std::fmt;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,6 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use weft::Figure;
 
+use super::schedule::Schedule;
 use super::{SaveError, StoredCache};
 use crate::store::PAGE_BYTES_MAX;
 
@@ -91,7 +93,7 @@ type EqualityFn<'a, V> = Box<dyn Fn(&V, &V) -> bool + Send + Sync + 'a>;
 type Listener<'a> = Box<dyn FnMut(&[u8], Difference) + Send + 'a>;
 
 /// Configures and runs a consistency check. Created by [`StoredCache::compare`].
-#[must_use = "the check does not start until you await `run`"]
+#[must_use = "the check does not start until you await `run` or `every`"]
 pub struct Comparison<'a, V: Clone + Send + Sync + 'static> {
     cache: &'a StoredCache<V>,
     is_same: EqualityFn<'a, V>,
@@ -104,8 +106,8 @@ pub struct Comparison<'a, V: Clone + Send + Sync + 'static> {
 impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
     /// Prepares a consistency check, which compares this peer's cached entries with the store.
     ///
-    /// It finds rows that were changed without an invalidation. Run it periodically to monitor a
-    /// cache.
+    /// It finds rows that were changed without an invalidation. Use [`every`](Comparison::every)
+    /// to monitor a cache. A check does not count as a use of the entries.
     ///
     /// ```
     /// # use weft_store::{MemoryStore, StoredCache};
@@ -178,6 +180,42 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
     /// Returns [`SaveError::Store`] if the store cannot be read, or [`SaveError::Publish`] if an
     /// invalidation cannot be published. Keys invalidated so far stay invalidated.
     pub async fn run(mut self) -> Result<Compared, SaveError> {
+        self.run_counted().await
+    }
+
+    /// Runs the check now and then once per `interval`, until the future is dropped.
+    ///
+    /// A changed row is found by the next check that starts, and so within one interval plus the
+    /// duration of a check. Differences and failed checks are logged and counted in the metrics.
+    /// The timing is the same as for [`WarmUp::every`](crate::WarmUp::every).
+    pub async fn every(mut self, interval: Duration) -> Infallible {
+        let (mut schedule, namespace) = (Schedule::new(interval), self.cache.namespace());
+        loop {
+            match self.run_counted().await {
+                Ok(Compared { differences: 0, .. }) => {}
+                Ok(Compared { entries, differences }) => {
+                    let healed = self.heals;
+                    tracing::warn!(
+                        namespace,
+                        entries,
+                        differences,
+                        healed,
+                        "cache differs from store"
+                    );
+                }
+                Err(error) => tracing::warn!(namespace, %error, "consistency check failed"),
+            }
+            schedule.wait().await;
+        }
+    }
+
+    async fn run_counted(&mut self) -> Result<Compared, SaveError> {
+        let result = self.check_entries().await;
+        self.cache.shared.counts.checks.record(&result);
+        result
+    }
+
+    async fn check_entries(&mut self) -> Result<Compared, SaveError> {
         let (mut compared, mut entries) = (Compared::default(), self.cache.scan(&self.prefix));
         // Unconfirmed differences, with the time at which each page was checked.
         let mut suspects: VecDeque<(Instant, Vec<Suspect>)> = VecDeque::new();
@@ -228,6 +266,7 @@ impl<'a, V: Clone + Send + Sync + 'static> Comparison<'a, V> {
             let (key, difference) = suspect;
             differences += 1;
             self.cache.shared.differences.record(difference);
+            self.cache.report_violation();
             if let Some(listener) = &mut self.listener {
                 listener(&key, difference);
             }
@@ -246,7 +285,7 @@ async fn differing<V: Clone + Send + Sync + 'static>(
     keys: Vec<Vec<u8>>,
 ) -> Result<(Vec<Suspect>, usize), SaveError> {
     let (rows, queue) = (&cache.shared.rows, &cache.shared.writer.queue);
-    let cached = cache.get_many(&keys);
+    let cached: Vec<_> = keys.iter().map(|key| cache.peek(key)).collect();
     let key_refs: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
     let stored = rows.client().get_many(&key_refs).await?;
     let largest = stored.iter().flatten().map(|row| row.bytes.len()).max().unwrap_or(0);

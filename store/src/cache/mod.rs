@@ -4,17 +4,23 @@
 //! | --- | --- |
 //! | `builder` | Configuration |
 //! | `rows` | Encoding, decoding and the loader |
+//! | `read` | Reads during an outage |
 //! | `order` | Per-key ordering of writes |
 //! | `write_behind` | The write path and the write-behind queue |
 //! | `in_doubt` | Invalidation after writes with an unknown outcome |
 //! | `warm_up` | Preloading |
 //! | `compare` | Consistency check |
+//! | `schedule` | Pacing of periodic warm-ups and checks |
+//! | `counts` | Counters of runs and suppressed errors |
 
 mod builder;
 mod compare;
+mod counts;
 mod in_doubt;
 mod order;
+mod read;
 mod rows;
+mod schedule;
 mod warm_up;
 mod write_behind;
 
@@ -34,6 +40,7 @@ use weft::{CodecError, EntryOptions, LoadingCache, PublishError, Unconfirmed, Wr
 pub use self::builder::StoredBuilder;
 use self::compare::Differences;
 pub use self::compare::{Compared, Comparison, Difference};
+use self::counts::Counts;
 use self::rows::Rows;
 pub use self::warm_up::{WarmUp, WarmedUp};
 use self::write_behind::Writer;
@@ -91,6 +98,8 @@ struct Shared<V: Clone + Send + Sync + 'static> {
     rows: Arc<Rows<V>>,
     writer: Writer,
     differences: Arc<Differences>,
+    counts: Arc<Counts>,
+    errors_as_misses: bool,
     /// Aborted when the last handle is dropped.
     sweep_task: JoinHandle<()>,
 }

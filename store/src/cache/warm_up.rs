@@ -1,13 +1,21 @@
-//! Cache warm-up: preloads values by scanning the store.
+//! Cache warm-up: preloads values by scanning the store, or reloads the hottest keys.
 
+use std::convert::Infallible;
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use weft::Reservations;
+
 use super::StoredCache;
-use crate::store::StoreError;
+use super::schedule::Schedule;
+use crate::store::{StoreError, Stored};
 
 /// The maximum number of keys requested in one store call.
 const PAGE_KEYS_MAX: usize = 1_000;
+
+/// The maximum number of hot keys read in one store call. Unlike a scan, such a read is not limited
+/// in bytes, so this matches the loader's batches.
+const HOT_PAGE_KEYS_MAX: usize = 100;
 
 /// The progress or result of a warm-up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,18 +31,20 @@ pub struct WarmedUp {
 }
 
 /// Configures and runs a warm-up. Created by [`StoredCache::warm_up`].
-#[must_use = "the warm-up does not start until you await `run`"]
+#[must_use = "the warm-up does not start until you await `run` or `every`"]
 pub struct WarmUp<'a, V: Clone + Send + Sync + 'static> {
     cache: &'a StoredCache<V>,
     prefix: Vec<u8>,
     limit: usize,
+    hot_keys: Option<usize>,
     progress: Option<Box<dyn FnMut(WarmedUp) + Send + 'a>>,
 }
 
 impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
     /// Prepares a warm-up, which preloads values from the store so that first reads are hits.
     ///
-    /// A warm-up replaces cached values, so you can run it periodically to keep keys warm.
+    /// A warm-up replaces cached values, so you can run it [periodically](WarmUp::every) to keep
+    /// keys warm.
     ///
     /// ```
     /// # use weft_store::{MemoryStore, StoredCache};
@@ -50,7 +60,13 @@ impl<V: Clone + Send + Sync + 'static> StoredCache<V> {
     /// If a key is invalidated during the warm-up, its old value is not cached.
     #[doc(alias("preload", "prefetch"))]
     pub fn warm_up(&self) -> WarmUp<'_, V> {
-        WarmUp { cache: self, prefix: Vec::new(), limit: usize::MAX, progress: None }
+        WarmUp {
+            cache: self,
+            prefix: Vec::new(),
+            limit: usize::MAX,
+            hot_keys: None,
+            progress: None,
+        }
     }
 }
 
@@ -67,6 +83,16 @@ impl<'a, V: Clone + Send + Sync + 'static> WarmUp<'a, V> {
         self
     }
 
+    /// Reloads the `keys` [hottest](weft::Cache::hottest) cached keys instead of scanning the store.
+    ///
+    /// Each run selects the keys anew, and [`prefix`](Self::prefix) and [`limit`](Self::limit) then
+    /// narrow the selection. A key that was invalidated or has expired is not selected until it has
+    /// been fetched again.
+    pub fn hot(mut self, keys: usize) -> Self {
+        self.hot_keys = Some(keys);
+        self
+    }
+
     /// Sets a callback that receives the progress after each page of up to about 1,000 values.
     pub fn progress(mut self, progress: impl FnMut(WarmedUp) + Send + 'a) -> Self {
         self.progress = Some(Box::new(progress));
@@ -78,34 +104,108 @@ impl<'a, V: Clone + Send + Sync + 'static> WarmUp<'a, V> {
     /// # Errors
     ///
     /// Returns a [`StoreError`] if the store cannot be read. Values cached so far remain.
-    pub async fn run(self) -> Result<WarmedUp, StoreError> {
-        let Self { cache, prefix, limit, mut progress } = self;
-        let (rows, queue) = (&cache.shared.rows, &cache.shared.writer.queue);
+    pub async fn run(mut self) -> Result<WarmedUp, StoreError> {
+        self.run_counted().await
+    }
+
+    /// Runs the warm-up now and then once per `interval`, until the future is dropped.
+    ///
+    /// Each interval is shortened by a random amount of up to 10%, so that peers do not read the
+    /// store together. Runs never overlap, and are at least a tenth of the interval apart. An
+    /// interval below 100 ms is treated as 100 ms. A failed run is logged, counted in
+    /// `weft_store_warm_ups_failed_total`, and does not end the schedule.
+    ///
+    /// ```
+    /// # use std::time::Duration;
+    /// # fn example(users: weft_store::StoredCache<String>) {
+    /// let interval = Duration::from_secs(20); // well below the cache's time to live
+    /// let task = tokio::spawn(async move { users.warm_up().hot(1_000).every(interval).await });
+    /// // At shutdown:
+    /// task.abort();
+    /// # }
+    /// ```
+    pub async fn every(mut self, interval: Duration) -> Infallible {
+        let (mut schedule, namespace) = (Schedule::new(interval), self.cache.namespace());
+        loop {
+            if let Err(error) = self.run_counted().await {
+                tracing::warn!(namespace, %error, "warm-up failed");
+            }
+            schedule.wait().await;
+        }
+    }
+
+    async fn run_counted(&mut self) -> Result<WarmedUp, StoreError> {
+        let result = match self.hot_keys {
+            Some(count) => self.reload_hottest(count).await,
+            None => self.scan().await,
+        };
+        self.cache.shared.counts.warm_ups.record(&result);
+        result
+    }
+
+    async fn scan(&mut self) -> Result<WarmedUp, StoreError> {
+        let (cache, limit) = (self.cache, self.limit);
+        let client = cache.shared.rows.client();
         let (start, mut summary, mut from) = (Instant::now(), WarmedUp::default(), None::<Vec<u8>>);
         while summary.read < limit {
             // Reserve before reading, so that keys invalidated from now on are not cached.
             let reserved = cache.reserve_any();
             let page_len = PAGE_KEYS_MAX.min(limit - summary.read);
-            let page = rows.client().scan(&prefix, from.as_deref(), page_len).await?;
+            let page = client.scan(&self.prefix, from.as_deref(), page_len).await?;
             // A store may return more than it was asked for.
             for (key, stored) in page.entries.into_iter().take(limit - summary.read) {
                 summary.read += 1;
-                let is_queued = queue.get(&key).is_some();
-                let Some(value) = rows.decode(&stored).filter(|_| !is_queued) else { continue };
-                let options = rows.options(&value, stored.ttl);
-                let cached = reserved.of(key).fill_with_options(Some(value), &options);
-                summary.cached += usize::from(cached);
+                summary.cached += usize::from(self.fill(&reserved, &key, &stored));
             }
-            summary.time = start.elapsed();
-            if let Some(progress) = &mut progress {
-                progress(summary);
-            }
+            self.end_page(&mut summary, start);
             from = page.next;
             if from.is_none() {
                 break;
             }
         }
         Ok(summary)
+    }
+
+    async fn reload_hottest(&mut self, count: usize) -> Result<WarmedUp, StoreError> {
+        let (cache, start, mut summary) = (self.cache, Instant::now(), WarmedUp::default());
+        let mut keys = cache.hottest(count);
+        keys.retain(|key| key.starts_with(&self.prefix));
+        keys.truncate(self.limit);
+        for page in keys.chunks(HOT_PAGE_KEYS_MAX) {
+            let page: Vec<&[u8]> = page.iter().map(|key| &key[..]).collect();
+            let reserved = cache.reserve_any();
+            let rows = cache.shared.rows.client().get_many(&page).await?;
+            for (key, stored) in page.into_iter().zip(rows) {
+                if let Some(stored) = stored {
+                    summary.read += 1;
+                    summary.cached += usize::from(self.fill(&reserved, key, &stored));
+                } else {
+                    // Only a load applies the time to live of negative caching.
+                    cache
+                        .refresh(key)
+                        .await
+                        .map_err(|error| StoreError::Transient(error.into()))?;
+                }
+            }
+            self.end_page(&mut summary, start);
+        }
+        Ok(summary)
+    }
+
+    /// Caches a row unless a queued write supersedes it, and returns whether it was cached.
+    fn fill(&self, reserved: &Reservations<Option<V>>, key: &[u8], stored: &Stored) -> bool {
+        let (rows, queue) = (&self.cache.shared.rows, &self.cache.shared.writer.queue);
+        let is_queued = queue.get(key).is_some();
+        let Some(value) = rows.decode(stored).filter(|_| !is_queued) else { return false };
+        let options = rows.options(&value, stored.ttl);
+        reserved.of(key).fill_with_options(Some(value), &options)
+    }
+
+    fn end_page(&mut self, summary: &mut WarmedUp, start: Instant) {
+        summary.time = start.elapsed();
+        if let Some(progress) = &mut self.progress {
+            progress(*summary);
+        }
     }
 }
 

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use tokio::time::sleep;
+use weft::Raw;
 
-use super::faulty::{Faulty, drain, mesh};
-use super::metric;
-use crate::{SaveError, Saved, StoreError};
+use super::faulty::{Faulty, change, drain, mesh};
+use super::{counts, metric};
+use crate::{SaveError, Saved, Store as _, StoreError, StoredCache};
 
 #[tokio::test(start_paused = true)]
 async fn breaker_failing_puts_block_neither_reads_nor_deletes() {
@@ -124,7 +125,7 @@ async fn large_values_are_read_in_small_pages() {
 async fn memory_store_limit_counts_only_live_values() {
     let mesh = mesh().await;
     let store = crate::MemoryStore::new(100);
-    let users = super::Cache::builder(mesh.cache_builder("users"), store, weft::Raw);
+    let users = super::Cache::builder(mesh.cache_builder("users"), store, Raw);
     let users = users.build().expect("a valid cache");
     let is_transient = async |len| match users.put("b", "x".repeat(len)).await {
         Err(SaveError::Store(error)) => error.is_transient(),
@@ -154,4 +155,40 @@ async fn cache_keeps_working_after_its_mesh_is_dropped() {
             async || caches[reader].fetch("k").await.is_ok_and(|it| it == Some(value.into()));
         super::wait_until("the other peer reloads the key", is_current).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_as_misses_are_counted_and_never_cached() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    let users = StoredCache::<String>::builder(mesh.cache_builder("users"), store.clone(), Raw);
+    let users = users.errors_as_misses().loads(|loads| loads.hard_timeout(Duration::from_secs(1)));
+    let (users, strict) = (users.build().unwrap(), store.cache(&mesh, "zones", 0));
+    store.write(&[change("ann", "Ann")]).await.unwrap();
+    users.fetch("bad").await.expect_err("a permanent error is not an outage");
+
+    store.state().read_latency = Duration::from_secs(5);
+    assert_eq!(users.fetch("ann").await.unwrap(), None);
+    store.state().read_latency = Duration::ZERO;
+    store.state().is_down = true;
+    assert_eq!(users.fetch("ann").await.unwrap(), None);
+    assert!(matches!(users.fetch_many(["ann", "bob"]).await[..], [Ok(None), Ok(None)]));
+    users.fetch_marked("ann").await.expect_err("the error stays available");
+    strict.fetch("ann").await.expect_err("the option is off by default");
+    assert_eq!((counts(&mesh, ["errors_as_misses"]), users.len()), ([4], 0));
+
+    store.state().is_down = false;
+    sleep(Duration::from_secs(2)).await;
+    assert_eq!(users.fetch("ann").await.unwrap().as_deref(), Some("Ann"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_as_misses_prefer_a_stale_value() {
+    let (mesh, store) = (mesh().await, Faulty::default());
+    let users = mesh.cache_builder("users").stale_while_revalidate(true);
+    let users = StoredCache::builder(users, store.clone(), Raw).errors_as_misses().build().unwrap();
+    users.put("ann", "Ann".to_owned()).await.unwrap();
+    users.invalidate("ann").soft().await.unwrap();
+    store.state().is_down = true;
+    assert_eq!(users.fetch("ann").await.unwrap().as_deref(), Some("Ann"));
+    assert_eq!(counts(&mesh, ["errors_as_misses"]), [0]);
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use weft::{Mesh, Raw};
 
 use crate::{Change, MemoryStore, Page, Store, StoreError, Stored, StoredCache};
@@ -28,6 +28,9 @@ pub(super) struct State {
     pub(super) fences_writes: bool,
     pub(super) scope: Option<String>,
     pub(super) write_latency: Duration,
+    pub(super) read_latency: Duration,
+    /// The start time of each `get_many`.
+    pub(super) reads: Vec<Instant>,
     /// Applied by `settle_writes` after ten seconds, like a request that was still in the network.
     pub(super) delayed: Option<Change>,
     pub(super) write_attempts: usize,
@@ -77,10 +80,15 @@ impl Faulty {
 impl Store for Faulty {
     async fn get_many(&self, keys: &[&[u8]]) -> Result<Vec<Option<Stored>>, StoreError> {
         self.check_up()?;
+        self.state().reads.push(Instant::now());
         if keys.contains(&&b"bad"[..]) {
             return Err(StoreError::Permanent("unreadable".into()));
         }
         let rows = self.values.get_many(keys).await?;
+        let latency = self.state().read_latency;
+        if !latency.is_zero() {
+            sleep(latency).await;
+        }
         let mut state = self.state();
         let bytes = rows.iter().flatten().map(|row| row.bytes.len()).sum();
         state.largest_read = state.largest_read.max(bytes);

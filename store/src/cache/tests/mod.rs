@@ -3,6 +3,7 @@
 mod errors;
 mod faulty;
 mod order;
+mod schedule;
 
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -123,6 +124,16 @@ fn metric(mesh: &Mesh, name: &str) -> f64 {
     let family =
         families.iter().find(|family| family.name == name).expect("the metric is exported");
     family.samples[0].1
+}
+
+/// Returns the counters `weft_store_NAME_total` of the namespace `users`.
+fn counts<const N: usize>(mesh: &Mesh, names: [&str; N]) -> [u64; N] {
+    let figures = mesh.metrics().figures;
+    let (_, figures) = figures.iter().find(|(name, _)| name == "users").expect("an open cache");
+    names.map(|name| {
+        let name = format!("weft_store_{name}_total");
+        figures.iter().find(|figure| figure.0 == name).expect("the metric is exported").1
+    })
 }
 
 #[tokio::test]
