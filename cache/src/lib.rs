@@ -42,6 +42,7 @@ mod horizon;
 mod lease;
 mod pattern;
 mod policy;
+mod ratios;
 #[expect(unsafe_code, reason = "entry memory is shared with lock-free readers")]
 mod raw;
 mod removal;
@@ -70,7 +71,7 @@ pub use raw::prefetch;
 pub use removal::{Removal, RemovalCause};
 pub use settings::{CAPACITY_MAX, Settings, is_foreign};
 pub use stats::CacheStats;
-pub use store::{Change, Condition, Held, NotCommitted, Replacement, Store};
+pub use store::{Change, Condition, Held, KeyRemoval, NotCommitted, Replacement, Store};
 
 #[cfg(not(feature = "interleaved"))]
 #[cfg(test)]

@@ -64,6 +64,16 @@ pub struct CacheStats {
     pub pushed: u64,
     /// Pushed values that replaced an older cached value. A subset of [`pushed`](Self::pushed).
     pub replaced: u64,
+    /// Values from other regions that were stored: pushed values, and replicated values when they
+    /// are first read.
+    pub federation_values: u64,
+    /// Key invalidations received from other peers, excluding cascades and pushed values.
+    pub keys_received: u64,
+    /// Entries that those invalidations removed or marked as stale.
+    pub keys_matched: u64,
+    /// Times that a consistency check found an entry to differ from its source. An entry that stays
+    /// wrong is counted by every check.
+    pub violations: u64,
     /// Loads that have finished, including failed loads.
     pub loads: u64,
     /// Loads that failed. A subset of [`loads`](Self::loads).
@@ -141,10 +151,10 @@ impl CacheStats {
 
     /// Returns the statistics as `(metric name, value, description)` tuples.
     ///
-    /// Names that end in `_total` are counters, and the others are gauges. Every field is included
-    /// except the [`load_times`](Self::load_times) histogram,
-    /// [`federation_hits`](Self::federation_hits), [`capacity_misses`](Self::capacity_misses) and
-    /// [`hot_keys`](Self::hot_keys).
+    /// Names that end in `_total` are counters, and the others are gauges. The length of the
+    /// array is fixed, so it omits the [`load_times`](Self::load_times) histogram and the
+    /// statistics of federation, received keys, violations, capacity misses and hot keys.
+    /// `Metrics::families` in `weft` exports them all.
     #[doc(alias = "metrics")]
     #[must_use]
     #[expect(deprecated, reason = "the pattern names every field")]
@@ -167,6 +177,10 @@ impl CacheStats {
             loads_failed,
             loads_by_others,
             load_times: _,
+            federation_values: _,
+            keys_received: _,
+            keys_matched: _,
+            violations: _,
             inserts: _,
             federation_hits: _,
             capacity_misses: _,

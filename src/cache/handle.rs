@@ -14,7 +14,7 @@ use arc_swap::ArcSwapOption;
 use crossbeam::utils::CachePadded;
 use weft_cache::flight::Flights;
 use weft_cache::sync::drop_later;
-use weft_cache::{CacheStats, Entry, LeaseRefused, NoMemory, Settings, Store};
+use weft_cache::{CacheStats, Entry, KeyRemoval, LeaseRefused, NoMemory, Settings, Store};
 use weft_proto::id::{KeyHash, Namespace};
 use weft_proto::wire::push::PushRecord;
 
@@ -443,7 +443,6 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     fn apply(&self, invalidation: Invalidation<'_>) {
         match invalidation {
             Invalidation::Keys(hashes) => self.store.apply(hashes),
-            Invalidation::Group(hashes) => self.store.remove_all(hashes),
             Invalidation::Tag(tag) => self.store.remove_tag(self.tag(tag)),
             Invalidation::Cascade(hash) => {
                 self.store.cascade(hash, self.publisher.dependents(hash));
@@ -455,9 +454,13 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
         }
     }
 
+    fn receive(&self, hashes: &[u64], removal: KeyRemoval) {
+        self.store.receive(hashes, removal);
+    }
+
     fn soften(&self, invalidation: Invalidation<'_>) {
         match invalidation {
-            Invalidation::Keys(hashes) | Invalidation::Group(hashes) => self.store.soften(hashes),
+            Invalidation::Keys(hashes) => self.store.soften(hashes),
             Invalidation::Tag(tag) => self.store.soften_tag(self.tag(tag)),
             Invalidation::Cascade(hash) => {
                 self.store.soften_cascade(hash, self.publisher.dependents(hash));

@@ -3,6 +3,7 @@
 //! This layer joins a table from `weft-cache` to the publish queue and the registry.
 
 mod answer;
+mod audit;
 mod builder;
 mod config;
 mod confirm;

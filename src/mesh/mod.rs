@@ -429,6 +429,10 @@ impl Mesh {
             limit: count(state.limit),
             conflicts: state.conflicts,
             ignored: state.ignored,
+            history_bytes: count(state.history_bytes),
+            history_hits: state.history_hits,
+            history_misses: state.history_misses,
+            history_evictions: state.history_evictions,
         };
         self.inner.replicas.states().into_iter().map(to_metrics).collect()
     }

@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use weft_cache::KeyRemoval;
 use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
@@ -80,12 +81,12 @@ fn apply_locally(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
     let is_from_other_region = note.as_ref().is_some_and(|note| note.region.is_some());
     match kind {
         RecordKind::Key if others.is_empty() => {
-            cache.apply_as(soft, Invalidation::Keys(&[hash.0]));
+            cache.receive(&[hash.0], if soft { KeyRemoval::Soft } else { KeyRemoval::Separate });
         }
         RecordKind::Key => {
             let others = others.iter().map(|(hash, _)| hash.0);
             let hashes: Vec<u64> = std::iter::once(hash.0).chain(others).collect();
-            cache.apply_as(soft, Invalidation::Group(&hashes));
+            cache.receive(&hashes, if soft { KeyRemoval::Soft } else { KeyRemoval::Atomic });
         }
         RecordKind::Cascade => cache.apply_as(soft, Invalidation::Cascade(*hash)),
         RecordKind::Value => {

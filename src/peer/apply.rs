@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use weft_cache::KeyRemoval;
 use weft_proto::id::{KeyHash, KeyHasher};
 use weft_proto::wire::batch::{Records, Run};
 use weft_proto::wire::lease::LeaseRecord;
@@ -98,15 +99,15 @@ impl Peer {
                     }
                     // Apply pending keys first. Otherwise a value derived from a key's old value, after
                     // the invalidation below, would survive.
-                    cache.apply(Invalidation::Keys(hashes));
+                    cache.receive(hashes, KeyRemoval::Separate);
                     hashes.clear();
                     match (kind, records) {
                         (RecordKind::Key, records) => {
                             records.hashes_into(hasher, hashes);
                             if soft {
-                                cache.soften(Invalidation::Keys(hashes));
+                                cache.receive(hashes, KeyRemoval::Soft);
                             } else {
-                                cache.apply(Invalidation::Group(hashes));
+                                cache.receive(hashes, KeyRemoval::Atomic);
                             }
                             hashes.clear();
                         }
@@ -138,7 +139,7 @@ impl Peer {
 /// Applies the key hashes collected for one namespace to its cache, if there is one.
 fn apply_pending_keys(current: Option<(&str, Arc<dyn AnyCache>)>, hashes: &mut Vec<u64>) {
     if let Some((_, cache)) = current {
-        cache.apply(Invalidation::Keys(hashes));
+        cache.receive(hashes, KeyRemoval::Separate);
     }
     hashes.clear();
 }
@@ -169,7 +170,7 @@ fn apply_pushes(
     hashes: &mut Vec<u64>,
 ) {
     // Apply pending keys first, because a key invalidated earlier may have been written again.
-    cache.apply(Invalidation::Keys(hashes));
+    cache.receive(hashes, KeyRemoval::Separate);
     hashes.clear();
     // If a key changed several times, push only its newest value, while the cache still has an
     // older one to replace.

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cache::{CacheStats, LeaseRefused, Pattern};
+use weft_cache::{CacheStats, KeyRemoval, LeaseRefused, Pattern};
 use weft_proto::id::KeyHash;
 use weft_proto::shards::ShardSet;
 use weft_proto::wire::lease::LeaseRecord;
@@ -26,8 +26,6 @@ pub(crate) enum Invalidation<'a> {
     Lease(&'a [u8]),
     /// The entries whose keys start with this prefix.
     Prefix(&'a [u8]),
-    /// Like `Keys`, but atomic: a multi-key read sees either all of the entries or none.
-    Group(&'a [u64]),
     /// The entries whose keys match this pattern.
     Pattern(&'a Pattern),
     /// The entries whose key hashes fall into these hash shards.
@@ -47,6 +45,8 @@ pub(crate) trait AnyCache: Any + Send + Sync {
     fn apply(&self, invalidation: Invalidation<'_>);
     /// Marks the entries as stale, or removes them if the cache does not keep stale values.
     fn soften(&self, invalidation: Invalidation<'_>);
+    /// Applies and counts key invalidations from another peer.
+    fn receive(&self, hashes: &[u64], removal: KeyRemoval);
     /// Applies a remote write that carries the key's new value.
     fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>, is_from_other_region: bool);
     /// Records that the next invalidation may not be applied on other peers.

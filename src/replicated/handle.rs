@@ -370,14 +370,15 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         let mut found = inner.find(key)?;
         found.retain(|entry| entry.stamp.version <= version_at(time));
         if found.is_empty() {
-            let entry = history.at(hash, key, time).map_err(|()| ReplicatedError::Forgotten)?;
-            found.extend(entry);
+            let entry = history.at(hash, key, time).inspect_err(|()| history.count_read(false));
+            found.extend(entry.map_err(|()| ReplicatedError::Forgotten)?);
         }
         // Convert `time` to the monotonic clock, and drop values that had expired by then.
         let ago = SystemTime::now().duration_since(time).unwrap_or_default();
         let then =
             u64::try_from(ago.as_nanos()).map_or(0, |ago| inner.replica.now().saturating_sub(ago));
         found.retain(|entry| entry.deadline > then);
+        history.count_read(!found.is_empty());
         inner.decode(&found)
     }
 

@@ -1,8 +1,8 @@
 //! Version history: the latest versions of each key, within a memory budget.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -49,6 +49,8 @@ struct HistoryState {
     clears: VecDeque<u64>,
     /// The highest version that was evicted.
     evicted_version: u64,
+    /// The number of versions that were evicted.
+    evictions: u64,
     /// The version from which the history is complete. Other replicas may have exposed earlier
     /// versions that never reached this one.
     complete_from: u64,
@@ -70,6 +72,7 @@ impl HistoryState {
 
     fn account_eviction(&mut self, entry: &Entry) {
         self.bytes -= ENTRY_BYTES + entry.len();
+        self.evictions += 1;
         self.evicted_version = self.evicted_version.max(entry.stamp.version);
     }
 
@@ -89,19 +92,23 @@ impl HistoryState {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct History {
     versions_max: usize,
     bytes_max: usize,
     state: Mutex<HistoryState>,
     /// A copy of the size in `state`, readable without the lock.
     bytes: AtomicUsize,
+    /// A copy of the count in `state`, for the same reason.
+    evictions: AtomicU64,
+    hits: AtomicU64,
+    misses: AtomicU64,
 }
 
 impl History {
     /// Creates a history of up to `versions_max` versions per key and `bytes_max` bytes in total.
     pub(super) fn new(versions_max: usize, bytes_max: usize) -> Self {
-        Self { versions_max, bytes_max, state: Mutex::default(), bytes: AtomicUsize::new(0) }
+        Self { versions_max, bytes_max, ..Self::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, HistoryState> {
@@ -111,6 +118,16 @@ impl History {
     /// Returns the size of the history in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Relaxed)
+    }
+
+    /// Returns the numbers of hits, misses and evictions.
+    pub(super) fn counts(&self) -> [u64; 3] {
+        [&self.hits, &self.misses, &self.evictions].map(|count| count.load(Relaxed))
+    }
+
+    pub(super) fn count_read(&self, is_hit: bool) {
+        let count = if is_hit { &self.hits } else { &self.misses };
+        count.fetch_add(1, Relaxed);
     }
 
     /// Records a new version of a key.
@@ -136,6 +153,7 @@ impl History {
             state.pop();
         }
         self.bytes.store(state.bytes, Relaxed);
+        self.evictions.store(state.evictions, Relaxed);
     }
 
     /// Marks the history as complete from `version` on.
@@ -157,6 +175,7 @@ impl History {
     pub(super) fn versions_of(&self, hash: u64, key: &[u8]) -> Vec<Entry> {
         let mut versions = self.lock().versions_of(hash, key);
         versions.reverse();
+        self.count_read(!versions.is_empty());
         versions
     }
 

@@ -59,6 +59,13 @@ pub struct ReplicatedState {
     pub ignored: u64,
     /// The size of the [history](crate::ReplicatedBuilder::history) in bytes.
     pub history_bytes: usize,
+    /// The number of calls to [`history`](crate::Replicated::history) that found a version, and to
+    /// [`at`](crate::Replicated::at) that found a value. 0 if the history is disabled.
+    pub history_hits: u64,
+    /// The number of such calls that found none, or whose time the history no longer covers.
+    pub history_misses: u64,
+    /// The number of versions that the history discarded to stay within its limits.
+    pub history_evictions: u64,
 }
 
 /// The state of one replica that its handles share with the event loop.
@@ -115,6 +122,8 @@ impl ReplicaShared {
     }
 
     pub(super) fn state(&self) -> ReplicatedState {
+        let [history_hits, history_misses, history_evictions] =
+            self.storage.history().map_or([0; 3], History::counts);
         ReplicatedState {
             is_whole: self.is_synced(),
             entries: self.storage.len(),
@@ -124,6 +133,9 @@ impl ReplicaShared {
             conflicts: self.storage.conflicts().unwrap_or_else(|| self.conflicts.load(Relaxed)),
             ignored: self.ignored.load(Relaxed),
             history_bytes: self.storage.history().map_or(0, History::bytes),
+            history_hits,
+            history_misses,
+            history_evictions,
         }
     }
 }

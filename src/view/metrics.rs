@@ -286,6 +286,14 @@ pub struct ReplicatedMetrics {
     /// The number of writes ignored because a newer write of the key had been applied. See
     /// [`ReplicatedState::ignored`](crate::ReplicatedState::ignored).
     pub ignored: u64,
+    /// The size of the [history](crate::ReplicatedBuilder::history) in bytes.
+    pub history_bytes: u64,
+    /// See [`ReplicatedState::history_hits`](crate::ReplicatedState::history_hits).
+    pub history_hits: u64,
+    /// See [`ReplicatedState::history_misses`](crate::ReplicatedState::history_misses).
+    pub history_misses: u64,
+    /// See [`ReplicatedState::history_evictions`](crate::ReplicatedState::history_evictions).
+    pub history_evictions: u64,
 }
 
 impl Metrics {
@@ -340,6 +348,29 @@ impl Metrics {
                 "Writes ignored because a newer write of the same key had been applied.",
                 |replica| replica.ignored,
             ),
+            gauge(
+                "weft_held_history_bytes",
+                "Size of this replica's history in bytes.",
+                |replica| replica.history_bytes,
+            ),
+            family(
+                MetricKind::Counter,
+                "weft_held_history_hits_total",
+                "History reads that found a version.",
+                |replica| replica.history_hits,
+            ),
+            family(
+                MetricKind::Counter,
+                "weft_held_history_misses_total",
+                "History reads that found no version.",
+                |replica| replica.history_misses,
+            ),
+            family(
+                MetricKind::Counter,
+                "weft_held_history_evictions_total",
+                "Versions discarded to stay within the limits of the history.",
+                |replica| replica.history_evictions,
+            ),
         ]
     }
 
@@ -388,7 +419,8 @@ impl Metrics {
     fn cache_families(&self) -> Vec<Family> {
         let mut families: Vec<Family> = Vec::new();
         let built_in = self.caches.iter().flat_map(|(namespace, stats)| {
-            stats.figures().map(|metric| (namespace, metric)).into_iter()
+            let figures = stats.figures().into_iter().chain(further_figures(stats));
+            figures.map(move |metric| (namespace, metric))
         });
         let registered = self.figures.iter().flat_map(|(namespace, figures)| {
             figures.iter().map(move |metric| (namespace, *metric))
@@ -406,6 +438,47 @@ impl Metrics {
         }
         families
     }
+}
+
+/// Returns the cache metrics that [`CacheStats::figures`] omits, because its length is fixed.
+fn further_figures(stats: &CacheStats) -> Vec<(&'static str, u64, &'static str)> {
+    vec![
+        (
+            "weft_cache_federation_hits_total",
+            stats.federation_hits,
+            "Hits on a value that was pushed or replicated from another region.",
+        ),
+        (
+            "weft_cache_federation_values_total",
+            stats.federation_values,
+            "Values from other regions that were stored.",
+        ),
+        (
+            "weft_cache_capacity_misses_total",
+            stats.capacity_misses,
+            "Loads of a recently evicted key.",
+        ),
+        (
+            "weft_cache_hot_keys",
+            stats.hot_keys,
+            "Keys that currently exceed the threshold of a hot_ttl setting.",
+        ),
+        (
+            "weft_cache_keys_received_total",
+            stats.keys_received,
+            "Key invalidations received from other peers.",
+        ),
+        (
+            "weft_cache_keys_matched_total",
+            stats.keys_matched,
+            "Entries removed or marked stale by key invalidations from other peers.",
+        ),
+        (
+            "weft_cache_violations_total",
+            stats.violations,
+            "Times that a consistency check found an entry to differ from its source.",
+        ),
+    ]
 }
 
 /// Converts a field to samples. `label` is used only by types that have several samples.

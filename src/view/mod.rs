@@ -2,6 +2,7 @@
 //!
 //! These types are plain data. The event loop in `run` builds them and `mesh` exposes them.
 
+mod coherence;
 mod horizon;
 mod metrics;
 mod operations;

@@ -94,8 +94,8 @@ fn proto_layers() -> Vec<Layer> {
 fn cache_layers() -> Vec<Layer> {
     let order = [
         "sync", "horizon", "clock", "removal", "pattern", "raw", "ghost", "shard", "counters",
-        "stats", "fence", "lease", "policy", "adaptive", "error", "entry", "settings", "store",
-        "flight",
+        "stats", "fence", "lease", "policy", "adaptive", "error", "entry", "settings", "ratios",
+        "store", "flight",
     ];
     order.map(layer).into()
 }

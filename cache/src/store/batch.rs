@@ -24,21 +24,28 @@ impl<V: Send + Sync + 'static> Store<V> {
         if hashes.len() <= 1 || !self.is_here() {
             return hashes.iter().for_each(|&hash| self.remove(KeyHash(hash)));
         }
+        self.remove_batch(hashes);
+    }
+
+    /// Removes the hashes, and returns the number of entries removed.
+    pub(super) fn remove_batch(&self, hashes: &[u64]) -> u64 {
         let seq = self.fence.advance();
         if hashes.len() < SORTED_BATCH_MIN {
-            self.remove_in_order(hashes, seq);
+            self.remove_in_order(hashes, seq)
         } else {
-            self.remove_in_order(&self.sort_by_shard(hashes), seq);
+            self.remove_in_order(&self.sort_by_shard(hashes), seq)
         }
     }
 
     /// Removes the hashes, locking a shard once for each run of its hashes.
-    fn remove_in_order(&self, hashes: &[u64], seq: FenceSeq) {
+    fn remove_in_order(&self, hashes: &[u64], seq: FenceSeq) -> u64 {
         let mut ahead = hashes.iter().map(|&hash| KeyHash(hash));
         ahead.by_ref().take(LOOKAHEAD).for_each(|hash| self.prefetch_entry_removal(hash));
         let shard_of = |hash| self.shard_of(KeyHash(hash));
+        let mut removed = 0;
         for run in hashes.chunk_by(|&a, &b| shard_of(a) == shard_of(b)) {
             self.with_shard(shard_of(run[0]), |shard, context| {
+                let before = shard.counts.invalidated;
                 for &hash in run {
                     if let Some(later) = ahead.next() {
                         self.prefetch_entry_removal(later);
@@ -46,8 +53,10 @@ impl<V: Send + Sync + 'static> Store<V> {
                     self.fence.stamp(KeyHash(hash), seq);
                     shard.remove(context, self.home_bucket(KeyHash(hash)), hash);
                 }
+                removed += shard.counts.invalidated - before;
             });
         }
+        removed
     }
 
     /// Returns the hashes ordered by shard. A counting sort has no unpredictable branches.

@@ -113,6 +113,11 @@ impl<V: Send + Sync + 'static> LockedShards<'_, V> {
         store.with_locked_shard(shard, &context, |shard, context| change(shard, context, home))
     }
 
+    /// Returns the number of entries that key invalidations have removed from these shards.
+    fn invalidated(&self) -> u64 {
+        self.shards.iter().map(|(_, shard)| shard.counts.invalidated).sum()
+    }
+
     /// Removes the entries with this hash, and fences out its in-flight loads and writes.
     fn remove(&mut self, hash: KeyHash, seq: FenceSeq) {
         let store = self.store;
@@ -196,11 +201,18 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.is_here() {
             return self.apply(hashes);
         }
+        self.remove_group(hashes);
+    }
+
+    /// Removes the hashes atomically, and returns the number of entries removed.
+    pub(super) fn remove_group(&self, hashes: &[u64]) -> u64 {
         let seq = self.fence.advance();
         let guard = pin();
         let hashes = || hashes.iter().map(|&hash| KeyHash(hash));
         let mut shards = self.lock_shards(hashes(), &guard);
+        let before = shards.invalidated();
         self.groups.atomically(|| hashes().for_each(|hash| shards.remove(hash, seq)));
+        shards.invalidated() - before
     }
 
     /// Completes a multi-key write atomically. Take `ticket` before changing the source.

@@ -17,6 +17,7 @@ mod observe;
 mod ownership;
 mod prefetch;
 mod push;
+mod received;
 mod restore;
 mod stale;
 mod sweep;
@@ -46,11 +47,13 @@ use crate::sync::atomic::{AtomicBool, AtomicU64};
 use crate::sync::{Guard, Home, INTERLEAVED, Mutex, MutexGuard, PoisonError, pin};
 use group::GroupSeqLock;
 use ownership::Incoming;
+use received::CoherenceCounters;
 use sweep::SweepState;
 
 pub use group::{Change, Condition, NotCommitted};
 pub use ownership::Held;
 pub use push::Replacement;
+pub use received::KeyRemoval;
 #[cfg(all(test, not(feature = "interleaved")))]
 pub(crate) use sweep::FREE_INTERVAL;
 
@@ -86,6 +89,8 @@ pub struct Store<V> {
     free_lists: FreeLists<V>,
     counters: LookupCounters,
     groups: CachePadded<GroupSeqLock>,
+    /// Padded, because the event loop writes it for every batch that it receives.
+    coherence: CachePadded<CoherenceCounters>,
     /// Total weight of all entries.
     weight: CachePadded<AtomicU64>,
     /// Round-robin cursor that selects the shard to evict from when the store is overweight.
@@ -136,6 +141,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             free_lists: FreeLists::new(),
             counters: LookupCounters::new(),
             groups: CachePadded::default(),
+            coherence: CachePadded::default(),
             weight: CachePadded::new(AtomicU64::new(0)),
             eviction_cursor: AtomicU64::new(0),
             settings,
@@ -315,6 +321,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                 return Err(node);
             }
             shard.counts.fills += 1;
+            self.count_origin(ticket);
             let ghost_hits = shard.counts.ghost_hits;
             shard.put(context, home, node);
             shard.counts.capacity_misses += shard.counts.ghost_hits - ghost_hits;
@@ -467,6 +474,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         stats.patterns_widened = self.fence.patterns_widened();
         stats.leases_refused = self.leases.refused();
         self.loads.write_to(&mut stats);
+        self.coherence.write_to(&mut stats);
         for shard in self.shards_to_count() {
             stats.entries += shard.len() as u64;
             stats.writes += shard.counts.writes;

@@ -107,6 +107,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                 return Err(node);
             }
             shard.counts.replaced += 1;
+            self.count_origin(ticket);
             shard.put(context, home, node);
             Ok(())
         });

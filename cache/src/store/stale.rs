@@ -36,17 +36,24 @@ impl<V: Send + Sync + 'static> Store<V> {
         if !self.can_soften() {
             return self.apply(hashes);
         }
-        let seq = self.fence.advance();
+        self.mark_keys_stale(hashes);
+    }
+
+    /// Marks the unexpired entries with these hashes as stale, and returns their number.
+    pub(super) fn mark_keys_stale(&self, hashes: &[u64]) -> u64 {
+        let (seq, mut marked) = (self.fence.advance(), 0);
         for &hash in hashes {
             self.with_shard_of(KeyHash(hash), |shard, context, home| {
                 self.fence.stamp(KeyHash(hash), seq);
                 shard.for_each(context, home, hash, |node| {
                     if !self.has_expired(node.expires()) {
                         node.mark_stale();
+                        marked += 1;
                     }
                 });
             });
         }
+        marked
     }
 
     /// Softly invalidates a key and then its dependents. See [`cascade`](Self::cascade).
@@ -89,7 +96,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     }
 
     /// Returns `true` if soft invalidations keep values. In a forked child they are always hard.
-    fn can_soften(&self) -> bool {
+    pub(super) fn can_soften(&self) -> bool {
         self.hard_fence.is_some() && self.is_here()
     }
 

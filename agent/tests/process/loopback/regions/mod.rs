@@ -23,6 +23,7 @@ mod progress_reports;
 mod replicated;
 mod residency;
 mod sites;
+mod statistics;
 mod topologies;
 mod traffic;
 
