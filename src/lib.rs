@@ -101,6 +101,7 @@ pub mod presets;
 mod publish;
 #[cfg(feature = "regions")]
 mod region;
+mod region_traffic;
 mod registry;
 mod replicated;
 mod rpc;
@@ -154,6 +155,7 @@ pub use crate::region::{
     InvalidStage, KnownRegion, Operation, OperationError, Progress, RegionHorizon, RegionStatus,
     Regions, Stage, Wait,
 };
+pub use crate::region_traffic::RegionTraffic;
 pub use crate::replicated::{
     Pages, Past, RecordId, Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedMaps,
     ReplicatedMeta, ReplicatedState, ReplicatedWrite, Sibling, Snapshot, check_join, resolvers,
@@ -167,7 +169,6 @@ pub use crate::types::{
     KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError, PublishError, Raw,
     Scope, Tier,
 };
-pub use crate::view::RegionTraffic;
 pub use crate::watch::{
     Applied, AppliedBatch, AppliedRun, BatchWatch, Cursor, FlushCause, Flushed, FlushedNamespace,
     InvalidCursor, InvalidTopic, RecordKind, Watch, WatchBatch, WatchEvent, WatchFilter,

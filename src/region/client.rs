@@ -21,10 +21,11 @@ use super::progress::StatusQuery;
 use super::shared_state::{LiveGateway, NAMESPACE, SharedState};
 use crate::cache::CacheBuilder;
 use crate::mesh::Mesh;
+use crate::region_traffic::RegionTraffic;
 use crate::replicated::ReplicatedError;
 use crate::rpc::call;
 use crate::types::{Behind, ConsistencyToken};
-use crate::view::{MemberState, RegionTraffic};
+use crate::view::MemberState;
 
 /// The interval at which gateways are polled.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);

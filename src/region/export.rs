@@ -17,8 +17,8 @@ use weft_proto::wire::record::split_message;
 use super::frame::{Frame, Frames, KIND_LIMITED_VALUE, Records};
 use super::values::{Exported, ValueExporter};
 use super::{CarriedNamespaces, has_value, is_invalidation};
+use crate::region_traffic::RegionTraffic;
 use crate::replicated::{ReplicaTable, residency, with_remaining_ttl};
-use crate::view::RegionTraffic;
 use crate::watch::{AppliedBatch, AppliedRun, Chunk, RecordKind, Watch};
 
 /// Encoding stops once this many bytes are ready to send, or the source is drained.

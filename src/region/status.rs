@@ -3,8 +3,8 @@
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use crate::region_traffic::RegionTraffic;
 use crate::types::Figure;
-use crate::view::RegionTraffic;
 
 /// The state of a gateway's link to one remote region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -26,7 +26,6 @@ pub(crate) struct Discovered {
     pub(crate) last_met_at: Option<BootTime>,
     /// Has one element per other live member: element `n` is the time since which there have been
     /// more than `n`.
-    #[cfg_attr(not(feature = "regions"), expect(dead_code, reason = "only read by gateways"))]
     pub(crate) live_since: Vec<BootTime>,
 }
 

@@ -42,9 +42,9 @@ use self::housekeeper::Housekeeper;
 pub(crate) use self::namespace::NamespaceRef;
 pub(crate) use self::resumption::{Resumption, State};
 use crate::mailbox::Mailbox;
+use crate::region_traffic::RegionTraffic;
 use crate::rpc::Handlers;
 use crate::types::{CacheError, Figure, MeshTiers, NAMESPACES_MAX, NamespaceError, Scopes};
-use crate::view::RegionTraffic;
 
 /// A housekeeping delay beyond this suggests that the thread has exited.
 const RESTART_DELAY: Duration = Duration::from_secs(1);

@@ -166,7 +166,8 @@ impl Policy {
 
     /// Returns the adaptive time to live of the policy's keys, given that of the cache.
     pub(crate) fn adaptive_ttl(&self, of_cache: Option<AdaptiveTtl>) -> Option<AdaptiveTtl> {
-        self.adaptive.or(of_cache.filter(|_| self.ttl.is_none() && !self.extends_on_hit()))
+        let inherited = of_cache.filter(|_| self.ttl.is_none() && !self.extends_on_hit());
+        self.adaptive.or(inherited)
     }
 
     pub(crate) fn times(&self) -> Times {

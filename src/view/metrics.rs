@@ -9,7 +9,7 @@ use weft_proto::error::DropReason;
 use weft_proto::event::{FlushReason, NodeStats, Queue};
 use weft_proto::time::Times;
 
-use super::region_traffic::RegionTraffic;
+use crate::region_traffic::RegionTraffic;
 
 /// The type of a metric, as in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

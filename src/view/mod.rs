@@ -6,13 +6,11 @@ mod coherence;
 mod horizon;
 mod metrics;
 mod operations;
-mod region_traffic;
 mod status;
 
 pub use self::horizon::{HorizonPolicy, HorizonStatus};
 pub use self::metrics::{Family, MetricKind, Metrics, ReplicatedMetrics, Sample, Traffic};
 pub use self::operations::{HealthRules, OperationStats};
-pub use self::region_traffic::RegionTraffic;
 pub(crate) use self::status::View;
 pub use self::status::{
     Flushes, Member, MemberState, MulticastStatus, SocketStatus, Status, StreamState, StreamStatus,

@@ -48,7 +48,8 @@ fn library_layers() -> Vec<Layer> {
         layer("trace").only(&["log"]),
         layer("net").only(&["log"]),
         layer("directory").only(&["log"]),
-        layer("view").only(&[]),
+        layer("region_traffic").only(&[]),
+        layer("view").only(&["region_traffic"]),
         layer("watch").only(&[]),
     ];
     order.extend(CORE.iter().map(|name| layer(name).except(DRIVER)));
@@ -57,7 +58,7 @@ fn library_layers() -> Vec<Layer> {
         layer("run").except(&["trace"]),
         layer("mesh").except(&["text", "file", "trace", "peer"]),
         layer("presets").only(&core_and(&["run", "mesh"])),
-        layer("region").only(&core_and(&["log", "view", "watch", "mesh"])),
+        layer("region").only(&core_and(&["log", "region_traffic", "view", "watch", "mesh"])),
         layer("hostile").only(&core_and(&["directory", "region"])),
         layer("sim").only(&core_and(&["watch", "peer", "region"])),
         layer("compat").only(&core_and(&["view", "mesh", "sim"])),

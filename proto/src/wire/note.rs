@@ -11,7 +11,6 @@ use crate::error::DropReason;
 use crate::id::{Label, PeerId};
 use crate::limits::{REASON_BYTES_MAX, TARGETS_MAX};
 use crate::wire::bytes::{Reader, Write};
-use crate::wire::record::RecordKind;
 
 /// An annotation: optional metadata for a run of records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -150,8 +149,9 @@ impl Note {
     }
 }
 
-/// Appends the encoded parts of the note for the run with index `run`.
-pub(crate) fn put_note((run, records): (usize, RecordKind), note: &Note, out: &mut Vec<u8>) {
+/// Appends the encoded parts of the note for the run with index `run`. `has_values` is whether
+/// the run consists of replicated writes.
+pub(crate) fn put_note((run, has_values): (usize, bool), note: &Note, out: &mut Vec<u8>) {
     let mut put = |kind, bytes: &[u8]| {
         out.put_u8(kind);
         out.put_u16(u16::try_from(run).expect("invariant: a batch has no more runs than records"));
@@ -191,7 +191,7 @@ pub(crate) fn put_note((run, records): (usize, RecordKind), note: &Note, out: &m
     match &note.regions {
         // A gateway of `b31bfee` would send the values to any neighbour that could relay them. It
         // reads only the first part, which tells it that they stay in its region.
-        Some(regions) if records == RecordKind::Value => {
+        Some(regions) if has_values => {
             put(PART_REGIONS, &[]);
             put(PART_VALUE_REGIONS, &join_names(regions));
         }
@@ -404,12 +404,12 @@ mod tests {
     fn w10_regions_of_values_are_empty_for_readers_that_skip_part_12() {
         let regions = Some(["eu", "us"].map(|name| Label::new(name).unwrap()).into());
         let note = Note { regions, ..Note::default() };
-        let encode = |kind| {
+        let encode = |has_values| {
             let mut out = Vec::new();
-            put_note((0, kind), &note, &mut out);
+            put_note((0, has_values), &note, &mut out);
             Notes::new(out.into())
         };
-        let (values, keys) = (encode(RecordKind::Value), encode(RecordKind::Key));
+        let (values, keys) = (encode(true), encode(false));
         assert_eq!(values.bytes(), parts(&[(10, 0, b""), (12, 0, b"eu us")]).bytes());
         assert_eq!(keys.bytes(), parts(&[(10, 0, b"eu us")]).bytes());
         assert_eq!(values.iter().note_for(0), Some(note));

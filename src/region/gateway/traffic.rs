@@ -8,7 +8,7 @@ use super::Inner;
 use super::connection::Connection;
 use crate::region::frame::Frame;
 use crate::region::{has_value, is_invalidation};
-use crate::view::RegionTraffic;
+use crate::region_traffic::RegionTraffic;
 
 impl Inner {
     /// Returns the counters of `region`, if it is linked.

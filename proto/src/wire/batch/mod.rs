@@ -164,7 +164,8 @@ impl BatchBuilder {
             named: u8::from(text.is_some()),
         });
         if let Some(note) = note {
-            put_note((self.columns.runs.len() - 1, kind), note, &mut self.notes);
+            let run = (self.columns.runs.len() - 1, kind == RecordKind::Value);
+            put_note(run, note, &mut self.notes);
         }
         self.note = note.cloned();
     }

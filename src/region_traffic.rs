@@ -29,7 +29,7 @@ pub struct RegionTraffic {
 
 impl RegionTraffic {
     /// Returns the name, help text and value of each metric.
-    pub(super) const fn metrics(&self) -> [(&'static str, &'static str, u64); 5] {
+    pub(crate) const fn metrics(&self) -> [(&'static str, &'static str, u64); 5] {
         [
             (
                 "weft_region_invalidations_sent_total",
