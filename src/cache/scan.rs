@@ -52,6 +52,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     pub fn hottest(&self, count: usize) -> Vec<Vec<u8>> {
         self.shared.store.hottest(count)
     }
+
+    /// Lowers the rank of `key` among the [hottest](Self::hottest) keys to that of one hit.
+    ///
+    /// Call this after reloading a key that was selected by its rank. The reload counts as use, and
+    /// would otherwise keep the key selected when it is no longer read.
+    pub fn cool(&self, key: impl AsRef<[u8]>) {
+        self.shared.store.cool(self.shared.hash(key.as_ref()), key.as_ref());
+    }
 }
 
 /// An iterator over the keys and values of a cache, returned by [`Cache::scan`].

@@ -22,9 +22,8 @@ use crate::registry::Registry;
 use crate::rpc::Endpoint;
 use crate::types::{ConsistencyToken, TOKEN_POSITIONS_MAX};
 
-/// The number of sleepers at which cancelled ones are removed. Each of the others holds one of the
-/// [`ACKS_MAX`] acknowledgement slots, so a cleanup frees at least half.
-const SLEEPERS_MAX: usize = 2 * ACKS_MAX;
+/// The fewest sleepers among which cancelled ones are looked for.
+const SLEEPERS_CLEANUP_MIN: usize = 2 * ACKS_MAX;
 /// A token includes the streams that advanced within this window: records that the writer may have
 /// seen but other peers may not have received yet.
 const RECENT_STREAM_WINDOW: Duration = Duration::from_secs(60);
@@ -48,6 +47,9 @@ pub(crate) struct Requests {
     /// Sleeping callers by deadline, then in order of arrival.
     sleepers: BTreeMap<(BootTime, u64), oneshot::Sender<()>>,
     sleeps_started: u64,
+    /// The sleepers left by the last cleanup, each of which had a waiting caller. The next cleanup
+    /// runs at twice that number, which bounds both memory and the work per sleeper.
+    sleepers_kept: usize,
 }
 
 /// The requests of one priority that wait for queued records. The first `ready` of them are served
@@ -246,8 +248,9 @@ impl Requests {
     }
 
     fn sleep(&mut self, deadline: BootTime, timer: oneshot::Sender<()>) {
-        if self.sleepers.len() >= SLEEPERS_MAX {
+        if self.sleepers.len() >= SLEEPERS_CLEANUP_MIN.max(2 * self.sleepers_kept) {
             self.sleepers.retain(|_, timer| !timer.is_closed());
+            self.sleepers_kept = self.sleepers.len();
         }
         self.sleeps_started += 1;
         self.sleepers.insert((deadline, self.sleeps_started), timer);

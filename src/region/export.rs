@@ -369,7 +369,12 @@ impl Exporter {
         #[cfg(feature = "planted")]
         let has_destinations_left =
             has_destinations_left && (self.is_destination(run) || !self.planted.transit_refused);
-        let may_enter = run.kind != RecordKind::Value || self.is_destination(run);
+        // A replica that was opened without the list writes records that do not carry it.
+        let is_listed = || {
+            let listed = residency(&self.replicas, &run.namespace);
+            listed.is_none_or(|listed| listed.contains(self.destination.as_str()))
+        };
+        let may_enter = run.kind != RecordKind::Value || self.is_destination(run) && is_listed();
         #[cfg(feature = "planted")]
         let may_enter = may_enter || self.values_transit;
         let is_wanted = match &run.region {

@@ -161,7 +161,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// The function receives two or more siblings, oldest first, in the same order on every
     /// replica. It must be deterministic. Its result is not stored, so the siblings remain until the
     /// next write. All replicas must use the same function and the same `name` (1 to 32 bytes). Only
-    /// the name can be checked. [`resolvers`](crate::resolvers) has ready-made functions.
+    /// the name can be checked, and an agent can be a replica only if it has no spaces or commas.
+    /// [`resolvers`](crate::resolvers) has ready-made functions.
     ///
     /// The function runs on the reading thread, with no lock held. If it panics, the read fails with
     /// [`ReplicatedError::Merge`]; [`Replicated::siblings`] and [`Replicated::set`] still work.
@@ -219,8 +220,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     }
 
     /// Replicates the values only to the named regions. By default, a namespace that gateways
-    /// carry is
-    /// replicated to all.
+    /// carry is replicated to all.
     ///
     /// No key or value is sent to another region, not even in transit, so the named regions must be
     /// linked directly or through each other. All replicas, including the gateways of those regions,

@@ -31,7 +31,7 @@ pub enum ReplicatedError {
     /// different codec, merge function or list of regions.
     #[error(
         "codec or merge function mismatch: {peer} uses {theirs:?}, but this replica uses {ours:?}; \
-         use the same on all replicas"
+         use the same codec, merge function and regions on all replicas"
     )]
     Terms {
         /// The name of the other peer.

@@ -9,7 +9,7 @@
 //! use weft::resolvers::prefer_region;
 //!
 //! let prices = mesh.replicated::<u64>("prices", weft::Raw);
-//! let prices = prices.resolve("eu first", prefer_region("eu")).open().await?;
+//! let prices = prices.resolve("eu-first", prefer_region("eu")).open().await?;
 //! # Ok(()) }
 //! ```
 
@@ -25,7 +25,8 @@ pub struct Sibling<V> {
     pub value: V,
     /// The vector clock of the write, with at most 32 entries.
     pub clock: VectorClock,
-    /// The time of the write, on the writer's wall clock.
+    /// The time of the write, on the writer's wall clock. A standalone mesh numbers its writes
+    /// instead, so there the time is close to the Unix epoch.
     pub written_at: SystemTime,
     /// The writer's region, if it has one.
     pub region: Option<String>,

@@ -339,7 +339,7 @@ impl Metrics {
             family(
                 MetricKind::Counter,
                 "weft_held_conflicts_total",
-                "Concurrent writes by other peers that lost to a write by this peer.",
+                "Concurrent writes that lost to a write by this peer or, in a causal namespace, became siblings.",
                 |replica| replica.conflicts,
             ),
             family(

@@ -18,20 +18,13 @@ pub(super) fn normalize(text: &str) -> Result<String, String> {
     Ok(text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// Returns the namespaces of validated `items`, and the Redis `databases` that they do not name.
+/// Returns the namespaces of validated `items`, followed by the Redis `databases`.
 ///
-/// A namespace can be both. It then has the options of its item and the codec of its database.
+/// A namespace can be both. It then appears once, with the codec of its database; [`validate`]
+/// rejects any other option.
 pub(super) fn namespaces(items: &[String], databases: &[NamespaceSpec]) -> Vec<NamespaceSpec> {
-    let mut specs: Vec<_> = specs(items).collect();
-    for database in databases {
-        let mut is_listed = false;
-        for spec in specs.iter_mut().filter(|spec| spec.name == database.name) {
-            spec.codec.clone_from(&database.codec);
-            is_listed = true;
-        }
-        specs.extend((!is_listed).then(|| database.clone()));
-    }
-    specs
+    let is_database = |spec: &NamespaceSpec| databases.iter().any(|other| other.name == spec.name);
+    specs(items).filter(|spec| !is_database(spec)).chain(databases.iter().cloned()).collect()
 }
 
 /// Rejects options that contradict each other or a Redis database, and warns about an option that
@@ -222,7 +215,7 @@ mod tests {
     fn redis_database_keeps_its_codec_and_cannot_be_causal() {
         let users = NamespaceSpec { codec: "json".to_owned(), ..NamespaceSpec::raw("users") };
         let databases = [NamespaceSpec::raw("redis0"), users.clone()];
-        assert_eq!(namespaces(&["users".to_owned()], &databases), [users, databases[0].clone()]);
+        assert_eq!(namespaces(&["users".to_owned()], &databases), [databases[0].clone(), users]);
         assert_eq!(check(&["users", "carts causal"], &databases), Ok(None));
         for (item, words) in [
             ("redis0 causal", "Redis database 0"),

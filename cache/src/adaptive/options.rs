@@ -12,8 +12,8 @@ const WINDOW_DEFAULT: Duration = Duration::from_secs(60);
 ///
 /// A read within the [`gap`](Self::gap) of the key's previous read adds the
 /// [`increment`](Self::increment), and a later read subtracts the [`decrement`](Self::decrement).
-/// Hits and loads count as reads. The result applies to the cached value, measured from the start
-/// of its load or write, and to the following values of the key.
+/// Hits and loads count as reads. The result applies to the cached value, within the maximum
+/// from when it was stored, and to the following values of the key.
 ///
 /// A key starts with the configured time to live, limited to the range, or else with the minimum.
 /// Times have a resolution of about 20 ms.
@@ -58,8 +58,8 @@ impl DynamicTtl {
 
 /// A longer time to live for *hot* keys: those with more hits than a threshold in a sliding window.
 ///
-/// When a key becomes hot, its cached value gets the longer time to live, measured from the start
-/// of its load or write. So do the values that are stored while it stays hot. Other values have the
+/// When a key becomes hot, its cached value gets the longer time to live, measured from when it was
+/// stored. So do the values that are stored while it stays hot. Other values have the
 /// configured time to live. A key cools down within two windows of its last hit.
 ///
 /// Hits are counted in two consecutive windows, and those of the earlier one are assumed to be

@@ -252,6 +252,13 @@ impl<V: Send + Sync + 'static> Store<V> {
         hottest.into_sorted_vec().into_iter().map(|Reverse((_, key))| key).collect()
     }
 
+    /// Lowers the access mark of a key's entry to that of a single hit.
+    pub fn cool(&self, hash: KeyHash, key: &[u8]) {
+        if let Some((bucket, slot, _)) = self.find_entry(hash, key, &pin()) {
+            bucket.set_mark(slot, bucket.mark(slot).min(1));
+        }
+    }
+
     /// Like [`scan`](Self::scan), but passes each entry's bucket and slot.
     fn scan_slots(
         &self,

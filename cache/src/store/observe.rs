@@ -58,6 +58,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         }
         // The caller makes these two checks later, and reports a miss if one fails.
         if is_counted
+            && (self.adaptive.get().is_some() || is_from_other_region(node.fence_seq()))
             && !self.fence.is_dead(node)
             && self.is_fresh_enough(node, self.oldest_allowed())
         {

@@ -219,7 +219,7 @@ fn panicking_strategy_falls_back_to_lazy_and_panicking_guard_refuses() {
 #[test]
 fn blocked_strategy_and_guard_hold_up_only_their_callers() {
     let (fixture, release) = (Fixture::with_queue(8), Arc::new(Barrier::new(3)));
-    let ((entered, has_entered), released) = (mpsc::channel(), Arc::clone(&release));
+    let ((entered, has_entered), released) = (mpsc::sync_channel(1), Arc::clone(&release));
     let block_if = move |is_slow: bool| {
         if is_slow {
             entered.send(()).unwrap();

@@ -18,7 +18,7 @@ use crate::sim::rng::Draw;
 use crate::types::Raw;
 
 pub(super) const NAMESPACE: &str = "vault";
-const MARKER: &[u8] = b"restricted value";
+pub(super) const MARKER: &[u8] = b"restricted value";
 /// The per-tick probability of a write in each listed region.
 const WRITE_RATE: f64 = 0.005;
 /// The fractions of writes that delete an earlier value, and that exceed one record.

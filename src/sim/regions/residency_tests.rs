@@ -56,27 +56,41 @@ fn limited_values_do_not_pass_through_an_unlisted_hub() {
     assert_eq!((world.check_residency(), value_counts(&world)), (vec![], vec![0, 2, 1]));
 }
 
-#[test]
-fn limited_value_whose_record_lost_its_regions_is_recovered() {
-    let mut world = run_scenario(false, RegionConfig::default());
+/// Publishes a value in `eu` with `note` in place of the namespace's own.
+fn publish_with_note(world: &mut World, value: &[u8], note: Option<Note>) {
     let Region { sim, importers, .. } = &mut world.regions[EU];
     let Importer { registry, publisher, .. } = &importers[WRITER.0];
-    let change = ValueChange::Set { lives_ms: 0, tags: Tags::default(), value: b"compacted" };
-    // The record as a peer of `b31bfee` encodes it again, without the part that it does not know.
+    let change = ValueChange::Set { lives_ms: 0, tags: Tags::default(), value };
     let record = Outgoing {
         kind: RecordKind::Value,
-        namespace: Namespace::new(residency::NAMESPACE).unwrap(),
+        namespace: Namespace::new(residency::NAMESPACE).expect("valid name"),
         hash: publisher.hash(b"old"),
         text: ValueRecord { version: 1, key: b"old", of: None, change }.text().map(Into::into),
-        note: Some(Arc::new(Note { regions: Some([].into()), ..Note::default() })),
+        note: note.map(Arc::new),
         others: Box::default(),
         change: None,
     };
-    finish(sim, WRITER, forward(registry, publisher, vec![record])).unwrap();
+    finish(sim, WRITER, forward(registry, publisher, vec![record])).expect("the peer runs");
+}
+
+#[test]
+fn limited_value_whose_record_lost_its_regions_is_recovered() {
+    let mut world = run_scenario(false, RegionConfig::default());
+    // The record as a peer of `b31bfee` encodes it again, without the part that it does not know.
+    let note = Note { regions: Some([].into()), ..Note::default() };
+    publish_with_note(&mut world, b"compacted", Some(note));
     world.change_vault((EU, WRITER), None);
     world.poll_writes();
     world.run_for(3 * SECOND);
     assert_eq!(value_counts(&world), [0, 5, 5]);
+}
+
+#[test]
+fn limited_value_written_without_the_list_reaches_no_unlisted_region() {
+    let mut world = run_scenario(false, RegionConfig::default());
+    publish_with_note(&mut world, residency::MARKER, None);
+    world.run_for(3 * SECOND);
+    assert_eq!((world.check_residency(), value_counts(&world)[EU]), (vec![], 4));
 }
 
 #[test]

@@ -186,6 +186,7 @@ impl<'a, V: Clone + Send + Sync + 'static> WarmUp<'a, V> {
                         .await
                         .map_err(|error| StoreError::Transient(error.into()))?;
                 }
+                cache.cool(key);
             }
             self.end_page(&mut summary, start);
         }

@@ -155,3 +155,36 @@ fn mixed_versions_share_a_region_link() {
         assert_nothing_is_lost(&Vec::from_iter(regions.iter().flatten()));
     }
 }
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn mixed_versions_keep_limited_values_from_released_gateways() {
+    let old = released();
+    let limited = ["--held", "vault region=eu region=us"];
+    // A released gateway must neither export the values, nor import them to pass them on.
+    for (exporter, options) in [(old.as_str(), &[][..]), (WEFT, &limited[..])] {
+        let peer = |binary, name, region, extra: &[&str]| {
+            let variables =
+                [("WEFT_LINK_KEY", "02".repeat(32)), ("WEFT_CARRY", "vault,carts".into())];
+            let variables = variables.map(|(name, value)| (name.to_owned(), value));
+            let args = [&["--separate-regions", "--region", region], extra].concat();
+            let spec = spec(binary, name, &args);
+            if name == "writer" { spec } else { spec.env(variables) }
+        };
+        let address = ports::reserve();
+        let us = peer(&old, "us-1", "us", &["--held", "vault", "--link", "eu"]);
+        let us = Agent::start(us.with("--gateway", address));
+        let eu = peer(exporter, "eu-1", "eu", options).with("--link", format!("us={address}"));
+        let eu = Agent::start(eu);
+        let writer = Agent::start(peer(WEFT, "writer", "eu", &limited).with("--seed", eu.mesh()));
+        wait_until("all namespaces are open and the link is up", TIMEOUT, || {
+            [&us, &eu, &writer].iter().all(|agent| agent.get("/readyz").is_ok())
+                && us.status().is_ok_and(|status| status["links"][0]["age_ms"].is_u64())
+        });
+        succeed(&writer, "set -n vault ann secret");
+        succeed(&writer, "set -n carts ann apples");
+        wait_for_values(&us, 1);
+        let dump = us.get("/v1/values/dump?namespace=vault").expect("the namespace is open");
+        assert!(!dump.contains("secret"), "{dump}");
+    }
+}

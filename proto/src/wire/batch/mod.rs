@@ -416,6 +416,20 @@ mod tests {
     }
 
     #[test]
+    fn only_values_carry_the_regions_part_that_old_gateways_skip() {
+        let (users, regions) = (ns("users"), Some([Label::new("eu").unwrap()].into()));
+        let note = Note { regions, ..Note::default() };
+        let has_part_12 = |kind| {
+            let mut builder = BatchBuilder::default();
+            assert!(
+                builder.push(&Record { kind, note: Some(&note), ..named(&users, b"k") }, 1_000)
+            );
+            builder.notes.ends_with(b"\x0c\0\0\x02\0eu")
+        };
+        assert_eq!([RecordKind::Value, RecordKind::Key].map(has_part_12), [true, false]);
+    }
+
+    #[test]
     fn similar_keys_compress_to_under_a_third() {
         let mut builder = BatchBuilder::default();
         let users = ns("users");

@@ -104,6 +104,25 @@ async fn scheduled_warm_up_keeps_hot_keys_across_three_ttls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn scheduled_warm_up_follows_a_change_of_the_hot_keys() {
+    let (_mesh, _store, users) = open(|cache| cache.time_to_live(TTL)).await;
+    let keys = |kind: &str| (0..50).map(|n| format!("{kind}:{n}")).collect::<Vec<_>>();
+    let script = async {
+        for hot in [keys("first"), keys("second")] {
+            for key in &hot {
+                users.put(key, "value".into()).await.unwrap();
+            }
+            for _ in 0..2 * TTL.as_secs() {
+                assert!(users.get_many(&hot).iter().all(Option::is_some));
+                sleep(SECOND).await;
+            }
+        }
+    };
+    during(users.warm_up().hot(50).every(TTL / 4), script).await;
+    assert!(users.get_many(keys("first")).iter().all(Option::is_none), "unread keys expire");
+}
+
+#[tokio::test(start_paused = true)]
 async fn scheduled_warm_up_scans_for_new_rows() {
     let (_mesh, store, users) = open(|cache| cache).await;
     let script = async {
