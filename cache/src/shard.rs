@@ -43,6 +43,9 @@ const PROMOTION_HITS_MIN: u32 = 2;
 const HAND_BUCKETS_MAX: usize = 256;
 /// Fixed-point scale of `ghost_hit_rate`: its value when every insertion is a ghost hit.
 const GHOST_RATE_SCALE: u32 = 1 << 16;
+/// The `ghost_hit_rate` above which the shard is thrashing. A cyclic scan approaches the full scale,
+/// while keys that are popular only briefly reach half of it, because each is inserted twice.
+const GHOST_RATE_THRASHING: u32 = GHOST_RATE_SCALE / 4 * 3;
 /// Number of insertions over which `ghost_hit_rate` is smoothed.
 const GHOST_RATE_WINDOW: u32 = 64;
 
@@ -396,7 +399,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
         let sample = if is_ghost_hit { GHOST_RATE_SCALE } else { 0 };
         self.ghost_hit_rate = self.ghost_hit_rate - self.ghost_hit_rate / GHOST_RATE_WINDOW
             + sample / GHOST_RATE_WINDOW;
-        let is_thrashing = self.ghost_hit_rate > GHOST_RATE_SCALE / 2 && self.live > self.capacity;
+        let is_thrashing = self.ghost_hit_rate > GHOST_RATE_THRASHING && self.live > self.capacity;
         is_ghost_hit && !(is_thrashing && self.main_len > 0 && self.skip_referenced(context))
     }
 

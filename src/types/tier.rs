@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// How a write reaches the other peers: what its record carries, and whether the writer waits.
+/// How a write reaches the other peers: with or without its value, and with or without a wait.
 ///
 /// | Tier | The record carries | [`write_through`](crate::Cache::write_through) returns |
 /// | --- | --- | --- |

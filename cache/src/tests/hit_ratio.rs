@@ -80,7 +80,8 @@ fn hit_ratio_on_a_mixed_trace_beats_lfu_and_beats_lru_unless_keys_drift() {
     assert!([0, 1, 3].iter().all(|&phase| weft[phase] > lfu[phase]), "{table}");
     assert!([0, 2, 3].iter().all(|&phase| weft[phase] > lru[phase]), "{table}");
     // Eviction does not match the better policy in every phase. A drifting key misses again after
-    // probation, and the protection against cyclic scans then delays its admission. LRU wins that
-    // phase, and with it the whole trace. These floors only keep the known gaps from widening.
-    assert!(weft[1] > 0.5 * lru[1] && weft[2] > 0.75 * lfu[2], "{table}");
+    // probation, so LRU wins that phase and, narrowly, the whole trace. These floors keep the known
+    // gaps from widening.
+    assert!(weft[1] > 0.8 * lru[1] && weft[2] > 0.75 * lfu[2], "{table}");
+    assert!(overall(weft) > 0.97 * overall(lru), "{table}");
 }

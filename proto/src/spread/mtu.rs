@@ -65,7 +65,7 @@ pub(super) struct PathMtu {
     largest_acked: usize,
     /// Whether small packets arrive but those of [`PACKET_BYTES_LEAST`] do not.
     blocked: bool,
-    /// Whether the receiver was told that the path is narrow or blocked, and so must learn when
+    /// Whether a probe has reported that the path is narrow or blocked, and so must learn when
     /// that ends.
     fault_reported: bool,
     /// The delay after a round that did not confirm the normal packet size.

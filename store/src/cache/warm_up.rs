@@ -85,7 +85,7 @@ impl<'a, V: Clone + Send + Sync + 'static> WarmUp<'a, V> {
 
     /// Reloads the `keys` [hottest](weft::Cache::hottest) cached keys instead of scanning the store.
     ///
-    /// Each run selects the keys anew, and [`prefix`](Self::prefix) and [`limit`](Self::limit) then
+    /// Each run selects the keys again, and [`prefix`](Self::prefix) and [`limit`](Self::limit) then
     /// narrow the selection. A key that was invalidated or has expired is not selected until it has
     /// been fetched again.
     pub fn hot(mut self, keys: usize) -> Self {
