@@ -65,8 +65,8 @@ pub(super) struct PathMtu {
     largest_acked: usize,
     /// Whether small packets arrive but those of [`PACKET_BYTES_LEAST`] do not.
     blocked: bool,
-    /// Whether a probe has reported that the path is narrow or blocked, and so must learn when
-    /// that ends.
+    /// Whether a probe has reported that the path is narrow or blocked. If so, another one must
+    /// report the recovery.
     fault_reported: bool,
     /// The delay after a round that did not confirm the normal packet size.
     backoff: Duration,

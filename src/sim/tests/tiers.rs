@@ -38,7 +38,7 @@ impl Shop {
             for tier in [Tier::Immediate, Tier::Async, Tier::Lazy] {
                 builder = builder.policy(tier.to_string(), Policy::new().tier(tier));
             }
-            builder.immediate_timeout(TIMEOUT).build().unwrap()
+            builder.immediate_timeout(TIMEOUT).build().expect("valid settings")
         });
         Self { sim, peers, prices }
     }
