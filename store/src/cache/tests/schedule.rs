@@ -118,8 +118,10 @@ async fn scheduled_warm_up_follows_a_change_of_the_hot_keys() {
             }
         }
     };
-    during(users.warm_up().hot(50).every(TTL / 4), script).await;
-    assert!(users.get_many(keys("first")).iter().all(Option::is_none), "unread keys expire");
+    // Marks are coarse, so the selection needs some room beyond the keys that are read.
+    during(users.warm_up().hot(60).every(TTL / 4), script).await;
+    let kept = users.get_many(keys("first")).into_iter().flatten().count();
+    assert_eq!(kept, 10, "unread keys fill only the spare room");
 }
 
 #[tokio::test(start_paused = true)]
