@@ -45,8 +45,8 @@ use super::spares::Spares;
 
 /// A version is the wall-clock time in milliseconds, followed by a counter of this many bits.
 pub(super) const VERSION_SHIFT: u32 = 16;
-/// How far beyond the wall clock a caller's vector clock can advance a replica's versions: one day,
-/// which covers a wrong time zone. Without a limit, one invalid counter could exhaust the versions.
+/// How far a caller's vector clock can advance a replica's versions: one day, which covers a wall
+/// clock in the wrong time zone. Without a limit, one invalid counter could exhaust the versions.
 const VERSION_LEAD_MAX: u64 = 86_400_000 << VERSION_SHIFT;
 /// How often to probe a member whose role is unknown, and the unsynchronized replica with the
 /// lowest ID.
@@ -289,7 +289,8 @@ impl Replica {
     /// Makes the next version exceed `counters`, which may be those of writes that have not arrived
     /// yet. Ignores any that are implausibly far ahead.
     pub(super) fn advance_past(&mut self, now: Now, counters: impl Iterator<Item = u64>) {
-        let current = now.wall.as_millis() << VERSION_SHIFT;
+        // Another peer's wall clock may have moved the versions far ahead of the local one.
+        let current = (now.wall.as_millis() << VERSION_SHIFT).max(self.highest_version);
         let plausible =
             counters.filter(|counter| counter.saturating_sub(current) <= VERSION_LEAD_MAX);
         self.highest_version = plausible.fold(self.highest_version, u64::max);
