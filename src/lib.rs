@@ -90,6 +90,7 @@ pub mod extension;
 pub mod file;
 #[doc(hidden)]
 pub mod hostile;
+pub mod inspect;
 mod loading;
 mod log;
 mod mailbox;
@@ -140,12 +141,13 @@ pub use crate::compat::{
 pub use crate::loading::{FetchError, Loader, LoadingBuilder, LoadingCache};
 pub use crate::mailbox::{AckEvent, AckEvents};
 pub use crate::mesh::{
-    AdvertiseError, BindError, DEFAULT_PORT, Family, Flushes, Gate, HealthRules, HorizonPolicy,
-    HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId, KeyRefusal,
-    KeysError, LeaveReport, Member, MemberState, Mesh, MeshBuilder, MetricKind, Metrics, Multicast,
-    MulticastError, MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT, ReplicatedMetrics,
-    SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, SocketStatus, StartError, Status, StreamState,
-    StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
+    AdvertiseError, BindError, DEFAULT_PORT, Family, Finding, Flushes, Gate, Health, HealthRules,
+    HorizonPolicy, HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId,
+    KeyRefusal, KeysError, LeaveReport, Member, MemberState, Mesh, MeshBuilder, MetricKind,
+    Metrics, Multicast, MulticastError, MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT,
+    ReplicatedMetrics, SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, Severity, SocketStatus, StartError,
+    Status, StreamState, StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos,
+    new_key,
 };
 pub use crate::ops::{Ack, AckError, Acked, Acks, Invalidate, Lease, LeaseCall, Message, Missing};
 pub use crate::publish::{EntryOptions, Publishing};

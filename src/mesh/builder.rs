@@ -19,6 +19,7 @@ use super::readiness::Readiness;
 #[cfg(feature = "strong")]
 use super::strong::VoterSettings;
 use crate::cache::resume_from;
+use crate::inspect::Service;
 use crate::net::{self, AdvertiseError};
 use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
@@ -534,6 +535,7 @@ impl MeshBuilder {
                 mesh.leave().await;
                 return Err(StartError::Thread(error));
             }
+            mesh.annotate_voter();
             return Ok(mesh);
         }
         self.start_peer(cluster, profile).await
@@ -559,9 +561,12 @@ impl MeshBuilder {
         let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
         settings.node.resume = resume;
         let expects_peers = !settings.seeds.is_empty() || settings.multicast.is_some();
-        let running = Running::start(settings, Arc::clone(&replicas)).await?;
+        let diagnostics = Service::register(&registry);
+        let (running, tasks) = Running::start(settings, Arc::clone(&replicas)).await?;
         let readiness = Readiness::new(expects_peers, min_members);
-        Ok(Mesh::from_parts(Some(running), replicas, hasher, cluster, profile, readiness))
+        let mesh = Mesh::from_parts(Some(running), replicas, hasher, cluster, profile, readiness);
+        diagnostics.spawn(&mesh.inner.source, &tasks);
+        Ok(mesh)
     }
 
     fn profile(&self) -> Result<Profile, StartError> {

@@ -9,12 +9,10 @@ mod strong;
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use weft_cache::BootTime;
 use weft_cache::sync::woken;
 use weft_proto::clock::vector::VectorClock;
 pub use weft_proto::id::InvalidName;
@@ -33,6 +31,7 @@ use self::readiness::Readiness;
 use crate::cache::{Cache, CacheBuilder};
 pub use crate::directory::InvalidFact;
 use crate::extension::{Extension, ExtensionError};
+use crate::inspect::{Inspector, Source};
 use crate::log;
 use crate::mailbox::AckEvents;
 pub use crate::net::{AdvertiseError, BindError, MulticastError};
@@ -43,17 +42,17 @@ use crate::ops::{
 use crate::publish::{Membership, Publisher};
 use crate::registry::Registry;
 use crate::replicated::{ReplicaTable, ReplicatedBuilder, ReplicatedState};
+use crate::run::Running;
 pub use crate::run::seeds::{InvalidSeed, SeedSpec};
-use crate::run::{LOOP_FAILED, Running};
 pub use crate::run::{Multicast, StartError};
 #[cfg(feature = "strong")]
 use crate::strong::{Host, Network};
 use crate::types::{CacheError, Codec, ConsistencyToken, PublishError, Scope};
 use crate::view::View;
 pub use crate::view::{
-    Family, Flushes, HealthRules, HorizonPolicy, HorizonStatus, Member, MemberState, MetricKind,
-    Metrics, MulticastStatus, OperationStats, ReplicatedMetrics, Sample, SocketStatus, Status,
-    StreamState, StreamStatus, Traffic,
+    Family, Finding, Flushes, Health, HealthRules, HorizonPolicy, HorizonStatus, Member,
+    MemberState, MetricKind, Metrics, MulticastStatus, OperationStats, ReplicatedMetrics, Sample,
+    Severity, SocketStatus, Status, StreamState, StreamStatus, Traffic,
 };
 use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
 
@@ -102,12 +101,14 @@ struct Inner {
     publisher: Publisher,
     /// `None` in a standalone mesh.
     running: Option<Arc<Running>>,
-    started_at: Instant,
+    source: Arc<Source>,
     profile: Profile,
     readiness: Readiness,
-    operations: Mutex<OperationStats>,
     #[cfg(feature = "strong")]
     strong: Host,
+    /// Adds the state of this peer's voter to its summary.
+    #[cfg(feature = "strong")]
+    voter_annotation: std::sync::OnceLock<crate::inspect::Annotation>,
 }
 
 /// Returns the current time on the system's monotonic clock, in nanoseconds.
@@ -162,7 +163,6 @@ impl Mesh {
         profile: Profile,
         readiness: Readiness,
     ) -> Self {
-        let started_at = Instant::now();
         let queue = running.as_ref().map(|running| Arc::clone(&running.shared.queue));
         let running = running.map(Arc::new);
         let membership = running.clone().map(|running| running as Membership);
@@ -173,20 +173,24 @@ impl Mesh {
             publisher: publisher.clone(),
             membership: Arc::<Running>::clone(running),
         });
-        let publisher = publisher.with_membership(membership);
+        let shared = running.as_ref().map(|running| Arc::clone(&running.shared));
+        let (name, warning) = (profile.name.clone(), profile.warning.clone());
+        let source = Source::new(name, warning, Arc::clone(&replicas), publisher, shared);
+        let publisher = source.publisher.clone().with_membership(membership);
         let inner = Inner {
             #[cfg(feature = "strong")]
             strong: Host::new(profile.name.clone(), Arc::clone(replicas.registry()), network),
+            #[cfg(feature = "strong")]
+            voter_annotation: std::sync::OnceLock::new(),
             cluster,
             hasher,
             registry: Arc::clone(replicas.registry()),
             replicas,
             publisher,
             running,
-            started_at,
+            source,
             profile,
             readiness,
-            operations: Mutex::default(),
         };
         Self { inner: Arc::new(inner) }
     }
@@ -361,15 +365,16 @@ impl Mesh {
             self.view().map_or_else(|| self.standalone_status(), |view| view.status.clone());
         let running = self.is_running();
         let isolated = self.inner.readiness.isolation(&status);
-        let mut warnings = status.warnings;
-        warnings.extend(self.inner.registry.warnings());
-        warnings.extend(log::warning());
-        warnings.extend(self.inner.profile.warning.clone());
-        if self.inner.running.as_deref().is_some_and(Running::has_failed) {
-            warnings.insert(0, LOOP_FAILED.to_owned());
-        }
-        let joined = status.joined && running;
-        Status { running, joined, isolated, horizon: self.horizon(), warnings, ..status }
+        let findings = self.inner.source.with_process_findings(status.findings);
+        let warnings = findings.iter().map(Finding::warning).collect();
+        let (joined, horizon) = (status.joined && running, self.horizon());
+        Status { running, joined, isolated, horizon, warnings, findings, ..status }
+    }
+
+    /// Returns a handle that asks other peers about their state. See [`inspect`](crate::inspect).
+    #[must_use]
+    pub fn inspector(&self) -> Inspector {
+        Inspector::new(Arc::clone(&self.inner.source))
     }
 
     /// Returns `false` once the peer has left the mesh or its event loop has failed.
@@ -416,7 +421,7 @@ impl Mesh {
 
     /// Locks the statistics of waits for other regions.
     pub(crate) fn operations(&self) -> MutexGuard<'_, OperationStats> {
-        self.inner.operations.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.source.operations()
     }
 
     fn replicated_metrics(&self) -> Vec<ReplicatedMetrics> {
@@ -445,9 +450,7 @@ impl Mesh {
     #[doc(alias("watermark", "staleness"))]
     #[must_use]
     pub fn horizon(&self) -> HorizonStatus {
-        let proven = self.inner.registry.horizon().proven();
-        let age = (proven > BootTime::NEVER).then(|| BootTime::now().saturating_since(proven));
-        HorizonStatus { age, ..self.view().map(|view| view.horizon.clone()).unwrap_or_default() }
+        self.inner.source.horizon(self.view().as_deref())
     }
 
     /// Returns a consistency token that covers everything this peer has published so far.
@@ -614,13 +617,11 @@ impl Mesh {
     }
 
     fn view(&self) -> Option<Arc<View>> {
-        let shared = &self.inner.running.as_ref()?.shared;
-        shared.view_read.store(true, Ordering::Relaxed);
-        Some(shared.view.load_full())
+        self.inner.source.view()
     }
 
     fn standalone_status(&self) -> Status {
-        let uptime = self.inner.started_at.elapsed().as_millis();
+        let uptime = self.inner.source.started_at.elapsed().as_millis();
         Status {
             name: self.inner.profile.name.clone(),
             region: self.inner.profile.region.to_string(),

@@ -5,10 +5,12 @@ use std::path::PathBuf;
 use weft_strong::VoterConfig;
 
 use super::{Mesh, StartError};
+use crate::inspect::RoleSummary;
 use crate::strong::{
     Client, Disk, Election, Lock, Metrics, OpenError, StrongBuilder, check_voters,
 };
 use crate::types::Codec;
+use crate::view::{Finding, Severity};
 
 /// The voter settings of a [`MeshBuilder`](super::MeshBuilder).
 #[derive(Clone, Debug, Default)]
@@ -54,6 +56,21 @@ impl VoterSettings {
 }
 
 impl Mesh {
+    /// Adds the role and any problem of this peer's voter to its summary.
+    pub(super) fn annotate_voter(&self) {
+        let metrics = self.inner.strong.metrics_reader();
+        let annotation = self.inspector().annotate(move |summary| {
+            let Some(voter) = metrics().and_then(|metrics| metrics.voter) else { return };
+            let figures = [("term", voter.term), ("applied", voter.applied)];
+            summary.roles.push(RoleSummary::new("raft", voter.role.label(), &figures));
+            summary.findings.extend(voter.problem.map(|problem| {
+                let warning = format!("this peer's voter: {problem}");
+                Finding::from_warning("voter", Severity::Warning, &warning)
+            }));
+        });
+        self.inner.voter_annotation.get_or_init(|| annotation);
+    }
+
     /// Returns a builder for a namespace of [linearizable values](crate::strong::Strong).
     ///
     /// The mesh needs [voters](super::MeshBuilder::voters), unless it is standalone. The group

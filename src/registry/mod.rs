@@ -209,9 +209,9 @@ impl Registry {
         drops_state().panics
     }
 
-    /// Returns operator warnings about the gateway, forking and the background threads.
+    /// Returns operator warnings about forking and the background threads.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::clone(&self.gateway_warnings.load());
+        let mut warnings = Vec::new();
         if !self.mailbox.is_here() {
             warnings.push(
                 "this is a fork of the process that joined the mesh: it cannot publish, and its \

@@ -12,9 +12,7 @@ mod handlers;
 mod message;
 mod token_check;
 
-#[cfg(feature = "regions")]
 use tokio::sync::oneshot;
-#[cfg(feature = "regions")]
 use weft_proto::id::{Namespace, PeerId};
 
 pub(crate) use self::endpoint::Endpoint;
@@ -23,7 +21,6 @@ pub(crate) use self::message::fuzz_message;
 #[cfg(feature = "regions")]
 pub(crate) use self::token_check::has_reached;
 pub(crate) use self::token_check::serve_tokens;
-#[cfg(feature = "regions")]
 use crate::mailbox::{Mailbox, Request, RpcCall};
 
 /// The maximum size of a request or a response.
@@ -37,7 +34,6 @@ pub(crate) const DECLINED: &[u8] = &[1];
 pub(crate) const CONFIRMED: &[u8] = &[2];
 
 /// Sends a request to the handler `name` on a peer. Returns `None` if the peer does not respond.
-#[cfg(feature = "regions")]
 pub(crate) async fn call(
     mailbox: &Mailbox,
     to: PeerId,

@@ -14,6 +14,7 @@ use weft_proto::time::{Instant, Now};
 
 use crate::log;
 use crate::net::{self, MulticastPort};
+use crate::view::{Finding, Severity};
 
 /// The time within which a running seed is expected to respond.
 const SEED_TIMEOUT: Duration = Duration::from_secs(10);
@@ -26,7 +27,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 pub(super) struct Diagnostics {
     /// The seed addresses, excluding this peer's own.
     seeds: Vec<SocketAddr>,
-    warnings: Vec<String>,
+    findings: Vec<Finding>,
     shut_out: Option<String>,
     is_first: bool,
     updated_at: Instant,
@@ -46,7 +47,7 @@ impl Diagnostics {
         if self.updated_at < at { Some(at) } else { recheck }
     }
 
-    /// Recomputes the warnings, and logs them if any is new.
+    /// Recomputes the findings, and logs them if any is new.
     pub(super) fn update(
         &mut self,
         node: &Node,
@@ -60,17 +61,6 @@ impl Diagnostics {
         let is_alone = node.live_members() == 0;
         let has_response = node.answered(now).is_some();
         let rejections = rejections(node, now);
-        let mut warnings = Vec::new();
-        if is_alone && timed_out && (has_response || !self.seeds.is_empty()) {
-            warnings.push(explain_isolation(node, now, bound));
-        }
-        if !bound.ip().is_loopback() && multicast.is_some_and(MulticastPort::is_local) {
-            warnings.push(
-                "multicast reaches no other host: the group is joined only on loopback; it will be \
-                 joined on another interface as soon as a multicast-capable one is up"
-                    .to_owned(),
-            );
-        }
         // Arbitrary senders may use any key, but seeds are expected to belong to this mesh. If a
         // seed's packets are rejected, this peer is not the first member.
         self.shut_out = if !is_alone {
@@ -79,22 +69,38 @@ impl Diagnostics {
             Some(explain_isolation(node, now, bound))
         } else {
             let by_seed = rejections.iter().find(|(from, _)| self.seeds.contains(from));
-            by_seed.map(|(_, reason)| reason.clone())
+            by_seed.map(|(_, finding)| finding.to_string())
         };
         self.is_first = is_alone && timed_out && self.shut_out.is_none();
-        warnings.extend(node.unreached(now).map(|Unreached { who, from, .. }| {
-            format!(
-                "{} sends requests from {from} but does not respond at its advertised address {}; \
-                 correct its `advertise` setting",
+        let mut findings = Vec::new();
+        if is_alone && timed_out && (has_response || !self.seeds.is_empty()) {
+            let severity = if self.is_first { Severity::Warning } else { Severity::Critical };
+            let warning = explain_isolation(node, now, bound);
+            findings.push(Finding::from_warning("isolated", severity, &warning));
+        }
+        if !bound.ip().is_loopback() && multicast.is_some_and(MulticastPort::is_local) {
+            findings.push(Finding::new(
+                "multicast",
+                Severity::Info,
+                "multicast reaches no other host: the group is joined only on loopback",
+                "it will be joined on another interface as soon as a multicast-capable one is up",
+            ));
+        }
+        findings.extend(node.unreached(now).map(|Unreached { who, from, .. }| {
+            let message = format!(
+                "{} sends requests from {from} but does not respond at its advertised address {}",
                 who.name, who.addr
-            )
+            );
+            let remedy = "correct its `advertise` setting";
+            Finding::new("advertised_unreachable", Severity::Warning, message, remedy)
+                .about(who.name.as_str())
         }));
-        warnings.extend(rejections.into_iter().map(|(_, reason)| reason));
-        let has_new = warnings.iter().any(|warning| !self.warnings.contains(warning));
-        self.warnings = warnings;
+        findings.extend(rejections.into_iter().map(|(_, finding)| finding));
+        let has_new = findings.iter().any(|finding| !self.findings.contains(finding));
+        self.findings = findings;
         if has_new && self.logged_at.is_none_or(|at| now.at >= at + LOG_INTERVAL) {
             self.logged_at = Some(now.at);
-            self.warnings().for_each(|warning| log::warn!("{warning}"));
+            self.findings().map(Finding::warning).for_each(|warning| log::warn!("{warning}"));
         }
     }
 
@@ -108,9 +114,8 @@ impl Diagnostics {
         self.is_first
     }
 
-    /// Returns the current warnings.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.warnings.iter().cloned()
+    pub(super) fn findings(&self) -> impl Iterator<Item = &Finding> {
+        self.findings.iter()
     }
 }
 
@@ -131,7 +136,7 @@ fn explain_isolation(node: &Node, now: Now, bound: SocketAddr) -> String {
             )
         });
         return format!(
-            "no seed answers: check that the seeds are running, their addresses are correct and no \
+            "no seed answers; check that the seeds are running, their addresses are correct and no \
              firewall blocks UDP; a different key or cluster name shows in their warnings{loop_hint}"
         );
     };
@@ -152,33 +157,44 @@ fn explain_isolation(node: &Node, now: Now, bound: SocketAddr) -> String {
     format!("{} responds at {from} but does not admit this peer; see its warnings", by.name)
 }
 
-/// Returns the source of recent packets that were rejected before parsing, with a warning for each
-/// cause.
-fn rejections(node: &Node, now: Now) -> Vec<(SocketAddr, String)> {
-    let has_keys = node.keys().is_some();
-    let key = node.refused_key(now).map(|(from, key)| (from, describe_key_mismatch(key, has_keys)));
+/// Returns the source of recent packets that were rejected before parsing, with a finding for each
+/// cause. Any host can send such packets, so they do not affect this peer's health.
+fn rejections(node: &Node, now: Now) -> Vec<(SocketAddr, Finding)> {
+    let refused = |code, from, reason: &str, remedy: &str| {
+        let message = format!("refused packets from {from}: {reason}");
+        (from, Finding::new(code, Severity::Info, message, remedy))
+    };
+    let key = node.refused_key(now).map(|(from, key)| {
+        let (reason, remedy) = describe_key_mismatch(key, node.keys().is_some());
+        refused("key_mismatch", from, &reason, remedy)
+    });
     let cluster = node.foreign_cluster(now).map(|from| {
         let own = &node.config().cluster;
-        (from, format!("they belong to another cluster; this peer's cluster is \"{own}\""))
+        let reason = format!("they belong to another cluster; this peer's cluster is \"{own}\"");
+        refused("cluster_mismatch", from, &reason, "correct the sender's cluster name or its seeds")
     });
     let version = node.other_version(now).map(|from| {
-        let reason = "they use a protocol version that this peer does not support; all peers must run \
-                   the same or adjacent versions of Weft";
-        (from, reason.to_owned())
+        let reason = "they use a protocol version that this peer does not support";
+        let remedy = "all peers must run the same or adjacent versions of Weft";
+        refused("protocol_mismatch", from, reason, remedy)
     });
-    let to_warning = |(from, reason)| (from, format!("refused packets from {from}: {reason}"));
-    key.into_iter().chain(cluster).chain(version).map(to_warning).collect()
+    key.into_iter().chain(cluster).chain(version).collect()
 }
 
-fn describe_key_mismatch(key: Option<KeyId>, has_keys: bool) -> String {
+/// Returns the reason and the remedy.
+fn describe_key_mismatch(key: Option<KeyId>, has_keys: bool) -> (String, &'static str) {
     match (key, has_keys) {
-        (None, _) => "they are unencrypted but this peer has a key; give the sender the key".into(),
-        (Some(key), true) => {
-            format!("they are encrypted with key {key}, which this peer does not accept")
+        (None, _) => {
+            ("they are unencrypted but this peer has a key".into(), "give the sender the key")
         }
-        (Some(key), false) => {
-            format!("they are encrypted with key {key} but this peer has no key; give it that key")
-        }
+        (Some(key), true) => (
+            format!("they are encrypted with key {key}, which this peer does not accept"),
+            "give both peers the same key file",
+        ),
+        (Some(key), false) => (
+            format!("they are encrypted with key {key} but this peer has no key"),
+            "give it that key",
+        ),
     }
 }
 
@@ -204,7 +220,7 @@ mod tests {
         diagnostics.set_seeds(&[balancer], own);
         let mut warnings = |node: &Node| {
             diagnostics.update(node, at(20), at(1).at, own, None);
-            diagnostics.warnings().collect::<Vec<_>>().join("\n")
+            diagnostics.findings().map(Finding::warning).collect::<Vec<_>>().join("\n")
         };
         let text = "packets sent to 127.0.0.1:2 come back to this peer";
         assert!(!warnings(&node).contains(text), "a silent seed should not be reported as a loop");

@@ -24,7 +24,7 @@ use crate::directory::Directory;
 use crate::log;
 use crate::net;
 use crate::peer::Peer;
-use crate::view::Metrics;
+use crate::view::{Finding, Metrics};
 
 /// Interval between views while the state is changing and the view is being read.
 const VIEW_INTERVAL: Duration = Duration::from_millis(50);
@@ -56,7 +56,7 @@ pub(crate) struct EventLoop {
     resolver: Resolver,
     seeds: watch::Receiver<Seeds>,
     interfaces: Interfaces,
-    pub(super) warnings: Vec<String>,
+    pub(super) startup_findings: Vec<Finding>,
     /// The warning about another peer with this peer's name, and when it was last raised.
     pub(super) name_conflict: Option<(String, Instant)>,
     pub(super) seed_warnings: Vec<String>,
@@ -84,7 +84,7 @@ impl EventLoop {
         directory: Directory,
         resolver: Resolver,
         interfaces: Interfaces,
-        warnings: Vec<String>,
+        startup_findings: Vec<Finding>,
     ) -> Self {
         let watchers = Watchers::new(Arc::clone(&shared.watchers), &node);
         let mut event_loop = Self {
@@ -102,7 +102,7 @@ impl EventLoop {
             seeds: resolver.watch(),
             resolver,
             interfaces,
-            warnings,
+            startup_findings,
             name_conflict: None,
             seed_warnings: Vec::new(),
             diagnostics: Diagnostics::default(),

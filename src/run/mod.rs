@@ -11,6 +11,7 @@
 mod diagnostics;
 mod error;
 mod event_loop;
+mod findings;
 mod interfaces;
 mod io;
 mod keys;
@@ -27,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
+use tokio::runtime::Handle;
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -38,6 +40,7 @@ use weft_proto::node::KeyRefusal;
 use weft_proto::time::{Instant, Now, Wall};
 
 pub use self::error::StartError;
+pub(crate) use self::findings::loop_failed;
 pub use self::settings::Multicast;
 pub(crate) use self::settings::Settings;
 use crate::extension::ExtensionTable;
@@ -106,6 +109,16 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// See [`Running::is_stopped`].
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.stopped.load(Ordering::Acquire) || !self.queue.is_here()
+    }
+
+    /// Returns `true` if the loop stopped without leaving the mesh.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.is_stopped() && self.failed.load(Ordering::Relaxed)
+    }
+
     /// Stops the caches and notifies publishers, mailbox callers and watchers. Idempotent.
     fn shutdown(&self) {
         // Stop the caches first, so that a caller that observes `stopped` finds them empty.
@@ -131,15 +144,11 @@ impl Drop for ShutdownGuard {
             self.0.registry.horizon().lose();
             // Relaxed: readers check `stopped` first, which `shutdown` sets below.
             self.0.failed.store(true, Ordering::Relaxed);
-            log::error!("{LOOP_FAILED}");
+            log::error!("{}", loop_failed());
         }
         self.0.shutdown();
     }
 }
-
-/// The status warning and log message for an event loop that panicked.
-pub(crate) const LOOP_FAILED: &str = "the mesh's event loop has failed: this peer caches nothing \
-                                      and rejects writes; restart the process";
 
 /// A running event loop. Dropping it makes the peer leave the mesh in the background.
 pub(crate) struct Running {
@@ -163,11 +172,12 @@ impl Drop for Running {
 }
 
 impl Running {
-    /// Binds the sockets and starts the event loop on a dedicated thread.
+    /// Binds the sockets and starts the event loop on a dedicated thread. Also returns the runtime
+    /// of the thread `weft-tasks`, which ends after the loop.
     pub(crate) async fn start(
         settings: Settings,
         replicas: Arc<ReplicaTable>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<(Self, Handle), StartError> {
         let (started_tx, started_rx) = oneshot::channel();
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let thread = std::thread::Builder::new().name(format!("weft-{}", settings.node.name));
@@ -176,8 +186,8 @@ impl Running {
             .map_err(StartError::Thread)?;
         let exited =
             |_| StartError::Thread(std::io::Error::other("the thread exited during startup"));
-        let shared = woken(started_rx).await.map_err(exited)??;
-        Ok(Self { shared, commands })
+        let (shared, tasks) = woken(started_rx).await.map_err(exited)??;
+        Ok((Self { shared, commands }, tasks))
     }
 
     /// Queues a command. Returns `false` if the loop has stopped or belongs to the parent of this
@@ -273,12 +283,7 @@ impl Running {
 
     /// Returns `true` if the loop has stopped or this is a forked child, which has no loop.
     pub(crate) fn is_stopped(&self) -> bool {
-        self.shared.stopped.load(Ordering::Acquire) || !self.shared.queue.is_here()
-    }
-
-    /// Returns `true` if the loop stopped without leaving the mesh.
-    pub(crate) fn has_failed(&self) -> bool {
-        self.is_stopped() && self.shared.failed.load(Ordering::Relaxed)
+        self.shared.is_stopped()
     }
 }
 

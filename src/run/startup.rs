@@ -22,7 +22,7 @@ use crate::log;
 use crate::net::{self, MulticastError, MulticastPort, PortOptions, UdpPort, Waker};
 use crate::publish::PublishQueue;
 use crate::replicated::ReplicaTable;
-use crate::view::View;
+use crate::view::{Finding, Severity, View};
 use crate::watch::Channel;
 
 /// Entry point of the event loop thread.
@@ -30,13 +30,14 @@ pub(super) fn thread_main(
     settings: Settings,
     replicas: Arc<ReplicaTable>,
     commands: mpsc::Receiver<Command>,
-    started: oneshot::Sender<Result<Arc<Shared>, StartError>>,
+    started: oneshot::Sender<Result<(Arc<Shared>, Handle), StartError>>,
 ) {
     let opened = start_tasks().and_then(|(tasks, stop)| {
         let _guard = tasks.enter();
-        EventLoop::open(settings, replicas, commands).map(|event_loop| (event_loop, stop))
+        EventLoop::open(settings, replicas, commands)
+            .map(|event_loop| (event_loop, tasks.clone(), stop))
     });
-    let (event_loop, stop) = match opened {
+    let (event_loop, tasks, stop) = match opened {
         Ok(opened) => opened,
         Err(error) => {
             // Sending fails only if the caller has stopped waiting.
@@ -45,7 +46,7 @@ pub(super) fn thread_main(
         }
     };
     let shared = event_loop.shared();
-    if started.send(Ok(Arc::clone(&shared))).is_ok() {
+    if started.send(Ok((Arc::clone(&shared), tasks))).is_ok() {
         // If the task thread has already exited, there is nothing left to stop.
         let _ = stop.send(event_loop.run());
     } else {
@@ -54,9 +55,10 @@ pub(super) fn thread_main(
     }
 }
 
-/// Starts the thread and runtime for slow, infrequent work: metadata gossip and seed resolution.
+/// Starts the thread and runtime for slow, infrequent work: metadata gossip, seed resolution and
+/// diagnostic requests.
 ///
-/// The thread exits after it has received and stopped both tasks, or when the sender is dropped.
+/// The thread exits after it has received and stopped the first two, or when the sender is dropped.
 fn start_tasks() -> Result<(Handle, oneshot::Sender<(Directory, Resolver)>), StartError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
     let runtime = runtime.map_err(StartError::Thread)?;
@@ -121,7 +123,7 @@ fn join_multicast(
     settings: &Settings,
     names: &[String],
     options: &PortOptions,
-    warnings: &mut Vec<String>,
+    findings: &mut Vec<Finding>,
 ) -> Result<Option<MulticastPort>, StartError> {
     let Some(multicast) = &settings.multicast else { return Ok(None) };
     match MulticastPort::join(multicast.group, names, options) {
@@ -131,7 +133,8 @@ fn join_multicast(
         ) => Err(error.into()),
         Err(error) => {
             let warning = format!("multicast is disabled, so discovery relies on seeds: {error}");
-            warnings.push(warning.clone());
+            let remedy = "correct the cause and restart, or turn multicast off";
+            findings.push(Finding::new("multicast", Severity::Info, warning.clone(), remedy));
             log::warn!("{warning}");
             Ok(None)
         }
@@ -156,9 +159,9 @@ impl EventLoop {
             Some(addr) => addr,
             None => net::advertise_for(port.local_addr())?,
         };
-        let mut warnings = Vec::new();
+        let mut findings = Vec::new();
         let names = multicast_interfaces(&settings);
-        let multicast = join_multicast(&settings, &names, &options, &mut warnings)?;
+        let multicast = join_multicast(&settings, &names, &options, &mut findings)?;
         let buffers = port.buffers();
         if buffers.recv_granted < buffers.recv_requested {
             let (requested, granted) = (buffers.recv_requested, buffers.recv_granted);
@@ -166,7 +169,7 @@ impl EventLoop {
                 "the socket receive buffer is {granted} bytes, less than the {requested} requested: large \
                  bursts will be dropped and need repair; on Linux, raise net.core.rmem_max"
             );
-            warnings.push(warning.clone());
+            findings.push(Finding::from_warning("socket_buffer", Severity::Info, &warning));
             log::info!("{warning}");
         }
         let start = now();
@@ -229,7 +232,7 @@ impl EventLoop {
         });
         let sockets = Sockets::new(port, multicast);
         Ok(Self::new(
-            settings, node, sockets, shared, commands, directory, resolver, interfaces, warnings,
+            settings, node, sockets, shared, commands, directory, resolver, interfaces, findings,
         ))
     }
 }

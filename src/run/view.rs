@@ -1,11 +1,9 @@
 //! Builds the member, status and metrics snapshots that `Mesh` and the admin API expose.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use weft_proto::horizon::Policy;
 use weft_proto::id::{Origin, PeerId};
-use weft_proto::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
 use weft_proto::member::{Identity, MemberState as State};
 use weft_proto::rng::mix;
 use weft_proto::spread::PathFault;
@@ -22,9 +20,6 @@ use crate::view::{
 /// Maximum number of streams in a view. A mesh with many restarts has more; live streams and those
 /// with the highest heads are kept.
 const STREAMS_LISTED_MAX: usize = 1_024;
-
-/// How long a name conflict warning lasts. An ongoing conflict is reported again every minute.
-const NAME_CONFLICT_WARNING_TTL: Duration = Duration::from_secs(150);
 
 impl EventLoop {
     pub(super) fn build_view(&self, now: Now) -> View {
@@ -82,7 +77,6 @@ impl EventLoop {
             .collect();
         let streams = self.streams(&live);
         let buffers = self.io.sockets.port.buffers();
-        let warnings = self.all_warnings(now, members);
         let blocked =
             self.peer.node.path_faults().filter(|(_, fault)| *fault == PathFault::BlockedFrom);
         let blocked = blocked.map(|(peer, _)| self.name_of(peer)).collect();
@@ -128,8 +122,8 @@ impl EventLoop {
                 packet_bytes: self.peer.node.packet_bytes() as u64,
             },
             unheard: blocked,
-            warnings,
-            // `Mesh::status` sets `running`.
+            findings: self.findings(now, members),
+            // `Mesh::status` sets `running` and `warnings`.
             ..Status::default()
         }
     }
@@ -178,72 +172,6 @@ impl EventLoop {
         streams.truncate(STREAMS_LISTED_MAX);
         streams.iter_mut().for_each(StreamStatus::fill_deprecated_fields);
         streams
-    }
-
-    /// Returns the warnings that need an operator's attention.
-    fn all_warnings(&self, now: Now, members: &[Member]) -> Vec<String> {
-        let mut warnings = self.warnings.clone();
-        warnings.extend(self.rename_warning(members));
-        warnings.extend(self.seed_warnings.iter().cloned());
-        warnings.extend(self.diagnostics.warnings());
-        let conflict =
-            self.name_conflict.iter().filter(|(_, at)| now.at < *at + NAME_CONFLICT_WARNING_TTL);
-        warnings.extend(conflict.map(|(warning, _)| warning.clone()));
-        warnings.extend(self.peer.node.quarantined(now).map(|peer| {
-            format!(
-                "peer {} is quarantined for sending impossible sequence numbers or malformed \
-                 packets; its reports about other peers are ignored",
-                self.name_of(peer)
-            )
-        }));
-        warnings.extend(self.peer.node.clocks_ahead(now).map(|peer| {
-            format!(
-                "clock skew: the wall clock of {} is more than a minute ahead of this peer's",
-                self.name_of(peer)
-            )
-        }));
-        warnings.extend(
-            self.peer.node.path_faults().map(|(peer, fault)| self.path_warning(peer, fault)),
-        );
-        warnings.extend(self.peer.node.narrow_senders().map(|peer| {
-            format!(
-                "packets of {PACKET_BYTES_SAFE} bytes from {} do not arrive, so it sends records \
-                 in less efficient packets of {PACKET_BYTES_LEAST} bytes; check the path MTU",
-                self.name_of(peer)
-            )
-        }));
-        warnings
-    }
-
-    /// Returns a warning if this peer was renamed after a name conflict and the peer that kept the
-    /// name is still live.
-    fn rename_warning(&self, members: &[Member]) -> Option<String> {
-        let (configured, own) = (self.settings.node.name.as_str(), &self.peer.node.config().name);
-        let has_name = |member: &&Member| member.name == configured && member.state.is_live();
-        let other = members.iter().find(has_name).filter(|_| own.as_str() != configured)?;
-        Some(format!(
-            "another live peer at {} has this peer's name {configured}; give each peer a unique name \
-             (this peer continues as {own})",
-            other.addr
-        ))
-    }
-
-    fn path_warning(&self, peer: PeerId, fault: PathFault) -> String {
-        let name = self.name_of(peer);
-        match fault {
-            PathFault::Narrow => format!(
-                "packets of {PACKET_BYTES_SAFE} bytes do not reach {name}, so records are sent in \
-                 less efficient packets of {PACKET_BYTES_LEAST} bytes; check the path MTU"
-            ),
-            PathFault::Blocked => format!(
-                "packets of {PACKET_BYTES_LEAST} bytes do not reach {name}, although smaller ones \
-                 do, so this peer cannot send it records; check the path MTU"
-            ),
-            PathFault::BlockedFrom => format!(
-                "packets of {PACKET_BYTES_LEAST} bytes from {name} do not arrive, although smaller \
-                 ones do, so its records can arrive only through other peers; check the path MTU"
-            ),
-        }
     }
 
     /// Returns the state of the horizon. `Mesh::horizon` measures its age on each call.

@@ -82,6 +82,12 @@ impl Host {
         self.started.get()?.client.inbox.metrics()
     }
 
+    /// Returns a function that reads the metrics without keeping the peer in the mesh.
+    pub(crate) fn metrics_reader(&self) -> impl Fn() -> Option<Metrics> + use<> {
+        let inbox = Arc::clone(&self.client().inbox);
+        move || inbox.metrics()
+    }
+
     /// Hands over the leadership, finishes releases and stops the service.
     pub(crate) async fn leave(&self) {
         let Started { client, is_stopped } =

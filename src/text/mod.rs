@@ -7,6 +7,18 @@
 
 pub mod duration;
 pub mod list;
+/// Quotes `text` if a POSIX shell would not read it as one literal word.
+///
+/// Control characters are kept, so escape the result before showing it on a terminal.
+#[must_use]
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
 #[cfg(test)]
 mod tests;
 

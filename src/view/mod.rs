@@ -3,11 +3,13 @@
 //! These types are plain data. The event loop in `run` builds them and `mesh` exposes them.
 
 mod coherence;
+mod finding;
 mod horizon;
 mod metrics;
 mod operations;
 mod status;
 
+pub use self::finding::{Finding, Health, Severity};
 pub use self::horizon::{HorizonPolicy, HorizonStatus};
 pub use self::metrics::{Family, MetricKind, Metrics, ReplicatedMetrics, Sample, Traffic};
 pub use self::operations::{HealthRules, OperationStats};

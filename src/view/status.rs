@@ -7,6 +7,7 @@ use weft_proto::clock::vector::VectorClock;
 use weft_proto::key::KeyId;
 use weft_proto::wire::seal::Suite;
 
+use super::finding::Finding;
 use super::horizon::HorizonStatus;
 use super::metrics::Metrics;
 
@@ -249,6 +250,8 @@ pub struct Status {
     pub unheard: Vec<String>,
     /// Human-readable descriptions of conditions that need an operator's attention.
     pub warnings: Vec<String>,
+    /// The same conditions as `warnings`, each with a code, a severity and a remedy.
+    pub findings: Vec<Finding>,
 }
 
 impl Default for Status {
@@ -280,6 +283,7 @@ impl Default for Status {
             socket: SocketStatus::default(),
             unheard: Vec::new(),
             warnings: Vec::new(),
+            findings: Vec::new(),
         }
     }
 }

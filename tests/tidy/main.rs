@@ -56,9 +56,17 @@ fn library_layers() -> Vec<Layer> {
     order.extend([
         layer("peer").only(&core_and(&["log", "trace"])),
         layer("run").except(&["trace"]),
+        layer("inspect").except(&["trace"]),
         layer("mesh").except(&["text", "file", "trace", "peer"]),
         layer("presets").only(&core_and(&["run", "mesh"])),
-        layer("region").only(&core_and(&["log", "region_traffic", "view", "watch", "mesh"])),
+        layer("region").only(&core_and(&[
+            "log",
+            "region_traffic",
+            "view",
+            "watch",
+            "inspect",
+            "mesh",
+        ])),
         layer("hostile").only(&core_and(&["directory", "region"])),
         layer("sim").only(&core_and(&["watch", "peer", "region"])),
         layer("compat").only(&core_and(&["view", "mesh", "sim"])),

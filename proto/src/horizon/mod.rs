@@ -216,6 +216,12 @@ impl Horizon {
         self.tracked.get(&origin).map_or(self.view.excluded > 0, is_excluded)
     }
 
+    /// Returns `true` if this stream is known and has not been closed.
+    #[must_use]
+    pub fn is_open(&self, origin: Origin) -> bool {
+        self.tracked.get(&origin).is_some_and(|proofs| proofs.closed.is_none())
+    }
+
     // Members.
 
     /// Declares that other peers exist, so that an empty member list does not prove freshness.

@@ -96,6 +96,13 @@ impl Node {
         forgotten
     }
 
+    /// Returns `true` if this generation of a peer may still publish: it has been seen, and has
+    /// neither left nor been [forgotten](Self::forget_peer).
+    #[must_use]
+    pub fn may_publish(&self, origin: Origin) -> bool {
+        self.horizon.is_open(origin)
+    }
+
     /// Adds a live member to the watermark.
     pub(super) fn track_member(&mut self, origin: Origin, now: Now) {
         self.horizon.up(origin, &self.streams, now.at);

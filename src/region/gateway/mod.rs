@@ -11,6 +11,7 @@ mod election;
 mod links;
 mod responder;
 mod status_requests;
+mod summary;
 mod traffic;
 mod warnings;
 
@@ -37,6 +38,7 @@ use super::client::Regions;
 use super::import::{CheckpointHistory, Importer};
 use super::shared_state::{LiveGateway, SharedState};
 use super::status::{Counters, GatewayStatus, RegionStatus};
+use crate::inspect::Annotation;
 use crate::mesh::{InvalidName, Key, Mesh};
 use crate::replicated::ReplicatedError;
 
@@ -132,6 +134,7 @@ pub struct Gateway {
     addr: Option<SocketAddr>,
     runtime: Handle,
     _tasks: JoinSet<()>,
+    _annotation: Annotation,
 }
 
 /// A connection to a remote gateway, and the task that serves it.
@@ -358,7 +361,8 @@ impl GatewayBuilder {
         tasks.spawn(Arc::clone(&inner).run_election());
         tasks.spawn(Arc::clone(&inner).serve_local_requests(requests));
         tasks.spawn(Arc::clone(&inner).publish_warnings());
-        Ok(Gateway { inner, addr, runtime: Handle::current(), _tasks: tasks })
+        let _annotation = inner.annotate();
+        Ok(Gateway { inner, addr, runtime: Handle::current(), _tasks: tasks, _annotation })
     }
 }
 

@@ -1,0 +1,90 @@
+//! The handle that sends diagnostic requests.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use weft_proto::id::PeerName;
+
+use super::message::{InspectError, Method, decode_response, encode_request};
+use super::report::Summary;
+use super::source::{Annotate, Source};
+use super::{service, summary};
+use crate::rpc;
+
+/// Sends diagnostic requests to the members of a mesh. Returned by
+/// [`Mesh::inspector`](crate::Mesh::inspector).
+///
+/// Cloning is cheap. An inspector does not keep its peer in the mesh. A request fails after about a
+/// second of silence, but waits for as long as the other peer reports progress, so give it a
+/// timeout.
+#[derive(Clone, Debug)]
+pub struct Inspector {
+    pub(super) source: Arc<Source>,
+}
+
+/// Keeps a function [registered](Inspector::annotate) until it is dropped.
+#[must_use = "the annotation ends when this is dropped"]
+pub struct Annotation {
+    _annotate: Arc<Annotate>,
+}
+
+impl Inspector {
+    pub(crate) const fn new(source: Arc<Source>) -> Self {
+        Self { source }
+    }
+
+    /// Returns the summary of this peer, without history.
+    ///
+    /// Like [`Mesh::status`](crate::Mesh::status), it can be up to a second old.
+    #[must_use]
+    pub fn local(&self) -> Summary {
+        summary::build(&self.source, summary::Request::default())
+    }
+
+    /// Asks the member named `peer`, which may be this peer, for its summary.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`InspectError`] if the peer does not answer.
+    pub async fn summary(&self, peer: &str, with_history: bool) -> Result<Summary, InspectError> {
+        self.ask(peer, Method::Summary, &summary::Request { history: with_history }).await
+    }
+
+    /// Registers a function that adds findings, links or roles to each summary of this peer.
+    ///
+    /// The function runs in callers of [`local`](Self::local) and on the thread `weft-tasks`. It
+    /// must not block, because that would stop diagnostics and the gossip of member metadata.
+    pub fn annotate(&self, annotate: impl Fn(&mut Summary) + Send + Sync + 'static) -> Annotation {
+        let annotate: Arc<Annotate> = Arc::new(annotate);
+        let mut annotations = self.source.annotations();
+        annotations.retain(|other| other.strong_count() > 0);
+        annotations.push(Arc::downgrade(&annotate));
+        Annotation { _annotate: annotate }
+    }
+
+    /// Sends a request and decodes its response. A standalone mesh answers on the calling task.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        peer: &str,
+        method: Method,
+        request: &(impl Serialize + Sync),
+    ) -> Result<T, InspectError> {
+        let (source, request) = (&self.source, encode_request(request));
+        let response = match (&source.shared, PeerName::new(peer)) {
+            (Some(_), Ok(peer)) => {
+                rpc::call(source.registry.mailbox(), peer.id(), method.name(), request).await
+            }
+            (None, _) if peer == source.name => service::answer(source, method, &request).await,
+            _ => None,
+        };
+        decode_response(&response.ok_or(InspectError::NoReply)?)
+    }
+}
+
+impl fmt::Debug for Annotation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Annotation").finish_non_exhaustive()
+    }
+}

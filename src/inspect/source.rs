@@ -1,0 +1,149 @@
+//! The state of the local peer that diagnostic requests read.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Instant;
+
+use weft_cache::{BootTime, CacheStats};
+
+use super::recorder::{Recorder, SAMPLE_INTERVAL};
+use super::report::{Counters, Summary};
+use crate::log;
+use crate::publish::Publisher;
+use crate::registry::Registry;
+use crate::replicated::ReplicaTable;
+use crate::run::{Shared, loop_failed};
+use crate::view::{Finding, HorizonStatus, OperationStats, Severity, View};
+
+/// A function that adds to a summary.
+pub(super) type Annotate = dyn Fn(&mut Summary) + Send + Sync;
+
+/// Access to one peer's state. Unlike a [`Mesh`](crate::Mesh), it does not keep the peer running.
+pub(crate) struct Source {
+    /// The name that the peer was started with.
+    pub(super) name: String,
+    pub(super) registry: Arc<Registry>,
+    pub(super) replicas: Arc<ReplicaTable>,
+    pub(crate) publisher: Publisher,
+    /// `None` in a standalone mesh.
+    pub(super) shared: Option<Arc<Shared>>,
+    pub(crate) started_at: Instant,
+    /// Names the builder's settings that have no effect.
+    settings_warning: Option<String>,
+    operations: Mutex<OperationStats>,
+    recorder: Mutex<Recorder>,
+    /// One entry for each live [`Annotation`](super::Annotation).
+    annotations: Mutex<Vec<Weak<Annotate>>>,
+}
+
+impl Source {
+    /// `publisher` must not keep the peer in the mesh.
+    pub(crate) fn new(
+        name: String,
+        settings_warning: Option<String>,
+        replicas: Arc<ReplicaTable>,
+        publisher: Publisher,
+        shared: Option<Arc<Shared>>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            name,
+            registry: Arc::clone(replicas.registry()),
+            replicas,
+            publisher,
+            shared,
+            started_at: Instant::now(),
+            settings_warning,
+            operations: Mutex::default(),
+            recorder: Mutex::default(),
+            annotations: Mutex::default(),
+        })
+    }
+
+    /// Returns the event loop's latest view, and asks it to publish the next one sooner.
+    pub(crate) fn view(&self) -> Option<Arc<View>> {
+        let shared = self.shared.as_ref()?;
+        shared.view_read.store(true, Ordering::Relaxed);
+        Some(shared.view.load_full())
+    }
+
+    /// Returns the horizon of `view`, with its current age.
+    pub(crate) fn horizon(&self, view: Option<&View>) -> HorizonStatus {
+        let proven = self.registry.horizon().proven();
+        let age = (proven > BootTime::NEVER).then(|| BootTime::now().saturating_since(proven));
+        HorizonStatus { age, ..view.map(|view| view.horizon.clone()).unwrap_or_default() }
+    }
+
+    /// Adds the findings of the rest of the process to those of the event loop.
+    pub(crate) fn with_process_findings(&self, mut findings: Vec<Finding>) -> Vec<Finding> {
+        let mut add = |code, severity, warnings: &[String]| {
+            findings
+                .extend(warnings.iter().map(|text| Finding::from_warning(code, severity, text)));
+        };
+        add("gateway", Severity::Warning, &self.registry.gateway_warnings.load());
+        add("process", Severity::Warning, &self.registry.warnings());
+        add("process", Severity::Warning, log::warning().as_slice());
+        add("ignored_settings", Severity::Info, self.settings_warning.as_slice());
+        if self.shared.as_deref().is_some_and(Shared::has_failed) {
+            findings.insert(0, loop_failed());
+        }
+        findings
+    }
+
+    /// Locks the statistics of waits for other regions.
+    pub(crate) fn operations(&self) -> MutexGuard<'_, OperationStats> {
+        self.operations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn recorder(&self) -> MutexGuard<'_, Recorder> {
+        self.recorder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn annotations(&self) -> MutexGuard<'_, Vec<Weak<Annotate>>> {
+        self.annotations.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records membership changes as they are published, and a sample at each interval.
+    pub(super) async fn record(self: Arc<Self>) {
+        let Some(shared) = &self.shared else { return };
+        let mut next_sample = Instant::now();
+        loop {
+            let changed = shared.view_changed.notified();
+            // Not `self.view()`, which would make the loop publish twenty views a second.
+            let (view, now) = (shared.view.load_full(), Instant::now());
+            self.recorder().observe_members(now, &view.members);
+            if now >= next_sample {
+                next_sample = now + SAMPLE_INTERVAL;
+                let counters = counters(&view, &self.registry.stats());
+                let staleness = self.horizon(None).age;
+                self.recorder().sample(now, view.metrics.members_live, staleness, counters);
+            }
+            drop(view);
+            // Either a new view or the deadline ends the wait.
+            let _ = tokio::time::timeout_at(next_sample.into(), changed).await;
+        }
+    }
+}
+
+impl std::fmt::Debug for Source {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Source").field("name", &self.name).finish_non_exhaustive()
+    }
+}
+
+/// Returns `true` for the namespaces that Weft opens for its own use.
+pub(super) fn is_internal(namespace: &str) -> bool {
+    namespace.starts_with("weft.")
+}
+
+pub(super) fn counters(view: &View, caches: &[(String, CacheStats)]) -> Counters {
+    let caches = caches.iter().filter(|(name, _)| !is_internal(name));
+    let flushes = view.status.flushes;
+    Counters {
+        issued: view.metrics.records_issued,
+        applied: view.metrics.records_applied,
+        hits: caches.clone().map(|(_, stats)| stats.hits).sum(),
+        misses: caches.map(|(_, stats)| stats.misses).sum(),
+        flushes: flushes.gone_shards + flushes.gone_namespaces + flushes.gone + flushes.away,
+        repairs: view.metrics.repair_times.total().0,
+    }
+}

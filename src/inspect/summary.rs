@@ -1,0 +1,141 @@
+//! Builds the summary of the local peer, which answers `weft.summary`.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+use weft_cache::CacheStats;
+use weft_proto::time::Times;
+
+use super::recorder::millis;
+use super::report::{CacheSummary, Summary};
+use super::source::{Source, counters, is_internal};
+use crate::view::{Finding, MemberState, Severity, View};
+
+/// Limits that keep a summary within a few dozen packets.
+const CACHES_MAX: usize = 100;
+const FINDINGS_MAX: usize = 64;
+
+/// The age of the oldest event in a summary without history. A poller visits 960 peers in this
+/// time.
+const RECENT_EVENTS: Duration = Duration::from_secs(15);
+
+/// A view that is older than this is replaced before it is reported, because rates that are derived
+/// from its counters would be wrong. An idle loop publishes no view, so this also limits the wait.
+const VIEW_AGE_MAX: Duration = Duration::from_millis(20);
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Request {
+    pub(super) history: bool,
+}
+
+pub(super) async fn answer(source: &Source, request: Request) -> Summary {
+    if let Some(shared) = &source.shared {
+        let changed = shared.view_changed.notified();
+        let built_at = source.view().map_or(0, |view| view.built_at);
+        if Duration::from_nanos(crate::net::monotonic_nanos() - built_at) > VIEW_AGE_MAX {
+            shared.waker.wake();
+            // After a timeout the current view is reported.
+            let _ = tokio::time::timeout(3 * VIEW_AGE_MAX, changed).await;
+        }
+    }
+    build(source, request)
+}
+
+pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
+    let (view, stats) = (source.view(), source.registry.stats());
+    let horizon = source.horizon(view.as_deref());
+    let name = view.as_ref().map_or(&source.name, |view| &view.status.name).clone();
+    let view = view.unwrap_or_default();
+    let is_unreachable = |state| matches!(state, MemberState::Suspect | MemberState::Down);
+    let unreachable = view.members.iter().filter(|member| is_unreachable(member.state));
+    let mut summary = Summary {
+        name,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        boot: view.status.boot,
+        uptime_ms: millis(source.started_at.elapsed()),
+        staleness_ms: horizon.age.map(millis),
+        among_reachable: horizon.among_reachable,
+        held_back_by: horizon.held_back_by,
+        counters: counters(&view, &stats),
+        missing: missing(&view),
+        unreachable: unreachable.map(|member| member.name.clone()).collect(),
+        queue_records: view.metrics.queue_records,
+        queue_capacity: view.metrics.queue_records_max,
+        caches: caches(source, &stats),
+        findings: source.with_process_findings(view.status.findings.clone()),
+        ..Summary::default()
+    };
+    summary.operations_pending = source.operations().pending;
+    summary.findings.extend(stats.iter().filter_map(violations));
+    {
+        let (recorder, now) = (source.recorder(), Instant::now());
+        summary.events = recorder.events(now, if history { Duration::MAX } else { RECENT_EVENTS });
+        if history {
+            summary.history = recorder.history(now);
+        }
+    }
+    // Annotations are application code, so they run after the lock is released.
+    let annotations = source.annotations().clone();
+    annotations.iter().filter_map(Weak::upgrade).for_each(|annotate| annotate(&mut summary));
+    summary.findings.sort_by_key(|finding| Reverse(finding.severity));
+    summary.findings.truncate(FINDINGS_MAX);
+    summary
+}
+
+fn missing(view: &View) -> BTreeMap<String, u64> {
+    let mut missing = BTreeMap::new();
+    for stream in view.status.streams.iter().filter(|stream| stream.missing > 0) {
+        let sum: &mut u64 = missing.entry(stream.peer.clone()).or_default();
+        *sum = sum.saturating_add(stream.missing);
+    }
+    missing
+}
+
+fn caches(source: &Source, stats: &[(String, CacheStats)]) -> Vec<CacheSummary> {
+    let mut caches = BTreeMap::new();
+    for (namespace, stats) in stats {
+        let cache = CacheSummary {
+            entries: stats.entries,
+            capacity: stats.capacity,
+            hits: stats.hits,
+            misses: stats.misses,
+            invalidated: stats.invalidated,
+            evictions: stats.evictions,
+            fills_refused: stats.fills_refused,
+            violations: stats.violations,
+            load_p99_us: p99_us(&stats.load_times),
+            ..CacheSummary::default()
+        };
+        caches.insert(namespace.clone(), cache);
+    }
+    // A replica has a cache of decoded values under the same name.
+    for (namespace, state) in source.replicas.states() {
+        let cache = caches.entry(namespace).or_default();
+        (cache.replicated, cache.entries, cache.capacity) = (true, state.entries as u64, 0);
+        (cache.bytes, cache.bytes_limit) = (state.bytes as u64, state.limit as u64);
+    }
+    let caches = caches.into_iter().filter(|(namespace, _)| !is_internal(namespace));
+    caches.take(CACHES_MAX).map(|(namespace, cache)| CacheSummary { namespace, ..cache }).collect()
+}
+
+/// Returns the upper bound of the bucket that holds the 99th percentile.
+fn p99_us(times: &Times) -> Option<u64> {
+    let (count, _) = times.total();
+    let below = times.cumulative().take_while(|&(_, seen)| seen < count - count / 100).count();
+    (count > 0).then(|| Times::BOUNDS[below.min(Times::BOUNDS.len() - 1)])
+}
+
+fn violations((namespace, stats): &(String, CacheStats)) -> Option<Finding> {
+    (stats.violations > 0).then(|| {
+        Finding::new(
+            "violations",
+            Severity::Info,
+            format!("consistency checks found {} wrong entries in {namespace}", stats.violations),
+            "look for a write that does not invalidate its key",
+        )
+    })
+}

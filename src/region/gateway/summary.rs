@@ -1,0 +1,47 @@
+//! Adds a gateway's links and their faults to its peer's summary.
+
+use std::sync::Arc;
+
+use super::Inner;
+use crate::inspect::{Annotation, LinkSummary, Summary};
+use crate::view::{Finding, Severity};
+
+impl Inner {
+    pub(super) fn annotate(self: &Arc<Self>) -> Annotation {
+        let weak = Arc::downgrade(self);
+        self.mesh.inspector().annotate(move |summary| {
+            if let Some(inner) = weak.upgrade() {
+                inner.summarise(summary);
+            }
+        })
+    }
+
+    fn summarise(&self, summary: &mut Summary) {
+        let status = self.status();
+        let mut warn = |code, message: String, remedy: &str| {
+            summary.findings.push(Finding::new(code, Severity::Warning, message, remedy));
+        };
+        for name in &status.unlike {
+            let message = format!("gateway {name} forwards different namespaces than this peer");
+            warn("gateway", message, "give all gateways of a region the same `carry` setting");
+        }
+        for link in status.regions.iter().filter(|link| link.connections == 0) {
+            let cause = link.trouble.as_ref().map_or_else(String::new, |text| format!(": {text}"));
+            warn(
+                "link_down",
+                format!("the link to region {} is disconnected{cause}", link.region),
+                "check that region's gateways, their addresses and the link key",
+            );
+        }
+        summary.links.extend(status.regions.into_iter().map(|link| LinkSummary {
+            region: link.region,
+            connections: link.connections as u64,
+            imports: link.imports,
+            paused: link.is_paused,
+            lag_ms: link.age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+            trouble: link.trouble,
+            sent: link.traffic.invalidations_sent + link.traffic.values_sent,
+            received: link.traffic.invalidations_received + link.traffic.values_received,
+        }));
+    }
+}

@@ -1,0 +1,141 @@
+//! Collects the findings that the event loop can observe.
+
+use std::time::Duration;
+
+use weft_proto::id::PeerId;
+use weft_proto::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
+use weft_proto::member::MemberState;
+use weft_proto::spread::PathFault;
+use weft_proto::time::Now;
+
+use super::event_loop::EventLoop;
+use crate::text::shell_word;
+use crate::view::Severity::{Critical, Info, Warning};
+use crate::view::{Finding, Member};
+
+/// How long a name conflict is reported. An ongoing conflict is raised again every minute.
+const NAME_CONFLICT_TTL: Duration = Duration::from_secs(150);
+
+/// The number of suspect and down members that are reported, which bounds the size of a status.
+const UNREACHABLE_MAX: usize = 32;
+
+const CHECK_MTU: &str = "check the path MTU";
+
+impl EventLoop {
+    pub(super) fn findings(&self, now: Now, members: &[Member]) -> Vec<Finding> {
+        let node = &self.peer.node;
+        let mut findings = self.startup_findings.clone();
+        findings.extend(self.rename_finding(members));
+        let seeds = self.seed_warnings.iter();
+        findings.extend(seeds.map(|warning| Finding::from_warning("seed", Info, warning)));
+        findings.extend(self.diagnostics.findings().cloned());
+        let conflict = self.name_conflict.iter().filter(|(_, at)| now.at < *at + NAME_CONFLICT_TTL);
+        findings.extend(
+            conflict.map(|(warning, _)| Finding::from_warning("duplicate_name", Warning, warning)),
+        );
+        findings.extend(node.quarantined(now).map(|peer| {
+            let name = self.name_of(peer);
+            let message = format!(
+                "peer {name} is quarantined for sending impossible sequence numbers or malformed \
+                 packets, so its reports about other peers are ignored"
+            );
+            Finding::new("quarantined", Warning, message, "check its log and restart it")
+                .about(name)
+        }));
+        findings.extend(node.clocks_ahead(now).map(|peer| {
+            let name = self.name_of(peer);
+            let message = format!(
+                "clock skew: the wall clock of {name} is more than a minute ahead of this peer's"
+            );
+            Finding::new("clock_skew", Warning, message, "synchronise both with NTP").about(name)
+        }));
+        findings.extend(node.path_faults().map(|(peer, fault)| self.path_finding(peer, fault)));
+        findings.extend(node.narrow_senders().map(|peer| {
+            let name = self.name_of(peer);
+            let message = format!(
+                "packets of {PACKET_BYTES_SAFE} bytes from {name} do not arrive, so it sends \
+                 records in less efficient packets of {PACKET_BYTES_LEAST} bytes"
+            );
+            Finding::new("path_mtu", Info, message, CHECK_MTU).about(name)
+        }));
+        findings.extend(self.unreachable_members().take(UNREACHABLE_MAX));
+        findings
+    }
+
+    /// Reports members that are suspect, or are down and have not been forgotten.
+    fn unreachable_members(&self) -> impl Iterator<Item = Finding> {
+        let node = &self.peer.node;
+        node.members().filter_map(|(identity, state)| {
+            let name = identity.name.as_str();
+            let finding = match state {
+                MemberState::Suspect => {
+                    let remedy = "check its load and the network to it";
+                    Finding::new("member_suspect", Warning, format!("{name} is suspect"), remedy)
+                }
+                MemberState::Down if node.may_publish(identity.origin()) => {
+                    let separator = if name.starts_with('-') { "-- " } else { "" };
+                    let remedy = format!(
+                        "restart it or restore the network; if it is gone for good, run \
+                         `weft forget {separator}{}`",
+                        shell_word(name)
+                    );
+                    Finding::new("member_down", Warning, format!("{name} is down"), remedy)
+                }
+                _ => return None,
+            };
+            Some(finding.about(name))
+        })
+    }
+
+    /// Reports that this peer was renamed after a name conflict, while the peer that kept the name
+    /// is live.
+    fn rename_finding(&self, members: &[Member]) -> Option<Finding> {
+        let (configured, own) = (self.settings.node.name.as_str(), &self.peer.node.config().name);
+        let has_name = |member: &&Member| member.name == configured && member.state.is_live();
+        let other = members.iter().find(has_name).filter(|_| own.as_str() != configured)?;
+        Some(Finding::new(
+            "duplicate_name",
+            Warning,
+            format!("another live peer at {} has this peer's name {configured}", other.addr),
+            format!("give each peer a unique name (this peer continues as {own})"),
+        ))
+    }
+
+    fn path_finding(&self, peer: PeerId, fault: PathFault) -> Finding {
+        let name = self.name_of(peer);
+        let (severity, message) = match fault {
+            PathFault::Narrow => (
+                Info,
+                format!(
+                    "packets of {PACKET_BYTES_SAFE} bytes do not reach {name}, so records are sent \
+                     in less efficient packets of {PACKET_BYTES_LEAST} bytes"
+                ),
+            ),
+            PathFault::Blocked => (
+                Warning,
+                format!(
+                    "packets of {PACKET_BYTES_LEAST} bytes do not reach {name}, although smaller \
+                     ones do, so this peer cannot send it records"
+                ),
+            ),
+            PathFault::BlockedFrom => (
+                Warning,
+                format!(
+                    "packets of {PACKET_BYTES_LEAST} bytes from {name} do not arrive, although \
+                     smaller ones do, so its records can arrive only through other peers"
+                ),
+            ),
+        };
+        Finding::new("path_mtu", severity, message, CHECK_MTU).about(name)
+    }
+}
+
+/// Returns the finding of a peer whose event loop has panicked.
+pub(crate) fn loop_failed() -> Finding {
+    Finding::new(
+        "loop_failed",
+        Critical,
+        "the mesh's event loop has failed: this peer caches nothing and rejects writes",
+        "restart the process",
+    )
+}
