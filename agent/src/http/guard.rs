@@ -37,6 +37,9 @@ pub(super) enum Access {
     /// A `GET` needs a token only if one is configured; other methods always need it. For routes
     /// that show this peer's state but no application data.
     PeerState,
+    /// Needs a token or a dashboard session. For routes that show keys but no values, and change
+    /// nothing.
+    Viewer,
     /// Always needs a token.
     Authenticated,
 }
@@ -139,7 +142,7 @@ impl Guard {
         let is_allowed = match access {
             Access::Public => true,
             Access::PeerState => request.method() == Method::GET && self.token.is_none(),
-            Access::Authenticated => false,
+            Access::Viewer | Access::Authenticated => false,
         };
         if is_allowed {
             return Ok(None);

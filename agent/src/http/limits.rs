@@ -23,6 +23,13 @@ const _: () = assert!(WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 pub(super) const WAITS_MAX: usize = 48;
 const _: () = assert!(WAITS_MAX + WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 
+/// Maximum number of open fleet streams; further requests get 503. They occupy no request slot.
+pub(super) const FLEET_STREAMS_MAX: usize = 32;
+
+/// How long a request for the fleet document waits for every member to be asked. This is enough
+/// for about 200 members.
+pub(super) const FLEET_SETTLE_TIMEOUT: Duration = Duration::from_secs(4);
+
 /// The longest wait for a lock or other regions, in addition to [`REQUEST_TIMEOUT`]. Clients that
 /// need longer repeat the request.
 pub(super) const WAIT_TIMEOUT_MAX: Duration = Duration::from_secs(60);

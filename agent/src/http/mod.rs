@@ -10,6 +10,7 @@
 mod body;
 mod causal;
 mod error;
+mod fleet;
 #[cfg(feature = "cli")]
 mod fuzz;
 mod guard;

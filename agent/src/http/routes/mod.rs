@@ -1,5 +1,6 @@
 //! The route table: the path, access rule and handlers of every route.
 
+mod fleet;
 mod forget;
 mod invalidate;
 mod keys;
@@ -34,6 +35,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
     vec![
         ("/v1/status", PeerState, get(status::status)),
         ("/v1/members", PeerState, get(status::members)),
+        ("/v1/fleet", PeerState, get(fleet::fleet)),
         ("/v1/invalidate", Authenticated, post(invalidate::invalidate)),
         ("/v1/acks", Authenticated, get(invalidate::acks)),
         ("/v1/keys", PeerState, get(keys::list)),

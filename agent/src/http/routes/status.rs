@@ -25,6 +25,7 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
     if let Some(problem) = admin.mesh.strong_metrics().and_then(|metrics| metrics.voter?.problem) {
         status.warnings.push(format!("this peer's voter: {problem}"));
     }
+    status.findings = admin.mesh.inspector().local().findings;
     status.snapshots = admin.namespaces.snapshots();
     status.resp = admin.resp_status();
     Json(StatusDocument { gateway: admin.gateway_addr(), ..status })

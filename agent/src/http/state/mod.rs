@@ -8,11 +8,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{OnceCell, Semaphore};
+use weft::inspect::{Annotation, RoleSummary};
 use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
 pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
+use super::fleet::Fleet;
 use super::guard::Guard;
-use super::limits::{LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
+use super::limits::{FLEET_STREAMS_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
 use super::token::BearerToken;
 use super::types::{Gate, RespStatus};
 
@@ -22,6 +24,8 @@ pub(crate) struct Admin {
     pub(super) mesh: Mesh,
     pub(super) watches: Arc<Semaphore>,
     pub(super) waits: Arc<Semaphore>,
+    pub(super) fleet: Fleet,
+    pub(super) fleet_streams: Arc<Semaphore>,
     /// Admits one backup at a time, because each holds the group's whole state in memory.
     #[cfg(feature = "strong")]
     pub(super) backups: Arc<Semaphore>,
@@ -33,6 +37,8 @@ pub(crate) struct Admin {
     pub(super) guard: Arc<Guard>,
     /// Reports the state of the Redis-protocol server, if there is one.
     resp: Option<Arc<dyn Fn() -> RespStatus + Send + Sync>>,
+    /// Add the agent's own state to the peer's summary.
+    annotations: Vec<Arc<Annotation>>,
 }
 
 impl Admin {
@@ -41,8 +47,14 @@ impl Admin {
         let (gateway, regions) = (Arc::default(), Arc::default());
         let waits = Arc::new(Semaphore::new(WAITS_MAX));
         let guard = Guard::new(token);
+        let files = namespaces.clone();
+        let annotation =
+            mesh.inspector().annotate(move |summary| summary.findings.extend(files.findings()));
         Self {
             mesh,
+            fleet: Fleet::default(),
+            fleet_streams: Arc::new(Semaphore::new(FLEET_STREAMS_MAX)),
+            annotations: vec![Arc::new(annotation)],
             watches,
             waits,
             #[cfg(feature = "strong")]
@@ -64,7 +76,19 @@ impl Admin {
 
     /// Includes a Redis-protocol server in the status, metrics and readiness checks.
     pub(crate) fn set_resp(&mut self, status: impl Fn() -> RespStatus + Send + Sync + 'static) {
-        self.resp = Some(Arc::new(status));
+        let status = Arc::new(status);
+        self.resp = Some(status.clone());
+        let annotation = self.mesh.inspector().annotate(move |summary| {
+            let status = status();
+            let figures = [
+                ("connections", status.connections as u64),
+                ("keys", status.keys as u64),
+                ("commands", status.commands),
+            ];
+            let role = if status.is_leader { "leader" } else { "follower" };
+            summary.roles.push(RoleSummary::new("redis", role, &figures));
+        });
+        self.annotations.push(Arc::new(annotation));
     }
 
     pub(super) fn resp_status(&self) -> Option<RespStatus> {

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use axum::http::StatusCode;
 use tokio::sync::{Mutex, Notify, Semaphore, SemaphorePermit};
 use tracing::{error, info};
-use weft::{Codec, CodecError, Mesh, Raw, Replicated};
+use weft::{Codec, CodecError, Finding, Mesh, Raw, Replicated, Severity};
 
 use super::snapshots::{SAVE_INTERVAL, SnapshotFile};
 use crate::http::error::ApiError;
@@ -222,6 +222,13 @@ impl Namespaces {
     /// Returns a warning for each namespace whose saves fail or are overdue.
     pub(in crate::http) fn warnings(&self) -> impl Iterator<Item = String> {
         self.files().filter_map(SnapshotFile::warning)
+    }
+
+    /// Returns [`warnings`](Self::warnings) as findings.
+    pub(super) fn findings(&self) -> impl Iterator<Item = Finding> {
+        let remedy = "check the free space and permissions of the snapshot directory";
+        self.warnings()
+            .map(move |text| Finding::new("snapshot_failing", Severity::Warning, text, remedy))
     }
 
     /// Describes the namespaces whose snapshot files are not up to date, if there are any.

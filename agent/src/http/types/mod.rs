@@ -4,6 +4,7 @@
 //! `schema` number and a new path. 64-bit hashes are hexadecimal strings, because many JSON parsers
 //! round large numbers.
 
+mod fleet;
 mod forget;
 mod health;
 mod invalidate;
@@ -18,13 +19,16 @@ pub(crate) mod strong;
 mod values;
 mod watch;
 
+pub(crate) use self::fleet::{
+    CacheRow, EventRow, FleetDocument, FleetFinding, LinkRow, PeerFigures, PeerRow, Report, Totals,
+};
 pub(crate) use self::forget::{ForgetRequest, ForgetResponse, NotForgottenReason};
 pub(crate) use self::health::{Gate, HealthDocument};
 pub(crate) use self::invalidate::{
     AcksReport, AcksResponse, InvalidateRequest, InvalidateResponse, MissingRow, PriorityName,
 };
 pub(crate) use self::keys::{AddKeyRequest, KeyIdRequest, KeysDocument, encryption_label};
-pub(crate) use self::members::Members;
+pub(crate) use self::members::{MemberRow, Members};
 pub(crate) use self::regions::{
     OperationRequest, OperationResponse, OperationsDocument, PauseRequest, RegionRow,
     RegionsDocument, ResyncRequest, WaitRequest, WhyResponse,

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use weft::{
-    Flushes, HorizonStatus, MulticastStatus, RegionStatus, RegionTraffic, Status, StreamState,
+    Finding, Flushes, HorizonStatus, MulticastStatus, RegionStatus, RegionTraffic, Status,
+    StreamState,
 };
 
 use super::health::Gate;
@@ -63,6 +64,9 @@ pub(crate) struct StatusDocument {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resp: Option<RespStatus>,
     pub(crate) warnings: Vec<String>,
+    /// The warnings with codes and remedies, and further conditions such as disconnected links.
+    #[serde(default)]
+    pub(crate) findings: Vec<Finding>,
 }
 
 /// The state of a replicated namespace's snapshot file.
@@ -251,6 +255,7 @@ impl StatusDocument {
             snapshots: Vec::new(),
             resp: None,
             warnings: status.warnings,
+            findings: status.findings,
         }
     }
 }
