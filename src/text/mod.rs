@@ -3,22 +3,11 @@
 //! [`Lines`] streams input line by line, and [`decode`] converts a whole document. Both accept
 //! UTF-8 with or without a byte order mark (BOM), UTF-16 with a BOM, and LF, CRLF or CR line
 //! endings. UTF-16 without a BOM is refused. [`list`] parses comma-separated values, and
-//! [`duration`] parses durations.
+//! [`duration`] parses durations. [`is_invisible`] and [`shell_word`] help to show input safely.
 
 pub mod duration;
+mod escape;
 pub mod list;
-/// Quotes `text` if a POSIX shell would not read it as one literal word.
-///
-/// Control characters are kept, so escape the result before showing it on a terminal.
-#[must_use]
-pub fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
-}
-
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +15,8 @@ use std::io::{self, BufRead, Read};
 
 use thiserror::Error;
 use zeroize::Zeroizing;
+
+pub use self::escape::{is_invisible, shell_word};
 
 const BOM: char = '\u{feff}';
 const UTF8_BOM: &[u8] = b"\xef\xbb\xbf";

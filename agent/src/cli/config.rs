@@ -1,7 +1,6 @@
 //! `weft config`: prints the effective configuration or validates a file.
 
 use std::fmt::Display;
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -67,7 +66,9 @@ pub(super) fn run(args: &ConfigArgs) -> Result<ExitCode, Failure> {
             warn(&config.warnings);
             // These are not failures: the files may belong to another user or host.
             if let Err(error) = read_secrets(&config) {
-                eprintln!("weft: an agent would not start with this configuration: {error}");
+                output::diagnostic(&format!(
+                    "weft: an agent would not start with this configuration: {error}"
+                ));
             }
             warn(check_paths(&config).unwrap_or_else(|error| vec![error.to_string()]));
             output::write(&print(&config, *origin))
@@ -89,7 +90,6 @@ pub(super) fn warn_of_misspelt_variables() {
 
 fn warn(warnings: impl IntoIterator<Item = impl Display>) {
     for warning in warnings {
-        // A closed stderr must not fail the command.
-        drop(writeln!(io::stderr(), "weft: warning: {warning}"));
+        output::warn(&warning.to_string());
     }
 }

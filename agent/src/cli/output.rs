@@ -1,11 +1,14 @@
 //! Output formats, and all writes to stdout and stderr. A closed pipe is not an error.
 //!
-//! Output can contain text from other users and peers. On a terminal, its control characters are
-//! escaped here, so that no command can forget to. Output to a pipe or file is unchanged.
+//! Output can contain text from other users and peers. On a terminal, its control, bidirectional
+//! and zero-width characters are escaped here, so that no command can forget to. Output to a pipe
+//! or file is unchanged.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::process::ExitCode;
+
+use weft::text::is_invisible;
 
 use super::exit::{AGENT, Failure};
 use crate::http::abridge;
@@ -64,29 +67,38 @@ pub(super) fn warn(text: &str) {
     diagnostic(&format!("weft: warning: {}", printable(text)));
 }
 
-/// Escapes the characters that control a terminal or reorder its text, except LF and tab.
+/// Escapes all invisible characters except LF and tab.
 ///
 /// In JSON these can occur only within strings, so the escaped document has the same meaning.
 fn for_terminal(format: Format, text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        let reorders = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        let is_unsafe = reorders || (c.is_control() && !matches!(c, '\n' | '\t'));
-        match format {
-            _ if !is_unsafe => out.push(c),
-            Format::Table => out.extend(c.escape_default()),
-            Format::Json => write!(out, "\\u{:04x}", u32::from(c))
-                .expect("invariant: writing to a String cannot fail"),
-        }
-    }
-    out
+    escape(format, text, |c| is_invisible(c) && !matches!(c, '\n' | '\t'))
 }
 
-/// Escapes all control characters, so that `text` stays within one line or table cell.
+/// Escapes all invisible characters, so that `text` stays within one line or table cell, cannot
+/// reorder its neighbours, and does not look like other text.
 pub(super) fn printable(text: &str) -> String {
+    escape(Format::Table, text, is_invisible)
+}
+
+/// Escapes only control characters, for a field of tab-separated data. Scripts get joiners and
+/// variation selectors unchanged, and [`print_as`] escapes them on a terminal.
+pub(super) fn field(text: &str) -> String {
+    escape(Format::Table, text, char::is_control)
+}
+
+fn escape(format: Format, text: &str, is_unsafe: impl Fn(char) -> bool) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
-        if c.is_control() { out.extend(c.escape_default()) } else { out.push(c) }
+        match format {
+            _ if !is_unsafe(c) => out.push(c),
+            Format::Table => out.extend(c.escape_default()),
+            Format::Json => {
+                for unit in c.encode_utf16(&mut [0; 2]) {
+                    write!(out, "\\u{unit:04x}")
+                        .expect("invariant: writing to a String cannot fail");
+                }
+            }
+        }
     }
     out
 }
@@ -98,5 +110,13 @@ mod tests {
     #[test]
     fn printable_escapes_control_characters() {
         assert_eq!(printable("a\u{1b}[2Jb\n\u{9b}ü"), "a\\u{1b}[2Jb\\n\\u{9b}ü");
+    }
+
+    #[test]
+    fn printable_escapes_format_characters_and_keeps_scripts() {
+        let invisible = "\u{202e}\u{2066}\u{200b}\u{200f}\u{feff}\u{ad}\u{2028}\u{3164}\u{e0041}";
+        assert_eq!(printable(invisible), invisible.escape_unicode().to_string());
+        let visible = "e\u{301} 日本 שלום हिन्दी 🦀 <b>\\";
+        assert_eq!(printable(visible), visible);
     }
 }

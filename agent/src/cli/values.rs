@@ -332,7 +332,7 @@ pub(super) fn dump(args: &DumpArgs) -> Result<ExitCode, Failure> {
             let ValueLine { key, key_hex, value, value_hex, error } =
                 serde_json::from_str(&line).map_err(invalid)?;
             let (key, value) = (key.or(key_hex), value.or(value_hex));
-            let text = |text: Option<String>| output::printable(&text.unwrap_or_default());
+            let text = |text: Option<String>| output::field(&text.unwrap_or_default());
             if let Some(error) = error {
                 output::warn(&format!("omitted {}: {error}", text(key)));
                 omitted += 1;

@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 use weft::strong::limits::LOCK_TTL_MAX;
-use weft::text::duration;
+use weft::text::{duration, shell_word};
 
 use crate::cli::exit::{AGENT, EXIT_CODES_HELP, Failure, USAGE};
-use crate::cli::output::{self, Format, printable};
+use crate::cli::output::{self, Format};
 use crate::http::types::SCHEMA;
 
 /// Recover from the permanent loss of a majority of the voters.
@@ -91,12 +91,4 @@ The group grants no locks for its first {blocked}, until every earlier holder ha
     };
     output::print_as(args.output, &text)?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Quotes `text` if a shell would not take it as one literal word.
-fn shell_word(text: &str) -> String {
-    if text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:".contains(c)) {
-        return text.to_owned();
-    }
-    format!("'{}'", printable(text).replace('\'', r"'\''"))
 }

@@ -390,12 +390,14 @@ fn on_terminal(addr: &str, args: &str) -> String {
         .replace("\r\n", "\n")
 }
 
-/// Clears the screen in two ways, and reverses the text that follows.
-const ESCAPES: &str = "x\u{1b}[2J\u{9b}2J\u{202e}y";
+/// Clears the screen in two ways, reverses the text that follows, and ends in a zero-width space
+/// and a tag character, which needs a surrogate pair in JSON.
+const ESCAPES: &str = "x\u{1b}[2J\u{9b}2J\u{202e}y\u{200b}\u{e0041}";
 
 fn assert_escaped(output: &str) {
     assert!(
-        output.contains("[2J") && !output.contains(['\u{1b}', '\u{9b}', '\u{202e}']),
+        output.contains("[2J")
+            && !output.contains(['\u{1b}', '\u{9b}', '\u{202e}', '\u{200b}', '\u{e0041}']),
         "{output:?}"
     );
 }
@@ -417,6 +419,13 @@ fn terminal_output_escapes_values_and_piped_output_does_not() {
         clean_stdout(&run_client(&agent, &["get", "-n", "carts", "k"])),
         format!("{ESCAPES}\n")
     );
+    assert_eq!(
+        clean_stdout(&run_client(&agent, &["dump", "-n", "carts"])),
+        "k\tx\\u{1b}[2J\\u{9b}2J\u{202e}y\u{200b}\u{e0041}\n"
+    );
+    clean_stdout(&run_client(&agent, &["invalidate", "-n", "users", "k", "--reason", ESCAPES]));
+    let watch = ["watch", "-n", "users", "--after", "0", "-c", "1"];
+    assert_escaped(&text(&run_client(&agent, &watch).stdout));
 }
 
 #[test]
