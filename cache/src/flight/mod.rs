@@ -302,13 +302,14 @@ where
         return Share { id: flight.id, is_new: false, load, error: PhantomData };
     }
     let (id, ticket) = (LoadId::new(), cache.store().begin_fill());
+    let started_at = cache.store().uptime();
     let registration =
         Registration { cache: Arc::clone(cache), shard, flight_key: flight_key.clone(), id };
     let load = async move {
         let registration = registration;
         let output = loader().await;
         let store = registration.cache.store();
-        store.loads.record_load(output.is_err(), store.elapsed_since(ticket));
+        store.loads.record_load(output.is_err(), store.uptime().saturating_sub(started_at));
         let output = output.map_err(|error| LoadError::Loader(Arc::new(error)))?;
         let Brought { value, options } = output.into();
         let value = store.hold(value);
@@ -331,7 +332,8 @@ where
     let owner = Arc::clone(cache);
     let load = async move {
         id.run(load).await.unwrap_or_else(|| {
-            owner.store().loads.record_load(true, owner.store().elapsed_since(ticket));
+            let store = owner.store();
+            store.loads.record_load(true, store.uptime().saturating_sub(started_at));
             Err(LoadError::Panicked)
         })
     };

@@ -278,9 +278,10 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.fence.begin(started_at)
     }
 
-    /// Returns the time since `ticket` was taken.
-    pub(super) fn elapsed_since(&self, ticket: Ticket) -> Duration {
-        Duration::from_nanos(self.clock.nanos().saturating_sub(ticket.started_at))
+    /// Returns the precise time since the cache was created. A ticket's time cannot measure a load,
+    /// because it is usually rounded down to a tick.
+    pub(super) fn uptime(&self) -> Duration {
+        Duration::from_nanos(self.clock.nanos())
     }
 
     /// Stores a loaded value, unless the key was invalidated after the load began.
