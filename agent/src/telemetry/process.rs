@@ -2,6 +2,8 @@
 //!
 //! Values are read from `/proc` on each scrape. A metric is omitted if its source is unreadable.
 
+use std::sync::LazyLock;
+
 use weft::{Family, MetricKind};
 
 /// The unit of CPU times in `/proc/self/stat` (`USER_HZ`). It is the same on every supported
@@ -12,8 +14,13 @@ const TICKS_PER_SECOND: f64 = 100.0;
 const FIELD_USER_TICKS: usize = 11;
 const FIELD_SYSTEM_TICKS: usize = 12;
 const FIELD_THREADS: usize = 17;
+const FIELD_START_TICKS: usize = 19;
 
-/// Returns the metrics for CPU time, memory, threads and open files.
+/// Read once: the kernel's boot time moves when the clock is set, which would look like a restart.
+static START_TIME: LazyLock<Option<f64>> =
+    LazyLock::new(|| start_time(&read("/proc/self/stat"), &read("/proc/stat")));
+
+/// Returns the metrics for start time, CPU time, memory, threads and open files.
 pub(crate) fn families() -> Vec<Family> {
     let mut families = Vec::new();
     let mut add = |name, help, kind, value: f64| {
@@ -25,6 +32,14 @@ pub(crate) fn families() -> Vec<Family> {
             times: Vec::new(),
         });
     };
+    if let Some(seconds) = *START_TIME {
+        add(
+            "process_start_time_seconds",
+            "Start time of the process, in seconds since the Unix epoch.",
+            MetricKind::Gauge,
+            seconds,
+        );
+    }
     if let Some((cpu_seconds, threads)) = parse_stat(&read("/proc/self/stat")) {
         add(
             "process_cpu_seconds_total",
@@ -62,6 +77,13 @@ fn parse_stat(text: &str) -> Option<(f64, f64)> {
     Some((ticks / TICKS_PER_SECOND, f64::from(number(FIELD_THREADS)?)))
 }
 
+/// Returns the start time in Unix seconds, given `/proc/self/stat` and `/proc/stat`.
+fn start_time(process: &str, system: &str) -> Option<f64> {
+    let ticks = process.rsplit_once(')')?.1.split_whitespace().nth(FIELD_START_TICKS)?;
+    let boot = system.lines().find_map(|line| line.strip_prefix("btime "))?;
+    Some(boot.parse::<f64>().ok()? + ticks.parse::<f64>().ok()? / TICKS_PER_SECOND)
+}
+
 fn resident_bytes(text: &str) -> Option<f64> {
     let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     let kibibytes: f64 = line.split_whitespace().next()?.parse().ok()?;
@@ -77,6 +99,14 @@ mod tests {
         let text = "42 (a) b) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 7 0 100";
         assert_eq!(parse_stat(text), Some((2.0, 7.0)));
         assert_eq!(parse_stat("nonsense"), None);
+    }
+
+    #[test]
+    fn start_time_counts_from_boot() {
+        // More ticks than fit in 32 bits: the host had been up for 500 days.
+        let process = "42 (a) b) S 1 2 3 4 5 6 7 8 9 10 150 50 0 0 20 0 7 0 4320000050 9";
+        assert_eq!(start_time(process, "ctxt 5\nbtime 1700000000\n"), Some(1_743_200_000.5));
+        assert_eq!(start_time(process, ""), None);
     }
 
     #[test]

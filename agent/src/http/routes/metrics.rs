@@ -7,17 +7,21 @@ use weft::{Family, MetricKind};
 
 use crate::http::state::Admin;
 use crate::http::types::{RespStatus, SnapshotStatus};
-use crate::telemetry::{process, prometheus};
+use crate::telemetry::{peer, process, prometheus};
 
 pub(super) async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {
     admin.refresh().await;
+    // Scrapes take turns, because an older counter that follows a newer one would look like a reset.
+    let mut namespace_cap = admin.namespace_cap.lock().await;
     let mut families = agent_families(admin.gates().iter().all(|gate| gate.open));
+    families.extend(peer::families(&admin.mesh.inspector().local(), &admin.mesh.members()));
     families.extend(snapshot_families(&admin.namespaces.snapshots()));
     families.extend(admin.resp_status().iter().flat_map(resp_families));
     #[cfg(feature = "strong")]
     families.extend(admin.mesh.strong_metrics().iter().flat_map(super::strong::metrics::families));
     families.extend(admin.mesh.metrics().families());
     families.extend(process::families());
+    namespace_cap.apply(&mut families);
     ([(CONTENT_TYPE, prometheus::CONTENT_TYPE)], prometheus::render(&families))
 }
 
@@ -156,7 +160,9 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::telemetry::namespace_cap::NamespaceCap;
     use weft::Metrics;
+    use weft::inspect::{LinkSummary, Summary};
     use weft::{CacheStats, ReplicatedMetrics};
 
     /// The metrics reference, which must list exactly the exported metrics.
@@ -187,6 +193,11 @@ mod tests {
         families.extend(strong_families());
         families.extend(metrics.families());
         families.extend(process::families());
+        let (mut summary, mut link) = (Summary::default(), LinkSummary::default());
+        link.lag_ms = Some(1);
+        summary.links.push(link);
+        families.extend(peer::families(&summary, &[]));
+        NamespaceCap::default().apply(&mut families);
         families
     }
 

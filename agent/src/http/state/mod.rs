@@ -17,6 +17,7 @@ use super::guard::Guard;
 use super::limits::{FLEET_STREAMS_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
 use super::token::BearerToken;
 use super::types::{Gate, RespStatus};
+use crate::telemetry::namespace_cap::NamespaceCap;
 
 /// State shared by all handlers of one admin interface.
 #[derive(Clone)]
@@ -30,6 +31,7 @@ pub(crate) struct Admin {
     #[cfg(feature = "strong")]
     pub(super) backups: Arc<Semaphore>,
     pub(super) namespaces: Namespaces,
+    pub(super) namespace_cap: Arc<tokio::sync::Mutex<NamespaceCap>>,
     /// Whether a service embeds this interface, as opposed to an agent.
     pub(super) is_embedded: bool,
     gateway: Arc<OnceLock<Gateway>>,
@@ -60,6 +62,7 @@ impl Admin {
             #[cfg(feature = "strong")]
             backups: Arc::new(Semaphore::new(1)),
             namespaces,
+            namespace_cap: Arc::default(),
             is_embedded: false,
             gateway,
             regions,
