@@ -40,12 +40,12 @@ if ((${#missing[@]} > 0)); then
   DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" > /dev/null
 fi
 
-# Installing the prometheus package would start a server, so only promtool is extracted from it.
-if ! has promtool; then
-  has apt-get || die "promtool is missing; install Prometheus"
+# Installing the prometheus package would start a server, so its programs are extracted instead.
+if ! has promtool || ! has prometheus; then
+  has apt-get || die "prometheus or promtool is missing; install Prometheus"
   apt-cache show prometheus > /dev/null 2>&1 || apt-get update -qq
   (cd "$tools" && apt-get download -qq prometheus && dpkg-deb -x prometheus_*.deb prometheus)
-  mv "$tools/prometheus/usr/bin/promtool" "$tools/bin"
+  mv "$tools"/prometheus/usr/bin/{prometheus,promtool} "$tools/bin"
   rm -r "$tools"/prometheus*
 fi
 

@@ -17,6 +17,7 @@ mod library;
 mod logging;
 mod many_agents;
 mod mixed_versions;
+mod monitoring;
 mod packaging;
 mod peer_names;
 mod process_faults;
