@@ -169,8 +169,9 @@ addEventListener("hashchange", () => {
   redraw();
 });
 document.addEventListener("visibilitychange", reconnect);
-// Keeps ages current. Screens also repeat their requests when drawn, so only the visible one polls.
-setInterval(() => document.hidden || redraw(), 1000);
+// Keeps ages current while no document arrives. Screens repeat their requests when they are drawn,
+// so only the visible one polls.
+setInterval(() => !document.hidden && Date.now() - feed.receivedAtMs > 1000 && redraw(), 1000);
 
 start(takeCode());
 mount(/** @type {Element} */ (document.getElementById("app")), page);

@@ -7,7 +7,7 @@
 import { visible } from "./text.js";
 
 const SVG = "http://www.w3.org/2000/svg";
-const TEXT_ATTRIBUTES = new Set(["title", "aria-label", "label"]);
+const TEXT_ATTRIBUTES = new Set(["title", "aria-label", "value"]);
 
 /**
  * Attributes, and listeners named `on...`. An attribute that is `false` or missing is omitted.

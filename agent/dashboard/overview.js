@@ -3,7 +3,7 @@
 import { chart, sparkline } from "./charts.js";
 import { h } from "./dom.js";
 import { serviceCards } from "./services.js";
-import { age, clock, compact, count, millis, percent, plural } from "./text.js";
+import { clock, compact, count, millis, percent, plural } from "./text.js";
 import { topology } from "./topology.js";
 import { button, card, empty, findingList, mark, peerLink, tone } from "./widgets.js";
 
@@ -50,18 +50,13 @@ function appliedPerPeer({ applied_per_s, peers_live }) {
 }
 
 /** @param {Fleet} fleet */
-function verdict({ health, verdict, findings, peers, now }) {
+function verdict({ health, verdict, findings, peers }) {
   const members = peers.filter((peer) => peer.state !== "left");
   const reporting = members.filter((peer) => peer.report === "ok").length;
   const details = [
     `${reporting} of ${plural(members.length, "peer")} reporting`,
     findings.length ? plural(findings.length, "finding") : "no findings",
   ];
-  const impaired = members.filter((peer) => peer.state !== "alive");
-  if (impaired.length === 1 && impaired[0].state_at_ms !== null) {
-    const [{ name, state, state_at_ms }] = impaired;
-    details.unshift(`${name} ${state} for ${age(now.at_ms - state_at_ms)}`);
-  }
   const more =
     findings.length > FINDINGS_SHOWN &&
     button(
@@ -91,7 +86,7 @@ function tiles({ now, peers }, samples) {
   const isPartial = members.some((peer) => peer.report === "ok" && peer.figures?.among_reachable);
   /**
    * @param {string} title @param {(totals: Totals) => Figure} figure
-   * @param {(value: Figure) => string} format @param {string | false} [note]
+   * @param {(value: Figure) => string} format @param {string} [note]
    */
   const tile = (title, figure, format, note) =>
     h(
@@ -109,10 +104,9 @@ function tiles({ now, peers }, samples) {
   return [
     tile("Live peers", (totals) => totals.peers_live, count, `of ${members.length}`),
     tile(
-      "Worst staleness bound",
+      isPartial ? "Staleness of reachable peers" : "Worst staleness bound",
       (totals) => totals.staleness_ms,
       millis,
-      isPartial && "among reachable",
     ),
     tile("Invalidations", (totals) => totals.invalidations_per_s, compact, "per second"),
     tile("Hit ratio", (totals) => totals.hit_ratio, percent),

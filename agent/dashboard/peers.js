@@ -32,7 +32,7 @@ import {
   status,
 } from "./widgets.js";
 
-/** @import { Fleet, Links, Peer, PeerFigures, PeerLink } from "./types.js" */
+/** @import { Finding, Fleet, Links, Peer, PeerFigures, PeerLink } from "./types.js" */
 
 const LINKS_REFRESH_MS = 2000;
 /** The order in which the State column sorts. */
@@ -195,12 +195,17 @@ function drawer(fleet, peer) {
           NO_REPORT[peer.report],
           peer.figures && ` These figures are ${reportAge(peer)} old.`,
         ),
-      findingList(fleet.findings.filter((finding) => finding.peer === peer.name)),
+      findingList(fleet.findings.filter((finding) => concerns(finding, peer))),
       details(fleet, peer),
       peer.figures && charts(fleet, peer),
       peer.report === "ok" && streams(peer),
     ),
   );
+}
+
+/** A finding without a peer concerns its reporters. @param {Finding} finding @param {Peer} peer */
+function concerns({ peer, reported_by }, { name }) {
+  return peer === null ? reported_by?.includes(name) : peer === name;
 }
 
 /** @param {Fleet} fleet @param {Peer} peer */
