@@ -1,15 +1,103 @@
 //! The admin HTTP interface for a service that embeds a mesh.
 //!
-//! [`AdminInterface`] serves the routes of `weft agent`, so `weft status`, `weft members`,
-//! `weft watch`, Prometheus and health probes work against the service. This module is available
+//! [`router`] returns the routes and the dashboard of `weft agent` for mounting in an axum service,
+//! and [`AdminInterface`] serves them on a port of their own. Either way, `weft status`, `weft top`,
+//! `weft doctor`, Prometheus and health probes work against the service. This module is available
 //! without the `cli` feature.
 
 use std::net::SocketAddr;
 
+use axum::Router;
 use thiserror::Error;
 use weft::Mesh;
 
-use crate::http::{Admin, BearerToken, Listeners, Namespaces, router, serve};
+use crate::http::{self, Admin, BearerToken, Listeners, Namespaces, Origin, serve};
+
+/// Returns the admin API and the dashboard of `mesh`, for mounting in an axum 0.8 service.
+///
+/// The routes are those of [`AdminInterface`]. Clients include the prefix in the address, as in
+/// `weft status --agent http://127.0.0.1:8080/weft`.
+///
+/// # Examples
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let token = "a-token-from-your-secret-store";
+/// use axum::{Router, routing::get};
+/// use weft_agent::admin::{self, Auth};
+///
+/// let mesh = weft::Mesh::standalone("shop").start().await?;
+/// let app: Router = Router::new()
+///     .route("/", get(async || "the shop"))
+///     .nest_service("/weft", admin::router(&mesh, Auth::token(token)?));
+/// # Ok(()) }
+/// ```
+///
+/// # Mounting
+///
+/// - [`Router::nest_service`] serves the dashboard at both `/weft` and `/weft/`.
+/// - [`Router::nest`] also works, but axum then does not route `/weft/`.
+/// - [`Router::merge`] mounts the routes at the root. It panics if the service has a route with the
+///   same path, such as `/` or `/metrics`.
+///
+/// The limits on connections and on slow clients are those of the service's server.
+///
+/// # Shutdown
+///
+/// The router owns a [`Mesh`] handle. Its event streams end when the peer [leaves](Mesh::leave), so
+/// leave before waiting for open connections: in the future passed to `with_graceful_shutdown`.
+pub fn router<S>(mesh: &Mesh, auth: Auth) -> Router<S> {
+    http::mountable_router(embedded(mesh, auth.token).with_origins(auth.origins))
+}
+
+/// The access control of a [`router`].
+///
+/// The router cannot tell which addresses the service listens on or which user connects. It
+/// therefore trusts no local user, and a token is needed unless [`Auth::anonymous`] waives it.
+#[derive(Clone, Debug)]
+pub struct Auth {
+    token: Option<BearerToken>,
+    origins: Vec<Origin>,
+}
+
+impl Auth {
+    /// Requires a bearer token. Health checks and the dashboard's static files remain public, and
+    /// `weft dashboard` uses the token to sign a browser in.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AdminError::Token`] unless the token is 16 to 1,024 printable ASCII characters
+    /// without spaces. Surrounding whitespace is ignored.
+    pub fn token(token: &str) -> Result<Self, AdminError> {
+        let token = BearerToken::new(token).map_err(AdminError::Token)?;
+        Ok(Self { token: Some(token), origins: Vec::new() })
+    }
+
+    /// Lets any client of the service read status, members, key IDs, metrics and the fleet's state.
+    /// Everything else, including signing in to the dashboard, is refused.
+    #[must_use]
+    pub const fn anonymous() -> Self {
+        Self { token: None, origins: Vec::new() }
+    }
+
+    /// Accepts requests for `origin`, such as `https://shop.example.com` or `http://shop:8080`.
+    ///
+    /// By default, clients must use an IP address or `localhost`, which prevents DNS rebinding.
+    /// Call this once for each host name or TLS proxy through which they reach the service.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AdminError::Origin`] unless `origin` is `http://` or `https://`, a host and an
+    /// optional port.
+    pub fn allow_origin(mut self, origin: &str) -> Result<Self, AdminError> {
+        self.origins.push(origin.parse().map_err(AdminError::Origin)?);
+        Ok(self)
+    }
+}
+
+fn embedded(mesh: &Mesh, token: Option<BearerToken>) -> Admin {
+    Admin::new(mesh.clone(), Namespaces::open(mesh, &[], 0, None), token).embedded()
+}
 
 /// An admin HTTP server for one mesh, bound to an address and ready to [serve](Self::serve).
 ///
@@ -31,7 +119,8 @@ use crate::http::{Admin, BearerToken, Listeners, Namespaces, router, serve};
 /// # Access control
 ///
 /// Without a bearer token the server binds only to loopback, where any local user can read status,
-/// members, key IDs and metrics. With a token, only `/livez` and `/readyz` are public.
+/// members, key IDs and metrics. With a token, only health checks and the dashboard's static files
+/// are public.
 ///
 /// All other requests need the token. On Linux, a server on loopback also listens on the abstract
 /// Unix socket `weft/ADDRESS`, where root and the service's own user need no token.
@@ -42,9 +131,10 @@ pub struct AdminInterface {
     listeners: Listeners,
     addr: SocketAddr,
     admin: Admin,
+    origins: Vec<Origin>,
 }
 
-/// An error returned by [`AdminInterface::bind`].
+/// An error in setting up an [`AdminInterface`] or an [`Auth`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum AdminError {
@@ -60,6 +150,9 @@ pub enum AdminError {
          loopback address"
     )]
     Insecure(SocketAddr),
+    /// An allowed origin is not `http://` or `https://`, a host and an optional port.
+    #[error("{0}")]
+    Origin(String),
 }
 
 impl AdminInterface {
@@ -90,8 +183,17 @@ impl AdminInterface {
         }
         let listeners = Listeners::open(addr).await.map_err(AdminError::Listen)?;
         let addr = listeners.addr().map_err(|error| AdminError::Listen(error.to_string()))?;
-        let admin = Admin::new(mesh.clone(), Namespaces::open(mesh, &[], 0, None), token);
-        Ok(Self { listeners, addr, admin: admin.embedded() })
+        Ok(Self { listeners, addr, admin: embedded(mesh, token), origins: Vec::new() })
+    }
+
+    /// Accepts requests for `origin`, such as that of a TLS proxy. See [`Auth::allow_origin`].
+    ///
+    /// # Errors
+    ///
+    /// Returns [`AdminError::Origin`] if `origin` is invalid.
+    pub fn allow_origin(mut self, origin: &str) -> Result<Self, AdminError> {
+        self.origins.push(origin.parse().map_err(AdminError::Origin)?);
+        Ok(self)
     }
 
     /// Returns the TCP address that the server is bound to.
@@ -107,7 +209,7 @@ impl AdminInterface {
     pub async fn serve(self) {
         let mesh = self.admin.mesh().clone();
         tokio::select! {
-            () = serve(self.listeners, router(self.admin)) => {}
+            () = serve(self.listeners, http::router(self.admin.with_origins(self.origins))) => {}
             () = mesh.closed() => {}
         }
     }

@@ -5,8 +5,9 @@
 //! - The `weft` binary. `weft agent` runs a standalone peer; subcommands such as `weft status` and
 //!   `weft invalidate` are clients of a peer's admin interface. Install it from a checkout with
 //!   `cargo install --locked --path agent`.
-//! - [`admin::AdminInterface`], which serves the same interface from a service that embeds a mesh:
-//!   status, Prometheus metrics, health checks, invalidation and watching.
+//! - [`admin::router`] and [`admin::AdminInterface`], which serve the same interface from a service
+//!   that embeds a mesh: the dashboard, status, Prometheus metrics, health checks, invalidation and
+//!   watching.
 //!
 //! The crate uses only the public API of [`weft`].
 //!

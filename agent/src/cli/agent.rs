@@ -125,7 +125,8 @@ async fn run_peer(config: AgentConfig, secrets: Secrets) -> Result<ExitCode, Fai
     let limit = usize::try_from(config.replicated_limit.value).unwrap_or(usize::MAX);
     let dir = config.replicated_dir.value.as_deref();
     let namespaces = Namespaces::open(&mesh, &config.namespaces(), limit, dir);
-    let mut admin = Admin::new(mesh.clone(), namespaces.clone(), token);
+    let mut admin =
+        Admin::new(mesh.clone(), namespaces.clone(), token).with_origins(config.origins());
     if let Some(server) = resp.as_ref().map(Arc::clone) {
         admin.set_resp(move || sidecar::status(&server));
     }

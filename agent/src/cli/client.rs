@@ -8,8 +8,8 @@ use clap::Args;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use ureq::http::Response;
 use ureq::http::uri::Authority;
+use ureq::http::{Response, Uri};
 use ureq::unversioned::transport::{Connector as _, DefaultConnector, TcpConnector};
 use ureq::{Agent, Body, RequestBuilder};
 
@@ -23,6 +23,10 @@ use crate::http::{BODY_BYTES_MAX, BearerToken, HEAD_BYTES_MAX, KEEPALIVE_INTERVA
 
 /// The longest DNS name with a port.
 const AUTHORITY_BYTES_MAX: usize = 253 + ":65535".len();
+/// The longest path prefix. With the longest host and target, a URL stays within 65,534 bytes.
+const PREFIX_BYTES_MAX: usize = 64;
+const _: () =
+    assert!("http://".len() + AUTHORITY_BYTES_MAX + PREFIX_BYTES_MAX + URI_BYTES_MAX <= 65_534);
 /// Space reserved in the request head for the bearer token and the standard headers.
 const STANDARD_HEADERS_BYTES: usize = 2 * 1024;
 
@@ -35,7 +39,7 @@ const KEEPALIVES_MISSED_MAX: u32 = 3;
 /// Flags shared by all client commands.
 #[derive(Clone, Debug, Args)]
 pub(super) struct ClientArgs {
-    /// Address of the agent's admin API: a URL, HOST:PORT, or a port on this host
+    /// Address of the agent's admin API: a URL with an optional path, HOST:PORT, or a local port
     #[arg(
         long,
         alias = "http",
@@ -100,7 +104,8 @@ pub(super) fn list(flag: &str, values: &[String]) -> Result<Vec<String>, Failure
 /// HTTP status for a missing or incorrect bearer token.
 const UNAUTHORIZED: u16 = 401;
 
-/// Parses `[http://]HOST[:PORT]`, `:PORT` or `PORT`. Without a host, the agent is on loopback.
+/// Parses `[http://]HOST[:PORT]`, `:PORT` or `PORT`, followed by the path under which a service
+/// mounts the API, if any. Without a host, the agent is on loopback.
 fn base_url(text: &str) -> Result<String, String> {
     const EXPECTED: &str = "expected http://HOST:PORT, HOST:PORT or a port, such as localhost:7980";
     let text = weft::text::trim(text);
@@ -109,7 +114,7 @@ fn base_url(text: &str) -> Result<String, String> {
         Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
         Some(_) => return Err(format!("only plain HTTP is supported: {EXPECTED}")),
     };
-    let rest = rest.trim_end_matches('/');
+    let (rest, prefix) = split_prefix(rest)?;
     let port = rest.strip_prefix(':').unwrap_or(rest);
     let is_port = port.bytes().all(|byte| byte.is_ascii_digit());
     let rest = if is_port { format!("127.0.0.1:{port}") } else { rest.to_owned() };
@@ -117,7 +122,21 @@ fn base_url(text: &str) -> Result<String, String> {
         let has_valid_port = authority.port_u16().is_some() || authority.host() == rest;
         has_valid_port && !rest.contains('@') && rest.len() <= AUTHORITY_BYTES_MAX
     });
-    if is_valid { Ok(format!("http://{rest}")) } else { Err(EXPECTED.to_owned()) }
+    if is_valid { Ok(format!("http://{rest}{prefix}")) } else { Err(EXPECTED.to_owned()) }
+}
+
+/// Splits a URL without a scheme into its authority and its path, which has no trailing slash.
+pub(super) fn split_prefix(url: &str) -> Result<(&str, &str), String> {
+    let url = url.trim_end_matches('/');
+    let (authority, prefix) = url.split_at(url.find('/').unwrap_or(url.len()));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/-._~%:@+=".contains(&byte);
+    if prefix.len() > PREFIX_BYTES_MAX || !prefix.bytes().all(is_allowed) {
+        return Err(format!(
+            "the path must be a prefix such as /weft, of at most {PREFIX_BYTES_MAX} bytes and \
+             without a query, fragment or spaces"
+        ));
+    }
+    Ok((authority, prefix))
 }
 
 /// Rejects a part of a request that exceeds the agent's limit, before anything is sent.
@@ -214,6 +233,11 @@ impl Client {
         Self { timeout: Some(timeout), ..self.clone() }
     }
 
+    /// Returns the URL of the admin API, without a trailing slash.
+    pub(super) fn base(&self) -> &str {
+        &self.base
+    }
+
     /// Adds the timeout and the bearer token to a request.
     fn prepare<B>(&self, mut request: RequestBuilder<B>) -> RequestBuilder<B> {
         if self.timeout.is_some() {
@@ -305,7 +329,7 @@ impl Client {
             ureq::Error::Timeout(_) => "request timed out (--timeout)".to_owned(),
             error => error.to_string(),
         };
-        let has_port = self.base.rsplit(':').next().is_some_and(|port| port.parse::<u16>().is_ok());
+        let has_port = self.base.parse::<Uri>().is_ok_and(|url| url.port().is_some());
         let hint =
             if has_port { "" } else { "; --agent has no port, so 80 was used instead of 7980" };
         let message = format!("no response from the agent at {}: {problem}{hint}", self.base);
@@ -383,9 +407,12 @@ mod tests {
         }
         assert_eq!(base_url("localhost"), Ok("http://localhost".into()));
         assert_eq!(base_url("[::1]"), Ok("http://[::1]".into()));
+        assert_eq!(base_url("shop:80/admin/weft/"), Ok("http://shop:80/admin/weft".into()));
+        assert_eq!(base_url("8080/weft"), Ok("http://127.0.0.1:8080/weft".into()));
         let long = "a".repeat(70_000);
         let bad_ports = ["a:", "a:x", "a:65536", "65536", "::1:7980", "a:1,b:2"];
-        let others = ["", "http://", "https://127.0.0.1", "http://a/b", "http://u@a", "a b", &long];
+        let others =
+            ["", "http://", "https://127.0.0.1", "a/b?c", "/weft", "http://u@a", "a b", &long];
         for bad in bad_ports.into_iter().chain(others) {
             assert!(base_url(bad).is_err(), "{bad}");
         }

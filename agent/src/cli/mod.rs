@@ -9,6 +9,7 @@ mod agent;
 mod check;
 mod client;
 mod config;
+mod dashboard;
 mod demo;
 mod exit;
 mod forget;
@@ -76,6 +77,7 @@ struct Cli {
 enum Command {
     Agent(Box<agent::AgentArgs>),
     Demo(demo::DemoArgs),
+    Dashboard(dashboard::DashboardArgs),
     Members(members::MembersArgs),
     Status(status::StatusArgs),
     Invalidate(Box<invalidate::InvalidateArgs>),
@@ -106,6 +108,9 @@ enum Command {
     /// Run one peer of `weft demo` (internal).
     #[command(hide = true)]
     DemoPeer(demo::protocol::PeerArgs),
+    /// Run one peer of `weft demo --dashboard` (internal).
+    #[command(hide = true, name = demo::live::peer::SUBCOMMAND)]
+    DemoLivePeer(demo::live::peer::LivePeerArgs),
     /// Supervise the command of `weft lock` or `weft elect` (internal).
     #[cfg(feature = "strong")]
     #[command(hide = true, name = strong::supervisor::SUBCOMMAND)]
@@ -169,7 +174,10 @@ fn one_line(text: &str) -> String {
 
 fn run(command: Command) -> Result<ExitCode, Failure> {
     match command {
-        Command::Agent(_) | Command::Config(_) | Command::DemoPeer(_) => {}
+        Command::Agent(_)
+        | Command::Config(_)
+        | Command::DemoPeer(_)
+        | Command::DemoLivePeer(_) => {}
         #[cfg(feature = "strong")]
         Command::Supervisor(_) => {}
         _ => config::warn_of_misspelt_variables(),
@@ -177,6 +185,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
     match command {
         Command::Agent(args) => agent::run(&args),
         Command::Demo(args) => demo::run(args),
+        Command::Dashboard(args) => dashboard::run(&args),
         Command::Members(args) => members::run(&args),
         Command::Status(args) => status::run(&args),
         Command::Invalidate(args) => invalidate::run(&args),
@@ -207,6 +216,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Completions(args) => about::completions(&args, &Cli::command()),
         Command::Version(_) => about::version(&Cli::command()),
         Command::DemoPeer(args) => Ok(demo::peer::run(args)?),
+        Command::DemoLivePeer(args) => Ok(demo::live::peer::run(&args)?),
         Command::Sim { .. } => Err(Failure::new(
             exit::USAGE,
             "the simulator is the separate program `weft-sim`; in a checkout, run \

@@ -34,7 +34,7 @@ use super::schema::Shape::{List, Number, Switch, Text};
 use super::schema::{Setting, Sourced};
 use super::secret::{LinkKeys, SecretConfig};
 use super::value::{self, HttpListen, MulticastConfig, switch};
-use crate::http::NamespaceSpec;
+use crate::http::{NamespaceSpec, Origin};
 use crate::telemetry::logs::LogFormat;
 
 pub(super) const CLUSTER: Setting = Setting::new("cluster", Text);
@@ -73,6 +73,7 @@ pub(super) const HTTP: Setting = Setting::new("http", Text);
 pub(super) const HTTP_TOKEN: Setting = Setting::secret("http-token");
 pub(super) const HTTP_TOKEN_FILE: Setting = Setting::new("http-token-file", Text);
 pub(super) const HTTP_INSECURE: Setting = Setting::new("http-insecure", Switch);
+pub(super) const HTTP_ORIGIN: Setting = Setting::new("http-origin", List);
 pub(super) const LOG: Setting = Setting::new("log", Text);
 pub(super) const LOG_FORMAT: Setting = Setting::new("log-format", Text);
 
@@ -130,6 +131,7 @@ const SETTINGS: &[(Setting, Printer)] = &[
     (HTTP_TOKEN, |config| print::secret(&config.http_token)),
     (HTTP_TOKEN_FILE, |config| print::secret_file(&config.http_token)),
     (HTTP_INSECURE, |config| print::literal(&config.http_insecure)),
+    (HTTP_ORIGIN, |config| print::list(&config.http_origins)),
     (LOG, |config| print::text(&config.log)),
     (LOG_FORMAT, |config| {
         print::text(&config.log_format.map(|format| match format {
@@ -337,6 +339,12 @@ pub(crate) struct SettingArgs {
         help_heading = "Admin"
     )]
     http_insecure: Option<bool>,
+    /// Origin under which clients reach the admin API, such as a TLS proxy's; repeatable
+    ///
+    /// The format is `https://HOST[:PORT]`. Requests with any other host name are rejected to
+    /// prevent DNS rebinding. IP addresses and localhost are always accepted.
+    #[arg(long, value_name = "URL", help_heading = "Admin", hide_short_help = true)]
+    http_origin: Vec<String>,
     /// Log level (error, warn, info, debug, trace) or TARGET=LEVEL,... [default: info]
     #[arg(long, value_name = "FILTER", help_heading = "Admin")]
     log: Option<String>,
@@ -383,6 +391,7 @@ impl SettingArgs {
         layer.flag_text(HTTP, self.http.as_ref());
         layer.flag_text(HTTP_TOKEN_FILE, self.http_token_file.as_ref());
         layer.flag_switch(HTTP_INSECURE, self.http_insecure);
+        layer.flag_list(HTTP_ORIGIN, &self.http_origin)?;
         layer.flag_text(LOG, self.log.as_ref());
         layer.flag_text(LOG_FORMAT, self.log_format.as_ref());
         self.resp.add_to(&mut layer)?;
@@ -434,6 +443,8 @@ pub(crate) struct AgentConfig {
     pub(crate) http: Sourced<HttpListen>,
     pub(crate) http_token: Sourced<SecretConfig>,
     pub(crate) http_insecure: Sourced<bool>,
+    /// Origins of the admin API, in normalised form.
+    pub(crate) http_origins: Sourced<Vec<String>>,
     pub(crate) log: Sourced<String>,
     pub(crate) log_format: Sourced<LogFormat>,
     pub(crate) resp: RespConfig,
@@ -497,6 +508,7 @@ impl AgentConfig {
             http: resolver.text_or(HTTP, HttpListen::At(HTTP_DEFAULT), value::http)?,
             http_token: resolver.secret(HTTP_TOKEN, HTTP_TOKEN_FILE)?,
             http_insecure: resolver.switch(HTTP_INSECURE),
+            http_origins: resolver.list(HTTP_ORIGIN, value::origin)?,
             log: resolver.text(LOG, LOG_DEFAULT, value::log_filter)?,
             log_format: resolver
                 .text_or(LOG_FORMAT, LogFormat::Text, |text| text.to_ascii_lowercase().parse())?,
@@ -578,6 +590,12 @@ impl AgentConfig {
             .value
             .iter()
             .map(|text| text.parse().expect("invariant: scopes are validated on load"))
+    }
+
+    /// Returns the parsed origins of the admin API.
+    pub(crate) fn origins(&self) -> Vec<Origin> {
+        let parse = |text: &String| text.parse().expect("invariant: origins are validated on load");
+        self.http_origins.value.iter().map(parse).collect()
     }
 
     /// Returns the configured peer name, or one derived from the hostname and port.
@@ -702,6 +720,7 @@ http = \"127.0.0.1:7980\"                  # default
 # http-token: none                       # default
 # http-token-file: none                  # default
 http-insecure = false                    # default
+http-origin = []                         # default
 log = \"info\"                             # default
 log-format = \"text\"                      # default
 resp = []                                # default

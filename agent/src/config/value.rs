@@ -215,6 +215,10 @@ pub(super) fn http(text: &str) -> Result<HttpListen, String> {
     address(without_scheme(text, "http")).map(HttpListen::At)
 }
 
+pub(super) fn origin(text: &str) -> Result<String, String> {
+    text.parse::<crate::http::Origin>().map(|origin| origin.to_string())
+}
+
 /// Parses a list of `LEVEL` or `TARGET=LEVEL`, where `warning` is an alias of `warn`.
 pub(super) fn log_filter(text: &str) -> Result<String, String> {
     let directive = |item: &String| {

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
 
 use super::error::ApiError;
-use super::limits::{BODY_BYTES_MAX, DISCARDED_BYTES_MAX, REQUEST_TIMEOUT};
+use super::limits::{BODY_BYTES_MAX, DISCARDED_BYTES_MAX, PUBLIC_BODY_BYTES_MAX, REQUEST_TIMEOUT};
 
 /// Extracts a JSON body in any encoding that [`weft::text::decode`] accepts.
 pub(super) struct JsonBody<T>(pub(super) T);
@@ -27,22 +27,47 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
     }
 }
 
-async fn read(mut body: Body) -> Result<Vec<u8>, ApiError> {
+/// Like [`JsonBody`], with the lower size limit of public routes.
+pub(super) struct SmallJsonBody<T>(pub(super) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for SmallJsonBody<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let (head, body) = request.into_parts();
+        let Some(bytes) = read_at_most(body, PUBLIC_BODY_BYTES_MAX).await? else {
+            let message =
+                format!("the request body exceeds the limit of {PUBLIC_BODY_BYTES_MAX} bytes");
+            return Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message));
+        };
+        let request = Request::from_parts(head, bytes.into());
+        JsonBody::from_request(request, state).await.map(|JsonBody(value)| Self(value))
+    }
+}
+
+async fn read(body: Body) -> Result<Vec<u8>, ApiError> {
+    read_at_most(body, BODY_BYTES_MAX).await?.ok_or_else(|| {
+        let message = format!(
+            "the request body exceeds the limit of {BODY_BYTES_MAX} bytes ({} MiB); send fewer \
+             keys per request, or a binary value as value_hex",
+            BODY_BYTES_MAX >> 20
+        );
+        ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message)
+    })
+}
+
+/// Reads a body, or discards it and returns `None` if it exceeds `bytes_max`.
+async fn read_at_most(mut body: Body, bytes_max: usize) -> Result<Option<Vec<u8>>, ApiError> {
     let mut bytes = Vec::new();
-    while body.size_hint().lower().saturating_add(bytes.len() as u64) <= BODY_BYTES_MAX as u64 {
-        let Some(chunk) = next_chunk(&mut body).await else { return Ok(bytes) };
+    while body.size_hint().lower().saturating_add(bytes.len() as u64) <= bytes_max as u64 {
+        let Some(chunk) = next_chunk(&mut body).await else { return Ok(Some(bytes)) };
         bytes.extend_from_slice(&chunk.map_err(|error| {
             ApiError::bad_request(format!("cannot read the request body: {error}"))
         })?);
     }
     drop(bytes);
     discard(body).await;
-    let message = format!(
-        "the request body exceeds the limit of {BODY_BYTES_MAX} bytes ({} MiB); send fewer keys \
-         per request, or a binary value as value_hex",
-        BODY_BYTES_MAX >> 20
-    );
-    Err(ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, message))
+    Ok(None)
 }
 
 /// Reads and drops the body of a rejected request.

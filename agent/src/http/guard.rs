@@ -1,60 +1,79 @@
 //! Middleware that validates and authorises a request before it reaches its handler.
 //!
-//! **Browser attacks.** A web page can make an operator's browser send requests to `127.0.0.1`. To
-//! prevent DNS rebinding, `Host` must be an IP address or `localhost`. To prevent cross-site
-//! request forgery, `Origin`, if present, must match that host and port. Handlers also require
-//! `Content-Type: application/json` on a `POST`, which forces a CORS preflight.
+//! There are three kinds of caller. An operator has the bearer token or is a trusted local user
+//! ([`super::listen`]), and may do anything. A dashboard session ([`super::sessions`]) may read the
+//! fleet's state and run diagnostics. If no token is configured, an anonymous client can read the
+//! peer's state. Health checks are always public, and so is the fact that a path does not exist.
 //!
-//! **Authorisation.** Requests that change keys, members or caches, or that reveal application
-//! keys, always need the bearer token or a trusted local user ([`super::listen`]). If no token is
-//! configured, any client can read the peer's state. Health checks are always public, and so is
-//! the fact that a path does not exist.
+//! Each kind has its own limits, so viewers cannot lock an operator out. Every request also passes
+//! the checks in [`super::origin`].
 
-use std::net::{IpAddr, Ipv6Addr};
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::{AUTHORIZATION, HOST, ORIGIN};
-use axum::http::{HeaderMap, Method, StatusCode};
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
+use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::body::discard;
 use super::error::ApiError;
-use super::limits::{AUTHENTICATED_REQUESTS_MAX, REQUEST_TIMEOUT, URI_BYTES_MAX};
+use super::limits::{
+    AUTHENTICATED_REQUESTS_MAX, REQUEST_TIMEOUT, SESSION_REQUESTS_MAX, URI_BYTES_MAX,
+    VIEWER_STREAMS_MAX,
+};
+use super::origin::{Origin, check_origin, check_site};
 use super::serve::{BusyGuard, Connection};
-use super::token::BearerToken;
+use super::sessions::Sessions;
+use super::token::{BearerToken, presented};
 
 /// The access rule of a route. A client with the token, or a trusted local user, passes every rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// Never needs a token. For health checks, whose probes have none.
+    /// Never needs a token. For health checks, whose probes have none, and for signing in.
     Public,
-    /// A `GET` needs a token only if one is configured; other methods always need it. For routes
-    /// that show this peer's state but no application data.
+    /// A `GET` needs a token or a session only if a token is configured; other methods always need
+    /// the token. For routes that show the state of peers but no application data.
     PeerState,
-    /// Needs a token or a dashboard session. For routes that show keys but no values, and change
-    /// nothing.
+    /// Always needs a token or a session. For diagnostics, which may reveal keys or send requests
+    /// to other peers, but read no values and change neither data nor configuration.
     Viewer,
     /// Always needs a token.
     Authenticated,
 }
 
-/// Enforces access rules, the limit on authenticated requests and the request timeout.
-pub(super) struct Guard {
-    token: Option<BearerToken>,
-    slots: Arc<Semaphore>,
+/// The sender of a request.
+#[derive(Clone, Copy)]
+enum Caller {
+    Operator,
+    Session { expires_at: Instant },
+    Anonymous,
 }
 
-/// An authenticated request in flight. Occupies a request slot and protects its connection from
-/// eviction until dropped.
+/// Enforces access rules, the limits on requests in flight and the request timeout.
+pub(super) struct Guard {
+    token: Option<BearerToken>,
+    origins: Vec<Origin>,
+    pub(super) sessions: Sessions,
+    /// The request slots of operators.
+    slots: Arc<Semaphore>,
+    session_slots: Arc<Semaphore>,
+    session_streams: Arc<Semaphore>,
+    anonymous_streams: Arc<Semaphore>,
+}
+
+/// A request of an operator or a session in flight. Occupies a request slot and protects its
+/// connection from eviction until dropped.
 #[derive(Debug)]
 pub(super) struct AuthenticatedRequest {
-    _busy: BusyGuard,
+    /// `None` if the connection belongs to the server of an embedding service.
+    _busy: Option<BusyGuard>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -70,84 +89,115 @@ impl ExtraTime {
 }
 
 impl Guard {
-    pub(super) fn new(token: Option<BearerToken>) -> Arc<Self> {
-        Arc::new(Self { token, slots: Arc::new(Semaphore::new(AUTHENTICATED_REQUESTS_MAX)) })
+    pub(super) fn new(token: Option<BearerToken>, origins: Vec<Origin>) -> Arc<Self> {
+        let semaphore = |permits| Arc::new(Semaphore::new(permits));
+        Arc::new(Self {
+            token,
+            origins,
+            sessions: Sessions::new(),
+            slots: semaphore(AUTHENTICATED_REQUESTS_MAX),
+            session_slots: semaphore(SESSION_REQUESTS_MAX),
+            session_streams: semaphore(VIEWER_STREAMS_MAX),
+            anonymous_streams: semaphore(VIEWER_STREAMS_MAX),
+        })
     }
 
-    /// Returns how many more authenticated requests can be in flight.
+    /// Returns a new guard with the same token, which allows `origins`.
+    pub(super) fn with_origins(&self, origins: Vec<Origin>) -> Arc<Self> {
+        Self::new(self.token.clone(), origins)
+    }
+
+    /// Returns how many more requests of operators can be in flight.
     #[cfg(feature = "strong")]
     pub(super) fn free_slots(&self) -> usize {
         self.slots.available_permits()
     }
 
-    /// Waits until no authenticated request is in flight. New ones get 503 during the wait.
+    /// Waits until no request of an operator is in flight. New ones get 503 during the wait.
     pub(super) async fn drain(&self) {
         // The semaphore is never closed.
         let permits = u32::try_from(AUTHENTICATED_REQUESTS_MAX).unwrap_or(u32::MAX);
         drop(self.slots.acquire_many(permits).await);
     }
 
-    /// Validates and authorises a request, then runs its handler under the request timeout.
-    ///
-    /// The timeout ends when the response starts, so it does not limit streaming bodies.
+    /// Validates and authorises an API request, then runs its handler.
     pub(super) async fn handle(
         self: Arc<Self>,
         access: Access,
         mut request: Request,
         next: Next,
     ) -> Response {
-        let authenticated = match check(&request).and_then(|()| self.authorize(access, &request)) {
-            Ok(authenticated) => authenticated.map(Arc::new),
-            Err(error) => {
-                discard(request.into_body()).await;
-                return error.into_response();
-            }
+        let caller = self.identify(&request);
+        let admitted = self
+            .check(&request)
+            .and_then(|()| check_site(request.headers()))
+            .and_then(|()| self.authorize(access, caller, &request))
+            .and_then(|()| self.take_slot(caller, &request));
+        let slot = match admitted {
+            Ok(slot) => slot.map(Arc::new),
+            Err(error) => return reject(request, error).await,
         };
-        if let Some(authenticated) = &authenticated {
+        if let Some(slot) = &slot {
             // Streaming responses keep a clone, because they outlive the handler.
-            request.extensions_mut().insert(Arc::clone(authenticated));
+            request.extensions_mut().insert(Arc::clone(slot));
         }
-        let extra = ExtraTime::default();
-        request.extensions_mut().insert(extra.clone());
-        let mut response = pin!(next.run(request));
-        if let Ok(response) = timeout(REQUEST_TIMEOUT, &mut response).await {
-            return response;
-        }
-        let extra = extra.0.get().copied().unwrap_or_default();
-        timeout(extra, response).await.unwrap_or_else(|_| {
-            let message = format!("the request timed out after {:?}", REQUEST_TIMEOUT + extra);
-            ApiError::new(StatusCode::REQUEST_TIMEOUT, message).into_response()
-        })
+        self.limit_stream(run_with_timeout(request, next).await, caller, slot)
     }
 
-    /// Applies the access rule. Returns `None` if an unauthenticated request is allowed.
-    fn authorize(
-        &self,
-        access: Access,
-        request: &Request,
-    ) -> Result<Option<AuthenticatedRequest>, ApiError> {
-        let connection = request.extensions().get::<Arc<Connection>>();
-        let has_token = self.token.as_ref().is_some_and(|token| token.matches(request.headers()));
-        if let Some(connection) = connection.filter(|connection| connection.trusted || has_token) {
-            let permit = Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
-                ApiError::unavailable(format!(
-                    "too many requests in flight (limit {AUTHENTICATED_REQUESTS_MAX}); retry later"
-                ))
-            })?;
-            return Ok(Some(AuthenticatedRequest {
-                _busy: BusyGuard::new(Arc::clone(connection)),
-                _permit: permit,
-            }));
+    /// Validates a request for a file of the dashboard, to which other sites may link.
+    pub(super) async fn handle_asset(self: Arc<Self>, request: Request, next: Next) -> Response {
+        match self.check(&request) {
+            Ok(()) => next.run(request).await,
+            Err(error) => reject(request, error).await,
         }
-        let is_allowed = match access {
-            Access::Public => true,
-            Access::PeerState => request.method() == Method::GET && self.token.is_none(),
-            Access::Viewer | Access::Authenticated => false,
-        };
-        if is_allowed {
-            return Ok(None);
+    }
+
+    /// Responds to an unknown path. This needs no token, so a misconfigured probe sees the real
+    /// cause.
+    pub(super) async fn not_found(self: Arc<Self>, request: Request) -> Response {
+        let message = "no such path; the health checks are /livez and /readyz, metrics are at \
+                       /metrics, and the API is under /v1/";
+        let error = self.check(&request).err();
+        reject(request, error.unwrap_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message)))
+            .await
+    }
+
+    fn check(&self, request: &Request) -> Result<(), ApiError> {
+        check_uri(request)?;
+        check_origin(request, &self.origins)
+    }
+
+    /// Only the interface's own listener attaches a [`Connection`], so the server of an embedding
+    /// service has no trusted local users.
+    fn identify(&self, request: &Request) -> Caller {
+        let is_trusted = connection(request).is_some_and(|connection| connection.trusted);
+        if is_trusted || self.token.as_ref().is_some_and(|token| token.matches(request.headers())) {
+            return Caller::Operator;
         }
-        let path = request.uri().path();
+        presented(request.headers())
+            .and_then(|token| self.sessions.expiry(token, Instant::now()))
+            .map_or(Caller::Anonymous, |expires_at| Caller::Session { expires_at })
+    }
+
+    /// Applies the access rule.
+    fn authorize(&self, access: Access, caller: Caller, request: &Request) -> Result<(), ApiError> {
+        let is_get = request.method() == Method::GET;
+        match (caller, access) {
+            (Caller::Operator, _)
+            | (_, Access::Public)
+            | (Caller::Session { .. }, Access::Viewer) => Ok(()),
+            (Caller::Session { .. }, Access::PeerState) if is_get => Ok(()),
+            (Caller::Anonymous, Access::PeerState) if is_get && self.token.is_none() => Ok(()),
+            (Caller::Session { .. }, _) => Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                "a dashboard session cannot change anything or read values; use the admin token",
+            )),
+            (Caller::Anonymous, _) => Err(self.unauthorized(access, request)),
+        }
+    }
+
+    /// Returns a 401 error that lists the ways to authenticate.
+    fn unauthorized(&self, access: Access, request: &Request) -> ApiError {
         let reason = match self.token {
             Some(_) if request.headers().contains_key(AUTHORIZATION) => {
                 "the bearer token does not match the agent's token"
@@ -155,29 +205,100 @@ impl Guard {
             Some(_) => "a bearer token is required: send `Authorization: Bearer TOKEN`",
             None => "a bearer token is required, but the agent has none configured",
         };
-        let socket = connection.and_then(|connection| connection.socket.as_ref()).map_or_else(
-            String::new,
-            |name| {
-                format!(
-                    "; root and the agent's own user can use the Unix socket instead: \
+        let browser = match access {
+            Access::Viewer => "; to sign in a browser, run `weft dashboard`",
+            _ => "",
+        };
+        let path = request.uri().path();
+        let socket = connection(request).and_then(|connection| connection.socket.as_ref());
+        let socket = socket.map_or_else(String::new, |name| {
+            format!(
+                "; root and the agent's own user can use the Unix socket instead: \
                  curl --abstract-unix-socket {name} http://localhost{path}"
-                )
-            },
-        );
-        Err(ApiError::new(StatusCode::UNAUTHORIZED, format!("{reason}{socket}")))
+            )
+        });
+        ApiError::new(StatusCode::UNAUTHORIZED, format!("{reason}{browser}{socket}"))
+    }
+
+    /// Takes a request slot. Anonymous requests have none, so their connections can be evicted.
+    fn take_slot(
+        &self,
+        caller: Caller,
+        request: &Request,
+    ) -> Result<Option<AuthenticatedRequest>, ApiError> {
+        let (slots, limit) = match caller {
+            Caller::Operator => (&self.slots, AUTHENTICATED_REQUESTS_MAX),
+            Caller::Session { .. } => (&self.session_slots, SESSION_REQUESTS_MAX),
+            Caller::Anonymous => return Ok(None),
+        };
+        let permit = Arc::clone(slots).try_acquire_owned().map_err(|_| {
+            ApiError::unavailable(format!(
+                "too many requests in flight (limit {limit}); retry later"
+            ))
+        })?;
+        let busy = connection(request).cloned().map(BusyGuard::new);
+        Ok(Some(AuthenticatedRequest { _busy: busy, _permit: permit }))
+    }
+
+    /// Counts a viewer's event stream against the limit of its kind, and ends it with the session.
+    fn limit_stream(
+        &self,
+        response: Response,
+        caller: Caller,
+        slot: Option<Arc<AuthenticatedRequest>>,
+    ) -> Response {
+        let is_stream =
+            response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
+        let (streams, expires_at) = match caller {
+            Caller::Session { expires_at } if is_stream => {
+                (&self.session_streams, Some(expires_at))
+            }
+            Caller::Anonymous if is_stream => (&self.anonymous_streams, None),
+            _ => return response,
+        };
+        let Ok(permit) = Arc::clone(streams).try_acquire_owned() else {
+            let message = format!(
+                "too many dashboards are open (limit {VIEWER_STREAMS_MAX}); close one or use \
+                 another agent"
+            );
+            return ApiError::unavailable(message).into_response();
+        };
+        let expiry = async move {
+            let _held = (permit, slot);
+            match expires_at {
+                Some(deadline) => sleep_until(deadline).await,
+                None => std::future::pending().await,
+            }
+        };
+        response.map(|body| Body::from_stream(body.into_data_stream().take_until(expiry)))
     }
 }
 
-/// Responds to an unknown path. This needs no token, so a misconfigured probe sees the real cause.
-pub(super) async fn not_found(request: Request) -> ApiError {
-    let message = "no such path; the health checks are /livez and /readyz, metrics are at /metrics, \
-                   and the API is under /v1/";
-    let error = check(&request).err();
-    discard(request.into_body()).await;
-    error.unwrap_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message))
+fn connection(request: &Request) -> Option<&Arc<Connection>> {
+    request.extensions().get()
 }
 
-fn check(request: &Request) -> Result<(), ApiError> {
+async fn reject(request: Request, error: ApiError) -> Response {
+    discard(request.into_body()).await;
+    error.into_response()
+}
+
+/// Runs a handler. The timeout ends when the response starts, so it does not limit streams.
+async fn run_with_timeout(mut request: Request, next: Next) -> Response {
+    let extra = ExtraTime::default();
+    request.extensions_mut().insert(extra.clone());
+    let mut response = pin!(next.run(request));
+    if let Ok(response) = timeout(REQUEST_TIMEOUT, &mut response).await {
+        return response;
+    }
+    let extra = extra.0.get().copied().unwrap_or_default();
+    timeout(extra, response).await.unwrap_or_else(|_| {
+        let message = format!("the request timed out after {:?}", REQUEST_TIMEOUT + extra);
+        ApiError::new(StatusCode::REQUEST_TIMEOUT, message).into_response()
+    })
+}
+
+fn check_uri(request: &Request) -> Result<(), ApiError> {
     let uri_bytes = request.uri().path_and_query().map_or(0, |uri| uri.as_str().len());
     if uri_bytes > URI_BYTES_MAX {
         let message = format!(
@@ -192,7 +313,7 @@ fn check(request: &Request) -> Result<(), ApiError> {
             "the URL is not valid percent-encoded UTF-8; pass binary keys in key_hex",
         ));
     }
-    check_headers(request.headers())
+    Ok(())
 }
 
 /// Returns whether every percent escape is well formed and the decoded bytes are UTF-8.
@@ -206,54 +327,6 @@ fn is_valid_utf8(uri: &str) -> bool {
         bytes.extend(rest.as_bytes());
     }
     std::str::from_utf8(&bytes).is_ok()
-}
-
-fn check_headers(headers: &HeaderMap) -> Result<(), ApiError> {
-    let mut hosts = headers.get_all(HOST).iter();
-    let (Some(host), None) = (hosts.next(), hosts.next()) else {
-        return Err(ApiError::bad_request("exactly one Host header is required"));
-    };
-    let host = host
-        .to_str()
-        .map_err(|_| ApiError::bad_request("the Host header is not printable ASCII"))?;
-    if !is_address_or_localhost(host) {
-        return Err(ApiError::new(
-            StatusCode::FORBIDDEN,
-            "host names are rejected to prevent DNS rebinding: use an IP address or localhost",
-        ));
-    }
-    let same_origin = |origin: &str| {
-        origin.strip_prefix("http://").is_some_and(|rest| rest.eq_ignore_ascii_case(host))
-    };
-    for origin in headers.get_all(ORIGIN) {
-        if !origin.to_str().is_ok_and(same_origin) {
-            return Err(ApiError::new(
-                StatusCode::FORBIDDEN,
-                "cross-origin requests are not allowed: Origin must match the Host header",
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether `authority` is an IP address or `localhost`, with an optional port. IPv6
-/// addresses must be in brackets.
-fn is_address_or_localhost(authority: &str) -> bool {
-    if let Some(rest) = authority.strip_prefix('[') {
-        let Some((inner, port)) = rest.split_once(']') else { return false };
-        return inner.parse::<Ipv6Addr>().is_ok() && is_port(port.strip_prefix(':'), port);
-    }
-    let (host, port) = match authority.split_once(':') {
-        Some((host, port)) => (host, Some(port)),
-        None => (authority, None),
-    };
-    let is_localhost = host.eq_ignore_ascii_case("localhost");
-    (is_localhost || host.parse::<IpAddr>().is_ok()) && is_port(port, "")
-}
-
-/// Returns whether `port` is a valid port number or, without a port, whether `trailing` is empty.
-fn is_port(port: Option<&str>, trailing: &str) -> bool {
-    port.map_or_else(|| trailing.is_empty(), |port| port.parse::<u16>().is_ok())
 }
 
 #[cfg(test)]
@@ -272,41 +345,16 @@ mod tests {
         }
     }
 
-    #[test]
-    fn host_must_be_ip_address_or_localhost() {
-        for good in ["127.0.0.1", "127.0.0.1:7980", "localhost:1", "LocalHost", "[::1]:80", "[::1]"]
-        {
-            assert!(is_address_or_localhost(good), "{good}");
-        }
-        for bad in [
-            "",
-            "evil.example",
-            "evil.example:7980",
-            "localhost.evil.example",
-            "[::1",
-            ":80",
-            "127.0.0.1:",
-            "127.0.0.1:x",
-            "[::1]x",
-            "[evil]:80",
-            "127.0.0.1.evil.example",
-        ] {
-            assert!(!is_address_or_localhost(bad), "{bad}");
-        }
-    }
-
-    #[test]
-    fn origin_must_match_host() {
-        let check = |origin: &'static str| {
-            let mut headers = HeaderMap::new();
-            headers.insert(HOST, "127.0.0.1:7980".parse().expect("valid header value"));
-            headers.insert(ORIGIN, origin.parse().expect("valid header value"));
-            check_headers(&headers).is_ok()
-        };
-        assert!(check("http://127.0.0.1:7980"));
-        assert!(!check("http://127.0.0.1:8080"));
-        assert!(!check("https://127.0.0.1:7980"));
-        assert!(!check("http://evil.example"));
-        assert!(!check("null"));
+    #[tokio::test(start_paused = true)]
+    async fn stream_ends_when_its_session_expires() {
+        let guard = Guard::new(None, Vec::new());
+        let endless = Body::from_stream(futures_util::stream::pending::<std::io::Result<String>>());
+        let response = ([(CONTENT_TYPE, "text/event-stream")], endless).into_response();
+        let expires_at = Instant::now() + Duration::from_secs(3_600);
+        let body = guard.limit_stream(response, Caller::Session { expires_at }, None).into_body();
+        assert_eq!(guard.session_streams.available_permits(), VIEWER_STREAMS_MAX - 1);
+        let end = timeout(Duration::from_secs(3_601), axum::body::to_bytes(body, 1)).await;
+        assert!(end.is_ok() && Instant::now() >= expires_at);
+        assert_eq!(guard.session_streams.available_permits(), VIEWER_STREAMS_MAX);
     }
 }

@@ -13,6 +13,32 @@ pub(super) const CONNECTIONS_MAX: usize = 128;
 /// cannot be evicted, so some slots must remain for unauthenticated clients such as health checks.
 pub(super) const AUTHENTICATED_REQUESTS_MAX: usize = 96;
 
+/// Maximum number of requests in flight of all dashboard sessions together; further requests get
+/// 503. They have their own slots, so that they cannot lock an operator out.
+pub(super) const SESSION_REQUESTS_MAX: usize = 24;
+
+/// Maximum number of event streams of sessions, and separately of anonymous clients; further
+/// requests get 503. Each visible dashboard has one, and needs a free slot for its other requests.
+pub(super) const VIEWER_STREAMS_MAX: usize = 16;
+const _: () = assert!(VIEWER_STREAMS_MAX < SESSION_REQUESTS_MAX);
+
+/// Lifetime of a sign-in code: enough to open a link, which is then useless in a terminal's history.
+pub(super) const CODE_LIFETIME: Duration = Duration::from_secs(60);
+
+/// Maximum number of unused sign-in codes. A further code replaces the oldest.
+pub(super) const CODES_MAX: usize = 16;
+
+/// Lifetime of a dashboard session, which covers a shift.
+pub(super) const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3_600);
+
+/// Maximum number of dashboard sessions. A further one ends the oldest, which is usually that of a
+/// closed tab.
+pub(super) const SESSIONS_MAX: usize = 64;
+
+/// Maximum size of a request body on a public route, so that anonymous clients cannot make the
+/// agent buffer megabytes on each connection.
+pub(super) const PUBLIC_BODY_BYTES_MAX: usize = 1024;
+
 /// Maximum number of open watch streams; further requests get 503. Lower than
 /// [`AUTHENTICATED_REQUESTS_MAX`], so that watchers cannot lock an operator out.
 pub(super) const WATCHES_MAX: usize = 32;
@@ -23,8 +49,9 @@ const _: () = assert!(WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 pub(super) const WAITS_MAX: usize = 48;
 const _: () = assert!(WAITS_MAX + WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 
-/// Maximum number of open fleet streams; further requests get 503. They occupy no request slot.
-pub(super) const FLEET_STREAMS_MAX: usize = 32;
+/// Maximum number of open fleet streams; further requests get 503. Half of them remain for operators
+/// when sessions and anonymous clients have reached their limits.
+pub(super) const FLEET_STREAMS_MAX: usize = 4 * VIEWER_STREAMS_MAX;
 
 /// How long a request for the fleet document waits for every member to be asked. This is enough
 /// for about 200 members.

@@ -3,10 +3,12 @@
 //! [`routes`] has the route table and the handlers; `docs/reference/http-api.md` is the reference.
 //! The JSON schema has its own structs ([`types`]), so library types can change without breaking
 //! scripts. Every routed request first passes [`guard`], which rejects cross-origin requests and
-//! checks authorisation. Changes need the bearer token or a trusted local user ([`listen`]). All
-//! sizes and waits are bounded ([`limits`]). Handlers use a [`Mesh`](weft::Mesh) handle
-//! ([`state`]) and never access the event loop directly.
+//! checks authorisation. Changes need the bearer token or a trusted local user ([`listen`]). The
+//! dashboard ([`assets`]) uses read-only [`sessions`]. All sizes and waits are bounded
+//! ([`limits`]). Handlers use a [`Mesh`](weft::Mesh) handle ([`state`]) and never access the event
+//! loop directly.
 
+mod assets;
 mod body;
 mod causal;
 mod error;
@@ -16,10 +18,12 @@ mod fuzz;
 mod guard;
 mod limits;
 mod listen;
+mod origin;
 mod params;
 mod replicas;
 mod routes;
 mod serve;
+mod sessions;
 mod state;
 mod stream;
 mod token;
@@ -37,10 +41,11 @@ pub(crate) use self::limits::{
     URI_BYTES_MAX,
 };
 pub(crate) use self::listen::{Listeners, socket_name};
+pub(crate) use self::origin::Origin;
 pub(crate) use self::params::check_key_length;
 pub(crate) use self::replicas::announce_replicas;
 pub(crate) use self::routes::records::{LeaseRequest, MessageRequest};
-pub(crate) use self::routes::router;
+pub(crate) use self::routes::{mountable_router, router};
 pub(crate) use self::serve::serve;
 pub(crate) use self::state::{Admin, Conflicts, NamespaceSpec, Namespaces};
 pub(crate) use self::token::BearerToken;

@@ -20,7 +20,7 @@ use weft::monotonic_nanos;
 
 use super::limits::{
     AUTHENTICATED_REQUESTS_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, HEADERS_MAX,
-    READ_BUFFER_BYTES_MAX, WRITE_TIMEOUT,
+    READ_BUFFER_BYTES_MAX, SESSION_REQUESTS_MAX, WRITE_TIMEOUT,
 };
 use super::listen::{Listeners, Stream};
 use super::write_timeout::WriteTimeout;
@@ -93,7 +93,7 @@ pub(crate) async fn serve(listeners: Listeners, router: Router) {
 /// Closes the least recently served connection that is not busy.
 fn evict_idle(connections: &mut Vec<(Arc<Connection>, AbortHandle)>) {
     // Guarantees that at least one connection can be evicted.
-    const { assert!(AUTHENTICATED_REQUESTS_MAX < CONNECTIONS_MAX) };
+    const { assert!(AUTHENTICATED_REQUESTS_MAX + SESSION_REQUESTS_MAX < CONNECTIONS_MAX) };
     let idle = connections.iter().enumerate().filter(|(_, (connection, _))| !connection.is_busy());
     let oldest =
         idle.min_by_key(|(_, (connection, _))| connection.served_at.load(Ordering::Relaxed));

@@ -44,11 +44,16 @@ impl BearerToken {
 
     /// Returns whether `headers` contain this token. Timing reveals only the token's length.
     pub(super) fn matches(&self, headers: &HeaderMap) -> bool {
-        let mut values = headers.get_all(AUTHORIZATION).iter();
-        let (Some(value), None) = (values.next(), values.next()) else { return false };
-        let Some((scheme, presented)) = value.as_bytes().split_at_checked(7) else { return false };
-        scheme.eq_ignore_ascii_case(b"bearer ") && bool::from(presented.ct_eq(self.0.as_bytes()))
+        presented(headers).is_some_and(|token| token.ct_eq(self.0.as_bytes()).into())
     }
+}
+
+/// Returns the bearer token of a request that has exactly one `Authorization` header.
+pub(super) fn presented(headers: &HeaderMap) -> Option<&[u8]> {
+    let mut values = headers.get_all(AUTHORIZATION).iter();
+    let (Some(value), None) = (values.next(), values.next()) else { return None };
+    let (scheme, token) = value.as_bytes().split_at_checked(7)?;
+    scheme.eq_ignore_ascii_case(b"bearer ").then_some(token)
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ const PEERS_MAX: u64 = 32;
 /// Leaves time for a kill and a restart, with traffic before and after.
 const SECONDS_MIN: u64 = 5;
 const SECONDS_MAX: u64 = 600;
+const KILL_EVERY_SECONDS_MAX: u64 = 3_600;
 const RATE_MAX: u64 = 100_000;
 /// Keys are formatted with ten digits, and this limits the store to 80 MB.
 const KEYS_MAX: u64 = 10_000_000;
@@ -29,10 +30,14 @@ const ZIPF_MAX: f64 = 5.0;
 /// Exits 1 if an invalidation was lost or misapplied, a cached value is stale, or the check could
 /// not be completed. Invalidations that the killed process had not yet sent are reported separately
 /// and do not fail the run.
+///
+/// With --dashboard, the peers instead run until Ctrl-C and nothing is checked. The demo prints a
+/// link to the live dashboard, and kills and restarts one peer after another.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_long_help = format!(
     "Examples:
   weft demo
+  weft demo --dashboard
   weft demo --peers 3 --seconds 5 --rate 500
   weft demo --output json | jq .ok
 
@@ -47,8 +52,9 @@ pub(crate) struct DemoArgs {
     #[arg(long, default_value_t = 20, value_name = "SECONDS",
           value_parser = clap::value_parser!(u64).range(SECONDS_MIN..=SECONDS_MAX))]
     pub(super) seconds: u64,
-    /// Writes (and so invalidations) per second on each peer
-    #[arg(long, default_value_t = 2_000, value_name = "N",
+    /// Writes (and so invalidations) per second on each peer; 200 with --dashboard
+    #[arg(long, default_value_t = 2_000, default_value_if("dashboard", "true", "200"),
+          value_name = "N",
           value_parser = RangedU64ValueParser::<u32>::new().range(1..=RATE_MAX))]
     pub(super) rate: u32,
     /// Number of distinct keys
@@ -68,6 +74,16 @@ pub(crate) struct DemoArgs {
     /// Random seed for key selection
     #[arg(long, default_value_t = 1, value_name = "N")]
     pub(super) seed: u64,
+    /// Run until Ctrl-C, and print a link to the live dashboard
+    #[arg(long, conflicts_with_all = ["seconds", "trace"])]
+    pub(super) dashboard: bool,
+    /// Seconds between kills, for half of which the peer stays down; 0 kills none
+    #[arg(long, default_value_t = 40, value_name = "SECONDS", requires = "dashboard",
+          value_parser = clap::value_parser!(u64).range(..=KILL_EVERY_SECONDS_MAX))]
+    pub(super) kill_every: u64,
+    /// TCP port of the dashboard on 127.0.0.1; 0 chooses a free one
+    #[arg(long, default_value_t = 0, value_name = "PORT", requires = "dashboard")]
+    pub(super) port: u16,
 }
 
 fn parse_skew(text: &str) -> Result<f64, String> {

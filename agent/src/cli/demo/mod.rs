@@ -4,12 +4,15 @@
 //! journals ([`crate::journal`]) instead of trusting the mesh's own metrics. The peers ([`peer`])
 //! embed the mesh like any application. Progress goes to stderr and the result to stdout. All
 //! processes and files are removed on exit.
+//!
+//! With `--dashboard`, [`live`] runs instead.
 
 mod application;
 mod args;
 mod fleet;
 mod format;
 mod keys;
+pub(super) mod live;
 mod outcome;
 pub(super) mod peer;
 pub(super) mod protocol;
@@ -38,6 +41,9 @@ const RECORDS_MAX: u64 = 10_000_000;
 /// The exit code is 0 if every guarantee held, 1 if not, and 130 after an interrupt. Fails if the
 /// arguments exceed [`RECORDS_MAX`], or if the trace, a process or the directory cannot be set up.
 pub(super) fn run(args: DemoArgs) -> Result<ExitCode, Failure> {
+    if args.dashboard {
+        return live::run(&args);
+    }
     if args.records() > RECORDS_MAX {
         let message = format!(
             "{} peers at {}/s for {} s would publish {} invalidations, but the demo can check at \
@@ -149,6 +155,10 @@ mod tests {
             "--zipf nan",
             "--trace t --keys 5",
             "--output xml",
+            "--dashboard --seconds 9",
+            "--dashboard --trace t",
+            "--kill-every 9",
+            "--port 7980",
         ] {
             assert!(parse(line).is_err(), "{line}");
         }

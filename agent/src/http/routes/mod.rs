@@ -8,6 +8,7 @@ mod metrics;
 pub(super) mod operations;
 pub(super) mod records;
 mod regions;
+mod sessions;
 mod status;
 #[cfg(feature = "strong")]
 mod strong;
@@ -24,9 +25,10 @@ use axum::http::StatusCode;
 use axum::middleware::from_fn;
 use axum::routing::{MethodRouter, get, post};
 
+use super::assets;
 use super::body::discard;
 use super::error::ApiError;
-use super::guard::{Access, not_found};
+use super::guard::Access;
 use super::state::Admin;
 
 /// Returns the routes of every build. [`Access`] states whether one needs a bearer token.
@@ -56,6 +58,8 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/values/set", Authenticated, post(values::set)),
         ("/v1/values/delete", Authenticated, post(values::delete)),
         ("/v1/values/dump", Authenticated, get(values::dump)),
+        ("/v1/sessions", Public, post(sessions::open)),
+        ("/v1/sessions/codes", Authenticated, post(sessions::create_code)),
         ("/metrics", PeerState, get(metrics::metrics)),
         ("/livez", Public, get(status::livez)),
         ("/readyz", Public, get(status::readyz)),
@@ -82,32 +86,51 @@ fn strong_routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
     ]
 }
 
-/// Builds the router, with the guard in front of every route.
-pub(crate) fn router(admin: Admin) -> Router {
-    let mut router = Router::new();
-    let mut access_by_path = BTreeMap::new();
-    let routes = routes();
+/// Returns every API route of this build.
+pub(super) fn table() -> impl Iterator<Item = (&'static str, Access, MethodRouter<Admin>)> {
+    let routes = routes().into_iter();
     #[cfg(feature = "strong")]
-    let routes = routes.into_iter().chain(strong_routes());
-    for (path, access, handlers) in routes {
+    let routes = routes.chain(strong_routes());
+    routes
+}
+
+/// Builds the router of a server that has no other routes.
+pub(crate) fn router(admin: Admin) -> Router {
+    let guard = Arc::clone(&admin.guard);
+    mountable_router(admin).fallback(move |request: Request| guard.not_found(request))
+}
+
+/// Builds a router with the guard in front of every route. It has no fallback, which would replace
+/// that of a service that merges it.
+pub(crate) fn mountable_router<S>(admin: Admin) -> Router<S> {
+    let mut api = Router::new();
+    let mut access_by_path = BTreeMap::new();
+    for (path, access, handlers) in table() {
         let previous = access_by_path.insert(path, access);
         assert!(previous.is_none(), "{path} is listed twice in the route table");
-        router = router.route(path, handlers);
+        api = api.route(path, handlers);
     }
     let (guard, access_by_path) = (Arc::clone(&admin.guard), Arc::new(access_by_path));
-    let guard = from_fn(move |request: Request, next| {
-        // A path that is not listed literally gets the strictest rule.
+    let api_guard = from_fn(move |request: Request, next| {
+        // Axum has already removed the prefix of a nested router. A path that is not listed
+        // literally gets the strictest rule.
         let access = access_by_path.get(request.uri().path()).copied();
         Arc::clone(&guard).handle(access.unwrap_or(Access::Authenticated), request, next)
     });
-    router
-        .method_not_allowed_fallback(async |body: Body| {
-            discard(body).await;
-            ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed for this path")
-        })
+    let guard = Arc::clone(&admin.guard);
+    let asset_guard =
+        from_fn(move |request: Request, next| Arc::clone(&guard).handle_asset(request, next));
+    let assets =
+        assets::router().method_not_allowed_fallback(method_not_allowed).route_layer(asset_guard);
+    api.method_not_allowed_fallback(method_not_allowed)
         // `JsonBody` enforces the limit before it decodes the body.
         .route_layer(DefaultBodyLimit::disable())
-        .route_layer(guard)
-        .fallback(not_found)
+        .route_layer(api_guard)
+        .merge(assets)
         .with_state(admin)
+}
+
+async fn method_not_allowed(body: Body) -> ApiError {
+    discard(body).await;
+    ApiError::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed for this path")
 }

@@ -15,6 +15,7 @@ pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
 use super::fleet::Fleet;
 use super::guard::Guard;
 use super::limits::{FLEET_STREAMS_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
+use super::origin::Origin;
 use super::token::BearerToken;
 use super::types::{Gate, RespStatus};
 use crate::telemetry::namespace_cap::NamespaceCap;
@@ -48,7 +49,7 @@ impl Admin {
         let watches = Arc::new(Semaphore::new(WATCHES_MAX));
         let (gateway, regions) = (Arc::default(), Arc::default());
         let waits = Arc::new(Semaphore::new(WAITS_MAX));
-        let guard = Guard::new(token);
+        let guard = Guard::new(token, Vec::new());
         let files = namespaces.clone();
         let annotation =
             mesh.inspector().annotate(move |summary| summary.findings.extend(files.findings()));
@@ -75,6 +76,16 @@ impl Admin {
     pub(crate) const fn embedded(mut self) -> Self {
         self.is_embedded = true;
         self
+    }
+
+    /// Allows clients to reach the interface under `origins`. Call it before building the router.
+    pub(crate) fn with_origins(self, origins: Vec<Origin>) -> Self {
+        Self { guard: self.guard.with_origins(origins), ..self }
+    }
+
+    /// Creates a single-use code that opens a dashboard session.
+    pub(crate) fn create_sign_in_code(&self) -> String {
+        self.guard.sessions.create_code(tokio::time::Instant::now())
     }
 
     /// Includes a Redis-protocol server in the status, metrics and readiness checks.

@@ -11,13 +11,13 @@ use super::{Server, TIMEOUT, exchange};
 
 impl Server {
     /// Connects over TCP, where clients are not trusted.
-    fn connect_tcp(&self) -> TcpStream {
+    pub(super) fn connect_tcp(&self) -> TcpStream {
         let stream = TcpStream::connect(self.addr).expect("connect");
         stream.set_read_timeout(Some(TIMEOUT)).expect("set read timeout");
         stream
     }
 
-    fn request_tcp(&self, line: &str, headers: &str, body: &str) -> (u16, String) {
+    pub(super) fn request_tcp(&self, line: &str, headers: &str, body: &str) -> (u16, String) {
         exchange(self.connect_tcp(), &self.format_request(line, headers, body))
     }
 }

@@ -4,6 +4,7 @@ mod access;
 mod bodies;
 mod loop_failure;
 mod released;
+mod sessions;
 mod watch;
 
 use std::io::{BufRead as _, BufReader, Read, Write};

@@ -13,6 +13,7 @@ mod members;
 mod regions;
 mod resp;
 mod schema;
+mod session;
 mod status;
 #[cfg(feature = "strong")]
 pub(crate) mod strong;
@@ -35,6 +36,7 @@ pub(crate) use self::regions::{
 };
 pub(crate) use self::resp::RespStatus;
 pub(crate) use self::schema::{ErrorBody, SCHEMA};
+pub(crate) use self::session::{CodeResponse, SessionRequest, SessionResponse};
 pub(crate) use self::status::{Link, SnapshotStatus, StatusDocument, Stream, multicast_summary};
 pub(crate) use self::values::{
     DeleteRequest, SetRequest, SiblingRow, SiblingsResponse, ValueLine, ValueResponse,

@@ -8,6 +8,7 @@ mod causal;
 mod client_errors;
 mod codecs;
 mod commands;
+mod dashboard_access;
 mod encryption;
 mod freshness;
 mod group_writes;

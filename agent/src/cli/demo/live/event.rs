@@ -1,0 +1,61 @@
+//! The output of `weft demo --dashboard`: text, or one JSON object per line.
+
+use serde::Serialize;
+use serde_json::json;
+
+use crate::cli::exit::Failure;
+use crate::cli::output::{self, Format};
+use crate::http::types::SCHEMA;
+
+#[derive(Serialize)]
+#[serde(tag = "event", rename_all = "snake_case")]
+pub(super) enum Event {
+    /// Every peer has joined. `pids` are those of the child processes.
+    Ready {
+        url: String,
+        agent: String,
+        pids: Vec<u32>,
+    },
+    Killed {
+        peer: String,
+        pid: u32,
+        restart_in_ms: u64,
+    },
+    Restarted {
+        peer: String,
+        pid: u32,
+    },
+}
+
+impl Event {
+    pub(super) fn print(&self, format: Format) -> Result<(), Failure> {
+        let text = match format {
+            Format::Table => self.text(),
+            Format::Json => {
+                let mut line = json!(self);
+                line["schema"] = SCHEMA.into();
+                line.to_string()
+            }
+        };
+        output::print_as(format, &(text + "\n")).map(drop)
+    }
+
+    fn text(&self) -> String {
+        match self {
+            Self::Ready { url, agent, pids } => format!(
+                "{} peers are running under load. Open the dashboard:\n\n  {url}\n\n\
+                 The link signs one browser in, within 60 s. For another link, run:\n\n  \
+                 weft dashboard --agent {agent}\n\n\
+                 `weft top` and `weft doctor` take the same --agent. Press Ctrl-C to stop.\n",
+                pids.len() + 1
+            ),
+            Self::Killed { peer, pid, restart_in_ms } => format!(
+                "killed {peer} (pid {pid}) with SIGKILL; it restarts in {} s",
+                *restart_in_ms as f64 / 1_000.0
+            ),
+            Self::Restarted { peer, pid } => {
+                format!("restarted {peer} (pid {pid}) with empty caches")
+            }
+        }
+    }
+}
