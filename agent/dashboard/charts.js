@@ -16,12 +16,14 @@ const MINUTE_MS = 60_000;
 let crosshairMs = null;
 
 /**
- * Returns a period that ends now, and grows by whole minutes as the history fills.
+ * Returns a period that ends now, and grows from one minute as the history fills.
  * @param {Sample[]} samples @param {number} end
  */
 function periodOf(samples, end) {
-  const minutes = Math.ceil((end - (samples[0]?.at_ms ?? end)) / MINUTE_MS);
-  return { start: end - Math.min(Math.max(1, minutes) * MINUTE_MS, HISTORY_MS), end };
+  const coveredMs = end - (samples[0]?.at_ms ?? end);
+  // A full history gains and loses samples, which must not make the axis twitch.
+  const lengthMs = coveredMs > HISTORY_MS - GAP_MS ? HISTORY_MS : Math.max(coveredMs, MINUTE_MS);
+  return { start: end - lengthMs, end };
 }
 
 /** @param {Period} period @param {number} atMs */
@@ -141,8 +143,8 @@ function nearest(samples, atMs) {
 /** @param {Period} period */
 function timeAxis(period) {
   const length = period.end - period.start;
-  const step = length > MINUTE_MS ? MINUTE_MS : MINUTE_MS / 4;
-  return Array.from({ length: length / step + 1 }, (_, index) => {
+  const step = [15_000, 30_000].find((step) => length < 5 * step) ?? MINUTE_MS;
+  return Array.from({ length: Math.floor(length / step) + 1 }, (_, index) => {
     const ago = index * step;
     const text = step === MINUTE_MS ? `−${index} min` : `−${ago / 1000} s`;
     const x = `${across(period, period.end - ago)}%`;

@@ -15,13 +15,13 @@ const INVISIBLE = /[\p{Cc}\p{Cf}\p{Cs}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Poin
  * @param {string} text
  */
 export function visible(text) {
-  return truncate(text, CHARACTERS_MAX).replace(INVISIBLE, (character) => {
+  return truncate(text).replace(INVISIBLE, (character) => {
     return `\\u{${character.codePointAt(0)?.toString(16)}}`;
   });
 }
 
-/** @param {string} text @param {number} charactersMax */
-export function truncate(text, charactersMax) {
+/** @param {string} text */
+export function truncate(text, charactersMax = CHARACTERS_MAX) {
   if (text.length <= charactersMax) {
     return text;
   }

@@ -229,12 +229,17 @@ function cell(events) {
 }
 
 /** @param {TraceEvent} event @param {number} index @param {TraceEvent[]} events Of one record. */
-function eventLine({ event, text, at_us, route, from, receivers, cause }, index, [first]) {
+function eventLine(
+  { event, text, at_us, route, from, receivers, multicast, cause },
+  index,
+  [first],
+) {
   const time = index
     ? `+${micros(Math.max(0, at_us - first.at_us))}`
     : `${(at_us / 1e6).toFixed(3)} s`;
-  const sent =
-    receivers === null ? "" : receivers ? `to ${plural(receivers, "peer")}` : "by multicast";
+  const sent = [receivers && `to ${plural(receivers, "peer")}`, multicast && "by multicast"]
+    .filter(Boolean)
+    .join(" and ");
   const path =
     route === "direct" ? route : [route, from && `from ${from}`].filter(Boolean).join(" ");
   const isUnusual = !["publish", "send", "apply"].includes(event) || route === "repaired";

@@ -63,7 +63,7 @@
  * }} Lane
  * @typedef {{
  *   at_us: number, event: string, text: string, record: TraceRecord | null, route: string | null,
- *   from: string | null, receivers: Maybe, cause: string | null,
+ *   from: string | null, receivers: Maybe, multicast: boolean, cause: string | null,
  * }} TraceEvent
  * @typedef {{
  *   origin: string, boot: number, seq: number, kind: string, subject: string | null,

@@ -164,7 +164,7 @@ export function problem(message) {
 
 /** Shows the commands that a remedy encloses in backticks as code. @param {string} text */
 export function prose(text) {
-  const parts = text.split("`");
+  const parts = truncate(text).split("`");
   // A backtick inside a quoted name belongs to the command, and dropping it would change the name.
   const isAmbiguous = parts.length % 2 === 0 || (parts.length > 3 && text.includes("'"));
   return isAmbiguous ? text : parts.map((part, index) => (index % 2 ? h("code", {}, part) : part));
