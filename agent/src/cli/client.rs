@@ -283,6 +283,12 @@ impl Client {
         }
     }
 
+    /// Sends a `POST` without a body, and also returns error responses. An older agent that lacks
+    /// the route could close the connection while a body is still being written.
+    pub(super) fn post_empty(&self, path: &str) -> Result<ApiResponse, Failure> {
+        self.read_response(self.prepare(self.http.post(self.url(path)?)).send(&[][..]))
+    }
+
     /// Sends a `GET` and returns the response body as a stream.
     pub(super) fn stream(&self, target: &str, headers: &[(&str, String)]) -> Result<Body, Failure> {
         let header_bytes: usize = headers.iter().map(|(_, value)| value.len()).sum();

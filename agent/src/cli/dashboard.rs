@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use super::client::{ConnectionArgs, PostError, check_response, split_prefix};
+use super::client::{ConnectionArgs, check_response, split_prefix};
 use super::exit::{AGENT, EXIT_CODES_HELP, Failure};
 use super::output::{self, Format};
 use crate::http::Origin;
@@ -35,9 +35,7 @@ pub(super) struct DashboardArgs {
 
 pub(super) fn run(args: &DashboardArgs) -> Result<ExitCode, Failure> {
     let client = args.connection.client()?;
-    let response = client
-        .post_any("/v1/sessions/codes", &json!({}))
-        .map_err(|(PostError::NotSent(failure) | PostError::MaybeSent(failure))| failure)?;
+    let response = client.post_empty("/v1/sessions/codes")?;
     if response.status == 404 {
         let message = format!(
             "{} has no dashboard; check the path in --agent, or upgrade the agent",

@@ -98,7 +98,7 @@ async fn request_timeout_is_extended_by_the_requested_wait() {
         let _slot = reserve_wait(&admin, &wait, &extra).await.unwrap();
         sleep(Duration::from_secs(seconds.parse().unwrap())).await;
     };
-    let guard = Guard::new(None);
+    let guard = Guard::new(None, Vec::new());
     let guard = from_fn(move |request, next| {
         std::sync::Arc::clone(&guard).handle(Access::Authenticated, request, next)
     });

@@ -79,7 +79,7 @@ fn session_cannot_change_anything_or_read_values_on_any_route() {
                 }
                 let line = format!("{method} {path}");
                 let (code, _) = server.request_tcp(&line, &format!("{JSON}{session}"), "{}");
-                // 405 means that the route has no handler for the method.
+                // A route that is open to sessions may have no handler for this method.
                 assert!(matches!(code, 403 | 405), "{line} ({access:?}) gave a session {code}");
             }
         }
