@@ -44,6 +44,8 @@ pub(super) enum Access {
     /// Always needs a token or a session. For diagnostics, which may reveal keys or send requests
     /// to other peers, but read no values and change neither data nor configuration.
     Viewer,
+    /// Like [`Viewer`](Self::Viewer) for a `GET`; other methods always need the token.
+    ViewerGet,
     /// Always needs a token.
     Authenticated,
 }
@@ -186,7 +188,7 @@ impl Guard {
             (Caller::Operator, _)
             | (_, Access::Public)
             | (Caller::Session { .. }, Access::Viewer) => Ok(()),
-            (Caller::Session { .. }, Access::PeerState) if is_get => Ok(()),
+            (Caller::Session { .. }, Access::PeerState | Access::ViewerGet) if is_get => Ok(()),
             (Caller::Anonymous, Access::PeerState) if is_get && self.token.is_none() => Ok(()),
             (Caller::Session { .. }, _) => Err(ApiError::new(
                 StatusCode::FORBIDDEN,
@@ -206,7 +208,7 @@ impl Guard {
             None => "a bearer token is required, but the agent has none configured",
         };
         let browser = match access {
-            Access::Viewer => "; to sign in a browser, run `weft dashboard`",
+            Access::Viewer | Access::ViewerGet => "; to sign in a browser, run `weft dashboard`",
             _ => "",
         };
         let path = request.uri().path();

@@ -90,7 +90,8 @@ fn session_cannot_change_anything_or_read_values_on_any_route() {
 #[test]
 fn viewer_routes_need_a_session_even_without_a_token() {
     let server = Server::start();
-    for (path, ..) in table().filter(|(_, access, _)| *access == Access::Viewer) {
+    let is_for_viewers = |access| matches!(access, Access::Viewer | Access::ViewerGet);
+    for (path, ..) in table().filter(|(_, access, _)| is_for_viewers(*access)) {
         for method in ["GET", "POST"] {
             let (code, body) = server.request_tcp(&format!("{method} {path}"), JSON, "{}");
             assert!(code == 401 && body.contains("weft dashboard"), "{method} {path}: {body}");
