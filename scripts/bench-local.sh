@@ -18,6 +18,7 @@
 #   scripts/bench-local.sh --systems weft-regions,nats-regions --network 40ms --loss 1
 #                                                  delay and loss between regions (requires root)
 #   scripts/bench-local.sh idle                    traffic and CPU usage of an idle mesh
+#   scripts/bench-local.sh dashboard               cost of an open dashboard
 #   scripts/bench-local.sh replicated              replicated values: writes, joining, reads
 #   scripts/bench-local.sh replicated --writes-only --plot writes.svg
 #                                                  only the write comparison with Redis
@@ -50,7 +51,7 @@ done
 
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
 case "${1-}" in
-  cluster | replicated | held | reads | regions | scaling | idle | help) ;;
+  cluster | replicated | held | reads | regions | scaling | dashboard | idle | help) ;;
   *) set -- cluster "$@" ;;
 esac
 exec cargo run --release --manifest-path "$root/Cargo.toml" --package weft-bench -- "$@"

@@ -9,6 +9,7 @@ mod cache;
 mod chart;
 mod child;
 mod cluster;
+mod dashboard;
 mod fleet;
 mod idle;
 mod journal;
@@ -77,6 +78,8 @@ enum Command {
     Regions(regions::Options),
     /// Measure how the cost of an operation changes when unrelated data grows tenfold.
     Scaling(scaling::Options),
+    /// Measure the CPU time and traffic that an open dashboard costs a mesh of five peers.
+    Dashboard(dashboard::Options),
     /// Measure the network traffic and CPU usage of an idle mesh.
     Idle {
         /// Number of peers.
@@ -146,6 +149,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
         Command::Reads(options) => reads::run(&options).map(|()| true),
         Command::Regions(options) => regions::run(&options).map(|()| true),
         Command::Scaling(options) => scaling::run(&options).map(|()| true),
+        Command::Dashboard(options) => dashboard::run(&options).map(|()| true),
         Command::Idle { peers, seconds, output } => {
             sys::catch_interrupts();
             let idle = idle::measure(usize::from(peers), Duration::from_secs(seconds))?;

@@ -147,3 +147,14 @@ mod netns {
         }
     }
 }
+
+#[test]
+fn dashboard_is_polled_only_while_it_is_open() {
+    let stdout = run("dashboard --rate 1000 --rounds 1 --seconds 2 --output json", None);
+    let report: Value = serde_json::from_str(&stdout).expect("stdout should be one JSON report");
+    assert_eq!(number(&report, "/idle/closed/requests_per_second"), 0.0);
+    for field in ["requests_per_second", "records_per_second", "diagnostics_percent", "hit_ns"] {
+        assert!(number(&report, &format!("/loaded/open/{field}")) > 0.0, "{field} in {report}");
+    }
+    assert_eq!(report["ratios"][0]["needed"], 1.0);
+}
