@@ -26,6 +26,8 @@ mod report;
 mod service;
 mod source;
 mod summary;
+#[cfg(test)]
+mod tests;
 
 pub use self::inspector::{Annotation, Inspector};
 pub use self::message::InspectError;

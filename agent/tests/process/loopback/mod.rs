@@ -10,6 +10,7 @@ mod codecs;
 mod commands;
 mod dashboard_access;
 mod encryption;
+mod fleet;
 mod freshness;
 mod group_writes;
 mod invalidation_options;
