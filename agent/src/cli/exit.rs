@@ -18,8 +18,8 @@ pub(super) const OUTCOME_UNKNOWN: u8 = 5;
 pub(super) const LOCK_LOST: u8 = 6;
 /// The configuration is invalid (`EX_CONFIG` in `sysexits.h`).
 pub(super) const CONFIG: u8 = 78;
-/// A signal interrupted the demo, or a second signal interrupted the agent's shutdown (128 +
-/// SIGINT).
+/// A signal interrupted the demo or `weft top`, or a second signal interrupted the agent's shutdown
+/// (128 + SIGINT).
 pub(super) const INTERRUPTED: u8 = 130;
 
 /// The final section of every long help text.

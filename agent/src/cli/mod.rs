@@ -6,18 +6,21 @@
 
 mod about;
 mod agent;
+mod caches;
 mod check;
 mod client;
 mod config;
 mod dashboard;
 mod demo;
 mod exit;
+mod fleet;
 mod forget;
 mod hints;
 mod invalidate;
 mod key_list;
 mod keys;
 mod lease;
+mod man;
 mod members;
 mod namespace;
 mod notify;
@@ -36,6 +39,7 @@ mod status;
 #[cfg(feature = "strong")]
 mod strong;
 mod table;
+mod top;
 mod unix_socket;
 mod values;
 mod wait;
@@ -80,6 +84,8 @@ enum Command {
     Dashboard(dashboard::DashboardArgs),
     Members(members::MembersArgs),
     Status(status::StatusArgs),
+    Top(top::TopArgs),
+    Caches(caches::CachesArgs),
     Invalidate(Box<invalidate::InvalidateArgs>),
     Get(values::GetArgs),
     Set(values::SetArgs),
@@ -104,6 +110,7 @@ enum Command {
     Keys(keys::KeysArgs),
     Config(config::ConfigArgs),
     Completions(about::CompletionsArgs),
+    Man(man::ManArgs),
     Version(about::VersionArgs),
     /// Run one peer of `weft demo` (internal).
     #[command(hide = true)]
@@ -188,6 +195,8 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Dashboard(args) => dashboard::run(&args),
         Command::Members(args) => members::run(&args),
         Command::Status(args) => status::run(&args),
+        Command::Top(args) => top::run(&args),
+        Command::Caches(args) => caches::run(&args),
         Command::Invalidate(args) => invalidate::run(&args),
         Command::Get(args) => values::get(&args),
         Command::Set(args) => values::set(&args),
@@ -214,6 +223,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Keys(args) => keys::run(&args),
         Command::Config(args) => config::run(&args),
         Command::Completions(args) => about::completions(&args, &Cli::command()),
+        Command::Man(args) => man::run(&args, Cli::command()),
         Command::Version(_) => about::version(&Cli::command()),
         Command::DemoPeer(args) => Ok(demo::peer::run(args)?),
         Command::DemoLivePeer(args) => Ok(demo::live::peer::run(&args)?),

@@ -7,6 +7,7 @@ use clap::Args;
 
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure};
+use super::fleet;
 use super::output::printable;
 use super::table::{Align, Table};
 use crate::http::types::{Link, RespStatus, SnapshotStatus, StatusDocument, Stream};
@@ -19,6 +20,9 @@ const HORIZON_LATE_MS: u64 = 5_000;
 ///
 /// The horizon is the time up to which the agent has applied all invalidations. The table has one
 /// row per stream: the numbered records that one peer has published since it started.
+///
+/// With --all, shows the verdict on the whole region, one row per peer, and the findings. A peer
+/// that is down or does not answer keeps its row.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Stream columns:
@@ -33,11 +37,15 @@ An ended stream is removed once every peer has all of it.
 
 Examples:
   weft status
+  weft status --all
   weft status --output json | jq '[.streams[].missing] | add'
 
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct StatusArgs {
+    /// Show one row for every peer in the region
+    #[arg(long)]
+    all: bool,
     #[command(flatten)]
     client: ClientArgs,
     #[command(flatten)]
@@ -46,7 +54,11 @@ pub(super) struct StatusArgs {
 
 pub(super) fn run(args: &StatusArgs) -> Result<ExitCode, Failure> {
     let client = Client::new(&args.client, args.timeout.timeout)?;
-    client.get("/v1/status")?.print(args.client.output, render)?;
+    if args.all {
+        fleet::fetch(&client)?.print(args.client.output, fleet::render_peers)?;
+    } else {
+        client.get("/v1/status")?.print(args.client.output, render)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 

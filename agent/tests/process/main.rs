@@ -7,4 +7,5 @@ mod agents;
 mod in_netns;
 mod loopback;
 mod netns;
+mod pty;
 mod support;

@@ -351,7 +351,7 @@ fn watch_with_named_only_omits_hashed_records() {
 }
 
 /// Runs a client against a mock agent that serves one request. Returns the request body.
-fn mock(status: u16, response: &Value, client: impl FnOnce(&str)) -> String {
+pub(super) fn mock(status: u16, response: &Value, client: impl FnOnce(&str)) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let (addr, response) = (listener.local_addr().expect("bound"), response.to_string());
     let server = std::thread::spawn(move || {
@@ -472,5 +472,6 @@ fn help_version_and_completions_are_commands() {
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         let script = stdout(&["completions", shell]);
         assert!(script.contains("only-zone") && !script.contains("demo-peer"), "{shell}");
+        assert!(script.contains("caches") && script.contains("once"), "{shell}");
     }
 }

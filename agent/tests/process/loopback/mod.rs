@@ -17,6 +17,7 @@ mod invalidation_options;
 mod leases;
 mod library;
 mod logging;
+mod manual_pages;
 mod many_agents;
 mod mixed_versions;
 mod monitoring;
@@ -35,6 +36,7 @@ mod startup_errors;
 #[cfg(feature = "strong")]
 mod strong;
 mod thread_limit;
+mod top;
 mod value_drop;
 mod wakers;
 mod warm_restart;
