@@ -7,6 +7,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use weft_proto::id::PeerName;
 
+use super::canary::{self, Canary};
+use super::links::{self, Links};
 use super::message::{InspectError, Method, decode_response, encode_request};
 use super::report::Summary;
 use super::source::{Annotate, Source};
@@ -50,6 +52,48 @@ impl Inspector {
     /// Returns an [`InspectError`] if the peer does not answer.
     pub async fn summary(&self, peer: &str, with_history: bool) -> Result<Summary, InspectError> {
         self.ask(peer, Method::Summary, &summary::Request { history: with_history }).await
+    }
+
+    /// Asks the member named `peer`, which may be this peer, for its view of all other members.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`InspectError`] if the peer does not answer.
+    pub async fn links(&self, peer: &str) -> Result<Links, InspectError> {
+        self.ask(peer, Method::Links, &links::Request::default()).await
+    }
+
+    /// Like [`links`](Self::links), but lists only `members` and up to 16 that multicast does not
+    /// reach, so that it is cheap to ask every peer of a large mesh.
+    ///
+    /// If `via` is given, that member forwards the request, which avoids a broken link to `peer`.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`InspectError`] if either peer does not answer. If `via` gets no reply, the
+    /// error is [`InspectError::Busy`].
+    pub async fn selected_links(
+        &self,
+        peer: &str,
+        members: &[String],
+        via: Option<&str>,
+    ) -> Result<Links, InspectError> {
+        let only = Some(members.iter().cloned().collect());
+        let request = links::Request { only, forward_to: via.map(|_| peer.to_owned()) };
+        self.ask(via.unwrap_or(peer), Method::Links, &request).await
+    }
+
+    /// Has the member named `peer` publish a canary, and returns which members acknowledged it.
+    ///
+    /// A canary is a [message](crate::Mesh::publish) of about 1 kB in the namespace `weft.canary`.
+    /// It invalidates nothing, but counts in the metrics as a record and as a wait for
+    /// acknowledgements.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`InspectError`] if the peer does not answer.
+    pub async fn canary(&self, peer: &str) -> Result<Canary, InspectError> {
+        self.ask(peer, Method::Canary, &canary::Request {}).await
     }
 
     /// Registers a function that adds findings, links or roles to each summary of this peer.

@@ -16,15 +16,19 @@ const DEPTH_MAX: usize = 16;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Method {
     Summary,
+    Links,
+    Canary,
 }
 
 impl Method {
-    pub(super) const ALL: &[Self] = &[Self::Summary];
+    pub(super) const ALL: &[Self] = &[Self::Summary, Self::Links, Self::Canary];
 
     /// Returns the name of the RPC handler.
     pub(super) const fn name(self) -> &'static str {
         match self {
             Self::Summary => "weft.summary",
+            Self::Links => "weft.links",
+            Self::Canary => "weft.canary",
         }
     }
 
@@ -32,7 +36,9 @@ impl Method {
     pub(super) const fn per_second(self) -> u32 {
         match self {
             // Each agent with a viewer asks once a second.
-            Self::Summary => 64,
+            Self::Summary | Self::Links => 64,
+            // Each is sent to every member. One agent asks for at most eight a second.
+            Self::Canary => 16,
         }
     }
 }

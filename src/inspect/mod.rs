@@ -19,7 +19,9 @@
 //! # Ok(()) }
 //! ```
 
+mod canary;
 mod inspector;
+mod links;
 mod message;
 mod recorder;
 mod report;
@@ -29,7 +31,9 @@ mod summary;
 #[cfg(test)]
 mod tests;
 
+pub use self::canary::{CANARY_TIMEOUT, Canary};
 pub use self::inspector::{Annotation, Inspector};
+pub use self::links::{Links, PeerLink};
 pub use self::message::InspectError;
 pub use self::report::{
     CacheSummary, Counters, Event, HistorySample, LinkSummary, RoleSummary, Summary,

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::message::{Method, decode, encode_response};
 use super::source::Source;
-use super::summary;
+use super::{canary, links, summary};
 use crate::registry::Registry;
 use crate::rpc::{DECLINED, RpcRequest};
 
@@ -27,6 +27,8 @@ const REQUESTS_MAX: usize = 128;
 pub(super) async fn answer(source: &Arc<Source>, method: Method, bytes: &[u8]) -> Option<Vec<u8>> {
     Some(match method {
         Method::Summary => encode_response(&summary::answer(source, decode(bytes)?).await),
+        Method::Links => links::answer(source, decode(bytes)?).await,
+        Method::Canary => encode_response(&canary::answer(source, decode(bytes)?).await),
     })
 }
 

@@ -95,7 +95,7 @@ impl<'a> Acked<'a> {
     }
 
     /// Makes the wait run `publish` first, and count only acknowledgements from `targets`.
-    pub(super) fn with_publish(
+    pub(crate) fn with_publish(
         self,
         publish: BoxFuture<'a, Result<(), PublishError>>,
         refusal: Refusal,

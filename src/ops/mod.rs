@@ -17,5 +17,4 @@ pub use self::invalidate::Invalidate;
 pub(crate) use self::invalidate::{NamespaceOrCache, Target};
 pub use self::lease::{Lease, LeaseCall};
 pub use self::message::Message;
-#[cfg(feature = "regions")]
 pub(crate) use self::refusal::Refusal;

@@ -16,6 +16,7 @@ mod interfaces;
 mod io;
 mod keys;
 mod metadata;
+mod paths;
 pub(crate) mod seeds;
 mod settings;
 mod sockets;

@@ -34,7 +34,8 @@ impl EventLoop {
         let streams = self.peer.node.streams();
         let vector_clock = streams.map(|stream| (actor(stream.origin), stream.applied.0)).collect();
         let (built_at, horizon) = (monotonic_nanos(), self.horizon_status());
-        View { built_at, status, metrics, members, horizon, vector_clock }
+        let paths = self.paths(now, metrics.kernel_drops, built_at);
+        View { built_at, status, metrics, members, horizon, vector_clock, paths }
     }
 
     /// Returns the name of `peer`, which may be an earlier generation of this peer, or its ID if

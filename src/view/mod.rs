@@ -7,12 +7,14 @@ mod finding;
 mod horizon;
 mod metrics;
 mod operations;
+mod paths;
 mod status;
 
 pub use self::finding::{Finding, Health, Severity};
 pub use self::horizon::{HorizonPolicy, HorizonStatus};
 pub use self::metrics::{Family, MetricKind, Metrics, ReplicatedMetrics, Sample, Traffic};
 pub use self::operations::{HealthRules, OperationStats};
+pub(crate) use self::paths::{MemberPath, Paths};
 pub(crate) use self::status::View;
 pub use self::status::{
     Flushes, Member, MemberState, MulticastStatus, SocketStatus, Status, StreamState, StreamStatus,

@@ -10,6 +10,7 @@ use weft_proto::wire::seal::Suite;
 use super::finding::Finding;
 use super::horizon::HorizonStatus;
 use super::metrics::Metrics;
+use super::paths::Paths;
 
 /// A consistent snapshot of the peer's state, published by the event loop.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +23,7 @@ pub(crate) struct View {
     pub(crate) horizon: HorizonStatus,
     /// The applied position in every stream. `status` lists only a limited number of them.
     pub(crate) vector_clock: VectorClock,
+    pub(crate) paths: Paths,
 }
 
 /// The state of a member, according to this peer's SWIM failure detector.

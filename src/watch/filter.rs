@@ -11,6 +11,9 @@ use super::cursor::Cursor;
 use super::event::{Applied, AppliedBatch, RecordKind};
 use super::topic::{InvalidTopic, Topic};
 
+/// The namespace of the records that test delivery. Only a filter that names it matches them.
+pub(crate) const CANARY_NAMESPACE: &str = "weft.canary";
+
 /// Selects the records that a [`Watch`](super::Watch) delivers and the position where it starts.
 ///
 /// Key filters are conservative: they deliver every record that may affect a matching key, which
@@ -35,7 +38,8 @@ enum Keys {
 }
 
 impl WatchFilter {
-    /// Returns a filter that matches every record in every namespace.
+    /// Returns a filter that matches every record in every namespace, except the
+    /// [canaries](crate::inspect::Inspector::canary) in `weft.canary`.
     #[must_use]
     pub fn all() -> Self {
         Self::default()
@@ -151,6 +155,11 @@ impl Matcher {
         (Self { namespace, keys, topic, hash, omits_unnamed, unnamed: 0 }, after)
     }
 
+    fn selects(&self, namespace: &str) -> bool {
+        let selected = self.namespace.as_deref();
+        selected.map_or_else(|| namespace != CANARY_NAMESPACE, |selected| selected == namespace)
+    }
+
     /// Returns `true` if a record may affect a key that the filter selects.
     fn may_match(&self, kind: RecordKind, hash: u64, payload: Option<&[u8]>) -> bool {
         let payload_matches = |covers: &dyn Fn(&[u8]) -> bool| payload.is_none_or(covers);
@@ -184,7 +193,7 @@ impl Matcher {
             let is_excluded = |topic: &Topic| !topic.matches(run.kind, region, &run.namespace);
             if run.is_in_transit()
                 || self.topic.as_ref().is_some_and(is_excluded)
-                || self.namespace.as_deref().is_some_and(|selected| *selected != *run.namespace)
+                || !self.selects(&run.namespace)
             {
                 continue;
             }

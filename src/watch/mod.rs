@@ -32,6 +32,7 @@ pub use self::event::{
     Applied, AppliedBatch, AppliedRun, FlushCause, Flushed, FlushedNamespace, RecordKind,
     WatchBatch, WatchEvent,
 };
+pub(crate) use self::filter::CANARY_NAMESPACE;
 pub use self::filter::WatchFilter;
 pub(crate) use self::flushes::FlushHistory;
 use self::notifier::Notifier;

@@ -12,6 +12,7 @@ mod client;
 mod config;
 mod dashboard;
 mod demo;
+mod doctor;
 mod exit;
 mod fleet;
 mod forget;
@@ -30,6 +31,7 @@ mod publish;
 mod query;
 mod regions;
 mod resolver;
+mod rtt;
 mod shutdown;
 mod siblings;
 mod sidecar;
@@ -86,6 +88,8 @@ enum Command {
     Status(status::StatusArgs),
     Top(top::TopArgs),
     Caches(caches::CachesArgs),
+    Doctor(doctor::DoctorArgs),
+    Rtt(rtt::RttArgs),
     Invalidate(Box<invalidate::InvalidateArgs>),
     Get(values::GetArgs),
     Set(values::SetArgs),
@@ -197,6 +201,8 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Status(args) => status::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Caches(args) => caches::run(&args),
+        Command::Doctor(args) => doctor::run(&args),
+        Command::Rtt(args) => rtt::run(&args),
         Command::Invalidate(args) => invalidate::run(&args),
         Command::Get(args) => values::get(&args),
         Command::Set(args) => values::set(&args),

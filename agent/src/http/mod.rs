@@ -11,6 +11,7 @@
 mod assets;
 mod body;
 mod causal;
+mod doctor;
 mod error;
 mod fleet;
 #[cfg(feature = "cli")]

@@ -89,8 +89,8 @@ impl AgentSpec {
         self
     }
 
-    /// Returns the command that runs the agent, with stderr piped.
-    pub(crate) fn command(&self) -> Command {
+    /// Returns a command that runs the binary in the agent's network namespace.
+    fn program(&self) -> Command {
         let mut command = match &self.namespace {
             Some(namespace) => {
                 let mut ip = Command::new("ip");
@@ -100,16 +100,22 @@ impl AgentSpec {
             }
             None => Command::new(&self.bin),
         };
-        if let Some((soft, hard)) = self.open_files {
-            let limit = Rlimit { current: Some(soft), maximum: Some(hard) };
-            // SAFETY: the closure makes one system call and does not allocate.
-            unsafe { command.pre_exec(move || Ok(setrlimit(Resource::Nofile, limit)?)) };
-        }
         // Isolate the agent from settings in the test runner's environment.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("WEFT_") {
                 command.env_remove(name);
             }
+        }
+        command
+    }
+
+    /// Returns the command that runs the agent, with stderr piped.
+    pub(crate) fn command(&self) -> Command {
+        let mut command = self.program();
+        if let Some((soft, hard)) = self.open_files {
+            let limit = Rlimit { current: Some(soft), maximum: Some(hard) };
+            // SAFETY: the closure makes one system call and does not allocate.
+            unsafe { command.pre_exec(move || Ok(setrlimit(Resource::Nofile, limit)?)) };
         }
         command.envs(self.env.iter().cloned());
         command.env("NO_COLOR", "1").arg("agent").args(&self.args);
@@ -175,6 +181,13 @@ impl Agent {
 
     pub(crate) fn spec(&self) -> &AgentSpec {
         &self.spec
+    }
+
+    /// Returns a command that runs the agent's binary in its network namespace, as its client.
+    pub(crate) fn client(&self) -> Command {
+        let mut command = self.spec.program();
+        command.env("WEFT_AGENT", self.http.to_string());
+        command
     }
 
     /// Returns the address for mesh traffic.

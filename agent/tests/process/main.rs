@@ -4,6 +4,7 @@
 //! them. `.config/nextest.toml` lists the tests that must run alone.
 
 mod agents;
+mod diagnosis;
 mod in_netns;
 mod loopback;
 mod netns;

@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use super::receive::MULTICAST_VALID_PERIODS;
 use super::{Node, PacketSource};
 use crate::id::PeerId;
 use crate::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, PROBE_BYTES_LEAST};
-use crate::spread::{MtuProbe, PathFault};
+use crate::spread::{MtuProbe, PathFault, PathView};
 use crate::time::Now;
 use crate::wire::section::{PROBE_BLOCKED, PROBE_NARROW, Section};
 
@@ -22,6 +23,13 @@ impl Node {
     #[must_use]
     pub fn packet_bytes(&self) -> usize {
         self.spread.packet_bytes_least()
+    }
+
+    /// Describes the path to a peer, if it is a live member.
+    #[must_use]
+    pub fn path(&self, peer: PeerId, now: Now) -> Option<PathView> {
+        let grace = self.membership.multicast_period() * MULTICAST_VALID_PERIODS;
+        self.spread.path(peer, now.at, grace)
     }
 
     /// Returns the paths to and from live members that cannot carry normal-size packets.

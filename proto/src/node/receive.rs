@@ -28,7 +28,7 @@ use crate::wire::section::{
 
 /// Number of hello periods for which a multicast confirmation is valid, so that it survives two
 /// lost ones.
-const MULTICAST_VALID_PERIODS: u32 = 3;
+pub(super) const MULTICAST_VALID_PERIODS: u32 = 3;
 
 /// Returns `true` if the section requests a small response.
 ///
@@ -122,6 +122,9 @@ impl Node {
         if verification == Standing::Proven {
             self.observe_source(now, origin.peer, addr);
             self.observe_key(origin.peer, &header);
+            if via == Via::Unicast {
+                self.spread.heard(origin.peer, now.at);
+            }
         }
         let (mut skipped_section, mut response_wanted) = (false, false);
         loop {

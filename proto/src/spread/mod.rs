@@ -16,6 +16,7 @@ mod tree;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::id::{Origin, PeerId, Seq};
 use crate::limits::{
@@ -110,9 +111,24 @@ impl Job {
     }
 }
 
+/// The state of the path to a live member, for diagnostics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PathView {
+    /// The packet size that the path carries, in bytes.
+    pub packet_bytes: usize,
+    /// When the member's latest unicast packet arrived.
+    pub heard_at: Option<Instant>,
+    /// Whether the member confirms multicast packets, or `None` if it has not had time to.
+    pub multicast: Option<bool>,
+}
+
 #[derive(Debug)]
 struct Receiver {
     addr: SocketAddr,
+    added_at: Instant,
+    /// When its latest unicast packet arrived.
+    heard_at: Option<Instant>,
     multicast_until: Instant,
     mtu: PathMtu,
     /// Whether the receiver has reported that its batches cannot reach this peer.
@@ -201,6 +217,8 @@ impl Spread {
         let multicast_until = Instant::ZERO;
         let receiver = Receiver {
             addr,
+            added_at: now,
+            heard_at: None,
             multicast_until,
             mtu,
             is_inbound_blocked: false,
@@ -253,6 +271,24 @@ impl Spread {
         if let Some(receiver) = self.receivers.get_mut(&peer) {
             receiver.multicast_until = until;
         }
+    }
+
+    /// Records that a unicast packet from `peer` arrived.
+    pub(crate) fn heard(&mut self, peer: PeerId, now: Instant) {
+        if let Some(receiver) = self.receivers.get_mut(&peer) {
+            receiver.heard_at = Some(now);
+        }
+    }
+
+    /// Describes the path to a receiver. A new one has `grace` to confirm multicast packets.
+    pub(crate) fn path(&self, peer: PeerId, now: Instant, grace: Duration) -> Option<PathView> {
+        let receiver = self.receivers.get(&peer)?;
+        let confirms = receiver.multicast_until > now;
+        Some(PathView {
+            packet_bytes: receiver.mtu.bytes(),
+            heard_at: receiver.heard_at,
+            multicast: (confirms || now >= receiver.added_at + grace).then_some(confirms),
+        })
     }
 
     /// Returns the number of receivers that are reachable by multicast at `now`.

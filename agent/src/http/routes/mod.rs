@@ -1,5 +1,6 @@
 //! The route table: the path, access rule and handlers of every route.
 
+mod doctor;
 mod fleet;
 mod forget;
 mod invalidate;
@@ -38,6 +39,9 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/status", PeerState, get(status::status)),
         ("/v1/members", PeerState, get(status::members)),
         ("/v1/fleet", PeerState, get(fleet::fleet)),
+        ("/v1/fleet/links", PeerState, get(doctor::links)),
+        ("/v1/fleet/canary", Access::Viewer, post(doctor::canary)),
+        ("/v1/doctor", Access::Viewer, post(doctor::doctor)),
         ("/v1/invalidate", Authenticated, post(invalidate::invalidate)),
         ("/v1/acks", Authenticated, get(invalidate::acks)),
         ("/v1/keys", PeerState, get(keys::list)),

@@ -12,6 +12,7 @@ use weft::inspect::{Annotation, RoleSummary};
 use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
 pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
+use super::doctor::Doctor;
 use super::fleet::Fleet;
 use super::guard::Guard;
 use super::limits::{FLEET_STREAMS_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
@@ -26,6 +27,7 @@ pub(crate) struct Admin {
     pub(super) mesh: Mesh,
     pub(super) watches: Arc<Semaphore>,
     pub(super) waits: Arc<Semaphore>,
+    pub(super) doctor: Arc<Doctor>,
     pub(super) fleet: Fleet,
     pub(super) fleet_streams: Arc<Semaphore>,
     /// Admits one backup at a time, because each holds the group's whole state in memory.
@@ -55,6 +57,7 @@ impl Admin {
             mesh.inspector().annotate(move |summary| summary.findings.extend(files.findings()));
         Self {
             mesh,
+            doctor: Arc::default(),
             fleet: Fleet::default(),
             fleet_streams: Arc::new(Semaphore::new(FLEET_STREAMS_MAX)),
             annotations: vec![Arc::new(annotation)],

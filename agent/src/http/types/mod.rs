@@ -4,6 +4,7 @@
 //! `schema` number and a new path. 64-bit hashes are hexadecimal strings, because many JSON parsers
 //! round large numbers.
 
+mod doctor;
 mod fleet;
 mod forget;
 mod health;
@@ -20,6 +21,9 @@ pub(crate) mod strong;
 mod values;
 mod watch;
 
+pub(crate) use self::doctor::{
+    CanaryDocument, CanaryRow, Check, CheckStatus, DoctorDocument, LinksDocument, RunRequest,
+};
 pub(crate) use self::fleet::{
     CacheRow, EventRow, FleetDocument, FleetFinding, LinkRow, PeerFigures, PeerRow, Report, Totals,
 };

@@ -4,6 +4,7 @@ mod acks;
 mod addresses;
 mod bulk_invalidation;
 mod cache_consistency;
+mod doctor;
 mod encryption;
 mod flood;
 mod freshness;

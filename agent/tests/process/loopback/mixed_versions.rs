@@ -11,6 +11,7 @@ use weft_test_support::{ports, wait_until};
 
 use super::causal::{get, succeed};
 use crate::agents::{Agent, AgentSpec};
+use crate::diagnosis::Diagnosis;
 use crate::support::{NAMESPACE, TIMEOUT, WEFT, flushes, publish, wait_for_agreement};
 
 /// Invalidations that each agent publishes.
@@ -88,6 +89,26 @@ fn mixed_versions_share_a_mesh() {
     wait_for_values(&new, values);
     agents.clear();
     wait_for_values(&Agent::start(spec(&old, "old-3", &[]).with("--seed", new.mesh())), values);
+}
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn mixed_versions_are_named_by_doctor_and_acknowledge_canaries() {
+    let new = Agent::start(spec(WEFT, "new", &[]));
+    let old = Agent::start(spec(&released(), "old", &[]).with("--seed", new.mesh()));
+    let agents = [new, old];
+    wait_for_agreement(&agents);
+    let before = flushes(&agents);
+    let diagnosis = Diagnosis::of(&agents[0]);
+    diagnosis.assert_finds("version_skew", "warning", &["old runs another release"]);
+    assert_eq!(diagnosis.faults(), ["version_skew"]);
+    assert_eq!(diagnosis.check("clock_skew")["status"], "unknown");
+
+    let canary = agents[0].request("POST", "/v1/fleet/canary", "{}").unwrap();
+    let canary: Value = serde_json::from_str(&canary).unwrap();
+    assert!(canary["rows"][0]["round_trip_us"]["old"].is_u64(), "{canary}");
+    assert_eq!(canary["rows"][1]["report"], "unsupported");
+    assert_eq!(flushes(&agents), before, "no agent flushed");
 }
 
 #[test]

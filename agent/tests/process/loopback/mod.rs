@@ -9,6 +9,7 @@ mod client_errors;
 mod codecs;
 mod commands;
 mod dashboard_access;
+mod doctor;
 mod encryption;
 mod fleet;
 mod freshness;

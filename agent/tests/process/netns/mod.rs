@@ -258,6 +258,11 @@ impl Host {
         self.iptables(&[&matcher[..], &rule].concat());
     }
 
+    /// Drops inbound multicast packets.
+    pub(crate) fn drop_multicast(&self) {
+        self.iptables(&["-A", "INPUT", "-d", "224.0.0.0/4", "-j", "DROP"]);
+    }
+
     /// Undoes [`Host::drop_longer_than`].
     pub(crate) fn clear_length_limit(&self) {
         self.remove_rules(OVERSIZED);

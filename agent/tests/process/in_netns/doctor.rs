@@ -1,0 +1,86 @@
+//! `weft doctor` with faults in the network.
+
+use super::{GROUP, PORT, agent_on, seeded_mesh, seeded_mesh_with};
+use crate::agents::Agent;
+use crate::diagnosis::Diagnosis;
+use crate::netns::{Direction, Host, Net};
+
+const FIRST_TO_SECOND: &str = "packets from host-10.77.0.1 do not reach host-10.77.0.2,";
+
+#[test]
+fn doctor_names_the_direction_of_a_block_from_either_end_and_from_a_third_peer() {
+    let net = Net::new(3);
+    let agents = seeded_mesh(&net);
+    net.partition(&[0], &[1], Direction::FirstToSecond);
+    let diagnoses = std::thread::scope(|scope| {
+        let runs = Vec::from_iter(agents.iter().map(|agent| scope.spawn(|| Diagnosis::of(agent))));
+        Vec::from_iter(runs.into_iter().map(|run| run.join().unwrap()))
+    });
+    for diagnosis in &diagnoses {
+        diagnosis.assert_finds("blocked_link", "failed", &[FIRST_TO_SECOND, "10.77.0.2:7946"]);
+        assert_eq!(diagnosis.check("blocked_link")["detail"], "1 finding", "{}", diagnosis.0);
+        assert_eq!(diagnosis.check("stopped_peer")["status"], "ok", "{}", diagnosis.0);
+    }
+    let words = ["no acknowledgement from host-10.77.0.1 reached host-10.77.0.2"];
+    diagnoses[2].assert_finds("canary", "failed", &words);
+
+    net.partition(&[1], &[0], Direction::FirstToSecond);
+    let words = ["no packets pass between host-10.77.0.2 and host-10.77.0.1"];
+    Diagnosis::of(&agents[0]).assert_finds("blocked_link", "failed", &words);
+}
+
+#[test]
+fn doctor_names_a_block_that_splits_two_peers() {
+    let net = Net::new(2);
+    let agents = seeded_mesh(&net);
+    net.partition(&[0], &[1], Direction::FirstToSecond);
+    let is_split = || agents[0].status().unwrap().to_string().contains("advertised_unreachable");
+    weft_test_support::wait_until("join requests go unanswered", super::TIMEOUT, is_split);
+    let diagnosis = Diagnosis::of(&agents[0]);
+    diagnosis.assert_finds("blocked_link", "failed", &[FIRST_TO_SECOND]);
+    assert_eq!(diagnosis.faults(), ["blocked_link"], "{}", diagnosis.0);
+    Diagnosis::of(&agents[1]).assert_finds("stopped_peer", "failed", &["cut off"]);
+}
+
+#[test]
+fn doctor_names_an_unreachable_advertised_address() {
+    let net = Net::new(2);
+    let seed = Agent::start(agent_on(&net, 0));
+    let spec = agent_on(&net, 1).with("--seed", net.hosts()[0].addr(PORT));
+    let _wrong = Agent::start(spec.with("--advertise", "10.77.0.99:7946"));
+    let diagnosis = Diagnosis::wait_for(&seed, "advertised_address");
+    let words = ["host-10.77.0.2", "10.77.0.99:7946", "`advertise`"];
+    diagnosis.assert_finds("advertised_address", "failed", &words);
+    assert_eq!(diagnosis.faults(), ["advertised_address"], "{}", diagnosis.0);
+}
+
+#[test]
+fn doctor_finds_a_silent_mtu_reduction_in_an_idle_mesh() {
+    let net = Net::new(3);
+    net.hosts().iter().for_each(Host::disable_gso);
+    let agents = seeded_mesh(&net);
+    net.set_port_mtu(1, 1_000);
+    let words = ["1200 bytes do not reach host-10.77.0.2", "path MTU"];
+    Diagnosis::wait_for(&agents[0], "path_mtu").assert_finds("path_mtu", "warning", &words);
+}
+
+#[test]
+fn doctor_fails_a_path_too_narrow_for_records() {
+    let net = Net::new(2);
+    net.hosts().iter().for_each(Host::disable_gso);
+    let agents = seeded_mesh(&net);
+    net.hosts().iter().for_each(|host| host.drop_longer_than(400));
+    let diagnosis = Diagnosis::wait_for(&agents[0], "path_mtu");
+    diagnosis.assert_finds("path_mtu", "failed", &["do not reach host-10.77.0.2"]);
+    assert_eq!(diagnosis.faults(), ["path_mtu", "canary"], "{}", diagnosis.0);
+}
+
+#[test]
+fn doctor_names_the_peer_that_multicast_does_not_reach() {
+    let net = Net::new(3);
+    net.hosts()[2].drop_multicast();
+    let agents = seeded_mesh_with(&net, |host| agent_on(&net, host).with("--multicast", GROUP));
+    let diagnosis = Diagnosis::wait_for(&agents[0], "multicast");
+    diagnosis.assert_finds("multicast", "warning", &["host-10.77.0.3 does not confirm"]);
+    assert_eq!(diagnosis.check("multicast")["detail"], "1 finding", "{}", diagnosis.0);
+}
