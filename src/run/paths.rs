@@ -20,12 +20,11 @@ impl EventLoop {
                 is_forgotten: state == MemberState::Down && !node.may_publish(identity.origin()),
             }
         };
-        let not_receiving = node.unreached(now).filter(|entry| entry.from == entry.who.addr);
         let previous = self.shared().view.load_full();
         let has_new_drops = kernel_drops > previous.metrics.kernel_drops;
         Paths {
             members: node.members().map(member).collect(),
-            not_receiving: not_receiving.map(|entry| entry.who.name.to_string()).collect(),
+            not_receiving: node.not_receiving(now).map(|peer| self.name_of(peer)).collect(),
             dropped_at: has_new_drops.then_some(built_at).or(previous.paths.dropped_at),
         }
     }

@@ -64,6 +64,7 @@ impl Node {
     /// A large mesh relies on periodic anti-entropy instead, which is fast enough there and avoids
     /// querying every member at once.
     fn on_member_up(&mut self, identity: &Identity, now: Now) {
+        self.futile_hellos.forget(identity.peer());
         self.streams.reopen(identity.origin(), now.at);
         self.track_member(identity.origin(), now);
         let addr = self.route_to(identity);

@@ -34,6 +34,7 @@ mod lifecycle;
 mod members;
 mod misbehaviour;
 mod mtu;
+mod one_way;
 mod outputs;
 mod pull_server;
 mod reassembly;
@@ -71,6 +72,7 @@ use self::generations::PreviousStreams;
 use self::keys::PeerKeys;
 use self::lifecycle::Lifecycle;
 use self::misbehaviour::Trust;
+use self::one_way::FutileHellos;
 use self::outputs::Outputs;
 use self::pull_server::PullServer;
 use self::reassembly::Reassembly;
@@ -100,6 +102,7 @@ pub struct Node {
     trust: Trust,
     peer_keys: PeerKeys,
     routes: Routes,
+    futile_hellos: FutileHellos,
     previous_streams: PreviousStreams,
     resume: Option<Resume>,
     control: ControlQueue,
@@ -175,6 +178,7 @@ impl Node {
             trust: Trust::new(&mut rng),
             peer_keys: PeerKeys::default(),
             routes: Routes::new(config.reach),
+            futile_hellos: FutileHellos::default(),
             previous_streams: PreviousStreams::default(),
             resume: None,
             control: ControlQueue::default(),

@@ -445,8 +445,15 @@ impl Node {
                 self.observe_source(now, hello.from.peer(), from.addr);
             }
         }
+        let is_request = hello.kind == HelloKind::Request && !multicast;
         self.membership.handle_hello(now.at, hello, from.addr, multicast);
         let is_member = self.spread.addr_of(from.origin.peer).is_some();
+        if is_request
+            && !is_member
+            && self.member(from.origin.peer).is_some_and(|member| member.addr == from.addr)
+        {
+            self.futile_hellos.record(from.origin.peer, now.at);
+        }
         if multicast && is_member && from.verification == Standing::Proven {
             self.control.multicast_ack(from.addr);
         }

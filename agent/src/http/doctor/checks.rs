@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use weft::Finding;
 use weft::Severity::{self, Critical, Info, Warning};
-use weft::inspect::{InspectError, Links};
+use weft::inspect::InspectError;
 
 use super::evidence::{Evidence, Groups, Peer, duration, list};
 use super::{clocks, network};
@@ -67,17 +67,11 @@ pub(super) fn judge(evidence: &Evidence) -> Vec<Check> {
 ///
 /// A peer rates a finding by its own health, which a misconfigured neighbour does not affect.
 /// Returns `None` if the run has better evidence of the same condition.
-fn classify(
-    evidence: &Evidence,
-    report: &Links,
-    finding: &Finding,
-) -> Option<(&'static str, Severity)> {
+fn classify(evidence: &Evidence, finding: &Finding) -> Option<(&'static str, Severity)> {
     let subject = finding.peer.as_ref().and_then(|name| evidence.peers.get(name));
-    let is_blocked = finding.peer.as_ref().is_some_and(|name| report.not_receiving.contains(name));
     Some(match finding.code.as_str() {
         "member_suspect" | "socket_buffer" => return None,
         "member_down" if subject.is_some() => return None,
-        "advertised_unreachable" if is_blocked => return None,
         "clock_skew" if subject.is_some_and(|peer| peer.clock.is_some()) => return None,
         "member_down" => ("stopped_peer", Critical),
         "isolated" => ("joined", Critical),
@@ -100,7 +94,7 @@ fn reported(evidence: &Evidence) -> Vec<(&'static str, Finding)> {
     let mut reporters = Groups::new();
     for (reporter, report) in evidence.reports() {
         for finding in &report.findings {
-            if let Some((check, severity)) = classify(evidence, report, finding) {
+            if let Some((check, severity)) = classify(evidence, finding) {
                 reporters.entry((check, severity, finding)).or_default().insert(reporter);
             }
         }

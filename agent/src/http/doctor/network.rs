@@ -50,7 +50,9 @@ pub(super) fn stopped(evidence: &Evidence) -> Vec<Finding> {
             let is_joining = |finding: &Finding| {
                 finding.code == "advertised_unreachable" && finding.peer.as_deref() == Some(name)
             };
-            evidence.hears(reporter, name) == Some(true) || report.findings.iter().any(is_joining)
+            evidence.hears(reporter, name) == Some(true)
+                || report.findings.iter().any(is_joining)
+                || report.not_receiving.iter().any(|member| member == name)
         })
     };
     let stopped =

@@ -1,9 +1,12 @@
 //! `weft doctor` with faults in the network.
 
+use weft_test_support::wait_until;
+
 use super::{GROUP, PORT, agent_on, seeded_mesh, seeded_mesh_with};
 use crate::agents::Agent;
 use crate::diagnosis::Diagnosis;
 use crate::netns::{Direction, Host, Net};
+use crate::support::{TIMEOUT, names_in_state, wait_for_agreement};
 
 const FIRST_TO_SECOND: &str = "packets from host-10.77.0.1 do not reach host-10.77.0.2,";
 
@@ -34,12 +37,18 @@ fn doctor_names_a_block_that_splits_two_peers() {
     let net = Net::new(2);
     let agents = seeded_mesh(&net);
     net.partition(&[0], &[1], Direction::FirstToSecond);
-    let is_split = || agents[0].status().unwrap().to_string().contains("advertised_unreachable");
-    weft_test_support::wait_until("join requests go unanswered", super::TIMEOUT, is_split);
-    let diagnosis = Diagnosis::of(&agents[0]);
+    wait_until("both peers are declared down", TIMEOUT, || {
+        let is_down = |agent: &Agent| names_in_state(agent, "down").is_some_and(|n| n.len() == 1);
+        agents.iter().all(is_down)
+    });
+    let diagnosis = Diagnosis::wait_for(&agents[0], "blocked_link");
     diagnosis.assert_finds("blocked_link", "failed", &[FIRST_TO_SECOND]);
-    assert_eq!(diagnosis.faults(), ["blocked_link"], "{}", diagnosis.0);
+    assert_eq!(diagnosis.check("stopped_peer")["status"], "ok", "{}", diagnosis.0);
     Diagnosis::of(&agents[1]).assert_finds("stopped_peer", "failed", &["cut off"]);
+
+    net.heal();
+    wait_for_agreement(&agents);
+    wait_until("the fault clears", TIMEOUT, || Diagnosis::of(&agents[0]).faults().is_empty());
 }
 
 #[test]

@@ -12,7 +12,7 @@ use super::{peer, start};
 use crate::agents::{Agent, AgentSpec};
 use crate::diagnosis::Diagnosis;
 use crate::support::{
-    NAMESPACE, TIMEOUT, flushes, loopback_agent, loopback_mesh, publish, wait_for_agreement,
+    NAMESPACE, TIMEOUT, WEFT, flushes, loopback_agent, loopback_mesh, publish, wait_for_agreement,
 };
 
 fn joining(name: &str, seed: &Agent) -> AgentSpec {
@@ -171,14 +171,18 @@ fn doctor_names_a_failing_snapshot() {
     // Skip the minute until the next save.
     std::fs::write(dir.path().join("next"), "+70").unwrap();
     std::fs::rename(dir.path().join("next"), &clock).unwrap();
+    wait_until("the save fails", TIMEOUT, || {
+        agent.status().is_ok_and(|status| status["snapshots"][0]["error"].is_string())
+    });
     let words = ["on a", "carts", "No such file or directory"];
-    Diagnosis::wait_for(&agent, "snapshots").assert_finds("snapshots", "failed", &words);
+    Diagnosis::of(&agent).assert_finds("snapshots", "failed", &words);
 }
 
 #[test]
 fn doctor_lists_the_other_findings_of_a_peer() {
     let unreachable = weft_test_support::ports::reserve();
-    let spec = loopback_agent("gateway").with("--region", "eu").with("--carry", NAMESPACE);
+    let args = ["--name", "gateway", "--bind", "127.0.0.1:0", "--separate-regions"];
+    let spec = AgentSpec::new(WEFT, args).with("--region", "eu").with("--carry", NAMESPACE);
     let spec = spec.with("--link", format!("us={unreachable}"));
     let agent = Agent::start(with_env(spec, &[("WEFT_LINK_KEY", &"02".repeat(32))]));
     Diagnosis::wait_for(&agent, "other").assert_finds("other", "warning", &["on gateway", "us"]);
