@@ -161,21 +161,22 @@ fn doctor_names_a_failing_snapshot() {
         ("FAKETIME_TIMESTAMP_FILE", clock.to_str().unwrap()),
         ("FAKETIME_NO_CACHE", "1"),
     ];
-    let spec = loopback_agent("a").with("--replicated", "carts");
+    let seed = Agent::start(loopback_agent("seed"));
+    let spec = joining("a", &seed).with("--replicated", "carts");
     let spec = spec.with("--replicated-dir", snapshots.path().display());
-    let agent = Agent::start(with_env(spec, &variables));
-    wait_for_agreement(std::slice::from_ref(&agent));
-    assert_eq!(Diagnosis::of(&agent).check("snapshots")["status"], "ok");
+    let agents = [seed, Agent::start(with_env(spec, &variables))];
+    wait_for_agreement(&agents);
+    assert_eq!(Diagnosis::of(&agents[0]).check("snapshots")["status"], "ok");
 
     snapshots.close().unwrap();
     // Skip the minute until the next save.
     std::fs::write(dir.path().join("next"), "+70").unwrap();
     std::fs::rename(dir.path().join("next"), &clock).unwrap();
     wait_until("the save fails", TIMEOUT, || {
-        agent.status().is_ok_and(|status| status["snapshots"][0]["error"].is_string())
+        agents[1].status().is_ok_and(|status| status["snapshots"][0]["error"].is_string())
     });
     let words = ["on a", "carts", "No such file or directory"];
-    Diagnosis::of(&agent).assert_finds("snapshots", "failed", &words);
+    Diagnosis::wait_for(&agents[0], "snapshots").assert_finds("snapshots", "failed", &words);
 }
 
 #[test]
