@@ -2,6 +2,7 @@
 
 use std::any::Any;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering;
 
 use super::*;
 use crate::{CodecError, Load, Policy, Raw, ReplicatedError, Written};
