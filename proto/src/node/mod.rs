@@ -40,6 +40,7 @@ mod pull_server;
 mod reassembly;
 mod receive;
 mod resume;
+mod transfers;
 mod transmit;
 
 use std::net::SocketAddr;
@@ -80,6 +81,7 @@ use self::resume::Resume;
 use self::transmit::SendState;
 
 pub use self::keys::KeyRefusal;
+pub use self::transfers::{Hop, Route, Transfer};
 pub use crate::spread::Destination;
 
 /// Maximum mesh size at which the cheap checks include per-member state.
@@ -112,6 +114,8 @@ pub struct Node {
     /// A reusable buffer for decrypted packets.
     scratch: BodyBuffer,
     outputs: Outputs,
+    /// The journal of batches, while it is enabled.
+    transfers: Option<Vec<Transfer>>,
     stats: NodeStats,
     rng: Rng,
     /// When [`Node::drive`] last ran.
@@ -187,6 +191,7 @@ impl Node {
             reassembly: Reassembly::default(),
             scratch: BodyBuffer::new(),
             outputs: Outputs::default(),
+            transfers: None,
             stats: NodeStats::default(),
             rng,
             driven_at: now.at,
@@ -297,6 +302,7 @@ impl Node {
             let Batch { first, count, base, .. } = batch;
             self.outputs.push(Output::Issued(Arrival { origin, first, count, base, body }));
         }
+        self.journal(origin, &batch, || Hop::Issued);
         self.streams.issue(batch.clone(), now.at);
         self.spread.carry(origin, &batch, now.at, &mut self.rng);
         self.repair.digests.ask_soon(now.at);

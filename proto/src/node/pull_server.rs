@@ -18,7 +18,7 @@ use crate::repair::{Serve, Suppression};
 use crate::spread::{Destination, Job, PACKET_OVERHEAD_MAX, Spread};
 use crate::stream::Streams;
 use crate::time::{Instant, Now};
-use crate::wire::section::{Pull, Pulled, SECTION_HEADER_BYTES, StreamRange, Summary};
+use crate::wire::section::{Pull, Pulled, SECTION_HEADER_BYTES, StreamRange, Summary, mark_repair};
 
 /// Maximum size of the end of a response: two full range lists, and the fixed part of the summary
 /// before them.
@@ -51,14 +51,14 @@ impl PullReply {
         }
     }
 
-    pub(super) const fn batches(&self) -> u64 {
-        matches!(self, Self::Batch(_)) as u64
-    }
-
     /// Appends this element to a packet sent by `own`.
     pub(super) fn put(&self, own: Origin, buf: &mut Vec<u8>) {
         match self {
-            Self::Batch(job) => job.put(own, buf),
+            Self::Batch(job) => {
+                let start = buf.len();
+                job.put(own, buf);
+                mark_repair(&mut buf[start..]);
+            }
             Self::End(_, end, summary, _) => {
                 if let Some(summary) = summary {
                     summary.put(buf);

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::keys::RejectedPacket;
-use super::{Node, PacketSource};
+use super::{Hop, Node, PacketSource, Route};
 use crate::admit::Standing;
 use crate::error::DropReason;
 use crate::event::{Arrival, Output, Via};
@@ -165,7 +165,7 @@ impl Node {
         match section.kind {
             Kind::Batch => {
                 let WholeBatch { head, archive } = WholeBatch::take(section, from.origin)?;
-                self.on_batch(now, from, head, archive)
+                self.on_batch(now, from, section.flags, head, archive)
             }
             Kind::Fragment => {
                 let Fragment { head, part, bytes } = Fragment::take(section, from.origin)?;
@@ -178,7 +178,7 @@ impl Node {
                     self.count_drop(DropReason::FragmentLimit);
                 }
                 match result? {
-                    Some(wire) => self.on_batch(now, from, head, &wire),
+                    Some(wire) => self.on_batch(now, from, section.flags, head, &wire),
                     None => Ok(()),
                 }
             }
@@ -269,6 +269,7 @@ impl Node {
         &mut self,
         now: Now,
         from: PacketSource,
+        flags: u8,
         head: BatchHead,
         wire: &[u8],
     ) -> Result<(), DropReason> {
@@ -319,6 +320,11 @@ impl Node {
         if let Some(interval) = interval {
             self.spread.relay(origin, &batch, interval, from.origin.peer, &mut self.rng);
         }
+        self.journal(origin, &batch, || {
+            let unmarked = if from.origin == origin { Route::Direct } else { Route::Relayed };
+            let route = if flags & section::FLAG_REPAIR == 0 { unmarked } else { Route::Repaired };
+            Hop::Received(route, from.origin.peer)
+        });
         self.outputs.push(Output::Apply(Arrival { origin, first, count, base, body }));
         Ok(())
     }

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use super::Node;
 use super::pull_server::{PULLED_BYTES_MAX, PullReply};
+use super::{Node, Route};
 use crate::event::Purpose;
 use crate::key::KeyId;
 use crate::limits::{
@@ -19,7 +19,7 @@ use crate::spread::{Destination, Job};
 use crate::time::{Instant, Now};
 use crate::wire::packet::{self, HEADER_BYTES, Header, PRELUDE_BYTES};
 use crate::wire::seal::TAG_BYTES;
-use crate::wire::section::{Fragment, Heads, Kind, Part, SECTION_HEADER_BYTES};
+use crate::wire::section::{Fragment, Heads, Kind, Part, SECTION_HEADER_BYTES, mark_repair};
 
 /// Minimum interval between piggybacked heads. Repair needs them within milliseconds, but not in
 /// every packet.
@@ -68,6 +68,8 @@ struct Fragmenting {
     job: Job,
     /// The number of bytes sent so far.
     sent: usize,
+    /// Whether the batch is part of a pull response.
+    is_repair: bool,
 }
 
 impl Node {
@@ -87,7 +89,9 @@ impl Node {
                 return Some(to);
             }
             if let Some(job) = self.spread.next_job() {
-                self.stats.batches_relayed += u64::from(job.origin != self.streams.own());
+                let is_relayed = job.origin != self.streams.own();
+                self.stats.batches_relayed += u64::from(is_relayed);
+                self.journal_send(&job, if is_relayed { Route::Relayed } else { Route::Direct });
                 if let Some(to) = self.job_packet(now, job, buf) {
                     return Some(to);
                 }
@@ -172,7 +176,7 @@ impl Node {
     /// Builds the packet for a batch, or the first fragment of a large one.
     fn job_packet(&mut self, now: Now, job: Job, buf: &mut Vec<u8>) -> Option<Destination> {
         if job.is_large() {
-            self.sending.fragmenting = Some(Fragmenting { job, sent: 0 });
+            self.sending.fragmenting = Some(Fragmenting { job, sent: 0, is_repair: false });
             return self.fragment_packet(buf);
         }
         let header = self.start_packet(None, buf);
@@ -186,11 +190,10 @@ impl Node {
     /// Builds a packet from as much of a pull response as fits, so that repairing many small
     /// batches takes one or two packets instead of one each.
     fn pull_response_packet(&mut self, now: Now, buf: &mut Vec<u8>) -> Option<Destination> {
-        let first = self.pulls.pop()?;
-        self.stats.batches_repaired += first.batches();
+        let first = self.pop_pull_reply()?;
         let first = match first {
             PullReply::Batch(job) if job.is_large() => {
-                self.sending.fragmenting = Some(Fragmenting { job, sent: 0 });
+                self.sending.fragmenting = Some(Fragmenting { job, sent: 0, is_repair: true });
                 return self.fragment_packet(buf);
             }
             other => other,
@@ -215,17 +218,26 @@ impl Node {
                 buf.truncate(before);
                 break;
             }
-            self.stats.batches_repaired += next.batches();
-            self.pulls.pop();
+            self.pop_pull_reply();
         }
         self.add_trailer(now, buf);
         self.finish_packet(&header, buf);
         Some(to)
     }
 
+    /// Dequeues an element of a pull response, and counts it as sent.
+    fn pop_pull_reply(&mut self) -> Option<PullReply> {
+        let reply = self.pulls.pop()?;
+        if let PullReply::Batch(job) = &reply {
+            self.stats.batches_repaired += 1;
+            self.journal_send(job, Route::Repaired);
+        }
+        Some(reply)
+    }
+
     /// Builds the next fragment of the batch that is being fragmented.
     fn fragment_packet(&mut self, buf: &mut Vec<u8>) -> Option<Destination> {
-        let Fragmenting { job, sent } = self.sending.fragmenting.take()?;
+        let Fragmenting { job, sent, is_repair } = self.sending.fragmenting.take()?;
         let wire = &job.batch.wire;
         // Fragments of any size can be combined, so an MTU change does not waste those already
         // received.
@@ -235,11 +247,15 @@ impl Node {
         let header = self.start_packet(None, buf);
         self.stats.batch_packets += job.to.receivers();
         let fragment = Fragment { head: job.head(), part, bytes: &wire[sent..end] };
+        let start = buf.len();
         fragment.put(self.streams.own(), buf);
+        if is_repair {
+            mark_repair(&mut buf[start..]);
+        }
         self.finish_packet(&header, buf);
         let to = job.to.clone();
         if end < wire.len() {
-            self.sending.fragmenting = Some(Fragmenting { job, sent: end });
+            self.sending.fragmenting = Some(Fragmenting { job, sent: end, is_repair });
         }
         Some(to)
     }

@@ -45,6 +45,13 @@ const FLAG_OWN: u8 = 1;
 const FLAG_LZ4: u8 = 2;
 const FLAG_INTERVAL: u8 = 4;
 const FLAG_NOTED: u8 = 8;
+/// The section is part of a pull response. Only diagnostics depend on this.
+pub(crate) const FLAG_REPAIR: u8 = 16;
+
+/// Sets [`FLAG_REPAIR`] in the encoded batch or fragment at the start of `section`.
+pub(crate) fn mark_repair(section: &mut [u8]) {
+    section[1] |= FLAG_REPAIR;
+}
 
 impl BatchHead {
     /// Returns the sequence number of the last record.

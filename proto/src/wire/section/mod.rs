@@ -21,6 +21,7 @@ use crate::id::{Boot, Origin, PeerId};
 use crate::wire::bytes::{Reader, Write};
 
 pub use self::batch::{BATCH_HEADER_BYTES_MAX, BatchHead, Fragment, Interval, Part, WholeBatch};
+pub(crate) use self::batch::{FLAG_REPAIR, mark_repair};
 pub use self::challenge::{Challenge, Cookie, Keys, Response};
 pub use self::endings::Endings;
 pub use self::freshness::{
