@@ -91,6 +91,7 @@ pub mod file;
 #[doc(hidden)]
 pub mod hostile;
 pub mod inspect;
+mod key_trace;
 mod loading;
 mod log;
 mod mailbox;

@@ -194,7 +194,10 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
         });
         let store_all = |meta: EntryMeta<'_>| store.write_all(*ticket, changes.collect(), meta);
         let lease = |name: &[u8]| store.lease_tag(name, *ticket);
-        let written = Written::from(options.with_meta(&cache.shared.publisher, lease, store_all));
+        let stored = options.with_meta(&cache.shared.publisher, lease, store_all);
+        let hashes = keys.iter().map(|(hash, _)| *hash);
+        let written =
+            Written::from(stored.inspect_err(|&error| cache.shared.trace_write(hashes, error)));
         if self.publish() { written } else { Written::Unpublished }
     }
 

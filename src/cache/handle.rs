@@ -507,6 +507,10 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
         self.store.end_leases();
     }
 
+    fn tags_of(&self, hash: KeyHash, key: &[u8]) -> Option<Vec<u32>> {
+        self.store.inspect_stale(hash, key, |entry, _| entry.tags().to_vec())
+    }
+
     fn publishes(&self, key: &[u8]) -> bool {
         !self.is_local_key(key)
     }

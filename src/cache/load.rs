@@ -252,7 +252,7 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
         let store = |meta: EntryMeta<'_>| self.store.fill(ticket, hash, key, value, meta);
         let lease = |name: &[u8]| self.store.lease_tag(name, ticket);
         // A rejected fill is not an error: the waiting callers still receive the value.
-        let _ = match mode {
+        let stored = match mode {
             FillMode::Uncached => return false,
             FillMode::RemoteUncached => return true,
             FillMode::Options(options) => options.with_meta(&self.publisher, lease, store),
@@ -260,6 +260,7 @@ impl<V: Clone + Send + Sync + 'static> Loads for Shared<V> {
                 store(EntryMeta { tags: &tags, ttl, refused: None })
             }
         };
+        stored.unwrap_or_else(|error| self.trace_fill(hash, error));
         needs_validation
     }
 }

@@ -16,6 +16,7 @@ mod policies;
 mod push;
 mod read_your_writes;
 mod reads;
+mod refusals;
 mod reservation;
 mod scan;
 mod state;

@@ -109,7 +109,8 @@ impl<V: Clone + Send + Sync + 'static> Reservation<V> {
         let store =
             |meta: weft_cache::EntryMeta<'_>| shared.store.fill(*ticket, *hash, key, value, meta);
         let lease = |name: &[u8]| shared.store.lease_tag(name, *ticket);
-        options.with_meta(&shared.publisher, lease, store).is_ok()
+        let stored = options.with_meta(&shared.publisher, lease, store);
+        stored.inspect_err(|&error| shared.trace_fill(*hash, error)).is_ok()
     }
 
     /// Returns `true` if [`fill`](Self::fill) would be rejected because the key was invalidated or

@@ -322,7 +322,9 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         };
         let store = |meta: EntryMeta<'_>| shared.store.write(*ticket, *hash, key, value, meta);
         let lease = |name: &[u8]| shared.store.lease_tag(name, *ticket);
-        let written = Written::from(options.with_meta(&shared.publisher, lease, store));
+        let stored = options.with_meta(&shared.publisher, lease, store);
+        let written =
+            Written::from(stored.inspect_err(|&error| shared.trace_write([*hash], error)));
         let push = push.filter(|_| written == Written::Stored);
         if self.publish(push, value_bytes) { written } else { Written::Unpublished }
     }

@@ -18,10 +18,11 @@ pub(super) enum Method {
     Summary,
     Links,
     Canary,
+    Trace,
 }
 
 impl Method {
-    pub(super) const ALL: &[Self] = &[Self::Summary, Self::Links, Self::Canary];
+    pub(super) const ALL: &[Self] = &[Self::Summary, Self::Links, Self::Canary, Self::Trace];
 
     /// Returns the name of the RPC handler.
     pub(super) const fn name(self) -> &'static str {
@@ -29,6 +30,7 @@ impl Method {
             Self::Summary => "weft.summary",
             Self::Links => "weft.links",
             Self::Canary => "weft.canary",
+            Self::Trace => "weft.trace",
         }
     }
 
@@ -39,6 +41,8 @@ impl Method {
             Self::Summary | Self::Links => 64,
             // Each is sent to every member. One agent asks for at most eight a second.
             Self::Canary => 16,
+            // `weft trace` asks four times a second, and a peer has 16 filters.
+            Self::Trace => 64,
         }
     }
 }

@@ -30,6 +30,7 @@ mod source;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 pub use self::canary::{CANARY_TIMEOUT, Canary};
 pub use self::inspector::{Annotation, Inspector};
@@ -40,3 +41,4 @@ pub use self::report::{
 };
 pub(crate) use self::service::Service;
 pub(crate) use self::source::Source;
+pub use crate::key_trace::{TraceEvent, TraceLane, TracePosition, TraceRequest, TracedRecord};

@@ -31,6 +31,7 @@ impl Peer {
         if self.arrivals.is_empty() {
             return;
         }
+        self.traced_keys.record_transfers(&mut self.node, &self.registry);
         // Update replicas first, so that a cache miss cannot reload the old value from them.
         let mut is_done = Vec::new();
         if !self.replicas.is_idle() {

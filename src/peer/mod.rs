@@ -9,6 +9,7 @@ mod apply;
 mod extensions;
 mod requests;
 mod token_waits;
+mod traced_keys;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::RecordKind;
 
 use self::requests::Requests;
+use self::traced_keys::TracedKeys;
 use crate::extension::{ExtensionService, ExtensionTable};
 use crate::mailbox::KnownMember;
 use crate::publish::{PublishQueue, WRITE_DRAIN_TIMEOUT};
@@ -88,6 +90,7 @@ pub(crate) struct Peer {
     /// Whether extensions may use the send window before the publish queue does.
     extensions_go_first: bool,
     pub(crate) discovery: Discovery,
+    pub(crate) traced_keys: TracedKeys,
     /// Whether the membership changed since the member list was last published to the mailbox.
     members_changed: bool,
     /// While the peer is leaving, the deadline for in-flight writes.
@@ -120,6 +123,7 @@ impl Peer {
             extensions: ExtensionService::new(extension_table, node.origin()),
             extensions_go_first: false,
             discovery: Discovery::default(),
+            traced_keys: TracedKeys::default(),
             node,
             registry,
             queue,
@@ -149,6 +153,7 @@ impl Peer {
         // Must come first, so that a newly opened namespace sees every record from here on.
         self.replicas.begin_iteration(&self.node, now.at);
         self.extensions.begin_iteration(&mut self.replicas, &self.node, now.at);
+        self.traced_keys.begin_iteration(&mut self.node, &self.registry);
         self.receive(now, driver);
         if self.extensions.is_publishing(&self.replicas) {
             self.publish_with_extensions(now, driver);
@@ -165,6 +170,7 @@ impl Peer {
             driver.send(to, &self.packet);
         }
         driver.flush();
+        self.traced_keys.record_transfers(&mut self.node, &self.registry);
         // Closing the last batch produces an output, and handling datagrams may have left others.
         self.handle_outputs(now.at, driver);
         self.discovery.update(&self.node, &self.registry, self.members_changed, now);
@@ -211,6 +217,7 @@ impl Peer {
             self.requests.deadline(),
             self.replicas.deadline(),
             self.extensions.deadline(),
+            self.traced_keys.deadline(),
             writes,
             unqueued,
         ];
@@ -337,6 +344,7 @@ impl Peer {
                 }
                 Output::Flush(flush) => {
                     let missed_records = flush.reason != FlushReason::Joined;
+                    self.traced_keys.record_flush(&flush, &self.registry);
                     self.registry.flush(&flush.now, missed_records);
                     self.replicas.handle_flush(&flush, now);
                     Event::Flushed(flush)

@@ -61,6 +61,8 @@ pub(crate) trait AnyCache: Any + Send + Sync {
     -> Result<Duration, LeaseRefused>;
     /// Ends all leases. See `Store::end_leases`.
     fn end_leases(&self);
+    /// Returns the tags of a key's entry, if it has one. This does not count as a read.
+    fn tags_of(&self, hash: KeyHash, key: &[u8]) -> Option<Vec<u32>>;
     /// Returns `true` if single-key writes of `key` are published.
     fn publishes(&self, key: &[u8]) -> bool;
     /// Increments the handle count, which starts at one. Returns `false` if it has already reached

@@ -14,6 +14,7 @@
 mod any_cache;
 mod discovery;
 mod housekeeper;
+mod key_traces;
 mod namespace;
 mod resumption;
 
@@ -41,6 +42,7 @@ pub(crate) use self::discovery::Discovery;
 use self::housekeeper::Housekeeper;
 pub(crate) use self::namespace::NamespaceRef;
 pub(crate) use self::resumption::{Resumption, State};
+use crate::key_trace::KeyTraces;
 use crate::mailbox::Mailbox;
 use crate::region_traffic::RegionTraffic;
 use crate::rpc::Handlers;
@@ -79,6 +81,7 @@ pub(crate) struct Registry {
     /// The rules that select the regions to which changes are forwarded.
     pub(crate) scopes: Scopes,
     pub(crate) tiers: MeshTiers,
+    pub(crate) key_traces: KeyTraces,
     /// Whether the member list may be incomplete.
     pub(crate) discovered: ArcSwap<Discovered>,
     /// The current warnings of this peer's gateway, if it runs one.
@@ -107,6 +110,7 @@ impl Registry {
             mailbox,
             scopes: Scopes::default(),
             tiers: MeshTiers::default(),
+            key_traces: KeyTraces::new(),
             discovered: ArcSwap::default(),
             gateway_warnings: ArcSwap::default(),
             region_traffic: Mutex::default(),

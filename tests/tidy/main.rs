@@ -29,6 +29,7 @@ fn library_layers() -> Vec<Layer> {
         "publish",
         "mailbox",
         "rpc",
+        "key_trace",
         "registry",
         "ops",
         "cache",

@@ -1,0 +1,29 @@
+//! Connects the filters of `weft trace` to the caches that hold their keys.
+
+use weft_proto::id::KeyHasher;
+
+use super::Registry;
+use crate::key_trace::{Filter, TraceLane, TraceRequest};
+
+impl Registry {
+    /// Installs or renews a filter, and returns its events after the request's position.
+    pub(crate) fn trace_key(&self, request: &TraceRequest, hasher: &KeyHasher) -> TraceLane {
+        let Some(filter) = self.key_traces.install(request, hasher, self.time.now()) else {
+            return TraceLane::default();
+        };
+        request.tags.iter().for_each(|tags| filter.learn_tags(tags));
+        self.learn_tags(&filter);
+        let mut lane = filter.read(request.after);
+        // A standalone mesh has no log.
+        lane.searching &= self.mailbox.has_loop();
+        lane
+    }
+
+    /// Tells a filter the tags of its key, if that is cached.
+    pub(crate) fn learn_tags(&self, filter: &Filter) {
+        let cache = self.cache_named(&filter.namespace);
+        if let Some(tags) = cache.and_then(|cache| cache.tags_of(filter.hash, &filter.key)) {
+            filter.learn_tags(&tags);
+        }
+    }
+}
