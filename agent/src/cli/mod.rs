@@ -42,6 +42,7 @@ mod status;
 mod strong;
 mod table;
 mod top;
+mod trace;
 mod unix_socket;
 mod values;
 mod wait;
@@ -109,6 +110,7 @@ enum Command {
     Why(regions::WhyArgs),
     Forget(forget::ForgetArgs),
     Watch(watch::WatchArgs),
+    Trace(trace::TraceArgs),
     Check(check::CheckArgs),
     Wait(wait::WaitArgs),
     Keys(keys::KeysArgs),
@@ -224,6 +226,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Why(args) => regions::why(&args),
         Command::Forget(args) => forget::run(&args),
         Command::Watch(args) => watch::run(&args),
+        Command::Trace(args) => trace::run(&args),
         Command::Check(args) => check::run(&args),
         Command::Wait(args) => wait::run(&args),
         Command::Keys(args) => keys::run(&args),

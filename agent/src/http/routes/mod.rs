@@ -4,6 +4,7 @@ mod doctor;
 mod fleet;
 mod forget;
 mod invalidate;
+mod invalidated;
 mod keys;
 mod metrics;
 pub(super) mod operations;
@@ -13,6 +14,7 @@ mod sessions;
 mod status;
 #[cfg(feature = "strong")]
 mod strong;
+mod trace;
 mod values;
 mod watch;
 
@@ -34,7 +36,7 @@ use super::state::Admin;
 
 /// Returns the routes of every build. [`Access`] states whether one needs a bearer token.
 fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
-    use Access::{Authenticated, PeerState, Public};
+    use Access::{Authenticated, PeerState, Public, Viewer};
     vec![
         ("/v1/status", PeerState, get(status::status)),
         ("/v1/members", PeerState, get(status::members)),
@@ -57,6 +59,8 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/lease", Authenticated, post(records::lease)),
         ("/v1/publish", Authenticated, post(records::publish)),
         ("/v1/watch", Authenticated, get(watch::watch)),
+        ("/v1/trace", Viewer, post(trace::trace)),
+        ("/v1/fleet/invalidated", Viewer, get(invalidated::invalidated)),
         ("/v1/values", Authenticated, get(values::get)),
         ("/v1/values/siblings", Authenticated, get(values::siblings)),
         ("/v1/values/set", Authenticated, post(values::set)),

@@ -18,6 +18,7 @@ mod session;
 mod status;
 #[cfg(feature = "strong")]
 pub(crate) mod strong;
+pub(crate) mod trace;
 mod values;
 mod watch;
 

@@ -16,6 +16,7 @@ mod regions;
 mod replicated;
 #[cfg(feature = "strong")]
 mod strong_chaos;
+mod trace;
 mod tutorial;
 mod unix_users;
 

@@ -209,3 +209,17 @@ fn mixed_versions_keep_limited_values_from_released_gateways() {
         assert!(!dump.contains("secret"), "{dump}");
     }
 }
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn mixed_versions_trace_lists_the_released_peer() {
+    let old = Agent::start(spec(&released(), "old", &[]));
+    let new = Agent::start(spec(WEFT, "new", &["--seed", &old.mesh().to_string()]));
+    let agents = [old, new];
+    wait_for_agreement(&agents);
+    super::trace::install(&agents[1], b"ann", 1);
+    agents[0].invalidate(NAMESPACE, &["ann"]).expect("publish the record");
+    super::trace::trace_until(&agents[1], &[b"ann"], |text| {
+        text.contains("unsupported") && text.contains("old/1 key, from old by an unknown route")
+    });
+}

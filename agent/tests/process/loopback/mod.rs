@@ -38,6 +38,7 @@ mod startup_errors;
 mod strong;
 mod thread_limit;
 mod top;
+pub(crate) mod trace;
 mod value_drop;
 mod wakers;
 mod warm_restart;

@@ -1,0 +1,205 @@
+//! `POST /v1/trace`: installs or renews a key's filter on every peer, and returns the new events.
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::State;
+use weft::inspect::{self, InspectError, TraceEvent, TraceLane, TracedRecord};
+use weft_proto::id::Namespace;
+
+use crate::http::body::JsonBody;
+use crate::http::error::ApiError;
+use crate::http::fleet::ask_all;
+use crate::http::params;
+use crate::http::state::Admin;
+use crate::http::types::trace::{
+    LaneRow, RecordRow, TraceCursor, TraceDocument, TraceEventRow, TraceRequest,
+};
+use crate::http::types::{Report, SCHEMA};
+
+/// Peers that have not answered by then are reported as silent.
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+/// The number of tags that are passed from peer to peer: those of two entries.
+const TAGS_MAX: usize = 128;
+
+type Answers = Vec<(String, Result<TraceLane, InspectError>)>;
+
+pub(super) async fn trace(
+    State(admin): State<Admin>,
+    JsonBody(request): JsonBody<TraceRequest>,
+) -> Result<Json<TraceDocument>, ApiError> {
+    let TraceRequest { namespace, key, key_hex, after, ttl_ms } = request;
+    Namespace::new(&namespace).map_err(|error| ApiError::bad_request(error.to_string()))?;
+    if ttl_ms == Some(0) {
+        return Err(ApiError::bad_request("ttl_ms must be at least 1; omit it for 60,000"));
+    }
+    let mut request = inspect::TraceRequest::new(&namespace, params::key("key", key, key_hex)?);
+    let mut after = after.unwrap_or_default();
+    after.tags.iter_mut().for_each(|tags| tags.truncate(TAGS_MAX));
+    (request.tags, request.ttl_ms) = (after.tags.clone(), ttl_ms);
+    let inspector = &admin.mesh.inspector();
+    let answers = ask_all(&admin.mesh, ASK_TIMEOUT, |peer| {
+        let mut request = request.clone();
+        request.after = after.lanes.get(&peer).copied();
+        async move { inspector.trace(&peer, &request).await }
+    });
+    Ok(Json(document(namespace, answers.await, &after)))
+}
+
+fn document(namespace: String, answers: Answers, after: &TraceCursor) -> TraceDocument {
+    let unsupported = answers.iter().filter(|(_, lane)| Report::of(lane) == Report::Unsupported);
+    let unsupported: BTreeSet<String> = unsupported.map(|(peer, _)| peer.clone()).collect();
+    let (mut lanes, mut cursor) = (Vec::new(), TraceCursor::default());
+    let mut tags = after.tags.clone().map(BTreeSet::from_iter);
+    for (peer, answer) in answers {
+        let report = Report::of(&answer);
+        let lane = answer.unwrap_or_default();
+        // A silent peer may still have its filter, so keep the position.
+        let position = lane.position.or_else(|| after.lanes.get(&peer).copied());
+        cursor.lanes.extend(position.map(|position| (peer.clone(), position)));
+        if let Some(known) = lane.tags {
+            tags.get_or_insert_default().extend(known);
+        }
+        lanes.push(LaneRow {
+            peer,
+            report,
+            full: report == Report::Ok && lane.position.is_none(),
+            interrupted: lane.interrupted,
+            lost: lane.lost,
+            searching: lane.searching,
+            earlier: lane.earlier.into_iter().map(record_row).collect(),
+            events: lane.events.into_iter().map(|event| event_row(event, &unsupported)).collect(),
+        });
+    }
+    cursor.tags = tags.map(|tags| tags.into_iter().take(TAGS_MAX).collect());
+    TraceDocument { schema: SCHEMA, namespace, lanes, cursor }
+}
+
+fn event_row(event: TraceEvent, unsupported: &BTreeSet<String>) -> TraceEventRow {
+    // An older peer does not mark its repairs.
+    let is_route_known = event.from.as_ref().is_none_or(|from| !unsupported.contains(from));
+    let mut row = TraceEventRow {
+        at_us: event.at_us,
+        receivers: (event.event == "send").then_some(event.receivers),
+        event: event.event,
+        text: String::new(),
+        record: event.record.map(record_row),
+        route: event.route.filter(|_| is_route_known),
+        from: event.from,
+        to: event.to,
+        multicast: event.multicast,
+        cause: event.cause,
+    };
+    row.text = describe_event(&row);
+    row
+}
+
+fn record_row(record: TracedRecord) -> RecordRow {
+    let TracedRecord { origin, boot, seq, kind, subject, reason, region, soft, possible, .. } =
+        record;
+    let (subject, subject_hex) = subject.map(params::text_or_hex).unwrap_or_default();
+    let text = String::new();
+    let row = RecordRow {
+        origin,
+        boot,
+        seq,
+        kind,
+        subject,
+        subject_hex,
+        reason,
+        region,
+        soft,
+        possible,
+        text,
+    };
+    RecordRow { text: describe_record(&row, ""), ..row }
+}
+
+fn describe_event(event: &TraceEventRow) -> String {
+    let Some(record) = &event.record else {
+        let text = match (event.event.as_str(), event.cause.as_deref()) {
+            ("fill_refused", _) => "a loaded value was not stored: an invalidation came first",
+            ("write_overtaken", _) => "a written value was not stored: another change came first",
+            (_, Some("joined")) => "the peer joined the mesh",
+            (_, Some("away")) => "peers were out of contact for too long",
+            (_, Some("gone" | "gone_namespaces" | "gone_shards")) => {
+                "lost records may cover the key"
+            }
+            (_, cause) => cause.unwrap_or_default(),
+        };
+        return text.to_owned();
+    };
+    let path = match (event.route.as_deref(), &event.from, event.receivers) {
+        (Some("relayed"), Some(from), _) => format!(", relayed by {from}"),
+        (Some(route), Some(from), _) => format!(", {route} from {from}"),
+        (None, Some(from), _) => format!(", from {from} by an unknown route"),
+        (Some(route), None, Some(receivers)) => {
+            let mut names = event.to.clone();
+            let unnamed = receivers.saturating_sub(names.len() as u64);
+            names.extend((unnamed > 0).then(|| format!("{unnamed} more")));
+            names.extend(event.multicast.then(|| "the multicast group".to_owned()));
+            let route = if route == "repaired" { "as a repair" } else { route };
+            format!(", {route} to {}", names.join(", "))
+        }
+        _ => String::new(),
+    };
+    let skipped = if event.event == "skip" { ", meant for other peers" } else { "" };
+    describe_record(record, &format!("{path}{skipped}"))
+}
+
+/// Puts the reason last and quotes the subject, so that neither can pass for the `path`.
+fn describe_record(record: &RecordRow, path: &str) -> String {
+    let subject = match (&record.subject, &record.subject_hex) {
+        (Some(text), _) => format!(" {text:?}"),
+        (None, Some(hex)) => format!(" 0x{hex}"),
+        (None, None) => String::new(),
+    };
+    let soft = if record.soft { "soft " } else { "" };
+    let mut text = format!("{}/{} {soft}{}{subject}", record.origin, record.seq, record.kind);
+    let region = record.region.as_ref().map(|region| format!(" of region {region}"));
+    let possible = if record.possible { " (may cover the key)" } else { "" };
+    let reason = record.reason.as_ref().map(|reason| format!(": {reason}"));
+    let (region, reason) = (region.unwrap_or_default(), reason.unwrap_or_default());
+    write!(text, "{region}{possible}{path}{reason}")
+        .expect("invariant: writing to a String cannot fail");
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn trace_document_keeps_silent_peers_and_distrusts_routes_from_older_ones() {
+        let record = json!({"origin": "old", "seq": 7, "kind": "tag", "subject": b"a b"});
+        let lane = json!({"position": {"filter": 1, "next": 3}, "tags": [5], "events": [
+            {"event": "apply", "record": record, "route": "direct", "from": "old"},
+            {"event": "skip", "record": record, "route": "relayed", "from": "c"},
+            {"event": "send", "record": record, "route": "relayed", "to": ["c"], "receivers": 3},
+        ]});
+        let answers = vec![
+            ("b".to_owned(), Ok(from_value(lane).unwrap())),
+            ("c".to_owned(), Err(InspectError::NoReply)),
+            ("d".to_owned(), Ok(TraceLane::default())),
+            ("old".to_owned(), Err(InspectError::Unsupported)),
+        ];
+        let after = json!({"lanes": {"c": {"filter": 9}, "left": {"filter": 2}}, "tags": [4]});
+        let document = document("users".to_owned(), answers, &from_value(after).unwrap());
+        let states = document.lanes.iter().map(|lane| (lane.report.label(), lane.full));
+        let expected = [("ok", false), ("silent", false), ("ok", true), ("unsupported", false)];
+        assert_eq!(states.collect::<Vec<_>>(), expected);
+        assert_eq!(document.cursor.lanes.keys().collect::<Vec<_>>(), ["b", "c"]);
+        assert_eq!(document.cursor.tags, Some(vec![4, 5]));
+        let texts = document.lanes[0].events.iter().map(|event| event.text.as_str());
+        let expected = [
+            r#"old/7 tag "a b", from old by an unknown route"#,
+            r#"old/7 tag "a b", relayed by c, meant for other peers"#,
+            r#"old/7 tag "a b", relayed to c, 2 more"#,
+        ];
+        assert_eq!(texts.collect::<Vec<_>>(), expected);
+    }
+}
