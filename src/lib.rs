@@ -142,13 +142,13 @@ pub use crate::compat::{
 pub use crate::loading::{FetchError, Loader, LoadingBuilder, LoadingCache};
 pub use crate::mailbox::{AckEvent, AckEvents};
 pub use crate::mesh::{
-    AdvertiseError, BindError, DEFAULT_PORT, Family, Finding, Flushes, Gate, Health, HealthRules,
-    HorizonPolicy, HorizonStatus, InvalidFact, InvalidName, InvalidSeed, Key, KeyError, KeyId,
-    KeyRefusal, KeysError, LeaveReport, Member, MemberState, Mesh, MeshBuilder, MetricKind,
-    Metrics, Multicast, MulticastError, MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT,
-    ReplicatedMetrics, SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, Severity, SocketStatus, StartError,
-    Status, StreamState, StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos,
-    new_key,
+    AdvertiseError, BindError, DEFAULT_PORT, Family, Finding, Flushes, Gate, Health, HealthReport,
+    HealthRules, HorizonPolicy, HorizonStatus, InvalidFact, InvalidHealthRules, InvalidName,
+    InvalidSeed, Key, KeyError, KeyId, KeyRefusal, KeysError, LeaveReport, Member, MemberState,
+    Mesh, MeshBuilder, MetricKind, Metrics, Multicast, MulticastError, MulticastStatus,
+    OperationStats, QUEUE_RECORDS_DEFAULT, ReplicatedMetrics, SOCKET_BUFFER_DEFAULT, Sample,
+    SeedSpec, Severity, SocketStatus, StartError, Status, StreamState, StreamStatus, Suite,
+    Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
 };
 pub use crate::ops::{Ack, AckError, Acked, Acks, Invalidate, Lease, LeaseCall, Message, Missing};
 pub use crate::publish::{EntryOptions, Publishing};
@@ -168,9 +168,9 @@ pub use crate::types::Json;
 #[cfg(feature = "postcard")]
 pub use crate::types::Postcard;
 pub use crate::types::{
-    Behind, CacheError, Codec, CodecError, ConsistencyToken, Figure, InvalidScope, InvalidToken,
-    KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError, PublishError, Raw,
-    Scope, Tier,
+    Behind, CacheError, Codec, CodecError, ConsistencyToken, FailureDetector, Figure, InvalidScope,
+    InvalidToken, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError,
+    PublishError, Raw, Scope, Tier,
 };
 pub use crate::watch::{
     Applied, AppliedBatch, AppliedRun, BatchWatch, Cursor, FlushCause, Flushed, FlushedNamespace,

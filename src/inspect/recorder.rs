@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::report::{Counters, Event, HistorySample};
-use crate::view::{Member, MemberState};
+use crate::view::{Member, MemberState, OperationStats};
 
 pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// Five minutes, including both ends.
@@ -22,6 +22,8 @@ pub(super) struct Recorder {
     recovery_events: VecDeque<(Instant, Event)>,
     last_id: u64,
     samples: VecDeque<(Instant, HistorySample)>,
+    /// The totals of waits for other regions at the time of each sample.
+    operations: VecDeque<OperationStats>,
 }
 
 impl Recorder {
@@ -73,6 +75,18 @@ impl Recorder {
         push(&mut self.samples, SAMPLES_MAX, (now, sample));
     }
 
+    /// Records the totals of waits for other regions. Call it with each [`sample`](Self::sample).
+    pub(super) fn sample_operations(&mut self, totals: OperationStats) {
+        push(&mut self.operations, SAMPLES_MAX, totals);
+    }
+
+    /// Returns the part of `totals` that falls into the last five minutes.
+    pub(super) fn recent_operations(&self, totals: &OperationStats) -> OperationStats {
+        // Until the ring is full the peer is younger than that, and every wait counts.
+        let oldest = self.operations.front().filter(|_| self.operations.len() == SAMPLES_MAX);
+        oldest.map_or(*totals, |oldest| totals.since(oldest))
+    }
+
     /// Returns the events that are at most `age_max` old, oldest first.
     pub(super) fn events(&self, now: Instant, age_max: Duration) -> Vec<Event> {
         let all = self.member_events.iter().chain(&self.recovery_events);
@@ -105,4 +119,23 @@ fn push<T>(ring: &mut VecDeque<T>, capacity: usize, item: T) {
 
 pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_wait_is_recent_for_five_minutes() {
+        let (mut recorder, mut totals) = (Recorder::default(), OperationStats::default());
+        recorder.sample_operations(totals);
+        (totals.timed_out, totals.pending) = (1, 7);
+        for _ in 0..300 / SAMPLE_INTERVAL.as_secs() {
+            recorder.sample_operations(totals);
+            assert_eq!(recorder.recent_operations(&totals), totals);
+        }
+        recorder.sample_operations(totals);
+        let recent = recorder.recent_operations(&totals);
+        assert_eq!((recent.timed_out, recent.pending), (0, 7));
+    }
 }

@@ -13,7 +13,7 @@ use crate::publish::Publisher;
 use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
 use crate::run::{Shared, loop_failed};
-use crate::view::{Finding, HorizonStatus, OperationStats, Severity, View};
+use crate::view::{Finding, HealthRules, HorizonStatus, OperationStats, Severity, View};
 
 /// A function that adds to a summary.
 pub(super) type Annotate = dyn Fn(&mut Summary) + Send + Sync;
@@ -31,6 +31,7 @@ pub(crate) struct Source {
     /// Names the builder's settings that have no effect.
     settings_warning: Option<String>,
     operations: Mutex<OperationStats>,
+    health_rules: Mutex<HealthRules>,
     recorder: Mutex<Recorder>,
     /// One entry for each live [`Annotation`](super::Annotation).
     annotations: Mutex<Vec<Weak<Annotate>>>,
@@ -54,6 +55,7 @@ impl Source {
             started_at: Instant::now(),
             settings_warning,
             operations: Mutex::default(),
+            health_rules: Mutex::default(),
             recorder: Mutex::default(),
             annotations: Mutex::default(),
         })
@@ -94,6 +96,26 @@ impl Source {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn health_rules(&self) -> MutexGuard<'_, HealthRules> {
+        self.health_rules.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reports the health rules that the recent waits for other regions violate.
+    pub(super) fn operations_finding(&self) -> Option<Finding> {
+        // A standalone mesh has no other regions, and takes no samples.
+        self.shared.as_ref()?;
+        let (totals, rules) = (*self.operations(), *self.health_rules());
+        let problems = self.recorder().recent_operations(&totals).problems(&rules);
+        (!problems.is_empty()).then(|| {
+            let message = format!(
+                "waits for other regions violate the health rules: {}",
+                problems.join(", ")
+            );
+            let remedy = "check the links with `weft regions`, or relax the health thresholds";
+            Finding::new("operations_failing", Severity::Critical, message, remedy)
+        })
+    }
+
     pub(super) fn recorder(&self) -> MutexGuard<'_, Recorder> {
         self.recorder.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -116,6 +138,8 @@ impl Source {
                 let counters = counters(&view, &self.registry.stats());
                 let staleness = self.horizon(None).age;
                 self.recorder().sample(now, view.metrics.members_live, staleness, counters);
+                let operations = *self.operations();
+                self.recorder().sample_operations(operations);
             }
             drop(view);
             // Either a new view or the deadline ends the wait.

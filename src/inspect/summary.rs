@@ -70,6 +70,7 @@ pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
         ..Summary::default()
     };
     summary.operations_pending = source.operations().pending;
+    summary.findings.extend(source.operations_finding());
     summary.findings.extend(stats.iter().filter_map(violations));
     {
         let (recorder, now) = (source.recorder(), Instant::now());

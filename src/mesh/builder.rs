@@ -25,8 +25,8 @@ use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
 use crate::run::seeds::InvalidSeed;
 use crate::run::{Multicast, Running, Settings, StartError, random_bytes};
-use crate::types::{MeshTiers, Scope, Scopes, Tier};
-use crate::view::HorizonPolicy;
+use crate::types::{FailureDetector, MeshTiers, Scope, Scopes, Tier};
+use crate::view::{HealthRules, HorizonPolicy};
 
 /// The default UDP port for mesh traffic.
 pub const DEFAULT_PORT: u16 = 7946;
@@ -78,6 +78,9 @@ pub struct MeshBuilder {
     insecure: bool,
     keys: Vec<Key>,
     horizon: HorizonConfig,
+    failure_detector: FailureDetector,
+    probe_interval: Option<Duration>,
+    health_rules: HealthRules,
     log_bytes: usize,
     queue_capacity: usize,
     watch_batches: usize,
@@ -124,6 +127,9 @@ impl MeshBuilder {
             insecure: false,
             keys: Vec::new(),
             horizon: HorizonConfig::default(),
+            failure_detector: FailureDetector::default(),
+            probe_interval: None,
+            health_rules: HealthRules::default(),
             log_bytes: LOG_BYTES_DEFAULT,
             queue_capacity: QUEUE_RECORDS_DEFAULT,
             watch_batches: WATCH_BATCHES_DEFAULT,
@@ -349,6 +355,45 @@ impl MeshBuilder {
         self
     }
 
+    /// Sets the timings of the failure detector. Defaults to [`FailureDetector::Lan`].
+    ///
+    /// No other timeout depends on the profile. The [`horizon_grace`](Self::horizon_grace) starts
+    /// when a peer is declared down, so a slower profile lets a crash hold back the horizon longer.
+    #[must_use]
+    pub const fn failure_detector(mut self, profile: FailureDetector) -> Self {
+        self.failure_detector = profile;
+        self
+    }
+
+    /// Sets how often this peer probes one member, overriding the
+    /// [profile](Self::failure_detector). Must be between 100 ms and 10 s.
+    ///
+    /// A probe must complete within the interval, so use at least four times the longest round
+    /// trip. A longer interval sends fewer packets and detects a crash later. The time that a
+    /// suspected peer has to respond does not change.
+    #[doc(alias = "heartbeat")]
+    #[must_use]
+    pub const fn probe_interval(mut self, interval: Duration) -> Self {
+        self.probe_interval = Some(interval);
+        self
+    }
+
+    /// Sets the thresholds for waits for other regions, beyond which the peer is
+    /// [unhealthy](Mesh::health). They apply to the waits of the last five minutes.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// let mut rules = weft::HealthRules::default();
+    /// rules.success_rate = 0.99;
+    /// let builder = weft::Mesh::builder("shop").health_rules(rules);
+    /// ```
+    #[must_use]
+    pub const fn health_rules(mut self, rules: HealthRules) -> Self {
+        self.health_rules = rules;
+        self
+    }
+
     /// Sets the maximum size of the repair log in bytes.
     ///
     /// The log keeps recent records from all peers in memory, for retransmission to peers that
@@ -526,6 +571,7 @@ impl MeshBuilder {
     pub async fn start(self) -> Result<Mesh, StartError> {
         let cluster = ClusterName::new(&self.cluster)?;
         net::register_fork_handlers(before_fork, after_fork, forked);
+        self.health_rules.validate()?;
         let profile = self.profile()?;
         #[cfg(feature = "strong")]
         if let Some((voter, disk)) = self.voter.clone().open(&profile.name, self.standalone).await?
@@ -557,7 +603,7 @@ impl MeshBuilder {
             return Ok(Mesh::from_parts(None, replicas, hasher, cluster, profile, readiness));
         }
         let resume = resume_from(registry.resumption(), &self.resume, &hasher);
-        let min_members = self.min_members;
+        let (min_members, health_rules) = (self.min_members, self.health_rules);
         let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
         settings.node.resume = resume;
         let expects_peers = !settings.seeds.is_empty() || settings.multicast.is_some();
@@ -565,6 +611,7 @@ impl MeshBuilder {
         let (running, tasks) = Running::start(settings, Arc::clone(&replicas)).await?;
         let readiness = Readiness::new(expects_peers, min_members);
         let mesh = Mesh::from_parts(Some(running), replicas, hasher, cluster, profile, readiness);
+        *mesh.inner.source.health_rules() = health_rules;
         diagnostics.spawn(&mesh.inner.source, &tasks);
         Ok(mesh)
     }
@@ -595,6 +642,9 @@ impl MeshBuilder {
             ("insecure", self.insecure),
             ("horizon_policy", self.horizon.policy != default.horizon.policy),
             ("horizon_grace", self.horizon.grace != default.horizon.grace),
+            ("failure_detector", self.failure_detector != default.failure_detector),
+            ("probe_interval", self.probe_interval.is_some()),
+            ("health_rules", self.health_rules != default.health_rules),
             ("log_bytes", self.log_bytes != default.log_bytes),
             ("queue_capacity", self.queue_capacity != default.queue_capacity),
             ("watch_capacity", self.watch_batches != default.watch_batches),
@@ -638,6 +688,11 @@ impl MeshBuilder {
         if self.advertise.is_some_and(|addr| addr.ip().is_unspecified()) {
             return Err(AdvertiseError::Unspecified.into());
         }
+        if let Some(interval) = self.probe_interval {
+            let millis = |time: Duration| usize::try_from(time.as_millis()).unwrap_or(usize::MAX);
+            let (min, max) = FailureDetector::PROBE_INTERVALS.into_inner();
+            check_range("probe_interval in ms", millis(interval), millis(min), millis(max))?;
+        }
         let version = env!("CARGO_PKG_VERSION").to_owned();
         let mut metadata = vec![("version".to_owned(), version)];
         metadata.extend(self.metadata);
@@ -648,6 +703,7 @@ impl MeshBuilder {
             region,
             zone: profile.zone.clone(),
             horizon: self.horizon,
+            member: self.failure_detector.member_config(self.probe_interval),
             log_bytes: check_range("log_bytes", self.log_bytes, LOG_BYTES_MIN, 1 << 36)?,
             packet_bytes_max: check_range(
                 "packet_bytes_max",
@@ -669,5 +725,30 @@ impl MeshBuilder {
             portable: self.portable,
             metadata,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::member::MemberConfig;
+
+    use super::*;
+
+    #[test]
+    fn failure_detector_and_probe_interval_reach_the_node() {
+        let member = |builder: MeshBuilder| {
+            let (cluster, profile) =
+                (ClusterName::new("shop").unwrap(), builder.profile().unwrap());
+            builder
+                .settings(cluster, &profile, &Registry::new(Horizon::alone()))
+                .unwrap()
+                .node
+                .member
+        };
+        assert_eq!(member(Mesh::builder("shop")), MemberConfig::lan());
+        let second = Duration::from_secs(1);
+        let wan =
+            Mesh::builder("shop").probe_interval(second).failure_detector(FailureDetector::Wan);
+        assert_eq!(member(wan), MemberConfig::wan().with_probe_period(second));
     }
 }

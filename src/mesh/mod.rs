@@ -1,6 +1,7 @@
 //! The [`Mesh`] handle, which is the entry point to the library.
 
 mod builder;
+mod health;
 mod keys;
 mod profile;
 mod readiness;
@@ -24,6 +25,7 @@ pub use weft_proto::wire::seal::Suite;
 pub use self::builder::{
     DEFAULT_PORT, MeshBuilder, QUEUE_RECORDS_DEFAULT, SOCKET_BUFFER_DEFAULT, WATCH_BATCHES_DEFAULT,
 };
+pub use self::health::HealthReport;
 pub use self::keys::{KeysError, new_key};
 use self::profile::Profile;
 pub use self::readiness::Gate;
@@ -50,9 +52,9 @@ use crate::strong::{Host, Network};
 use crate::types::{CacheError, Codec, ConsistencyToken, PublishError, Scope};
 use crate::view::View;
 pub use crate::view::{
-    Family, Finding, Flushes, Health, HealthRules, HorizonPolicy, HorizonStatus, Member,
-    MemberState, MetricKind, Metrics, MulticastStatus, OperationStats, ReplicatedMetrics, Sample,
-    Severity, SocketStatus, Status, StreamState, StreamStatus, Traffic,
+    Family, Finding, Flushes, Health, HealthRules, HorizonPolicy, HorizonStatus,
+    InvalidHealthRules, Member, MemberState, MetricKind, Metrics, MulticastStatus, OperationStats,
+    ReplicatedMetrics, Sample, Severity, SocketStatus, Status, StreamState, StreamStatus, Traffic,
 };
 use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
 
@@ -520,6 +522,22 @@ impl Mesh {
             Some(running) => Ok(running.forget(peer).await),
             None => Ok(0),
         }
+    }
+
+    /// Replaces the [seeds](MeshBuilder::seed) of a running peer, and resolves them again.
+    ///
+    /// The peer contacts new seeds in the background. Removing a seed does not remove the member at
+    /// that address. Does nothing in a standalone mesh or after the peer has left.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`InvalidSeed`] and keeps the current seeds if one is malformed.
+    pub async fn set_seeds(&self, seeds: &[impl AsRef<str> + Sync]) -> Result<(), InvalidSeed> {
+        let specs = seeds.iter().map(|seed| seed.as_ref().parse()).collect::<Result<_, _>>()?;
+        if let Some(running) = &self.inner.running {
+            running.set_seeds(specs).await;
+        }
+        Ok(())
     }
 
     /// Waits until [`members`](Self::members), [`status`](Self::status) and

@@ -9,6 +9,7 @@ use weft_proto::key::KeyError;
 use super::seeds::InvalidSeed;
 use crate::directory::InvalidFact;
 use crate::net::{AdvertiseError, BindError, MulticastError};
+use crate::view::InvalidHealthRules;
 
 /// An error from [`MeshBuilder::start`](crate::MeshBuilder::start). No peer is left running.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +57,9 @@ pub enum StartError {
         /// The maximum allowed value.
         max: usize,
     },
+    /// The [health rules](crate::MeshBuilder::health_rules) are invalid.
+    #[error(transparent)]
+    HealthRules(#[from] InvalidHealthRules),
     /// A [metadata entry](crate::MeshBuilder::fact) is invalid.
     #[error(transparent)]
     Fact(#[from] InvalidFact),

@@ -212,6 +212,7 @@ impl EventLoop {
                 self.key_changes.submit(&mut self.peer.node, time.at, command, reply);
             }
             Command::Refresh(reply) => self.refresh_waiters.push(reply),
+            Command::Seeds(specs) => self.resolver.set_specs(specs),
             #[cfg(feature = "sim")]
             Command::Panic => panic!("panic injected by a test"),
             Command::Forget(peer, reply) => {

@@ -77,6 +77,8 @@ pub(crate) enum Command {
     Refresh(oneshot::Sender<()>),
     /// Declares a peer permanently gone. The reply is the number of streams that were ended.
     Forget(PeerName, oneshot::Sender<usize>),
+    /// Replaces the seeds.
+    Seeds(Vec<seeds::SeedSpec>),
     /// Makes the event loop panic, for testing.
     #[cfg(feature = "sim")]
     Panic,
@@ -273,6 +275,11 @@ impl Running {
             return 0;
         }
         woken(forgotten).await.unwrap_or(0)
+    }
+
+    /// Queues new seeds for the loop. Does nothing if it has stopped.
+    pub(crate) async fn set_seeds(&self, specs: Vec<seeds::SeedSpec>) {
+        self.send_command(Command::Seeds(specs)).await;
     }
 
     /// Waits until the loop has stopped, for any reason.

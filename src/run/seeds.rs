@@ -167,6 +167,7 @@ pub(crate) struct Seeds {
 /// Resolves seeds until it is stopped or dropped.
 #[derive(Debug)]
 pub(crate) struct Resolver {
+    specs: watch::Sender<Vec<SeedSpec>>,
     seeds: watch::Receiver<Seeds>,
     task: JoinHandle<()>,
 }
@@ -193,25 +194,28 @@ impl Resolver {
             }
         }
         let (sender, seeds) = watch::channel(initial.into_seeds());
+        let (specs, mut wanted) = watch::channel(specs);
         let task = tokio::spawn(async move {
             let mut state = State::default();
-            let is_dynamic = specs.iter().any(|spec| !matches!(spec, SeedSpec::Addr(_)));
             loop {
                 let start = Instant::now();
+                let specs = wanted.borrow_and_update().clone();
+                let is_dynamic = specs.iter().any(|spec| !matches!(spec, SeedSpec::Addr(_)));
                 let seeds = resolve_all(&mut state.last_good, &specs).await;
                 state.publish(&sender, seeds);
-                if is_dynamic {
-                    tokio::select! {
-                        () = sender.closed() => return,
-                        () = sleep_until(start + interval) => {}
-                    }
-                } else {
-                    sender.closed().await;
-                    return;
+                tokio::select! {
+                    () = sender.closed() => return,
+                    Ok(()) = wanted.changed() => {}
+                    () = sleep_until(start + interval), if is_dynamic => {}
                 }
             }
         });
-        Self { seeds, task }
+        Self { specs, seeds, task }
+    }
+
+    /// Replaces the seeds, which are resolved as soon as the current round has ended.
+    pub(crate) fn set_specs(&self, specs: Vec<SeedSpec>) {
+        self.specs.send_replace(specs);
     }
 
     /// Returns a receiver for the current seeds and their changes.
@@ -294,6 +298,7 @@ async fn resolve_all(last_good: &mut LastGood, specs: &[SeedSpec]) -> Seeds {
     let mut round = Round::default();
     let mut hosts = BTreeSet::new();
     let mut from_files = Vec::new();
+    last_good.files.retain(|path, _| specs.contains(&SeedSpec::File(path.clone())));
     for path in specs.iter().filter_map(|spec| match spec {
         SeedSpec::File(path) => Some(path),
         _ => None,

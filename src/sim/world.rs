@@ -14,6 +14,7 @@ use weft_proto::horizon::Policy;
 use weft_proto::id::{Boot, ClusterName, Label, Origin, PeerName};
 use weft_proto::key::{Key, Keyring};
 use weft_proto::member::Acquaintance;
+use weft_proto::member::MemberConfig;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
@@ -28,6 +29,7 @@ use super::options::{Note, PeerAt, StartOptions, Totals};
 use super::process::Process;
 use super::rng::Draw;
 use crate::cache::{Cache, CacheBuilder};
+use crate::types::FailureDetector;
 
 /// The cluster name of all simulated peers.
 pub(super) const CLUSTER: &str = "simulated";
@@ -57,6 +59,8 @@ pub struct Sim {
     notes: Vec<Note>,
     records_notes: bool,
     pub(super) rng: Draw,
+    /// The failure detector of the peers that start next.
+    member_config: MemberConfig,
     /// The disks that no running voter owns, by host.
     #[cfg(feature = "strong")]
     pub(super) disks: BTreeMap<usize, Disk>,
@@ -95,12 +99,29 @@ impl Sim {
             notes: Vec::new(),
             records_notes: false,
             rng,
+            member_config: MemberConfig::default(),
             #[cfg(feature = "strong")]
             disks: BTreeMap::new(),
         }
     }
 
     // Peers.
+
+    /// Sets the failure detector of the peers that are started after this call, like
+    /// [`MeshBuilder::failure_detector`](crate::MeshBuilder::failure_detector) and
+    /// [`probe_interval`](crate::MeshBuilder::probe_interval).
+    ///
+    /// # Panics
+    /// Panics if the interval is not in [`FailureDetector::PROBE_INTERVALS`].
+    pub fn set_failure_detector(
+        &mut self,
+        profile: FailureDetector,
+        probe_interval: Option<Duration>,
+    ) {
+        let is_valid = |interval| FailureDetector::PROBE_INTERVALS.contains(&interval);
+        assert!(probe_interval.is_none_or(is_valid), "the probe interval is out of range");
+        self.member_config = profile.member_config(probe_interval);
+    }
 
     /// Starts a peer on a new host, with default [`StartOptions`].
     ///
@@ -138,6 +159,7 @@ impl Sim {
         let generation = Boot(now.wall.as_micros());
         let mut config = NodeConfig::new(cluster, name, self.transport.addr(host), generation);
         config.zone = Label::new(&options.zone).expect("invalid zone name");
+        config.member = self.member_config.clone();
         config.seed = self.rng.bits();
         config.sender[..8].copy_from_slice(&self.rng.bits().to_le_bytes());
         config.sender[8..].copy_from_slice(&self.rng.bits().to_le_bytes());

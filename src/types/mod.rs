@@ -2,6 +2,7 @@
 
 mod codec;
 mod error;
+mod failure_detector;
 mod policy;
 mod scope;
 mod tier;
@@ -18,6 +19,7 @@ pub use self::error::{
     CacheError, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, PublishError,
 };
 pub(crate) use self::error::{check_key, check_reason, check_tag};
+pub use self::failure_detector::FailureDetector;
 pub use self::policy::{Policy, PolicyError};
 pub(crate) use self::policy::{PolicyList, Rules};
 pub(crate) use self::scope::Scopes;

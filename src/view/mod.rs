@@ -13,7 +13,7 @@ mod status;
 pub use self::finding::{Finding, Health, Severity};
 pub use self::horizon::{HorizonPolicy, HorizonStatus};
 pub use self::metrics::{Family, MetricKind, Metrics, ReplicatedMetrics, Sample, Traffic};
-pub use self::operations::{HealthRules, OperationStats};
+pub use self::operations::{HealthRules, InvalidHealthRules, OperationStats};
 pub(crate) use self::paths::{MemberPath, Paths};
 pub(crate) use self::status::View;
 pub use self::status::{

@@ -20,7 +20,7 @@ pub struct OperationStats {
     pub waited: Duration,
 }
 
-/// Thresholds that [`OperationStats::problems`] checks.
+/// Thresholds that [`OperationStats::problems`] and [`Mesh::health`](crate::Mesh::health) check.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct HealthRules {
@@ -35,6 +35,18 @@ pub struct HealthRules {
 impl Default for HealthRules {
     fn default() -> Self {
         Self { success_rate: 0.95, pending: 1_000, latency: Duration::from_secs(5) }
+    }
+}
+
+/// The error for [`HealthRules`] whose success rate is not between 0 and 1.
+#[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
+#[error("the success rate of the health rules is {0}, but must be between 0 and 1, such as 0.95")]
+pub struct InvalidHealthRules(f64);
+
+impl HealthRules {
+    pub(crate) fn validate(&self) -> Result<(), InvalidHealthRules> {
+        let is_valid = (0.0..=1.0).contains(&self.success_rate);
+        if is_valid { Ok(()) } else { Err(InvalidHealthRules(self.success_rate)) }
     }
 }
 

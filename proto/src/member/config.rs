@@ -65,6 +65,38 @@ impl MemberConfig {
         }
     }
 
+    /// Returns settings for peers on one host or in one rack, with round trips of up to 10 ms.
+    #[must_use]
+    pub const fn local() -> Self {
+        Self {
+            probe_period: Duration::from_millis(200),
+            probe_rtt: Duration::from_millis(60),
+            // A suspect is notified three times within the shortest timeout.
+            suspect_to_down: Duration::from_secs(1),
+            gossip_period: Duration::from_millis(50),
+            ..Self::lan()
+        }
+    }
+
+    /// Returns settings for peers on different continents, with round trips of up to 500 ms.
+    #[must_use]
+    pub const fn wan() -> Self {
+        Self {
+            // Fits a direct probe's timeout and the two round trips of an indirect probe.
+            probe_period: Duration::from_secs(2),
+            probe_rtt: Duration::from_millis(600),
+            suspect_to_down: Duration::from_secs(8),
+            gossip_period: Duration::from_millis(250),
+            ..Self::lan()
+        }
+    }
+
+    /// Sets the interval between probes, and gives a direct probe 30 % of it, as every profile does.
+    #[must_use]
+    pub fn with_probe_period(self, probe_period: Duration) -> Self {
+        Self { probe_period, probe_rtt: probe_period / 10 * 3, ..self }
+    }
+
     /// Returns foca's configuration for a mesh of `members` peers, including this one.
     ///
     /// Uses integer logarithms, so that the result is the same on every platform.
@@ -109,6 +141,13 @@ fn at_least_one(n: usize) -> NonZeroUsize {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn profile_is_unchanged_by_its_own_probe_period() {
+        for profile in [MemberConfig::local(), MemberConfig::lan(), MemberConfig::wan()] {
+            assert_eq!(profile.clone().with_probe_period(profile.probe_period), profile);
+        }
+    }
 
     #[test]
     fn suspicion_timeout_and_transmissions_scale_logarithmically() {

@@ -5,6 +5,7 @@ mod ack_events;
 mod backpressure;
 mod batches;
 mod deadlines;
+mod failure_detectors;
 mod injected_bugs;
 mod lifecycle;
 mod replicas;
