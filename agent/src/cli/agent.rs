@@ -1,7 +1,7 @@
 //! `weft agent`: runs one peer, its admin API and optionally a Redis-protocol server.
 //!
 //! Startup loads the configuration, starts logging, binds the TCP ports and starts the mesh. Any
-//! failure prints one line and sets the exit code. A signal or a fatal error starts the
+//! failure prints one line and sets the exit code. A signal, `weft leave` or a fatal error starts the
 //! [shutdown](super::shutdown).
 
 use std::convert::Infallible;
@@ -11,22 +11,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use tokio::signal::unix::Signal;
 use tracing::{info, warn};
 use weft::{GatewayError, Key, Mesh, StartError};
 use weft_resp::{Listener, Server};
 
+use super::control::AgentControl;
 use super::exit::{AGENT, CONFIG, EXIT_CODES_HELP, Failure};
 use super::notify::notify;
+use super::reloader::{Baseline, Reloader};
+use super::secrets::{Secrets, read_secrets};
 use super::shutdown::{Stop, shut_down};
-use super::signals::Signals;
-use super::{sidecar, snapshot_dir};
+use super::signals::{self, Signals};
+use super::{sidecar, snapshot_dir, watchdog};
 use crate::config::{
-    AgentConfig, ConfigError, HttpListen, LinkKeys, SettingArgs, check_strong_dir, load_with_flags,
-    read_keys, read_link_keys,
+    AgentConfig, HttpListen, LinkKeys, SettingArgs, check_strong_dir, load_sources, sources,
 };
 use crate::http::types::{encryption_label, multicast_summary};
-use crate::http::{Admin, BearerToken, Listeners, Namespaces, announce_replicas, router, serve};
-use crate::telemetry::logs;
+use crate::http::{Admin, Control as _, Listeners, Namespaces, announce_replicas, router, serve};
+use crate::telemetry::logs::{self, LogFilter};
 
 /// Time that clients get to receive their final event or response at shutdown. A client that is
 /// reading needs far less.
@@ -41,6 +44,7 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// On SIGTERM or SIGINT it leaves gracefully: it hands over the leadership of strong mode, and
 /// waits up to two seconds for another peer to confirm its last records. A second signal skips that
 /// wait. The exit code is not 0 if replicated values could not be saved to --replicated-dir.
+/// SIGHUP reloads the configuration, like `weft reload`.
 ///
 /// Each option is also an environment variable (--log-format is WEFT_LOG_FORMAT) and a key in the
 /// configuration file. Flags override the environment, which overrides the file. Repeatable options
@@ -65,13 +69,15 @@ pub(super) struct AgentArgs {
 }
 
 pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
-    let config = load_with_flags(&args.settings)?;
+    let sources = sources(&args.settings)?;
+    let config = load_sources(&sources)?;
     // Read all files before installing signal handlers. File I/O can block indefinitely, and until
     // then a signal still terminates the process immediately.
     let secrets = read_secrets(&config)?;
+    let baseline = Baseline::new(sources, &config)?;
     let _snapshot_dir_lock = snapshot_dir::claim(&config)?;
     check_strong_dir(&config)?;
-    let _log = logs::start(&config.log.value, config.log_format.value)
+    let (_log, log_filter) = logs::start(&config.log.value, config.log_format.value)
         .map_err(|problem| Failure::new(CONFIG, problem))?;
     for warning in &config.warnings {
         warn!("{warning}");
@@ -80,27 +86,10 @@ pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
         .enable_all()
         .build()
         .map_err(|error| Failure::new(AGENT, format!("cannot start the runtime: {error}")))?;
-    let result = runtime.block_on(run_peer(config, secrets));
+    let result = runtime.block_on(run_peer(config, secrets, baseline, log_filter));
     // A blocked DNS lookup must not delay the exit.
     runtime.shutdown_background();
     result
-}
-
-/// The parts of the configuration that come from secret files or variables.
-pub(super) struct Secrets {
-    keys: Vec<Key>,
-    link_keys: LinkKeys,
-    token: Option<BearerToken>,
-    /// The settings of the Redis-protocol server, which include its users.
-    resp: weft_resp::Config,
-}
-
-/// Reads the mesh keys, link keys, bearer token and users from their files or variables.
-pub(super) fn read_secrets(config: &AgentConfig) -> Result<Secrets, ConfigError> {
-    let keys = read_keys(&config.keys)?;
-    let link_keys = read_link_keys(&config.link_key, &config.links.value, keys.first())?;
-    let token = config.http_token.read(BearerToken::new)?;
-    Ok(Secrets { keys, link_keys, token, resp: config.resp.read(config.replicated_limit.value)? })
 }
 
 fn agent_failure(message: String) -> Failure {
@@ -108,9 +97,15 @@ fn agent_failure(message: String) -> Failure {
 }
 
 /// Runs the peer and its admin API, from binding the ports to the end of shutdown.
-async fn run_peer(config: AgentConfig, secrets: Secrets) -> Result<ExitCode, Failure> {
+async fn run_peer(
+    config: AgentConfig,
+    secrets: Secrets,
+    baseline: Baseline,
+    log_filter: LogFilter,
+) -> Result<ExitCode, Failure> {
     let Secrets { keys, link_keys, token, resp } = secrets;
-    let mut signals = Signals::listen()
+    let (mut signals, hangups) = Signals::listen()
+        .and_then(|stop| Ok((stop, signals::hangups()?)))
         .map_err(|error| agent_failure(format!("cannot listen for signals: {error}")))?;
     let (listeners, resp_listeners, mesh) = tokio::select! {
         result = bind_and_start(&config, keys) => result?,
@@ -130,6 +125,9 @@ async fn run_peer(config: AgentConfig, secrets: Secrets) -> Result<ExitCode, Fai
     if let Some(server) = resp.as_ref().map(Arc::clone) {
         admin.set_resp(move || sidecar::status(&server));
     }
+    let reloader = Reloader::new(baseline, admin.clone(), log_filter.clone());
+    let control = Arc::new(AgentControl::new(reloader, log_filter));
+    admin.set_control(Arc::<AgentControl>::clone(&control));
     let server = async {
         match listeners {
             Some(listeners) => serve(listeners, router(admin.clone())).await,
@@ -139,6 +137,9 @@ async fn run_peer(config: AgentConfig, secrets: Secrets) -> Result<ExitCode, Fai
     let lifecycle = async {
         let stop = tokio::select! {
             signal = signals.wait_for_shutdown() => Stop::Signal(signal),
+            () = control.leave_requested() => Stop::Request,
+            never = reload_on_hangup(hangups, &control) => match never {},
+            never = watchdog::run(&mesh) => match never {},
             () = mesh.closed() => Stop::Failed("the mesh event loop stopped unexpectedly".into()),
             error = run_gateway(&config, &admin, &link_keys) => {
                 let cause = error.source().map_or_else(String::new, |cause| format!(": {cause}"));
@@ -146,16 +147,26 @@ async fn run_peer(config: AgentConfig, secrets: Secrets) -> Result<ExitCode, Fai
             }
             problem = supervise(&config, &mesh, &namespaces, resp.as_deref()) => Stop::Failed(problem),
         };
-        let result = shut_down(stop, &mesh, resp.as_deref(), &namespaces, &mut signals).await;
+        let outcome = shut_down(stop, &mesh, resp.as_deref(), &namespaces, &mut signals).await;
+        control.report_left(outcome.response(&mesh));
         // A client that has not read its response by then sees the connection close.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, admin.drain()).await;
-        result
+        outcome.result
     };
     tokio::select! {
         () = server => unreachable!("the server runs until it is dropped"),
         never = check_scopes(&config, &mesh) => match never {},
         result = lifecycle => result,
     }
+}
+
+/// Reloads the configuration on each SIGHUP, including one that arrived during startup.
+async fn reload_on_hangup(mut hangups: Signal, control: &AgentControl) -> Infallible {
+    while hangups.recv().await.is_some() {
+        // The result has been logged.
+        drop(control.reload().await);
+    }
+    std::future::pending().await
 }
 
 /// Periodically warns about scopes that name a region unknown to every gateway. If the name is a

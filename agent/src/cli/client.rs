@@ -384,7 +384,14 @@ pub(super) fn check_response(response: ApiResponse) -> Result<ApiResponse, Failu
         let reason =
             response.read::<ErrorBody>().map_or_else(|_| document.to_string(), |e| e.error);
         let reason = printable(&reason);
-        let hint = if *status == UNAUTHORIZED { "; pass --token-file" } else { "" };
+        let hint = match *status {
+            UNAUTHORIZED => "; pass --token-file",
+            // This is the whole message of release `b31bfee`.
+            _ if reason == "no such path" => {
+                "; the agent is older than this command, so upgrade it"
+            }
+            _ => "",
+        };
         return Err(Failure::new(AGENT, format!("the agent returned {status}: {reason}{hint}")));
     }
     match document.get("schema").and_then(Value::as_u64) {

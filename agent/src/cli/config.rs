@@ -6,9 +6,9 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use super::agent::read_secrets;
 use super::exit::{EXIT_CODES_HELP, Failure};
 use super::output;
+use super::secrets::read_secrets;
 use crate::config::{
     SettingArgs, check_paths, load_file, load_with_flags, misspelt_variables, print,
     process_environment,

@@ -10,6 +10,7 @@ mod caches;
 mod check;
 mod client;
 mod config;
+mod control;
 mod dashboard;
 mod demo;
 mod doctor;
@@ -21,6 +22,8 @@ mod invalidate;
 mod key_list;
 mod keys;
 mod lease;
+mod leave;
+mod log_level;
 mod man;
 mod members;
 mod namespace;
@@ -30,8 +33,11 @@ mod output;
 mod publish;
 mod query;
 mod regions;
+mod reload;
+mod reloader;
 mod resolver;
 mod rtt;
+mod secrets;
 mod shutdown;
 mod siblings;
 mod sidecar;
@@ -41,12 +47,14 @@ mod status;
 #[cfg(feature = "strong")]
 mod strong;
 mod table;
+mod thresholds;
 mod top;
 mod trace;
 mod unix_socket;
 mod values;
 mod wait;
 mod watch;
+mod watchdog;
 
 #[cfg(test)]
 mod tests;
@@ -109,6 +117,9 @@ enum Command {
     Op(op::OpArgs),
     Why(regions::WhyArgs),
     Forget(forget::ForgetArgs),
+    Leave(leave::LeaveArgs),
+    Reload(reload::ReloadArgs),
+    LogLevel(log_level::LogLevelArgs),
     Watch(watch::WatchArgs),
     Trace(trace::TraceArgs),
     Check(check::CheckArgs),
@@ -225,6 +236,9 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Op(args) => op::run(&args),
         Command::Why(args) => regions::why(&args),
         Command::Forget(args) => forget::run(&args),
+        Command::Leave(args) => leave::run(&args),
+        Command::Reload(args) => reload::run(&args),
+        Command::LogLevel(args) => log_level::run(&args),
         Command::Watch(args) => watch::run(&args),
         Command::Trace(args) => trace::run(&args),
         Command::Check(args) => check::run(&args),

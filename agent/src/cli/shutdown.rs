@@ -14,6 +14,7 @@ use super::exit::{self, AGENT, Failure, INTERRUPTED};
 use super::notify::notify;
 use super::signals::Signals;
 use crate::http::Namespaces;
+use crate::http::types::{LeaveResponse, SCHEMA};
 
 /// The Redis-protocol server takes up to three seconds to hand leadership over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(3_250);
@@ -29,21 +30,56 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 pub(super) enum Stop {
     /// It received the signal of this name.
     Signal(&'static str),
+    /// A client of the admin interface asked it to leave.
+    Request,
     /// It cannot continue, for this reason.
     Failed(String),
 }
 
-/// Stops the agent. The result is a success only if every snapshot file is up to date.
+/// The result of a shutdown.
+pub(super) struct Outcome {
+    /// A success only if every snapshot file is up to date.
+    pub(super) result: Result<ExitCode, Failure>,
+    departure: Departure,
+}
+
+impl Outcome {
+    /// Returns the response for `weft leave`.
+    pub(super) fn response(&self, mesh: &Mesh) -> LeaveResponse {
+        let failure = self.result.as_ref().err().map(|failure| failure.message.clone());
+        let interruption = (self.departure == Departure::Interrupted)
+            .then(|| "a signal interrupted the agent's shutdown".to_owned());
+        LeaveResponse {
+            schema: SCHEMA,
+            name: mesh.name().to_owned(),
+            delivered: self.departure == Departure::Delivered,
+            problem: failure.or(interruption),
+        }
+    }
+}
+
+/// How the peer left the mesh.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Departure {
+    /// Another peer confirmed all of its records, or it had published none.
+    Delivered,
+    Unconfirmed,
+    /// A signal cut the shutdown short.
+    Interrupted,
+}
+
+/// Stops the agent.
 pub(super) async fn shut_down(
     stop: Stop,
     mesh: &Mesh,
     server: Option<&Server>,
     namespaces: &Namespaces,
     signals: &mut Signals,
-) -> Result<ExitCode, Failure> {
+) -> Outcome {
     let mut problems = Vec::new();
     match stop {
         Stop::Signal(signal) => info!(signal, "leaving"),
+        Stop::Request => info!("leaving at the request of a client"),
         Stop::Failed(problem) => problems.push(problem),
     }
     notify("STOPPING=1");
@@ -54,8 +90,12 @@ pub(super) async fn shut_down(
     {
         warn!("the Redis-protocol server did not stop in time; its latest writes may be lost");
     }
-    let is_interrupted =
-        mesh.is_running() && save_and_leave(mesh, namespaces, signals, started_at).await;
+    let departure = if mesh.is_running() {
+        save_and_leave(mesh, namespaces, signals, started_at).await
+    } else {
+        Departure::Unconfirmed
+    };
+    let is_interrupted = departure == Departure::Interrupted;
     if let Some(unsaved) = namespaces.unsaved() {
         error!(unsaved, "exiting with unsaved replicated data");
         problems.push(format!(
@@ -64,20 +104,20 @@ pub(super) async fn shut_down(
         ));
     }
     let code = if is_interrupted { INTERRUPTED } else { AGENT };
-    match (problems.is_empty(), is_interrupted) {
+    let result = match (problems.is_empty(), is_interrupted) {
         (true, false) => Ok(ExitCode::SUCCESS),
         (true, true) => Ok(exit::code(code)),
         (false, _) => Err(Failure::new(code, problems.join("; "))),
-    }
+    };
+    Outcome { result, departure }
 }
 
-/// Returns `true` if another signal cut the shutdown short.
 async fn save_and_leave(
     mesh: &Mesh,
     namespaces: &Namespaces,
     signals: &mut Signals,
     started_at: Instant,
-) -> bool {
+) -> Departure {
     let deadline = started_at + SHUTDOWN_TIMEOUT;
     let mut save = pin!(async {
         namespaces.stop_writes().await;
@@ -88,9 +128,9 @@ async fn save_and_leave(
     let finish = async {
         // A failed event loop may have left the values inconsistent, so they are not saved.
         if !mesh.is_running() {
-            return;
+            return Departure::Unconfirmed;
         }
-        leave(mesh).await;
+        let departure = leave(mesh).await;
         let save_rest = async {
             if is_slow {
                 save.await;
@@ -100,22 +140,27 @@ async fn save_and_leave(
         };
         // After a timeout, `Namespaces::unsaved` names the namespaces that remain.
         let _ = timeout_at(deadline, save_rest).await;
+        departure
     };
     tokio::select! {
         biased;
         signal = signals.wait_for_shutdown() => {
             warn!(signal, "second signal received; exiting immediately");
-            true
+            Departure::Interrupted
         }
-        () = finish => false,
+        departure = finish => departure,
     }
 }
 
-async fn leave(mesh: &Mesh) {
+async fn leave(mesh: &Mesh) -> Departure {
     match timeout(LEAVE_TIMEOUT, mesh.leave()).await {
         Ok(report) if report.confirmed || mesh.metrics().records_issued == 0 => {
             info!(confirmed = report.confirmed, waited = ?report.waited, "left");
+            Departure::Delivered
         }
-        _ => warn!("left, but no peer confirmed the last records; undelivered ones are lost"),
+        _ => {
+            warn!("left, but no peer confirmed the last records; undelivered ones are lost");
+            Departure::Unconfirmed
+        }
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn read(
             return Err(ConfigError::BadValue { origin, problem });
         }
         let raw = match setting.shape {
-            Shape::Text | Shape::Number => Raw::Text(text.to_owned()),
+            Shape::Text | Shape::Number | Shape::Fraction => Raw::Text(text.to_owned()),
             Shape::List => Raw::List(list::split(text)),
             Shape::Switch => match value::switch(text) {
                 Ok(on) => Raw::Switch(on),

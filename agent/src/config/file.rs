@@ -119,8 +119,11 @@ fn to_raw(
     };
     let value = value.get_ref();
     match (setting.shape, value) {
-        (Shape::Text, DeValue::String(text)) => Ok(Raw::Text(text.to_string())),
-        (Shape::Number, DeValue::Integer(number)) => Ok(Raw::Text(number.to_string())),
+        (Shape::Text | Shape::Fraction, DeValue::String(text)) => Ok(Raw::Text(text.to_string())),
+        (Shape::Number | Shape::Fraction, DeValue::Integer(number)) => {
+            Ok(Raw::Text(number.to_string()))
+        }
+        (Shape::Fraction, DeValue::Float(number)) => Ok(Raw::Text(number.to_string())),
         (Shape::Switch, DeValue::Boolean(on)) => Ok(Raw::Switch(*on)),
         (Shape::List, DeValue::String(text)) => Ok(Raw::List(list::split(text))),
         (Shape::List, DeValue::Array(items)) => {
@@ -133,6 +136,7 @@ fn to_raw(
         }
         (Shape::Text, found) => Err(wrong_type("a string", found)),
         (Shape::Number, found) => Err(wrong_type("an integer", found)),
+        (Shape::Fraction, found) => Err(wrong_type("a number", found)),
         (Shape::Switch, found) => Err(wrong_type("true or false", found)),
         (Shape::List, found) => Err(wrong_type("an array of strings", found)),
     }

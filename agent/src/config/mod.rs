@@ -17,6 +17,7 @@ mod file;
 mod layer;
 mod path;
 mod print;
+pub(crate) mod reload;
 mod replicated;
 mod resolver;
 mod resp;
@@ -37,21 +38,32 @@ pub(crate) use self::check::{check_paths, check_strong_dir};
 pub(crate) use self::environment::misspelt_variables;
 pub(crate) use self::error::ConfigError;
 use self::layer::Layer;
+use self::reload::ConfigSources;
 pub(crate) use self::resp::RespConfig;
 pub(crate) use self::secret::{
     LinkKeys, Secret, parse_keys, read_keys, read_link_keys, read_secret, secret_file_name,
 };
 pub(crate) use self::settings::{AgentConfig, SettingArgs, print};
-pub(crate) use self::value::HttpListen;
+pub(crate) use self::value::{HttpListen, log_filter as parse_log_filter};
 
 /// Environment variable that names the configuration file if `--config` is absent.
 const CONFIG_VARIABLE: &str = "WEFT_CONFIG";
 
 /// Loads the configuration from `flags`, the process environment and the file that either names.
 pub(crate) fn load_with_flags(flags: &SettingArgs) -> Result<AgentConfig, ConfigError> {
+    load_sources(&sources(flags)?)
+}
+
+/// Returns `flags` together with the file that they or the process environment name.
+pub(crate) fn sources(flags: &SettingArgs) -> Result<ConfigSources, ConfigError> {
     let from_env = std::env::var_os(CONFIG_VARIABLE).filter(|path| !path.is_empty());
     let file = flags.config.clone().or_else(|| from_env.map(PathBuf::from));
-    load(&flags.layer()?, process_environment(), file.as_deref())
+    Ok(ConfigSources { flags: flags.layer()?, file })
+}
+
+/// Loads the configuration from `sources` and the process environment.
+pub(crate) fn load_sources(sources: &ConfigSources) -> Result<AgentConfig, ConfigError> {
+    load(&sources.flags, process_environment(), sources.file.as_deref())
 }
 
 /// Loads the configuration from `file` alone, ignoring the environment.

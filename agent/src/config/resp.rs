@@ -22,7 +22,7 @@ use super::value::{self, format_size, switch};
 use crate::http::NamespaceSpec;
 
 const RESP: Setting = Setting::new("resp", List);
-const USERS: Setting = Setting::new("resp-users", Text);
+pub(super) const USERS: Setting = Setting::new("resp-users", Text);
 const INSECURE: Setting = Setting::new("resp-insecure", Switch);
 const DATABASE: Setting = Setting::new("resp-database", List);
 pub(super) const STRONG_DATABASES: Setting = Setting::new("resp-strong-databases", List);
@@ -179,7 +179,7 @@ impl RespArgs {
 pub(crate) struct RespConfig {
     /// An empty list disables the server.
     listen: Sourced<Vec<String>>,
-    users: Sourced<SecretConfig>,
+    pub(super) users: Sourced<SecretConfig>,
     insecure: Sourced<bool>,
     /// Mappings in the form `N=NAMESPACE:CODEC`.
     databases: Sourced<Vec<String>>,

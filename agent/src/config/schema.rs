@@ -9,6 +9,8 @@ pub(crate) enum Shape {
     Text,
     /// An integer in a file, and a string of digits elsewhere.
     Number,
+    /// A number or a string in a file, and a string elsewhere.
+    Fraction,
     /// Comma-separated strings. A flag can also be repeated, and a file can have an array.
     List,
     /// True or false.

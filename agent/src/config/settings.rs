@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use clap::Args;
 use weft::{
-    DEFAULT_PORT, Gateway, GatewayBuilder, HorizonPolicy, Key, Mesh, MeshBuilder, Multicast, Scope,
+    DEFAULT_PORT, FailureDetector, Gateway, GatewayBuilder, HealthRules, HorizonPolicy, Key, Mesh,
+    MeshBuilder, Multicast, Scope,
 };
 use weft_proto::id::{ClusterName, Label, PeerName};
 
@@ -30,7 +31,7 @@ use super::print::{self, Entry};
 use super::replicated;
 use super::resolver::Resolver;
 use super::resp::{self, RespArgs, RespConfig};
-use super::schema::Shape::{List, Number, Switch, Text};
+use super::schema::Shape::{Fraction, List, Number, Switch, Text};
 use super::schema::{Setting, Sourced};
 use super::secret::{LinkKeys, SecretConfig};
 use super::value::{self, HttpListen, MulticastConfig, switch};
@@ -52,6 +53,8 @@ pub(super) const KEY: Setting = Setting::secret("key");
 pub(super) const KEY_FILE: Setting = Setting::new("key-file", Text);
 pub(super) const INSECURE: Setting = Setting::new("insecure", Switch);
 pub(super) const HORIZON: Setting = Setting::new("horizon", Text);
+pub(super) const FAILURE_DETECTOR: Setting = Setting::new("failure-detector", Text);
+pub(super) const PROBE_INTERVAL: Setting = Setting::new("probe-interval", Text);
 pub(super) const REPLICATED: Setting = Setting::new("replicated", List).with_alias("held");
 pub(super) const REPLICATED_DIR: Setting =
     Setting::new("replicated-dir", Text).with_alias("held-dir");
@@ -74,6 +77,10 @@ pub(super) const HTTP_TOKEN: Setting = Setting::secret("http-token");
 pub(super) const HTTP_TOKEN_FILE: Setting = Setting::new("http-token-file", Text);
 pub(super) const HTTP_INSECURE: Setting = Setting::new("http-insecure", Switch);
 pub(super) const HTTP_ORIGIN: Setting = Setting::new("http-origin", List);
+pub(super) const HEALTH_MIN_SUCCESS_RATE: Setting =
+    Setting::new("health-min-success-rate", Fraction);
+pub(super) const HEALTH_MAX_PENDING: Setting = Setting::new("health-max-pending", Number);
+pub(super) const HEALTH_MAX_LATENCY: Setting = Setting::new("health-max-latency", Text);
 pub(super) const LOG: Setting = Setting::new("log", Text);
 pub(super) const LOG_FORMAT: Setting = Setting::new("log-format", Text);
 
@@ -100,6 +107,11 @@ const SETTINGS: &[(Setting, Printer)] = &[
     (KEY_FILE, |config| print::secret_file(&config.keys)),
     (INSECURE, |config| print::literal(&config.insecure)),
     (HORIZON, |config| print::text(&config.horizon.map(|policy| policy.word()))),
+    (FAILURE_DETECTOR, |config| print::text(&config.failure_detector)),
+    (PROBE_INTERVAL, |config| {
+        let interval = config.probe_interval.map(|time| time.map(weft::text::duration::format));
+        print::optional(&interval, "from the profile")
+    }),
     (REPLICATED, |config| print::list(&config.replicated)),
     (REPLICATED_DIR, |config| {
         print::optional(&config.replicated_dir.map(|dir| dir.as_deref().map(Path::display)), "none")
@@ -132,6 +144,11 @@ const SETTINGS: &[(Setting, Printer)] = &[
     (HTTP_TOKEN_FILE, |config| print::secret_file(&config.http_token)),
     (HTTP_INSECURE, |config| print::literal(&config.http_insecure)),
     (HTTP_ORIGIN, |config| print::list(&config.http_origins)),
+    (HEALTH_MIN_SUCCESS_RATE, |config| print::literal(&config.health_min_success_rate)),
+    (HEALTH_MAX_PENDING, |config| print::literal(&config.health_max_pending)),
+    (HEALTH_MAX_LATENCY, |config| {
+        print::text(&config.health_max_latency.map(|&time| weft::text::duration::format(time)))
+    }),
     (LOG, |config| print::text(&config.log)),
     (LOG_FORMAT, |config| {
         print::text(&config.log_format.map(|format| match format {
@@ -277,6 +294,18 @@ pub(crate) struct SettingArgs {
     /// returns or `weft forget` removes it.
     #[arg(long, value_name = "POLICY", help_heading = "Network")]
     horizon: Option<String>,
+    /// Failure-detector profile: local, lan or wan [default: lan]
+    ///
+    /// 'local' suits round trips of up to 10 ms, 'lan' up to 100 ms and 'wan' up to 500 ms. A slower
+    /// profile tolerates longer pauses and detects a crash later. Use the same one on all peers,
+    /// because the fastest profile in a mesh decides when a peer is down.
+    #[arg(long, value_name = "PROFILE", help_heading = "Network", hide_short_help = true)]
+    failure_detector: Option<String>,
+    /// Interval between probes of other peers, 100ms to 10s [default: from the profile]
+    ///
+    /// Use at least four times the longest round trip.
+    #[arg(long, value_name = "DURATION", help_heading = "Network", hide_short_help = true)]
+    probe_interval: Option<String>,
 
     /// Namespace to replicate on this peer; repeatable
     ///
@@ -345,6 +374,15 @@ pub(crate) struct SettingArgs {
     /// prevent DNS rebinding. IP addresses and localhost are always accepted.
     #[arg(long, value_name = "URL", help_heading = "Admin", hide_short_help = true)]
     http_origin: Vec<String>,
+    /// Success rate of waits for other regions below which /health fails [default: 0.95]
+    #[arg(long, value_name = "FRACTION", help_heading = "Admin", hide_short_help = true)]
+    health_min_success_rate: Option<String>,
+    /// Number of pending waits for other regions above which /health fails [default: 1000]
+    #[arg(long, value_name = "COUNT", help_heading = "Admin", hide_short_help = true)]
+    health_max_pending: Option<String>,
+    /// Mean duration of waits for other regions above which /health fails [default: 5s]
+    #[arg(long, value_name = "DURATION", help_heading = "Admin", hide_short_help = true)]
+    health_max_latency: Option<String>,
     /// Log level (error, warn, info, debug, trace) or TARGET=LEVEL,... [default: info]
     #[arg(long, value_name = "FILTER", help_heading = "Admin")]
     log: Option<String>,
@@ -383,6 +421,8 @@ impl SettingArgs {
         layer.flag_text(KEY_FILE, self.key_file.as_ref());
         layer.flag_switch(INSECURE, self.insecure);
         layer.flag_text(HORIZON, self.horizon.as_ref());
+        layer.flag_text(FAILURE_DETECTOR, self.failure_detector.as_ref());
+        layer.flag_text(PROBE_INTERVAL, self.probe_interval.as_ref());
         layer.flag_list(REPLICATED, &self.replicated)?;
         layer.flag_text(REPLICATED_DIR, self.replicated_dir.as_ref());
         layer.flag_text(REPLICATED_LIMIT, self.replicated_limit.as_ref());
@@ -392,6 +432,9 @@ impl SettingArgs {
         layer.flag_text(HTTP_TOKEN_FILE, self.http_token_file.as_ref());
         layer.flag_switch(HTTP_INSECURE, self.http_insecure);
         layer.flag_list(HTTP_ORIGIN, &self.http_origin)?;
+        layer.flag_text(HEALTH_MIN_SUCCESS_RATE, self.health_min_success_rate.as_ref());
+        layer.flag_text(HEALTH_MAX_PENDING, self.health_max_pending.as_ref());
+        layer.flag_text(HEALTH_MAX_LATENCY, self.health_max_latency.as_ref());
         layer.flag_text(LOG, self.log.as_ref());
         layer.flag_text(LOG_FORMAT, self.log_format.as_ref());
         self.resp.add_to(&mut layer)?;
@@ -400,7 +443,7 @@ impl SettingArgs {
 }
 
 /// The configuration of `weft agent`, with the source of each value.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct AgentConfig {
     pub(crate) cluster: Sourced<ClusterName>,
     /// `None` derives the name from the hostname.
@@ -420,6 +463,9 @@ pub(crate) struct AgentConfig {
     pub(crate) keys: Sourced<SecretConfig>,
     pub(crate) insecure: Sourced<bool>,
     pub(crate) horizon: Sourced<HorizonPolicy>,
+    pub(crate) failure_detector: Sourced<FailureDetector>,
+    /// `None` uses the interval of the profile.
+    pub(crate) probe_interval: Sourced<Option<Duration>>,
     /// Namespaces, each with its options, as in `carts causal`.
     pub(crate) replicated: Sourced<Vec<String>>,
     pub(crate) replicated_dir: Sourced<Option<PathBuf>>,
@@ -445,6 +491,9 @@ pub(crate) struct AgentConfig {
     pub(crate) http_insecure: Sourced<bool>,
     /// Origins of the admin API, in normalised form.
     pub(crate) http_origins: Sourced<Vec<String>>,
+    pub(crate) health_min_success_rate: Sourced<f64>,
+    pub(crate) health_max_pending: Sourced<u64>,
+    pub(crate) health_max_latency: Sourced<Duration>,
     pub(crate) log: Sourced<String>,
     pub(crate) log_format: Sourced<LogFormat>,
     pub(crate) resp: RespConfig,
@@ -456,6 +505,7 @@ impl AgentConfig {
     /// Parses each setting from the first layer that sets it. Does not check combinations.
     pub(super) fn from_layers(layers: &[&Layer]) -> Result<Self, ConfigError> {
         let resolver = Resolver::new(layers);
+        let rules = HealthRules::default();
         Ok(Self {
             cluster: resolver.text(CLUSTER, CLUSTER_DEFAULT, |text| {
                 ClusterName::new(text).map_err(|error| error.to_string())
@@ -476,6 +526,13 @@ impl AgentConfig {
             keys: resolver.secret(KEY, KEY_FILE)?,
             insecure: resolver.switch(INSECURE),
             horizon: resolver.text_or(HORIZON, HorizonPolicy::default(), value::horizon)?,
+            failure_detector: resolver.text_or(
+                FAILURE_DETECTOR,
+                FailureDetector::default(),
+                value::failure_detector,
+            )?,
+            probe_interval: resolver
+                .text_or(PROBE_INTERVAL, None, |text| value::probe_interval(text).map(Some))?,
             replicated: resolver.list(REPLICATED, replicated::normalize)?,
             replicated_dir: resolver.text_or(REPLICATED_DIR, None, |path| {
                 resolver.path(REPLICATED_DIR, path.as_ref(), PathKind::SnapshotDirectory).map(Some)
@@ -509,6 +566,19 @@ impl AgentConfig {
             http_token: resolver.secret(HTTP_TOKEN, HTTP_TOKEN_FILE)?,
             http_insecure: resolver.switch(HTTP_INSECURE),
             http_origins: resolver.list(HTTP_ORIGIN, value::origin)?,
+            health_min_success_rate: resolver.text_or(
+                HEALTH_MIN_SUCCESS_RATE,
+                rules.success_rate,
+                value::fraction,
+            )?,
+            health_max_pending: resolver.text_or(HEALTH_MAX_PENDING, rules.pending, |text| {
+                value::count(text, 0).map(|count| count as u64)
+            })?,
+            health_max_latency: resolver.text_or(
+                HEALTH_MAX_LATENCY,
+                rules.latency,
+                duration::parse_timeout,
+            )?,
             log: resolver.text(LOG, LOG_DEFAULT, value::log_filter)?,
             log_format: resolver
                 .text_or(LOG_FORMAT, LogFormat::Text, |text| text.to_ascii_lowercase().parse())?,
@@ -525,7 +595,12 @@ impl AgentConfig {
             .zone(self.zone.value.as_str())
             .min_members(self.min_members.value)
             .insecure(self.insecure.value)
-            .horizon_policy(self.horizon.value);
+            .horizon_policy(self.horizon.value)
+            .failure_detector(self.failure_detector.value)
+            .health_rules(self.health_rules());
+        if let Some(interval) = self.probe_interval.value {
+            builder = builder.probe_interval(interval);
+        }
         if self.separate_regions.value {
             builder = builder.separate_regions();
         }
@@ -553,6 +628,15 @@ impl AgentConfig {
             builder = builder.voters(self.voters.value.clone()).strong_dir(dir);
         }
         builder
+    }
+
+    /// Returns the thresholds for waits for other regions.
+    pub(crate) fn health_rules(&self) -> HealthRules {
+        let mut rules = HealthRules::default();
+        rules.success_rate = self.health_min_success_rate.value;
+        rules.pending = self.health_max_pending.value;
+        rules.latency = self.health_max_latency.value;
+        rules
     }
 
     /// Returns a gateway builder with these settings and the given link keys.
@@ -639,9 +723,14 @@ pub(super) fn from_variable(name: &str) -> Option<Setting> {
 
 /// Renders the configuration as TOML. With `origins`, each line also gives the value's source.
 pub(crate) fn print(config: &AgentConfig, origins: bool) -> String {
+    print::render(entries(config), origins)
+}
+
+/// Returns every setting with its printed value.
+pub(super) fn entries(config: &AgentConfig) -> impl Iterator<Item = (Setting, Entry)> {
     let entries = SETTINGS.iter().map(|(setting, printer)| (*setting, printer(config)));
     let resp = resp::SETTINGS.iter().map(|(setting, printer)| (*setting, printer(&config.resp)));
-    print::render(entries.chain(resp), origins)
+    entries.chain(resp)
 }
 
 #[cfg(test)]
@@ -679,6 +768,26 @@ mod tests {
     }
 
     #[test]
+    fn failure_detector_and_health_settings_reach_the_builder() {
+        let flags = flags(&[
+            "--failure-detector=WAN",
+            "--probe-interval=3s",
+            "--health-min-success-rate=50%",
+            "--health-max-pending=7",
+            "--health-max-latency=1s",
+        ]);
+        let builder =
+            format!("{:?}", load(&flags, [], None).expect("valid").mesh_builder(Vec::new()));
+        for field in [
+            "failure_detector: Wan",
+            "probe_interval: Some(3s)",
+            "success_rate: 0.5, pending: 7, latency: 1s",
+        ] {
+            assert!(builder.contains(field), "{field}: {builder}");
+        }
+    }
+
+    #[test]
     fn print_shows_the_origin_of_each_value() {
         let flags = flags(&["--region", "eu", "--insecure"]);
         let variables = [("WEFT_SEED".to_owned(), "a:1".to_owned())];
@@ -701,6 +810,8 @@ multicast-interface = []                 # default
 # key-file: none                         # default
 insecure = true                          # --insecure
 horizon = \"available\"                    # default
+failure-detector = \"lan\"                 # default
+# probe-interval: from the profile       # default
 replicated = []                          # default
 # replicated-dir: none                   # default
 replicated-limit = \"256MiB\"              # default
@@ -721,6 +832,9 @@ http = \"127.0.0.1:7980\"                  # default
 # http-token-file: none                  # default
 http-insecure = false                    # default
 http-origin = []                         # default
+health-min-success-rate = 0.95           # default
+health-max-pending = 1000                # default
+health-max-latency = \"5s\"                # default
 log = \"info\"                             # default
 log-format = \"text\"                      # default
 resp = []                                # default

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft::text::{excerpt, list, trim};
-use weft::{HorizonPolicy, Scope};
+use weft::{FailureDetector, HorizonPolicy, Scope};
 use weft_proto::id::{Label, Namespace, PeerName};
 
 const MIB: u64 = 1 << 20;
@@ -169,6 +169,35 @@ pub(super) fn horizon(text: &str) -> Result<HorizonPolicy, String> {
     })
 }
 
+pub(super) fn failure_detector(text: &str) -> Result<FailureDetector, String> {
+    let known = [FailureDetector::Local, FailureDetector::Lan, FailureDetector::Wan];
+    let found = known.into_iter().find(|known| known.to_string().eq_ignore_ascii_case(trim(text)));
+    found.ok_or_else(|| {
+        format!("{} is not a failure-detector profile: use local, lan or wan", excerpt(text))
+    })
+}
+
+pub(super) fn probe_interval(text: &str) -> Result<Duration, String> {
+    let interval = super::duration::parse(text)?;
+    if !FailureDetector::PROBE_INTERVALS.contains(&interval) {
+        let (min, max) = FailureDetector::PROBE_INTERVALS.into_inner();
+        return Err(format!("{} is not a probe interval: use {min:?} to {max:?}", excerpt(text)));
+    }
+    Ok(interval)
+}
+
+/// Parses a number from 0 to 1, or a percentage.
+pub(super) fn fraction(text: &str) -> Result<f64, String> {
+    let (number, whole) = trim(text).strip_suffix('%').map_or((text, 1.0), |rest| (rest, 100.0));
+    let fraction = trim(number).parse::<f64>().ok().map(|number| number / whole);
+    fraction.filter(|fraction| (0.0..=1.0).contains(fraction)).ok_or_else(|| {
+        format!(
+            "{} is not a fraction: use a number from 0 to 1, such as 0.95, or 95%",
+            excerpt(text)
+        )
+    })
+}
+
 pub(super) fn namespace(text: &str) -> Result<String, String> {
     Namespace::new(text).map(|name| name.to_string()).map_err(|error| error.to_string())
 }
@@ -220,7 +249,7 @@ pub(super) fn origin(text: &str) -> Result<String, String> {
 }
 
 /// Parses a list of `LEVEL` or `TARGET=LEVEL`, where `warning` is an alias of `warn`.
-pub(super) fn log_filter(text: &str) -> Result<String, String> {
+pub(crate) fn log_filter(text: &str) -> Result<String, String> {
     let directive = |item: &String| {
         let (target, level) = item.split_at(item.rfind('=').map_or(0, |at| at + 1));
         let level = if trim(level).eq_ignore_ascii_case("warning") { "warn" } else { trim(level) };

@@ -9,7 +9,7 @@
 //! the checks in [`super::origin`].
 
 use std::pin::pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -60,7 +60,8 @@ enum Caller {
 
 /// Enforces access rules, the limits on requests in flight and the request timeout.
 pub(super) struct Guard {
-    token: Option<BearerToken>,
+    /// A reload of the agent's configuration can replace the token.
+    token: RwLock<Option<BearerToken>>,
     origins: Vec<Origin>,
     pub(super) sessions: Sessions,
     /// The request slots of operators.
@@ -94,7 +95,7 @@ impl Guard {
     pub(super) fn new(token: Option<BearerToken>, origins: Vec<Origin>) -> Arc<Self> {
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
         Arc::new(Self {
-            token,
+            token: RwLock::new(token),
             origins,
             sessions: Sessions::new(),
             slots: semaphore(AUTHENTICATED_REQUESTS_MAX),
@@ -106,7 +107,26 @@ impl Guard {
 
     /// Returns a new guard with the same token, which allows `origins`.
     pub(super) fn with_origins(&self, origins: Vec<Origin>) -> Arc<Self> {
-        Self::new(self.token.clone(), origins)
+        Self::new(self.token().clone(), origins)
+    }
+
+    fn token(&self) -> RwLockReadGuard<'_, Option<BearerToken>> {
+        self.token.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn has_token(&self) -> bool {
+        self.token().is_some()
+    }
+
+    /// Replaces the token for later requests, and ends the sessions that the old one may have
+    /// opened. Returns `false` and does nothing if it is the current token.
+    pub(super) fn set_token(&self, token: BearerToken) -> bool {
+        if self.token().as_ref() == Some(&token) {
+            return false;
+        }
+        *self.token.write().unwrap_or_else(PoisonError::into_inner) = Some(token);
+        self.sessions.clear(Instant::now());
+        true
     }
 
     /// Returns how many more requests of operators can be in flight.
@@ -157,8 +177,8 @@ impl Guard {
     /// Responds to an unknown path. This needs no token, so a misconfigured probe sees the real
     /// cause.
     pub(super) async fn not_found(self: Arc<Self>, request: Request) -> Response {
-        let message = "no such path; the health checks are /livez and /readyz, metrics are at \
-                       /metrics, and the API is under /v1/";
+        let message = "no such path; the health checks are /livez, /readyz and /health, metrics \
+                       are at /metrics, and the API is under /v1/";
         let error = self.check(&request).err();
         reject(request, error.unwrap_or_else(|| ApiError::new(StatusCode::NOT_FOUND, message)))
             .await
@@ -173,7 +193,8 @@ impl Guard {
     /// service has no trusted local users.
     fn identify(&self, request: &Request) -> Caller {
         let is_trusted = connection(request).is_some_and(|connection| connection.trusted);
-        if is_trusted || self.token.as_ref().is_some_and(|token| token.matches(request.headers())) {
+        if is_trusted || self.token().as_ref().is_some_and(|token| token.matches(request.headers()))
+        {
             return Caller::Operator;
         }
         presented(request.headers())
@@ -189,7 +210,7 @@ impl Guard {
             | (_, Access::Public)
             | (Caller::Session { .. }, Access::Viewer) => Ok(()),
             (Caller::Session { .. }, Access::PeerState | Access::ViewerGet) if is_get => Ok(()),
-            (Caller::Anonymous, Access::PeerState) if is_get && self.token.is_none() => Ok(()),
+            (Caller::Anonymous, Access::PeerState) if is_get && !self.has_token() => Ok(()),
             (Caller::Session { .. }, _) => Err(ApiError::new(
                 StatusCode::FORBIDDEN,
                 "a dashboard session cannot change anything or read values; use the admin token",
@@ -200,7 +221,7 @@ impl Guard {
 
     /// Returns a 401 error that lists the ways to authenticate.
     fn unauthorized(&self, access: Access, request: &Request) -> ApiError {
-        let reason = match self.token {
+        let reason = match *self.token() {
             Some(_) if request.headers().contains_key(AUTHORIZATION) => {
                 "the bearer token does not match the agent's token"
             }

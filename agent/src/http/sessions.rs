@@ -45,6 +45,12 @@ impl Sessions {
         Some(self.sessions.issue(now))
     }
 
+    /// Invalidates all codes and sessions.
+    pub(super) fn clear(&self, now: Instant) {
+        self.codes.unexpired(now).clear();
+        self.sessions.unexpired(now).clear();
+    }
+
     /// Returns when the session with this token expires, or `None` if there is none.
     pub(super) fn expiry(&self, token: &[u8], now: Instant) -> Option<Instant> {
         let sessions = self.sessions.unexpired(now);

@@ -13,7 +13,9 @@ const TOKEN_BYTES_MIN: usize = 16;
 const TOKEN_BYTES_MAX: usize = 1_024;
 
 /// The secret that clients send in the `Authorization` header.
-#[derive(Clone)]
+///
+/// `==` does not take constant time. Check a request with [`matches`](Self::matches).
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct BearerToken(Zeroizing<String>);
 
 impl fmt::Debug for BearerToken {

@@ -2,10 +2,11 @@
 
 use std::io::IsTerminal as _;
 use std::str::FromStr;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt;
+use tracing_subscriber::{fmt, reload};
 
 /// The output format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +24,33 @@ impl FromStr for LogFormat {
             "json" => Ok(Self::Json),
             _ => Err(format!("\"{text}\" is not a log format: expected text or json")),
         }
+    }
+}
+
+/// A handle to the filter of the global subscriber.
+#[derive(Clone)]
+pub(crate) struct LogFilter {
+    directives: Arc<Mutex<String>>,
+    install: Arc<dyn Fn(EnvFilter) + Send + Sync>,
+}
+
+impl LogFilter {
+    fn new<S: 'static>(directives: &str, handle: reload::Handle<EnvFilter, S>) -> Self {
+        // Reloading fails only if the subscriber was never installed.
+        let install = Arc::new(move |filter: EnvFilter| drop(handle.reload(filter)));
+        Self { directives: Arc::new(Mutex::new(directives.to_owned())), install }
+    }
+
+    /// Returns the directives in effect.
+    pub(crate) fn get(&self) -> String {
+        self.directives.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Replaces the filter. Fails if [`check_filter`] rejects `directives`.
+    pub(crate) fn set(&self, directives: &str) -> Result<(), String> {
+        (self.install)(filter(directives)?);
+        directives.clone_into(&mut self.directives.lock().unwrap_or_else(PoisonError::into_inner));
+        Ok(())
     }
 }
 
@@ -57,7 +85,10 @@ const LINES_MAX: usize = 8_192;
 ///
 /// Lines that cannot be written are dropped. Only the first call has an effect. Dropping the guard
 /// flushes the queue for at most one second. Fails if [`check_filter`] rejects `directives`.
-pub(crate) fn start(directives: &str, format: LogFormat) -> Result<WorkerGuard, String> {
+pub(crate) fn start(
+    directives: &str,
+    format: LogFormat,
+) -> Result<(WorkerGuard, LogFilter), String> {
     let filter = filter(directives)?;
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(LINES_MAX)
@@ -69,13 +100,19 @@ pub(crate) fn start(directives: &str, format: LogFormat) -> Result<WorkerGuard, 
         .with_writer(writer)
         // Otherwise a failed write to stderr is reported on stderr, which panics if it fails too.
         .log_internal_errors(false);
-    let started = match format {
-        LogFormat::Text => builder.with_ansi(use_colour()).try_init(),
-        LogFormat::Json => builder.json().flatten_event(true).try_init(),
+    let (filter, started) = match format {
+        LogFormat::Text => {
+            let builder = builder.with_ansi(use_colour()).with_filter_reloading();
+            (LogFilter::new(directives, builder.reload_handle()), builder.try_init())
+        }
+        LogFormat::Json => {
+            let builder = builder.json().flatten_event(true).with_filter_reloading();
+            (LogFilter::new(directives, builder.reload_handle()), builder.try_init())
+        }
     };
     // Only tests start a second agent in one process. It shares the first agent's subscriber.
     drop(started);
-    Ok(guard)
+    Ok((guard, filter))
 }
 
 /// Returns whether stderr is a terminal and `NO_COLOR` is unset or empty (see no-color.org).

@@ -257,6 +257,17 @@ impl Agent {
         self.send_request(&mut stream, "GET", path, "")
     }
 
+    /// Returns the verdict of `GET /health`, after checking that the HTTP status agrees with it.
+    pub(crate) fn health(&self) -> Value {
+        let (is_ok, body) = match self.get("/health").map_err(|error| error.to_string()) {
+            Ok(body) => (true, body),
+            Err(error) => (false, error.trim_start_matches("GET /health: 503: ").to_owned()),
+        };
+        let health = json(&body).expect("a verdict");
+        assert_eq!(is_ok, health["status"] != "unhealthy", "{health}");
+        health
+    }
+
     /// Sends a GET request and returns a reader for the streaming response body.
     pub(crate) fn stream(&self, path: &str, headers: &str) -> io::Result<BufReader<UnixStream>> {
         let mut stream = self.connect()?;
@@ -327,8 +338,15 @@ impl Agent {
     /// Sends SIGTERM and waits for the process to exit.
     ///
     /// Panics with the agent's log on timeout.
-    pub(crate) fn terminate(mut self, timeout: Duration) -> ExitStatus {
+    pub(crate) fn terminate(self, timeout: Duration) -> ExitStatus {
         self.signal(libc::SIGTERM);
+        self.wait_for_exit(timeout)
+    }
+
+    /// Waits for the process to exit.
+    ///
+    /// Panics with the agent's log on timeout.
+    pub(crate) fn wait_for_exit(mut self, timeout: Duration) -> ExitStatus {
         let start = Instant::now();
         loop {
             if let Some(status) = self.child.try_wait().expect("poll the child") {

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Permissions;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Output};
@@ -33,6 +34,14 @@ pub(crate) fn weft(args: &[&str]) -> Output {
         }
     }
     command.args(args).output().expect("run the binary")
+}
+
+/// Runs a client command against the admin interface at `addr`. Returns its exit code, stdout and
+/// stderr.
+pub(crate) fn weft_at(addr: SocketAddr, args: &[&str]) -> (i32, String, String) {
+    let output = weft(&[args, &["--agent", &addr.to_string()]].concat());
+    let text = |bytes| String::from_utf8(bytes).expect("valid UTF-8");
+    (output.status.code().expect("an exit code"), text(output.stdout), text(output.stderr))
 }
 
 /// Generates a key file and returns its path and the key's ID.

@@ -1,8 +1,10 @@
 //! The route table: the path, access rule and handlers of every route.
 
+mod control;
 mod doctor;
 mod fleet;
 mod forget;
+mod health;
 mod invalidate;
 mod invalidated;
 mod keys;
@@ -51,6 +53,9 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/keys/use", Authenticated, post(keys::use_key)),
         ("/v1/keys/drop", Authenticated, post(keys::drop_key)),
         ("/v1/forget", Authenticated, post(forget::forget)),
+        ("/v1/leave", Authenticated, post(control::leave)),
+        ("/v1/reload", Authenticated, post(control::reload)),
+        ("/v1/log-level", Authenticated, get(control::log_level).post(control::set_log_level)),
         ("/v1/regions", Authenticated, get(regions::list)),
         ("/v1/regions/pause", Authenticated, post(regions::pause)),
         ("/v1/regions/resync", Authenticated, post(regions::resync)),
@@ -69,6 +74,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/sessions", Public, post(sessions::open)),
         ("/v1/sessions/codes", Authenticated, post(sessions::create_code)),
         ("/metrics", PeerState, get(metrics::metrics)),
+        ("/health", Public, get(health::health)),
         ("/livez", Public, get(status::livez)),
         ("/readyz", Public, get(status::readyz)),
     ]

@@ -10,7 +10,7 @@ use axum::extract::{Query, State};
 use axum::{Extension, Json};
 use serde::Deserialize;
 use tokio::sync::SemaphorePermit;
-use weft::{ConsistencyToken, HealthRules, OperationError, Wait};
+use weft::{ConsistencyToken, OperationError, Wait};
 
 use super::regions::{check_targets, regions};
 use crate::http::body::JsonBody;
@@ -100,7 +100,7 @@ pub(super) async fn progress(
         .map(Json)
 }
 
-/// Query parameters that override the default health thresholds.
+/// Query parameters that override the configured health thresholds.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RulesQuery {
@@ -114,7 +114,7 @@ pub(super) async fn stats(
     query: Result<Query<RulesQuery>, QueryRejection>,
 ) -> Result<Json<OperationsDocument>, ApiError> {
     let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
-    let mut rules = HealthRules::default();
+    let mut rules = admin.mesh.health_rules();
     rules.success_rate = query.success_rate.unwrap_or(rules.success_rate);
     rules.pending = query.pending.unwrap_or(rules.pending);
     rules.latency = query.latency_ms.map_or(rules.latency, Duration::from_millis);

@@ -1,5 +1,6 @@
 //! State shared by the request handlers.
 
+mod control;
 mod namespaces;
 mod snapshots;
 
@@ -11,6 +12,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use weft::inspect::{Annotation, RoleSummary};
 use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
+pub(crate) use self::control::{Control, ReloadError};
 pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
 use super::doctor::Doctor;
 use super::fleet::Fleet;
@@ -40,6 +42,8 @@ pub(crate) struct Admin {
     gateway: Arc<OnceLock<Gateway>>,
     regions: Arc<OnceCell<Regions>>,
     pub(super) guard: Arc<Guard>,
+    /// `None` in an embedded interface.
+    pub(super) control: Option<Arc<dyn Control>>,
     /// Reports the state of the Redis-protocol server, if there is one.
     resp: Option<Arc<dyn Fn() -> RespStatus + Send + Sync>>,
     /// Add the agent's own state to the peer's summary.
@@ -71,6 +75,7 @@ impl Admin {
             gateway,
             regions,
             guard,
+            control: None,
             resp: None,
         }
     }
@@ -106,6 +111,21 @@ impl Admin {
             summary.roles.push(RoleSummary::new("redis", role, &figures));
         });
         self.annotations.push(Arc::new(annotation));
+    }
+
+    /// Enables the routes that control the agent process.
+    pub(crate) fn set_control(&mut self, control: Arc<dyn Control>) {
+        self.control = Some(control);
+    }
+
+    /// Returns whether a bearer token is configured.
+    pub(crate) fn has_token(&self) -> bool {
+        self.guard.has_token()
+    }
+
+    /// Replaces the bearer token for later requests. Returns `false` if it is the current one.
+    pub(crate) fn set_token(&self, token: BearerToken) -> bool {
+        self.guard.set_token(token)
     }
 
     pub(super) fn resp_status(&self) -> Option<RespStatus> {

@@ -23,12 +23,15 @@ impl Server {
 }
 
 const JSON: &str = "Content-Type: application/json\r\n";
-const WRITE_REQUESTS: [(&str, &str); 10] = [
+const WRITE_REQUESTS: [(&str, &str); 13] = [
     ("/v1/invalidate", r#"{"namespace": "users", "keys": ["1"]}"#),
     ("/v1/forget", r#"{"peer": "a"}"#),
     ("/v1/regions/pause", r#"{"region": "us", "paused": true}"#),
     ("/v1/regions/resync", r#"{"region": "us"}"#),
     ("/v1/operations", "{}"),
+    ("/v1/leave", "{}"),
+    ("/v1/reload", "{}"),
+    ("/v1/log-level", r#"{"filter": "debug"}"#),
     ("/v1/lease", r#"{"namespace": "users", "name": "a", "lifetime_ms": 9}"#),
     ("/v1/publish", r#"{"namespace": "users", "key": "1", "message": "hi"}"#),
     (
@@ -42,7 +45,9 @@ const WRITE_REQUESTS: [(&str, &str); 10] = [
 #[test]
 fn unauthenticated_client_is_read_only_if_no_token_is_configured() {
     let server = Server::start();
-    for path in ["/livez", "/readyz", "/metrics", "/v1/status", "/v1/members", "/v1/keys"] {
+    for path in
+        ["/livez", "/readyz", "/health", "/metrics", "/v1/status", "/v1/members", "/v1/keys"]
+    {
         assert_eq!(server.request_tcp(&format!("GET {path}"), "", "").0, 200, "{path}");
     }
     let keys = server.get("/v1/keys");

@@ -15,6 +15,8 @@ async fn event_loop_failure_is_reported_immediately() {
     assert_eq!(cache.get("1"), None, "reads must miss after the event loop fails");
     assert_eq!(server.get("/livez").0, 503);
     assert_eq!(server.get("/readyz").0, 503);
+    let (code, health) = server.get("/health");
+    assert_eq!((code, &health["findings"][0]["code"]), (503, &json!("loop_failed")));
     let (_, status) = server.get("/v1/status");
     assert_eq!(status["ready"], json!(false));
     assert!(status["warnings"][0].as_str().is_some_and(|text| text.contains("failed")), "{status}");

@@ -1,6 +1,21 @@
 //! JSON types of the health checks.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
+use weft::{Finding, Health};
+
+/// The response to `GET /health`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct VerdictDocument {
+    pub(crate) schema: u32,
+    pub(crate) status: Health,
+    /// The codes of the findings.
+    pub(crate) codes: BTreeSet<String>,
+    /// Omitted for a client that may not read the status.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) findings: Option<Vec<Finding>>,
+}
 
 /// The response to `GET /livez` and `GET /readyz`.
 #[derive(Debug, Serialize, Deserialize)]

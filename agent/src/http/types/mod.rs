@@ -4,6 +4,7 @@
 //! `schema` number and a new path. 64-bit hashes are hexadecimal strings, because many JSON parsers
 //! round large numbers.
 
+mod control;
 mod doctor;
 mod fleet;
 mod forget;
@@ -22,6 +23,9 @@ pub(crate) mod trace;
 mod values;
 mod watch;
 
+pub(crate) use self::control::{
+    EmptyRequest, LeaveResponse, LogLevelRequest, LogLevelResponse, ReloadResponse,
+};
 pub(crate) use self::doctor::{
     CanaryDocument, CanaryRow, Check, CheckStatus, DoctorDocument, LinksDocument, RunRequest,
 };
@@ -29,7 +33,7 @@ pub(crate) use self::fleet::{
     CacheRow, EventRow, FleetDocument, FleetFinding, LinkRow, PeerFigures, PeerRow, Report, Totals,
 };
 pub(crate) use self::forget::{ForgetRequest, ForgetResponse, NotForgottenReason};
-pub(crate) use self::health::{Gate, HealthDocument};
+pub(crate) use self::health::{Gate, HealthDocument, VerdictDocument};
 pub(crate) use self::invalidate::{
     AcksReport, AcksResponse, InvalidateRequest, InvalidateResponse, MissingRow, PriorityName,
 };

@@ -8,6 +8,7 @@ mod doctor;
 mod encryption;
 mod flood;
 mod freshness;
+mod health;
 mod loss;
 mod measurement;
 mod mtu;
