@@ -20,9 +20,12 @@ const _: () = assert!(RUN_TIMEOUT.as_millis() + SPACING.as_millis() < REQUEST_TI
 /// The duration of a round of canaries. Two rounds leave a third of the run for the reports.
 const ROUND_TIMEOUT: Duration = CANARY_TIMEOUT.saturating_add(Duration::from_millis(700));
 
-/// The pause before a canary is repeated, in which news of a joining member spreads, and before a
-/// report is also requested through other peers.
+/// The pause before a canary is repeated, in which news of a joining member spreads.
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
+
+/// The pause before a peer that was not silent so far is also asked through others. The direct
+/// request has almost failed by then, so a mesh that is merely slow gets little extra load.
+const FORWARD_PAUSE: Duration = Duration::from_secs(1);
 
 /// The number of acknowledgements in a round. Above 64 peers, only a sample publishes a canary, and
 /// every peer still has to acknowledge those.
@@ -43,6 +46,13 @@ const HELPERS: usize = 2;
 pub(super) struct Member {
     addr: String,
     pub(super) is_live: bool,
+}
+
+/// A peer's report, and when it arrived.
+struct Answer {
+    links: Links,
+    clock: Clock,
+    at: Instant,
 }
 
 type Members = BTreeMap<String, Member>;
@@ -67,7 +77,7 @@ impl Collector {
     pub(super) async fn evidence(&self, not_joined: Option<String>) -> Option<Evidence> {
         let mut members = self.members().await?;
         let mut canaries = self.canaries(self.origins(&members)).await;
-        let window = self.repeat_lost_canaries(&members, &mut canaries).await;
+        let repeated_at = self.repeat_lost_canaries(&members, &mut canaries).await;
         // A member that left during the run is not a fault.
         if let Some(current) = self.members().await {
             members.retain(|name, _| current.contains_key(name));
@@ -77,9 +87,12 @@ impl Collector {
             canaries.iter().filter(|(name, canary)| **name != self.serving && canary.is_ok());
         let helpers: Vec<&str> = helpers.map(|(name, _)| name.as_str()).collect();
 
-        let (live, down): (Vec<_>, Vec<_>) = members.iter().partition(|(_, member)| member.is_live);
+        let (mut live, down): (Vec<_>, Vec<_>) =
+            members.iter().partition(|(_, member)| member.is_live);
+        live.sort_by_key(|(name, _)| **name != self.serving);
         let mut requests = Vec::new();
-        for (index, (name, _)) in down.into_iter().take(DOUBTS_MAX / 2).chain(live).enumerate() {
+        for (index, (name, member)) in down.into_iter().take(DOUBTS_MAX / 2).chain(live).enumerate()
+        {
             let others = doubts
                 .iter()
                 .filter_map(|&(a, b)| if a == name { Some(b) } else { (b == name).then_some(a) });
@@ -87,7 +100,10 @@ impl Collector {
             // Rotate, so that the forwarding is spread over the mesh.
             let via = helpers.iter().cycle().skip(index).take(helpers.len());
             let via = via.copied().filter(|helper| helper != name).take(HELPERS).collect();
-            requests.push(self.report(name, about, via));
+            let is_silent =
+                !member.is_live || matches!(canaries.get(name), Some(Err(InspectError::NoReply)));
+            let pause = if is_silent { Duration::ZERO } else { FORWARD_PAUSE };
+            requests.push(self.report(name, about, via, pause));
         }
         let mut reports: BTreeMap<_, _> =
             stream::iter(requests).buffer_unordered(REPORTS_IN_FLIGHT).collect().await;
@@ -95,16 +111,14 @@ impl Collector {
         let mut peers = BTreeMap::new();
         for (name, member) in members {
             let report = reports.remove(&name).unwrap_or(Err(InspectError::NoReply));
-            let clock = report.as_ref().ok().map(|(_, clock)| *clock);
-            let (canary, report) = (canaries.remove(&name), report.map(|(links, _)| links));
-            peers.insert(name, Peer { addr: member.addr, canary, report, clock });
+            let clock = report.as_ref().ok().map(|answer| answer.clock);
+            let window_ms = report.as_ref().map_or(0, |answer| millis(answer.at - repeated_at));
+            let (canary, report) = (canaries.remove(&name), report.map(|answer| answer.links));
+            peers.insert(name, Peer { addr: member.addr, canary, report, clock, window_ms });
         }
-        Some(Evidence {
-            serving: self.serving.clone(),
-            not_joined,
-            peers,
-            window_ms: millis(window),
-        })
+        // Without even this report the run has examined nothing, and must not pass.
+        peers.get(&self.serving)?.report.as_ref().ok()?;
+        Some(Evidence { serving: self.serving.clone(), not_joined, peers })
     }
 
     /// Returns the serving peer and its members, except those that have left or been forgotten.
@@ -141,15 +155,15 @@ impl Collector {
         requests.collect().await
     }
 
-    /// Has both ends of each doubtful link publish again, and returns how long that took.
+    /// Has both ends of each doubtful link publish again, and returns when they started to.
     ///
     /// This keeps a short stall from being reported, and makes each end send to the other.
-    async fn repeat_lost_canaries(&self, members: &Members, canaries: &mut Canaries) -> Duration {
+    async fn repeat_lost_canaries(&self, members: &Members, canaries: &mut Canaries) -> Instant {
         let doubts = self.doubts(members, canaries);
         let ends = doubts.into_iter().flat_map(<[&str; 2]>::from);
         let ends: BTreeSet<&str> = ends.filter(|end| members[*end].is_live).collect();
         if ends.is_empty() {
-            return Duration::ZERO;
+            return Instant::now();
         }
         // Earlier origins come first, so that none of their results stays unconfirmed.
         let (earlier, new): (Vec<_>, Vec<_>) =
@@ -165,7 +179,7 @@ impl Collector {
             }
             canaries.insert(origin, second);
         }
-        started_at.elapsed()
+        started_at
     }
 
     /// Returns the links on which a canary, its acknowledgement or the request for it was lost.
@@ -186,17 +200,18 @@ impl Collector {
         doubts
     }
 
-    /// Asks `peer` for its report: directly, and after a pause also through the peers in `via`.
+    /// Asks `peer` for its report: directly, and after `pause` also through the peers in `via`.
     async fn report(
         &self,
         peer: &str,
         about: Vec<String>,
         via: Vec<&str>,
-    ) -> (String, Result<(Links, Clock), InspectError>) {
+        pause: Duration,
+    ) -> (String, Result<Answer, InspectError>) {
         let mut attempts = FuturesUnordered::new();
-        attempts.push(self.attempt(peer, &about, None));
+        attempts.push(self.attempt(peer, &about, None, Duration::ZERO));
         for helper in via {
-            attempts.push(self.attempt(peer, &about, Some(helper)));
+            attempts.push(self.attempt(peer, &about, Some(helper), pause));
         }
         let mut outcome = Err(InspectError::NoReply);
         while let Some((is_direct, result)) = attempts.next().await {
@@ -215,17 +230,17 @@ impl Collector {
         peer: &str,
         about: &[String],
         via: Option<&str>,
-    ) -> (bool, Result<(Links, Clock), InspectError>) {
+        pause: Duration,
+    ) -> (bool, Result<Answer, InspectError>) {
         let request = async {
-            if via.is_some() {
-                sleep(RETRY_PAUSE).await;
-            }
+            sleep(pause).await;
             // In this order, a stall between the two readings widens the error bound.
             let (sent_at, wall) = (Instant::now(), UNIX_EPOCH.elapsed().unwrap_or_default());
             let links = self.inspector.selected_links(peer, about, via).await?;
             let error = sent_at.elapsed() / 2;
             let offset_us = signed(links.wall_us.into()) - signed((wall + error).as_micros());
-            Ok((links, Clock { offset_us, error_us: signed(error.as_micros()).unsigned_abs() }))
+            let clock = Clock { offset_us, error_us: signed(error.as_micros()).unsigned_abs() };
+            Ok(Answer { links, clock, at: Instant::now() })
         };
         (via.is_none(), until(self.deadline, request).await)
     }

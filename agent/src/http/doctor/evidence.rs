@@ -16,9 +16,6 @@ pub(super) struct Evidence {
     pub(super) not_joined: Option<String>,
     /// The serving peer and its members, except those that have left or been forgotten.
     pub(super) peers: BTreeMap<String, Peer>,
-    /// The duration of the repeated canaries, which ended just before the reports were requested.
-    /// Both ends of every doubtful link sent packets to each other in this time.
-    pub(super) window_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -29,6 +26,9 @@ pub(super) struct Peer {
     pub(super) report: Result<Links, InspectError>,
     /// `None` without a report.
     pub(super) clock: Option<Clock>,
+    /// The time from the start of the repeated canaries until the report arrived. Both ends of
+    /// every doubtful link sent packets to each other in this time.
+    pub(super) window_ms: u64,
 }
 
 /// A peer's wall clock minus that of the serving peer.
@@ -57,11 +57,12 @@ impl Evidence {
         self.peers.get(name).is_some_and(|peer| !peer.is_silent())
     }
 
-    /// Returns whether `listener` received a packet from `sender` in the window, if that is known.
+    /// Returns whether `listener` received a packet from `sender` in its window, if that is known.
     pub(super) fn hears(&self, listener: &str, sender: &str) -> Option<bool> {
-        let report = self.peers.get(listener)?.report.as_ref().ok()?;
+        let listener = self.peers.get(listener)?;
+        let report = listener.report.as_ref().ok()?;
         let link = report.links.iter().find(|link| link.name == sender && link.is_live())?;
-        Some(link.heard_ms.is_some_and(|age_ms| age_ms < self.window_ms))
+        Some(link.heard_ms.is_some_and(|age_ms| age_ms < listener.window_ms))
     }
 }
 

@@ -19,10 +19,13 @@ fn healthy() -> Evidence {
             report.links.push(link);
         }
         let (canary, clock) = (Some(Ok(canary)), Some(Clock { offset_us: 0, error_us: 100 }));
-        (name.to_owned(), Peer { addr: format!("{name}:1"), canary, report: Ok(report), clock })
+        (
+            name.to_owned(),
+            Peer { addr: format!("{name}:1"), canary, report: Ok(report), clock, window_ms: 2_000 },
+        )
     };
     let peers = NAMES.map(peer).into();
-    Evidence { serving: "a".to_owned(), not_joined: None, peers, window_ms: 2_000 }
+    Evidence { serving: "a".to_owned(), not_joined: None, peers }
 }
 
 /// Returns the checks that are not ok after changing `name`, each with the peers that it blames.

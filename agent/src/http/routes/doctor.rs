@@ -50,7 +50,7 @@ pub(super) async fn links(
 
 fn unresponsive() -> ApiError {
     ApiError::unavailable(
-        "this peer did not answer its own diagnostic request, because its event loop has stopped \
-         or it is receiving too many; retry, or ask another agent",
+        "this peer did not answer its own diagnostic request, because it is overloaded \
+         or its event loop has stopped; retry, or ask another agent",
     )
 }
