@@ -14,6 +14,8 @@ import { age } from "./text.js";
 import { trace } from "./trace.js";
 import { badge, empty, icon, muted, needsSession, problem } from "./widgets.js";
 
+/** @import { Fleet } from "./types.js" */
+
 const SCREENS = {
   overview: { title: "Overview", view: overview },
   peers: { title: "Peers", view: peers },
@@ -34,7 +36,9 @@ function page() {
   const { fleet, status } = feed;
   const health = status === "live" && fleet?.health !== "healthy" && fleet?.health;
   setTitle(
-    [health && `(${health})`, title, "·", fleet?.cluster ?? "Weft"].filter(Boolean).join(" "),
+    [health && `(${health})`, title, "·", fleet ? clusterName(fleet) : "Weft"]
+      .filter(Boolean)
+      .join(" "),
   );
   const content = fleet ? view(fleet) : h("div.card.span-12", {}, placeholder());
   return [
@@ -56,6 +60,11 @@ function page() {
       ),
     ),
   ];
+}
+
+/** With one mesh per region, the reported name ends in the region. @param {Fleet} fleet */
+function clusterName({ cluster }) {
+  return cluster.split(" ")[0];
 }
 
 function focusContent() {
@@ -96,7 +105,7 @@ function header(title) {
     h(
       "p.identity",
       {},
-      h("span", {}, muted("Cluster "), fleet.cluster),
+      h("span", {}, muted("Cluster "), clusterName(fleet)),
       fleet.region && h("span", {}, muted("Region "), fleet.region),
       h("span", {}, muted("Served by "), fleet.served_by),
     );
