@@ -47,7 +47,9 @@ pub(super) async fn invalidated(
     let _permit = admin.watches.try_acquire().map_err(|_| {
         ApiError::unavailable("too many watch streams are open; close one or use another agent")
     })?;
-    let cluster = ClusterName::new(&admin.mesh.status().cluster);
+    // With one mesh per region, a space and the region follow the name. They do not affect hashes.
+    let cluster = admin.mesh.status().cluster;
+    let cluster = ClusterName::new(cluster.split_once(' ').map_or(&*cluster, |(name, _)| name));
     let hasher = cluster.expect("invariant: the mesh validated its cluster name").key_hasher();
     let (mut batches, start) = (admin.mesh.watch_batches(), Instant::now());
     let (mut sample, end) = (Sample::default(), start + SAMPLE_TIME);
