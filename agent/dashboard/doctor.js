@@ -118,7 +118,10 @@ function auditCard() {
   if (feed.status === "live") {
     audit.refresh(AUDIT_REFRESH_MS, () => request("v1/audit"));
   }
-  const run = audit.value?.audit;
+  if (!audit.value) {
+    return card({ title: "Audit" }, problem(audit.error) || h("p.muted", {}, "Loading…"));
+  }
+  const run = audit.value.audit;
   if (!run) {
     const text =
       "An audit compares cached values between peers. Start one in a terminal, and its progress appears here.";
