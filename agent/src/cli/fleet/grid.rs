@@ -1,4 +1,4 @@
-//! A table whose cells keep their value and status, so that it can be sorted, filtered and coloured.
+//! A table whose cells keep their value and status, for sorting, filtering and colouring.
 
 use std::cmp::Ordering;
 

@@ -41,8 +41,8 @@ pub(in crate::cli) fn of(document: &FleetDocument) -> [Tile; 4] {
 }
 
 impl Tile {
-    /// Divides the history into `bars` equal intervals, oldest first, and returns their heights from
-    /// 1 to `height`. An interval without a known value has no bar.
+    /// Divides the history into `bars` equal intervals, oldest first, and returns their heights
+    /// from 1 to `height`. An interval without a known value has no bar.
     pub(in crate::cli) fn bars(
         &self,
         history: &[Totals],

@@ -108,7 +108,10 @@ fn killed_peer_keeps_its_row_in_top_and_status() {
     agents.remove(1).kill();
     let expected = ["Degraded: ", "1 of 2", &format!("\n{NAME} down"), " silent "];
     assert!(coloured(&top.shows(&expected), |colour| colour == Color::Idx(1)).starts_with("down"));
-    assert_eq!(coloured(&plain.shows(&expected), |colour| colour != Color::Default), "");
+    let plain = plain.shows(&expected);
+    assert_eq!(coloured(&plain, |colour| colour != Color::Default), "");
+    // Crossterm honours NO_COLOR too, but in a way that resets bold text.
+    assert!(plain.cell(1, 0).unwrap().bold());
 
     let agent = &agents[0];
     let remedy = r"weft forget '<b>$(id)'\'''";
