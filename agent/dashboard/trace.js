@@ -242,11 +242,12 @@ function eventLine(
     .join(" and ");
   const path =
     route === "direct" ? route : [route, from && `from ${from}`].filter(Boolean).join(" ");
+  const name = event === "send" && route === "repaired" ? "resend" : event.replaceAll("_", " ");
   const isUnusual = !["publish", "send", "apply"].includes(event) || route === "repaired";
   return h(
     "li",
     { title: text, class: isUnusual ? "warn" : event === "publish" && "origin" },
-    h("span", {}, h("b", {}, event.replaceAll("_", " ")), ` ${sent || path || cause || ""}`),
+    h("span", {}, h("b", {}, name), ` ${sent || path || cause || ""}`),
     muted(time),
   );
 }
