@@ -15,6 +15,7 @@ has() { command -v "$1" > /dev/null; }
 # need COMMAND PACKAGE
 missing=()
 need() { has "$1" || missing+=("$2"); }
+need chromium chromium
 need curl curl
 need faketime faketime
 need ip iproute2

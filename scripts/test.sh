@@ -84,6 +84,7 @@ stop_if_failed() {
 install_tools() {
   scripts/install-tools.sh
   [ "$quick" = yes ] || scripts/test-clients.sh install
+  [ "$quick" = yes ] || scripts/test-dashboard.sh install
 }
 
 list_tests() {
@@ -190,13 +191,14 @@ if [ "$quick" = yes ]; then
   step "Clippy" lint_rust
 else
   filter=$integration
-  clients=(scripts/test-clients.sh)
+  options=()
   if [ "$root" = no ]; then
     filter="($filter) and not test(/netns/)"
-    clients+=(--no-root)
+    options+=(--no-root)
   fi
   step "integration tests" run_tests --profile integration -E "$filter"
-  step "Redis clients" "${clients[@]}"
+  step "Redis clients" scripts/test-clients.sh "${options[@]}"
+  step "dashboard" scripts/test-dashboard.sh "${options[@]}"
   step "examples" run_examples
   step "demo" timeout 300 target/debug/weft demo
   echo "waiting for Clippy, rustdoc and the simulator"
