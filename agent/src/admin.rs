@@ -1,9 +1,9 @@
 //! The admin HTTP interface for a service that embeds a mesh.
 //!
 //! [`router`] returns the routes and the dashboard of `weft agent` for mounting in an axum service,
-//! and [`AdminInterface`] serves them on a port of their own. Either way, `weft status`, `weft top`,
-//! `weft doctor`, Prometheus and health probes work against the service. This module is available
-//! without the `cli` feature.
+//! and [`AdminInterface`] serves them on a port of their own. Either way, `weft status`,
+//! `weft top`, `weft doctor`, Prometheus and health probes work against the service. This module is
+//! available without the `cli` feature.
 
 use std::net::SocketAddr;
 

@@ -26,7 +26,7 @@ use crate::http::types::{CodeResponse, SCHEMA};
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct DashboardArgs {
-    /// Address at which the browser reaches this agent, through a proxy or tunnel [default: --agent]
+    /// Address at which the browser reaches the agent, through a proxy or tunnel [default: --agent]
     #[arg(long, value_name = "URL", value_parser = public_url)]
     public_url: Option<String>,
     #[command(flatten)]

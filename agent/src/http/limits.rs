@@ -22,7 +22,7 @@ pub(super) const SESSION_REQUESTS_MAX: usize = 24;
 pub(super) const VIEWER_STREAMS_MAX: usize = 16;
 const _: () = assert!(VIEWER_STREAMS_MAX < SESSION_REQUESTS_MAX);
 
-/// Lifetime of a sign-in code: enough to open a link, which is then useless in a terminal's history.
+/// Lifetime of a sign-in code: enough to open a link, which is then useless to later readers.
 pub(super) const CODE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// Maximum number of unused sign-in codes. A further code replaces the oldest.
@@ -49,8 +49,8 @@ const _: () = assert!(WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 pub(super) const WAITS_MAX: usize = 48;
 const _: () = assert!(WAITS_MAX + WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 
-/// Maximum number of open fleet streams; further requests get 503. Half of them remain for operators
-/// when sessions and anonymous clients have reached their limits.
+/// Maximum number of open fleet streams; further requests get 503. Half of them remain for
+/// operators when sessions and anonymous clients have reached their limits.
 pub(super) const FLEET_STREAMS_MAX: usize = 4 * VIEWER_STREAMS_MAX;
 
 /// How long a request for the fleet document waits for every member to be asked. This is enough

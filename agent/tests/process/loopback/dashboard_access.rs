@@ -189,7 +189,7 @@ fn service_mounts_the_admin_routes_in_one_line() {
         assert_eq!([get("/livez", "").status, get("/v1/status", "").status], [200, 401]);
         assert!(!weft(&["status", "--agent", &base]).status.success(), "no local user is trusted");
 
-        for command in ["status", "members"] {
+        for command in ["status", "members", "top"] {
             assert!(stdout(weft_with_token(&[command, "--agent", &base])).contains("web"));
         }
         stdout(weft_with_token(&[
@@ -200,6 +200,9 @@ fn service_mounts_the_admin_routes_in_one_line() {
             "--agent",
             &format!("{base}/"),
         ]));
+
+        let doctor = stdout(weft_with_token(&["doctor", "--agent", &base, "-o", "json"]));
+        assert_eq!(serde_json::from_str::<Value>(&doctor).unwrap()["ok"], true, "{doctor}");
 
         let url = stdout(weft_with_token(&["dashboard", "--agent", &base]));
         let page = url.strip_prefix(&base).and_then(|rest| rest.split('#').next()).unwrap();
