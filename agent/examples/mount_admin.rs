@@ -2,7 +2,7 @@
 //!
 //! ```sh
 //! export WEFT_HTTP_TOKEN=$(openssl rand -hex 16)
-//! cargo run -p weft-agent --example service
+//! cargo run -p weft-agent --example mount_admin
 //! # In a second terminal, with the same token and the address that the service prints:
 //! weft dashboard --agent http://127.0.0.1:PORT/weft
 //! ```
