@@ -47,6 +47,10 @@ pub(super) struct InFlight {
     pub(super) datagram: Datagram,
 }
 
+/// A packet as it was sent: its host, its number of receivers and its bytes.
+#[cfg(all(test, feature = "planted"))]
+pub(super) type Captured = (usize, u64, Vec<u8>);
+
 /// The network and the event queue.
 ///
 /// They are separate from the processes, so that a process can send while it is mutably borrowed.
@@ -67,6 +71,9 @@ pub(super) struct Transport {
     /// For each host, a counter of address changes that forms the second byte of its address.
     pub(super) address_epochs: Vec<u8>,
     pub(super) sent_by: Vec<u64>,
+    /// The packets sent while a test captures them.
+    #[cfg(all(test, feature = "planted"))]
+    pub(super) captured: Option<Vec<Captured>>,
 }
 
 impl Transport {
@@ -108,6 +115,10 @@ impl Transport {
         // The trailing authentication tag or checksum depends on the whole packet.
         self.trace(packet.last_chunk().map_or(0, |tag| u64::from_le_bytes(*tag)));
         self.sent_by[from] += to.receivers();
+        #[cfg(all(test, feature = "planted"))]
+        if let Some(captured) = &mut self.captured {
+            captured.push((from, to.receivers(), packet.to_vec()));
+        }
         let packet = Rc::from(packet);
         match to {
             Destination::One(to) => self.send_to(from, *to, Via::Unicast, &packet),

@@ -94,6 +94,8 @@ impl Sim {
                 hosts: Vec::new(),
                 address_epochs: Vec::new(),
                 sent_by: Vec::new(),
+                #[cfg(all(test, feature = "planted"))]
+                captured: None,
             },
             processes: Vec::new(),
             notes: Vec::new(),
@@ -434,6 +436,19 @@ impl Sim {
                 }
             }
         }
+    }
+
+    /// Like [`step`](Self::step), but returns the packet that arrived, if any, and the packets that
+    /// were sent.
+    #[cfg(all(test, feature = "planted"))]
+    pub(super) fn step_captured(&mut self) -> (Option<Vec<u8>>, Vec<super::network::Captured>) {
+        let arrived = self.transport.events.peek().and_then(|Reverse((.., event))| {
+            let Event::PacketArrival(slot) = *event else { return None };
+            Some(self.transport.in_flight[slot as usize].as_ref()?.datagram.bytes.to_vec())
+        });
+        self.transport.captured = Some(Vec::new());
+        self.step();
+        (arrived, self.transport.captured.take().unwrap_or_default())
     }
 
     fn deliver(&mut self, slot: u32) {

@@ -7,6 +7,8 @@ mod batches;
 mod deadlines;
 mod failure_detectors;
 mod injected_bugs;
+mod key_trace;
+mod key_trace_routes;
 mod lifecycle;
 mod replicas;
 pub(super) mod replicated;
