@@ -168,9 +168,9 @@ pub use crate::types::Json;
 #[cfg(feature = "postcard")]
 pub use crate::types::Postcard;
 pub use crate::types::{
-    Behind, CacheError, Codec, CodecError, ConsistencyToken, FailureDetector, Figure, InvalidScope,
-    InvalidToken, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy, PolicyError,
-    PublishError, Raw, Scope, Tier,
+    Behind, CacheError, Codec, CodecError, ConsistencyToken, Digest, FailureDetector, Figure,
+    InvalidScope, InvalidToken, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, Policy,
+    PolicyError, PublishError, Raw, Scope, Tier,
 };
 pub use crate::watch::{
     Applied, AppliedBatch, AppliedRun, BatchWatch, Cursor, FlushCause, Flushed, FlushedNamespace,

@@ -127,6 +127,13 @@ impl<'a, V> Entry<'a, V> {
         self.node.tags()
     }
 
+    /// Returns numbers that change when the key is loaded again after an invalidation or expiry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fill_id(&self) -> (u64, u64) {
+        (self.node.fence_seq(), self.node.filled_at().nanos())
+    }
+
     /// Returns the entry's version, for use in transaction conditions.
     ///
     /// Versions are meaningful only in local caches. In other caches, two values of a key can have

@@ -71,8 +71,8 @@ pub struct CacheStats {
     pub keys_received: u64,
     /// Entries that those invalidations removed or marked as stale.
     pub keys_matched: u64,
-    /// Times that a consistency check found an entry to differ from its source. An entry that stays
-    /// wrong is counted by every check.
+    /// Times that a consistency check found an entry to differ from its source, or an audit found
+    /// it to differ from other peers' copies. An entry that stays wrong is counted by every check.
     pub violations: u64,
     /// Loads that have finished, including failed loads.
     pub loads: u64,

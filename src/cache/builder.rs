@@ -14,6 +14,7 @@ use super::Shared;
 use super::config::{Config, Reopened, ReplicaConfig};
 #[cfg(feature = "regions")]
 use super::confirm::RegionWaiter;
+use super::digest::{AuditState, DigestFn};
 use super::handle::Cache;
 use super::push::{PushState, Versioned};
 use super::state::CoherenceState;
@@ -21,7 +22,10 @@ use super::strategy::ReplicationStrategy;
 use super::tiering::{Hooks, check_tiers, needs_push};
 use crate::publish::Publisher;
 use crate::registry::{NamespaceRef, Registry};
-use crate::types::{CacheError, Codec, Policy, Rules, Tier};
+use crate::types::{CacheError, Codec, Digest, Policy, Rules, Tier};
+
+/// Keeps the description of a peer's namespaces within one response.
+const AUDIT_NAME_CHARS_MAX: usize = 64;
 
 /// Configures and creates a [`Cache`].
 ///
@@ -49,6 +53,7 @@ pub struct CacheBuilder<V> {
     is_local: bool,
     pushes: Option<PushState<V>>,
     hooks: Option<Box<Hooks>>,
+    digest: Option<DigestFn<V>>,
     registry: Arc<Registry>,
     publisher: Publisher,
 }
@@ -63,6 +68,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
             is_local: false,
             pushes: None,
             hooks: None,
+            digest: None,
             registry,
             publisher,
         }
@@ -380,6 +386,39 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
         self
     }
 
+    /// Lets `weft audit` compare this cache's values with other peers' copies. Off by default.
+    ///
+    /// `digest` must add the parts of a value that all peers should agree on, in a fixed order.
+    /// Leave out anything that depends on the peer, such as the time of the load. Only peers with
+    /// the same `name` are compared, so change it whenever the function's output changes. Names
+    /// are cut to 64 characters.
+    ///
+    /// The function runs only during an audit, on the thread `weft-audit`, on a clone of the value
+    /// and with no lock held. If it panics or blocks, the audit reports that and the cache is
+    /// unaffected. Lookups cost the same with or without it.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let mesh = weft::Mesh::standalone("shop").start().await?;
+    /// let users = mesh.cache_builder::<(String, u32)>("users").audit("v1", |(name, age), digest| {
+    ///     digest.update(name);
+    ///     digest.update(age.to_le_bytes());
+    /// });
+    /// let users = users.build()?;
+    /// # Ok(()) }
+    /// ```
+    pub fn audit(
+        mut self,
+        name: &str,
+        digest: impl Fn(&V, &mut Digest) + Send + Sync + 'static,
+    ) -> Self {
+        self.config.audit = Some(name.chars().take(AUDIT_NAME_CHARS_MAX).collect());
+        self.digest = Some(Arc::new(digest));
+        self
+    }
+
     /// Sets whether each read within a sampled span emits a `weft get` span. Defaults to `false`.
     ///
     /// A span costs far more than a hit. Loads and writes emit their spans regardless.
@@ -422,8 +461,8 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// An open cache keeps its settings. Those that this builder leaves unset are inherited, and
     /// those that it sets must match. A [removal listener](Self::on_removal) or write guard matches
     /// only the same closure or function, and a strategy only the same type. For
-    /// [`max_weight`](Self::max_weight), only the limit is compared. In all cases the
-    /// first builder's callback stays in use.
+    /// [`max_weight`](Self::max_weight), only the limit is compared, and for
+    /// [`audit`](Self::audit) only the name. In all cases the first builder's callback stays in use.
     ///
     /// # Errors
     ///
@@ -484,10 +523,10 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
                 registry.wake_housekeeper();
             }
         }));
-        let (shared_registry, hooks) = (Arc::clone(&registry), self.hooks);
+        let (shared_registry, hooks, digest) = (Arc::clone(&registry), self.hooks, self.digest);
         let create = |namespace| {
             let effective = config.clone().with_defaults(capacity);
-            let shared = Shared::new(
+            let mut shared = Shared::new(
                 settings,
                 namespace,
                 shared_registry,
@@ -496,6 +535,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
                 hooks,
                 effective,
             )?;
+            shared.audit = digest.map(AuditState::new);
             shared.store.set_adaptive_ttl(0, config.adaptive);
             shared
                 .set_policies(config.policies.clone())

@@ -40,6 +40,8 @@ pub(crate) struct Config {
     pub(super) strategy: Option<TypeId>,
     pub(super) write_guard: Option<TypeId>,
     pub(super) trace_reads: Option<bool>,
+    /// The name of the digest function.
+    pub(super) audit: Option<String>,
     pub(super) policies: PolicyList,
     /// Set if the cache holds the decoded values of a replicated namespace.
     pub(super) replica: Option<ReplicaConfig>,
@@ -96,6 +98,7 @@ impl Config {
         open.check("grace", self.grace, requested.grace)?;
         open.check("full_keys", self.full_keys, requested.full_keys)?;
         open.check("push", self.push.as_ref(), requested.push.as_ref())?;
+        open.check("audit", self.audit.as_ref(), requested.audit.as_ref())?;
         open.check("tier", self.tier, requested.tier)?;
         open.check("immediate_timeout", self.immediate_timeout, requested.immediate_timeout)?;
         open.check("immediate_across", self.immediate_across, requested.immediate_across)?;

@@ -397,6 +397,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             publisher,
             pushes,
             tiering: Tiering::new(hooks),
+            audit: None,
             plain_read_below: AtomicUsize::new(plain_read_below),
             rules,
             registered_at,
@@ -492,6 +493,12 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
     }
 
     fn mark_local_invalidation(&self) {
+        let now = self.registry.time().now().as_nanos();
+        self.unshared_invalidation_at.fetch_max(now, Relaxed);
+        self.audit.iter().for_each(|audit| audit.mark_partial_invalidation(now));
+    }
+
+    fn mark_missed_records(&self) {
         self.unshared_invalidation_at.fetch_max(self.registry.time().now().as_nanos(), Relaxed);
     }
 
@@ -554,6 +561,7 @@ impl<V: Clone + Send + Sync + 'static> Drop for Shared<V> {
         // These destructors are application code, and this may be the event loop's thread.
         self.tiering.hooks.take().into_iter().for_each(drop_later);
         self.pushes.take().into_iter().for_each(drop_later);
+        self.audit.take().into_iter().for_each(drop_later);
         self.registry.unregister(&self.namespace.name);
     }
 }

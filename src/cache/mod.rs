@@ -9,6 +9,7 @@ mod config;
 mod confirm;
 mod counted;
 mod describe;
+mod digest;
 mod group;
 mod handle;
 mod load;
@@ -61,6 +62,7 @@ use weft_cache::Store;
 use weft_cache::flight::Flights;
 
 use self::config::Config;
+use self::digest::AuditState;
 use self::push::PushState;
 use self::tiering::Tiering;
 use crate::publish::{Membership, Publisher};
@@ -86,6 +88,8 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     /// Set if written values are pushed along with their invalidations.
     pushes: Option<PushState<V>>,
     tiering: Tiering,
+    /// Set if the cache has a digest function.
+    audit: Option<Box<AuditState<V>>>,
     /// Reads of keys shorter than this are neither counted nor traced. See [`reads`].
     plain_read_below: AtomicUsize,
     /// The per-key policies, shared with the table.

@@ -19,10 +19,12 @@ pub(super) enum Method {
     Links,
     Canary,
     Trace,
+    Audit,
 }
 
 impl Method {
-    pub(super) const ALL: &[Self] = &[Self::Summary, Self::Links, Self::Canary, Self::Trace];
+    pub(super) const ALL: &[Self] =
+        &[Self::Summary, Self::Links, Self::Canary, Self::Trace, Self::Audit];
 
     /// Returns the name of the RPC handler.
     pub(super) const fn name(self) -> &'static str {
@@ -31,6 +33,7 @@ impl Method {
             Self::Links => "weft.links",
             Self::Canary => "weft.canary",
             Self::Trace => "weft.trace",
+            Self::Audit => "weft.audit",
         }
     }
 
@@ -43,6 +46,8 @@ impl Method {
             Self::Canary => 16,
             // `weft trace` asks four times a second, and a peer has 16 filters.
             Self::Trace => 64,
+            // Enough for one audit at its highest rate.
+            Self::Audit => 256,
         }
     }
 }

@@ -19,6 +19,7 @@
 //! # Ok(()) }
 //! ```
 
+mod audit;
 mod canary;
 mod inspector;
 mod links;
@@ -32,6 +33,9 @@ mod summary;
 mod tests;
 mod trace;
 
+#[cfg(all(test, feature = "planted"))]
+pub(crate) use self::audit::parts as audit_parts;
+pub use self::audit::{AuditOptions, AuditReport, Difference, InvalidAudit, NamespaceAudit};
 pub use self::canary::{CANARY_TIMEOUT, Canary};
 pub use self::inspector::{Annotation, Inspector};
 pub use self::links::{Links, PeerLink};

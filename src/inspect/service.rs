@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::message::{Method, decode, encode_response};
 use super::source::Source;
-use super::{canary, links, summary, trace};
+use super::{audit, canary, links, summary, trace};
 use crate::registry::Registry;
 use crate::rpc::{DECLINED, RpcRequest};
 
@@ -30,6 +30,7 @@ pub(super) async fn answer(source: &Arc<Source>, method: Method, bytes: &[u8]) -
         Method::Links => links::answer(source, decode(bytes)?).await,
         Method::Canary => encode_response(&canary::answer(source, decode(bytes)?).await),
         Method::Trace => encode_response(&trace::answer(source, &decode(bytes)?)),
+        Method::Audit => encode_response(&audit::answer(source, decode(bytes)?).await),
     })
 }
 

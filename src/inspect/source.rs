@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
+use tokio::sync::Semaphore;
 use weft_cache::{BootTime, CacheStats};
 
 use super::recorder::{Recorder, SAMPLE_INTERVAL};
@@ -33,6 +34,8 @@ pub(crate) struct Source {
     operations: Mutex<OperationStats>,
     health_rules: Mutex<HealthRules>,
     recorder: Mutex<Recorder>,
+    /// Held by the thread that computes digests for an audit.
+    pub(super) audit_permit: Arc<Semaphore>,
     /// One entry for each live [`Annotation`](super::Annotation).
     annotations: Mutex<Vec<Weak<Annotate>>>,
 }
@@ -57,6 +60,7 @@ impl Source {
             operations: Mutex::default(),
             health_rules: Mutex::default(),
             recorder: Mutex::default(),
+            audit_permit: Arc::new(Semaphore::new(1)),
             annotations: Mutex::default(),
         })
     }

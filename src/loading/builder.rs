@@ -14,7 +14,7 @@ use super::loader::{AnyLoader, Loader};
 use super::remote::RemoteLoader;
 use super::{LoaderState, LoadingCache};
 use crate::cache::{CacheBuilder, Reopened};
-use crate::types::{CacheError, Codec};
+use crate::types::{CacheError, Codec, Digest};
 
 /// The default for [`LoadingBuilder::hard_timeout`].
 const HARD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -98,6 +98,16 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// loaders occupy all slots, they block until they time out.
     pub const fn max_loads(mut self, loads: usize) -> Self {
         self.max_loads = Some(loads);
+        self
+    }
+
+    /// Lets `weft audit` compare this cache's values between peers. See [`CacheBuilder::audit`].
+    pub fn audit(
+        mut self,
+        name: &str,
+        digest: impl Fn(&V, &mut Digest) + Send + Sync + 'static,
+    ) -> Self {
+        self.cache = self.cache.audit(name, digest);
         self
     }
 

@@ -370,7 +370,12 @@ impl Peer {
     /// no adjustment.
     fn advance_horizon(&mut self) {
         if let Some(proven) = self.node.horizon() {
-            self.registry.horizon().advance(BootTime::from_nanos(proven.as_nanos()));
+            let proven = BootTime::from_nanos(proven.as_nanos());
+            self.registry.horizon().advance(proven);
+            let complete = self.registry.complete_horizon();
+            if complete.proven() < proven && self.node.horizon_view().excluded == 0 {
+                complete.advance(proven);
+            }
         }
         let resumption = self.registry.resumption();
         if resumption.is_pending() && self.node.has_caught_up() {

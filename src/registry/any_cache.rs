@@ -11,6 +11,7 @@ use weft_proto::wire::lease::LeaseRecord;
 use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 
+use super::auditable::Auditable;
 use crate::types::Figure;
 
 /// The entries to remove from a cache. In-flight loads and writes of those entries are not stored.
@@ -38,7 +39,7 @@ impl Invalidation<'_> {
 }
 
 /// A cache with its value type erased.
-pub(crate) trait AnyCache: Any + Send + Sync {
+pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     /// Prefetches the memory that removing this hash will access.
     fn prefetch(&self, hash: KeyHash);
     /// Removes the entries.
@@ -51,6 +52,8 @@ pub(crate) trait AnyCache: Any + Send + Sync {
     fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>, is_from_other_region: bool);
     /// Records that the next invalidation may not be applied on other peers.
     fn mark_local_invalidation(&self);
+    /// Records that the next invalidation stands in for records that other peers may apply later.
+    fn mark_missed_records(&self);
     /// Starts a local change whose record is not queued yet. Returns `true` if the caller must call
     /// [`end_change`](Self::end_change).
     fn begin_change(&self) -> bool;

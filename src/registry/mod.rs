@@ -12,6 +12,7 @@
 //! the lock.
 
 mod any_cache;
+mod auditable;
 mod discovery;
 mod housekeeper;
 mod key_traces;
@@ -37,6 +38,7 @@ use weft_proto::id::Namespace;
 use weft_proto::shards::{ShardSet, Touched};
 
 pub(crate) use self::any_cache::{AnyCache, ChangeGuard, Invalidation, OwnedChangeGuard};
+pub(crate) use self::auditable::{Auditable, AuditedValue};
 use self::discovery::Discovered;
 pub(crate) use self::discovery::Discovery;
 use self::housekeeper::Housekeeper;
@@ -76,6 +78,7 @@ pub(crate) struct Registry {
     /// Whether the peer has stopped receiving invalidations for good.
     stopped: AtomicBool,
     horizon: Arc<Horizon>,
+    complete_horizon: Horizon,
     mailbox: Arc<Mailbox>,
     rpc: Arc<Handlers>,
     /// The rules that select the regions to which changes are forwarded.
@@ -106,6 +109,7 @@ impl Registry {
             table: RwLock::default(),
             stopped: AtomicBool::new(false),
             horizon: Arc::new(horizon),
+            complete_horizon: Horizon::unproven(),
             rpc: Arc::new(Handlers::new(Arc::clone(&mailbox))),
             mailbox,
             scopes: Scopes::default(),
@@ -169,6 +173,11 @@ impl Registry {
     /// Returns the freshness horizon of this mesh's caches.
     pub(crate) const fn horizon(&self) -> &Arc<Horizon> {
         &self.horizon
+    }
+
+    /// Returns the latest horizon that excluded no unreachable peer.
+    pub(crate) const fn complete_horizon(&self) -> &Horizon {
+        &self.complete_horizon
     }
 
     pub(crate) const fn mailbox(&self) -> &Arc<Mailbox> {
@@ -284,7 +293,7 @@ impl Registry {
             if !shards.is_empty() {
                 // Other peers may have the records that are missing here, or receive them later.
                 if missed_records {
-                    cache.mark_local_invalidation();
+                    cache.mark_missed_records();
                 }
                 cache.apply(Invalidation::Shards(&shards));
             }
@@ -393,7 +402,7 @@ impl Registry {
         }
     }
 
-    fn caches(&self) -> Vec<(Namespace, Arc<dyn AnyCache>)> {
+    pub(crate) fn caches(&self) -> Vec<(Namespace, Arc<dyn AnyCache>)> {
         let table = self.read();
         let live_cache = |entry: &Entry| Some((entry.namespace.name.clone(), entry.cache()?));
         table.values().filter_map(live_cache).collect()

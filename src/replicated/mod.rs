@@ -28,6 +28,7 @@
 //! | `residency` | Limits a namespace to named regions |
 //! | `snapshot` | Snapshot files |
 //! | `error` | Errors |
+//! | `audit` | Digests of encoded values |
 //! | **Extensions** | |
 //! | `feed` | The change feed |
 //! | `followed` | Access to a followed replica |
@@ -55,6 +56,7 @@
 //! | `recovery_check` | An RPC that asks whether a peer's replicas may lack values |
 
 mod anti_entropy;
+mod audit;
 mod batch;
 mod batch_writer;
 mod builder;
@@ -95,6 +97,7 @@ mod storage;
 mod write;
 mod write_batch;
 
+pub(crate) use self::audit::AuditedReplica;
 pub(crate) use self::batch_writer::BatchWriter;
 pub use self::builder::ReplicatedBuilder;
 #[cfg(feature = "planted")]

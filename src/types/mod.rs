@@ -1,6 +1,7 @@
 //! Types that every layer uses: errors, codecs, policies, scopes and consistency tokens.
 
 mod codec;
+mod digest;
 mod error;
 mod failure_detector;
 mod policy;
@@ -15,6 +16,7 @@ pub use self::codec::Json;
 #[cfg(feature = "postcard")]
 pub use self::codec::Postcard;
 pub use self::codec::{Codec, CodecError, Raw};
+pub use self::digest::Digest;
 pub use self::error::{
     CacheError, KeyTooLong, LoadError, NAMESPACES_MAX, NamespaceError, PublishError,
 };

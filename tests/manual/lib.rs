@@ -29,6 +29,7 @@ pages! {
     Tiers: "docs/guide/tiers.md",
     Watching: "docs/guide/watching.md",
     Deployment: "docs/operations/deployment.md",
+    Diagnostics: "docs/operations/diagnostics.md",
     Security: "docs/operations/security.md",
     Metrics: "docs/reference/metrics.md",
     Simulator: "docs/simulator.md",

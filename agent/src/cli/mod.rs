@@ -6,6 +6,7 @@
 
 mod about;
 mod agent;
+mod audit;
 mod caches;
 mod check;
 mod client;
@@ -122,6 +123,7 @@ enum Command {
     LogLevel(log_level::LogLevelArgs),
     Watch(watch::WatchArgs),
     Trace(trace::TraceArgs),
+    Audit(audit::AuditArgs),
     Check(check::CheckArgs),
     Wait(wait::WaitArgs),
     Keys(keys::KeysArgs),
@@ -241,6 +243,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::LogLevel(args) => log_level::run(&args),
         Command::Watch(args) => watch::run(&args),
         Command::Trace(args) => trace::run(&args),
+        Command::Audit(args) => audit::run(&args),
         Command::Check(args) => check::run(&args),
         Command::Wait(args) => wait::run(&args),
         Command::Keys(args) => keys::run(&args),

@@ -230,6 +230,11 @@ impl<V: Send + Sync + 'static> Store<V> {
         self.scan_slots(from, |_, _, node| show(Entry::new(node, &self.clock)))
     }
 
+    /// Returns the exclusive upper bound of the cursors of [`scan`](Self::scan).
+    pub fn scan_end(&self) -> usize {
+        self.buckets.len()
+    }
+
     /// Returns the keys of at most `count` live entries, from the highest access mark downwards.
     ///
     /// Among equal marks, entries in the main set come first. This visits the whole table.

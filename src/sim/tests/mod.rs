@@ -2,6 +2,7 @@
 //! bugs are detected.
 
 mod ack_events;
+mod audit;
 mod backpressure;
 mod batches;
 mod deadlines;

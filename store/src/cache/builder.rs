@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::{MissedTickBehavior, interval};
-use weft::{CacheBuilder, CacheError, Codec, LoadingBuilder};
+use weft::{CacheBuilder, CacheError, Codec, Digest, LoadingBuilder};
 
 use super::compare::Differences;
 use super::counts::Counts;
@@ -105,6 +105,21 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
     /// written or loaded.
     pub fn tags(mut self, tags: impl Fn(&V) -> Vec<String> + Send + Sync + 'static) -> Self {
         self.tags = Some(Box::new(tags));
+        self
+    }
+
+    /// Lets `weft audit` compare this cache's values between peers. See [`CacheBuilder::audit`].
+    ///
+    /// A cached "not found" differs from every value.
+    pub fn audit(
+        mut self,
+        name: &str,
+        digest: impl Fn(&V, &mut Digest) + Send + Sync + 'static,
+    ) -> Self {
+        self.cache = self.cache.audit(name, move |value, output| {
+            output.update([u8::from(value.is_some())]);
+            value.iter().for_each(|value| digest(value, output));
+        });
         self
     }
 

@@ -1,6 +1,7 @@
 //! Integration tests of the stores and followers against real database servers.
 
 mod adapters;
+mod audit;
 mod cluster;
 mod file;
 mod follow_postgres;

@@ -1,5 +1,6 @@
 //! The route table: the path, access rule and handlers of every route.
 
+mod audit;
 mod control;
 mod doctor;
 mod fleet;
@@ -38,14 +39,15 @@ use super::state::Admin;
 
 /// Returns the routes of every build. [`Access`] states whether one needs a bearer token.
 fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
-    use Access::{Authenticated, PeerState, Public, Viewer};
+    use Access::{Authenticated, PeerState, Public, Viewer, ViewerGet};
     vec![
         ("/v1/status", PeerState, get(status::status)),
         ("/v1/members", PeerState, get(status::members)),
         ("/v1/fleet", PeerState, get(fleet::fleet)),
         ("/v1/fleet/links", PeerState, get(doctor::links)),
-        ("/v1/fleet/canary", Access::Viewer, post(doctor::canary)),
-        ("/v1/doctor", Access::Viewer, post(doctor::doctor)),
+        ("/v1/fleet/canary", Viewer, post(doctor::canary)),
+        ("/v1/doctor", Viewer, post(doctor::doctor)),
+        ("/v1/audit", ViewerGet, get(audit::latest).post(audit::start)),
         ("/v1/invalidate", Authenticated, post(invalidate::invalidate)),
         ("/v1/acks", Authenticated, get(invalidate::acks)),
         ("/v1/keys", PeerState, get(keys::list)),

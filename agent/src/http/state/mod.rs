@@ -1,5 +1,6 @@
 //! State shared by the request handlers.
 
+mod audits;
 mod control;
 mod namespaces;
 mod snapshots;
@@ -12,6 +13,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use weft::inspect::{Annotation, RoleSummary};
 use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
+pub(super) use self::audits::{Audit, Audits};
 pub(crate) use self::control::{Control, ReloadError};
 pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
 use super::doctor::Doctor;
@@ -30,6 +32,7 @@ pub(crate) struct Admin {
     pub(super) watches: Arc<Semaphore>,
     pub(super) waits: Arc<Semaphore>,
     pub(super) doctor: Arc<Doctor>,
+    pub(super) audits: Audits,
     pub(super) fleet: Fleet,
     pub(super) fleet_streams: Arc<Semaphore>,
     /// Admits one backup at a time, because each holds the group's whole state in memory.
@@ -62,6 +65,7 @@ impl Admin {
         Self {
             mesh,
             doctor: Arc::default(),
+            audits: Audits::default(),
             fleet: Fleet::default(),
             fleet_streams: Arc::new(Semaphore::new(FLEET_STREAMS_MAX)),
             annotations: vec![Arc::new(annotation)],

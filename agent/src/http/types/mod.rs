@@ -4,6 +4,7 @@
 //! `schema` number and a new path. 64-bit hashes are hexadecimal strings, because many JSON parsers
 //! round large numbers.
 
+mod audit;
 mod control;
 mod doctor;
 mod fleet;
@@ -23,6 +24,9 @@ pub(crate) mod trace;
 mod values;
 mod watch;
 
+pub(crate) use self::audit::{
+    AuditDifference, AuditDocument, AuditNamespace, AuditOutcome, AuditPeer, AuditRequest, AuditRun,
+};
 pub(crate) use self::control::{
     EmptyRequest, LeaveResponse, LogLevelRequest, LogLevelResponse, ReloadResponse,
 };

@@ -2,6 +2,7 @@
 
 mod acks;
 mod agent_lifecycle;
+mod audit;
 mod bad_input;
 mod caches;
 mod causal;
