@@ -54,8 +54,8 @@ const _: () = assert!(WAITS_MAX + WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 pub(super) const FLEET_STREAMS_MAX: usize = 4 * VIEWER_STREAMS_MAX;
 
 /// How long a request for the fleet document waits for every member to be asked. This is enough
-/// for about 200 members.
-pub(super) const FLEET_SETTLE_TIMEOUT: Duration = Duration::from_secs(4);
+/// for about 150 members.
+pub(super) const FLEET_SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The longest wait for a lock or other regions, in addition to [`REQUEST_TIMEOUT`]. Clients that
 /// need longer repeat the request.
