@@ -12,7 +12,7 @@ use weft_proto::time::Times;
 use super::recorder::millis;
 use super::report::{CacheSummary, Summary};
 use super::source::{Source, counters, is_internal};
-use crate::view::{Finding, MemberState, Severity, View};
+use crate::view::{Finding, HorizonPolicy, HorizonStatus, MemberState, Severity, View};
 
 /// Limits that keep a summary within a few dozen packets.
 const CACHES_MAX: usize = 100;
@@ -21,6 +21,9 @@ const FINDINGS_MAX: usize = 64;
 /// The age of the oldest event in a summary without history. A poller visits 960 peers in this
 /// time.
 const RECENT_EVENTS: Duration = Duration::from_secs(15);
+
+/// Longer than any failure detector takes.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 /// A view that is older than this is replaced before it is reported, because rates that are derived
 /// from its counters would be wrong. An idle loop publishes no view, so this also limits the wait.
@@ -48,6 +51,7 @@ pub(super) async fn answer(source: &Source, request: Request) -> Summary {
 pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
     let (view, stats) = (source.view(), source.registry.stats());
     let horizon = source.horizon(view.as_deref());
+    let stalled = stalled(&horizon);
     let name = view.as_ref().map_or(&source.name, |view| &view.status.name).clone();
     let view = view.unwrap_or_default();
     let is_unreachable = |state| matches!(state, MemberState::Suspect | MemberState::Down);
@@ -69,8 +73,13 @@ pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
         findings: source.with_process_findings(view.status.findings.clone()),
         ..Summary::default()
     };
+    // In a fork, the locks below may be held forever. The findings already report the fork.
+    if !source.registry.mailbox().is_here() {
+        return summary;
+    }
     summary.operations_pending = source.operations().pending;
     summary.findings.extend(source.operations_finding());
+    summary.findings.extend(stalled);
     summary.findings.extend(stats.iter().filter_map(violations));
     {
         let (recorder, now) = (source.recorder(), Instant::now());
@@ -128,6 +137,19 @@ fn p99_us(times: &Times) -> Option<u64> {
     let (count, _) = times.total();
     let below = times.cumulative().take_while(|&(_, seen)| seen < count - count / 100).count();
     (count > 0).then(|| Times::BOUNDS[below.min(Times::BOUNDS.len() - 1)])
+}
+
+/// Reports a strict horizon that waits for another peer. Unlike `member_down`, this outlasts the
+/// peer's entry in the member list.
+pub(super) fn stalled(horizon: &HorizonStatus) -> Option<Finding> {
+    let is_stalled = horizon.policy == HorizonPolicy::Strict && horizon.age? > STALLED_AFTER;
+    let peer = horizon.held_back_by.as_ref().filter(|_| is_stalled)?;
+    Some(Finding::new(
+        "horizon_stalled",
+        Severity::Warning,
+        format!("the staleness bound has been waiting for {peer} for more than a minute"),
+        "restore that peer, or run `weft forget` with its name if it is gone for good",
+    ))
 }
 
 fn violations((namespace, stats): &(String, CacheStats)) -> Option<Finding> {

@@ -90,3 +90,14 @@ fn recorder_keeps_member_events_through_steady_repairs() {
     let history = recorder.history(at(100));
     assert_eq!((history.len(), history[0].age_ms, history[60].age_ms), (61, 300_000, 0));
 }
+
+#[test]
+fn only_a_strict_horizon_that_waits_for_a_minute_is_a_finding() {
+    use crate::view::HorizonPolicy::{Available, Strict};
+    let is_reported = |(policy, seconds)| {
+        let (age, held_back_by) = (Some(Duration::from_secs(seconds)), Some("b".to_owned()));
+        let horizon = crate::view::HorizonStatus { age, policy, held_back_by, among_reachable: false };
+        super::summary::stalled(&horizon).is_some()
+    };
+    assert_eq!([(Strict, 61), (Strict, 60), (Available, 61)].map(is_reported), [true, false, false]);
+}

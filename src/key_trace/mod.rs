@@ -48,13 +48,18 @@ impl KeyTraces {
         self.is_active.load(Relaxed)
     }
 
-    /// Installs or renews the filter for a request. Returns `None` if the table is full.
+    /// Installs or renews the filter for a request. Returns `None` if the table is full, or if no
+    /// record can have a key this long.
     pub(crate) fn install(
         &self,
         request: &TraceRequest,
         hasher: &KeyHasher,
         now: BootTime,
     ) -> Option<Arc<Filter>> {
+        // The event loop matches pattern records against the key.
+        if request.key.len() > weft_proto::limits::KEY_BYTES_MAX {
+            return None;
+        }
         let ttl = request.ttl_ms.map_or(TTL_MAX, Duration::from_millis).min(TTL_MAX);
         let expires = now.as_nanos().saturating_add(u64::try_from(ttl.as_nanos()).ok()?);
         let mut filters = self.unexpired(now);

@@ -535,6 +535,9 @@ impl Mesh {
     pub async fn set_seeds(&self, seeds: &[impl AsRef<str> + Sync]) -> Result<(), InvalidSeed> {
         let specs = seeds.iter().map(|seed| seed.as_ref().parse()).collect::<Result<_, _>>()?;
         if let Some(running) = &self.inner.running {
+            if !seeds.is_empty() {
+                self.inner.readiness.expect_peers();
+            }
             running.set_seeds(specs).await;
         }
         Ok(())

@@ -44,7 +44,7 @@ impl Gate {
 #[derive(Debug, Default)]
 pub(super) struct Readiness {
     /// Whether seeds or a multicast group are configured.
-    expects_peers: bool,
+    expects_peers: AtomicBool,
     /// Live members needed to become ready, including this peer.
     min_members: usize,
     had_min_members: AtomicBool,
@@ -102,7 +102,12 @@ impl Mesh {
 
 impl Readiness {
     pub(super) fn new(expects_peers: bool, min_members: usize) -> Self {
-        Self { expects_peers, min_members, ..Self::default() }
+        Self { expects_peers: expects_peers.into(), min_members, ..Self::default() }
+    }
+
+    /// Records that the peer has been given seeds.
+    pub(super) fn expect_peers(&self) {
+        self.expects_peers.store(true, Ordering::Relaxed);
     }
 
     /// Makes the `staying` check fail from now on.
@@ -115,7 +120,7 @@ impl Readiness {
         let no_answer = "no seed answers and no peer was discovered; unless this is the first \
                          peer, check the seeds, key and cluster name";
         let reason = status.shut_out.as_deref().or_else(|| status.is_first.then_some(no_answer))?;
-        self.expects_peers.then(|| format!("this peer is isolated: {reason}"))
+        self.expects_peers.load(Ordering::Relaxed).then(|| format!("this peer is isolated: {reason}"))
     }
 
     /// Evaluates the readiness checks and updates the latches.
@@ -124,7 +129,7 @@ impl Readiness {
         // `members_alive` includes this peer.
         let has_peers = status.members_alive > 1;
         let is_confirmed_first = status.is_first && status.uptime_ms > FIRST_PEER_LATCH_MS;
-        if has_peers || !self.expects_peers || is_confirmed_first {
+        if has_peers || !self.expects_peers.load(Ordering::Relaxed) || is_confirmed_first {
             self.joined.store(true, Ordering::Relaxed);
         }
         let joined = status.is_first || self.joined.load(Ordering::Relaxed);
@@ -242,7 +247,10 @@ mod tests {
     fn isolation_is_reported_only_if_peers_are_expected() {
         let alone = status(|status| status.is_first = true);
         assert!(Readiness::new(true, 1).isolation(&alone).is_some());
-        assert_eq!(Readiness::new(false, 1).isolation(&alone), None);
+        let seedless = Readiness::new(false, 1);
+        assert_eq!(seedless.isolation(&alone), None);
+        seedless.expect_peers();
+        assert!(seedless.isolation(&alone).is_some());
         assert_eq!(Readiness::new(true, 1).isolation(&Status::default()), None);
     }
 

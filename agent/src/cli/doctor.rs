@@ -62,7 +62,7 @@ fn render(document: &DoctorDocument, verbose: bool) -> String {
     use CheckStatus::{Failed, Ok, Unknown, Warning};
     let mut lines = Vec::new();
     for check in &document.checks {
-        if verbose || matches!(check.status, Failed | Warning) {
+        if verbose || check.status != Ok {
             lines.push(format!("{:<8} {}: {}", label(check.status), check.title, check.detail));
             for finding in &check.findings {
                 lines.push(format!("         - {}", finding.message));

@@ -18,6 +18,8 @@ use crate::http::types::trace::{LaneRow, RecordRow, TraceDocument, TraceRequest}
 
 /// Each request also renews the filters.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Peers have few filters, so this command's one expires soon after it exits.
+const FILTER_TTL_MS: u64 = 10_000;
 /// How long `--for` is extended while peers search their logs for earlier records.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of peers named in a line about an earlier record.
@@ -65,6 +67,7 @@ pub(super) fn run(args: &TraceArgs) -> Result<ExitCode, Failure> {
     let mut request = TraceRequest {
         namespace: args.namespace.name().to_owned(),
         key_hex: Some(hex::encode(args.key()?)),
+        ttl_ms: Some(FILTER_TTL_MS),
         ..TraceRequest::default()
     };
     let (mut screen, start) = (Screen::default(), Instant::now());

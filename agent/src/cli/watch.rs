@@ -178,7 +178,7 @@ fn render_line(line: &WatchLine) -> Option<String> {
         WatchLine::End => "the agent is shutting down".to_owned(),
         WatchLine::Hello { .. } | WatchLine::Keepalive => return None,
     };
-    Some(printable(&text))
+    Some(output::field(&text))
 }
 
 #[cfg(test)]
@@ -209,5 +209,7 @@ mod tests {
             assert_eq!(rendered(&line).as_deref(), Some("flushed: gone: some"));
         }
         assert_eq!(rendered(r#"{"type":"keepalive"}"#), None);
+        let heart = rendered(&tag.replace("sale", "\u{2764}\u{fe0f}")).expect("a line");
+        assert!(heart.contains("tag \u{2764}\u{fe0f}:"), "scripts get the key unchanged: {heart}");
     }
 }

@@ -19,8 +19,8 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use futures_util::StreamExt as _;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::body::discard;
 use super::error::ApiError;
@@ -64,6 +64,8 @@ pub(super) struct Guard {
     token: RwLock<Option<BearerToken>>,
     origins: Vec<Origin>,
     pub(super) sessions: Sessions,
+    /// Ends the streams of viewers.
+    token_changed: Arc<Notify>,
     /// The request slots of operators.
     slots: Arc<Semaphore>,
     session_slots: Arc<Semaphore>,
@@ -98,6 +100,7 @@ impl Guard {
             token: RwLock::new(token),
             origins,
             sessions: Sessions::new(),
+            token_changed: Arc::default(),
             slots: semaphore(AUTHENTICATED_REQUESTS_MAX),
             session_slots: semaphore(SESSION_REQUESTS_MAX),
             session_streams: semaphore(VIEWER_STREAMS_MAX),
@@ -126,6 +129,7 @@ impl Guard {
         }
         *self.token.write().unwrap_or_else(PoisonError::into_inner) = Some(token);
         self.sessions.clear(Instant::now());
+        self.token_changed.notify_waiters();
         true
     }
 
@@ -263,7 +267,8 @@ impl Guard {
         Ok(Some(AuthenticatedRequest { _busy: busy, _permit: permit }))
     }
 
-    /// Counts a viewer's event stream against the limit of its kind, and ends it with the session.
+    /// Counts a viewer's event stream against the limit of its kind, and ends it with the session
+    /// or when the token changes.
     fn limit_stream(
         &self,
         response: Response,
@@ -286,11 +291,12 @@ impl Guard {
             );
             return ApiError::unavailable(message).into_response();
         };
+        let token_changed = Arc::clone(&self.token_changed).notified_owned();
         let expiry = async move {
             let _held = (permit, slot);
             match expires_at {
-                Some(deadline) => sleep_until(deadline).await,
-                None => std::future::pending().await,
+                Some(deadline) => drop(timeout_at(deadline, token_changed).await),
+                None => token_changed.await,
             }
         };
         response.map(|body| Body::from_stream(body.into_data_stream().take_until(expiry)))
@@ -379,5 +385,18 @@ mod tests {
         let end = timeout(Duration::from_secs(3_601), axum::body::to_bytes(body, 1)).await;
         assert!(end.is_ok() && Instant::now() >= expires_at);
         assert_eq!(guard.session_streams.available_permits(), VIEWER_STREAMS_MAX);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_of_viewers_end_when_the_token_changes() {
+        let expires_at = Instant::now() + Duration::from_secs(3_600);
+        for caller in [Caller::Session { expires_at }, Caller::Anonymous] {
+            let guard = Guard::new(None, Vec::new());
+            let body = Body::from_stream(futures_util::stream::pending::<std::io::Result<String>>());
+            let response = ([(CONTENT_TYPE, "text/event-stream")], body).into_response();
+            let body = guard.limit_stream(response, caller, None).into_body();
+            assert!(guard.set_token(BearerToken::new("0123456789abcdef").unwrap()));
+            assert!(timeout(Duration::from_secs(1), axum::body::to_bytes(body, 1)).await.is_ok());
+        }
     }
 }

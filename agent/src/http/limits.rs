@@ -53,6 +53,10 @@ const _: () = assert!(WAITS_MAX + WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 /// operators when sessions and anonymous clients have reached their limits.
 pub(super) const FLEET_STREAMS_MAX: usize = 4 * VIEWER_STREAMS_MAX;
 
+/// Maximum number of concurrent samples of invalidated keys, each of which decodes every batch.
+/// Separate from [`WATCHES_MAX`], so that dashboard sessions cannot displace watchers.
+pub(super) const SAMPLES_MAX: usize = 4;
+
 /// How long a request for the fleet document waits for every member to be asked. This is enough
 /// for about 150 members.
 pub(super) const FLEET_SETTLE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -91,7 +91,7 @@ fn observe(args: &ElectArgs) -> Result<ExitCode, Failure> {
             let line = match connection.client.output {
                 Format::Json => response.document.to_string(),
                 Format::Table if lock.held => {
-                    let value = printable(&lock.value.or(lock.value_hex).unwrap_or_default());
+                    let value = output::field(&lock.value.or(lock.value_hex).unwrap_or_default());
                     format!("leader with token {}: {value}", lock.token)
                 }
                 Format::Table => "no leader".to_owned(),

@@ -44,8 +44,8 @@ pub(super) async fn invalidated(
     if let Some(name) = &namespace {
         Namespace::new(name).map_err(|error| ApiError::bad_request(error.to_string()))?;
     }
-    let _permit = admin.watches.try_acquire().map_err(|_| {
-        ApiError::unavailable("too many watch streams are open; close one or use another agent")
+    let _permit = admin.samples.try_acquire().map_err(|_| {
+        ApiError::unavailable("too many samples are being taken; retry in a second")
     })?;
     // With one mesh per region, a space and the region follow the name. They do not affect hashes.
     let cluster = admin.mesh.status().cluster;

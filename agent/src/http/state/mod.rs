@@ -19,7 +19,7 @@ pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
 use super::doctor::Doctor;
 use super::fleet::Fleet;
 use super::guard::Guard;
-use super::limits::{FLEET_STREAMS_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
+use super::limits::{FLEET_STREAMS_MAX, SAMPLES_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
 use super::origin::Origin;
 use super::token::BearerToken;
 use super::types::{Gate, RespStatus};
@@ -33,6 +33,7 @@ pub(crate) struct Admin {
     pub(super) waits: Arc<Semaphore>,
     pub(super) doctor: Arc<Doctor>,
     pub(super) audits: Audits,
+    pub(super) samples: Arc<Semaphore>,
     pub(super) fleet: Fleet,
     pub(super) fleet_streams: Arc<Semaphore>,
     /// Admits one backup at a time, because each holds the group's whole state in memory.
@@ -66,6 +67,7 @@ impl Admin {
             mesh,
             doctor: Arc::default(),
             audits: Audits::default(),
+            samples: Arc::new(Semaphore::new(SAMPLES_MAX)),
             fleet: Fleet::default(),
             fleet_streams: Arc::new(Semaphore::new(FLEET_STREAMS_MAX)),
             annotations: vec![Arc::new(annotation)],

@@ -3,13 +3,13 @@
 use std::io::BufRead as _;
 use std::net::UdpSocket;
 use std::sync::Barrier;
-use std::sync::mpsc::{self, TryRecvError};
+use std::sync::mpsc::{self, RecvTimeoutError};
 
 use serde_json::{Value, json};
 use weft_test_support::wait_until;
 
 use super::{peer, start};
-use crate::agents::{Agent, AgentSpec};
+use crate::agents::{Agent, AgentSpec, POLL_INTERVAL};
 use crate::diagnosis::Diagnosis;
 use crate::support::{
     NAMESPACE, TIMEOUT, WEFT, flushes, loopback_agent, loopback_mesh, publish, wait_for_agreement,
@@ -50,7 +50,8 @@ fn doctor_reports_nothing_on_a_healthy_mesh_under_load() {
             let (sender, receiver) = mpsc::sync_channel::<()>(0);
             running.push(sender);
             scope.spawn(move || {
-                while receiver.try_recv() == Err(TryRecvError::Empty) {
+                // Paced, because a mesh that saturates the machine is not healthy.
+                while receiver.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
                     publish(agent, "load", 200);
                 }
             });
