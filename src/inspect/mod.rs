@@ -31,7 +31,6 @@ mod source;
 mod summary;
 #[cfg(test)]
 mod tests;
-mod trace;
 
 #[cfg(all(test, feature = "planted"))]
 pub(crate) use self::audit::parts as audit_parts;

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::message::{Method, decode, encode_response};
 use super::source::Source;
-use super::{audit, canary, links, summary, trace};
+use super::{audit, canary, links, summary};
 use crate::registry::Registry;
 use crate::rpc::{DECLINED, RpcRequest};
 
@@ -29,8 +29,10 @@ pub(super) async fn answer(source: &Arc<Source>, method: Method, bytes: &[u8]) -
         Method::Summary => encode_response(&summary::answer(source, decode(bytes)?).await),
         Method::Links => links::answer(source, decode(bytes)?).await,
         Method::Canary => encode_response(&canary::answer(source, decode(bytes)?).await),
-        Method::Trace => encode_response(&trace::answer(source, &decode(bytes)?)),
         Method::Audit => encode_response(&audit::answer(source, decode(bytes)?).await),
+        Method::Trace => {
+            encode_response(&source.registry.trace_key(&decode(bytes)?, source.publisher.hasher()))
+        }
     })
 }
 

@@ -96,8 +96,12 @@ fn only_a_strict_horizon_that_waits_for_a_minute_is_a_finding() {
     use crate::view::HorizonPolicy::{Available, Strict};
     let is_reported = |(policy, seconds)| {
         let (age, held_back_by) = (Some(Duration::from_secs(seconds)), Some("b".to_owned()));
-        let horizon = crate::view::HorizonStatus { age, policy, held_back_by, among_reachable: false };
+        let horizon =
+            crate::view::HorizonStatus { age, policy, held_back_by, among_reachable: false };
         super::summary::stalled(&horizon).is_some()
     };
-    assert_eq!([(Strict, 61), (Strict, 60), (Available, 61)].map(is_reported), [true, false, false]);
+    assert_eq!(
+        [(Strict, 61), (Strict, 60), (Available, 61)].map(is_reported),
+        [true, false, false]
+    );
 }

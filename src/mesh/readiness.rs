@@ -120,7 +120,9 @@ impl Readiness {
         let no_answer = "no seed answers and no peer was discovered; unless this is the first \
                          peer, check the seeds, key and cluster name";
         let reason = status.shut_out.as_deref().or_else(|| status.is_first.then_some(no_answer))?;
-        self.expects_peers.load(Ordering::Relaxed).then(|| format!("this peer is isolated: {reason}"))
+        self.expects_peers
+            .load(Ordering::Relaxed)
+            .then(|| format!("this peer is isolated: {reason}"))
     }
 
     /// Evaluates the readiness checks and updates the latches.

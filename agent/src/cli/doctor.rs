@@ -95,19 +95,20 @@ mod tests {
     fn only_faults_are_shown_by_default_and_stay_text() {
         let json = r#"{"schema":1,"ok":false,"took_ms":4321,"peers":3,"peers_reporting":2,"checks":[
             {"name":"key","title":"Key","status":"ok","detail":"fine","findings":[]},
-            {"name":"new","title":"New","status":"later","detail":"","findings":[]},
+            {"name":"new","title":"New","status":"later","detail":"not examined","findings":[]},
             {"name":"other","title":"Other","status":"failed","detail":"1 finding",
              "findings":[{"message":"a\u001b[2J\nb","remedy":"restart"}]}]}"#;
         let document = serde_json::from_str(json).unwrap();
         assert_eq!(
             render(&document, false),
-            r"failed   Other: 1 finding
+            r"unknown  New: not examined
+failed   Other: 1 finding
          - a\u{1b}[2J\nb
            remedy: restart
 
 Checks: 1 failed, 1 unknown, 1 ok. 2 of 3 peers reported in 4.3 s.
 "
         );
-        assert!(render(&document, true).starts_with("ok       Key: fine\nunknown  New: \n"));
+        assert!(render(&document, true).starts_with("ok       Key: fine\nunknown  New: "));
     }
 }

@@ -392,7 +392,8 @@ mod tests {
         let expires_at = Instant::now() + Duration::from_secs(3_600);
         for caller in [Caller::Session { expires_at }, Caller::Anonymous] {
             let guard = Guard::new(None, Vec::new());
-            let body = Body::from_stream(futures_util::stream::pending::<std::io::Result<String>>());
+            let body =
+                Body::from_stream(futures_util::stream::pending::<std::io::Result<String>>());
             let response = ([(CONTENT_TYPE, "text/event-stream")], body).into_response();
             let body = guard.limit_stream(response, caller, None).into_body();
             assert!(guard.set_token(BearerToken::new("0123456789abcdef").unwrap()));

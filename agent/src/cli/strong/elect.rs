@@ -11,7 +11,7 @@ use serde_json::json;
 use super::group::{Group, RETRY_INTERVAL, millis, retry};
 use super::hold::{self, HoldArgs};
 use crate::cli::exit::{EXIT_CODES_HELP, Failure};
-use crate::cli::output::{self, Format, PipeState, printable};
+use crate::cli::output::{self, Format, PipeState};
 use crate::cli::query::Target;
 use crate::http::types::SCHEMA;
 use crate::http::types::strong::LockResponse;

@@ -19,7 +19,7 @@ pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
 use super::doctor::Doctor;
 use super::fleet::Fleet;
 use super::guard::Guard;
-use super::limits::{FLEET_STREAMS_MAX, SAMPLES_MAX, LOOP_TIMEOUT, WAITS_MAX, WATCHES_MAX};
+use super::limits::{FLEET_STREAMS_MAX, LOOP_TIMEOUT, SAMPLES_MAX, WAITS_MAX, WATCHES_MAX};
 use super::origin::Origin;
 use super::token::BearerToken;
 use super::types::{Gate, RespStatus};
