@@ -52,11 +52,10 @@ impl<V: Clone + Send + Sync + 'static> Auditable for Shared<V> {
 
     fn audited_value(&self, key: &[u8]) -> Option<AuditedValue> {
         let audit = self.audit.as_ref().filter(|_| !self.is_local_key(key))?;
-        let (value, fill, age) =
-            self.store.inspect_stale(self.hash(key), key, |entry, is_stale| {
-                let age = entry.age().filter(|_| !is_stale)?;
-                Some((entry.value().clone(), entry.fill_id(), age))
-            })??;
+        // An entry that a lagging horizon hides will be served again, so it must not count as gone.
+        let (value, fill, age) = self.store.inspect_live(self.hash(key), key, |entry| {
+            Some((entry.value().clone(), entry.fill_id(), entry.age()?))
+        })??;
         // A cache that is opened again reuses the numbers of its predecessor.
         let mut entry = DefaultHasher::new();
         (fill, self.registered_at.get()).hash(&mut entry);

@@ -20,6 +20,7 @@
 //! ```
 
 mod audit;
+mod audit_driver;
 mod canary;
 mod inspector;
 mod links;

@@ -55,7 +55,7 @@ impl LogSearch {
         let lo = Seq(hi.0.saturating_sub(WINDOW_RECORDS) + 1);
         let mut first = None;
         for batch in node.logged(origin, lo, hi) {
-            first.get_or_insert(batch.first.min(lo));
+            first.get_or_insert_with(|| batch.first.min(lo));
             filter.for_each_covering(node, (origin, batch), |found| self.keep(batch.base, found));
         }
         // The log evicts the oldest batches, so an empty window ends its stream.

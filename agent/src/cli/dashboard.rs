@@ -44,7 +44,7 @@ pub(super) fn run(args: &DashboardArgs) -> Result<ExitCode, Failure> {
         return Err(Failure::new(AGENT, message));
     }
     let CodeResponse { code, expires_in_ms, .. } = check_response(response)?.read()?;
-    let url = sign_in_url(args.public_url.as_deref().unwrap_or(client.base()), &code);
+    let url = sign_in_url(args.public_url.as_deref().unwrap_or_else(|| client.base()), &code);
     let format = args.connection.client.output;
     match format {
         Format::Json => {

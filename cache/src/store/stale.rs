@@ -159,6 +159,18 @@ impl<V: Send + Sync + 'static> Store<V> {
         is_usable.then(|| read(Entry::new(node, &self.clock), is_stale))
     }
 
+    /// Reads a live entry without using it, even if the staleness bound hides it from lookups.
+    pub fn inspect_live<R>(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        read: impl FnOnce(Entry<'_, V>) -> R,
+    ) -> Option<R> {
+        let guard = pin();
+        let (_, _, node) = self.find_entry(hash, key, &guard)?;
+        (!self.is_dead(node)).then(|| read(Entry::new(node, &self.clock)))
+    }
+
     fn read_stale<R>(
         &self,
         found: Option<NodeRef<'_, V>>,

@@ -9,7 +9,9 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
 
 use super::exchange::{Answer, Exchange, RETRY_DELAY};
-use super::message::{COPIES_MAX, Failure, KEY_BYTES_MAX, Key, PAGE_KEYS, Reply, Request};
+use super::message::{
+    COPIES_MAX, COPY_BYTES, Failure, KEY_BYTES_MAX, Key, PAGE_KEYS, Reply, Request,
+};
 use super::options::AuditOptions;
 use super::plan::{names, plan};
 use super::report::{AuditReport, Difference, LISTED_MAX};
@@ -83,7 +85,8 @@ pub(crate) struct Auditor {
     /// By namespace and peer, the latest local or targeted invalidation: its time on that peer's
     /// clock, and a later time in milliseconds on the auditor's.
     partial: BTreeMap<usize, BTreeMap<usize, (u64, i64)>>,
-    lagging_region: Option<String>,
+    /// Why invalidations from other regions may be missing.
+    region_doubt: Option<String>,
 }
 
 impl Auditor {
@@ -105,7 +108,7 @@ impl Auditor {
             excluded: BTreeSet::new(),
             marks: BTreeMap::new(),
             partial: BTreeMap::new(),
-            lagging_region: None,
+            region_doubt: None,
         }
     }
 
@@ -323,10 +326,11 @@ impl Auditor {
             if !suspect.differs() || self.suspects.contains_key(&id) {
                 continue;
             }
-            if self.copies + suspect.0.len() > COPIES_MAX {
+            let cost = suspect.0.len() + id.1.0.len() / COPY_BYTES;
+            if self.copies + cost > COPIES_MAX {
                 audit.undecided += 1;
             } else {
-                self.copies += suspect.0.len();
+                self.copies += cost;
                 self.suspects.insert(id, suspect);
                 audit.pending += 1;
             }
@@ -393,10 +397,7 @@ impl Auditor {
             let mark = self.marks.entry(*peer).or_insert((reply.generation, reply.now));
             is_settled &= has_passed(Some(mark), reply);
         }
-        if self.lagging_region.is_none() {
-            self.lagging_region =
-                replies.iter().find_map(|(_, reply)| reply.lagging_region.clone());
-        }
+        self.region_doubt = self.region_doubt.take().or_else(|| region_doubt(replies));
         if is_settled || now >= deadline {
             self.phase = Phase::Recheck { round: self.options.rechecks.len(), page: Vec::new() };
         } else {
@@ -411,10 +412,7 @@ impl Auditor {
             let partial = self.partial.get(&namespace).into_iter().flat_map(BTreeMap::values);
             let verdict = suspect.judge(partial.map(|&(_, before)| before).max());
             let doubt = verdict.doubt.map(|(peer, doubt)| doubt.explain(&peers[peer].0));
-            let reason = doubt.or_else(|| {
-                let region = self.lagging_region.as_ref()?;
-                Some(format!("invalidations from region {region} are delayed; see `weft regions`"))
-            });
+            let reason = doubt.or_else(|| self.region_doubt.clone());
             let audit = &mut namespaces[namespace];
             audit.pending -= 1;
             let list = if reason.is_some() {
@@ -436,6 +434,18 @@ impl Auditor {
         }
         self.phase = Phase::Count(counts);
     }
+}
+
+fn region_doubt(replies: &[(usize, Reply)]) -> Option<String> {
+    let mut replies = replies.iter().map(|(_, reply)| reply);
+    if let Some(region) = replies.clone().find_map(|reply| reply.lagging_region.as_ref()) {
+        return Some(format!("invalidations from region {region} are delayed; see `weft regions`"));
+    }
+    let is_unlinked =
+        replies.clone().any(|reply| reply.is_regional) && !replies.any(|reply| reply.is_gateway);
+    is_unlinked.then(|| {
+        "no gateway answered, so invalidations from other regions may be missing".to_owned()
+    })
 }
 
 /// Returns whether the horizon in `reply` has passed a time on the same peer's clock.

@@ -11,8 +11,10 @@ pub(crate) const KEY_BYTES_MAX: usize = 1_024;
 pub(crate) const PAGE_KEYS: usize = 256;
 /// The most namespaces in a reply, and in an audit.
 pub(crate) const NAMESPACES_MAX: usize = 1_000;
-/// The most copies that an auditor remembers for rechecks, which take about 10 MB.
+/// The most copies that an auditor remembers for rechecks, which take about 10 MB. A key counts as
+/// one more copy for each [`COPY_BYTES`] of its length.
 pub(crate) const COPIES_MAX: usize = 200_000;
+pub(crate) const COPY_BYTES: usize = 48;
 
 /// A key, encoded as binary data instead of as an array of numbers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +58,10 @@ pub(crate) struct Reply {
     pub(crate) horizon: u64,
     /// For `Clock`: a region from which this gateway may be missing records.
     pub(crate) lagging_region: Option<String>,
+    /// For `Clock`: whether the mesh is one of several regions.
+    pub(crate) is_regional: bool,
+    /// For `Clock`: whether the responder has links to other regions.
+    pub(crate) is_gateway: bool,
     pub(crate) failure: Option<Failure>,
     pub(crate) namespaces: Vec<Offer>,
     pub(crate) keys: Vec<Key>,

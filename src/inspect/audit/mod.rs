@@ -1,10 +1,9 @@
 //! Audits, which compare digests of the peers' copies to find values that should not differ.
 //!
-//! The `auditor` has no I/O, so that the simulator can run it. `driver` connects it and the
+//! The `auditor` has no I/O, so that the simulator can run it. `serve` connects the
 //! `responder` to the RPC `weft.audit`. Decision 069 in `docs/decisions` explains the design.
 
 mod auditor;
-mod driver;
 mod exchange;
 mod message;
 mod options;
@@ -12,11 +11,14 @@ mod plan;
 mod report;
 mod responder;
 mod scan;
+mod serve;
 mod suspect;
 
-pub(super) use self::driver::answer;
+pub(super) use self::auditor::{Auditor, Step};
+pub(super) use self::message::Request;
 pub use self::options::{AuditOptions, InvalidAudit};
 pub use self::report::{AuditReport, Difference, NamespaceAudit};
+pub(super) use self::serve::{READ_TIMEOUT, answer};
 
 /// The parts that the simulator's tests connect to a simulated network.
 #[cfg(all(test, feature = "planted"))]

@@ -38,7 +38,7 @@ pub struct AuditOptions {
 /// The error returned for invalid [`AuditOptions`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot start the audit: {0}")]
-pub struct InvalidAudit(pub(super) String);
+pub struct InvalidAudit(pub(in crate::inspect) String);
 
 impl Default for AuditOptions {
     fn default() -> Self {

@@ -84,7 +84,7 @@ struct Sample {
 impl Sample {
     fn add_batch(&mut self, batch: &AppliedBatch, namespace: Option<&str>, hasher: &KeyHasher) {
         let is_selected =
-            |name: &str| namespace.map_or(!name.starts_with("weft."), |only| only == name);
+            |name: &str| namespace.map_or_else(|| !name.starts_with("weft."), |only| only == name);
         let runs =
             batch.runs.iter().filter(|run| !run.is_in_transit() && is_selected(&run.namespace));
         for run in runs {

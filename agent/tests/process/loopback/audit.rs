@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weft::inspect::AuditOptions;
-use weft::{Cache, Digest, Gateway, Key, Load, Mesh};
+use weft::inspect::{AuditOptions, AuditReport};
+use weft::{Cache, Digest, Gateway, Key, Load, Mesh, MeshBuilder};
 use weft_test_support::wait_until;
 
 use super::{eventually, peer, start, wait_for_membership, wait_for_status};
@@ -21,7 +21,7 @@ async fn fleet() -> (Agent, Vec<Mesh>) {
     let agent = Agent::start(loopback_agent("agent").with("--cluster", "audit"));
     let mut meshes = Vec::new();
     for name in ["a", "b", "c"] {
-        meshes.push(start(peer("audit", name).seed(&agent.mesh().to_string())).await);
+        meshes.push(start(peer("audit", name).seed(agent.mesh().to_string())).await);
     }
     for mesh in &meshes {
         wait_for_status(mesh, "the fleet forms", |status| {
@@ -174,33 +174,71 @@ async fn audit_survives_digest_functions_that_panic_block_or_differ() {
     assert_eq!(caches[2].get("key"), Some(1));
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn audit_of_a_loading_cache_is_undecided_while_a_region_link_is_down() {
-    let in_region = |name| peer("audit", name).region("eu").separate_regions();
-    let first = start(in_region("a")).await;
-    let second = start(in_region("b").seed(first.status().addr.to_string())).await;
+/// Starts the peers `a` and `b`, whose loading caches disagree about one key.
+async fn disagreeing(
+    configure: impl Fn(MeshBuilder) -> MeshBuilder,
+) -> ([Mesh; 2], Vec<impl Sized>) {
+    let first = start(configure(peer("audit", "a"))).await;
+    let second = start(configure(peer("audit", "b")).seed(first.status().addr.to_string())).await;
     let meshes = [first, second];
     wait_for_membership(&meshes).await;
     let mut caches = Vec::new();
     for (value, mesh) in (0..).zip(&meshes) {
         let loader = move |_: Load<u64>| async move { Ok::<u64, std::io::Error>(value) };
-        let cache = mesh.cache_builder("users").loader(loader).audit("v1", digest).build().unwrap();
-        cache.fetch("ann").await.unwrap();
+        let cache = mesh
+            .cache_builder("users")
+            .loader(loader)
+            .audit("v1", digest)
+            .build()
+            .expect("valid settings");
+        cache.fetch("ann").await.expect("the loader succeeds");
         caches.push(cache);
     }
-    let run = async || {
-        let mut options = AuditOptions::default();
-        options.rechecks = vec![Duration::ZERO];
-        meshes[0].inspector().audit(options, |_| {}).await.unwrap()
-    };
-    assert_eq!(run().await.mismatches[0].groups, [["a"], ["b"]]);
+    (meshes, caches)
+}
 
+async fn audit_at_once(mesh: &Mesh) -> AuditReport {
+    let mut options = AuditOptions::default();
+    options.rechecks = vec![Duration::ZERO];
+    mesh.inspector().audit(options, |_| {}).await.expect("valid options")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn audit_of_a_loading_cache_counts_a_tie_on_both_peers() {
+    let (meshes, _caches) = disagreeing(|builder| builder).await;
+    assert_eq!(audit_at_once(&meshes[0]).await.mismatches[0].groups, [["a"], ["b"]]);
+    assert_eq!(meshes.map(|mesh| mesh.metrics().coherence_violations()), [1, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn audit_of_a_region_is_undecided_without_a_gateway_or_its_link() {
+    let (meshes, _caches) = disagreeing(|builder| builder.region("eu").separate_regions()).await;
+    let assert_undecided = async |reason| {
+        let report = audit_at_once(&meshes[0]).await;
+        assert_eq!(report.mismatches, []);
+        assert!(report.undecided[0].reason.as_ref().unwrap().contains(reason), "{report:?}");
+    };
+    assert_undecided("no gateway answered").await;
     let gateway = Gateway::builder(&meshes[1]).carry(["users"]).listen(([127, 0, 0, 1], 0).into());
     let _gateway = gateway.link("us", Key::from_bytes([7; 32])).start().await.unwrap();
-    let report = run().await;
-    assert_eq!(report.mismatches, []);
-    assert!(report.undecided[0].reason.as_ref().unwrap().contains("from region us"), "{report:?}");
-    assert!(caches.iter().all(|cache| cache.stats().violations == 1), "a tie counts on both");
+    assert_undecided("from region us").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn audit_compares_entries_that_the_staleness_bound_hides() {
+    let first = start(peer("audit", "a")).await;
+    let second = start(peer("audit", "b").seed(first.status().addr.to_string())).await;
+    let meshes = [first, second];
+    wait_for_membership(&meshes).await;
+    let mut caches = Vec::new();
+    for (value, mesh) in (0..).zip(&meshes) {
+        let builder = mesh.cache_builder("users").max_staleness(Duration::from_millis(50));
+        let cache = builder.audit("v1", digest).build().unwrap();
+        eventually("the fill is stored", || cache.reserve("ann").fill(value)).await;
+        caches.push(cache);
+    }
+    eventually("the bound hides an entry", || caches[1].get("ann").is_none()).await;
+    assert_eq!(audit_at_once(&meshes[0]).await.mismatches.len(), 1);
 }
 
 #[test]

@@ -1,32 +1,18 @@
-//! Runs the auditor and the responder over the mesh's RPC.
+//! Runs the auditor over the mesh's RPC.
 
-use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::auditor::{Auditor, Step};
-use super::message::{Failure, Reply, Request};
-use super::options::{AuditOptions, InvalidAudit};
-use super::report::AuditReport;
-use super::responder::respond;
-use crate::inspect::inspector::Inspector;
-use crate::inspect::message::{InspectError, Method};
-use crate::inspect::report::LinkSummary;
-use crate::inspect::source::Source;
-use crate::inspect::summary;
+use super::audit::{AuditOptions, AuditReport, Auditor, InvalidAudit, READ_TIMEOUT, Request, Step};
+use super::inspector::Inspector;
+use super::message::{InspectError, Method};
 
-/// How long a responder waits for the digests of one page.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Exceeds [`READ_TIMEOUT`], so that a stalled digest function is not mistaken for a silent peer.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = READ_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// The most peers that are asked at once.
 const CONCURRENCY: usize = 32;
-/// A healthy link reports its freshness twice a second.
-const LINK_LAG_MAX_MS: u64 = 5_000;
 
 impl Inspector {
     /// Compares the members' copies of cached and replicated values, and returns the differences.
@@ -89,43 +75,4 @@ impl Inspector {
         let members = view.members.iter().filter(|it| it.state.is_live() || is_missed(&it.name));
         members.map(|member| member.name.clone()).collect()
     }
-}
-
-/// Answers a request of `weft.audit`.
-pub(in crate::inspect) async fn answer(source: &Source, request: Request) -> Reply {
-    let generation = source.view().map_or(0, |view| view.status.boot);
-    match request {
-        Request::Read { .. } => {
-            let reply = timeout(READ_TIMEOUT, read(source, generation, request)).await;
-            let stalled = || Reply { failure: Some(Failure::Stalled), ..Reply::default() };
-            reply.ok().flatten().unwrap_or_else(stalled)
-        }
-        Request::Clock {} => {
-            let links = summary::build(source, summary::Request::default()).links;
-            let lagging_region = links.into_iter().find(is_lagging).map(|link| link.region);
-            Reply { lagging_region, ..respond(&source.replicas, generation, &request) }
-        }
-        _ => respond(&source.replicas, generation, &request),
-    }
-}
-
-/// Computes digests on a thread of their own. Returns `None` if it cannot be started.
-///
-/// The thread holds the peer's only permit, so a function that never returns costs one thread.
-async fn read(source: &Source, generation: u64, request: Request) -> Option<Reply> {
-    let permit = Arc::clone(&source.audit_permit).acquire_owned().await.ok()?;
-    let (replicas, (sender, reply)) = (Arc::clone(&source.replicas), oneshot::channel());
-    let work = move || {
-        let reply = respond(&replicas, generation, &request);
-        drop(permit);
-        // The receiver is gone after a timeout.
-        let _ = sender.send(reply);
-    };
-    thread::Builder::new().name("weft-audit".to_owned()).spawn(work).ok()?;
-    reply.await.ok()
-}
-
-fn is_lagging(link: &LinkSummary) -> bool {
-    let is_late = link.imports && link.lag_ms.is_none_or(|lag| lag > LINK_LAG_MAX_MS);
-    link.paused || link.connections == 0 || is_late
 }
