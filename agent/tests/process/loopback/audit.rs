@@ -231,14 +231,17 @@ async fn audit_compares_entries_that_the_staleness_bound_hides() {
     let meshes = [first, second];
     wait_for_membership(&meshes).await;
     let mut caches = Vec::new();
-    for (value, mesh) in (0..).zip(&meshes) {
-        let builder = mesh.cache_builder("users").max_staleness(Duration::from_millis(50));
+    // Only the first peer lists the key, because a scan omits hidden entries.
+    let bounds = [Duration::from_secs(3_600), Duration::from_millis(50)];
+    for ((value, mesh), bound) in (0..).zip(&meshes).zip(bounds) {
+        let builder = mesh.cache_builder("users").max_staleness(bound);
         let cache = builder.audit("v1", digest).build().unwrap();
         eventually("the fill is stored", || cache.reserve("ann").fill(value)).await;
         caches.push(cache);
     }
     eventually("the bound hides an entry", || caches[1].get("ann").is_none()).await;
-    assert_eq!(audit_at_once(&meshes[0]).await.mismatches.len(), 1);
+    let report = audit_at_once(&meshes[0]).await;
+    assert_eq!(report.mismatches.len(), 1, "{report:?}");
 }
 
 #[test]

@@ -425,7 +425,9 @@ fn terminal_output_escapes_values_and_piped_output_does_not() {
     );
     clean_stdout(&run_client(&agent, &["invalidate", "-n", "users", "k", "--reason", ESCAPES]));
     let watch = ["watch", "-n", "users", "--after", "0", "-c", "1"];
-    assert_escaped(&text(&run_client(&agent, &watch).stdout));
+    let line = text(&run_client(&agent, &watch).stdout);
+    assert!(line.ends_with(": x\\u{1b}[2J\\u{9b}2J\u{202e}y\u{200b}\u{e0041}\n"), "{line}");
+    assert_escaped(&on_terminal(&addr, &watch.join(" ")));
 }
 
 #[test]

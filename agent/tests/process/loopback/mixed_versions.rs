@@ -81,6 +81,10 @@ fn mixed_versions_share_a_mesh() {
     let before = flushes(&agents);
     assert_nothing_is_lost(&Vec::from_iter(&agents));
     assert_eq!(flushes(&agents), before, "no agent flushed");
+    super::fleet::wait_for_fleet(&agents[1], "released agents keep their rows", |fleet| {
+        let reports = [0, 1, 2, 3].map(|index| &fleet["peers"][index]["report"]);
+        reports == ["ok", "ok", "unsupported", "unsupported"]
+    });
 
     // A rolling upgrade and a rollback: each joiner copies from a replica of the other version.
     let values = agents.len();
