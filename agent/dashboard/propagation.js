@@ -41,7 +41,8 @@ function roundTrips({ rows }) {
   return {
     read(origin, receiver) {
       const us = origins.get(origin.name)?.get(receiver.name);
-      return us === null ? "lost" : (us ?? "unknown");
+      // An overloaded peer can measure zero, which would leave the cell blank.
+      return us === null ? "lost" : us === undefined ? "unknown" : Math.max(us, 1);
     },
     format: micros,
     lost: "no reply",
