@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 # Lints and the instruction limit depend on the compiler version.
 toolchain=1.95.0
 # One feature set for every command, so that each crate is built once per profile.
-workspace=(--workspace --locked --features "weft-store/all,weft-mesh/opentelemetry")
+workspace=(--workspace --locked --features "weft-store/all,weft-broker/locks,weft-broker/presets,weft-mesh/opentelemetry")
 # The tests that start real processes or servers.
 integration='binary(=process) or binary(=stores) or binary(=bench) or binary(=traces) or binary(=no_run)'
 integration+=' or binary(=differential) or binary(=server)'

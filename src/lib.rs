@@ -81,6 +81,7 @@
 
 #![deny(unsafe_code)]
 
+pub mod broker;
 mod cache;
 mod channel;
 mod compat;
@@ -142,13 +143,13 @@ pub use crate::compat::{
 pub use crate::loading::{FetchError, Loader, LoadingBuilder, LoadingCache};
 pub use crate::mailbox::{AckEvent, AckEvents};
 pub use crate::mesh::{
-    AdvertiseError, BindError, DEFAULT_PORT, Family, Finding, Flushes, Gate, Health, HealthReport,
-    HealthRules, HorizonPolicy, HorizonStatus, InvalidFact, InvalidHealthRules, InvalidName,
-    InvalidSeed, Key, KeyError, KeyId, KeyRefusal, KeysError, LeaveReport, Member, MemberState,
-    Mesh, MeshBuilder, MetricKind, Metrics, Multicast, MulticastError, MulticastStatus,
-    OperationStats, QUEUE_RECORDS_DEFAULT, ReplicatedMetrics, SOCKET_BUFFER_DEFAULT, Sample,
-    SeedSpec, Severity, SocketStatus, StartError, Status, StreamState, StreamStatus, Suite,
-    Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
+    AdvertiseError, BindError, BrokerStatus, DEFAULT_PORT, Family, Finding, Flushes, Gate, Health,
+    HealthReport, HealthRules, HorizonPolicy, HorizonStatus, InvalidFact, InvalidHealthRules,
+    InvalidName, InvalidSeed, Key, KeyError, KeyId, KeyRefusal, KeysError, LeaveReport, Member,
+    MemberState, Mesh, MeshBuilder, MetricKind, Metrics, Multicast, MulticastError,
+    MulticastStatus, OperationStats, QUEUE_RECORDS_DEFAULT, ReplicatedMetrics,
+    SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, Severity, SocketStatus, StartError, Status,
+    StreamState, StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
 };
 pub use crate::ops::{Ack, AckError, Acked, Acks, Invalidate, Lease, LeaseCall, Message, Missing};
 pub use crate::publish::{EntryOptions, Publishing};

@@ -18,6 +18,7 @@ use super::profile::Profile;
 use super::readiness::Readiness;
 #[cfg(feature = "strong")]
 use super::strong::VoterSettings;
+use crate::broker::{Broker, DynBroker};
 use crate::cache::resume_from;
 use crate::inspect::Service;
 use crate::net::{self, AdvertiseError};
@@ -70,6 +71,7 @@ pub struct MeshBuilder {
     seeds: Vec<String>,
     min_members: usize,
     multicast: Option<Multicast>,
+    broker: Option<DynBroker>,
     region: String,
     separate_regions: bool,
     scopes: Vec<Scope>,
@@ -119,6 +121,7 @@ impl MeshBuilder {
             seeds: Vec::new(),
             min_members: 1,
             multicast: None,
+            broker: None,
             region: String::new(),
             separate_regions: false,
             scopes: Vec::new(),
@@ -224,6 +227,24 @@ impl MeshBuilder {
         self
     }
 
+    /// Runs the mesh over a message [broker](crate::broker) instead of UDP.
+    ///
+    /// Peers with the same cluster name find each other through the broker, and open no port. All
+    /// peers of a mesh must use the same broker, so [`bind`](Self::bind),
+    /// [`advertise`](Self::advertise), [`seed`](Self::seed) and [`multicast`](Self::multicast) are
+    /// errors. A broker on another host requires a [`key`](Self::key) or
+    /// [`insecure`](Self::insecure).
+    ///
+    /// [`start`](Self::start) fails if the broker rejects the peer, or cannot be reached in about
+    /// five seconds. A running peer reconnects indefinitely. While it is disconnected, it declares
+    /// no member down and its [horizon](Mesh::horizon) stops, so reads with a staleness bound miss.
+    #[doc(alias("redis", "nats", "kafka", "transport"))]
+    #[must_use]
+    pub fn broker(mut self, broker: impl Broker) -> Self {
+        self.broker = Some(DynBroker::new(broker));
+        self
+    }
+
     /// Makes this peer's [region](Self::region) a separate mesh.
     ///
     /// The peer never joins peers of other regions, even if they are among its seeds. Gateways
@@ -323,7 +344,8 @@ impl MeshBuilder {
         self
     }
 
-    /// Allows binding a non-loopback address without a [`key`](Self::key). Defaults to `false`.
+    /// Allows a non-loopback address or a remote broker without a [`key`](Self::key). Defaults to
+    /// `false`.
     ///
     /// Anyone on the network can then read and forge invalidations.
     #[must_use]
@@ -565,7 +587,8 @@ impl MeshBuilder {
     ///
     /// # Errors
     ///
-    /// Returns a [`StartError`] if a setting is invalid or an operating system call fails. Seeds
+    /// Returns a [`StartError`] if a setting is invalid, an operating system call fails or the
+    /// [`broker`](Self::broker) cannot be used. Seeds
     /// that are unreachable or do not resolve are not an error: they are retried indefinitely and
     /// reported as warnings in [`Mesh::status`].
     pub async fn start(self) -> Result<Mesh, StartError> {
@@ -606,7 +629,8 @@ impl MeshBuilder {
         let (min_members, health_rules) = (self.min_members, self.health_rules);
         let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
         settings.node.resume = resume;
-        let expects_peers = !settings.seeds.is_empty() || settings.multicast.is_some();
+        let expects_peers =
+            !settings.seeds.is_empty() || settings.multicast.is_some() || settings.broker.is_some();
         let diagnostics = Service::register(&registry);
         let (running, tasks) = Running::start(settings, Arc::clone(&replicas)).await?;
         let readiness = Readiness::new(expects_peers, min_members);
@@ -636,6 +660,7 @@ impl MeshBuilder {
             ("advertise", self.advertise.is_some()),
             ("seed", !self.seeds.is_empty()),
             ("multicast", self.multicast.is_some()),
+            ("broker", self.broker.is_some()),
             ("min_members", self.min_members != default.min_members),
             ("separate_regions", self.separate_regions),
             ("key", !self.keys.is_empty()),
@@ -657,12 +682,26 @@ impl MeshBuilder {
         settings.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
     }
 
+    /// Checks that the other settings suit the broker, if there is one.
+    fn check_broker(&self) -> Result<(), StartError> {
+        let Some(broker) = &self.broker else { return Ok(()) };
+        let is_udp = |name: &&str| ["bind", "advertise", "seed", "multicast"].contains(name);
+        if let Some(name) = self.network_settings().into_iter().find(is_udp) {
+            return Err(StartError::BrokerConflict(name));
+        }
+        if !broker.is_local && !self.insecure && self.keys.is_empty() {
+            return Err(StartError::InsecureBroker(broker.address.clone()));
+        }
+        Ok(())
+    }
+
     fn settings(
         self,
         mut cluster: ClusterName,
         profile: &Profile,
         registry: &Registry,
     ) -> Result<Settings, StartError> {
+        self.check_broker()?;
         let region = profile.region.clone();
         if self.separate_regions {
             if region.as_str().is_empty() {
@@ -719,6 +758,7 @@ impl MeshBuilder {
             advertise: self.advertise,
             seeds: seeds?,
             multicast: self.multicast,
+            broker: self.broker,
             queue_capacity: check_range("queue_capacity", self.queue_capacity, 16, 1 << 24)?,
             watch_batches: check_range("watch_capacity", self.watch_batches, 16, 1 << 20)?,
             socket_buffer: check_range("socket_buffer", self.socket_buffer, 4_096, 1 << 30)?,

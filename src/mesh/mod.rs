@@ -52,7 +52,7 @@ use crate::strong::{Host, Network};
 use crate::types::{CacheError, Codec, ConsistencyToken, PublishError, Scope};
 use crate::view::View;
 pub use crate::view::{
-    Family, Finding, Flushes, Health, HealthRules, HorizonPolicy, HorizonStatus,
+    BrokerStatus, Family, Finding, Flushes, Health, HealthRules, HorizonPolicy, HorizonStatus,
     InvalidHealthRules, Member, MemberState, MetricKind, Metrics, MulticastStatus, OperationStats,
     ReplicatedMetrics, Sample, Severity, SocketStatus, Status, StreamState, StreamStatus, Traffic,
 };
@@ -527,7 +527,7 @@ impl Mesh {
     /// Replaces the [seeds](MeshBuilder::seed) of a running peer, and resolves them again.
     ///
     /// The peer contacts new seeds in the background. Removing a seed does not remove the member at
-    /// that address. Does nothing in a standalone mesh or after the peer has left.
+    /// that address. Does nothing in a standalone mesh, over a broker or after the peer has left.
     ///
     /// # Errors
     ///

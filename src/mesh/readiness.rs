@@ -43,7 +43,7 @@ impl Gate {
 /// The configuration and latched results of the readiness checks.
 #[derive(Debug, Default)]
 pub(super) struct Readiness {
-    /// Whether seeds or a multicast group are configured.
+    /// Whether seeds, a multicast group or a broker are configured.
     expects_peers: AtomicBool,
     /// Live members needed to become ready, including this peer.
     min_members: usize,
@@ -117,8 +117,13 @@ impl Readiness {
 
     /// Returns the value of [`Status::isolated`].
     pub(super) fn isolation(&self, status: &Status) -> Option<String> {
-        let no_answer = "no seed answers and no peer was discovered; unless this is the first \
-                         peer, check the seeds, key and cluster name";
+        let no_answer = if status.broker.is_some() {
+            "no peer answers through the broker; unless this is the first peer, check the broker, \
+             key and cluster name"
+        } else {
+            "no seed answers and no peer was discovered; unless this is the first peer, check the \
+             seeds, key and cluster name"
+        };
         let reason = status.shut_out.as_deref().or_else(|| status.is_first.then_some(no_answer))?;
         self.expects_peers
             .load(Ordering::Relaxed)

@@ -30,7 +30,7 @@ fn recv(port: &UdpPort, arena: &mut RecvArena) -> usize {
         }
         let remaining = deadline.saturating_duration_since(Instant::now());
         assert!(!remaining.is_zero(), "timed out waiting for a datagram");
-        waker.sleep(port, None, Some(remaining));
+        waker.sleep(Some(port), None, Some(remaining));
     }
 }
 

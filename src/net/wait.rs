@@ -57,21 +57,24 @@ impl Waker {
     /// Sleeps until a socket is readable, [`Self::wake`] is called or `timeout` elapses, and
     /// returns which of the two sockets are readable.
     ///
-    /// May return spuriously. Only one thread may call this method.
+    /// May return spuriously. Only one thread may call this method. A multicast socket requires a
+    /// unicast one.
     pub(crate) fn sleep(
         &self,
-        unicast: &UdpPort,
+        unicast: Option<&UdpPort>,
         multicast: Option<&MulticastPort>,
         timeout: Option<Duration>,
     ) -> [bool; 2] {
-        let (unicast, multicast) = (&unicast.socket, multicast.map(|port| &port.port().socket));
+        let multicast = multicast.map(MulticastPort::port);
         let may_sleep = timeout != Some(Duration::ZERO)
             && self.state.compare_exchange(AWAKE, ASLEEP, AcqRel, Acquire).is_ok();
         let timeout = if may_sleep { timeout } else { Some(Duration::ZERO) };
-        let readable = |socket| PollFd::new(socket, PollFlags::IN);
-        let event = PollFd::from_borrowed_fd(self.event.as_fd(), PollFlags::IN);
-        let mut fds = [event, readable(unicast), readable(multicast.unwrap_or(unicast))];
-        let fd_count = 2 + usize::from(multicast.is_some());
+        let event = self.event.as_fd();
+        let [unicast, multicast] =
+            [unicast, multicast].map(|port| port.map(|port| port.socket.as_fd()));
+        let mut fds = [Some(event), unicast, multicast]
+            .map(|fd| PollFd::from_borrowed_fd(fd.unwrap_or(event), PollFlags::IN));
+        let fd_count = 1 + usize::from(unicast.is_some()) + usize::from(multicast.is_some());
         let is_ready = poll_fds(&mut fds[..fd_count], timeout);
         // AcqRel: pairs with the swap in `wake`, making the work of all earlier callers visible. A
         // later wakeup finds the thread awake and cancels its next sleep.
@@ -136,7 +139,7 @@ mod tests {
             waker.wake();
             waker.wake();
             // This would block forever if the wakeup were lost.
-            assert_eq!(waker.sleep(port, None, None), [false; 2]);
+            assert_eq!(waker.sleep(Some(port), None, None), [false; 2]);
             assert_eq!(waker.state.load(Relaxed), AWAKE, "sleep should consume the wakeup");
         });
     }
@@ -157,7 +160,7 @@ mod tests {
                     });
                 }
                 while enqueued.load(Relaxed) < CALLERS * CALLS {
-                    waker.sleep(port, None, None);
+                    waker.sleep(Some(port), None, None);
                 }
             });
         });
@@ -168,7 +171,7 @@ mod tests {
         with_each_waker(|waker, port| {
             for _ in 0..100_000 {
                 waker.event.set();
-                waker.sleep(port, None, ZERO);
+                waker.sleep(Some(port), None, ZERO);
             }
             let event = PollFd::from_borrowed_fd(waker.event.as_fd(), PollFlags::IN);
             assert!(!poll_fds(&mut [event], ZERO), "event should be cleared");
@@ -178,13 +181,13 @@ mod tests {
     #[test]
     fn socket_stays_readable_until_datagram_is_received() {
         with_each_waker(|waker, port| {
-            assert_eq!(waker.sleep(port, None, ZERO), [false; 2]);
+            assert_eq!(waker.sleep(Some(port), None, ZERO), [false; 2]);
             let sender = UdpSocket::bind("127.0.0.1:0").expect("bind socket");
             sender.send_to(b"one", port.local_addr()).expect("sent");
-            assert_eq!(waker.sleep(port, None, None), [true, false]);
-            assert_eq!(waker.sleep(port, None, None), [true, false]);
+            assert_eq!(waker.sleep(Some(port), None, None), [true, false]);
+            assert_eq!(waker.sleep(Some(port), None, None), [true, false]);
             port.socket.recv(&mut [0; 3]).expect("received");
-            assert_eq!(waker.sleep(port, None, ZERO), [false; 2]);
+            assert_eq!(waker.sleep(Some(port), None, ZERO), [false; 2]);
         });
     }
 }

@@ -12,6 +12,7 @@ use weft_proto::member::{Answered, Unreached};
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
+use super::transport::Transport;
 use crate::log;
 use crate::net::{self, MulticastPort};
 use crate::view::{Finding, Severity};
@@ -21,6 +22,31 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum interval between logged warnings, so that packets from many addresses cannot flood the
 /// log.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How a peer is attached to the network.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Attachment {
+    Udp {
+        bound: SocketAddr,
+        /// Whether the multicast group is joined only on loopback.
+        has_local_multicast: bool,
+    },
+    Broker {
+        is_connected: bool,
+    },
+}
+
+impl Attachment {
+    pub(super) fn of(transport: &Transport) -> Self {
+        match transport.broker() {
+            Some(port) => Self::Broker { is_connected: port.is_connected() },
+            None => Self::Udp {
+                bound: transport.local_addr(),
+                has_local_multicast: transport.multicast().is_some_and(MulticastPort::is_local),
+            },
+        }
+    }
+}
 
 /// The likely causes of discovery failures, as observed by this peer.
 #[derive(Debug, Default)]
@@ -53,8 +79,7 @@ impl Diagnostics {
         node: &Node,
         now: Now,
         started_at: Instant,
-        bound: SocketAddr,
-        multicast: Option<&MulticastPort>,
+        attachment: Attachment,
     ) {
         self.updated_at = now.at;
         let timed_out = now.at >= started_at + SEED_TIMEOUT;
@@ -66,19 +91,22 @@ impl Diagnostics {
         self.shut_out = if !is_alone {
             None
         } else if has_response {
-            Some(explain_isolation(node, now, bound))
+            Some(explain_isolation(node, now, attachment))
         } else {
             let by_seed = rejections.iter().find(|(from, _)| self.seeds.contains(from));
             by_seed.map(|(_, finding)| finding.to_string())
         };
-        self.is_first = is_alone && timed_out && self.shut_out.is_none();
+        let is_cut_off = matches!(attachment, Attachment::Broker { is_connected: false });
+        self.is_first = is_alone && timed_out && self.shut_out.is_none() && !is_cut_off;
         let mut findings = Vec::new();
         if is_alone && timed_out && (has_response || !self.seeds.is_empty()) {
             let severity = if self.is_first { Severity::Warning } else { Severity::Critical };
-            let warning = explain_isolation(node, now, bound);
+            let warning = explain_isolation(node, now, attachment);
             findings.push(Finding::from_warning("isolated", severity, &warning));
         }
-        if !bound.ip().is_loopback() && multicast.is_some_and(MulticastPort::is_local) {
+        if let Attachment::Udp { bound, has_local_multicast: true } = attachment
+            && !bound.ip().is_loopback()
+        {
             findings.push(Finding::new(
                 "multicast",
                 Severity::Info,
@@ -120,7 +148,12 @@ impl Diagnostics {
 }
 
 /// Explains why this peer has no live members.
-fn explain_isolation(node: &Node, now: Now, bound: SocketAddr) -> String {
+fn explain_isolation(node: &Node, now: Now, attachment: Attachment) -> String {
+    let Attachment::Udp { bound, .. } = attachment else {
+        return "another peer responds through the broker but does not admit this one; see its \
+                warnings"
+            .to_owned();
+    };
     let own = node.config().addr;
     if !bound.ip().is_unspecified() && !net::is_local_ip(bound.ip()) {
         return format!(
@@ -219,7 +252,8 @@ mod tests {
         let mut diagnostics = Diagnostics::default();
         diagnostics.set_seeds(&[balancer], own);
         let mut warnings = |node: &Node| {
-            diagnostics.update(node, at(20), at(1).at, own, None);
+            let attachment = Attachment::Udp { bound: own, has_local_multicast: false };
+            diagnostics.update(node, at(20), at(1).at, attachment);
             diagnostics.findings().map(Finding::warning).collect::<Vec<_>>().join("\n")
         };
         let text = "packets sent to 127.0.0.1:2 come back to this peer";

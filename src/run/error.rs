@@ -7,6 +7,7 @@ use weft_proto::id::InvalidName;
 use weft_proto::key::KeyError;
 
 use super::seeds::InvalidSeed;
+use crate::broker::BrokerError;
 use crate::directory::InvalidFact;
 use crate::net::{AdvertiseError, BindError, MulticastError};
 use crate::view::InvalidHealthRules;
@@ -42,6 +43,25 @@ pub enum StartError {
          risk (`MeshBuilder::insecure`)"
     )]
     Insecure(SocketAddr),
+    /// The first connection to the [broker](crate::MeshBuilder::broker) failed.
+    #[error("cannot connect to the broker {address}: {error}")]
+    Broker {
+        /// The broker's address, without credentials.
+        address: String,
+        /// The cause.
+        error: BrokerError,
+    },
+    /// The broker is on another host, and neither a key nor
+    /// [`insecure`](crate::MeshBuilder::insecure) is set.
+    #[error(
+        "refusing to use the broker {0} without encryption: its other clients could read and \
+         forge invalidations; set a key (`MeshBuilder::key`), or accept the risk \
+         (`MeshBuilder::insecure`)"
+    )]
+    InsecureBroker(String),
+    /// A broker is set together with the named setting, which applies only to UDP.
+    #[error("`{0}` applies only to UDP, and this mesh runs over a broker; remove one of them")]
+    BrokerConflict(&'static str),
     /// The multicast group or one of its interfaces is invalid.
     #[error(transparent)]
     Multicast(#[from] MulticastError),

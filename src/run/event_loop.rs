@@ -12,12 +12,12 @@ use weft_proto::member::MemberEvent;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
-use super::diagnostics::Diagnostics;
+use super::diagnostics::{Attachment, Diagnostics};
 use super::interfaces::Interfaces;
 use super::io::Io;
 use super::keys::KeyChanges;
 use super::seeds::{Resolver, Seeds};
-use super::sockets::Sockets;
+use super::transport::Transport;
 use super::watchers::Watchers;
 use super::{COMMANDS_MAX, Command, Settings, Shared, ShutdownGuard, now};
 use crate::directory::Directory;
@@ -78,7 +78,7 @@ impl EventLoop {
     pub(super) fn new(
         settings: Settings,
         node: Node,
-        sockets: Sockets,
+        transport: Transport,
         shared: Arc<Shared>,
         commands: mpsc::Receiver<Command>,
         directory: Directory,
@@ -96,7 +96,7 @@ impl EventLoop {
                 Arc::clone(&shared.extensions),
                 Arc::clone(&shared.queue),
             ),
-            io: Io::new(sockets, directory, watchers),
+            io: Io::new(transport, directory, watchers),
             shared,
             commands,
             seeds: resolver.watch(),
@@ -136,10 +136,7 @@ impl EventLoop {
             self.poll_interfaces(time);
             self.poll_seeds(time);
             self.poll_directory();
-            self.peer.step(&mut self.io);
-            for (to, bytes) in self.io.sockets.take_too_large() {
-                self.peer.node.handle_refused(now(), to, bytes);
-            }
+            self.step();
             if self.io.watchers.serve_requests(&self.peer.node, time) {
                 self.shared.waker.wake();
             }
@@ -160,9 +157,26 @@ impl EventLoop {
         self.shared.shutdown();
         // Closing the command channel releases callers that wait for the loop to stop. They may
         // rebind the port or exit at once, so close the sockets first.
-        drop(self.io.sockets);
+        drop(self.io.transport);
         drop(self.commands);
         (self.io.directory, self.resolver)
+    }
+
+    /// Runs one iteration of the peer, and passes on what only its transport can observe.
+    fn step(&mut self) {
+        if let Transport::Broker(port) = &mut self.io.transport {
+            let was_connected = port.is_connected();
+            self.view_stale |= port.poll(&mut self.peer.node);
+            if was_connected != port.is_connected() {
+                self.view_published_at = Instant::ZERO;
+            }
+        }
+        self.peer.step(&mut self.io);
+        if let Transport::Udp(sockets) = &mut self.io.transport {
+            for (to, bytes) in sockets.take_too_large() {
+                self.peer.node.handle_refused(now(), to, bytes);
+            }
+        }
     }
 
     fn poll_commands(&mut self, time: Now) {
@@ -212,6 +226,7 @@ impl EventLoop {
                 self.key_changes.submit(&mut self.peer.node, time.at, command, reply);
             }
             Command::Refresh(reply) => self.refresh_waiters.push(reply),
+            Command::Seeds(_) if self.io.transport.broker().is_some() => {}
             Command::Seeds(specs) => self.resolver.set_specs(specs),
             #[cfg(feature = "sim")]
             Command::Panic => panic!("panic injected by a test"),
@@ -306,7 +321,8 @@ impl EventLoop {
             self.update_addresses(time, addresses);
         }
         if let Some(chosen) = self.interfaces.changed_multicast()
-            && let Some(port) = &mut self.io.sockets.multicast
+            && let Transport::Udp(sockets) = &mut self.io.transport
+            && let Some(port) = &mut sockets.multicast
         {
             // Failures are already logged, and the status warns if multicast reaches no other host.
             let _ = port.rejoin(chosen);
@@ -349,7 +365,7 @@ impl EventLoop {
     fn update_seeds(&mut self, time: Now) {
         let seeds = self.seeds.borrow_and_update().clone();
         self.diagnostics.set_seeds(&seeds.addrs, self.peer.node.config().addr);
-        let bound = self.io.sockets.port.local_addr();
+        let bound = self.io.transport.local_addr();
         let is_own = |seed: &SocketAddr| {
             let is_local = || bound.ip().is_unspecified() && net::is_local_ip(seed.ip());
             *seed == bound || seed.port() == bound.port() && is_local()
@@ -383,9 +399,12 @@ impl EventLoop {
     }
 
     fn publish_view(&mut self, time: Now) {
-        let bound = self.io.sockets.port.local_addr();
-        let multicast = self.io.sockets.multicast.as_ref();
-        self.diagnostics.update(&self.peer.node, time, self.started_at, bound, multicast);
+        self.diagnostics.update(
+            &self.peer.node,
+            time,
+            self.started_at,
+            Attachment::of(&self.io.transport),
+        );
         self.announce_replicated();
         let view = self.build_view(time);
         self.shared.view_read.store(false, Ordering::Relaxed);
@@ -417,7 +436,7 @@ impl EventLoop {
             directory_drops: self.io.directory.stats().drops(),
             ..Metrics::from_node_stats(&node.stats())
         };
-        self.io.sockets.fill_metrics(&mut metrics);
+        self.io.transport.fill_metrics(&mut metrics);
         self.io.watchers.fill_metrics(&mut metrics);
         metrics
     }
@@ -440,7 +459,7 @@ impl EventLoop {
         } else {
             self.deadline().map(|deadline| deadline.saturating_since(now().at))
         };
-        self.io.sockets.sleep(&self.shared.waker, timeout);
+        self.io.transport.sleep(&self.shared.waker, timeout);
         self.shared.queue.cancel_sleep();
     }
 }

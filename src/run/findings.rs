@@ -8,6 +8,7 @@ use weft_proto::member::MemberState;
 use weft_proto::spread::PathFault;
 use weft_proto::time::Now;
 
+use super::broker_port::BrokerPort;
 use super::event_loop::EventLoop;
 use crate::text::shell_word;
 use crate::view::Severity::{Critical, Info, Warning};
@@ -25,6 +26,8 @@ impl EventLoop {
     pub(super) fn findings(&self, now: Now, members: &[Member]) -> Vec<Finding> {
         let node = &self.peer.node;
         let mut findings = self.startup_findings.clone();
+        let broker = self.io.transport.broker().map(BrokerPort::status);
+        findings.extend(broker.and_then(|status| status.finding("broker_disconnected", Critical)));
         findings.extend(self.rename_finding(members));
         let seeds = self.seed_warnings.iter();
         findings.extend(seeds.map(|warning| Finding::from_warning("seed", Info, warning)));

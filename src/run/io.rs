@@ -1,4 +1,4 @@
-//! The peer driver for a real process: connects the peer to sockets, the clock and watchers.
+//! The peer driver for a real process: connects the peer to its transport, the clock and watchers.
 
 use std::net::SocketAddr;
 
@@ -8,14 +8,14 @@ use weft_proto::node::{Destination, Node};
 use weft_proto::time::Now;
 
 use super::now;
-use super::sockets::Sockets;
+use super::transport::Transport;
 use super::watchers::Watchers;
 use crate::directory::Directory;
 use crate::peer::{Driver, Event};
 
-/// The [`Driver`] that owns the sockets, the metadata directory and the watchers.
+/// The [`Driver`] that owns the transport, the metadata directory and the watchers.
 pub(super) struct Io {
-    pub(super) sockets: Sockets,
+    pub(super) transport: Transport,
     pub(super) directory: Directory,
     pub(super) watchers: Watchers,
     /// Whether a packet was received or a record was published in this iteration.
@@ -27,9 +27,13 @@ pub(super) struct Io {
 }
 
 impl Io {
-    pub(super) const fn new(sockets: Sockets, directory: Directory, watchers: Watchers) -> Self {
+    pub(super) const fn new(
+        transport: Transport,
+        directory: Directory,
+        watchers: Watchers,
+    ) -> Self {
         Self {
-            sockets,
+            transport,
             directory,
             watchers,
             had_activity: false,
@@ -45,20 +49,17 @@ impl Driver for Io {
     }
 
     fn receive(&mut self, via: Via, on_datagram: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool {
-        if self.sockets.receive(via) == 0 {
-            return false;
-        }
-        self.sockets.received(via).for_each(|(from, bytes)| on_datagram(from, via, bytes));
-        self.had_activity = true;
-        true
+        let has_packets = self.transport.receive(via, on_datagram);
+        self.had_activity |= has_packets;
+        has_packets
     }
 
     fn send(&mut self, to: Destination, packet: &[u8]) {
-        self.sockets.send(to, packet);
+        self.transport.send(to, packet);
     }
 
     fn flush(&mut self) {
-        self.sockets.flush();
+        self.transport.flush();
     }
 
     fn on_event(&mut self, node: &Node, event: Event<'_>) {

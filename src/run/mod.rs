@@ -8,6 +8,7 @@
 //! Application threads never access the state machine. They push to a bounded lock-free queue and
 //! read atomically swapped snapshots.
 
+mod broker_port;
 mod diagnostics;
 mod error;
 mod event_loop;
@@ -21,6 +22,7 @@ pub(crate) mod seeds;
 mod settings;
 mod sockets;
 mod startup;
+mod transport;
 mod view;
 mod watchers;
 

@@ -10,7 +10,7 @@ impl EventLoop {
     /// `kernel_drops` and `built_at` are those of the view that is being built.
     pub(super) fn paths(&self, now: Now, kernel_drops: u64, built_at: u64) -> Paths {
         let node = &self.peer.node;
-        let has_multicast = self.io.sockets.multicast.is_some();
+        let has_multicast = self.io.transport.multicast().is_some();
         let member = |(identity, state): (&Identity, MemberState)| {
             let path = node.path(identity.peer(), now);
             MemberPath {

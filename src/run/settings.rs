@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use weft_proto::event::NodeConfig;
 
 use super::seeds::SeedSpec;
+use crate::broker::DynBroker;
 
 /// Settings for peer discovery and record delivery by IP multicast.
 ///
@@ -30,6 +31,8 @@ pub(crate) struct Settings {
     pub(crate) advertise: Option<SocketAddr>,
     pub(crate) seeds: Vec<SeedSpec>,
     pub(crate) multicast: Option<Multicast>,
+    /// Replaces the sockets. `advertise`, `seeds` and `multicast` are then unset.
+    pub(crate) broker: Option<DynBroker>,
     pub(crate) queue_capacity: usize,
     pub(crate) watch_batches: usize,
     pub(crate) socket_buffer: usize,

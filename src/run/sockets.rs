@@ -83,7 +83,7 @@ impl Sockets {
     /// the last receive left datagrams unread.
     pub(super) fn sleep(&mut self, waker: &Waker, timeout: Option<Duration>) {
         let timeout = if self.ready == [false; 2] { timeout } else { Some(Duration::ZERO) };
-        let readable = waker.sleep(&self.port, self.multicast.as_ref(), timeout);
+        let readable = waker.sleep(Some(&self.port), self.multicast.as_ref(), timeout);
         for (ready, readable) in self.ready.iter_mut().zip(readable) {
             *ready |= readable;
         }

@@ -1,4 +1,4 @@
-//! Peer startup: opens the sockets, creates the node's identity and starts the threads.
+//! Peer startup: opens the transport, creates the node's identity and starts the threads.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,10 +12,12 @@ use weft_proto::id::Boot;
 use weft_proto::node::Node;
 use weft_proto::wire::seal::Suite;
 
+use super::broker_port::{ANNOUNCED_BUFFER_BYTES, BrokerPort};
 use super::event_loop::EventLoop;
 use super::interfaces::Interfaces;
 use super::seeds::Resolver;
 use super::sockets::Sockets;
+use super::transport::Transport;
 use super::{Command, Settings, Shared, StartError, now, random_bytes};
 use crate::directory::{Directory, DirectoryConfig};
 use crate::log;
@@ -141,52 +143,72 @@ fn join_multicast(
     }
 }
 
+/// Opens the UDP sockets. Also returns the address to advertise.
+fn open_sockets(
+    settings: &Settings,
+    findings: &mut Vec<Finding>,
+) -> Result<(Sockets, SocketAddr), StartError> {
+    let options = PortOptions {
+        recv_buffer: settings.socket_buffer,
+        send_buffer: settings.socket_buffer,
+        portable: settings.portable,
+        ..PortOptions::default()
+    };
+    let port = UdpPort::bind(settings.bind, options.clone())?;
+    let addr = match settings.advertise {
+        Some(addr) if addr.port() == 0 => SocketAddr::new(addr.ip(), port.local_addr().port()),
+        Some(addr) => addr,
+        None => net::advertise_for(port.local_addr())?,
+    };
+    let multicast = join_multicast(settings, &multicast_interfaces(settings), &options, findings)?;
+    let buffers = port.buffers();
+    if buffers.recv_granted < buffers.recv_requested {
+        let (requested, granted) = (buffers.recv_requested, buffers.recv_granted);
+        let warning = format!(
+            "the socket receive buffer is {granted} bytes, less than the {requested} requested: large \
+                 bursts will be dropped and need repair; on Linux, raise net.core.rmem_max"
+        );
+        findings.push(Finding::from_warning("socket_buffer", Severity::Info, &warning));
+        log::info!("{warning}");
+    }
+    Ok((Sockets::new(port, multicast), addr))
+}
+
 impl EventLoop {
     fn open(
-        settings: Settings,
+        mut settings: Settings,
         replicas: Arc<ReplicaTable>,
         commands: mpsc::Receiver<Command>,
     ) -> Result<Self, StartError> {
-        let options = PortOptions {
-            recv_buffer: settings.socket_buffer,
-            send_buffer: settings.socket_buffer,
-            portable: settings.portable,
-            ..PortOptions::default()
-        };
-        let port = UdpPort::bind(settings.bind, options.clone())?;
-        let addr = match settings.advertise {
-            Some(addr) if addr.port() == 0 => SocketAddr::new(addr.ip(), port.local_addr().port()),
-            Some(addr) => addr,
-            None => net::advertise_for(port.local_addr())?,
-        };
+        let waker = Arc::new(Waker::open(settings.portable).map_err(StartError::Thread)?);
         let mut findings = Vec::new();
-        let names = multicast_interfaces(&settings);
-        let multicast = join_multicast(&settings, &names, &options, &mut findings)?;
-        let buffers = port.buffers();
-        if buffers.recv_granted < buffers.recv_requested {
-            let (requested, granted) = (buffers.recv_requested, buffers.recv_granted);
-            let warning = format!(
-                "the socket receive buffer is {granted} bytes, less than the {requested} requested: large \
-                 bursts will be dropped and need repair; on Linux, raise net.core.rmem_max"
-            );
-            findings.push(Finding::from_warning("socket_buffer", Severity::Info, &warning));
-            log::info!("{warning}");
-        }
+        let (transport, addr, socket_buffer) = match settings.broker.take() {
+            Some(broker) => {
+                let port = BrokerPort::connect(broker, &settings.node.cluster, Arc::clone(&waker))?;
+                let addr = port.addr();
+                (Transport::Broker(Box::new(port)), addr, ANNOUNCED_BUFFER_BYTES)
+            }
+            None => {
+                let (sockets, addr) = open_sockets(&settings, &mut findings)?;
+                let buffer = u32::try_from(sockets.port.buffers().recv_granted).unwrap_or(u32::MAX);
+                (Transport::Udp(Box::new(sockets)), addr, buffer)
+            }
+        };
+        let bound = transport.local_addr();
         let start = now();
         let config = NodeConfig {
             addr,
             boot: Boot(start.wall.as_micros()),
-            reach: reach(settings.bind),
+            reach: reach(bound),
             sender: random_bytes()?,
             suite: preferred_suite(),
             seed: u64::from_le_bytes(random_bytes()?),
-            socket_buffer: u32::try_from(buffers.recv_granted).unwrap_or(u32::MAX),
-            multicast: multicast.is_some(),
+            socket_buffer,
+            multicast: transport.multicast().is_some() || transport.broker().is_some(),
             ..settings.node.clone()
         };
         let node = Node::new(config, start);
 
-        let waker = Arc::new(Waker::open(settings.portable).map_err(StartError::Thread)?);
         let wake_fn = || {
             let waker = Arc::clone(&waker);
             move || waker.wake()
@@ -219,10 +241,10 @@ impl EventLoop {
             metadata: settings.metadata.clone(),
             wake: Arc::new(wake_fn()),
         })?;
-        let bound = port.local_addr();
         let wildcard =
             (settings.advertise.is_none() && bound.ip().is_unspecified()).then_some(bound);
-        let interfaces = Interfaces::start(wildcard, multicast.as_ref(), names, wake_fn());
+        let names = multicast_interfaces(&settings);
+        let interfaces = Interfaces::start(wildcard, transport.multicast(), names, wake_fn());
         let resolver = Resolver::start(settings.seeds.clone());
         let (mut seeds, wake) = (resolver.watch(), wake_fn());
         tokio::spawn(async move {
@@ -230,9 +252,8 @@ impl EventLoop {
                 wake();
             }
         });
-        let sockets = Sockets::new(port, multicast);
         Ok(Self::new(
-            settings, node, sockets, shared, commands, directory, resolver, interfaces, findings,
+            settings, node, transport, shared, commands, directory, resolver, interfaces, findings,
         ))
     }
 }

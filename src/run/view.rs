@@ -10,6 +10,7 @@ use weft_proto::spread::PathFault;
 use weft_proto::stream::OriginState;
 use weft_proto::time::Now;
 
+use super::broker_port::BrokerPort;
 use super::event_loop::EventLoop;
 use crate::net::monotonic_nanos;
 use crate::view::{
@@ -77,7 +78,6 @@ impl EventLoop {
             .map(|member| (member.name.as_str(), member.boot))
             .collect();
         let streams = self.streams(&live);
-        let buffers = self.io.sockets.port.buffers();
         let blocked =
             self.peer.node.path_faults().filter(|(_, fault)| *fault == PathFault::BlockedFrom);
         let blocked = blocked.map(|(peer, _)| self.name_of(peer)).collect();
@@ -88,16 +88,15 @@ impl EventLoop {
             boot: config.boot.0,
             region: config.region.to_string(),
             zone: config.zone.to_string(),
-            // Check the bound address: the advertised one may belong to a forwarder.
-            insecure: !self.io.sockets.port.local_addr().ip().is_loopback()
-                && self.peer.node.keys().is_none(),
+            insecure: !self.io.transport.is_local() && self.peer.node.keys().is_none(),
             encryption: self.peer.node.suite(),
             keys: self.peer.node.keys().map_or_else(Vec::new, |keyring| keyring.ids().collect()),
-            multicast: self.io.sockets.multicast.as_ref().map(|port| MulticastStatus {
+            multicast: self.io.transport.multicast().map(|port| MulticastStatus {
                 group: port.group().addr(),
                 heard_by: self.peer.node.multicast_receivers(now),
                 of: self.peer.node.live_members(),
             }),
+            broker: self.io.transport.broker().map(BrokerPort::status),
             joined: self.peer.node.joined(),
             shut_out: self.diagnostics.shut_out(),
             is_first: self.diagnostics.is_first(),
@@ -114,18 +113,27 @@ impl EventLoop {
             streams,
             horizon: self.horizon_status(),
             flushes: self.flushes(),
-            socket: SocketStatus {
-                recv_buffer_asked: buffers.recv_requested as u64,
-                recv_buffer_granted: buffers.recv_granted as u64,
-                send_buffer_asked: buffers.send_requested as u64,
-                send_buffer_granted: buffers.send_granted as u64,
-                kernel_drops: self.io.sockets.port.kernel_drops(),
-                packet_bytes: self.peer.node.packet_bytes() as u64,
-            },
+            socket: self.socket_status(),
             unheard: blocked,
             findings: self.findings(now, members),
             // `Mesh::status` sets `running` and `warnings`.
             ..Status::default()
+        }
+    }
+
+    fn socket_status(&self) -> SocketStatus {
+        let packet_bytes = self.peer.node.packet_bytes() as u64;
+        let Some(sockets) = self.io.transport.sockets() else {
+            return SocketStatus { packet_bytes, ..SocketStatus::default() };
+        };
+        let buffers = sockets.port.buffers();
+        SocketStatus {
+            recv_buffer_asked: buffers.recv_requested as u64,
+            recv_buffer_granted: buffers.recv_granted as u64,
+            send_buffer_asked: buffers.send_requested as u64,
+            send_buffer_granted: buffers.send_granted as u64,
+            kernel_drops: sockets.port.kernel_drops(),
+            packet_bytes,
         }
     }
 

@@ -205,6 +205,19 @@ metrics! {
     packets_unsent: u64, Counter "weft_packets_unsent_total";
     /// Datagrams dropped by the kernel at a full receive buffer. Repair recovers their records.
     kernel_drops: u64, Counter "weft_kernel_drops_total";
+    /// 1 while this peer's mesh runs over a broker that it cannot reach, otherwise 0.
+    broker_disconnected: bool, Gauge "weft_broker_disconnected";
+    /// Connections to the broker after the first.
+    broker_reconnects: u64, Counter "weft_broker_reconnects_total";
+    /// Messages received from the broker and sent to it. A message carries one or more packets.
+    broker_messages: Traffic, Counter "weft_broker_messages_total" by "direction";
+    /// Broker messages dropped at a full or slow queue, or while disconnected. Repair recovers
+    /// their records.
+    broker_dropped: Traffic, Counter "weft_broker_dropped_total" by "direction";
+    /// Size of the queues of broker messages in bytes.
+    broker_queued_bytes: Traffic, Gauge "weft_broker_queued_bytes" by "direction";
+    /// Ignored messages on this peer's broker channels that were not written by Weft.
+    broker_foreign: u64, Counter "weft_broker_foreign_total";
     /// Live members, including this peer.
     members_live: u64, Gauge "weft_members";
     /// 1 while this peer participates in the mesh, 0 after it has left or its event loop has

@@ -2,6 +2,7 @@
 //!
 //! These types are plain data. The event loop in `run` builds them and `mesh` exposes them.
 
+mod broker;
 mod coherence;
 mod finding;
 mod horizon;
@@ -10,6 +11,7 @@ mod operations;
 mod paths;
 mod status;
 
+pub use self::broker::BrokerStatus;
 pub use self::finding::{Finding, Health, Severity};
 pub use self::horizon::{HorizonPolicy, HorizonStatus};
 pub use self::metrics::{Family, MetricKind, Metrics, ReplicatedMetrics, Sample, Traffic};

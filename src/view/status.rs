@@ -7,6 +7,7 @@ use weft_proto::clock::vector::VectorClock;
 use weft_proto::key::KeyId;
 use weft_proto::wire::seal::Suite;
 
+use super::broker::BrokerStatus;
 use super::finding::Finding;
 use super::horizon::HorizonStatus;
 use super::metrics::Metrics;
@@ -201,7 +202,7 @@ pub struct Status {
     pub region: String,
     /// This peer's zone, or an empty string if it has none.
     pub zone: String,
-    /// Whether this peer is bound to a non-loopback address without encryption.
+    /// Whether this peer uses a non-loopback address or a remote broker without encryption.
     pub insecure: bool,
     /// The cipher that encrypts outgoing packets, or `None` if the mesh has no key.
     #[cfg_attr(feature = "serde", serde(serialize_with = "as_text::cipher"))]
@@ -211,6 +212,8 @@ pub struct Status {
     pub keys: Vec<KeyId>,
     /// The multicast group, if this peer has joined one.
     pub multicast: Option<MulticastStatus>,
+    /// The connection to the [broker](crate::MeshBuilder::broker), if the mesh runs over one.
+    pub broker: Option<BrokerStatus>,
     /// Whether this peer participates in the mesh.
     ///
     /// Becomes `false` when the peer has left or its event loop has failed; a failure also adds a
@@ -245,7 +248,7 @@ pub struct Status {
     pub horizon: HorizonStatus,
     /// The number of cache flushes, by cause.
     pub flushes: Flushes,
-    /// The state of the UDP socket.
+    /// The state of the UDP socket. Over a broker, only the packet size is set.
     pub socket: SocketStatus,
     /// Live members whose records cannot reach this peer directly, because the path drops packets
     /// large enough to carry a record. Other peers may still forward those records.
@@ -269,6 +272,7 @@ impl Default for Status {
             encryption: None,
             keys: Vec::new(),
             multicast: None,
+            broker: None,
             running: true,
             joined: false,
             shut_out: None,

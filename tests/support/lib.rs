@@ -2,7 +2,9 @@
 //!
 //! This crate does not depend on Weft, so any package can use it as a dev-dependency.
 
+pub mod certificates;
 pub mod ports;
+pub mod servers;
 
 use std::time::{Duration, Instant};
 

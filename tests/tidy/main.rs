@@ -39,7 +39,7 @@ fn library_layers() -> Vec<Layer> {
         "extension",
         "strong",
     ];
-    const DRIVER: &[&str] = &["net", "directory", "view", "watch"];
+    const DRIVER: &[&str] = &["net", "directory", "view", "broker", "watch"];
     let core_and = |modules: &[&'static str]| [CORE, modules].concat();
 
     let mut order = vec![
@@ -51,6 +51,7 @@ fn library_layers() -> Vec<Layer> {
         layer("directory").only(&["log"]),
         layer("region_traffic").only(&[]),
         layer("view").only(&["region_traffic"]),
+        layer("broker").only(&["log", "view"]),
         layer("watch").only(&[]),
     ];
     order.extend(CORE.iter().map(|name| layer(name).except(DRIVER)));
@@ -64,6 +65,7 @@ fn library_layers() -> Vec<Layer> {
             "log",
             "region_traffic",
             "view",
+            "broker",
             "watch",
             "inspect",
             "mesh",
@@ -168,7 +170,7 @@ fn strong_layers() -> Vec<Layer> {
 
 /// Every directory that is checked.
 const ALL: &[&str] = &[
-    "src", "proto", "cache", "store", "strong", "resp", "agent", "sim", "bench", "tests",
+    "src", "proto", "cache", "store", "broker", "strong", "resp", "agent", "sim", "bench", "tests",
     "examples",
 ];
 

@@ -162,6 +162,8 @@ pub struct Horizon {
     streams_seen: u64,
     /// Whether seeds or multicast are configured, or another member has been live.
     expects_others: bool,
+    /// Whether this peer's network is down, so that it would not notice a new member.
+    is_cut_off: bool,
     /// Whether this peer had joined when the watermark was last computed.
     joined: bool,
     view: HorizonView,
@@ -193,6 +195,7 @@ impl Horizon {
             incomplete: false,
             streams_seen: 0,
             expects_others: false,
+            is_cut_off: false,
             joined: false,
             view,
         }
@@ -233,6 +236,11 @@ impl Horizon {
     #[must_use]
     pub const fn expects_others(&self) -> bool {
         self.expects_others
+    }
+
+    /// Declares whether this peer's network is down. If so, only proofs advance the watermark.
+    pub const fn set_cut_off(&mut self, is_cut_off: bool) {
+        self.is_cut_off = is_cut_off;
     }
 
     /// Records that this generation of a member is live.
@@ -575,7 +583,7 @@ impl Horizon {
             _ if incomplete => None,
             (Some(_), _) => None,
             (None, Some((at, _))) => Some(at),
-            (None, None) => Some(now),
+            (None, None) => (!self.is_cut_off).then_some(now),
         };
         self.view = HorizonView {
             proven: proven.max(proven_at),

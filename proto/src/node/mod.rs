@@ -35,6 +35,7 @@ mod members;
 mod misbehaviour;
 mod mtu;
 mod one_way;
+mod outage;
 mod outputs;
 mod pull_server;
 mod reassembly;
@@ -74,6 +75,7 @@ use self::keys::PeerKeys;
 use self::lifecycle::Lifecycle;
 use self::misbehaviour::Trust;
 use self::one_way::FutileHellos;
+use self::outage::Confirmations;
 use self::outputs::Outputs;
 use self::pull_server::PullServer;
 use self::reassembly::Reassembly;
@@ -95,6 +97,7 @@ pub struct Node {
     config: NodeConfig,
     lifecycle: Lifecycle,
     membership: Membership,
+    confirmations: Confirmations,
     streams: Streams,
     spread: Spread,
     repair: Repair,
@@ -173,6 +176,7 @@ impl Node {
         let mut node = Self {
             lifecycle: Lifecycle::new(now.at),
             membership,
+            confirmations: Confirmations::default(),
             streams: Streams::new(own, log),
             spread: Spread::new(config.log_bytes, config.packet_bytes_max),
             repair: Repair::default(),
@@ -358,7 +362,7 @@ impl Node {
 
     /// Runs all due timers.
     pub fn handle_timeout(&mut self, now: Now) {
-        self.membership.handle_timeout(now.at);
+        self.run_membership_timers(now.at);
         self.drive(now);
     }
 
@@ -378,7 +382,7 @@ impl Node {
         let acks = self.spread.acks.poll_timeout().filter(|_| self.outputs.are_applied());
         [
             self.lifecycle.poll_timeout(is_alone),
-            self.membership.poll_timeout(),
+            self.confirmations.defer(self.membership.poll_timeout()),
             self.spread.poll_timeout(),
             acks,
             self.repair.poll_timeout(),

@@ -1,0 +1,37 @@
+//! Runs [Weft](weft) over a message broker, and forwards its invalidations to external systems.
+//!
+//! ```no_run
+//! # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {
+//! let broker = weft_broker::from_url("redis://cache.internal")?;
+//! let mesh = weft::Mesh::builder("shop").broker(broker).key(key).start().await?;
+//! # Ok(()) }
+//! ```
+//!
+//! No feature is enabled by default.
+//!
+//! | Feature | Provides |
+//! | --- | --- |
+//! | `redis` | Redis Pub/Sub and Streams as a broker; sinks for Redis keys and streams |
+//! | `nats` | NATS as a broker; a sink for JetStream |
+//! | `kafka` | Kafka as a broker |
+//! | `memory` | A broker inside the process, for tests |
+//! | `memcached`, `s3`, `http` | Sinks |
+//! | `all` | All of the above |
+//! | `locks` | Locks on Redis and NATS |
+//! | `presets` | Ready-made configurations for Redis and NATS |
+
+#![forbid(unsafe_code)]
+
+#[cfg(feature = "memory")]
+mod memory;
+mod open;
+mod server_url;
+#[cfg(feature = "tls")]
+mod tls;
+
+pub use weft::broker::{Broker, BrokerError, DynBroker};
+
+#[cfg(feature = "memory")]
+pub use crate::memory::MemoryBroker;
+pub use crate::open::from_url;
+pub use crate::server_url::ServerUrl;

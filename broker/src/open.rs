@@ -1,0 +1,22 @@
+//! Selects a broker adapter by the scheme of a URL.
+
+use crate::{BrokerError, DynBroker, ServerUrl};
+
+/// Returns the adapter for a [broker URL](ServerUrl), without connecting.
+///
+/// # Errors
+///
+/// Returns an error if the URL is invalid, a file that it names cannot be used, or the feature for
+/// its scheme is disabled. The message does not contain the password.
+pub fn from_url(url: &str) -> Result<DynBroker, BrokerError> {
+    let url: ServerUrl = url.parse()?;
+    match url.product() {
+        product @ ("redis" | "nats" | "kafka") => Err(BrokerError::misconfigured(format_args!(
+            "this build has no adapter for {product}; enable the `{product}` feature of weft-broker"
+        ))),
+        _ => Err(BrokerError::misconfigured(format_args!(
+            "unknown broker scheme `{}`; use redis://, nats:// or kafka://",
+            url.scheme()
+        ))),
+    }
+}

@@ -1,0 +1,4 @@
+//! Tests of the brokers, locks and presets against real servers.
+
+mod memory;
+mod suite;

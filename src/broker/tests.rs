@@ -1,0 +1,1 @@
+//! Tests of the connection thread and its queues, with scripted adapters.
