@@ -25,6 +25,8 @@
 #[cfg(feature = "memory")]
 mod memory;
 mod open;
+#[cfg(feature = "redis")]
+mod redis;
 mod server_url;
 #[cfg(feature = "tls")]
 mod tls;
@@ -34,4 +36,6 @@ pub use weft::broker::{Broker, BrokerError, DynBroker};
 #[cfg(feature = "memory")]
 pub use crate::memory::MemoryBroker;
 pub use crate::open::from_url;
+#[cfg(feature = "redis")]
+pub use crate::redis::RedisBroker;
 pub use crate::server_url::ServerUrl;

@@ -11,9 +11,13 @@ use crate::{BrokerError, DynBroker, ServerUrl};
 pub fn from_url(url: &str) -> Result<DynBroker, BrokerError> {
     let url: ServerUrl = url.parse()?;
     match url.product() {
-        product @ ("redis" | "nats" | "kafka") => Err(BrokerError::misconfigured(format_args!(
-            "this build has no adapter for {product}; enable the `{product}` feature of weft-broker"
-        ))),
+        #[cfg(feature = "redis")]
+        "redis" => crate::RedisBroker::new(url).map(DynBroker::new),
+        product if ["redis", "nats", "kafka"].contains(&product) => {
+            Err(BrokerError::misconfigured(format_args!(
+                "this build has no adapter for {product}; enable the `{product}` feature of weft-broker"
+            )))
+        }
         _ => Err(BrokerError::misconfigured(format_args!(
             "unknown broker scheme `{}`; use redis://, nats:// or kafka://",
             url.scheme()

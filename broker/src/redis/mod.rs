@@ -1,0 +1,95 @@
+//! [`RedisBroker`], and the connection code that the Redis sinks and locks share.
+
+mod connection;
+mod errors;
+mod node;
+mod pubsub;
+mod streams;
+mod target;
+
+use weft::broker::{Broker, BrokerError, Session};
+
+pub(crate) use self::connection::{Connection, connect};
+pub(crate) use self::errors::classify;
+use self::target::Target;
+pub(crate) use self::target::check_url;
+use crate::ServerUrl;
+
+/// An adapter for Redis Pub/Sub or Redis Streams.
+///
+/// | URL | Connects to |
+/// | --- | --- |
+/// | `redis://HOST[:6379][/DATABASE]` | One server |
+/// | `redis+cluster://HOST[:6379],...` | A Redis Cluster, through any of these nodes |
+/// | `redis+sentinel://HOST[:26379],.../NAME[/DATABASE]` | The primary that these Sentinels report |
+///
+/// The adapter uses Pub/Sub unless the scheme also has `+streams`. With Streams, a peer that
+/// reconnects resumes from the last entry that it read. `rediss` instead of `redis` selects TLS.
+/// These options apply in addition to those of every [`ServerUrl`]:
+///
+/// | Option | Meaning |
+/// | --- | --- |
+/// | `maxlen` | The number of messages that each stream keeps. At least 10; 1,000 by default. |
+/// | `sentinel_user`, `sentinel_password_file` | The Sentinels' credentials, if they differ |
+///
+/// # Examples
+///
+/// ```
+/// use weft_broker::RedisBroker;
+///
+/// let broker = RedisBroker::new("redis+streams://cache.internal?maxlen=5000".parse()?)?;
+/// let builder = weft::Mesh::builder("shop").broker(broker);
+/// # Ok::<(), weft_broker::BrokerError>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct RedisBroker {
+    target: Target,
+    transport: Transport,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Transport {
+    PubSub,
+    Streams { maxlen: u32 },
+}
+
+impl RedisBroker {
+    /// Creates an adapter, without connecting.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the URL is not valid for Redis, or a file that it names cannot be used.
+    pub fn new(url: ServerUrl) -> Result<Self, BrokerError> {
+        let transport = if url.variants().any(|variant| variant == "streams") {
+            Transport::Streams { maxlen: streams::maxlen(&url)? }
+        } else if url.option("maxlen").is_some() {
+            return Err(BrokerError::misconfigured(
+                "invalid URL: Pub/Sub keeps no messages; remove `maxlen`, or use redis+streams://",
+            ));
+        } else {
+            Transport::PubSub
+        };
+        check_url(&url, &["maxlen"])?;
+        Ok(Self { target: Target::new(url)?, transport })
+    }
+}
+
+impl Broker for RedisBroker {
+    fn address(&self) -> String {
+        self.target.url.to_string()
+    }
+
+    fn is_local(&self) -> bool {
+        self.target.url.is_local()
+    }
+
+    async fn run(&self, session: &Session) -> Result<(), BrokerError> {
+        let node = node::find(&self.target).await?;
+        match self.transport {
+            Transport::PubSub => pubsub::run(node, session).await,
+            Transport::Streams { maxlen } => {
+                streams::run(&self.target, node, session, maxlen).await
+            }
+        }
+    }
+}
