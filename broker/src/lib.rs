@@ -22,8 +22,12 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(any(feature = "kafka", feature = "nats"))]
+mod hosts;
 #[cfg(feature = "memory")]
 mod memory;
+#[cfg(feature = "nats")]
+mod nats;
 mod open;
 #[cfg(feature = "redis")]
 mod redis;
@@ -35,6 +39,8 @@ pub use weft::broker::{Broker, BrokerError, DynBroker};
 
 #[cfg(feature = "memory")]
 pub use crate::memory::MemoryBroker;
+#[cfg(feature = "nats")]
+pub use crate::nats::NatsBroker;
 pub use crate::open::from_url;
 #[cfg(feature = "redis")]
 pub use crate::redis::RedisBroker;

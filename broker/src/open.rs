@@ -13,6 +13,8 @@ pub fn from_url(url: &str) -> Result<DynBroker, BrokerError> {
     match url.product() {
         #[cfg(feature = "redis")]
         "redis" => crate::RedisBroker::new(url).map(DynBroker::new),
+        #[cfg(feature = "nats")]
+        "nats" => crate::NatsBroker::new(url).map(DynBroker::new),
         product if ["redis", "nats", "kafka"].contains(&product) => {
             Err(BrokerError::misconfigured(format_args!(
                 "this build has no adapter for {product}; enable the `{product}` feature of weft-broker"

@@ -1,4 +1,6 @@
 //! Tests of the brokers, locks and presets against real servers.
 
+mod access;
 mod memory;
+mod nats;
 mod suite;

@@ -1,0 +1,34 @@
+//! Checks whether a mesh can start over a broker URL, for tests of authentication and TLS.
+
+use weft::Mesh;
+use weft_broker::BrokerError;
+
+use crate::suite::{broker_status, start_mesh};
+
+/// The password or token in tests. No message may contain it.
+pub(crate) const SECRET: &str = "hunter2";
+
+/// Asserts that two peers find each other over `url`.
+pub(crate) async fn assert_accepted(url: &str) {
+    let broker = weft_broker::from_url(url).expect("a valid URL");
+    let peers = start_mesh(&broker, "shop", 2).await;
+    let shown = format!("{broker:?} {:?}", broker_status(&peers[0]));
+    assert!(!shown.contains(SECRET), "{shown}");
+}
+
+/// Asserts that a peer cannot start over `url`, with an error that contains all of `phrases`.
+pub(crate) async fn assert_refused(url: &str, phrases: &[&str]) {
+    let broker = weft_broker::from_url(url).expect("a valid URL");
+    let error = Mesh::builder("shop").broker(broker).start().await.expect_err(url);
+    let shown = format!("{error} {error:?}");
+    assert!(phrases.iter().all(|phrase| shown.contains(phrase)), "{url}: {shown}");
+    assert!(!shown.contains(SECRET), "{shown}");
+}
+
+/// Asserts that `url` is rejected without connecting, with an error that contains `phrase`.
+pub(crate) fn assert_invalid(url: &str, phrase: &str) {
+    let error: BrokerError = weft_broker::from_url(url).expect_err(url);
+    let shown = error.to_string();
+    assert!(shown.contains(phrase) && !shown.contains(SECRET), "{url}: {shown}");
+    assert!(!error.is_transient());
+}
