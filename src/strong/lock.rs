@@ -10,6 +10,7 @@ use weft_strong::{Bytes, CallId, Error, LockEvent, LockSpec};
 
 use super::client::{Client, unexpected_reply};
 use super::inbox::Input;
+use super::keeper::{External, LockKeeper};
 use super::progress::{Progress, Reporter, State};
 
 /// A request for a distributed lock, created by [`Mesh::lock`](crate::Mesh::lock).
@@ -49,14 +50,24 @@ pub struct Lock {
 ///
 /// [`Mesh::leave`](crate::Mesh::leave) does not release a lock whose guard still exists. The guard
 /// loses it, and the next waiter gets it when the time to live ends.
+///
+/// The locks of the `weft-broker` crate, on Redis and NATS, return the same guard.
 #[derive(Debug)]
 #[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
-    request: Request,
+    backend: Backend,
     name: Bytes,
     token: u64,
-    /// Whether the service has been told that the deadline has passed.
-    is_abandoned: AtomicBool,
+}
+
+#[derive(Debug)]
+enum Backend {
+    Group {
+        request: Request,
+        /// Whether the service has been told that the deadline has passed.
+        is_abandoned: AtomicBool,
+    },
+    External(External),
 }
 
 /// A submitted request. Dropping it releases the lock or leaves the queue.
@@ -133,8 +144,8 @@ impl Lock {
             let request = self.submit()?;
             match request.progress.wait(outcome).await {
                 LockEvent::Held(token, _) if request.is_held() => {
-                    let (name, is_abandoned) = (self.spec.name, AtomicBool::new(false));
-                    return Ok(Some(LockGuard { request, name, token, is_abandoned }));
+                    let backend = Backend::Group { request, is_abandoned: AtomicBool::new(false) };
+                    return Ok(Some(LockGuard { backend, name: self.spec.name, token }));
                 }
                 LockEvent::Busy => return Ok(None),
                 LockEvent::Failed(error) => return Err(error),
@@ -157,6 +168,22 @@ impl Lock {
 }
 
 impl LockGuard {
+    /// Creates a guard for a lock that another service has granted, and the [`LockKeeper`] through
+    /// which that service's client reports renewals. This is for implementers of lock backends.
+    ///
+    /// The guard holds the lock while `clock` returns less than `deadline`. The clock must be
+    /// monotonic and count the time in suspend, as [`LockKeeper::now`] does.
+    pub fn external(
+        name: impl AsRef<[u8]>,
+        token: u64,
+        deadline: Duration,
+        clock: impl Fn() -> Duration + Send + Sync + 'static,
+    ) -> (Self, LockKeeper) {
+        let (external, keeper) = External::new(token, deadline, Box::new(clock));
+        let name = Bytes::copy_from_slice(name.as_ref());
+        (Self { backend: Backend::External(external), name, token }, keeper)
+    }
+
     /// Returns the lock's name.
     #[must_use]
     pub fn name(&self) -> &[u8] {
@@ -177,11 +204,15 @@ impl LockGuard {
     /// `false`, it never returns `true` again.
     #[must_use]
     pub fn is_held(&self) -> bool {
-        let is_held = self.request.is_held();
+        let (request, is_abandoned) = match &self.backend {
+            Backend::Group { request, is_abandoned } => (request, is_abandoned),
+            Backend::External(external) => return external.is_held(),
+        };
+        let is_held = request.is_held();
         // A renewal that arrives late must not keep a lock that its holder has given up. Relaxed:
         // the flag only keeps duplicates out of the queue.
-        if !is_held && !self.is_abandoned.swap(true, Relaxed) {
-            let _ = self.request.client.inbox.end(self.request.id, Input::Abandon);
+        if !is_held && !is_abandoned.swap(true, Relaxed) {
+            let _ = request.client.inbox.end(request.id, Input::Abandon);
         }
         is_held
     }
@@ -190,7 +221,11 @@ impl LockGuard {
     pub async fn lost(&self) {
         if self.is_held() {
             let is_lost = |state: &State| (state.has_lapsed || state.end.is_some()).then_some(());
-            self.request.progress.wait(is_lost).await;
+            let progress = match &self.backend {
+                Backend::Group { request, .. } => &*request.progress,
+                Backend::External(external) => external.progress(),
+            };
+            progress.wait(is_lost).await;
         }
     }
 
@@ -202,7 +237,14 @@ impl LockGuard {
     /// Returns an [`Error`] if the group cannot be reached or the peer has left. The lock is then
     /// freed when its time to live ends.
     pub async fn release(self) -> Result<(), Error> {
-        self.request.release().await
+        match self.backend {
+            Backend::Group { request, .. } => request.release().await,
+            Backend::External(external) => external.release().await,
+        }
+    }
+
+    pub(super) const fn is_external(&self) -> bool {
+        matches!(self.backend, Backend::External(_))
     }
 }
 

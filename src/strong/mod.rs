@@ -45,6 +45,7 @@ mod disk;
 mod election;
 mod host;
 mod inbox;
+mod keeper;
 mod lease;
 mod lock;
 mod progress;
@@ -63,6 +64,7 @@ pub use self::disk::recover;
 pub(crate) use self::disk::{Disk, OpenError};
 pub use self::election::{Election, Observer};
 pub(crate) use self::host::{Host, Network};
+pub use self::keeper::LockKeeper;
 pub use self::lock::{Lock, LockGuard};
 #[cfg(feature = "sim")]
 pub(crate) use self::service::{EXTENSION_NAME, Service};

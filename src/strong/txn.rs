@@ -17,6 +17,8 @@ enum Condition<'a, V> {
     Revision(Vec<u8>, u64),
     Value(Vec<u8>, &'a V),
     Holds(Bytes, u64),
+    /// The group cannot check this, and the token could match one of its own by chance.
+    HoldsExternal,
 }
 
 /// An operation of a [`Txn`]. It sees the effects of the operations before it.
@@ -113,8 +115,13 @@ impl<'a, V> Compare<'a, V> {
 
     /// Requires that the guard still holds its lock. The group checks this, so it also excludes a
     /// holder that was paused beyond its time to live.
+    ///
+    /// With the guard of a lock on Redis or NATS, the transaction fails with [`Error::Invalid`].
     #[must_use]
     pub fn holds(guard: &LockGuard) -> Self {
+        if guard.is_external() {
+            return Self(Condition::HoldsExternal);
+        }
         Self(Condition::Holds(Bytes::copy_from_slice(guard.name()), guard.token()))
     }
 }
@@ -172,6 +179,11 @@ impl<V: Clone + Send + Sync + 'static> Strong<V> {
                 raw::Compare::Value(self.key(&key)?, self.encode(value)?)
             }
             Condition::Holds(name, token) => raw::Compare::Holds(name, token),
+            Condition::HoldsExternal => {
+                let problem = "the group cannot check a lock on another server; use Mesh::lock, \
+                               or store and compare the guard's token";
+                return Err(Error::Invalid(problem.to_owned()));
+            }
         })
     }
 

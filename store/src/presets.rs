@@ -32,7 +32,8 @@ pub enum PresetError {
 ///
 /// All processes on this host that use the same `cluster` name share the cache. Its Redis keys
 /// start with `{cluster}:shared:`. Use this on one host only: processes on other hosts would not
-/// receive invalidations.
+/// receive invalidations. Across hosts, use `presets::redis_eventual` of the `weft-broker` crate,
+/// which also sends the invalidations through Redis.
 ///
 /// `url` must lead to a standalone primary, and is resolved again after a failover. A Redis Cluster
 /// node or a Sentinel is refused: see [`RedisStore`](crate::RedisStore) for those. `rediss://`
