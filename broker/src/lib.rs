@@ -32,6 +32,7 @@ mod open;
 #[cfg(feature = "redis")]
 mod redis;
 mod server_url;
+pub mod sink;
 #[cfg(feature = "tls")]
 mod tls;
 

@@ -150,7 +150,7 @@ impl ServerUrl {
     /// Returns `true` if the scheme selects TLS.
     #[must_use]
     pub fn uses_tls(&self) -> bool {
-        self.scheme.split('+').any(|part| part == "tls" || part == "rediss")
+        self.scheme.split('+').any(|part| ["tls", "rediss", "https"].contains(&part))
     }
 
     /// Returns the user name, which some servers take as a secret token.

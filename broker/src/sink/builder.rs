@@ -1,0 +1,192 @@
+//! [`SinkRunner`] and its builder.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use weft::{Finding, Mesh};
+
+use super::driver::Driver;
+use super::election::STATE_NAMESPACE;
+use super::machine::{OnGap, Rules};
+use super::status::{Monitor, SinkStatus};
+use super::target::{Accepts, DynSink, Sink};
+use crate::BrokerError;
+
+const NAME_BYTES_MAX: usize = 64;
+/// The saved cursor lags by this delay, and must stay well within the hour that the log covers.
+const SECOND_DELETE_MAX: Duration = Duration::from_secs(600);
+
+/// Forwards the changes of a namespace to a [`Sink`], on the thread `weft-sink`.
+///
+/// Peers that start a runner with the same name and namespace are its candidates. The oldest live
+/// one delivers, and saves its position in the replicated namespace `weft.sinks`. When it stops or
+/// dies, the next one continues from there. Writers never wait for a sink.
+///
+/// Clones share one runner. It keeps its peer in the mesh, and ends when [`stop`](Self::stop) is
+/// called, the last clone is dropped or the peer leaves.
+///
+/// ```no_run
+/// use weft_broker::sink::{Sink, SinkRunner};
+///
+/// # async fn example(mesh: weft::Mesh, sink: impl Sink) -> Result<(), weft_broker::BrokerError> {
+/// let runner = SinkRunner::builder("cdn", "pages", sink).start(&mesh).await?;
+/// println!("{} keys purged", runner.status().delivered);
+/// runner.stop().await;
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use = "the runner stops when it is dropped"]
+pub struct SinkRunner {
+    monitor: Arc<Monitor>,
+    stop: watch::Sender<bool>,
+}
+
+/// Configures a [`SinkRunner`].
+#[derive(Debug)]
+#[must_use = "the runner does not run until you call `start`"]
+pub struct SinkBuilder {
+    name: String,
+    sink: DynSink,
+    rules: Rules,
+}
+
+impl SinkRunner {
+    /// Returns a builder for a runner that forwards `namespace` to `sink`.
+    ///
+    /// `name` identifies the sink in the mesh, so give each target its own. It has 1 to 64 ASCII
+    /// letters, digits, `.`, `-` or `_`.
+    pub fn builder(
+        name: impl Into<String>,
+        namespace: impl Into<String>,
+        sink: impl Sink,
+    ) -> SinkBuilder {
+        let (namespace, on_gap) = (namespace.into(), OnGap::default());
+        let rules = Rules { namespace, sink: sink.info(), on_gap, second_delete: None };
+        SinkBuilder { name: name.into(), sink: DynSink::new(sink), rules }
+    }
+
+    /// Returns the current state and counters.
+    #[must_use]
+    pub fn status(&self) -> SinkStatus {
+        self.monitor.status()
+    }
+
+    /// Returns the conditions that need an operator's attention. `docs/guide/sinks.md` lists them.
+    #[must_use]
+    pub fn findings(&self) -> Vec<Finding> {
+        self.monitor.findings()
+    }
+
+    /// Keeps delivering for up to two seconds, saves the cursor and hands over to the next
+    /// candidate. Call this before [`Mesh::leave`].
+    pub async fn stop(&self) {
+        self.stop.send_replace(true);
+        self.stop.closed().await;
+    }
+}
+
+impl SinkBuilder {
+    /// Sets the response to changes whose keys are unknown. Defaults to [`OnGap::Alert`].
+    ///
+    /// [`OnGap::Clear`] also clears the prefix whenever there is no saved cursor, which includes
+    /// the first start.
+    pub const fn on_gap(mut self, on_gap: OnGap) -> Self {
+        self.rules.on_gap = on_gap;
+        self
+    }
+
+    /// Repeats each deletion after `delay`, which is at most ten minutes. Disabled by default and
+    /// by a delay of zero.
+    ///
+    /// A reader that loaded a value before a write can store it in the target after the first
+    /// deletion. Choose a delay longer than such a load.
+    pub fn second_delete(mut self, delay: Duration) -> Self {
+        self.rules.second_delete = Some(delay).filter(|delay| !delay.is_zero());
+        self
+    }
+
+    /// Checks the settings that do not depend on the mesh.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the name is invalid, or if the sink does not support a setting.
+    pub fn check(&self) -> Result<(), BrokerError> {
+        let Rules { namespace, sink, on_gap, second_delete } = &self.rules;
+        let is_valid = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
+        let clears = *on_gap == OnGap::Clear;
+        Err(self.error(
+            if !(1..=NAME_BYTES_MAX).contains(&self.name.len()) || !self.name.chars().all(is_valid)
+            {
+                "the name is invalid; use 1 to 64 ASCII letters, digits, `.`, `-` or `_`"
+            } else if namespace == STATE_NAMESPACE {
+                "the namespace holds the state of the sinks; choose another"
+            } else if clears && sink.accepts != Accepts::KeysAndPrefixes {
+                "the target cannot delete by prefix; set `on_gap` to `alert`"
+            } else if clears && sink.prefix.is_empty() {
+                "a gap would clear the whole target; set a prefix, or set `on_gap` to `alert`"
+            } else if second_delete.is_some() && sink.accepts == Accepts::Events {
+                "an event sink deletes nothing; remove `second_delete`"
+            } else if *second_delete > Some(SECOND_DELETE_MAX) {
+                "`second_delete` is too long; use at most ten minutes"
+            } else if sink.batch_items_max == 0 {
+                "`batch_items_max` is 0; use at least 1"
+            } else {
+                return Ok(());
+            },
+        ))
+    }
+
+    /// Starts the runner. This waits neither for the target nor for the election.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of [`check`](Self::check), and an error if the namespace is invalid, the
+    /// mesh is standalone or has stopped, or the thread cannot be started.
+    pub async fn start(self, mesh: &Mesh) -> Result<SinkRunner, BrokerError> {
+        self.check()?;
+        mesh.refresh().await;
+        if mesh.members().is_empty() || !mesh.is_running() {
+            return Err(self.error("the mesh is standalone or has stopped; use a running peer"));
+        }
+        // This validates the namespace's name, and sends nothing.
+        let checked = mesh.invalidate(&self.rules.namespace, "").cancel_on_drop().check();
+        checked.map_err(|error| self.error(&error.to_string()))?;
+
+        let Self { name, sink, rules } = self;
+        let (namespace, target) = (rules.namespace.clone(), rules.sink.target.clone());
+        let monitor = Arc::new(Monitor::new(name, namespace, target));
+        let (sender, stop) = watch::channel(false);
+        let runner = SinkRunner { monitor: Arc::clone(&monitor), stop: sender };
+        let driver = Driver { mesh: mesh.clone(), sink, rules, monitor, stop };
+        let thread = std::thread::Builder::new().name("weft-sink".to_owned());
+        thread.spawn(move || run_thread(driver)).map_err(|error| {
+            BrokerError::unavailable(format_args!("cannot start the sink's thread: {error}"))
+        })?;
+        Ok(runner)
+    }
+
+    fn error(&self, problem: &str) -> BrokerError {
+        BrokerError::misconfigured(format_args!("cannot start sink {:?}: {problem}", self.name))
+    }
+}
+
+fn run_thread(driver: Driver) {
+    // `SinkRunner::stop` returns when the last receiver is dropped.
+    let (monitor, _running) = (Arc::clone(&driver.monitor), driver.stop.clone());
+    let run = || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let runtime = runtime.map_err(|error| error.to_string())?;
+        let result = runtime.block_on(driver.run());
+        // Blocking requests of the sink end by their own timeouts.
+        runtime.shutdown_background();
+        result.map_err(|error| error.to_string())
+    };
+    let result = catch_unwind(AssertUnwindSafe(run));
+    if let Err(cause) = result.unwrap_or_else(|_| Err("the runner panicked".to_owned())) {
+        monitor.set_active(false);
+        monitor.record_failure(&cause);
+    }
+    monitor.set_elected(None);
+}

@@ -1,0 +1,98 @@
+//! Translates watch events into the changes that a sink can apply.
+
+use std::fmt;
+
+use weft::{Applied, RecordKind, WatchEvent};
+
+use super::event::Event;
+use super::target::Accepts;
+
+/// One input of the runner. Keys and prefixes lack the sink's own prefix.
+#[derive(Clone, Debug)]
+pub(super) enum Change {
+    Key(Vec<u8>),
+    Prefix(Vec<u8>),
+    Event(Event),
+    Gap(Gap),
+}
+
+/// The reason why unknown keys may have changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Gap {
+    /// No cursor was saved: this is the first start, or every candidate has restarted.
+    NoCursor,
+    InvalidCursor,
+    /// A key invalidation carries only a hash.
+    Unnamed,
+    /// A record of this kind does not list its keys.
+    Broad(RecordKind),
+    /// Records were missed, for this reason.
+    Missed(String),
+}
+
+impl Gap {
+    pub(super) const fn remedy(&self) -> &'static str {
+        match self {
+            Self::Unnamed => "enable `full_keys` on every writer, and clear the target",
+            Self::Broad(_) => "clear the target, and invalidate by key or set `on_gap` to `clear`",
+            Self::InvalidCursor => "clear the target, and run one release on all candidates",
+            Self::NoCursor => {
+                "unless the sink is new, clear the target, and keep a second candidate running"
+            }
+            Self::Missed(_) => {
+                "clear the target, keep a second candidate running, and raise `log_bytes` if the \
+                 sink fell behind"
+            }
+        }
+    }
+}
+
+impl fmt::Display for Gap {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoCursor => f.write_str("started without a saved cursor"),
+            Self::InvalidCursor => f.write_str("the saved cursor is invalid"),
+            Self::Unnamed => f.write_str("an invalidation has only the hash of its key"),
+            Self::Broad(kind) => write!(f, "a {} invalidation cannot be forwarded", kind.label()),
+            Self::Missed(reason) => f.write_str(reason),
+        }
+    }
+}
+
+/// Returns the changes that `event` means for a sink of `namespace`.
+pub(super) fn changes(event: WatchEvent, namespace: &str, accepts: Accepts) -> Vec<Change> {
+    let missed = |reason| vec![Change::Gap(Gap::Missed(reason))];
+    match event {
+        WatchEvent::Applied(record) if accepts == Accepts::Events => {
+            vec![Change::Event(Event::from_record(record))]
+        }
+        WatchEvent::Applied(record) => deletions(record),
+        WatchEvent::Flushed(flush) => match &flush.namespaces {
+            Some(flushed) if flushed.iter().all(|other| other.name != namespace) => Vec::new(),
+            _ => missed(format!("this peer flushed its caches ({})", flush.reason)),
+        },
+        WatchEvent::Lagged { origin, from, to, .. } => {
+            missed(format!("this peer's log lacks records {from} to {to} of {origin}"))
+        }
+        _ => missed("the watch reported an unknown event".to_owned()),
+    }
+}
+
+fn deletions(record: Applied) -> Vec<Change> {
+    let broad = Change::Gap(Gap::Broad(record.kind));
+    match (record.kind, record.key) {
+        (RecordKind::Message, _) => Vec::new(),
+        // Only a time to live of 0 ends a lease.
+        (RecordKind::Lease, Some(text)) if !text.starts_with(b"0 ") => Vec::new(),
+        // An empty key stands for all values of a replicated namespace.
+        (RecordKind::Value, Some(key)) if key.is_empty() => vec![broad],
+        (RecordKind::Key | RecordKind::Value | RecordKind::Push, Some(key)) => {
+            vec![Change::Key(key)]
+        }
+        (RecordKind::Key, None) => vec![Change::Gap(Gap::Unnamed)],
+        (RecordKind::Prefix, Some(prefix)) => vec![Change::Prefix(prefix)],
+        // Only the caches know which entries depend on the key.
+        (RecordKind::Cascade, Some(key)) => vec![Change::Key(key), broad],
+        _ => vec![broad],
+    }
+}

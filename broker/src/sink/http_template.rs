@@ -1,0 +1,104 @@
+//! URL templates of the HTTP sink, in which a key cannot change the host, the path or the query.
+
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use ureq::http::Uri;
+
+use crate::{BrokerError, ServerUrl};
+
+/// Everything but the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// Common servers reject or drop request lines beyond 8 KiB.
+const URL_BYTES_MAX: usize = 8_000;
+/// Query parameters that configure the client and are not sent.
+const OPTIONS: [&str; 4] = ["ca_file", "cert_file", "key_file", "password_file"];
+
+/// A URL with one placeholder. It has no `Debug`, because its path and query can hold secrets.
+#[derive(Clone)]
+pub(super) struct Template {
+    /// The scheme, the host and the options.
+    pub(super) server: ServerUrl,
+    before: String,
+    after: String,
+}
+
+fn invalid(problem: &str) -> BrokerError {
+    BrokerError::misconfigured(format_args!("invalid URL: {problem}"))
+}
+
+impl Template {
+    pub(super) fn parse(text: &str, placeholder: &str) -> Result<Self, BrokerError> {
+        let parts = text.trim_start_matches('\u{feff}').trim().split_once("://");
+        let parts = parts.map(|(scheme, rest)| (scheme.to_ascii_lowercase(), rest));
+        let Some((scheme, rest)) =
+            parts.filter(|(scheme, _)| scheme == "http" || scheme == "https")
+        else {
+            return Err(invalid("the scheme is not HTTP; use http:// or https://"));
+        };
+        let (host, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
+        let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let is_option = |pair: &&str| pair.split_once('=').is_some_and(|p| OPTIONS.contains(&p.0));
+        let (options, query): (Vec<_>, Vec<_>) = query.split('&').partition(is_option);
+        if host.contains('@') || options.iter().any(|pair| pair.starts_with("password_file")) {
+            return Err(invalid("it has credentials; set an Authorization header instead"));
+        }
+        let query = query.join("&");
+        let (path, mark) =
+            (if path.is_empty() { "/" } else { path }, if query.is_empty() { "" } else { "?" });
+        let target = format!("{path}{mark}{query}");
+        let Some((before, after)) = target.split_once(placeholder) else {
+            return Err(invalid(&format!("it lacks {placeholder}; put that in the path or query")));
+        };
+        let options = options.join("&").replace('@', "%40");
+        let server: ServerUrl = format!("{scheme}://{host}?{options}").parse()?;
+        let (before, after) = (format!("{scheme}://{host}{before}"), after.to_owned());
+        let sample = format!("{before}x{after}");
+        // A key must not complete an escape that the template begins.
+        let has_open_escape = before.bytes().rev().take(2).any(|byte| byte == b'%');
+        let template = Self { server, before, after };
+        if template.server.hosts().count() > 1 {
+            return Err(invalid("it has several hosts; use one sink for each"));
+        }
+        if sample.contains(['{', '}', '#'])
+            || !sample.is_ascii()
+            || has_open_escape
+            || template.expand(b"x").is_err()
+        {
+            return Err(invalid(&format!(
+                "the path or query is malformed; use {placeholder} once, and percent-encode \
+                 spaces, braces, `#` and non-ASCII characters"
+            )));
+        }
+        Ok(template)
+    }
+
+    /// Returns the URL for `key`, or the reason why there is no safe one.
+    pub(super) fn expand(&self, key: &[u8]) -> Result<Uri, &'static str> {
+        let Self { before, after, .. } = self;
+        if key.is_empty() {
+            return Err("an empty key would address the whole collection");
+        }
+        let key = percent_encode(key, ESCAPED).to_string();
+        if !before.contains('?') {
+            let head = before.rsplit('/').next().unwrap_or_default();
+            let tail = after.split(['/', '?']).next().unwrap_or_default();
+            if leaves_segment(&format!("{head}{key}{tail}")) {
+                return Err("the key would address another path");
+            }
+        }
+        let url = format!("{before}{key}{after}");
+        if url.len() > URL_BYTES_MAX {
+            return Err("the URL would be longer than 8,000 bytes");
+        }
+        url.parse().map_err(|_| "the URL would be invalid")
+    }
+}
+
+/// Returns `true` if a server could resolve a path segment to its own directory or one above.
+///
+/// Escaping does not prevent that: `%2E` equals `.`, nginx decodes `%2F` before it resolves dots,
+/// and other servers take `\` as a separator or ignore everything after `;`.
+fn leaves_segment(segment: &str) -> bool {
+    let decoded = percent_decode_str(segment).decode_utf8_lossy();
+    let parts = decoded.split(['/', '\\']).map(|part| part.split(';').next().unwrap_or_default());
+    parts.clone().all(str::is_empty) || parts.into_iter().any(|part| part == "." || part == "..")
+}
