@@ -20,6 +20,7 @@ need curl curl
 need faketime faketime
 need ip iproute2
 need iptables iptables
+need kcat kcat
 need mariadbd mariadb-server-core
 need my_print_defaults mariadb-client-core
 need node nodejs
@@ -32,6 +33,8 @@ need systemd-analyze systemd
 need vagrant vagrant
 need valgrind valgrind
 python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
+# The libraries of memcached, which is extracted below.
+has memcached || missing+=(libevent-2.1-7 libsasl2-2)
 compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgresql
 if ((${#missing[@]} > 0)); then
   if [ "$(id -u)" != 0 ] || ! has apt-get; then
@@ -41,13 +44,30 @@ if ((${#missing[@]} > 0)); then
   DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" > /dev/null
 fi
 
-# Installing the prometheus package would start a server, so its programs are extracted instead.
-if ! has promtool || ! has prometheus; then
-  has apt-get || die "prometheus or promtool is missing; install Prometheus"
-  apt-cache show prometheus > /dev/null 2>&1 || apt-get update -qq
-  (cd "$tools" && apt-get download -qq prometheus && dpkg-deb -x prometheus_*.deb prometheus)
-  mv "$tools"/prometheus/usr/bin/{prometheus,promtool} "$tools/bin"
-  rm -r "$tools"/prometheus*
+# extract PACKAGE PROGRAM...: takes programs from a package, whose installation would start a server.
+extract() {
+  local package=$1 program
+  shift
+  for program in "$@"; do
+    has "$program" && continue
+    has apt-get || die "$program is missing; install $package"
+    if [ ! -d "$tools/$package" ]; then
+      apt-cache show "$package" > /dev/null 2>&1 || apt-get update -qq
+      (cd "$tools" && apt-get download -qq "$package" && dpkg-deb -x "$package"_*.deb "$package")
+    fi
+    mv "$tools/$package"/usr/*bin/"$program" "$tools/bin"
+  done
+  rm -rf "${tools:?}/$package" "$tools/$package"_*.deb
+}
+extract memcached memcached
+extract nats-server nats-server
+extract prometheus prometheus promtool
+
+# SeaweedFS is the S3 server of the tests. Debian has none.
+if ! has weed; then
+  has micromamba || die "weed is missing; install SeaweedFS 4, or micromamba to fetch it"
+  micromamba create --yes --quiet --prefix "$tools/seaweedfs" --channel conda-forge seaweedfs=4.18
+  ln -sf ../seaweedfs/bin/weed "$tools/bin"
 fi
 
 # The pinned Redis clients need newer interpreters than some distributions have.

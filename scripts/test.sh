@@ -15,7 +15,7 @@ toolchain=1.95.0
 workspace=(--workspace --locked --features "weft-store/all,weft-broker/locks,weft-broker/presets,weft-mesh/opentelemetry")
 # The tests that start real processes or servers.
 integration='binary(=process) or binary(=stores) or binary(=bench) or binary(=traces) or binary(=no_run)'
-integration+=' or binary(=differential) or binary(=server)'
+integration+=' or binary(=differential) or binary(=server) or binary(=brokers) or binary(=sinks)'
 simulator=target/debug/weft-sim
 
 root=yes
@@ -105,6 +105,7 @@ lint_rust() {
   cargo clippy --locked -p weft-mesh --lib --features sim -- -D warnings
   cargo clippy --locked -p weft-agent --lib --no-default-features -- -D warnings
   cargo clippy --locked -p weft-agent --lib --no-default-features --features cli -- -D warnings
+  cargo clippy --locked -p weft-broker --lib -- -D warnings
 }
 
 lint_other_files() {

@@ -139,6 +139,22 @@ fn store_layers() -> Vec<Layer> {
     ]
 }
 
+fn broker_layers() -> Vec<Layer> {
+    const SHARED: &[&str] = &["server_url", "tls"];
+    vec![
+        layer("server_url"),
+        layer("tls"),
+        layer("memory").only(&[]),
+        layer("redis").only(SHARED),
+        layer("nats").only(SHARED),
+        layer("kafka").only(SHARED),
+        layer("open"),
+        layer("sink").except(&["memory", "kafka", "open"]),
+        layer("lock").except(&["memory", "kafka", "open", "sink"]),
+        layer("presets").except(&["sink", "lock"]),
+    ]
+}
+
 fn resp_layers() -> Vec<Layer> {
     let order = [
         "protocol", "acl", "config", "keyspace", "command", "script", "leader", "engine", "server",
@@ -335,6 +351,11 @@ fn agent_is_layered() {
 #[test]
 fn store_is_layered() {
     assert_layered("store/src", &store_layers());
+}
+
+#[test]
+fn broker_is_layered() {
+    assert_layered("broker/src", &broker_layers());
 }
 
 #[test]

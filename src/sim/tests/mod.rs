@@ -5,6 +5,7 @@ mod ack_events;
 mod audit;
 mod backpressure;
 mod batches;
+mod broker_outages;
 mod deadlines;
 mod failure_detectors;
 mod injected_bugs;
