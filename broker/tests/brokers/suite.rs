@@ -118,12 +118,11 @@ pub(crate) async fn meshes_share_a_broker_in_private(server: impl Fixture) {
         }
         panic!("the subscription ended");
     };
+    // This key does not compress, so its message is larger than any without records.
+    let long_key = format!("confidential{:?}", (0..400_u64).map(|n| n.pow(7)).collect::<Vec<_>>());
     let invalidate = async {
         loop {
-            for key in &keys {
-                caches[0].invalidate(key).await.expect("the queue accepts a record");
-            }
-            wait_until_gone(&caches[..3], &keys).await;
+            caches[0].invalidate(&long_key).await.expect("the queue accepts a record");
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     };
@@ -131,6 +130,9 @@ pub(crate) async fn meshes_share_a_broker_in_private(server: impl Fixture) {
         biased;
         () = invalidate => {}
         result = tokio::time::timeout(TIMEOUT, largest) => result.expect("records are broadcast"),
+    }
+    for key in &keys {
+        caches[0].invalidate(key).await.expect("the queue accepts a record");
     }
     wait_until_gone(&caches[..3], &keys).await;
 
