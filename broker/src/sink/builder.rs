@@ -150,8 +150,8 @@ impl SinkBuilder {
         if mesh.members().is_empty() || !mesh.is_running() {
             return Err(self.error("the mesh is standalone or has stopped; use a running peer"));
         }
-        // This validates the namespace's name, and sends nothing.
-        let checked = mesh.invalidate(&self.rules.namespace, "").cancel_on_drop().check();
+        // This validates the namespace's name, and has no effect.
+        let checked = mesh.invalidate_keys::<&str>(&self.rules.namespace, []).local();
         checked.map_err(|error| self.error(&error.to_string()))?;
 
         let Self { name, sink, rules } = self;

@@ -41,6 +41,9 @@ impl Template {
         if host.contains('@') || options.iter().any(|pair| pair.starts_with("password_file")) {
             return Err(invalid("it has credentials; set an Authorization header instead"));
         }
+        if scheme == "http" && !options.is_empty() {
+            return Err(invalid("certificates need TLS; use https://"));
+        }
         let query = query.join("&");
         let (path, mark) =
             (if path.is_empty() { "/" } else { path }, if query.is_empty() { "" } else { "?" });

@@ -1,1 +1,5 @@
 //! Tests of the sinks against real servers.
+
+mod http;
+mod runner;
+mod suite;
