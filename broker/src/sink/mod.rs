@@ -16,6 +16,8 @@ mod http_client;
 #[cfg(feature = "http")]
 mod http_template;
 mod machine;
+#[cfg(test)]
+mod simulation;
 mod status;
 mod target;
 mod work;
