@@ -1,4 +1,4 @@
-//! An encrypted, framed TCP connection between two gateways.
+//! An encrypted, framed connection between two gateways, over TCP or a broker.
 //!
 //! The dialling side sends both region names in plaintext, so that the listening side can select
 //! the link key. A Noise `NNpsk0` handshake then proves that both sides have the key, and
@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use snow::{Builder, HandshakeState, StatelessTransportState};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::bytes::BytesMut;
 use tokio_util::codec::{Decoder as _, LengthDelimitedCodec};
@@ -29,25 +28,43 @@ const TAG_BYTES: usize = 16;
 /// The limit on unsent data in the kernel, which high-priority frames cannot overtake.
 #[cfg(target_os = "linux")]
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
-/// The connection is considered dead after this long without incoming data.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A TCP connection is considered dead after this long without incoming data.
+const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn invalid_data(reason: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
+}
+
+/// An ordered byte stream to a remote gateway.
+pub(super) struct Stream {
+    pub(super) reader: Box<dyn AsyncRead + Send + Unpin>,
+    pub(super) writer: Box<dyn AsyncWrite + Send + Unpin>,
+    /// The connection is considered dead after this long without incoming data.
+    pub(super) idle_timeout: Duration,
+}
+
+impl Stream {
+    pub(super) fn tcp(stream: TcpStream) -> io::Result<Self> {
+        configure_socket(&stream)?;
+        let (reader, writer) = stream.into_split();
+        let idle_timeout = TCP_IDLE_TIMEOUT;
+        Ok(Self { reader: Box::new(reader), writer: Box::new(writer), idle_timeout })
+    }
 }
 
 /// The write half of a connection.
 pub(super) struct Sender {
     noise: Arc<StatelessTransportState>,
     nonce: u64,
-    writer: OwnedWriteHalf,
+    writer: Box<dyn AsyncWrite + Send + Unpin>,
 }
 
 /// The read half of a connection.
 pub(super) struct Receiver {
     noise: Arc<StatelessTransportState>,
     nonce: u64,
-    reader: OwnedReadHalf,
+    reader: Box<dyn AsyncRead + Send + Unpin>,
+    idle_timeout: Duration,
     last_read_at: Instant,
     /// Decoder and buffer for Noise messages, each with a two-byte length prefix.
     ciphertext: (LengthDelimitedCodec, BytesMut),
@@ -69,17 +86,16 @@ fn configure_socket(stream: &TcpStream) -> io::Result<()> {
 
 /// Performs the handshake as the initiator, from region `local` to region `remote`.
 pub(super) async fn dial(
-    mut stream: TcpStream,
+    mut stream: Stream,
     cluster: &str,
     (local, remote): (&str, &str),
     key: &Key,
 ) -> io::Result<(Sender, Receiver)> {
-    configure_socket(&stream)?;
     let names = format!("{local} {remote}");
     let mut hello = MAGIC.to_vec();
     hello.push(u8::try_from(names.len()).map_err(invalid_data)?);
     hello.extend_from_slice(names.as_bytes());
-    stream.write_all(&hello).await?;
+    stream.writer.write_all(&hello).await?;
     let prologue = prologue(cluster, &names);
     let mut noise = builder(&key.of_link(), &prologue)?.build_initiator().map_err(invalid_data)?;
     write_handshake(&mut stream, &mut noise).await?;
@@ -90,14 +106,13 @@ pub(super) async fn dial(
 /// Performs the handshake as the responder, and returns the remote region's name with the
 /// connection. Fails if `key_of` has no key for that region.
 pub(super) async fn accept(
-    mut stream: TcpStream,
+    mut stream: Stream,
     cluster: &str,
     local: &str,
     key_of: impl FnOnce(&str) -> Option<Key>,
 ) -> io::Result<(String, Sender, Receiver)> {
-    configure_socket(&stream)?;
     let mut head = [0; MAGIC.len() + 1];
-    stream.read_exact(&mut head).await?;
+    stream.reader.read_exact(&mut head).await?;
     let (magic, len) = (&head[..MAGIC.len()], head[MAGIC.len()]);
     if magic != MAGIC {
         return Err(invalid_data(
@@ -105,7 +120,7 @@ pub(super) async fn accept(
         ));
     }
     let mut names = vec![0; len.into()];
-    stream.read_exact(&mut names).await?;
+    stream.reader.read_exact(&mut names).await?;
     let names = String::from_utf8(names).map_err(invalid_data)?;
     let (remote, target) = names
         .split_once(' ')
@@ -144,28 +159,28 @@ fn builder<'a>(secret: &'a [u8; 32], prologue: &'a [u8]) -> io::Result<Builder<'
         .map_err(invalid_data)
 }
 
-async fn write_handshake(stream: &mut TcpStream, noise: &mut HandshakeState) -> io::Result<()> {
+async fn write_handshake(stream: &mut Stream, noise: &mut HandshakeState) -> io::Result<()> {
     let mut message = [0; 256];
     let len = noise.write_message(&[], &mut message[2..]).map_err(invalid_data)?;
     message[..2].copy_from_slice(&u16::try_from(len).map_err(invalid_data)?.to_be_bytes());
-    stream.write_all(&message[..len + 2]).await
+    stream.writer.write_all(&message[..len + 2]).await
 }
 
-async fn read_handshake(stream: &mut TcpStream, noise: &mut HandshakeState) -> io::Result<()> {
+async fn read_handshake(stream: &mut Stream, noise: &mut HandshakeState) -> io::Result<()> {
     let mut message = [0; 256];
-    let len = usize::from(stream.read_u16().await?);
+    let len = usize::from(stream.reader.read_u16().await?);
     let message =
         message.get_mut(..len).ok_or_else(|| invalid_data("the handshake message is too long"))?;
-    stream.read_exact(message).await?;
+    stream.reader.read_exact(message).await?;
     noise
         .read_message(message, &mut [0; 256])
         .map(drop)
         .map_err(|_| invalid_data("handshake failed: the link key or cluster name differs"))
 }
 
-fn into_split(stream: TcpStream, noise: HandshakeState) -> io::Result<(Sender, Receiver)> {
+fn into_split(stream: Stream, noise: HandshakeState) -> io::Result<(Sender, Receiver)> {
     let noise = Arc::new(noise.into_stateless_transport_mode().map_err(invalid_data)?);
-    let ((reader, writer), last_read_at) = (stream.into_split(), Instant::now());
+    let Stream { reader, writer, idle_timeout } = stream;
     let message_codec = LengthDelimitedCodec::builder().length_field_type::<u16>().new_codec();
     let ciphertext = (message_codec, BytesMut::new());
     let plaintext = (codec(), BytesMut::new());
@@ -173,7 +188,8 @@ fn into_split(stream: TcpStream, noise: HandshakeState) -> io::Result<(Sender, R
         noise: Arc::clone(&noise),
         nonce: 0,
         reader,
-        last_read_at,
+        idle_timeout,
+        last_read_at: Instant::now(),
         ciphertext,
         plaintext,
     };
@@ -218,7 +234,7 @@ impl Receiver {
             // The read is polled before the deadline, so buffered data is returned even if the
             // caller was away for longer than the timeout.
             let read =
-                timeout_at(self.last_read_at + IDLE_TIMEOUT, self.reader.read_buf(ciphertext))
+                timeout_at(self.last_read_at + self.idle_timeout, self.reader.read_buf(ciphertext))
                     .await??;
             self.last_read_at = Instant::now();
             if read == 0 {
@@ -243,11 +259,11 @@ mod tests {
         let addr = listener.local_addr().unwrap();
         let [dial_key, accept_key] = keys.map(|byte| Key::from_bytes([byte; 32]));
         let dialled = async {
-            let stream = TcpStream::connect(addr).await.unwrap();
+            let stream = Stream::tcp(TcpStream::connect(addr).await.unwrap()).unwrap();
             dial(stream, "shop", names, &dial_key).await
         };
         let accepted = async {
-            let stream = listener.accept().await.unwrap().0;
+            let stream = Stream::tcp(listener.accept().await.unwrap().0).unwrap();
             accept(stream, "shop", "us", |region| (region == "eu").then_some(accept_key)).await
         };
         tokio::join!(dialled, accepted)

@@ -8,7 +8,9 @@
 //! | Module | Responsibility |
 //! | --- | --- |
 //! | `gateway` | [`Gateway`]: links, and election of the importer |
-//! | `channel` | Encrypted TCP connection between two gateways |
+//! | `channel` | Encrypted connection between two gateways |
+//! | `port` | A gateway's mailbox on a broker, and its pipes as streams |
+//! | `pipe` | Ordered byte stream between two mailboxes, without I/O |
 //! | `frame` | Link protocol frames |
 //! | `export` | Encodes the record log as frames |
 //! | `import` | Republishes received frames in the local mesh |
@@ -39,6 +41,8 @@ mod immediate;
 mod import;
 mod key;
 mod operation;
+mod pipe;
+mod port;
 mod progress;
 mod residency;
 mod routes;
@@ -74,6 +78,10 @@ pub use self::gateway::{Gateway, GatewayBuilder, GatewayError};
 pub(crate) use self::import::{Importer, Neighbour};
 pub use self::key::{FederatedKey, InvalidFederatedKey};
 pub use self::operation::{Operation, OperationError, Wait};
+#[cfg(feature = "planted")]
+pub use self::pipe::PipeBug;
+#[cfg(feature = "planted")]
+pub(crate) use self::pipe::{End, Message as PipeMessage, Pipe, PipeId, WINDOW_BYTES};
 pub use self::progress::{InvalidStage, Progress, Stage};
 #[cfg(feature = "planted")]
 pub(crate) use self::shared_state::SharedState;

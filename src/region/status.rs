@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::region_traffic::RegionTraffic;
 use crate::types::Figure;
+use crate::view::BrokerStatus;
 
 /// The state of a gateway's link to one remote region.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub struct RegionStatus {
     ///
     /// A namespace that only one of the two carries is not forwarded.
     pub carries_others: bool,
-    /// Why the last connection attempt failed, if this gateway dials and is not connected.
+    /// Why the link is not connected, if this gateway dials or uses a broker for it.
     pub trouble: Option<String>,
     /// The records that this gateway has sent to that region and received from it.
     pub traffic: RegionTraffic,
@@ -52,6 +53,8 @@ pub struct GatewayStatus {
     ///
     /// Any entry indicates a misconfiguration: all gateways must carry the same namespaces.
     pub unlike: Vec<String>,
+    /// The state of the connection to the links' [broker](crate::GatewayBuilder::broker), if any.
+    pub broker: Option<BrokerStatus>,
 }
 
 /// The live counters behind [`GatewayStatus`].
@@ -64,7 +67,7 @@ pub(super) struct Counters {
 
 impl GatewayStatus {
     pub(super) fn metrics(&self) -> Vec<Figure> {
-        let Self { exported, imported, cleared, regions, unlike: _ } = self;
+        let Self { exported, imported, cleared, regions, unlike: _, broker: _ } = self;
         let disconnected = regions.iter().filter(|region| region.connections == 0).count();
         let mut metrics = vec![
             ("weft_gateway_exported_total", *exported, "Records sent to other regions."),

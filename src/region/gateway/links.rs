@@ -19,7 +19,7 @@ use super::connection::{BARRIERS_MAX, Connection};
 use super::election::PathAdvertiser;
 use super::{Inner, Session};
 use crate::log;
-use crate::region::channel::{Receiver, Sender, accept, dial};
+use crate::region::channel::{Receiver, Sender, Stream, accept, dial};
 use crate::region::delayed::{DelayReceiver, DelaySender, delay_queue};
 use crate::region::export::{CATCH_UP_INTERVAL, Exporter};
 use crate::region::frame::{Frame, Frames};
@@ -29,10 +29,10 @@ use crate::snapshot::wall_clock;
 use crate::watch::{Cursor, WatchBatch, WatchFilter};
 
 /// The time limit for a handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent handshakes. A further connection aborts the oldest, so that
 /// silent clients cannot lock out gateways.
-const HANDSHAKES_MAX: usize = 64;
+pub(super) const HANDSHAKES_MAX: usize = 64;
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of connections per remote region, which allows a few for each of its
 /// gateways.
@@ -49,7 +49,10 @@ const DIAL_BACKOFF: [Duration; 4] = [
 ];
 /// A link must be down for this long before the log warns. Gateways start in any order, restart,
 /// and reconnect when routes change.
-const DOWN_WARN_AFTER: Duration = Duration::from_secs(10);
+pub(super) const DOWN_WARN_AFTER: Duration = Duration::from_secs(10);
+/// The explanation of a connection that closes during the handshake.
+pub(super) const REFUSED: &str = "the remote gateway refused the handshake; check the link key, \
+                                  region and cluster name, or see its log";
 
 impl Inner {
     pub(super) async fn listen(self: Arc<Self>, listener: TcpListener) {
@@ -85,8 +88,8 @@ impl Inner {
             let inner = Arc::clone(&self);
             pending.push_back(handshakes.spawn(async move {
                 let key_of = |region: &str| inner.keys.get(region).cloned();
-                let accepted =
-                    accept(stream, inner.mesh.common_name(), inner.region.as_str(), key_of);
+                let (cluster, local) = (inner.mesh.common_name(), inner.region.as_str());
+                let accepted = async { accept(Stream::tcp(stream)?, cluster, local, key_of).await };
                 let accepted = timeout(HANDSHAKE_TIMEOUT, accepted).await;
                 let accepted = accepted.map_err(io::Error::from).and_then(identity);
                 accepted
@@ -114,11 +117,7 @@ impl Inner {
                     result
                         .map_or_else(|error| error.to_string(), |()| "connection closed".to_owned())
                 }
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
-                    "the remote gateway refused the handshake; check the link key, region and \
-                     cluster name, or see its log"
-                        .to_owned()
-                }
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => REFUSED.to_owned(),
                 Err(error) => error.to_string(),
             };
             self.dial_errors().insert(region.clone(), why.clone());
@@ -140,7 +139,7 @@ impl Inner {
             match timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(io::Error::from)
             {
                 Ok(Ok(stream)) => {
-                    let dialled = dial(stream, self.mesh.common_name(), names, key);
+                    let dialled = dial(Stream::tcp(stream)?, self.mesh.common_name(), names, key);
                     return timeout(HANDSHAKE_TIMEOUT, dialled).await?;
                 }
                 Ok(Err(error)) | Err(error) => last_error = error,
@@ -150,7 +149,7 @@ impl Inner {
     }
 
     /// Runs a session with a remote gateway until either side disconnects.
-    async fn serve(
+    pub(super) async fn serve(
         self: Arc<Self>,
         region: &str,
         sender: Sender,

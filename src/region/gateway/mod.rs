@@ -6,6 +6,7 @@
 //! import at once, records are applied twice, which is harmless.
 
 mod anti_entropy;
+mod broker_links;
 mod connection;
 mod election;
 mod links;
@@ -32,12 +33,14 @@ use tokio::task::{AbortHandle, JoinSet};
 use weft_proto::id::Label;
 use weft_proto::limits::LABEL_BYTES_MAX;
 
+use self::broker_links::BrokerLinks;
 use self::connection::Connection;
 use super::CarriedNamespaces;
 use super::client::Regions;
 use super::import::{CheckpointHistory, Importer};
 use super::shared_state::{LiveGateway, SharedState};
 use super::status::{Counters, GatewayStatus, RegionStatus};
+use crate::broker::{Broker, BrokerError, DynBroker};
 use crate::inspect::Annotation;
 use crate::mesh::{InvalidName, Key, Mesh};
 use crate::replicated::ReplicatedError;
@@ -76,6 +79,14 @@ pub enum GatewayError {
     /// The interval passed to [`compare_every`](GatewayBuilder::compare_every) is too short.
     #[error("cannot compare regions every {0:?}; use at least {COMPARE_INTERVAL_MIN:?}")]
     CompareInterval(Duration),
+    /// The first connection to the [broker](GatewayBuilder::broker) failed.
+    #[error("cannot connect the gateway to the broker {address}: {error}")]
+    Broker {
+        /// The broker's address, without credentials.
+        address: String,
+        /// The cause.
+        error: BrokerError,
+    },
 }
 
 /// Configures a [`Gateway`]. Created by [`Gateway::builder`].
@@ -85,6 +96,7 @@ pub struct GatewayBuilder {
     mesh: Mesh,
     carries: BTreeSet<String>,
     listen: Option<SocketAddr>,
+    broker: Option<DynBroker>,
     keys: BTreeMap<String, Key>,
     dials: BTreeMap<String, Vec<String>>,
     source_lag: Duration,
@@ -172,6 +184,7 @@ struct Inner {
     sessions_changed: Notify,
     /// The last connection error for each region that this gateway dials.
     dial_errors: Mutex<BTreeMap<String, String>>,
+    broker: Option<Arc<BrokerLinks>>,
 }
 
 impl fmt::Debug for Inner {
@@ -194,8 +207,9 @@ impl GatewayBuilder {
 
     /// Adds a link to `region`, authenticated and encrypted with the pre-shared `key`.
     ///
-    /// The gateways of that region must use the same key for their link to this region. One side
-    /// must also [`dial`](Self::dial), and the other must [`listen`](Self::listen).
+    /// The gateways of that region must use the same key for their link to this region. Unless both
+    /// sides use a [`broker`](Self::broker), one must also [`dial`](Self::dial), and the other must
+    /// [`listen`](Self::listen).
     pub fn link(mut self, region: impl Into<String>, key: Key) -> Self {
         self.keys.insert(region.into(), key);
         self
@@ -216,6 +230,19 @@ impl GatewayBuilder {
     /// By default the gateway does not listen.
     pub const fn listen(mut self, addr: SocketAddr) -> Self {
         self.listen = Some(addr);
+        self
+    }
+
+    /// Connects to linked regions through a message broker. None by default.
+    ///
+    /// This applies to every [`link`](Self::link) that has no [`dial`](Self::dial) address. The
+    /// gateways of that region must use the same broker. Neither side needs an address or an open
+    /// port, and the link key still encrypts everything but the region names. The setting is
+    /// independent of [`MeshBuilder::broker`](crate::MeshBuilder::broker).
+    ///
+    /// A connection through a broker fails after five seconds of silence, instead of two.
+    pub fn broker(mut self, broker: impl Broker) -> Self {
+        self.broker = Some(DynBroker::new(broker));
         self
     }
 
@@ -268,32 +295,17 @@ impl GatewayBuilder {
 
     /// Starts the gateway as background tasks on the current tokio runtime.
     ///
-    /// This does not wait for links to connect. Use [`Gateway::status`] to check them.
+    /// This waits for the [`broker`](Self::broker), if there is one, but not for links to connect.
+    /// Use [`Gateway::status`] to check them.
     ///
     /// # Errors
     /// Returns [`GatewayError`] if a region name, link or interval is invalid, the listening
-    /// address cannot be bound, or the gateways' shared state cannot be opened.
+    /// address cannot be bound, or the gateways' shared state cannot be opened. Also fails if the
+    /// broker rejects the gateway or is unreachable for five seconds.
     pub async fn start(self) -> Result<Gateway, GatewayError> {
-        let Self { mesh, carries, listen, keys, dials, source_lag, .. } = self;
+        let local_region = self.validate()?;
+        let Self { mesh, carries, listen, broker, keys, dials, source_lag, .. } = self;
         let Self { push_ttl, compare_every, min_members, .. } = self;
-        if compare_every < COMPARE_INTERVAL_MIN {
-            return Err(GatewayError::CompareInterval(compare_every));
-        }
-        let region = mesh.status().region;
-        let name = |region: &String| {
-            let invalid =
-                || InvalidName { what: "region", value: region.clone(), max: LABEL_BYTES_MAX };
-            let label = Label::new(region.clone()).map_err(|_| invalid())?;
-            if label.as_str().is_empty() { Err(invalid()) } else { Ok(label) }
-        };
-        let local_region = name(&region)?;
-        keys.keys().try_for_each(|region| name(region).map(drop))?;
-        if keys.contains_key(&region) {
-            return Err(GatewayError::Itself(region));
-        }
-        if let Some(unknown) = dials.keys().find(|region| !keys.contains_key(*region)) {
-            return Err(GatewayError::NoLink(unknown.clone()));
-        }
         let listener = match listen {
             None => None,
             Some(addr) => {
@@ -302,6 +314,14 @@ impl GatewayBuilder {
             }
         };
         let addr = listener.as_ref().and_then(|listener| listener.local_addr().ok());
+        let broker = match broker {
+            None => None,
+            Some(broker) => {
+                let regions = keys.keys().filter(|region| !dials.contains_key(*region));
+                let (regions, cluster) = (regions.cloned().collect(), mesh.common_name());
+                Some(BrokerLinks::connect(broker, cluster, regions, listen.is_some()).await?)
+            }
+        };
         let shared = SharedState::open(&mesh).await?;
         let (registry, publisher) = mesh.parts();
         for region in keys.keys() {
@@ -344,6 +364,7 @@ impl GatewayBuilder {
             next_session_id: AtomicU64::new(0),
             sessions_changed: Notify::new(),
             dial_errors: Mutex::default(),
+            broker,
         });
         let weak = Arc::downgrade(&inner);
         inner.importer.shared.register_metrics(move || {
@@ -352,6 +373,9 @@ impl GatewayBuilder {
         let mut tasks = JoinSet::new();
         if let Some(listener) = listener {
             tasks.spawn(Arc::clone(&inner).listen(listener));
+        }
+        if let Some(links) = inner.broker.clone() {
+            tasks.spawn(Arc::clone(&inner).run_broker_links(links));
         }
         for (region, addrs) in dials {
             for addr in addrs {
@@ -364,6 +388,30 @@ impl GatewayBuilder {
         let _annotation = inner.annotate();
         Ok(Gateway { inner, addr, runtime: Handle::current(), _tasks: tasks, _annotation })
     }
+
+    /// Checks the settings, and returns this peer's region.
+    fn validate(&self) -> Result<Label, GatewayError> {
+        let Self { keys, dials, .. } = self;
+        if self.compare_every < COMPARE_INTERVAL_MIN {
+            return Err(GatewayError::CompareInterval(self.compare_every));
+        }
+        let region = self.mesh.status().region;
+        let name = |region: &String| {
+            let invalid =
+                || InvalidName { what: "region", value: region.clone(), max: LABEL_BYTES_MAX };
+            let label = Label::new(region.clone()).map_err(|_| invalid())?;
+            if label.as_str().is_empty() { Err(invalid()) } else { Ok(label) }
+        };
+        let local_region = name(&region)?;
+        keys.keys().try_for_each(|region| name(region).map(drop))?;
+        if keys.contains_key(&region) {
+            return Err(GatewayError::Itself(region));
+        }
+        if let Some(unknown) = dials.keys().find(|region| !keys.contains_key(*region)) {
+            return Err(GatewayError::NoLink(unknown.clone()));
+        }
+        Ok(local_region)
+    }
 }
 
 impl Gateway {
@@ -373,6 +421,7 @@ impl Gateway {
             mesh: mesh.clone(),
             carries: BTreeSet::new(),
             listen: None,
+            broker: None,
             keys: BTreeMap::new(),
             dials: BTreeMap::new(),
             source_lag: Duration::ZERO,
@@ -429,6 +478,9 @@ impl Inner {
             let is_paused = self.importer.shared.is_paused(region);
             let is_connected = |gateway: &LiveGateway| gateway.links.connected.contains(region);
             let has_importer = !is_paused && gateways.iter().any(is_connected);
+            let dial_error = dial_errors.get(region);
+            let trouble = self.broker.as_ref().and_then(|links| links.trouble(region, dial_error));
+            let trouble = trouble.or_else(|| dial_error.cloned());
             RegionStatus {
                 region: region.clone(),
                 connections: of_region.clone().count(),
@@ -441,10 +493,7 @@ impl Inner {
                     .map(|freshness| freshness.age())
                     .filter(|_| imports || !has_importer),
                 carries_others: of_region.clone().any(namespaces_differ),
-                trouble: dial_errors
-                    .get(region)
-                    .filter(|_| of_region.clone().next().is_none())
-                    .cloned(),
+                trouble: trouble.filter(|_| of_region.clone().next().is_none()),
             }
         });
         let regions = regions.collect();
@@ -454,6 +503,7 @@ impl Inner {
             cleared,
             regions,
             unlike: self.mismatched_gateways(&gateways),
+            broker: self.broker.as_ref().map(|links| links.status()),
         }
     }
 

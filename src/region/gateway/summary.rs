@@ -18,6 +18,10 @@ impl Inner {
 
     fn summarise(&self, summary: &mut Summary) {
         let status = self.status();
+        let broker = status.broker.as_ref();
+        summary.findings.extend(
+            broker.and_then(|broker| broker.finding("link_broker_disconnected", Severity::Warning)),
+        );
         let mut warn = |code, message: String, remedy: &str| {
             summary.findings.push(Finding::new(code, Severity::Warning, message, remedy));
         };
@@ -30,7 +34,7 @@ impl Inner {
             warn(
                 "link_down",
                 format!("the link to region {} is disconnected{cause}", link.region),
-                "check that region's gateways, their addresses and the link key",
+                "check that region's gateways, their addresses or broker, and the link key",
             );
         }
         summary.links.extend(status.regions.into_iter().map(|link| LinkSummary {

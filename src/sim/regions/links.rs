@@ -82,6 +82,7 @@ impl World {
             others,
             exports: None,
             pipe,
+            broker: self.broker.as_mut().map(|faults| faults.open(self.now, self.is_healed)),
             task,
             log_delayed_until: Duration::ZERO,
             stalled_until: Duration::ZERO,
@@ -112,6 +113,12 @@ impl World {
     fn drive_link(&mut self, link: &mut Link) -> bool {
         let is_running = |(region, peer): (usize, PeerAt)| self.regions[region].is_running(peer);
         let (exporter_runs, importer_runs) = (is_running(link.from), is_running(link.to));
+        if let Some(path) = &mut link.broker {
+            let runs = [exporter_runs, importer_runs];
+            if !path.advance(self.now, runs, link.stalled_until, &mut link.pipe) {
+                return false;
+            }
+        }
         if importer_runs && !self.import(link) {
             return false;
         }
@@ -258,7 +265,10 @@ impl World {
             if self.regions[to].is_unlisted() {
                 self.wiretap.inspect("a frame", &self.regions[to].name, &frame);
             }
-            link.pipe.push_back((arrival_time, frame));
+            match &mut link.broker {
+                Some(path) => path.push(&frame),
+                None => link.pipe.push_back((arrival_time, frame)),
+            }
         }
     }
 }

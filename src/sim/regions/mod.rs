@@ -5,6 +5,9 @@
 //! once, while faults are injected. After all faults are healed, no cache may contain a value that
 //! differs from the source.
 
+mod broker;
+#[cfg(test)]
+mod broker_tests;
 mod causal;
 mod faults;
 mod freshness;
@@ -33,6 +36,7 @@ use weft_cache::BootTime;
 use weft_proto::id::Label;
 use weft_proto::wire::note::Priority;
 
+use self::broker::{BrokerFaults, BrokerPath};
 use self::faults::{ActiveFaults, FaultRates, draw_clock_skew};
 use self::operations::Inquiry;
 use self::replicated::{AntiEntropy, Change};
@@ -54,7 +58,7 @@ use crate::watch::{
 };
 
 pub use self::causal::play_causal;
-pub use crate::region::Planted;
+pub use crate::region::{PipeBug, Planted};
 
 /// The bugs that can be injected into gateways, by their `weft-sim regions --plant` names.
 pub const PLANTS: [(&str, Planted); 10] = [
@@ -155,6 +159,8 @@ struct Link {
     exports: Option<(Sequencer, Unpacker, Exporter)>,
     /// Frames in flight, with their arrival times.
     pipe: VecDeque<(Duration, Vec<u8>)>,
+    /// The way that frames take before they enter `pipe`, in a run over a broker.
+    broker: Option<BrokerPath>,
     task: Option<ImportTask>,
     log_delayed_until: Duration,
     /// No frame arrives before this time.
@@ -226,6 +232,8 @@ struct World {
     /// Whether only the hub has links to other regions.
     is_star: bool,
     links: Vec<Link>,
+    /// Set if links run over a broker.
+    broker: Option<BrokerFaults>,
     source: Vec<u32>,
     scopes: Vec<Scope>,
     changes: Vec<Change>,
@@ -444,6 +452,7 @@ impl World {
             rates: FaultRates::new(config.is_strict, &mut rng),
             is_star: rng.chance(0.5),
             links: Vec::new(),
+            broker: None,
             source: vec![0; KEYS],
             scopes,
             changes: Vec::new(),
@@ -593,13 +602,26 @@ pub enum Size {
 /// Runs one multi-region simulation and returns its invariant violations, if any.
 #[must_use]
 pub fn play(seed: u64, planted: Planted, size: Size) -> Vec<String> {
-    catch_panic(|| run(seed, planted, size)).unwrap_or_else(|finding| vec![finding])
+    catch_panic(|| run(seed, planted, size, None)).unwrap_or_else(|finding| vec![finding])
 }
 
-fn run(seed: u64, planted: Planted, size: Size) -> Vec<String> {
+/// Like [`play`], but the links run over a broker that loses, repeats, reorders and stalls messages.
+#[must_use]
+pub fn play_over_broker(
+    seed: u64,
+    planted: Planted,
+    bug: Option<PipeBug>,
+    size: Size,
+) -> Vec<String> {
+    let broker = Some(BrokerFaults::new(seed, bug));
+    catch_panic(|| run(seed, planted, size, broker)).unwrap_or_else(|finding| vec![finding])
+}
+
+fn run(seed: u64, planted: Planted, size: Size, broker: Option<BrokerFaults>) -> Vec<String> {
     let listed = Listed::draw(&mut Draw::new(!seed));
     let mut world =
         World::new(seed, RegionConfig { planted, listed, ..RegionConfig::default() }, size);
+    world.broker = broker;
     let mut end = world.now + WORKLOAD_DURATION;
     if size == Size::Small {
         world.link_all();
