@@ -3,4 +3,5 @@
 mod access;
 mod memory;
 mod nats;
+mod regions;
 mod suite;

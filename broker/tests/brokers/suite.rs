@@ -30,6 +30,12 @@ pub(crate) trait Fixture {
 macro_rules! suite {
     ($fixture:ty) => {
         $crate::suite::suite!($fixture: meshes_share_a_broker_in_private, outages_lose_nothing);
+
+        #[tokio::test]
+        async fn regions_survive_broker_and_gateway_kills() {
+            let server = <$fixture as $crate::suite::Fixture>::start();
+            $crate::regions::regions_survive_broker_and_gateway_kills(server).await;
+        }
     };
     ($fixture:ty: $($test:ident),+) => {$(
         #[tokio::test]
