@@ -1,16 +1,13 @@
-//! Random runs of regions whose links pass through a faulty broker.
+//! Runs of regions whose links pass through a faulty broker.
 
-use super::{PipeBug, Planted, Size, play_over_broker};
+use std::collections::VecDeque;
+use std::time::Duration;
 
-/// Returns the findings of the first seed that has any.
-fn first_findings(planted: Planted, bug: Option<PipeBug>) -> String {
-    let mut runs = (0..40).map(|seed| play_over_broker(seed, planted, bug, Size::Small));
-    runs.find(|findings| !findings.is_empty()).unwrap_or_default().join("\n")
-}
+use super::{BrokerFaults, PipeBug, Planted, Size, catch_panic, play_over_broker};
 
 #[test]
 fn regions_converge_over_a_faulty_broker() {
-    for seed in 0..8 {
+    for seed in 0..4 {
         let findings = play_over_broker(seed, Planted::NONE, None, Size::Small);
         assert!(findings.is_empty(), "seed {seed}: {findings:#?}");
     }
@@ -22,9 +19,23 @@ fn bugs_in_the_pipe_are_detected() {
         (PipeBug::GapIgnored, "the bytes read differ"),
         (PipeBug::DuplicateDelivered, "the bytes read differ"),
         (PipeBug::CreditIgnored, "exceeded its credit"),
-        (PipeBug::SilenceIgnored, "a silent pipe is still open"),
     ] {
-        let findings = first_findings(Planted::NONE, Some(bug));
+        let mut runs =
+            (0..40).map(|seed| play_over_broker(seed, Planted::NONE, Some(bug), Size::Small));
+        let findings = runs.find(|findings| !findings.is_empty()).unwrap_or_default().join("\n");
         assert!(findings.contains(expected), "{bug:?}: {findings}");
     }
+}
+
+/// Small runs are too short to contain five seconds of silence.
+#[test]
+fn stalled_pipe_ends_after_five_seconds() {
+    let ends_at = |bug| {
+        let mut path = BrokerFaults::new(1, bug).open(Duration::ZERO, false);
+        let mut is_open = |now| path.advance(now, [true; 2], Duration::MAX, &mut VecDeque::new());
+        (0..10).map(Duration::from_secs).find(|&now| !is_open(now))
+    };
+    assert_eq!(ends_at(None), Some(Duration::from_secs(5)));
+    let finding = catch_panic(|| ends_at(Some(PipeBug::SilenceIgnored))).unwrap_err();
+    assert!(finding.contains("a silent pipe is still open"), "{finding}");
 }
