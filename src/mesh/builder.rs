@@ -91,6 +91,7 @@ pub struct MeshBuilder {
     portable: bool,
     metadata: Vec<(String, String)>,
     resume: Vec<PathBuf>,
+    fetch_log: bool,
     time: Option<TimeSource>,
     #[cfg(feature = "strong")]
     voter: VoterSettings,
@@ -141,6 +142,7 @@ impl MeshBuilder {
             portable: false,
             metadata: Vec::new(),
             resume: Vec::new(),
+            fetch_log: false,
             time: None,
             #[cfg(feature = "strong")]
             voter: VoterSettings::default(),
@@ -506,6 +508,19 @@ impl MeshBuilder {
         self
     }
 
+    /// Fetches every record in the other peers' repair logs when joining. Disabled by default.
+    ///
+    /// A joining peer normally skips the past records of streams that have more than 4,096. Enable
+    /// this if a watcher on this peer must [resume](crate::WatchFilter::after) from a time before
+    /// the peer started. Joining then transfers up to [`log_bytes`](Self::log_bytes), and records
+    /// that the logs have already evicted cause flushes. A [warm restart](Self::resume) takes
+    /// precedence, and fetches only the records since its snapshot.
+    #[must_use]
+    pub const fn fetch_log(mut self, fetch: bool) -> Self {
+        self.fetch_log = fetch;
+        self
+    }
+
     /// Makes this peer a voter of [strong mode](crate::strong), and names the group's first voters.
     ///
     /// Give the same list to each of them, together with a [`strong_dir`](Self::strong_dir). It
@@ -626,6 +641,8 @@ impl MeshBuilder {
             return Ok(Mesh::from_parts(None, replicas, hasher, cluster, profile, readiness));
         }
         let resume = resume_from(registry.resumption(), &self.resume, &hasher);
+        // Resuming from no positions fetches every stream from its start.
+        let resume = resume.or_else(|| self.fetch_log.then(Default::default));
         let (min_members, health_rules) = (self.min_members, self.health_rules);
         let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
         settings.node.resume = resume;
@@ -678,6 +695,7 @@ impl MeshBuilder {
             ("portable_io", self.portable),
             ("fact", !self.metadata.is_empty()),
             ("resume", !self.resume.is_empty()),
+            ("fetch_log", self.fetch_log),
         ];
         settings.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
     }

@@ -326,9 +326,12 @@ impl Watch {
         self.sequencer.caught_up()
     }
 
-    /// Returns `true` if the log may have records that this watch has not read yet.
-    #[cfg(feature = "regions")]
-    pub(crate) const fn is_behind(&self) -> bool {
+    /// Returns `true` if the repair log may have records that this watch has not read yet.
+    ///
+    /// A watch that resumed from a cursor has caught up when this is `false` and
+    /// [`next`](Self::next) has no event ready.
+    #[must_use]
+    pub const fn is_behind(&self) -> bool {
         self.sequencer.is_behind()
     }
 

@@ -23,6 +23,7 @@ pages! {
     Redis: "docs/guide/redis.md",
     Regions: "docs/guide/regions.md",
     ReplicatedValues: "docs/guide/replicated-values.md",
+    Sinks: "docs/guide/sinks.md",
     Stores: "docs/guide/stores.md",
     Strong: "docs/guide/strong.md",
     Testing: "docs/guide/testing.md",

@@ -24,6 +24,9 @@ const SECOND_DELETE_MAX: Duration = Duration::from_secs(600);
 /// one delivers, and saves its position in the replicated namespace `weft.sinks`. When it stops or
 /// dies, the next one continues from there. Writers never wait for a sink.
 ///
+/// Start candidates with [`fetch_log`](weft::MeshBuilder::fetch_log), so that they can deliver the
+/// records of a time when none was running.
+///
 /// Clones share one runner. It keeps its peer in the mesh, and ends when [`stop`](Self::stop) is
 /// called, the last clone is dropped or the peer leaves.
 ///

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use weft::{Applied, RecordKind, WatchEvent};
+use weft::{Applied, FlushCause, RecordKind, WatchEvent};
 
 use super::event::Event;
 use super::target::Accepts;
@@ -19,7 +19,7 @@ pub(super) enum Change {
 /// The reason why unknown keys may have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Gap {
-    /// No cursor was saved: this is the first start, or every candidate has restarted.
+    /// No cursor was saved: this is the first start, or no candidate ran for a long time.
     NoCursor,
     InvalidCursor,
     /// A key invalidation carries only a hash.
@@ -40,8 +40,8 @@ impl Gap {
                 "unless the sink is new, clear the target, and keep a second candidate running"
             }
             Self::Missed(_) => {
-                "clear the target, keep a second candidate running, and raise `log_bytes` if the \
-                 sink fell behind"
+                "clear the target if it must not be stale, keep a second candidate running, and \
+                 raise `log_bytes` if the sink fell behind"
             }
         }
     }
@@ -69,6 +69,9 @@ pub(super) fn changes(event: WatchEvent, namespace: &str, accepts: Accepts) -> V
         WatchEvent::Applied(record) => deletions(record),
         WatchEvent::Flushed(flush) => match &flush.namespaces {
             Some(flushed) if flushed.iter().all(|other| other.name != namespace) => Vec::new(),
+            _ if flush.cause == FlushCause::Joined => {
+                missed("this peer joined the mesh after the cursor was saved".to_owned())
+            }
             _ => missed(format!("this peer flushed its caches ({})", flush.reason)),
         },
         WatchEvent::Lagged { origin, from, to, .. } => {

@@ -112,7 +112,7 @@ struct Feed {
 impl Term<'_> {
     /// Delivers until the watch ends, or until the runner is stopping and has nothing left to do.
     async fn deliver(&self, machine: &mut Machine<Cursor>, sink: &mut DynSink) {
-        let Some(saved) = self.shared.cursor() else { return };
+        let Some(saved) = self.shared.cursor().await else { return };
         // Without a cursor, starting at the present would skip the records of the time when no
         // candidate ran. The default cursor replays them, or reports them as missed.
         let cursor = saved.unwrap_or_else(|gap| {

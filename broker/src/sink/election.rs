@@ -11,7 +11,10 @@
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout};
-use weft::{Cursor, Member, Mesh, Raw, Replicated, ReplicatedError, ReplicatedWrite};
+use weft::{
+    Cursor, Member, Mesh, Raw, RecordKind, Replicated, ReplicatedError, ReplicatedWrite,
+    WatchEvent, WatchFilter,
+};
 
 use super::change::Gap;
 use super::status::Monitor;
@@ -23,6 +26,9 @@ pub(super) const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// Removes the registration of a runner that hangs while its peer lives.
 const REGISTRATION_TTL: Duration = RENEW_INTERVAL.saturating_mul(3);
 const ELECTION_INTERVAL: Duration = Duration::from_millis(200);
+/// Bounds the time for which a search of the repair log delays delivery.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
+const SEARCH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Bounds the wait for space in the publish queue. Every write is repeated later.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -62,15 +68,40 @@ impl<'a> SharedState<'a> {
     }
 
     /// Returns the saved cursor, or `None` if the peer has left the mesh.
-    pub(super) fn cursor(&self) -> Option<Result<Cursor, Gap>> {
+    pub(super) async fn cursor(&self) -> Option<Result<Cursor, Gap>> {
         let saved = match self.values.get(self.cursor_key()) {
-            Ok(Some(saved)) => saved,
-            Ok(None) => return Some(Err(Gap::NoCursor)),
+            Ok(None) => self.logged_cursor().await,
+            Ok(saved) => saved,
             Err(ReplicatedError::Over) => return None,
             Err(_) => return Some(Err(Gap::InvalidCursor)),
         };
-        let text = std::str::from_utf8(&saved).ok().and_then(|text| text.strip_prefix("1 "));
-        Some(text.and_then(|text| text.parse().ok()).ok_or(Gap::InvalidCursor))
+        let parse = |saved| String::from_utf8(saved).ok()?.strip_prefix("1 ")?.parse().ok();
+        let cursor = saved.map(|saved| parse(saved).ok_or(Gap::InvalidCursor));
+        self.mesh.is_running().then_some(cursor.unwrap_or(Err(Gap::NoCursor)))
+    }
+
+    /// Searches the repair log for the last save, which outlives the replicas by up to an hour.
+    /// Finding an older save or none only causes duplicates.
+    async fn logged_cursor(&self) -> Option<Vec<u8>> {
+        let (key, mut newest) = (self.cursor_key(), None);
+        let search = async {
+            self.mesh.wait_for(|status| status.streams.iter().all(|at| at.missing == 0)).await;
+            let filter = WatchFilter::namespace(STATE_NAMESPACE).key(&key);
+            let mut watch = self.mesh.watch(filter.after(Cursor::default())).await;
+            loop {
+                match timeout(SEARCH_POLL_INTERVAL, watch.next()).await {
+                    Ok(Some(WatchEvent::Applied(record))) if record.kind == RecordKind::Value => {
+                        let saved = record.message.map(|value| (record.version, record.seq, value));
+                        newest = newest.take().max(saved);
+                    }
+                    Ok(Some(_)) => {}
+                    Err(_) if watch.is_behind() => {}
+                    Ok(None) | Err(_) => return,
+                }
+            }
+        };
+        let _ = timeout(SEARCH_TIMEOUT, search).await;
+        newest.map(|(.., value)| value)
     }
 
     pub(super) async fn save(&self, cursor: &Cursor) {

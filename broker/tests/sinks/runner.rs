@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use weft::{Mesh, Raw, Replicated, WatchEvent, WatchFilter};
+use weft::{Cache, Mesh, Raw, Replicated, WatchEvent, WatchFilter};
 use weft_broker::BrokerError;
 use weft_broker::sink::{
     Accepts, Batch, DynSink, OnGap, Receipt, Sink, SinkBuilder, SinkInfo, SinkRunner,
@@ -207,27 +207,43 @@ async fn stop_hands_over_to_a_younger_peer_without_a_gap() {
     assert_eq!((standby.status().gaps, standby.findings()), (0, Vec::new()));
 }
 
-#[tokio::test]
-async fn only_candidate_replays_or_reports_what_it_missed_while_it_restarted() {
+/// Crashes the only candidate after it has saved its cursor, invalidates more keys than a joining
+/// peer fetches by default, and starts the candidate again.
+async fn restart_only_candidate(fetch_log: bool) -> (SinkRunner, Recorder, Cache<u8>) {
     let (seed, sink) = (start_peer("writer", None).await, Recorder::new(Accepts::Keys));
     let (cache, mesh) = (writer(&seed), start_peer("only", Some(&seed)).await);
+    cache.invalidate("before").acked(1).timeout(TIMEOUT).await.expect("the candidate has it");
     let runner = sink.run(&mesh).await;
     wait_until_async("a cursor is saved", TIMEOUT, async || runner.status().checkpoints > 0).await;
-    mesh.fail().await;
-    cache.invalidate("missed").await.unwrap();
-    let mesh = start_peer("only", Some(&seed)).await;
-    let runner = sink.run(&mesh).await;
-    sink.wait_for("missed").await;
-    assert!(codes(&runner).contains(&"sink_no_cursor".to_owned()));
-
-    // A joining peer does not fetch a stream this long.
+    assert_eq!(std::mem::take(&mut sink.log().items), ["p:before"]);
+    mesh.acked(1).timeout(TIMEOUT).await.expect("the writer logs the cursor");
     mesh.fail().await;
     invalidate(&cache, &numbered("k", 5_000)).await;
-    seed.token().await.unwrap();
-    let runner = sink.run(&start_peer("only", Some(&seed)).await).await;
+    seed.token().await.expect("the records are issued");
+
+    let builder = Mesh::builder("sinks").name("only").bind(([127, 0, 0, 1], 0).into());
+    let builder = builder.seed(seed.status().addr.to_string()).fetch_log(fetch_log);
+    let runner = sink.run(&builder.start().await.expect("a peer starts")).await;
     wait_until_async("a gap is reported", TIMEOUT, async || runner.status().gaps > 0).await;
-    cache.invalidate("later").await.unwrap();
+    cache.invalidate("later").await.expect("the writer is running");
     sink.wait_for("later").await;
+    (runner, sink, cache)
+}
+
+#[tokio::test]
+async fn only_candidate_resumes_from_the_log_after_a_restart() {
+    let (runner, sink, _writer) = restart_only_candidate(true).await;
+    let mut keys = sink.log().items.clone();
+    keys.retain(|key| !key.starts_with("p:k"));
+    assert_eq!((sink.log().items.len(), keys), (5_001, vec!["p:later".to_owned()]));
+    assert!(runner.status().last_gap.unwrap().contains("joined"));
+}
+
+#[tokio::test]
+async fn only_candidate_reports_the_records_that_it_did_not_fetch() {
+    let (runner, _, _writer) = restart_only_candidate(false).await;
+    let gap = runner.status().last_gap.unwrap();
+    assert!(gap.contains("to 5001 of writer"), "{gap}");
     assert!(codes(&runner).contains(&"sink_gap".to_owned()));
 }
 
