@@ -196,12 +196,12 @@ pub(crate) async fn keys_stay_text<F: Fixture>(target: F) {
             status.delivered + status.refused >= hostile.len() as u64
         })
         .await;
+        runner.stop().await;
         let unsupported = prefixed(prefix, &hostile).into_iter().filter(|key| !F::supports(key));
         let (status, findings) = (runner.status(), runner.findings());
         assert!(status.refused <= unsupported.count() as u64, "{status:?}");
         let is_reported = findings.iter().any(|finding| finding.code == "sink_refused");
         assert_eq!(is_reported, status.refused > 0, "{findings:?}");
-        runner.stop().await;
     }
     let left = target.existing(&stale).await;
     assert!(
