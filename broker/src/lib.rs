@@ -24,6 +24,8 @@
 
 #[cfg(any(feature = "kafka", feature = "nats"))]
 mod hosts;
+#[cfg(feature = "kafka")]
+mod kafka;
 #[cfg(feature = "memory")]
 mod memory;
 #[cfg(feature = "nats")]
@@ -38,6 +40,8 @@ mod tls;
 
 pub use weft::broker::{Broker, BrokerError, DynBroker};
 
+#[cfg(feature = "kafka")]
+pub use crate::kafka::KafkaBroker;
 #[cfg(feature = "memory")]
 pub use crate::memory::MemoryBroker;
 #[cfg(feature = "nats")]

@@ -15,6 +15,8 @@ pub fn from_url(url: &str) -> Result<DynBroker, BrokerError> {
         "redis" => crate::RedisBroker::new(url).map(DynBroker::new),
         #[cfg(feature = "nats")]
         "nats" => crate::NatsBroker::new(url).map(DynBroker::new),
+        #[cfg(feature = "kafka")]
+        "kafka" => crate::KafkaBroker::new(url).map(DynBroker::new),
         product if ["redis", "nats", "kafka"].contains(&product) => {
             Err(BrokerError::misconfigured(format_args!(
                 "this build has no adapter for {product}; enable the `{product}` feature of weft-broker"

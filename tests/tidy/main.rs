@@ -140,10 +140,11 @@ fn store_layers() -> Vec<Layer> {
 }
 
 fn broker_layers() -> Vec<Layer> {
-    const SHARED: &[&str] = &["server_url", "tls"];
+    const SHARED: &[&str] = &["server_url", "tls", "hosts"];
     vec![
         layer("server_url"),
         layer("tls"),
+        layer("hosts"),
         layer("memory").only(&[]),
         layer("redis").only(SHARED),
         layer("nats").only(SHARED),

@@ -66,8 +66,8 @@ impl Broker for NatsBroker {
         self.url.is_local()
     }
 
-    // The client's `no_echo` would save the return of each own broadcast, but it would also stop the
-    // probes. A second connection for those would no longer test the one that carries the data.
+    // The client's `no_echo` would save the return of each own broadcast, but it would also stop
+    // the probes. A second connection for those would no longer test the one that carries the data.
     async fn run(&self, session: &Session) -> Result<(), BrokerError> {
         let mut connection = Connection::open(&self.url).await?;
         let client = connection.client.clone();

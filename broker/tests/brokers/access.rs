@@ -1,7 +1,15 @@
 //! Checks whether a mesh can start over a broker URL, for tests of authentication and TLS.
 
+use std::sync::Arc;
+
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use tokio_rustls::TlsAcceptor;
 use weft::Mesh;
 use weft_broker::BrokerError;
+use weft_test_support::certificates::Certificates;
 
 use crate::suite::{broker_status, start_mesh};
 
@@ -31,4 +39,21 @@ pub(crate) fn assert_invalid(url: &str, phrase: &str) {
     let shown = error.to_string();
     assert!(shown.contains(phrase) && !shown.contains(SECRET), "{url}: {shown}");
     assert!(!error.is_transient());
+}
+
+/// Returns the server side of TLS for a proxy. It demands a client certificate.
+pub(crate) fn tls_acceptor(certificates: &Certificates) -> TlsAcceptor {
+    let read = |path| CertificateDer::from_pem_file(path).expect("a certificate");
+    let key = PrivateKeyDer::from_pem_file(&certificates.key).expect("a key");
+    let mut roots = RootCertStore::empty();
+    roots.add(read(&certificates.ca)).expect("an authority");
+    #[expect(deprecated, reason = "the adapters use the same provider")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), Arc::clone(&provider));
+    let config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()
+        .expect("a complete provider")
+        .with_client_cert_verifier(verifier.build().expect("a root certificate"))
+        .with_single_cert(vec![read(&certificates.cert)], key);
+    Arc::new(config.expect("a matching key")).into()
 }

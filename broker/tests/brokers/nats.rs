@@ -4,12 +4,13 @@ use std::io::Write as _;
 
 use futures_util::stream::{BoxStream, StreamExt as _};
 use tempfile::NamedTempFile;
+use tokio::net::{TcpListener, TcpStream};
 use weft_broker::DynBroker;
 use weft_test_support::certificates::Certificates;
 use weft_test_support::servers::Server;
 use weft_test_support::wait_until_async;
 
-use crate::access::{SECRET, assert_accepted, assert_invalid, assert_refused};
+use crate::access::{SECRET, assert_accepted, assert_invalid, assert_refused, tls_acceptor};
 use crate::suite::{Fixture, TIMEOUT, broker_status, start_mesh, suite};
 
 const CREDENTIALS: &str = include_str!("nats/user.creds");
@@ -130,7 +131,8 @@ async fn credentials_file_is_checked() {
 async fn denied_subjects_are_named() {
     let server = configured(
         r#"authorization { users = [
-            { user: mesh, password: hunter2, permissions: { publish: "weft.>", subscribe: "weft.>" } }
+            { user: mesh, password: hunter2,
+              permissions: { publish: "weft.>", subscribe: "weft.>" } }
             { user: reader, password: hunter2, permissions: { publish: "other" } }
             { user: writer, password: hunter2, permissions: { subscribe: "other" } }
         ] }"#,
@@ -174,6 +176,27 @@ async fn client_certificate_is_presented() {
     for url in [url, untrusted] {
         assert_refused(&url, &["TLS failed", "set `cert_file`"]).await;
     }
+}
+
+#[tokio::test]
+async fn tls_first_passes_a_terminating_proxy() {
+    let (server, certificates) = (Server::nats(&[]), Certificates::generate());
+    let Certificates { ca, cert, key, .. } = &certificates;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (proxy, upstream) = (listener.local_addr().unwrap(), server.addr());
+    let acceptor = tls_acceptor(&certificates);
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let handshake = acceptor.accept(client);
+            tokio::spawn(async move {
+                let (mut client, mut server) =
+                    (handshake.await?, TcpStream::connect(upstream).await?);
+                tokio::io::copy_bidirectional(&mut client, &mut server).await
+            });
+        }
+    });
+    let files = format!("ca_file={ca}&cert_file={cert}&key_file={key}");
+    assert_accepted(&format!("tls://{proxy}?tls_first=true&{files}")).await;
 }
 
 #[tokio::test]
