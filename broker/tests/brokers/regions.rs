@@ -55,6 +55,10 @@ fn link(gateway: &Gateway) -> RegionStatus {
     gateway.status().regions.remove(0)
 }
 
+fn open_cache(mesh: &Mesh, name: &str) -> Cache<u8> {
+    mesh.cache_builder(name).full_keys(true).build().expect("a cache opens")
+}
+
 async fn open_carts(mesh: &Mesh) -> Replicated<String> {
     mesh.replicated("carts", Raw).open().await.expect("a replica opens")
 }
@@ -110,7 +114,7 @@ impl Region {
             let gateway = builder.start().await.expect("the broker accepts a gateway");
             candidates.push(Candidate { mesh, gateway, sever, _carts });
         }
-        let [users, local] = ["users", "local"].map(|name| mesh.cache(name).expect("a new cache"));
+        let [users, local] = ["users", "local"].map(|name| open_cache(&mesh, name));
         Self { name, mesh, users, local, carts, candidates }
     }
 
@@ -129,7 +133,7 @@ impl Region {
         self.candidates.iter().map(|each| each.gateway.status().cleared).sum()
     }
 
-    /// Ends the importing gateway and its peer without a word to any other.
+    /// Ends the importing gateway and its peer without notifying the others.
     async fn crash_importer(&mut self) {
         let index = self.candidates.iter().position(|each| link(&each.gateway).imports);
         let Candidate { mesh, gateway, sever, .. } =
@@ -159,7 +163,7 @@ impl Region {
     /// Waits for the writes of `remote`, and checks that only a reported flush removed other keys.
     async fn expect(&self, remote: &Self, keys: &[String], cart: &str, cleared_before: u64) {
         wait_until_async("the remote writes arrive", TIMEOUT, async || {
-            keys.iter().all(|key| self.users.get(key).is_none())
+            keys.iter().rev().all(|key| self.users.get(key).is_none())
                 && self.carts.get(remote.name).is_ok_and(|found| found.as_deref() == Some(cart))
         })
         .await;
@@ -191,7 +195,7 @@ pub(crate) async fn regions_survive_broker_and_gateway_kills(mut server: impl Fi
     }
 
     // The backlog of `eu` is larger than a pipe's window.
-    let (to_us, to_eu) = (keys("outage-eu", 40_000), keys("outage-us", 1_000));
+    let (to_us, to_eu) = (keys(&"outage-eu".repeat(20), 3_000), keys("outage-us", 1_000));
     let cleared = (eu.cleared(), us.cleared());
     us.fill(&to_us);
     eu.fill(&to_eu);
@@ -231,8 +235,7 @@ pub(crate) async fn regions_survive_broker_and_gateway_kills(mut server: impl Fi
 async fn expect_forwarding(from: &Mesh, to: &Mesh) {
     const KEY: &str = "forwarded-key";
     const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-    let [writer, reader]: [Cache<u8>; 2] = [from, to]
-        .map(|mesh| mesh.cache_builder("users").full_keys(true).build().expect("a cache"));
+    let (writer, reader) = (open_cache(from, "users"), open_cache(to, "users"));
     // The first import begins with a flush, which must not pass for the invalidation.
     wait_until_async("the invalidation arrives", TIMEOUT, async || {
         let is_filled = reader.reserve(KEPT).fill(1) && reader.reserve(KEY).fill(1);
