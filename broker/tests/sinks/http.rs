@@ -302,6 +302,11 @@ async fn requests_in_flight_are_limited() {
     };
     tokio::join!(sink.deliver(&batch, &mut receipt), resume).0.unwrap();
     assert_eq!((cache.heads().len(), cache.shared.state().in_flight_max), (30, 3));
+
+    // No request follows a failure, so this counts those that were sent at once.
+    cache.respond_with(&["503 Unavailable"; 30]);
+    sink.deliver(&batch, &mut receipt).await.unwrap_err();
+    assert_eq!(cache.heads().len(), 33);
 }
 
 #[tokio::test]

@@ -195,7 +195,14 @@ async fn stop_hands_over_to_a_younger_peer_without_a_gap() {
     let is_standing_by = async || standby.status().elected.as_deref() == Some("first");
     wait_until_async("the second peer stands by", TIMEOUT, is_standing_by).await;
     let saved = leader.status().checkpoints;
-    let is_renewed = async || leader.status().checkpoints >= saved + 2;
+    wait_until_async("it saves", TIMEOUT, async || leader.status().checkpoints > saved).await;
+    let state = shared_state(&first).await;
+    let timestamp = || {
+        let cursor = state.get("cursor test pages").unwrap().unwrap();
+        cursor.split(|byte| *byte == b'-').next().unwrap().to_vec()
+    };
+    let before = timestamp();
+    let is_renewed = async || timestamp() != before;
     wait_until_async("the idle runner renews its cursor", TIMEOUT, is_renewed).await;
 
     leader.stop().await;
