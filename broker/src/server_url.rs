@@ -229,7 +229,10 @@ impl ServerUrl {
     /// Returns an error if the file cannot be read, is not text or is larger than 4 MiB.
     pub fn read_file(&self, option: &str) -> Result<Option<String>, BrokerError> {
         let Some(path) = self.option(option).map(Path::new) else { return Ok(None) };
-        weft::file::read_text(path, FILE_BYTES_MAX).map(Some).map_err(|error| {
+        // `read_text` allocates and wipes its whole limit, which is too slow for each connection.
+        // The margin allows for a file that is replaced, or that reports no size.
+        let bytes = path.metadata().map_or(0, |metadata| metadata.len()).saturating_add(16 * 1024);
+        weft::file::read_text(path, bytes.min(FILE_BYTES_MAX)).map(Some).map_err(|error| {
             let problem = format!("cannot read `{option}` {path:?}: {error}");
             BrokerError::misconfigured(problem + "; check the path and its permissions")
         })
