@@ -4,5 +4,6 @@ mod access;
 mod kafka;
 mod memory;
 mod nats;
+mod redis;
 mod regions;
 mod suite;

@@ -65,18 +65,18 @@ pub(crate) fn broker_status(peer: &Mesh) -> BrokerStatus {
 }
 
 /// Returns a cache that contains `keys`, filled after the flush that ends joining.
-async fn filled(peer: &Mesh, namespace: &str, keys: &[String]) -> Cache<u8> {
+pub(crate) async fn filled(peer: &Mesh, namespace: &str, keys: &[String]) -> Cache<u8> {
     let cache = peer.cache_builder(namespace).full_keys(true).build().expect("a new cache");
     wait_until_async("joining ends", TIMEOUT, async || peer.horizon().age.is_some()).await;
     assert!(keys.iter().all(|key| cache.reserve(key).fill(1)));
     cache
 }
 
-fn keys(prefix: &str, count: usize) -> Vec<String> {
+pub(crate) fn keys(prefix: &str, count: usize) -> Vec<String> {
     (0..count).map(|index| format!("{prefix}-{index}")).collect()
 }
 
-async fn wait_until_gone(caches: &[Cache<u8>], keys: &[String]) {
+pub(crate) async fn wait_until_gone(caches: &[Cache<u8>], keys: &[String]) {
     let is_gone = |cache: &Cache<u8>| keys.iter().all(|key| cache.get(key).is_none());
     wait_until_async("the keys are invalidated", TIMEOUT, async || caches.iter().all(is_gone))
         .await;
