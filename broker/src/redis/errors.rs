@@ -33,7 +33,7 @@ pub(crate) fn classify(error: RedisError) -> BrokerError {
         (_, Some((_, reply))) if reply.contains("without any password configured") => {
             BrokerError::misconfigured("Redis has no password; remove the password from the URL")
         }
-        // The reply is not quoted, because a server that does not know `AUTH` repeats its arguments.
+        // The reply is not quoted, because a server without `AUTH` repeats its arguments.
         (ErrorKind::AuthenticationFailed, _) => BrokerError::misconfigured(
             "Redis rejected the user name or password; correct them, as in \
              redis://USER:PASSWORD@HOST or redis://:PASSWORD@HOST",

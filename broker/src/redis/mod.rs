@@ -21,7 +21,7 @@ use crate::ServerUrl;
 /// | --- | --- |
 /// | `redis://HOST[:6379][/DATABASE]` | One server |
 /// | `redis+cluster://HOST[:6379],...` | A Redis Cluster, through any of these nodes |
-/// | `redis+sentinel://HOST[:26379],.../NAME[/DATABASE]` | The primary that these Sentinels report |
+/// | `redis+sentinel://HOST[:26379],.../NAME[/DATABASE]` | The primary named by Sentinels |
 ///
 /// The adapter uses Pub/Sub unless the scheme also has `+streams`. With Streams, a peer that
 /// reconnects resumes from the last entry that it read. `rediss` instead of `redis` selects TLS.

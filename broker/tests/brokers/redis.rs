@@ -1,21 +1,21 @@
 //! Tests of `RedisBroker` against redis-server: standalone, as a cluster and behind a Sentinel.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use futures_util::stream::{self, BoxStream, StreamExt as _};
 use redis::aio::MultiplexedConnection;
 use redis::streams::StreamReadReply;
 use redis::{AsyncConnectionConfig, Client, cmd};
-use weft::{Cache, Mesh, StartError};
+use weft::{Cache, Mesh};
 use weft_broker::{DynBroker, RedisBroker, from_url};
 use weft_test_support::certificates::Certificates;
 use weft_test_support::servers::Server;
 use weft_test_support::{ports, wait_until, wait_until_async};
 
+use crate::access::{SECRET, assert_accepted, assert_invalid, assert_refused};
 use crate::suite::{Fixture, TIMEOUT, broker_status, filled, keys, wait_until_gone};
 
-const PASSWORD: &str = "hunter2";
 /// The rules that docs/guide/brokers.md documents.
 const PUBSUB_RULE: &str = "&weft.* +publish +subscribe";
 const STREAMS_RULE: &str = "~weft.* +xadd +xread +xrevrange +expire +multi +exec";
@@ -31,15 +31,15 @@ impl Redis {
         Self { server: Server::redis(arguments), cli: Vec::new() }
     }
 
-    /// Starts a server that requires TLS, a client certificate and [`PASSWORD`].
+    /// Starts a server that requires TLS, a client certificate and [`SECRET`].
     fn secure(Certificates { ca, cert, key, .. }: &Certificates, arguments: &str) -> Self {
         let line = format!(
             "{arguments} --bind 127.0.0.1 --port 0 --tls-port {{port}} --tls-ca-cert-file {ca} \
              --tls-cert-file {cert} --tls-key-file {key} --tls-cluster yes --tls-replication yes \
-             --requirepass {PASSWORD}"
+             --requirepass {SECRET}"
         );
         let server = Server::start("redis-server", &line.split_whitespace().collect::<Vec<_>>());
-        let cli = format!("--tls --cacert {ca} --cert {cert} --key {key} -a {PASSWORD}");
+        let cli = format!("--tls --cacert {ca} --cert {cert} --key {key} -a {SECRET}");
         Self { server, cli: cli.split(' ').map(str::to_owned).collect() }
     }
 
@@ -51,21 +51,36 @@ impl Redis {
         self.server.addr().port()
     }
 
-    /// Runs a command whose arguments are separated by spaces, and returns its reply as text.
-    fn run(&self, line: &str) -> String {
+    /// Runs a command whose arguments are separated by spaces.
+    fn output(&self, line: &str) -> Output {
         let mut cli = Command::new("redis-cli");
         cli.args(["-e", "-h", "127.0.0.1", "-p", &self.port().to_string()]).args(&self.cli);
-        let output = cli.args(line.split(' ')).output().expect("redis-cli is installed");
+        cli.args(line.split(' ')).output().expect("redis-cli is installed")
+    }
+
+    /// Runs a command that must succeed, and returns its reply.
+    fn run(&self, line: &str) -> String {
+        let output = self.output(line);
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8_lossy(&output.stdout).trim().to_owned()
     }
 
+    /// Retries after errors too, because a Sentinel closes the connections of a server it changes.
     fn wait_for(&self, line: &str, text: &str) {
-        wait_until(&format!("{line} shows {text}"), TIMEOUT, || self.run(line).contains(text));
+        let has_text = || String::from_utf8_lossy(&self.output(line).stdout).contains(text);
+        wait_until(&format!("{line} shows {text}"), TIMEOUT, has_text);
     }
 
     fn add_user(&self, name: &str, rule: &str) {
-        self.run(&format!("ACL SETUSER {name} reset on >{PASSWORD} resetchannels {rule}"));
+        self.run(&format!("ACL SETUSER {name} reset on >{SECRET} resetchannels {rule}"));
+    }
+}
+
+impl Drop for Redis {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("Log of {}:\n{}", self.addr(), self.server.log());
+        }
     }
 }
 
@@ -97,13 +112,13 @@ impl<const STREAMS: bool> Standalone<STREAMS> {
 impl<const STREAMS: bool> Fixture for Standalone<STREAMS> {
     fn start() -> Self {
         let rule = if STREAMS { STREAMS_RULE } else { PUBSUB_RULE };
-        let user = format!("--user weft on >{PASSWORD} resetchannels {rule}");
+        let user = format!("--user weft on >{SECRET} resetchannels {rule}");
         Self(Redis::plain(&user.split(' ').collect::<Vec<_>>()))
     }
 
     fn broker(&self) -> DynBroker {
         let scheme = if STREAMS { "redis+streams" } else { "redis" };
-        from_url(&format!("{scheme}://weft:{PASSWORD}@{}", self.0.addr())).expect("a valid URL")
+        from_url(&format!("{scheme}://weft:{SECRET}@{}", self.0.addr())).expect("a valid URL")
     }
 
     fn kill(&mut self) {
@@ -227,7 +242,7 @@ async fn lock_out_consumer(redis: &Redis, consumer: &Mesh) {
         broker_status(consumer).error.is_some_and(|error| error.contains("user name or password"))
     };
     wait_until_async("the consumer is locked out", TIMEOUT, is_rejected).await;
-    assert!(!format!("{:?}", consumer.status()).contains(PASSWORD));
+    assert!(!format!("{:?}", consumer.status()).contains(SECRET));
 }
 
 /// Appends an entry that peers count as foreign. Repair never resends one, so the count shows
@@ -251,14 +266,16 @@ async fn streams_consumer_starts_at_the_tail_and_resumes_from_its_position() {
 
     lock_out_consumer(&redis, consumer).await;
     let missed = mesh.invalidate("missed").await;
-    // More than one read returns.
-    redis.run(&format!("-r 100 XADD {key} * marker 1"));
+    redis.run(&format!("-r 3000 XADD {key} * marker 1"));
     redis.run("ACL SETUSER consumer on");
+    // The backlog takes many reads, and the probe in the mailbox must not overtake it.
+    let is_connected = async || broker_status(consumer).connected;
+    wait_until_async("the consumer reconnects", TIMEOUT, is_connected).await;
+    assert_eq!(broker_status(consumer).foreign, 3_001);
     mesh.assert_applied(&missed).await;
-    has_read(consumer, 101).await;
 
     let url = format!("redis+streams://{}?maxlen=100000", redis.addr());
-    let newcomer = start_alone(&url).await.unwrap();
+    let newcomer = Mesh::builder("shop").broker(from_url(&url).unwrap()).start().await.unwrap();
     add_marker(&redis, &key);
     has_read(&newcomer, 1).await;
 }
@@ -345,10 +362,10 @@ async fn cluster_carries_both_transports_through_a_slot_move_and_a_dead_node() {
     nodes.iter().for_each(|node| node.add_user("pubsub", PUBSUB_RULE));
     nodes.iter().for_each(|node| node.add_user("streams", STREAMS_RULE));
     let url = |scheme: &str, user: &str, hosts: &str| {
-        format!("{scheme}://{user}:{PASSWORD}@{hosts}?{}", tls_options(&certificates))
+        format!("{scheme}://{user}:{SECRET}@{hosts}?{}", tls_options(&certificates))
     };
     let hosts = nodes.each_ref().map(Redis::addr);
-    assert_refused(&url("rediss", "pubsub", &hosts[0]), "use redis+cluster://").await;
+    assert_refused(&url("rediss", "pubsub", &hosts[0]), &["use redis+cluster://"]).await;
 
     // Each peer knows one node, so two of them are redirected.
     let urls = hosts.each_ref().map(|host| url("rediss+cluster+streams", "streams", host));
@@ -374,31 +391,44 @@ async fn cluster_carries_both_transports_through_a_slot_move_and_a_dead_node() {
     mesh.assert_delivers("killed").await;
 }
 
-/// Starts a Sentinel that monitors `primary` under the name `main`.
+/// Starts a Sentinel that monitors `primary` under the name `main`. It fails over only on request:
+/// on a busy machine, short timeouts make it depose a live primary or reject its only replica.
 fn start_sentinel(certificates: &Certificates, primary: &Redis) -> Redis {
     let port = primary.port();
     let config = primary.server.directory().join("sentinel.conf");
     let lines = format!(
-        "sentinel monitor main 127.0.0.1 {port} 1\nsentinel auth-pass main {PASSWORD}\n\
-         sentinel down-after-milliseconds main 2000\nsentinel failover-timeout main 10000\n"
+        "sentinel monitor main 127.0.0.1 {port} 1\nsentinel auth-pass main {SECRET}\n\
+         sentinel down-after-milliseconds main 600000\nsentinel failover-timeout main 30000\n"
     );
     fs::write(&config, lines).expect("a writable directory");
     Redis::secure(certificates, &format!("{} --sentinel", config.display()))
 }
 
+/// Makes the Sentinel promote `replica`. It refuses until it has recent news of the replica.
+fn fail_over(sentinel: &Redis, replica: &Redis) {
+    wait_until("the Sentinel promotes the replica", TIMEOUT, || {
+        let state = sentinel.run("SENTINEL MASTER main");
+        let is_done = state.contains(&format!("\nport\n{}\n", replica.port()));
+        if !is_done && !state.contains("failover_in_progress") {
+            sentinel.output("SENTINEL FAILOVER main");
+        }
+        is_done
+    });
+}
+
 #[tokio::test]
 async fn sentinel_failover_moves_both_transports_to_the_new_primary() {
     let certificates = Certificates::generate();
-    let common = format!("--masterauth {PASSWORD} --repl-diskless-sync-delay 0");
-    let mut primary = Redis::secure(&certificates, &common);
+    let common = format!("--masterauth {SECRET} --repl-diskless-sync-delay 0");
+    let primary = Redis::secure(&certificates, &common);
     let arguments = format!("{common} --replicaof 127.0.0.1 {}", primary.port());
-    let replica = Redis::secure(&certificates, &arguments);
+    let mut replica = Redis::secure(&certificates, &arguments);
     replica.wait_for("INFO replication", "master_link_status:up");
     let sentinel = start_sentinel(&certificates, &primary);
     sentinel.wait_for("SENTINEL REPLICAS main", "master-link-status\nok");
     let options = tls_options(&certificates);
     let url = |scheme: &str, host: &str, path: &str| {
-        format!("{scheme}://:{PASSWORD}@{host}/{path}?{options}")
+        format!("{scheme}://:{SECRET}@{host}/{path}?{options}")
     };
 
     // No Sentinel runs at the first address.
@@ -408,11 +438,11 @@ async fn sentinel_failover_moves_both_transports_to_the_new_primary() {
     fs::write(&file, "\u{feff}other\r\n").unwrap();
     let login = format!("&sentinel_user=finder&sentinel_password_file={}", file.display());
     let streams = url("rediss+sentinel+streams", &sentinels, "main/1") + &login;
-    assert_refused(&streams, "a Sentinel rejected").await;
+    assert_refused(&streams, &["a Sentinel rejected"]).await;
     sentinel.run("ACL SETUSER finder resetpass >other");
-    assert_refused(&url("rediss+sentinel", &sentinels, "typo"), "no primary named").await;
-    assert_refused(&url("rediss", &sentinel.addr(), ""), "use redis+sentinel://").await;
-    assert_refused(&url("rediss+sentinel", &primary.addr(), "main"), "not a Sentinel").await;
+    assert_refused(&url("rediss+sentinel", &sentinels, "typo"), &["no primary named"]).await;
+    assert_refused(&url("rediss", &sentinel.addr(), ""), &["use redis+sentinel://"]).await;
+    assert_refused(&url("rediss+sentinel", &primary.addr(), "main"), &["not a Sentinel"]).await;
 
     let pubsub = url("rediss+sentinel", &sentinels, "main");
     let meshes = [
@@ -422,32 +452,30 @@ async fn sentinel_failover_moves_both_transports_to_the_new_primary() {
     for mesh in &meshes {
         mesh.assert_delivers("before").await;
     }
+
+    // The old primary stays up, and peers must leave it when it becomes a replica.
+    fail_over(&sentinel, &replica);
+    primary.wait_for("INFO replication", "master_link_status:up");
+    wait_until("the peers leave", TIMEOUT, || primary.run("PUBSUB CHANNELS weft.*").is_empty());
+    for mesh in &meshes {
+        mesh.assert_delivers("demoted").await;
+    }
+
     // From here on the Sentinel needs no password, and so refuses one.
+    sentinel.wait_for("SENTINEL REPLICAS main", "master-link-status\nok");
     sentinel.run("ACL SETUSER default nopass");
-    primary.server.kill();
+    replica.server.kill();
+    fail_over(&sentinel, &primary);
     for mesh in &meshes {
         mesh.assert_delivers("killed").await;
     }
-    assert!(replica.run("ROLE").starts_with("master"));
-}
-
-async fn start_alone(url: &str) -> Result<Mesh, StartError> {
-    Mesh::builder("shop").broker(from_url(url).expect("a valid URL")).start().await
-}
-
-/// Checks that a mesh does not start, and that the error has `cause` but not the password.
-async fn assert_refused(url: &str, cause: &str) {
-    let error = start_alone(url).await.expect_err(url);
-    assert!(matches!(error, StartError::Broker { .. }), "{error:?}");
-    let text = format!("{error} {error:?}");
-    assert!(text.contains(cause) && !text.contains(PASSWORD), "{url}: {text}");
 }
 
 #[tokio::test]
 async fn wrong_credentials_and_permissions_are_explained() {
     let mut redis = Redis::plain(&[]);
     let addr = redis.addr();
-    assert_refused(&format!("redis://:{PASSWORD}@{addr}"), "Redis has no password").await;
+    assert_refused(&format!("redis://:{SECRET}@{addr}"), &["Redis has no password"]).await;
     redis.add_user("deaf", "+@all ~*");
     redis.add_user("mute", "&* ~* +@all -publish -xadd");
     redis.run("CONFIG SET requirepass right");
@@ -463,15 +491,13 @@ async fn wrong_credentials_and_permissions_are_explained() {
         ("redis://:right@ADDR/99", "check the database number"),
         ("redis+cluster://:right@ADDR", "remove +cluster"),
     ] {
-        assert_refused(&url.replace("ADDR", &addr), cause).await;
+        assert_refused(&url.replace("ADDR", &addr), &[cause]).await;
     }
 
     // A server without `AUTH` repeats the password in its reply. One without `HELLO` is usable.
     let old = Redis::plain(&["--rename-command", "AUTH", "", "--rename-command", "HELLO", ""]);
-    assert_refused(&format!("redis://:{PASSWORD}@{}", old.addr()), "rejected").await;
-    assert!(
-        broker_status(&start_alone(&format!("redis://{}", old.addr())).await.unwrap()).connected
-    );
+    assert_refused(&format!("redis://:{SECRET}@{}", old.addr()), &["rejected"]).await;
+    assert_accepted(&format!("redis://{}", old.addr())).await;
 }
 
 #[tokio::test]
@@ -480,7 +506,7 @@ async fn wrong_certificates_and_ports_are_explained() {
     let (secure, plain) = (Redis::secure(&certificates, ""), Redis::plain(&[]));
     let replica = Redis::plain(&["--replicaof", "127.0.0.1", &plain.port().to_string()]);
     let (ca, options) = (&certificates.ca, tls_options(&certificates));
-    let base = format!("rediss://:{PASSWORD}@{}", secure.addr());
+    let base = format!("rediss://:{SECRET}@{}", secure.addr());
     let foreign = format!("cert_file={}&key_file={}", other.cert, other.key);
     let cases = [
         (format!("{base}?{}", tls_options(&other)), "set `ca_file`"),
@@ -488,15 +514,16 @@ async fn wrong_certificates_and_ports_are_explained() {
         (format!("{base}?ca_file={ca}&{foreign}"), "`cert_file`"),
         (format!("rediss://localhost:{}?{options}", secure.port()), "use a host name"),
         (format!("rediss://{}?{options}", plain.addr()), "that the port uses TLS"),
-        (format!("redis://:{PASSWORD}@{}", secure.addr()), "use rediss://"),
+        (format!("redis://:{SECRET}@{}", secure.addr()), "use rediss://"),
         (format!("redis://{}", ports::reserve()), "that the server runs"),
         (format!("redis://{}", replica.addr()), "is a replica"),
     ];
     // Transient errors are retried for seconds, so the cases run together.
-    futures_util::future::join_all(cases.iter().map(|(url, cause)| assert_refused(url, cause)))
-        .await;
-    let url = format!("{base}?{options}");
-    Peers::start("shop", &[url.clone(), url]).await.assert_delivers("key").await;
+    futures_util::future::join_all(
+        cases.iter().map(async |(url, cause)| assert_refused(url, &[cause]).await),
+    )
+    .await;
+    assert_accepted(&format!("{base}?{options}")).await;
 }
 
 #[test]
@@ -515,11 +542,8 @@ fn invalid_urls_are_explained() {
         ("redis://a?sentinel_user=hunter2", "unknown option"),
         ("rediss://:hunter2@a?ca_file=", "cannot read"),
     ] {
-        let error = from_url(url).unwrap_err();
-        let text = error.to_string();
-        assert!(text.contains(cause) && !text.contains(PASSWORD), "{url}: {text}");
-        assert!(!error.is_transient());
+        assert_invalid(url, cause);
     }
     let broker = RedisBroker::new("redis+sentinel://ann:hunter2@a/main/".parse().unwrap()).unwrap();
-    assert!(!format!("{broker:?}").contains(PASSWORD));
+    assert!(!format!("{broker:?}").contains(SECRET));
 }
