@@ -15,10 +15,23 @@ mod http;
 mod http_client;
 #[cfg(feature = "http")]
 mod http_template;
+#[cfg(feature = "nats")]
+mod jetstream;
 mod machine;
+#[cfg(feature = "memcached")]
+mod memcached;
+mod open;
+#[cfg(feature = "redis")]
+mod redis_keys;
+#[cfg(feature = "redis")]
+mod redis_stream;
+#[cfg(feature = "s3")]
+mod s3;
 #[cfg(test)]
 mod simulation;
 mod status;
+#[cfg(any(feature = "nats", feature = "redis"))]
+mod stream_options;
 mod target;
 mod work;
 
@@ -26,6 +39,17 @@ pub use self::builder::{SinkBuilder, SinkRunner};
 pub use self::event::Event;
 #[cfg(feature = "http")]
 pub use self::http::HttpSink;
+#[cfg(feature = "nats")]
+pub use self::jetstream::JetStreamSink;
 pub use self::machine::OnGap;
+#[cfg(feature = "memcached")]
+pub use self::memcached::MemcachedSink;
+pub use self::open::from_url;
+#[cfg(feature = "redis")]
+pub use self::redis_keys::RedisSink;
+#[cfg(feature = "redis")]
+pub use self::redis_stream::RedisStreamSink;
+#[cfg(feature = "s3")]
+pub use self::s3::S3Sink;
 pub use self::status::SinkStatus;
 pub use self::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};

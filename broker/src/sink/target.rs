@@ -94,6 +94,19 @@ pub enum Batch {
     Events(Vec<Event>),
 }
 
+#[cfg(any(feature = "memcached", feature = "nats", feature = "redis", feature = "s3"))]
+impl Batch {
+    /// Returns the error for a batch that contradicts the sink's [`SinkInfo::accepts`].
+    pub(super) fn unsupported(&self) -> BrokerError {
+        let items = match self {
+            Self::Keys(_) => "keys",
+            Self::Prefix(_) => "prefixes",
+            Self::Events(_) => "events",
+        };
+        BrokerError::misconfigured(format_args!("this sink does not accept {items}; use another"))
+    }
+}
+
 /// The outcome of single items of a [`Batch`], which are identified by their index.
 #[derive(Debug, Default)]
 pub struct Receipt {
