@@ -17,8 +17,8 @@
 //! | `memory` | A broker inside the process, for tests |
 //! | `memcached`, `s3`, `http` | Sinks |
 //! | `all` | All of the above |
-//! | `locks` | Locks on Redis and NATS |
-//! | `presets` | Ready-made configurations for Redis and NATS |
+//! | `locks` | Locks on Redis and NATS, with `redis` or `nats` |
+//! | `presets` | Ready-made configurations, with `redis` or `nats` |
 
 #![forbid(unsafe_code)]
 
@@ -26,11 +26,15 @@
 mod hosts;
 #[cfg(feature = "kafka")]
 mod kafka;
+#[cfg(all(feature = "locks", any(feature = "nats", feature = "redis")))]
+mod lock;
 #[cfg(feature = "memory")]
 mod memory;
 #[cfg(feature = "nats")]
 mod nats;
 mod open;
+#[cfg(all(feature = "presets", any(feature = "nats", feature = "redis")))]
+pub mod presets;
 #[cfg(feature = "redis")]
 mod redis;
 mod server_url;
@@ -42,6 +46,8 @@ pub use weft::broker::{Broker, BrokerError, DynBroker};
 
 #[cfg(feature = "kafka")]
 pub use crate::kafka::KafkaBroker;
+#[cfg(all(feature = "locks", any(feature = "nats", feature = "redis")))]
+pub use crate::lock::{Lock, Locks};
 #[cfg(feature = "memory")]
 pub use crate::memory::MemoryBroker;
 #[cfg(feature = "nats")]

@@ -11,6 +11,8 @@ use weft::broker::{Broker, BrokerError, Session};
 
 pub(crate) use self::connection::{Connection, connect};
 pub(crate) use self::errors::classify;
+#[cfg(feature = "presets")]
+pub(crate) use self::node::find_primary;
 use self::target::Target;
 pub(crate) use self::target::check_url;
 use crate::ServerUrl;

@@ -61,6 +61,12 @@ pub(super) async fn find(target: &Target) -> Result<Node, BrokerError> {
     Err(errors.into_iter().min_by_key(BrokerError::is_transient).expect("a URL has a host"))
 }
 
+/// Returns a client for the current primary, for code that opens its own connections.
+#[cfg(feature = "presets")]
+pub(crate) async fn find_primary(url: crate::ServerUrl) -> Result<Client, BrokerError> {
+    Ok(find(&Target::new(url)?).await?.client)
+}
+
 /// Connects to a server that holds data, and checks that it fits the URL's scheme.
 pub(super) async fn open(target: &Target, address: Address) -> Result<Node, BrokerError> {
     let greeted = greet(target, address, target.login()?).await?;

@@ -1,9 +1,12 @@
 //! Tests of the brokers, locks and presets against real servers.
 
 mod access;
+mod deployment;
 mod kafka;
+mod locks;
 mod memory;
 mod nats;
+mod presets;
 mod redis;
 mod regions;
 mod suite;

@@ -1,0 +1,5 @@
+//! Locks against real servers.
+
+mod common;
+mod nats;
+mod redis;
