@@ -24,11 +24,14 @@
 #                                                  only the write comparison with Redis
 #   scripts/bench-local.sh reads                   reads from Weft and from a Redis server
 #   scripts/bench-local.sh regions                 two regions: catch-up, failover, replication
+#   scripts/bench-local.sh brokers                 Weft over brokers: outage, throughput, regions
+#   scripts/bench-local.sh brokers --only outage --outage 60 --brokers nats
 #
 # Flags are passed to weft-bench; see --help. Results go to stdout, everything else to stderr.
 # NATS and Redis are included if nats-server and redis-server are installed. They are started on
 # free loopback ports and stopped afterwards. With --network, each process (including servers) runs
 # in its own network namespace instead, and packets between them are delayed.
+# The broker benchmarks include Kafka if kcat is installed, whose mock cluster they use.
 # Requires Linux and cargo. Installs nothing.
 # Exit codes: 0 success, 1 records were lost, 2 invalid arguments, 4 the benchmark failed to run.
 set -euo pipefail
@@ -51,7 +54,7 @@ done
 
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
 case "${1-}" in
-  cluster | replicated | held | reads | regions | scaling | dashboard | idle | help) ;;
+  cluster | brokers | replicated | held | reads | regions | scaling | dashboard | idle | help) ;;
   *) set -- cluster "$@" ;;
 esac
 exec cargo run --release --manifest-path "$root/Cargo.toml" --package weft-bench -- "$@"

@@ -67,7 +67,7 @@ fn idle(task: &Task, instructions: &Channel<Instruction>) -> anyhow::Result<()> 
     let before = probe()?;
     emit(&Event::Armed);
     wait_for(instructions, Instruction::Finish)?;
-    let traffic = Some(probe()?.since(before));
+    let traffic = probe()?.zip(before).map(|(after, before)| after.since(before));
     emit(&Event::Report(ChildReport { wire: traffic, ..ChildReport::default() }));
     Ok(())
 }
@@ -208,7 +208,7 @@ fn receive(task: &Task, instructions: &Channel<Instruction>) -> anyhow::Result<(
     let before = probe()?;
     emit(&Event::Armed);
     wait_for(instructions, Instruction::Finish)?;
-    let traffic = Some(probe()?.since(before));
+    let traffic = probe()?.zip(before).map(|(after, before)| after.since(before));
     stop.set();
     let Ok(outcome) = worker.join() else { bail!("the receiving thread panicked") };
     let (applied, remaining) = outcome.map_err(|error| anyhow!("receiver failed: {error:#}"))?;

@@ -69,17 +69,17 @@ pub(crate) fn run(
         network.set_regions(&regions);
     }
     let servers = Server::start(system, directory, hosts.as_ref().map_or(&[], |hosts| &hosts[..]))?;
-    let is_weft = servers.is_empty();
-    let members = if is_weft && system.has_regions() { spec.peers + 2 } else { spec.peers };
+    let is_serverless = servers.is_empty();
+    let members = if is_serverless && system.has_regions() { spec.peers + 2 } else { spec.peers };
     let addresses = match network {
-        _ if !is_weft => servers.iter().map(|server| server.address).collect(),
+        _ if !is_serverless => servers.iter().map(|server| server.address).collect(),
         None => server::free_udp_addresses(members)?,
         Some(network) => (0..members)
             .map(|peer| SocketAddr::from((network.host(peer).ip, weft::DEFAULT_PORT)))
             .collect(),
     };
     let mut tasks = tasks(spec, system, &addresses, directory);
-    if is_weft && system.has_regions() {
+    if is_serverless && system.has_regions() {
         let link = server::free_tcp_address(hosts.map(|hosts| hosts[1]))?;
         tasks.extend(gateways(spec, &tasks[0], link));
     }

@@ -5,6 +5,7 @@
 
 mod bar_chart;
 mod baseline;
+mod brokers;
 mod cache;
 mod chart;
 mod child;
@@ -76,6 +77,8 @@ enum Command {
     Reads(reads::Options),
     /// Measure catch-up, gateway failover and replication between two regions.
     Regions(regions::Options),
+    /// Measure Weft over Redis, NATS and Kafka: outages, throughput and regions.
+    Brokers(brokers::Options),
     /// Measure how the cost of an operation changes when unrelated data grows tenfold.
     Scaling(scaling::Options),
     /// Measure the CPU time and traffic that an open dashboard costs a mesh of five peers.
@@ -98,6 +101,8 @@ enum Command {
     FloorChild { mode: String, ip: Ipv4Addr },
     #[command(name = regions::failover::CHILD_COMMAND, hide = true)]
     GatewayChild { task: String },
+    #[command(name = brokers::peer::CHILD_COMMAND, hide = true)]
+    BrokerChild { task: String },
     #[command(name = replicated::CHILD_COMMAND, hide = true)]
     WriteChild(replicated::WriteRound),
 }
@@ -113,7 +118,7 @@ enum Output {
 }
 
 fn main() -> ExitCode {
-    let lists = ["--only", "--rate", "--sizes", "--systems", "--threads"];
+    let lists = ["--brokers", "--only", "--rate", "--sizes", "--systems", "--threads"];
     let args = weft::text::list::normalize_flags(std::env::args_os(), &lists);
     match run(Arguments::parse_from(args).command) {
         Ok(true) => ExitCode::SUCCESS,
@@ -136,6 +141,7 @@ fn run(command: Command) -> anyhow::Result<bool> {
         }
         Command::FloorChild { mode, ip } => baseline::child(&mode, ip).map(|()| true),
         Command::GatewayChild { task } => regions::failover::child(&task).map(|()| true),
+        Command::BrokerChild { task } => brokers::peer::child(&task).map(|()| true),
         Command::WriteChild(round) => round.child().map(|()| true),
         Command::Cache(options) => {
             sys::catch_interrupts();
@@ -144,6 +150,10 @@ fn run(command: Command) -> anyhow::Result<bool> {
         Command::Cluster(options) => {
             sys::catch_interrupts();
             suite::run(&options)
+        }
+        Command::Brokers(options) => {
+            sys::catch_interrupts();
+            brokers::run(&options)
         }
         Command::Replicated(options) => replicated::run(&options).map(|()| true),
         Command::Reads(options) => reads::run(&options).map(|()| true),

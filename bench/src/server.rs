@@ -28,6 +28,7 @@ pub(crate) struct Server {
     /// The address for client connections.
     pub(crate) address: SocketAddr,
     process: Process,
+    command: Command,
 }
 
 impl Server {
@@ -45,7 +46,7 @@ impl Server {
         hosts: &[&Host],
     ) -> anyhow::Result<Vec<Self>> {
         let Some(name) = program(system) else { return Ok(Vec::new()) };
-        let path = find(name).with_context(|| not_installed_message(name))?;
+        let path = locate(name)?;
         let count = if system.has_regions() { 2 } else { 1 };
         let endpoints: Vec<Endpoints<'_>> = (0..count)
             .map(|index| Endpoints::new(hosts.get(index).copied()))
@@ -54,26 +55,56 @@ impl Server {
         for (number, endpoint) in endpoints.iter().enumerate() {
             let mut command = Command::new(&path);
             match system {
-                System::Redis => redis(&mut command, endpoint.clients, directory),
-                System::Nats => nats(&mut command, endpoint.clients, directory, "")?,
+                System::Redis | System::WeftRedis => {
+                    redis(&mut command, endpoint.clients, directory)
+                }
+                System::Nats | System::WeftNats => {
+                    nats(&mut command, endpoint.clients, directory, "")?
+                }
                 _ => nats_with_gateway(&mut command, number, &endpoints, directory)?,
             }
             command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-            let mut process = Process::start(&mut command, endpoint.host)?;
-            let deadline = Instant::now() + START_TIMEOUT;
-            while network::run_on(endpoint.host, || TcpStream::connect(endpoint.clients)).is_err() {
-                if process.has_exited() || Instant::now() > deadline {
-                    bail!("{name} did not start listening on {}", endpoint.clients);
-                }
-                thread::sleep(START_POLL_INTERVAL);
-            }
-            servers.push(Self { address: endpoint.clients, process });
+            let process = launch(&mut command, endpoint.clients, endpoint.host)?;
+            servers.push(Self { address: endpoint.clients, process, command });
         }
         if system.has_regions() {
             wait_until_linked(&endpoints[0])?;
         }
         Ok(servers)
     }
+
+    /// Kills a server on loopback, runs `outage`, and returns when a new server accepts connections
+    /// at the same address.
+    pub(crate) fn restart_after(
+        &mut self,
+        outage: impl FnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        self.process.kill();
+        // A socket that does not listen refuses connections, and keeps the port from being reused.
+        let reservation = tokio::net::TcpSocket::new_v4()?;
+        reservation.set_reuseaddr(true)?;
+        reservation.bind(self.address)?;
+        outage()?;
+        self.process = launch(&mut self.command, self.address, None)?;
+        Ok(())
+    }
+}
+
+/// Starts a server and waits until it accepts connections.
+fn launch(
+    command: &mut Command,
+    address: SocketAddr,
+    host: Option<&Host>,
+) -> anyhow::Result<Process> {
+    let mut process = Process::start(command, host)?;
+    let deadline = Instant::now() + START_TIMEOUT;
+    while network::run_on(host, || TcpStream::connect(address)).is_err() {
+        if process.has_exited() || Instant::now() > deadline {
+            bail!("{} did not start listening on {address}", command.get_program().display());
+        }
+        thread::sleep(START_POLL_INTERVAL);
+    }
+    Ok(process)
 }
 
 /// A server's host and its free ports for clients, other servers and HTTP monitoring.
@@ -142,14 +173,19 @@ pub(crate) fn unavailable(system: System) -> Option<String> {
     program(system).filter(|name| find(name).is_none()).map(not_installed_message)
 }
 
+/// Returns the path of an installed program.
+pub(crate) fn locate(name: &str) -> anyhow::Result<PathBuf> {
+    find(name).with_context(|| not_installed_message(name))
+}
+
 fn not_installed_message(name: &str) -> String {
     format!("{name} is not installed (apt-get install {name})")
 }
 
 const fn program(system: System) -> Option<&'static str> {
     match system {
-        System::Nats | System::NatsRegions => Some("nats-server"),
-        System::Redis => Some("redis-server"),
+        System::Nats | System::NatsRegions | System::WeftNats => Some("nats-server"),
+        System::Redis | System::WeftRedis => Some("redis-server"),
         _ => None,
     }
 }

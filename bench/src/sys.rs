@@ -6,7 +6,7 @@ use std::fs::File;
 use std::io;
 use std::mem::{self, MaybeUninit};
 use std::net::{SocketAddrV4, UdpSocket};
-use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::ptr;
@@ -204,8 +204,19 @@ struct TcpInfo {
 const _: () = assert!(mem::offset_of!(TcpInfo, bytes_received) == 128);
 const _: () = assert!(mem::offset_of!(TcpInfo, segs_in) == 140);
 
+/// Reads the traffic counters of every TCP connection that this process has open.
+pub(crate) fn own_tcp_stats() -> io::Result<Vec<TcpStats>> {
+    let mut all = Vec::new();
+    for entry in std::fs::read_dir("/proc/self/fd")? {
+        let descriptor = entry?.file_name().to_str().and_then(|name| name.parse::<RawFd>().ok());
+        // Reading the counters of any other descriptor fails.
+        all.extend(descriptor.and_then(|descriptor| tcp_stats(&descriptor).ok()));
+    }
+    Ok(all)
+}
+
 /// Reads a TCP connection's traffic counters. Requires Linux 4.2 or later.
-pub(crate) fn tcp_stats(socket: BorrowedFd<'_>) -> io::Result<TcpStats> {
+pub(crate) fn tcp_stats(socket: &impl AsRawFd) -> io::Result<TcpStats> {
     let mut info = MaybeUninit::<TcpInfo>::zeroed();
     let size = size_of::<TcpInfo>();
     let mut length = libc::socklen_t::try_from(size).unwrap_or(0);
@@ -347,7 +358,6 @@ mod tests {
     use super::*;
     use std::io::{Read, Write};
     use std::net::{SocketAddr, TcpListener, TcpStream};
-    use std::os::fd::AsFd;
 
     fn udp() -> (UdpSocket, SocketAddrV4) {
         let socket = UdpSocket::bind("127.0.0.1:0").expect("bind socket");
@@ -387,7 +397,7 @@ mod tests {
         let (mut server, _) = listener.accept().expect("accept connection");
         client.write_all(&[7; 1_000]).expect("write payload");
         server.read_exact(&mut [0; 1_000]).expect("read");
-        let stats = tcp_stats(server.as_fd()).expect("read TCP counters");
+        let stats = tcp_stats(&server).expect("read TCP counters");
         assert_eq!(stats.bytes_in, 1_000);
         assert!(stats.segments_in >= 1);
     }

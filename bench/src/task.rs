@@ -10,6 +10,11 @@ use std::path::PathBuf;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
+use crate::sys::TcpStats;
+
+/// Size of the IPv4 header plus the TCP header with timestamps.
+const SEGMENT_HEADER_BYTES: u64 = 20 + 20 + 12;
+
 /// A system under test.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize, Deserialize,
@@ -38,6 +43,14 @@ pub(crate) enum System {
     #[value(name = "weft-regions")]
     #[serde(rename = "weft-regions")]
     WeftRegions,
+    /// Weft with a mesh key, over Redis Pub/Sub.
+    #[value(name = "weft-redis")]
+    #[serde(rename = "weft-redis")]
+    WeftRedis,
+    /// Weft with a mesh key, over NATS.
+    #[value(name = "weft-nats")]
+    #[serde(rename = "weft-nats")]
+    WeftNats,
     /// NATS core publish and subscribe.
     Nats,
     /// Two NATS servers linked by NATS gateways: one for publishers, one for receivers.
@@ -59,9 +72,21 @@ impl System {
             Self::WeftWatched => "weft-watched",
             Self::WeftGateway => "weft-gateway",
             Self::WeftRegions => "weft-regions",
+            Self::WeftRedis => "weft-redis",
+            Self::WeftNats => "weft-nats",
             Self::Nats => "nats",
             Self::NatsRegions => "nats-regions",
             Self::Redis => "redis",
+        }
+    }
+
+    /// Returns the URL scheme of the broker, if this system is Weft over one.
+    #[must_use]
+    pub(crate) const fn broker_scheme(self) -> Option<&'static str> {
+        match self {
+            Self::WeftRedis => Some("redis"),
+            Self::WeftNats => Some("nats"),
+            _ => None,
         }
     }
 
@@ -104,7 +129,7 @@ pub(crate) struct Task {
     pub(crate) rate: u64,
     /// Seed for generating the keys.
     pub(crate) seed: u64,
-    /// For Weft, each peer's address in index order. For other systems, each region's server.
+    /// Each region's server or, without servers, each peer's address in index order.
     pub(crate) addresses: Vec<SocketAddr>,
     /// The region (0 or 1) of each process. Empty if there are no regions.
     pub(crate) regions: Vec<usize>,
@@ -193,6 +218,17 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
+    /// Returns the combined traffic of TCP connections.
+    #[must_use]
+    pub(crate) fn of_tcp(connections: &[TcpStats]) -> Self {
+        connections.iter().fold(Self::default(), |sum, stats| Self {
+            bytes_in: sum.bytes_in + stats.bytes_in + stats.segments_in * SEGMENT_HEADER_BYTES,
+            packets_in: sum.packets_in + stats.segments_in,
+            bytes_out: sum.bytes_out + stats.bytes_out + stats.segments_out * SEGMENT_HEADER_BYTES,
+            packets_out: sum.packets_out + stats.segments_out,
+        })
+    }
+
     /// Returns the traffic since the sample `before`.
     #[must_use]
     pub(crate) const fn since(self, before: Self) -> Self {

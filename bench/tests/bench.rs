@@ -86,6 +86,52 @@ fn cluster_measures_encrypted_weft_by_default() {
     assert!(number(&report, "/peers_compared/weft-sealed/records_per_second") > 0.0, "{report}");
 }
 
+/// Runs one broker benchmark with a light load and returns its report for each broker.
+fn broker_reports(flags: &str) -> Vec<Value> {
+    let load = "--rate 100 --region-rate 100 --records 5000 --rounds 1";
+    let times = "--outage 1 --region-outage 1 --tail 1";
+    let stdout = run(&format!("brokers {flags} {load} {times} --output json"), None);
+    stdout.lines().map(|line| serde_json::from_str(line).expect("line should be JSON")).collect()
+}
+
+#[test]
+fn brokers_outage_loses_no_record() {
+    let report = &broker_reports("--only outage --brokers redis")[0];
+    assert_eq!(report["benchmark"], "outage");
+    assert!(number(report, "/repair/reconnects") > 0.0, "{report}");
+    assert!(number(report, "/records") >= 300.0, "{report}");
+    for path in ["/lost", "/stale_entries", "/extra"] {
+        assert_eq!(number(report, path), 0.0, "{path} in {report}");
+    }
+    assert_eq!(report["ratios"][2]["measured"], number(report, "/catch_up_seconds"));
+}
+
+#[test]
+fn brokers_throughput_compares_weft_with_plain_pub_sub() {
+    let reports = broker_reports("--only throughput");
+    assert_eq!(
+        reports.iter().map(|report| &report["broker"]).collect::<Vec<_>>(),
+        ["redis", "nats"]
+    );
+    for report in &reports {
+        let ratio = number(report, "/weft/records_per_second")
+            / number(report, "/plain/records_per_second");
+        assert!((number(report, "/ratios/0/measured") - ratio).abs() < 1e-3, "{report}");
+        // Each record carries a hash of eight bytes. A reconnection leaves the traffic unknown.
+        let bytes = report["weft"]["wire_bytes_per_record"].as_f64();
+        assert!(bytes.is_none_or(|bytes| bytes > 8.0), "{report}");
+    }
+}
+
+#[test]
+fn brokers_regions_lose_no_record_silently() {
+    let report = &broker_reports("--only regions --brokers nats")[0];
+    assert!(number(report, "/records") >= 500.0, "{report}");
+    for path in ["/lost_silently", "/stale_entries", "/extra"] {
+        assert_eq!(number(report, path), 0.0, "{path} in {report}");
+    }
+}
+
 #[test]
 fn scaling_reports_positive_costs_for_every_case() {
     let flags = ["scaling", "--scale-down", "100", "--output", "json"];

@@ -27,8 +27,8 @@ pub(crate) trait Publisher: Send {
     fn flush(&mut self) -> anyhow::Result<()>;
 }
 
-/// Returns a process's cumulative traffic counters.
-pub(crate) type TrafficProbe = Box<dyn Fn() -> anyhow::Result<Traffic>>;
+/// Returns a process's cumulative traffic counters, or `None` if they are incomplete.
+pub(crate) type TrafficProbe = Box<dyn Fn() -> anyhow::Result<Option<Traffic>>>;
 
 /// The receiving side of a system.
 pub(crate) trait Receiver: Send {

@@ -7,7 +7,6 @@
 use std::io::{ErrorKind, Read, Write};
 use std::marker::PhantomData;
 use std::net::TcpStream;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -33,8 +32,6 @@ const TIMESTAMP_BATCH: usize = 64;
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Time allowed for the server to respond to the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Size of the IPv4 header plus the TCP header with timestamps.
-const SEGMENT_HEADER_BYTES: u64 = 20 + 20 + 12;
 
 /// A frame received from a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,15 +162,7 @@ impl<P: Protocol> TcpSubscriber<P> {
 impl<P: Protocol> Receiver for TcpSubscriber<P> {
     fn traffic_probe(&self) -> anyhow::Result<TrafficProbe> {
         let stream = self.stream.try_clone()?;
-        Ok(Box::new(move || {
-            let stats = sys::tcp_stats(stream.as_fd())?;
-            Ok(Traffic {
-                bytes_in: stats.bytes_in + stats.segments_in * SEGMENT_HEADER_BYTES,
-                packets_in: stats.segments_in,
-                bytes_out: stats.bytes_out + stats.segments_out * SEGMENT_HEADER_BYTES,
-                packets_out: stats.segments_out,
-            })
-        }))
+        Ok(Box::new(move || Ok(Some(Traffic::of_tcp(&[sys::tcp_stats(&stream)?])))))
     }
 
     fn run(&mut self, applied: &mut AppliedLog, stop: &StopSignal) -> anyhow::Result<()> {

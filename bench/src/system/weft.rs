@@ -19,6 +19,7 @@ use weft::{
 
 use super::{AppliedLog, Publisher, Receiver, StopSignal, TrafficProbe};
 use crate::keys::{CLUSTER, Key, MESH_KEY, NAMESPACE};
+use crate::sys;
 use crate::task::{Role, System, Task, Traffic};
 
 /// Time allowed for the members to discover each other.
@@ -59,6 +60,9 @@ impl App {
 
     /// Joins the mesh and waits until all other members are visible.
     pub(crate) fn member(task: &Task, keys: &[Key]) -> anyhow::Result<Self> {
+        if let Some(scheme) = task.system.broker_scheme() {
+            return Self::member_over_broker(task, keys, scheme);
+        }
         let is_gateway = task.system == System::WeftRegions && task.role == Role::Idle;
         // A gateway must make progress while this thread is not blocked on the runtime.
         let runtime = if is_gateway {
@@ -112,6 +116,19 @@ impl App {
         Ok(app)
     }
 
+    fn member_over_broker(task: &Task, keys: &[Key], scheme: &str) -> anyhow::Result<Self> {
+        let server = task.addresses.first().context("no address for the broker")?;
+        let builder = Mesh::builder(CLUSTER)
+            .name(format!("bench-{}", task.index))
+            .broker(weft_broker::from_url(&format!("{scheme}://{server}"))?)
+            .key(MeshKey::from_bytes(MESH_KEY))
+            .watch_capacity(WATCH_BATCHES);
+        let runtime = runtime()?;
+        let mesh = runtime.block_on(builder.start())?;
+        let app = Self::with_filled_cache(task, keys, mesh, runtime)?;
+        app.wait_for_others(task.peers).map(|()| app)
+    }
+
     fn with_filled_cache(
         task: &Task,
         keys: &[Key],
@@ -152,15 +169,22 @@ impl App {
     /// Returns a probe for this member's traffic. It must be called outside of any tokio runtime.
     pub(crate) fn wire_probe(&self) -> anyhow::Result<TrafficProbe> {
         let (mesh, runtime) = (self.mesh.clone(), runtime()?);
+        let reconnects = mesh.metrics().broker_reconnects;
         Ok(Box::new(move || {
             runtime.block_on(mesh.refresh());
             let metrics = mesh.metrics();
-            Ok(Traffic {
+            if mesh.status().broker.is_some() {
+                // Only the sockets count the broker's framing. A closed socket's counters are gone.
+                let is_complete =
+                    metrics.broker_reconnects == reconnects && !metrics.broker_disconnected;
+                return Ok(is_complete.then_some(Traffic::of_tcp(&sys::own_tcp_stats()?)));
+            }
+            Ok(Some(Traffic {
                 bytes_in: metrics.packet_bytes.received,
                 packets_in: metrics.packets.received,
                 bytes_out: metrics.packet_bytes.sent,
                 packets_out: metrics.packets.sent,
-            })
+            }))
         }))
     }
 }
