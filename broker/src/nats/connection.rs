@@ -20,12 +20,9 @@ const COMMANDS_MAX: usize = 256;
 /// socket until that is empty, so the queue must hold a socket buffer of small messages.
 const UNREAD_MAX: usize = 8_192;
 
-/// Connects to the first host of `url` that responds. The client's tasks run on the current
-/// runtime, and end when its last clone and subscription are dropped.
-///
-/// When the connection breaks, the client tries the same host once more and then closes for good:
-/// [`Client::connection_state`] stays `Disconnected`, commands fail and subscriptions end. Connect
-/// again after any error. A request on a denied subject times out; [`Connection`] tells the cause.
+/// Connects as [`Connection::open`] does, for a caller that needs only the client. A request on a
+/// denied subject then times out without a cause.
+#[cfg(feature = "locks")]
 pub(crate) async fn connect(url: &ServerUrl) -> Result<Client, BrokerError> {
     Ok(Connection::open(url).await?.client)
 }
@@ -39,7 +36,12 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects as [`connect`] does.
+    /// Connects to the first host of `url` that responds. The client's tasks run on the current
+    /// runtime, and end when its last clone and subscription are dropped.
+    ///
+    /// When the connection breaks, the client tries the same host once more and then closes for
+    /// good: [`Client::connection_state`] stays `Disconnected`, commands fail and subscriptions
+    /// end. Connect again after any error.
     pub(crate) async fn open(url: &ServerUrl) -> Result<Self, BrokerError> {
         let options = read_options(url)?;
         let addresses = url.addresses(DEFAULT_PORT).into_iter();

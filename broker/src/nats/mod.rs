@@ -5,5 +5,7 @@ mod connection;
 mod options;
 
 pub use self::broker::NatsBroker;
-pub(crate) use self::connection::{Connection, connect};
+pub(crate) use self::connection::Connection;
+#[cfg(feature = "locks")]
+pub(crate) use self::connection::connect;
 pub(crate) use self::options::check_url;
