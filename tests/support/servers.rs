@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tempfile::TempDir;
 
 use crate::{ports, wait_until};
@@ -111,6 +111,10 @@ impl Server {
     /// Freezes the server with SIGSTOP. Its connections stay open.
     pub fn pause(&self) {
         self.signal(Signal::STOP);
+        // On a busy machine, some of its threads keep serving until the signal is handled.
+        let pid = Pid::from_child(self.process.as_ref().expect("the server runs"));
+        let states = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+        waitid(WaitId::Pid(pid), states).expect("a child can be awaited");
     }
 
     /// Ends a [`pause`](Self::pause).
