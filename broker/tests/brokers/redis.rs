@@ -7,7 +7,7 @@ use futures_util::stream::{self, BoxStream, StreamExt as _};
 use redis::aio::MultiplexedConnection;
 use redis::streams::StreamReadReply;
 use redis::{AsyncConnectionConfig, Client, cmd};
-use weft::{Cache, Mesh};
+use weft::{Cache, Mesh, StartError};
 use weft_broker::{DynBroker, RedisBroker, from_url};
 use weft_test_support::certificates::Certificates;
 use weft_test_support::servers::Server;
@@ -185,9 +185,16 @@ impl Peers {
         let key = weft::new_key().expect("a key");
         let (mut peers, mut caches) = (Vec::new(), Vec::new());
         for (index, url) in urls.iter().enumerate() {
-            let builder = Mesh::builder(cluster).name(format!("peer-{index}")).key(key.clone());
-            let builder = builder.broker(from_url(url).expect("a valid URL"));
-            peers.push(builder.start().await.expect("Redis accepts a peer"));
+            // On a busy machine, the TLS handshakes can exceed the time limit for starting.
+            let starts = async || {
+                let builder = Mesh::builder(cluster).name(format!("peer-{index}")).key(key.clone());
+                match builder.broker(from_url(url).expect("a valid URL")).start().await {
+                    Err(StartError::Broker { error, .. }) if error.is_transient() => return false,
+                    started => peers.push(started.expect("Redis accepts a peer")),
+                }
+                true
+            };
+            wait_until_async("a peer starts", TIMEOUT, starts).await;
         }
         let has_joined =
             |peer: &Mesh| peer.status().joined && peer.status().members_alive == urls.len();
