@@ -109,9 +109,9 @@ pub async fn nats_eventual<V: Clone + Send + Sync + 'static>(
 /// Starts the peer `name` with linearizable values, locks and elections, over Redis.
 ///
 /// Redis only carries the messages of the Raft group, so its failures cost availability but no
-/// data. Give each peer its own `name`, and all the same `voters`. The peers named in `voters` store
-/// the state, each in the subdirectory of `dir` that has its name. Calls succeed once all voters
-/// have started, and afterwards while Redis and a majority of the voters run.
+/// data. Give each peer its own `name`, and all the same `voters`. The peers named in `voters`
+/// store the state, each in the subdirectory of `dir` that has its name. Calls succeed once all
+/// voters have started, and afterwards while Redis and a majority of the voters run.
 ///
 /// ```no_run
 /// # async fn example(key: weft::Key) -> Result<(), Box<dyn std::error::Error>> {

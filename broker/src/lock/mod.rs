@@ -83,8 +83,8 @@ impl Locks {
     /// Like [`connect`](Self::connect), but sets how long a lock stays taken after its holder's
     /// last renewal.
     ///
-    /// The time must be between 2 and 300 seconds. A shorter time frees the lock of a crashed holder
-    /// sooner, and a longer one keeps it through longer outages. On NATS, all clients of a
+    /// The time must be between 2 and 300 seconds. A shorter time frees the lock of a crashed
+    /// holder sooner, and a longer one keeps it through longer outages. On NATS, all clients of a
     /// namespace must use the same time.
     ///
     /// # Errors
@@ -144,8 +144,8 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// Returns [`Error::Invalid`] for a name of the wrong length, [`Error::Full`] if this client has
-    /// 1,024 held locks and waiting requests, and [`Error::Unavailable`] if the server is
+    /// Returns [`Error::Invalid`] for a name of the wrong length, [`Error::Full`] if this client
+    /// has 1,024 held locks and waiting requests, and [`Error::Unavailable`] if the server is
     /// unreachable or refuses the request. After [`Error::Indeterminate`], the lock may stay taken
     /// for its time to live.
     pub async fn acquire(self) -> Result<LockGuard, Error> {

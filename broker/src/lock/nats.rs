@@ -4,8 +4,8 @@
 //! but letters, digits, `-` and `_` is written as `=XX`. The value is the owner's ID.
 //!
 //! This uses the bucket's stream instead of the client's key-value API. That API reads from any
-//! replica, and a stale read would make a holder give up its lock. It also cannot create a bucket on
-//! NATS 2.9, whose account information it fails to parse.
+//! replica, and a stale read would make a holder give up its lock. It also cannot create a bucket
+//! on NATS 2.9, whose account information it fails to parse.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -48,8 +48,8 @@ pub(super) async fn connect(
     if actual != ttl {
         let actual = if actual.is_zero() { "unlimited".to_owned() } else { format!("{actual:?}") };
         return Err(BrokerError::misconfigured(format_args!(
-            "the time to live of the bucket {bucket} is {actual}, not {ttl:?}; give all clients the \
-             bucket's time to live, or use another namespace"
+            "the time to live of the bucket {bucket} is {actual}, not {ttl:?}; give all clients \
+             the bucket's time to live, or use another namespace"
         )));
     }
     let stream = context.get_stream_no_info(format!("KV_{bucket}")).await;

@@ -23,8 +23,8 @@ pub(crate) struct Entry {
 pub(crate) trait Bucket {
     async fn read(&self, name: &[u8]) -> Result<Entry, BrokerError>;
 
-    /// Sets or deletes the owner if the key is at the `expected` revision. Returns the new revision,
-    /// or `None` after a conflict.
+    /// Sets or deletes the owner if the key is at the `expected` revision. Returns the new
+    /// revision, or `None` after a conflict.
     async fn write(
         &self,
         name: &[u8],

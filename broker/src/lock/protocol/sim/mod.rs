@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::future::{FusedFuture as _, FutureExt as _, join, join_all};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, sleep_until, timeout};
+use weft::broker::BrokerError;
 use weft::strong::{Error, LockGuard};
 
 use self::checker::{Checker, Report};
@@ -173,5 +174,43 @@ fn checker_catches_injected_bugs() {
             simulate(seed, api, Some(bug)).violations.iter().any(|text| text.contains(symptom))
         });
         assert!(is_caught, "{bug:?} went unnoticed");
+    }
+}
+
+/// Random runs rarely combine a slow reply with the loss of all later ones.
+#[tokio::test(start_paused = true)]
+async fn deadline_counts_from_before_the_request() {
+    /// Executes requests at once, and answers the given number of them after 450 ms.
+    struct Slow(Rc<std::cell::Cell<u32>>);
+
+    impl Server for Slow {
+        async fn acquire(&self, claim: &Claim) -> Result<Option<u64>, BrokerError> {
+            Ok(self.renew(claim).await?.then_some(1))
+        }
+
+        async fn renew(&self, _: &Claim) -> Result<bool, BrokerError> {
+            let rest = self.0.get().checked_sub(1);
+            self.0.set(rest.ok_or_else(|| BrokerError::unavailable("partition"))?);
+            sleep(Duration::from_millis(450)).await;
+            Ok(true)
+        }
+
+        async fn release(&self, _: &Claim) -> Result<(), BrokerError> {
+            Ok(())
+        }
+    }
+
+    // The grant is requested at 0 ms, and the first renewal at 500 ms.
+    for (answers, lost_at_ms) in [(1, 1_600), (2, 2_100)] {
+        let (start, answers) = (tokio::time::Instant::now(), Rc::new(answers.into()));
+        let connect = move || std::future::ready(Ok(Slow(Rc::clone(&answers))));
+        let (clock, rng) = (Clock::new(move || start.elapsed()), fastrand::Rng::with_seed(1));
+        let client = Client::new(String::new(), connect, Timing::new(TTL), clock, rng);
+        let claim = Claim { name: b"lock".to_vec(), owner: "1".to_owned() };
+        let (reply, outcome) = oneshot::channel();
+        let request = Request { claim, waits: true, timeout: TTL, reply };
+        let holding = async { outcome.await.unwrap().unwrap().unwrap().lost().await };
+        join(client.serve(request), holding).await;
+        assert_eq!(start.elapsed().as_millis(), lost_at_ms);
     }
 }
