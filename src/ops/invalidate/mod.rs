@@ -207,6 +207,15 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
         self
     }
 
+    /// Sends each key along with its hash, so that watchers and sinks can read it.
+    ///
+    /// [`CacheBuilder::full_keys`](crate::CacheBuilder::full_keys) does so for every call. Use this
+    /// method in a process that has no cache for the namespace.
+    pub const fn full_keys(mut self) -> Self {
+        self.request.options.full_keys = true;
+        self
+    }
+
     /// Limits how long the call waits for capacity in the publish queue. Unlimited by default.
     ///
     /// On expiry it fails with [`PublishError::Backpressure`] and has changed nothing, not even

@@ -66,6 +66,8 @@ pub(super) struct Options {
     note: Option<Arc<Note>>,
     /// Whether values that depend on the keys are invalidated too.
     pub(super) cascade: bool,
+    /// Whether records carry their keys even if those of the namespace do not.
+    pub(super) full_keys: bool,
     /// Whether records may use the queue's reserve for dropped invalidations.
     pub(super) uses_reserve: bool,
     /// How long the call waits for queue capacity, if that is limited.
@@ -274,7 +276,11 @@ impl Options {
     ) -> Outgoing {
         let kind = self.key_kind();
         let note = self.scoped_note(target, namespace.name.as_str(), Some(key));
-        Outgoing { kind, note, ..namespace.record(hash, key) }
+        let mut record = Outgoing { kind, note, ..namespace.record(hash, key) };
+        if self.full_keys {
+            record.text.get_or_insert_with(|| key.into());
+        }
+        record
     }
 }
 
