@@ -108,6 +108,13 @@ function header(title) {
       h("span", {}, muted("Cluster "), clusterName(fleet)),
       fleet.region && h("span", {}, muted("Region "), fleet.region),
       h("span", {}, muted("Served by "), fleet.served_by),
+      fleet.broker &&
+        h(
+          "span",
+          {},
+          muted("Broker "),
+          `${fleet.broker.address} (${fleet.broker.connected ? "connected" : "disconnected"})`,
+        ),
     );
   // The last verdict may no longer hold once the stream has stopped.
   const word = status === "live" && fleet ? fleet.health : status;

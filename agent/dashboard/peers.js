@@ -209,9 +209,9 @@ function concerns({ peer, reported_by }, { name }) {
 }
 
 /** @param {Fleet} fleet @param {Peer} peer */
-function details({ now }, { addr, zone, version, state, state_at_ms, figures }) {
+function details({ now, broker }, { addr, zone, version, state, state_at_ms, figures }) {
   return facts([
-    ["Address", addr],
+    ["Address", broker ? `${addr} through ${broker.address}` : addr],
     ["Zone", zone],
     ["Version", version],
     ["Uptime", figures && age(figures.uptime_ms)],

@@ -56,8 +56,10 @@ const sendCanaries = () => canaries.run(() => request("v1/fleet/canary", { body:
 export function propagation(fleet) {
   const peers = fleet.peers.filter((peer) => peer.state !== "left");
   if (peers.length < 2) {
-    const text = "Start another peer that uses this one as its seed.";
-    const command = `weft agent --seed ${fleet.peers.find((peer) => peer.self)?.addr}`;
+    const text = `Start another peer that uses ${fleet.broker ? "the same broker" : "this one as its seed"}.`;
+    const command = fleet.broker
+      ? `weft agent --broker ${fleet.broker.address}`
+      : `weft agent --seed ${fleet.peers.find((peer) => peer.self)?.addr}`;
     return card({ title: "Heat map" }, empty("propagation", "This peer is alone", text, command));
   }
   const mode = chosen ?? (session.token ? "canary" : "missing");

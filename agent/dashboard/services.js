@@ -1,4 +1,4 @@
-// Cards for the services that elect a leader: the Redis protocol and the Raft group.
+// Cards for the services that elect a leader: the Redis protocol, the Raft group and sinks.
 
 import { h } from "./dom.js";
 import { Table } from "./table.js";
@@ -17,7 +17,24 @@ function roleCell(member) {
   if (peer.report !== "ok") {
     return status(peer.state === "alive" ? peer.report : peer.state);
   }
+  if (role.role === "failing") {
+    return badge(role.role, "warn");
+  }
   return isLeader(member) ? h("span.badge.accent", {}, role.role) : role.role;
+}
+
+/** @param {Record<string, string>} figures Titles by name. */
+function columns(figures) {
+  return [
+    { title: "Peer", cell: (/** @type {Member} */ { peer }) => peerLink(peer.name) },
+    { title: "Role", cell: roleCell },
+    ...Object.entries(figures).map(([name, title]) => ({
+      title,
+      isNumeric: true,
+      cell: (/** @type {Member} */ { peer, role }) =>
+        count(peer.report === "ok" ? role.figures[name] : null),
+    })),
+  ];
 }
 
 /**
@@ -27,16 +44,7 @@ function roleCell(member) {
  */
 function define(service, title, figures) {
   /** @type {Table<Member>} */
-  const table = new Table(title, ({ peer }) => peer.name, [
-    { title: "Peer", cell: ({ peer }) => peerLink(peer.name) },
-    { title: "Role", cell: roleCell },
-    ...Object.entries(figures).map(([name, title]) => ({
-      title,
-      isNumeric: true,
-      cell: (/** @type {Member} */ { peer, role }) =>
-        count(peer.report === "ok" ? role.figures[name] : null),
-    })),
-  ]);
+  const table = new Table(title, ({ peer }) => peer.name, columns(figures));
   return { service, title, table };
 }
 
@@ -44,6 +52,24 @@ const SERVICES = [
   define("redis", "Redis servers", { connections: "Clients", keys: "Keys", commands: "Commands" }),
   define("raft", "Raft group", { term: "Term", applied: "Applied index" }),
 ];
+
+const SINK = "sink ";
+
+/** @type {Table<Member>} */
+const sinks = new Table("Sinks", ({ peer, role }) => `${role.service} ${peer.name}`, [
+  { title: "Sink", cell: ({ role }) => role.service.slice(SINK.length) },
+  ...columns({ delivered: "Delivered", pending: "Pending", gaps: "Gaps" }),
+]);
+
+/** Returns a card with the candidates of all sinks, if there are any. @param {Fleet} fleet */
+export function sinkCard({ peers }) {
+  const rows = peers
+    .filter((peer) => peer.state !== "left")
+    .flatMap((peer) => (peer.figures?.roles ?? []).map((role) => ({ peer, role })))
+    .filter(({ role }) => role.service.startsWith(SINK))
+    .toSorted((a, b) => a.role.service.localeCompare(b.role.service));
+  return rows.length > 0 && card({ title: "Sinks" }, h("div.short", {}, sinks.view(rows)));
+}
 
 /** Returns a card for each service that runs in the fleet. @param {Fleet} fleet */
 export function serviceCards({ peers }) {

@@ -5,6 +5,7 @@
 
 /**
  * @typedef {{
+ *   broker?: {address: string, connected: boolean},
  *   cluster: string, region: string, served_by: string, health: string, verdict: string,
  *   findings: Finding[], now: Totals, history: Totals[], peers: Peer[], caches: Cache[],
  *   regions: RegionLink[], operations_pending: number, events: FleetEvent[],

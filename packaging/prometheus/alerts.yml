@@ -175,6 +175,45 @@ groups:
           summary: "The receive buffer of {{ $labels.instance }} overflows"
           runbook_url: docs/operations/runbook.md#weftkerneldrops
 
+  - name: weft-brokers
+    rules:
+      - alert: WeftBrokerDisconnected
+        expr: weft_broker_disconnected == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} is disconnected from its broker"
+          runbook_url: docs/operations/runbook.md#weftbrokerdisconnected
+
+      - alert: WeftSinkFailing
+        expr: weft_sink_failing == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot deliver to the sink {{ $labels.sink }}"
+          runbook_url: docs/operations/runbook.md#weftsinkfailing
+
+      - alert: WeftSinkInactive
+        expr: max by (job, sink) (weft_sink_active) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "No agent in {{ $labels.job }} delivers to the sink {{ $labels.sink }}"
+          runbook_url: docs/operations/runbook.md#weftsinkinactive
+
+      - alert: WeftSinkGap
+        expr: |
+          increase(weft_sink_gaps_total[10m]) > 0
+            or increase(weft_sink_refused_total[10m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The sink {{ $labels.sink }} on {{ $labels.instance }} could not forward a change"
+          runbook_url: docs/operations/runbook.md#weftsinkgap
+
   - name: weft-snapshots
     rules:
       - alert: WeftSnapshotFailing

@@ -321,6 +321,90 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'weft_broker_disconnected{job="weft-eu", instance="a"}'
+        values: 0x9 1x9 0x9
+    alert_rule_test:
+      - {alertname: WeftBrokerDisconnected, eval_time: 9m, exp_alerts: []}
+      - {alertname: WeftBrokerDisconnected, eval_time: 10m, exp_alerts: []}
+      - alertname: WeftBrokerDisconnected
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: weft-eu, instance: a}
+            exp_annotations:
+              summary: "a is disconnected from its broker"
+              runbook_url: docs/operations/runbook.md#weftbrokerdisconnected
+      - {alertname: WeftBrokerDisconnected, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_sink_failing{job="weft-eu", instance="a", sink="cdn"}'
+        values: 0x9 1x9 0x9
+    alert_rule_test:
+      - {alertname: WeftSinkFailing, eval_time: 9m, exp_alerts: []}
+      - {alertname: WeftSinkFailing, eval_time: 11m, exp_alerts: []}
+      - alertname: WeftSinkFailing
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, instance: a, sink: cdn}
+            exp_annotations:
+              summary: "a cannot deliver to the sink cdn"
+              runbook_url: docs/operations/runbook.md#weftsinkfailing
+      - {alertname: WeftSinkFailing, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_sink_active{job="weft-eu", instance="a", sink="cdn"}'
+        values: 1x9 0x19
+      - series: 'weft_sink_active{job="weft-eu", instance="b", sink="cdn"}'
+        values: 0x19 1x9
+    alert_rule_test:
+      - {alertname: WeftSinkInactive, eval_time: 9m, exp_alerts: []}
+      - {alertname: WeftSinkInactive, eval_time: 11m, exp_alerts: []}
+      - alertname: WeftSinkInactive
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, sink: cdn}
+            exp_annotations:
+              summary: "No agent in weft-eu delivers to the sink cdn"
+              runbook_url: docs/operations/runbook.md#weftsinkinactive
+      - {alertname: WeftSinkInactive, eval_time: 25m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_sink_gaps_total{job="weft-eu", instance="a", sink="cdn"}'
+        values: 3x9 4x80
+      - series: 'weft_sink_refused_total{job="weft-eu", instance="a", sink="cdn"}'
+        values: 2x90
+    alert_rule_test:
+      - {alertname: WeftSinkGap, eval_time: 9m, exp_alerts: []}
+      - alertname: WeftSinkGap
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, instance: a, sink: cdn}
+            exp_annotations:
+              summary: "The sink cdn on a could not forward a change"
+              runbook_url: docs/operations/runbook.md#weftsinkgap
+      - {alertname: WeftSinkGap, eval_time: 25m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_sink_gaps_total{job="weft-eu", instance="a", sink="cdn"}'
+        values: 3x90
+      - series: 'weft_sink_refused_total{job="weft-eu", instance="a", sink="cdn"}'
+        values: 0x9 1x80
+    alert_rule_test:
+      - {alertname: WeftSinkGap, eval_time: 9m, exp_alerts: []}
+      - alertname: WeftSinkGap
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, instance: a, sink: cdn}
+            exp_annotations:
+              summary: "The sink cdn on a could not forward a change"
+              runbook_url: docs/operations/runbook.md#weftsinkgap
+      - {alertname: WeftSinkGap, eval_time: 25m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
       - series: 'weft_snapshot_failures_total{job="weft-eu", instance="a", namespace="carts"}'
         values: 3x9 4x80
     alert_rule_test:

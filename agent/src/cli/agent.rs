@@ -1,4 +1,4 @@
-//! `weft agent`: runs one peer, its admin API and optionally a Redis-protocol server.
+//! `weft agent`: runs one peer, its admin API and optionally a Redis-protocol server and sinks.
 //!
 //! Startup loads the configuration, starts logging, binds the TCP ports and starts the mesh. Any
 //! failure prints one line and sets the exit code. A signal, `weft leave` or a fatal error starts the
@@ -13,6 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::signal::unix::Signal;
 use tracing::{info, warn};
+use weft::broker::DynBroker;
 use weft::{GatewayError, Key, Mesh, StartError};
 use weft_resp::{Listener, Server};
 
@@ -40,7 +41,9 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Run a peer until SIGTERM or SIGINT.
 ///
-/// The peer joins the mesh through its seeds or by multicast, and retries the seeds indefinitely.
+/// The peer joins the mesh through its seeds, by multicast or through a broker, and retries the
+/// seeds indefinitely.
+///
 /// On SIGTERM or SIGINT it leaves gracefully: it hands over the leadership of strong mode, and
 /// waits up to two seconds for another peer to confirm its last records. A second signal skips that
 /// wait. The exit code is not 0 if replicated values could not be saved to --replicated-dir.
@@ -49,12 +52,15 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Each option is also an environment variable (--log-format is WEFT_LOG_FORMAT) and a key in the
 /// configuration file. Flags override the environment, which overrides the file. Repeatable options
 /// also take comma-separated lists; write \, for a comma within an item.
+///
+/// Sinks, which forward invalidations to external caches, are `[[sink]]` tables in the file.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
   weft agent --name a
   weft agent --name b --bind 127.0.0.1:7947 --seed 127.0.0.1:7946 --http 127.0.0.1:7981
   weft agent --bind 10.0.0.5:7946 --key-file /etc/weft/key --seed weft.internal:7946
+  weft agent --broker redis://127.0.0.1:6379
   weft agent --replicated carts --replicated-dir /var/lib/weft
   weft agent --replicated 'carts causal'
   weft agent --resp 127.0.0.1:6380
@@ -103,12 +109,12 @@ async fn run_peer(
     baseline: Baseline,
     log_filter: LogFilter,
 ) -> Result<ExitCode, Failure> {
-    let Secrets { keys, link_keys, token, resp } = secrets;
+    let Secrets { keys, link_keys, broker, gateway_broker, token, resp, .. } = secrets;
     let (mut signals, hangups) = Signals::listen()
         .and_then(|stop| Ok((stop, signals::hangups()?)))
         .map_err(|error| agent_failure(format!("cannot listen for signals: {error}")))?;
     let (listeners, resp_listeners, mesh) = tokio::select! {
-        result = bind_and_start(&config, keys) => result?,
+        result = bind_and_start(&config, keys, broker) => result?,
         signal = signals.wait_for_shutdown() => {
             info!(signal, "stopped by a signal during startup");
             return Ok(ExitCode::SUCCESS);
@@ -125,6 +131,12 @@ async fn run_peer(
     if let Some(server) = resp.as_ref().map(Arc::clone) {
         admin.set_resp(move || sidecar::status(&server));
     }
+    #[cfg(feature = "brokers")]
+    let sinks = super::sinks::Sinks::start(secrets.sinks, &mut admin).await?;
+    let stop_sinks = async {
+        #[cfg(feature = "brokers")]
+        sinks.stop().await;
+    };
     let reloader = Reloader::new(baseline, admin.clone(), log_filter.clone());
     let control = Arc::new(AgentControl::new(reloader, log_filter));
     admin.set_control(Arc::<AgentControl>::clone(&control));
@@ -141,13 +153,16 @@ async fn run_peer(
             never = reload_on_hangup(hangups, &control) => match never {},
             never = watchdog::run(&mesh) => match never {},
             () = mesh.closed() => Stop::Failed("the mesh event loop stopped unexpectedly".into()),
-            error = run_gateway(&config, &admin, &link_keys) => {
+            error = run_gateway(&config, &admin, &link_keys, gateway_broker) => {
                 let cause = error.source().map_or_else(String::new, |cause| format!(": {cause}"));
-                Stop::Failed(format!("cannot start the gateway: {error}{cause}; see --gateway"))
+                let is_broker = matches!(error, GatewayError::Broker { .. });
+                let flag = if is_broker { "--gateway-broker" } else { "--gateway" };
+                Stop::Failed(format!("cannot start the gateway: {error}{cause}; see {flag}"))
             }
             problem = supervise(&config, &mesh, &namespaces, resp.as_deref()) => Stop::Failed(problem),
         };
-        let outcome = shut_down(stop, &mesh, resp.as_deref(), &namespaces, &mut signals).await;
+        let outcome =
+            shut_down(stop, &mesh, resp.as_deref(), stop_sinks, &namespaces, &mut signals).await;
         control.report_left(outcome.response(&mesh));
         // A client that has not read its response by then sees the connection close.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, admin.drain()).await;
@@ -189,11 +204,16 @@ async fn check_scopes(config: &AgentConfig, mesh: &Mesh) -> Infallible {
 }
 
 /// Runs the gateway if links are configured. Returns only if it fails to start.
-async fn run_gateway(config: &AgentConfig, admin: &Admin, keys: &LinkKeys) -> GatewayError {
+async fn run_gateway(
+    config: &AgentConfig,
+    admin: &Admin,
+    keys: &LinkKeys,
+    broker: Option<DynBroker>,
+) -> GatewayError {
     if config.links.value.is_empty() {
         return std::future::pending().await;
     }
-    match config.gateway_builder(admin.mesh(), keys).start().await {
+    match config.gateway_builder(admin.mesh(), keys, broker).start().await {
         Ok(gateway) => {
             info!(listens = ?gateway.addr(), links = ?config.links.value, "gateway started");
             admin.set_gateway(gateway);
@@ -207,6 +227,7 @@ async fn run_gateway(config: &AgentConfig, admin: &Admin, keys: &LinkKeys) -> Ga
 async fn bind_and_start(
     config: &AgentConfig,
     keys: Vec<Key>,
+    broker: Option<DynBroker>,
 ) -> Result<(Option<Listeners>, Vec<Listener>, Mesh), Failure> {
     let listeners = match config.http.value {
         HttpListen::Off => None,
@@ -217,7 +238,7 @@ async fn bind_and_start(
     };
     let resp_listeners = sidecar::bind(&config.resp)?;
     let names: Vec<String> = config.namespaces().into_iter().map(|spec| spec.name).collect();
-    let builder = announce_replicas(config.mesh_builder(keys), &names);
+    let builder = announce_replicas(config.mesh_builder(keys, broker), &names);
     let mesh = builder.start().await.map_err(|error| start_failure(&error))?;
     Ok((listeners, resp_listeners, mesh))
 }
@@ -230,6 +251,7 @@ fn start_failure(error: &StartError) -> Failure {
         | StartError::Seed(_)
         | StartError::Insecure(_)
         | StartError::Key(_) => CONFIG,
+        StartError::Broker { error, .. } if !error.is_transient() => CONFIG,
         _ => AGENT,
     };
     Failure::new(code, error.to_string())
@@ -247,10 +269,11 @@ fn log_startup(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>)
         name = status.name,
         addr = %status.addr,
         http,
-        multicast = multicast_summary(status.multicast),
+        broker = status.broker.as_ref().map(|broker| broker.address.as_str()),
+        multicast = status.broker.is_none().then(|| multicast_summary(status.multicast)),
         encryption = encryption_label(status.encryption),
         keys = ?status.keys,
-        seeds = ?config.seeds.value,
+        seeds = status.broker.is_none().then(|| tracing::field::debug(&config.seeds.value)),
         "peer started"
     );
     if !config.bind.value.ip().is_loopback() && status.keys.is_empty() {
@@ -258,6 +281,12 @@ fn log_startup(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>)
             bind = %config.bind.value,
             "insecure: packets are neither encrypted nor authenticated; \
              anyone on this network can read or forge them and join the mesh"
+        );
+    }
+    if status.broker.is_some() && status.insecure {
+        warn!(
+            "insecure: packets are neither encrypted nor authenticated; \
+             any client of the broker can read or forge them and join the mesh"
         );
     }
     if let HttpListen::At(addr) = config.http.value

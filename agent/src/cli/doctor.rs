@@ -14,8 +14,9 @@ use crate::http::types::{CheckStatus, DoctorDocument, RunRequest};
 ///
 /// Has the peers of the agent's region exchange a canary, which invalidates nothing, and collects
 /// their reports. Checks delivery, keys, cluster names, addresses, names, stopped peers, blocked
-/// links, path MTU, clocks, multicast, versions, socket buffers and snapshots. Prints each failure
-/// and warning with its remedy, and exits 1 if a check fails.
+/// links, path MTU, clocks, multicast, versions, socket buffers and snapshots. Over a broker, it
+/// checks the broker instead of addresses, MTU, multicast and buffers. Prints each failure and
+/// warning with its remedy, and exits 1 if a check fails.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:

@@ -79,6 +79,11 @@ pub(super) struct InvalidateArgs {
     /// Mark entries stale, so that caches configured for it can serve them while reloading
     #[arg(long)]
     soft: bool,
+    /// Send the keys along with their hashes, for sinks and watchers
+    ///
+    /// An agent always does so for a namespace for which it has a sink.
+    #[arg(long)]
+    full_keys: bool,
     /// Send priority; high goes ahead of queued records
     #[arg(long, value_enum, value_name = "WHICH", default_value_t)]
     priority: PriorityName,
@@ -139,6 +144,7 @@ impl InvalidateArgs {
             reason: self.reason.clone(),
             soft: self.soft,
             cascade: self.cascade,
+            full_keys: self.full_keys,
             priority: self.priority,
             only_peers: list("--only-peer", &self.only_peer)?,
             only_zones: list("--only-zone", &self.only_zone)?,

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 
+use super::broker::warn_if_disconnected;
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure};
 use super::table::{Align, Table};
@@ -13,7 +14,7 @@ use crate::http::types::Members;
 ///
 /// Shows the agent's view of the membership. Peers that left or went down stay listed for an hour.
 /// BOOT is the peer's generation, which increases when it restarts. RTT MS is the round-trip time
-/// from the agent in milliseconds.
+/// from the agent in milliseconds. Over a broker, ADDRESS only identifies the peer's process.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -31,7 +32,9 @@ pub(super) struct MembersArgs {
 
 pub(super) fn run(args: &MembersArgs) -> Result<ExitCode, Failure> {
     let client = Client::new(&args.client, args.timeout.timeout)?;
-    client.get("/v1/members")?.print(args.client.output, table)?;
+    let response = client.get("/v1/members")?;
+    warn_if_disconnected(response.read::<Members>()?.broker.as_ref());
+    response.print(args.client.output, table)?;
     Ok(ExitCode::SUCCESS)
 }
 

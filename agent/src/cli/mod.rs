@@ -7,6 +7,7 @@
 mod about;
 mod agent;
 mod audit;
+mod broker;
 mod caches;
 mod check;
 mod client;
@@ -43,6 +44,8 @@ mod shutdown;
 mod siblings;
 mod sidecar;
 mod signals;
+#[cfg(feature = "brokers")]
+mod sinks;
 mod snapshot_dir;
 mod status;
 #[cfg(feature = "strong")]
@@ -176,7 +179,14 @@ fn report(failure: &Failure) -> ExitCode {
 fn report_parse_error(error: &clap::Error) -> ExitCode {
     use clap::error::ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
     if error.use_stderr() && error.kind() != DisplayHelpOnMissingArgumentOrSubcommand {
-        return report(&Failure::new(exit::USAGE, one_line(&error.render().to_string())));
+        let mut message = error.render().to_string();
+        // Clap quotes the offending argument, which can be a URL with a password.
+        for argument in std::env::args_os() {
+            if let Some(secret) = crate::config::sensitive_part(&argument.to_string_lossy()) {
+                message = message.replace(secret, "...");
+            }
+        }
+        return report(&Failure::new(exit::USAGE, one_line(&message)));
     }
     // A closed pipe is not an error.
     drop(error.print());

@@ -100,8 +100,12 @@ impl Reloader {
     async fn try_reload(&self) -> Result<ReloadResponse, ReloadError> {
         let read = tokio::time::timeout(READ_TIMEOUT, self.read()).await;
         let (mut latest, reread) = read.ok().flatten().ok_or(ReloadError::Stalled)?;
-        let Reread { config, secrets, digests } =
+        let Reread { mut config, secrets, digests } =
             reread.map_err(|error| ReloadError::Invalid(error.to_string()))?;
+        // The seeds of a configuration with another transport are for after the restart.
+        if config.broker.value.is_some() != self.baseline.config.broker.value.is_some() {
+            config.seeds = latest.seeds.clone();
+        }
 
         // This is the only step that waits, so a cancelled reload applies all or nothing.
         let mesh = self.admin.mesh();

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 
+use super::broker::warn_if_disconnected;
 use super::client::ConnectionArgs;
 use super::exit::{EXIT_CODES_HELP, Failure, NEGATIVE, USAGE};
 use super::query::Target;
@@ -14,7 +15,7 @@ use crate::http::types::{LinksDocument, Report};
 ///
 /// Without arguments, shows the times from the agent to every member. With one peer, shows the time
 /// from the agent to it, and with two, the time from the first to the second. Times are smoothed
-/// measurements of the mesh's own traffic. PACKET is the largest UDP payload in use, and MISSING
+/// measurements of the mesh's own traffic. PACKET is the largest packet in use, and MISSING
 /// counts the member's records that have not been applied. Exits 1 if the time is not known.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
@@ -37,7 +38,8 @@ pub(super) fn run(args: &RttArgs) -> Result<ExitCode, Failure> {
     let from = args.peers.first().filter(|_| args.peers.len() > 1).map(String::as_str);
     let target = Target::new("/v1/fleet/links").param("peer", from);
     let mut response = args.connection.client()?.get(target.as_str())?;
-    let LinksDocument { peer: from, report, links, .. } = response.read()?;
+    let LinksDocument { peer: from, report, links, broker, .. } = response.read()?;
+    warn_if_disconnected(broker.as_ref());
     let to = args.peers.last();
     if to == Some(&from) {
         return Err(Failure::new(USAGE, format!("{from} is both ends; name another peer")));

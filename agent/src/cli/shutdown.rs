@@ -1,5 +1,5 @@
-//! The agent's shutdown: stops the Redis-protocol server, saves snapshots, leaves the mesh and
-//! reports data that was not saved.
+//! The agent's shutdown: stops the Redis-protocol server and the sinks, saves snapshots, leaves the
+//! mesh and reports data that was not saved.
 
 use std::pin::pin;
 use std::process::ExitCode;
@@ -16,7 +16,8 @@ use super::signals::Signals;
 use crate::http::Namespaces;
 use crate::http::types::{LeaveResponse, SCHEMA};
 
-/// The Redis-protocol server takes up to three seconds to hand leadership over.
+/// The Redis-protocol server takes up to three seconds to hand leadership over. Sinks deliver
+/// for up to two of the same seconds.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(3_250);
 /// How long the handover and saving together may delay the leave.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,6 +74,7 @@ pub(super) async fn shut_down(
     stop: Stop,
     mesh: &Mesh,
     server: Option<&Server>,
+    stop_sinks: impl Future<Output = ()>,
     namespaces: &Namespaces,
     signals: &mut Signals,
 ) -> Outcome {
@@ -85,10 +87,15 @@ pub(super) async fn shut_down(
     notify("STOPPING=1");
     let started_at = Instant::now();
     // The server goes first, so that the snapshots contain every write that it has acknowledged.
-    if let Some(server) = server
-        && timeout(HANDOVER_TIMEOUT, server.leave()).await.is_err()
-    {
-        warn!("the Redis-protocol server did not stop in time; its latest writes may be lost");
+    let stop_server = async {
+        if let Some(server) = server
+            && timeout(HANDOVER_TIMEOUT, server.leave()).await.is_err()
+        {
+            warn!("the Redis-protocol server did not stop in time; its latest writes may be lost");
+        }
+    };
+    if let ((), Err(_)) = tokio::join!(stop_server, timeout(HANDOVER_TIMEOUT, stop_sinks)) {
+        warn!("a sink did not stop in time; its successor repeats the latest deliveries");
     }
     let departure = if mesh.is_running() {
         save_and_leave(mesh, namespaces, signals, started_at).await

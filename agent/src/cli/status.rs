@@ -7,10 +7,10 @@ use clap::Args;
 
 use super::client::{Client, ClientArgs, TimeoutArgs};
 use super::exit::{EXIT_CODES_HELP, Failure};
-use super::fleet;
 use super::output::printable;
 use super::table::{Align, Table};
-use crate::http::types::{Link, RespStatus, SnapshotStatus, StatusDocument, Stream};
+use super::{broker, fleet};
+use crate::http::types::{Link, RespStatus, SinkStatus, SnapshotStatus, StatusDocument, Stream};
 
 /// Horizon age from which the status names the peer that delays it. A healthy mesh stays below
 /// this.
@@ -92,10 +92,16 @@ fn write_status(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
     line("ready", ready)?;
     line("members", format!("{} alive", status.members_alive))?;
     line("encryption", encryption(status))?;
-    line("multicast", status.multicast.clone())?;
+    match &status.broker {
+        Some(broker) => line("broker", broker::describe(broker))?,
+        None => line("multicast", status.multicast.clone())?,
+    }
     line("horizon", horizon(status))?;
     if let Some(addr) = status.gateway {
         line("gateway", format!("listens at {addr}"))?;
+    }
+    if let Some(broker) = &status.gateway_broker {
+        line("gateway", format!("uses the broker {}", broker::describe(broker)))?;
     }
     for link in &status.links {
         line("link", describe_link(link))?;
@@ -103,6 +109,9 @@ fn write_status(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
     if let Some(resp) = &status.resp {
         line("redis", describe_resp(resp))?;
         line("redis leader", describe_leader(resp))?;
+    }
+    for sink in &status.sinks {
+        line("sink", describe_sink(sink))?;
     }
     line("published", format!("{} records", status.head))?;
     line("queue", format!("{} of {} records", status.queue.records, status.queue.capacity))?;
@@ -114,7 +123,9 @@ fn write_status(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
         socket.send_buffer_asked_bytes,
         socket.kernel_drops
     );
-    line("socket", buffers)?;
+    if status.broker.is_none() {
+        line("socket", buffers)?;
+    }
     line("flushes", flushes(status))?;
     for snapshot in &status.snapshots {
         line("snapshot", snapshot_state(snapshot))?;
@@ -126,6 +137,20 @@ fn write_status(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
         write!(out, "\n{}", streams(status).render())?;
     }
     Ok(())
+}
+
+fn describe_sink(sink: &SinkStatus) -> String {
+    let SinkStatus { name, namespace, target, delivered, pending, refused, gaps, .. } = sink;
+    let detail = match (&sink.last_error, &sink.elected) {
+        (Some(error), elected) if sink.failing || elected.is_none() => format!(" ({error})"),
+        (_, Some(peer)) if !sink.active => format!(" for {peer}"),
+        _ => String::new(),
+    };
+    format!(
+        "{name}: {namespace} to {target}, {}{detail}; {delivered} delivered, {pending} pending, \
+         {refused} refused, {gaps} gaps",
+        sink.state()
+    )
 }
 
 fn describe_resp(resp: &RespStatus) -> String {

@@ -8,7 +8,7 @@ use weft::text::{excerpt, list, trim};
 use super::error::ConfigError;
 use super::layer::{Layer, Raw};
 use super::schema::{SettingSource, Shape};
-use super::{settings, suggest, value};
+use super::{settings, spelling, value};
 
 const PREFIX: &str = "WEFT_";
 /// Variables that the command line reads or sets, in addition to the settings.
@@ -79,8 +79,9 @@ fn misspelling(name: &str) -> Option<String> {
     // A name can also have a word too many (`BIND_ADDR`) or too few (`TOKEN_FILE`).
     let extends = |known: &&str| typed.strip_prefix(*known).is_some_and(|s| s.starts_with('_'));
     let shortens = |known: &&str| known.strip_suffix(&*typed).is_some_and(|s| s.ends_with('_'));
-    let suggestion = suggest::closest(&typed, known())
-        .or_else(|| known().filter(extends).max_by_key(|known| known.len()))
-        .or_else(|| known().find(shortens))?;
+    let suggestion = known()
+        .find(shortens)
+        .or_else(|| spelling::closest(&typed, known()))
+        .or_else(|| known().filter(extends).max_by_key(|known| known.len()))?;
     Some(format!("ignoring unknown variable {}; did you mean {PREFIX}{suggestion}?", excerpt(name)))
 }

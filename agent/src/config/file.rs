@@ -1,7 +1,8 @@
 //! Reads a TOML file into a [`Layer`], recording the line number of each value.
 //!
 //! All settings are at the top level, because a file configures exactly one agent. The tables
-//! `[resp-databases.N]` are another way to write one of them.
+//! `[resp-databases.N]` are another way to write one of them, and each `[[sink]]` table describes
+//! a sink.
 
 use std::path::Path;
 
@@ -15,7 +16,7 @@ use super::layer::{Layer, Raw};
 use super::path::expand_home;
 use super::resp::STRONG_DATABASES;
 use super::schema::{Setting, SettingSource, Shape};
-use super::{settings, suggest};
+use super::{settings, sink, suggest};
 
 /// Size limit of a configuration file. Real ones are far smaller, so a larger file is a mistake.
 const FILE_BYTES_MAX: u64 = 1024 * 1024;
@@ -46,6 +47,12 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
     let mut layer = Layer::default();
     for (key, value) in entries {
         let line = line_of(text, key.span().start);
+        if key.get_ref() == sink::SINK {
+            let locate =
+                |at| SettingSource::File { path: path.to_owned(), line: line_of(text, at) };
+            layer.sinks = sink::parse_tables(value.get_ref(), key.span().start, &locate)?;
+            continue;
+        }
         let path = path.to_owned();
         if key.get_ref() == DATABASE_TABLES {
             let origin = SettingSource::File { path, line };

@@ -6,6 +6,7 @@ use weft::text::list;
 
 use super::error::ConfigError;
 use super::schema::{Setting, SettingSource, Sourced};
+use super::sink::SinkConfig;
 
 /// An unparsed value. Its variant already matches the shape of the setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +20,8 @@ pub(crate) enum Raw {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Layer {
     values: BTreeMap<Setting, Sourced<Raw>>,
+    /// Only a file has sinks.
+    pub(super) sinks: Vec<Sourced<SinkConfig>>,
     /// Likely mistakes that do not prevent the agent from starting.
     pub(super) warnings: Vec<String>,
 }

@@ -9,6 +9,7 @@
 //! no sockets and resolves no names, so host-specific problems (a port in use, an unknown
 //! interface) are reported when the agent starts.
 
+mod broker;
 mod check;
 pub(crate) mod duration;
 mod environment;
@@ -24,8 +25,13 @@ mod resp;
 mod schema;
 mod secret;
 mod settings;
+mod sink;
+#[cfg(feature = "brokers")]
+mod sink_target;
+mod spelling;
 mod strong;
 mod suggest;
+mod url;
 mod validate;
 mod value;
 
@@ -34,6 +40,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
+pub(crate) use self::broker::open_broker;
 pub(crate) use self::check::{check_paths, check_strong_dir};
 pub(crate) use self::environment::misspelt_variables;
 pub(crate) use self::error::ConfigError;
@@ -44,6 +51,9 @@ pub(crate) use self::secret::{
     LinkKeys, Secret, parse_keys, read_keys, read_link_keys, read_secret, secret_file_name,
 };
 pub(crate) use self::settings::{AgentConfig, SettingArgs, print};
+#[cfg(feature = "brokers")]
+pub(crate) use self::sink_target::open_sinks;
+pub(crate) use self::url::sensitive_part;
 pub(crate) use self::value::{HttpListen, log_filter as parse_log_filter};
 
 /// Environment variable that names the configuration file if `--config` is absent.

@@ -4,6 +4,7 @@ use std::fmt::{Display, Write as _};
 
 use super::schema::{Setting, SettingSource, Sourced};
 use super::secret::SecretConfig;
+use super::url::SecretUrl;
 
 /// Column of the comment that gives a value's origin. A longer line pushes the comment right.
 const ORIGIN_COLUMN: usize = 40;
@@ -17,6 +18,8 @@ pub(super) enum Printed {
     Value(String),
     /// A comment in place of a value that is unset, secret or determined at startup.
     Comment(&'static str),
+    /// A comment with only the hosts of a URL. Its secrets still count in comparisons.
+    Redacted(SecretUrl),
 }
 
 /// Renders one setting per line, optionally followed by the origin of its value.
@@ -26,6 +29,7 @@ pub(super) fn render(entries: impl Iterator<Item = (Setting, Entry)>, origins: b
         let line = match value {
             Printed::Value(value) => format!("{setting} = {value}"),
             Printed::Comment(comment) => format!("# {setting}: {comment}"),
+            Printed::Redacted(url) => format!("# {setting}: {url}, the rest is not shown"),
         };
         let written = if origins {
             writeln!(out, "{line:<ORIGIN_COLUMN$} # {origin}")
@@ -59,6 +63,17 @@ pub(super) fn list(field: &Sourced<Vec<String>>) -> Entry {
     entry(Printed::Value(format!("[{}]", items.join(", "))), &field.origin)
 }
 
+/// Prints a URL, unless it may contain a secret.
+pub(super) fn url(field: &Sourced<Option<SecretUrl>>) -> Entry {
+    let value = match &field.value {
+        Some(url) => {
+            url.public().map(quoted).map_or_else(|| Printed::Redacted(url.clone()), Printed::Value)
+        }
+        None => Printed::Comment("off"),
+    };
+    entry(value, &field.origin)
+}
+
 /// Prints whether a secret is set, and never the secret itself.
 pub(super) fn secret(field: &Sourced<SecretConfig>) -> Entry {
     let comment = match &field.value {
@@ -82,6 +97,7 @@ fn entry(value: Printed, origin: &SettingSource) -> Entry {
     Sourced { value, origin: origin.clone() }
 }
 
-fn quoted(value: impl Display) -> String {
+/// Formats a TOML string.
+pub(super) fn quoted(value: impl Display) -> String {
     toml::Value::String(value.to_string()).to_string()
 }

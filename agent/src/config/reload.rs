@@ -7,10 +7,12 @@ use super::error::ConfigError;
 use super::layer::Layer;
 use super::path::expand_home;
 use super::resp::USERS;
+use super::schema::Sourced;
 use super::settings::{
     self, AgentConfig, HEALTH_MAX_LATENCY, HEALTH_MAX_PENDING, HEALTH_MIN_SUCCESS_RATE, HTTP_TOKEN,
     HTTP_TOKEN_FILE, KEY_FILE, LINK_KEY_FILE, LOG, SEED,
 };
+use super::sink::{SINK, SinkConfig};
 
 /// The names of the settings whose value in effect is compared outside this module.
 pub(crate) const LOG_SETTING: &str = LOG.key;
@@ -46,13 +48,20 @@ impl ConfigSources {
 /// Digests of the secret files that only a restart reads. They reveal an edit without keeping the
 /// secrets in memory.
 #[derive(Debug)]
-pub(crate) struct SecretDigests([(&'static str, Option<u64>); 2]);
+pub(crate) struct SecretDigests([(&'static str, Option<u64>); 3]);
 
 impl SecretDigests {
     /// Reads the files. Only digests from the same `hasher` are comparable.
     pub(crate) fn read(config: &AgentConfig, hasher: &RandomState) -> Result<Self, ConfigError> {
         let digest = |text: &str| Ok(hasher.hash_one(text));
+        let mut headers = 0_u64;
+        for sink in &config.sinks {
+            for (name, value) in sink.read_headers()? {
+                headers ^= hasher.hash_one((&sink.value.name, name, value.text()));
+            }
+        }
         Ok(Self([
+            (SINK, Some(headers)),
             (LINK_KEY_FILE.key, config.link_key.read(digest)?),
             (USERS.key, config.resp.users.read(digest)?),
         ]))
@@ -76,7 +85,9 @@ pub(crate) fn reloadable_changes(old: &AgentConfig, new: &AgentConfig) -> Vec<&'
 pub(crate) fn restart_changes(old: &AgentConfig, new: &AgentConfig) -> Vec<&'static str> {
     let compared_elsewhere = [LOG.key, HTTP_TOKEN.key, HTTP_TOKEN_FILE.key];
     let needs_restart = |key: &&str| !RELOADABLE.contains(key) && !compared_elsewhere.contains(key);
-    changes(old, new).filter(needs_restart).collect()
+    let is_kept = |sink: &Sourced<SinkConfig>| new.sinks.iter().any(|new| new.value == sink.value);
+    let has_same_sinks = old.sinks.len() == new.sinks.len() && old.sinks.iter().all(is_kept);
+    changes(old, new).filter(needs_restart).chain((!has_same_sinks).then_some(SINK)).collect()
 }
 
 /// Compares the printed values, so that a new setting is covered without being listed here.

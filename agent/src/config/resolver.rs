@@ -10,6 +10,7 @@ use super::layer::{Layer, Raw};
 use super::path::{self, PathKind};
 use super::schema::{Setting, SettingSource, Sourced};
 use super::secret::{Secret, SecretConfig};
+use super::url::{SecretUrl, sensitive_part};
 
 /// Looks settings up in the layers, in order of precedence.
 pub(super) struct Resolver<'a> {
@@ -69,6 +70,19 @@ impl<'a> Resolver<'a> {
         };
         match parse(text) {
             Ok(value) => Ok(Sourced { value, origin }),
+            Err(problem) => Err(bad_value(origin, text, problem)),
+        }
+    }
+
+    /// Parses an optional URL. The errors of `parse` must not contain its secrets.
+    pub(super) fn url(
+        &self,
+        setting: Setting,
+        parse: impl Fn(&str) -> Result<Option<SecretUrl>, String>,
+    ) -> Result<Sourced<Option<SecretUrl>>, ConfigError> {
+        let Sourced { value, origin } = self.text_or(setting, Ok(None), |text| Ok(parse(text)))?;
+        match value {
+            Ok(value) => Ok(Sourced { value, origin }),
             Err(problem) => Err(ConfigError::BadValue { origin, problem }),
         }
     }
@@ -98,7 +112,7 @@ impl<'a> Resolver<'a> {
         let origin = origin.clone();
         match items.iter().map(|item| parse(item)).collect() {
             Ok(value) => Ok(Sourced { value, origin }),
-            Err(problem) => Err(ConfigError::BadValue { origin, problem }),
+            Err(problem) => Err(bad_value(origin, &items.join(","), problem)),
         }
     }
 
@@ -149,4 +163,13 @@ impl<'a> Resolver<'a> {
             _ => Sourced { value: false, origin: SettingSource::Default },
         }
     }
+}
+
+/// Returns the error for the value `text`. Parsers quote their input, so `problem` is replaced if
+/// that is a URL with credentials, such as a broker's in the wrong setting.
+fn bad_value(origin: SettingSource, text: &str, problem: String) -> ConfigError {
+    const HIDDEN: &str = "a URL with credentials or options (not shown) is not valid here; for a \
+                          broker, set `broker` or `gateway-broker`";
+    let problem = if sensitive_part(text).is_some() { HIDDEN.to_owned() } else { problem };
+    ConfigError::BadValue { origin, problem }
 }

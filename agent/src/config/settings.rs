@@ -17,12 +17,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use weft::broker::DynBroker;
 use weft::{
     DEFAULT_PORT, FailureDetector, Gateway, GatewayBuilder, HealthRules, HorizonPolicy, Key, Mesh,
     MeshBuilder, Multicast, Scope,
 };
 use weft_proto::id::{ClusterName, Label, PeerName};
 
+use super::broker::{self, BrokerSetting};
 use super::duration;
 use super::error::ConfigError;
 use super::layer::Layer;
@@ -34,6 +36,7 @@ use super::resp::{self, RespArgs, RespConfig};
 use super::schema::Shape::{Fraction, List, Number, Switch, Text};
 use super::schema::{Setting, Sourced};
 use super::secret::{LinkKeys, SecretConfig};
+use super::sink::{self, SinkConfig};
 use super::value::{self, HttpListen, MulticastConfig, switch};
 use crate::http::{NamespaceSpec, Origin};
 use crate::telemetry::logs::LogFormat;
@@ -43,6 +46,7 @@ pub(super) const NAME: Setting = Setting::new("name", Text);
 pub(super) const REGION: Setting = Setting::new("region", Text);
 pub(super) const ZONE: Setting = Setting::new("zone", Text);
 pub(super) const SEPARATE_REGIONS: Setting = Setting::new("separate-regions", Switch);
+pub(super) const BROKER: Setting = Setting::new("broker", Text);
 pub(super) const BIND: Setting = Setting::new("bind", Text);
 pub(super) const ADVERTISE: Setting = Setting::new("advertise", Text);
 pub(super) const SEED: Setting = Setting::new("seed", List);
@@ -63,6 +67,7 @@ pub(super) const REPLICATED_LIMIT: Setting =
 pub(super) const VOTERS: Setting = Setting::new("voters", List);
 pub(super) const STRONG_DIR: Setting = Setting::new("strong-dir", Text);
 pub(super) const GATEWAY: Setting = Setting::new("gateway", Text);
+pub(super) const GATEWAY_BROKER: Setting = Setting::new("gateway-broker", Text);
 pub(super) const LINK: Setting = Setting::new("link", List);
 pub(super) const CARRY: Setting = Setting::new("carry", List);
 pub(super) const SCOPE: Setting = Setting::new("scope", List);
@@ -97,7 +102,11 @@ const SETTINGS: &[(Setting, Printer)] = &[
     (REGION, |config| print::text(&config.region)),
     (ZONE, |config| print::text(&config.zone)),
     (SEPARATE_REGIONS, |config| print::literal(&config.separate_regions)),
-    (BIND, |config| print::text(&config.bind)),
+    (BROKER, |config| print::url(&config.broker)),
+    (BIND, |config| {
+        let bind = config.bind.map(|addr| config.broker.value.is_none().then_some(addr));
+        print::optional(&bind, "none, because of the broker")
+    }),
     (ADVERTISE, |config| print::optional(&config.advertise, "from the bind address")),
     (SEED, |config| print::list(&config.seeds)),
     (MIN_MEMBERS, |config| print::literal(&config.min_members)),
@@ -124,6 +133,7 @@ const SETTINGS: &[(Setting, Printer)] = &[
         print::optional(&config.strong_dir.map(|dir| dir.as_deref().map(Path::display)), "none")
     }),
     (GATEWAY, |config| print::optional(&config.gateway, "none")),
+    (GATEWAY_BROKER, |config| print::url(&config.gateway_broker)),
     (LINK, |config| print::list(&config.links)),
     (CARRY, |config| print::list(&config.carries)),
     (SCOPE, |config| print::list(&config.scopes)),
@@ -179,7 +189,8 @@ pub(crate) struct SettingArgs {
     cluster: Option<String>,
     /// Unique peer name, stable across restarts [default: the hostname]
     ///
-    /// The default is HOSTNAME-PORT if the bind port is not 7946.
+    /// The default is HOSTNAME-PORT if the bind port is not 7946 or, with --broker, if the port of
+    /// the admin API is not 7980.
     #[arg(long, value_name = "NAME", help_heading = "Identity")]
     name: Option<String>,
     /// Region of this peer [default: none]
@@ -203,6 +214,12 @@ pub(crate) struct SettingArgs {
     /// TCP address to accept other regions' gateways on [default: none]
     #[arg(long, value_name = "IP:PORT", help_heading = "Regions")]
     gateway: Option<String>,
+    /// Broker through which to reach other regions' gateways [default: off]
+    ///
+    /// The gateways of all linked regions use the same broker, and need neither --gateway nor an
+    /// address in --link. It can differ from --broker.
+    #[arg(long, value_name = "URL", help_heading = "Regions")]
+    gateway_broker: Option<String>,
     /// Region to link to, with an optional HOST:PORT to dial; repeatable
     #[arg(long, value_name = "REGION[=ADDR]", help_heading = "Regions")]
     link: Vec<String>,
@@ -240,6 +257,14 @@ pub(crate) struct SettingArgs {
     #[arg(long, value_name = "FILE", help_heading = "Regions")]
     link_key_file: Option<String>,
 
+    /// Redis, NATS or Kafka server to use instead of UDP [default: off]
+    ///
+    /// The URL starts with `redis://`, `nats://` or `kafka://`. Peers find each other through the
+    /// broker, so --bind, --advertise, --seed and --multicast are errors. A broker on another host
+    /// requires a key or --insecure. Other users can read flags, so pass a password in WEFT_BROKER,
+    /// or append ?password_file=FILE.
+    #[arg(long, value_name = "URL", help_heading = "Network")]
+    broker: Option<String>,
     /// UDP address to listen on [default: 127.0.0.1:7946]
     ///
     /// :PORT listens on all IPv4 addresses, and localhost:PORT on 127.0.0.1.
@@ -275,7 +300,7 @@ pub(crate) struct SettingArgs {
     /// can supply a key instead; there is no flag for it, because other users can read flags.
     #[arg(long, value_name = "FILE", help_heading = "Network")]
     key_file: Option<String>,
-    /// Allow a non-loopback bind address without encryption
+    /// Allow a non-loopback address or broker without encryption
     #[arg(
         long,
         value_name = "BOOL",
@@ -404,6 +429,7 @@ impl SettingArgs {
         layer.flag_text(ZONE, self.zone.as_ref());
         layer.flag_switch(SEPARATE_REGIONS, self.separate_regions);
         layer.flag_text(GATEWAY, self.gateway.as_ref());
+        layer.flag_text(GATEWAY_BROKER, self.gateway_broker.as_ref());
         layer.flag_list(LINK, &self.link)?;
         layer.flag_list(CARRY, &self.carry)?;
         layer.flag_list_with(SCOPE, &self.scope, value::is_one_scope)?;
@@ -412,6 +438,7 @@ impl SettingArgs {
         layer.flag_text(COMPARE_EVERY, self.compare_every.as_ref());
         layer.flag_text(GATEWAY_MIN_MEMBERS, self.gateway_min_members.as_ref());
         layer.flag_text(LINK_KEY_FILE, self.link_key_file.as_ref());
+        layer.flag_text(BROKER, self.broker.as_ref());
         layer.flag_text(BIND, self.bind.as_ref());
         layer.flag_text(ADVERTISE, self.advertise.as_ref());
         layer.flag_list_with(SEED, &self.seed, value::is_one_seed)?;
@@ -452,6 +479,8 @@ pub(crate) struct AgentConfig {
     pub(crate) zone: Sourced<Label>,
     /// Whether each region runs a separate mesh.
     pub(crate) separate_regions: Sourced<bool>,
+    /// If set, the mesh uses no UDP and `bind` has no effect.
+    pub(crate) broker: BrokerSetting,
     pub(crate) bind: Sourced<SocketAddr>,
     /// `None` detects the address at startup.
     pub(crate) advertise: Sourced<Option<SocketAddr>>,
@@ -476,6 +505,7 @@ pub(crate) struct AgentConfig {
     pub(crate) strong_dir: Sourced<Option<PathBuf>>,
     /// Address on which to accept connections from other regions' gateways.
     pub(crate) gateway: Sourced<Option<SocketAddr>>,
+    pub(crate) gateway_broker: BrokerSetting,
     /// Linked regions, each with an optional gateway address, as in `us=gw.us.example:7990`.
     pub(crate) links: Sourced<Vec<String>>,
     /// Namespaces to forward between regions.
@@ -497,6 +527,7 @@ pub(crate) struct AgentConfig {
     pub(crate) log: Sourced<String>,
     pub(crate) log_format: Sourced<LogFormat>,
     pub(crate) resp: RespConfig,
+    pub(super) sinks: Vec<Sourced<SinkConfig>>,
     /// Likely mistakes that do not prevent the agent from starting.
     pub(crate) warnings: Vec<String>,
 }
@@ -516,6 +547,7 @@ impl AgentConfig {
             region: resolver.text_or(REGION, Label::default(), value::label)?,
             zone: resolver.text_or(ZONE, Label::default(), value::label)?,
             separate_regions: resolver.switch(SEPARATE_REGIONS),
+            broker: resolver.url(BROKER, broker::parse)?,
             bind: resolver.text_or(BIND, BIND_DEFAULT, value::address)?,
             advertise: resolver
                 .text_or(ADVERTISE, None, |text| value::reachable(text).map(Some))?,
@@ -550,6 +582,7 @@ impl AgentConfig {
             gateway: resolver.text_or(GATEWAY, None, |text| {
                 value::address(value::without_scheme(text, "tcp")).map(Some)
             })?,
+            gateway_broker: resolver.url(GATEWAY_BROKER, broker::parse)?,
             links: resolver.list(LINK, value::link)?,
             carries: resolver.list(CARRY, value::namespace)?,
             scopes: resolver.list(SCOPE, value::scope)?,
@@ -583,14 +616,19 @@ impl AgentConfig {
             log_format: resolver
                 .text_or(LOG_FORMAT, LogFormat::Text, |text| text.to_ascii_lowercase().parse())?,
             resp: RespConfig::resolve(&resolver)?,
+            sinks: layers.iter().flat_map(|layer| layer.sinks.clone()).collect(),
             warnings: resolver.into_warnings(),
         })
     }
 
-    /// Returns a mesh builder with these settings and the given encryption keys.
-    pub(crate) fn mesh_builder(&self, keys: Vec<Key>) -> MeshBuilder {
-        let mut builder = Mesh::builder(self.cluster.value.as_str())
-            .bind(self.bind.value)
+    /// Returns a mesh builder with these settings and the given encryption keys and broker.
+    pub(crate) fn mesh_builder(&self, keys: Vec<Key>, broker: Option<DynBroker>) -> MeshBuilder {
+        let builder = Mesh::builder(self.cluster.value.as_str());
+        let builder = match broker {
+            Some(broker) => builder.broker(broker),
+            None => builder.bind(self.bind.value),
+        };
+        let mut builder = builder
             .region(self.region.value.as_str())
             .zone(self.zone.value.as_str())
             .min_members(self.min_members.value)
@@ -639,8 +677,13 @@ impl AgentConfig {
         rules
     }
 
-    /// Returns a gateway builder with these settings and the given link keys.
-    pub(crate) fn gateway_builder(&self, mesh: &Mesh, keys: &LinkKeys) -> GatewayBuilder {
+    /// Returns a gateway builder with these settings and the given link keys and broker.
+    pub(crate) fn gateway_builder(
+        &self,
+        mesh: &Mesh,
+        keys: &LinkKeys,
+        broker: Option<DynBroker>,
+    ) -> GatewayBuilder {
         let mut gateway = Gateway::builder(mesh).carry(self.carries.value.iter().cloned());
         gateway = gateway
             .source_lag(self.source_lag.value)
@@ -659,6 +702,9 @@ impl AgentConfig {
         }
         if let Some(addr) = self.gateway.value {
             gateway = gateway.listen(addr);
+        }
+        if let Some(broker) = broker {
+            gateway = gateway.broker(broker);
         }
         gateway
     }
@@ -693,9 +739,15 @@ impl AgentConfig {
         }
         let host = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
         let host = host.trim();
-        let name = match self.bind.value.port() {
+        // The admin API has the only port that distinguishes the agents of a host over a broker.
+        let (port, default_port) = match (&self.broker.value, self.http.value) {
+            (None, _) => (self.bind.value.port(), DEFAULT_PORT),
+            (Some(_), HttpListen::At(addr)) => (addr.port(), HTTP_DEFAULT.port()),
+            (Some(_), HttpListen::Off) => return None,
+        };
+        let name = match port {
             0 => return None,
-            DEFAULT_PORT => host.to_owned(),
+            port if port == default_port => host.to_owned(),
             port => format!("{host}-{port}"),
         };
         // A hostname that is not a valid peer name must not prevent startup.
@@ -723,7 +775,7 @@ pub(super) fn from_variable(name: &str) -> Option<Setting> {
 
 /// Renders the configuration as TOML. With `origins`, each line also gives the value's source.
 pub(crate) fn print(config: &AgentConfig, origins: bool) -> String {
-    print::render(entries(config), origins)
+    print::render(entries(config), origins) + &sink::print(&config.sinks, origins)
 }
 
 /// Returns every setting with its printed value.
@@ -777,7 +829,7 @@ mod tests {
             "--health-max-latency=1s",
         ]);
         let builder =
-            format!("{:?}", load(&flags, [], None).expect("valid").mesh_builder(Vec::new()));
+            format!("{:?}", load(&flags, [], None).expect("valid").mesh_builder(Vec::new(), None));
         for field in [
             "failure_detector: Wan",
             "probe_interval: Some(3s)",
@@ -800,6 +852,7 @@ cluster = \"weft\"                         # default
 region = \"eu\"                            # --region
 zone = \"\"                                # default
 separate-regions = false                 # default
+# broker: off                            # default
 bind = \"127.0.0.1:7946\"                  # default
 # advertise: from the bind address       # default
 seed = [\"a:1\"]                           # WEFT_SEED
@@ -818,6 +871,7 @@ replicated-limit = \"256MiB\"              # default
 voters = []                              # default
 # strong-dir: none                       # default
 # gateway: none                          # default
+# gateway-broker: off                    # default
 link = []                                # default
 carry = []                               # default
 scope = []                               # default

@@ -1,9 +1,8 @@
-//! "Did you mean" suggestions for unknown keys, by edit distance.
+//! "Did you mean" suggestions for unknown keys.
 
 use super::settings;
-
-/// Maximum edit distance of a suggestion. A more distant name is unlikely to be the intended one.
-const EDITS_MAX: usize = 3;
+use super::sink::SINK;
+use super::spelling::closest;
 
 /// Returns the hint that follows "unknown key": the closest key, or all keys if none is close.
 /// Secrets are excluded, because a file may not contain them.
@@ -12,21 +11,14 @@ pub(super) fn hint(key: &str) -> String {
     let typed = key.to_ascii_lowercase().replace('_', "-");
     let known = || settings::all().filter(|setting| !setting.is_secret);
     let names = known().flat_map(|setting| [Some(setting.key), setting.alias]).flatten();
-    match closest(&typed, names).and_then(settings::from_key) {
-        Some(setting) => format!("did you mean \"{setting}\"?"),
+    let primary = |name| settings::from_key(name).map_or(name, |setting| setting.key);
+    match closest(&typed, names.chain([SINK])).map(primary) {
+        Some(name) => format!("did you mean \"{name}\"?"),
         None => format!(
             "known keys: {}",
             known().map(|setting| setting.key).collect::<Vec<_>>().join(", ")
         ),
     }
-}
-
-/// Returns the name that is closest to `typed`, if any is close enough to be a likely typo.
-pub(super) fn closest<'a>(typed: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    // Comparing lengths first avoids computing the distance for a huge input.
-    let similar = names.filter(|name| name.len().abs_diff(typed.len()) <= EDITS_MAX);
-    let (distance, name) = similar.map(|name| (strsim::levenshtein(typed, name), name)).min()?;
-    (distance <= EDITS_MAX.min(name.len() / 2)).then_some(name)
 }
 
 #[cfg(test)]

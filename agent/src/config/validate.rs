@@ -3,14 +3,15 @@
 use weft::SeedSpec;
 
 use super::error::ConfigError;
-use super::schema::SettingSource;
+use super::schema::{SettingSource, Sourced};
 use super::secret::{SecretConfig, link_key_warning};
-use super::settings::AgentConfig;
+use super::settings::{ADVERTISE, AgentConfig, BIND, MULTICAST, MULTICAST_INTERFACE, SEED};
 use super::value::{HttpListen, MulticastConfig};
-use super::{replicated, strong};
+use super::{broker, replicated, strong};
 
 /// Rejects invalid combinations of settings, and returns warnings about suspicious ones.
 pub(super) fn validate(config: &AgentConfig) -> Result<Vec<String>, ConfigError> {
+    check_broker(config)?;
     check_exposure(config)?;
     check_multicast(config)?;
     check_regions(config)?;
@@ -19,6 +20,8 @@ pub(super) fn validate(config: &AgentConfig) -> Result<Vec<String>, ConfigError>
         resp_warning,
         replicated::validate(&config.replicated, &config.resp.databases())?,
         strong::validate(config)?,
+        broker::flag_warning(&config.broker),
+        broker::flag_warning(&config.gateway_broker),
         link_warning(config),
         link_key_warning(&config.link_key, &config.links.value),
     ];
@@ -32,6 +35,35 @@ fn link_warning(config: &AgentConfig) -> Option<String> {
     let link = config.links.value.iter().find(is_address)?;
     let origin = &config.links.origin;
     Some(format!("{origin}: {link} is read as a region name; to dial it, use REGION={link}"))
+}
+
+/// Rejects a broker together with settings for UDP, or on another host without a key.
+fn check_broker(config: &AgentConfig) -> Result<(), ConfigError> {
+    let Sourced { value: Some(url), origin } = &config.broker else { return Ok(()) };
+    let AgentConfig { bind, advertise, seeds, multicast, multicast_interfaces, .. } = config;
+    let udp_settings = [
+        (BIND, &bind.origin, bind.origin != SettingSource::Default),
+        (ADVERTISE, &advertise.origin, advertise.value.is_some()),
+        (SEED, &seeds.origin, !seeds.value.is_empty()),
+        (MULTICAST, &multicast.origin, multicast.value != MulticastConfig::Off),
+        (MULTICAST_INTERFACE, &multicast_interfaces.origin, !multicast_interfaces.value.is_empty()),
+    ];
+    if let Some((setting, set_at, _)) = udp_settings.into_iter().find(|(.., is_set)| *is_set) {
+        let problem = format!(
+            "{setting} applies only to UDP, but {origin} runs the mesh over a broker: remove one \
+             of them"
+        );
+        return Err(ConfigError::BadValue { origin: set_at.clone(), problem });
+    }
+    let is_unencrypted = config.keys.value == SecretConfig::None;
+    if broker::is_local(url) != Ok(true) && is_unencrypted && !config.insecure.value {
+        let problem = format!(
+            "{url} is on another host and packets are not encrypted: set a key (--key-file), or \
+             add --insecure (insecure = true) if the broker and all its clients are trusted"
+        );
+        return Err(ConfigError::BadValue { origin: origin.clone(), problem });
+    }
+    Ok(())
 }
 
 /// Rejects a non-loopback address without a key or token, unless the matching `insecure` setting
@@ -93,11 +125,14 @@ fn check_regions(config: &AgentConfig) -> Result<(), ConfigError> {
              'NAMESPACE region=eu region=us'",
         );
     }
-    let AgentConfig { links, gateway, carries, .. } = config;
+    let AgentConfig { links, gateway, gateway_broker, carries, .. } = config;
     if links.value.is_empty() {
         let no_link = "a gateway requires a link: add --link REGION or --link REGION=HOST:PORT";
         return match (&gateway.value, carries.value.is_empty()) {
             (Some(_), _) => reject(&gateway.origin, no_link),
+            _ if gateway_broker.value.is_some() => {
+                reject(&gateway_broker.origin, "a gateway requires a link: add --link REGION")
+            }
             (None, false) => reject(&carries.origin, no_link),
             (None, true) => Ok(()),
         };
@@ -110,8 +145,10 @@ fn check_regions(config: &AgentConfig) -> Result<(), ConfigError> {
     if links.value.iter().any(is_local) {
         return reject(&links.origin, "cannot link to this peer's own region");
     }
-    if gateway.value.is_none() && links.value.iter().all(|link| !link.contains('=')) {
-        let no_address = "no link can connect: add an address (REGION=HOST:PORT) or --gateway";
+    let can_accept = gateway.value.is_some() || gateway_broker.value.is_some();
+    if !can_accept && links.value.iter().all(|link| !link.contains('=')) {
+        let no_address =
+            "no link can connect: add an address (REGION=HOST:PORT), --gateway or --gateway-broker";
         return reject(&links.origin, no_address);
     }
     if !config.separate_regions.value {

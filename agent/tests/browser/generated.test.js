@@ -56,6 +56,17 @@ describe("generated fleets", () => {
     }
   });
 
+  test("the header shows the broker, and the overview lists the candidates of sinks", async () => {
+    const fleet = await load(responses(5, false));
+    fleet.broker = { address: "redis://cache.internal", connected: false };
+    const figures = { delivered: 12, pending: 3, gaps: 0 };
+    fleet.peers[0].figures.roles.push({ service: "sink cdn", role: "failing", figures });
+    await tab.show("Overview");
+    await tab.expect(".identity", /Broker redis:\/\/cache.internal \(disconnected\)/);
+    await tab.expect("[aria-label='Sinks'] tbody tr", /cdn.*failing.*12.*3/is);
+    await tab.assertAccessible();
+  });
+
   test("text from other peers stays text on every screen, and is truncated", async () => {
     const fields =
       /^(cluster|region|zone|verdict|message|remedy|trouble|reason|subject|key|title|detail|version|namespace)$/;

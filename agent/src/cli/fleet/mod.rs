@@ -27,11 +27,13 @@ pub(super) fn fetch(client: &Client) -> Result<ApiResponse, Failure> {
     check_response(response)
 }
 
-/// Names the cluster, the region and the serving peer.
+/// Names the cluster, the region, the serving peer and its broker.
 pub(super) fn source(document: &FleetDocument) -> String {
     let FleetDocument { cluster, region, served_by, .. } = document;
     let region = if region.is_empty() { String::new() } else { format!(", region {region}") };
-    printable(&format!("cluster {cluster}{region}, via {served_by}"))
+    let broker = document.broker.as_ref();
+    let broker = broker.map(|broker| format!(", broker {} {}", broker.address, broker.state()));
+    printable(&format!("cluster {cluster}{region}, via {served_by}{}", broker.unwrap_or_default()))
 }
 
 /// Renders the verdict, the peers and the findings, for `weft status --all`.

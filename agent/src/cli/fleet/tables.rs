@@ -140,7 +140,7 @@ pub(in crate::cli) fn regions(document: &FleetDocument) -> Grid {
     Grid::new(columns, document.regions.iter().map(row))
 }
 
-/// Lists the members of the Raft group and the Redis servers.
+/// Lists the members of the Raft group, the Redis servers and the candidates of sinks.
 pub(in crate::cli) fn services(document: &FleetDocument) -> Grid {
     let columns = [
         Column::text("SERVICE", 0),
@@ -235,9 +235,9 @@ pub(in crate::cli) fn events(document: &FleetDocument) -> Grid {
 /// Returns the tone of a member's state, a link's state, a role or an event.
 fn tone_of(word: &str) -> Tone {
     match word {
-        "alive" | "joined" | "connected" | "leader" => Tone::Good,
+        "alive" | "joined" | "connected" | "leader" | "active" => Tone::Good,
         "suspect" | "paused" | "flush" => Tone::Warning,
-        "down" | "disconnected" => Tone::Bad,
+        "down" | "disconnected" | "failing" => Tone::Bad,
         "left" => Tone::Muted,
         _ => Tone::Plain,
     }

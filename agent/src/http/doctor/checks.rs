@@ -8,7 +8,7 @@ use weft::Severity::{self, Critical, Info, Warning};
 use weft::inspect::InspectError;
 
 use super::evidence::{Evidence, Groups, Peer, duration, list};
-use super::{clocks, network};
+use super::{broker, clocks, network};
 use crate::http::types::{Check, CheckStatus};
 
 /// The number of findings that one check lists.
@@ -39,12 +39,38 @@ const CHECKS: [Definition; 15] = [
     ("other", "Other findings", none),
 ];
 
+/// The first check of a mesh over a broker. Peers confirm its broadcasts as they do multicast.
+const BROKER_CHECK: Definition = ("broker", "Broker", network::multicast);
+
+/// The checks that [`BROKER_CHECK`] replaces.
+const UDP_CHECKS: [&str; 4] = ["advertised_address", "path_mtu", "multicast", "socket_buffers"];
+
+/// The checks that would blame the other peers while the serving peer's broker is disconnected.
+const DELIVERY_CHECKS: [&str; 3] = ["stopped_peer", "blocked_link", "canary"];
+
+fn definitions(evidence: &Evidence) -> Vec<Definition> {
+    if evidence.broker.is_none() {
+        return CHECKS.into();
+    }
+    let others = CHECKS.into_iter().filter(|(name, ..)| !UDP_CHECKS.contains(name));
+    std::iter::once(BROKER_CHECK).chain(others).collect()
+}
+
 pub(super) fn judge(evidence: &Evidence) -> Vec<Check> {
     let reported = reported(evidence);
-    let checks = CHECKS.into_iter().map(|(name, title, derive)| {
+    let is_cut_off = evidence.broker.as_ref().is_some_and(|broker| !broker.connected);
+    let checks = definitions(evidence).into_iter().map(|(name, title, derive)| {
+        if is_cut_off && DELIVERY_CHECKS.contains(&name) {
+            let (name, title) = (name.to_owned(), title.to_owned());
+            let detail = "not examined, because the broker is disconnected".to_owned();
+            return Check { name, title, status: CheckStatus::Unknown, detail, findings: vec![] };
+        }
         let mut findings = derive(evidence);
         let own = reported.iter().filter(|(check, _)| *check == name);
         findings.extend(own.map(|(_, finding)| finding.clone()));
+        if evidence.broker.is_some() {
+            findings.iter_mut().for_each(broker::replace_udp_advice);
+        }
         findings.sort_by_key(|finding| Reverse(finding.severity));
         let unexamined = unexamined(evidence, name);
         let count = findings.len();
@@ -74,6 +100,8 @@ fn classify(evidence: &Evidence, finding: &Finding) -> Option<(&'static str, Sev
         "member_down" if subject.is_some() => return None,
         "clock_skew" if subject.is_some_and(|peer| peer.clock.is_some()) => return None,
         "member_down" => ("stopped_peer", Critical),
+        "broker_disconnected" => ("broker", Critical),
+        "advertised_unreachable" | "path_mtu" if evidence.broker.is_some() => ("broker", Warning),
         "isolated" => ("joined", Critical),
         "key_mismatch" => ("key", Critical),
         "cluster_mismatch" => ("cluster", Critical),
@@ -131,6 +159,10 @@ fn unexamined<'a>(evidence: &'a Evidence, check: &str) -> BTreeSet<&'a str> {
 
 /// Describes the extent of a check that passed.
 fn passed(evidence: &Evidence, check: &str) -> String {
+    if let Some(broker) = evidence.broker.as_ref().filter(|_| check == "broker") {
+        let round_trip = duration(broker.round_trip_us);
+        return format!("{} is {}, round trip {round_trip}", broker.address, broker.state());
+    }
     let canaries = evidence.peers.values().filter_map(|peer| peer.canary.as_ref()?.as_ref().ok());
     let times = canaries.flat_map(|canary| canary.round_trip_us.values().flatten());
     let slowest = times.clone().max().filter(|_| check == "canary");

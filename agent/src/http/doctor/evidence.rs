@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use weft::inspect::{Canary, InspectError, Links};
 
+use crate::http::types::Broker;
+
 /// The number of peers that one message names.
 const NAMES_MAX: usize = 4;
 
@@ -14,6 +16,8 @@ pub(super) struct Evidence {
     pub(super) serving: String,
     /// The reason why it has not joined the mesh, if it has not.
     pub(super) not_joined: Option<String>,
+    /// Its broker at the end of the run, if the mesh runs over one.
+    pub(super) broker: Option<Broker>,
     /// The serving peer and its members, except those that have left or been forgotten.
     pub(super) peers: BTreeMap<String, Peer>,
 }

@@ -3,6 +3,7 @@
 //! [`collect`] questions the peers and returns [`evidence`]. [`checks`] turns that into a verdict
 //! without any I/O. Concurrent callers share one run ([`shared_run`]).
 
+mod broker;
 mod checks;
 mod clocks;
 mod collect;
@@ -20,7 +21,7 @@ use weft::Mesh;
 use self::collect::{Collector, millis};
 use self::shared_run::SharedRuns;
 use super::types::{
-    CanaryDocument, CanaryRow, CheckStatus, DoctorDocument, LinksDocument, Report, SCHEMA,
+    Broker, CanaryDocument, CanaryRow, CheckStatus, DoctorDocument, LinksDocument, Report, SCHEMA,
 };
 
 /// The diagnostic runs of one admin interface. Each method returns `None` if this peer's own event
@@ -40,7 +41,8 @@ impl Doctor {
             let started_at = Instant::now();
             let joined = mesh.gates().into_iter().find(|gate| gate.name == "joined");
             let not_joined = joined.and_then(|gate| gate.reason);
-            let evidence = Collector::new(&mesh).evidence(not_joined).await?;
+            let mut evidence = Collector::new(&mesh).evidence(not_joined).await?;
+            evidence.broker = Broker::of(&mesh);
             let checks = checks::judge(&evidence);
             Some(DoctorDocument {
                 schema: SCHEMA,
@@ -82,10 +84,11 @@ impl Doctor {
     /// Returns the links of `peer`, which must be a member so that the table of runs stays bounded.
     pub(super) async fn links(&self, mesh: &Mesh, peer: &str) -> Option<LinksDocument> {
         let (collector, name) = (Collector::new(mesh), peer.to_owned());
+        let broker = Broker::of(mesh);
         let run = async move {
             let result = collector.links(&name).await;
             let (report, links) = (Report::of(&result), result.unwrap_or_default().links);
-            LinksDocument { schema: SCHEMA, peer: name, report, links }
+            LinksDocument { schema: SCHEMA, peer: name, report, links, broker }
         };
         self.links.join(peer, run).await.map(Arc::unwrap_or_clone)
     }

@@ -162,10 +162,17 @@ pub(super) fn multicast(evidence: &Evidence) -> Vec<Finding> {
         }
     }
     let findings = senders.into_iter().map(|(receiver, senders)| {
-        let message = format!(
-            "{receiver} does not confirm multicast packets from {}, so it is reached by unicast",
-            list(&senders)
-        );
+        let senders = list(&senders);
+        let message = if evidence.broker.is_some() {
+            format!(
+                "{receiver} does not confirm broadcasts from {senders}, so it gets its own copy"
+            )
+        } else {
+            format!(
+                "{receiver} does not confirm multicast packets from {senders}, so it is reached by \
+                 unicast"
+            )
+        };
         let remedy = "give all peers the same `multicast` group and check that the network \
                       forwards it, or turn multicast off";
         Finding::new("multicast", Warning, message, remedy).about(receiver)

@@ -25,7 +25,7 @@ fn healthy() -> Evidence {
         )
     };
     let peers = NAMES.map(peer).into();
-    Evidence { serving: "a".to_owned(), not_joined: None, peers }
+    Evidence { serving: "a".to_owned(), not_joined: None, broker: None, peers }
 }
 
 /// Returns the checks that are not ok after changing `name`, each with the peers that it blames.

@@ -36,6 +36,7 @@ pub(super) fn document(tracker: &mut Tracker, now_ms: u64, extends_history: bool
         cluster: tracker.cluster.clone(),
         region: tracker.region.clone(),
         served_by,
+        broker: tracker.broker.clone(),
         health,
         verdict,
         findings,

@@ -14,7 +14,7 @@ use weft::inspect::InspectError;
 
 use super::document::document;
 use super::tracker::{ROUND_TICKS, Tracker};
-use crate::http::types::{MemberRow, Members};
+use crate::http::types::{Broker, MemberRow, Members};
 
 /// The interval at which the member list is checked, which bounds the delay of a state change.
 const TICK: Duration = Duration::from_millis(200);
@@ -106,6 +106,7 @@ async fn poll(mesh: Mesh, guard: PollerGuard) {
         }
         // A stuck event loop leaves the previous member list in place.
         let _ = timeout(TICK, mesh.refresh()).await;
+        tracker.broker = Broker::of(&mesh);
         let (has_changed, is_running) = (tracker.tick(members(&mesh)), mesh.is_running());
         if has_changed || !is_running {
             // The local findings make the verdict agree with the new member list.

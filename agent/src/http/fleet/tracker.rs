@@ -6,7 +6,7 @@ use weft::inspect::{InspectError, Summary};
 
 use super::history::History;
 use super::rates::Rates;
-use crate::http::types::{EventRow, MemberRow, Report};
+use crate::http::types::{Broker, EventRow, MemberRow, Report};
 
 /// The number of ticks between two requests to one member, which is one second.
 pub(super) const ROUND_TICKS: u64 = 5;
@@ -17,6 +17,7 @@ const EVENTS_MAX: usize = 100;
 pub(super) struct Tracker {
     pub(super) cluster: String,
     pub(super) region: String,
+    pub(super) broker: Option<Broker>,
     pub(super) peers: BTreeMap<String, Peer>,
     pub(super) history: History,
     /// The newest first.
@@ -62,6 +63,7 @@ impl Tracker {
         Self {
             cluster: cluster.to_owned(),
             region: region.to_owned(),
+            broker: None,
             peers: BTreeMap::new(),
             history: History::new(now_ms),
             events: Vec::new(),

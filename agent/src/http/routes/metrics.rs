@@ -6,7 +6,7 @@ use axum::response::IntoResponse;
 use weft::{Family, MetricKind};
 
 use crate::http::state::Admin;
-use crate::http::types::{RespStatus, SnapshotStatus};
+use crate::http::types::{RespStatus, SinkStatus, SnapshotStatus};
 use crate::telemetry::{peer, process, prometheus};
 
 pub(super) async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {
@@ -16,6 +16,7 @@ pub(super) async fn metrics(State(admin): State<Admin>) -> impl IntoResponse {
     let mut families = agent_families(admin.gates().iter().all(|gate| gate.open));
     families.extend(peer::families(&admin.mesh.inspector().local(), &admin.mesh.members()));
     families.extend(snapshot_families(&admin.namespaces.snapshots()));
+    families.extend(sink_families(&admin.sinks()));
     families.extend(admin.resp_status().iter().flat_map(resp_families));
     #[cfg(feature = "strong")]
     families.extend(admin.mesh.strong_metrics().iter().flat_map(super::strong::metrics::families));
@@ -80,6 +81,60 @@ fn snapshot_families(snapshots: &[SnapshotStatus]) -> Vec<Family> {
             MetricKind::Counter,
             "Failed attempts to save the snapshot file.",
             |file| file.failures as f64,
+        ),
+    ]
+}
+
+fn sink_families(sinks: &[SinkStatus]) -> Vec<Family> {
+    if sinks.is_empty() {
+        return Vec::new();
+    }
+    let family = |name, kind, help, value: fn(&SinkStatus) -> u64| {
+        let sample = |sink: &SinkStatus| (vec![("sink", sink.name.clone())], value(sink) as f64);
+        Family { name, help, kind, samples: sinks.iter().map(sample).collect(), times: Vec::new() }
+    };
+    vec![
+        family(
+            "weft_sink_active",
+            MetricKind::Gauge,
+            "1 if this agent is the candidate that delivers, otherwise 0.",
+            |sink| sink.active.into(),
+        ),
+        family(
+            "weft_sink_failing",
+            MetricKind::Gauge,
+            "1 if this agent delivers and its last attempt failed, otherwise 0.",
+            |sink| sink.failing.into(),
+        ),
+        family(
+            "weft_sink_pending",
+            MetricKind::Gauge,
+            "Keys, prefixes and events that were read and await delivery.",
+            |sink| sink.pending,
+        ),
+        family(
+            "weft_sink_delivered_total",
+            MetricKind::Counter,
+            "Keys, prefixes and events that the target has applied.",
+            |sink| sink.delivered,
+        ),
+        family(
+            "weft_sink_failures_total",
+            MetricKind::Counter,
+            "Delivery attempts that failed and were retried.",
+            |sink| sink.failures,
+        ),
+        family(
+            "weft_sink_refused_total",
+            MetricKind::Counter,
+            "Keys and events that the target can never accept.",
+            |sink| sink.refused,
+        ),
+        family(
+            "weft_sink_gaps_total",
+            MetricKind::Counter,
+            "Changes that could not be mapped to keys of the target.",
+            |sink| sink.gaps,
         ),
     ]
 }
@@ -188,6 +243,7 @@ mod tests {
         }
         let mut families = agent_families(true);
         families.extend(snapshot_families(&[SnapshotStatus::default()]));
+        families.extend(sink_families(&[SinkStatus::default()]));
         families.extend(resp_families(&RespStatus::default()));
         #[cfg(feature = "strong")]
         families.extend(strong_families());

@@ -6,7 +6,7 @@ use axum::http::StatusCode;
 
 use crate::http::limits::{HEALTH_AGE_MAX, LOOP_TIMEOUT};
 use crate::http::state::Admin;
-use crate::http::types::{Gate, HealthDocument, Link, Members, SCHEMA, StatusDocument};
+use crate::http::types::{Broker, Gate, HealthDocument, Link, Members, SCHEMA, StatusDocument};
 
 /// Handles `GET /v1/status`.
 pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
@@ -27,6 +27,8 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
     }
     status.findings = admin.mesh.inspector().local().findings;
     status.snapshots = admin.namespaces.snapshots();
+    status.gateway_broker = gateway.broker.map(Broker::from);
+    status.sinks = admin.sinks();
     status.resp = admin.resp_status();
     Json(StatusDocument { gateway: admin.gateway_addr(), ..status })
 }
@@ -34,7 +36,7 @@ pub(super) async fn status(State(admin): State<Admin>) -> Json<StatusDocument> {
 /// Handles `GET /v1/members`.
 pub(super) async fn members(State(admin): State<Admin>) -> Json<Members> {
     admin.refresh().await;
-    Json(admin.mesh.members().into())
+    Json(Members { broker: Broker::of(&admin.mesh), ..admin.mesh.members().into() })
 }
 
 /// Handles `GET /livez`: 200 if the mesh event loop responds, otherwise 503.

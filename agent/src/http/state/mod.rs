@@ -22,7 +22,7 @@ use super::guard::Guard;
 use super::limits::{FLEET_STREAMS_MAX, LOOP_TIMEOUT, SAMPLES_MAX, WAITS_MAX, WATCHES_MAX};
 use super::origin::Origin;
 use super::token::BearerToken;
-use super::types::{Gate, RespStatus};
+use super::types::{Gate, RespStatus, SinkStatus};
 use crate::telemetry::namespace_cap::NamespaceCap;
 
 /// State shared by all handlers of one admin interface.
@@ -50,6 +50,8 @@ pub(crate) struct Admin {
     pub(super) control: Option<Arc<dyn Control>>,
     /// Reports the state of the Redis-protocol server, if there is one.
     resp: Option<Arc<dyn Fn() -> RespStatus + Send + Sync>>,
+    /// Reports the state of the agent's sinks.
+    sinks: Arc<dyn Fn() -> Vec<SinkStatus> + Send + Sync>,
     /// Add the agent's own state to the peer's summary.
     annotations: Vec<Arc<Annotation>>,
 }
@@ -83,6 +85,7 @@ impl Admin {
             guard,
             control: None,
             resp: None,
+            sinks: Arc::new(Vec::new),
         }
     }
 
@@ -117,6 +120,23 @@ impl Admin {
             summary.roles.push(RoleSummary::new("redis", role, &figures));
         });
         self.annotations.push(Arc::new(annotation));
+    }
+
+    /// Includes sinks in the status and metrics, and sends full keys in their namespaces.
+    #[cfg(feature = "brokers")]
+    pub(crate) fn set_sinks(
+        &mut self,
+        sinks: impl Fn() -> Vec<SinkStatus> + Send + Sync + 'static,
+    ) {
+        self.sinks = Arc::new(sinks);
+    }
+
+    pub(super) fn sinks(&self) -> Vec<SinkStatus> {
+        (self.sinks)()
+    }
+
+    pub(super) fn has_sink(&self, namespace: &str) -> bool {
+        self.sinks().iter().any(|sink| sink.namespace == namespace)
     }
 
     /// Enables the routes that control the agent process.

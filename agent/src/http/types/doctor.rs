@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use weft::Finding;
 use weft::inspect::PeerLink;
 
+use super::broker::Broker;
 use super::fleet::Report;
 
 /// The body of a request that takes no parameters: `{}`.
@@ -24,7 +25,7 @@ pub(crate) struct DoctorDocument {
     pub(crate) peers: usize,
     /// The number of them that reported.
     pub(crate) peers_reporting: usize,
-    /// Always the same checks, in the same order.
+    /// Always the same checks in the same order, for each of UDP and brokers.
     pub(crate) checks: Vec<Check>,
 }
 
@@ -79,4 +80,7 @@ pub(crate) struct LinksDocument {
     /// Sorted by name, and empty unless `report` is `ok`. Each has `name`, `addr`, `state`,
     /// `round_trip_us`, `packet_bytes`, `multicast`, `heard_ms`, `applied`, `head` and `missing`.
     pub(crate) links: Vec<PeerLink>,
+    /// The serving peer's broker, if the mesh runs over one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) broker: Option<Broker>,
 }

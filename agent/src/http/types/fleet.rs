@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use weft::inspect::{InspectError, RoleSummary};
 use weft::{Finding, Health};
 
+use super::broker::Broker;
+
 /// The state of every peer in the serving peer's region.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct FleetDocument {
@@ -17,6 +19,9 @@ pub(crate) struct FleetDocument {
     pub(crate) cluster: String,
     pub(crate) region: String,
     pub(crate) served_by: String,
+    /// The serving peer's broker, if the mesh runs over one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) broker: Option<Broker>,
     pub(crate) health: Health,
     /// One sentence, such as `Degraded: web-3 is down`.
     pub(crate) verdict: String,

@@ -35,6 +35,9 @@ pub(crate) struct InvalidateRequest {
     /// Also invalidates the entries that depend on the keys.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) cascade: bool,
+    /// Sends the keys along with their hashes. Implied if the agent has a sink for the namespace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) full_keys: bool,
     #[serde(default)]
     pub(crate) priority: PriorityName,
     /// Restricts the invalidation to these peers and the peers in `only_zones`.

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 use weft::{Member, MemberState};
 
+use super::broker::Broker;
 use super::schema::SCHEMA;
 
 /// The response to `GET /v1/members`.
@@ -13,6 +14,9 @@ use super::schema::SCHEMA;
 pub(crate) struct Members {
     pub(crate) schema: u32,
     pub(crate) members: Vec<MemberRow>,
+    /// The serving peer's broker, if the mesh runs over one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) broker: Option<Broker>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -49,7 +53,7 @@ impl From<Vec<Member>> for Members {
             round_trip_us: member.round_trip_us,
             facts: member.facts,
         });
-        Self { schema: SCHEMA, members: members.collect() }
+        Self { schema: SCHEMA, members: members.collect(), broker: None }
     }
 }
 

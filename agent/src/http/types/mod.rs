@@ -5,6 +5,7 @@
 //! round large numbers.
 
 mod audit;
+mod broker;
 mod control;
 mod doctor;
 mod fleet;
@@ -17,6 +18,7 @@ mod regions;
 mod resp;
 mod schema;
 mod session;
+mod sink;
 mod status;
 #[cfg(feature = "strong")]
 pub(crate) mod strong;
@@ -27,6 +29,7 @@ mod watch;
 pub(crate) use self::audit::{
     AuditDifference, AuditDocument, AuditNamespace, AuditOutcome, AuditPeer, AuditRequest, AuditRun,
 };
+pub(crate) use self::broker::Broker;
 pub(crate) use self::control::{
     EmptyRequest, LeaveResponse, LogLevelRequest, LogLevelResponse, ReloadResponse,
 };
@@ -50,6 +53,7 @@ pub(crate) use self::regions::{
 pub(crate) use self::resp::RespStatus;
 pub(crate) use self::schema::{ErrorBody, SCHEMA};
 pub(crate) use self::session::{CodeResponse, SessionRequest, SessionResponse};
+pub(crate) use self::sink::SinkStatus;
 pub(crate) use self::status::{Link, SnapshotStatus, StatusDocument, Stream, multicast_summary};
 pub(crate) use self::values::{
     DeleteRequest, SetRequest, SiblingRow, SiblingsResponse, ValueLine, ValueResponse,

@@ -9,10 +9,12 @@ use weft::{
     StreamState,
 };
 
+use super::broker::Broker;
 use super::health::Gate;
 use super::keys::encryption_label;
 use super::resp::RespStatus;
 use super::schema::SCHEMA;
+use super::sink::SinkStatus;
 
 /// The response to `GET /v1/status`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -37,6 +39,9 @@ pub(crate) struct StatusDocument {
     /// The structured form of `multicast`. `None` if multicast is off.
     #[serde(default)]
     pub(crate) multicast_group: Option<MulticastGroup>,
+    /// The broker that the mesh runs over. With one, `addr` only identifies this process.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) broker: Option<Broker>,
     pub(crate) uptime_ms: u64,
     pub(crate) ready: bool,
     pub(crate) gates: Vec<Gate>,
@@ -50,6 +55,9 @@ pub(crate) struct StatusDocument {
     /// The address on which this peer accepts gateways of other regions, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) gateway: Option<SocketAddr>,
+    /// The broker through which this peer reaches gateways of other regions, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) gateway_broker: Option<Broker>,
     /// Links to other regions, if this peer is a gateway.
     #[serde(default)]
     pub(crate) links: Vec<Link>,
@@ -63,6 +71,8 @@ pub(crate) struct StatusDocument {
     /// The Redis-protocol server, if the agent runs one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) resp: Option<RespStatus>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) sinks: Vec<SinkStatus>,
     pub(crate) warnings: Vec<String>,
     /// The warnings with codes and remedies, and further conditions such as disconnected links.
     #[serde(default)]
@@ -233,6 +243,7 @@ impl StatusDocument {
             keys: status.keys.iter().map(ToString::to_string).collect(),
             multicast: multicast_summary(status.multicast),
             multicast_group: status.multicast.map(MulticastGroup::from),
+            broker: status.broker.map(Broker::from),
             uptime_ms: status.uptime_ms,
             ready: gates.iter().all(|gate| gate.open),
             gates,
@@ -242,6 +253,7 @@ impl StatusDocument {
             streams: streams.collect(),
             horizon: status.horizon.into(),
             gateway: None,
+            gateway_broker: None,
             links,
             flushes: flushes_by_reason(status.flushes),
             socket: Socket {
@@ -254,6 +266,7 @@ impl StatusDocument {
             },
             snapshots: Vec::new(),
             resp: None,
+            sinks: Vec::new(),
             warnings: status.warnings,
             findings: status.findings,
         }

@@ -4,6 +4,8 @@ mod acks;
 mod agent_lifecycle;
 mod audit;
 mod bad_input;
+#[cfg(feature = "brokers")]
+mod brokers;
 mod caches;
 mod causal;
 mod client_errors;

@@ -20,7 +20,10 @@ pub(super) fn unexported_selectors(prometheus: &Prometheus) -> Vec<String> {
     for rule in rules(&read_yaml("alerts.yml")) {
         let selectors = selectors(text(&rule["expr"]));
         assert!(!selectors.is_empty(), "{} uses no metric of Weft", rule["alert"]);
-        let is_built = |name: &&str| cfg!(feature = "strong") || !name.starts_with("weft_strong_");
+        let is_built = |name: &&str| {
+            (cfg!(feature = "strong") || !name.starts_with("weft_strong_"))
+                && (cfg!(feature = "brokers") || !name.starts_with("weft_sink_"))
+        };
         let built = selectors.into_iter().filter(is_built);
         unexported.extend(built.filter(|one| prometheus.series(one).is_empty()).map(str::to_owned));
     }

@@ -39,7 +39,7 @@ impl Region {
         region
     }
 
-    /// Adds an agent with the services that only agents report: Redis, snapshots and a voter.
+    /// Adds an agent with the services that only agents report: Redis, snapshots, a voter and a sink.
     fn add_agent(&mut self, dir: &TempDir) -> Agent {
         let seed = self.meshes[0].status();
         let mut spec = loopback_agent("agent")
@@ -55,6 +55,14 @@ impl Region {
         if cfg!(feature = "strong") {
             let strong = dir.path().join("strong");
             spec = spec.with("--voters", "agent").with("--strong-dir", strong.display());
+        }
+        if cfg!(feature = "brokers") {
+            // Its namespace is unused, so the sink never connects.
+            let (file, target) =
+                (dir.path().join("weft.toml"), weft_test_support::ports::reserve());
+            let sink = format!("[[sink]]\nname = 's'\nnamespace = 's'\nurl = 'redis://{target}'");
+            std::fs::write(&file, sink).expect("write the file");
+            spec = spec.with("--config", file.display());
         }
         let agent = Agent::start(spec);
         self.targets.push(agent.http());

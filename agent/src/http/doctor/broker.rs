@@ -1,0 +1,21 @@
+//! Adapts the remedies of findings to a mesh that runs over a broker.
+
+use weft::Finding;
+
+/// Replaces a remedy that concerns seeds, firewalls, multicast or the path MTU.
+pub(super) fn replace_udp_advice(finding: &mut Finding) {
+    let remedy = match finding.code.as_str() {
+        "not_joined" => {
+            "unless it is the first peer, give it the same broker, key and cluster name as the others"
+        }
+        "one_way_block" | "link_blocked" | "multicast" | "advertised_unreachable" => {
+            "check that the broker lets every peer publish and subscribe to all channels of the \
+             mesh, and that its servers form one cluster"
+        }
+        "canary_lost" | "path_mtu" => {
+            "check the load of the broker and of the peers, and `weft_broker_dropped_total`"
+        }
+        _ => return,
+    };
+    remedy.clone_into(&mut finding.remedy);
+}

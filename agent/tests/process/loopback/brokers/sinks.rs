@@ -1,0 +1,237 @@
+//! `[[sink]]` tables: validation, delivery, failover and diagnostics.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
+
+use redis::{Commands as _, Connection};
+use serde_json::Value;
+use tempfile::NamedTempFile;
+use weft_test_support::servers::Server;
+use weft_test_support::wait_until;
+
+use super::{SECRET, client, has_finding, status, weft_with};
+use crate::agents::Agent;
+use crate::support::{NAMESPACE, TIMEOUT, loopback_agent, publish, wait_for_agreement};
+
+const KEYS: usize = 3_000;
+
+fn table(name: &str, url: &str, rest: &str) -> String {
+    format!("[[sink]]\nname = \"{name}\"\nnamespace = \"{NAMESPACE}\"\nurl = \"{url}\"\n{rest}\n")
+}
+
+fn file(text: &str) -> NamedTempFile {
+    let file = NamedTempFile::new().expect("a file");
+    fs::write(&file, text).expect("write the file");
+    file
+}
+
+fn start(name: &str, config: &NamedTempFile, seed: Option<&Agent>) -> Agent {
+    let spec = loopback_agent(name).with("--config", config.path().display());
+    Agent::start(seed.iter().fold(spec, |spec, seed| spec.with("--seed", seed.mesh())))
+}
+
+fn sink(agent: &Agent) -> Value {
+    status(agent)["sinks"][0].take()
+}
+
+fn connect(server: &Server) -> Connection {
+    let client = redis::Client::open(format!("redis://:{SECRET}@{}", server.addr()));
+    client.and_then(|client| client.get_connection()).expect("connect to Redis")
+}
+
+fn keys(redis: &mut Connection, pattern: &str) -> usize {
+    redis.keys::<_, Vec<String>>(pattern).expect("list the keys").len()
+}
+
+#[test]
+fn redis_sink_survives_a_kill_of_its_agent_mid_stream() {
+    let server = Server::redis(&["--requirepass", SECRET]);
+    let mut redis = connect(&server);
+    for stem in ["app:before", "app:during", "app:after", "app:kept", "before"] {
+        let pairs = Vec::from_iter((0..KEYS).map(|n| (format!("{stem}-{n}"), n)));
+        redis.mset::<_, _, ()>(&pairs).expect("store the keys");
+    }
+    let url = format!("redis://:{SECRET}@{}", server.addr());
+    let config = file(&table("app", &url, "prefix = \"app:\""));
+    let first = start("a", &config, None);
+    let (second, third) = (start("b", &config, Some(&first)), start("c", &config, Some(&first)));
+    let agents = [first, second, third];
+    wait_for_agreement(&agents);
+    wait_until("the oldest agent delivers", TIMEOUT, || {
+        agents.iter().all(|agent| sink(agent)["elected"] == "a")
+            && agents.each_ref().map(|agent| sink(agent)["active"] == true) == [true, false, false]
+    });
+    let [first, second, writer] = agents;
+    publish(&writer, "before", KEYS);
+    wait_until("the first keys are deleted", TIMEOUT, || keys(&mut redis, "app:before-*") == 0);
+
+    // Paused writes leave the agent with a batch in flight when it is killed.
+    let pause = redis::cmd("CLIENT").arg("PAUSE").arg(600_000).arg("WRITE").exec(&mut redis);
+    pause.expect("pause writes");
+    publish(&writer, "during", KEYS);
+    wait_until("a batch is in flight", TIMEOUT, || sink(&first)["pending"].as_u64() > Some(0));
+    first.kill();
+    publish(&writer, "after", KEYS);
+    assert_eq!(keys(&mut redis, "app:during-*"), KEYS);
+    redis::cmd("CLIENT").arg("UNPAUSE").exec(&mut redis).expect("resume writes");
+
+    wait_until("the successor deletes the rest", TIMEOUT, || keys(&mut redis, "app:*") <= KEYS);
+    assert_eq!((keys(&mut redis, "app:kept-*"), keys(&mut redis, "before-*")), (KEYS, KEYS));
+    assert!(sink(&second)["active"] == true && sink(&second)["gaps"] == 0, "{}", sink(&second));
+    wait_until("the metric counts the keys", TIMEOUT, || {
+        second.metric("weft_sink_delivered_total").expect("metrics") >= 2.0 * KEYS as f64
+    });
+
+    assert_eq!(client(&second, &["leave"]).0, 0);
+    assert!(second.wait_for_exit(TIMEOUT).success());
+    publish(&writer, "kept", KEYS);
+    wait_until("the last agent takes over", TIMEOUT, || keys(&mut redis, "app:*") == 0);
+    assert_eq!(sink(&writer)["gaps"], 0);
+}
+
+#[test]
+fn failures_and_gaps_appear_in_every_diagnostic() {
+    let server = Server::redis(&["--requirepass", "another"]);
+    let config = file(&table("app", &format!("redis://:{SECRET}@{}", server.addr()), ""));
+    let agent = start("a", &config, None);
+    let writer = Agent::start(loopback_agent("b").with("--seed", agent.mesh()));
+    let agents = [agent, writer];
+    wait_for_agreement(&agents);
+    let [agent, writer] = &agents;
+    wait_until("the sink starts", TIMEOUT, || sink(agent)["active"] == true);
+    assert_eq!(client(writer, &["invalidate", "-n", NAMESPACE, "--full-keys", "k"]).0, 0);
+    wait_until("the sink fails", TIMEOUT, || has_finding(agent, "sink_failing"));
+    assert_eq!(agent.metric("weft_sink_failing").expect("metrics") as u64, 1);
+    let line = format!("sink          app: {NAMESPACE} to redis://{}, failing", server.addr());
+    assert!(client(agent, &["status"]).1.contains(&line));
+    for (args, expected) in [(&["doctor"][..], "password"), (&["top", "--once"], "sink app")] {
+        let (_, text) = client(writer, args);
+        assert!(text.contains(expected), "{text}");
+    }
+
+    let mut redis = redis::Client::open(format!("redis://:another@{}", server.addr())).unwrap();
+    redis::cmd("CONFIG").arg(&["SET", "requirepass", SECRET]).exec(&mut redis).unwrap();
+    wait_until("the sink recovers", TIMEOUT, || sink(agent)["delivered"] == 1);
+    assert!(!has_finding(agent, "sink_failing") && sink(agent)["gaps"] == 0);
+    assert_eq!(client(writer, &["invalidate", "-n", NAMESPACE, "k"]).0, 0);
+    wait_until("a key without its text is a gap", TIMEOUT, || has_finding(agent, "sink_gap"));
+    assert_eq!(agent.metric("weft_sink_gaps_total").expect("metrics") as u64, 1);
+    assert!(!agent.log().contains(SECRET), "{}", agent.log());
+}
+
+#[test]
+fn http_sink_sends_its_headers_and_reload_reports_changes() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}/purge/{{key}}?token={SECRET}", listener.local_addr().unwrap());
+    let header = file(&format!("Bearer {SECRET}\n"));
+    let rest = format!(
+        "method = \"PURGE\"\nprefix = \"p-\"\nheaders = {{ X-Token = \"{SECRET}\" }}\n\
+         header-files.Authorization = {:?}",
+        header.path()
+    );
+    let text = table("cdn", &url, &rest);
+    let config = file(&text);
+    let agent = start("a", &config, None);
+    wait_until("the sink starts", TIMEOUT, || sink(&agent)["active"] == true);
+    agent.invalidate(NAMESPACE, &["k"]).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let mut accepted = None;
+    wait_until("the sink connects", TIMEOUT, || {
+        accepted = listener.accept().ok();
+        accepted.is_some()
+    });
+    let (mut stream, _) = accepted.unwrap();
+    let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+    let request = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+    stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").unwrap();
+    assert_eq!(request[0], format!("PURGE /purge/p-k?token={SECRET} HTTP/1.1"));
+    for line in [format!("x-token: {SECRET}"), format!("authorization: Bearer {SECRET}")] {
+        assert!(request.contains(&line), "{request:?}");
+    }
+
+    let needs_restart = || client(&agent, &["reload"]).1.contains("restart required: sink");
+    fs::write(&config, format!("# Moves the table.\n{text}")).unwrap();
+    assert!(!needs_restart());
+    for changed in
+        [text.replace("token=", "t="), text.replace("Token = \"", "Token = \"x"), String::new()]
+    {
+        fs::write(&config, changed).unwrap();
+        assert!(needs_restart());
+    }
+    fs::write(&config, &text).unwrap();
+    fs::write(&header, "Bearer another").unwrap();
+    assert!(needs_restart());
+    fs::write(&config, text.replace("PURGE", "two words")).unwrap();
+    assert_eq!(client(&agent, &["reload"]).0, 78);
+    assert!(!(client(&agent, &["status", "-o", "json"]).1 + &agent.log()).contains(SECRET));
+}
+
+#[test]
+fn every_kind_of_sink_is_accepted_and_printed_without_secrets() {
+    let header = file(SECRET);
+    let public = [
+        table("a", "redis://127.0.0.1:1/2", "prefix = \"p:\"\non-gap = \"clear\""),
+        table("b", "memcached://127.0.0.1:1", "second-delete = \"2s\""),
+        table("c", "redis+streams://127.0.0.1:1?stream=events&maxlen=9", ""),
+        table("d", "nats://127.0.0.1:1?stream=events", ""),
+    ];
+    let http = format!(
+        "prefix-url = \"http://127.0.0.1:1/{SECRET}/{{prefix}}\"\nconcurrency = 2\n\
+         headers.X-Token = \"{SECRET}\"\nheader-files.Authorization = {:?}",
+        header.path()
+    );
+    let secret = [
+        table("e", &format!("s3://id:{SECRET}@127.0.0.1:1/bucket?region=local"), ""),
+        table("f", &format!("http://127.0.0.1:1/{SECRET}/{{key}}"), &http),
+    ];
+    let print = |text: &str| {
+        let config = file(text);
+        let path = config.path().to_str().expect("UTF-8");
+        let (code, message) = weft_with(&["config", "check", path], &[]);
+        assert_eq!(code, 0, "{message}");
+        weft_with(&["config", "print", "-c", path], &[]).1
+    };
+    let printed = print(&public.concat());
+    assert!(public.iter().all(|table| printed.contains(table.trim_end())), "{printed}");
+    assert_eq!(print(&printed), printed);
+    assert!(print(&secret.concat()).contains("# headers.x-token: set, not shown"));
+}
+
+#[test]
+fn invalid_sinks_are_rejected_with_their_line() {
+    let url = format!("redis://:{SECRET}@127.0.0.1:1");
+    let redis = |rest: &str| table("a", &url, rest);
+    let http = |rest: &str| table("a", &format!("http://127.0.0.1:1/{{key}}?t={SECRET}"), rest);
+    let readable = file(SECRET);
+    fs::set_permissions(&readable, fs::Permissions::from_mode(0o644)).unwrap();
+    for (text, expected) in [
+        (redis("").replace("[[sink]]", "[sink]"), ":1: start each sink with"),
+        (redis("").replace("sink]", "sinks]"), "did you mean \"sink\"?"),
+        (redis("").replace("name =", "# name ="), ":1: the sink has no name"),
+        (redis("").repeat(2), ":6: the sink at"),
+        (
+            redis("on_gap = \"clear\""),
+            ":5: unknown key \"on_gap\" in a sink; did you mean \"on-gap",
+        ),
+        (redis("log = \"debug\""), "above the first [[sink]]"),
+        (redis("second-delete = 5"), ":5: second-delete: expected a string"),
+        (redis("on-gap = \"clear\""), "set a prefix"),
+        (redis("on-gap = \"never\""), "use `alert` or `clear`"),
+        (redis("method = \"PURGE\""), "only to an HTTP sink"),
+        (table(&url, &url, ""), ":2: name: a URL is not valid here"),
+        (table("a", SECRET, ""), ":4: url: invalid URL"),
+        (table("a", &url.replace("redis", "kafka"), ""), "unknown sink scheme `kafka`"),
+        (table("a", "nats://127.0.0.1:1?stream=s", "prefix = \"p\""), "remove the sink's prefix"),
+        (http("").replace("{key}", ""), "{key}"),
+        (http(&format!("headers = \"X: {SECRET}\"")), ":5: headers: expected a table"),
+        (http(&format!("headers.\"X: {SECRET}\" = \"\"")), "expected a table"),
+        (http(&format!("headers.X = \"{SECRET}\\n{SECRET}\"")), "one line"),
+        (http(&format!("header-files.X = {:?}", readable.path())), "chmod 600"),
+    ] {
+        let config = file(&text);
+        let (code, message) = weft_with(&["config", "check", config.path().to_str().unwrap()], &[]);
+        assert!(code == 78 && message.contains(expected), "{text}: {message}");
+    }
+}
