@@ -94,6 +94,8 @@ impl Connector {
     /// Records returned probes until they stop, or returns `None` when the endpoint is dropped.
     async fn watch(&mut self, session: &Session) -> Option<BrokerError> {
         let mut probes = session.probes.subscribe();
+        // The adapter runs first, and may already have returned a probe.
+        probes.mark_changed();
         let mut deadline = Instant::now() + CONNECT_TIMEOUT;
         loop {
             let wake_at = deadline.min(Instant::now() + PROBE_INTERVAL);

@@ -12,10 +12,9 @@ use crate::event::FlushReason;
 use crate::limits::AWAY_MAX;
 use crate::time::{Instant, Now};
 
-/// A gap of this length is an outage, after which other peers may have to reconnect.
-const OUTAGE_MIN: Duration = Duration::from_secs(1);
-/// How long the timers stay suspended after an outage, so that the other peers can reconnect.
-const RECONNECT_ALLOWANCE: Duration = Duration::from_secs(1);
+/// After an outage, the timers stay suspended for as long again, up to this limit, so that the other
+/// peers can reconnect and refute suspicions from its beginning.
+const RECONNECT_ALLOWANCE_MAX: Duration = Duration::from_secs(1);
 
 /// The driver's confirmations of its network.
 #[derive(Debug, Default)]
@@ -43,8 +42,8 @@ impl Node {
     pub fn confirm_network(&mut self, now: Now, validity: Duration) {
         let expiry = self.confirmations.valid_until.replace(now.at + validity);
         let gap = expiry.map_or(Duration::ZERO, |at| now.at.saturating_since(at));
-        if gap >= OUTAGE_MIN {
-            self.confirmations.resume_at = now.at + RECONNECT_ALLOWANCE;
+        if !gap.is_zero() {
+            self.confirmations.resume_at = now.at + gap.min(RECONNECT_ALLOWANCE_MAX);
         }
         // No member was declared down here, so their return will not cause this flush.
         if gap >= AWAY_MAX {
