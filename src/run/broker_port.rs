@@ -24,6 +24,11 @@ use crate::view::{BrokerStatus, Metrics, Traffic};
 pub(super) const ANNOUNCED_BUFFER_BYTES: u32 = 2 * 1024 * 1024;
 /// Packets that have waited this long are dropped, because their retransmissions are queued too.
 const AGE_MAX: Duration = Duration::from_millis(250);
+/// A pull is repeated only when its response can no longer be in the sender's queue.
+pub(super) const PULL_TIMEOUT_MIN: Duration = AGE_MAX;
+/// The pause between iterations while the broker is disconnected. Records then gather into larger
+/// batches, which take less of the log and are fetched faster afterwards.
+const OUTAGE_PAUSE: Duration = Duration::from_millis(5);
 /// A receive call stops at this size, which is about what one call on a socket reads.
 const RECEIVE_BYTES: usize = 128 * 1024;
 /// An iteration stops taking messages at this size. The peer reads them all in its receive calls.
@@ -84,8 +89,15 @@ impl BrokerPort {
         self.is_connected
     }
 
-    pub(super) const fn has_more(&self) -> bool {
-        self.has_more
+    /// Blocks until a message arrives, `waker` is woken or `timeout` expires.
+    pub(super) fn sleep(&self, waker: &Waker, timeout: Option<Duration>) {
+        if self.has_more {
+            return;
+        }
+        let pause = if self.is_connected { Duration::ZERO } else { OUTAGE_PAUSE };
+        let pause = timeout.map_or(pause, |timeout| timeout.min(pause));
+        std::thread::sleep(pause);
+        waker.sleep(None, None, timeout.map(|timeout| timeout - pause));
     }
 
     /// Takes the messages for this iteration, and tells the node whether the broker works. Returns

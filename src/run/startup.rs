@@ -12,7 +12,7 @@ use weft_proto::id::Boot;
 use weft_proto::node::Node;
 use weft_proto::wire::seal::Suite;
 
-use super::broker_port::{ANNOUNCED_BUFFER_BYTES, BrokerPort};
+use super::broker_port::{ANNOUNCED_BUFFER_BYTES, BrokerPort, PULL_TIMEOUT_MIN};
 use super::event_loop::EventLoop;
 use super::interfaces::Interfaces;
 use super::seeds::Resolver;
@@ -207,7 +207,10 @@ impl EventLoop {
             multicast: transport.multicast().is_some() || transport.broker().is_some(),
             ..settings.node.clone()
         };
-        let node = Node::new(config, start);
+        let mut node = Node::new(config, start);
+        if transport.broker().is_some() {
+            node.set_pull_timeout_min(PULL_TIMEOUT_MIN);
+        }
 
         let wake_fn = || {
             let waker = Arc::clone(&waker);

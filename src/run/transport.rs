@@ -57,8 +57,7 @@ impl Transport {
     pub(super) fn sleep(&mut self, waker: &Waker, timeout: Option<Duration>) {
         match self {
             Self::Udp(sockets) => sockets.sleep(waker, timeout),
-            Self::Broker(port) if port.has_more() => {}
-            Self::Broker(_) => drop(waker.sleep(None, None, timeout)),
+            Self::Broker(port) => port.sleep(waker, timeout),
         }
     }
 

@@ -321,6 +321,14 @@ impl Node {
         self.drain_members(now);
     }
 
+    /// Sets the least time to wait before a request for missing records is repeated.
+    ///
+    /// Raise it on a network that queues packets instead of dropping them. A late response is then
+    /// more likely than a lost one, and each repetition adds a whole response to the queue.
+    pub const fn set_pull_timeout_min(&mut self, timeout: Duration) {
+        self.repair.set_pull_timeout_min(timeout);
+    }
+
     /// Adds members known from another source, such as a file saved by a previous process.
     pub fn learn_members(
         &mut self,

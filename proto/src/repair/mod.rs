@@ -164,6 +164,8 @@ pub struct Repair {
     flushes: Flushes,
     next_nonce: u64,
     round_trips: BTreeMap<PeerId, Duration>,
+    /// Raises the timeout of every pull to this value.
+    pull_timeout_min: Duration,
     pulls: u64,
     times: Times,
 }
@@ -201,6 +203,11 @@ impl Repair {
     #[must_use]
     pub fn round_trip(&self, peer: PeerId) -> Duration {
         self.round_trips.get(&peer).copied().unwrap_or_default()
+    }
+
+    /// Sets the least time to wait for the response to a pull.
+    pub const fn set_pull_timeout_min(&mut self, timeout: Duration) {
+        self.pull_timeout_min = timeout;
     }
 
     /// Records a round-trip time sample.
@@ -271,7 +278,7 @@ impl Repair {
             self.next_nonce += 1;
             self.pulls += 1;
             let round_trip = self.round_trips.get(&to).copied().unwrap_or_default();
-            let timeout = pull_timeout(gap.tries, round_trip);
+            let timeout = pull_timeout(gap.tries, round_trip).max(self.pull_timeout_min);
             // Up to a quarter of jitter, so that peers that lost the same packet spread out.
             let jitter = timeout / 400 * u32::try_from(rng.below(100)).unwrap_or(0);
             gap.in_flight = Some((nonce, to, now));
