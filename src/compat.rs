@@ -28,7 +28,7 @@ pub type Token = ConsistencyToken;
 pub type Keep = EntryOptions;
 
 #[doc(hidden)]
-#[deprecated(note = "no API uses this type; `monotonic_nanos` reads the same clock")]
+#[deprecated(note = "no API uses this type; `monotonic_nanos` reads a monotonic clock")]
 pub type BootTime = weft_cache::BootTime;
 
 #[doc(hidden)]

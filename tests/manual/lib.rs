@@ -17,6 +17,7 @@ pages! {
     Readme: "README.md",
     GettingStarted: "docs/getting-started.md",
     Consistency: "docs/consistency.md",
+    Brokers: "docs/guide/brokers.md",
     Caching: "docs/guide/caching.md",
     Invalidation: "docs/guide/invalidation.md",
     Loading: "docs/guide/loading.md",
