@@ -82,6 +82,11 @@ impl FromStr for ServerUrl {
             return Err(invalid("it has no scheme; write it like redis://HOST:PORT"));
         };
         let (credentials, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
+        if credentials.split_once('?').is_some_and(|(_, query)| query.contains('=')) {
+            return Err(invalid(
+                "it is ambiguous; write `@` in an option as %40, and `?` in a password as %3F",
+            ));
+        }
         let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -291,6 +296,7 @@ mod tests {
             ("redis://:hunter2@host:0", "port"),
             ("redis://:hunter2@ho st", "host"),
             ("redis://:hunter2%ff@host", "UTF-8"),
+            ("redis://host?password=p@hunter2", "%40"),
             ("redis://host?hunter2", "option is malformed"),
             ("redis://host?a=hunter2&a=1", "repeated"),
             ("redis://:hunter2@host?password_file=x", "keep one"),

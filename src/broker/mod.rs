@@ -83,7 +83,7 @@ pub trait Broker: Send + Sync + 'static {
     ///
     /// Weft calls this again after it returns or panics, and cancels it if the connection stalls.
     /// Each call runs on the thread `weft-broker`, in a new single-threaded Tokio runtime, so the
-    /// tasks that it spawns end with it. Its `tracing` events are discarded.
+    /// tasks that it spawns end with it. Its `tracing` events do not reach the application's subscriber.
     ///
     /// # Errors
     ///

@@ -220,6 +220,17 @@ impl Receiver {
             if let Some(frame) = frame_codec.decode(plaintext)? {
                 return Ok(frame);
             }
+            self.decrypt_message().await?;
+        }
+    }
+
+    /// Decrypts the next message, and keeps it for [`next`](Self::next). This method is cancel safe.
+    ///
+    /// The first message proves that the initiator has the key. Its handshake does not, because that
+    /// may be a replay.
+    pub(super) async fn decrypt_message(&mut self) -> io::Result<()> {
+        loop {
+            let plaintext = &mut self.plaintext.1;
             let (message_codec, ciphertext) = &mut self.ciphertext;
             if let Some(message) = message_codec.decode(ciphertext)? {
                 let start = plaintext.len();
@@ -229,7 +240,7 @@ impl Receiver {
                     start + len.map_err(|_| invalid_data("a message failed authentication"))?,
                 );
                 self.nonce += 1;
-                continue;
+                return Ok(());
             }
             // The read is polled before the deadline, so buffered data is returned even if the
             // caller was away for longer than the timeout.
@@ -289,6 +300,23 @@ mod tests {
             }
         };
         tokio::join!(sends, receives);
+    }
+
+    #[tokio::test]
+    async fn only_an_authentic_message_confirms_the_initiator() {
+        for is_authentic in [true, false] {
+            let (dialled, accepted) = connect(("eu", "us"), [7, 7]).await;
+            let ((mut sender, _), (_, _, mut receiver)) = (dialled.unwrap(), accepted.unwrap());
+            let mut frames = Frames::default();
+            frames.push(&Frame::Checkpoint("first")).unwrap();
+            sender.nonce += u64::from(!is_authentic);
+            sender.send(&frames).await.unwrap();
+            assert_eq!(receiver.decrypt_message().await.is_ok(), is_authentic);
+            if is_authentic {
+                let frame = receiver.next().await.unwrap();
+                assert_eq!(postcard::from_bytes(&frame), Ok(Frame::Checkpoint("first")));
+            }
+        }
     }
 
     #[tokio::test]

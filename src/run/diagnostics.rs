@@ -97,7 +97,9 @@ impl Diagnostics {
             by_seed.map(|(_, finding)| finding.to_string())
         };
         let is_cut_off = matches!(attachment, Attachment::Broker { is_connected: false });
-        self.is_first = is_alone && timed_out && self.shut_out.is_none() && !is_cut_off;
+        // A peer without its broker cannot become the first, but stays ready if it was.
+        let can_tell = !is_cut_off || self.is_first;
+        self.is_first = is_alone && timed_out && self.shut_out.is_none() && can_tell;
         let mut findings = Vec::new();
         if is_alone && timed_out && (has_response || !self.seeds.is_empty()) {
             let severity = if self.is_first { Severity::Warning } else { Severity::Critical };

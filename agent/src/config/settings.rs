@@ -633,6 +633,7 @@ impl AgentConfig {
             .zone(self.zone.value.as_str())
             .min_members(self.min_members.value)
             .insecure(self.insecure.value)
+            .fetch_log(!self.sinks.is_empty())
             .horizon_policy(self.horizon.value)
             .failure_detector(self.failure_detector.value)
             .health_rules(self.health_rules());

@@ -14,7 +14,10 @@ pub(crate) fn open_sinks(config: &AgentConfig) -> Result<Vec<SinkBuilder>, Confi
     let open = |sink: &Sourced<SinkConfig>| {
         builder(&sink.value, &sink.read_headers()?).map_err(|error| ConfigError::BadValue {
             origin: sink.origin.clone(),
-            problem: error.to_string(),
+            problem: error
+                .to_string()
+                .replace("`on_gap`", "`on-gap`")
+                .replace("`second_delete`", "`second-delete`"),
         })
     };
     config.sinks.iter().map(open).collect()

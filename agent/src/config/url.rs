@@ -51,6 +51,8 @@ impl fmt::Display for SecretUrl {
         let (scheme, rest) = self.expose().split_once("://").unwrap_or_default();
         // An `@` after a `?` can end a password or belong to an option, so neither side is safe.
         let is_ambiguous = rest.split_once('?').is_some_and(|(_, query)| query.contains('@'));
+        // The path of an HTTP URL can have one too.
+        let is_ambiguous = is_ambiguous || self.is_http() && rest.contains('@');
         let rest = if is_ambiguous { "..." } else { rest.rsplit('@').next().unwrap_or_default() };
         let hosts = rest.split(['/', '?', '#']).next().unwrap_or_default();
         write!(f, "{scheme}://{}", hosts.escape_debug())

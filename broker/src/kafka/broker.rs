@@ -77,10 +77,6 @@ impl Broker for KafkaBroker {
         self.url.to_string()
     }
 
-    fn is_local(&self) -> bool {
-        self.url.is_local()
-    }
-
     async fn run(&self, session: &Session) -> Result<(), BrokerError> {
         let attempts = client_builders(&self.url)?
             .into_iter()

@@ -13,8 +13,8 @@ pub(crate) use self::connection::{Connection, connect};
 pub(crate) use self::errors::classify;
 #[cfg(feature = "presets")]
 pub(crate) use self::node::find_primary;
-use self::target::Target;
 pub(crate) use self::target::check_url;
+use self::target::{Target, Topology};
 use crate::ServerUrl;
 
 /// An adapter for Redis Pub/Sub or Redis Streams.
@@ -82,7 +82,8 @@ impl Broker for RedisBroker {
     }
 
     fn is_local(&self) -> bool {
-        self.target.url.is_local()
+        // A local Sentinel or cluster node can refer to servers on other hosts.
+        self.target.topology == Topology::Standalone && self.target.url.is_local()
     }
 
     async fn run(&self, session: &Session) -> Result<(), BrokerError> {

@@ -33,15 +33,17 @@ pub(super) enum Gap {
 impl Gap {
     pub(super) const fn remedy(&self) -> &'static str {
         match self {
-            Self::Unnamed => "enable `full_keys` on every writer, and clear the target",
+            Self::Unnamed => {
+                "clear the target, and enable `full_keys` on every writer; if it is enabled, the \
+                 sink fell so far behind that the log dropped the keys"
+            }
             Self::Broad(_) => "clear the target, and invalidate by key or set `on_gap` to `clear`",
             Self::InvalidCursor => "clear the target, and run one release on all candidates",
             Self::NoCursor => {
                 "unless the sink is new, clear the target, and keep a second candidate running"
             }
             Self::Missed(_) => {
-                "clear the target if it must not be stale, keep a second candidate running, and \
-                 raise `log_bytes` if the sink fell behind"
+                "clear the target if it must not be stale, and keep a second candidate running"
             }
         }
     }

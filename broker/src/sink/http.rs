@@ -27,7 +27,8 @@ const BODY_BYTES_MAX: u64 = 64 * 1024;
 /// | Response | Effect |
 /// | --- | --- |
 /// | 2xx, 404, 410 | The key is purged. |
-/// | 400, 412 to 414, 422, 431 | The key is refused. |
+/// | 412 to 414, 422 | The key is refused. |
+/// | 400 | The key is refused if the server has accepted another. Otherwise it is retried. |
 /// | Any other, or none | The request is retried, after `Retry-After` if that is in seconds. |
 ///
 /// Redirects are not followed. Errors and `Debug` output show only the scheme and the host.
@@ -54,6 +55,8 @@ struct Endpoint {
     template: Template,
     /// `None` before the first request, and after one that got no response.
     agent: Option<Agent>,
+    /// Whether the server has accepted a request.
+    has_accepted: bool,
 }
 
 impl Endpoint {
@@ -61,7 +64,7 @@ impl Endpoint {
         let template = Template::parse(url, placeholder)?;
         // Reports unusable certificate files now.
         agent(&template.server, 1)?;
-        Ok(Self { template, agent: None })
+        Ok(Self { template, agent: None, has_accepted: false })
     }
 }
 
@@ -191,7 +194,7 @@ impl Sink for HttpSink {
             let settled = response.inspect_err(|_| endpoint.agent = None).and_then(
                 |(status, retry_after)| {
                     retry_after.into_iter().for_each(|delay| receipt.retry_after(delay));
-                    settle(receipt, index, status)
+                    settle(receipt, index, status, &mut endpoint.has_accepted)
                 },
             );
             result = result.and(settled);
@@ -219,12 +222,21 @@ fn send(
 }
 
 /// Records the response for one item, or returns the reason to retry it.
-fn settle(receipt: &mut Receipt, index: usize, status: StatusCode) -> Result<(), BrokerError> {
+fn settle(
+    receipt: &mut Receipt,
+    index: usize,
+    status: StatusCode,
+    has_accepted: &mut bool,
+) -> Result<(), BrokerError> {
     let problem = format!("the server responded with {status}");
     let misconfigured = |remedy| Err(BrokerError::misconfigured(format!("{problem}; {remedy}")));
     match status.as_u16() {
-        200..=299 | 404 | 410 => receipt.accept(index),
-        400 | 412..=414 | 422 | 431 => receipt.refuse(index, &problem),
+        200..=299 | 404 | 410 => {
+            *has_accepted = true;
+            receipt.accept(index);
+        }
+        400 if *has_accepted => receipt.refuse(index, &problem),
+        412..=414 | 422 => receipt.refuse(index, &problem),
         408 | 409 | 423 | 425 | 429 | 500.. => return Err(BrokerError::unavailable(&problem)),
         300..=399 => return misconfigured("redirects are not followed, so use the final URL"),
         401 | 403 | 407 => return misconfigured("check the credentials in the sink's headers"),

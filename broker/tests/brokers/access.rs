@@ -27,7 +27,7 @@ pub(crate) async fn assert_accepted(url: &str) {
 /// Asserts that a peer cannot start over `url`, with an error that contains all of `phrases`.
 pub(crate) async fn assert_refused(url: &str, phrases: &[&str]) {
     let broker = weft_broker::from_url(url).expect("a valid URL");
-    let error = Mesh::builder("shop").broker(broker).start().await.expect_err(url);
+    let error = Mesh::builder("shop").broker(broker).insecure(true).start().await.expect_err(url);
     let shown = format!("{error} {error:?}");
     assert!(phrases.iter().all(|phrase| shown.contains(phrase)), "{url}: {shown}");
     assert!(!shown.contains(SECRET), "{shown}");

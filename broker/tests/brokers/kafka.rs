@@ -49,7 +49,9 @@ mod tansu {
 #[tokio::test]
 async fn reading_starts_at_the_tail() {
     let server = MockKafka::start();
-    let start = async || Mesh::builder("shop").broker(server.broker()).start().await.unwrap();
+    let start = async || {
+        Mesh::builder("shop").broker(server.broker()).insecure(true).start().await.unwrap()
+    };
     let early = start().await;
     server.publish(&broker_status(&early).channel, b"old").await;
     let has_arrived = async || broker_status(&early).foreign == 1;

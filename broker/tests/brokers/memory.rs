@@ -48,3 +48,13 @@ impl Fixture for MemoryBroker {
 }
 
 suite!(MemoryBroker);
+
+#[test]
+fn servers_that_can_refer_to_other_hosts_are_not_local() {
+    let is_local = |url| weft_broker::Broker::is_local(&weft_broker::from_url(url).unwrap());
+    assert!(is_local("redis://localhost") && is_local("nats://localhost"));
+    for url in ["redis+sentinel://localhost/main", "redis+cluster://localhost", "kafka://localhost"]
+    {
+        assert!(!is_local(url), "{url}");
+    }
+}

@@ -282,7 +282,8 @@ async fn streams_consumer_starts_at_the_tail_and_resumes_from_its_position() {
     mesh.assert_applied(&missed).await;
 
     let url = format!("redis+streams://{}?maxlen=100000", redis.addr());
-    let newcomer = Mesh::builder("shop").broker(from_url(&url).unwrap()).start().await.unwrap();
+    let newcomer =
+        Mesh::builder("shop").broker(from_url(&url).unwrap()).insecure(true).start().await.unwrap();
     add_marker(&redis, &key);
     has_read(&newcomer, 1).await;
 }

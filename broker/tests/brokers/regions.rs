@@ -88,6 +88,8 @@ struct Region {
     local: Cache<u8>,
     carts: Replicated<String>,
     candidates: Vec<Candidate>,
+    /// The flushes that crashed gateways had reported.
+    cleared_by_crashed: u64,
 }
 
 impl Region {
@@ -115,7 +117,7 @@ impl Region {
             candidates.push(Candidate { mesh, gateway, sever, _carts });
         }
         let [users, local] = ["users", "local"].map(|name| open_cache(&mesh, name));
-        Self { name, mesh, users, local, carts, candidates }
+        Self { name, mesh, users, local, carts, candidates, cleared_by_crashed: 0 }
     }
 
     async fn wait_until_linked(&self, remote_gateways: usize) {
@@ -130,12 +132,18 @@ impl Region {
 
     /// Returns the number of flushes that the gateways have reported.
     fn cleared(&self) -> u64 {
-        self.candidates.iter().map(|each| each.gateway.status().cleared).sum()
+        let cleared = self.candidates.iter().map(|each| each.gateway.status().cleared);
+        self.cleared_by_crashed + cleared.sum::<u64>()
     }
 
     /// Ends the importing gateway and its peer without notifying the others.
     async fn crash_importer(&mut self) {
-        let index = self.candidates.iter().position(|each| link(&each.gateway).imports);
+        let mut index = None;
+        wait_until_async("a gateway imports", TIMEOUT, async || {
+            index = self.candidates.iter().position(|each| link(&each.gateway).imports);
+            index.is_some()
+        })
+        .await;
         let Candidate { mesh, gateway, sever, .. } =
             self.candidates.remove(index.expect("one gateway imports"));
         sever.send_replace(true);
@@ -144,6 +152,7 @@ impl Region {
         })
         .await;
         mesh.fail().await;
+        self.cleared_by_crashed += gateway.status().cleared;
     }
 
     fn fill(&self, keys: &[String]) {
@@ -219,11 +228,11 @@ pub(crate) async fn regions_survive_broker_and_gateway_kills(mut server: impl Fi
     }
 
     let (to_us, to_eu) = (keys("crash-eu", 2_000), keys("crash-us", 2_000));
+    let cleared = (eu.cleared(), us.cleared());
     us.fill(&to_us);
     eu.fill(&to_eu);
     eu.write(&to_us[..1_000], "before the crash").await;
     us.crash_importer().await;
-    let cleared = (eu.cleared(), us.cleared());
     eu.write(&to_us[1_000..], "crash").await;
     us.write(&to_eu, "crash").await;
     us.expect(&eu, &to_us, "crash", cleared.1).await;

@@ -268,7 +268,9 @@ async fn status_decides_between_success_refusal_and_retry() {
     let huge = format!("200 OK\r\nX-Large: {}", "x".repeat(200_000));
     // An error is `true` if it is transient.
     for (response, expected) in [
+        ("400 Before any success", Err(false)),
         ("204 No Content", Ok(false)),
+        ("431 Headers Too Large", Err(false)),
         ("404 Not Found", Ok(false)),
         ("200 endless", Ok(false)),
         ("400 Bad Request", Ok(true)),

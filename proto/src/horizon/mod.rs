@@ -162,7 +162,7 @@ pub struct Horizon {
     streams_seen: u64,
     /// Whether seeds or multicast are configured, or another member has been live.
     expects_others: bool,
-    /// Whether this peer's network is down, so that it would not notice a new member.
+    /// Whether this peer's network is or just was down, so that it may not know every member.
     is_cut_off: bool,
     /// Whether this peer had joined when the watermark was last computed.
     joined: bool,

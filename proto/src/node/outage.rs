@@ -16,6 +16,10 @@ use crate::time::{Instant, Now};
 /// peers can reconnect and refute suspicions from its beginning.
 const RECONNECT_ALLOWANCE_MAX: Duration = Duration::from_secs(1);
 
+/// After an outage, a peer without members waits this many hello periods before it assumes that it
+/// is still alone. Others may have started and published in that time.
+const REDISCOVERY_PERIODS: u32 = 2;
+
 /// The driver's confirmations of its network.
 #[derive(Debug, Default)]
 pub(super) struct Confirmations {
@@ -23,6 +27,8 @@ pub(super) struct Confirmations {
     valid_until: Option<Instant>,
     /// When the timers may run again after the latest outage.
     resume_at: Instant,
+    /// When any peer that started during the latest outage should have been discovered.
+    rediscovered_at: Instant,
     /// Whether the confirmation had expired when the timers were last due.
     has_expired: bool,
 }
@@ -43,26 +49,29 @@ impl Node {
         let expiry = self.confirmations.valid_until.replace(now.at + validity);
         let gap = expiry.map_or(Duration::ZERO, |at| now.at.saturating_since(at));
         if !gap.is_zero() {
-            self.confirmations.resume_at = now.at + gap.min(RECONNECT_ALLOWANCE_MAX);
+            let resume_at = now.at + gap.min(RECONNECT_ALLOWANCE_MAX);
+            self.confirmations.resume_at = resume_at;
+            self.confirmations.rediscovered_at =
+                resume_at + self.membership.multicast_period() * REDISCOVERY_PERIODS;
         }
         // No member was declared down here, so their return will not cause this flush.
         if gap >= AWAY_MAX {
             self.flush_for_forgotten(FlushReason::Away, now);
         }
-        self.set_expired(false);
+        self.set_expired(now.at, false);
     }
 
     /// Runs the membership timers that are due, unless the network is down.
     pub(super) fn run_membership_timers(&mut self, now: Instant) {
         let has_expired = self.confirmations.valid_until.is_some_and(|at| at <= now);
-        self.set_expired(has_expired);
+        self.set_expired(now, has_expired);
         if !has_expired && self.confirmations.resume_at <= now {
             self.membership.handle_timeout(now);
         }
     }
 
-    const fn set_expired(&mut self, has_expired: bool) {
+    fn set_expired(&mut self, now: Instant, has_expired: bool) {
         self.confirmations.has_expired = has_expired;
-        self.horizon.set_cut_off(has_expired);
+        self.horizon.set_cut_off(has_expired || now < self.confirmations.rediscovered_at);
     }
 }

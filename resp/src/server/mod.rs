@@ -186,6 +186,10 @@ impl fmt::Debug for Server {
 
 impl Host for Mesh {
     fn invalidate(&self, namespace: &str, keys: &[&[u8]]) -> Result<(), String> {
-        self.invalidate_keys(namespace, keys).try_now().map_err(|error| error.to_string())
+        // Sinks need the keys, not only their hashes.
+        self.invalidate_keys(namespace, keys)
+            .full_keys()
+            .try_now()
+            .map_err(|error| error.to_string())
     }
 }

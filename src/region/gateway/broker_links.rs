@@ -201,7 +201,13 @@ impl Inner {
         is_authenticated: &AtomicBool,
     ) -> io::Result<()> {
         let key_of = |region: &str| self.keys.get(region).cloned();
-        let accepted = accept(stream, self.mesh.common_name(), self.region.as_str(), key_of);
+        let accepted = async {
+            let (region, sender, mut receiver) =
+                accept(stream, self.mesh.common_name(), self.region.as_str(), key_of).await?;
+            // Every subscriber of the broker can replay a handshake.
+            receiver.decrypt_message().await?;
+            io::Result::Ok((region, sender, receiver))
+        };
         let accepted = timeout(HANDSHAKE_TIMEOUT, accepted).await;
         match accepted {
             Ok(Ok((region, sender, receiver))) => {

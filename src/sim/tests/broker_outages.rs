@@ -47,6 +47,7 @@ impl Model {
         let start = |index| {
             let options = StartOptions::new(format!("peer-{index}"));
             let peer = sim.start_with(StartOptions { seeds: Some(Vec::new()), ..options });
+            sim.processes[peer.0].peer.node.set_pull_timeout_min(Duration::from_millis(250));
             sim.cache_builder(peer, "users").max_staleness(BOUND).build().expect("a new cache")
         };
         let mut model = Self {
@@ -197,6 +198,11 @@ fn last_peer_stops_its_horizon_when_it_loses_the_broker() {
     model.connect(0, false);
     model.run_for(2 * SECOND);
     assert!(!model.is_fresh(PeerAt(0)), "a new peer could join and write unnoticed");
+    model.connect(0, true);
+    model.run_for(SECOND);
+    assert!(!model.is_fresh(PeerAt(0)), "such a peer has had no time to answer a hello");
+    model.run_for(6 * SECOND);
+    assert!(model.is_fresh(PeerAt(0)));
 }
 
 #[test]

@@ -141,7 +141,8 @@ async fn delete_keys(
         for &(index, name) in objects {
             let failure = failures.iter().find(|failure| failure.key == name);
             let code = failure.map(|failure| failure.code.as_str());
-            outcome = outcome.and(record(receipt, index, code));
+            let recorded = record(receipt, index, code);
+            outcome = outcome.and(recorded);
         }
         outcome?;
     }

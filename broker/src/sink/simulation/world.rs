@@ -178,11 +178,11 @@ impl<'a> World<'a> {
     fn advance(&mut self) -> Result<(), String> {
         self.step += 1;
         let heads = self.checker.heads();
-        for index in 0..PEERS {
+        for (index, head) in heads.into_iter().enumerate() {
             if self.peers[index].is_down {
                 continue;
             }
-            self.peers[index].applied[index] = heads[index];
+            self.peers[index].applied[index] = head;
             let other = self.rng.usize(..PEERS);
             if self.reaches(index, other) {
                 let Peer { applied, saved, .. } = self.peers[other];
