@@ -62,8 +62,9 @@ impl<V: Send + Sync + 'static> FreeLists<V> {
             drop(list);
             drop(taken);
         }
-        while let Some(batch) = garbage.pop() {
-            drop(batch);
+        let mut list = FreeList::EMPTY;
+        while let Some(node) = list.pop(garbage) {
+            drop(node);
         }
     }
 }
