@@ -4,6 +4,7 @@
 //! The broadcast channel serves as the multicast group.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,11 @@ pub(super) const PULL_TIMEOUT_MIN: Duration = AGE_MAX;
 /// The pause between iterations while the broker is disconnected. Records then gather into larger
 /// batches, which take less of the log and are fetched faster afterwards.
 const OUTAGE_PAUSE: Duration = Duration::from_millis(5);
+/// The pause after an iteration that broadcast a burst, but not enough for a full message. Records
+/// then gather into fewer messages, each of which costs the broker and every peer a system call.
+const BURST_PAUSE: Duration = Duration::from_millis(1);
+/// The bytes that count as a burst: from several dozen invalidations to half a message.
+const BURST_BYTES: Range<usize> = 512..BODY_BYTES_MAX / 2;
 /// A receive call stops at this size, which is about what one call on a socket reads.
 const RECEIVE_BYTES: usize = 128 * 1024;
 /// An iteration stops taking messages at this size. The peer reads them all in its receive calls.
@@ -47,6 +53,8 @@ pub(super) struct BrokerPort {
     unread: Vec<Received>,
     /// Whether messages may have been left in the endpoint's queue.
     has_more: bool,
+    /// The bytes broadcast in this iteration.
+    broadcast_bytes: usize,
     echoes: u64,
     is_connected: bool,
     packets: Traffic,
@@ -75,6 +83,7 @@ impl BrokerPort {
             open: Vec::new(),
             unread: Vec::new(),
             has_more: false,
+            broadcast_bytes: 0,
             echoes: 0,
             is_connected: true,
             packets: Traffic::default(),
@@ -94,7 +103,11 @@ impl BrokerPort {
         if self.has_more {
             return;
         }
-        let pause = if self.is_connected { Duration::ZERO } else { OUTAGE_PAUSE };
+        let pause = match self.is_connected {
+            false => OUTAGE_PAUSE,
+            true if BURST_BYTES.contains(&self.broadcast_bytes) => BURST_PAUSE,
+            true => Duration::ZERO,
+        };
         let pause = timeout.map_or(pause, |timeout| timeout.min(pause));
         std::thread::sleep(pause);
         waker.sleep(None, None, timeout.map(|timeout| timeout - pause));
@@ -106,6 +119,7 @@ impl BrokerPort {
     /// The messages are taken first, so that the node learns that an outage has ended before it
     /// sees any packet from after the outage.
     pub(super) fn poll(&mut self, node: &mut Node) -> bool {
+        self.broadcast_bytes = 0;
         let mut bytes = 0;
         while bytes < ITERATION_BYTES
             && let Some(message) = self.endpoint.receive()
@@ -148,7 +162,10 @@ impl BrokerPort {
 
     pub(super) fn send(&mut self, to: &Destination, packet: &[u8]) {
         let addrs = match to {
-            Destination::Multicast => return self.append(Recipient::All, packet),
+            Destination::Multicast => {
+                self.broadcast_bytes += packet.len();
+                return self.append(Recipient::All, packet);
+            }
             Destination::One(addr) => std::slice::from_ref(addr),
             Destination::Many(addrs) => addrs,
         };
