@@ -92,6 +92,24 @@ fn redis_sink_survives_a_kill_of_its_agent_mid_stream() {
 }
 
 #[test]
+fn new_agent_delivers_a_long_backlog_from_the_logs_of_its_peers() {
+    // A joining peer without a sink skips a stream of more than 4,096 records.
+    const BACKLOG: usize = 5_000;
+    let server = Server::redis(&["--requirepass", SECRET]);
+    let mut redis = connect(&server);
+    let pairs = Vec::from_iter((0..BACKLOG).map(|n| (format!("key-{n}"), n)));
+    redis.mset::<_, _, ()>(&pairs).expect("store the keys");
+    let writer = Agent::start(loopback_agent("writer"));
+    let mut arguments = vec!["invalidate", "-n", NAMESPACE, "--full-keys"];
+    arguments.extend(pairs.iter().map(|(key, _)| key.as_str()));
+    assert_eq!(client(&writer, &arguments).0, 0);
+
+    let config = file(&table("app", &format!("redis://:{SECRET}@{}", server.addr()), ""));
+    let _agent = start("a", &config, Some(&writer));
+    wait_until("the backlog is delivered", TIMEOUT, || keys(&mut redis, "key-*") == 0);
+}
+
+#[test]
 fn failures_and_gaps_appear_in_every_diagnostic() {
     let server = Server::redis(&["--requirepass", "another"]);
     let config = file(&table("app", &format!("redis://:{SECRET}@{}", server.addr()), ""));
