@@ -16,7 +16,6 @@ use super::pipe::{End, Message, Pipe, PipeId, SILENCE_TIMEOUT, WINDOW_BYTES};
 use crate::broker::{
     BrokerError, DynBroker, Endpoint, EndpointConfig, Mailbox, Received, Recipient,
 };
-use crate::run::random_bytes;
 use crate::view::BrokerStatus;
 
 /// The maximum number of pipes, which bounds their buffers to 64 MiB. No further pipe is opened or
@@ -67,7 +66,9 @@ impl Port {
         let config = EndpointConfig {
             broker,
             group: format!("regions {cluster}"),
-            mailbox: Mailbox::new(random_bytes().map_err(BrokerError::unavailable)?),
+            mailbox: Mailbox::new(
+                getrandom::u64().map_err(BrokerError::unavailable)?.to_be_bytes(),
+            ),
             // Dropping a message ends its pipe, so keep it for as long as the pipe can wait.
             age_max: SILENCE_TIMEOUT,
             wake: Box::new(move || notify.notify_one()),
