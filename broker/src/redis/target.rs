@@ -23,7 +23,7 @@ pub(super) enum Topology {
     Sentinel { primary: String },
 }
 
-/// A Redis deployment. Its methods read the URL's files anew, to pick up rotated secrets.
+/// A Redis deployment. Its methods read the URL's files on each call, to pick up rotated secrets.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     pub(super) url: ServerUrl,

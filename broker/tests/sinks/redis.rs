@@ -279,7 +279,7 @@ async fn sinks_explain_wrong_credentials_certificates_and_types() {
     let password = redis.0[0].directory().join("password");
     fs::write(&password, format!("{PASSWORD}\r\n")).unwrap();
     redis.put(&["a"]);
-    for (scheme, user, stranger, option, batch) in [
+    for (scheme, user, denied, option, batch) in [
         ("rediss", "keys", "stream", "", &keys(&["a"])),
         ("rediss+streams", "stream", "keys", "stream=changes", &append),
     ] {
@@ -288,7 +288,7 @@ async fn sinks_explain_wrong_credentials_certificates_and_types() {
         };
         let (login, options) = (format!("{user}:{PASSWORD}"), tls_options(&ours));
         assert_fails(&url(&format!("{login}x"), &options), batch, "user name or password").await;
-        assert_fails(&url(&format!("{stranger}:{PASSWORD}"), &options), batch, "ACL").await;
+        assert_fails(&url(&format!("{denied}:{PASSWORD}"), &options), batch, "ACL").await;
         assert_fails(&url(&login, &tls_options(&other)), batch, "`ca_file`").await;
         let url = url(user, &format!("{options}&password_file={}", password.display()));
         apply(&mut open(&url, ""), batch).await;

@@ -72,7 +72,7 @@ pub(crate) struct Pipe {
     heard_at: Duration,
     keepalive_at: Duration,
     end: Option<End>,
-    /// Whether the remote end has yet to be told of the end.
+    /// Whether a close message still has to be sent.
     owes_close: bool,
     #[cfg(feature = "planted")]
     pub(crate) bug: Option<PipeBug>,
