@@ -94,6 +94,9 @@ fn subscribers_get_messages_and_keyspace_events_from_any_server() {
         assert!(subscriber.reply().ends_with("two"));
         expect(&mut publisher, &[("SADD s a", ":1"), ("PEXPIRE s 20", ":1")]);
         assert!(subscriber.reply().ends_with("__keyevent@0__:expired $1 s"));
+        // The next round must find neither this subscription nor an event still in flight.
+        subscriber.run("UNSUBSCRIBE news");
+        write(&mut leader.client(), "SET barrier 1");
     }
 }
 

@@ -14,9 +14,14 @@ fn assert_diagnostics(agent: &Agent, address: &str, is_connected: bool) {
     let state = if is_connected { "connected" } else { "disconnected" };
     let stale = if is_connected { "" } else { "disconnected from the broker" };
     let doctor = if is_connected { "ok       Broker: " } else { "failed   Broker: " };
+    // The agent caches its view of the fleet, which `top` shows.
+    let heading = format!("broker {address} {state}");
+    wait_until("top shows the state", TIMEOUT, || {
+        client(agent, &["top", "--once"]).1.contains(&heading)
+    });
     for (args, expected) in [
         (&["status"][..], format!("broker        {address}: {state}")),
-        (&["top", "--once"], format!("broker {address} {state}")),
+        (&["top", "--once"], heading),
         (&["doctor", "--verbose"], doctor.to_owned()),
         (&["members"], stale.to_owned()),
         (&["rtt"], stale.to_owned()),
