@@ -237,7 +237,7 @@ function eventLine(
   const time = index
     ? `+${micros(Math.max(0, at_us - first.at_us))}`
     : `${(at_us / 1e6).toFixed(3)} s`;
-  const sent = [receivers && `to ${plural(receivers, "peer")}`, multicast && "by multicast"]
+  const sent = [receivers && `to ${plural(receivers, "peer")}`, multicast && "to all at once"]
     .filter(Boolean)
     .join(" and ");
   const path =

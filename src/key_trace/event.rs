@@ -89,7 +89,7 @@ pub struct TraceEvent {
     pub to: Vec<String>,
     /// The number of peers to which the record was sent by unicast.
     pub receivers: u64,
-    /// Whether the record was sent to the multicast group.
+    /// Whether the record was sent to the multicast group, or a broker's broadcast channel.
     pub multicast: bool,
     /// The cause of a flush, as in the labels of `weft_flushes_total`.
     pub cause: Option<String>,

@@ -139,7 +139,7 @@ fn describe_event(event: &TraceEventRow) -> String {
             let mut names = event.to.clone();
             let unnamed = receivers.saturating_sub(names.len() as u64);
             names.extend((unnamed > 0).then(|| format!("{unnamed} more")));
-            names.extend(event.multicast.then(|| "the multicast group".to_owned()));
+            names.extend(event.multicast.then(|| "all members at once".to_owned()));
             let route = if route == "repaired" { "as a repair" } else { route };
             format!(", {route} to {}", names.join(", "))
         }

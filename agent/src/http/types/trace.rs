@@ -83,7 +83,7 @@ pub(crate) struct TraceEventRow {
     pub(crate) to: Vec<String>,
     /// For `send`, the number of unicast receivers.
     pub(crate) receivers: Option<u64>,
-    /// For `send`, whether the record went to the multicast group.
+    /// For `send`, whether the record went to the multicast group, or a broker's broadcast channel.
     pub(crate) multicast: bool,
     /// For `flush`: `joined`, `away`, `gone`, `gone_namespaces` or `gone_shards`.
     pub(crate) cause: Option<String>,
