@@ -83,7 +83,7 @@ impl<V: Send + Sync + 'static> FreeList<V> {
     }
 
     /// Refills the list and prefetches in two stages, because a value's address is in its node:
-    /// the values of the second group, and the nodes of the third.
+    /// the values and node ends of the second group, and the nodes of the third.
     #[inline(never)]
     fn prepare_groups(&mut self, garbage: &Garbage<V>) {
         while self.nodes.len() < 3 * GROUP
@@ -92,8 +92,10 @@ impl<V: Send + Sync + 'static> FreeList<V> {
             self.nodes.extend(batch);
         }
         self.until_prefetch = self.nodes.len().min(GROUP);
-        let values = self.nodes.iter().skip(GROUP).take(GROUP).map(|node| node.as_ref().value());
-        values.filter_map(plain_heap_address).for_each(prefetch_for_write);
+        for node in self.nodes.iter().skip(GROUP).take(GROUP) {
+            node.prefetch_end();
+            plain_heap_address(node.as_ref().value()).into_iter().for_each(prefetch_for_write);
+        }
         self.nodes.iter().skip(2 * GROUP).take(GROUP).for_each(OwnedNode::prefetch);
     }
 }

@@ -15,7 +15,7 @@ use crate::sync::atomic::AtomicU32;
 use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::quietly;
 
-use super::prefetch::{LINE_BYTES, prefetch_for_write};
+use super::prefetch::{LINE_BYTES, prefetch, prefetch_for_write};
 use crate::clock::Tick;
 
 /// Width of the key length in `lengths`. It is followed by the tag count and the policy number.
@@ -131,6 +131,12 @@ impl<V> OwnedNode<V> {
         let start = self.node.as_ptr().cast::<u8>().wrapping_sub(size_of::<usize>());
         prefetch_for_write(start);
         prefetch_for_write(start.wrapping_add(LINE_BYTES));
+    }
+
+    /// Prefetches the allocator's header after the node, which freeing the node reads. The start of
+    /// the node should already be in the CPU cache.
+    pub(super) fn prefetch_end(&self) {
+        prefetch(self.as_ref().key().as_ptr_range().end.wrapping_add(2 * size_of::<usize>()));
     }
 
     pub(crate) fn as_ref(&self) -> NodeRef<'_, V> {

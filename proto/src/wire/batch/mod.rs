@@ -111,10 +111,14 @@ impl BatchBuilder {
         let first = Record { note: group_note.as_ref().or(first.note), ..first };
         let Record { kind, namespace, text, note, .. } = first;
         let run = self.columns.runs.last().filter(|_| group_note.is_none());
+        // Comparing addresses first avoids reading the name, whose cache line publishers write to
+        // when they clone it.
+        let is_namespace =
+            |name: &Namespace| std::ptr::eq(name.as_str(), namespace.as_str()) || name == namespace;
         let same_run = run.is_some_and(|run| {
             run.kind == kind.to_wire()
                 && (run.named != 0) == text.is_some()
-                && self.names.get(usize::from(run.namespace)) == Some(namespace)
+                && self.names.get(usize::from(run.namespace)).is_some_and(is_namespace)
                 && self.note.as_ref() == note
         });
         let has_namespace = same_run || self.names.contains(namespace);
