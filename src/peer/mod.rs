@@ -89,6 +89,10 @@ pub(crate) struct Peer {
     pub(crate) extensions: ExtensionService,
     /// Whether extensions may use the send window before the publish queue does.
     extensions_go_first: bool,
+    /// Set by the driver to leave records of normal priority in the publish queue.
+    pub(crate) is_gathering: bool,
+    /// The number of keys taken from the publish queue in the last iteration.
+    pub(crate) dequeued: usize,
     pub(crate) discovery: Discovery,
     pub(crate) traced_keys: TracedKeys,
     /// Whether the membership changed since the member list was last published to the mailbox.
@@ -122,6 +126,8 @@ impl Peer {
             replicas: ReplicaService::new(replica_table),
             extensions: ExtensionService::new(extension_table, node.origin()),
             extensions_go_first: false,
+            is_gathering: false,
+            dequeued: 0,
             discovery: Discovery::default(),
             traced_keys: TracedKeys::default(),
             node,
@@ -262,15 +268,20 @@ impl Peer {
         self.publish_batch(now);
         let published = |is_last| self.requests.on_fragment_published(is_last);
         self.replicas.publish_fragments(&mut self.node, now, published);
+        self.dequeued = 0;
+        let queue = Arc::clone(&self.queue);
+        let mut drain = queue.drain();
         for _ in 0..RECORDS_PER_STEP {
             let can_publish = |priority| {
                 let is_urgent = priority == Priority::High;
-                self.node.has_room_for(priority) && (is_urgent || self.replicas.has_capacity())
+                self.node.has_room_for(priority)
+                    && (is_urgent || !self.is_gathering && self.replicas.has_capacity())
             };
-            let Some(record) = self.queue.pop(can_publish) else {
+            let Some(record) = drain.pop(can_publish) else {
                 break;
             };
             let (priority, keys) = (record.priority(), record.keys());
+            self.dequeued += keys;
             if record.kind == RecordKind::Value {
                 match self.replicas.publish(&mut self.node, now, record) {
                     Published::Rejected => self.requests.on_dequeued(priority, 0),
@@ -286,7 +297,9 @@ impl Peer {
                 self.node.publish_group(now, &record.records());
             }
             self.requests.on_dequeued(priority, keys);
+            drain.finish(record);
         }
+        drop(drain);
         let has_expired = |deadline: Instant| deadline <= now.at;
         let is_done = |deadline| {
             self.queue.is_done(has_expired(deadline))

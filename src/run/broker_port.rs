@@ -4,7 +4,6 @@
 //! The broadcast channel serves as the multicast group.
 
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,14 +26,6 @@ pub(super) const ANNOUNCED_BUFFER_BYTES: u32 = 2 * 1024 * 1024;
 const AGE_MAX: Duration = Duration::from_millis(250);
 /// A pull is repeated only when its response can no longer be in the sender's queue.
 pub(super) const PULL_TIMEOUT_MIN: Duration = AGE_MAX;
-/// The pause between iterations while the broker is disconnected. Records then gather into larger
-/// batches, which take less of the log and are fetched faster afterwards.
-const OUTAGE_PAUSE: Duration = Duration::from_millis(5);
-/// The pause after an iteration that broadcast a burst, but not enough for a full message. Records
-/// then gather into fewer messages, each of which costs the broker and every peer a system call.
-const BURST_PAUSE: Duration = Duration::from_millis(1);
-/// The bytes that count as a burst: from several dozen invalidations to half a message.
-const BURST_BYTES: Range<usize> = 512..BODY_BYTES_MAX / 2;
 /// A receive call stops at this size, which is about what one call on a socket reads.
 const RECEIVE_BYTES: usize = 128 * 1024;
 /// An iteration stops taking messages at this size. The peer reads them all in its receive calls.
@@ -53,8 +44,6 @@ pub(super) struct BrokerPort {
     unread: Vec<Received>,
     /// Whether messages may have been left in the endpoint's queue.
     has_more: bool,
-    /// The bytes broadcast in this iteration.
-    broadcast_bytes: usize,
     echoes: u64,
     is_connected: bool,
     packets: Traffic,
@@ -83,7 +72,6 @@ impl BrokerPort {
             open: Vec::new(),
             unread: Vec::new(),
             has_more: false,
-            broadcast_bytes: 0,
             echoes: 0,
             is_connected: true,
             packets: Traffic::default(),
@@ -100,17 +88,9 @@ impl BrokerPort {
 
     /// Blocks until a message arrives, `waker` is woken or `timeout` expires.
     pub(super) fn sleep(&self, waker: &Waker, timeout: Option<Duration>) {
-        if self.has_more {
-            return;
+        if !self.has_more {
+            waker.sleep(None, None, timeout);
         }
-        let pause = match self.is_connected {
-            false => OUTAGE_PAUSE,
-            true if BURST_BYTES.contains(&self.broadcast_bytes) => BURST_PAUSE,
-            true => Duration::ZERO,
-        };
-        let pause = timeout.map_or(pause, |timeout| timeout.min(pause));
-        std::thread::sleep(pause);
-        waker.sleep(None, None, timeout.map(|timeout| timeout - pause));
     }
 
     /// Takes the messages for this iteration, and tells the node whether the broker works. Returns
@@ -119,7 +99,6 @@ impl BrokerPort {
     /// The messages are taken first, so that the node learns that an outage has ended before it
     /// sees any packet from after the outage.
     pub(super) fn poll(&mut self, node: &mut Node) -> bool {
-        self.broadcast_bytes = 0;
         let mut bytes = 0;
         while bytes < ITERATION_BYTES
             && let Some(message) = self.endpoint.receive()
@@ -162,10 +141,7 @@ impl BrokerPort {
 
     pub(super) fn send(&mut self, to: &Destination, packet: &[u8]) {
         let addrs = match to {
-            Destination::Multicast => {
-                self.broadcast_bytes += packet.len();
-                return self.append(Recipient::All, packet);
-            }
+            Destination::Multicast => return self.append(Recipient::All, packet),
             Destination::One(addr) => std::slice::from_ref(addr),
             Destination::Many(addrs) => addrs,
         };

@@ -11,8 +11,10 @@ use tokio::sync::{mpsc, oneshot, watch};
 use weft_proto::member::MemberEvent;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
+use weft_proto::wire::note::Priority;
 
 use super::diagnostics::{Attachment, Diagnostics};
+use super::gathering::{Gathering, Iteration};
 use super::interfaces::Interfaces;
 use super::io::Io;
 use super::keys::KeyChanges;
@@ -66,6 +68,7 @@ pub(crate) struct EventLoop {
     /// The deadline for stopping. Set once the peer starts to leave.
     stop_at: Option<Instant>,
     key_changes: KeyChanges,
+    gathering: Gathering,
     refresh_waiters: Vec<oneshot::Sender<()>>,
     view_published_at: Instant,
     view_stale: bool,
@@ -89,6 +92,7 @@ impl EventLoop {
         let watchers = Watchers::new(Arc::clone(&shared.watchers), &node);
         let mut event_loop = Self {
             _shutdown: ShutdownGuard(Arc::clone(&shared)),
+            gathering: Gathering::new(shared.queue.capacity()),
             settings,
             peer: Peer::new(
                 node,
@@ -170,11 +174,22 @@ impl EventLoop {
             if was_connected != port.is_connected() {
                 self.view_published_at = Instant::ZERO;
             }
+            self.peer.is_gathering = self.gathering.begin_iteration(now().at);
         }
         self.peer.step(&mut self.io);
-        if let Transport::Udp(sockets) = &mut self.io.transport {
-            for (to, bytes) in sockets.take_too_large() {
-                self.peer.node.handle_refused(now(), to, bytes);
+        match &mut self.io.transport {
+            Transport::Udp(sockets) => {
+                for (to, bytes) in sockets.take_too_large() {
+                    self.peer.node.handle_refused(now(), to, bytes);
+                }
+            }
+            Transport::Broker(port) => {
+                let iteration = Iteration {
+                    dequeued: self.peer.dequeued,
+                    still_queued: self.shared.queue.len(),
+                    is_connected: port.is_connected(),
+                };
+                self.gathering.end_iteration(now().at, iteration);
             }
         }
     }
@@ -451,13 +466,19 @@ impl EventLoop {
 
     /// Sleeps until a datagram arrives, another thread wakes the loop or a timer expires.
     fn sleep(&mut self) {
-        // Records that do not fit in the send window must not keep the loop awake.
-        let can_send = |priority| self.peer.node.has_room_for(priority);
+        // Records that are gathering, or do not fit in the send window, must not keep the loop
+        // awake.
+        let pause_end = self.gathering.deadline();
+        let can_send = |priority| {
+            self.peer.node.has_room_for(priority)
+                && (priority == Priority::High || pause_end.is_none())
+        };
         let timeout = if !self.shared.queue.prepare_sleep(can_send) {
             // More records are ready to publish, so poll the sockets without blocking.
             Some(Duration::ZERO)
         } else {
-            self.deadline().map(|deadline| deadline.saturating_since(now().at))
+            let deadline = self.deadline().into_iter().chain(pause_end).min();
+            deadline.map(|deadline| deadline.saturating_since(now().at))
         };
         self.io.transport.sleep(&self.shared.waker, timeout);
         self.shared.queue.cancel_sleep();

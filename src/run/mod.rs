@@ -13,6 +13,7 @@ mod diagnostics;
 mod error;
 mod event_loop;
 mod findings;
+mod gathering;
 mod interfaces;
 mod io;
 mod keys;

@@ -246,9 +246,8 @@ const BANS: &[Ban] = &[
     Ban {
         pattern: Paths(&["thread::sleep"]),
         within: &["src", "proto/src", "cache/src", "strong/src", "resp/src", "agent/src"],
-        // Commands may pace their output or poll an agent. Over a broker, the event loop pauses for
-        // a fixed time to gather records, which a wakeup must not cut short.
-        except: &["agent/src/cli", "src/run/broker_port"],
+        // Commands may pace their output or poll an agent.
+        except: &["agent/src/cli"],
         reason: "wait for a condition, with a deadline",
     },
     Ban {

@@ -17,6 +17,8 @@
 //!
 //! Invariant, per lane: records queued <= permits in use <= capacity plus reserve.
 
+mod drain;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::pin::Pin;
@@ -210,7 +212,7 @@ pub(crate) struct PublishQueue {
     /// The number of dequeued records between two wake-ups of the oldest waiters, and the number of
     /// waiters woken each time.
     wake_batch: usize,
-    /// The number of records dequeued. Written only by the event loop.
+    /// The number of keys dequeued since those wake-ups. Written only by the event loop.
     popped: AtomicUsize,
     writes_max: usize,
     /// The size of the reserve for dropped invalidations.
@@ -238,7 +240,7 @@ impl PublishQueue {
     pub(crate) fn new(capacity: usize, waker: Box<dyn Fn() + Send + Sync>) -> Self {
         let capacity = capacity.clamp(1, QUEUE_RECORDS_MAX);
         let dropped_max = capacity.min(DROPPED_RECORDS_MAX);
-        // One more for the flush that `pop` has unlisted but whose permit it still holds.
+        // One more for the flush that the loop has unlisted but whose permit it still holds.
         let reserve = dropped_max + FLUSHES_MAX + 1;
         Self {
             lanes: [Lane::new(capacity, reserve), Lane::new(capacity.min(HIGH_RECORDS_MAX), 0)],
@@ -371,51 +373,15 @@ impl PublishQueue {
         *self.wait_times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the non-empty lanes whose priority the event loop `accepts`, highest priority first.
-    fn ready_lanes(&self, accepts: impl Fn(Priority) -> bool) -> impl Iterator<Item = &Lane> {
-        let lanes = [Priority::High, Priority::Normal];
-        let lanes = lanes.map(|priority| (priority, &self.lanes[priority as usize])).into_iter();
-        let is_ready = move |&(priority, lane): &(Priority, &Lane)| {
-            !lane.records.is_empty() && accepts(priority)
-        };
-        lanes.filter(is_ready).map(|(_, lane)| lane)
-    }
-
     /// Returns `true` if a record is queued whose priority the event loop `accepts`.
     pub(crate) fn has_ready(&self, accepts: impl Fn(Priority) -> bool) -> bool {
-        self.ready_lanes(accepts).next().is_some()
+        let is_ready =
+            |priority| !self.lanes[priority as usize].records.is_empty() && accepts(priority);
+        is_ready(Priority::High) || is_ready(Priority::Normal)
     }
 
-    /// Dequeues the next record whose priority the event loop `accepts`. Only the loop may call
-    /// this.
-    pub(crate) fn pop(&self, accepts: impl Fn(Priority) -> bool) -> Option<Outgoing> {
-        let lane = self.ready_lanes(accepts).next()?;
-        let record = lane.records.pop()?;
-        if record.kind == RecordKind::Namespace && record.priority() == Priority::Normal {
-            // If this is not the listed flush, unlisting only permits one redundant flush.
-            self.flushes.lock().unwrap_or_else(PoisonError::into_inner).remove(&record.namespace);
-        }
-        let bytes = record.text_bytes();
-        if bytes > 0 {
-            let before = self.text_bytes.fetch_sub(bytes, SeqCst);
-            if before > TEXT_BYTES_MAX && before - bytes <= TEXT_BYTES_MAX {
-                self.capacity_freed.notify_waiters();
-            }
-        }
-        for _ in 0..record.keys() {
-            self.release(lane, 1);
-            let popped = self.popped.load(Relaxed).wrapping_add(1);
-            self.popped.store(popped, Relaxed); // single writer
-            if popped.is_multiple_of(self.wake_batch) {
-                let waiters = Arc::strong_count(&self.waiters) - 1;
-                (0..waiters.min(self.wake_batch)).for_each(|_| self.capacity_freed.notify_one());
-            }
-        }
-        Some(record)
-    }
-
-    /// Releases one permit, and wakes the waiters once enough are free. `amount` is 1, or `1 +
-    /// WRITE` for the permit of a write.
+    /// Releases permits, and wakes the waiters once enough are free. `amount` is their number, or
+    /// `1 + WRITE` for the permit of a write.
     ///
     /// No wake-up is lost. A caller waits only after it has subscribed to `capacity_freed` and then
     /// seen all permits in use. The count must fall from there through the low-water mark, and the
@@ -424,8 +390,8 @@ impl PublishQueue {
     ///
     /// The same argument applies to the text bytes and their limit.
     fn release(&self, lane: &Lane, amount: u64) {
-        let remaining = lane.permits.fetch_sub(amount, SeqCst) - amount;
-        if counts(remaining).0 == lane.low_water {
+        let before = lane.permits.fetch_sub(amount, SeqCst);
+        if (counts(before - amount).0..counts(before).0).contains(&lane.low_water) {
             self.capacity_freed.notify_waiters();
         }
     }

@@ -43,7 +43,8 @@ fn reserve(queue: &PublishQueue) -> Result<Slots<'_>, Closed> {
 }
 
 fn drain(queue: &PublishQueue, max: usize, sink: impl FnMut(Outgoing)) -> usize {
-    std::iter::from_fn(|| queue.pop(|_| true)).take(max).map(sink).count()
+    let mut drain = queue.drain();
+    std::iter::from_fn(|| drain.pop(|_| true)).take(max).map(sink).count()
 }
 
 fn wait_until(what: &str, condition: impl Fn() -> bool) {
@@ -285,4 +286,16 @@ fn reservation_fails_above_the_text_byte_limit() {
     assert_eq!(drain(&queue, 1, drop), 1);
     assert!(notified.now_or_never().is_some(), "the waiter should have been woken");
     assert!(queue.try_reserve(1, Priority::Normal).is_ok());
+}
+
+#[test]
+fn run_of_records_wakes_waiters_when_it_passes_the_low_water_mark() {
+    // The mark is at 150 permits, which no multiple of a run reaches exactly.
+    let queue = queue_without_waker(160);
+    (0..160).for_each(|hash| reserve(&queue).unwrap().push(record(hash)));
+    // More waiters than the turns of one run would wake.
+    let waiters: Vec<_> = (0..100).map(|_| queue.wait_for_capacity()).collect();
+    assert_eq!(drain(&queue, 70, drop), 70);
+    assert_eq!(queue.in_use(), 90);
+    assert!(waiters.into_iter().all(|waiter| waiter.now_or_never().is_some()));
 }
