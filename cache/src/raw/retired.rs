@@ -15,7 +15,7 @@ use crate::sync::atomic::Ordering::Relaxed;
 use crate::sync::{Guard, Home, INTERLEAVED, SegQueue, drop_later, quietly, stores_leaving};
 
 use super::node::{Node, OwnedNode};
-use super::prefetch::prefetch_for_write;
+use super::prefetch::{LINE_BYTES, prefetch_for_write};
 use crate::removal::{Listener, Removal, RemovalCause};
 
 /// Number of nodes that are retired together. Larger batches cost less per node, but each of up to
@@ -237,6 +237,8 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         garbage: &Garbage<V>,
     ) {
         self.retired.push(node);
+        // A new batch is rarely in the CPU cache, and a store that misses stalls the next removal.
+        prefetch_for_write(self.retired.as_ptr_range().end.wrapping_byte_add(LINE_BYTES));
         self.weight += weight;
         if self.retired.len() >= BATCH {
             self.flush(guard, garbage);
@@ -251,6 +253,7 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
             return;
         }
         let batch = std::mem::replace(&mut self.retired, Vec::with_capacity(BATCH));
+        self.prefetch();
         let weight = std::mem::take(&mut self.weight);
         let garbage = garbage.clone();
         guard.defer_without_collecting(move || {
