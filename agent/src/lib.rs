@@ -8,6 +8,7 @@
 //! - [`admin::router`] and [`admin::AdminInterface`], which serve the same interface from a service
 //!   that embeds a mesh: the dashboard, status, Prometheus metrics, health checks, invalidation and
 //!   watching.
+//! - [`events::router`], which streams invalidations from a service to its users' browsers.
 //!
 //! The crate uses only the public API of [`weft`].
 //!
@@ -40,7 +41,7 @@
 //! # Feature flags
 //!
 //! - `cli` (default): the `weft` binary and the `cli`, `hostile` and `journal` modules. A service
-//!   that needs only [`admin`] should set `default-features = false`.
+//!   that needs only [`admin`] or [`events`] should set `default-features = false`.
 //! - `brokers` (default): Redis, NATS and Kafka as transports, and sinks. Needs Rust 1.89.
 //! - `strong` (default): the voter settings, the `/v1/strong` routes and their commands. Needs Rust
 //!   1.90.
@@ -52,6 +53,7 @@ pub mod admin;
 pub mod cli;
 #[cfg(feature = "cli")]
 mod config;
+pub mod events;
 #[cfg(feature = "cli")]
 pub mod hostile;
 #[cfg_attr(

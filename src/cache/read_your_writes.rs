@@ -2,14 +2,8 @@
 
 use std::time::Duration;
 
-use weft_cache::BootTime;
-
 use super::handle::Cache;
 use crate::types::{Behind, ConsistencyToken};
-
-/// The longest wait for a token. A forged token may never be reached, and a record that has not
-/// arrived after this long is not expected to arrive.
-const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Waits until this peer has applied the writes in `token`, then looks up `key`.
@@ -33,10 +27,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         token: &ConsistencyToken,
         timeout: Duration,
     ) -> Result<Option<V>, Behind> {
-        let now = Duration::from_nanos(self.registry().time().now().as_nanos());
-        let deadline = now + timeout.min(TIMEOUT_MAX);
-        let deadline = BootTime::from_nanos(u64::try_from(deadline.as_nanos()).unwrap_or(u64::MAX));
-        self.registry().mailbox().reach(token, deadline).await?;
+        let registry = self.registry();
+        registry.mailbox().reach_within(token, &registry.time(), timeout).await?;
         Ok(self.get(key))
     }
 }

@@ -33,6 +33,9 @@ const REQUESTS_MAX: usize = 4_096;
 pub(crate) const ACKS_MAX: usize = 4_096;
 /// Longer timers are clamped to this, like the other timeouts of a call.
 const TIMER_MAX: Duration = Duration::from_secs(60 * 60);
+/// The longest wait for a token. A forged token may never be reached, and a record that has not
+/// arrived after this long is not expected to arrive.
+const TOKEN_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
 /// A request to the event loop.
 pub(crate) enum Request {
@@ -280,6 +283,16 @@ impl Mailbox {
             self.send(Request::Sleep(deadline_after(clock, duration.min(TIMER_MAX)), timer));
         }
         elapsed
+    }
+
+    /// Waits up to `timeout`, and at most [`TOKEN_TIMEOUT_MAX`], until this peer has reached `token`.
+    pub(crate) async fn reach_within(
+        &self,
+        token: &ConsistencyToken,
+        clock: &TimeSource,
+        timeout: Duration,
+    ) -> Result<(), Behind> {
+        self.reach(token, deadline_after(clock, timeout.min(TOKEN_TIMEOUT_MAX))).await
     }
 
     /// Waits until this peer has reached `token`. Fails with [`Behind`] at `deadline`, which is

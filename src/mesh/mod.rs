@@ -49,7 +49,7 @@ pub use crate::run::seeds::{InvalidSeed, SeedSpec};
 pub use crate::run::{Multicast, StartError};
 #[cfg(feature = "strong")]
 use crate::strong::{Host, Network};
-use crate::types::{CacheError, Codec, ConsistencyToken, PublishError, Scope};
+use crate::types::{Behind, CacheError, Codec, ConsistencyToken, PublishError, Scope};
 use crate::view::View;
 pub use crate::view::{
     BrokerStatus, Family, Finding, Flushes, Health, HealthRules, HorizonPolicy, HorizonStatus,
@@ -466,6 +466,19 @@ impl Mesh {
     /// [`PublishError::Backpressure`] if too many token requests are pending.
     pub async fn token(&self) -> Result<ConsistencyToken, PublishError> {
         self.inner.registry.mailbox().issue().await
+    }
+
+    /// Waits until this peer has applied the writes in `token`, to its caches and its replicas.
+    ///
+    /// [`Cache::get_at_least`] combines this with a lookup. `timeout` is capped at one minute. Keep
+    /// it short for tokens from untrusted clients, which may refer to writes that never arrive.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`Behind`] if this peer does not catch up in time, or too many calls are waiting.
+    pub async fn reached(&self, token: &ConsistencyToken, timeout: Duration) -> Result<(), Behind> {
+        let registry = &self.inner.registry;
+        registry.mailbox().reach_within(token, &registry.time(), timeout).await
     }
 
     /// Waits until `peers` other peers have applied everything this peer has published so far.

@@ -76,6 +76,20 @@ impl ConsistencyToken {
         self.region.as_ref().map(Label::as_str)
     }
 
+    /// Extends the token to cover a record, identified by the fields of [`Applied`](crate::Applied).
+    ///
+    /// A token has positions for the peer that issued it and 15 other origins. If this adds another,
+    /// the token stops covering the one that was included least recently.
+    pub fn include(&mut self, peer: u64, boot: u64, seq: u64) {
+        let (origin, seq) = (Origin { peer: PeerId(peer), boot: Boot(boot) }, Seq(seq));
+        let index = self.marks.iter().position(|(other, _)| *other == origin);
+        let seq = index.map_or(seq, |index| self.marks.remove(index).1.max(seq));
+        // The first position belongs to the peer that issued the token, and stays first.
+        let is_first = index == Some(0) || self.marks.is_empty();
+        self.marks.insert(usize::from(!is_first), (origin, seq));
+        self.marks.truncate(TOKEN_POSITIONS_MAX);
+    }
+
     /// Marks the token as issued in `region`.
     pub(crate) fn issued_in(self, region: Option<Label>) -> Self {
         Self { region, ..self }
@@ -153,6 +167,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn included_positions_never_decrease_and_replace_the_oldest() {
+        let origin = |peer| Origin { peer: PeerId(peer), boot: Boot(1) };
+        let mut token = ConsistencyToken::new((0..16).map(|peer| (origin(peer), Seq(5))));
+        for (peer, seq) in [(15, 3), (0, 9), (99, 1)] {
+            token.include(peer, 1, seq);
+        }
+        let expected = [(0, 9), (99, 1), (15, 5)].into_iter().chain((1..14).map(|peer| (peer, 5)));
+        let expected: Vec<_> = expected.map(|(peer, seq)| (origin(peer), Seq(seq))).collect();
+        assert_eq!(token.positions(), expected);
+    }
 
     proptest! {
         #[test]

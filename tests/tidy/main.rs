@@ -118,8 +118,9 @@ fn agent_layers() -> Vec<Layer> {
         layer("telemetry").only(&[]),
         layer("http").only(&["telemetry"]),
         layer("admin").only(&["http"]),
+        layer("events").only(&["http"]),
         layer("config").only(&["telemetry", "http"]),
-        layer("cli").except(&["admin"]),
+        layer("cli").except(&["admin", "events"]),
         layer("hostile").only(&["http", "config"]),
     ]
 }

@@ -127,6 +127,10 @@ const _: () = assert!(
 /// A client is disconnected if a write to it makes no progress for this long.
 pub(super) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a request waits for this peer to reach a consistency token, which may be forged. A lost
+/// record is normally repaired well within this time.
+pub(super) const TOKEN_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Interval between keepalive events on an idle watch stream.
 pub(crate) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
 

@@ -10,6 +10,7 @@
 
 mod assets;
 mod body;
+mod browser_events;
 mod causal;
 mod doctor;
 mod error;
@@ -34,6 +35,8 @@ mod write_timeout;
 #[cfg(test)]
 mod tests;
 
+pub use self::browser_events::Subject;
+pub(crate) use self::browser_events::{EventStream, refusal};
 pub(crate) use self::error::abridge;
 #[cfg(feature = "cli")]
 pub(crate) use self::fuzz::request_target;

@@ -3,6 +3,7 @@
 mod audit;
 mod control;
 mod doctor;
+mod events;
 mod fleet;
 mod forget;
 mod health;
@@ -66,6 +67,7 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/lease", Authenticated, post(records::lease)),
         ("/v1/publish", Authenticated, post(records::publish)),
         ("/v1/watch", Authenticated, get(watch::watch)),
+        ("/v1/events", Authenticated, get(events::events)),
         ("/v1/trace", Viewer, post(trace::trace)),
         ("/v1/fleet/invalidated", Viewer, get(invalidated::invalidated)),
         ("/v1/values", Authenticated, get(values::get)),

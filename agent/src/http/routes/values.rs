@@ -16,13 +16,13 @@ use serde::Deserialize;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use weft::text::excerpt;
-use weft::{PublishError, Replicated, ReplicatedError, ReplicatedWrite};
+use weft::{ConsistencyToken, PublishError, Replicated, ReplicatedError, ReplicatedWrite};
 
 use crate::http::body::JsonBody;
 use crate::http::causal::{Siblings, check_causal, parse_after};
 use crate::http::error::ApiError;
 use crate::http::guard::AuthenticatedRequest;
-use crate::http::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, WATCH_CHUNK_BYTES};
+use crate::http::limits::{INVALIDATE_KEYS_MAX, PUBLISH_TIMEOUT, TOKEN_TIMEOUT, WATCH_CHUNK_BYTES};
 use crate::http::params::{self, text_or_hex};
 use crate::http::replicas::find_replica;
 use crate::http::state::{Admin, Conflicts};
@@ -84,24 +84,39 @@ pub(super) struct GetQuery {
     namespace: String,
     key: Option<String>,
     key_hex: Option<String>,
+    at_least: Option<String>,
 }
 
-/// Returns the replica and the key that a read names.
-fn locate(
+/// Returns the replica and the key that a read names, once this peer has reached its token.
+async fn locate(
     admin: &Admin,
     query: Result<Query<GetQuery>, QueryRejection>,
 ) -> Result<(&Replicated<Vec<u8>>, Vec<u8>), ApiError> {
-    let Query(GetQuery { namespace, key, key_hex }) =
+    let Query(GetQuery { namespace, key, key_hex, at_least }) =
         query.map_err(|error| ApiError::bad_request(error.body_text()))?;
     check_served(admin, &namespace)?;
-    Ok((admin.namespaces.get(&namespace)?, params::key("key", key, key_hex)?))
+    let located = (admin.namespaces.get(&namespace)?, params::key("key", key, key_hex)?);
+    if let Some(token) = at_least {
+        reach(admin, &token).await?;
+    }
+    Ok(located)
+}
+
+async fn reach(admin: &Admin, token: &str) -> Result<(), ApiError> {
+    let token = token.parse::<ConsistencyToken>();
+    let token = token.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    admin.mesh.reached(&token, TOKEN_TIMEOUT).await.map_err(|_| {
+        ApiError::unavailable(
+            "this agent has not applied the writes in at_least yet; retry, or ask another agent",
+        )
+    })
 }
 
 pub(super) async fn get(
     State(admin): State<Admin>,
     query: Result<Query<GetQuery>, QueryRejection>,
 ) -> Result<Json<ValueResponse>, ApiError> {
-    let (replica, key) = locate(&admin, query)?;
+    let (replica, key) = locate(&admin, query).await?;
     let (found, clock, siblings) = if replica.is_causal() {
         let siblings = read_siblings(replica, &key)?;
         let (clock, count) = (siblings.clock(), siblings.len());
@@ -123,7 +138,7 @@ pub(super) async fn siblings(
     State(admin): State<Admin>,
     query: Result<Query<GetQuery>, QueryRejection>,
 ) -> Result<Json<SiblingsResponse>, ApiError> {
-    let (replica, key) = locate(&admin, query)?;
+    let (replica, key) = locate(&admin, query).await?;
     check_causal(replica)?;
     let siblings = read_siblings(replica, &key)?;
     let (clock, siblings) = (siblings.clock(), siblings.into_rows());

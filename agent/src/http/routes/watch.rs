@@ -72,9 +72,7 @@ pub(super) async fn watch(
         socket => socket.ok(),
     };
     let filter = filter(query, &headers)?;
-    let permit = Arc::clone(&admin.watches).try_acquire_owned().map_err(|_| {
-        ApiError::unavailable("too many watch streams are open; close one or use another agent")
-    })?;
+    let permit = admin.begin_watch()?;
     let is_sse = socket.is_none() && header_contains(ACCEPT, SSE_CONTENT_TYPE);
     let events = Events {
         watch: admin.mesh.watch(filter).await,

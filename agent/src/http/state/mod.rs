@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 use weft::inspect::{Annotation, RoleSummary};
 use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 
@@ -17,6 +17,7 @@ pub(super) use self::audits::{Audit, Audits};
 pub(crate) use self::control::{Control, ReloadError};
 pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
 use super::doctor::Doctor;
+use super::error::ApiError;
 use super::fleet::Fleet;
 use super::guard::Guard;
 use super::limits::{FLEET_STREAMS_MAX, LOOP_TIMEOUT, SAMPLES_MAX, WAITS_MAX, WATCHES_MAX};
@@ -103,6 +104,13 @@ impl Admin {
     /// Creates a single-use code that opens a dashboard session.
     pub(crate) fn create_sign_in_code(&self) -> String {
         self.guard.sessions.create_code(tokio::time::Instant::now())
+    }
+
+    /// Takes one of the slots for watch streams.
+    pub(super) fn begin_watch(&self) -> Result<OwnedSemaphorePermit, ApiError> {
+        Arc::clone(&self.watches).try_acquire_owned().map_err(|_| {
+            ApiError::unavailable("too many watch streams are open; close one or use another agent")
+        })
     }
 
     /// Includes a Redis-protocol server in the status, metrics and readiness checks.

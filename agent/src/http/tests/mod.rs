@@ -115,11 +115,14 @@ impl Server {
         (status, serde_json::from_str(&body).unwrap_or(Value::String(body)))
     }
 
-    /// Opens a watch stream and skips the response head.
     fn watch(&self, query: &str) -> Lines {
+        self.open_stream(&format!("/v1/watch{query}"))
+    }
+
+    /// Opens a stream and skips the response head.
+    fn open_stream(&self, path: &str) -> Lines {
         let mut stream = self.connect();
-        write!(stream, "GET /v1/watch{query} HTTP/1.1\r\nHost: {}\r\n\r\n", self.addr)
-            .expect("send");
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", self.addr).expect("send");
         let mut lines = Lines(BufReader::new(stream));
         while !lines.read_line().trim().is_empty() {}
         lines

@@ -161,3 +161,27 @@ fn websocket_sends_one_message_per_event() {
     let (_, head) = server.watch_with_headers("Connection: Upgrade\r\nUpgrade: websocket\r\n");
     assert!(head.starts_with("HTTP/1.1 400 "), "{head}");
 }
+
+#[test]
+fn browser_events_carry_a_token_that_reads_accept() {
+    let server = Server::start();
+    assert_eq!(server.get("/v1/events").0, 400);
+    assert_eq!(server.get("/v1/events?namespace=a%20b").0, 400);
+    let mut lines = server.open_stream("/v1/events?namespace=users");
+    let mut next = || serde_json::from_str::<Value>(&lines.next_with_prefix("data: ")).unwrap();
+    assert_eq!([&next()["type"], &next()["type"]], ["reset", "ping"]);
+    server.invalidate(&json!({"namespace": "users", "keys": ["1"], "full_keys": true}));
+    let event = next();
+    assert_eq!(event["keys"], json!(["1"]));
+    // Without `full_keys`, the record has only a hash.
+    server.invalidate_users(&["2"]);
+    assert_eq!(next()["type"], "reset");
+
+    let unreachable = format!("w1-{}", "1".repeat(48));
+    for (token, code) in [(event["token"].as_str().unwrap(), 200), ("x", 400), (&unreachable, 503)]
+    {
+        let (status, body) =
+            server.get(&format!("/v1/values?namespace=carts&key=1&at_least={token}"));
+        assert_eq!(status, code, "{body}");
+    }
+}
