@@ -70,10 +70,10 @@ if ! has weed; then
   ln -sf ../seaweedfs/bin/weed "$tools/bin"
 fi
 
-# The pinned Redis clients need newer interpreters than some distributions have.
+# The pinned Redis clients and test tools need newer interpreters than some distributions have.
 python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || die "install Python 3.11 or newer"
-if (($(node --print 'parseInt(process.versions.node)') < 20)); then
-  has micromamba || die "install Node.js 20 or newer"
+if ! printf 'v20.19\n%s\n' "$(node --version)" | sort --version-sort --check=quiet; then
+  has micromamba || die "install Node.js 20.19 or newer"
   micromamba create --yes --quiet --prefix "$tools/node" --channel conda-forge nodejs=20
 fi
 

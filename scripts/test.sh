@@ -85,6 +85,7 @@ install_tools() {
   scripts/install-tools.sh
   [ "$quick" = yes ] || scripts/test-clients.sh install
   [ "$quick" = yes ] || scripts/test-dashboard.sh install
+  [ "$quick" = yes ] || scripts/test-browser.sh install
 }
 
 list_tests() {
@@ -201,6 +202,7 @@ else
   step "integration tests" run_tests --profile integration -E "$filter"
   step "Redis clients" scripts/test-clients.sh "${options[@]}"
   step "dashboard" scripts/test-dashboard.sh "${options[@]}"
+  step "browser store" scripts/test-browser.sh
   step "examples" run_examples
   step "demo" timeout 300 target/debug/weft demo
   echo "waiting for Clippy, rustdoc and the simulator"

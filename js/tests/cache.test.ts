@@ -1,0 +1,284 @@
+// Tests of reads, loads and invalidations, within one tab and across tabs.
+
+import { IDBDatabase } from "fake-indexeddb";
+import { expect, test, vi } from "vitest";
+
+import { createStore } from "../src/index.js";
+import { Origin, deferred } from "./support/origin.js";
+
+const fresh = (value: unknown): unknown => ({ value, stale: false, pending: false });
+const stale = (value: unknown): unknown => ({ value, stale: true, pending: false });
+const returning = (value: string | undefined) => vi.fn(() => Promise.resolve(value));
+
+test("entry is fresh, then stale while it revalidates, then gone", async () => {
+  const origin = new Origin();
+  const store = await origin.tab({ ttl: 1_000, staleFor: 2_000 });
+  expect(await store.load("k", returning("one"))).toEqual(fresh("one"));
+  await store.set("long", "lived", { ttl: 9_000 });
+  await origin.advance(999);
+  expect(await store.load("k", returning("unused"))).toEqual(fresh("one"));
+  await origin.advance(1);
+  const { refreshing, ...shown } = await store.load("k", returning("two"));
+  expect([shown, await refreshing]).toEqual([stale("one"), fresh("two")]);
+  await origin.advance(3_000);
+  expect([await store.get("k"), await store.get("long")]).toEqual([undefined, fresh("lived")]);
+});
+
+test("concurrent loads share one call, and a failure is not cached", async () => {
+  const store = await new Origin().tab();
+  const failing = vi.fn(() => Promise.reject(new Error("down")));
+  await expect(store.load("k", failing)).rejects.toThrow("down");
+  const loader = returning("one");
+  const results = await Promise.all([1, 2, 3].map(() => store.load("k", loader)));
+  expect(results).toEqual([fresh("one"), fresh("one"), fresh("one")]);
+  expect(loader).toHaveBeenCalledOnce();
+});
+
+test("failed revalidation keeps the stale value, and a missing value is cached", async () => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  await store.set("k", "one");
+  await origin.invalidate({ keys: ["k"] });
+  const { refreshing } = await store.load("k", () => Promise.reject(new Error("down")));
+  await expect(refreshing).rejects.toThrow("down");
+  expect(store.peek("k")).toEqual(stale("one"));
+  await store.load("none", returning(undefined));
+  expect(await store.load("none", returning("unused"))).toEqual(fresh(undefined));
+});
+
+test("memory hit does not touch IndexedDB", async () => {
+  const origin = new Origin();
+  await (await origin.tab()).set("k", "one");
+  const store = await origin.tab();
+  const transaction = vi.spyOn(IDBDatabase.prototype, "transaction");
+  expect(store.peek("k")).toBeUndefined();
+  expect(await store.get("k")).toEqual(fresh("one"));
+  expect(transaction).toHaveBeenCalledOnce();
+  const hits = [store.peek("k"), await store.get("k"), await store.load("k", returning("unused"))];
+  expect(hits).toEqual([fresh("one"), fresh("one"), fresh("one")]);
+  expect(transaction).toHaveBeenCalledOnce();
+});
+
+test("keys, tags and resets outdate entries in every tab, and notify subscribers", async () => {
+  const origin = new Origin();
+  const [owner, other] = [await origin.tab(), await origin.tab()];
+  const notified: string[] = [];
+  for (const key of ["a", "b", "team"]) {
+    await other.set(key, key, { tags: key === "b" ? ["team"] : [] });
+    other.subscribe(key, () => notified.push(key));
+  }
+  other.subscribe("a", () => notified.push("cancelled"))();
+  const staleKeys = async (): Promise<string[]> => {
+    const found = await Promise.all(["a", "b", "team"].map((key) => owner.get(key)));
+    return found.flatMap((entry) => (entry?.stale ? [entry.value ?? ""] : []));
+  };
+  await origin.invalidate({ tags: ["team"] });
+  expect([await staleKeys(), notified.splice(0)]).toEqual([["b"], ["b"]]);
+  await origin.invalidate({ keys: ["a"] });
+  expect([await staleKeys(), notified.splice(0)]).toEqual([["a", "b"], ["a"]]);
+  origin.stream.send("reset");
+  await origin.settle();
+  expect(notified).toEqual(["a", "b", "team"]);
+  expect(await staleKeys()).toEqual(["a", "b", "team"]);
+});
+
+test.each([
+  ["its key", "invalidate", { keys: ["k"] }],
+  ["its tag", "invalidate", { tags: ["t"] }],
+  ["a reset", "reset", {}],
+  [
+    "more keys than are remembered",
+    "invalidate",
+    { keys: ["k", ...Array(1_000).keys()].map(String) },
+  ],
+])("load overtaken by %s is not stored, even before its tab hears of it", async (_, type, what) => {
+  const origin = new Origin();
+  const [owner, other] = [await origin.tab(), await origin.tab()];
+  const replies = [deferred<string>(), deferred<string>()];
+  const tokens: unknown[] = [];
+  const loading = other.load(
+    "k",
+    ({ headers }) => replies[tokens.push(headers["Weft-Token"]) - 1]!.promise,
+    { tags: ["t"] },
+  );
+  await origin.settle();
+  origin.stream.send(type, 1, what);
+  await origin.settle({ delivers: false });
+  replies[0]!.resolve("old");
+  await origin.settle({ delivers: false });
+  expect([await owner.get("k"), other.peek("k")]).toEqual([undefined, undefined]);
+  replies[1]!.resolve("new");
+  expect([await loading, tokens]).toEqual([fresh("new"), ["t0", "t1"]]);
+});
+
+test("load after an invalidation does not join an older one", async () => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  const slow = deferred<string>();
+  const first = store.load("k", () => slow.promise);
+  await origin.settle();
+  await origin.invalidate({ keys: ["k"] });
+  expect(await store.load("k", returning("new"))).toEqual(fresh("new"));
+  slow.resolve("old");
+  expect(await first).toEqual(fresh("new"));
+});
+
+test("key that keeps changing is returned as stale after three loads", async () => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  let calls = 0;
+  const loader = (): Promise<string> =>
+    origin.invalidate({ keys: ["k"] }).then(() => `load ${++calls}`);
+  expect(await store.load("k", loader)).toEqual(stale("load 3"));
+  expect(await store.get("k")).toBeUndefined();
+});
+
+test("set, delete and purge reach other tabs, and overtake their loads", async () => {
+  const origin = new Origin();
+  const [first, second] = [await origin.tab(), await origin.tab()];
+  const slow = deferred<string>();
+  const loading = second.load("a", () => slow.promise);
+  await origin.settle();
+  await first.set("a", "set");
+  await second.set("b", "set");
+  slow.resolve("loaded");
+  await loading;
+  expect(await second.get("a")).toEqual(fresh("set"));
+  await first.delete("a");
+  await origin.settle();
+  expect([await second.get("a"), second.peek("b")]).toEqual([undefined, fresh("set")]);
+  await first.purge();
+  await origin.settle();
+  expect(await second.get("b")).toBeUndefined();
+});
+
+test("subscriber without a key hears of any change, but not of reads", async () => {
+  const origin = new Origin();
+  const [first, second] = [await origin.tab(), await origin.tab()];
+  const listener = vi.fn();
+  second.subscribe(listener);
+  await second.get("missing");
+  expect(listener).not.toHaveBeenCalled();
+  await first.set("a", "one");
+  await origin.invalidate({ tags: ["t"] });
+  expect(listener).toHaveBeenCalledTimes(2);
+});
+
+test("size limit holds in memory and in the database", async () => {
+  const origin = new Origin();
+  const store = await origin.tab({ maxEntries: 10 });
+  const keys = [...Array(25).keys()].map(String);
+  for (const key of keys) {
+    await store.load(key, returning(key));
+    store.peek("0");
+    vi.advanceTimersByTime(1);
+  }
+  expect(keys.filter((key) => store.peek(key))).toEqual(["0", ...keys.slice(-9)]);
+  const reloaded = await origin.tab();
+  const stored = await Promise.all(keys.map((key) => reloaded.get(key)));
+  expect(stored.flatMap((entry) => entry?.value ?? [])).toEqual(keys.slice(-9));
+});
+
+test("lost stream makes entries stale until it has caught up", async () => {
+  const origin = new Origin();
+  const [, store] = [await origin.tab(), await origin.tab()];
+  await Promise.all([store.set("changed", "one"), store.set("same", "one")]);
+  const statuses: unknown[] = [];
+  store.onStatus(({ live, streamError }) => statuses.push([live, streamError]));
+  origin.stream.fail();
+  await origin.settle();
+  await origin.advance(250);
+  await origin.invalidate({ keys: ["changed"] });
+  expect(store.peek("same")).toEqual(stale("one"));
+  origin.stream.send("ping", 1);
+  await origin.settle();
+  expect([store.peek("changed"), store.peek("same")]).toEqual([stale("one"), fresh("one")]);
+  expect(statuses).toEqual([
+    [false, "TypeError: network error"],
+    [true, undefined],
+  ]);
+});
+
+test("entries become stale if the tab that reads the stream hangs", async () => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  await store.set("k", "one");
+  vi.setSystemTime(Date.now() + 45_000);
+  expect([store.peek("k"), store.status.live]).toEqual([stale("one"), false]);
+});
+
+test("subscriber that reloads does not loop while the stream is down", async () => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  const loader = returning("one");
+  store.subscribe("k", () => void store.load("k", loader).catch(() => undefined));
+  origin.stream.fail();
+  await origin.settle();
+  expect([loader.mock.calls.length, store.peek("k")]).toEqual([1, stale("one")]);
+});
+
+test("reloaded page serves stored entries, and loads only those that changed", async () => {
+  const origin = new Origin();
+  const before = await origin.tab();
+  await Promise.all([before.set("changed", "one"), before.set("same", "one")]);
+  await origin.invalidate({ keys: ["other"] }, 7);
+  await origin.close();
+  const store = origin.store();
+  expect(await store.restoreSession()).toBe("ann");
+  const loader = returning("two");
+  const shown = await Promise.all(["changed", "same"].map((key) => store.load(key, loader)));
+  expect(shown).toMatchObject([stale("one"), stale("one")]);
+  await origin.settle();
+  expect(origin.stream.headers.get("Last-Event-ID")).toBe("7");
+  await origin.invalidate({ keys: ["changed"] }, 8);
+  origin.stream.send("ping", 8);
+  const refreshed = [await shown[0]?.refreshing, await shown[1]?.refreshing];
+  expect(refreshed).toEqual([fresh("two"), fresh("one")]);
+  expect(loader).toHaveBeenCalledOnce();
+});
+
+test("one tab reads the stream, and releases it when closed or frozen", async () => {
+  const origin = new Origin();
+  const [owner] = [await origin.tab(), await origin.tab()];
+  await origin.invalidate({ keys: ["k"] }, 3);
+  const first = origin.stream;
+  await owner.close();
+  await origin.settle();
+  expect([first.isOpen, origin.stream.headers.get("Last-Event-ID")]).toEqual([false, "3"]);
+  for (const [type, streams] of [
+    ["freeze", 0],
+    ["resume", 1],
+    ["pageshow", 1],
+  ] as const) {
+    origin.window.dispatchEvent(new Event(type));
+    await origin.settle();
+    expect(origin.connections).toHaveLength(streams);
+  }
+});
+
+test("without locks every tab reads the stream, and without a URL none does", async () => {
+  const origin = new Origin({ hasLocks: false });
+  await origin.tab();
+  await origin.tab();
+  const plain = createStore({ name: "plain" });
+  await plain.init("");
+  expect(await plain.load("k", returning("one"))).toEqual(fresh("one"));
+  expect(origin.connections).toHaveLength(2);
+  await plain.close();
+});
+
+test("bad arguments are rejected, and do not count as storage errors", async () => {
+  const origin = new Origin();
+  const store = await origin.tab<unknown>();
+  const bad = 7 as never;
+  await expect(store.get(bad)).rejects.toThrow("must be strings");
+  await expect(store.set("k", 1, { tags: [bad] })).rejects.toThrow("must be strings");
+  await expect(store.set("k", 1, { tags: "team" as never })).rejects.toThrow("must be strings");
+  await expect(store.set("k", 1, { ttl: NaN })).rejects.toThrow("must be positive");
+  await expect(store.set("k", () => 1)).rejects.toThrow("could not be cloned");
+  await expect(store.load("k", () => Promise.resolve(Symbol()))).rejects.toThrow("not be cloned");
+  await expect(store.mutate("k", 1)).rejects.toThrow("needs the send option");
+  await expect(origin.store().set("k", "v")).rejects.toThrow("call init or restoreSession");
+  expect(() => origin.store({ maxEntries: 0 })).toThrow("must be positive");
+  expect(store.status.storage).toBe("indexeddb");
+});

@@ -1,0 +1,43 @@
+// Random interleavings of loads, invalidations and writes, and injected bugs that they must expose.
+
+import { afterEach, expect, test, vi } from "vitest";
+
+import type * as State from "../src/state.js";
+import { simulate } from "./support/simulation.js";
+
+const SEEDS = Number(process.env.SEEDS ?? 40);
+
+const injected = vi.hoisted(() => ({ bug: "" }));
+afterEach(() => void (injected.bug = ""));
+
+vi.mock("../src/state.js", async (original) => {
+  const real = await original<typeof State>();
+  const faulty: Partial<typeof State> = {
+    stamp: (state, keys, tags) => real.stamp(state, keys, injected.bug === "tags" ? [] : tags),
+    isOutdated: (state, ticket) =>
+      !(injected.bug === "fence" && !("value" in ticket)) && real.isOutdated(state, ticket),
+    beginConnecting(state) {
+      real.beginConnecting(state);
+      state.writes = injected.bug === "queue" ? state.writes.slice(1) : state.writes;
+    },
+  };
+  return { ...real, ...faulty };
+});
+
+test.each([...Array(SEEDS).keys()])("seed %i breaks no rule", async (seed) => {
+  expect(await simulate(seed)).toEqual([]);
+});
+
+test.each([
+  ["tags", "an outdated value was fresh"],
+  ["token", "an outdated value was fresh"],
+  ["fence", "an overtaken load was stored"],
+  ["queue", "queued writes were lost, repeated or reordered"],
+])("injected bug in the %s is detected", async (bug, violation) => {
+  injected.bug = bug;
+  let violations: string[] = [];
+  for (let seed = 0; seed < 20 && !violations.includes(violation); seed++) {
+    violations = await simulate(seed, { ignoresToken: bug === "token" });
+  }
+  expect(violations).toContain(violation);
+});

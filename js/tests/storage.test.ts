@@ -1,0 +1,193 @@
+// Tests of sessions, schemas, the stored format and failing storage.
+
+import { expect, test, vi } from "vitest";
+
+import { result } from "../src/database.js";
+import type { Store } from "../src/index.js";
+import { ROWS } from "./fixtures/database-1.js";
+import { Origin, deferred } from "./support/origin.js";
+
+const offline = { send: () => Promise.reject(new TypeError("offline")) };
+
+/** Creates the store's database, with contents that the test chooses. */
+async function createDatabase(version: number, fill: (database: IDBDatabase) => unknown) {
+  const request = indexedDB.open("weft:shop", version);
+  request.onupgradeneeded = () => fill(request.result);
+  (await result<IDBDatabase>(request)).close();
+}
+
+/** Returns everything that the database contains, as text. */
+async function dump(): Promise<string> {
+  if ((await indexedDB.databases()).length === 0) {
+    return "";
+  }
+  const database = await result<IDBDatabase>(indexedDB.open("weft:shop"));
+  const rows = await result(database.transaction("rows").objectStore("rows").getAll());
+  database.close();
+  return JSON.stringify(rows);
+}
+
+async function expectCoherentMemory(origin: Origin, store: Store<string>, cause: string) {
+  expect(store.status).toMatchObject({ session: "ann", storage: "memory", live: true });
+  expect(store.status.storageError).toContain(cause);
+  await store.load("k", () => Promise.resolve("one"));
+  expect(store.peek("k")).toMatchObject({ value: "one", stale: false });
+  await origin.invalidate({ keys: ["k"] });
+  expect(store.peek("k")).toMatchObject({ value: "one", stale: true });
+  await expect(store.mutate("k", "two")).rejects.toThrow(/cannot store the write: /);
+  expect(store.peek("k")?.value).toBe("one");
+}
+
+test("database of format 1 opens with its entries, position and writes", async () => {
+  const origin = new Origin();
+  await createDatabase(1, (database) => {
+    const rows = database.createObjectStore("rows");
+    rows.createIndex("dropAt", "dropAt");
+    ROWS.forEach(([key, row]) => rows.put(row, key));
+  });
+  const send = vi.fn(offline.send);
+  const store = await origin.tab({ schema: 3, send });
+  expect(origin.stream.headers.get("Last-Event-ID")).toBe("12");
+  expect(await Promise.all(["fresh", "tagged", "edited"].map((key) => store.get(key)))).toEqual([
+    { value: "one", stale: false, pending: false },
+    { value: "two", stale: true, pending: false },
+    { value: "mine", stale: false, pending: true },
+  ]);
+  expect(send).toHaveBeenCalledWith(expect.objectContaining({ id: "1-2-3-4" }), expect.anything());
+});
+
+test.each([
+  ["logout", (store: Store<string>) => store.logout()],
+  ["another login", (store: Store<string>) => store.init("bob")],
+])("%s removes a session from every tab and from disk", async (_, leave) => {
+  const origin = new Origin();
+  const onDiscard = vi.fn();
+  const options = { ...offline, onDiscard };
+  const [first, second] = [await origin.tab(options), await origin.tab(options)];
+  await second.set("k", "private");
+  await second.mutate("queued", "private");
+  const slow = deferred<string>();
+  const loading = second.load("slow", () => slow.promise).catch((error: Error) => error.name);
+  const notified = vi.fn();
+  await origin.settle();
+  second.subscribe("k", notified);
+
+  await leave(first);
+  slow.resolve("private");
+  expect(await loading).toBe("AbortError");
+  await origin.settle();
+  expect([second.status.session, second.peek("k"), await first.get("k")]).toEqual(
+    Array(3).fill(undefined),
+  );
+  expect(notified).toHaveBeenCalled();
+  expect(await dump()).not.toMatch(/private|ann/);
+  expect(onDiscard).toHaveBeenCalledExactlyOnceWith(
+    expect.objectContaining({ key: "queued" }),
+    "logout",
+  );
+  expect(await origin.store().restoreSession()).toBe(first.status.session);
+});
+
+test("new schema drops entries and keeps writes, and old tabs stop sharing", async () => {
+  const origin = new Origin();
+  const old = await origin.tab({ ...offline, schema: 1 });
+  await old.set("k", "old shape");
+  await old.mutate("queued", "old shape");
+  const updated = await origin.tab({ ...offline, schema: 2 });
+  await old.set("later", "old shape");
+  expect([await updated.get("k"), await updated.get("later")]).toEqual([undefined, undefined]);
+  expect(updated.status).toMatchObject({ storage: "indexeddb", pendingWrites: 1, live: true });
+  expect(old.status.storageError).toContain("another schema");
+});
+
+test.each<[string, string, () => unknown]>([
+  ["missing", "TypeError", () => vi.stubGlobal("indexedDB", undefined)],
+  [
+    "denied",
+    "SecurityError",
+    () =>
+      vi.spyOn(indexedDB, "open").mockImplementation(() => {
+        throw new DOMException("Access is denied.", "SecurityError");
+      }),
+  ],
+  ["from a later release", "VersionError", () => createDatabase(2, () => undefined)],
+  ["without its table", "NotFoundError", () => createDatabase(1, () => undefined)],
+  [
+    "corrupt",
+    "the database is corrupt",
+    () => createDatabase(1, (database) => database.createObjectStore("rows").put("junk", 0)),
+  ],
+])("storage that is %s falls back to memory", async (kind, cause, prepare) => {
+  const origin = new Origin();
+  await prepare();
+  const store = await origin.tab(offline);
+  await expectCoherentMemory(origin, store, cause);
+  await store.logout();
+  expect(store.peek("k")).toBeUndefined();
+  // Logging out deletes a database that cannot be used.
+  await store.init("ann");
+  expect(store.status.storage).toBe(["missing", "denied"].includes(kind) ? "memory" : "indexeddb");
+});
+
+test("database that never opens falls back to memory after 10 s", async () => {
+  const origin = new Origin();
+  vi.spyOn(indexedDB, "open").mockReturnValue({} as IDBOpenDBRequest);
+  const store = origin.store();
+  const opening = store.init("ann");
+  await origin.settle();
+  await origin.advance(10_000);
+  await opening;
+  expect(store.status.storageError).toContain("timed out");
+});
+
+test("full quota rejects the write that meets it, and keeps those before", async () => {
+  const origin = new Origin();
+  const store = await origin.tab(offline);
+  await store.mutate("a", "kept");
+  const free = origin.fillQuota();
+  await expect(store.mutate("b", "refused")).rejects.toThrow("QuotaExceededError");
+  await origin.settle();
+  origin.stream.send("ping");
+  await origin.settle();
+  await expectCoherentMemory(origin, store, "QuotaExceededError");
+
+  await origin.close();
+  const send = vi.fn(offline.send);
+  const stillFull = origin.store({ send });
+  expect(await stillFull.restoreSession()).toBe("ann");
+  await origin.settle();
+  expect(send).toHaveBeenCalledExactlyOnceWith(
+    expect.objectContaining({ key: "a" }),
+    expect.anything(),
+  );
+  free();
+  await origin.close();
+  expect((await origin.tab(offline)).status).toMatchObject({
+    storage: "indexeddb",
+    pendingWrites: 1,
+  });
+});
+
+test.each([
+  ["logout", (store: Store<string>) => store.logout()],
+  ["another login", (store: Store<string>) => store.init("bob")],
+])("%s removes a session even if the quota is full", async (_, leave) => {
+  const origin = new Origin();
+  const [first, second] = [await origin.tab(), await origin.tab()];
+  await first.set("k", "private");
+  origin.fillQuota();
+  await second.set("in memory", "private");
+  await leave(first);
+  await origin.settle();
+  expect([await dump(), second.peek("in memory")]).toEqual(["", undefined]);
+});
+
+test("deleting the database under an open tab falls back to memory", async () => {
+  const origin = new Origin();
+  const store = await origin.tab(offline);
+  await result(indexedDB.deleteDatabase("weft:shop"));
+  await origin.settle();
+  origin.stream.send("ping");
+  await origin.settle();
+  await expectCoherentMemory(origin, store, "deleted");
+});

@@ -1,0 +1,13 @@
+import { defineConfig } from "vitest/config";
+
+// Only a failing test waits this long, so the limits allow for a very busy machine.
+export default defineConfig({
+  test: {
+    testTimeout: 240_000,
+    hookTimeout: 240_000,
+    expect: { poll: { timeout: 90_000, interval: 10 } },
+    restoreMocks: true,
+    unstubGlobals: true,
+    maxWorkers: 2,
+  },
+});
