@@ -18,6 +18,7 @@ pages! {
     GettingStarted: "docs/getting-started.md",
     Consistency: "docs/consistency.md",
     Brokers: "docs/guide/brokers.md",
+    Browser: "docs/guide/browser.md",
     Caching: "docs/guide/caching.md",
     Invalidation: "docs/guide/invalidation.md",
     Loading: "docs/guide/loading.md",
