@@ -45,7 +45,7 @@ pub const STREAMS_MAX: usize = 10_000;
 /// use axum::http::request::Parts;
 /// use weft_agent::events::{self, Subject};
 ///
-/// /// Added to the request by the application's login middleware.
+/// /// Added to the request by the application's login middleware. The ID has no `:`.
 /// #[derive(Clone)]
 /// struct User(String);
 ///

@@ -25,6 +25,8 @@ const FILES = new Map([
 /** Returns a server that is not listening yet. @param {Agent} agent */
 export function createBackend(agent) {
   const relay = new Relay(agent.url, agent.adminToken, NAMESPACE);
+  /** @type {Promise<unknown>} The last save. Each waits for the one before. */
+  let saving = Promise.resolve();
 
   /** @param {IncomingMessage} request @param {ServerResponse} response */
   async function route(request, response) {
@@ -40,14 +42,16 @@ export function createBackend(agent) {
       const content = await readFile(file.url);
       return void response.writeHead(200, { "Content-Type": file.type }).end(content);
     }
-    // There are no passwords here. A real backend uses its own sessions.
+    // There are no passwords here. A real backend uses its own sessions. Each port is an origin with
+    // its own store, but browsers share cookies between ports, so the name includes the port.
+    const cookie = `notes-user-${Number(request.headers.host?.split(":").at(-1))}`;
     if (pathname === "/api/session" && request.method === "PUT") {
       const name = USERS.find((name) => name === searchParams.get("user")) ?? "";
-      response.setHeader("Set-Cookie", `notes-user=${name}; Path=/; HttpOnly; SameSite=Strict`);
+      response.setHeader("Set-Cookie", `${cookie}=${name}; Path=/; HttpOnly; SameSite=Strict`);
       return reply(200, {});
     }
     const cookies = request.headers.cookie?.split("; ") ?? [];
-    const user = USERS.find((name) => cookies.includes(`notes-user=${name}`));
+    const user = USERS.find((name) => cookies.includes(`${cookie}=${name}`));
     if (pathname === "/api/session") {
       return reply(200, { user, peer: agent.name });
     }
@@ -60,6 +64,7 @@ export function createBackend(agent) {
     if (pathname === "/weft/events") {
       return relay.serve(request, response, allows);
     }
+    // Keys begin with their user, so a queued write is never saved for another one.
     const key = searchParams.get("key") ?? "";
     if (pathname !== "/api/note" || !allows(key)) {
       return reply(404, { error: "no such note" });
@@ -75,7 +80,9 @@ export function createBackend(agent) {
     const body = /** @type {{ value?: unknown, base?: unknown } | null} */ (
       await json(request).catch(() => null)
     );
-    reply(200, await save(agent, key, toNote(body?.value), toNote(body?.base)));
+    const verdict = saving.then(() => save(agent, key, toNote(body?.value), toNote(body?.base)));
+    saving = verdict.catch(() => undefined);
+    reply(200, await verdict);
   }
 
   return createServer((request, response) => {
@@ -90,8 +97,8 @@ export function createBackend(agent) {
  * Saves a note unless it has changed since `base`. Each edit has a random version, which also
  * identifies a repeated request.
  *
- * The check and the write are not atomic. Of two writes that pass it at the same moment, the later
- * one wins. With a database, use a conditional update.
+ * The check and the write are not atomic across peers. If two backends pass the check at the same
+ * moment, the later write wins. With a database, use a conditional update.
  *
  * @param {Agent} agent @param {string} key @param {Note | undefined} note @param {Note} [base]
  * @returns {Promise<SendResult<Note>>}

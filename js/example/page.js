@@ -120,7 +120,9 @@ for (const button of document.querySelectorAll("#sign-in button, #sign-out")) {
   button.addEventListener("click", () => {
     tell("");
     if (user || !store.status.pendingWrites || confirm("Discard the edits that are not saved?")) {
-      call(`/api/session?user=${user}`, { method: "PUT" }).then(start).catch(tell);
+      call(`/api/session?user=${user}`, { method: "PUT" })
+        .then(start)
+        .catch(() => tell("Cannot sign in or out: the backend is unreachable."));
     }
   });
 }

@@ -34,6 +34,9 @@ export class Relay {
     this.#stop = watchInvalidations(
       this.#url,
       (event) => {
+        if (event.type === "lost") {
+          console.error(`Cannot follow the agent; retrying. ${String(event.error)}`);
+        }
         this.#isLive = event.type === "ping" || (this.#isLive && event.type !== "lost");
         this.#clients.forEach((forward) => forward(event));
       },

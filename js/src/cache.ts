@@ -6,8 +6,8 @@
 
 import { type Mode, STATE_KEY, result, transact } from "./database.js";
 import type { Claim } from "./session.js";
-import { type Entry, type State, type Ticket, isOutdated, stamp } from "./state.js";
-import { childOf } from "./util.js";
+import { type Entry, type State, type Ticket } from "./state.js";
+import { aborted, childOf, listen } from "./util.js";
 
 /** A full database is reduced to this fraction, because listing its entries is slow. */
 const EVICTION_TARGET = 0.9;
@@ -42,12 +42,18 @@ export interface Cache<V> {
   entry(key: string): Entry<V> | undefined;
   /** Copies an entry from the database into memory, unless it is already there. */
   read(key: string): Promise<unknown>;
-  /** Changes the state and an entry atomically. `edit` runs again after a storage error. */
-  commit(edit: (state: State<V>) => Effect<V> | void, mode?: Mode): Promise<void>;
+  /**
+   * Changes the state and an entry atomically. `edit` runs again after a storage error.
+   *
+   * With the key of a queued write, `edit` also gets that key's stored entry, and the change must
+   * reach the disk or fail.
+   */
+  commit(
+    edit: (state: State<V>, stored?: Entry<V>) => Effect<V> | void,
+    writeKey?: string,
+  ): Promise<void>;
   /** Returns the effect of storing a value. */
   fill(state: State<V>, ticket: Ticket, value: V | undefined, ttl?: number): Effect<V>;
-  /** Like `fill`, but also outdates other copies and the loads in flight. */
-  replace(state: State<V>, ticket: Ticket, value: V | undefined, ttl?: number): Effect<V>;
   /** Takes a state from another tab, whose change replaced the entry of `key`. */
   receive(state: State<V>, key?: string): void;
   /** Stops all work for this session. */
@@ -64,6 +70,16 @@ export function createCache<V>(
   const sharing = childOf(lifetime.signal);
   /** In order of last use. */
   const memory = new Map<string, Entry<V>>();
+
+  // A frozen tab still receives broadcasts. A transaction that it started in response could not
+  // finish, and would block those of all other tabs.
+  let resumed: Promise<unknown> | undefined;
+  const onFreeze = (): void => {
+    const frozen = childOf(lifetime.signal);
+    listen("resume", () => frozen.abort(), frozen.signal);
+    resumed = aborted(frozen.signal);
+  };
+  listen("freeze", onFreeze, lifetime.signal);
 
   function keep(entry: Entry<V> | undefined): void {
     if (entry) {
@@ -104,6 +120,7 @@ export function createCache<V>(
     mode: Mode,
     body: (rows: IDBObjectStore, state: State<V>) => Promise<Effect<V>>,
   ): Promise<boolean> {
+    await resumed;
     try {
       const [next, effect] = await transact<V, [State<V>, Effect<V>]>(
         database!,
@@ -144,10 +161,14 @@ export function createCache<V>(
       cache.entry(key) ??
       share("readonly", async (rows) => [undefined, await result<Entry<V>>(rows.get(key))]),
 
-    async commit(edit, mode = "relaxed") {
-      const apply = (state: State<V>): Effect<V> => (state.seq++, edit(state) ?? []);
-      const isShared = await share(mode, async (rows, state) => {
-        const effect = apply(state);
+    async commit(edit, writeKey) {
+      const isWrite = writeKey !== undefined;
+      const apply = (state: State<V>, stored?: Entry<V>): Effect<V> => {
+        state.seq++;
+        return edit(state, stored) ?? [];
+      };
+      const isShared = await share(isWrite ? "strict" : "relaxed", async (rows, state) => {
+        const effect = apply(state, isWrite ? await result(rows.get(writeKey)) : undefined);
         const [key, entry] = effect;
         if (state.purged === state.seq) {
           rows.clear();
@@ -166,7 +187,7 @@ export function createCache<V>(
       });
       if (!isShared) {
         lifetime.signal.throwIfAborted();
-        if (mode === "strict") {
+        if (isWrite) {
           throw new Error(`weft: cannot store the write: ${cache.storageError}`);
         }
         const next = structuredClone(cache.state);
@@ -178,12 +199,6 @@ export function createCache<V>(
       const staleAt = Date.now() + ttl;
       const reloadAt = host.isLive(state) ? 0 : Date.now() + RELOAD_INTERVAL_MS;
       return [ticket.key, { ...ticket, value, staleAt, dropAt: staleAt + staleFor, reloadAt }];
-    },
-
-    replace(state, ticket, value, ttl) {
-      const { seq } = isOutdated(state, ticket) ? ticket : state;
-      stamp(state, [ticket.key]);
-      return cache.fill(state, { ...ticket, seq }, value, ttl);
     },
 
     receive: (next, key) => void (sharing.signal.aborted || adopt(next, [key])),

@@ -5,12 +5,15 @@ import { type Refresh, createLoads } from "./loads.js";
 import { RESTORE, claimSession } from "./session.js";
 import { CONNECT_WAIT_MS, type State, isOutdated, lastWrite, stamp } from "./state.js";
 import { follow } from "./stream.js";
-import type { EntryOptions, Snapshot, Status, Store, StoreOptions, Write } from "./types.js";
+import type { EntryOptions, Snapshot, Status, Store, StoreOptions } from "./types.js";
 import { aborted, backOff, childOf, inOneTab } from "./util.js";
 import { newId, sendWrite } from "./writes.js";
 
-/** A message to the other tabs. Tabs without storage act only on the session that has ended. */
-type Message<V> = [state?: State<V> | undefined, key?: string | undefined, ended?: string];
+/**
+ * A message to the other tabs: a new state and the key whose entry it replaced, or only the new
+ * session, which also concerns tabs without storage.
+ */
+type Message<V> = [state: State<V> | undefined, keyOrSession?: string | undefined];
 
 /** Creates a store. Call `init` or `restoreSession` before using it. */
 export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
@@ -19,7 +22,10 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   const name = "weft:" + options.name;
   check(options.name, { ttl: Math.min(ttl, maxEntries, maxWrites, staleFor + 1) });
 
-  /** Called after every change, with the previous state and the key whose entry was replaced. */
+  /**
+   * Called after every change, with the previous state and the key whose entry was replaced. They
+   * run application code in a microtask of its own, so that it can call the store, or throw.
+   */
   const observers = new Set<(previous?: State<V>, key?: string) => unknown>();
   let cache: Cache<V> | undefined;
   let refresh: Refresh<V>;
@@ -35,11 +41,6 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   function observe(observer: (previous?: State<V>, key?: string) => unknown): () => void {
     observers.add(observer);
     return () => observers.delete(observer);
-  }
-
-  /** Application code runs in a microtask of its own, so that it can call the store, or throw. */
-  function discard(write: Write<V>, reason: "conflict" | "rejected" | "logout"): void {
-    queueMicrotask(() => options.onDiscard?.(write, reason));
   }
 
   function isFresh(key: string, own: Cache<V>, isReload?: boolean): boolean {
@@ -71,14 +72,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
           (own.state.writes[0]?.id !== write?.id || isLive(own.state) > wasLive) && pause.abort(),
       );
       try {
-        if (write) {
-          const reason = await sendWrite(own, write, options, signal);
-          if (reason) {
-            discard(write, reason);
-          }
-        } else {
-          await aborted(pause.signal);
-        }
+        await (write ? sendWrite(own, write, options, signal) : aborted(pause.signal));
         failures = 0;
         sendError = undefined;
       } catch (error) {
@@ -101,11 +95,15 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     const channel = new BroadcastChannel(name);
     const [state, replaced = previous, database] = claim;
     const { session } = state;
-    if (replaced && replaced.session !== session) {
-      channel.postMessage([undefined, undefined, replaced.session]);
-      replaced.writes.forEach((write) => discard(write, "logout"));
-    }
     const post = (...message: Message<V>): void => channel.postMessage(message);
+    if (wanted !== RESTORE) {
+      post(undefined, session);
+    }
+    if (replaced?.session !== session) {
+      replaced?.writes.forEach((write) =>
+        queueMicrotask(() => options.onDiscard?.(write, "logout")),
+      );
+    }
     const own = (cache = createCache(
       claim,
       { maxEntries, ttl, staleFor },
@@ -121,8 +119,8 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
         },
       },
     ));
-    channel.onmessage = ({ data: [next, key, ended] }: MessageEvent<Message<V>>) =>
-      next ? own.receive(next, key) : ended === session && own.end();
+    channel.onmessage = ({ data: [next, keyOrSession] }: MessageEvent<Message<V>>) =>
+      next ? own.receive(next, keyOrSession) : keyOrSession !== session && own.end();
     if (session === undefined) {
       own.end();
       return;
@@ -224,7 +222,10 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       const { tags = [], ttl } = check(key, entryOptions);
       value = structuredClone(value);
       const own = await current();
-      await own.commit((state) => own.replace(state, { key, tags, seq: state.seq }, value, ttl));
+      await own.commit((state) => {
+        stamp(state, [key]);
+        return own.fill(state, { key, tags, seq: state.seq }, value, ttl);
+      });
     },
     async delete(key) {
       check(key);
@@ -241,16 +242,16 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       await enqueue(async () => {
         const own = opened();
         let isFull;
-        await own.read(key);
-        await own.commit((state) => {
-          const edited = lastWrite(state, key) ?? own.entry(key);
+        await own.commit((state, stored) => {
+          // Memory may not have the result of the previous write yet.
+          const edited = lastWrite(state, key) ?? stored ?? own.entry(key);
           const { session = "", writes } = state;
           const { tags = edited?.tags ?? [] } = checked;
           const write = { base: edited?.value, ...checked, key, tags, session, schema };
           if (!(isFull = writes.length >= maxWrites)) {
             writes.push({ ...write, id: newId(), merges: 0 });
           }
-        }, "strict");
+        }, key);
         if (isFull) {
           throw new Error(`weft: cannot store the write: ${maxWrites} are queued`);
         }
@@ -294,7 +295,7 @@ function check<T extends EntryOptions>(key: string, options?: T): T {
   const { tags = [], ttl = 1 } = options ?? {};
   // A number in place of a key or tag would never match an invalidation.
   if ([key, ...tags].some((text) => typeof text !== "string") || !Array.isArray(tags)) {
-    throw new TypeError("weft: names, keys and tags must be strings");
+    throw new TypeError("weft: names, sessions, keys and tags must be strings");
   }
   if (!(ttl > 0)) {
     throw new RangeError("weft: durations and limits must be positive numbers");

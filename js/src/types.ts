@@ -29,7 +29,7 @@ export interface StoreOptions<V> extends Pick<WatchOptions, "headers" | "credent
    * retried.
    */
   onConflict?: (write: Write<V>, current: V | undefined) => V | undefined | Promise<V | undefined>;
-  /** Reports a queued write that will never be saved. It is called in one tab. */
+  /** Reports a queued write that will never be saved. It is called in one tab, rarely twice. */
   onDiscard?: (write: Write<V>, reason: "conflict" | "rejected" | "logout") => void;
 }
 

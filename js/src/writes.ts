@@ -1,6 +1,7 @@
 // Sends the queued writes, and resolves their conflicts.
 
 import type { Cache } from "./cache.js";
+import { stamp } from "./state.js";
 import type { StoreOptions, Write } from "./types.js";
 import { aborted, childOf } from "./util.js";
 
@@ -15,15 +16,15 @@ export function newId(): string {
 }
 
 /**
- * Sends the oldest write, and removes it from the queue or replaces it with a merge. Returns the
- * reason if it was discarded. Rejects if it must be retried.
+ * Sends the oldest write, and removes it from the queue or replaces it with a merge. Rejects if it
+ * must be retried.
  */
 export async function sendWrite<V>(
   cache: Cache<V>,
   write: Write<V>,
-  { send, onConflict }: StoreOptions<V>,
+  { send, onConflict, onDiscard }: StoreOptions<V>,
   turn: AbortSignal,
-): Promise<"conflict" | "rejected" | undefined> {
+): Promise<void> {
   const { key, tags, merges } = write;
   const { seq } = cache.state;
   const call = childOf(turn);
@@ -41,7 +42,6 @@ export async function sendWrite<V>(
     status === "conflict" && merges < MERGES_MAX
       ? structuredClone(await onConflict?.(write, current))
       : undefined;
-  let discarded: "conflict" | "rejected" | undefined;
   await cache.commit((state) => {
     const { writes } = state;
     // Another tab may have sent the same write.
@@ -49,7 +49,14 @@ export async function sendWrite<V>(
       return;
     }
     if (merged !== undefined) {
-      writes[0] = { ...write, id: newId(), value: merged, base: current, merges: merges + 1 };
+      // A tab that repeats this merge derives the same ID.
+      writes[0] = {
+        ...write,
+        id: write.id + "m",
+        value: merged,
+        base: current,
+        merges: merges + 1,
+      };
       return;
     }
     writes.shift();
@@ -57,11 +64,16 @@ export async function sendWrite<V>(
     // server's change, and must conflict too.
     const next = writes.find((other) => other.key === key);
     if (status !== "saved") {
-      discarded = status;
+      // Reported before the commit, since the tab may not outlive it.
+      queueMicrotask(() => onDiscard?.(write, status));
     } else if (next && !merges) {
       next.base = current;
     }
-    return status === "rejected" ? [] : cache.replace(state, { key, tags, seq }, current);
+    if (status === "rejected") {
+      return;
+    }
+    // The reply can be a replay, or come from a lagging peer. The stamp makes it stale.
+    stamp(state, [key]);
+    return cache.fill(state, { key, tags, seq }, current);
   });
-  return discarded;
 }

@@ -3,7 +3,7 @@
 // It fails if a memory hit uses IndexedDB. Times are only reported, since they depend on the load.
 
 import { startCluster } from "../example/cluster.js";
-import { launch } from "./support/chromium.js";
+import { TIMEOUT_MS, launch } from "./support/chromium.js";
 
 /** @import { Page } from "playwright-core" */
 /** @typedef {typeof import("weft-browser")} Library */
@@ -71,7 +71,8 @@ async function measure(writer, url) {
   const browser = await launch();
   try {
     const context = await browser.newContext();
-    await context.addCookies([{ name: "notes-user", value: "ann", url }]);
+    context.setDefaultTimeout(TIMEOUT_MS);
+    await context.addCookies([{ name: `notes-user-${new URL(url).port}`, value: "ann", url }]);
     let onNotified = () => {};
     await context.exposeFunction("notified", () => onNotified());
     const newTab = async () => {
@@ -90,7 +91,7 @@ async function measure(writer, url) {
         /** @type {Promise<number>} */
         const notified = new Promise((resolve, reject) => {
           onNotified = () => resolve(performance.now());
-          setTimeout(reject, 90_000, new Error("no notification arrived")).unref();
+          setTimeout(reject, TIMEOUT_MS, new Error("no notification arrived")).unref();
         });
         const start = performance.now();
         await writer.write(key, { text: "text", version: String(write) });
@@ -103,6 +104,8 @@ async function measure(writer, url) {
 
     console.log(`From a write on one peer to a listener in a tab of another, ${WRITES} writes`);
     const bare = await newTab();
+    // `EventSource` gives up if the backend is not ready yet, whereas a store retries.
+    await (await openStore(bare)).evaluate((store) => store.close());
     await bare.evaluate(async () => {
       const source = new EventSource("/weft/events");
       await new Promise((resolve) => {

@@ -282,3 +282,15 @@ test("bad arguments are rejected, and do not count as storage errors", async () 
   expect(() => origin.store({ maxEntries: 0 })).toThrow("must be positive");
   expect(store.status.storage).toBe("indexeddb");
 });
+
+test("frozen tab starts no transaction, which would block the other tabs", async () => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  origin.window.dispatchEvent(new Event("freeze"));
+  const transaction = vi.spyOn(IDBDatabase.prototype, "transaction");
+  const loading = store.load("k", returning("one"));
+  await origin.settle();
+  expect(transaction).not.toHaveBeenCalled();
+  origin.window.dispatchEvent(new Event("resume"));
+  expect(await loading).toMatchObject({ value: "one" });
+});

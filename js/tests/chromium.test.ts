@@ -160,7 +160,11 @@ test("offline edits survive a reload and are sent in order, and the server wins"
   await note(page, "shopping").toEqual(["theirs", "saved"]);
   expect(await page.textContent("#notice")).toBe("Not saved (conflict): mine");
   const sent = requestsFor("note").filter(({ method }) => method === "PUT");
-  expect(sent.map(({ url }) => url.split("%3A")[1])).toEqual(edits.map(([name]) => name));
+  // A write may be retried before the next one is sent.
+  const names = sent.map(({ url }) => url.split("%3A")[1]);
+  expect(names.filter((name, index) => name !== names[index - 1])).toEqual(
+    edits.map(([name]) => name),
+  );
   await expect.poll(async () => (await c.agent.read("ann:todo"))?.text).toBe("two");
 });
 
@@ -226,7 +230,10 @@ test("one backend serves more browsers than its agent has streams", async () => 
   const controller = new AbortController();
   setMaxListeners(0, controller.signal);
   const last = Array.from({ length: 50 }, () => "");
-  const options = { headers: { Cookie: "notes-user=ann" }, signal: controller.signal };
+  const options = {
+    headers: { Cookie: `notes-user-${new URL(b.url).port}=ann` },
+    signal: controller.signal,
+  };
   last.forEach((_, index) =>
     Weft.watchInvalidations(
       `${b.url}/weft/events`,

@@ -191,3 +191,15 @@ test("deleting the database under an open tab falls back to memory", async () =>
   await origin.settle();
   await expectCoherentMemory(origin, store, "deleted");
 });
+
+test("logout in a new tab reaches tabs that have no storage", async () => {
+  const origin = new Origin();
+  vi.stubGlobal("indexedDB", undefined);
+  const [first] = [await origin.tab(), await origin.tab()];
+  expect(await origin.store().restoreSession()).toBeUndefined();
+  await origin.settle();
+  expect(first.status.session).toBe("ann");
+  await origin.store().logout();
+  await origin.settle();
+  expect(first.status.session).toBeUndefined();
+});

@@ -1,5 +1,6 @@
 // Tests of the write queue: order, durability, retries and conflicts.
 
+import { IDBDatabase } from "fake-indexeddb";
 import { expect, test, vi } from "vitest";
 
 import type { SendResult, Write } from "../src/index.js";
@@ -62,7 +63,7 @@ test("offline writes are visible, survive a reload and are sent in order", async
     ["a", "1", undefined, []],
     ["a", "2", "1!", []],
   ]);
-  expect(reloaded.peek("a")).toEqual({ value: "2!", stale: false, pending: false });
+  expect(reloaded.peek("a")).toEqual({ value: "2!", stale: true, pending: false });
   expect(reloaded.status).toMatchObject({ pendingWrites: 0, sendError: undefined });
 });
 
@@ -129,20 +130,65 @@ test("hung or malformed replies are retried with the same ID, and block later wr
   expect(calls[0]?.[1].aborted).toBe(true);
 });
 
-test("reply that an invalidation overtook is stored as stale", async () => {
-  const origin = new Origin();
-  const reply = deferred<SendResult<string>>();
-  const store = await origin.tab({ send: () => reply.promise });
-  await store.mutate("k", "mine");
-  await origin.invalidate({ keys: ["k"] });
-  reply.resolve({ status: "saved", value: "mine" });
-  await origin.settle();
-  expect(store.peek("k")).toEqual({ value: "mine", stale: true, pending: false });
-});
-
 test("full queue rejects a write and keeps the others", async () => {
   const store = await new Origin().tab({ send: new Server().send, maxWrites: 1 });
   await store.mutate("a", "1");
   await expect(store.mutate("b", "2")).rejects.toThrow("cannot store the write: 1 are queued");
   expect([store.peek("a")?.pending, store.peek("b")]).toEqual([true, undefined]);
+});
+
+test("reply is stored as stale, because it can be a replay or come from a lagging peer", async () => {
+  const origin = new Origin();
+  const store = await origin.tab({
+    send: () => Promise.resolve({ status: "saved", value: "old" }),
+  });
+  await store.mutate("k", "old");
+  await origin.settle();
+  expect(store.peek("k")).toEqual({ value: "old", stale: true, pending: false });
+});
+
+test("edit follows a saved write that its tab has not heard of yet", async () => {
+  const [origin, server] = [new Origin(), new Server()];
+  await origin.tab({ send: server.send });
+  const follower = await origin.tab({ send: server.send });
+  await follower.mutate("", "1");
+  await origin.settle();
+  server.isReachable = true;
+  origin.window.dispatchEvent(new Event("online"));
+  await origin.settle({ delivers: false });
+  await follower.mutate("", "2");
+  await origin.settle();
+  expect(server.values.get("")).toBe("2!");
+});
+
+test("merge that is repeated after a reload has the same ID", async () => {
+  const [origin, server] = [new Origin(), new Server()];
+  const send = vi.fn((write: Write<string>) =>
+    write.merges ? Promise.reject(new Error("reply lost")) : server.send(write),
+  );
+  const options = { send, onConflict: () => "merged" };
+  await (await origin.tab(options)).mutate("k", "mine", { base: "older" });
+  const free = origin.fillQuota();
+  await server.reconnect(origin);
+  await origin.close();
+  free();
+  await origin.tab(options);
+  const merges = send.mock.calls.flatMap(([write]) => (write.merges ? [write.id] : []));
+  expect(merges.length).toBeGreaterThan(1);
+  expect(new Set(merges).size).toBe(1);
+});
+
+test("discarded write is reported even if its tab closes during the commit", async () => {
+  const origin = new Origin();
+  const [reply, onDiscard] = [deferred<SendResult<string>>(), vi.fn()];
+  const store = await origin.tab({ send: () => reply.promise, onDiscard });
+  await store.mutate("k", "mine");
+  await origin.settle();
+  const transaction = vi.spyOn(IDBDatabase.prototype, "transaction");
+  reply.resolve({ status: "rejected" });
+  while (transaction.mock.calls.length === 0) {
+    await Promise.resolve();
+  }
+  await origin.close();
+  expect(onDiscard).toHaveBeenCalledOnce();
 });

@@ -2,6 +2,7 @@
 //
 // Timers and the clock are fake, and nothing else depends on real time, so runs are repeatable.
 
+import { setMaxListeners } from "node:events";
 import { setImmediate } from "node:timers/promises";
 
 import { IDBFactory, IDBObjectStore } from "fake-indexeddb";
@@ -85,6 +86,7 @@ export class Origin {
   readonly #stores: Pick<Store<unknown>, "close">[] = [];
 
   constructor({ hasLocks = true } = {}) {
+    setMaxListeners(0, this.window);
     vi.useFakeTimers({ toFake: ["Date", "setTimeout", "clearTimeout"], now: 1_800_000_000_000 });
     vi.spyOn(Math, "random").mockReturnValue(1);
     vi.stubGlobal("indexedDB", new IDBFactory());
