@@ -42,8 +42,8 @@ export function createBackend(agent) {
       const content = await readFile(file.url);
       return void response.writeHead(200, { "Content-Type": file.type }).end(content);
     }
-    // There are no passwords here. A real backend uses its own sessions. Each port is an origin with
-    // its own store, but browsers share cookies between ports, so the name includes the port.
+    // There are no passwords here. A real backend uses its own sessions. Each port is an origin
+    // with its own store, but browsers share cookies between ports, so the name includes the port.
     const cookie = `notes-user-${Number(request.headers.host?.split(":").at(-1))}`;
     if (pathname === "/api/session" && request.method === "PUT") {
       const name = USERS.find((name) => name === searchParams.get("user")) ?? "";

@@ -11,7 +11,9 @@ export const STATE_KEY = 0;
 /** Some browsers never answer an `open` request. */
 const OPEN_TIMEOUT_MS = 10_000;
 
-/** `strict` waits for the disk. `relaxed` survives a crash of the browser, but not of the system. */
+/**
+ * `strict` waits for the disk. `relaxed` survives a crash of the browser, but not of the system.
+ */
 export type Mode = "readonly" | "relaxed" | "strict";
 
 /** Waits for a request. */

@@ -7,7 +7,9 @@ import type { EntryOptions, Loader } from "./types.js";
 /** A key that changes during this many loads in a row is returned as stale, and not stored. */
 const ATTEMPTS_MAX = 3;
 
-/** Brings a key up to date. Resolves to the value that was loaded last, if the loader was called. */
+/**
+ * Brings a key up to date. Resolves to the value that was loaded last, if the loader was called.
+ */
 export type Refresh<V> = (
   key: string,
   loader: Loader<V>,

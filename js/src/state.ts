@@ -1,8 +1,8 @@
 // The state that all tabs share, and the fence that decides which values are outdated.
 //
 // Every change increments `seq`, and an invalidation stamps its keys and tags with it. A value has
-// the `seq` at which its load began, and is outdated if its key or a tag has a later stamp. The same
-// test rejects a load that was overtaken, inside the transaction that would store it.
+// the `seq` at which its load began, and is outdated if its key or a tag has a later stamp. The
+// same test rejects a load that was overtaken, inside the transaction that would store it.
 
 import type { Write } from "./types.js";
 

@@ -12,7 +12,9 @@ export function listen(type: string, listener: () => void, signal: AbortSignal):
   });
 }
 
-/** Returns a controller that is also aborted with `parent`. Abort it when it is no longer needed. */
+/**
+ * Returns a controller that is also aborted with `parent`. Abort it when it is no longer needed.
+ */
 export function childOf(parent: AbortSignal): AbortController {
   const child = new AbortController();
   const abort = (): void => child.abort(parent.reason);

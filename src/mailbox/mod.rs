@@ -285,7 +285,8 @@ impl Mailbox {
         elapsed
     }
 
-    /// Waits up to `timeout`, and at most [`TOKEN_TIMEOUT_MAX`], until this peer has reached `token`.
+    /// Waits up to `timeout`, and at most [`TOKEN_TIMEOUT_MAX`], until this peer has reached
+    /// `token`.
     pub(crate) async fn reach_within(
         &self,
         token: &ConsistencyToken,

@@ -76,10 +76,11 @@ impl ConsistencyToken {
         self.region.as_ref().map(Label::as_str)
     }
 
-    /// Extends the token to cover a record, identified by the fields of [`Applied`](crate::Applied).
+    /// Extends the token to cover a record, identified by the fields of
+    /// [`Applied`](crate::Applied).
     ///
-    /// A token has positions for the peer that issued it and 15 other origins. If this adds another,
-    /// the token stops covering the one that was included least recently.
+    /// A token has positions for the peer that issued it and 15 other origins. If this adds
+    /// another, the token stops covering the one that was included least recently.
     pub fn include(&mut self, peer: u64, boot: u64, seq: u64) {
         let (origin, seq) = (Origin { peer: PeerId(peer), boot: Boot(boot) }, Seq(seq));
         let index = self.marks.iter().position(|(other, _)| *other == origin);
