@@ -168,8 +168,10 @@ test("merge that is repeated after a reload has the same ID", async () => {
   );
   const options = { send, onConflict: () => "merged" };
   await (await origin.tab(options)).mutate("k", "mine", { base: "older" });
+  await origin.settle();
   const free = origin.fillQuota();
   await server.reconnect(origin);
+  expect(send.mock.lastCall?.[0].merges).toBe(1);
   await origin.close();
   free();
   await origin.tab(options);
