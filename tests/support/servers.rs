@@ -110,22 +110,27 @@ impl Server {
 
     /// Freezes the server with SIGSTOP. Its connections stay open.
     pub fn pause(&self) {
-        self.signal(Signal::STOP);
-        // On a busy machine, some of its threads keep serving until the signal is handled.
-        let pid = Pid::from_child(self.process.as_ref().expect("the server runs"));
-        let states = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
-        waitid(WaitId::Pid(pid), states).expect("a child can be awaited");
+        pause(self.process.as_ref().expect("the server runs"));
     }
 
     /// Ends a [`pause`](Self::pause).
     pub fn resume(&self) {
-        self.signal(Signal::CONT);
+        resume(self.process.as_ref().expect("the server runs"));
     }
+}
 
-    fn signal(&self, signal: Signal) {
-        let process = self.process.as_ref().expect("the server runs");
-        kill_process(Pid::from_child(process), signal).expect("a child can be signalled");
-    }
+/// Freezes a process with SIGSTOP, and waits until it has stopped.
+pub fn pause(process: &Child) {
+    let pid = Pid::from_child(process);
+    kill_process(pid, Signal::STOP).expect("a child can be signalled");
+    // On a busy machine, some of its threads keep serving until the signal is handled.
+    let states = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    waitid(WaitId::Pid(pid), states).expect("a child can be awaited");
+}
+
+/// Ends a [`pause`].
+pub fn resume(process: &Child) {
+    kill_process(Pid::from_child(process), Signal::CONT).expect("a child can be signalled");
 }
 
 impl Drop for Server {

@@ -12,7 +12,7 @@ use rskafka::client::ClientBuilder;
 use rskafka::client::partition::{Compression, OffsetAt, PartitionClient, UnknownTopicHandling};
 use rskafka::record::Record;
 use weft_broker::DynBroker;
-use weft_test_support::servers::Server;
+use weft_test_support::servers::{self, Server};
 use weft_test_support::wait_until;
 
 use super::proxy::{Proxy, Rules};
@@ -33,12 +33,6 @@ impl MockKafka {
 
     pub(crate) const fn addr(&self) -> SocketAddr {
         self.proxy.addr
-    }
-
-    fn signal(&self, name: &str) {
-        let id = self.process.as_ref().expect("the server runs").id();
-        let status = Command::new("sh").args(["-c", &format!("kill -{name} {id}")]).status();
-        assert!(status.expect("a shell").success());
     }
 }
 
@@ -85,11 +79,11 @@ impl Fixture for MockKafka {
     }
 
     fn pause(&self) {
-        self.signal("STOP");
+        servers::pause(self.process.as_ref().expect("the server runs"));
     }
 
     fn resume(&self) {
-        self.signal("CONT");
+        servers::resume(self.process.as_ref().expect("the server runs"));
     }
 
     async fn publish(&self, channel: &str, payload: &[u8]) {
