@@ -44,8 +44,8 @@ pub(super) const PUBLIC_BODY_BYTES_MAX: usize = 1024;
 pub(super) const WATCHES_MAX: usize = 32;
 const _: () = assert!(WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 
-/// Maximum number of requests waiting for locks or other regions; further requests get 503. Even
-/// together with watch streams, they cannot lock an operator out.
+/// Maximum number of requests waiting for locks, other regions or consistency tokens; further
+/// requests get 503. Even together with watch streams, they cannot lock an operator out.
 pub(super) const WAITS_MAX: usize = 48;
 const _: () = assert!(WAITS_MAX + WATCHES_MAX < AUTHENTICATED_REQUESTS_MAX);
 

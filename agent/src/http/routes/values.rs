@@ -105,6 +105,13 @@ async fn locate(
 async fn reach(admin: &Admin, token: &str) -> Result<(), ApiError> {
     let token = token.parse::<ConsistencyToken>();
     let token = token.map_err(|error| ApiError::bad_request(error.to_string()))?;
+    if admin.mesh.reached(&token, Duration::ZERO).await.is_ok() {
+        return Ok(());
+    }
+    // Tokens come from browsers, and forged ones must not occupy every request slot.
+    let _permit = admin.waits.try_acquire().map_err(|_| {
+        ApiError::unavailable("too many requests are waiting; retry, or ask another agent")
+    })?;
     admin.mesh.reached(&token, TOKEN_TIMEOUT).await.map_err(|_| {
         ApiError::unavailable(
             "this agent has not applied the writes in at_least yet; retry, or ask another agent",
@@ -291,5 +298,25 @@ impl ChunkSource for Dump {
             }
         }
         (!chunk.is_empty()).then_some(chunk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::state::Namespaces;
+
+    #[tokio::test]
+    async fn only_a_token_that_is_not_reached_needs_a_slot_for_waiting() {
+        let any_port = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+        let mesh = weft::Mesh::builder("test").bind(any_port).start().await.unwrap();
+        let reached = mesh.invalidate("users", "1").token().await.unwrap().to_string();
+        let admin = Admin::new(mesh.clone(), Namespaces::open(&mesh, &[], 1 << 20, None), None);
+        admin.waits.forget_permits(usize::MAX);
+
+        reach(&admin, &reached).await.unwrap();
+        let forged = format!("w1-{}", "1".repeat(48));
+        let (_, body) = reach(&admin, &forged).await.unwrap_err().into_parts();
+        assert!(body.error.contains("too many requests are waiting"), "{}", body.error);
     }
 }
