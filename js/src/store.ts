@@ -20,6 +20,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   const { events, schema = 0, maxEntries = 5_000, maxWrites = 1_000 } = options;
   const { ttl = 300_000, staleFor = 7 * 86_400_000 } = options;
   const name = "weft:" + options.name;
+  // All limits must be positive, except that `staleFor` can be 0.
   check(options.name, { ttl: Math.min(ttl, maxEntries, maxWrites, staleFor + 1) });
 
   /**
@@ -32,7 +33,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   let sendError: string | undefined;
   let status: Status;
   /** The last write or change of session. Calls wait for it, and so keep their order. */
-  let switched: Promise<unknown> = Promise.resolve();
+  let lastQueued: Promise<unknown> = Promise.resolve();
 
   const isLive = (state: State<V>): boolean => !events || Date.now() < state.liveUntil;
   const notify = (previous?: State<V>, key?: string): void =>
@@ -43,6 +44,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     return () => observers.delete(observer);
   }
 
+  /** With `isReload`, an entry that was just loaded counts as fresh although the stream is down. */
   function isFresh(key: string, own: Cache<V>, isReload?: boolean): boolean {
     const entry = own.entry(key);
     return (
@@ -61,6 +63,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     );
   }
 
+  /** Sends the queued writes in order, and retries failures, until `signal` is aborted. */
   async function sendWrites(own: Cache<V>, signal: AbortSignal): Promise<void> {
     for (let failures = 0; !signal.aborted;) {
       const pause = childOf(signal);
@@ -85,6 +88,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     }
   }
 
+  /** Ends the current session, and opens `wanted`. Returns the session that is open afterwards. */
   async function open(wanted: string | typeof RESTORE | undefined): Promise<string | undefined> {
     const previous = cache?.state;
     if (previous && (wanted === previous.session || wanted === RESTORE)) {
@@ -126,6 +130,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       return;
     }
     refresh = createLoads(own, (key) => !isFresh(key, own, true));
+    // The tab that holds the lock reads the stream and sends the writes for all tabs.
     const lead = (signal: AbortSignal): Promise<unknown> => {
       // Both fail only if the session ends.
       void Promise.allSettled([
@@ -144,13 +149,14 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     return session;
   }
 
+  /** Runs `change` after all earlier writes and changes of session. */
   function enqueue<T>(change: () => T | Promise<T>): Promise<T> {
-    const done = switched.then(change);
-    switched = done.catch(() => undefined);
+    const done = lastQueued.then(change);
+    lastQueued = done.catch(() => undefined);
     return done;
   }
 
-  const current = (): Promise<Cache<V>> => switched.then(opened);
+  const current = (): Promise<Cache<V>> => lastQueued.then(opened);
 
   function opened(): Cache<V> {
     if (!cache) {
@@ -185,7 +191,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     peek,
     async get(key) {
       check(key);
-      await switched;
+      await lastQueued;
       await cache?.read(key);
       return peek(key);
     },
@@ -271,11 +277,13 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
         const state = cache?.state;
         tags = cache?.entry(key)?.tags ?? tags;
         if (
+          // The session has changed.
           !(previous && state) ||
           key === replaced ||
           isOutdated(state, { key, tags, seq: previous.seq }) ||
           lastWrite(state, key)?.id !== lastWrite(previous, key)?.id ||
           isLive(state) !== isLive(previous) ||
+          // The stream was lost after its last ping had already expired.
           (previous.liveUntil && !state.liveUntil)
         ) {
           queueMicrotask(listener!);

@@ -68,7 +68,7 @@ export type Loader<V> = (context: {
 
 /** A write that is waiting to be sent. */
 export interface Write<V> {
-  /** A random idempotency key, which stays the same when the write is retried. */
+  /** An idempotency key. It stays the same when the write is retried, and changes with a merge. */
   id: string;
   key: string;
   /** The new value, or `undefined` to delete the key. */

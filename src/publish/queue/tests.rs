@@ -290,10 +290,10 @@ fn reservation_fails_above_the_text_byte_limit() {
 
 #[test]
 fn run_of_records_wakes_waiters_when_it_passes_the_low_water_mark() {
-    // The mark is at 150 permits, which no multiple of a run reaches exactly.
+    // The first run takes the permits from 160 to 96, past the mark at 150.
     let queue = queue_without_waker(160);
     (0..160).for_each(|hash| reserve(&queue).unwrap().push(record(hash)));
-    // More waiters than the turns of one run would wake.
+    // Dequeuing 70 records wakes only the 70 oldest waiters, unless the mark wakes them all.
     let waiters: Vec<_> = (0..100).map(|_| queue.wait_for_capacity()).collect();
     assert_eq!(drain(&queue, 70, drop), 70);
     assert_eq!(queue.in_use(), 90);
