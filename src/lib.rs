@@ -151,6 +151,8 @@ pub use crate::mesh::{
     SOCKET_BUFFER_DEFAULT, Sample, SeedSpec, Severity, SocketStatus, StartError, Status,
     StreamState, StreamStatus, Suite, Traffic, WATCH_BATCHES_DEFAULT, monotonic_nanos, new_key,
 };
+#[doc(hidden)]
+pub use crate::net::is_signal_ignored;
 pub use crate::ops::{Ack, AckError, Acked, Acks, Invalidate, Lease, LeaseCall, Message, Missing};
 pub use crate::publish::{EntryOptions, Publishing};
 #[cfg(feature = "regions")]

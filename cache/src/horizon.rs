@@ -11,10 +11,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crossbeam::utils::CachePadded;
+use rustix::time::{ClockId, clock_gettime};
+
+#[cfg(target_os = "linux")]
+const CLOCK: ClockId = ClockId::Boottime;
+/// On macOS this clock counts sleep, unlike the one behind `Instant`.
+#[cfg(not(target_os = "linux"))]
+const CLOCK: ClockId = ClockId::Monotonic;
 
 /// A time on the host's boot-time clock, in nanoseconds since boot.
 ///
-/// The clock advances while a process is stopped and, on Linux, while the host is suspended.
+/// The clock advances while a process is stopped and, on Linux and macOS, while the host is
+/// suspended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BootTime(u64);
 
@@ -38,24 +46,12 @@ impl BootTime {
     }
 
     /// Returns the current time, without a system call.
-    #[cfg(target_os = "linux")]
     #[inline]
     #[must_use]
     pub fn now() -> Self {
-        let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+        let time = clock_gettime(CLOCK);
         let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
         Self(seconds * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0))
-    }
-
-    /// Returns the current time, measured from the first call in this process. Whether it advances
-    /// while the host is suspended depends on the operating system.
-    #[cfg(not(target_os = "linux"))]
-    #[must_use]
-    pub fn now() -> Self {
-        static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
-        let passed = START.get_or_init(std::time::Instant::now).elapsed();
-        // Zero is reserved for "no proof yet".
-        Self(u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX).saturating_add(1))
     }
 
     /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than `self`.

@@ -30,6 +30,9 @@
 
 #![deny(unsafe_code)]
 
+#[cfg(not(unix))]
+compile_error!("Weft needs Linux or macOS; on Windows, build and run it in WSL 2");
+
 mod adaptive;
 mod clock;
 mod counters;

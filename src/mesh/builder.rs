@@ -102,11 +102,9 @@ pub struct MeshBuilder {
 /// A process ID would not be unique: IDs start at 1 in every container, and containers on the
 /// host's network also share its name.
 fn default_name() -> Result<String, StartError> {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname")
-        .ok()
-        .or_else(|| std::env::var("HOSTNAME").ok())
-        .unwrap_or_default();
-    let host: String = host.trim().chars().filter(char::is_ascii_graphic).take(50).collect();
+    let system = rustix::system::uname();
+    let host = system.nodename().to_string_lossy();
+    let host: String = host.chars().filter(char::is_ascii_graphic).take(50).collect();
     let host = if host.is_empty() { "peer".to_owned() } else { host };
     Ok(format!("{host}-{:08x}", u32::from_le_bytes(random_bytes()?)))
 }

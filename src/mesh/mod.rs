@@ -115,8 +115,8 @@ struct Inner {
 
 /// Returns the current time on the system's monotonic clock, in nanoseconds.
 ///
-/// This is the clock of [`AppliedBatch::applied_at`](crate::AppliedBatch::applied_at). On Linux,
-/// readings from different processes on one host are comparable.
+/// This is the clock of [`AppliedBatch::applied_at`](crate::AppliedBatch::applied_at). Readings
+/// from different processes on one host are comparable.
 #[must_use]
 pub fn monotonic_nanos() -> u64 {
     crate::net::monotonic_nanos()

@@ -169,12 +169,11 @@ pub(crate) const fn is_dual_stack(addr: SocketAddr) -> bool {
 /// Requests the buffer sizes and reads back the granted ones, which are often smaller. Unless the
 /// process is privileged, the system limit (`net.core.rmem_max` on Linux) silently caps them.
 fn set_buffers(socket: &Socket, options: &PortOptions) -> io::Result<BufferSizes> {
-    // Errors are ignored, because a failure is visible in the sizes read back.
     if sys::force_recv_buffer(socket, options.recv_buffer).is_err() {
-        let _ = socket.set_recv_buffer_size(options.recv_buffer);
+        request_buffer(options.recv_buffer, |bytes| socket.set_recv_buffer_size(bytes));
     }
     if sys::force_send_buffer(socket, options.send_buffer).is_err() {
-        let _ = socket.set_send_buffer_size(options.send_buffer);
+        request_buffer(options.send_buffer, |bytes| socket.set_send_buffer_size(bytes));
     }
     Ok(BufferSizes {
         recv_requested: options.recv_buffer,
@@ -182,4 +181,12 @@ fn set_buffers(socket: &Socket, options: &PortOptions) -> io::Result<BufferSizes
         send_requested: options.send_buffer,
         send_granted: socket.send_buffer_size()? / sys::BUFFER_OVERHEAD_FACTOR,
     })
+}
+
+/// Halves the size until `set` accepts it, because BSD systems can reject a size above their limit
+/// instead of capping it. A failure is visible in the size read back.
+pub(super) fn request_buffer(mut bytes: usize, mut set: impl FnMut(usize) -> io::Result<()>) {
+    while set(bytes).is_err() && bytes > 1 {
+        bytes /= 2;
+    }
 }

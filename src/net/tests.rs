@@ -116,8 +116,12 @@ fn fan_out_handles_any_segment_size_and_short_tail() {
             (1_200 * 129 + 1_199, 1_200),
             (9_000, 9_000),
             (9_000 * 15 + 1, 9_000),
+            // Loopback has an MTU of 16 KiB on macOS.
+            #[cfg(target_os = "linux")]
             (40_000 * 3 + 5, 40_000),
+            #[cfg(target_os = "linux")]
             (65_000, 65_000),
+            #[cfg(target_os = "linux")]
             (65_507, 65_507),
         ] {
             round_trip(&from, &to, &pattern(len), segment);
@@ -230,7 +234,7 @@ fn truncated_datagram_is_reported() {
         let from = bind("127.0.0.1:0", &options);
         let to = bind("127.0.0.1:0", &options);
         let mut arena = RecvArena::with_slot_bytes(1_000);
-        for (len, truncated) in [(999, false), (1_001, true), (1, false), (60_000, true)] {
+        for (len, truncated) in [(999, false), (1_001, true), (1, false), (9_000, true)] {
             let bytes = pattern(len);
             assert_eq!(from.try_send_fan_out(&[to.local_addr()], &bytes, len).datagrams, 1);
             assert_eq!(recv(&to, &mut arena), 1);
@@ -278,6 +282,18 @@ fn bind_errors_name_the_address() {
         let text = error.to_string();
         assert!(text.contains("203.0.113.7") && text.contains("127.0.0.1"), "{text}");
     });
+}
+
+#[test]
+fn rejected_buffer_size_is_halved_until_it_fits() {
+    for (limit, expected) in [(4096, Some(4096)), (1500, Some(1024)), (0, None)] {
+        let mut granted = None;
+        bind::request_buffer(4096, |bytes| {
+            granted = (bytes <= limit).then_some(bytes);
+            granted.map(drop).ok_or_else(|| std::io::Error::from_raw_os_error(libc::ENOBUFS))
+        });
+        assert_eq!(granted, expected);
+    }
 }
 
 #[test]
@@ -329,6 +345,7 @@ fn fan_out_continues_past_failed_destinations() {
             let report = from.send_fan_out(&dests, &bytes, segment, DEADLINE);
             assert_eq!((report.completed, report.unsent), (dests.len(), 0), "{report:?}");
             assert_eq!(report.errors.total(), 3, "{report:?}");
+            #[cfg(target_os = "linux")]
             assert_eq!((report.errors.denied, report.errors.other), (1, 2), "{report:?}");
             for port in &alive {
                 let received = collect(port, &mut arena, from.local_addr(), expected.len());

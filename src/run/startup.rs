@@ -166,7 +166,8 @@ fn open_sockets(
         let (requested, granted) = (buffers.recv_requested, buffers.recv_granted);
         let warning = format!(
             "the socket receive buffer is {granted} bytes, less than the {requested} requested: large \
-                 bursts will be dropped and need repair; on Linux, raise net.core.rmem_max"
+                 bursts will be dropped and need repair; on Linux, raise net.core.rmem_max, and on \
+                 macOS, kern.ipc.maxsockbuf"
         );
         findings.push(Finding::from_warning("socket_buffer", Severity::Info, &warning));
         log::info!("{warning}");

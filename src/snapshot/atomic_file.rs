@@ -28,9 +28,8 @@ pub(crate) fn replace<T>(
     let mut random = [0; 8];
     getrandom::fill(&mut random).map_err(io::Error::other)?;
     let temporary = with_suffix(path, &format!(".{:016x}.new", u64::from_le_bytes(random)));
-    let file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    // Saving must also work on a file system without locks.
-    let _ = flock(&file, FlockOperation::LockExclusive);
+    let create = || File::options().write(true).create_new(true).mode(0o600).open(&temporary);
+    let file = create_locked(&temporary, create)?;
     let mut buffered = BufWriter::new(&file);
     let replaced = write(&mut buffered).and_then(|written| {
         buffered.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
@@ -40,6 +39,14 @@ pub(crate) fn replace<T>(
     let written = replaced.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
     sync_directory(directory_of(path))?;
     Ok(written)
+}
+
+/// Creates and locks a file. Tries once more if a cleanup removed it between the two steps.
+fn create_locked(path: &Path, mut create: impl FnMut() -> io::Result<File>) -> io::Result<File> {
+    // Saving must also work on a file system without locks.
+    let mut attempt = || create().inspect(|file| _ = flock(file, FlockOperation::LockExclusive));
+    let file = attempt()?;
+    if path.exists() { Ok(file) } else { attempt() }
 }
 
 /// Returns `path` with `suffix` appended to its file name.
@@ -76,10 +83,10 @@ pub(crate) fn remove_abandoned(path: &Path, magic: &[u8]) {
         let Some(target) = target_of(&name) else { continue };
         let is_for_path = path.file_name().is_some_and(|own| own.as_encoded_bytes() == target);
         let temporary = entry.path();
-        let is_unlocked = crate::file::open(&temporary).is_ok_and(|file| {
-            (is_for_path || starts_with(&file, magic))
-                && flock(&file, FlockOperation::NonBlockingLockShared) != Err(Errno::WOULDBLOCK)
-        });
+        // The lock lasts until the file is removed, so `create_locked` sees the removal.
+        let Ok(opened) = crate::file::open(&temporary) else { continue };
+        let is_unlocked = (is_for_path || starts_with(&opened, magic))
+            && flock(&opened, FlockOperation::NonBlockingLockShared) != Err(Errno::WOULDBLOCK);
         if !is_unlocked || is_open(&name) {
             continue;
         }
@@ -164,6 +171,22 @@ mod tests {
         let _writer = File::create(directory.path().join("carts.00000000deadbeef.new")).unwrap();
         remove_abandoned(&directory.path().join("carts"), b"magic");
         assert_eq!(names(directory.path()).len(), 1);
+    }
+
+    #[test]
+    fn file_removed_before_it_is_locked_is_created_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("carts");
+        let mut is_first = true;
+        let create = || {
+            let file = File::create_new(&path)?;
+            if std::mem::take(&mut is_first) {
+                fs::remove_file(&path)?;
+            }
+            Ok(file)
+        };
+        create_locked(&path, create).unwrap().write_all(b"data").unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"data");
     }
 
     #[test]

@@ -35,7 +35,7 @@ struct Shared {
 }
 
 impl LockKeeper {
-    /// Reads the clock that strong mode uses for deadlines. It is monotonic, and on Linux it also
+    /// Reads the clock that strong mode uses for deadlines. It is monotonic, and it also
     /// advances while the host is suspended.
     #[must_use]
     pub fn now() -> Duration {

@@ -359,15 +359,3 @@ pub(super) fn clear_event(event: &OwnedFd) {
 pub(in crate::net) fn force_gso_failure(socket: &UdpSocket) -> io::Result<()> {
     set_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_NO_CHECK, 1)
 }
-
-/// Returns the system's monotonic clock in nanoseconds. All processes on the host share this clock.
-pub(crate) fn monotonic_nanos() -> u64 {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a valid, writable timespec for the length of the call, which writes nothing
-    // else and keeps no pointer to it.
-    let result = unsafe { libc::clock_gettime(libc::CLOCK_MONOTONIC, &raw mut time) };
-    debug_assert_eq!(result, 0, "the monotonic clock can always be read");
-    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-    let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);
-    seconds * 1_000_000_000 + nanos
-}

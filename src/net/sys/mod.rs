@@ -24,7 +24,6 @@ use linux as system;
 #[cfg(not(target_os = "linux"))]
 use portable as system;
 
-pub(crate) use system::monotonic_nanos;
 pub(super) use system::{
     BUFFER_OVERHEAD_FACTOR, disable_fragmentation, force_recv_buffer, force_send_buffer,
     kernel_drops, restrict_to_joined_groups, supports_multicast,
@@ -32,6 +31,24 @@ pub(super) use system::{
 
 #[cfg(all(test, target_os = "linux"))]
 pub(super) use linux::force_gso_failure;
+
+/// Returns the system's monotonic clock in nanoseconds. All processes on the host share this clock.
+pub(crate) fn monotonic_nanos() -> u64 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
+    seconds * 1_000_000_000 + u64::try_from(time.tv_nsec).unwrap_or(0)
+}
+
+/// Returns whether this process ignores the signal with this number.
+pub fn is_signal_ignored(signal: i32) -> bool {
+    // SAFETY: all zeroes are a valid `sigaction`. With a null new action, the call changes nothing
+    // and only writes the current action to `action`.
+    unsafe {
+        let mut action: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(signal, std::ptr::null(), &raw mut action) == 0
+            && action.sa_sigaction == libc::SIG_IGN
+    }
+}
 
 /// Registers fork handlers with `pthread_atfork`. Only the first call in a process has an effect.
 ///

@@ -124,12 +124,3 @@ mod options {
         Ok(())
     }
 }
-
-/// Returns the nanoseconds since the first call. A fallback for systems without a clock that all
-/// processes share.
-#[cfg(not(target_os = "linux"))]
-pub(crate) fn monotonic_nanos() -> u64 {
-    static START: std::sync::OnceLock<std::time::Instant> = std::sync::OnceLock::new();
-    let start = START.get_or_init(std::time::Instant::now);
-    u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX)
-}
