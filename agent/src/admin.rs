@@ -122,8 +122,9 @@ fn embedded(mesh: &Mesh, token: Option<BearerToken>) -> Admin {
 /// members, key IDs and metrics. With a token, only health checks and the dashboard's static files
 /// are public.
 ///
-/// All other requests need the token. On Linux, a server on loopback also listens on the abstract
-/// Unix socket `weft/ADDRESS`, where root and the service's own user need no token.
+/// All other requests need the token. A server on loopback also listens on a Unix socket, where
+/// root and the service's own user need no token: the abstract socket `weft/ADDRESS` on Linux, and
+/// the file `/tmp/weft-UID/ADDRESS` on macOS.
 ///
 /// The server speaks plain HTTP. Use a TLS proxy if the token crosses a network.
 #[must_use = "requests are not answered until `serve` is awaited"]

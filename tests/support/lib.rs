@@ -2,6 +2,7 @@
 //!
 //! This crate does not depend on Weft, so any package can use it as a dev-dependency.
 
+pub mod admin_socket;
 pub mod certificates;
 pub mod ports;
 pub mod servers;

@@ -5,17 +5,17 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{self, UnixListener};
 
-/// Linux assigns ephemeral ports from 32768 by default.
+/// Linux assigns ephemeral ports from 32768 by default, and macOS from 49152.
 const PORTS: Range<u16> = 24_000..32_000;
+
+/// The lock of a port is the UDP port this far below it, which the kernel releases on exit.
+const LOCK_OFFSET: u16 = PORTS.end - PORTS.start;
 
 /// Returns an address that is free for TCP and UDP, and reserved until this process exits.
 pub fn reserve() -> SocketAddr {
-    let claim = |port| {
-        let name = net::SocketAddr::from_abstract_name(format!("weft-test-port/{port}")).ok()?;
-        let lock = UnixListener::bind_addr(&name).ok()?;
+    let claim = |port: u16| {
+        let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, port - LOCK_OFFSET)).ok()?;
         let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         drop((TcpListener::bind(addr).ok()?, UdpSocket::bind(addr).ok()?));
         std::mem::forget(lock);

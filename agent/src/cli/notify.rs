@@ -42,19 +42,22 @@ mod tests {
     }
 
     #[test]
-    fn send_supports_paths_and_abstract_names() {
+    fn send_supports_paths() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("notify");
         let socket = UnixDatagram::bind(&path).expect("bind");
         send(path.as_os_str(), "READY=1").expect("send");
         assert_eq!(received(&socket), "READY=1");
+        assert!(send(OsStr::new("/nonexistent/notify"), "READY=1").is_err());
+    }
 
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn send_supports_abstract_names() {
         let name = format!("weft-notify-test-{}", std::process::id());
         let addr = SocketAddr::from_abstract_name(&name).expect("a name");
         let socket = UnixDatagram::bind_addr(&addr).expect("bind");
         send(OsStr::new(&format!("@{name}")), "STOPPING=1").expect("send");
         assert_eq!(received(&socket), "STOPPING=1");
-
-        assert!(send(OsStr::new("/nonexistent/notify"), "READY=1").is_err());
     }
 }

@@ -12,7 +12,7 @@ use ureq::unversioned::transport::{
 };
 use ureq::{Error, Timeout};
 
-use crate::http::socket_name;
+use crate::http::LocalSocket;
 
 /// Connects to the Unix socket that corresponds to one of the resolved addresses. If there is none,
 /// the next connector in the chain uses TCP.
@@ -29,9 +29,9 @@ impl Connector for UnixConnector {
     ) -> Result<Option<UnixTransport>, Error> {
         let mut found = None;
         for addr in details.addrs.iter() {
-            let Some(name) = socket_name(*addr) else { continue };
-            match connect(&name, remaining(details.timeout)?) {
-                Ok(stream) if belongs_to_listener(&stream, addr.port()) => {
+            let Some(local) = LocalSocket::of(*addr) else { continue };
+            match connect(&local, remaining(details.timeout)?) {
+                Ok(stream) if is_agent(&local, &stream, addr.port()) => {
                     found = Some(stream);
                     break;
                 }
@@ -48,21 +48,35 @@ impl Connector for UnixConnector {
     }
 }
 
-/// Connects to a socket in the abstract namespace.
+/// Connects to an agent's socket.
 ///
 /// If the listener's backlog is full, `connect` blocks until the write timeout. Without one, it
 /// would block forever on a stopped process.
-fn connect(name: &str, timeout: Option<Duration>) -> io::Result<UnixStream> {
+fn connect(local: &LocalSocket, timeout: Option<Duration>) -> io::Result<UnixStream> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_write_timeout(timeout)?;
-    socket.connect(&SockAddr::unix(format!("\0{name}"))?)?;
+    socket.connect(&SockAddr::unix(local.path()?)?)?;
     Ok(OwnedFd::from(socket).into())
+}
+
+/// Returns whether `stream` is known not to lead to another user who poses as the agent.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only used on Linux"))]
+fn is_agent(local: &LocalSocket, stream: &UnixStream, port: u16) -> bool {
+    match local {
+        // Only this user can create a file in its directory.
+        LocalSocket::File { .. } => true,
+        #[cfg(target_os = "linux")]
+        LocalSocket::Abstract(_) => belongs_to_listener(stream, port),
+        #[cfg(not(target_os = "linux"))]
+        LocalSocket::Abstract(_) => false,
+    }
 }
 
 /// Returns whether the user at the other end of `stream` also listens on the TCP `port`.
 ///
 /// When an agent listens on all addresses, any user can bind this socket name, and would then
 /// receive the keys that clients send.
+#[cfg(target_os = "linux")]
 fn belongs_to_listener(stream: &UnixStream, port: u16) -> bool {
     let Ok(peer) = rustix::net::sockopt::socket_peercred(stream) else { return false };
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::read_to_string);
@@ -70,6 +84,7 @@ fn belongs_to_listener(stream: &UnixStream, port: u16) -> bool {
 }
 
 /// Returns the UIDs that listen on `port`, given the contents of `/proc/net/tcp` or `tcp6`.
+#[cfg(target_os = "linux")]
 fn listeners(table: &str, port: u16) -> impl Iterator<Item = u32> {
     const TCP_LISTEN: &str = "0A";
     let port = format!(":{port:04X}");
@@ -121,7 +136,12 @@ impl Transport for UnixTransport {
 
     fn await_input(&mut self, timeout: NextTimeout) -> Result<bool, Error> {
         let timeout = timeout.for_read();
-        self.stream.set_read_timeout(remaining(timeout)?)?;
+        match self.stream.set_read_timeout(remaining(timeout)?) {
+            // macOS rejects options once the agent has closed its end. The rest of the response can
+            // still be read, without blocking.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+            result => result?,
+        }
         let input = self.buffers.input_append_buf();
         let amount = loop {
             match self.stream.read(input) {
@@ -142,6 +162,7 @@ impl Transport for UnixTransport {
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 

@@ -238,10 +238,10 @@ impl Guard {
         };
         let path = request.uri().path();
         let socket = connection(request).and_then(|connection| connection.socket.as_ref());
-        let socket = socket.map_or_else(String::new, |name| {
+        let socket = socket.map_or_else(String::new, |option| {
             format!(
                 "; root and the agent's own user can use the Unix socket instead: \
-                 curl --abstract-unix-socket {name} http://localhost{path}"
+                 curl {option} http://localhost{path}"
             )
         });
         ApiError::new(StatusCode::UNAUTHORIZED, format!("{reason}{browser}{socket}"))

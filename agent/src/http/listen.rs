@@ -1,38 +1,19 @@
 //! TCP and Unix socket listeners, with peer-credential authentication.
 //!
-//! On Linux, an interface on loopback also listens on a Unix socket named after its TCP address.
-//! The kernel reports the connecting user. Root and the agent's own user could control the process
-//! anyway, so they need no token; other users are treated like TCP clients. The socket is in the
-//! abstract namespace: it has no file, belongs to the same network namespace as the address, and
-//! disappears with the process. Other systems have only TCP, so changes there need a token.
+//! An interface on loopback also listens on a [`LocalSocket`], where the kernel reports the
+//! connecting user. Root and the agent's own user could control the process anyway, so they need no
+//! token; other users are treated like TCP clients.
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::net::SocketAddr as LocalAddr;
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixStream};
 use tracing::warn;
 
 use super::limits::ACCEPT_BACKOFF;
-
-/// Returns the name of the Unix socket for an interface at `addr`, if it has one.
-pub(crate) fn socket_name(addr: SocketAddr) -> Option<String> {
-    (cfg!(target_os = "linux") && addr.ip().is_loopback()).then(|| format!("weft/{addr}"))
-}
-
-/// Returns the address of the Unix socket for an interface at `addr`, if it has one.
-pub(super) fn unix_addr(addr: SocketAddr) -> Option<LocalAddr> {
-    #[cfg(target_os = "linux")]
-    if let Some(name) = socket_name(addr) {
-        use std::os::linux::net::SocketAddrExt as _;
-        // The name is far shorter than the limit of 107 bytes.
-        return LocalAddr::from_abstract_name(name).ok();
-    }
-    let _ = addr;
-    None
-}
+use super::local_socket::{LocalListener, LocalSocket};
 
 /// A TCP or Unix stream.
 pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -40,8 +21,9 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for S {}
 
 /// The bound TCP and Unix listeners of the admin interface.
 pub(crate) struct Listeners {
+    /// Dropped first, while the TCP address still keeps a successor from binding the same file.
+    unix: Option<LocalListener>,
     tcp: TcpListener,
-    unix: Option<UnixListener>,
 }
 
 impl Listeners {
@@ -53,11 +35,8 @@ impl Listeners {
         let tcp = TcpListener::bind(addr).await.map_err(|error| bind_error(addr, error))?;
         // The port may have been chosen by the system.
         let addr = tcp.local_addr().map_err(|error| bind_error(addr, error))?;
-        let unix = match unix_addr(addr) {
-            Some(name) => Some(bind_unix(&name).map_err(|error| bind_error(addr, error))?),
-            None => None,
-        };
-        Ok(Self { tcp, unix })
+        let unix = LocalSocket::of(addr).map(LocalSocket::bind).transpose();
+        Ok(Self { unix: unix.map_err(|error| bind_error(addr, error))?, tcp })
     }
 
     /// Returns the bound TCP address.
@@ -65,10 +44,10 @@ impl Listeners {
         self.tcp.local_addr()
     }
 
-    /// Returns the name of the Unix socket, which 401 responses suggest as an alternative to a
-    /// token.
-    pub(super) fn socket_name(&self) -> Option<Arc<str>> {
-        self.addr().ok().and_then(socket_name).map(Arc::from)
+    /// Returns `curl`'s option for the Unix socket, which 401 responses suggest as an alternative
+    /// to a token.
+    pub(super) fn curl_option(&self) -> Option<Arc<str>> {
+        self.unix.as_ref().map(|unix| unix.socket.curl_option().into())
     }
 
     /// Accepts the next connection, and returns whether it comes from a trusted local user.
@@ -96,15 +75,9 @@ fn boxed(stream: impl Stream, trusted: bool) -> (Box<dyn Stream>, bool) {
     (Box::new(stream), trusted)
 }
 
-fn bind_unix(name: &LocalAddr) -> io::Result<UnixListener> {
-    let listener = std::os::unix::net::UnixListener::bind_addr(name)?;
-    listener.set_nonblocking(true)?;
-    UnixListener::from_std(listener)
-}
-
-async fn accept_unix(listener: Option<&UnixListener>) -> io::Result<UnixStream> {
-    match listener {
-        Some(listener) => listener.accept().await.map(|(stream, _)| stream),
+async fn accept_unix(unix: Option<&LocalListener>) -> io::Result<UnixStream> {
+    match unix {
+        Some(unix) => unix.listener.accept().await.map(|(stream, _)| stream),
         None => std::future::pending().await,
     }
 }
@@ -135,12 +108,5 @@ mod tests {
             !is_trusted_uid(OVERFLOW_UID, OVERFLOW_UID),
             "the overflow UID must not be trusted"
         );
-    }
-
-    #[test]
-    fn unix_socket_exists_only_for_loopback() {
-        let name = |addr: &str| unix_addr(addr.parse().expect("valid address")).is_some();
-        assert_eq!(name("127.0.0.1:7980"), cfg!(target_os = "linux"));
-        assert!(!name("10.0.0.5:7980") && !name("0.0.0.0:7980"));
     }
 }

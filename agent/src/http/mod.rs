@@ -12,6 +12,7 @@ mod assets;
 mod body;
 mod browser_events;
 mod causal;
+mod commits;
 mod doctor;
 mod error;
 mod fleet;
@@ -20,6 +21,7 @@ mod fuzz;
 mod guard;
 mod limits;
 mod listen;
+mod local_socket;
 mod origin;
 mod params;
 mod replicas;
@@ -37,6 +39,7 @@ mod tests;
 
 pub use self::browser_events::Subject;
 pub(crate) use self::browser_events::{EventStream, refusal};
+pub(crate) use self::commits::announce_commit;
 pub(crate) use self::error::abridge;
 #[cfg(feature = "cli")]
 pub(crate) use self::fuzz::request_target;
@@ -44,7 +47,9 @@ pub(crate) use self::limits::{
     ACK_TIMEOUT_MAX, BODY_BYTES_MAX, HEAD_BYTES_MAX, INVALIDATE_KEYS_MAX, KEEPALIVE_INTERVAL,
     URI_BYTES_MAX,
 };
-pub(crate) use self::listen::{Listeners, socket_name};
+pub(crate) use self::listen::Listeners;
+#[cfg(feature = "cli")]
+pub(crate) use self::local_socket::LocalSocket;
 pub(crate) use self::origin::Origin;
 pub(crate) use self::params::check_key_length;
 pub(crate) use self::replicas::announce_replicas;

@@ -30,7 +30,7 @@ use super::write_timeout::WriteTimeout;
 pub(super) struct Connection {
     /// Whether the client is a trusted local user, which needs no token.
     pub(super) trusted: bool,
-    /// The name of the interface's Unix socket, if it has one.
+    /// `curl`'s option for the interface's Unix socket, if it has one.
     pub(super) socket: Option<Arc<str>>,
     /// Whether an authenticated request is in flight.
     busy: AtomicBool,
@@ -71,7 +71,7 @@ impl Drop for BusyGuard {
 
 /// Serves connections until the future is dropped, which closes all of them.
 pub(crate) async fn serve(listeners: Listeners, router: Router) {
-    let socket = listeners.socket_name();
+    let socket = listeners.curl_option();
     let mut tasks = JoinSet::new();
     let mut connections: Vec<(Arc<Connection>, AbortHandle)> = Vec::new();
     loop {

@@ -1,7 +1,7 @@
 //! Logs and metrics of the agent process.
 //!
-//! Metric values come from the mesh and from `/proc`. This module only selects and formats them,
-//! and opens no port.
+//! Metric values come from the mesh and the operating system. This module only selects and formats
+//! them, and opens no port.
 
 #[cfg(feature = "cli")]
 pub(crate) mod logs;

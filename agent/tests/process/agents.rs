@@ -9,8 +9,7 @@
 use std::collections::VecDeque;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr as LocalAddr, UnixStream};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Child, ChildStderr, Command, ExitStatus, Stdio};
@@ -20,6 +19,7 @@ use std::time::{Duration, Instant};
 use rustix::process::{Resource, Rlimit, setrlimit};
 use serde_json::Value;
 
+#[cfg(target_os = "linux")]
 use crate::netns::{Host, in_namespace};
 
 /// Time allowed for an agent to log its addresses, on a machine that is busy with other tests.
@@ -60,6 +60,7 @@ impl AgentSpec {
 
     /// Runs the agent in the network namespace of `host`.
     #[must_use]
+    #[cfg(target_os = "linux")]
     pub(crate) fn on(mut self, host: &Host) -> Self {
         self.namespace = Some(host.namespace().to_owned());
         self
@@ -286,12 +287,12 @@ impl Agent {
     }
 
     fn connect(&self) -> io::Result<UnixStream> {
-        // Use the agent's abstract Unix socket, because mutating requests over TCP need a token.
-        let name = LocalAddr::from_abstract_name(format!("weft/{}", self.http))?;
-        let connect = || UnixStream::connect_addr(&name);
+        // Use the agent's Unix socket, because mutating requests over TCP need a token.
+        let connect = || weft_test_support::admin_socket::connect(self.http);
         let stream = match &self.spec.namespace {
+            #[cfg(target_os = "linux")]
             Some(namespace) => in_namespace(namespace, connect)?,
-            None => connect()?,
+            _ => connect()?,
         };
         stream.set_read_timeout(Some(HTTP_TIMEOUT))?;
         stream.set_write_timeout(Some(HTTP_TIMEOUT))?;
@@ -432,4 +433,14 @@ fn json(body: &str) -> io::Result<Value> {
 
 fn invalid(message: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, message)
+}
+
+/// Returns whether a process exists and is not a zombie.
+pub(crate) fn is_running(pid: impl std::fmt::Display) -> bool {
+    if cfg!(target_os = "linux") {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
+        return stat.is_ok_and(|stat| !stat.contains(") Z "));
+    }
+    let ps = Command::new("ps").args(["-o", "stat=", "-p", &pid.to_string()]).output();
+    ps.expect("run ps").stdout.trim_ascii().first().is_some_and(|&state| state != b'Z')
 }

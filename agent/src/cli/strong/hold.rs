@@ -14,12 +14,12 @@ use tokio::sync::mpsc;
 use weft::strong::limits::LOCK_TTL_MAX;
 use weft::strong::raw::LockSpec;
 
-use super::clock::{self, Timer};
 use super::control::{Control, Order, Report};
 use super::group::{cause, usage};
 use super::keeper::{Event, Keeper, Terms};
 use super::signals::{self, Handlers, TERMINATING};
-use super::{supervisor, terminal};
+use super::system::Timer;
+use super::{clock, supervisor, terminal};
 use crate::cli::client::ConnectionArgs;
 use crate::cli::exit::{AGENT, Failure, LOCK_LOST};
 use crate::cli::output;

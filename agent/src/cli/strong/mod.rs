@@ -17,5 +17,6 @@ mod recover;
 mod signals;
 pub(super) mod status;
 pub(super) mod supervisor;
+mod system;
 mod terminal;
 pub(super) mod values;

@@ -18,11 +18,7 @@ impl Handlers {
     /// Handles `signals`, except those that this process inherited as ignored, such as SIGHUP under
     /// `nohup`. A handler would keep the command from inheriting that in turn.
     pub(super) fn add(&mut self, signals: &[Signal]) -> io::Result<()> {
-        let status = std::fs::read("/proc/self/status")?;
-        let status = String::from_utf8_lossy(&status);
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let ignored = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-        for &signal in signals.iter().filter(|signal| (ignored >> (signal.as_raw() - 1)) & 1 == 0) {
+        for &signal in signals.iter().filter(|signal| !weft::is_signal_ignored(signal.as_raw())) {
             self.0.push((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         }
         Ok(())

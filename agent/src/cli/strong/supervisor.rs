@@ -15,15 +15,15 @@ use anyhow::Context as _;
 use clap::Args;
 use rustix::io::{Errno, retry_on_intr};
 use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpgid, getpid, getppid,
-    kill_process, kill_process_group, set_child_subreaper, wait, waitid, waitpgid, waitpid,
+    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpgid, getppid, kill_process,
+    kill_process_group, wait, waitid, waitpid,
 };
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::clock::{self, Timer};
 use super::control::{Control, Order, Report};
 use super::signals::{self, Handlers, TERMINATING};
-use super::terminal;
+use super::system::{self, Timer};
+use super::{clock, terminal};
 use crate::cli::exit::Failure;
 use crate::cli::output;
 
@@ -43,14 +43,13 @@ pub(in crate::cli) struct SupervisorArgs {
 /// Starts a supervisor, which waits for [`Order::Start`].
 pub(super) fn spawn(command: &[OsString]) -> io::Result<(Child, Control)> {
     let (control, socket) = Control::pair()?;
-    // This path is valid even if an upgrade has replaced the binary.
-    let mut supervisor = Command::new("/proc/self/exe");
+    let mut supervisor = Command::new(system::own_executable()?);
     supervisor.arg0("weft").args([SUBCOMMAND, "--"]).args(command).stdin(socket).process_group(0);
     Ok((supervisor.spawn()?, control))
 }
 
 pub(in crate::cli) fn run(args: &SupervisorArgs) -> Result<ExitCode, Failure> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime
         .and_then(|runtime| runtime.block_on(supervise(&args.command)))
         .context("cannot supervise the command")?;
@@ -60,12 +59,11 @@ pub(in crate::cli) fn run(args: &SupervisorArgs) -> Result<ExitCode, Failure> {
 async fn supervise(command: &[OsString]) -> io::Result<()> {
     // The holder decides when the command ends, even if a service manager signals every process.
     Handlers::default().add(&[&TERMINATING[..], &[Signal::TSTP]].concat())?;
-    // Orphans of the command become children of this process, which can then wait for their end.
-    set_child_subreaper(Some(getpid()))?;
+    system::adopt_orphans()?;
     let holder_group = getpgid(getppid())?;
     let mut child_events = signal(SignalKind::child())?;
     let timer = Timer::new()?;
-    let control = Control::new(io::stdin().as_fd().try_clone_to_owned()?)?;
+    let mut control = Control::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
 
     let Some((Order::Start { token, mut deadline }, Some(stdin))) = control.receive().await else {
         return Ok(());
@@ -128,7 +126,9 @@ impl Job {
     fn is_running(&self) -> bool {
         // An unreaped leader keeps the group in existence, which returning the terminal requires.
         let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        matches!(waitid(WaitId::Pid(self.leader), peek), Ok(None))
+        // macOS can report a stopped process although only exits were requested.
+        waitid(WaitId::Pid(self.leader), peek)
+            .is_ok_and(|status| status.is_none_or(|status| status.stopped()))
     }
 
     /// Returns whether the leader has ended. Otherwise reaps orphans and reports a stopped leader.
@@ -170,7 +170,7 @@ impl Job {
         let status = self
             .status
             .or_else(|| Some(retry_on_intr(|| waitpid(Some(self.leader), options)).ok()??.1))?;
-        while retry_on_intr(|| waitpgid(self.leader, options)).is_ok() {}
+        system::wait_for_killed_group(self.leader);
         let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
         code.or_else(|| status.terminating_signal().map(signals::exit_code))
     }

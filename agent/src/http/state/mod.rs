@@ -59,6 +59,7 @@ pub(crate) struct Admin {
 
 impl Admin {
     pub(crate) fn new(mesh: Mesh, namespaces: Namespaces, token: Option<BearerToken>) -> Self {
+        crate::telemetry::process::record_start();
         let watches = Arc::new(Semaphore::new(WATCHES_MAX));
         let (gateway, regions) = (Arc::default(), Arc::default());
         let waits = Arc::new(Semaphore::new(WAITS_MAX));

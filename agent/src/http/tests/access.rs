@@ -51,10 +51,15 @@ fn unauthenticated_client_is_read_only_if_no_token_is_configured() {
         assert_eq!(server.request_tcp(&format!("GET {path}"), "", "").0, 200, "{path}");
     }
     let keys = server.get("/v1/keys");
+    let option = if cfg!(all(target_os = "linux", not(feature = "portable"))) {
+        "--abstract-unix-socket weft".to_owned()
+    } else {
+        format!("--unix-socket /tmp/weft-{}", rustix::process::geteuid().as_raw())
+    };
     for (path, body) in WRITE_REQUESTS {
         let (code, response) = server.request_tcp(&format!("POST {path}"), JSON, body);
         assert_eq!(code, 401, "{path}: {response}");
-        let hint = format!("--abstract-unix-socket weft/{} http://localhost{path}", server.addr);
+        let hint = format!("{option}/{} http://localhost{path}", server.addr);
         assert!(response.contains("token") && response.contains(&hint), "{path}: {response}");
     }
     for (path, code) in [("/v1/watch", 401), ("/v1/status/", 404), ("/v1/invalidate", 401)] {

@@ -18,7 +18,6 @@ use serde_json::{Value, json};
 use weft::{Key, Mesh};
 
 use super::limits::{HEAD_BYTES_MAX, INVALIDATE_KEYS_MAX, URI_BYTES_MAX, WATCHES_MAX};
-use super::listen::unix_addr;
 use super::*;
 
 /// A generous timeout that turns a hang into a test failure.
@@ -80,8 +79,7 @@ impl Server {
 
     /// Connects over the Unix socket, as a trusted user.
     fn connect(&self) -> UnixStream {
-        let name = unix_addr(self.addr).expect("loopback has a Unix socket");
-        let stream = UnixStream::connect_addr(&name).expect("connect");
+        let stream = weft_test_support::admin_socket::connect(self.addr).expect("connect");
         stream.set_read_timeout(Some(TIMEOUT)).expect("set read timeout");
         stream
     }

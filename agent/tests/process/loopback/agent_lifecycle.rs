@@ -155,6 +155,7 @@ fn agent_survives_a_closed_stderr() {
 }
 
 /// Shrinks a pipe to the minimum capacity, and returns that capacity.
+#[cfg(target_os = "linux")]
 fn shrink(pipe: &ChildStderr) -> usize {
     // SAFETY: the descriptor is open, and `F_SETPIPE_SZ` takes an integer.
     let bytes = unsafe { libc::fcntl(pipe.as_raw_fd(), libc::F_SETPIPE_SZ, 1) };
@@ -171,6 +172,7 @@ fn unread_bytes(pipe: &ChildStderr) -> usize {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn agent_keeps_working_and_leaves_while_stderr_is_blocked() {
     /// Smaller than one log line, and far smaller than the output on leaving.
     const LINE_BYTES: usize = 128;

@@ -127,6 +127,7 @@ fn config_check_validates_referenced_files() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn client_times_out_if_the_agent_accepts_no_connections() {
     // Mimics a paused agent whose listen backlog is already full.
     let tcp = TcpListener::bind("127.0.0.1:0").expect("a free port");

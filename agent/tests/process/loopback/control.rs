@@ -126,7 +126,9 @@ fn reload_of_a_bad_file_changes_nothing_and_gives_the_startup_error() {
     wait_until("the failure is logged", TIMEOUT, || {
         agent.log().contains("cannot read the configuration")
     });
-    rustix::fs::mkfifoat(rustix::fs::CWD, &file, rustix::fs::Mode::RWXU).unwrap();
+    assert!(
+        std::process::Command::new("mkfifo").arg("-m700").arg(&file).status().unwrap().success()
+    );
     let (code, _, error) = weft_at(agent.http(), &["reload"]);
     assert!(code == 78 && error.contains("only a regular file"), "{error}");
 }

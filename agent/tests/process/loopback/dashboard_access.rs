@@ -2,7 +2,6 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc::{Receiver, sync_channel};
 
@@ -15,7 +14,7 @@ use weft_agent::admin::{self, AdminInterface, Auth};
 use weft_test_support::wait_until;
 
 use super::{peer, start};
-use crate::agents::{Agent, signal};
+use crate::agents::{Agent, is_running, signal};
 use crate::support::{TIMEOUT, WEFT, loopback_agent, weft};
 
 const TOKEN: &str = "a-token-of-20-characters";
@@ -284,11 +283,6 @@ impl Drop for Demo {
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
-}
-
-/// Returns whether a process exists and is not a zombie, which has no executable.
-fn is_running(pid: &Value) -> bool {
-    Path::new(&format!("/proc/{pid}/exe")).read_link().is_ok()
 }
 
 #[test]

@@ -149,6 +149,7 @@ pub(super) fn has_stopped(pid: u32) -> bool {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn first_read_after_a_pause_misses_if_the_horizon_is_stale() {
     let agent = Agent::start(loopback_agent("other"));
     let mut reader =

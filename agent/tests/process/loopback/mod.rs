@@ -29,6 +29,7 @@ mod mixed_versions;
 mod monitoring;
 mod packaging;
 mod peer_names;
+mod portability;
 mod process_faults;
 mod regions;
 mod released;
@@ -41,12 +42,15 @@ mod snapshots;
 mod startup_errors;
 #[cfg(feature = "strong")]
 mod strong;
+#[cfg(target_os = "linux")]
 mod thread_limit;
+#[cfg(target_os = "linux")]
 mod top;
 pub(crate) mod trace;
 mod value_drop;
 mod wakers;
 mod warm_restart;
+#[cfg(target_os = "linux")]
 mod watchdog;
 mod watching;
 mod write_ordering;

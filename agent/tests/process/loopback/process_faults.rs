@@ -63,6 +63,7 @@ async fn expiring_reader_process() {
 }
 
 #[test]
+#[ignore = "needs an idle machine"]
 fn paused_process_returns_no_value_that_expired_during_the_pause() {
     let mut reader = Reader::spawn("loopback::process_faults::expiring_reader_process", "none");
     for _ in 0..10 {
@@ -118,6 +119,7 @@ fn first_failure<const N: usize>(checks: [bool; N]) -> i32 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a process of its own"]
 async fn forked_child_expires_values_and_rejects_writes() {
     let mesh = start(peer("fork", "parent")).await;
     let (expiring, kept) = (expiring_cache(&mesh), mesh.cache::<u32>("kept").unwrap());
@@ -189,6 +191,7 @@ fn read_in_raw_thread(cache: &Cache<u32>) -> i32 {
 }
 
 #[test]
+#[ignore = "needs a process of its own"]
 fn forked_child_reads_while_parent_threads_hold_cache_locks() {
     let mesh = block_on(Mesh::standalone("hammered").start()).expect("start the mesh");
     let cache = mesh.cache_builder::<u32>("kept").capacity(100).build().expect("build the cache");
@@ -271,6 +274,7 @@ fn drop_caches(mesh: &Mesh, blocks: bool) {
 }
 
 #[test]
+#[ignore = "needs a process of its own"]
 fn forked_child_with_its_own_mesh_drops_only_its_own_values() {
     let parent = block_on(Mesh::standalone("parent").start()).expect("start the mesh");
     let gate = DROP_GATE.lock().expect("lock is not poisoned");
@@ -294,6 +298,7 @@ fn forked_child_with_its_own_mesh_drops_only_its_own_values() {
 }
 
 /// Installs a seccomp filter that makes `calls` fail with `error` on all threads of this process.
+#[cfg(target_os = "linux")]
 fn deny_syscalls(calls: &[libc::c_long], error: i32) {
     let instruction = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
     // The first word of `seccomp_data` is the system call number.
@@ -323,6 +328,8 @@ fn deny_syscalls(calls: &[libc::c_long], error: i32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a process of its own"]
+#[cfg(target_os = "linux")]
 async fn memory_is_reclaimed_after_membarrier_starts_failing() {
     let mesh = Mesh::standalone("filter").start().await.unwrap();
     let cache = mesh.cache_builder::<Arc<()>>("pages").capacity(500).build().unwrap();

@@ -56,6 +56,7 @@ fn assert_exits_unsaved(agent: Agent, reason: &str) {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn snapshot_beyond_the_file_size_limit_fails_the_exit() {
     let dir = tempfile::tempdir().unwrap();
     let agent = start_ready(replica(dir.path()));

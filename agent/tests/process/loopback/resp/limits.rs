@@ -3,7 +3,7 @@
 use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 
-use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
+use rustix::process::{Pid, Resource, Rlimit, getrlimit, setrlimit};
 use weft_test_support::wait_until;
 
 use super::{addr, connect, query, resp_agent, run, start_all, start_one, wait_for_reply};
@@ -83,6 +83,7 @@ fn resp_malformed_and_oversized_requests_close_only_their_connection() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn resp_slow_readers_leave_memory_bounded() {
     let agents = start_all([resp_agent("a").with("--resp-max-output", "8MiB"), resp_agent("b")]);
     let (mut client, value) = (connect(&agents[0]), "v".repeat(500_000));
@@ -108,6 +109,8 @@ fn resp_slow_readers_leave_memory_bounded() {
 }
 
 #[test]
+#[ignore = "needs 12,000 open files"]
+#[cfg(target_os = "linux")]
 fn resp_10000_idle_connections_leave_memory_bounded() {
     const CLIENTS: usize = 10_000;
     let hard = getrlimit(Resource::Nofile).maximum;
@@ -150,12 +153,13 @@ fn resp_clients_leave_descriptors_for_the_admin_interface() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn resp_server_accepts_again_after_running_out_of_descriptors() {
     let agent = start_one(resp_agent("a").open_files(1_000, 1_000));
     let (addr, mut connected) = (addr(&agent), connect(&agent));
     let set_limit = |current| {
         let pid = Pid::from_raw(agent.pid().try_into().unwrap()).unwrap();
-        prlimit(
+        rustix::process::prlimit(
             Some(pid),
             Resource::Nofile,
             Rlimit { current: Some(current), maximum: Some(1_000) },
@@ -173,6 +177,7 @@ fn resp_server_accepts_again_after_running_out_of_descriptors() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn resp_endless_scripts_are_stopped_while_the_mesh_runs() {
     let spec = |name| resp_agent(name).with("--resp-script-memory", "16MiB");
     let agents = start_all(["a", "b"].map(spec));

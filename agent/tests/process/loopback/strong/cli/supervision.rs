@@ -1,13 +1,11 @@
 //! The command of `weft lock`: its streams, signals and terminal, and its end when the lock is lost.
 
-use std::path::Path;
-
 use rustix::process::{Pid, Signal, kill_process};
 use weft_test_support::wait_until;
 
 use super::super::three_voters;
 use super::{Running, command, one_voter, run, start_script};
-use crate::agents::Agent;
+use crate::agents::{Agent, is_running};
 use crate::support::{TIMEOUT, WEFT};
 
 /// Ignores SIGTERM, starts a child, and prints the IDs of both processes.
@@ -15,19 +13,18 @@ const STUBBORN: &str = "trap '' TERM; sleep 100 & echo $$ $!; wait";
 
 /// Queues a command that fails if any of the processes `pids` exists when it gets the lock.
 fn successor(agent: &Agent, pids: &str) -> Running {
-    start_script(
-        agent,
-        "lock job",
-        &format!("for p in {pids}; do test ! -e /proc/$p || exit 9; done"),
-    )
+    // Without a subreaper, killed orphans stay zombies for as long as a container's `init` likes.
+    let exists = if cfg!(all(target_os = "linux", feature = "portable")) {
+        "grep -q '^State:.[^ZX]' /proc/$p/status"
+    } else {
+        "kill -0 $p"
+    };
+    let script = format!("for p in {pids}; do ! {exists} 2> /dev/null || exit 9; done");
+    start_script(agent, "lock job", &script)
 }
 
 fn wait_until_dead(pids: &str) {
-    let is_dead = |pid| {
-        let stat = std::fs::read_to_string(Path::new("/proc").join(pid).join("stat"));
-        stat.ok().is_none_or(|stat| stat.contains(") Z "))
-    };
-    wait_until("the command is dead", TIMEOUT, || pids.split(' ').all(is_dead));
+    wait_until("the command is dead", TIMEOUT, || !pids.split(' ').any(is_running));
 }
 
 #[test]
@@ -45,6 +42,7 @@ fn streams_arguments_and_exit_status_pass_through() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn signals_are_forwarded_unless_they_were_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let agent = one_voter(dir.path());
@@ -69,6 +67,7 @@ fn signals_are_forwarded_unless_they_were_ignored() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn command_reads_the_terminal_and_returns_it() {
     let dir = tempfile::tempdir().unwrap();
     let agent = one_voter(dir.path());

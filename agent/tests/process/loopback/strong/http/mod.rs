@@ -6,8 +6,7 @@ mod voters;
 
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
-use std::os::linux::net::SocketAddrExt as _;
-use std::os::unix::net::{SocketAddr as LocalAddr, UnixStream};
+use std::os::unix::net::UnixStream;
 
 use serde_json::{Value, json};
 use tokio::runtime::{Builder, Runtime};
@@ -46,8 +45,7 @@ struct Pending(UnixStream);
 impl Api {
     /// Sends a request. `path` follows `/v1/strong/`.
     fn send(self, method: &str, path: &str, body: &str) -> Pending {
-        let name = LocalAddr::from_abstract_name(format!("weft/{}", self.0)).expect("a valid name");
-        let mut stream = UnixStream::connect_addr(&name).expect("connect");
+        let mut stream = weft_test_support::admin_socket::connect(self.0).expect("connect");
         stream.set_read_timeout(Some(TIMEOUT)).expect("set the timeout");
         let request = format!(
             "{method} /v1/strong/{path} HTTP/1.0\r\nHost: localhost\r\n\

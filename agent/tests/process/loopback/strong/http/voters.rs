@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rustix::process::{Pid, Resource, Rlimit, prlimit};
+use rustix::process::{Pid, Resource, Rlimit};
 use serde_json::json;
 use weft_test_support::wait_until;
 
@@ -134,13 +134,15 @@ fn lost_majority_fails_strong_calls_but_not_invalidations() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn full_disk_stops_the_voter_and_keeps_acknowledged_writes() {
     let dir = tempfile::tempdir().unwrap();
     let agent = Agent::start(voter("a", "a", dir.path()));
     wait_until_healthy(&agent);
     let limit = Some(database(&dir.path().join("a")).0 + (2 << 20));
     let pid = Pid::from_raw(agent.pid().try_into().unwrap());
-    prlimit(pid, Resource::Fsize, Rlimit { current: limit, maximum: limit }).unwrap();
+    rustix::process::prlimit(pid, Resource::Fsize, Rlimit { current: limit, maximum: limit })
+        .unwrap();
 
     let value = "x".repeat(100_000);
     let (mut keys, mut written) = (0.., Vec::new());
