@@ -7,7 +7,7 @@ use weft::text::{excerpt, list, trim};
 
 use super::error::ConfigError;
 use super::layer::{Layer, Raw};
-use super::schema::{SettingSource, Shape};
+use super::schema::{Setting, SettingSource, Shape};
 use super::{settings, spelling, value};
 
 const PREFIX: &str = "WEFT_";
@@ -31,13 +31,6 @@ pub(super) fn read(
         let setting = settings::from_variable(&variable);
         let Some(setting) = setting.filter(|_| !text.is_empty()) else { continue };
         let origin = SettingSource::Environment(variable);
-        if let Some(alias) = setting.alias_variable()
-            && layer.get(setting).is_some_and(|earlier| earlier.origin != origin)
-        {
-            let primary = setting.variable();
-            let problem = format!("{primary} and {alias} are the same setting: unset {alias}");
-            return Err(ConfigError::BadValue { origin, problem });
-        }
         let raw = match setting.shape {
             Shape::Text | Shape::Number | Shape::Fraction => Raw::Text(text.to_owned()),
             Shape::List => Raw::List(list::split(text)),
@@ -72,8 +65,8 @@ fn is_unknown(name: &str, text: &str) -> bool {
 }
 
 fn misspelling(name: &str) -> Option<String> {
-    let variables = settings::all().flat_map(|s| [Some(s.variable()), s.alias_variable()]);
-    let known: Vec<_> = variables.flatten().chain(COMMAND_VARIABLES.map(str::to_owned)).collect();
+    let variables = settings::with_aliases().map(Setting::variable);
+    let known: Vec<_> = variables.chain(COMMAND_VARIABLES.map(str::to_owned)).collect();
     let known = || known.iter().map(|variable| &variable[PREFIX.len()..]);
     let typed = name[PREFIX.len()..].to_ascii_uppercase().replace('-', "_");
     // A name can also have a word too many (`BIND_ADDR`) or too few (`TOKEN_FILE`).

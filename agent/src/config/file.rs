@@ -75,13 +75,6 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Layer, ConfigError> {
             return Err(ConfigError::UnknownKey { path, line, key, hint });
         };
         let origin = SettingSource::File { path, line };
-        // TOML rejects duplicate keys, so an earlier value can only come from the other spelling.
-        if let Some(alias) = setting.alias
-            && layer.get(setting).is_some()
-        {
-            let problem = format!("{setting} and {alias} are the same setting: remove {alias}");
-            return Err(ConfigError::BadValue { origin, problem });
-        }
         let raw = to_raw(setting, value, &origin)?;
         if let (DeValue::Array(_), Raw::List(items)) = (value.get_ref(), &raw)
             && !matches!(setting, settings::SCOPE | settings::SEED)

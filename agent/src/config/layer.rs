@@ -72,6 +72,17 @@ impl Layer {
         Ok(())
     }
 
+    /// If both lists are set, gives each the items of both.
+    pub(super) fn unite_lists(&mut self, first: Setting, second: Setting) {
+        let lists = [first, second].map(|setting| self.get(setting).map(|raw| &raw.value));
+        let [Some(Raw::List(items)), Some(Raw::List(more))] = lists else { return };
+        let added = more.iter().filter(|item| !items.contains(item));
+        let all = Raw::List(items.iter().chain(added).cloned().collect());
+        for setting in [first, second] {
+            self.values.entry(setting).and_modify(|raw| raw.value = all.clone());
+        }
+    }
+
     /// Adds a boolean flag, if it was given.
     pub(crate) fn flag_switch(&mut self, setting: Setting, value: Option<bool>) {
         if let Some(value) = value {

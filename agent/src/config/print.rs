@@ -12,7 +12,7 @@ const ORIGIN_COLUMN: usize = 40;
 /// The printed form of a setting's value.
 pub(super) type Entry = Sourced<Printed>;
 
-#[derive(PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(super) enum Printed {
     /// A TOML value.
     Value(String),

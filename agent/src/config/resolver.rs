@@ -33,6 +33,41 @@ impl<'a> Resolver<'a> {
         self.layers.iter().find_map(|layer| layer.get(setting))
     }
 
+    /// Returns whether any layer sets `setting`.
+    pub(super) fn is_set(&self, setting: Setting) -> bool {
+        self.find(setting).is_some()
+    }
+
+    /// Calls `resolve` with the name that the highest layer uses for a renamed setting. If that
+    /// layer uses both names, their parsed values must be equal.
+    pub(super) fn renamed<T: PartialEq>(
+        &self,
+        setting: Setting,
+        alias: Setting,
+        resolve: impl Fn(Setting) -> Result<Sourced<T>, ConfigError>,
+    ) -> Result<Sourced<T>, ConfigError> {
+        for layer in self.layers {
+            match (layer.get(setting), layer.get(alias)) {
+                (None, None) => {}
+                (Some(_), None) => break,
+                (None, Some(_)) => return resolve(alias),
+                (Some(_), Some(_)) => {
+                    let (new, old) = (resolve(setting)?, resolve(alias)?);
+                    if new.value == old.value {
+                        return Ok(new);
+                    }
+                    let problem = format!(
+                        "{alias} is the old name of {setting}, which has a different value in {}: \
+                         remove one of them",
+                        new.origin
+                    );
+                    return Err(ConfigError::BadValue { origin: old.origin, problem });
+                }
+            }
+        }
+        resolve(setting)
+    }
+
     /// Resolves a path that is, or is part of, the value of `setting`.
     pub(super) fn path(
         &self,
@@ -63,6 +98,16 @@ impl<'a> Resolver<'a> {
         setting: Setting,
         default: &str,
         parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Sourced<T>, ConfigError> {
+        self.parse_text(setting, default, &parse)
+    }
+
+    /// Takes a trait object, so that it is compiled once per type rather than once per setting.
+    fn parse_text<T>(
+        &self,
+        setting: Setting,
+        default: &str,
+        parse: &dyn Fn(&str) -> Result<T, String>,
     ) -> Result<Sourced<T>, ConfigError> {
         let (text, origin) = match self.find(setting) {
             Some(Sourced { value: Raw::Text(text), origin }) => (text.as_str(), origin.clone()),
@@ -95,7 +140,7 @@ impl<'a> Resolver<'a> {
         parse: impl Fn(&str) -> Result<T, String>,
     ) -> Result<Sourced<T>, ConfigError> {
         match self.find(setting) {
-            Some(_) => self.text(setting, "", parse),
+            Some(_) => self.parse_text(setting, "", &parse),
             None => Ok(Sourced { value: default, origin: SettingSource::Default }),
         }
     }

@@ -22,8 +22,8 @@ pub(crate) enum Shape {
 pub(crate) struct Setting {
     /// The key in a file, which is also the flag without its leading dashes.
     pub(super) key: &'static str,
-    /// An alternative spelling of the key, accepted in files and the environment.
-    pub(super) alias: Option<&'static str>,
+    /// The setting that this one is an earlier name of.
+    pub(super) renamed_to: Option<&'static str>,
     pub(super) shape: Shape,
     /// Whether the value is a secret, which only the environment may supply.
     pub(super) is_secret: bool,
@@ -31,25 +31,21 @@ pub(crate) struct Setting {
 
 impl Setting {
     pub(super) const fn new(key: &'static str, shape: Shape) -> Self {
-        Self { key, alias: None, shape, is_secret: false }
+        Self { key, renamed_to: None, shape, is_secret: false }
     }
 
     pub(super) const fn secret(key: &'static str) -> Self {
         Self { is_secret: true, ..Self::new(key, Shape::Text) }
     }
 
-    pub(super) const fn with_alias(self, alias: &'static str) -> Self {
-        Self { alias: Some(alias), ..self }
+    /// Returns an earlier name of this setting. A layer stores each name's value separately.
+    pub(super) const fn alias(self, key: &'static str) -> Self {
+        Self { key, renamed_to: Some(self.key), ..self }
     }
 
     /// Returns the environment variable: `WEFT_` followed by the key in upper case.
     pub(super) fn variable(self) -> String {
-        variable_name(self.key)
-    }
-
-    /// Returns the environment variable for the alias.
-    pub(super) fn alias_variable(self) -> Option<String> {
-        self.alias.map(variable_name)
+        format!("WEFT_{}", self.key.to_ascii_uppercase().replace('-', "_"))
     }
 }
 
@@ -57,10 +53,6 @@ impl fmt::Display for Setting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.key)
     }
-}
-
-fn variable_name(key: &str) -> String {
-    format!("WEFT_{}", key.to_ascii_uppercase().replace('-', "_"))
 }
 
 /// The source of a value, as shown by `weft config print --origin`.

@@ -11,7 +11,6 @@
 //!
 //! The settings of the Redis-protocol server are in [`resp`].
 
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -59,11 +58,9 @@ pub(super) const INSECURE: Setting = Setting::new("insecure", Switch);
 pub(super) const HORIZON: Setting = Setting::new("horizon", Text);
 pub(super) const FAILURE_DETECTOR: Setting = Setting::new("failure-detector", Text);
 pub(super) const PROBE_INTERVAL: Setting = Setting::new("probe-interval", Text);
-pub(super) const REPLICATED: Setting = Setting::new("replicated", List).with_alias("held");
-pub(super) const REPLICATED_DIR: Setting =
-    Setting::new("replicated-dir", Text).with_alias("held-dir");
-pub(super) const REPLICATED_LIMIT: Setting =
-    Setting::new("replicated-limit", Text).with_alias("held-limit");
+pub(super) const REPLICATED: Setting = Setting::new("replicated", List);
+pub(super) const REPLICATED_DIR: Setting = Setting::new("replicated-dir", Text);
+pub(super) const REPLICATED_LIMIT: Setting = Setting::new("replicated-limit", Text);
 pub(super) const VOTERS: Setting = Setting::new("voters", List);
 pub(super) const STRONG_DIR: Setting = Setting::new("strong-dir", Text);
 pub(super) const GATEWAY: Setting = Setting::new("gateway", Text);
@@ -88,6 +85,12 @@ pub(super) const HEALTH_MAX_PENDING: Setting = Setting::new("health-max-pending"
 pub(super) const HEALTH_MAX_LATENCY: Setting = Setting::new("health-max-latency", Text);
 pub(super) const LOG: Setting = Setting::new("log", Text);
 pub(super) const LOG_FORMAT: Setting = Setting::new("log-format", Text);
+
+const HELD: Setting = REPLICATED.alias("held");
+const HELD_DIR: Setting = REPLICATED_DIR.alias("held-dir");
+const HELD_LIMIT: Setting = REPLICATED_LIMIT.alias("held-limit");
+/// The earlier names of renamed settings.
+pub(super) const ALIASES: [Setting; 3] = [HELD, HELD_DIR, HELD_LIMIT];
 
 /// The default of `push-ttl` and `compare-every`, as in the library.
 const GATEWAY_PERIOD_DEFAULT: Duration = Duration::from_secs(300);
@@ -342,20 +345,29 @@ pub(crate) struct SettingArgs {
     /// applications that merge siblings with that resolver, which the agent cannot run. 'codec=NAME'
     /// gives the applications' codec, such as json. 'region=NAME', once for each region, keeps the
     /// values within those regions.
-    #[arg(long, alias = "held", value_name = "NAMESPACE", help_heading = "Replication")]
+    #[arg(long, value_name = "NAMESPACE", help_heading = "Replication")]
     replicated: Vec<String>,
     /// Directory for snapshots of replicated values [default: none]
     ///
     /// Snapshots let values survive a restart of all replicas. They are written once a minute and
     /// at shutdown, and restored at startup. Use one directory per agent.
-    #[arg(long, alias = "held-dir", value_name = "DIR", help_heading = "Replication")]
+    #[arg(long, value_name = "DIR", help_heading = "Replication")]
     replicated_dir: Option<String>,
     /// Size limit of each replicated namespace [default: 256MiB]
     ///
     /// For example 512MiB, 512MB or 1.5GiB. Use the same limit on all replicas. At the limit,
     /// writes fail and nothing is evicted.
-    #[arg(long, alias = "held-limit", value_name = "SIZE", help_heading = "Replication")]
+    #[arg(long, value_name = "SIZE", help_heading = "Replication")]
     replicated_limit: Option<String>,
+    /// Old name of --replicated
+    #[arg(long, value_name = "NAMESPACE", hide = true)]
+    held: Vec<String>,
+    /// Old name of --replicated-dir
+    #[arg(long, value_name = "DIR", hide = true)]
+    held_dir: Option<String>,
+    /// Old name of --replicated-limit
+    #[arg(long, value_name = "SIZE", hide = true)]
+    held_limit: Option<String>,
 
     /// Peer names of the voters, including this peer; repeatable
     ///
@@ -453,6 +465,11 @@ impl SettingArgs {
         layer.flag_list(REPLICATED, &self.replicated)?;
         layer.flag_text(REPLICATED_DIR, self.replicated_dir.as_ref());
         layer.flag_text(REPLICATED_LIMIT, self.replicated_limit.as_ref());
+        layer.flag_list(HELD, &self.held)?;
+        // Each occurrence of a repeatable flag adds to the list, under either name.
+        layer.unite_lists(REPLICATED, HELD);
+        layer.flag_text(HELD_DIR, self.held_dir.as_ref());
+        layer.flag_text(HELD_LIMIT, self.held_limit.as_ref());
         layer.flag_list(VOTERS, &self.voters)?;
         layer.flag_text(STRONG_DIR, self.strong_dir.as_ref());
         layer.flag_text(HTTP, self.http.as_ref());
@@ -528,6 +545,8 @@ pub(crate) struct AgentConfig {
     pub(crate) log_format: Sourced<LogFormat>,
     pub(crate) resp: RespConfig,
     pub(super) sinks: Vec<Sourced<SinkConfig>>,
+    /// The earlier names that any source used.
+    aliases: Vec<Setting>,
     /// Likely mistakes that do not prevent the agent from starting.
     pub(crate) warnings: Vec<String>,
 }
@@ -565,15 +584,16 @@ impl AgentConfig {
             )?,
             probe_interval: resolver
                 .text_or(PROBE_INTERVAL, None, |text| value::probe_interval(text).map(Some))?,
-            replicated: resolver.list(REPLICATED, replicated::normalize)?,
-            replicated_dir: resolver.text_or(REPLICATED_DIR, None, |path| {
-                resolver.path(REPLICATED_DIR, path.as_ref(), PathKind::SnapshotDirectory).map(Some)
+            replicated: resolver
+                .renamed(REPLICATED, HELD, |name| resolver.list(name, replicated::normalize))?,
+            replicated_dir: resolver.renamed(REPLICATED_DIR, HELD_DIR, |name| {
+                resolver.text_or(name, None, |path| {
+                    resolver.path(name, path.as_ref(), PathKind::SnapshotDirectory).map(Some)
+                })
             })?,
-            replicated_limit: resolver.text_or(
-                REPLICATED_LIMIT,
-                REPLICATED_LIMIT_DEFAULT,
-                value::size,
-            )?,
+            replicated_limit: resolver.renamed(REPLICATED_LIMIT, HELD_LIMIT, |name| {
+                resolver.text_or(name, REPLICATED_LIMIT_DEFAULT, value::size)
+            })?,
             voters: resolver.list(VOTERS, value::voter)?,
             strong_dir: resolver.text_or(STRONG_DIR, None, |path| match path {
                 "" => Err("the path is empty: name a directory".to_owned()),
@@ -617,6 +637,7 @@ impl AgentConfig {
                 .text_or(LOG_FORMAT, LogFormat::Text, |text| text.to_ascii_lowercase().parse())?,
             resp: RespConfig::resolve(&resolver)?,
             sinks: layers.iter().flat_map(|layer| layer.sinks.clone()).collect(),
+            aliases: ALIASES.into_iter().filter(|&alias| resolver.is_set(alias)).collect(),
             warnings: resolver.into_warnings(),
         })
     }
@@ -738,8 +759,8 @@ impl AgentConfig {
         if let Some(name) = &self.name.value {
             return Some(name.to_string());
         }
-        let host = fs::read_to_string("/proc/sys/kernel/hostname").ok()?;
-        let host = host.trim();
+        let system = rustix::system::uname();
+        let host = system.nodename().to_str().ok()?.trim();
         // The admin API has the only port that distinguishes the agents of a host over a broker.
         let (port, default_port) = match (&self.broker.value, self.http.value) {
             (None, _) => (self.bind.value.port(), DEFAULT_PORT),
@@ -762,21 +783,32 @@ pub(super) fn all() -> impl Iterator<Item = Setting> {
     SETTINGS.iter().map(|(setting, _)| *setting).chain(resp)
 }
 
-/// Looks a setting up by its key or alias.
-pub(super) fn from_key(key: &str) -> Option<Setting> {
-    all().find(|setting| setting.key == key || setting.alias == Some(key))
+/// Returns every setting, followed by the earlier names.
+pub(super) fn with_aliases() -> impl Iterator<Item = Setting> {
+    all().chain(ALIASES)
 }
 
-/// Looks a setting up by the environment variable for its key or alias.
+/// Looks a setting or an alias up by its key.
+pub(super) fn from_key(key: &str) -> Option<Setting> {
+    with_aliases().find(|setting| setting.key == key)
+}
+
+/// Looks a setting or an alias up by its environment variable.
 pub(super) fn from_variable(name: &str) -> Option<Setting> {
-    all().find(|setting| {
-        setting.variable() == name || setting.alias_variable().as_deref() == Some(name)
-    })
+    with_aliases().find(|setting| setting.variable() == name)
 }
 
 /// Renders the configuration as TOML. With `origins`, each line also gives the value's source.
+///
+/// A setting that was given by an earlier name is printed under both, because a script that passes
+/// that name also looks for it in the output.
 pub(crate) fn print(config: &AgentConfig, origins: bool) -> String {
-    print::render(entries(config), origins) + &sink::print(&config.sinks, origins)
+    let lines = entries(config).flat_map(|(setting, entry)| {
+        let alias = config.aliases.iter().find(|alias| alias.renamed_to == Some(setting.key));
+        let repeated = alias.map(|&alias| (alias, entry.clone()));
+        std::iter::once((setting, entry)).chain(repeated)
+    });
+    print::render(lines, origins) + &sink::print(&config.sinks, origins)
 }
 
 /// Returns every setting with its printed value.
@@ -809,7 +841,7 @@ mod tests {
     #[test]
     fn flags_match_the_non_secret_settings() {
         let mut keys = BTreeSet::from(["config"]);
-        for setting in all().filter(|setting| !setting.is_secret) {
+        for setting in with_aliases().filter(|setting| !setting.is_secret) {
             assert!(flags(&[&format!("--{setting}=1")]).get(setting).is_some(), "{setting}");
             assert!(keys.insert(setting.key), "{setting} is listed twice");
         }
@@ -817,6 +849,19 @@ mod tests {
         assert_eq!(
             keys,
             command.get_arguments().filter_map(clap::Arg::get_long).collect::<BTreeSet<_>>()
+        );
+    }
+
+    #[test]
+    fn alias_flags_add_to_a_list_and_must_agree_on_a_single_value() {
+        let config = |line: &str| load(&flags(&Vec::from_iter(line.split(' '))), [], None);
+        let both =
+            config("--replicated=a,b --held=b,c --held-dir=/d/ --replicated-dir=/d").unwrap();
+        assert_eq!(both.replicated.value, ["a", "b", "c"]);
+        assert_eq!(
+            config("--held=a --held-dir=/a --replicated-dir=/b").unwrap_err().to_string(),
+            "--held-dir: held-dir is the old name of replicated-dir, which has a different value \
+             in --replicated-dir: remove one of them"
         );
     }
 

@@ -10,8 +10,8 @@ pub(super) fn hint(key: &str) -> String {
     // Underscores instead of dashes are the most common typo, and do not count as edits.
     let typed = key.to_ascii_lowercase().replace('_', "-");
     let known = || settings::all().filter(|setting| !setting.is_secret);
-    let names = known().flat_map(|setting| [Some(setting.key), setting.alias]).flatten();
-    let primary = |name| settings::from_key(name).map_or(name, |setting| setting.key);
+    let names = known().chain(settings::ALIASES).map(|setting| setting.key);
+    let primary = |name| settings::from_key(name).and_then(|it| it.renamed_to).unwrap_or(name);
     match closest(&typed, names.chain([SINK])).map(primary) {
         Some(name) => format!("did you mean \"{name}\"?"),
         None => format!(

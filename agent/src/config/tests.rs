@@ -359,16 +359,20 @@ fn alias_keys_and_variables_set_the_replicated_settings() {
     let printed = |layer: Layer| print(&resolve(&[&layer]).expect("valid"), false);
     let text =
         "replicated = [\"a\", \"b\"]\nreplicated-dir = \"/d\"\nreplicated-limit = \"2MiB\"\n";
-    for text in [text.to_owned(), text.replace("replicated", "held")] {
-        let output = printed(file::parse("f", &text).expect("valid"));
-        assert!(output.contains(&text.replace("held", "replicated")), "{output}");
+    let both: String = text
+        .lines()
+        .flat_map(|line| [line.to_owned(), line.replace("replicated", "held")])
+        .map(|line| line + "\n")
+        .collect();
+    for (name, expected) in [("replicated", text), ("held", &both)] {
+        let output = printed(file::parse("f", &text.replace("replicated", name)).expect("valid"));
+        assert!(output.contains(expected), "{output}");
+        assert_eq!(output.contains("held"), name == "held");
         assert_eq!(printed(file::parse("f", &output).expect("valid")), output);
-    }
-    for prefix in ["WEFT_REPLICATED", "WEFT_HELD"] {
-        let vars = [("", "a,b"), ("_DIR", "/d"), ("_LIMIT", "2MiB")]
-            .map(|(suffix, value)| (format!("{prefix}{suffix}"), value.to_owned()));
-        let output = printed(environment::read(vars).expect("valid"));
-        assert!(output.contains(text), "{output}");
+        let vars = [("", "a,b"), ("_DIR", "/d"), ("_LIMIT", "2MiB")].map(|(suffix, value)| {
+            (format!("WEFT_{}{suffix}", name.to_uppercase()), value.to_owned())
+        });
+        assert_eq!(printed(environment::read(vars).expect("valid")), output);
     }
 }
 
@@ -388,19 +392,21 @@ fn alias_has_the_precedence_of_its_source() {
 }
 
 #[test]
-fn alias_and_primary_name_conflict_in_one_source() {
-    for text in ["held = []\nreplicated = []", "replicated = []\nheld = []"] {
-        let expected = "weft.toml:2: replicated and held are the same setting: remove held";
-        assert_eq!(error_for(text), expected);
-    }
-    let (primary, alias) = ("WEFT_REPLICATED_DIR", "WEFT_HELD_DIR");
+fn alias_and_primary_name_must_agree_in_one_source() {
+    assert_eq!(
+        error_for("replicated = []\nheld = [\"a\"]"),
+        "weft.toml:2: held is the old name of replicated, which has a different value in \
+         weft.toml:1: remove one of them"
+    );
+    let (primary, alias) = ("WEFT_REPLICATED_LIMIT", "WEFT_HELD_LIMIT");
     for (first, second) in [(primary, alias), (alias, primary)] {
-        let error = environment::read(env(&[(first, "/a"), (second, "/b")])).expect_err("both");
-        let expected =
-            format!("{second}: {primary} and {alias} are the same setting: unset {alias}");
-        assert_eq!(error.to_string(), expected);
+        let config = |size| load(&Layer::default(), env(&[(first, "1GiB"), (second, size)]), None);
+        let error = config("2GiB").expect_err("they differ").to_string();
+        assert!(error.starts_with(alias) && error.contains(primary), "{error}");
         // An empty variable counts as unset.
-        assert!(environment::read(env(&[(first, "/a"), (second, "")])).is_ok());
+        for size in ["1024MiB", ""] {
+            assert_eq!(config(size).expect("they agree").replicated_limit.value, 1 << 30);
+        }
     }
 }
 

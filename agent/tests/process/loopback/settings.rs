@@ -137,7 +137,7 @@ fn settings_lists_split_at_commas_in_every_source() {
     host.run(&["config", "print"], &[("WEFT_HELD", r"a, b,,c\,d")]).prints(expected);
     host.write("string.toml", r"held = 'a, b,c\,d'");
     host.print(&["-c", "string.toml"]).prints(expected);
-    host.print(&["--held", " ,"]).reports(EXIT_CONFIG, "--replicated: the list is empty");
+    host.print(&["--held", " ,"]).reports(EXIT_CONFIG, "--held: the list is empty");
 
     host.write("gateway.toml", GATEWAY);
     let flags = ["--carry=x,y", "--link=us=h:1, ap", "--seed=a:1,b:2", "--scope=x = us,y ="];
