@@ -1,7 +1,7 @@
 // Installs the output of `npm pack` into an empty project, and uses it there.
 
 import { execFileSync } from "node:child_process";
-import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { copyFileSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
@@ -47,7 +47,10 @@ test("packed package installs alone, type-checks and runs", () => {
   ]);
 
   writeFileSync(join(project, "main.ts"), PROGRAM);
-  run(join(PACKAGE, "node_modules/.bin/tsc"), "--strict", "--module", "nodenext", "main.ts");
+  copyFileSync(join(PACKAGE, "../tests/compat/fc357ba/api.ts"), join(project, "fc357ba.ts"));
+  const tsc = join(PACKAGE, "node_modules/.bin/tsc");
+  run(tsc, "--strict", "--module", "nodenext", "main.ts", "fc357ba.ts");
+  run("node", "fc357ba.js");
   // Node.js has no IndexedDB.
   expect(run("node", "main.js")).toBe("Ann memory function function");
 });

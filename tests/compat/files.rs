@@ -1,4 +1,4 @@
-//! Files written by `b31bfee` open with their full contents.
+//! Files written by each release open with their full contents.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,22 +10,23 @@ use weft::{
 };
 use weft_store::{FileStore, SqlStore, Store};
 
-const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/b31bfee");
+const RELEASES: [&str; 2] = ["b31bfee", "fc357ba"];
 
 /// A standalone mesh of the fixtures' cluster, and a directory for copies of them.
 struct Release {
+    name: &'static str,
     mesh: Mesh,
     directory: TempDir,
 }
 
 impl Release {
-    async fn new() -> Self {
+    async fn new(name: &'static str) -> Self {
         let mesh = Mesh::standalone("shop").start().await.expect("no network is needed");
-        Self { mesh, directory: tempfile::tempdir().expect("a directory") }
+        Self { name, mesh, directory: tempfile::tempdir().expect("a directory") }
     }
 
     fn copy(&self, name: &str) -> PathBuf {
-        let from = Path::new(FIXTURES).join(name);
+        let from = Path::new(env!("CARGO_MANIFEST_DIR")).join(self.name).join(name);
         let to = self.directory.path().join(from.file_name().expect("a file"));
         std::fs::copy(from, &to).expect("the fixture exists");
         to
@@ -54,7 +55,7 @@ where
 
 #[tokio::test]
 async fn snapshots_keep_values_tags_and_deletions() {
-    let release = Release::new().await;
+    let release = Release::new("b31bfee").await;
     let plain = release.snapshot::<String>("plain.held", Raw).open().await.unwrap();
     let expected: [(&[u8], &str); 5] = [
         (b"ann", "3 apples"),
@@ -77,7 +78,7 @@ async fn snapshots_keep_values_tags_and_deletions() {
 
 #[tokio::test]
 async fn snapshots_keep_merged_values() {
-    let release = Release::new().await;
+    let release = Release::new("b31bfee").await;
     let fold = release.snapshot("fold.held", Raw).fold("sum", |old: u64, new| old + new);
     assert_contains_exactly(&fold.open().await.unwrap(), &[(b"home", 42), (b"about", 7)]);
     let join = release.snapshot("join.held", Raw).join("max", |a: u64, b| a.max(b));
@@ -86,7 +87,7 @@ async fn snapshots_keep_merged_values() {
 
 #[tokio::test]
 async fn snapshots_keep_serde_values() {
-    let release = Release::new().await;
+    let release = Release::new("b31bfee").await;
     for builder in
         [release.snapshot("json.held", Json), release.snapshot("postcard.held", Postcard)]
     {
@@ -101,40 +102,51 @@ async fn snapshots_keep_serde_values() {
 /// library's `released_saved_cache_keeps_its_entries` test reads the entries.
 #[tokio::test]
 async fn saved_cache_has_a_readable_header() {
-    let release = Release::new().await;
-    let users = release.mesh.cache::<String>("users").unwrap();
-    let restored = users.restore_from(release.copy("users.cache"), Raw).await;
-    assert!(matches!(restored, Err(RestoreError::NotResumed)), "{restored:?}");
+    for name in RELEASES {
+        let release = Release::new(name).await;
+        let users = release.mesh.cache::<String>("users").unwrap();
+        let restored = users.restore_from(release.copy("users.cache"), Raw).await;
+        assert!(matches!(restored, Err(RestoreError::NotResumed)), "{restored:?}");
+    }
 }
 
-async fn assert_rows(store: impl Store) {
+async fn assert_rows(release: &Release, store: impl Store) {
     let page = store.scan(b"", None, 100).await.expect("the store is readable");
     let rows: Vec<_> = page.entries.iter().map(|(key, row)| (&key[..], &row.bytes[..])).collect();
-    let expected: [(&[u8], &[u8]); 3] = [
-        (b"7f3a", b"ann"),
-        ("zoë".as_bytes(), "Grüße 東京".as_bytes()),
-        (b"\xff\0", b"binary key"),
-    ];
+    let expected: &[(&[u8], &[u8])] = match release.name {
+        "b31bfee" => &[
+            (b"7f3a", b"ann"),
+            ("zoë".as_bytes(), "Grüße 東京".as_bytes()),
+            (b"\xff\0", b"binary key"),
+        ],
+        _ => &[(b"7f3a", b"ann"), (b"expiring", b"v")],
+    };
     assert_eq!(rows, expected);
-    let codec = Codec::<String>::name(&Raw);
-    assert!(page.entries.iter().all(|(_, row)| row.codec == codec && row.ttl.is_none()));
+    for (key, row) in &page.entries {
+        assert_eq!(row.codec, Codec::<String>::name(&Raw));
+        assert_eq!(row.ttl.is_some(), key == b"expiring");
+    }
 }
 
 #[tokio::test]
 async fn file_store_keeps_its_rows() {
-    let release = Release::new().await;
-    let (archive, directory) = (release.copy("file-store.tar.gz"), release.directory.path());
-    let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(directory).status();
-    assert!(unpacked.unwrap().success());
-    assert_rows(FileStore::open(directory.join("file-store")).unwrap()).await;
+    for name in RELEASES {
+        let release = Release::new(name).await;
+        let (archive, directory) = (release.copy("file-store.tar.gz"), release.directory.path());
+        let unpacked = Command::new("tar").arg("-xzf").arg(archive).current_dir(directory).status();
+        assert!(unpacked.unwrap().success());
+        assert_rows(&release, FileStore::open(directory.join("file-store")).unwrap()).await;
+    }
 }
 
 #[tokio::test]
 async fn sqlite_store_keeps_its_rows() {
-    let release = Release::new().await;
-    let url = format!("sqlite://{}", release.copy("store.sqlite").display());
-    let pool = sqlx::SqlitePool::connect(&url).await.unwrap();
-    assert_rows(SqlStore::sqlite(pool, "sessions").await.unwrap()).await;
+    for name in RELEASES {
+        let release = Release::new(name).await;
+        let url = format!("sqlite://{}", release.copy("store.sqlite").display());
+        let pool = sqlx::SqlitePool::connect(&url).await.unwrap();
+        assert_rows(&release, SqlStore::sqlite(pool, "sessions").await.unwrap()).await;
+    }
 }
 
 #[test]

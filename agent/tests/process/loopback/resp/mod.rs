@@ -4,6 +4,7 @@ mod data;
 mod failover;
 mod limits;
 mod operation;
+pub(super) mod writers;
 
 use std::process::Output;
 
@@ -44,7 +45,7 @@ fn start_one(spec: AgentSpec) -> Agent {
 }
 
 /// Waits until all agents are ready and follow one of them. Returns the leader's index.
-fn wait_for_leader(agents: &[Agent]) -> usize {
+pub(super) fn wait_for_leader(agents: &[Agent]) -> usize {
     let leader = || {
         let all = agents.iter().map(|agent| agent.status().ok()).collect::<Option<Vec<_>>>()?;
         let index = all.iter().position(|status| status["resp"]["is_leader"] == true)?;
@@ -76,17 +77,20 @@ fn connect_to(url: &str) -> RedisResult<Connection> {
     Ok(connection)
 }
 
-fn connect(agent: &Agent) -> Connection {
+pub(super) fn connect(agent: &Agent) -> Connection {
     connect_to(&format!("redis://{}", addr(agent))).expect("connect")
 }
 
 /// Runs a command whose arguments are separated by spaces.
-fn query<T: FromRedisValue>(connection: &mut Connection, command: &str) -> RedisResult<T> {
+pub(super) fn query<T: FromRedisValue>(
+    connection: &mut Connection,
+    command: &str,
+) -> RedisResult<T> {
     redis::Cmd::new().arg(command.split(' ').collect::<Vec<_>>()).query(connection)
 }
 
 /// Like [`query`], but panics on an error reply.
-fn run<T: FromRedisValue>(connection: &mut Connection, command: &str) -> T {
+pub(super) fn run<T: FromRedisValue>(connection: &mut Connection, command: &str) -> T {
     query(connection, command).unwrap_or_else(|error| panic!("{command}: {error}"))
 }
 

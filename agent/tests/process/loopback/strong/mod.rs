@@ -12,7 +12,7 @@ use crate::agents::{Agent, AgentSpec};
 use crate::support::{TIMEOUT, loopback_agent};
 
 /// Returns the spec of the voter `name`, whose directory is in `dir`.
-fn voter(name: &str, voters: &str, dir: &Path) -> AgentSpec {
+pub(super) fn voter(name: &str, voters: &str, dir: &Path) -> AgentSpec {
     loopback_agent(name).with("--voters", voters).with("--strong-dir", dir.join(name).display())
 }
 
@@ -29,11 +29,11 @@ fn three_voters(dir: &Path) -> Vec<Agent> {
 }
 
 /// Returns the response to `GET /v1/strong/status`, or `null` if the request fails.
-fn group_status(agent: &Agent) -> Value {
+pub(super) fn group_status(agent: &Agent) -> Value {
     let body = agent.get("/v1/strong/status").ok();
     body.and_then(|body| serde_json::from_str(&body).ok()).unwrap_or_default()
 }
 
-fn wait_until_healthy(agent: &Agent) {
+pub(super) fn wait_until_healthy(agent: &Agent) {
     wait_until("the group is healthy", TIMEOUT, || group_status(agent)["healthy"] == true);
 }

@@ -1,0 +1,84 @@
+//! The Redis commands, databases and users file of `fc357ba` still work.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use redis::{Commands as _, Connection};
+
+use super::{copy_of, fixture, restore};
+use crate::loopback::resp::{connect, query, run};
+use crate::support::loopback_agent;
+
+/// Asserts that the selected database has the keys that the fixtures' README lists.
+pub(super) fn assert_released_keys(redis: &mut Connection) {
+    let long = Vec::from_iter((0..300).map(|number| number.to_string())).join(",");
+    for (command, expected) in [
+        ("MGET string empty counter float expiring persisted", "Grüße 東京,,42,1.5,v,v"),
+        ("HMGET hash name age", "Ann,36"),
+        ("HGETALL renamed", "f,v"),
+        ("HGETALL expiring-hash", "f,v"),
+        ("SORT set ALPHA", "a,b,c"),
+        ("ZRANGE zset 0 -1 WITHSCORES", "low,-inf,a,-1.5,b,2,c,2,high,inf"),
+        ("LRANGE list 0 -1", "a,b,c,d"),
+        ("LRANGE long 0 -1", &long),
+        ("LRANGE retyped 0 -1", "y"),
+    ] {
+        assert_eq!(run::<Vec<String>>(redis, command).join(","), expected, "{command}");
+    }
+    for (command, expected) in
+        [("DBSIZE", 17), ("BITPOS bitmap 1", 100), ("PFCOUNT hll", 3), ("TTL persisted", -1)]
+    {
+        assert_eq!(run::<i64>(redis, command), expected, "{command}");
+    }
+    for key in ["expiring", "expiring-hash"] {
+        const YEAR_2099: i64 = 4_070_908_800;
+        assert!(run::<i64>(redis, &format!("EXPIRETIME {key}")) > YEAR_2099, "{key}");
+    }
+    assert_eq!(redis.get::<_, Vec<u8>>(b"\xff\0").expect("a reply"), b"\0\xff\n");
+}
+
+#[test]
+fn released_redis_databases_and_users_are_loaded() {
+    let copy = copy_of("fc357ba");
+    let spec = loopback_agent("a")
+        .with("--resp", "127.0.0.1:0")
+        .with("--resp-database", "2=profiles:json")
+        .with("--resp-users", copy.path().join("users.acl").display());
+    let agent = restore(spec, &copy);
+    let redis = &mut connect(&agent);
+    run::<()>(redis, "AUTH example-default");
+    assert_released_keys(redis);
+    for (database, key, value) in [(15, "last", "database 15"), (2, "ann", r#"{"age":36}"#)] {
+        run::<()>(redis, &format!("SELECT {database}"));
+        assert_eq!(run::<String>(redis, &format!("GET {key}")), value);
+    }
+
+    for (login, allowed, refused) in [
+        ("web example-web", "GET session:1", "GET ann"),
+        ("reader example-reader", "GET ann", "KEYS *"),
+        ("guest any", "PING", "GET ann"),
+    ] {
+        run::<()>(redis, &format!("AUTH {login}"));
+        run::<()>(redis, allowed);
+        assert_eq!(query::<()>(redis, refused).unwrap_err().code(), Some("NOPERM"), "{login}");
+    }
+    for login in ["AUTH reader old", "AUTH retired example-retired"] {
+        assert_eq!(query::<()>(redis, login).unwrap_err().code(), Some("WRONGPASS"), "{login}");
+    }
+}
+
+#[test]
+fn released_redis_commands_parameters_and_info_fields_exist() {
+    let copy = copy_of("fc357ba");
+    let agent = restore(loopback_agent("a").with("--resp", "127.0.0.1:0"), &copy);
+    let redis = &mut connect(&agent);
+    let commands: Vec<String> = run(redis, "COMMAND LIST");
+    let parameters: BTreeMap<String, String> = run(redis, "CONFIG GET *");
+    let info: String = run(redis, "INFO");
+    let fields = info.lines().filter_map(|line| line.split_once(':'));
+
+    let mut current = BTreeSet::from_iter(commands.iter().map(|name| format!("command {name}")));
+    current.extend(parameters.keys().map(|name| format!("config {name}")));
+    current.extend(fields.map(|(name, _)| format!("info {name}")));
+    let released = fixture("fc357ba", "redis-names.txt");
+    assert_eq!(Vec::from_iter(released.lines().filter(|&name| !current.contains(name))), [""; 0]);
+}

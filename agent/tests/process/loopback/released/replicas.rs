@@ -1,0 +1,45 @@
+//! The plain, causal and region-limited snapshots of `fc357ba` open with their full contents.
+
+use serde_json::{Value, json};
+
+use super::{copy_of, recorded, restore};
+use crate::agents::Agent;
+use crate::loopback::causal::get;
+use crate::support::loopback_agent;
+
+const NAMESPACES: &str = "carts,notes causal,baskets resolver=union codec=json,\
+                          orders region=eu region=uk,drafts causal region=eu region=uk";
+
+/// Returns a namespace as an object. Binary keys and values are in hexadecimal.
+fn dump(agent: &Agent, namespace: &str) -> Value {
+    let entry = |line| {
+        let row: Value = serde_json::from_str(line).expect("JSON");
+        let text = |name, hex| row.get(name).unwrap_or(&row[hex]).as_str().map(str::to_owned);
+        (text("key", "key_hex").expect("a key"), text("value", "value_hex"))
+    };
+    let lines = agent.get(&format!("/v1/values/dump?namespace={namespace}")).expect("a dump");
+    lines.lines().map(entry).collect()
+}
+
+#[test]
+fn released_snapshots_keep_values_tags_siblings_and_clocks() {
+    let copy = copy_of("fc357ba");
+    let agent = restore(loopback_agent("a").with("--replicated", NAMESPACES), &copy);
+    let mut carts = json!({
+        "ann": "3 apples", "bob": "1 pear", "zoë": "Grüße 東京", "empty": "", "ff00": "00ff0a",
+    });
+    assert_eq!(dump(&agent, "carts"), carts);
+    agent.request("POST", "/v1/values/delete", r#"{"namespace":"carts","tag":"staff"}"#).unwrap();
+    carts.as_object_mut().unwrap().remove("bob");
+    assert_eq!(dump(&agent, "carts"), carts);
+    assert_eq!(dump(&agent, "orders"), json!({"1": "from eu", "2": "from uk"}));
+    assert_eq!(dump(&agent, "notes"), json!({"ann": "jam", "bob": "second"}));
+
+    let ann =
+        |namespace| get(&agent, &format!("/v1/values/siblings?namespace={namespace}&key=ann"));
+    assert_eq!(ann("notes")["clock"], recorded()["notes_clock"]);
+    assert_eq!(ann("notes")["siblings"], recorded()["notes_siblings"]);
+    let values = |namespace| [0, 1].map(|index| ann(namespace)["siblings"][index]["value"].take());
+    assert_eq!(values("drafts"), ["cake", "jam"]);
+    assert_eq!(values("baskets"), [r#"["cake"]"#, r#"["jam"]"#]);
+}
