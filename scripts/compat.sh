@@ -1,22 +1,67 @@
 #!/usr/bin/env bash
-# Builds the last release, and runs its agents with this checkout's in one mesh and across a
-# region link. Needs the repository's history. The tests are in
-# agent/tests/process/loopback/mixed_versions.rs.
+# Runs released agents together with this checkout's: in one mesh, across a region link, and through
+# a rolling upgrade and a rollback. The tests are in agent/tests/process/loopback/mixed_versions.
 #
-# Exits with 0 if every invalidation and replicated value reached every agent, and a released
-# replica of a causal namespace was refused.
+#   scripts/compat.sh [RELEASE...]         builds and tests these releases; by default all
+#   scripts/compat.sh build [RELEASE...]   only builds them, as target/compat/RELEASE/weft
+#
+# A release is built from the repository's history, unless that file exists.
+# Exit codes: 0 all passed, 1 a build or a test failed, 2 a wrong argument or a missing commit.
 set -euo pipefail
+
+readonly RELEASES=(b31bfee fc357ba)
+
+die() { echo "scripts/compat.sh: $*" >&2; exit 2; }
+
+only_build=false
+releases=()
+for arg in "$@"; do
+  case $arg in
+    build) only_build=true ;;
+    -h | --help) sed -n '2,9s/^# \{0,1\}//p' "$0"; exit 0 ;;
+    *)
+      [[ " ${RELEASES[*]} " == *" $arg "* ]] || die "unknown release: $arg (known: ${RELEASES[*]})"
+      releases+=("$arg")
+      ;;
+  esac
+done
+((${#releases[@]} > 0)) || releases=("${RELEASES[@]}")
+
 cd "$(dirname "$0")/.."
+# shellcheck source=scripts/lib/build.sh
+source scripts/lib/build.sh
 
-release=b31bfee
-source=target/compat/$release
+# Builds a release in a target directory of its own, and keeps only the agent.
+build() (
+  release=$1
+  directory=$PWD/target/compat/$release
+  mkdir -p "$directory"
+  # Waits for a build that was started ahead of the tests.
+  exec 9> "$directory/lock"
+  flock 9
+  [ ! -x "$directory/weft" ] || return 0
 
-if [ ! -d "$source" ]; then
-  git cat-file -e "$release" || { echo "commit $release is missing; run git fetch --unshallow" >&2; exit 2; }
-  mkdir -p "$source"
-  git archive "$release" | tar -x -C "$source"
-fi
-cargo build --locked --manifest-path "$source/Cargo.toml" --target-dir "$source/target" --package weft-agent
+  git cat-file -e "$release" || die "commit $release is missing; run git fetch --unshallow"
+  mkdir -p "$directory/source"
+  git archive "$release" | tar -x -C "$directory/source"
+  cd "$directory/source"
+  # No test uses a broker, whose clients take a large part of the build.
+  options=(--locked --package weft-agent --target-dir target)
+  [ "$release" = b31bfee ] || options+=(--no-default-features --features "cli,strong")
+  # These flags also override the release's settings for single packages.
+  CFLAGS=-O0 RUSTFLAGS="-C opt-level=0 -C debuginfo=0" cargo build "${options[@]}" || exit 1
+  mv target/debug/weft "$directory/weft"
+  rm -rf "$directory/source"
+)
 
-WEFT_RELEASED_BINARY=$PWD/$source/target/debug/weft \
-  cargo test --locked --package weft-agent --test process -- --ignored mixed_versions
+status=0
+for release in "${releases[@]}"; do
+  build "$release"
+  $only_build && continue
+  # Sidecars, voters and diagnostic requests are new in fc357ba.
+  if [ "$release" = b31bfee ]; then other=since_fc357ba; else other=before_fc357ba; fi
+  echo "Testing with release $release"
+  WEFT_RELEASED_BINARY=$PWD/target/compat/$release/weft \
+    run_tests -p weft-agent --test process -- --ignored mixed_versions --skip "$other" || status=1
+done
+exit "$status"

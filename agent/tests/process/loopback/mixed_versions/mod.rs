@@ -1,0 +1,125 @@
+//! Agents of a release and of this checkout, in one mesh and across a region link.
+//!
+//! `scripts/compat.sh` builds the release, and selects the submodule that applies to it.
+
+mod before_fc357ba;
+mod since_fc357ba;
+
+use std::collections::BTreeSet;
+use std::io::BufRead as _;
+use std::thread::JoinHandle;
+
+use serde_json::{Value, json};
+use weft_test_support::{ports, wait_until};
+
+use crate::agents::{Agent, AgentSpec};
+use crate::support::{NAMESPACE, TIMEOUT, WEFT, flushes, publish, wait_for_agreement};
+
+/// Invalidations that each agent publishes.
+const KEYS: usize = 5_000;
+
+fn released() -> String {
+    std::env::var("WEFT_RELEASED_BINARY").expect("run this test with scripts/compat.sh")
+}
+
+/// Returns an agent with encryption and a replicated namespace.
+fn spec(binary: &str, name: &str, extra: &[&str]) -> AgentSpec {
+    let args = [&["--name", name, "--bind", "127.0.0.1:0", "--held", "carts"], extra].concat();
+    AgentSpec::new(binary, args).env([("WEFT_KEY".to_owned(), "01".repeat(32))])
+}
+
+/// Collects the hashes of invalidated keys at `agent` until there are `count` different ones.
+fn watch(agent: &Agent, count: usize) -> JoinHandle<BTreeSet<String>> {
+    let mut lines = agent.stream(&format!("/v1/watch?namespace={NAMESPACE}"), "").expect("a watch");
+    lines.get_ref().set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    lines.read_line(&mut String::new()).expect("the hello line");
+    std::thread::spawn(move || {
+        let (mut hashes, mut lines) = (BTreeSet::new(), lines.lines());
+        while hashes.len() < count {
+            let line = lines.next().expect("the watch stays open").expect("a record in time");
+            let record: Value = serde_json::from_str(&line).expect("JSON");
+            if record["kind"] == "key" {
+                hashes.insert(record["hash"].to_string());
+            }
+        }
+        hashes
+    })
+}
+
+/// Has every agent publish invalidations and set a value, and asserts that all of it arrives.
+fn assert_nothing_is_lost(agents: &[&Agent]) {
+    let watchers: Vec<_> = agents.iter().map(|agent| watch(agent, KEYS * agents.len())).collect();
+    for (number, agent) in agents.iter().enumerate() {
+        publish(agent, &format!("from-{number}"), KEYS);
+        let set = json!({"namespace": "carts", "key": format!("{number}"), "value": "apples"});
+        agent.request("POST", "/v1/values/set", &set.to_string()).expect("the write succeeds");
+    }
+    wait_until("every invalidation arrives", TIMEOUT, || {
+        watchers.iter().all(JoinHandle::is_finished)
+    });
+    let seen: Vec<_> =
+        watchers.into_iter().map(|watcher| watcher.join().expect("no panic")).collect();
+    assert!(seen.iter().all(|hashes| *hashes == seen[0]), "the agents saw different keys");
+    agents.iter().for_each(|agent| wait_for_values(agent, agents.len()));
+}
+
+fn wait_for_values(agent: &Agent, count: usize) {
+    wait_until("every replicated value arrives", TIMEOUT, || {
+        let dump = agent.get("/v1/values/dump?namespace=carts");
+        dump.is_ok_and(|dump| dump.matches("apples").count() == count)
+    });
+}
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn mixed_versions_share_a_mesh() {
+    let old = released();
+    let mut agents = vec![Agent::start(spec(&old, "old-1", &[]))];
+    let seed = agents[0].mesh();
+    let join = |binary, name| Agent::start(spec(binary, name, &[]).with("--seed", seed));
+    agents.extend([join(WEFT, "new-1"), join(&old, "old-2"), join(WEFT, "new-2")]);
+    wait_for_agreement(&agents);
+    let before = flushes(&agents);
+    assert_nothing_is_lost(&Vec::from_iter(&agents));
+    assert_eq!(flushes(&agents), before, "no agent flushed");
+
+    // A rolling upgrade and a rollback: each joiner copies from a replica of the other version.
+    let values = agents.len();
+    agents.truncate(1);
+    let new = join(WEFT, "new-3");
+    wait_for_values(&new, values);
+    agents.clear();
+    wait_for_values(&Agent::start(spec(&old, "old-3", &[]).with("--seed", new.mesh())), values);
+}
+
+#[test]
+#[ignore = "needs a build of the released version; run scripts/compat.sh"]
+fn mixed_versions_share_a_region_link() {
+    let old = released();
+    for (listener, dialer) in [(old.as_str(), WEFT), (WEFT, old.as_str())] {
+        let peer =
+            |binary, name, region| spec(binary, name, &["--separate-regions", "--region", region]);
+        let gateway = |binary, name, region| {
+            let variables =
+                [("WEFT_LINK_KEY", "02".repeat(32)), ("WEFT_CARRY", "users,carts".into())];
+            peer(binary, name, region).env(variables.map(|(name, value)| (name.to_owned(), value)))
+        };
+        let address = ports::reserve();
+        let us = gateway(listener, "us-1", "us").with("--link", "eu").with("--gateway", address);
+        let eu = gateway(dialer, "eu-1", "eu").with("--link", format!("us={address}"));
+        // Each gateway has a peer of the other version behind it.
+        let regions = [(us, peer(dialer, "us-2", "us")), (eu, peer(listener, "eu-2", "eu"))];
+        let regions = regions.map(|(gateway, peer)| {
+            let gateway = Agent::start(gateway);
+            let peer = Agent::start(peer.with("--seed", gateway.mesh()));
+            [gateway, peer]
+        });
+        for region in &regions {
+            wait_for_agreement(region);
+            wait_until("the link is up", TIMEOUT, || {
+                region[0].status().is_ok_and(|status| status["links"][0]["age_ms"].is_u64())
+            });
+        }
+        assert_nothing_is_lost(&Vec::from_iter(regions.iter().flatten()));
+    }
+}
