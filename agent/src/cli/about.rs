@@ -1,6 +1,7 @@
 //! `weft version` and `weft completions`, which describe the program itself.
 
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::{Args, Command};
 use clap_complete::Shell;
@@ -8,7 +9,13 @@ use clap_complete::Shell;
 use super::exit::{EXIT_CODES_HELP, Failure};
 use super::output;
 
-/// Print the version of this program.
+/// The version, followed by the commit in parentheses if that is known.
+pub(super) static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let commit = commit().map(|commit| format!(" ({commit})")).unwrap_or_default();
+    format!("{}{commit}", env!("CARGO_PKG_VERSION"))
+});
+
+/// Print the version and commit of this program.
 ///
 /// `weft status` shows the version of a running agent.
 #[derive(Debug, Args)]
@@ -28,6 +35,11 @@ pub(super) struct VersionArgs {}
 pub(super) struct CompletionsArgs {
     /// Shell to generate the script for
     shell: Shell,
+}
+
+/// Returns the commit that this program was built from, if the build script found it.
+pub(super) fn commit() -> Option<&'static str> {
+    Some(env!("WEFT_COMMIT")).filter(|commit| !commit.is_empty())
 }
 
 pub(super) fn version(cli: &Command) -> Result<ExitCode, Failure> {

@@ -24,12 +24,14 @@ use super::reloader::{Baseline, Reloader};
 use super::secrets::{Secrets, read_secrets};
 use super::shutdown::{Stop, shut_down};
 use super::signals::{self, Signals};
-use super::{sidecar, snapshot_dir, watchdog};
+use super::{about, sidecar, snapshot_dir, watchdog};
 use crate::config::{
     AgentConfig, HttpListen, LinkKeys, SettingArgs, check_strong_dir, load_sources, sources,
 };
 use crate::http::types::{encryption_label, multicast_summary};
-use crate::http::{Admin, Control as _, Listeners, Namespaces, announce_replicas, router, serve};
+use crate::http::{
+    Admin, Control as _, Listeners, Namespaces, announce_commit, announce_replicas, router, serve,
+};
 use crate::telemetry::logs::{self, LogFilter};
 
 /// Time that clients get to receive their final event or response at shutdown. A client that is
@@ -64,8 +66,8 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
   weft agent --replicated carts --replicated-dir /var/lib/weft
   weft agent --replicated 'carts causal'
   weft agent --resp 127.0.0.1:6380
-  weft agent --name a --voters a,b,c --strong-dir /var/lib/weft/strong
   weft agent --config /etc/weft/weft.toml
+  weft agent --config /etc/weft/weft.toml --voters a,b,c --strong-dir /var/lib/weft/strong
 
 {EXIT_CODES_HELP}"
 ))]
@@ -239,6 +241,7 @@ async fn bind_and_start(
     let resp_listeners = sidecar::bind(&config.resp)?;
     let names: Vec<String> = config.namespaces().into_iter().map(|spec| spec.name).collect();
     let builder = announce_replicas(config.mesh_builder(keys, broker), &names);
+    let builder = announce_commit(builder, about::commit());
     let mesh = builder.start().await.map_err(|error| start_failure(&error))?;
     Ok((listeners, resp_listeners, mesh))
 }
@@ -265,6 +268,7 @@ fn log_startup(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>)
         .map_or_else(|| "off".to_owned(), |addr| addr.to_string());
     info!(
         version = env!("CARGO_PKG_VERSION"),
+        commit = about::commit(),
         cluster = status.cluster,
         name = status.name,
         addr = %status.addr,
@@ -276,6 +280,9 @@ fn log_startup(config: &AgentConfig, mesh: &Mesh, listeners: Option<&Listeners>)
         seeds = status.broker.is_none().then(|| tracing::field::debug(&config.seeds.value)),
         "peer started"
     );
+    if let Some(alone) = status.findings.iter().find(|finding| finding.code == "alone") {
+        info!("{alone}");
+    }
     if !config.bind.value.ip().is_loopback() && status.keys.is_empty() {
         warn!(
             bind = %config.bind.value,

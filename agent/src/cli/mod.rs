@@ -74,7 +74,7 @@ use self::exit::{EXIT_CODES_HELP, Failure};
 #[derive(Debug, Parser)]
 #[command(
     name = "weft",
-    version,
+    version = about::VERSION.as_str(),
     max_term_width = 100,
     arg_required_else_help = true,
     after_long_help = format!("{}\n{EXIT_CODES_HELP}", concat!(

@@ -102,6 +102,7 @@ fn classify(evidence: &Evidence, finding: &Finding) -> Option<(&'static str, Sev
         "member_down" => ("stopped_peer", Critical),
         "broker_disconnected" => ("broker", Critical),
         "advertised_unreachable" | "path_mtu" if evidence.broker.is_some() => ("broker", Warning),
+        "alone" => ("joined", Info),
         "isolated" => ("joined", Critical),
         "key_mismatch" => ("key", Critical),
         "cluster_mismatch" => ("cluster", Critical),
@@ -193,10 +194,15 @@ fn not_joined(evidence: &Evidence) -> Vec<Finding> {
 }
 
 /// Reports peers whose release differs from the serving peer's. One that lacks the diagnostic
-/// requests can have the same version number.
+/// requests can have the same version number, and so can an agent built from another commit.
 fn versions(evidence: &Evidence) -> Vec<Finding> {
     let serving = &evidence.serving;
     let own = evidence.reports().find(|(name, _)| name == serving).map(|(_, own)| &own.version);
+    // A service that embeds the library has no commit, so it compares the agents with one of them.
+    let same_version = evidence.reports().filter(|(_, report)| Some(&report.version) == own);
+    let reference = same_version
+        .filter_map(|(name, _)| evidence.commits.get_key_value(name))
+        .min_by_key(|(name, _)| *name != serving);
     let finding = |(name, peer): (&String, &Peer)| {
         let message = match (&peer.report, own) {
             (Err(InspectError::Unsupported | InspectError::Malformed), _) => format!(
@@ -204,6 +210,11 @@ fn versions(evidence: &Evidence) -> Vec<Finding> {
             ),
             (Ok(report), Some(own)) if report.version != *own => {
                 format!("{name} runs version {}, but {serving} runs {own}", report.version)
+            }
+            (Ok(_), Some(own)) => {
+                let (other, expected) = reference?;
+                let commit = evidence.commits.get(name).filter(|commit| *commit != expected)?;
+                format!("{name} runs {own} ({commit}), but {other} runs {own} ({expected})")
             }
             _ => return None,
         };
@@ -225,7 +236,7 @@ fn kernel_drops(evidence: &Evidence) -> Vec<Finding> {
             report.recv_buffer_bytes
         );
         let remedy = if report.findings.iter().any(|finding| finding.code == "socket_buffer") {
-            "raise net.core.rmem_max on its host and restart it"
+            "raise net.core.rmem_max on its host (kern.ipc.maxsockbuf on macOS) and restart it"
         } else {
             "check whether its process is paused or short of CPU"
         };

@@ -118,7 +118,8 @@ impl Collector {
         }
         // Without even this report the run has examined nothing, and must not pass.
         peers.get(&self.serving)?.report.as_ref().ok()?;
-        Some(Evidence { serving: self.serving.clone(), not_joined, broker: None, peers })
+        let serving = self.serving.clone();
+        Some(Evidence { serving, not_joined, broker: None, peers, commits: BTreeMap::new() })
     }
 
     /// Returns the serving peer and its members, except those that have left or been forgotten.

@@ -20,6 +20,8 @@ pub(super) struct Evidence {
     pub(super) broker: Option<Broker>,
     /// The serving peer and its members, except those that have left or been forgotten.
     pub(super) peers: BTreeMap<String, Peer>,
+    /// The commit of each peer that has announced one.
+    pub(super) commits: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug)]

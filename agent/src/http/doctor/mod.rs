@@ -20,6 +20,7 @@ use weft::Mesh;
 
 use self::collect::{Collector, millis};
 use self::shared_run::SharedRuns;
+use super::commits::announced_commits;
 use super::types::{
     Broker, CanaryDocument, CanaryRow, CheckStatus, DoctorDocument, LinksDocument, Report, SCHEMA,
 };
@@ -43,6 +44,7 @@ impl Doctor {
             let not_joined = joined.and_then(|gate| gate.reason);
             let mut evidence = Collector::new(&mesh).evidence(not_joined).await?;
             evidence.broker = Broker::of(&mesh);
+            evidence.commits = announced_commits(&mesh);
             let checks = checks::judge(&evidence);
             Some(DoctorDocument {
                 schema: SCHEMA,

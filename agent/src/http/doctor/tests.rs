@@ -25,7 +25,7 @@ fn healthy() -> Evidence {
         )
     };
     let peers = NAMES.map(peer).into();
-    Evidence { serving: "a".to_owned(), not_joined: None, broker: None, peers }
+    Evidence { serving: "a".to_owned(), not_joined: None, broker: None, peers, commits: [].into() }
 }
 
 /// Returns the checks that are not ok after changing `name`, each with the peers that it blames.
@@ -81,6 +81,19 @@ fn other_release_is_a_warning_and_leaves_checks_unknown() {
     assert!(older.contains(&only("clock_skew", Unknown, "")[0]));
     older.retain(|(_, status, _)| *status != Unknown);
     assert_eq!(older, only("version_skew", Warning, "b"));
+}
+
+#[test]
+fn commits_are_compared_only_between_peers_that_announce_one() {
+    let blamed = |serving: &str, commits: &[(&str, &str)]| -> String {
+        let commits = commits.iter().map(|&(name, commit)| (name.into(), commit.into())).collect();
+        let checks = judge(&Evidence { serving: serving.to_owned(), commits, ..healthy() });
+        checks.into_iter().flat_map(|check| check.findings).filter_map(|f| f.peer).collect()
+    };
+    assert_eq!(blamed("a", &[("a", "new"), ("b", "new"), ("left", "old")]), "");
+    assert_eq!(blamed("c", &[("a", "new"), ("b", "new")]), "");
+    assert_eq!(blamed("b", &[("a", "old"), ("b", "new"), ("c", "old")]), "ac");
+    assert_eq!(blamed("c", &[("a", "old"), ("b", "new")]), "b");
 }
 
 #[test]

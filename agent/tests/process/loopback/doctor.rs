@@ -98,6 +98,27 @@ fn doctor_names_a_duplicate_name() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_another_commit_but_not_a_library_peer() {
+    let agent = Agent::start(loopback_agent("agent"));
+    let member = |name| peer("weft", name).seed(agent.mesh().to_string());
+    // Sources that were copied without their history have no commit.
+    let own = Some(env!("WEFT_COMMIT")).filter(|commit| !commit.is_empty());
+    let suffix = own.map(|commit| format!(" ({commit})")).unwrap_or_default();
+    let version = env!("CARGO_PKG_VERSION");
+    assert_eq!(run(&agent, &["version"]).1, format!("weft {version}{suffix}\n"));
+
+    let _library = start(member("library")).await;
+    let _new = start(member("new").fact("weft.commit", own.unwrap_or("later"))).await;
+    let _old = start(member("old").fact("weft.commit", "earlier")).await;
+    wait_until("all peers have joined", TIMEOUT, || agent.alive() == 4);
+    let diagnosis = Diagnosis::wait_for(&agent, "version_skew");
+    let reference = own.map_or("new", |_| "agent");
+    let message = format!("old runs {version} (earlier), but {reference} runs {version}{suffix}");
+    diagnosis.assert_finds("version_skew", "warning", &[&message, "finish the upgrade"]);
+    assert_eq!(diagnosis.check("version_skew")["detail"], "1 finding");
+}
+
 #[test]
 fn doctor_names_a_stopped_peer_until_it_is_forgotten() {
     let mut agents = loopback_mesh(&["a", "b", "it's"]);
@@ -125,6 +146,7 @@ fn doctor_names_a_stopped_peer_until_it_is_forgotten() {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn doctor_names_the_skewed_clock_of_an_idle_peer() {
     let mut agents = loopback_mesh(&["a", "b"]);
     let skew = [FAKETIME, ("FAKETIME", "-20"), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
@@ -153,6 +175,7 @@ fn doctor_names_a_peer_whose_socket_buffer_overflowed() {
 }
 
 #[test]
+#[ignore = "needs faketime"]
 fn doctor_names_a_failing_snapshot() {
     let (snapshots, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let clock = dir.path().join("offset");
@@ -261,4 +284,21 @@ fn doctor_rtt_shows_times_from_any_peer() {
         let (actual, text) = run(&agents[0], args);
         assert!(actual == Some(code) && text.contains(words), "{args:?}: {actual:?} {text}");
     }
+}
+
+#[test]
+fn mesh_of_one_is_healthy_and_reported_until_a_peer_joins() {
+    const CAUSE: &str = "this peer is on loopback and has no seed, so it is a mesh of one";
+    let agents = loopback_mesh(&["a"]);
+    let reports = |command| {
+        let output = agents[0].client().arg(command).output().expect("run weft");
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stdout).contains(CAUSE)
+    };
+    assert!(reports("status") && reports("doctor"));
+    wait_until("the log has the cause", TIMEOUT, || agents[0].log().contains(CAUSE));
+    assert_eq!(agents[0].health()["status"], "healthy");
+
+    let _b = Agent::start(joining("b", &agents[0]));
+    wait_until("the finding ends", TIMEOUT, || !reports("status"));
 }
