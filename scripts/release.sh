@@ -1,0 +1,48 @@
+#!/usr/bin/env bash
+# Builds optimised binaries and packages them in target/artifacts, which it empties first.
+#
+#   scripts/release.sh             x86-64 and arm64, for this operating system
+#   scripts/release.sh TARGET...   only these Rust targets
+#
+# docs/operations/install.md lists the tools that it needs.
+set -euo pipefail
+# shellcheck source=scripts/lib/artifacts.sh
+. "$(dirname "$0")/lib/artifacts.sh"
+handle_help "$@"
+cd "$repository"
+# shellcheck source=scripts/lib/rust-target.sh
+. scripts/lib/rust-target.sh
+
+if (($# == 0)); then
+  set -- "x86_64-$host_system" "aarch64-$host_system"
+fi
+# A missing tool should stop the script now, not after the build.
+for target in "$@"; do select_target "$target"; done
+use_rust_target "$@"
+
+if [ -z "${WEFT_COMMIT:-}" ] && [ -e .git ] && [ -n "$(git status --porcelain)" ]; then
+  WEFT_COMMIT=$(git rev-parse HEAD | cut -c 1-12)-dirty
+  export WEFT_COMMIT
+fi
+
+command=build
+suffix=
+if [ "$os" = linux ]; then
+  # Zig compiles the C dependencies for either architecture, and links against an old glibc.
+  need python3 python3-venv
+  zigbuild=$PWD/target/tools/zigbuild
+  [ -x "$zigbuild/bin/pip" ] || python3 -m venv "$zigbuild"
+  export PATH="$zigbuild/bin:$PATH"
+  python3 -m pip install --quiet --disable-pip-version-check --only-binary :all: \
+    cargo-zigbuild==0.24.1 ziglang==0.15.2
+  command=zigbuild
+  suffix=.$glibc_floor
+fi
+
+rm -rf target/artifacts
+for target in "$@"; do
+  cargo "$command" --locked --profile dist --package weft-agent --bin weft \
+    --target "$target$suffix" --target-dir target/cross
+  scripts/package.sh "$target" "target/cross/$target/dist/weft" target/artifacts
+done
+cat target/artifacts/SHA256SUMS
