@@ -13,6 +13,7 @@ handle_help "$@"
 (($# == 3)) || die "expected TARGET BINARY DIRECTORY (see --help)"
 target=$1
 select_target "$target"
+need cargo Rust
 [ -f "$2" ] || die "$2 is not a file; pass a built weft"
 level=${WEFT_GZIP_LEVEL:-9}
 umask 022

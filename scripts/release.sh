@@ -18,6 +18,7 @@ if (($# == 0)); then
 fi
 # A missing tool should stop the script now, not after the build.
 for target in "$@"; do select_target "$target"; done
+need cargo Rust
 use_rust_target "$@"
 
 if [ -z "${WEFT_COMMIT:-}" ] && [ -e .git ] && [ -n "$(git status --porcelain)" ]; then

@@ -29,7 +29,6 @@ select_target() {
     "aarch64-$host_system") cpu=aarch64 arch=arm64 ;;
     *) die "unsupported target $1; use x86_64-$host_system or aarch64-$host_system" ;;
   esac
-  need cargo Rust
   need jq jq
   need shasum perl
   os=macos
