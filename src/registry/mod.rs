@@ -31,7 +31,7 @@ use std::sync::{
 };
 use std::time::Duration;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use weft_cache::sync::{DECODES, ask_again_for_threads, drops_state};
 use weft_cache::{CacheStats, Horizon, NoMemory, TimeSource};
 use weft_proto::id::Namespace;
@@ -87,6 +87,8 @@ pub(crate) struct Registry {
     pub(crate) key_traces: KeyTraces,
     /// Whether the member list may be incomplete.
     pub(crate) discovered: ArcSwap<Discovered>,
+    /// The text of the finding `alone`, while this peer has it.
+    pub(crate) isolation: ArcSwapOption<String>,
     /// The current warnings of this peer's gateway, if it runs one.
     pub(crate) gateway_warnings: ArcSwap<Vec<String>>,
     /// The counters of this peer's gateway, with one entry per configured link.
@@ -116,6 +118,7 @@ impl Registry {
             tiers: MeshTiers::default(),
             key_traces: KeyTraces::new(),
             discovered: ArcSwap::default(),
+            isolation: ArcSwapOption::empty(),
             gateway_warnings: ArcSwap::default(),
             region_traffic: Mutex::default(),
             housekeeper: Some(Housekeeper::new()),

@@ -164,7 +164,10 @@ fn explain_isolation(node: &Node, now: Now, attachment: Attachment) -> String {
         );
     }
     let Some(Answered { by, from, to, .. }) = node.answered(now) else {
-        let loop_hint = node.echoed(now).map_or_else(String::new, |from| {
+        // A shared list of seeds has this host's own name, which often resolves to loopback.
+        let is_own = |from: &SocketAddr| from.ip().is_loopback() && from.port() == bound.port();
+        let echoed = node.echoed(now).filter(|from| !is_own(from));
+        let loop_hint = echoed.map_or_else(String::new, |from| {
             format!(
                 "; packets sent to {from} come back to this peer, as from a load balancer: use \
                  peer addresses as seeds, or a DNS name that lists them all"
@@ -266,5 +269,9 @@ mod tests {
         node.poll_transmit(at(1), &mut packet).expect("the node should contact its seed");
         node.handle_datagram(at(1), balancer, Via::Unicast, &packet);
         assert!(warnings(&node).contains(text));
+
+        let bound = SocketAddr::from(([0, 0, 0, 0], balancer.port()));
+        let itself = Attachment::Udp { bound, has_local_multicast: false };
+        assert!(!explain_isolation(&node, at(20), itself).contains(text));
     }
 }

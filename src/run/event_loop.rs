@@ -56,7 +56,7 @@ pub(crate) struct EventLoop {
     shared: Arc<Shared>,
     commands: mpsc::Receiver<Command>,
     resolver: Resolver,
-    seeds: watch::Receiver<Seeds>,
+    pub(super) seeds: watch::Receiver<Seeds>,
     interfaces: Interfaces,
     pub(super) startup_findings: Vec<Finding>,
     /// The warning about another peer with this peer's name, and when it was last raised.
@@ -420,6 +420,8 @@ impl EventLoop {
             self.started_at,
             Attachment::of(&self.io.transport),
         );
+        let isolation = self.alone_finding().map(|finding| Arc::new(finding.to_string()));
+        self.shared.registry.isolation.store(isolation);
         self.announce_replicated();
         let view = self.build_view(time);
         self.shared.view_read.store(false, Ordering::Relaxed);

@@ -1,5 +1,6 @@
 //! Collects the findings that the event loop can observe.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_proto::id::PeerId;
@@ -10,6 +11,7 @@ use weft_proto::time::Now;
 
 use super::broker_port::BrokerPort;
 use super::event_loop::EventLoop;
+use super::seeds::Seeds;
 use crate::text::shell_word;
 use crate::view::Severity::{Critical, Info, Warning};
 use crate::view::{Finding, Member};
@@ -62,7 +64,39 @@ impl EventLoop {
             Finding::new("path_mtu", Info, message, CHECK_MTU).about(name)
         }));
         findings.extend(self.unreachable_members().take(UNREACHABLE_MAX));
+        findings.extend(self.alone_finding());
         findings
+    }
+
+    /// Reports a peer that knows no other, and whose settings give it no way to find one. A single
+    /// peer, or the first of a mesh, is started like this on purpose, so health is not affected.
+    pub(super) fn alone_finding(&self) -> Option<Finding> {
+        let needs_seed = self.settings.broker.is_none() && self.settings.multicast.is_none();
+        let node = &self.peer.node;
+        // The members include this peer and those that are down or have left.
+        if !needs_seed || node.live_members() > 0 || node.members().count() > 1 {
+            return None;
+        }
+        let Seeds { addrs, unresolved, .. } = self.seeds.borrow().clone();
+        let is_remote = |seed: &SocketAddr| !seed.ip().to_canonical().is_loopback();
+        let (cause, remedy) = match (self.io.transport.is_local(), addrs.is_empty()) {
+            _ if !unresolved.is_empty() => return None,
+            (true, true) => (
+                "is on loopback and has no seed",
+                "to connect hosts, give each peer a `bind` address, the same key and a `seed`, or \
+                 start peers on this host with this one as their seed",
+            ),
+            (true, false) if addrs.iter().all(is_remote) => (
+                "is on loopback, unlike its seeds",
+                "set `bind` to an address that other hosts can reach, such as 0.0.0.0:7946",
+            ),
+            (false, true) => {
+                ("has no seed", "set `seed` to another peer's address, or make this one its seed")
+            }
+            (_, false) => return None,
+        };
+        let message = format!("this peer {cause}, so it is a mesh of one");
+        Some(Finding::new("alone", Info, message, remedy))
     }
 
     /// Reports members that are suspect, or are down and have not been forgotten.

@@ -106,6 +106,7 @@ impl Service {
         self.discovering_until = self.discovery_end().filter(|&end| now < end);
         let is_discovering = update.is_discovering || self.discovering_until.is_some();
         self.node.begin(Now { at: now, wall_us }, is_discovering);
+        self.node.set_isolation(self.registry.isolation.load_full());
 
         if let Some(result) = self.written.take() {
             self.node.handle_written(result);

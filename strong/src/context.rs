@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::bugs::Bug;
@@ -12,6 +13,8 @@ pub(crate) struct Context {
     pub(crate) now: Duration,
     pub(crate) wall_us: u64,
     pub(crate) is_discovering: bool,
+    /// Why this peer cannot find any other, with the remedy.
+    pub(crate) isolation: Option<Arc<String>>,
     pub(crate) rng: fastrand::Rng,
     pub(crate) bug: Option<Bug>,
     /// The last announcement of each connected peer that has a voter, including this peer.
@@ -26,6 +29,7 @@ impl Context {
             now: now.at,
             wall_us: now.wall_us,
             is_discovering: true,
+            isolation: None,
             rng: fastrand::Rng::with_seed(seed),
             bug,
             voters: BTreeMap::new(),

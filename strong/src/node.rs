@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::client::Client;
@@ -55,6 +56,12 @@ impl<P: Copy + Ord> Node<P> {
     pub fn begin(&mut self, now: Now, is_discovering: bool) {
         (self.cx.now, self.cx.wall_us) = (now.at, now.wall_us);
         self.cx.is_discovering = is_discovering;
+    }
+
+    /// Reports why this peer cannot find any other, as `cause; remedy`. Problems and errors then
+    /// give this text, because the voters that seem to be missing may well be running.
+    pub fn set_isolation(&mut self, isolation: Option<Arc<String>>) {
+        self.cx.isolation = isolation;
     }
 
     /// Reports that the channel to a peer has opened, or has restarted after a loss.

@@ -15,8 +15,8 @@ use crate::http::types::{CheckStatus, DoctorDocument, RunRequest};
 /// Has the peers of the agent's region exchange a canary, which invalidates nothing, and collects
 /// their reports. Checks delivery, keys, cluster names, addresses, names, stopped peers, blocked
 /// links, path MTU, clocks, multicast, versions, socket buffers and snapshots. Over a broker, it
-/// checks the broker instead of addresses, MTU, multicast and buffers. Prints each failure and
-/// warning with its remedy, and exits 1 if a check fails.
+/// checks the broker instead of addresses, MTU, multicast and buffers. Prints each finding with
+/// its remedy, and exits 1 if a check fails.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -63,7 +63,7 @@ fn render(document: &DoctorDocument, verbose: bool) -> String {
     use CheckStatus::{Failed, Ok, Unknown, Warning};
     let mut lines = Vec::new();
     for check in &document.checks {
-        if verbose || check.status != Ok {
+        if verbose || check.status != Ok || !check.findings.is_empty() {
             lines.push(format!("{:<8} {}: {}", label(check.status), check.title, check.detail));
             for finding in &check.findings {
                 lines.push(format!("         - {}", finding.message));

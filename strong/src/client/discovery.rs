@@ -161,17 +161,19 @@ impl Discovery {
         let count = expected.len();
         expected.retain(|&(name, id)| !is_reachable(name, id));
         expected.sort_unstable();
+        let remedy = |usual| cx.isolation.as_deref().map_or(usual, String::as_str);
         let reason = if self.group.is_none() {
-            "the strong group has not formed; start all its voters with the same list"
+            let remedy = remedy("start all its voters in one mesh, with the same list");
+            format!("the strong group has not formed; {remedy}")
         } else if expected.len() * 2 >= count {
-            "no majority of the voters is reachable; start or reconnect them"
+            format!("no majority of the voters is reachable; {}", remedy("start or reconnect them"))
         } else if self.leader(cx.now).is_none() {
-            "the voters have no leader; see `weft strong status`"
+            "the voters have no leader; see `weft strong status`".to_owned()
         } else {
-            "the leader did not answer in time"
+            "the leader did not answer in time".to_owned()
         };
         let unreachable = expected.into_iter().map(|(name, _)| name.to_owned()).collect();
-        let outage = Outage { reason: reason.into(), unreachable };
+        let outage = Outage { reason, unreachable };
         if may_apply { Error::Indeterminate(outage) } else { Error::Unavailable(outage) }
     }
 

@@ -78,6 +78,10 @@ pub(super) fn status(discovery: &Discovery, asked_at: Duration, cx: &Context) ->
         Some(_) if leader.is_none() => Some("the voters are electing a leader".into()),
         Some(_) => is_changing.then(|| "a change of the voters is in progress".into()),
     };
+    // A voter that is forming the group has given the isolation as its own problem.
+    if overall.is_some() && !has_majority {
+        problems.extend(cx.isolation.as_deref().cloned());
+    }
     problems.extend(overall);
     Status {
         group: discovery.group.as_ref().map(|group| group.id),

@@ -128,7 +128,11 @@ fn obstacle(own: &Member, voters: &[String], cx: &Context) -> String {
     if missing.is_empty() {
         return "the group is forming".into();
     }
-    format!("the group forms once all its voters run; start {}", missing.join(", "))
+    let missing = missing.join(", ");
+    if let Some(isolation) = &cx.isolation {
+        return format!("the group cannot form without {missing}, and {isolation}");
+    }
+    format!("the group forms once all its voters are in one mesh; start or connect {missing}")
 }
 
 /// Returns whether every founder has joined the group.

@@ -134,3 +134,21 @@ fn recovery_keeps_the_values_and_raises_revisions() {
         run(&agent, "lock job --no-wait -- true").fails(1, "");
     }
 }
+
+#[test]
+fn voter_without_a_seed_says_so_until_a_peer_joins() {
+    const CAUSE: &str = "this peer is on loopback and has no seed";
+    let dir = tempfile::tempdir().unwrap();
+    let a = Agent::start(voter("a", "a,b,c", dir.path()));
+    let status = || run(&a, "strong status").stdout;
+    wait_until("the status has the cause", TIMEOUT, || status().contains(CAUSE));
+    assert!(!status().contains("start or connect"));
+    let write = run(&a, "set --strong -n config k v --timeout 2s");
+    assert!(write.stderr.contains(CAUSE), "{write:?}");
+
+    let _b = Agent::start(voter("b", "a,b,c", dir.path()).with("--seed", a.mesh()));
+    wait_until("only c is missing", TIMEOUT, || {
+        let status = status();
+        status.contains("start or connect c") && !status.contains(CAUSE)
+    });
+}
