@@ -1,8 +1,11 @@
-# Runs one Weft agent on each node.
+# Runs one Weft agent on each node. A pod in a namespace with the label weft-client=true reaches
+# its node's agent at redis://app:PASSWORD@weft-redis.weft:6380.
 #
-# Create a Secret with the cluster key and the admin interface's bearer token:
-#   (umask 077; weft keys new > key; openssl rand -hex 32 > token)
-#   kubectl -n weft create secret generic weft --from-file=key --from-file=token
+# Create a Secret with the cluster key, the admin interface's bearer token and the Redis users:
+#   (umask 077; weft keys new > key; weft keys new > token)
+#   (umask 077; echo "user app on >$(weft keys new) ~* &* +@all -@dangerous +info" > users)
+#   kubectl create namespace weft
+#   kubectl -n weft create secret generic weft --from-file=key --from-file=token --from-file=users
 # Scraping /metrics requires `Authorization: Bearer TOKEN`; the kubelet's probes do not.
 # The NetworkPolicy below blocks other clients if the network plugin enforces policies.
 apiVersion: v1
@@ -29,6 +32,25 @@ spec:
       port: 7946
       targetPort: mesh
       protocol: UDP
+---
+# Keeps Redis connections, which are not encrypted, on the client's node. They fail while that
+# node's agent restarts. Requires Kubernetes 1.26 or later.
+apiVersion: v1
+kind: Service
+metadata:
+  name: weft-redis
+  namespace: weft
+  labels:
+    app.kubernetes.io/name: weft
+spec:
+  internalTrafficPolicy: Local
+  selector:
+    app.kubernetes.io/name: weft
+  ports:
+    - name: redis
+      port: 6380
+      targetPort: redis
+      protocol: TCP
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -58,15 +80,15 @@ spec:
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
-        # Lets this group read the key and the token.
+        # Lets this group read the Secret's files.
         fsGroup: 65532
         runAsGroup: 65532
         seccompProfile:
           type: RuntimeDefault
       containers:
         - name: weft
-          # Placeholder: build an image with `weft` on its PATH and name it here.
-          image: registry.example/weft:0.1.0
+          # Push the image to your registry and name it here; see docs/operations/install.md.
+          image: weft:0.1.1
           args: ["agent"]
           env:
             - name: POD_IP
@@ -95,6 +117,15 @@ spec:
             # For `kubectl exec POD -- weft members`.
             - name: WEFT_AGENT
               value: "http://$(POD_IP):7980"
+            - name: WEFT_RESP
+              value: "$(POD_IP):6380"
+            - name: WEFT_RESP_USERS
+              value: "/etc/weft/users"
+            # Keeps the data and the clients' buffers within the memory limit below.
+            - name: WEFT_RESP_MAXMEMORY
+              value: "128MiB"
+            - name: WEFT_RESP_MAX_BUFFERS
+              value: "128MiB"
             - name: WEFT_LOG_FORMAT
               value: "json"
           ports:
@@ -103,6 +134,9 @@ spec:
               protocol: UDP
             - name: http
               containerPort: 7980
+              protocol: TCP
+            - name: redis
+              containerPort: 6380
               protocol: TCP
           startupProbe:
             httpGet:
@@ -127,9 +161,9 @@ spec:
           resources:
             requests:
               cpu: 50m
-              memory: 64Mi
+              memory: 128Mi
             limits:
-              memory: 256Mi
+              memory: 1Gi
           volumeMounts:
             - name: secret
               mountPath: /etc/weft
@@ -163,6 +197,13 @@ spec:
       ports:
         - port: mesh
           protocol: UDP
+    - from:
+        - namespaceSelector:
+            matchLabels:
+              weft-client: "true"
+      ports:
+        - port: redis
+          protocol: TCP
     # Policies always admit the kubelet's probes. Change this selector to match your Prometheus.
     - from:
         - namespaceSelector:

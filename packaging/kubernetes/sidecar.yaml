@@ -1,9 +1,10 @@
-# Runs a Weft agent as a sidecar in each pod of an application. The application calls
-# http://127.0.0.1:7980 with `Authorization: Bearer TOKEN`; only the mesh port is exposed.
+# Runs a Weft agent as a sidecar in each pod of an application. The application uses
+# redis://127.0.0.1:6380, or http://127.0.0.1:7980 with `Authorization: Bearer TOKEN`. Only the mesh
+# port is exposed.
 #
 # Replace `shop` and its image with your own. Create a Secret with the cluster key and the
 # bearer token:
-#   (umask 077; weft keys new > key; openssl rand -hex 32 > token)
+#   (umask 077; weft keys new > key; weft keys new > token)
 #   kubectl create secret generic shop-weft --from-file=key --from-file=token
 apiVersion: v1
 kind: Service
@@ -50,8 +51,8 @@ spec:
         # application and stops after it, so the last invalidations are still sent.
         # Requires Kubernetes 1.29 or later.
         - name: weft
-          # Placeholder: build an image with `weft` on its PATH and name it here.
-          image: registry.example/weft:0.1.0
+          # Push the image to your registry and name it here; see docs/operations/install.md.
+          image: weft:0.1.1
           restartPolicy: Always
           args: ["agent"]
           env:
@@ -77,6 +78,14 @@ spec:
               value: "/etc/weft/key"
             - name: WEFT_HTTP_TOKEN_FILE
               value: "/etc/weft/token"
+            # Only the pod's own containers can connect, so they need no password.
+            - name: WEFT_RESP
+              value: "127.0.0.1:6380"
+            # Keeps the data and the clients' buffers within the memory limit below.
+            - name: WEFT_RESP_MAXMEMORY
+              value: "128MiB"
+            - name: WEFT_RESP_MAX_BUFFERS
+              value: "128MiB"
             - name: WEFT_LOG_FORMAT
               value: "json"
           ports:
@@ -84,12 +93,13 @@ spec:
               containerPort: 7946
               protocol: UDP
           # The kubelet cannot reach the pod's loopback, so the probes run inside the container.
+          # The application starts after this probe, when the agent has copied the Redis data.
           startupProbe:
             exec:
-              command: ["weft", "status", "--timeout", "1s"]
+              command: ["weft", "check", "--timeout", "1s"]
             periodSeconds: 1
             timeoutSeconds: 2
-            failureThreshold: 30
+            failureThreshold: 120
           readinessProbe:
             exec:
               command: ["weft", "check", "--timeout", "1s"]
@@ -98,9 +108,9 @@ spec:
           resources:
             requests:
               cpu: 50m
-              memory: 64Mi
+              memory: 128Mi
             limits:
-              memory: 256Mi
+              memory: 1Gi
           volumeMounts:
             - name: secret
               mountPath: /etc/weft
@@ -119,6 +129,8 @@ spec:
         - name: shop
           image: registry.example/shop:1
           env:
+            - name: REDIS_URL
+              value: "redis://127.0.0.1:6380"
             - name: WEFT_AGENT
               value: "http://127.0.0.1:7980"
             - name: WEFT_HTTP_TOKEN_FILE

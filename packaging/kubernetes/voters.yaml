@@ -80,8 +80,8 @@ spec:
           type: RuntimeDefault
       containers:
         - name: weft
-          # Placeholder: build an image with `weft` on its PATH and name it here.
-          image: registry.example/weft:0.1.0
+          # Push the image to your registry and name it here; see docs/operations/install.md.
+          image: weft:0.1.1
           args: ["agent"]
           env:
             - name: POD_IP

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 use weft::Key;
@@ -191,8 +191,13 @@ pub(crate) fn secret_file_name(path: &Path) -> String {
 
 /// Reads a file that only its owner, and optionally its group, may read.
 pub(crate) fn read_secret(path: &Path) -> Result<Secret, String> {
-    let file =
-        weft::file::open(&expand_home(path)?).map_err(|error| format!("cannot read: {error}"))?;
+    let file = weft::file::open(&expand_home(path)?).map_err(|error| match error.kind() {
+        ErrorKind::PermissionDenied => format!(
+            "cannot read: {error}; run as the file's owner, or under systemd pass the file with \
+             LoadCredential"
+        ),
+        _ => format!("cannot read: {error}"),
+    })?;
     #[cfg(unix)]
     {
         use std::os::unix::fs::PermissionsExt as _;

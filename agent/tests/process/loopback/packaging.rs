@@ -5,18 +5,21 @@
 
 use std::collections::BTreeMap;
 use std::fs::Permissions;
+use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
+use redis::TypedCommands as _;
 use saphyr::{LoadableYamlNode as _, Yaml};
 use tempfile::TempDir;
 use weft_test_support::wait_until;
 
 use crate::agents::{Agent, AgentSpec};
-use crate::support::{TIMEOUT, WEFT, weft};
+use crate::support::{TIMEOUT, WEFT};
 
 const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const IMAGE: &str = concat!("weft:", env!("CARGO_PKG_VERSION"));
 /// Location of the key, token and configuration on a real host.
 const ETC: &str = "/etc/weft";
 
@@ -30,15 +33,15 @@ fn read(path: &str) -> String {
     std::fs::read_to_string(Path::new(ROOT).join(path)).unwrap_or_else(|e| panic!("{path}: {e}"))
 }
 
-/// Returns a temporary directory with a key and a bearer token.
-fn secrets() -> TempDir {
+/// Runs the commands in a manifest's header that create the files of its Secret, and returns their
+/// directory.
+fn secrets(manifest: &str) -> TempDir {
     let dir = tempfile::tempdir().expect("a directory");
-    let key = weft(&["keys", "new"]).stdout;
-    for (name, text) in [("key", &key[..]), ("token", b"0123456789abcdef0123456789abcdef")] {
-        let path = dir.path().join(name);
-        std::fs::write(&path, text).expect("write the file");
-        std::fs::set_permissions(&path, Permissions::from_mode(0o440)).expect("set permissions");
-    }
+    let commands = manifest.lines().filter_map(|line| line.strip_prefix("#   "));
+    let commands = Vec::from_iter(commands.filter(|line| !line.starts_with("kubectl ")));
+    let script = format!("weft() {{ \"$0\" \"$@\"; }}\n{}\nchmod 440 *", commands.join("\n"));
+    let output = Command::new("sh").args(["-ec", &script, WEFT]).current_dir(&dir).output();
+    assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
     dir
 }
 
@@ -60,7 +63,6 @@ fn assert_accepted(variables: &BTreeMap<String, String>, args: &[&str]) {
 fn start(variables: &BTreeMap<String, String>, args: &[&str]) -> Agent {
     let settings = variables.clone().into_iter().filter(|(name, _)| name != "WEFT_LOG_FORMAT");
     let spec = AgentSpec::new(WEFT, args.iter().copied()).env(settings);
-    // Kubernetes service names do not resolve here, which is only a warning.
     Agent::start(spec.with("--bind", "127.0.0.1:0"))
 }
 
@@ -82,7 +84,7 @@ fn variables(container: &Yaml<'_>, pod_name: &str) -> BTreeMap<String, String> {
         let value = text(item, "value").replace("$(POD_IP)", "10.0.0.5");
         let value = value.replace("$(POD_NAME)", pod_name);
         // An empty value stands for a `valueFrom` reference to a pod field.
-        let value = if value.is_empty() { "node-1".to_owned() } else { value };
+        let value = if value.is_empty() { format!("node-of-{pod_name}") } else { value };
         (text(item, "name").to_owned(), value)
     };
     let all = list(container, "env").iter().map(resolve);
@@ -116,9 +118,9 @@ fn weft_container<'y>(documents: &'y [Yaml<'y>]) -> &'y Yaml<'y> {
     });
     let containers: Vec<_> = pods
         .flat_map(|pod| list(pod, "initContainers").iter().chain(list(pod, "containers")))
-        .filter(|container| text(container, "image").contains("/weft:"))
+        .filter(|container| text(container, "image") == IMAGE)
         .collect();
-    let [container] = containers[..] else { panic!("expected one weft container") };
+    let [container] = containers[..] else { panic!("expected one container of {IMAGE}") };
     assert_eq!(texts(container, "args"), ["agent"]);
     container
 }
@@ -141,22 +143,52 @@ fn pod_settings(
     settings
 }
 
+/// Starts two pods, which must pass their probes and share a value between Redis clients.
 fn assert_manifest_runs(manifest: &str) {
-    let (source, secrets) = (read(manifest), secrets());
+    let source = read(manifest);
+    let secrets = secrets(&source);
     let documents = Yaml::load_from_str(&source).expect("YAML");
     let container = weft_container(&documents);
-    let settings = pod_settings(container, "pod-0", &secrets, &source);
-    let pod = Pod { agent: start(&settings, &[]), settings };
-    wait_for_probes(container, &pod);
-    let error = pod.agent.get_unauthenticated("/v1/status").expect_err("a token is required");
-    assert!(error.to_string().contains("401"), "{error}");
+    let start_pod = |name, seed: SocketAddr| {
+        let settings = pod_settings(container, name, &secrets, &source);
+        assert!(settings["WEFT_RESP"].ends_with(":6380"), "the documented port");
+        let args = ["--resp", "127.0.0.1:0", "--seed", &seed.to_string()];
+        Pod { agent: start(&settings, &args), settings }
+    };
+    let first = start_pod("pod-0", weft_test_support::ports::reserve());
+    let second = start_pod("pod-1", first.agent.mesh());
+    let [mut writer, mut reader] = [&first, &second].map(|pod| {
+        wait_for_probes(container, pod);
+        let error = pod.agent.get_unauthenticated("/v1/status").expect_err("a token is required");
+        assert!(error.to_string().contains("401"), "{error}");
+        redis_client(pod)
+    });
+    writer.set("greeting", "hello").expect("write through a ready pod");
+    wait_until("the value replicates", TIMEOUT, || {
+        reader.get("greeting").expect("read through a ready pod").as_deref() == Some("hello")
+    });
+}
+
+/// Connects to a pod. If it listens beyond loopback, it must ask for the password of the Secret.
+fn redis_client(pod: &Pod) -> redis::Connection {
+    let status = pod.agent.status().expect("fetch the status");
+    let url = format!("redis://{}", status["resp"]["listen"][0].as_str().expect("an address"));
+    let mut client = redis::Client::open(url).and_then(|it| it.get_connection()).expect("connect");
+    if !pod.settings["WEFT_RESP"].starts_with("127.") {
+        assert_eq!(client.get("greeting").expect_err("no password").code(), Some("NOAUTH"));
+        let users = std::fs::read_to_string(&pod.settings["WEFT_RESP_USERS"]).expect("read");
+        let password = users.split(' ').find_map(|word| word.strip_prefix('>'));
+        redis::cmd("AUTH").arg("app").arg(password).exec(&mut client).expect("log in");
+    }
+    client
 }
 
 #[cfg(feature = "strong")]
 #[test]
 fn stateful_set_is_ready_only_while_all_voters_run() {
-    let (source, secrets) = (read("packaging/kubernetes/voters.yaml"), secrets());
+    let source = read("packaging/kubernetes/voters.yaml");
     let instructions = read("packaging/kubernetes/daemonset.yaml");
+    let secrets = secrets(&instructions);
     let documents = Yaml::load_from_str(&source).expect("YAML");
     let container = weft_container(&documents);
     let set = documents.iter().find(|document| text(document, "kind") == "StatefulSet").unwrap();
@@ -194,12 +226,12 @@ fn stateful_set_is_ready_only_while_all_voters_run() {
 }
 
 #[test]
-fn daemon_set_manifest_starts_and_passes_probes() {
+fn daemon_set_manifest_passes_probes_and_serves_redis() {
     assert_manifest_runs("packaging/kubernetes/daemonset.yaml");
 }
 
 #[test]
-fn sidecar_manifest_starts_and_passes_probes() {
+fn sidecar_manifest_passes_probes_and_serves_redis() {
     assert_manifest_runs("packaging/kubernetes/sidecar.yaml");
 }
 
@@ -249,9 +281,7 @@ fn systemd_unit_starts_with_the_vagrant_configuration() {
     let unit =
         std::fs::read_to_string(staged("/etc/systemd/system/weft.service")).expect("written");
     let exec_start: Vec<&str> = unit_value(&unit, "ExecStart", "").split(' ').collect();
-    let ["/usr/local/bin/weft", "agent", "--config", config] = exec_start[..] else {
-        panic!("{exec_start:?}")
-    };
+    let ["weft", "agent", "--config", config] = exec_start[..] else { panic!("{exec_start:?}") };
     let credential = unit_value(&unit, "LoadCredential", "key:").trim_start_matches("key:");
     assert_eq!(unit_value(&unit, "Environment", "WEFT_KEY_FILE"), "WEFT_KEY_FILE=%d/key");
     let variables = BTreeMap::from([("WEFT_KEY_FILE".to_owned(), staged(credential))]);
@@ -265,10 +295,12 @@ fn systemd_unit_starts_with_the_vagrant_configuration() {
 }
 
 #[test]
+#[ignore = "needs systemd-analyze"]
 fn systemd_unit_passes_verification() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("weft.service");
-    let unit = read("packaging/weft.service").replace("/usr/local/bin/weft", WEFT);
+    let unit =
+        read("packaging/weft.service").replace("ExecStart=weft", &format!("ExecStart=\"{WEFT}\""));
     std::fs::write(&path, unit).expect("write the unit");
     let output = Command::new("systemd-analyze")
         .args(["verify", "--man=no"])
