@@ -12,6 +12,8 @@ mod health;
 mod loss;
 mod measurement;
 mod mtu;
+#[cfg(all(feature = "strong", feature = "brokers"))]
+mod pages;
 mod partition_recovery;
 mod regions;
 mod replicated;
@@ -78,6 +80,7 @@ fn sleep_until_elapsed(since: Instant, duration: Duration) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn multicast_discovers_five_hosts_and_delivers_a_burst() {
     const RECORDS: usize = 10_000;
     let net = Net::new(5);
@@ -101,6 +104,7 @@ fn multicast_reaches_all(group: &serde_json::Value) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn all_records_are_delivered_at_5_and_20_percent_loss() {
     const RECORDS_EACH: usize = 10_000;
     let net = Net::new(5);
@@ -119,6 +123,7 @@ fn all_records_are_delivered_at_5_and_20_percent_loss() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn all_records_are_delivered_from_a_peer_with_a_full_send_buffer() {
     const RECORDS: usize = 20_000;
     let net = Net::new(3);
@@ -142,6 +147,7 @@ fn all_records_are_delivered_from_a_peer_with_a_full_send_buffer() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn peer_paused_for_20_seconds_blocks_no_publisher_and_catches_up() {
     /// At 8 bytes or more per record, this exceeds the send window, so the publisher has to stop
     /// waiting for the paused peer.
@@ -171,6 +177,7 @@ fn peer_paused_for_20_seconds_blocks_no_publisher_and_catches_up() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn writer_waits_only_once_for_its_sole_paused_peer() {
     const KEYS: u64 = 100_000;
     /// A round is inconclusive if the other peer is declared down before everything is published,
@@ -207,6 +214,7 @@ fn writer_waits_only_once_for_its_sole_paused_peer() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn both_sides_converge_after_a_30_second_partition() {
     const RECORDS_EACH: usize = 10_000;
     let net = Net::new(5);
@@ -233,6 +241,7 @@ fn both_sides_converge_after_a_30_second_partition() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn killed_agent_catches_up_after_restart() {
     let net = Net::new(3);
     let mut agents = seeded_mesh(&net);

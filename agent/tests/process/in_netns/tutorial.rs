@@ -31,7 +31,7 @@ fn shell(host: &Host, directory: &Path, line: &str) -> Command {
 }
 
 /// Masks what differs between runs: column widths, generations and round-trip times.
-fn masked(text: &str) -> Vec<Vec<&str>> {
+pub(super) fn masked(text: &str) -> Vec<Vec<&str>> {
     let varies = |word: &str| word == "-" || (word.len() > 2 && word.parse::<f64>().is_ok());
     let mask = |word| if varies(word) { "N" } else { word };
     text.lines().map(|line| line.split_whitespace().map(mask).collect()).collect()
@@ -44,6 +44,7 @@ fn tutorial_shows_the_example_program() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn tutorial_commands_print_the_documented_output() {
     let example = Path::new(WEFT).with_file_name("examples").join("tutorial");
     assert!(example.exists(), "build it first: cargo build --example tutorial");

@@ -1,0 +1,154 @@
+//! Follows the deployment guide from top to bottom.
+
+use super::machines::{Background, Machine, Machines, NAMES};
+use super::page::{Page, read};
+
+pub(super) const GUIDE: &str = "docs/operations/deployment.md";
+
+const NOT_RUN: &[(&str, &str)] = &[
+    ("sysctl -w net.core.", "changes the whole machine, not a namespace"),
+    ("systemctl enable ", "needs a booted systemd; `start_unit` applies the unit's settings"),
+    ("weft dashboard --agent http://10.0.0.5:8080/weft ", "needs the reader's own service"),
+];
+
+/// The ID of the agent's user, from the range of `DynamicUser`.
+const UNIT_USER: u32 = 61_234;
+
+#[test]
+#[ignore = "needs root"]
+fn deployment_guide_works_as_written() {
+    let (mut page, mut hosts) = (Page::open(GUIDE), Machines::new());
+    for section in [one_machine, several_hosts, broker, operation, proxy, replicas, systemd] {
+        section(&mut page, &mut hosts);
+        hosts.kill_agents(&NAMES);
+    }
+    page.finish(NOT_RUN);
+}
+
+fn one_machine(page: &mut Page, hosts: &mut Machines) {
+    hosts.run(&page.take("--name a"));
+    let [members, watch] = &page.take("$ weft members").steps()[..] else { panic!("two commands") };
+    hosts.step(members);
+    let watcher = hosts.on("a").start(&watch.command, &watch.output);
+    hosts.on("a").run(&inline("weft invalidate -n"));
+    watcher.wait_for(&page.take("a/1 users").text);
+}
+
+fn several_hosts(page: &mut Page, hosts: &mut Machines) {
+    hosts.run(&page.take("mkdir"));
+    hosts.wait_for_mesh();
+}
+
+fn broker(page: &mut Page, hosts: &mut Machines) {
+    hosts.write(&page.take("broker = "));
+    hosts.on("a").run("umask 077; echo secret > /etc/weft/broker-password");
+    hosts.on("a").run("weft config check /etc/weft/weft.toml");
+}
+
+fn operation(page: &mut Page, hosts: &mut Machines) {
+    hosts.write(&page.take("bind = "));
+    hosts.run(&page.take("weft config check"));
+    hosts.run(&page.take("weft wait"));
+    hosts.wait_for_mesh();
+
+    // The later sections find their peers through this file.
+    hosts.run(&page.take("> /etc/weft/seeds"));
+    let edited = format!(r#"{}\nlog = "info,weft=info"\nzone = "z""#, inline("seed = "));
+    hosts.run_on_each(&format!("sed -i 's|^seed.*|{edited}|' /etc/weft/weft.toml"));
+    hosts.run_on_each("weft config check /etc/weft/weft.toml");
+    hosts.run(&page.take("$ weft reload"));
+
+    rotate_key(page, hosts);
+
+    hosts.kill_agents(&["b"]);
+    hosts.run(&page.take("$ weft check --healthy"));
+    hosts.run(&page.take("weft forget"));
+    hosts.on("a").wait_for_success("weft check --healthy");
+}
+
+fn rotate_key(page: &mut Page, hosts: &mut Machines) {
+    hosts.run(&page.take("> new.key"));
+    let ids = || {
+        let status = hosts.on("c").run("weft status --output json");
+        let mut status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        serde_json::from_value::<Vec<String>>(status["keys"].take()).expect("key IDs")
+    };
+    hosts.run_on_each(&inline("weft keys add"));
+    let [old, new] = &ids()[..] else { panic!("two keys") };
+    for step in ["weft keys use", "weft keys drop"] {
+        let command = inline(step).replace("NEW-ID", new).replace("OLD-ID", old);
+        // An agent refuses a step until it has heard that the others completed the previous one.
+        for name in NAMES {
+            hosts.on(name).wait_for_success(&command);
+        }
+    }
+    assert_eq!(ids(), [new.as_str()]);
+}
+
+fn proxy(page: &mut Page, hosts: &mut Machines) {
+    hosts.run(&page.take("--http-origin"));
+    hosts.on("a").run(
+        r#"curl -fsS -H 'Host: weft.example.com' -H "Authorization: Bearer $(< /etc/weft/token)" \
+           http://127.0.0.1:7980/v1/members"#,
+    );
+}
+
+fn replicas(page: &mut Page, hosts: &mut Machines) {
+    hosts.run(&page.take("--replicated carts"));
+    hosts.wait_for_mesh();
+    hosts.run(&page.take("$ weft set"));
+}
+
+fn systemd(page: &mut Page, hosts: &mut Machines) {
+    hosts.write(&page.take("resp = "));
+    hosts.write(&Page::open("docs/operations/strong.md").take("voters = "));
+    hosts.run_on_each(&page.take("groupadd").text);
+    hosts.run_on_each("umask 077; weft keys new > /etc/weft/token");
+    hosts.run_on_each("weft config check /etc/weft/weft.toml");
+    let drop_ins = ["=token:", "=users:"].map(|text| page.take(text).text);
+    let unit = read("packaging/weft.service") + &drop_ins.concat();
+    let _agents = NAMES.map(|name| start_unit(hosts.on(name), &unit));
+    hosts.wait_for_mesh();
+    hosts.on("c").run("weft lock backup -- true");
+
+    let client = |groups: &str, command: &str| {
+        format!(
+            "REDISCLI_AUTH=$(grep -oP '>\\K\\S+' /etc/weft/users) \
+             setpriv --reuid www-data --regid www-data {groups} \
+             redis-cli -e -s /run/weft/redis.sock --user app {command}"
+        )
+    };
+    hosts.on("a").run(&client("--init-groups", "SET greeting hello"));
+    hosts.on("b").wait_for_output(&client("--init-groups", "GET greeting"), "hello");
+    hosts.on("b").run(&client("--clear-groups", "PING 2>&1 | grep 'Permission denied'"));
+    hosts.on("b").run("redis-cli -p 6380 GET greeting 2>&1 | grep NOAUTH");
+}
+
+/// Starts a unit's command with the user, group, umask, directories and credentials that systemd
+/// would give it.
+fn start_unit(host: &Machine, unit: &str) -> Background {
+    let all = |key: &'static str| unit.lines().filter_map(move |line| line.strip_prefix(key));
+    let one = |key| all(key).next_back().unwrap_or_else(|| panic!("the unit has no {key}"));
+    let (group, credentials) = (one("Group="), "/run/credentials/weft.service");
+    let install = |args: String| host.run(&format!("install -o {UNIT_USER} -g {group} {args}"));
+    install(format!("-d /run/{}", one("RuntimeDirectory=")));
+    install(format!("-d -m {} /var/lib/{}", one("StateDirectoryMode="), one("StateDirectory=")));
+    for (name, source) in all("LoadCredential=").filter_map(|value| value.split_once(':')) {
+        // systemd grants access with an ACL where it can, whose mask appears as the group's bits.
+        install(format!("-D -m 440 {source} {credentials}/{name}"));
+    }
+    let variables = Vec::from_iter(all("Environment=")).join(" ").replace("%d", credentials);
+    let (umask, command) = (one("UMask="), one("ExecStart="));
+    let user = format!("setpriv --reuid {UNIT_USER} --regid {group} --clear-groups");
+    host.start(
+        &format!("{user} env {variables} sh -c 'umask {umask}; exec {command}'"),
+        "peer started",
+    )
+}
+
+/// Returns the guide's first code span that starts with `start`.
+fn inline(start: &str) -> String {
+    let guide = read(GUIDE);
+    let span = guide.split('`').find(|span| span.starts_with(start));
+    span.unwrap_or_else(|| panic!("the guide has no `{start}`")).to_owned()
+}
