@@ -82,12 +82,16 @@ pub(crate) fn remove_abandoned(path: &Path, magic: &[u8]) {
         let name = entry.file_name();
         let Some(target) = target_of(&name) else { continue };
         let is_for_path = path.file_name().is_some_and(|own| own.as_encoded_bytes() == target);
+        // This comes first, because it would also find the descriptor that is opened below.
+        if is_open(&name) {
+            continue;
+        }
         let temporary = entry.path();
         // The lock lasts until the file is removed, so `create_locked` sees the removal.
         let Ok(opened) = crate::file::open(&temporary) else { continue };
         let is_unlocked = (is_for_path || starts_with(&opened, magic))
             && flock(&opened, FlockOperation::NonBlockingLockShared) != Err(Errno::WOULDBLOCK);
-        if !is_unlocked || is_open(&name) {
+        if !is_unlocked {
             continue;
         }
         let file = temporary.display().to_string();
