@@ -161,7 +161,7 @@ pub(super) struct ApiResponse {
 impl ApiResponse {
     /// Deserializes the body.
     pub(super) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
-        serde_json::from_value(self.document.clone())
+        T::deserialize(&self.document)
             .map_err(|error| Failure::new(AGENT, format!("invalid agent response: {error}")))
     }
 

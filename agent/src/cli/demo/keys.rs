@@ -1,16 +1,15 @@
 //! Key sources for the demo workload: a Zipf distribution or a recorded trace.
 //!
-//! A trace is a file of little-endian 32-bit integers, one per access; `.zst` files are piped
-//! through the `zstd` command. Keys are renumbered densely in order of first appearance, which
-//! preserves their frequencies and reuse distances.
+//! A trace is a file of little-endian 32-bit integers, one per access, and is compressed if its
+//! name ends in `.zst`. Keys are renumbered densely in order of first appearance, which preserves
+//! their frequencies and reuse distances.
 
 use std::collections::HashMap;
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Read, Write};
 use std::path::Path;
-use std::process::{Command, Stdio};
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, bail};
 use rand::SeedableRng as _;
 use rand::rngs::Xoshiro256PlusPlus;
 use rand_distr::{Distribution as _, Zipf};
@@ -67,11 +66,12 @@ impl Trace {
     pub(super) fn load(path: &Path, limit: usize) -> anyhow::Result<Self> {
         let shown = path.display();
         let bytes_max = limit * size_of::<u32>();
+        let file = File::open(path).with_context(|| format!("cannot open the trace {shown}"))?;
         let bytes = if path.extension().is_some_and(|extension| extension == "zst") {
-            decompress(path, bytes_max)?
+            zstd::Decoder::new(file)
+                .and_then(|decoder| read_at_most(decoder, bytes_max))
+                .with_context(|| format!("zstd cannot read {shown}"))?
         } else {
-            let file =
-                File::open(path).with_context(|| format!("cannot open the trace {shown}"))?;
             read_at_most(file, bytes_max).with_context(|| format!("cannot read {shown}"))?
         };
         let (accesses, remainder) = bytes.as_chunks();
@@ -116,38 +116,6 @@ fn read_at_most(source: impl Read, bytes_max: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     source.take(bytes_max as u64).read_to_end(&mut bytes)?;
     Ok(bytes)
-}
-
-fn decompress(path: &Path, bytes_max: usize) -> anyhow::Result<Vec<u8>> {
-    let shown = path.display();
-    // Opened here, so that a missing file is not reported as a failure of zstd.
-    let file = File::open(path).with_context(|| format!("cannot open the trace {shown}"))?;
-    let mut child = Command::new("zstd")
-        .args(["--decompress", "--stdout", "--quiet"])
-        .stdin(file)
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .map_err(|error| match error.kind() {
-            ErrorKind::NotFound => anyhow!(
-                "reading {shown} needs the zstd command, which is not installed; install it \
-                 (Debian: apt-get install zstd) or use an uncompressed trace"
-            ),
-            _ => anyhow!("cannot run zstd: {error}"),
-        })?;
-    let out = child.stdout.take().context("invariant: stdout is piped")?;
-    let read = read_at_most(out, bytes_max);
-    if matches!(&read, Ok(bytes) if bytes.len() == bytes_max) {
-        // The limit was reached, so any remaining output is not needed.
-        child.kill().ok();
-        child.wait()?;
-        return Ok(read?);
-    }
-    let output = child.wait_with_output()?;
-    if !output.status.success() {
-        bail!("zstd cannot read {shown}: {}", String::from_utf8_lossy(&output.stderr).trim());
-    }
-    Ok(read?)
 }
 
 #[cfg(test)]
@@ -221,8 +189,8 @@ mod tests {
         let plain = dir.path().join("t.u32");
         let accesses: Vec<u32> = (0..10_000).map(|n| n % 100).collect();
         Trace { accesses: accesses.clone(), keys: 100 }.save(&plain).unwrap();
-        let status = Command::new("zstd").arg("--quiet").arg(&plain).status();
-        assert!(status.expect("this test needs zstd: apt-get install zstd").success());
+        let compressed = zstd::encode_all(File::open(&plain).unwrap(), 0).unwrap();
+        fs::write(plain.with_extension("u32.zst"), compressed).unwrap();
 
         for path in [plain.clone(), plain.with_extension("u32.zst")] {
             assert_eq!(Trace::load(&path, 20_000).unwrap().accesses, accesses);

@@ -14,12 +14,15 @@ use std::task::{Context, Poll, Waker};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::rejection::QueryRejection;
-use axum::extract::ws::rejection::WebSocketUpgradeRejection;
-use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
-use axum::extract::{Query, State};
+use axum::extract::{Query, Request, State};
 use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE, UPGRADE};
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::{HeaderMap, HeaderName, Method};
 use axum::response::{IntoResponse as _, Response};
+use futures_util::{SinkExt as _, StreamExt as _};
+use hyper::upgrade::OnUpgrade;
+use hyper_tungstenite::HyperWebsocket;
+use hyper_tungstenite::tungstenite::Message;
+use hyper_tungstenite::tungstenite::protocol::WebSocketConfig;
 use serde::Deserialize;
 use tokio::sync::OwnedSemaphorePermit;
 use weft::{Cursor, Watch, WatchFilter};
@@ -57,20 +60,15 @@ pub(super) async fn watch(
     State(admin): State<Admin>,
     Extension(authenticated): Extension<Arc<AuthenticatedRequest>>,
     headers: HeaderMap,
-    socket: Result<WebSocketUpgrade, WebSocketUpgradeRejection>,
     query: Result<Query<WatchQuery>, QueryRejection>,
+    request: Request,
 ) -> Result<Response, ApiError> {
     let Query(query) = query.map_err(|error| ApiError::bad_request(error.body_text()))?;
     let header_contains = |name, word: &str| {
         let value = headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
         value.to_ascii_lowercase().contains(word)
     };
-    let socket = match socket {
-        Err(error) if header_contains(UPGRADE, "websocket") => {
-            return Err(ApiError::bad_request(error.body_text()));
-        }
-        socket => socket.ok(),
-    };
+    let socket = header_contains(UPGRADE, "websocket").then(|| handshake(request)).transpose()?;
     let filter = filter(query, &headers)?;
     let permit = admin.begin_watch()?;
     let is_sse = socket.is_none() && header_contains(ACCEPT, SSE_CONTENT_TYPE);
@@ -82,13 +80,29 @@ pub(super) async fn watch(
         _permit: permit,
         _authenticated: authenticated,
     };
-    if let Some(socket) = socket {
-        let socket = socket.max_message_size(WEBSOCKET_MESSAGE_BYTES_MAX);
-        return Ok(socket.on_upgrade(|socket| serve_websocket(socket, events)));
+    if let Some((response, socket)) = socket {
+        tokio::spawn(serve_websocket(socket, events));
+        return Ok(response);
     }
     let content_type = if is_sse { SSE_CONTENT_TYPE } else { "application/x-ndjson" };
     let headers = [(CONTENT_TYPE, content_type), (CACHE_CONTROL, "no-store")];
     Ok((headers, Body::new(ChunkBody::new(events))).into_response())
+}
+
+/// Returns the response that accepts a WebSocket, and the socket, which opens once that is sent.
+fn handshake(request: Request) -> Result<(Response, HyperWebsocket), ApiError> {
+    if request.method() != Method::GET
+        || request.extensions().get::<OnUpgrade>().is_none()
+        || !hyper_tungstenite::is_upgrade_request(&request)
+    {
+        return Err(ApiError::bad_request(
+            "a WebSocket needs an HTTP/1.1 GET with `Connection: upgrade` and `Upgrade: websocket`",
+        ));
+    }
+    let config = WebSocketConfig::default().max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
+    let (response, socket) = hyper_tungstenite::upgrade(request, Some(config))
+        .map_err(|error| ApiError::bad_request(error.to_string()))?;
+    Ok((response.map(|_| Body::empty()), socket))
 }
 
 fn filter(query: WatchQuery, headers: &HeaderMap) -> Result<WatchFilter, ApiError> {
@@ -201,12 +215,13 @@ impl Events {
 }
 
 /// Sends each line as a WebSocket message until the stream ends or the client disconnects.
-async fn serve_websocket(mut socket: WebSocket, mut events: Events) {
+async fn serve_websocket(socket: HyperWebsocket, mut events: Events) {
+    let Ok(mut socket) = socket.await else { return };
     loop {
         let chunk = tokio::select! {
             chunk = events.next_chunk() => chunk,
             // Client messages are ignored. Receiving detects a disconnect and responds to pings.
-            message = socket.recv() => match message {
+            message = socket.next() => match message {
                 Some(Ok(_)) => continue,
                 Some(Err(_)) | None => return,
             },

@@ -1,0 +1,1 @@
+//! Cargo requires a target, and builds a benchmark only on request. See `Cargo.toml`.
