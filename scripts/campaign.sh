@@ -20,7 +20,7 @@ case ${1-} in
   properties)
     export PROPTEST_RNG_SEED=${2-$RANDOM$RANDOM$RANDOM}
     echo "seed: $PROPTEST_RNG_SEED"
-    exec cargo test --locked --lib --test hostile -- --skip prometheus
+    exec cargo test --locked --lib --test hostile
     ;;
 esac
 

@@ -11,4 +11,4 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 export PATH="$PATH:/usr/sbin:/sbin" WEFT_CHAOS_SECONDS="${WEFT_CHAOS_SECONDS:-1200}"
-exec cargo test --test process -- --nocapture lock_stays_exclusive_under_faults
+exec cargo test --test process -- --ignored --nocapture lock_stays_exclusive_under_faults

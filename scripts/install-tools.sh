@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks for the tools that scripts/test.sh needs. As root on Debian, installs the missing ones.
+# Checks for the tools that scripts/test-full.sh needs. As root on Debian, installs the missing ones.
 #
 # Exit codes: 0 all tools are present, 2 a tool is missing and cannot be installed.
 set -euo pipefail
@@ -20,6 +20,7 @@ need curl curl
 need faketime faketime
 need ip iproute2
 need iptables iptables
+need jq jq
 need kcat kcat
 need mariadbd mariadb-server-core
 need my_print_defaults mariadb-client-core
@@ -28,8 +29,12 @@ need npm npm
 need openssl openssl
 need redis-benchmark redis-tools
 need redis-server redis-server
+need script bsdutils
+need shasum perl
 need shellcheck shellcheck
+need skopeo skopeo
 need systemd-analyze systemd
+need umoci umoci
 need vagrant vagrant
 need valgrind valgrind
 python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
@@ -63,24 +68,28 @@ extract memcached memcached
 extract nats-server nats-server
 extract prometheus prometheus promtool
 
-# SeaweedFS is the S3 server of the tests. Debian has none.
-if ! has weed; then
-  has micromamba || die "weed is missing; install SeaweedFS 4, or micromamba to fetch it"
-  micromamba create --yes --quiet --prefix "$tools/seaweedfs" --channel conda-forge seaweedfs=4.18
-  ln -sf ../seaweedfs/bin/weed "$tools/bin"
-fi
+# conda DIRECTORY PACKAGE=VERSION: installs a package that Debian lacks from conda-forge.
+conda() {
+  has micromamba || die "$2 is missing; install it, or micromamba to fetch it"
+  micromamba create --yes --quiet --prefix "$tools/$1" --channel conda-forge "$2"
+}
+
+# from_conda PROGRAM PACKAGE=VERSION
+from_conda() {
+  has "$1" && return
+  conda "$1" "$2"
+  ln -sf "../$1/bin/$1" "$tools/bin"
+}
+from_conda actionlint actionlint=1.7
+from_conda weed seaweedfs=4.18 # the S3 server of the tests
 
 # The pinned Redis clients and test tools need newer interpreters than some distributions have.
 python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || die "install Python 3.11 or newer"
 if ! printf 'v20.19\n%s\n' "$(node --version)" | sort --version-sort --check=quiet; then
-  has micromamba || die "install Node.js 20.19 or newer"
-  micromamba create --yes --quiet --prefix "$tools/node" --channel conda-forge nodejs=20
+  conda node nodejs=20
 fi
 
 # conda-forge's build saves several minutes of compiling.
-if ! has cargo-deny && has micromamba; then
-  micromamba create --yes --quiet --prefix "$tools/conda" --channel conda-forge cargo-deny=0.19.0
-  ln -sf ../conda/bin/cargo-deny "$tools/bin"
-fi
+! has micromamba || from_conda cargo-deny cargo-deny=0.19.0
 has cargo-deny || cargo install --locked --root "$tools" cargo-deny@0.19.0
 has cargo-nextest || cargo install --locked --root "$tools" cargo-nextest@0.9.143

@@ -17,7 +17,10 @@ export RUSTC_BOOTSTRAP=1 RUSTFLAGS="-Zsanitizer=address ${RUSTFLAGS:-}"
 export ASAN_OPTIONS="detect_leaks=0:${ASAN_OPTIONS:-}"
 target=$(rustc -vV | sed -n 's/^host: //p')
 # An explicit target keeps the sanitizer out of build scripts and procedural macros.
-run() { cargo test --locked --target "$target" "$@"; }
+run() {
+  cargo test --locked --target "$target" "$@" \
+    | awk '1; /^test result/ { passed += $4 } END { if (!passed) print "no test passed"; exit !passed }'
+}
 run --package weft-cache --lib
-run --package weft-mesh --lib -- coherence::
+run --package weft-mesh --lib -- cache::
 run --package weft-cache-interleaved --test interleave

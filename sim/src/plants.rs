@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use weft::sim::campaign;
 use weft::sim::{Bug, Plant, causal, random_run, regions, strong};
 
-use crate::SeedArgs;
 use crate::output::{self, EXIT_CHECK_FAILED};
 use crate::strong::bug_name;
 
@@ -25,35 +24,37 @@ const STRONG_BUGS: [Bug; 6] = [
     Bug::SkipsInvalidationWait,
 ];
 
+/// Seeds that exposed a bug late in its search, and are therefore tried first. A change to the
+/// simulator can outdate them, which only costs time.
+const KNOWN_SEEDS: &[(&str, u64)] = &[];
+
 pub(crate) fn run() -> anyhow::Result<ExitCode> {
-    let first_seeds =
-        |seeds| SeedArgs { seeds, from: Some(0), minutes: None, threads: None }.seeds(true);
     let mut missed = 0;
-    let mut report = |name: &str, count: u64, detected: bool| {
-        missed += usize::from(!detected);
-        let result = if detected { "found" } else { "NOT FOUND" };
-        output::write(&format!("{name:<24} {result} within {count} seeds\n"))
+    let mut search = |name: &str, count: u64, passes: &dyn Fn(u64) -> bool| {
+        let known = KNOWN_SEEDS.iter().filter(|&&(bug, seed)| bug == name && seed < count);
+        let found = known.map(|&(_, seed)| seed).chain(0..count).find(|&seed| !passes(seed));
+        missed += usize::from(found.is_none());
+        output::write(&match found {
+            Some(seed) => format!("{name:<24} found within {count} seeds, by seed {seed}\n"),
+            None => format!("{name:<24} NOT FOUND within {count} seeds\n"),
+        })
     };
     for bug in Plant::ALL.into_iter().filter(|bug| !bug.is_scripted()) {
-        let results = campaign::run(&first_seeds(SEEDS)?, Some(bug), |_| {});
-        report(bug.name(), SEEDS, !results.failed.is_empty())?;
+        search(bug.name(), SEEDS, &|seed| campaign::play(seed, Some(bug)).findings.is_empty())?;
     }
     for (name, bug) in regions::PLANTS {
-        let detected = !first_seeds(REGION_SEEDS)?
-            .play(|seed| regions::play(seed, bug, regions::Size::Small).is_empty());
-        report(name, REGION_SEEDS, detected)?;
+        let passes = |seed| regions::play(seed, bug, regions::Size::Small).is_empty();
+        search(name, REGION_SEEDS, &passes)?;
     }
     for &(name, bug) in causal::BUGS {
-        let in_mesh = |seed| random_run::play_causal(seed, Some(bug));
-        let in_regions = |seed| regions::play_causal(seed, Some(bug), regions::Size::Small);
-        let detected = !first_seeds(SEEDS)?.play(|seed| in_mesh(seed).findings.is_empty())
-            && !first_seeds(SEEDS)?.play(|seed| in_regions(seed).findings.is_empty());
-        report(name, SEEDS, detected)?;
+        search(name, SEEDS, &|seed| random_run::play_causal(seed, Some(bug)).findings.is_empty())?;
+        search(&format!("{name} (regions)"), SEEDS, &|seed| {
+            regions::play_causal(seed, Some(bug), regions::Size::Small).findings.is_empty()
+        })?;
     }
     for bug in STRONG_BUGS {
-        let detected = !first_seeds(STRONG_SEEDS)?
-            .play(|seed| strong::play(seed, Some(bug)).findings.is_empty());
-        report(&bug_name(bug), STRONG_SEEDS, detected)?;
+        let passes = |seed| strong::play(seed, Some(bug)).findings.is_empty();
+        search(&bug_name(bug), STRONG_SEEDS, &passes)?;
     }
     Ok(if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }

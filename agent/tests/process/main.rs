@@ -1,7 +1,8 @@
 //! Tests with real agent processes, on loopback and in network namespaces that the tests create.
 //!
-//! `loopback` needs no privileges. `in_netns` needs root, iproute2 and iptables, and fails without
-//! them. `.config/nextest.toml` lists the tests that must run alone.
+//! `loopback` needs no privileges, and `in_netns` needs root, iproute2 and iptables. A test that
+//! needs more than Rust is ignored with the reason `needs ...`, and `scripts/test-full.sh` runs it.
+//! `.config/nextest.toml` lists the tests that must run alone.
 
 #![cfg_attr(
     not(target_os = "linux"),

@@ -42,6 +42,33 @@ fn fixed_seeds_satisfy_all_invariants() {
 }
 
 #[test]
+fn fixed_causal_seeds_satisfy_all_invariants() {
+    for seed in 1..=2 {
+        let findings = super::random_run::play_causal(seed, None).findings;
+        assert!(findings.is_empty(), "seed {seed}: {findings:#?}");
+    }
+}
+
+#[cfg(feature = "linearizability")]
+#[test]
+fn fixed_strong_seeds_satisfy_all_invariants() {
+    for seed in 1..=2 {
+        let findings = super::strong::play(seed, None).findings;
+        assert!(findings.is_empty(), "seed {seed}: {findings:#?}");
+    }
+}
+
+#[cfg(feature = "regions")]
+#[test]
+fn fixed_region_seeds_satisfy_all_invariants() {
+    use super::regions::{Planted, Size, play};
+    for seed in 1..=4 {
+        let findings = play(seed, Planted::NONE, Size::Small);
+        assert!(findings.is_empty(), "seed {seed}: {findings:#?}");
+    }
+}
+
+#[test]
 fn seed_replays_identically() {
     let outcome = campaign::play(3, None);
     assert_eq!(outcome, campaign::play(3, None));

@@ -46,7 +46,7 @@ enum Action {
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
-  weft agent --name d --seed a:7946 --voters a,b,c,d --strong-dir /var/lib/weft  # on the new host
+  weft agent --config weft.toml --voters a,b,c,d --strong-dir /var/lib/weft/strong  # on host d
   weft strong add d
 
 {EXIT_CODES_HELP}"

@@ -62,6 +62,7 @@ mod tests {
 
     /// Runs itself again, in the pseudo-terminal of `script`, to panic there.
     #[test]
+    #[ignore = "needs script"]
     fn panic_on_any_thread_restores_the_terminal() {
         if std::env::var_os("PANIC_IN_FULL_SCREEN").is_some() {
             let mut screen = FullScreen::enter().unwrap();

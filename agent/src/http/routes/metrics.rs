@@ -271,11 +271,12 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs promtool"]
     fn exposition_passes_promtool() {
         let mut command = Command::new("promtool");
         command.args(["check", "metrics"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut promtool = command.stderr(Stdio::piped()).spawn().expect(
-            "promtool is required; scripts/test.sh fetches it from Debian's prometheus package",
+            "promtool is required; run scripts/install-tools.sh, and add target/tools/bin to PATH",
         );
         let mut input = promtool.stdin.take().expect("stdin is piped");
         input
@@ -288,6 +289,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs promtool"]
     fn documented_expressions_pass_promtool() {
         let tables = REFERENCE.split_once("## Rates").expect("the reference has a Rates section").1;
         let expressions = tables.lines().filter(|line| line.starts_with('|')).filter_map(|line| {

@@ -58,6 +58,7 @@ fn applied(agent: &Agent, writer: &Mesh) -> Option<u64> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn acks_are_truthful_at_20_percent_loss() {
     /// Writes overlap, so that a later record reveals the loss of earlier ones.
     const CONCURRENT_WRITES: usize = 8;
@@ -106,6 +107,7 @@ fn join_callers(callers: Vec<JoinHandle<AckResult>>) -> Vec<AckResult> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn killed_peer_fails_only_the_callers_that_need_its_ack() {
     let net = Net::new(5);
     let (mut agents, writer) = writer_among_agents(&net);

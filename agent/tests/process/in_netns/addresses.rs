@@ -30,6 +30,7 @@ fn warns(agent: &Agent, words: &[&str]) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn host_rejoins_after_address_change_without_restart() {
     let net = Net::new(3);
     let hosts = net.hosts();
@@ -56,6 +57,7 @@ fn host_rejoins_after_address_change_without_restart() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn multi_homed_hosts_learn_their_reachable_address() {
     let net = Net::new(3);
     let hosts = net.hosts();
@@ -74,6 +76,7 @@ fn multi_homed_hosts_learn_their_reachable_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ipv4_and_dual_stack_peers_form_one_mesh() {
     let net = Net::new(3);
     let hosts = net.hosts();
@@ -90,6 +93,7 @@ fn ipv4_and_dual_stack_peers_form_one_mesh() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn multicast_finds_peers_that_started_before_their_link_was_up() {
     let net = Net::new(3);
     let (first, late) = (&net.hosts()[0], &net.hosts()[1..]);
@@ -108,6 +112,7 @@ fn multicast_finds_peers_that_started_before_their_link_was_up() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn multicast_group_is_rejoined_on_a_recreated_interface() {
     let net = Net::new(2);
     let start = |host| Agent::start(agent_on(&net, host).with("--multicast", GROUP));
@@ -118,6 +123,7 @@ fn multicast_group_is_rejoined_on_a_recreated_interface() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn wrong_advertised_address_is_reported_by_the_peer_and_its_seed() {
     let net = Net::new(2);
     let hosts = net.hosts();

@@ -216,6 +216,7 @@ impl<'a> Reader<'a> {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn bulk_invalidations_hide_old_values_or_mark_them_stale() {
     let meshes = Meshes::start(Net::new(PEERS), PEERS, None);
     meshes.net.drop_random(20);

@@ -164,6 +164,7 @@ impl Readers {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn caches_converge_after_1_5_20_and_40_percent_loss() {
     let readers = Readers::start(4, &[]);
     for percent in [1, 5, 20, 40] {
@@ -175,6 +176,7 @@ fn caches_converge_after_1_5_20_and_40_percent_loss() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn caches_converge_after_one_way_and_two_way_partitions() {
     let readers = Readers::start(4, &[]);
     for (first, second, direction) in
@@ -189,6 +191,7 @@ fn caches_converge_after_one_way_and_two_way_partitions() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn caches_converge_after_kill_and_pause_with_a_tiny_socket_buffer() {
     let mut readers = Readers::start(5, &["--socket-buffer", "4096"]);
     signal(&readers.readers[1].child, libc::SIGSTOP);

@@ -11,6 +11,7 @@ use crate::support::{TIMEOUT, names_in_state, wait_for_agreement};
 const FIRST_TO_SECOND: &str = "packets from host-10.77.0.1 do not reach host-10.77.0.2,";
 
 #[test]
+#[ignore = "needs root"]
 fn doctor_names_the_direction_of_a_block_from_either_end_and_from_a_third_peer() {
     let net = Net::new(3);
     let agents = seeded_mesh(&net);
@@ -33,6 +34,7 @@ fn doctor_names_the_direction_of_a_block_from_either_end_and_from_a_third_peer()
 }
 
 #[test]
+#[ignore = "needs root"]
 fn doctor_names_a_block_that_splits_two_peers() {
     let net = Net::new(2);
     let agents = seeded_mesh(&net);
@@ -52,6 +54,7 @@ fn doctor_names_a_block_that_splits_two_peers() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn doctor_names_an_unreachable_advertised_address() {
     let net = Net::new(2);
     let seed = Agent::start(agent_on(&net, 0));
@@ -64,6 +67,7 @@ fn doctor_names_an_unreachable_advertised_address() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn doctor_finds_a_silent_mtu_reduction_in_an_idle_mesh() {
     let net = Net::new(3);
     net.hosts().iter().for_each(Host::disable_gso);
@@ -74,6 +78,7 @@ fn doctor_finds_a_silent_mtu_reduction_in_an_idle_mesh() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn doctor_fails_a_path_too_narrow_for_records() {
     let net = Net::new(2);
     net.hosts().iter().for_each(Host::disable_gso);
@@ -85,6 +90,7 @@ fn doctor_fails_a_path_too_narrow_for_records() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn doctor_names_the_peer_that_multicast_does_not_reach() {
     let net = Net::new(3);
     net.hosts()[2].drop_multicast();

@@ -122,6 +122,7 @@ fn assert_unique_nonces(packets: &BTreeSet<Vec<u8>>) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn captured_traffic_reveals_nothing_and_replay_has_no_effect() {
     const RECORDS_EACH: usize = 300;
     let net = Net::new(4);
@@ -180,6 +181,7 @@ fn captured_traffic_reveals_nothing_and_replay_has_no_effect() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn replayed_packets_do_not_keep_a_restarted_agent_out() {
     // A weft-proto test bounds the time to rejoin under a replay flood, in virtual time.
     let net = Net::new(4);
@@ -217,6 +219,7 @@ fn replayed_packets_do_not_keep_a_restarted_agent_out() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn flood_without_the_key_loses_no_record_or_member() {
     const RECORDS: usize = 2_000;
     let net = Net::new(4);

@@ -23,6 +23,7 @@ fn is_fresh(agent: &Agent) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn partition_stalls_strict_horizon_and_narrows_available_horizon_until_healed() {
     let net = Net::new(4);
     let agents = seeded_mesh_with(&net, |host| {

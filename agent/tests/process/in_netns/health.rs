@@ -14,6 +14,7 @@ fn down_members(agent: &Agent) -> usize {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn health_is_degraded_on_both_sides_of_a_partition_until_it_heals() {
     let net = Net::new(3);
     let agents = seeded_mesh(&net);

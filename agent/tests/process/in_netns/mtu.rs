@@ -22,6 +22,7 @@ fn warns(agent: &Agent, text: &str, host: &Host) -> bool {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn all_records_are_delivered_with_an_mtu_of_576_1000_or_1100() {
     for bytes in [576, 1_000, 1_100] {
         let net = Net::new(3);
@@ -37,6 +38,7 @@ fn all_records_are_delivered_with_an_mtu_of_576_1000_or_1100() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn silent_mtu_reduction_does_not_stall_delivery() {
     let net = Net::new(3);
     net.hosts().iter().for_each(Host::disable_gso);
@@ -58,6 +60,7 @@ fn silent_mtu_reduction_does_not_stall_delivery() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn silent_mtu_reduction_to_576_makes_sender_and_receiver_warn() {
     let net = Net::new(2);
     net.hosts().iter().for_each(Host::disable_gso);
@@ -73,6 +76,7 @@ fn silent_mtu_reduction_to_576_makes_sender_and_receiver_warn() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn path_too_narrow_for_records_is_reported_and_blocks_no_writer() {
     let net = Net::new(2);
     net.hosts().iter().for_each(Host::disable_gso);

@@ -216,6 +216,7 @@ impl Deployment {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn link_reset_half_open_link_and_gateway_failure_cause_no_flush() {
     let mut deployment = Deployment::two_regions();
     type Fault = fn(&Wan);
@@ -246,6 +247,7 @@ fn link_reset_half_open_link_and_gateway_failure_cause_no_flush() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn partitioned_region_with_a_gateway_on_each_side_loses_nothing() {
     let mut deployment = Deployment::two_regions();
     deployment.wan.nets.iter().for_each(|net| net.drop_random(10));
@@ -263,6 +265,7 @@ fn partitioned_region_with_a_gateway_on_each_side_loses_nothing() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn writes_are_recovered_after_link_outage_with_all_gateways_down() {
     let mut deployment = Deployment::two_regions();
     deployment.disconnect();
@@ -276,6 +279,7 @@ fn writes_are_recovered_after_link_outage_with_all_gateways_down() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn outage_longer_than_the_log_is_recovered_before_applied_is_reported() {
     const TEXT_BYTES: usize = 32_000;
     let mut deployment = Deployment::two_regions();
@@ -329,6 +333,7 @@ fn start_with_clock_skew(spec: AgentSpec, hours: i8) -> Agent {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn gateway_with_slow_wall_clock_does_not_skip_a_short_lived_process() {
     /// Long enough for a departed process to be forgotten, plus the clock skew that is tolerated
     /// anyway.
@@ -359,6 +364,7 @@ fn gateway_with_slow_wall_clock_does_not_skip_a_short_lived_process() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn ring_of_four_regions_does_not_loop_and_routes_around_a_lost_region() {
     let mut deployment = Deployment::new(4, 1);
     for region in 0..4 {

@@ -9,6 +9,7 @@ use crate::netns::Net;
 use crate::support::TIMEOUT;
 
 #[test]
+#[ignore = "needs root"]
 fn replicas_converge_at_40_percent_loss_including_a_late_joiner() {
     const HOSTS: usize = 4;
     const KEYS: usize = 300;

@@ -10,6 +10,7 @@ use crate::netns::{Direction, Net};
 use crate::support::{NAMESPACE, TIMEOUT, WEFT};
 
 #[test]
+#[ignore = "needs root"]
 fn trace_shows_a_repair_and_the_fill_that_it_refuses() {
     let net = Net::new(3);
     let (writer, reader) = (mesh_on(&net, 0, None), mesh_on(&net, 2, None));

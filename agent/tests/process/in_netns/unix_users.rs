@@ -23,6 +23,7 @@ fn weft(host: &Host, bin: &Path, user: u32, args: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn only_root_and_owner_may_modify_agent_and_others_may_read() {
     let net = Net::new(1);
     let host = &net.hosts()[0];

@@ -55,6 +55,7 @@ fn resident_kib() -> usize {
 }
 
 #[tokio::test]
+#[ignore = "needs a process of its own"]
 async fn ten_thousand_caches_use_memory_in_proportion_to_entries() {
     const CACHES: usize = 10_000;
     let mesh = Mesh::standalone("many").start().await.unwrap();

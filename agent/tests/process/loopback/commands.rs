@@ -403,6 +403,7 @@ fn assert_escaped(output: &str) {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn terminal_output_escapes_values_and_piped_output_does_not() {
     let agent = replica();
     let addr = agent.http().to_string();
@@ -431,6 +432,7 @@ fn terminal_output_escapes_values_and_piped_output_does_not() {
 }
 
 #[test]
+#[ignore = "needs script"]
 fn terminal_output_escapes_text_from_the_agent() {
     let gates = json!([{"name": "joined", "open": false, "reason": ESCAPES}]);
     let acks = json!({"enough": false, "by": [], "missing": [{"peer": ESCAPES, "live": true}]});

@@ -73,6 +73,7 @@ async fn add_peer(meshes: &mut Vec<Mesh>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a process of its own"]
 async fn mesh_survives_a_panicking_or_blocking_subscriber() {
     subscriber::set_global_default(FaultySubscriber).expect("no subscriber is set yet");
     let mut meshes = vec![start(peer("rude", "peer-0")).await];

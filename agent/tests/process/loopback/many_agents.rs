@@ -18,6 +18,7 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(100);
 const RECORDS_EACH: usize = 100;
 
 #[test]
+#[ignore = "needs an idle machine"]
 fn fifty_agents_on_one_host_converge_under_load() {
     let first = Agent::start(loopback_agent("p-0"));
     let seed = first.mesh();

@@ -133,11 +133,13 @@ fn run(test: &str) {
 }
 
 #[test]
+#[ignore = "needs an idle machine"]
 fn cache_works_without_threads_and_recovers() {
     run("cache_process");
 }
 
 #[test]
+#[ignore = "needs an idle machine"]
 fn watcher_is_woken_without_threads() {
     run("watcher_process");
 }

@@ -111,6 +111,7 @@ fn wait_for_grants_to_all_hosts(fleet: &mut Fleet) {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn lock_stays_exclusive_under_faults() {
     let duration = Duration::from_secs(env_number("WEFT_CHAOS_SECONDS", 0).into());
     let seed = env_number("WEFT_CHAOS_SEED", 1);
@@ -150,6 +151,7 @@ fn lock_stays_exclusive_under_faults() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn resource_detects_holders_of_different_locks() {
     let mut fleet = Fleet::start(["job", "job", "job", "job", "other"]);
     fleet.resource.pin_next_user();

@@ -76,16 +76,19 @@ fn survives_a_broker_kill(mut server: Server, scheme: &str, user: &str) {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn mesh_over_redis_survives_a_broker_kill() {
     survives_a_broker_kill(Server::redis(&["--requirepass", SECRET]), "redis", "");
 }
 
 #[test]
+#[ignore = "needs nats-server"]
 fn mesh_over_nats_survives_a_broker_kill() {
     survives_a_broker_kill(Server::nats(&["--user", "ann", "--pass", SECRET]), "nats", "ann");
 }
 
 #[test]
+#[ignore = "needs redis-server and nats-server"]
 fn wrong_password_and_absent_broker_have_distinct_exit_codes() {
     let redis = Server::redis(&["--requirepass", "right"]);
     let nats = Server::nats(&["--user", "ann", "--pass", "right"]);
@@ -101,6 +104,7 @@ fn wrong_password_and_absent_broker_have_distinct_exit_codes() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn agents_on_one_host_get_stable_names_from_their_admin_ports() {
     let server = Server::redis(&[]);
     let agents = [(); 2].map(|()| {

@@ -23,6 +23,7 @@ fn imports(agent: &Agent) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs redis-server"]
 async fn regions_over_a_broker_survive_a_kill_of_the_active_gateway() {
     let server = Server::redis(&[]);
     let url = format!("redis://{}", server.addr());

@@ -74,6 +74,7 @@ fn output_and_errors_hide_the_secrets_of_urls() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn reload_reports_a_changed_password_and_keeps_the_connection() {
     let server = Server::redis(&["--requirepass", SECRET]);
     let file = tempfile::NamedTempFile::new().expect("a file");

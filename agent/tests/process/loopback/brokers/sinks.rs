@@ -46,6 +46,7 @@ fn keys(redis: &mut Connection, pattern: &str) -> usize {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn redis_sink_survives_a_kill_of_its_agent_mid_stream() {
     let server = Server::redis(&["--requirepass", SECRET]);
     let mut redis = connect(&server);
@@ -92,6 +93,7 @@ fn redis_sink_survives_a_kill_of_its_agent_mid_stream() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn new_agent_delivers_a_long_backlog_from_the_logs_of_its_peers() {
     // A joining peer without a sink skips a stream of more than 4,096 records.
     const BACKLOG: usize = 5_000;
@@ -110,6 +112,7 @@ fn new_agent_delivers_a_long_backlog_from_the_logs_of_its_peers() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn failures_and_gaps_appear_in_every_diagnostic() {
     let server = Server::redis(&["--requirepass", "another"]);
     let config = file(&table("app", &format!("redis://:{SECRET}@{}", server.addr()), ""));

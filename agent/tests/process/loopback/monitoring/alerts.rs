@@ -38,6 +38,7 @@ pub(super) fn failing_rules(prometheus: &Prometheus) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs promtool"]
 fn promtool_accepts_the_files_and_passes_the_cases() {
     for args in [
         "check config --syntax-only prometheus.yml",

@@ -111,6 +111,7 @@ async fn settle(mut problems: impl AsyncFnMut() -> Vec<String>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs prometheus"]
 async fn rules_and_dashboard_work_on_a_scraped_fleet() {
     let dir = tempfile::tempdir().expect("a directory");
     let (mut eu, us) = tokio::join!(Region::start("eu"), Region::start("us"));

@@ -1,0 +1,29 @@
+# shellcheck shell=bash
+# The build settings that the test scripts share, so that each reuses the others' builds.
+# Source it from the repository's root.
+
+export CARGO_TARGET_DIR=$PWD/target
+# Debug information and incremental builds only slow down a cold run.
+export CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-0}
+export PROPTEST_RNG_SEED=1
+export PATH="$PATH:/usr/sbin:/sbin:$PWD/target/tools/bin"
+
+# run_tests ARGUMENT...: `cargo test` with the features of tests/features/Cargo.toml. For example:
+#   run_tests -p weft-agent --test process -- --ignored mixed_versions
+run_tests() {
+  cargo test --locked -p weft-features "$@"
+}
+
+# The basic tier's packages, except weft-mesh, whose unit tests need `planted`.
+# shellcheck disable=SC2034 # read by the scripts that source this file
+basic_packages=(--package=weft-{agent,broker,cache,proto,resp,store,strong})
+
+# Selects the compiler of the full tier, on whose version lints and the instruction limit depend.
+use_pinned_toolchain() {
+  local toolchain=1.95.0
+  [[ $(rustc --version) != "rustc $toolchain "* ]] || return 0
+  command -v rustup > /dev/null || { echo "$0: install Rust $toolchain, or rustup" >&2; exit 2; }
+  rustup run "$toolchain" cargo clippy --version > /dev/null 2>&1 \
+    || rustup toolchain install "$toolchain" --profile minimal --component clippy,rustfmt
+  export RUSTUP_TOOLCHAIN=$toolchain
+}

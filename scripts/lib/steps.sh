@@ -1,0 +1,70 @@
+# shellcheck shell=bash
+# Runs named checks, some of them in the background, and reports their results and durations.
+# Also works with Bash 3.2, which macOS has.
+
+scratch=$(mktemp -d)
+touch "$scratch/steps"
+cleanup() {
+  local file
+  for file in "$scratch"/*.pid; do
+    [ ! -f "$file" ] || kill -- "-$(cat "$file")" 2> /dev/null || true
+  done
+  rm -rf "$scratch"
+}
+trap cleanup EXIT
+
+die() { echo "$0: $*" >&2; exit 2; }
+
+# Prints the comment at the top of the script, and exits.
+usage() { sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0"; exit 0; }
+
+# step NAME COMMAND...: runs a check and records its result. A failure does not end the script.
+step() {
+  local name=$1 result=ok status times real user system TIMEFORMAT='%0R %0U %0S'
+  shift
+  printf '\n== %s\n' "$name"
+  times=$(mktemp "$scratch/times.XXXXXX")
+  # Bash ignores `set -e` inside a condition, so the status is read afterwards.
+  set +e
+  (time { (set -e; "$@") 2>&1; }) 2> "$times"
+  status=$?
+  set -e
+  ((status == 0)) || result=FAILED
+  read -r real user system <<< "$(tail -n 1 "$times")"
+  printf '%5d s  %5d s of CPU  %-6s  %s\n' "$real" $((user + system)) "$result" "$name" \
+    | tee -a "$scratch/steps"
+}
+
+# start FUNCTION: runs a function's steps in the background, at the lowest priority. Tests with real
+# processes mostly wait for timers, and this fills the waits without delaying those timers.
+start() {
+  # Job control gives it a process group that `cleanup` can end.
+  set -m
+  (
+    set +m
+    sh -c 'if command -v chrt; then chrt --idle --pid 0 $PPID; else renice 19 -p $PPID; fi' > /dev/null
+    "$1"
+  ) > "$scratch/$1.log" 2>&1 < /dev/null &
+  echo $! > "$scratch/$1.pid"
+  set +m
+}
+
+# finish FUNCTION: waits for the steps that `start` began, and prints their output.
+finish() {
+  printf '\nwaiting for %s; its output is in %s\n' "$1" "$scratch/$1.log"
+  wait "$(cat "$scratch/$1.pid")" || echo "FAILED  $1" >> "$scratch/steps"
+  rm "$scratch/$1.pid"
+  cat "$scratch/$1.log"
+}
+
+# Prints the result of every step, and exits with 1 if one has failed.
+summary() {
+  printf '\n== summary\n'
+  cat "$scratch/steps"
+  printf '%5d s in total; some steps overlap\n' "$SECONDS"
+  ! grep -q FAILED "$scratch/steps" || exit 1
+}
+
+stop_if_failed() {
+  ! grep -q FAILED "$scratch/steps" || summary
+}

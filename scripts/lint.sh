@@ -1,0 +1,69 @@
+#!/usr/bin/env bash
+# Runs the linters for Rust, shell scripts, workflows and dependencies. Part of scripts/test-full.sh.
+#
+#   scripts/lint.sh [CHECK...]   by default all of these:
+#
+#   files      formatting, scripts, workflows, the Vagrantfile and licences; compiles nothing
+#   tidy       the order of layers, import cycles and banned calls
+#   clippy     every target with every feature, including the API fixtures of the releases
+#   features   Clippy for the smaller feature sets that applications use
+#   rustdoc    the API documentation
+#
+# scripts/install-tools.sh installs the tools.
+# Exit codes: 0 all passed, 2 a wrong argument, any other a failed check.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+source scripts/lib/build.sh
+
+everything=(--workspace --locked --features "weft-compat/api,weft-store/all,weft-mesh/opentelemetry")
+
+# dependency_features SELECTION...: lists the third-party crates of a test build, with their features.
+dependency_features() {
+  cargo tree --locked "$@" --prefix none --format '{p} {f}' | sed '/^weft-/d; s/ (\*)//' | sort -u
+}
+
+check_files() {
+  local missing
+  cargo fmt --all --check
+  shellcheck --external-sources scripts/*.sh scripts/lib/*.sh packaging/*.sh packaging/debian/p* .ci/run
+  actionlint
+  VAGRANT_HOME=target/vagrant VAGRANT_DOTFILE_PATH=target/vagrant/state VAGRANT_CHECKPOINT_DISABLE=1 \
+    vagrant validate --ignore-provider
+  # Advisories change while the code does not, so they are checked before a release instead.
+  cargo deny --locked --log-level error check bans licenses sources
+  missing=$(comm -23 <(dependency_features -p weft-features) <(dependency_features --workspace))
+  if [ -n "$missing" ]; then
+    printf 'These crates would be built twice; enable all their features in tests/features:\n%s\n' "$missing"
+    return 1
+  fi
+}
+
+check_tidy() {
+  run_tests -p weft-tidy --test tidy -- --quiet
+}
+
+check_clippy() {
+  # `--all-targets` alone omits the test targets that need servers.
+  cargo clippy "${everything[@]}" --all-targets --test '*' -- -D warnings
+}
+
+check_features() {
+  cargo clippy --locked -p weft-mesh --lib -- -D warnings
+  cargo clippy --locked -p weft-mesh --lib --features sim -- -D warnings
+  cargo clippy --locked -p weft-agent --lib --no-default-features -- -D warnings
+  cargo clippy --locked -p weft-agent --lib --no-default-features --features cli -- -D warnings
+  cargo clippy --locked -p weft-broker --lib -- -D warnings
+}
+
+check_rustdoc() {
+  RUSTDOCFLAGS="-D warnings" cargo doc "${everything[@]}" --no-deps --document-private-items --quiet
+}
+
+(($# > 0)) || set -- files tidy clippy features rustdoc
+for check in "$@"; do
+  case $check in
+    files | tidy | clippy | features | rustdoc) "check_$check" ;;
+    -h | --help) sed -n '1d; /^#/!q; s/^# \{0,1\}//p' "$0" ;;
+    *) echo "$0: unknown check: $check (see --help)" >&2; exit 2 ;;
+  esac
+done
