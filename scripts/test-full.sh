@@ -66,7 +66,7 @@ portable_agent() {
   # This build replaces target/debug/weft. Selecting the usual one again only restores the link.
   trap 'build process -p weft-agent --test process' EXIT
   build portable -p weft-agent --test process --features weft-agent/portable
-  run portable --profile integration -E 'test(/PORTABLE/)'
+  run portable --profile integration -E 'test(/strong::cli::(locks|supervision|elections)|dashboard_access|process_start/)'
 }
 
 # These have target directories of their own, so they wait for no other build.
@@ -79,7 +79,7 @@ simulator_and_lints() {
   step "simulator: build and scripted tests" scripts/test-simulator.sh scripted
   {
     step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds
-    step "instructions per received record" env WEFT_SIM=target/debug/weft-sim scripts/receiver-cost.sh
+    step "instructions per received record" scripts/receiver-cost.sh --checked
   } > "$scratch/seeds" &
   step "formatting, scripts, licences and layers" scripts/lint.sh files tidy
   step "Clippy" scripts/lint.sh clippy

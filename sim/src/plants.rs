@@ -26,7 +26,28 @@ const STRONG_BUGS: [Bug; 6] = [
 
 /// Seeds that exposed a bug late in its search, and are therefore tried first. A change to the
 /// simulator can outdate them, which only costs time.
-const KNOWN_SEEDS: &[(&str, u64)] = &[];
+const KNOWN_SEEDS: &[(&str, u64)] = &[
+    ("horizon-optimistic", 5),
+    ("addresses-kept", 5),
+    ("marks-confirmed", 7),
+    ("adopted-confirmed", 10),
+    ("expiry-off", 8),
+    ("saved-is-trusted", 7),
+    ("seen-not-shown", 5),
+    ("seen-united", 5),
+    ("position-early", 8),
+    ("missing-ignored", 11),
+    ("hasty", 13),
+    ("others-ignored", 76),
+    ("transit-refused", 131),
+    ("unasked", 183),
+    ("counts-overwrites", 19),
+    ("counts-overwrites (regions)", 10),
+    ("unconfirmed-reads", 8),
+    ("early-acknowledgement", 14),
+    ("no-deduplication", 12),
+    ("late-lock-deadline", 20),
+];
 
 pub(crate) fn run() -> anyhow::Result<ExitCode> {
     let mut missed = 0;
