@@ -380,7 +380,7 @@ def main() -> None:
     known = {text for file in others for text in file.read_text().splitlines()}
     index = [
         f"//! The public Rust API of `{args.release}`, beyond that of earlier releases.\n",
-        '#![expect(unused, clippy::all, reason = "generated, and only compiled")]\n',
+        '#![expect(unused, unused_qualifications, clippy::all, reason = "generated")]\n',
         "".join(f"use {path};\n" for path in IMPORTS),
     ]
     for crate in crates:

@@ -1,6 +1,6 @@
 //! The public Rust API of `fc357ba`, beyond that of earlier releases.
 
-#![expect(unused, clippy::all, reason = "generated, and only compiled")]
+#![expect(unused, unused_qualifications, clippy::all, reason = "generated")]
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -14,7 +14,8 @@ const NAMESPACES: &str = "carts,notes causal,baskets resolver=union codec=json,\
 fn dump(agent: &Agent, namespace: &str) -> Value {
     let entry = |line| {
         let row: Value = serde_json::from_str(line).expect("JSON");
-        let text = |name, hex| row.get(name).unwrap_or(&row[hex]).as_str().map(str::to_owned);
+        let text =
+            |name, hex| row.get(name).unwrap_or_else(|| &row[hex]).as_str().map(str::to_owned);
         (text("key", "key_hex").expect("a key"), text("value", "value_hex"))
     };
     let lines = agent.get(&format!("/v1/values/dump?namespace={namespace}")).expect("a dump");
