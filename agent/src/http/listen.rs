@@ -6,7 +6,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixStream};
@@ -86,27 +86,42 @@ async fn accept_unix(unix: Option<&LocalListener>) -> io::Result<UnixStream> {
 /// user namespace.
 const OVERFLOW_UID: u32 = 65_534;
 
+/// The users of this process's user namespace. Empty if they are unknown.
+static UID_MAP: LazyLock<String> =
+    LazyLock::new(|| std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default());
+
 /// Returns whether the client runs as root or as the agent's own user.
 fn is_trusted(stream: &UnixStream) -> bool {
     let own_uid = rustix::process::geteuid().as_raw();
-    stream.peer_cred().is_ok_and(|peer| is_trusted_uid(peer.uid(), own_uid))
+    stream.peer_cred().is_ok_and(|peer| is_trusted_uid(peer.uid(), own_uid, &UID_MAP))
 }
 
-const fn is_trusted_uid(uid: u32, own_uid: u32) -> bool {
-    uid == 0 || (uid == own_uid && uid != OVERFLOW_UID)
+fn is_trusted_uid(uid: u32, own_uid: u32, uid_map: &str) -> bool {
+    // Where every user is mapped, as outside containers, the overflow UID is just `nobody`.
+    let maps_every_user = || uid_map.split_whitespace().eq(["0", "0", "4294967295"]);
+    uid == 0 || (uid == own_uid && (uid != OVERFLOW_UID || maps_every_user()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const EVERY_USER: &str = "         0          0 4294967295\n";
+
     #[test]
     fn only_root_and_own_user_are_trusted() {
-        assert!(is_trusted_uid(0, 1000) && is_trusted_uid(1000, 1000) && is_trusted_uid(0, 0));
-        assert!(!is_trusted_uid(1001, 1000) && !is_trusted_uid(1000, 0));
-        assert!(
-            !is_trusted_uid(OVERFLOW_UID, OVERFLOW_UID),
-            "the overflow UID must not be trusted"
-        );
+        for map in [EVERY_USER, ""] {
+            let trusts = |uid, own_uid| is_trusted_uid(uid, own_uid, map);
+            assert!(trusts(0, 1000) && trusts(1000, 1000) && trusts(0, 0));
+            assert!(!trusts(1001, 1000) && !trusts(1000, 0) && !trusts(OVERFLOW_UID, 1000));
+        }
+    }
+
+    #[test]
+    fn overflow_uid_is_trusted_only_where_it_is_one_user() {
+        assert!(is_trusted_uid(OVERFLOW_UID, OVERFLOW_UID, EVERY_USER));
+        for map in ["", "0 100000 65536\n", "65534 1000 1\n", "0 0 65535\n"] {
+            assert!(!is_trusted_uid(OVERFLOW_UID, OVERFLOW_UID, map), "{map}");
+        }
     }
 }
