@@ -62,6 +62,7 @@ for release in "${releases[@]}"; do
   if [ "$release" = b31bfee ]; then other=since_fc357ba; else other=before_fc357ba; fi
   echo "Testing with release $release"
   WEFT_RELEASED_BINARY=$PWD/target/compat/$release/weft \
-    run_tests -p weft-agent --test process -- --ignored mixed_versions --skip "$other" || status=1
+    run_tests -p weft-agent --test process -- --ignored --test-threads 3 mixed_versions --skip "$other" \
+    || status=1
 done
 exit "$status"

@@ -18,6 +18,7 @@ need() { has "$1" || missing+=("$2"); }
 need chromium chromium
 need curl curl
 need faketime faketime
+need groupadd passwd
 need ip iproute2
 need iptables iptables
 need jq jq

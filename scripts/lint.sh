@@ -5,7 +5,7 @@
 #
 #   files      formatting, scripts, workflows, the Vagrantfile and licences; compiles nothing
 #   tidy       the order of layers, import cycles and banned calls
-#   clippy     every target with every feature, including the API fixtures of the releases
+#   clippy     every target, including the API fixtures of the releases
 #   features   Clippy for the smaller feature sets that applications use
 #   rustdoc    the API documentation
 #
@@ -25,6 +25,7 @@ dependency_features() {
 check_files() {
   local missing
   cargo fmt --all --check
+  rustfmt --edition 2024 --check strong/codegen/lib.rs
   shellcheck --external-sources scripts/*.sh scripts/lib/*.sh packaging/*.sh packaging/debian/p* .ci/run
   actionlint
   VAGRANT_HOME=target/vagrant VAGRANT_DOTFILE_PATH=target/vagrant/state VAGRANT_CHECKPOINT_DISABLE=1 \
@@ -45,6 +46,7 @@ check_tidy() {
 check_clippy() {
   # `--all-targets` alone omits the test targets that need servers.
   cargo clippy "${everything[@]}" --all-targets --test '*' -- -D warnings
+  cargo clippy --locked -p weft-features --bench features -p weft-agent -p weft-mesh --features weft-agent/portable,weft-mesh/planted -- -D warnings
 }
 
 check_features() {

@@ -66,7 +66,7 @@ portable_agent() {
   # This build replaces target/debug/weft. Selecting the usual one again only restores the link.
   trap 'build process -p weft-agent --test process' EXIT
   build portable -p weft-agent --test process --features weft-agent/portable
-  run portable --profile integration -E 'test(/strong::cli::(locks|supervision|elections)|dashboard_access|process_start/)'
+  run portable --profile integration -E 'test(/portability|strong::cli::supervision|process_start_time|embedded_admin/)'
 }
 
 # These have target directories of their own, so they wait for no other build.

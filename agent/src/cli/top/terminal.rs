@@ -70,7 +70,7 @@ mod tests {
             drop(std::thread::spawn(|| panic!("injected")).join());
             return std::mem::forget(screen);
         }
-        let line = "\"$TEST\" --nocapture panic_on_any_thread_restores; echo \"exit $?\"; stty -a";
+        let line = "\"$TEST\" --ignored --nocapture panic_on_any_thread; echo \"exit $?\"; stty -a";
         let mut script = Command::new("script");
         script.args(["-qc", line, "/dev/null"]).env("SHELL", "/bin/sh").stdin(Stdio::null());
         script.env("TEST", std::env::current_exe().unwrap()).env("PANIC_IN_FULL_SCREEN", "1");

@@ -158,8 +158,14 @@ fn websocket_sends_one_message_per_event() {
     assert_eq!(socket.message()["type"], json!("end"));
 
     let server = Server::start();
-    let (_, head) = server.watch_with_headers("Connection: Upgrade\r\nUpgrade: websocket\r\n");
-    assert!(head.starts_with("HTTP/1.1 400 "), "{head}");
+    for headers in [
+        "Connection: Upgrade\r\nUpgrade: websocket\r\n",
+        &UPGRADE.replace("Connection: Upgrade\r\n", ""),
+        &UPGRADE.replace("Version: 13", "Version: 8"),
+    ] {
+        let (_, head) = server.watch_with_headers(headers);
+        assert!(head.starts_with("HTTP/1.1 400 "), "{head}");
+    }
 }
 
 #[test]
