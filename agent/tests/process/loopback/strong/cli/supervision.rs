@@ -67,6 +67,7 @@ fn signals_are_forwarded_unless_they_were_ignored() {
 }
 
 #[test]
+#[ignore = "needs script"]
 #[cfg(target_os = "linux")]
 fn command_reads_the_terminal_and_returns_it() {
     let dir = tempfile::tempdir().unwrap();
