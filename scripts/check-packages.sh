@@ -9,7 +9,9 @@ source scripts/lib/build.sh
 
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-cargo package --workspace --locked --allow-dirty --no-verify --quiet --target-dir "$scratch/target"
+# Online, Cargo would update the registry index again for each package.
+cargo fetch --locked --quiet
+cargo package --workspace --frozen --allow-dirty --no-verify --quiet --target-dir "$scratch/target"
 
 mkdir "$scratch/crates" "$scratch/tests"
 cp -R tests/features tests/support "$scratch/tests"
