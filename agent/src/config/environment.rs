@@ -14,6 +14,8 @@ const PREFIX: &str = "WEFT_";
 /// Variables that the command line reads or sets, in addition to the settings.
 const COMMAND_VARIABLES: [&str; 5] =
     ["WEFT_AGENT", "WEFT_CONFIG", "WEFT_FENCING_TOKEN", "WEFT_OUTPUT", "WEFT_TIMEOUT"];
+/// The build script reads this variable, and `cargo run` passes it on.
+const BUILD_VARIABLE: &str = "WEFT_COMMIT";
 
 /// Reads the settings among `variables`. An empty variable counts as unset, because deployment
 /// templates often leave variables empty.
@@ -60,6 +62,7 @@ fn is_unknown(name: &str, text: &str) -> bool {
     name.get(..PREFIX.len()).is_some_and(|start| start.eq_ignore_ascii_case(PREFIX))
         && !trim(text).is_empty()
         && !is_service_link
+        && name != BUILD_VARIABLE
         && !COMMAND_VARIABLES.contains(&name)
         && settings::from_variable(name).is_none()
 }
