@@ -3,7 +3,6 @@
 #
 #   scripts/receiver-cost.sh              print the count
 #   scripts/receiver-cost.sh --profile    also print a per-function profile
-#   scripts/receiver-cost.sh --checked    count in the build of scripts/test-simulator.sh instead
 #
 # Runs a deterministic weft-sim scenario under valgrind's callgrind: one record per millisecond,
 # each in its own packet, for a key that the receiver has cached. The count covers all of the
@@ -18,16 +17,13 @@ cd "$(dirname "$0")/.."
 # 10 % above the count when the limit was set: the C library selects different routines on other
 # processors, and other compiler versions generate different code.
 limit=8200
-# With assertions and overflow checks. CI pins the compiler, so this margin is only 2.5 %.
-checked_limit=9600
 records=10000
 
 profile=no
 case "${1-}" in
   "") ;;
   --profile) profile=yes ;;
-  --checked) WEFT_SIM=target/debug/weft-sim limit=$checked_limit ;;
-  *) sed -n '2,7s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
+  *) sed -n '2,6s/^# \{0,1\}//p' "$0" >&2; exit 2 ;;
 esac
 command -v valgrind > /dev/null || { echo "valgrind is not installed (apt-get install valgrind)" >&2; exit 2; }
 

@@ -75,11 +75,17 @@ separate_builds() {
   step "macOS" scripts/check-macos.sh
 }
 
+# The limit applies to a build without assertions. That replaces the simulator, so it follows the seeds.
+receiver_cost() {
+  run_tests -p weft-sim --config scripts/receiver-cost.toml --test cost --no-run --quiet
+  WEFT_SIM=target/debug/weft-sim scripts/receiver-cost.sh
+}
+
 simulator_and_lints() {
   step "simulator: build and scripted tests" scripts/test-simulator.sh scripted
   {
     step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds
-    step "instructions per received record" scripts/receiver-cost.sh --checked
+    step "instructions per received record" receiver_cost
   } > "$scratch/seeds" &
   step "formatting, scripts, licences and layers" scripts/lint.sh files tidy
   step "Clippy" scripts/lint.sh clippy
