@@ -13,6 +13,7 @@
 # Exit codes: 0 within the limit, 1 above the limit, 2 invalid argument or missing tool.
 set -euo pipefail
 cd "$(dirname "$0")/.."
+source scripts/lib/build.sh
 
 # 10 % above the count when the limit was set: the C library selects different routines on other
 # processors, and other compiler versions generate different code.
@@ -28,11 +29,17 @@ esac
 command -v valgrind > /dev/null || { echo "valgrind is not installed (apt-get install valgrind)" >&2; exit 2; }
 
 # WEFT_SIM names an optimised build of the simulator, if there already is one.
-[ -n "${WEFT_SIM-}" ] || cargo build --release --locked --quiet --package weft-sim
+if [ -n "${WEFT_SIM-}" ]; then
+  receive=("$WEFT_SIM" receive --records)
+else
+  RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/lib/optimize-reachable.sh \
+    cargo build --locked --quiet -p weft-features -p weft-sim --example receive
+  receive=(target/debug/examples/receive)
+fi
 out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 valgrind --tool=callgrind --callgrind-out-file="$out/profile" --toggle-collect='weft::sim::pair::Pair::receive*' \
-  "${WEFT_SIM:-target/release/weft-sim}" receive --records "$records" 2> "$out/said" || { cat "$out/said" >&2; exit 2; }
+  "${receive[@]}" "$records" 2> "$out/said" || { cat "$out/said" >&2; exit 2; }
 counted=$(sed -n 's/.*Collected : *//p' "$out/said")
 each=$((counted / records))
 if [ "$profile" = yes ]; then

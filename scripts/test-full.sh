@@ -75,18 +75,10 @@ separate_builds() {
   step "macOS" scripts/check-macos.sh
 }
 
-# The limit applies to a build without assertions. That replaces the simulator, so it follows the seeds.
-receiver_cost() {
-  run_tests -p weft-sim --config scripts/receiver-cost.toml --test cost --no-run --quiet
-  WEFT_SIM=target/debug/weft-sim scripts/receiver-cost.sh
-}
-
 simulator_and_lints() {
   step "simulator: build and scripted tests" scripts/test-simulator.sh scripted
-  {
-    step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds
-    step "instructions per received record" receiver_cost
-  } > "$scratch/seeds" &
+  step "simulator: seeds and injected bugs" scripts/test-simulator.sh seeds > "$scratch/seeds" &
+  step "instructions per received record" scripts/receiver-cost.sh
   step "formatting, scripts, licences and layers" scripts/lint.sh files tidy
   step "Clippy" scripts/lint.sh clippy
   step "rustdoc" scripts/lint.sh rustdoc
@@ -96,9 +88,9 @@ simulator_and_lints() {
   cat "$scratch/seeds"
 }
 
+start separate_builds
 step "install tools" install_tools
 ! grep -q FAILED "$scratch/steps" || exit 2
-start separate_builds
 step "build the tests" build_tests
 stop_if_failed
 step "documentation examples" run_tests --workspace --exclude weft-sim --doc -- --quiet --test-threads 4
