@@ -37,7 +37,12 @@ build() {
 }
 
 if [ ! -f "$profile" ]; then
-  command -v llvm-profdata > /dev/null || { echo "missing: llvm-profdata; rustup component add llvm-tools" >&2; exit 2; }
+  # The format of the counts changes with LLVM's major version.
+  llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+  if [[ $(llvm-profdata merge --version 2>&1) != *"version $llvm."* ]]; then
+    echo "$0: llvm-profdata $llvm is missing; run \`rustup component add llvm-tools\`" >&2
+    exit 2
+  fi
   build "-Cprofile-generate=$counts"
   rm -rf "$counts"
   # Several threads would contend on the profile counters.
