@@ -78,6 +78,14 @@ impl MemoryBroker {
     pub fn subscribe(&self) -> broadcast::Receiver<Arc<(String, Vec<u8>)>> {
         self.messages.subscribe()
     }
+
+    /// Waits for the end of a pause. Fails if the broker is stopped.
+    async fn wait_until_running(&self) -> Result<(), BrokerError> {
+        match self.state.subscribe().wait_for(|&state| state != State::Paused).await.as_deref() {
+            Ok(State::Running) => Ok(()),
+            _ => Err(BrokerError::unavailable("the broker is stopped")),
+        }
+    }
 }
 
 impl Broker for MemoryBroker {
@@ -90,19 +98,23 @@ impl Broker for MemoryBroker {
     }
 
     async fn run(&self, session: &Session) -> Result<(), BrokerError> {
-        let (mut states, mut incoming) = (self.state.subscribe(), self.subscribe());
+        let mut incoming = self.subscribe();
         loop {
-            let state = *states.borrow_and_update();
-            if state == State::Stopped {
-                return Err(BrokerError::unavailable("the broker is stopped"));
-            }
+            self.wait_until_running().await?;
+            let mut states = self.state.subscribe();
+            let outage = async { drop(states.wait_for(|&state| state != State::Running).await) };
+            // A message can be ready together with an outage that began before it was sent.
             tokio::select! {
-                _ = states.changed() => {}
-                messages = session.outgoing(), if state == State::Running => {
+                () = outage => {}
+                messages = session.outgoing() => {
+                    self.wait_until_running().await?;
                     messages.into_iter().for_each(|sent| self.publish(sent.channel, sent.payload));
                 }
-                message = incoming.recv(), if state == State::Running => match message {
-                    Ok(message) => session.deliver(&message.0, &message.1),
+                message = incoming.recv() => match message {
+                    Ok(message) => {
+                        self.wait_until_running().await?;
+                        session.deliver(&message.0, &message.1);
+                    }
                     Err(RecvError::Lagged(_)) => {}
                     Err(RecvError::Closed) => return Ok(()),
                 },
