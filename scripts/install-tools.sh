@@ -30,6 +30,7 @@ need npm npm
 need openssl openssl
 need redis-benchmark redis-tools
 need redis-server redis-server
+need "qemu-$(uname -m)-static" qemu-user-static
 need script bsdutils
 need shasum perl
 need shellcheck shellcheck

@@ -12,7 +12,7 @@ use std::{
 
 use quinn_udp::{UdpSockRef, UdpSocketState};
 use rustix::event::{EventfdFlags, eventfd};
-use socket2::{SockRef, Socket};
+use socket2::Socket;
 use std::net::UdpSocket;
 
 use super::{Egress, Message, RecvOutcome};
@@ -294,18 +294,26 @@ pub(in crate::net) fn disable_fragmentation(socket: &Socket, v6: bool) -> io::Re
     set_option(fd, libc::IPPROTO_IP, libc::IP_MTU_DISCOVER, libc::IP_PMTUDISC_PROBE)?;
     if v6 {
         set_option(fd, libc::IPPROTO_IPV6, libc::IPV6_MTU_DISCOVER, libc::IPV6_PMTUDISC_PROBE)?;
-        set_option(fd, libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG, 1)?;
+        if_supported(set_option(fd, libc::IPPROTO_IPV6, libc::IPV6_DONTFRAG, 1))?;
     }
     Ok(())
 }
 
 /// Stops the socket from receiving multicast groups that only other sockets on this host joined.
+/// Where that is unsupported, the extra datagrams are filtered by content.
 pub(in crate::net) fn restrict_to_joined_groups(socket: &Socket, v6: bool) -> io::Result<()> {
     if v6 {
-        // Kernels before 4.20 lack this option. The extra datagrams are then filtered by content.
-        let _ = socket.set_multicast_all_v6(false);
+        if_supported(socket.set_multicast_all_v6(false))?;
     }
-    SockRef::from(socket).set_multicast_all_v4(false)
+    if_supported(socket.set_multicast_all_v4(false))
+}
+
+/// Accepts the absence of an option, as under qemu-user and on kernels before 4.20.
+fn if_supported(result: io::Result<()>) -> io::Result<()> {
+    match result.as_ref().map_err(io::Error::raw_os_error) {
+        Err(Some(libc::ENOPROTOOPT | libc::EOPNOTSUPP)) => Ok(()),
+        _ => result,
+    }
 }
 
 /// Returns how many datagrams the kernel has dropped on this socket because of a full receive

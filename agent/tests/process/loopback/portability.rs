@@ -1,9 +1,11 @@
 //! Behaviour that depends on the operating system, and must also hold with the `portable` feature.
 
+use std::os::unix::fs::PermissionsExt;
+
 use weft_test_support::ports;
 
 use crate::agents::{Agent, AgentSpec};
-use crate::support::{WEFT, loopback_agent, loopback_mesh, weft_at};
+use crate::support::{WEFT, loopback_agent, loopback_mesh, wait_for_agreement, weft_at};
 
 #[test]
 fn commands_need_no_token_before_and_after_a_crash() {
@@ -40,5 +42,21 @@ fn process_metrics_have_their_documented_units() {
     ] {
         let value = agent.metric(name).unwrap();
         assert!(range.contains(&value), "{name} is {value}");
+    }
+}
+
+/// Docker runs an image of another architecture in this emulator, which lacks some socket options.
+#[test]
+#[ignore = "needs qemu-user-static"]
+fn agents_join_under_an_emulator() {
+    let directory = tempfile::tempdir().unwrap();
+    let emulated = directory.path().join("weft");
+    let script = format!("#!/bin/sh\nexec qemu-{}-static '{WEFT}' \"$@\"", std::env::consts::ARCH);
+    std::fs::write(&emulated, script).unwrap();
+    std::fs::set_permissions(&emulated, PermissionsExt::from_mode(0o700)).unwrap();
+    for bind in ["127.0.0.1:0", "[::1]:0"] {
+        let a = Agent::start(AgentSpec::new(&emulated, ["--bind", bind]));
+        let b = Agent::start(AgentSpec::new(WEFT, ["--bind", bind]).with("--seed", a.mesh()));
+        wait_for_agreement(&[a, b]);
     }
 }
