@@ -281,6 +281,8 @@ async fn writes_propagate_while_other_values_panic_on_drop() {
     let seed = first.status().addr.to_string();
     let meshes = [first, start(peer("drops", "second").seed(seed)).await];
     wait_for_membership(&meshes).await;
+    // The count belongs to the process, in which `cargo test` has run other tests.
+    let earlier_panics = meshes[0].metrics().drop_panics;
     let caches = [&meshes[0], &meshes[1]].map(|mesh| mesh.cache::<Value>("users").unwrap());
     for cache in &caches {
         for key in 0..KEYS {
@@ -302,7 +304,7 @@ async fn writes_propagate_while_other_values_panic_on_drop() {
     };
     eventually("no old version remains", || caches.iter().all(|cache| count_old(cache) == 0)).await;
     eventually("the panics are counted", || {
-        meshes[0].metrics().drop_panics == u64::from(2 * KEYS / 50)
+        meshes[0].metrics().drop_panics == earlier_panics + u64::from(2 * KEYS / 50)
     })
     .await;
 
