@@ -29,6 +29,8 @@ pub(crate) struct Effects {
     pub(crate) block: Option<Block>,
     /// Set by the engine if commands that need the leader must fail, to their error.
     pub(crate) write_refusal: Option<Error>,
+    /// Set by the engine if it has applied the memory limit to the whole transaction.
+    pub(crate) has_room: bool,
     /// The keys that read-only commands have named, if the client tracks its reads.
     pub(crate) read_keys: Option<Vec<Box<[u8]>>>,
     /// In a strong database, the keys that the commands of scripts have named.

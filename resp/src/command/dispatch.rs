@@ -5,7 +5,8 @@ use super::context::Context;
 use super::error::Error;
 use super::spec::Spec;
 use crate::acl::{Categories, Permissions};
-use crate::keyspace::KEY_BYTES_MAX;
+use crate::config::Config;
+use crate::keyspace::{KEY_BYTES_MAX, Keyspace};
 
 /// The most bytes of writes that may wait for the mesh before further ones are refused. The engine
 /// pauses clients far earlier, so only a single script or transaction can reach this.
@@ -91,11 +92,16 @@ fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), 
             "OOM the script or transaction has written more than {JOURNAL_BYTES_MAX} bytes; split it"
         )));
     }
-    if spec.is_growing()
-        && let Some(max_bytes) = cx.config.max_memory
-        && !cx.config.strong_databases[cx.keys.selected()]
-        && !cx.keys.make_room(max_bytes, cx.config.eviction)
+    if spec.is_growing() && !cx.effects.has_room && !cx.config.strong_databases[cx.keys.selected()]
     {
+        return make_room(cx.keys, cx.config);
+    }
+    Ok(())
+}
+
+/// Evicts keys as configured, and fails if the databases still exceed the memory limit.
+pub(crate) fn make_room(keys: &mut Keyspace, config: &Config) -> Result<(), Error> {
+    if config.max_memory.is_some_and(|max_bytes| !keys.make_room(max_bytes, config.eviction)) {
         return Err(Error::fixed("OOM command not allowed when used memory > 'maxmemory'."));
     }
     Ok(())

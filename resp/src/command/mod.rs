@@ -31,7 +31,7 @@ mod string;
 use std::sync::LazyLock;
 
 pub(crate) use self::context::{Block, Context, Effects};
-pub(crate) use self::dispatch::{admit, execute, needs_leader};
+pub(crate) use self::dispatch::{admit, execute, make_room, needs_leader};
 pub(crate) use self::error::{Error, excerpt};
 #[cfg(feature = "strong")]
 pub(crate) use self::isolation::covers_database;

@@ -7,10 +7,11 @@ use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
 
 use super::Engine;
 use super::forward::REQUEST_TIMEOUT;
+use super::transaction::discarded;
 use super::watch::Watcher;
 use crate::acl::Permissions;
 use crate::command::args::is;
-use crate::command::{self, Context, Effects, Error};
+use crate::command::{self, Context, Effects, Error, Spec};
 use crate::config::DATABASES;
 use crate::leader::{Message, Outcome, Request};
 use crate::protocol::Reply;
@@ -41,7 +42,8 @@ struct Incoming {
     from: MemberId,
     id: u64,
     request: Request,
-    arrived_at: Duration,
+    /// The request is refused from this time on.
+    deadline: Duration,
 }
 
 impl Incoming {
@@ -68,24 +70,43 @@ impl Served {
 }
 
 impl Engine {
-    pub(super) fn on_request(&mut self, from: MemberId, id: u64, request: Request) {
+    /// Lets an agent express the deadlines of its requests on this agent's clock.
+    pub(super) fn send_clock(&mut self, to: MemberId) {
+        self.send(to, &Message::Clock { now: self.now }, After::Nothing);
+    }
+
+    pub(super) fn on_request(
+        &mut self,
+        from: MemberId,
+        id: u64,
+        request: Request,
+        deadline: Duration,
+    ) {
         if self.served.queued_bytes > QUEUED_BYTES_MAX || request.db >= DATABASES {
             return self.send(from, &Message::Response { id, outcome: None }, After::Nothing);
         }
-        let incoming = Incoming { from, id, request, arrived_at: self.now };
+        #[cfg(test)]
+        let deadline = if self.election.bugs.ignores_deadlines { Duration::MAX } else { deadline };
+        let deadline = deadline.min(self.now + QUEUE_TIME_MAX);
+        let incoming = Incoming { from, id, request, deadline };
         self.served.queued_bytes += incoming.bytes();
         self.served.waiting.push_back(incoming);
     }
 
     /// Executes waiting requests while this agent can, and refuses those that it will not execute.
     pub(super) fn serve_requests(&mut self) {
-        while let Some(arrived_at) = self.served.waiting.front().map(|next| next.arrived_at) {
-            let is_refused = !self.election.is_chosen() || self.now >= arrived_at + QUEUE_TIME_MAX;
+        while let Some(deadline) = self.served.waiting.front().map(|next| next.deadline) {
+            let has_lapsed = self.extension.now() >= deadline;
+            let is_refused = has_lapsed || !self.election.is_chosen();
             if !is_refused && !self.can_execute() {
                 break;
             }
             let Some(incoming) = self.served.waiting.pop_front() else { break };
             let Incoming { from, id, ref request, .. } = incoming;
+            // An old reading makes deadlines early. With a new one, the agent can try again.
+            if has_lapsed {
+                self.send_clock(from);
+            }
             let outcome = (!is_refused).then(|| self.execute(Some(from), request, false));
             self.announce_changes(None);
             let mut response = Message::Response { id, outcome }.encode();
@@ -132,6 +153,17 @@ impl Engine {
             self.watches.remove(watcher);
             return refusal(request, &self.modes.disagreement(request.db));
         }
+        let read_only = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
+        let write_refusal = if is_local { Some(read_only) } else { self.write_refusal() };
+        if write_refusal.is_none()
+            && let Err(error) = self.make_room_for_transaction(request)
+        {
+            self.watches.remove(watcher);
+            let mut reply = Reply::new(request.protocol);
+            reply.error(discarded(&error).text());
+            let lengths = vec![reply.bytes.len()];
+            return Outcome { replies: reply.bytes, lengths, is_aborted: true, ..outcome };
+        }
         if let Some(count) = request.transaction.filter(|&count| count > 0) {
             outcome.is_aborted = !self.watches.finish(watcher, count, &self.keyspace);
             #[cfg(test)]
@@ -142,14 +174,24 @@ impl Engine {
                 return outcome;
             }
         }
-        let read_only = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
-        let write_refusal = if is_local { Some(read_only) } else { self.write_refusal() };
         let read_keys = request.wants_read_keys.then(Vec::new);
         self.run_request(
             from,
             request,
             &mut Effects { write_refusal, read_keys, ..Effects::default() },
         )
+    }
+
+    /// Applies the memory limit once to a transaction that adds data, so that it cannot stop halfway.
+    fn make_room_for_transaction(&mut self, request: &Request) -> Result<(), Error> {
+        let grows = |name| command::find(name).is_some_and(Spec::is_growing);
+        if request.transaction.is_none() || !request.commands.iter().any(|args| grows(args[0])) {
+            return Ok(());
+        }
+        let result = command::make_room(&mut self.keyspace, &self.config);
+        // Evicting a watched key must abort the transaction.
+        self.announce_changes(None);
+        result
     }
 
     /// Runs the commands of a request on the engine's keyspace.
@@ -217,7 +259,9 @@ impl Engine {
             subscribers: &subscribers,
             effects,
         };
-        if let Some(spec) = command::find(args[0]) {
+        let spec = command::find(args[0]);
+        cx.effects.has_room = spec.is_some() && request.transaction.is_some();
+        if let Some(spec) = spec {
             return command::execute(&mut cx, spec, args);
         }
         let is_read_only = is(args[0], "eval_ro");

@@ -2,7 +2,8 @@
 //!
 //! A request is executed at most once. It is sent again only after the receiver has refused it, and
 //! otherwise fails with an error that says whether it may have run. Closing the connection instead
-//! would make common clients repeat the command.
+//! would make common clients repeat the command. The request carries its deadline, so that the
+//! leader does not start it after its client has timed out.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
@@ -14,10 +15,12 @@ use super::Engine;
 use super::client::{Activity, ClientId, Ending, Pending};
 use crate::command::Error;
 use crate::command::args::is;
-use crate::leader::{Commands, Message, Outcome, Request};
+use crate::leader::{Commands, Message, Outcome, RemoteClock, Request};
 
 /// How long a command waits for the leader. It covers the detection of a crash and an election.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// A request must start this long before its timeout, which leaves time for the response.
+const RESPONSE_TIME: Duration = Duration::from_millis(250);
 /// How long after a refusal requests wait, so that the agents can agree on a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -37,6 +40,8 @@ pub(super) struct Requests {
     last_id: u64,
     /// No request is sent before this time.
     retry_at: Duration,
+    /// The clocks of the live agents. Those of release `fc357ba` send none.
+    pub(super) clocks: BTreeMap<MemberId, RemoteClock>,
 }
 
 impl Requests {
@@ -128,12 +133,19 @@ impl Engine {
             self.complete(id, pending, outcome);
             return true;
         }
-        let is_due = is_idle && !pending.is_local && self.now >= self.requests.retry_at;
+        let start_by = pending.deadline.saturating_sub(RESPONSE_TIME);
+        let is_due =
+            is_idle && !pending.is_local && (self.requests.retry_at..start_by).contains(&self.now);
         let Some(leader) = self.election.followed().filter(|_| is_due) else { return false };
         self.requests.last_id += 1;
         let request_id = self.requests.last_id;
-        let message =
-            Message::Request { id: request_id, request: pending.request.clone() }.encode();
+        let request = pending.request.clone();
+        let deadline = self.requests.clocks.get(&leader).map(|clock| clock.reached_by(start_by));
+        let message = match deadline {
+            Some(deadline) => Message::RequestUntil { id: request_id, deadline, request },
+            None => Message::Request { id: request_id, request },
+        }
+        .encode();
         if message.len() > MESSAGE_BYTES_MAX {
             let error = format!("ERR the request exceeds {MESSAGE_BYTES_MAX} bytes; split it");
             self.fail_request(id, &Error::new(error));

@@ -12,7 +12,7 @@ use super::Engine;
 use super::client::{ClientId, Ending};
 use crate::config::DATABASES;
 use crate::keyspace::Keyspace;
-use crate::leader::{Conditions, Message};
+use crate::leader::{Conditions, Message, RemoteClock};
 
 /// The interval of the timers for requests, blocked clients and the election.
 const TICK: Duration = Duration::from_millis(100);
@@ -304,16 +304,19 @@ impl Engine {
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Up { member, name } => {
+                self.send_clock(member);
                 self.add_agent_modes(member, name.clone());
                 self.election.on_up(member, name, self.now);
             }
             Event::Reset(member) => {
                 self.forget_agent(member);
+                self.send_clock(member);
                 self.announce_modes(member);
                 self.election.on_reset(member);
             }
             Event::Down(member) => {
                 self.forget_agent(member);
+                self.requests.clocks.remove(&member);
                 self.remove_agent_modes(member);
                 self.election.on_down(member);
             }
@@ -322,7 +325,16 @@ impl Engine {
                 let Some(message) = Message::decode(&message) else { return };
                 self.election.on_message(from, &message, self.now);
                 match message {
-                    Message::Request { id, request } => self.on_request(from, id, request),
+                    Message::Request { id, request } => {
+                        self.on_request(from, id, request, Duration::MAX)
+                    }
+                    Message::RequestUntil { id, deadline, request } => {
+                        self.on_request(from, id, request, deadline)
+                    }
+                    Message::Clock { now: reading } => {
+                        let clock = RemoteClock { reading, received_at: self.now };
+                        self.requests.clocks.insert(from, clock);
+                    }
                     Message::Response { id, outcome } => self.on_response(from, id, outcome),
                     Message::Unwatch { client } => {
                         self.served.forget(from, Some(client));

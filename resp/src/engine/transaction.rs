@@ -94,6 +94,12 @@ fn is_requested(command: Command) -> bool {
     }
 }
 
+/// Returns the reply to an `EXEC` that `error` has kept from running.
+pub(super) fn discarded(error: &Error) -> Error {
+    let cause = error.text().trim_start_matches("ERR ");
+    Error::new(format!("EXECABORT Transaction discarded because of: {cause}"))
+}
+
 impl Engine {
     pub(super) fn queue_command(
         &mut self,
@@ -126,8 +132,7 @@ impl Engine {
         }
         self.clients[id].transaction = None;
         self.unwatch(id);
-        let cause = error.text().trim_start_matches("ERR ");
-        Error::new(format!("EXECABORT Transaction discarded because of: {cause}"))
+        discarded(&error)
     }
 
     /// Writes the reply to `EXEC`, given the replies to the commands of its request.
@@ -144,7 +149,10 @@ impl Engine {
         #[cfg(feature = "strong")]
         self.strong.watches.remove(&id);
         if is_aborted {
-            return client.output.reply.null_array();
+            return match replies.next() {
+                Some(error) => client.output.reply.raw(error),
+                None => client.output.reply.null_array(),
+            };
         }
         client.output.reply.array(queued.len());
         for args in queued.iter() {

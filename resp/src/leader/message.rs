@@ -3,6 +3,7 @@
 //! Variants and fields are numbered by position, so they may only be appended.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -39,6 +40,11 @@ pub(crate) enum Message {
     Configure { settings: Vec<(String, String)> },
     /// Whether each database is strong on the sender. Precedes its status, unless none is.
     Modes { strong: [bool; DATABASES] },
+    /// The time on the sender's monotonic clock. Precedes its first status and the refusal of a
+    /// request that has lapsed.
+    Clock { now: Duration },
+    /// Replaces `Request` once the receiver has sent its clock, on which the deadline is measured.
+    RequestUntil { id: u64, deadline: Duration, request: Request },
 }
 
 impl Message {
@@ -78,7 +84,8 @@ pub(crate) struct Outcome {
     pub(crate) lengths: Vec<usize>,
     /// The database that is selected afterwards.
     pub(crate) db: usize,
-    /// Whether a transaction did not run because a watched key had changed.
+    /// Whether a transaction did not run. `replies` then has the error, or is empty if a watched
+    /// key had changed.
     pub(crate) is_aborted: bool,
     pub(crate) block: Option<Block>,
     pub(crate) read_keys: Vec<Box<[u8]>>,
@@ -142,6 +149,8 @@ mod tests {
         let outcome =
             Outcome { replies: b"_".into(), lengths: vec![1], db: 2, ..Outcome::default() };
         let strong = std::array::from_fn(|db| db == 1);
+        let (now, deadline) = (Duration::new(7, 8), Duration::new(7, 9));
+        let until = Message::RequestUntil { id: 9, deadline, request: request.clone() };
         let vectors = [
             (Message::Status { rank: Some(3) }, "01000103"),
             (Message::Prepare { epoch: 4 }, "010104"),
@@ -154,6 +163,8 @@ mod tests {
             (Message::Sync { number: 6 }, "010806"),
             (Message::Synced { number: 6 }, "010906"),
             (Message::Modes { strong }, "010b00010000000000000000000000000000"),
+            (Message::Clock { now }, "010c0708"),
+            (until, "010d090709050200044745546b0203010102010100000000"),
         ];
         for (message, expected) in vectors {
             let bytes = message.encode();

@@ -3,9 +3,11 @@
 //! Leadership follows from membership, without votes or a log. Decision 056 in `docs/decisions`
 //! gives the rules and their limits.
 
+mod clock;
 mod election;
 mod message;
 
+pub(crate) use self::clock::RemoteClock;
 pub(crate) use self::election::{Conditions, Election};
 pub(crate) use self::message::{Commands, Message, Outcome, Request};
 
@@ -37,6 +39,8 @@ pub(crate) struct InjectedBugs {
     pub(crate) omits_foreign_writes: bool,
     /// Sends a request again although its outcome is unknown.
     pub(crate) resends_unknown: bool,
+    /// Executes a forwarded request after its deadline.
+    pub(crate) ignores_deadlines: bool,
     /// Serves reads and keeps client caches beyond the staleness bound.
     pub(crate) ignores_staleness: bool,
     /// Commits to a strong database without comparing the revisions that were read.

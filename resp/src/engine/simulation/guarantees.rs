@@ -251,3 +251,23 @@ fn blocked_client_gets_an_item_pushed_after_a_change_of_leader() {
     items.sort_unstable();
     assert_eq!(items, [1, 2]);
 }
+
+#[test]
+fn transaction_at_the_memory_limit_applies_wholly_or_not_at_all() {
+    for via in 0..2 {
+        let mut settings = Settings::default();
+        settings.config.max_memory = Some(5_000);
+        let (mut cluster, agents) = three_agents(settings);
+        let mut exec = |commands: &[&str]| {
+            let commands = [&["MULTI"], commands, &["EXEC"]].concat();
+            cluster.pipeline(agents[via], &commands).pop().unwrap()
+        };
+        // The first command crosses the limit.
+        let fill = format!("SET filler {}", "x".repeat(6_000));
+        assert_eq!(exec(&[&fill, "ZADD scheduled 1 job"]).items(), ["OK".into(), Integer(1)]);
+        let enqueue = ["ZREM scheduled job", "LPUSH queue job"];
+        assert!(exec(&enqueue).is_error("EXECABORT Transaction discarded because of: OOM"));
+        assert_eq!(exec(&["DEL filler"]).items(), [Integer(1)]);
+        assert_eq!(exec(&enqueue).items(), [Integer(1), Integer(1)]);
+    }
+}

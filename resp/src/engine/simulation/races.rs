@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::task::{Context, Waker};
 
-use weft::sim::Draw;
+use weft::sim::{Draw, PeerAt};
 
 use super::cluster::{Cluster, ConnectionId, DATABASE_BYTES_MAX, Settings};
 use super::guarantees::{converged, partition, three_agents};
@@ -152,5 +152,38 @@ fn failed_lock_attempt_waits_for_the_write_of_a_rust_peer() {
             assert_eq!(cluster.call(follower, "SET lock second NX"), Null);
             cluster.call(follower, "GET lock") == "first".into()
         },
+    );
+}
+
+/// Makes a forwarded write time out during `fault`. Returns whether it never ran.
+fn timed_out_write_lapses(settings: Settings, fault: fn(&mut Cluster, [PeerAt; 3])) -> bool {
+    let (mut cluster, agents) = three_agents(Settings { clock_skew: seconds(3), ..settings });
+    assert_eq!(cluster.call(agents[1], "SET flag kept"), "OK".into());
+    fault(&mut cluster, agents);
+    assert!(cluster.call(agents[1], "SET flag late").is_error("ERR contact with the leader"));
+    cluster.sim.mend();
+    cluster.run_for(seconds(3));
+    // The channel is ordered, so the leader has now received the earlier request.
+    assert_eq!(cluster.call(agents[1], "INCR counter"), Integer(1));
+    converged(&mut cluster, "flag") == "kept".into()
+}
+
+#[test]
+fn request_lapses_behind_a_broken_link() {
+    assert_safeguard_works(
+        |bugs| bugs.ignores_deadlines = true,
+        |settings| {
+            timed_out_write_lapses(settings, |c, [leader, follower, _]| {
+                c.cut(follower, leader, true)
+            })
+        },
+    );
+}
+
+#[test]
+fn request_lapses_at_a_stalled_leader() {
+    assert_safeguard_works(
+        |bugs| bugs.ignores_deadlines = true,
+        |settings| timed_out_write_lapses(settings, |c, [leader, ..]| c.stall(leader, seconds(6))),
     );
 }
