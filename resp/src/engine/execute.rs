@@ -103,7 +103,7 @@ impl Engine {
             }
             let Some(incoming) = self.served.waiting.pop_front() else { break };
             let Incoming { from, id, ref request, .. } = incoming;
-            // An old reading makes deadlines early. With a new one, the agent can try again.
+            // An old reading of this clock makes the sender's deadlines too early, so renew it.
             if has_lapsed {
                 self.send_clock(from);
             }
@@ -182,7 +182,7 @@ impl Engine {
         )
     }
 
-    /// Applies the memory limit once to a transaction that adds data, so that it cannot stop halfway.
+    /// Applies the memory limit once to a whole transaction, if any of its commands adds data.
     fn make_room_for_transaction(&mut self, request: &Request) -> Result<(), Error> {
         let grows = |name| command::find(name).is_some_and(Spec::is_growing);
         if request.transaction.is_none() || !request.commands.iter().any(|args| grows(args[0])) {
@@ -260,6 +260,7 @@ impl Engine {
             effects,
         };
         let spec = command::find(args[0]);
+        // A script's commands are not known in advance, so each is checked when it runs.
         cx.effects.has_room = spec.is_some() && request.transaction.is_some();
         if let Some(spec) = spec {
             return command::execute(&mut cx, spec, args);

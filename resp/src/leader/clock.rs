@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Two clocks drift apart by at most one part in this many, since NTP slews each by up to 500 ppm.
+/// Allows for two clocks to drift apart by 0.1 %, since NTP slews each by up to 500 ppm.
 const DRIFT_DIVISOR: u32 = 1_000;
 
 /// A reading of another agent's clock, and the local time at which it arrived.

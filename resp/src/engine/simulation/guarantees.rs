@@ -8,6 +8,7 @@ use weft::sim::PeerAt;
 use super::cluster::{Cluster, DATABASE_BYTES_MAX, Settings};
 use super::value::Value::{self, Integer, Null};
 use super::{millis, seconds};
+use crate::config::Eviction;
 
 /// Starts three agents, and returns them with the leader first.
 pub(super) fn three_agents(settings: Settings) -> (Cluster, [PeerAt; 3]) {
@@ -270,4 +271,24 @@ fn transaction_at_the_memory_limit_applies_wholly_or_not_at_all() {
         assert_eq!(exec(&["DEL filler"]).items(), [Integer(1)]);
         assert_eq!(exec(&enqueue).items(), [Integer(1), Integer(1)]);
     }
+}
+
+#[test]
+fn transaction_aborts_if_making_room_evicts_a_watched_key() {
+    let mut settings = Settings::default();
+    (settings.config.max_memory, settings.config.eviction) = (Some(5_000), Eviction::AllKeysLru);
+    let (mut cluster, [_, follower, _]) = three_agents(settings);
+    let fill = format!("SET watched {}", "x".repeat(6_000));
+    let commands = [&fill, "WATCH watched", "MULTI", "SET other 1", "EXEC", "DBSIZE"];
+    assert_eq!(cluster.pipeline(follower, &commands)[4..], [Null, Integer(0)]);
+}
+
+#[test]
+fn request_succeeds_despite_an_old_reading_of_the_leaders_clock() {
+    let mut cluster = Cluster::new(1, 1, Settings::default());
+    let follower = cluster.start(1);
+    // The reading waits for longer than a request may, so the first deadline is in the past.
+    cluster.stall(follower, seconds(10));
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    assert_eq!(cluster.call(follower, "INCR counter"), Integer(1));
 }
