@@ -155,6 +155,7 @@ impl Engine {
         }
         let read_only = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
         let write_refusal = if is_local { Some(read_only) } else { self.write_refusal() };
+        // Before the watches are checked, so that evicting a watched key aborts the transaction.
         if write_refusal.is_none()
             && let Err(error) = self.make_room_for_transaction(request)
         {
@@ -188,10 +189,7 @@ impl Engine {
         if request.transaction.is_none() || !request.commands.iter().any(|args| grows(args[0])) {
             return Ok(());
         }
-        let result = command::make_room(&mut self.keyspace, &self.config);
-        // Evicting a watched key must abort the transaction.
-        self.announce_changes(None);
-        result
+        command::make_room(&mut self.keyspace, &self.config)
     }
 
     /// Runs the commands of a request on the engine's keyspace.
