@@ -1,7 +1,7 @@
 //! The discovery schedule: when to send hellos to seeds, down members, the multicast group, and
 //! processes that appear to have this peer's name.
 //!
-//! Seeds and down members are retried indefinitely with backoff, so a partition of any duration
+//! Seeds and down members are retried indefinitely, so a partition of any duration
 //! heals without a restart. This table holds only the schedule and the outstanding nonces. The
 //! state machine sends what [`poll`](Contacts::poll) returns.
 
@@ -31,12 +31,11 @@ const REQUESTS_PER_POLL_MAX: usize = 32;
 /// Maximum number of suspected name conflicts that are checked at a time.
 const CONFLICT_CHECKS_MAX: usize = 4;
 
-/// Seed retries back off from one second to 15, so that a mesh forms soon after its last peer
-/// starts. An isolated peer does not back off during the eager period, because at 40% packet loss
-/// only one request in three gets a reply.
-const SEED_DELAY_MIN: Duration = Duration::from_secs(1);
-const SEED_EAGER_PERIOD: Duration = Duration::from_secs(20);
-const SEED_DELAY_MAX: Duration = Duration::from_secs(15);
+/// A seed that is not a live member is retried this often, however long it has been absent. A seed
+/// that has no seeds itself then learns of its mesh within a second of restarting.
+const SEED_DELAY_MIN: Duration = Duration::from_millis(400);
+/// How often to check that a seed is still a live member. Its departure is usually noticed at once.
+const SEED_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 /// Down members are retried more than once a second during the eager period, so that a one-minute
 /// partition heals within a second of the network. Retries then back off to 30 seconds, or longer
 /// if there are enough down members to cause load.
@@ -112,6 +111,8 @@ pub(super) struct Contacts {
     /// Index of `contacts` by deadline.
     due: BTreeSet<(Instant, ContactKey)>,
     nonces: VecDeque<Nonce>,
+    /// The number of seeds in `contacts`.
+    seeds: usize,
 }
 
 impl Contacts {
@@ -157,6 +158,7 @@ impl Contacts {
         seeds.dedup();
         seeds.retain(|seed| *seed != local_addr);
         seeds.truncate(SEEDS_MAX);
+        self.seeds = seeds.len();
         let is_removed = |key: &ContactKey| matches!(key, ContactKey::Seed(addr) if seeds.binary_search(addr).is_err());
         let removed: Vec<ContactKey> = self.contacts.keys().copied().filter(is_removed).collect();
         for key in removed {
@@ -165,7 +167,7 @@ impl Contacts {
         for addr in seeds {
             let key = ContactKey::Seed(addr);
             if !self.contacts.contains_key(&key) {
-                self.add(now, key, Target::Addr(addr), Duration::ZERO, SEED_DELAY_MIN);
+                self.add(now, key, Target::Addr(addr), Duration::ZERO, Duration::ZERO);
             }
         }
     }
@@ -202,13 +204,34 @@ impl Contacts {
         self.remove(ContactKey::Down(peer))
     }
 
-    /// Contacts all seeds immediately and resets their backoff.
+    /// Returns the interval between requests to an absent seed. Every member sends them, so it grows
+    /// with the mesh size, and with the number of seeds.
+    fn seed_delay(&self, members: usize) -> Duration {
+        let [seeds, members] = [self.seeds, members].map(|n| u32::try_from(n).unwrap_or(u32::MAX));
+        let per_member = DOWN_DELAY_PER_MEMBER.saturating_mul(members);
+        SEED_DELAY_MIN.max(DOWN_SPACING.saturating_mul(seeds)).max(per_member)
+    }
+
+    /// Starts to retry a seed whose member has left or was declared down.
+    pub(super) fn retry_seed(&mut self, now: Instant, addr: SocketAddr) {
+        if self.is_seed(addr) {
+            self.add(
+                now,
+                ContactKey::Seed(addr),
+                Target::Addr(addr),
+                SEED_DELAY_MIN,
+                Duration::ZERO,
+            );
+        }
+    }
+
+    /// Contacts all seeds immediately.
     pub(super) fn retry_seeds(&mut self, now: Instant) {
         let is_seed = |(key, _): &(&ContactKey, &Contact)| matches!(key, ContactKey::Seed(_));
         let seeds: Vec<(ContactKey, Target)> =
             self.contacts.iter().filter(is_seed).map(|(key, seed)| (*key, seed.to)).collect();
         for (key, to) in seeds {
-            self.add(now, key, to, Duration::ZERO, SEED_DELAY_MIN);
+            self.add(now, key, to, Duration::ZERO, Duration::ZERO);
         }
     }
 
@@ -302,11 +325,8 @@ impl Contacts {
             }
             ContactKey::Seed(addr) => {
                 should_send = !is_live(addr);
-                let delay = if should_send { contact.delay } else { SEED_DELAY_MAX };
-                let is_eager = members <= 1 && now < contact.added + SEED_EAGER_PERIOD;
-                let max_delay = if is_eager { SEED_DELAY_MIN } else { SEED_DELAY_MAX };
-                contact.delay =
-                    if should_send { back_off(delay, max_delay) } else { SEED_DELAY_MIN };
+                let delay =
+                    if should_send { self.seed_delay(members) } else { SEED_CHECK_INTERVAL };
                 contact.deadline = now + jitter(rng, delay);
             }
             ContactKey::Down(_) => {
@@ -420,26 +440,27 @@ mod tests {
 
     use super::*;
 
+    /// Returns the number of requests to absent seeds in the tenth minute.
+    fn late_requests(seeds: u16, members: usize) -> usize {
+        let (mut contacts, mut rng) = (Contacts::default(), Xoshiro256PlusPlus::seed_from_u64(1));
+        let addr = |port| SocketAddr::from(([10, 0, 0, 1], port));
+        contacts.set_seeds(Instant::ZERO, (1..=seeds).map(addr).collect(), addr(0));
+        let [start, end] = [9, 10].map(|minutes| Instant::ZERO + Duration::from_secs(60 * minutes));
+        let mut requests = 0;
+        while let Some(now) = contacts.next_deadline().filter(|&now| now < end) {
+            let sent = contacts.poll(now, &mut rng, |_| false, members).len();
+            requests += if now >= start { sent } else { 0 };
+        }
+        requests
+    }
+
     #[test]
-    fn isolated_peer_retries_seeds_every_second_initially() {
-        let requests = |members: usize| {
-            let (mut contacts, mut rng) =
-                (Contacts::default(), Xoshiro256PlusPlus::seed_from_u64(1));
-            let [seed, local_addr] = [1, 2].map(|port| SocketAddr::from(([10, 0, 0, 1], port)));
-            contacts.set_seeds(Instant::ZERO, vec![seed], local_addr);
-            let mut requests = 0;
-            while let Some(now) =
-                contacts.next_deadline().filter(|&now| now < Instant::ZERO + SEED_EAGER_PERIOD)
-            {
-                requests += contacts.poll(now, &mut rng, |_| false, members).len();
-            }
-            requests
-        };
-        assert!(
-            (15..30).contains(&requests(1)) && requests(5) < 10,
-            "{} and {}",
-            requests(1),
-            requests(5)
-        );
+    fn absent_seed_is_retried_at_a_steady_and_bounded_rate() {
+        for (seeds, members, expected) in
+            [(1, 1, 120..200), (1, 5, 120..200), (1, 1_000, 4..9), (200, 5, 500..700)]
+        {
+            let requests = late_requests(seeds, members);
+            assert!(expected.contains(&requests), "{seeds} seeds, {members} members: {requests}");
+        }
     }
 }

@@ -483,6 +483,9 @@ impl Membership {
         self.view.apply(now, notice, &mut self.events);
         let mut healing = false;
         for event in self.events.range(first_new..) {
+            if let MemberEvent::Left(identity) | MemberEvent::Down(identity) = event {
+                self.contacts.retry_seed(now, identity.addr);
+            }
             match event {
                 MemberEvent::Up(identity) | MemberEvent::Left(identity) => {
                     healing |= self.contacts.remove_down(identity.peer());
