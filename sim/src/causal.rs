@@ -11,7 +11,7 @@ use weft::sim::random_run;
 use weft::sim::regions::{self, Size};
 
 use crate::output::{self, EXIT_CHECK_FAILED};
-use crate::{SeedArgs, print_failures};
+use crate::{SeedArgs, named_bug, print_failures};
 
 #[derive(Debug, Args)]
 pub(crate) struct CausalArgs {
@@ -24,15 +24,8 @@ pub(crate) struct CausalArgs {
     #[arg(long, requires = "regions")]
     small: bool,
     /// Inject the named bug into all replicas, and stop when it is detected
-    #[arg(long, value_name = "NAME", value_parser = plant)]
+    #[arg(long, value_name = "NAME", value_parser = |text: &str| named_bug(BUGS, text))]
     plant: Option<(&'static str, CausalBug)>,
-}
-
-fn plant(text: &str) -> Result<(&'static str, CausalBug), String> {
-    BUGS.iter().copied().find(|(name, _)| *name == text).ok_or_else(|| {
-        let names: Vec<_> = BUGS.iter().map(|(name, _)| *name).collect();
-        format!("unknown bug {text:?}; expected one of {}", names.join(", "))
-    })
 }
 
 pub(crate) fn run(args: &CausalArgs) -> anyhow::Result<ExitCode> {

@@ -7,6 +7,7 @@ mod chart;
 mod output;
 mod plants;
 mod regions;
+mod restarts;
 mod scale;
 mod strong;
 
@@ -45,6 +46,7 @@ Examples:
   weft-sim plants                            Inject each bug in turn; exit 1 if one is missed
   weft-sim regions --seeds 1000              Simulate regions joined by gateways
   weft-sim causal --seeds 1000               Check vector clocks against true causality
+  weft-sim restarts --seeds 1000             Restart replicas empty, stale or misconfigured
   weft-sim strong --seeds 1000               Simulate strong mode
   weft-sim scale --peers 5,50,500            Measure cost by mesh size
 
@@ -109,6 +111,8 @@ enum Command {
     Regions(regions::RegionsArgs),
     /// Simulate a causal namespace; exit 1 if a clock is wrong or a write is lost
     Causal(causal::CausalArgs),
+    /// Restart one replica at a time under other faults; exit 1 if another loses a value
+    Restarts(restarts::RestartsArgs),
     /// Simulate strong mode; exit 1 if a history is not linearizable or another check fails
     Strong(strong::StrongArgs),
     /// Inject each bug in turn, in meshes, regions and strong mode; exit 1 if one goes undetected
@@ -124,6 +128,14 @@ enum Command {
 fn plant(text: &str) -> Result<Plant, String> {
     Plant::ALL.into_iter().find(|plant| plant.name() == text).ok_or_else(|| {
         let names: Vec<&str> = Plant::ALL.iter().map(|plant| plant.name()).collect();
+        format!("unknown bug {text:?}; expected one of {}", names.join(", "))
+    })
+}
+
+/// Looks up the argument of `--plant` among `bugs`.
+fn named_bug<T: Copy>(bugs: &[(&'static str, T)], text: &str) -> Result<(&'static str, T), String> {
+    bugs.iter().copied().find(|(name, _)| *name == text).ok_or_else(|| {
+        let names: Vec<_> = bugs.iter().map(|(name, _)| *name).collect();
         format!("unknown bug {text:?}; expected one of {}", names.join(", "))
     })
 }
@@ -185,6 +197,7 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Some(Command::Scale(args)) => return scale::run(args),
         Some(Command::Regions(args)) => return regions::run(args),
         Some(Command::Causal(args)) => return causal::run(args),
+        Some(Command::Restarts(args)) => return restarts::run(args),
         Some(Command::Strong(args)) => return strong::run(args),
         Some(Command::Plants) => return plants::run(),
         Some(Command::Receive { records }) => {

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use weft::sim::campaign;
-use weft::sim::{Bug, Plant, causal, random_run, regions, strong};
+use weft::sim::{Bug, Plant, causal, random_run, regions, restarts, strong};
 
 use crate::output::{self, EXIT_CHECK_FAILED};
 use crate::strong::bug_name;
@@ -72,6 +72,9 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         search(&format!("{name} (regions)"), SEEDS, &|seed| {
             regions::play_causal(seed, Some(bug), regions::Size::Small).findings.is_empty()
         })?;
+    }
+    for &(name, bug) in restarts::BUGS {
+        search(name, SEEDS, &|seed| restarts::play(seed, Some(bug)).is_empty())?;
     }
     for bug in STRONG_BUGS {
         let passes = |seed| strong::play(seed, Some(bug)).findings.is_empty();

@@ -203,7 +203,8 @@ impl MeshBuilder {
         self
     }
 
-    /// Sets how many live members, including this peer, it needs to become [ready](Mesh::ready).
+    /// Sets how many live members, including this peer, it needs to become [ready](Mesh::ready)
+    /// and to [serve replicated namespaces](Mesh::replica_refusal).
     ///
     /// Defaults to 1, so a peer with the wrong seeds, key or cluster name becomes ready alone after
     /// ten seconds. Losing members after the minimum was reached does not make the peer unready.
@@ -775,6 +776,7 @@ impl MeshBuilder {
             seeds: seeds?,
             multicast: self.multicast,
             broker: self.broker,
+            min_members: self.min_members,
             queue_capacity: check_range("queue_capacity", self.queue_capacity, 16, 1 << 24)?,
             watch_batches: check_range("watch_capacity", self.watch_batches, 16, 1 << 20)?,
             socket_buffer: check_range("socket_buffer", self.socket_buffer, 4_096, 1 << 30)?,

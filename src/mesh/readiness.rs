@@ -11,15 +11,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{Mesh, Status};
+use crate::replicated::FIRST_PEER_LATCH;
 
 /// The horizon age at which `reached` fails if a live member's records cannot arrive directly. This
 /// is about ten times as long as repair through other peers takes on a bad path.
 const HORIZON_AGE_MAX: Duration = Duration::from_secs(5);
-
-/// Uptime after which a peer's assumption that it is the first member becomes permanent. Running
-/// seeds send a request at least every 19 seconds, so a key mismatch would have been noticed by
-/// then.
-const FIRST_PEER_LATCH_MS: u64 = 60_000;
 
 /// The result of one readiness check, returned by [`Mesh::gates`].
 #[doc(alias = "readiness")]
@@ -95,6 +91,18 @@ impl Mesh {
         self.wait_for(|status| self.gates_for(status).iter().all(|gate| gate.open)).await.is_some()
     }
 
+    /// Returns why this peer refuses to serve replicated namespaces, with the remedy, or `None` if
+    /// it serves them.
+    ///
+    /// A peer refuses until [`min_members`](crate::MeshBuilder::min_members) have been live, and
+    /// while it has never met another peer but has evidence of peers that do not admit it, such as
+    /// a seed with another key. Opening a namespace then waits, and calls on one that is already
+    /// open fail with [`ReplicatedError::Unavailable`](crate::ReplicatedError::Unavailable).
+    #[must_use]
+    pub fn replica_refusal(&self) -> Option<String> {
+        self.inner.registry.refusal.load().as_deref().cloned()
+    }
+
     fn gates_for(&self, status: &Status) -> Vec<Gate> {
         self.inner.readiness.gates(status)
     }
@@ -135,7 +143,8 @@ impl Readiness {
     fn gates(&self, status: &Status) -> Vec<Gate> {
         // `members_alive` includes this peer.
         let has_peers = status.members_alive > 1;
-        let is_confirmed_first = status.is_first && status.uptime_ms > FIRST_PEER_LATCH_MS;
+        let is_confirmed_first =
+            status.is_first && Duration::from_millis(status.uptime_ms) > FIRST_PEER_LATCH;
         if has_peers || !self.expects_peers.load(Ordering::Relaxed) || is_confirmed_first {
             self.joined.store(true, Ordering::Relaxed);
         }

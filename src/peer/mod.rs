@@ -11,6 +11,7 @@ mod requests;
 mod token_waits;
 mod traced_keys;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -93,7 +94,7 @@ pub(crate) struct Peer {
     pub(crate) is_gathering: bool,
     /// The number of keys taken from the publish queue in the last iteration.
     pub(crate) dequeued: usize,
-    pub(crate) discovery: Discovery,
+    discovery: Discovery,
     pub(crate) traced_keys: TracedKeys,
     /// Whether the membership changed since the member list was last published to the mailbox.
     members_changed: bool,
@@ -169,7 +170,7 @@ impl Peer {
         // Called unconditionally, because checking for a due timer costs as much.
         self.node.handle_timeout(now);
         self.handle_outputs(now.at, driver);
-        self.replicas.drive(&mut self.node, &self.registry, now.at);
+        self.replicas.drive(&mut self.node, &self.registry, now);
         self.requests.drive_rpc(&mut self.node, &self.registry, now.at);
         self.extensions.transmit(&mut self.node, now.at);
         while let Some(to) = self.node.poll_transmit(now, &mut self.packet) {
@@ -192,6 +193,12 @@ impl Peer {
         if !self.requests.is_idle() {
             self.requests.serve(&mut self.node, driver.now());
         }
+    }
+
+    /// Sets the seeds other than this peer, and the names of those that do not resolve.
+    pub(crate) fn note_seeds(&mut self, seeds: BTreeSet<SocketAddr>, unresolved: Vec<String>) {
+        self.replicas.admission.seeds.clone_from(&seeds);
+        self.discovery.set_seeds(seeds, unresolved);
     }
 
     /// Closes the publish queue, and leaves the mesh once the queue has drained. In-flight writes

@@ -48,6 +48,7 @@ use crate::key_trace::KeyTraces;
 use crate::mailbox::Mailbox;
 use crate::region_traffic::RegionTraffic;
 use crate::rpc::Handlers;
+use crate::snapshot::wall_clock;
 use crate::types::{CacheError, Figure, MeshTiers, NAMESPACES_MAX, NamespaceError, Scopes};
 
 /// A housekeeping delay beyond this suggests that the thread has exited.
@@ -89,6 +90,8 @@ pub(crate) struct Registry {
     pub(crate) discovered: ArcSwap<Discovered>,
     /// The text of the finding `alone`, while this peer has it.
     pub(crate) isolation: ArcSwapOption<String>,
+    /// Why this peer does not serve replicated values, if it does not.
+    pub(crate) refusal: ArcSwapOption<String>,
     /// The current warnings of this peer's gateway, if it runs one.
     pub(crate) gateway_warnings: ArcSwap<Vec<String>>,
     /// The counters of this peer's gateway, with one entry per configured link.
@@ -99,6 +102,8 @@ pub(crate) struct Registry {
     resumption: Resumption,
     /// The clock that the caches use.
     time: TimeSource,
+    /// Replaces the system's wall clock in the simulator. It counts from the Unix epoch.
+    pub(crate) wall_clock: Option<TimeSource>,
     /// Decoding jobs that wait for the simulator to run them.
     #[cfg(feature = "sim")]
     pending_decodes: Mutex<Vec<Box<dyn FnOnce() + Send>>>,
@@ -119,11 +124,13 @@ impl Registry {
             key_traces: KeyTraces::new(),
             discovered: ArcSwap::default(),
             isolation: ArcSwapOption::empty(),
+            refusal: ArcSwapOption::empty(),
             gateway_warnings: ArcSwap::default(),
             region_traffic: Mutex::default(),
             housekeeper: Some(Housekeeper::new()),
             resumption: Resumption::default(),
             time: TimeSource::default(),
+            wall_clock: None,
             #[cfg(feature = "sim")]
             pending_decodes: Mutex::default(),
         }
@@ -132,6 +139,12 @@ impl Registry {
     /// Replaces the system clock, for a standalone mesh.
     pub(crate) fn with_time(self, time: TimeSource) -> Self {
         Self { time, ..self }
+    }
+
+    /// Returns the time since the Unix epoch.
+    pub(crate) fn wall_time(&self) -> Duration {
+        let simulated = |clock: &TimeSource| Duration::from_nanos(clock.now().as_nanos());
+        self.wall_clock.as_ref().map_or_else(wall_clock, simulated)
     }
 
     /// Creates a registry with a simulated clock. It starts no threads, so the caller must drive

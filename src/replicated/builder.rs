@@ -9,14 +9,13 @@ use tokio::sync::{oneshot, watch};
 use weft_cache::sync::woken;
 use weft_proto::id::{Boot, Origin, PeerId};
 
-use super::causal_context::CausalState;
 use super::crdt::OwnShares;
 use super::error::ReplicatedError;
 use super::handle::{Inner, Replicated};
 use super::history::History;
 use super::maps::ReplicatedMaps;
 use super::merge::Merge;
-use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
+use super::namespace::{ReplicaShared, ReplicaTable, Restored, SyncState};
 use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
 use super::resolvers::Sibling;
@@ -243,7 +242,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// the file is corrupt or belongs to another cluster, region or namespace.
     ///
     /// Files of format version 2 record no namespace. Their values are restored, but they cannot
-    /// delete values on other replicas.
+    /// delete values on other replicas. Opening fails if such a file would add values to a replica
+    /// with which it has none in common.
     pub fn restore(mut self, path: impl Into<PathBuf>) -> Self {
         self.restore_path = Some(path.into());
         self
@@ -252,7 +252,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// Opens the namespace and waits until this peer has copied the values of the other replicas.
     ///
     /// The first peer to open a namespace waits a few seconds to establish that there are no other
-    /// replicas. If the namespace is already open in this mesh, the new handle shares it. Settings
+    /// replicas. A peer that has [not joined its mesh](crate::Mesh::replica_refusal) logs the reason
+    /// and waits until it has. If the namespace is already open in this mesh, the new handle shares it. Settings
     /// that this builder leaves unset are then inherited, and those that it sets must match.
     ///
     /// # Errors
@@ -265,6 +266,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// - [`ReplicatedError::Terms`] if another replica uses a different codec or merge function.
     /// - [`ReplicatedError::Limit`] if another replica has a higher size limit.
     /// - [`ReplicatedError::Snapshot`] if the snapshot cannot be restored.
+    /// - [`ReplicatedError::Unavailable`] if the snapshot may belong to another namespace.
     /// - [`ReplicatedError::Over`] if the mesh has shut down.
     pub async fn open(self) -> Result<Replicated<V>, ReplicatedError> {
         self.open_and_sync().await.map(Replicated::new)
@@ -349,11 +351,10 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             .build()?;
         let is_standalone = !publisher.has_queue();
         let storage = if merge.is_causal() { Storage::causal() } else { Storage::new(history) };
-        let mut restored = CausalState::default();
+        let mut restored = Restored::default();
         if let Some(path) = restore_path {
-            let (target, now) = ((&storage, &*schema), registry.time().now().as_nanos());
             let owner = Owner::new(&name, registry.mailbox().region());
-            restored = restore(&path, (publisher.hasher(), &owner), target, now)
+            restored = restore(&path, (publisher.hasher(), &owner), (&storage, &schema), &registry)
                 .map_err(|error| ReplicatedError::Snapshot { path, error })?;
         }
         let sync_state = if is_standalone { SyncState::Synced } else { SyncState::Syncing };
@@ -373,8 +374,11 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             own_shares: OwnShares { writer: random(), ..OwnShares::default() }.into(),
             // Random, because other replicas may later restore a snapshot of these writes.
             standalone_origin: Origin { peer: PeerId(random()), boot: Boot(random()) },
-            standalone_version: restored.highest_version.into(),
-            restored_state: restored.into(),
+            standalone_version: restored.state.highest_version.into(),
+            restored: restored.into(),
+            hold: watch::Sender::default(),
+            is_refused: false.into(),
+            region_rounds: 0.into(),
             imported_states: Mutex::default(),
             remote_writers: RemoteWriters::default(),
             state_requests: Mutex::default(),

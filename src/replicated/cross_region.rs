@@ -118,7 +118,8 @@ fn local_replica(table: &ReplicaTable, publisher: &Publisher, name: &str) -> Opt
 
 fn announcement(replica: &LocalReplica, wants_reply: bool) -> Message {
     let (schema, limit) = (replica.shared().schema.clone(), replica.shared().limit as u64);
-    Message::IsReplica { is_synced: true, wants_reply, is_restored: false, limit, schema }
+    let (is_restored, copies_first) = (false, false);
+    Message::IsReplica { is_synced: true, wants_reply, is_restored, copies_first, limit, schema }
 }
 
 /// Returns the encoded responses to an anti-entropy request from `region`. Messages that are not
@@ -214,6 +215,7 @@ impl CrossRegionRound {
         let number = replica.now() as u32;
         let round =
             Round::new(responder, number, Duration::ZERO, replica.shared().limit).with_rechecks();
+        replica.shared().region_rounds.fetch_add(1, Relaxed);
         let (is_compatible, failure, has_ended, fragmented) = (false, None, false, BTreeSet::new());
         Some(Self {
             replica,
@@ -413,6 +415,12 @@ impl CrossRegionRound {
         }
         self.replica
             .import_causal_state(CausalState { context, highest_version: self.highest_version });
+    }
+}
+
+impl Drop for CrossRegionRound {
+    fn drop(&mut self) {
+        self.replica.shared().region_rounds.fetch_sub(1, Relaxed);
     }
 }
 

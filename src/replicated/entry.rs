@@ -10,6 +10,7 @@ use weft_proto::rng::mix;
 use weft_proto::wire::value::Tags;
 
 use super::causal_context::Dot;
+use super::write_time::{is_time_tag, time_tag_len};
 
 /// The memory of an entry in addition to its key and value, as `weft-bench held` measures it.
 pub(crate) const ENTRY_BYTES: usize = 120;
@@ -223,7 +224,8 @@ impl Entry {
 
     /// Returns the bytes that the entry counts against the size limit.
     pub(super) fn size(&self) -> usize {
-        ENTRY_BYTES + self.len()
+        let uncounted = if self.tags_len == 0 { 0 } else { time_tag_len(self.content().tags) };
+        ENTRY_BYTES + self.len() - uncounted
     }
 }
 
@@ -273,6 +275,7 @@ pub(super) fn tags_of(entries: &[Entry]) -> Vec<Box<[u8]>> {
         Tags::read(entry.content().tags)
             .unwrap_or_default()
             .iter()
+            .filter(|tag| !is_time_tag(tag))
             .map(Box::from)
             .collect::<Vec<_>>()
     };

@@ -219,6 +219,11 @@ pub enum ReplicatedError {
         "a causal namespace or one with a merge function accepts no batches; use `set` or `delete`"
     )]
     BatchMerged,
+    /// The replica may lack the values of the others, for the given reason. Nothing was changed.
+    ///
+    /// See [`Mesh::replica_refusal`](crate::Mesh::replica_refusal).
+    #[error("the replica is unavailable: {0}")]
+    Unavailable(String),
     /// The write could not be published. Nothing was changed.
     #[error(transparent)]
     Publish(#[from] PublishError),

@@ -13,6 +13,7 @@ use weft_proto::wire::value::Tags;
 
 use super::entry::{self, Content, EntryData};
 use super::expiry::NEVER;
+use super::write_time::time_tag_len;
 
 /// The most changes that wait for an extension: 16 MiB, and more than a tenth of a second of writes.
 const CHANGES_MAX: usize = 1 << 18;
@@ -56,7 +57,8 @@ impl Entry {
     /// Returns the tags, in the order in which they were written.
     #[inline]
     pub fn tags(&self) -> impl Iterator<Item = &[u8]> {
-        Tags::read(Content::of(&self.0).tags).unwrap_or_default().iter()
+        let tags = Content::of(&self.0).tags;
+        Tags::read(&tags[time_tag_len(tags)..]).unwrap_or_default().iter()
     }
 }
 

@@ -16,7 +16,7 @@ use super::crdt::{OwnShares, ShareUpdate};
 use super::entry::{Entry, HIDDEN_TAG, writer_of};
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
-use super::history::{Past, time_of, version_at};
+use super::history::Past;
 use super::merge::Merge;
 use super::meta::ReplicatedMeta;
 use super::namespace::{ReplicaShared, ReplicatedState, SyncState};
@@ -24,6 +24,7 @@ use super::resolvers::Sibling;
 use super::snapshot::Snapshot;
 use super::storage::{LEAVES, leaf_range};
 use super::write::{LocalReplica, Operation, ReplicatedWrite, ShareWrite};
+use super::write_time::{time_of, version_at, written_version};
 use crate::cache::Cache;
 use crate::publish::{EntryOptions, Expected};
 use crate::snapshot::Owner;
@@ -89,6 +90,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     ///
     /// - [`ReplicatedError::Decode`] if the codec cannot decode the value.
     /// - [`ReplicatedError::Merge`] if the merge function or resolver panics.
+    /// - [`ReplicatedError::Unavailable`] if this peer has learned that it cannot join its mesh.
     /// - [`ReplicatedError::Over`] if the mesh has shut down.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, ReplicatedError> {
         let key = key.as_ref();
@@ -344,10 +346,10 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         let history = inner.replica.storage()?.history();
         let versions =
             history.map(|history| history.versions_of(inner.replica.publisher.hash(key).0, key));
-        let decode = |entry: &Entry| {
+        let decode = |(entry, time): &(Entry, u64)| {
             let value =
                 if entry.is_tombstone { None } else { inner.decode(slice::from_ref(entry))? };
-            Ok(Past { value, written_at: time_of(entry.stamp.version) })
+            Ok(Past { value, written_at: time_of(*time) })
         };
         versions.unwrap_or_default().iter().map(decode).collect()
     }
@@ -368,7 +370,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         let history = inner.replica.storage()?.history().ok_or(ReplicatedError::Forgotten)?;
         // The history may have evicted the current value, so check storage first.
         let mut found = inner.find(key)?;
-        found.retain(|entry| entry.stamp.version <= version_at(time));
+        found.retain(|entry| written_version(entry) <= version_at(time));
         if found.is_empty() {
             let entry = history.at(hash, key, time).inspect_err(|()| history.count_read(false));
             found.extend(entry.map_err(|()| ReplicatedError::Forgotten)?);
@@ -431,9 +433,8 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         let LocalReplica { guard, publisher, registry } = &self.inner.replica;
         self.inner.check_sync_state(&guard.shared.sync_state.borrow())?;
         let state = self.inner.replica.causal_state().await?;
-        let (guard, time) = (Arc::clone(guard), registry.time());
         let owner = Owner::new(guard.shared.name.as_str(), registry.mailbox().region());
-        Ok(Snapshot { guard, state, owner, hasher: publisher.hasher().clone(), time })
+        Ok(Snapshot { guard: Arc::clone(guard), state, owner, hasher: publisher.hasher().clone() })
     }
 
     /// Returns the number of entries in memory. Expired entries may count for a few more seconds,
@@ -514,9 +515,13 @@ impl<V: Clone + Send + Sync + 'static> fmt::Debug for Pages<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Inner<V> {
-    /// Fails once the mesh has shut down, because the replica then misses other peers' writes.
+    /// Fails while the replica misses other peers' writes, because this peer has shut down or has
+    /// not joined.
     pub(super) fn check_running(&self) -> Result<(), ReplicatedError> {
-        if self.replica.registry.is_stopped() { Err(ReplicatedError::Over) } else { Ok(()) }
+        if self.replica.registry.is_stopped() {
+            return Err(ReplicatedError::Over);
+        }
+        self.replica.guard.check_admitted()
     }
 
     /// Returns the entries of a key.
@@ -578,6 +583,7 @@ impl<V: Clone + Send + Sync + 'static> Inner<V> {
             SyncState::LimitTooLow { peer, limit: theirs } => {
                 Err(ReplicatedError::Limit { peer: peer.clone(), theirs: *theirs, ours: *limit })
             }
+            SyncState::Refused(reason) => Err(ReplicatedError::Unavailable(reason.to_string())),
             SyncState::Stopped => Err(ReplicatedError::Over),
         }
     }

@@ -1,12 +1,14 @@
 //! Version history: the latest versions of each key, within a memory budget.
 
 use std::collections::{HashMap, VecDeque};
+use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use super::entry::{ENTRY_BYTES, Entry};
+use super::write_time::{version_at, written_version};
 
 /// The number of recent `clear` operations that are remembered.
 const CLEARS_MAX: usize = 64;
@@ -21,33 +23,27 @@ pub struct Past<V> {
     pub written_at: SystemTime,
 }
 
-/// Returns the wall-clock time at which a version was written.
-pub(super) fn time_of(version: u64) -> SystemTime {
-    UNIX_EPOCH + Duration::from_millis(version >> 16)
-}
-
-/// Returns the highest version that can have been written by `time`.
-pub(super) fn version_at(time: SystemTime) -> u64 {
-    let millis = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
-    u64::try_from(millis).map_or(u64::MAX, |millis| millis.saturating_mul(1 << 16) | 0xffff)
-}
-
 /// The memory of one slot in the queue, which counts even after its version was evicted.
 const SLOT_BYTES: usize = 32;
+
+/// An entry and the time of its write. Times in this module are expressed as ordinary versions.
+type Dated = (Entry, u64);
 
 #[derive(Debug, Default)]
 struct HistoryState {
     /// The versions of all keys in arrival order. A slot is emptied when its key exceeds the
     /// version limit.
-    queue: VecDeque<Option<Entry>>,
+    queue: VecDeque<Option<Dated>>,
     /// The number of the first slot in `queue`.
     first_slot: u64,
     /// The slots of each key hash, oldest first.
     keys: HashMap<u64, VecDeque<u64>>,
     bytes: usize,
-    /// The versions of recent `clear` operations.
-    clears: VecDeque<u64>,
-    /// The highest version that was evicted.
+    /// The versions and times of recent `clear` operations.
+    clears: VecDeque<(u64, u64)>,
+    /// This replica's provisional versions, and the time of the last.
+    provisional: Option<(RangeInclusive<u64>, u64)>,
+    /// The latest time of a version that was evicted.
     evicted_version: u64,
     /// The number of versions that were evicted.
     evictions: u64,
@@ -57,30 +53,35 @@ struct HistoryState {
 }
 
 impl HistoryState {
-    fn get(&self, slot: u64) -> Option<&Entry> {
+    fn get(&self, slot: u64) -> Option<&Dated> {
         self.queue.get(usize::try_from(slot - self.first_slot).ok()?)?.as_ref()
     }
 
     /// Returns the versions of a key, oldest first.
-    fn versions_of(&self, hash: u64, key: &[u8]) -> Vec<Entry> {
+    fn versions_of(&self, hash: u64, key: &[u8]) -> Vec<Dated> {
         let slots = self.keys.get(&hash).into_iter().flatten();
-        let versions = slots.filter_map(|&slot| self.get(slot)).filter(|entry| entry.key() == key);
-        let mut versions: Vec<Entry> = versions.cloned().collect();
-        versions.sort_unstable_by_key(|entry| entry.stamp);
+        let versions = slots.filter_map(|&slot| self.get(slot));
+        let mut versions: Vec<_> =
+            versions.filter(|(entry, _)| entry.key() == key).cloned().collect();
+        versions.sort_unstable_by_key(|(entry, _)| entry.stamp);
         versions
     }
 
-    fn account_eviction(&mut self, entry: &Entry) {
+    /// Returns the time of a deletion that is being recorded, if its version is provisional.
+    fn provisional_time(&self, version: u64) -> Option<u64> {
+        self.provisional.as_ref().filter(|(own, _)| own.contains(&version)).map(|&(_, time)| time)
+    }
+
+    fn account_eviction(&mut self, (entry, time): &Dated) {
         self.bytes -= ENTRY_BYTES + entry.len();
         self.evictions += 1;
-        self.evicted_version = self.evicted_version.max(entry.stamp.version);
+        self.evicted_version = self.evicted_version.max(*time);
     }
 
     fn pop(&mut self) {
         self.bytes -= SLOT_BYTES;
-        let entry = self.queue.pop_front().flatten();
-        if let Some(entry) = &entry {
-            self.account_eviction(entry);
+        if let Some(dated @ (entry, _)) = &self.queue.pop_front().flatten() {
+            self.account_eviction(dated);
             if let Some(slots) = self.keys.get_mut(&entry.hash) {
                 slots.pop_front();
                 if slots.is_empty() {
@@ -136,13 +137,15 @@ impl History {
         let slot = state.first_slot + state.queue.len() as u64;
         let slots = state.keys.entry(entry.hash).or_default();
         let (last, is_full) = (slots.back().copied(), slots.len() >= self.versions_max);
-        if last.and_then(|last| state.get(last)).is_some_and(|last| last.dot() == entry.dot()) {
+        if last.and_then(|last| state.get(last)).is_some_and(|last| last.0.dot() == entry.dot()) {
             return;
         }
         let slots = state.keys.entry(entry.hash).or_default();
         slots.push_back(slot);
         let excess = if is_full { slots.pop_front() } else { None };
-        state.queue.push_back(Some(entry.clone()));
+        let deleted_at = state.provisional_time(entry.stamp.version).filter(|_| entry.is_tombstone);
+        let time = deleted_at.unwrap_or_else(|| written_version(entry));
+        state.queue.push_back(Some((entry.clone(), time)));
         state.bytes += SLOT_BYTES + ENTRY_BYTES + entry.len();
         if let Some(slot) = excess {
             let index = usize::try_from(slot - state.first_slot).unwrap_or(usize::MAX);
@@ -156,6 +159,11 @@ impl History {
         self.evictions.store(state.evictions, Relaxed);
     }
 
+    /// Sets the time of the next deletions with provisional `versions`, which carry no time.
+    pub(super) fn date_deletions(&self, versions: RangeInclusive<u64>, time: u64) {
+        self.lock().provisional = Some((versions, time));
+    }
+
     /// Marks the history as complete from `version` on.
     pub(super) fn mark_complete_from(&self, version: u64) {
         let mut state = self.lock();
@@ -165,14 +173,15 @@ impl History {
     /// Records that all values with this version or a lower one were deleted.
     pub(super) fn record_clear(&self, version: u64) {
         let mut state = self.lock();
-        state.clears.push_back(version);
+        let time = state.provisional_time(version).unwrap_or(version);
+        state.clears.push_back((version, time));
         if state.clears.len() > CLEARS_MAX {
             state.clears.pop_front();
         }
     }
 
-    /// Returns the versions of a key, newest first.
-    pub(super) fn versions_of(&self, hash: u64, key: &[u8]) -> Vec<Entry> {
+    /// Returns the versions of a key and their times, newest first.
+    pub(super) fn versions_of(&self, hash: u64, key: &[u8]) -> Vec<Dated> {
         let mut versions = self.lock().versions_of(hash, key);
         versions.reverse();
         self.count_read(!versions.is_empty());
@@ -183,18 +192,15 @@ impl History {
     /// far.
     pub(super) fn at(&self, hash: u64, key: &[u8], time: SystemTime) -> Result<Option<Entry>, ()> {
         let (state, version_max) = (self.lock(), version_at(time));
-        let newest = state
-            .versions_of(hash, key)
-            .into_iter()
-            .rfind(|entry| entry.stamp.version <= version_max);
-        match newest {
+        let newest = state.versions_of(hash, key).into_iter().rfind(|(_, at)| *at <= version_max);
+        match newest.map(|(entry, _)| entry) {
             _ if version_max < state.complete_from => Err(()),
             None if version_max <= state.evicted_version => Err(()),
             found => {
-                let cleared = state.clears.iter().filter(|&&version| version <= version_max).max();
+                let cleared = state.clears.iter().filter(|(_, at)| *at <= version_max).max();
                 let is_live = |entry: &Entry| {
                     !entry.is_tombstone
-                        && cleared.is_none_or(|&cleared| entry.stamp.version > cleared)
+                        && cleared.is_none_or(|&(cleared, _)| entry.stamp.version > cleared)
                 };
                 Ok(found.filter(is_live))
             }

@@ -3,8 +3,6 @@
 //! Each message concerns one namespace and fits in one packet. Any message may be lost: requests
 //! are retried, and each response can be applied on its own.
 
-use std::time::Duration;
-
 use weft_proto::error::DropReason;
 use weft_proto::id::{Boot, Origin, PeerId};
 use weft_proto::limits::NAMESPACE_BYTES_MAX;
@@ -13,7 +11,7 @@ use weft_proto::wire::value::{RecordRange, RecordRanges, Tags, VERSION_MAX};
 
 use super::causal_context::Dot;
 use super::entry::{Content, Entry, Stamp};
-use super::expiry::{NEVER, after};
+use super::expiry::{NEVER, deadline};
 
 /// The number of fingerprints per message. This is also the number of groups, and of leaves per
 /// group.
@@ -44,6 +42,9 @@ pub(super) enum Message {
         /// Whether the sender restored a snapshot, and so may have values that no other replica
         /// has.
         is_restored: bool,
+        /// Whether the sender serves a synchronized replica only after it has copied from that one,
+        /// because it has to check its snapshot first.
+        copies_first: bool,
         /// The sender's size limit in bytes.
         limit: u64,
         /// The names of the sender's codec and merge function.
@@ -160,16 +161,6 @@ pub(super) fn encoded_len(entry: &Entry) -> usize {
 
 /// Decodes a sorted list of entries.
 pub(super) fn take_entries(bytes: &[u8], now: u64) -> Result<Vec<Entry>, DropReason> {
-    take_aged_entries(bytes, now, Duration::ZERO)
-}
-
-/// Decodes a sorted list of entries that was encoded `age` ago. Entries that have expired since
-/// then get the deadline `now`.
-pub(super) fn take_aged_entries(
-    bytes: &[u8],
-    now: u64,
-    age: Duration,
-) -> Result<Vec<Entry>, DropReason> {
     let mut reader = Reader::new(bytes);
     let mut entries: Vec<Entry> = Vec::new();
     while !reader.is_empty() {
@@ -182,8 +173,7 @@ pub(super) fn take_aged_entries(
             [key_len, share_id_len, tags_len].map(|len| reader.take(len.into()));
         let (key, share_id, tags) = (key?, share_id?, tags?);
         let content = Content { key, share_id, tags, value: reader.take(value_len as usize)? };
-        let ttl = Duration::from_millis(ttl_ms.into()).saturating_sub(age);
-        let deadline = if ttl_ms == 0 { NEVER } else { after(now, ttl) };
+        let deadline = deadline(now, ttl_ms);
         let entry = Entry::new(hash, Stamp { version, origin }, seq, content, deadline);
         let is_sorted = entries.last().is_none_or(|last| last.sort_key() < entry.sort_key());
         if !is_sorted || Tags::read(tags).is_none() || !(1..=VERSION_MAX).contains(&version) {
@@ -226,12 +216,20 @@ impl Message {
         out.put_u8(u8::try_from(name.len()).expect("invariant: namespace names are short"));
         out.extend_from_slice(name.as_bytes());
         match self {
-            Self::IsReplica { is_synced, wants_reply, is_restored, limit, schema } => {
+            Self::IsReplica {
+                is_synced,
+                wants_reply,
+                is_restored,
+                copies_first,
+                limit,
+                schema,
+            } => {
                 out.put_u8(0);
                 out.put_u8(
                     u8::from(*is_synced)
                         | u8::from(*wants_reply) << 1
-                        | u8::from(*is_restored) << 2,
+                        | u8::from(*is_restored) << 2
+                        | u8::from(*copies_first) << 3,
                 );
                 out.put_u64(*limit);
                 out.extend_from_slice(schema.as_bytes());
@@ -346,11 +344,13 @@ impl Message {
                 if schema.len() > SCHEMA_BYTES_MAX {
                     return Err(malformed);
                 }
-                let [is_synced, wants_reply, is_restored] = [1, 2, 4].map(|flag| flags & flag != 0);
+                let [is_synced, wants_reply, is_restored, copies_first] =
+                    [1, 2, 4, 8].map(|flag| flags & flag != 0);
                 Self::IsReplica {
                     is_synced,
                     wants_reply,
                     is_restored,
+                    copies_first,
                     limit,
                     schema: schema.to_owned(),
                 }

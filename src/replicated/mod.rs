@@ -44,8 +44,12 @@
 //! | `expiry` | Rules that give a value one deadline on all replicas |
 //! | `capacity` | The size limit |
 //! | `history` | Previous versions of keys |
+//! | `write_time` | The wall-clock time of a write |
+//! | `restored_deadlines` | Keeps a wrong clock from expiring restored values on other replicas |
+//! | `unverified_file` | Checks a snapshot that records no namespace |
 //! | **Replication** | |
 //! | `service` | Event-loop state of all replicated namespaces |
+//! | `admission` | Whether this peer has joined its mesh, and so may serve |
 //! | `replica` | Event-loop state of one namespace: known replicas, anti-entropy schedule |
 //! | `causal_context` | The set of records that a replica's values reflect |
 //! | `contiguous` | Deferred updates of the causal context |
@@ -55,6 +59,7 @@
 //! | `cross_region` | Anti-entropy between regions |
 //! | `recovery_check` | An RPC that asks whether a peer's replicas may lack values |
 
+mod admission;
 mod anti_entropy;
 mod audit;
 mod batch;
@@ -88,15 +93,19 @@ mod remote_writers;
 mod replica;
 mod residency;
 pub mod resolvers;
+mod restored_deadlines;
 mod service;
 mod siblings;
 mod snapshot;
 mod spares;
 mod standalone;
 mod storage;
+mod unverified_file;
 mod write;
 mod write_batch;
+mod write_time;
 
+pub(crate) use self::admission::FIRST_PEER_LATCH;
 pub(crate) use self::audit::AuditedReplica;
 pub(crate) use self::batch_writer::BatchWriter;
 pub use self::builder::ReplicatedBuilder;
@@ -161,4 +170,10 @@ pub(crate) struct InjectedBugs {
     pub(crate) deadlines_unverified: bool,
     /// Counts a batch as acknowledged when its last record is.
     pub(crate) acks_cover_last_record: bool,
+    /// Gives a replica that starts alone ordinary versions.
+    pub(crate) trusts_silence: bool,
+    /// Keeps the records of restored values in the causal context when those expire.
+    pub(crate) trusts_restored_deadlines: bool,
+    /// Serves although this peer is shut out or has too few members.
+    pub(crate) serves_unjoined: bool,
 }

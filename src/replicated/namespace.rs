@@ -6,14 +6,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::sync::{oneshot, watch};
+use weft_cache::sync::woken;
 use weft_proto::id::{Namespace, Origin};
 
 use super::causal_context::CausalState;
 use super::crdt::OwnShares;
+use super::error::ReplicatedError;
 use super::history::History;
 use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
+use super::restored_deadlines::RestoredDeadlines;
 use super::storage::Storage;
+use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
 
 /// The synchronization state of a replica.
@@ -28,8 +32,28 @@ pub(super) enum SyncState {
     SchemaMismatch { peer: String, schema: String },
     /// A synchronized replica has a higher size limit, so its values may not fit here.
     LimitTooLow { peer: String, limit: u64 },
+    /// The replica must not be merged with the others, for this reason.
+    Refused(Arc<str>),
     /// The event loop has stopped.
     Stopped,
+}
+
+/// What happens to the writes of a provisional replica while it copies the values of others.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Hold {
+    /// They proceed, because it is not copying.
+    #[default]
+    None,
+    Wait,
+    Refuse,
+}
+
+/// What a snapshot has left for the event loop to take over.
+#[derive(Debug, Default)]
+pub(super) struct Restored {
+    pub(super) state: CausalState,
+    pub(super) deadlines: RestoredDeadlines,
+    pub(super) unverified_file: Option<UnverifiedFile>,
 }
 
 /// The synchronization state and statistics of a replicated namespace on this peer.
@@ -103,8 +127,14 @@ pub(super) struct ReplicaShared {
     pub(super) standalone_version: Mutex<u64>,
     /// Locked while a snapshot is written.
     pub(super) snapshot_lock: Mutex<()>,
-    /// The causal state read from a snapshot, until the event loop takes it.
-    pub(super) restored_state: Mutex<CausalState>,
+    pub(super) restored: Mutex<Restored>,
+    pub(super) hold: watch::Sender<Hold>,
+    /// Whether the state is [`SyncState::Refused`], which spares readers its lock. Relaxed: they take
+    /// that lock if it is set.
+    pub(super) is_refused: AtomicBool,
+    /// The number of anti-entropy rounds with other regions that are in progress. Relaxed: the
+    /// event loop polls it.
+    pub(super) region_rounds: AtomicU64,
     /// Causal states from anti-entropy with other regions, until the event loop merges them.
     pub(super) imported_states: Mutex<Vec<CausalState>>,
     pub(super) remote_writers: RemoteWriters,
@@ -115,6 +145,10 @@ pub(super) struct ReplicaShared {
 impl ReplicaShared {
     pub(super) fn is_synced(&self) -> bool {
         *self.sync_state.borrow() == SyncState::Synced
+    }
+
+    pub(super) fn set_hold(&self, hold: Hold) {
+        self.hold.send_if_modified(|current| std::mem::replace(current, hold) != hold);
     }
 
     pub(super) fn own_shares(&self) -> OwnShares {
@@ -148,6 +182,40 @@ pub(super) struct ReplicaGuard {
 }
 
 impl ReplicaGuard {
+    pub(super) fn registry(&self) -> &Registry {
+        &self.table.registry
+    }
+
+    /// Fails if this peer or this replica refuses service.
+    pub(super) fn check_admitted(&self) -> Result<(), ReplicatedError> {
+        if self.shared.is_refused.load(Relaxed)
+            && let SyncState::Refused(reason) = &*self.shared.sync_state.borrow()
+        {
+            return Err(ReplicatedError::Unavailable(reason.to_string()));
+        }
+        match &*self.registry().refusal.load() {
+            Some(reason) => Err(ReplicatedError::Unavailable(reason.to_string())),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits while a provisional replica copies the values of others.
+    pub(super) async fn wait_writable(&self) -> Result<(), ReplicatedError> {
+        self.check_admitted()?;
+        if *self.shared.hold.borrow() == Hold::None {
+            return Ok(());
+        }
+        let mut hold = self.shared.hold.subscribe();
+        // Boxed, because every write's future would otherwise be larger.
+        let wait = Box::pin(woken(hold.wait_for(|hold| *hold != Hold::Wait)));
+        if wait.await.is_ok_and(|hold| *hold == Hold::Refuse) {
+            let reason = "it started alone, and is still copying the values of the other replicas; \
+                          try again later";
+            return Err(ReplicatedError::Unavailable(reason.to_owned()));
+        }
+        self.check_admitted()
+    }
+
     /// Makes the event loop revisit all open replicas on its next iteration.
     pub(super) fn touch(&self) {
         self.table.touch();
@@ -229,6 +297,7 @@ impl ReplicaTable {
         self.lock().is_stopped = true;
         for shared in self.all() {
             shared.sync_state.send_replace(SyncState::Stopped);
+            shared.set_hold(Hold::None);
             shared.state_requests.lock().unwrap_or_else(PoisonError::into_inner).clear();
         }
     }

@@ -23,12 +23,15 @@ use weft_proto::wire::note::Priority;
 use weft_proto::wire::record::{Record, RecordKind, split_message};
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
+use super::admission::Admission;
 use super::causal::counters_in;
 use super::causal_context::Dot;
 use super::contiguous::Contiguous;
 use super::message::{Message, remaining_ttl_ms};
 use super::namespace::ReplicaTable;
 use super::replica::{Delivery, Replica};
+use super::write_time::with_time_tag;
+use crate::log;
 use crate::publish::{Change, Outgoing, WriteOutcome};
 use crate::registry::{Invalidation, Registry};
 
@@ -59,6 +62,8 @@ struct OpenBatch {
     /// The bytes that each record will add to the namespace.
     growths: Vec<usize>,
     next: usize,
+    /// The wall-clock time in milliseconds, if the versions are provisional.
+    provisional_at: Option<u64>,
 }
 
 /// A write that is too large for one record and is being published in fragments.
@@ -99,6 +104,9 @@ pub(crate) enum Published {
 /// Drives all open replicas of a peer from the event loop.
 pub(crate) struct ReplicaService {
     table: Arc<ReplicaTable>,
+    pub(crate) admission: Admission,
+    /// Why this peer may not serve, as last published in the registry.
+    refusal: Option<String>,
     /// The table's change count when the event loop last read it.
     last_change_count: u64,
     replicas: BTreeMap<Namespace, Replica>,
@@ -131,6 +139,8 @@ impl ReplicaService {
         super::recovery_check::register(table);
         Self {
             table: Arc::clone(table),
+            admission: Admission::default(),
+            refusal: None,
             last_change_count: 0,
             replicas: BTreeMap::new(),
             schedule: BTreeSet::new(),
@@ -156,6 +166,7 @@ impl ReplicaService {
             self.catching_up_until = now + CATCH_UP_DURATION;
         }
         self.last_iteration_at = now;
+        let started_at = self.admission.started_at(now);
         let change_count = self.table.change_count();
         if change_count == self.last_change_count {
             return;
@@ -171,24 +182,26 @@ impl ReplicaService {
             is_open
         });
         for (name, shared) in open {
+            let is_first_replica = self.replicas.is_empty();
             let replica = self.replicas.entry(name).or_insert_with_key(|name| {
-                #[cfg_attr(
-                    not(feature = "planted"),
-                    expect(unused_mut, reason = "mutated to inject bugs")
-                )]
-                let mut replica = Replica::new(shared, node, &self.contiguous, now);
+                let mut replica = Replica::new(shared, node, &self.contiguous, (started_at, now));
+                replica.set_admitted(self.refusal.is_none(), now);
+                if let Some(reason) = self.refusal.clone().filter(|_| is_first_replica) {
+                    log::warn!("not serving replicated values: {reason}");
+                }
                 #[cfg(feature = "planted")]
                 replica.inject_bugs(self.bugs, node);
                 self.schedule.insert((replica.scheduled_at, name.clone()));
                 replica
             });
-            replica.exchange_causal_state(&self.contiguous);
+            replica.exchange_causal_state(&self.contiguous, now);
         }
     }
 
     /// Runs the timers that are due.
-    pub(crate) fn drive(&mut self, node: &mut Node, registry: &Registry, now: Instant) {
-        let due = self.schedule.iter().take_while(|(at, _)| *at <= now);
+    pub(crate) fn drive(&mut self, node: &mut Node, registry: &Registry, now: Now) {
+        self.review_admission(node, registry, now);
+        let due = self.schedule.iter().take_while(|(at, _)| *at <= now.at);
         for name in due.map(|(_, name)| name.clone()).collect::<Vec<_>>() {
             self.update(name.as_str(), |replica, contiguous| {
                 replica.catch_up(contiguous);
@@ -196,6 +209,24 @@ impl ReplicaService {
             });
         }
         self.invalidate_caches(registry);
+    }
+
+    /// Starts or stops refusing service.
+    fn review_admission(&mut self, node: &Node, registry: &Registry, now: Now) {
+        let refusal = self.admission.refusal(node, now);
+        #[cfg(feature = "planted")]
+        let refusal = refusal.filter(|_| !self.bugs.serves_unjoined);
+        if refusal == self.refusal {
+            return;
+        }
+        // Only a change of state is logged, because any sender can change the reason.
+        let is_news = self.refusal.is_none() && !self.replicas.is_empty();
+        if let Some(reason) = refusal.clone().filter(|_| is_news) {
+            log::warn!("not serving replicated values: {reason}");
+        }
+        registry.refusal.store(refusal.clone().map(Arc::new));
+        self.update_all(|replica| replica.set_admitted(refusal.is_none(), now.at));
+        self.refusal = refusal;
     }
 
     /// Returns when the next timer is due.
@@ -292,7 +323,10 @@ impl ReplicaService {
     /// Publishes records of the open batch until it is complete or the send window is full. Returns
     /// the number of records.
     pub(crate) fn publish_batch(&mut self, node: &mut Node, now: Now) -> usize {
-        let Some(OpenBatch { record, change, growths, next }) = &mut self.batch else { return 0 };
+        let Some(OpenBatch { record, change, growths, next, provisional_at }) = &mut self.batch
+        else {
+            return 0;
+        };
         let (start, texts) = (*next, record.text.as_deref().unwrap_or_default());
         while node.has_room() {
             let (hash, range) = change.batch[*next].clone();
@@ -301,7 +335,9 @@ impl ReplicaService {
                 continues_batch,
                 ..InFlightWrite::new(hash, false, growths[*next])
             };
-            let part = Record { text: Some(&texts[range]), ..record.record() };
+            let tagged = provisional_at.and_then(|at| with_time_tag(&texts[range.clone()], at));
+            let text = tagged.as_deref().unwrap_or_else(|| &texts[range]);
+            let part = Record { text: Some(text), ..record.record() };
             *next += 1;
             if *next < growths.len() {
                 node.publish_more(now, &part);
@@ -338,7 +374,8 @@ impl ReplicaService {
             replica.pending.insert(*hash, false, bytes);
             ValueRecord::stamp(&mut texts[range.clone()], replica.next_version(now, false));
         }
-        Some(OpenBatch { record, change, growths, next: 0 })
+        let provisional_at = replica.is_provisional().then(|| now.wall.as_millis());
+        Some(OpenBatch { record, change, growths, next: 0, provisional_at })
     }
 
     /// Publishes a write, if its preconditions hold.
@@ -401,7 +438,9 @@ impl ReplicaService {
         let (pending, now_nanos) = (&replica.pending, now.at.as_nanos());
         if let Some(expected) = &change.expects {
             let has_pending_write = pending.clears > 0 || pending.hashes.contains_key(&hash);
-            if has_pending_write || !expected.is_met(&replica.shared.storage, write.key, now_nanos)
+            if has_pending_write
+                || replica.is_holding_writes()
+                || !expected.is_met(&replica.shared.storage, write.key, now_nanos)
             {
                 return reject(WriteOutcome::Conflict);
             }
@@ -430,6 +469,11 @@ impl ReplicaService {
         }
         replica.pending.insert(hash, is_clear, bytes);
         ValueRecord::stamp(text, replica.next_version(now, change.keeps_deadline));
+        if replica.is_provisional()
+            && let Some(tagged) = with_time_tag(text, now.wall.as_millis())
+        {
+            *text = tagged.into();
+        }
         Some(InFlightWrite { change: Some(change), ..InFlightWrite::new(hash, is_clear, bytes) })
     }
 
@@ -593,8 +637,11 @@ impl ReplicaService {
         now: Instant,
     ) {
         let Ok((name, message)) = Message::decode(bytes, now.as_nanos()) else { return };
-        if !self.replicas.contains_key(name) && message.is_request() {
-            node.send_holding(from.peer, &Message::NotReplica.encode(name, now.as_nanos()));
+        if self.replicas.get(name).is_none_or(|replica| replica.shared.is_refused.load(Relaxed)) {
+            if message.is_request() {
+                node.send_holding(from.peer, &Message::NotReplica.encode(name, now.as_nanos()));
+            }
+            return;
         }
         self.update(name, |replica, contiguous| {
             replica.catch_up(contiguous);
@@ -607,6 +654,8 @@ impl ReplicaService {
     pub(super) fn update(&mut self, name: &str, change: impl FnOnce(&mut Replica, &Contiguous)) {
         let Some(replica) = self.replicas.get_mut(name) else { return };
         change(replica, &self.contiguous);
+        replica.note_highest_version(self.last_iteration_at);
+        replica.review_provisional(self.last_iteration_at);
         let (due, is_unannounced) = (replica.next_wakeup(), replica.take_unannounced());
         let name = &replica.shared.name;
         if due != replica.scheduled_at {

@@ -10,17 +10,18 @@
 //! values are restored, without the context and the last `clear`. It can then delete nothing.
 //! Running replicas still remove the values they have deleted, but a deletion that is known only to
 //! version 2 files is undone by an older file that has the value.
+//! [`unverified_file`](super::unverified_file) keeps its values out of another namespace.
 //!
 //! The first byte of each [block](crate::snapshot::blocks) is its type: 0 header, 1 ranges of the
 //! causal context, 2 entries in wire format, 3 trailer.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use weft_cache::TimeSource;
 use weft_proto::id::KeyHasher;
 use weft_proto::rng::mix;
 use weft_proto::wire::bytes::{Reader, Write as _};
@@ -28,13 +29,16 @@ use weft_proto::wire::value::RecordRanges;
 
 use super::causal_context::{CausalContext, CausalState};
 use super::entry::Entry;
-use super::message::{put_entry, take_aged_entries};
-use super::namespace::ReplicaGuard;
+use super::expiry::{NEVER, after};
+use super::message::{put_entry, take_entries};
+use super::namespace::{ReplicaGuard, Restored};
+use super::restored_deadlines::RestoredDeadlines;
 use super::storage::{LEAVES, Storage};
+use super::unverified_file::UnverifiedFile;
 use crate::log;
+use crate::registry::Registry;
 use crate::snapshot::{
     BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, corrupt, invalid, put_block,
-    wall_clock,
 };
 
 const HEADER: u8 = 0;
@@ -56,7 +60,6 @@ pub struct Snapshot {
     pub(super) state: CausalState,
     pub(super) owner: Owner,
     pub(super) hasher: KeyHasher,
-    pub(super) time: TimeSource,
 }
 
 impl Snapshot {
@@ -102,11 +105,14 @@ impl Snapshot {
     /// Keeps a copy of a version 2 file if most of its values are not in this replica, because it
     /// may then be the only snapshot of another namespace.
     fn back_up_if_unrelated(&self, path: &Path) -> io::Result<()> {
-        let (shared, now) = (&self.guard.shared, self.time.now().as_nanos());
+        let (shared, (wall, now)) = (&self.guard.shared, read_clocks(self.guard.registry()));
         let mut blocks = Blocks::open(path, &FORMAT, &self.hasher)?;
         let header = Header::decode(&blocks.next()?, &shared.schema)?;
         let (mut present, mut absent) = (0_u64, 0_u64);
         let read = read_body(&mut blocks, &header, now, |entry| {
+            let Some(entry) = aged(entry, wall.saturating_sub(header.saved_at), now) else {
+                return;
+            };
             let mut is_present = false;
             shared.storage.walk((entry.hash, entry.hash), now, |_, entries| {
                 is_present = entries.iter().any(|local| local.dot() == entry.dot());
@@ -137,7 +143,7 @@ impl Snapshot {
         let (hasher, storage) = (&self.hasher, &self.guard.shared.storage);
         file.write_all(FORMAT.magic)?;
         // All remaining lifetimes are relative to the header's time, however long the save takes.
-        let (saved_at, now) = (wall_clock(), self.time.now().as_nanos());
+        let (saved_at, now) = read_clocks(self.guard.registry());
         let header = Header {
             saved_at,
             highest_version: self.state.highest_version,
@@ -221,11 +227,11 @@ pub(super) fn restore(
     path: &Path,
     (hasher, owner): (&KeyHasher, &Owner),
     (storage, schema): (&Storage, &str),
-    now: u64,
-) -> io::Result<CausalState> {
+    registry: &Registry,
+) -> io::Result<Restored> {
     atomic_file::remove_abandoned(path, FORMAT.magic);
     let mut blocks = match Blocks::open(path, &FORMAT, hasher) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(CausalState::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Restored::default()),
         blocks => blocks?,
     };
     let (header, trailer) = (blocks.next()?, blocks.trailer()?);
@@ -235,25 +241,50 @@ pub(super) fn restore(
     if is_verified {
         storage.clear(header.cleared_version);
     }
+    let (wall, now) = read_clocks(registry);
+    let age = wall.saturating_sub(header.saved_at);
+    let (mut expiring, mut records) = (Vec::new(), BTreeSet::new());
     let mut state = read_body(&mut blocks, &header, now, |entry| {
-        let _ = storage.put(entry); // Fails only if the file also has a newer write of the key.
+        if entry.deadline != NEVER {
+            expiring.push((entry.hash, entry.dot(), entry.deadline));
+        }
+        if let Some(entry) = aged(entry, age, now) {
+            records.extend((!is_verified).then(|| entry.dot()));
+            let _ = storage.put(entry); // Fails only if the file also has a newer write of the key.
+        }
     })?;
+    let mut deadlines = RestoredDeadlines::new(expiring, age);
     if !is_verified {
         state.context = CausalContext::default();
         let file = path.display().to_string();
         log::info!(file, "snapshot records no namespace; restoring its values, not its deletions");
     }
-    Ok(state)
+    deadlines.advance(storage, &mut state.context, now);
+    let unverified_file = (!is_verified).then(|| UnverifiedFile::new(path.to_owned(), records));
+    Ok(Restored { state, deadlines, unverified_file })
 }
 
-/// Reads the blocks after the header, and passes each unexpired entry to `visit`.
+/// Shortens an entry's time to live by `age`. Returns `None` if it has then expired.
+fn aged(mut entry: Entry, age: Duration, now: u64) -> Option<Entry> {
+    if entry.deadline != NEVER {
+        entry.deadline = entry.deadline.saturating_sub(after(0, age));
+    }
+    (entry.deadline > now).then_some(entry)
+}
+
+/// Returns the wall-clock time, and the monotonic time in nanoseconds.
+fn read_clocks(registry: &Registry) -> (Duration, u64) {
+    (registry.wall_time(), registry.time().now().as_nanos())
+}
+
+/// Reads the blocks after the header, and passes each entry to `visit`, as if the file had been
+/// saved at `now`.
 fn read_body(
     blocks: &mut Blocks<'_>,
     header: &Header,
     now: u64,
     mut visit: impl FnMut(Entry),
 ) -> io::Result<CausalState> {
-    let age = wall_clock().saturating_sub(header.saved_at);
     let mut state = CausalState {
         context: CausalContext::default(),
         highest_version: header.highest_version.max(header.cleared_version),
@@ -268,13 +299,11 @@ fn read_body(
                 ranges.ranges().for_each(|range| state.context.insert(range));
             }
             ENTRIES => {
-                for entry in take_aged_entries(payload, now, age).map_err(corrupt)? {
+                for entry in take_entries(payload, now).map_err(corrupt)? {
                     count += 1;
                     // The replica accepted writes while the file was written.
                     state.highest_version = state.highest_version.max(entry.stamp.version);
-                    if entry.deadline > now {
-                        visit(entry);
-                    }
+                    visit(entry);
                 }
             }
             TRAILER if Reader::new(payload).u64().map_err(corrupt)? == count => return Ok(state),

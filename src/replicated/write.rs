@@ -172,6 +172,7 @@ impl LocalReplica {
         text: Vec<u8>,
         (change, receiver): (Change, oneshot::Receiver<WriteOutcome>),
     ) -> Result<WriteOutcome, ReplicatedError> {
+        self.guard.wait_writable().await?;
         let record = Outgoing {
             kind: RecordKind::Value,
             namespace: self.shared().name.clone(),
@@ -262,6 +263,8 @@ const _: () = assert!(REMOVED_RANGES_MAX * RecordRanges::RANGE_BYTES < u16::MAX 
 ///   [`ReplicatedError::Ttl`] if the value, key or time to live is invalid.
 /// - [`ReplicatedError::Full`] if the namespace has reached its size limit.
 /// - [`ReplicatedError::Publish`] if a tag is invalid or the write cannot be queued.
+/// - [`ReplicatedError::Unavailable`] if this peer cannot join its mesh, or started alone and has
+///   been copying the others' values for more than five seconds.
 /// - [`ReplicatedError::Decode`] or [`ReplicatedError::Merge`] if merging fails.
 /// - [`ReplicatedError::TooFewHolders`] if there are too few replicas for [`acked`](Self::acked).
 /// - [`ReplicatedError::NotCausal`] or [`ReplicatedError::TooManySiblings`] with

@@ -119,6 +119,7 @@ impl EventLoop {
             view_stale: true,
             next_thread_check: Instant::ZERO,
         };
+        event_loop.peer.replicas.admission.min_members = event_loop.settings.min_members;
         event_loop.poll_interfaces(now());
         event_loop.update_seeds(now());
         event_loop.publish_view(now());
@@ -386,7 +387,7 @@ impl EventLoop {
             *seed == bound || seed.port() == bound.port() && is_local()
         };
         let others = seeds.addrs.iter().copied().filter(|seed| !is_own(seed));
-        self.peer.discovery.set_seeds(others.collect(), seeds.unresolved);
+        self.peer.note_seeds(others.collect(), seeds.unresolved);
         self.peer.node.set_seeds(time, seeds.addrs);
         self.seed_warnings = seeds.warnings;
         self.view_stale = true;

@@ -33,6 +33,7 @@ pub(crate) struct Settings {
     pub(crate) multicast: Option<Multicast>,
     /// Replaces the sockets. `advertise`, `seeds` and `multicast` are then unset.
     pub(crate) broker: Option<DynBroker>,
+    pub(crate) min_members: usize,
     pub(crate) queue_capacity: usize,
     pub(crate) watch_batches: usize,
     pub(crate) socket_buffer: usize,

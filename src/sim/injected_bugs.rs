@@ -189,8 +189,7 @@ impl Plant {
             merges_contexts: plant == Some(Self::SeenUnited),
             clear_not_copied: plant == Some(Self::ClearNotCopied),
             syncs_without_asking: plant == Some(Self::WholeUnasked),
-            deadlines_unverified: false,
-            acks_cover_last_record: false,
+            ..InjectedBugs::default()
         }
     }
 

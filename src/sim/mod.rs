@@ -63,6 +63,8 @@ mod injected_bugs;
 pub mod random_run;
 #[cfg(all(feature = "planted", feature = "regions"))]
 pub mod regions;
+#[cfg(feature = "planted")]
+pub mod restarts;
 pub mod scale;
 
 #[cfg(feature = "strong")]

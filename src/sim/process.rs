@@ -175,7 +175,10 @@ impl Process {
         let bytes_max = config.socket_buffer as usize;
         let cache_clock = Arc::clone(&clock);
         let time = TimeSource::new(move || cache_clock.now().at.as_nanos());
-        let registry = Arc::new(Registry::simulated(Horizon::unproven(), time));
+        let (mut registry, wall) =
+            (Registry::simulated(Horizon::unproven(), time), Arc::clone(&clock));
+        registry.wall_clock = Some(TimeSource::new(move || wall.now().wall.as_micros() * 1_000));
+        let registry = Arc::new(registry);
         if let Some(positions) = &config.resume {
             registry.resumption().resume(positions.clone());
         }
@@ -221,7 +224,7 @@ impl Process {
     /// Resolves the seeds to their current addresses.
     pub(super) fn resolve_seeds(&mut self, transport: &Transport) {
         let seeds: Vec<_> = self.seeds.iter().map(|&host| transport.addr(host)).collect();
-        self.peer.discovery.set_seeds(seeds.iter().copied().collect(), Vec::new());
+        self.peer.note_seeds(seeds.iter().copied().collect(), Vec::new());
         self.peer.node.set_seeds(self.clock.now(), seeds);
     }
 

@@ -256,6 +256,11 @@ impl Sim {
         self.processes[peer.0].clock.update(|clock| clock.set_skew(by, behind));
     }
 
+    /// Sets [`min_members`](crate::MeshBuilder::min_members) for a peer that has just been started.
+    pub fn set_min_members(&mut self, peer: PeerAt, members: usize) {
+        self.processes[peer.0].peer.replicas.admission.min_members = members;
+    }
+
     /// Gives a peer a list of members, as if it had read a list saved before a restart.
     pub fn teach(
         &mut self,

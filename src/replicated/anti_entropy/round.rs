@@ -6,7 +6,7 @@
 //! differ. It records completed hash ranges, so a retry after a lost response asks only for the
 //! rest.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use weft_proto::id::Origin;
@@ -78,6 +78,8 @@ pub(in crate::replicated) struct Round {
     covered: RangeSet,
     /// The hashes that a partial round fetches. A full round has none.
     scope: Option<RangeSet>,
+    /// The leaves that are fetched even if their fingerprints match, to check a snapshot.
+    pub(in crate::replicated) checked_leaves: BTreeSet<usize>,
     /// Fingerprint comparisons that may still be repeated.
     rechecks_left: u32,
     /// How many leaves were covered when the current comparison began, unless it is the first.
@@ -134,6 +136,7 @@ impl Round {
             stage: Stage::Context(None),
             covered: RangeSet::new(),
             scope: None,
+            checked_leaves: BTreeSet::new(),
             rechecks_left: 0,
             covered_before: None,
             send_times: VecDeque::new(),
@@ -311,7 +314,8 @@ impl Round {
                     (index * FINGERPRINTS_PER_MESSAGE, (index + 1) * FINGERPRINTS_PER_MESSAGE - 1)
                 }
             };
-            if remote.get(index) == Some(fingerprint) {
+            let is_checked = self.checked_leaves.range(first..=last).next().is_some();
+            if remote.get(index) == Some(fingerprint) && !is_checked {
                 self.covered.insert(leaf_range(first).0, leaf_range(last).1);
             } else if group.is_none() {
                 *outstanding |= 1 << index;

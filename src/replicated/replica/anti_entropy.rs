@@ -40,8 +40,12 @@ impl Replica {
         };
         let (round, verifying) = if let Some((&peer, member)) = next {
             self.next_round_at = now + ROUND_INTERVAL;
-            let round = round_with(Origin { peer, boot: member.boot });
-            (if member.reconciled_at.is_some() { round.with_rechecks() } else { round }, None)
+            let mut round = round_with(Origin { peer, boot: member.boot });
+            match member.reconciled_at {
+                Some(_) => round = round.with_rechecks(),
+                None => round.checked_leaves = self.leaves_to_check(),
+            }
+            (round, None)
         } else if is_self_synced && self.unverified.next_at().is_some_and(|at| now >= at) {
             let replicas = self.members.iter().filter(|(_, member)| member.role == Role::Synced);
             let replicas: Vec<_> =
@@ -76,9 +80,11 @@ impl Replica {
         } else if let Some(verifying) = self.verifying.take() {
             self.unverified.complete(verifying);
         } else {
-            self.context.merge(round.remote_context);
             member.reconciled_at = (!round.is_outdated).then_some(now);
-            if member.role == Role::Synced && !round.is_outdated {
+            let is_source = member.role == Role::Synced && !round.is_outdated;
+            self.finish_snapshot_check(node, &round, now);
+            self.context.merge(round.remote_context);
+            if is_source {
                 self.mark_synced(node, now);
             }
         }
@@ -169,6 +175,7 @@ impl Replica {
     ) {
         #[cfg(feature = "planted")]
         self.corrupt_remote_context();
+        self.check_snapshot_against(entries, now);
         let Some(round) = &mut self.round else { return };
         self.highest_version =
             entries.iter().map(|entry| entry.stamp.version).fold(self.highest_version, u64::max);
@@ -191,6 +198,12 @@ impl Replica {
                     && entry.deadline != NEVER
                 {
                     self.unverified.add(entry.stamp.origin, entry.hash, entry.deadline);
+                }
+                if let (JoinChange::Removed(entry), Some(provisional)) =
+                    (&change, &mut self.provisional)
+                {
+                    let own = Origin { peer: self.peer_id, boot: self.boot };
+                    provisional.replaced += u64::from(entry.stamp.origin == own);
                 }
                 let (entry, is_unannounced) = match change {
                     JoinChange::Adopted(entry) => {

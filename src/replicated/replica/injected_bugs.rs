@@ -14,6 +14,10 @@ impl Replica {
     /// Enables injected bugs when the namespace is opened.
     pub(in crate::replicated) fn inject_bugs(&mut self, bugs: InjectedBugs, node: &Node) {
         self.bugs = bugs;
+        if bugs.trusts_restored_deadlines {
+            let everything = self.context.clone();
+            std::mem::take(&mut self.restored_deadlines).confirm(&mut self.context, &everything);
+        }
         if bugs.adopted_counts_as_seen {
             node.greatest_applied()
                 .for_each(|(origin, seq)| self.context.insert((origin, 1, seq.0)));

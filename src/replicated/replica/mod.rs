@@ -4,13 +4,17 @@
 //! is none, the replica with the lowest ID becomes synchronized once all live members have said
 //! whether they are replicas. A replica runs anti-entropy when it may have missed writes (records
 //! are unrecoverable, or a previously synchronized replica appears), and otherwise every few
-//! seconds with each other replica in rotation.
+//! seconds with each other replica in rotation. One that becomes synchronized alone is
+//! [provisional].
 
 mod acks;
 mod anti_entropy;
 mod apply;
+mod compatibility;
 #[cfg(feature = "planted")]
 mod injected_bugs;
+mod provisional;
+mod snapshot_check;
 mod verify;
 
 use std::collections::hash_map::Entry::Occupied;
@@ -22,6 +26,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use weft_proto::error::DropReason;
 use weft_proto::id::{Boot, KeyHasher, Origin, PeerId};
 use weft_proto::limits::HOLDING_BYTES_LEAST;
 use weft_proto::node::Node;
@@ -31,7 +36,9 @@ use weft_proto::wire::value::{RecordRange, ValueRecord};
 
 use self::acks::Acks;
 pub(super) use self::apply::Delivery;
+use self::provisional::Provisional;
 use self::verify::{Unverified, Verification};
+use super::admission::GREETING_WAIT;
 use super::anti_entropy::round::Round;
 use super::anti_entropy::serve::{self, Pinned, RESPONSE_BYTES_MAX};
 use super::capacity;
@@ -40,14 +47,18 @@ use super::contiguous::{Contiguous, Cursors};
 use super::expiry::mark_version;
 use super::fragments::Reassembler;
 use super::message::{CONTEXT_HEADER_BYTES, Message};
-use super::namespace::{ReplicaShared, SyncState};
+use super::namespace::{ReplicaShared, Restored, SyncState};
+use super::restored_deadlines::RestoredDeadlines;
 use super::spares::Spares;
+use super::unverified_file::UnverifiedFile;
+use super::write_time::VERSION_SHIFT;
 
-/// A version is the wall-clock time in milliseconds, followed by a counter of this many bits.
-pub(super) const VERSION_SHIFT: u32 = 16;
 /// How far a caller's vector clock can advance a replica's versions: one day, which covers a wall
 /// clock in the wrong time zone. Without a limit, one invalid counter could exhaust the versions.
 const VERSION_LEAD_MAX: u64 = 86_400_000 << VERSION_SHIFT;
+/// Versions that are ahead of the wall clock still rise with time, at a 64th of its rate. That
+/// leaves room for the provisional versions of a replica that restores an earlier snapshot.
+const NANOS_PER_VERSION: u64 = 1_024;
 /// How often to probe a member whose role is unknown, and the unsynchronized replica with the
 /// lowest ID.
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
@@ -97,6 +108,8 @@ struct MemberState {
     backoff_until: Instant,
     /// The large value that the member is fetching from this replica.
     pinned: Option<Pinned>,
+    /// Whether the member has announced that it copies from this replica before it serves it.
+    copies_first: bool,
 }
 
 /// Local writes that are published but have no sequence number yet.
@@ -157,6 +170,17 @@ pub(super) struct Replica {
     context: CausalContext,
     /// The highest version that this replica has seen, directly or through anti-entropy.
     highest_version: u64,
+    /// The highest version as last noted, and since when it has been the highest.
+    highest_since: (u64, Instant),
+    provisional: Option<Provisional>,
+    /// When this replica stopped holding writes, and its last provisional version.
+    outdated_before: Option<(Instant, u64)>,
+    /// Whether this peer may serve. See [`Admission`](super::admission::Admission).
+    is_admitted: bool,
+    /// When the peer started.
+    started_at: Instant,
+    restored_deadlines: RestoredDeadlines,
+    unverified_file: Option<UnverifiedFile>,
     /// Whether this replica restored a snapshot.
     is_restored: bool,
     /// Whether this replica or one that it has met restored a snapshot, or a write came from
@@ -213,18 +237,26 @@ impl Replica {
         shared: Arc<ReplicaShared>,
         node: &Node,
         contiguous: &Contiguous,
-        now: Instant,
+        (started_at, now): (Instant, Instant),
     ) -> Self {
         let origin = node.origin();
         // Truncation is fine: any number that was not used recently will do.
         let instance = mix(origin.peer.0 ^ origin.boot.0 ^ mix(now.as_nanos())) as u32 | 1;
-        let CausalState { context, highest_version } =
-            take(&mut *shared.restored_state.lock().unwrap_or_else(PoisonError::into_inner));
+        let Restored { state, deadlines: restored_deadlines, unverified_file } =
+            take(&mut *shared.restored.lock().unwrap_or_else(PoisonError::into_inner));
+        let CausalState { context, highest_version } = state;
         let mut replica = Self {
             shared,
             hasher: node.config().cluster.key_hasher(),
             context,
             highest_version,
+            highest_since: (highest_version, now),
+            provisional: None,
+            outdated_before: None,
+            is_admitted: false,
+            started_at,
+            restored_deadlines,
+            unverified_file,
             is_restored: highest_version > 0,
             has_met_restored: highest_version > 0,
             has_met_synced: false,
@@ -279,11 +311,25 @@ impl Replica {
         is_new
     }
 
-    /// Returns the version for a local write, which is greater than all known versions.
+    /// Returns the version for a local write, which is greater than all known versions unless it
+    /// is provisional.
     pub(super) fn next_version(&mut self, now: Now, keeps_deadline: bool) -> u64 {
-        let next = (now.wall.as_millis() << VERSION_SHIFT).max(self.highest_version + 1);
+        if let Some(version) = self.next_provisional(now, keeps_deadline) {
+            return version;
+        }
+        self.note_highest_version(now.at);
+        let idle = now.at.as_nanos().saturating_sub(self.highest_since.1.as_nanos());
+        let least = self.highest_version + 1 + idle / NANOS_PER_VERSION;
+        let next = (now.wall.as_millis() << VERSION_SHIFT).max(least);
         self.highest_version = mark_version(next, keeps_deadline);
         self.highest_version
+    }
+
+    /// Records when the highest version changed, if it has.
+    pub(super) const fn note_highest_version(&mut self, now: Instant) {
+        if self.highest_since.0 != self.highest_version {
+            self.highest_since = (self.highest_version, now);
+        }
     }
 
     /// Makes the next version exceed `counters`, which may be those of writes that have not arrived
@@ -302,7 +348,10 @@ impl Replica {
 
     /// Returns the lowest version for a local write that supersedes `version`.
     pub(super) fn version_after(&mut self, version: u64) -> u64 {
-        let next = mark_version(version + 1, false);
+        let next = match &mut self.provisional {
+            Some(provisional) => provisional.version_after(version),
+            None => mark_version(version + 1, false),
+        };
         self.highest_version = self.highest_version.max(next);
         next
     }
@@ -342,6 +391,13 @@ impl Replica {
         contiguous.iter().for_each(|(&origin, &(lo, hi))| self.catch_up_with((origin, lo, hi)));
     }
 
+    /// Records whether this peer may serve.
+    pub(super) fn set_admitted(&mut self, is_admitted: bool, now: Instant) {
+        // Readers must not be served from the cache of decoded values either.
+        self.was_cleared |= self.is_admitted && !is_admitted;
+        (self.is_admitted, self.wake_at) = (is_admitted, now);
+    }
+
     /// Updates the member list after a membership change.
     pub(super) fn update_members(&mut self, node: &Node, now: Instant) {
         let own_id = node.origin().peer;
@@ -363,6 +419,7 @@ impl Replica {
                     reconciled_at,
                     backoff_until: now,
                     pinned: None,
+                    copies_first: false,
                 }
             });
         }
@@ -399,7 +456,8 @@ impl Replica {
         let ReplicaShared { schema, limit, .. } = &*self.shared;
         let limit = u64::try_from(*limit).unwrap_or(u64::MAX);
         let (is_synced, is_restored) = (self.shared.is_synced(), self.is_restored);
-        Message::IsReplica { is_synced, wants_reply, is_restored, limit, schema: schema.clone() }
+        let (copies_first, schema) = (self.has_unchecked_snapshot(), schema.clone());
+        Message::IsReplica { is_synced, wants_reply, is_restored, copies_first, limit, schema }
     }
 
     /// Handles a message from another member.
@@ -410,6 +468,9 @@ impl Replica {
         from: Origin,
         message: Message,
     ) {
+        if matches!(message, Message::ContextRequest { .. }) && self.must_copy_first(from.peer) {
+            return; // The requester retries.
+        }
         let member = self.members.get_mut(&from.peer).filter(|member| member.boot == from.boot);
         let Some(member) = member else { return };
         match message {
@@ -427,7 +488,15 @@ impl Replica {
             {
                 self.send(node, from.peer, &Message::Reopened { round }, now);
             }
-            Message::IsReplica { is_synced, wants_reply, is_restored, limit, schema } => {
+            Message::IsReplica {
+                is_synced,
+                wants_reply,
+                is_restored,
+                copies_first,
+                limit,
+                schema,
+            } => {
+                member.copies_first = copies_first;
                 self.check_compatible(node, from.peer, is_synced, (limit, schema));
                 self.record_replica(from.peer, is_synced, is_restored, now);
                 if wants_reply {
@@ -519,42 +588,11 @@ impl Replica {
         self.wake_at = now;
     }
 
-    /// Checks that this replica is compatible with another: it needs the same schema, and capacity
-    /// for everything that a synchronized replica may store. Only a replica that is still
-    /// synchronizing fails the check.
-    fn check_compatible(&self, node: &Node, peer: PeerId, is_synced: bool, remote: (u64, String)) {
-        let peer = node.name_of(peer).map_or_else(|| peer.to_string(), ToString::to_string);
-        let (limit, schema) = remote;
-        let failure = if schema != self.shared.schema {
-            let (namespace, theirs, ours) =
-                (self.shared.name.to_string(), schema.clone(), self.shared.schema.clone());
-            let other = peer.clone();
-            crate::log::warn!(
-                namespace,
-                other,
-                theirs,
-                ours,
-                "another replica uses a different codec or merge function"
-            );
-            SyncState::SchemaMismatch { peer, schema }
-        } else if is_synced && limit > u64::try_from(self.shared.limit).unwrap_or(u64::MAX) {
-            SyncState::LimitTooLow { peer, limit }
-        } else {
-            return;
-        };
-        self.shared.sync_state.send_if_modified(|state| {
-            let is_new = *state == SyncState::Syncing;
-            if is_new {
-                *state = failure;
-            }
-            is_new
-        });
-    }
-
-    /// Marks this replica as synchronized and announces it, unless it has already left `Syncing`.
+    /// Marks this replica as synchronized and announces it, unless it has already left `Syncing` or
+    /// this peer may not serve.
     fn mark_synced(&mut self, node: &mut Node, now: Instant) {
         let is_new = self.shared.sync_state.send_if_modified(|state| {
-            let is_new = *state == SyncState::Syncing;
+            let is_new = *state == SyncState::Syncing && self.is_admitted;
             if is_new {
                 *state = SyncState::Synced;
             }
@@ -578,12 +616,13 @@ impl Replica {
 
     /// Merges the causal states imported from other regions, and responds to requests for this
     /// replica's causal state.
-    pub(super) fn exchange_causal_state(&mut self, contiguous: &Contiguous) {
+    pub(super) fn exchange_causal_state(&mut self, contiguous: &Contiguous, now: Instant) {
         let imported =
             take(&mut *self.shared.imported_states.lock().unwrap_or_else(PoisonError::into_inner));
         for CausalState { context, highest_version } in imported {
             self.context.merge(context);
             self.highest_version = self.highest_version.max(highest_version);
+            self.end_provisional(now);
         }
         let requests =
             take(&mut *self.shared.state_requests.lock().unwrap_or_else(PoisonError::into_inner));
@@ -604,11 +643,16 @@ impl Replica {
     }
 
     /// Runs the timers.
-    pub(super) fn drive(&mut self, node: &mut Node, now: Instant) {
+    pub(super) fn drive(&mut self, node: &mut Node, time: Now) {
+        let now = time.at;
         if now >= self.expire_at {
             self.expire(now);
         }
         if now < self.wake_at {
+            return;
+        }
+        if self.shared.is_refused.load(Relaxed) {
+            self.wake_at = now + ROUND_INTERVAL;
             return;
         }
         let mut has_work = now < self.generation_check_at;
@@ -625,8 +669,8 @@ impl Replica {
             Some(_) => {}
             None => self.start_round(node, now),
         }
-        if self.round.is_none() && self.can_bootstrap(node, now) {
-            self.mark_synced(node, now);
+        if self.round.is_none() {
+            self.try_open(node, time);
         }
         self.shared.is_recovering.store(self.may_lack_values(), Relaxed);
         has_work |= self.members.values().any(|member| match member.role {
@@ -661,6 +705,7 @@ impl Replica {
 
     /// Removes expired values, so that they count neither for the size limit nor in fingerprints.
     fn expire(&mut self, now: Instant) {
+        self.restored_deadlines.advance(&self.shared.storage, &mut self.context, now.as_nanos());
         let on_discard = |dot| self.context.insert_dot(dot);
         let has_more =
             self.shared.storage.expire(now.as_nanos(), EXPIRED_PER_ITERATION, on_discard);
@@ -689,6 +734,26 @@ impl Replica {
         targets.into_iter().for_each(|peer| self.send(node, peer, &self.announcement(true), now));
     }
 
+    /// Becomes synchronized if this replica has copied from another, or is the first.
+    fn try_open(&mut self, node: &mut Node, now: Now) {
+        if !self.is_admitted || *self.shared.sync_state.borrow() != SyncState::Syncing {
+            return;
+        }
+        let is_source =
+            |member: &MemberState| member.role == Role::Synced && member.reconciled_at.is_some();
+        if !self.members.values().any(is_source) {
+            if !self.can_bootstrap(node, now.at) {
+                return;
+            }
+            // A causal write replaces only what its writer has seen, whatever its version.
+            let is_alone = self.replica_count() == 0 && !self.shared.storage.is_causal();
+            #[cfg(feature = "planted")]
+            let is_alone = is_alone && !self.bugs.trusts_silence;
+            self.provisional = is_alone.then(|| Provisional::new(self.highest_version, now));
+        }
+        self.mark_synced(node, now.at);
+    }
+
     /// Returns whether this replica may declare itself synchronized, because no other replica can
     /// be.
     fn can_bootstrap(&self, node: &Node, now: Instant) -> bool {
@@ -697,13 +762,14 @@ impl Replica {
             return true;
         }
         let own_id = node.origin().peer;
-        let delay = match (node.joined(), node.expects_others()) {
-            (true, _) => BOOTSTRAP_DELAY,
-            (false, true) => UNJOINED_BOOTSTRAP_DELAY,
-            (false, false) => Duration::ZERO,
+        // Members that have not noticed a crash yet still send to this address.
+        let has_heard_member = || node.stats().drops[DropReason::Unproven as usize] > 0;
+        let earliest = match (node.joined(), node.expects_others() || has_heard_member()) {
+            (true, _) => self.member_joined_at + BOOTSTRAP_DELAY,
+            (false, true) => self.member_joined_at + UNJOINED_BOOTSTRAP_DELAY,
+            (false, false) => self.started_at + GREETING_WAIT,
         };
-        *self.shared.sync_state.borrow() == SyncState::Syncing
-            && now >= self.member_joined_at + delay
+        now >= earliest
             && self.members.iter().all(|(&peer, member)| match member.role {
                 Role::Unknown | Role::Synced => false,
                 Role::NotReplica => true,

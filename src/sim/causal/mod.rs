@@ -11,6 +11,7 @@ mod snapshot_dir;
 mod tests;
 mod workload;
 
+pub(super) use self::snapshot_dir::SnapshotDir;
 pub(super) use self::workload::Workload;
 pub use crate::replicated::CausalBug;
 

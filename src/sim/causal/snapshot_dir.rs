@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::{env, fs, io, process};
 
 /// The directory is removed when this is dropped.
-pub(super) struct SnapshotDir(PathBuf);
+pub(in crate::sim) struct SnapshotDir(PathBuf);
 
 impl SnapshotDir {
-    pub(super) fn create() -> io::Result<Self> {
+    pub(in crate::sim) fn create() -> io::Result<Self> {
         // Relaxed: the counter guards no other data.
         static NEXT: AtomicU64 = AtomicU64::new(0);
         loop {
@@ -23,7 +23,7 @@ impl SnapshotDir {
     }
 
     /// Returns the file that all processes on a host share.
-    pub(super) fn file(&self, mesh: usize, host: usize) -> PathBuf {
+    pub(in crate::sim) fn file(&self, mesh: usize, host: usize) -> PathBuf {
         self.0.join(format!("{mesh}-{host}"))
     }
 }

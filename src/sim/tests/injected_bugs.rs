@@ -75,8 +75,10 @@ fn redelivered_write_is_ignored_after_tombstone_expires() {
 
 #[test]
 fn new_replica_write_wins_over_clear_from_future_wall_clock() {
-    assert_detects(Plant::ClearNotCopied, |sim, [a, b, _]| {
+    assert_detects(Plant::ClearNotCopied, |sim, [a, b, c]| {
         sim.set_calendar_wrong(a, 3_600 * SECOND, false);
+        // A replica that is alone takes no versions from its clock.
+        let _other = open(sim, c);
         let first = open(sim, a);
         write(sim, a, first.clear()).unwrap();
         sim.run_for(SECOND);

@@ -14,6 +14,7 @@ mod key_trace_routes;
 mod lifecycle;
 mod replicas;
 pub(super) mod replicated;
+mod restarts;
 mod scenarios;
 mod siblings;
 mod snapshots;

@@ -123,3 +123,29 @@ fn snapshot_v2_full_restart_keeps_the_newest_values_of_all_files() {
     sim.run_for(SETTLE);
     assert_eq!(restored.each_ref().map(values), [["Ann", "Robert"]; 2]);
 }
+
+#[test]
+fn snapshot_v2_of_another_namespace_is_not_merged_into_a_populated_one() {
+    let (dir, mut other_run) = (tempfile::tempdir().unwrap(), Sim::new(2));
+    let path = dir.path().join("users");
+    other_run.run_for(10 * SETTLE);
+    let peers = ["x", "y"].map(|name| other_run.start(name));
+    let carts = peers.map(|peer| other_run.replicated(peer, "carts", LIMIT));
+    other_run.run_for(SETTLE);
+    set(&mut other_run, peers[0], &carts[0], "ann", "apples");
+    save_version_2(&mut other_run, peers[0], &carts[0], "carts", &path);
+
+    for starts_alone in [false, true] {
+        let mut sim = Sim::new(1);
+        let (_, users, _carts) = shop(&mut sim);
+        sim.split(&[0], &[1], starts_alone);
+        let joiner = sim.start("b");
+        let restored = sim.replicated_from(joiner, "users", LIMIT, &path).unwrap();
+        sim.run_for(SETTLE);
+        sim.mend();
+        sim.run_for(SETTLE);
+        assert_eq!(values(&users), ["Ann", "Bob"]);
+        let refused = restored.get("ann").unwrap_err();
+        assert!(refused.to_string().contains("records no namespace"), "{refused}");
+    }
+}

@@ -71,6 +71,7 @@ impl Codec<Vec<u8>> for PassThrough {
 /// The namespaces that the agent is configured to replicate. Clones share their state.
 #[derive(Clone, Debug)]
 pub(crate) struct Namespaces {
+    mesh: Mesh,
     by_name: Arc<BTreeMap<String, Namespace>>,
     /// Notified whenever a replica has synchronised.
     synchronised: Arc<Notify>,
@@ -122,6 +123,7 @@ impl Namespaces {
             )
         };
         let namespaces = Self {
+            mesh: mesh.clone(),
             by_name: Arc::new(specs.iter().map(namespace).collect()),
             synchronised: Arc::default(),
             writes: Arc::new(Semaphore::new(WRITES_MAX as usize)),
@@ -129,7 +131,7 @@ impl Namespaces {
         };
         let distinct: BTreeMap<_, _> = specs.iter().map(|spec| (&spec.name, spec)).collect();
         for spec in distinct.into_values() {
-            tokio::spawn(namespaces.clone().open_replica(mesh.clone(), spec.clone(), limit));
+            tokio::spawn(namespaces.clone().open_replica(spec.clone(), limit));
         }
         if dir.is_some() {
             tokio::spawn(namespaces.clone().save_periodically());
@@ -137,10 +139,10 @@ impl Namespaces {
         namespaces
     }
 
-    async fn open_replica(self, mesh: Mesh, spec: NamespaceSpec, limit: usize) {
+    async fn open_replica(self, spec: NamespaceSpec, limit: usize) {
         let NamespaceSpec { name, codec, conflicts, regions } = spec;
         let namespace = &self.by_name[&name];
-        let mut builder = mesh.replicated(&name, PassThrough(codec)).limit_bytes(limit);
+        let mut builder = self.mesh.replicated(&name, PassThrough(codec)).limit_bytes(limit);
         builder = match conflicts {
             Conflicts::Overwrite => builder,
             Conflicts::Siblings => builder.causal(),
@@ -276,7 +278,7 @@ impl Namespaces {
 
     /// Returns the `holding` readiness gate, if the agent replicates anything.
     pub(super) fn gate(&self) -> Option<Gate> {
-        let missing = self.missing();
+        let missing = self.mesh.replica_refusal().or_else(|| self.missing());
         let reason = missing.as_deref().unwrap_or_default();
         (!self.by_name.is_empty()).then(|| Gate::new("holding", missing.is_none(), reason))
     }
@@ -305,9 +307,9 @@ impl Namespaces {
             ApiError::new(StatusCode::NOT_FOUND, message)
         })?;
         let replica = namespace.replica.get().ok_or_else(|| {
-            ApiError::unavailable(
-                "the replica is not synchronised yet; retry when the agent is ready",
-            )
+            let advice = self.mesh.replica_refusal();
+            let advice = advice.as_deref().unwrap_or("retry when the agent is ready");
+            ApiError::unavailable(format!("the replica is not synchronised yet; {advice}"))
         })?;
         replica.as_ref().map_err(ApiError::unavailable)
     }

@@ -1,0 +1,61 @@
+//! Randomised tests in which one replica at a time is in trouble, and must not harm the others.
+//!
+//! It restarts empty or from an old snapshot, behind a partition, with a wrong clock, another key or
+//! too high a minimum of members, or it loses one link. Clients keep writing on every replica.
+
+mod checker;
+mod fleet;
+
+use self::fleet::Fleet;
+use super::findings::catch_panic;
+use crate::replicated::InjectedBugs;
+
+/// The number of faults in one run.
+const FAULTS: usize = 6;
+
+/// A bug that can be injected into the replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RestartBug {
+    /// A replica that starts alone uses ordinary versions.
+    TrustsSilence,
+    /// A restored value that expires early counts as deleted.
+    TrustsClock,
+    /// A peer serves although it is shut out or has too few members.
+    ServesUnjoined,
+}
+
+/// The bugs that can be injected, by their `weft-sim restarts --plant` names.
+pub const BUGS: &[(&str, RestartBug)] = &[
+    ("trusts-silence", RestartBug::TrustsSilence),
+    ("trusts-clock", RestartBug::TrustsClock),
+    ("serves-unjoined", RestartBug::ServesUnjoined),
+];
+
+/// Runs one seed, and returns a description of each invariant violation.
+#[must_use]
+pub fn play(seed: u64, bug: Option<RestartBug>) -> Vec<String> {
+    let bugs = InjectedBugs {
+        trusts_silence: bug == Some(RestartBug::TrustsSilence),
+        trusts_restored_deadlines: bug == Some(RestartBug::TrustsClock),
+        serves_unjoined: bug == Some(RestartBug::ServesUnjoined),
+        ..InjectedBugs::default()
+    };
+    let run = || {
+        let mut fleet = Fleet::start(seed, bugs)?;
+        (0..FAULTS).try_for_each(|_| fleet.suffer_fault())
+    };
+    catch_panic(run).flatten().err().into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_troubled_replica_harms_no_other() {
+        for seed in 1..=3 {
+            assert_eq!(play(seed, None), [""; 0], "seed {seed}");
+        }
+    }
+}
