@@ -55,7 +55,8 @@ pub(crate) use self::service::ExtensionService;
 pub(crate) use self::shared::ExtensionTable;
 pub use self::update::{After, Event, ExtensionError, MemberId, Update};
 pub use crate::replicated::{
-    Change, ChangeKind, Entry, HIDDEN_TAG, PUBLISH_BYTES_MAX, ReadPoint, SetOptions, WriteBatch,
+    BatchMark, Change, ChangeKind, Entry, HIDDEN_TAG, PUBLISH_BYTES_MAX, ReadPoint, SetOptions,
+    WriteBatch,
 };
 
 /// The maximum size of a key.

@@ -131,7 +131,7 @@ pub use self::resolvers::Sibling;
 pub(crate) use self::service::{Published, ReplicaService};
 pub use self::snapshot::Snapshot;
 pub use self::write::ReplicatedWrite;
-pub use self::write_batch::{PUBLISH_BYTES_MAX, ReadPoint, SetOptions, WriteBatch};
+pub use self::write_batch::{BatchMark, PUBLISH_BYTES_MAX, ReadPoint, SetOptions, WriteBatch};
 
 /// Injected bugs, each of which disables one safeguard to prove that the checkers detect it.
 #[cfg(feature = "planted")]

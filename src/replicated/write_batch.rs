@@ -58,6 +58,14 @@ pub struct WriteBatch {
     tags: Vec<u8>,
 }
 
+/// The length of a batch at some time. See [`WriteBatch::truncate`].
+#[derive(Clone, Copy, Debug)]
+pub struct BatchMark {
+    texts: usize,
+    values: usize,
+    messages: usize,
+}
+
 /// One record of a batch.
 pub(super) struct Slot {
     pub(super) namespace: usize,
@@ -163,6 +171,20 @@ impl WriteBatch {
     /// supersedes that state, and so loses against what other peers have written since.
     pub const fn set_read_point(&mut self, point: ReadPoint) {
         self.read_point = Some(point);
+    }
+
+    /// Returns the current end of the batch.
+    #[must_use]
+    pub const fn mark(&self) -> BatchMark {
+        let (values, messages) = (self.values.len(), self.messages.len());
+        BatchMark { texts: self.texts.len(), values, messages }
+    }
+
+    /// Withdraws the writes and messages that were added since this batch returned `mark`.
+    pub fn truncate(&mut self, mark: BatchMark) {
+        self.texts.truncate(mark.texts);
+        self.values.truncate(mark.values);
+        self.messages.truncate(mark.messages);
     }
 
     /// Returns `true` if the batch has no writes and no messages.
