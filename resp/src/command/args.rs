@@ -10,6 +10,8 @@ use crate::protocol::{glob_matches, parse_f64, parse_i64};
 
 /// The most elements that a negative count of `SRANDMEMBER` and similar commands may request.
 const REPEATED_COUNT_MAX: i64 = 1 << 24;
+/// Redis refuses a longer string too, and keeps the earlier writes of a transaction or script.
+const REDIS_STRING_BYTES_MAX: usize = 512 << 20;
 
 pub(crate) fn integer(arg: &[u8]) -> Result<i64, Error> {
     parse_i64(arg).ok_or(Error::NOT_INTEGER)
@@ -70,9 +72,13 @@ pub(crate) fn check_value_len(len: usize) -> Result<(), Error> {
 
 pub(super) fn check_len(what: &str, len: usize, max: usize) -> Result<(), Error> {
     if len > max {
-        return Err(Error::new(format!(
-            "ERR {what} of {len} bytes exceeds the maximum allowed size of {max} bytes"
-        )));
+        let text =
+            format!("ERR {what} of {len} bytes exceeds the maximum allowed size of {max} bytes");
+        return Err(if len > REDIS_STRING_BYTES_MAX {
+            Error::new(text)
+        } else {
+            Error::limit(text)
+        });
     }
     Ok(())
 }
@@ -95,7 +101,7 @@ pub(crate) fn string_range(start: i64, end: i64, len: usize) -> Range<usize> {
 pub(crate) fn random_count(arg: &[u8]) -> Result<i64, Error> {
     match integer(arg)? {
         i64::MIN => Err(out_of_range(-i64::MAX, i64::MAX)),
-        count if count < -REPEATED_COUNT_MAX => Err(Error::fixed("ERR value is out of range")),
+        count if count < -REPEATED_COUNT_MAX => Err(Error::limit("ERR value is out of range")),
         count => Ok(count),
     }
 }

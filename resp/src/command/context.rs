@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::error::Error;
+use super::work_clock::WorkClock;
 use crate::acl::Permissions;
 use crate::config::Config;
 use crate::keyspace::Keyspace;
@@ -29,8 +30,10 @@ pub(crate) struct Effects {
     pub(crate) block: Option<Block>,
     /// Set by the engine if commands that need the leader must fail, to their error.
     pub(crate) write_refusal: Option<Error>,
-    /// Set by the engine if it has applied the memory limit to the whole transaction.
+    /// Set by the engine if the transaction or script has started within the memory limit.
     pub(crate) has_room: bool,
+    /// Started by the first script of a request, and shared by all of them.
+    pub(crate) script_clock: Option<WorkClock>,
     /// The keys that read-only commands have named, if the client tracks its reads.
     pub(crate) read_keys: Option<Vec<Box<[u8]>>>,
     /// In a strong database, the keys that the commands of scripts have named.

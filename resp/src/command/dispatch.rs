@@ -5,7 +5,7 @@ use super::context::Context;
 use super::error::Error;
 use super::spec::Spec;
 use crate::acl::{Categories, Permissions};
-use crate::config::Config;
+use crate::config::{Config, Eviction};
 use crate::keyspace::{KEY_BYTES_MAX, Keyspace};
 
 /// The most bytes of writes that may wait for the mesh before further ones are refused. The engine
@@ -67,7 +67,7 @@ pub(crate) fn execute(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Resu
     // An error would hide that a write took effect. Its client is disconnected instead.
     if result.is_ok() && !spec.is_write() && cx.reply_is_full() {
         let max = cx.config.max_output_bytes;
-        result = Err(Error::new(format!(
+        result = Err(Error::limit(format!(
             "ERR the reply exceeds the output limit of {max} bytes; request less at a time"
         )));
     }
@@ -88,7 +88,7 @@ fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), 
         args.iter().try_for_each(|arg| check_value_len(arg.len()))?;
     }
     if cx.keys.journal_bytes() > JOURNAL_BYTES_MAX {
-        return Err(Error::new(format!(
+        return Err(Error::limit(format!(
             "OOM the script or transaction has written more than {JOURNAL_BYTES_MAX} bytes; split it"
         )));
     }
@@ -101,8 +101,11 @@ fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), 
 
 /// Evicts keys as configured, and fails if the databases still exceed the memory limit.
 pub(crate) fn make_room(keys: &mut Keyspace, config: &Config) -> Result<(), Error> {
-    if config.max_memory.is_some_and(|max_bytes| !keys.make_room(max_bytes, config.eviction)) {
-        return Err(Error::fixed("OOM command not allowed when used memory > 'maxmemory'."));
+    let Some(max_bytes) = config.max_memory else { return Ok(()) };
+    // A transaction or script must not lose keys that it has read or written.
+    let policy = if keys.has_savepoint() { Eviction::NoEviction } else { config.eviction };
+    if !keys.make_room(max_bytes, policy) {
+        return Err(Error::limit("OOM command not allowed when used memory > 'maxmemory'."));
     }
     Ok(())
 }

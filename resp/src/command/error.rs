@@ -9,7 +9,10 @@ const QUOTED_BYTES_MAX: usize = 128;
 
 /// An error text that begins with its code, such as `ERR`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Error(Cow<'static, str>);
+pub(crate) struct Error {
+    text: Cow<'static, str>,
+    is_limit: bool,
+}
 
 impl Error {
     pub(crate) const SYNTAX: Self = Self::fixed("ERR syntax error");
@@ -22,11 +25,17 @@ impl Error {
         Self::fixed("WRONGTYPE Operation against a key holding the wrong kind of value");
 
     pub(crate) fn new(text: impl Into<Cow<'static, str>>) -> Self {
-        Self(text.into())
+        Self { text: text.into(), is_limit: false }
     }
 
     pub(crate) const fn fixed(text: &'static str) -> Self {
-        Self(Cow::Borrowed(text))
+        Self { text: Cow::Borrowed(text), is_limit: false }
+    }
+
+    /// Returns the error for a limit of this server, at which Redis would not stop midway. It rolls
+    /// back the transaction or script that it interrupts.
+    pub(crate) fn limit(text: impl Into<Cow<'static, str>>) -> Self {
+        Self { text: text.into(), is_limit: true }
     }
 
     pub(crate) fn arity(name: &str) -> Self {
@@ -53,7 +62,11 @@ impl Error {
     }
 
     pub(crate) fn text(&self) -> &str {
-        &self.0
+        &self.text
+    }
+
+    pub(crate) const fn is_limit(&self) -> bool {
+        self.is_limit
     }
 }
 

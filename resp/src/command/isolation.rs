@@ -44,7 +44,7 @@ pub(crate) fn check_isolation(
         }
         _ => return Ok(()),
     };
-    Err(Error::new(format!("ERR {problem}")))
+    Err(Error::limit(format!("ERR {problem}")))
 }
 
 /// Like [`check_isolation`], for a command in a transaction or a script.
@@ -55,12 +55,12 @@ pub(crate) fn check_nested_isolation(
     args: &[&[u8]],
 ) -> Result<(), Error> {
     if spec.name == "select" && database(args[1]).is_ok_and(|other| config.separates(db, other)) {
-        return Err(Error::fixed(
+        return Err(Error::limit(
             "ERR a transaction or script cannot enter or leave a strong database; SELECT it first",
         ));
     }
     if config.strong_databases[db] && (covers_database(spec) || spec.name.ends_with("publish")) {
-        return Err(Error::new(format!(
+        return Err(Error::limit(format!(
             "ERR {} cannot be part of a transaction or script in a strong database; send it on \
              its own",
             spec.name.to_uppercase()

@@ -29,7 +29,7 @@ fn publish(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let is_shard = is(args[0], "spublish");
     if !cx.keys.publish(channel, is_shard, message) {
         let len = channel.len() + message.len();
-        return Err(Error::new(format!(
+        return Err(Error::limit(format!(
             "ERR channel and message of {len} bytes exceed the maximum allowed size of \
              {PUBLISH_BYTES_MAX} bytes; store the data in a key and publish its name"
         )));

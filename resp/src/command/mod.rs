@@ -15,6 +15,7 @@ mod spec;
 mod table;
 #[cfg(test)]
 pub(crate) mod testing;
+mod work_clock;
 
 mod bitmap;
 mod expiry;
@@ -38,6 +39,7 @@ pub(crate) use self::isolation::covers_database;
 pub(crate) use self::isolation::{STRONG_KEYS_MAX, check_isolation, check_nested_isolation};
 pub(crate) use self::spec::{Handler, KeyPositions, Spec, numkeys_at};
 pub(crate) use self::table::CommandTable;
+pub(crate) use self::work_clock::WorkClock;
 
 const FAMILIES: &[&[Spec]] = &[
     // Strings and keys.

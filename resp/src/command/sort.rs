@@ -107,7 +107,7 @@ fn sort(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
             check_value_len(item.len())?;
             bytes += item.len() + ITEM_OVERHEAD_BYTES;
             if bytes > STORED_BYTES_MAX {
-                return Err(Error::new(format!(
+                return Err(Error::limit(format!(
                     "ERR the sorted list exceeds {STORED_BYTES_MAX} bytes; store less with LIMIT"
                 )));
             }

@@ -11,9 +11,10 @@ use super::client::{Activity, ClientId, Transaction};
 use super::watch::Watcher;
 use super::{Command, Engine, SessionSpec};
 use crate::acl::Categories;
-use crate::command::{self, Error};
-use crate::leader::{Commands, Message};
-use crate::protocol::Args;
+use crate::command::args::is;
+use crate::command::{self, Error, Spec};
+use crate::leader::{Commands, Message, Outcome, Request};
+use crate::protocol::{Args, Reply};
 
 pub(super) const COMMANDS: &[SessionSpec] = &[
     SessionSpec::with_handler("multi", 1, Categories::TRANSACTION, multi).fast(),
@@ -95,12 +96,33 @@ fn is_requested(command: Command) -> bool {
 }
 
 /// Returns the reply to an `EXEC` that `error` has kept from running.
-pub(super) fn discarded(error: &Error) -> Error {
+fn discarded(error: &Error) -> Error {
     let cause = error.text().trim_start_matches("ERR ");
     Error::new(format!("EXECABORT Transaction discarded because of: {cause}"))
 }
 
+/// Returns the outcome of a transaction that has had no effect because of `error`.
+pub(super) fn aborted(request: &Request, error: &Error) -> Outcome {
+    let mut reply = Reply::new(request.protocol);
+    reply.error(discarded(error).text());
+    let (lengths, replies) = (vec![reply.bytes.len()], reply.bytes);
+    Outcome { replies, lengths, db: request.db, is_aborted: true, ..Outcome::default() }
+}
+
 impl Engine {
+    /// Applies the memory limit once to a whole transaction or script, and returns whether it may
+    /// exceed the limit. Otherwise each command that adds data is checked when it runs.
+    pub(super) fn make_room_for_request(&mut self, request: &Request) -> Result<bool, Error> {
+        let grows = |name| command::find(name).is_some_and(Spec::is_growing);
+        if request.transaction.is_some() && request.commands.iter().any(|args| grows(args[0])) {
+            return command::make_room(&mut self.keyspace, &self.config).map(|()| true);
+        }
+        // A script that only frees memory must run above the limit. Pipelines contain no scripts.
+        let count = if request.transaction.is_some() { usize::MAX } else { 1 };
+        let has_script = request.commands.iter().take(count).any(|args| is(args[0], "eval"));
+        Ok(has_script && command::make_room(&mut self.keyspace, &self.config).is_ok())
+    }
+
     pub(super) fn queue_command(
         &mut self,
         id: ClientId,
@@ -110,7 +132,12 @@ impl Engine {
         if let Command::Data(spec) = command {
             command::check_nested_isolation(&self.config, self.clients[id].db, spec, args)?;
         }
-        let source = self.script_for_queue(command.describe().name, args);
+        let name = command.describe().name;
+        let source = self.script_for_queue(name, args);
+        // Redis keeps loaded scripts, so it would not run the other commands without this one.
+        if name.starts_with("evalsha") && source.is_none() && self.scripts.has_evicted() {
+            return Err(Self::NO_SCRIPT);
+        }
         let mut args = Args::from_slice(args);
         if let Some((name, source)) = &source {
             (args[0], args[1]) = (name.as_bytes(), source);
@@ -127,7 +154,7 @@ impl Engine {
 
     /// Ends the transaction if the rejected command is `EXEC`. Returns the error to reply with.
     pub(super) fn abort_rejected_exec(&mut self, id: ClientId, name: &[u8], error: Error) -> Error {
-        if !command::args::is(name, "exec") {
+        if !is(name, "exec") {
             return error;
         }
         self.clients[id].transaction = None;

@@ -101,6 +101,14 @@ impl Database {
         self.bodies.get_mut(&id)
     }
 
+    /// Sets the elements of a collection that has none.
+    pub(super) fn put_body(&mut self, id: u64, collection: AnyCollection) {
+        if let Some(body) = self.body(collection.kind(), id) {
+            body.collection = collection;
+        }
+        self.settle(id);
+    }
+
     /// Accounts for a body's current size, and drops it if it has neither elements nor an owner.
     pub(super) fn settle(&mut self, id: u64) {
         let Some(body) = self.bodies.get_mut(&id) else { return };

@@ -83,6 +83,13 @@ pub(crate) struct Touched {
     pub(super) has_evictions: bool,
 }
 
+/// The length of a [`Touched`] at some time.
+#[derive(Clone, Copy)]
+pub(super) struct TouchedMark {
+    keys: usize,
+    entries: usize,
+}
+
 impl Touched {
     /// Buffers beyond this size are freed after use.
     const RETAINED_MAX: usize = 64 << 10;
@@ -94,6 +101,15 @@ impl Touched {
 
     pub(super) fn database(&mut self, db: usize) {
         self.entries.push((db, None));
+    }
+
+    pub(super) const fn mark(&self) -> TouchedMark {
+        TouchedMark { keys: self.keys.len(), entries: self.entries.len() }
+    }
+
+    pub(super) fn truncate(&mut self, mark: TouchedMark) {
+        self.keys.truncate(mark.keys);
+        self.entries.truncate(mark.entries);
     }
 
     /// Iterates over the changed keys of one database.

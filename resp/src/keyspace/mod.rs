@@ -2,7 +2,8 @@
 //!
 //! Commands read and change the index directly. On the leader, every change is also journalled as
 //! replicated entries (`write`), and on every agent the mesh's change feed updates the index
-//! (`replay`). `layout` defines the entries. This file holds the state and the reads.
+//! (`replay`). `layout` defines the entries, and `undo` rolls changes back. This file holds the
+//! state and the reads.
 
 mod collection;
 mod database;
@@ -16,6 +17,9 @@ mod replay;
 mod table;
 #[cfg(test)]
 mod tests;
+mod undo;
+#[cfg(test)]
+mod undo_tests;
 mod write;
 
 use std::cell::Cell;
@@ -32,6 +36,7 @@ pub(crate) use self::layout::{KEY_BYTES_MAX, Kind, MEMBER_BYTES_MAX, VALUE_BYTES
 use self::record::{NEVER, Record};
 use self::table::SHARDS;
 pub(crate) use self::table::WARMED_MAX;
+use self::undo::UndoLog;
 use crate::config::{DATABASES, Events};
 
 /// The most that a writer's Unix deadline may differ from the local one and still be reported.
@@ -71,6 +76,7 @@ pub(crate) struct Keyspace {
     rng: fastrand::Rng,
     journal: Journal,
     touched: Touched,
+    undo: UndoLog,
     /// The database, ID and key of each collection that the current command may have changed.
     open: Vec<OpenCollection>,
     /// The number of sweeps so far, which selects the part that the next one visits.
@@ -85,6 +91,16 @@ pub(crate) struct Keyspace {
     /// Every event, published or not, as "event key".
     #[cfg(test)]
     pub(crate) emitted: Vec<String>,
+    #[cfg(test)]
+    pub(crate) bugs: InjectedBugs,
+}
+
+/// Switches that each disable one safeguard, to prove that the simulator's checkers notice.
+#[cfg(test)]
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct InjectedBugs {
+    /// Keeps the writes of a transaction or script that a limit has interrupted.
+    pub(crate) skips_rollback: bool,
 }
 
 /// A collection that the current command has borrowed mutably.
@@ -108,6 +124,7 @@ impl Keyspace {
             rng,
             journal: Journal::default(),
             touched: Touched::default(),
+            undo: UndoLog::default(),
             open: Vec::new(),
             sweeps: 0,
             events: Events::default(),
@@ -116,6 +133,8 @@ impl Keyspace {
             counters: Counters::default(),
             #[cfg(test)]
             emitted: Vec::new(),
+            #[cfg(test)]
+            bugs: InjectedBugs::default(),
         }
     }
 

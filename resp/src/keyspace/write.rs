@@ -6,6 +6,7 @@ use super::collection::{AnyCollection, Collection};
 use super::database::Database;
 use super::layout::{Kind, Metadata};
 use super::record::{NEVER, Record};
+use super::undo::Step;
 use super::{Keyspace, OpenCollection, Ttl, WrongType};
 use crate::config::Events;
 
@@ -49,6 +50,7 @@ impl Keyspace {
         let id = self.rng.u64(..);
         let header = Record::owned(key, &id.to_be_bytes(), Metadata::key(C::KIND, None), NEVER);
         self.databases[self.selected].insert(header, self.now);
+        self.undo.record_insertion(self.selected, key, None);
         self.notify(Events::NEW, "new", key);
         self.open(key, id, true).ok_or(WrongType)
     }
@@ -79,7 +81,8 @@ impl Keyspace {
         // With a fresh version, extending a session on one side of a partition would undo a logout
         // on the other.
         self.journal.write(self.selected, &record, true, self.now);
-        self.databases[self.selected].insert(record, self.now);
+        let old = self.databases[self.selected].insert(record, self.now);
+        self.undo.record_insertion(self.selected, key, old);
         self.touched.key(self.selected, key);
     }
 
@@ -97,14 +100,12 @@ impl Keyspace {
     pub(crate) fn copy(&mut self, from: &[u8], to_db: usize, to: &[u8]) {
         let Some(current) = self.live(from) else { return };
         let (metadata, deadline) = (current.metadata(), current.deadline);
-        let Some((kind, id)) = current.collection() else {
+        let Some((_, id)) = current.collection() else {
             let record = Record::owned(to, current.value(), metadata, deadline);
             self.remove_from(to_db, to);
             return self.put(to_db, to, record);
         };
-        let Some(mut copy) = AnyCollection::new(kind) else { return };
-        let mut add = |name: &[u8], value: &[u8]| copy.elements_mut().apply(name, Some(value));
-        self.database().bodies[&id].collection.elements().for_each_element(&mut add);
+        let copy = self.database().bodies[&id].collection.duplicate();
         self.remove_from(to_db, to);
         self.put_collection(to_db, to, copy, (metadata.expires_at, deadline));
     }
@@ -121,6 +122,7 @@ impl Keyspace {
             return;
         }
         self.databases.swap(a, b);
+        self.undo.record_swap(a, b);
         for db in [a, b] {
             self.touched.database(db);
             self.journal.batch.clear(db);
@@ -157,6 +159,7 @@ impl Keyspace {
             let database = &mut self.databases[db];
             let Some(body) = database.bodies.get_mut(&id) else { continue };
             let (kind, is_empty) = (body.collection.kind(), body.is_empty());
+            self.undo.record_edits(db, id, &mut body.collection);
             let log = body.collection.elements_mut().log_mut();
             if log.has_edits() {
                 self.touched.key(db, &key);
@@ -200,7 +203,8 @@ impl Keyspace {
 
     /// Empties the index of a database.
     pub(super) fn reset(&mut self, db: usize) {
-        self.databases[db] = Database::new(self.rng.u64(..));
+        let old = mem::replace(&mut self.databases[db], Database::new(self.rng.u64(..)));
+        self.undo.record_flush(db, old);
         self.touched.database(db);
     }
 
@@ -210,6 +214,7 @@ impl Keyspace {
         self.journal.delete(db, key);
         self.touched.key(db, key);
         self.retire(db, &old);
+        self.undo.record(db, || Step::RemovedKey(old));
         was_live
     }
 
@@ -228,11 +233,13 @@ impl Keyspace {
     /// Deletes the elements of a collection, unless a key refers to it.
     pub(super) fn delete_orphan(&mut self, db: usize, id: u64) {
         let Some(mut collection) = self.databases[db].take_orphan(id) else { return };
+        self.undo.record_edits(db, id, &mut collection);
         // Elements that the current command has removed are still in the replica.
         let target = (collection.kind(), id);
         let log = collection.elements_mut().log_mut();
         log.drain(|name, _| self.journal.edit(db, target, name, None));
         self.journal.delete_elements(db, id, &collection);
+        self.undo.record(db, || Step::RemovedBody(id, collection));
     }
 
     fn put(&mut self, db: usize, key: &[u8], record: Record) {
@@ -240,28 +247,33 @@ impl Keyspace {
         self.touched.key(db, key);
         let old = self.databases[db].insert(record, self.now);
         old.iter().for_each(|old| self.retire(db, old));
-        if old.is_none_or(|old| old.deadline <= self.now) {
+        if old.as_ref().is_none_or(|old| old.deadline <= self.now) {
             self.notify_in(db, Events::NEW, "new", key);
         }
+        self.undo.record_insertion(db, key, old);
     }
 
     fn put_collection(
         &mut self,
         db: usize,
         key: &[u8],
-        mut collection: AnyCollection,
+        collection: AnyCollection,
         (expires_at, deadline): (Option<i64>, u64),
     ) {
-        let (kind, id) = (collection.kind(), self.rng.u64(..));
-        collection.elements_mut().log_mut().drain(|_, _| {});
-        // The header follows its elements, so that replicas show the collection complete.
-        self.journal.write_elements(db, id, &collection);
-        if let Some(body) = self.databases[db].body(kind, id) {
-            body.collection = collection;
-        }
-        let metadata = Metadata::key(kind, expires_at);
+        let metadata = Metadata::key(collection.kind(), expires_at);
+        let id = self.add_body(db, collection);
         self.put(db, key, Record::owned(key, &id.to_be_bytes(), metadata, deadline));
-        self.databases[db].settle(id);
+    }
+
+    /// Stores elements under a new ID, and returns it. The header must follow them, so that
+    /// replicas show the collection complete.
+    fn add_body(&mut self, db: usize, mut collection: AnyCollection) -> u64 {
+        let id = self.rng.u64(..);
+        collection.elements_mut().log_mut().drain(|_, _| {});
+        self.journal.write_elements(db, id, &collection);
+        self.databases[db].put_body(id, collection);
+        self.undo.record(db, || Step::AddedBody(id));
+        id
     }
 
     fn open<C: Collection>(&mut self, key: &[u8], id: u64, is_new: bool) -> Option<&mut C> {
@@ -269,6 +281,10 @@ impl Keyspace {
         if !self.open.iter().any(|open| (open.db, open.id) == (db, id)) {
             self.open.push(OpenCollection { db, id, key: key.into(), is_new });
         }
-        C::downcast_mut(&mut self.databases[db].bodies.get_mut(&id)?.collection)
+        let collection = C::downcast_mut(&mut self.databases[db].bodies.get_mut(&id)?.collection)?;
+        if self.undo.covers(db) {
+            collection.log_mut().keep_reversals();
+        }
+        Some(collection)
     }
 }

@@ -3,10 +3,13 @@
 //! Lua's instruction hook and allocator see nothing of what Rust functions do, so each of them
 //! checks its loops, buffers and recursion here.
 
-use std::cell::Cell;
-use std::time::{Duration, Instant};
+use std::cell::{Cell, RefCell};
+use std::fmt::Display;
+use std::time::Duration;
 
 use mlua::{Error, Result};
+
+use crate::command::WorkClock;
 
 /// The deepest nesting of tables in a reply or an encoded document. It bounds native recursion.
 pub(super) const DEPTH_MAX: usize = 128;
@@ -17,33 +20,74 @@ const STEPS_PER_CHECK: usize = 4096;
 pub(super) struct Budget {
     pub(super) timeout: Duration,
     pub(super) memory_bytes: usize,
-    started_at: Cell<Instant>,
+    pub(super) clock: RefCell<WorkClock>,
     steps: Cell<usize>,
-    has_timed_out: Cell<bool>,
+    /// The error reply of a script that must not continue.
+    abort: RefCell<Option<String>>,
+    has_met_limit: Cell<bool>,
 }
 
 impl Budget {
     pub(super) fn new(timeout: Duration, memory_bytes: usize) -> Self {
-        let started_at = Cell::new(Instant::now());
-        Self { timeout, memory_bytes, started_at, steps: 0.into(), has_timed_out: false.into() }
+        Self {
+            timeout,
+            memory_bytes,
+            clock: WorkClock::start(timeout).into(),
+            steps: 0.into(),
+            abort: None.into(),
+            has_met_limit: false.into(),
+        }
     }
 
-    pub(super) fn restart(&self) {
-        self.started_at.set(Instant::now());
-        self.has_timed_out.set(false);
+    /// Prepares for a script. `clock` is that of the earlier scripts in its transaction.
+    pub(super) fn restart(&self, clock: Option<WorkClock>) {
+        self.clock.replace(clock.unwrap_or_else(|| WorkClock::start(self.timeout)));
+        self.abort.take();
+        self.has_met_limit.set(false);
     }
 
-    /// Returns whether a check has failed since the last restart.
-    pub(super) fn has_timed_out(&self) -> bool {
-        self.has_timed_out.get()
+    /// Ends the script with an error reply. All further checks fail, so it cannot catch the error.
+    pub(super) fn abort(&self, reply: impl Into<String>) -> Error {
+        self.has_met_limit.set(true);
+        Error::runtime(self.abort.borrow_mut().get_or_insert_with(|| reply.into()))
     }
 
+    pub(super) fn abort_for_memory(&self) -> Error {
+        let limit = self.memory_bytes;
+        self.abort(format!(
+            "ERR Script aborted at the memory limit of {limit} bytes; it had no effect."
+        ))
+    }
+
+    pub(super) fn take_abort(&self) -> Option<String> {
+        self.abort.take()
+    }
+
+    /// Notes that the script was refused something that Redis allows. It may handle that error, but
+    /// it is rolled back if it fails.
+    pub(super) fn note_limit(&self) {
+        self.has_met_limit.set(true);
+    }
+
+    /// Like [`note_limit`](Self::note_limit), and returns the error to raise.
+    pub(super) fn refuse(&self, message: impl Display) -> Error {
+        self.note_limit();
+        Error::runtime(message)
+    }
+
+    pub(super) fn has_met_limit(&self) -> bool {
+        self.has_met_limit.get()
+    }
+
+    /// Fails if the script has used up its time, or was aborted for another reason.
     pub(super) fn check_time(&self) -> Result<()> {
-        if self.started_at.get().elapsed() < self.timeout {
+        if self.abort.borrow().is_none() && !self.clock.borrow_mut().has_run_out() {
             return Ok(());
         }
-        self.has_timed_out.set(true);
-        Err(Error::runtime("time limit exceeded"))
+        let limit = self.timeout.as_millis();
+        Err(self.abort(format!(
+            "ERR Script aborted at the time limit of {limit} ms; it had no effect."
+        )))
     }
 
     /// Accounts for work that is too short to justify reading the clock, such as comparing a byte.
@@ -59,7 +103,7 @@ impl Budget {
     /// Checks the size of a buffer outside Lua's heap.
     pub(super) fn check_len(&self, len: usize) -> Result<()> {
         if len > self.memory_bytes {
-            return Err(Error::MemoryError("not enough memory".to_owned()));
+            return Err(self.abort_for_memory());
         }
         Ok(())
     }

@@ -15,6 +15,7 @@ pub(super) struct Cache {
     bytes: usize,
     /// Counts uses, to order the entries by recency.
     clock: Cell<u64>,
+    pub(super) has_evicted: bool,
 }
 
 struct Entry {
@@ -37,6 +38,7 @@ impl Cache {
             let Some((oldest, entry)) = oldest else { break };
             self.bytes -= entry.source.len();
             self.entries.remove(&oldest.clone());
+            self.has_evicted = true;
         }
         self.entries.insert(sha, Entry { source: source.into(), used_at: self.tick().into() });
     }

@@ -87,7 +87,7 @@ impl Writer<'_, '_> {
             Value::Boolean(flag) if self.script_protocol == Protocol::Resp3 => reply.boolean(flag),
             Value::Boolean(true) => reply.integer(1),
             Value::Table(_) if depth == DEPTH_MAX => {
-                return Err(Error::runtime("reached lua stack limit"));
+                return Err(self.budget.refuse("reached lua stack limit"));
             }
             Value::Table(ref table) => {
                 self.budget.check_time()?;
@@ -99,7 +99,7 @@ impl Writer<'_, '_> {
         }
         // A table can contain the same value many times, so the reply can exceed Lua's heap.
         if self.cx.reply_is_full() {
-            return Err(Error::runtime("the script's reply exceeds the output limit"));
+            return Err(self.budget.refuse("the script's reply exceeds the output limit"));
         }
         Ok(())
     }

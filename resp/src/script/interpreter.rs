@@ -52,6 +52,11 @@ impl Interpreter {
 
         let host = Library::open(&lua, &budget, "host")?;
         host.define("check_time", |_, budget, ()| budget.check_time())?;
+        host.define("note_limit", |_, budget, ()| {
+            budget.note_limit();
+            Ok(())
+        })?;
+        host.define("abort_for_memory", |_, budget, ()| Err::<(), _>(budget.abort_for_memory()))?;
         host.define("describe", |_, _, error: Value| {
             Ok(error.as_error().map(native::describe).unzip())
         })?;
@@ -77,29 +82,39 @@ impl Interpreter {
     pub(super) fn load(&self, sha: &str, body: &[u8]) -> Result<(), Error> {
         self.function(sha, body).map(drop).map_err(|error| {
             let (message, _) = native::describe(&error);
-            Error::new(format!("ERR Error compiling script (new function): {message}"))
+            let text = format!("ERR Error compiling script (new function): {message}");
+            match error {
+                mlua::Error::SyntaxError { .. } => Error::new(text),
+                _ => Error::limit(text),
+            }
         })
     }
 
     pub(super) fn run(&self, cx: &mut Context<'_>, script: &Invocation<'_>) -> Result<(), Error> {
-        self.budget.restart();
+        self.budget.restart(cx.effects.script_clock);
         self.error_line.set(None);
         Settings::reset(&self.lua, cx.rng.u64(..));
+        let start = cx.reply.bytes.len();
         let result = self.call(cx, script).and_then(|outcome| match outcome {
             (true, value) => convert::write_reply(&self.lua, &self.budget, cx, &value).map(Ok),
             (false, error) => self.error_text(error).map(Err),
         });
+        cx.effects.script_clock = Some(*self.budget.clock.borrow());
         let text = match result {
-            Ok(Ok(())) => return Ok(()),
-            _ if self.budget.has_timed_out() => format!(
-                "ERR Script aborted at the time limit of {} ms; its earlier writes remain.",
-                self.budget.timeout.as_millis()
-            ),
+            // The script may have returned the error that `redis.pcall` gave it.
+            Ok(Ok(())) => match cx.reply.bytes[start..].strip_prefix(b"-") {
+                Some(text) if self.budget.has_met_limit() => {
+                    return Err(Error::limit(String::from_utf8_lossy(text).trim_end().to_owned()));
+                }
+                _ => return Ok(()),
+            },
             Ok(Err(text)) => text,
             Err(error) => self.native_error_text(&error),
         };
+        let text = self.budget.take_abort().unwrap_or(text);
         let line = self.error_line.get().map(|line| format!(", on @user_script:{line}"));
-        Err(Error::new(format!("{text} script: {}{}.", script.sha, line.unwrap_or_default())))
+        let text = format!("{text} script: {}{}.", script.sha, line.unwrap_or_default());
+        Err(if self.budget.has_met_limit() { Error::limit(text) } else { Error::new(text) })
     }
 
     /// Frees what the last script left behind, and returns whether the interpreter is worth
@@ -121,6 +136,8 @@ impl Interpreter {
     }
 
     fn call(&self, cx: &mut Context<'_>, script: &Invocation<'_>) -> mlua::Result<(bool, Value)> {
+        // A transaction can consist of scripts that are too short to reach the hook.
+        self.budget.check_time()?;
         let function = self.function(script.sha, script.body)?;
         for (name, strings) in [("KEYS", script.keys), ("ARGV", script.arguments)] {
             let table = self.lua.create_table_with_capacity(strings.len(), 0)?;
@@ -169,12 +186,9 @@ impl Interpreter {
     }
 
     fn message_text(&self, message: &str) -> String {
-        if message != OUT_OF_MEMORY {
-            return format!("ERR {message}");
+        if message == OUT_OF_MEMORY {
+            self.budget.abort_for_memory();
         }
-        let limit = self.budget.memory_bytes;
-        format!(
-            "ERR Script aborted at the memory limit of {limit} bytes; its earlier writes remain."
-        )
+        format!("ERR {message}")
     }
 }

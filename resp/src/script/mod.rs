@@ -1,7 +1,7 @@
 //! Lua scripting: `EVAL` and `SCRIPT`.
 //!
 //! Scripts run one at a time in a shared Lua 5.1 interpreter. They cannot reach the host or each
-//! other, and their time and memory are limited.
+//! other, and their time and memory are limited. One that reaches a limit is rolled back.
 
 mod budget;
 mod cache;
@@ -79,7 +79,14 @@ impl Scripts {
         let invocation = Invocation { sha: &sha, body: script.body, keys, arguments, is_read_only };
 
         let (database, reply_len) = (cx.keys.selected(), cx.reply.bytes.len());
+        // In a transaction, the error of a limit makes the engine roll back all of it.
+        let is_outermost = cx.keys.open_savepoint();
         let result = self.with_interpreter(|interpreter| interpreter.run(cx, &invocation));
+        if is_outermost && result.as_ref().is_err_and(Error::is_limit) {
+            cx.keys.roll_back();
+        } else if is_outermost {
+            cx.keys.release_savepoint();
+        }
         cx.keys.select(database);
         // A blocking command that finds nothing must not make the whole script run again.
         cx.effects.block = None;
@@ -108,6 +115,11 @@ impl Scripts {
     /// Returns the cached script with this digest, which may be in either case.
     pub(crate) fn source(&self, sha: &[u8]) -> Option<Rc<[u8]>> {
         self.cache.get(&str::from_utf8(sha).ok()?.to_ascii_lowercase())
+    }
+
+    /// Returns whether a script that a client has loaded may be missing.
+    pub(crate) const fn has_evicted(&self) -> bool {
+        self.cache.has_evicted
     }
 
     /// Runs `SCRIPT`.
@@ -157,7 +169,7 @@ impl Scripts {
         let interpreter = match self.interpreter.take() {
             Some(interpreter) => interpreter,
             None => Interpreter::new(self.timeout, self.memory_bytes)
-                .map_err(|error| Error::new(format!("ERR cannot start Lua: {error}")))?,
+                .map_err(|error| Error::limit(format!("ERR cannot start Lua: {error}")))?,
         };
         let result = action(&interpreter);
         self.interpreter = interpreter.reclaim_memory().then_some(interpreter);

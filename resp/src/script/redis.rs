@@ -28,6 +28,13 @@ const NUMBERS: [(&str, i32); 10] = [
     ("REPL_ALL", 3),
 ];
 
+/// The commands that scripts can call in Redis but not here.
+const UNSUPPORTED_COMMANDS: &str = "cluster command dump geoadd geodist geohash geopos georadius \
+    georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat \
+    hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl info lastsave lolwut memory \
+    migrate pubsub restore slowlog wait xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending \
+    xrange xread xreadgroup xrevrange xsetid xtrim";
+
 /// One run of a script logs no more than this, so that a loop cannot flood the log.
 const LOG_LINES_MAX: usize = 100;
 const LOG_LINE_BYTES_MAX: usize = 1024;
@@ -45,6 +52,9 @@ impl Caller<'_, '_> {
         let args = self.arguments(args)?;
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let Some(spec) = command::find(args[0]) else {
+            if is_redis_command(args[0]) {
+                self.budget.note_limit();
+            }
             return ErrorReply::raise("ERR Unknown Redis command called from script");
         };
         if !spec.accepts_arity(args.len()) {
@@ -68,10 +78,11 @@ impl Caller<'_, '_> {
         }
         let result = command::check_nested_isolation(cx.config, cx.keys.selected(), spec, &args)
             .and_then(|()| command::execute(&mut cx.with_reply(&mut reply), spec, &args));
-        if let Err(error) = result {
-            return ErrorReply::raise(error.text());
+        match result {
+            Ok(()) => convert::read_reply(lua, self.budget, &mut reply.bytes.as_slice()),
+            Err(error) if error.is_limit() => Err(self.budget.abort(error.text())),
+            Err(error) => ErrorReply::raise(error.text()),
         }
-        convert::read_reply(lua, self.budget, &mut reply.bytes.as_slice())
     }
 
     /// Returns a command's error as a value. Exceeding a limit still raises an error.
@@ -167,6 +178,10 @@ pub(super) fn install(lua: &Lua, budget: &Rc<Budget>) -> Result<Table> {
     redis.define("breakpoint", |_, _, ()| Ok(false))?;
     redis.define("debug", |_, _, ()| Ok(()))?;
     Ok(redis.table)
+}
+
+fn is_redis_command(name: &[u8]) -> bool {
+    UNSUPPORTED_COMMANDS.split(' ').any(|known| command::args::is(name, known))
 }
 
 /// The first of several words is the error's code.

@@ -4,6 +4,7 @@
 -- whose running time is not bounded by the size of the heap are therefore replaced here.
 
 local check_time, describe, record_line = host.check_time, host.describe, host.record_line
+local abort_for_memory, note_limit = host.abort_for_memory, host.note_limit
 local error, getmetatable, next, pcall, rawget, rawset, select, tonumber, type, unpack, xpcall =
   error, getmetatable, next, pcall, rawget, rawset, select, tonumber, type, unpack, xpcall
 local concat, sort, floor, sub = table.concat, table.sort, math.floor, string.sub
@@ -57,16 +58,16 @@ function globals.pairs(t)
   return targets[t] and next_in_target or next, expect(t, "table", 1, "pairs"), nil
 end
 
--- Catching errors. Every function that catches one checks the time limit again, so a script cannot
--- continue past it. Errors of Rust functions are userdata, and become strings here.
+-- Catching errors. Every function that catches one checks the limits again, so a script cannot
+-- continue past them. Errors of Rust functions are userdata, and become strings here.
 
 local function caught(problem)
   check_time()
-  if type(problem) == "userdata" then
-    local message, is_reply = describe(problem)
-    return message or problem, is_reply
-  end
-  return problem
+  local message, is_reply
+  if type(problem) == "userdata" then message, is_reply = describe(problem) end
+  problem = message or problem
+  if problem == "not enough memory" then abort_for_memory() end
+  return problem, is_reply
 end
 
 local function finish(ok, ...)
@@ -273,6 +274,7 @@ globals._G = read_only(globals)
 
 setmetatable(globals, {
   __index = function(_, name)
+    if name == "load" or name == "loadstring" or name == "os" then note_limit() end -- Redis has them
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
 })

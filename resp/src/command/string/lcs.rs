@@ -44,7 +44,7 @@ pub(super) fn lcs(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ));
     }
     if a.len().saturating_mul(b.len()) > CELLS_MAX {
-        return Err(Error::new(format!(
+        return Err(Error::limit(format!(
             "ERR strings are too long for LCS: the product of their lengths exceeds {CELLS_MAX}"
         )));
     }

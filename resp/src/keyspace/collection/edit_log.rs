@@ -13,23 +13,57 @@ pub(crate) struct EditLog {
     /// The length of each name, and of its value unless the element was removed.
     lengths: Vec<(usize, Option<usize>)>,
     stored_bytes: usize,
+    /// Kept only while the edits may be rolled back.
+    reversals: Option<Box<Reversals>>,
+}
+
+/// Boxed, because every collection has a log and few have these.
+#[derive(Debug, Default)]
+struct Reversals(Vec<Reversal>);
+
+/// The state of an element before one edit.
+#[derive(Debug)]
+pub(in crate::keyspace) struct Reversal {
+    pub(super) name: Box<[u8]>,
+    pub(super) value: Option<Box<[u8]>>,
+    /// The index from which the edit removed it.
+    pub(super) index: Option<usize>,
 }
 
 impl EditLog {
-    /// Records a new element, or a new value for one whose value had `old_value_len` bytes.
-    pub(crate) fn set(&mut self, name: &[u8], value: &[u8], old_value_len: Option<usize>) {
+    /// Records a new element, or a new value for one whose value was `old`.
+    pub(crate) fn set(&mut self, name: &[u8], value: &[u8], old: Option<&[u8]>) {
         self.text.extend_from_slice(name);
         self.text.extend_from_slice(value);
         self.lengths.push((name.len(), Some(value.len())));
         self.stored_bytes += entry_bytes(name, value.len());
-        self.stored_bytes -= old_value_len.map_or(0, |len| entry_bytes(name, len));
+        self.stored_bytes -= old.map_or(0, |old| entry_bytes(name, old.len()));
+        if let Some(reversals) = &mut self.reversals {
+            reversals.0.push(Reversal {
+                name: name.into(),
+                value: old.map(Box::from),
+                index: None,
+            });
+        }
     }
 
-    /// Records the removal of an element.
-    pub(crate) fn remove(&mut self, name: &[u8], old_value_len: usize) {
+    /// Records the removal of an element, with its index unless its name determines that.
+    pub(crate) fn remove(&mut self, name: &[u8], old: &[u8], index: Option<usize>) {
         self.text.extend_from_slice(name);
         self.lengths.push((name.len(), None));
-        self.stored_bytes -= entry_bytes(name, old_value_len);
+        self.stored_bytes -= entry_bytes(name, old.len());
+        if let Some(reversals) = &mut self.reversals {
+            reversals.0.push(Reversal { name: name.into(), value: Some(old.into()), index });
+        }
+    }
+
+    /// Keeps what further edits replace, until [`take_reversals`](Self::take_reversals).
+    pub(in crate::keyspace) fn keep_reversals(&mut self) {
+        self.reversals.get_or_insert_default();
+    }
+
+    pub(in crate::keyspace) fn take_reversals(&mut self) -> Option<Vec<Reversal>> {
+        self.reversals.take().map(|reversals| reversals.0)
     }
 
     /// Returns the memory that the collection's entries take in a replica.

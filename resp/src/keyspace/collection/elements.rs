@@ -1,6 +1,6 @@
 //! The view of a collection as replicated elements, each with a name and a value.
 
-use super::edit_log::EditLog;
+use super::edit_log::{EditLog, Reversal};
 
 /// A collection whose elements are replicated one by one.
 ///
@@ -23,4 +23,18 @@ pub(crate) trait Elements {
     fn apply(&mut self, name: &[u8], value: Option<&[u8]>);
 
     fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8]));
+
+    /// Returns the newest element to the index from which it was removed. Replies list elements by
+    /// index, and a scan in progress could miss one that has moved.
+    fn move_last_to(&mut self, _index: usize) {}
+}
+
+impl Reversal {
+    /// Reverses the last edit that has not been reversed yet.
+    pub(in crate::keyspace) fn apply_to(self, elements: &mut dyn Elements) {
+        elements.apply(&self.name, self.value.as_deref());
+        if let Some(index) = self.index {
+            elements.move_last_to(index);
+        }
+    }
 }

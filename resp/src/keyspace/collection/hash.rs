@@ -39,7 +39,7 @@ impl Hash {
     /// Sets a field and returns whether it is new.
     pub(crate) fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
         if let Some(old) = self.fields.get_mut(field) {
-            self.log.set(field, value, Some(old.len()));
+            self.log.set(field, value, Some(old));
             *old = value.into();
             return false;
         }
@@ -51,12 +51,12 @@ impl Hash {
     /// Removes a field and returns whether it existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
         let removed = if self.len() <= SMALL_LEN_MAX {
-            self.fields.shift_remove(field)
+            self.fields.shift_remove_full(field)
         } else {
-            self.fields.swap_remove(field)
+            self.fields.swap_remove_full(field)
         };
-        let Some(value) = removed else { return false };
-        self.log.remove(field, value.len());
+        let Some((index, _, value)) = removed else { return false };
+        self.log.remove(field, &value, Some(index));
         true
     }
 
@@ -103,5 +103,13 @@ impl Elements for Hash {
 
     fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
         self.iter().for_each(|(field, value)| visit(field, value));
+    }
+
+    fn move_last_to(&mut self, index: usize) {
+        if self.len() <= SMALL_LEN_MAX {
+            self.fields.move_index(self.len() - 1, index);
+        } else {
+            self.fields.swap_indices(self.len() - 1, index);
+        }
     }
 }

@@ -168,14 +168,14 @@ impl List {
     }
 
     fn put(&mut self, position: u64, item: Box<[u8]>) {
-        let old_len = self.items.get(&position).map(|old| old.len());
-        self.log.set(&position.to_be_bytes(), &item, old_len);
+        let old = self.items.get(&position).map(|old| &**old);
+        self.log.set(&position.to_be_bytes(), &item, old);
         self.items.insert(position, item);
     }
 
     fn take(&mut self, position: u64) -> Option<Box<[u8]>> {
         let item = self.items.remove(&position)?;
-        self.log.remove(&position.to_be_bytes(), item.len());
+        self.log.remove(&position.to_be_bytes(), &item, None);
         Some(item)
     }
 }

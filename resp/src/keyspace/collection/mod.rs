@@ -9,6 +9,7 @@ mod replay_tests;
 mod set;
 mod sorted_set;
 
+pub(super) use self::edit_log::Reversal;
 pub(crate) use self::elements::Elements;
 pub(crate) use self::hash::*;
 pub(crate) use self::list::*;
@@ -80,3 +81,13 @@ macro_rules! collections {
 }
 
 collections!(Hash, Set, List, SortedSet);
+
+impl AnyCollection {
+    /// Returns a collection with the same elements.
+    pub(super) fn duplicate(&self) -> Self {
+        let mut copy = Self::new(self.kind()).expect("invariant: it is a collection type");
+        let mut add = |name: &[u8], value: &[u8]| copy.elements_mut().apply(name, Some(value));
+        self.elements().for_each_element(&mut add);
+        copy
+    }
+}

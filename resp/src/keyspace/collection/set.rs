@@ -77,7 +77,7 @@ impl Set {
         } else {
             self.members.swap_remove_index(index)
         }?;
-        self.log.remove(&member, 0);
+        self.log.remove(&member, &[], Some(index));
         Some(member)
     }
 
@@ -109,5 +109,13 @@ impl Elements for Set {
 
     fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
         self.iter().for_each(|member| visit(member, &[]));
+    }
+
+    fn move_last_to(&mut self, index: usize) {
+        if self.len() <= ORDERED_LEN_MAX {
+            self.members.move_index(self.len() - 1, index);
+        } else {
+            self.members.swap_indices(self.len() - 1, index);
+        }
     }
 }

@@ -13,8 +13,6 @@ use super::edit_log::EditLog;
 use super::elements::Elements;
 use super::hash::scan_step;
 
-const SCORE_BYTES: usize = size_of::<f64>();
-
 /// Entries in one node of the order index. An insertion shifts up to a node, and a split rebuilds
 /// a table of all nodes; this size keeps both cheap up to millions of members.
 const NODE_ENTRIES_MAX: usize = 512;
@@ -55,15 +53,16 @@ impl SortedSet {
             }
         };
         self.order.insert(Entry { score, member: shared });
-        self.log.set(member, &score.to_be_bytes(), old.map(|_| SCORE_BYTES));
+        let old_bytes = old.map(f64::to_be_bytes);
+        self.log.set(member, &score.to_be_bytes(), old_bytes.as_ref().map(|bytes| &bytes[..]));
         old
     }
 
     /// Removes `member` and returns its score.
     pub(crate) fn remove(&mut self, member: &[u8]) -> Option<f64> {
-        let (shared, score) = self.scores.swap_remove_entry(member)?;
+        let (slot, shared, score) = self.scores.swap_remove_full(member)?;
         self.order.remove(&Entry { score, member: shared });
-        self.log.remove(member, SCORE_BYTES);
+        self.log.remove(member, &score.to_be_bytes(), Some(slot));
         Some(score)
     }
 
@@ -71,8 +70,8 @@ impl SortedSet {
     pub(crate) fn remove_range(&mut self, ranks: Range<usize>) {
         for rank in (ranks.start..ranks.end.min(self.len())).rev() {
             let entry = self.order.pop_index(rank);
-            self.scores.swap_remove(&entry.member);
-            self.log.remove(&entry.member, SCORE_BYTES);
+            let slot = self.scores.swap_remove_full(&entry.member).map(|(slot, ..)| slot);
+            self.log.remove(&entry.member, &entry.score.to_be_bytes(), slot);
         }
     }
 
@@ -158,6 +157,10 @@ impl Elements for SortedSet {
         for (member, score) in &self.scores {
             visit(member, &score.to_be_bytes());
         }
+    }
+
+    fn move_last_to(&mut self, index: usize) {
+        self.scores.swap_indices(self.len() - 1, index);
     }
 }
 

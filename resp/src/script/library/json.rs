@@ -102,7 +102,9 @@ impl Encoder<'_> {
     fn table(&mut self, table: &Table, depth: usize) -> Result<()> {
         self.budget.check_time()?;
         if depth > DEPTH_MAX {
-            return Err(Error::runtime(format!("Cannot serialise, excessive nesting ({depth})")));
+            return Err(self
+                .budget
+                .refuse(format!("Cannot serialise, excessive nesting ({depth})")));
         }
         if let Some(len) = self.array_len(table)? {
             for index in 1..=len {
@@ -183,7 +185,7 @@ impl Decoder<'_> {
     fn value(&mut self, depth: usize) -> Result<Value> {
         self.budget.check_time()?;
         match self.peek() {
-            Some(b'[' | b'{') if depth == DEPTH_MAX => Err(Error::runtime(format!(
+            Some(b'[' | b'{') if depth == DEPTH_MAX => Err(self.budget.refuse(format!(
                 "Found too many nested data structures ({}) at character {}",
                 depth + 1,
                 self.at + 1

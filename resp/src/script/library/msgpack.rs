@@ -102,7 +102,7 @@ fn unpack_many(
 fn unpack(lua: &Lua, budget: &Budget, input: &mut &[u8], depth: usize) -> Result<Value> {
     budget.check_time()?;
     if depth > DEPTH_MAX {
-        return Err(Error::runtime(format!("Input is nested more than {DEPTH_MAX} levels deep.")));
+        return Err(budget.refuse(format!("Input is nested more than {DEPTH_MAX} levels deep.")));
     }
     let string = |input: &mut &[u8], len: u32| {
         let bytes = complete(input.split_off(..len as usize).ok_or(()))?;

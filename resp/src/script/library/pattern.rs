@@ -64,7 +64,7 @@ impl Matcher<'_> {
         depth: usize,
     ) -> Result<Option<usize>> {
         if depth > RECURSION_MAX {
-            return Err(Error::runtime("pattern too complex"));
+            return Err(self.budget.refuse("pattern too complex"));
         }
         loop {
             self.budget.spend(1)?;

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use super::{Client, MEMORY_BYTES};
+use crate::command::Context;
+use crate::protocol::Reply;
 
 #[test]
 fn host_functions_are_absent() {
@@ -70,15 +72,15 @@ fn time_limit_stops_every_kind_of_loop() {
         "string.find(('a'):rep(2e6), ('a'):rep(1e6) .. 'b', 1, true)",
         "table.insert({}, -2^50, 1)",
     ] {
-        let expected = "-ERR Script aborted at the time limit of 10 ms; its earlier writes remain.";
+        let expected = "-ERR Script aborted at the time limit of 10 ms; it had no effect.";
         assert_eq!(client.eval(&format!("{SPIN} {source}")), expected, "{source}");
     }
 }
 
 #[test]
-fn memory_limit_aborts_the_script_and_keeps_its_writes() {
+fn memory_limit_aborts_the_script_and_undoes_its_writes() {
     let mut client = Client::new();
-    let limit = format!("memory limit of {MEMORY_BYTES} bytes; its earlier writes remain.");
+    let limit = format!("memory limit of {MEMORY_BYTES} bytes; it had no effect.");
     for source in [
         "local t = {} for i = 1, 1e9 do t[i] = i end",
         "while true do s = s .. s end",
@@ -91,7 +93,7 @@ fn memory_limit_aborts_the_script_and_keeps_its_writes() {
         let source = format!("redis.call('incr', 'runs') local s = ('x'):rep(1e6) {source}");
         client.check_errors(&[(&source, &limit)]);
     }
-    assert_eq!(client.eval("return redis.call('get', 'runs')"), "$1 7");
+    assert_eq!(client.eval("return redis.call('get', 'runs')"), "$-1");
 }
 
 #[test]
@@ -150,4 +152,24 @@ fn argument_counts_near_the_stack_limit_do_not_panic() {
         let reply = call(count);
         assert!(reply.starts_with(&format!("*{count} ")) || reply.starts_with("-ERR "), "{reply}");
     }
+}
+
+#[test]
+fn time_limit_ignores_a_pause_of_the_thread() {
+    let mut client = Client::with_timeout(Duration::from_millis(200));
+    // `PUBLISH` calls this, and the thread uses no processor time meanwhile.
+    let pause = |_: &[u8], _| {
+        let (_sender, receiver) = std::sync::mpsc::sync_channel::<usize>(0);
+        receiver.recv_timeout(Duration::from_millis(150)).unwrap_or(0)
+    };
+    let source =
+        b"for i = 1, 3 do redis.call('publish', 'c', i) end return redis.call('incr', 'n')";
+    let reply = client.session.with_context(|cx| {
+        let mut reply = Reply::default();
+        let mut paused = Context { subscribers: &pause, ..cx.with_reply(&mut reply) };
+        client.scripts.eval(&mut paused, &[b"eval", source, b"0"], false)?;
+        cx.reply.raw(&reply.bytes);
+        Ok(())
+    });
+    assert_eq!(reply, ":1");
 }

@@ -1,0 +1,154 @@
+//! Rolls back a transaction or script that a limit of the server has interrupted.
+//!
+//! While a savepoint is open, every change of the index keeps what it has replaced. The journal and
+//! the changed keys are only truncated, because the engine takes them between requests.
+
+use weft::extension::BatchMark;
+
+use super::Keyspace;
+use super::collection::{AnyCollection, Reversal};
+use super::database::Database;
+use super::journal::TouchedMark;
+use super::layout::Kind;
+use super::record::Record;
+use crate::config::DATABASES;
+
+/// Room for more steps than this is freed after use.
+const RETAINED_STEPS_MAX: usize = 1_024;
+
+/// The changes since the savepoint. They hold only data that the index had before or that is in the
+/// journal, so the limits of those two bound their size.
+#[derive(Default)]
+pub(super) struct UndoLog {
+    savepoint: Option<Savepoint>,
+    /// Each with its database.
+    steps: Vec<(usize, Step)>,
+}
+
+/// A change of one database, with what is needed to reverse it.
+pub(super) enum Step {
+    AddedKey(Box<[u8]>),
+    RemovedKey(Record),
+    AddedBody(u64),
+    RemovedBody(u64, AnyCollection),
+    Edited(Kind, u64, Vec<Reversal>),
+    Flushed(Box<Database>),
+    SwappedWith(usize),
+}
+
+struct Savepoint {
+    journal: BatchMark,
+    touched: TouchedMark,
+    selected: usize,
+    expired: u64,
+    /// The databases that a step restores as a whole, so that their later changes need none.
+    is_flushed: [bool; DATABASES],
+    #[cfg(test)]
+    emitted: usize,
+}
+
+impl UndoLog {
+    /// Returns whether changes of a database must be recorded.
+    pub(super) fn covers(&self, db: usize) -> bool {
+        self.savepoint.as_ref().is_some_and(|savepoint| !savepoint.is_flushed[db])
+    }
+
+    /// Records a step, if a savepoint needs it.
+    pub(super) fn record(&mut self, db: usize, step: impl FnOnce() -> Step) {
+        if self.covers(db) {
+            self.steps.push((db, step()));
+        }
+    }
+
+    /// Records that `key` was inserted, in place of `old`.
+    pub(super) fn record_insertion(&mut self, db: usize, key: &[u8], old: Option<Record>) {
+        self.record(db, || old.map_or_else(|| Step::AddedKey(key.into()), Step::RemovedKey));
+    }
+
+    /// Records the edits of a collection since it was borrowed.
+    pub(super) fn record_edits(&mut self, db: usize, id: u64, collection: &mut AnyCollection) {
+        if let Some(reversals) = collection.elements_mut().log_mut().take_reversals() {
+            self.steps.push((db, Step::Edited(collection.kind(), id, reversals)));
+        }
+    }
+
+    pub(super) fn record_flush(&mut self, db: usize, old: Database) {
+        self.record(db, || Step::Flushed(Box::new(old)));
+        self.savepoint.iter_mut().for_each(|savepoint| savepoint.is_flushed[db] = true);
+    }
+
+    pub(super) fn record_swap(&mut self, a: usize, b: usize) {
+        if let Some(savepoint) = &mut self.savepoint {
+            savepoint.is_flushed.swap(a, b);
+            self.steps.push((a, Step::SwappedWith(b)));
+        }
+    }
+}
+
+impl Keyspace {
+    /// Opens a savepoint between two commands. Returns `false` if one is open already, and then
+    /// only its owner may close it.
+    pub(crate) fn open_savepoint(&mut self) -> bool {
+        if self.has_savepoint() {
+            return false;
+        }
+        self.undo.savepoint = Some(Savepoint {
+            journal: self.journal.batch.mark(),
+            touched: self.touched.mark(),
+            selected: self.selected,
+            expired: self.counters.expired,
+            is_flushed: [false; DATABASES],
+            #[cfg(test)]
+            emitted: self.emitted.len(),
+        });
+        true
+    }
+
+    pub(crate) const fn has_savepoint(&self) -> bool {
+        self.undo.savepoint.is_some()
+    }
+
+    /// Closes the savepoint, and keeps the changes since.
+    pub(crate) fn release_savepoint(&mut self) {
+        self.undo.savepoint = None;
+        self.undo.steps.clear();
+        self.undo.steps.shrink_to(RETAINED_STEPS_MAX);
+    }
+
+    /// Closes the savepoint, and withdraws all writes, events and messages since.
+    pub(crate) fn roll_back(&mut self) {
+        #[cfg(test)]
+        if self.bugs.skips_rollback {
+            return self.release_savepoint();
+        }
+        let Some(savepoint) = self.undo.savepoint.take() else { return };
+        while let Some((db, step)) = self.undo.steps.pop() {
+            self.reverse(db, step);
+        }
+        self.journal.batch.truncate(savepoint.journal);
+        self.touched.truncate(savepoint.touched);
+        (self.selected, self.counters.expired) = (savepoint.selected, savepoint.expired);
+        #[cfg(test)]
+        self.emitted.truncate(savepoint.emitted);
+        self.release_savepoint();
+    }
+
+    fn reverse(&mut self, db: usize, step: Step) {
+        let database = &mut self.databases[db];
+        match step {
+            Step::AddedKey(key) => drop(database.remove(&key)),
+            Step::RemovedKey(record) => drop(database.insert(record, self.now)),
+            Step::AddedBody(id) => drop(database.take_orphan(id)),
+            Step::RemovedBody(id, collection) => database.put_body(id, collection),
+            Step::Edited(kind, id, reversals) => {
+                let Some(body) = database.body(kind, id) else { return };
+                let elements = body.collection.elements_mut();
+                reversals.into_iter().rev().for_each(|reversal| reversal.apply_to(elements));
+                elements.log_mut().drain(|_, _| {});
+                database.settle(id);
+            }
+            Step::Flushed(old) => *database = *old,
+            Step::SwappedWith(other) => self.databases.swap(db, other),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! A rollback after random commands restores everything that clients and replicas can observe.
+
+use super::Keyspace;
+use crate::command::testing::Session;
+
+/// `$` is a random key, `#` a random digit, and `@` a random database.
+const TEMPLATES: &str = "SET $ #;SET $ # PX #00;INCR $;MSET $ # $ #;DEL $ $;PEXPIRE $ #00;\
+    PERSIST $;RENAME $ $;COPY $ $ DB @ REPLACE;MOVE $ @;SELECT @;PUBLISH c #;HSET $ # # # # # #;\
+    HDEL $ # #;HINCRBY $ # 1;SADD $ # # #;SREM $ # #;SPOP $ #;SMOVE $ $ #;SUNIONSTORE $ $ $;\
+    RPUSH $ # # #;LPOP $ #;LINSERT $ BEFORE # #;LSET $ 0 #;LREM $ 0 #;LMOVE $ $ LEFT RIGHT;\
+    SORT $ STORE $;ZADD $ # # # # # #;ZADD $ XX 1 #;ZREM $ # #;ZPOPMIN $ #;ZREMRANGEBYRANK $ 0 #;\
+    ZUNIONSTORE $ 2 $ $";
+const RARE_TEMPLATES: [&str; 3] = ["FLUSHDB", "FLUSHALL", "SWAPDB @ @"];
+
+fn run_random(session: &mut Session, rng: &mut fastrand::Rng, count: usize, rare: &[&str]) {
+    let templates: Vec<_> = TEMPLATES.split(';').chain(rare.iter().copied()).collect();
+    for _ in 0..count {
+        let template = templates[rng.usize(..templates.len())];
+        let fill = |symbol| match symbol {
+            '$' => rng.char('a'..='h'),
+            '#' => rng.char('1'..='9'),
+            '@' => rng.char('0'..='1'),
+            other => other,
+        };
+        session.run(&template.chars().map(fill).collect::<String>());
+    }
+}
+
+/// Describes the whole state, including the order of elements.
+fn describe(keys: &Keyspace) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (db, database) in keys.databases.iter().enumerate() {
+        lines.push(format!("{db} {:?} {}", keys.counts(db), database.stored_bytes));
+        for record in database.table.iter() {
+            let content = (record.key(), record.value(), record.metadata(), record.deadline);
+            lines.push(format!("{db} {content:?}"));
+        }
+        for (id, body) in &database.bodies {
+            let mut owners = body.owners.to_vec();
+            owners.sort();
+            let mut line = format!("{db} {id} {owners:?}");
+            let mut add = |name: &[u8], value: &[u8]| line += &format!("{name:?}{value:?}");
+            body.collection.elements().for_each_element(&mut add);
+            lines.push(line);
+        }
+    }
+    lines.sort();
+    let (journal, touched) = (&keys.journal.batch, &keys.touched);
+    lines.push(format!("{journal:?} {} {touched:?}", journal.bytes()));
+    lines.push(format!("{} {} {:?}", keys.selected, keys.counters.expired, keys.emitted));
+    lines
+}
+
+#[test]
+fn rollback_restores_the_state_after_random_commands() {
+    for seed in 0..20 {
+        let (mut session, mut rng) = (Session::new(), fastrand::Rng::with_seed(seed));
+        session.keys.events = "KEA".parse().expect("valid classes");
+        // Large collections remove elements differently.
+        for number in 0..600 {
+            session.run(&format!("HSET a {number} 1"));
+            session.run(&format!("SADD b {number}"));
+            session.run(&format!("ZADD c 1 {number}"));
+        }
+        let header = session.keys.databases[0].table.get(b"b").expect("a set");
+        let shared = super::Record::owned(b"d", header.value(), header.metadata(), header.deadline);
+        session.keys.databases[0].insert(shared, 0);
+        for round in 0..20 {
+            session.keys.touched.drain(|_, _| {});
+            session.events();
+            run_random(&mut session, &mut rng, round, &[]);
+            session.advance_ms(100);
+            let before = describe(&session.keys);
+            assert!(session.keys.open_savepoint());
+            run_random(&mut session, &mut rng, 60, &RARE_TEMPLATES[..round % 4]);
+            session.keys.roll_back();
+            assert_eq!(describe(&session.keys), before, "seed {seed}, round {round}");
+        }
+    }
+}
