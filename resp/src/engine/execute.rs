@@ -7,11 +7,11 @@ use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
 
 use super::Engine;
 use super::forward::REQUEST_TIMEOUT;
-use super::transaction::discarded;
+use super::transaction::aborted;
 use super::watch::Watcher;
 use crate::acl::Permissions;
 use crate::command::args::is;
-use crate::command::{self, Context, Effects, Error, Spec};
+use crate::command::{self, Context, Effects, Error};
 use crate::config::DATABASES;
 use crate::leader::{Message, Outcome, Request};
 use crate::protocol::Reply;
@@ -156,15 +156,13 @@ impl Engine {
         let read_only = Error::fixed("ERR Write commands are not allowed from read-only scripts.");
         let write_refusal = if is_local { Some(read_only) } else { self.write_refusal() };
         // Before the watches are checked, so that evicting a watched key aborts the transaction.
-        if write_refusal.is_none()
-            && let Err(error) = self.make_room_for_transaction(request)
-        {
-            self.watches.remove(watcher);
-            let mut reply = Reply::new(request.protocol);
-            reply.error(discarded(&error).text());
-            let lengths = vec![reply.bytes.len()];
-            return Outcome { replies: reply.bytes, lengths, is_aborted: true, ..outcome };
-        }
+        let has_room = match write_refusal.is_none().then(|| self.make_room_for_request(request)) {
+            Some(Err(error)) => {
+                self.watches.remove(watcher);
+                return aborted(request, &error);
+            }
+            room => room == Some(Ok(true)),
+        };
         if let Some(count) = request.transaction.filter(|&count| count > 0) {
             outcome.is_aborted = !self.watches.finish(watcher, count, &self.keyspace);
             #[cfg(test)]
@@ -179,17 +177,8 @@ impl Engine {
         self.run_request(
             from,
             request,
-            &mut Effects { write_refusal, read_keys, ..Effects::default() },
+            &mut Effects { write_refusal, has_room, read_keys, ..Effects::default() },
         )
-    }
-
-    /// Applies the memory limit once to a whole transaction, if any of its commands adds data.
-    fn make_room_for_transaction(&mut self, request: &Request) -> Result<(), Error> {
-        let grows = |name| command::find(name).is_some_and(Spec::is_growing);
-        if request.transaction.is_none() || !request.commands.iter().any(|args| grows(args[0])) {
-            return Ok(());
-        }
-        command::make_room(&mut self.keyspace, &self.config)
     }
 
     /// Runs the commands of a request on the engine's keyspace.
@@ -202,19 +191,24 @@ impl Engine {
         let watcher = Watcher { agent: from, client: request.client };
         let mut outcome = Outcome::default();
         let mut reply = Reply::new(request.protocol);
-        let scripts_end_at = self.extension.now() + self.config.script_timeout;
         self.keyspace.select(request.db);
+        let is_atomic = request.transaction.is_some() && self.keyspace.open_savepoint();
         for args in request.commands.iter() {
             let start = reply.bytes.len();
             let result = if is(args[0], "watch") {
                 self.watches.add(watcher, &args[1..], &self.keyspace).map(|()| reply.ok())
             } else {
-                self.run_in_request(request, &args, (&mut reply, effects), scripts_end_at)
+                self.run_in_request(request, &args, (&mut reply, effects))
             };
             let max = self.config.max_output_bytes;
-            let fits =
-                |()| if reply.bytes.len() > max { Err(reply_too_large(max)) } else { Ok(()) };
+            let too_large = if is_atomic { replies_too_large } else { reply_too_large };
+            let fits = |()| if reply.bytes.len() > max { Err(too_large(max)) } else { Ok(()) };
             if let Err(error) = result.and_then(fits) {
+                if is_atomic && error.is_limit() {
+                    self.keyspace.roll_back();
+                    self.progress.is_overdue |= self.extension.now() > self.now + PASS_TIME_MAX;
+                    return aborted(request, &error);
+                }
                 reply.bytes.truncate(start);
                 reply.error(error.text());
             }
@@ -226,6 +220,7 @@ impl Engine {
             let is_alone = request.transaction.is_none() && command::find(args[0]).is_some();
             outcome.block = effects.block.take().filter(|_| is_alone);
         }
+        self.keyspace.release_savepoint();
         self.keyspace.journal().end_group();
         self.progress.is_overdue |= self.extension.now() > self.now + PASS_TIME_MAX;
         if request.wants_digests && from.is_some() {
@@ -241,7 +236,6 @@ impl Engine {
         request: &Request,
         args: &[&[u8]],
         (reply, effects): (&mut Reply, &mut Effects),
-        scripts_end_at: Duration,
     ) -> Result<(), Error> {
         let subscribers = |channel: &[u8], is_shard| {
             let counted = request.subscribers.get(&(is_shard, channel.to_vec())).copied();
@@ -257,20 +251,12 @@ impl Engine {
             subscribers: &subscribers,
             effects,
         };
-        let spec = command::find(args[0]);
-        // A script's commands are not known in advance, so each is checked when it runs.
-        cx.effects.has_room = spec.is_some() && request.transaction.is_some();
-        if let Some(spec) = spec {
+        if let Some(spec) = command::find(args[0]) {
             return command::execute(&mut cx, spec, args);
         }
         let is_read_only = is(args[0], "eval_ro");
         if !(is_read_only || is(args[0], "eval")) || args.len() < 3 {
             return Err(Error::unknown_command(args));
-        }
-        if self.extension.now() > scripts_end_at {
-            return Err(Error::fixed(
-                "ERR the transaction has used up the time limit for scripts; this one did not run",
-            ));
         }
         self.scripts.eval(&mut cx, args, is_read_only)
     }
@@ -290,6 +276,10 @@ fn refusal(request: &Request, error: &Error) -> Outcome {
     let count = request.commands.len();
     let (replies, lengths) = (reply.bytes.repeat(count), vec![reply.bytes.len(); count]);
     Outcome { replies, lengths, db: request.db, ..Outcome::default() }
+}
+
+fn replies_too_large(max: usize) -> Error {
+    Error::limit(format!("ERR the replies exceed the output limit of {max} bytes; split it"))
 }
 
 fn reply_too_large(max: usize) -> Error {

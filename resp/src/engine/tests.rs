@@ -25,7 +25,7 @@ fn transaction_reply_is_bounded_even_for_writes() {
     fleet.run(client, "SETRANGE big 30000 x");
     fleet.run(client, &format!("MULTI{}", ";GETEX big".repeat(100)));
     let reply = fleet.run(client, "EXEC");
-    assert_eq!(reply.matches("-ERR the command was executed, but").count(), 97);
+    assert!(reply.starts_with("-EXECABORT") && reply.contains("output limit"), "{reply}");
 }
 
 #[test]
