@@ -21,18 +21,30 @@ pub(super) struct Database {
     pub(super) stored_bytes: usize,
     /// The number of keys that have a deadline.
     pub(super) expiring: usize,
+    /// The headers without elements, which commands do not see. Either the elements have not
+    /// arrived, or two leaders have each removed some.
+    hollow: KeyCounts,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct KeyCounts {
+    keys: u32,
+    expiring: u32,
 }
 
 /// The elements of a collection.
 #[derive(Debug)]
 pub(super) struct Body {
     pub(super) collection: AnyCollection,
-    /// The keys whose headers refer to it. There are two while a rename has partly arrived.
+    /// The keys whose headers refer to it. There are several while a rename has partly arrived, or
+    /// if two leaders have renamed it.
     pub(super) owners: SmallVec<[Box<[u8]>; 1]>,
     /// When the periodic sweep first found it without an owner.
     pub(super) orphaned_at: Option<u64>,
     /// Its share of [`Database::stored_bytes`].
     counted_bytes: usize,
+    /// Its share of [`Database::hollow`].
+    counted_hollow: KeyCounts,
 }
 
 impl Body {
@@ -43,7 +55,14 @@ impl Body {
 
 impl Database {
     pub(super) fn new(secret: u64) -> Self {
-        Self { table: Table::new(secret), bodies: IndexMap::new(), stored_bytes: 0, expiring: 0 }
+        let (table, hollow) = (Table::new(secret), KeyCounts::default());
+        Self { table, bodies: IndexMap::new(), stored_bytes: 0, expiring: 0, hollow }
+    }
+
+    /// Returns the number of keys, and how many of them expire.
+    pub(super) const fn counts(&self) -> (usize, usize) {
+        let KeyCounts { keys, expiring } = self.hollow;
+        (self.table.len() - keys as usize, self.expiring - expiring as usize)
     }
 
     /// Returns whether commands see `record`: it has not expired and is not an empty collection.
@@ -64,13 +83,16 @@ impl Database {
         record.mark_accessed(now);
         self.stored_bytes += record.stored_bytes();
         self.expiring += usize::from(record.deadline != NEVER);
-        if let Some((kind, id)) = record.collection()
-            && let Some(body) = self.body(kind, id)
-        {
+        let collection = record.collection();
+        if let Some(body) = collection.and_then(|(kind, id)| self.body(kind, id)) {
             body.owners.push(record.key().into());
             body.orphaned_at = None;
         }
-        self.table.insert(record).inspect(|old| self.release(old))
+        let old = self.table.insert(record).inspect(|old| self.release(old));
+        if let Some((_, id)) = collection {
+            self.settle(id);
+        }
+        old
     }
 
     /// Removes a record. The elements of its collection remain.
@@ -95,8 +117,10 @@ impl Database {
     pub(super) fn body(&mut self, kind: Kind, id: u64) -> Option<&mut Body> {
         if !self.bodies.contains_key(&id) {
             let (collection, owners) = (AnyCollection::new(kind)?, SmallVec::new());
-            self.bodies
-                .insert(id, Body { collection, owners, orphaned_at: None, counted_bytes: 0 });
+            let (counted_bytes, counted_hollow) = (0, KeyCounts::default());
+            let body =
+                Body { collection, owners, orphaned_at: None, counted_bytes, counted_hollow };
+            self.bodies.insert(id, body);
         }
         self.bodies.get_mut(&id)
     }
@@ -115,8 +139,17 @@ impl Database {
         let bytes = body.collection.elements().log().stored_bytes();
         self.stored_bytes = self.stored_bytes + bytes - body.counted_bytes;
         body.counted_bytes = bytes;
-        let has_edits = body.collection.elements().log().has_edits();
-        if body.owners.is_empty() && body.is_empty() && !has_edits {
+        let (is_empty, mut hollow) = (body.is_empty(), KeyCounts::default());
+        if is_empty {
+            for header in body.owners.iter().filter_map(|owner| self.table.get(owner)) {
+                hollow.keys += 1;
+                hollow.expiring += u32::from(header.deadline != NEVER);
+            }
+        }
+        let old = std::mem::replace(&mut body.counted_hollow, hollow);
+        self.hollow.keys = self.hollow.keys + hollow.keys - old.keys;
+        self.hollow.expiring = self.hollow.expiring + hollow.expiring - old.expiring;
+        if body.owners.is_empty() && is_empty && !body.collection.elements().log().has_edits() {
             self.bodies.swap_remove(&id);
         }
     }

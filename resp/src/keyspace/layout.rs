@@ -9,8 +9,8 @@
 //! The metadata tag is [`TAG_PREFIX`], a role byte, and for a key that expires its deadline in Unix
 //! milliseconds. The role is the [`Kind`], plus [`ELEMENT`] for an element. Integers are big-endian.
 //!
-//! A collection ID is a random `u64`. Elements do not name their key, so a rename moves only the
-//! header, and a recreated key never inherits the elements of its predecessor.
+//! A collection ID is a random `u64`. Elements do not name their key, so a rename need move only
+//! the header, and a recreated key never inherits the elements of its predecessor.
 
 use smallvec::SmallVec;
 use weft::extension::{ENTRY_BYTES_MAX, Entry, HIDDEN_TAG};

@@ -101,6 +101,10 @@ pub(crate) struct Keyspace {
 pub(crate) struct InjectedBugs {
     /// Keeps the writes of a transaction or script that a limit has interrupted.
     pub(crate) skips_rollback: bool,
+    /// Writes to a collection that several keys name.
+    pub(crate) shares_collections: bool,
+    /// Counts a header without elements as a key.
+    pub(crate) counts_empty_collections: bool,
 }
 
 /// A collection that the current command has borrowed mutably.
@@ -166,12 +170,16 @@ impl Keyspace {
 
     /// Returns the number of keys. Expired ones may count for a moment longer.
     pub(crate) fn len(&self) -> usize {
-        self.database().table.len()
+        #[cfg(test)]
+        if self.bugs.counts_empty_collections {
+            return self.database().table.len();
+        }
+        self.database().counts().0
     }
 
     /// Returns the number of keys in a database, and how many of them expire.
     pub(crate) fn counts(&self, db: usize) -> (usize, usize) {
-        (self.databases[db].table.len(), self.databases[db].expiring)
+        self.databases[db].counts()
     }
 
     /// Returns the memory that the entries of all databases take in a replica.

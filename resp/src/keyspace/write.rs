@@ -10,6 +10,10 @@ use super::undo::Step;
 use super::{Keyspace, OpenCollection, Ttl, WrongType};
 use crate::config::Events;
 
+/// A rename gives a collection a new ID if its entries take at most this much of a replica: about a
+/// hundred short elements, whose writes and deletions still travel as one unit.
+const RENAME_COPY_BYTES_MAX: usize = 15 << 10;
+
 impl Keyspace {
     /// Sets a string, replacing a value of any type.
     pub(crate) fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) {
@@ -89,10 +93,17 @@ impl Keyspace {
     /// Moves an existing key to another name, replacing what is there.
     pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) {
         let Some(current) = self.live(from).filter(|_| from != to) else { return };
-        let record = Record::owned(to, current.value(), current.metadata(), current.deadline);
-        // Redis reports the target as new even if it existed.
-        self.remove(to);
-        self.put(self.selected, to, record);
+        // Under its old ID, the collection receives what another leader does to the old key.
+        let body = current.collection().map(|(_, id)| &self.database().bodies[&id]);
+        let bytes = body.map(|body| body.collection.elements().log().stored_bytes());
+        if bytes.is_some_and(|bytes| bytes <= RENAME_COPY_BYTES_MAX) {
+            self.copy(from, self.selected, to);
+        } else {
+            let record = Record::owned(to, current.value(), current.metadata(), current.deadline);
+            // Redis reports the target as new even if it existed.
+            self.remove(to);
+            self.put(self.selected, to, record);
+        }
         self.remove(from);
     }
 
@@ -278,13 +289,35 @@ impl Keyspace {
 
     fn open<C: Collection>(&mut self, key: &[u8], id: u64, is_new: bool) -> Option<&mut C> {
         let db = self.selected;
+        let (index, _, body) = self.databases[db].bodies.get_full(&id)?;
+        let is_shared = body.owners.len() > 1;
+        #[cfg(test)]
+        let is_shared = is_shared && !self.bugs.shares_collections;
+        if is_shared {
+            let id = self.unshare(key, id)?;
+            return self.open(key, id, is_new);
+        }
         if !self.open.iter().any(|open| (open.db, open.id) == (db, id)) {
             self.open.push(OpenCollection { db, id, key: key.into(), is_new });
         }
-        let collection = C::downcast_mut(&mut self.databases[db].bodies.get_mut(&id)?.collection)?;
+        let collection = C::downcast_mut(&mut self.databases[db].bodies[index].collection)?;
         if self.undo.covers(db) {
             collection.log_mut().keep_reversals();
         }
         Some(collection)
+    }
+
+    /// Gives a key its own copy of a collection that other keys also name. Returns the new ID.
+    #[cold]
+    fn unshare(&mut self, key: &[u8], id: u64) -> Option<u64> {
+        let (db, header) = (self.selected, self.database().table.get(key)?);
+        let (metadata, deadline) = (header.metadata(), header.deadline);
+        let id = self.add_body(db, self.database().bodies[&id].collection.duplicate());
+        let header = Record::owned(key, &id.to_be_bytes(), metadata, deadline);
+        // A concurrent deletion of the key wins, as it does against any change of its elements.
+        self.journal.write(db, &header, true, self.now);
+        let old = self.databases[db].insert(header, self.now);
+        self.undo.record_insertion(db, key, old);
+        Some(id)
     }
 }
