@@ -72,6 +72,8 @@ pub(crate) enum ToClient {
     Invalidate(u64, Vec<Key>),
     /// Grants a read lease. The pair changes whenever invalidations may have been omitted.
     Grant(LeaseTicket, (u64, u64)),
+    /// The voter's monotonic clock. It precedes each announcement and each refusal for lateness.
+    Clock(Duration),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -106,6 +108,8 @@ pub(crate) enum ToVoter {
     },
     /// The reader has cleared its cache, and no longer relies on its lease.
     EndLease,
+    /// An attempt that must not start from this time on, by the voter's clock.
+    AttemptUntil(u64, Duration, Attempt),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::client::Client;
 use crate::context::Context;
 use crate::event::{CallId, Config, Now, Output};
-use crate::message::{Announcement, Link, Message};
+use crate::message::{Announcement, Link, Message, ToClient};
 use crate::request::{LockSpec, Request};
 use crate::status::Metrics;
 use crate::voter::Voter;
@@ -201,6 +201,10 @@ impl<P: Copy + Ord> Node<P> {
 
     fn announce_to(&mut self, link: Link) {
         if let Some(announcement) = self.voter.as_ref().and_then(Voter::announcement) {
+            // This peer's own attempts arrive in the pass that sends them, and need no deadline.
+            if link != Link::LOCAL {
+                self.cx.send_to_client(link, ToClient::Clock(self.cx.now));
+            }
             self.cx.send(link, Message::Announce(Box::new(announcement)));
         }
     }

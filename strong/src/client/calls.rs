@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 use std::time::Duration;
 
+use super::clocks::Clocks;
 use super::discovery::{Discovery, Leader};
 use crate::context::Context;
 use crate::error::{Error, Outage};
@@ -102,6 +103,7 @@ pub(super) struct Calls {
     probe_at: Duration,
     finished: VecDeque<Finished>,
     pub(super) retries: u64,
+    pub(super) clocks: Clocks,
 }
 
 impl Calls {
@@ -348,7 +350,13 @@ impl Calls {
         call.attempt = Some(self.last_number);
         self.attempts.insert(self.last_number, number);
         self.traffic += call.bytes;
-        cx.send_to_voter(leader.link, leader.group, ToVoter::Attempt(self.last_number, attempt));
+        // A transaction must not start after its caller's timeout. A late release is still useful.
+        let is_txn = matches!(attempt, Attempt::Command { command: Command::Txn(_), .. });
+        let message = match self.clocks.reached_by(leader.link, call.deadline).filter(|_| is_txn) {
+            Some(deadline) => ToVoter::AttemptUntil(self.last_number, deadline, attempt),
+            None => ToVoter::Attempt(self.last_number, attempt),
+        };
+        cx.send_to_voter(leader.link, leader.group, message);
     }
 
     fn remove(&mut self, number: u64, cx: &mut Context) -> Option<Call> {

@@ -1,6 +1,7 @@
 //! The client, which every peer has: calls, lock requests and the read lease.
 
 mod calls;
+mod clocks;
 mod discovery;
 mod lease;
 mod locks;
@@ -55,6 +56,7 @@ impl Client {
     }
 
     pub(crate) fn handle_disconnected(&mut self, link: Link, cx: &mut Context) {
+        self.calls.clocks.remove(link);
         self.discovery.update(link, cx);
     }
 
@@ -63,6 +65,7 @@ impl Client {
             ToClient::Outcome(attempt, outcome) => {
                 self.calls.handle_outcome((from, attempt), outcome, cx);
             }
+            ToClient::Clock(reading) => self.calls.clocks.update(from, reading, cx.now),
             ToClient::Chunk(attempt, chunk) => self.calls.handle_chunk((from, attempt), chunk, cx),
             ToClient::Invalidate(index, keys) => {
                 lease::handle_invalidation((from, self.discovery.group_id()), index, keys, cx);

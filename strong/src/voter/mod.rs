@@ -72,6 +72,15 @@ impl Voter {
         message: ToVoter,
         cx: &mut Context,
     ) {
+        let message = match message {
+            // The client may only have had an old reading of this clock, and then tries again.
+            ToVoter::AttemptUntil(number, deadline, _) if cx.now >= deadline => {
+                cx.send_to_client(from, ToClient::Clock(cx.now));
+                return cx.send_to_client(from, ToClient::Outcome(number, Outcome::Deferred));
+            }
+            ToVoter::AttemptUntil(number, _, attempt) => ToVoter::Attempt(number, attempt),
+            message => message,
+        };
         let is_own_group = self.identity.group.as_ref().is_some_and(|own| own.id == group);
         let is_visible = self.is_visible();
         self.guard(cx, |voter, cx| {
