@@ -1,0 +1,87 @@
+//! Seeded runs of transfers under faults, and of random commands on two sides of a partition.
+
+use weft::sim::Draw;
+
+use super::super::checkers::{Property, Violations};
+use super::super::cluster::Settings;
+use super::super::scenarios::{self, Scenario, seeds};
+use super::check_validity;
+use super::healing::{LARGE, TYPES, diverge, fill};
+use crate::keyspace::InjectedBugs;
+
+/// Most bugs show with the first seed. The rest allow for changes that shift the random choices.
+const SEEDS_MAX: u64 = 10;
+/// What each side may do to the key `$`. `@` is another key, and `#` an element.
+const CONFLICTS: [&str; 12] = [
+    "RENAME $ @",
+    "RENAME $ @",
+    "RENAME $ @",
+    "SREM $ #",
+    "HDEL $ #",
+    "ZREM $ #",
+    "LREM $ 0 #",
+    "COPY $ @ REPLACE",
+    "DEL $",
+    "EXPIRE $ 9000",
+    "SET $ #",
+    "SADD $ #",
+];
+
+fn transfers(scenario: Scenario, seed: u64, keyspace_bugs: InjectedBugs) -> Violations {
+    let settings = Settings { has_transfers: true, keyspace_bugs, ..Settings::default() };
+    scenario(Draw::new(seed), settings).finish()
+}
+
+/// Two leaders change the same collections, of which some are large and the others nearly empty.
+fn conflicts(seed: u64, keyspace_bugs: InjectedBugs) -> Option<(Property, String)> {
+    const KEYS: usize = 32;
+    let mut rng = Draw::new(seed);
+    let setup = (0..KEYS).flat_map(|key| {
+        fill(key % TYPES.len(), &format!("k{key}"), if key < KEYS / 4 { LARGE } else { 2 })
+    });
+    let sides = [0, 1].map(|side| {
+        let command = |number| {
+            let key = format!("k{}", rng.below(KEYS));
+            let command = rng.pick(&CONFLICTS).replace('$', &key).replace('#', &side.to_string());
+            command.replace('@', &format!("new{side}:{}", number % 50))
+        };
+        (0..2 * KEYS).map(command).collect::<Vec<_>>()
+    });
+    let settings = Settings { keyspace_bugs, ..Settings::default() };
+    check_validity(&mut diverge(settings, &setup.collect::<Vec<_>>(), [&sides[0], &sides[1]]).0)
+}
+
+#[test]
+fn transfers_keep_their_totals_at_the_limits() {
+    let kinds = [scenarios::stalls, scenarios::rolling_restart, scenarios::leader_crashes];
+    for seed in seeds() {
+        let violations =
+            transfers(kinds[seed as usize % kinds.len()], seed, InjectedBugs::default());
+        assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
+    }
+}
+
+#[test]
+fn conflicting_commands_heal_to_a_valid_database() {
+    for seed in seeds() {
+        assert_eq!(conflicts(seed, InjectedBugs::default()), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn skipping_the_rollback_is_caught() {
+    let bugs = InjectedBugs { skips_rollback: true, ..InjectedBugs::default() };
+    assert!(transfers(scenarios::stalls, 0, bugs).contains_key(&Property::Atomic));
+}
+
+#[test]
+fn sharing_a_collection_is_caught() {
+    let bugs = InjectedBugs { shares_collections: true, ..InjectedBugs::default() };
+    assert!((0..SEEDS_MAX).any(|seed| conflicts(seed, bugs).is_some()));
+}
+
+#[test]
+fn counting_an_empty_collection_is_caught() {
+    let bugs = InjectedBugs { counts_empty_collections: true, ..InjectedBugs::default() };
+    assert!((0..SEEDS_MAX).any(|seed| conflicts(seed, bugs).is_some()));
+}
