@@ -29,6 +29,8 @@ pub(super) enum Property {
     Fresh,
     /// All agents end with the same data.
     Convergent,
+    /// That data is a valid Redis database, whose keys share nothing.
+    Valid,
 }
 
 /// The first counterexample to each property that does not hold.

@@ -26,6 +26,9 @@ pub(super) const WAIT_MAX: Duration = seconds(60);
 pub(super) struct Settings {
     pub(super) config: Config,
     pub(super) bugs: InjectedBugs,
+    pub(super) keyspace_bugs: crate::keyspace::InjectedBugs,
+    /// Whether a run also has a client whose transfers reach the server's limits.
+    pub(super) has_transfers: bool,
     pub(super) has_strict_horizon: bool,
     pub(super) log_age: Option<Duration>,
     /// The wall clock of every other host is ahead by this much.
@@ -123,6 +126,7 @@ impl Cluster {
         let (config, seed) = (settings.config.clone(), self.rng.bits());
         let mut engine = Engine::new(config, name, extension, Box::new(NoCaches), seed);
         engine.election.bugs = settings.bugs;
+        engine.keyspace.bugs = settings.keyspace_bugs;
         #[cfg(feature = "strong")]
         let engine = engine.with_group(self.join_group(peer, Arc::clone(&woken).into()));
         let (due, stalled_until, clients) = (self.now(), Duration::ZERO, Vec::new());

@@ -9,11 +9,13 @@
 //! | `injected_bugs` | Proof that the checkers notice when a safeguard is missing |
 //! | `races` | The same proof for races that random runs rarely hit |
 //! | `guarantees` | One test for each documented outcome, including the unwelcome ones |
+//! | `atomic` | Atomicity at the limits of the server, and valid databases after a partition |
 //! | `strong` | Strong databases: their commands, limits and behaviour under faults |
 //!
 //! A failure names its seed. To repeat it, or to run more seeds than usual, set `WEFT_RESP_SEEDS`
 //! to a range such as `17..18` and run `cargo test -p weft-resp --lib simulation::scenarios`.
 
+mod atomic;
 mod checkers;
 mod cluster;
 mod guarantees;

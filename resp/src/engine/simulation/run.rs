@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use weft::sim::{Draw, PeerAt};
 
+use super::atomic::{Transfers, check_validity};
 use super::checkers::{self, Property, Violations};
 use super::cluster::{Cluster, Settings, WAIT_MAX};
 use super::history::History;
@@ -23,6 +24,7 @@ pub(super) struct Run {
     pub(super) history: History,
     pub(super) rng: Draw,
     clients: Vec<Client>,
+    transfers: Option<Transfers>,
     /// Whether the clients have stopped starting operations.
     is_draining: bool,
 }
@@ -33,12 +35,13 @@ impl Run {
         let mut cluster = Cluster::new(rng.bits(), rng.within(agents) as usize, settings);
         let agents = cluster.agents();
         cluster.pipeline(agents[0], SETUP);
+        let transfers = Transfers::start(&mut cluster, &mut rng);
         let others = agents.len() - 1;
         cluster.call(agents[0], &format!("WAIT {others} 0"));
         let count = CLIENTS + max_staleness.map_or(0, |_| CACHING_CLIENTS);
         let clients = (0..count).map(|index| Client::new(rng.fork(), index >= CLIENTS)).collect();
         let history = History { max_staleness, ..History::default() };
-        Self { cluster, history, rng, clients, is_draining: false }
+        Self { cluster, history, rng, clients, transfers, is_draining: false }
     }
 
     /// Makes the network lose, duplicate and reorder packets, each to a random degree.
@@ -81,6 +84,7 @@ impl Run {
                 client.act(&mut self.cluster, &mut self.history);
                 limit = client.next_at().map_or(limit, |at| at.min(limit));
             }
+            self.transfers.iter_mut().for_each(|it| it.step(&mut self.cluster, self.is_draining));
             let leaders = self.cluster.leaders();
             self.cluster.step(limit);
             if self.cluster.leaders() != leaders {
@@ -125,6 +129,10 @@ impl Run {
                 violations.insert(Property::Available, format!("after the faults: {reply:?}"));
             }
         }
+        violations.extend(
+            self.transfers.iter().flat_map(|it| it.check(&mut self.cluster, &self.history)),
+        );
+        violations.extend(check_validity(&mut self.cluster));
         let completed = self.history.operations.iter().filter(|o| o.reply().is_some()).count();
         assert!(completed >= COMPLETED_MIN, "only {completed} operations completed");
         self.cluster.sim.check_invariants();

@@ -160,7 +160,7 @@ pub(super) fn partition(rng: Draw, settings: Settings) -> Run {
     run
 }
 
-fn seeds() -> Range<u64> {
+pub(super) fn seeds() -> Range<u64> {
     let Ok(range) = std::env::var("WEFT_RESP_SEEDS") else { return SEEDS };
     let bounds = range.split_once("..").and_then(|(a, b)| Some(a.parse().ok()?..b.parse().ok()?));
     bounds.expect("WEFT_RESP_SEEDS must be a range such as 0..100")

@@ -1,5 +1,6 @@
 //! Strong databases, on agents that are also the voters. Database 1 is strong.
 
+mod atomic;
 mod commands;
 mod faults;
 
