@@ -69,17 +69,18 @@ impl<V: Clone + Send + Sync + 'static, S: Store, C: Codec<V>> StoredBuilder<V, S
         self
     }
 
-    /// Enables write-behind during outages, for up to `changes` keys. Disabled by default.
+    /// Enables write-behind during outages, for up to `changes` changes of keys. Disabled by default.
     ///
     /// While the store is down, writes return [`Saved::Owed`](crate::Saved::Owed) instead of
-    /// failing. When it recovers, the newest queued write of each key is sent to it. Until then
+    /// failing. When it recovers, the queued writes of each key are sent to it in order. Until then
     /// only this process sees the new values. Peers that can reach the store may cache the old
     /// ones, which are invalidated when the write arrives.
     ///
-    /// The queue is in memory and is lost if the process exits. Beyond `changes` keys or 64 MiB,
+    /// The queue is in memory and is lost if the process exits. Beyond `changes` or 64 MiB,
     /// the oldest write is discarded, invalidated and counted in `weft_store_owed_lost_total`. So
-    /// is a queued write that the store rejects with a permanent error. Keys are queued separately,
-    /// so a queued [`put_many`](StoredCache::put_many) is not atomic.
+    /// is a queued write that the store rejects with a permanent error. A queued
+    /// [`put_many`](StoredCache::put_many) is stored or discarded whole. A write replaces an earlier
+    /// one in the queue only if it is the next write of all that one's keys.
     #[doc(alias("write_behind", "write_back"))]
     pub fn owed_writes(mut self, changes: usize) -> Self {
         self.queue_keys_max = changes;

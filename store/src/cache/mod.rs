@@ -6,7 +6,8 @@
 //! | `rows` | Encoding, decoding and the loader |
 //! | `read` | Reads during an outage |
 //! | `order` | Per-key ordering of writes |
-//! | `write_behind` | The write path and the write-behind queue |
+//! | `write_behind` | The write path and the replay of queued writes |
+//! | `queue` | The contents of the write-behind queue |
 //! | `in_doubt` | Invalidation after writes with an unknown outcome |
 //! | `warm_up` | Preloading |
 //! | `compare` | Consistency check |
@@ -18,6 +19,7 @@ mod compare;
 mod counts;
 mod in_doubt;
 mod order;
+mod queue;
 mod read;
 mod rows;
 mod schedule;

@@ -1,10 +1,9 @@
 //! The write path, and the write-behind queue for store outages.
 //!
-//! The queue keeps the newest failed write of each key and replays it when the store recovers. A
-//! queued write keeps its [`Claim`], so it neither overtakes an earlier write nor is overtaken by a
+//! The queue keeps failed writes, and replays each of them whole when the store recovers. A
+//! queued write keeps its claims, so it neither overtakes an earlier write nor is overtaken by a
 //! later one. A write that keeps failing is isolated by halving the batch, and moves to the back.
 
-use std::collections::{BTreeMap, HashMap};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +14,13 @@ use weft::Cache;
 
 use super::Saved;
 use super::in_doubt::{InDoubtTracker, KeySet};
-use super::order::{Claim, Order, wait_for_turn};
+use super::order::{Order, wait_for_turn};
+use super::queue::{BATCH_CHANGES_MAX, Batch, Queue, QueuedWrite, size};
 use crate::client::{RETRY_AFTER, StoreClient};
 use crate::store::{Change, StoreError, Stored};
 
 /// Total bytes of queued keys and values.
 const BYTES_MAX: usize = 64 << 20;
-
-/// The maximum number of changes and of bytes that are replayed in one store call.
-const BATCH_CHANGES_MAX: usize = 100;
-const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// A queued write that times out on a reachable store gets twice the time, up to this limit.
 const REPLAY_TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -34,7 +30,7 @@ const REPLAY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The write-behind queue of one cache.
 pub(super) struct WriteQueue {
-    /// The maximum number of queued keys. Zero disables write-behind.
+    /// The maximum number of queued changes. Zero disables write-behind.
     keys_max: usize,
     state: watch::Sender<State>,
 }
@@ -50,11 +46,7 @@ pub(super) struct Writer {
 
 #[derive(Default)]
 struct State {
-    entries: HashMap<Vec<u8>, Entry>,
-    /// The keys by [`Entry::position`].
-    queue: BTreeMap<u64, Vec<u8>>,
-    next_position: u64,
-    bytes: usize,
+    queue: Queue,
     /// Keys that were evicted from the full queue and are still to be invalidated.
     evicted: KeySet,
     lost: u64,
@@ -64,87 +56,10 @@ struct State {
     is_closed: bool,
 }
 
-struct Entry {
-    position: u64,
-    claim: Arc<Claim>,
-    value: Option<Stored>,
-    expires_at: Option<Instant>,
-    /// The timeout of the next attempt, if longer than the configured one.
-    timeout: Duration,
-}
-
-/// Queued writes that are replayed in one store call.
-#[derive(Default)]
-struct Batch {
-    changes: Vec<Change>,
-    claims: Vec<Arc<Claim>>,
-    timeout: Duration,
-}
-
-impl Entry {
-    /// Returns the value with its remaining time to live, or `None` if it has expired.
-    fn value(&self) -> Option<Stored> {
-        let remaining = self.expires_at.map(|at| at.saturating_duration_since(Instant::now()));
-        let value =
-            self.value.clone().filter(|_| remaining.is_none_or(|remaining| !remaining.is_zero()));
-        value.map(|value| Stored { ttl: remaining, ..value })
-    }
-
-    /// Returns `true` if neither an earlier write nor an attempt of this one is unfinished.
-    fn is_ready(&self) -> bool {
-        Arc::strong_count(&self.claim) == 1 && self.claim.is_first()
-    }
-}
-
 impl State {
-    fn push(&mut self, key: Vec<u8>, mut entry: Entry) {
-        self.remove(&key);
-        entry.position = self.next_position;
-        self.next_position += 1;
-        self.bytes += size(&key, entry.value.as_ref());
-        self.queue.insert(entry.position, key.clone());
-        self.entries.insert(key, entry);
-    }
-
-    fn remove(&mut self, key: &[u8]) -> Option<Entry> {
-        let entry = self.entries.remove(key)?;
-        self.queue.remove(&entry.position);
-        self.bytes -= size(key, entry.value.as_ref());
-        Some(entry)
-    }
-
-    /// Removes the entry of `claim`, unless it was evicted or replaced by a newer write.
-    fn remove_claimed(&mut self, key: &[u8], claim: &Claim) -> Option<Entry> {
-        self.entries.get(key).filter(|entry| entry.claim.ticket() == claim.ticket())?;
-        self.remove(key)
-    }
-
-    fn next_batch(&self, max: usize) -> Batch {
-        let (mut batch, mut bytes) = (Batch::default(), 0);
-        let entries = self.queue.values().map(|key| (key, &self.entries[key]));
-        for (key, entry) in entries.filter(|(_, entry)| entry.is_ready()).take(max) {
-            bytes += size(key, entry.value.as_ref());
-            if bytes > BATCH_BYTES_MAX && !batch.changes.is_empty() {
-                break;
-            }
-            batch.changes.push(Change { key: key.clone(), value: entry.value() });
-            batch.claims.push(Arc::clone(&entry.claim));
-            batch.timeout = entry.timeout;
-        }
-        if batch.changes.len() > 1 {
-            batch.timeout = Duration::ZERO;
-        }
-        batch
-    }
-
     fn has_work(&self) -> bool {
-        !self.entries.is_empty() || !self.evicted.is_empty()
+        self.queue.changes() > 0 || !self.evicted.is_empty()
     }
-}
-
-/// Returns the bytes that an entry counts towards the limit. The queue stores each key twice.
-fn size(key: &[u8], value: Option<&Stored>) -> usize {
-    2 * key.len() + value.map_or(0, |value| value.bytes.len())
 }
 
 impl WriteQueue {
@@ -155,7 +70,7 @@ impl WriteQueue {
     /// Returns the number of queued writes and of discarded ones.
     pub(super) fn counts(&self) -> (usize, u64) {
         let state = self.state.borrow();
-        (state.entries.len(), state.lost)
+        (state.queue.changes(), state.lost)
     }
 
     /// Returns the queued write of `key`, if there is one. `Some(None)` is a deletion.
@@ -163,7 +78,7 @@ impl WriteQueue {
         if self.keys_max == 0 {
             return None;
         }
-        self.state.borrow().entries.get(key).map(Entry::value)
+        self.state.borrow().queue.get(key)
     }
 
     /// Lets the replay task end once the queue is empty.
@@ -172,37 +87,22 @@ impl WriteQueue {
     }
 
     fn can_fit(&self, changes: &[Change]) -> bool {
-        let sizes = changes.iter().map(|change| size(&change.key, change.value.as_ref()));
-        changes.len() <= self.keys_max && sizes.sum::<usize>() <= BYTES_MAX
+        changes.len() <= self.keys_max && size(changes) <= BYTES_MAX
     }
 
     fn contains_any(&self, changes: &[Change]) -> bool {
         let state = self.state.borrow();
-        changes.iter().any(|change| state.entries.contains_key(&change.key))
+        changes.iter().any(|change| state.queue.contains(&change.key))
     }
 
-    /// Queues a write that began at `start`, and evicts the oldest writes beyond the limits.
-    fn push(&self, changes: &[Change], claims: Vec<Arc<Claim>>, start: Instant) {
+    /// Queues a write, and evicts the oldest writes beyond the limits.
+    fn push(&self, write: QueuedWrite) {
         self.state.send_modify(|state| {
-            for (Change { key, value }, claim) in changes.iter().cloned().zip(claims) {
-                // A later write may have failed sooner than this one.
-                if state
-                    .entries
-                    .get(&key)
-                    .is_some_and(|entry| entry.claim.ticket() > claim.ticket())
-                {
-                    continue;
-                }
-                let ttl = value.as_ref().and_then(|value| value.ttl);
-                let expires_at = ttl.and_then(|ttl| start.checked_add(ttl));
-                let timeout = Duration::ZERO;
-                state.push(key, Entry { position: 0, claim, value, expires_at, timeout });
-            }
-            while state.entries.len() > self.keys_max || state.bytes > BYTES_MAX {
-                let Some((_, oldest)) = state.queue.pop_first() else { break };
-                state.remove(&oldest);
-                state.evicted.insert(oldest);
-                state.lost += 1;
+            state.queue.push(write);
+            while state.queue.changes() > self.keys_max || state.queue.bytes() > BYTES_MAX {
+                let Some(oldest) = state.queue.pop_front() else { break };
+                oldest.changes.iter().for_each(|change| state.evicted.insert(change.key.clone()));
+                state.lost += oldest.changes.len() as u64;
             }
         });
     }
@@ -236,7 +136,7 @@ impl Writer {
                 Err(error) => return Err(error),
             }
         }
-        self.queue.push(&changes, claims, start);
+        self.queue.push(QueuedWrite::new(changes, claims, start));
         Ok(Saved::Owed)
     }
 
@@ -268,7 +168,7 @@ impl Writer {
                 tracing::warn!(namespace, lost, "write-behind queue is full; discarded its oldest");
                 evicted.invalidate(&cache).await;
             }
-            let batch = self.queue.state.borrow().next_batch(batch_max);
+            let batch = self.queue.state.borrow().queue.next_batch(batch_max);
             if batch.changes.is_empty() {
                 sleep(REPLAY_PAUSE).await;
             } else {
@@ -278,10 +178,10 @@ impl Writer {
         }
     }
 
-    /// Sends one batch, and returns the size limit of the next.
+    /// Sends one batch, and returns the most writes for the next.
     async fn replay_batch<V: Clone + Send + Sync + 'static>(
         &self,
-        Batch { changes, claims, timeout }: Batch,
+        Batch { tickets, changes, claims, timeout }: Batch,
         batch_max: usize,
         cache: &Cache<V>,
     ) -> usize {
@@ -289,20 +189,20 @@ impl Writer {
             (changes.into(), timeout.max(self.client.timeout));
         let response =
             self.client.replay(self.in_doubt.track(&changes, claims.clone()), timeout).await;
-        let is_single = changes.len() == 1;
+        let is_single = tickets.len() == 1;
         match &response {
             Some(Ok(())) => claims.iter().for_each(|claim| claim.record_stored()),
             Some(Err(error @ StoreError::Permanent(_))) if is_single => {
                 let namespace = cache.namespace();
                 tracing::error!(namespace, %error, "discarded a queued write");
             }
-            Some(Err(StoreError::Permanent(_))) => return changes.len() / 2,
+            Some(Err(StoreError::Permanent(_))) => return tickets.len() / 2,
             None | Some(Err(StoreError::Transient(_))) => {
                 let is_reachable = self.client.is_reachable().await;
                 if is_single {
                     let doubled = timeout.saturating_mul(2).min(REPLAY_TIMEOUT_MAX);
                     let is_slow = is_reachable && response.is_none();
-                    self.requeue(&changes[0].key, &claims[0], is_slow.then_some(doubled));
+                    self.requeue(tickets[0], is_slow.then_some(doubled));
                 }
                 drop(claims);
                 if !is_reachable {
@@ -312,27 +212,28 @@ impl Writer {
                 if is_single {
                     sleep(REPLAY_PAUSE).await;
                 }
-                return (changes.len() / 2).max(1);
+                return (tickets.len() / 2).max(1);
             }
         }
         let is_lost = matches!(response, Some(Err(_)));
         let mut keys = KeySet::default();
+        changes.iter().for_each(|change| keys.insert(change.key.clone()));
         self.queue.state.send_modify(|state| {
-            for (change, claim) in changes.iter().zip(claims) {
-                let was_queued = state.remove_claimed(&change.key, &claim).is_some();
-                state.lost += u64::from(was_queued && is_lost);
-                keys.insert(change.key.clone());
+            for write in tickets.iter().filter_map(|&ticket| state.queue.remove(ticket)) {
+                state.lost += if is_lost { write.changes.len() as u64 } else { 0 };
             }
         });
+        drop(claims);
         keys.invalidate(cache).await;
         (2 * batch_max).min(BATCH_CHANGES_MAX)
     }
 
     /// Moves a failed write to the back of the queue, so that it does not block the others.
-    fn requeue(&self, key: &[u8], claim: &Claim, timeout: Option<Duration>) {
+    fn requeue(&self, ticket: u64, timeout: Option<Duration>) {
         self.queue.state.send_modify(|state| {
-            if let Some(entry) = state.remove_claimed(key, claim) {
-                state.push(key.to_vec(), Entry { timeout: timeout.unwrap_or_default(), ..entry });
+            if let Some(mut write) = state.queue.remove(ticket) {
+                write.timeout = timeout.unwrap_or_default();
+                state.queue.push(write);
             }
         });
     }

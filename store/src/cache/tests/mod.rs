@@ -1,5 +1,6 @@
 //! Tests of `StoredCache` with a store that fails, is slow or is changed externally.
 
+mod atomic;
 mod errors;
 mod faulty;
 mod order;
