@@ -11,7 +11,7 @@ use backon::{BackoffBuilder as _, ExponentialBuilder};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::store::{Change, Page, Store, StoreError, Stored};
+use crate::store::{Change, Page, Store, StoreError, Stored, WRITE_DEADLINE};
 
 /// Consecutive failures that open a breaker, and the time until it admits a probe.
 const FAILURES_MAX: u32 = 5;
@@ -245,7 +245,9 @@ impl StoreClient {
         let (client, shared) = (Arc::clone(self), Arc::clone(write));
         tokio::spawn(async move {
             let _permit = permit;
-            let mut attempt = client.store.write(&shared.changes);
+            let deadline = Instant::now().checked_add(limit);
+            let mut attempt =
+                Box::pin(WRITE_DEADLINE.scope(deadline, client.store.write(&shared.changes)));
             let result = timeout(limit, &mut attempt).await.ok();
             // Sending fails if the caller was cancelled, which leaves the write in doubt.
             if result.is_none() && !client.fences_writes {

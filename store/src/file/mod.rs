@@ -13,7 +13,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Instant;
 use std::{fmt, fs};
 
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -100,7 +100,12 @@ impl FileStore {
             sleep(at.saturating_duration_since(Instant::now())).await;
         }
         let shared = Arc::clone(&self.shared);
+        let (caller, _waiting) = oneshot::channel::<()>();
         blocking(move || {
+            // The wait for a blocking thread can outlast the caller's timeout.
+            if caller.is_closed() {
+                return Err(StoreError::Transient("the call was cancelled".into()));
+            }
             if writer.must_reopen {
                 shared.reopen(&mut writer)?;
             }

@@ -1,12 +1,17 @@
-//! Tests of the expiry index.
+//! Tests of the expiry index, and of cancelled writes.
 
 use std::path::Path;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use fjall::{Database, KeyspaceCreateOptions};
+use tokio::runtime::Builder;
+use tokio::sync::oneshot;
+use tokio::task::spawn_blocking;
 
+use super::FileStore;
 use super::engine::{Engine, KEY_BYTES_MAX, SweepCursor};
-use crate::store::{Change, Stored};
+use crate::store::{Change, Store as _, Stored};
 
 const EXPIRED: Option<Duration> = Some(Duration::ZERO);
 const LIVE: Option<Duration> = Some(Duration::from_secs(86_400));
@@ -78,4 +83,22 @@ fn sweep_indexes_an_unversioned_store_once() {
     write_unindexed(&[("new".into(), u64::MAX)]);
     assert_eq!(open_and_sweep(), 1);
     assert_eq!(counts(folder.path()), [1_001, 500]);
+}
+
+#[test]
+fn cancelled_write_does_not_start_when_a_thread_becomes_free() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let store = FileStore::open(folder.path()).expect("an empty directory");
+    let runtime = Builder::new_current_thread().max_blocking_threads(1).build();
+    runtime.expect("a runtime").block_on(async {
+        let (release, released) = oneshot::channel::<()>();
+        spawn_blocking(move || released.blocking_recv());
+        let changes = [put("k", None)];
+        let mut write = Box::pin(store.write(&changes));
+        assert!(write.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        drop(write);
+        drop(release);
+        store.settle_writes().await.expect("a working disk");
+        assert_eq!(store.get_many(&[b"k"]).await.expect("a working disk"), [None]);
+    });
 }

@@ -2,6 +2,7 @@
 //!
 //! Each read is one pipeline, and each write is one script or transaction.
 
+mod clock;
 mod connection;
 mod errors;
 mod read;
@@ -16,6 +17,7 @@ use redis::aio::{ConnectionLike, ConnectionManager};
 use redis::{Client, ErrorKind, RedisError, RedisResult, cmd, pipe};
 use tokio::time::Instant;
 
+use self::clock::ServerClock;
 pub use self::connection::RedisConnection;
 use self::errors::{has_code, mentions, to_store_error};
 use crate::store::{Change, Page, Store, StoreError, Stored};
@@ -52,6 +54,7 @@ struct Shared {
     scope: String,
     is_server_checked: AtomicBool,
     is_scripting_denied: AtomicBool,
+    clock: ServerClock,
     /// When a connection manager was last made to reconnect.
     reconnected: Mutex<Option<Instant>>,
 }

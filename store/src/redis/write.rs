@@ -2,7 +2,8 @@
 //!
 //! A write that was cancelled or lost its connection may still be in the network. Each write
 //! therefore carries an epoch, which the process increments after such a write. The server keeps
-//! the highest epoch in a fence key, and rejects writes with a lower one.
+//! the highest epoch in a fence key, and rejects writes with a lower one. A write also carries its
+//! caller's deadline, so that it cannot overwrite what another process has written since.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -15,7 +16,7 @@ use redis::{RedisResult, cmd, from_redis_value, pipe};
 
 use super::RedisStore;
 use super::errors::{foreign_key, has_code, is_demotion, is_reply, mentions, to_store_error};
-use crate::store::{Change, StoreError, Stored};
+use crate::store::{Change, StoreError, Stored, WRITE_DEADLINE};
 
 /// The default `proto-max-bulk-len`, and half the default `client-query-buffer-limit`.
 const WRITE_BYTES_MAX: usize = 512 << 20;
@@ -23,18 +24,24 @@ const WRITE_BYTES_MAX: usize = 512 << 20;
 /// The lowest value that either of those settings can have.
 const ALWAYS_ACCEPTED_BYTES: usize = 1 << 20;
 
-/// A live write is rejected only if another one is abandoned at the same moment.
-const FENCED_ATTEMPTS_MAX: usize = 3;
+/// A live write is rejected only if another one is abandoned at the same moment, or once if the
+/// reading of the server's clock is outdated.
+const FENCED_ATTEMPTS_MAX: usize = 4;
 
-/// `KEYS` are the fence and the changed keys. `ARGV` are the epoch and, for each key, the TTL
-/// (`-1` to delete, `0` for none), value and codec. Returns 0 on success, -1 if fenced, or the
-/// position of a foreign key.
+/// `KEYS` are the fence and the changed keys. `ARGV` are the epoch; for each key, the TTL
+/// (`-1` to delete, `0` for none), value and codec; and the deadline, if there is one. Returns 0 on
+/// success, -1 if fenced or late, or the position of a foreign key, followed by the server's time.
+/// That time is zero if the user may not read it.
 ///
 /// A full server lets a script continue after its first write, so `HSET` comes before `DEL`. The
-/// fence is kept for an hour, which is longer than TCP retransmits.
+/// fence is kept for an hour, which is longer than TCP retransmits. Redis 4 allows writes after
+/// `TIME` only with `replicate_commands`.
 const SCRIPT: &str = "
 local epoch, fence = tonumber(ARGV[1]), tonumber(redis.call('HGET', KEYS[1], 'epoch') or 0)
-if epoch < fence then return -1 end
+if redis.replicate_commands then redis.replicate_commands() end
+local time, deadline = redis.pcall('TIME'), tonumber(ARGV[3 * #KEYS - 1])
+local now = time[1] and time[1] * 1000 + math.floor(time[2] / 1000) or 0
+if epoch < fence or (deadline and now > deadline) then return {-1, now} end
 for _, c in ipairs{{'HSET', 'a', 1}, {'PEXPIRE', 1}, {'PERSIST'}, {'DEL'}} do
   if redis.acl_check_cmd and not redis.acl_check_cmd(c[1], KEYS[1], unpack(c, 2)) then
     return redis.error_reply('NOPERM cannot run ' .. c[1])
@@ -43,7 +50,7 @@ end
 for i = 2, #KEYS do
   local n = redis.pcall('HLEN', KEYS[i])
   if n ~= 0 and (n ~= 2 or redis.call('HEXISTS', KEYS[i], 'value') == 0
-    or redis.call('HEXISTS', KEYS[i], 'codec') == 0) then return i - 1 end
+    or redis.call('HEXISTS', KEYS[i], 'codec') == 0) then return {i - 1, now} end
 end
 for i = 2, #KEYS do
   local ttl = ARGV[3 * i - 4]
@@ -60,7 +67,7 @@ if epoch > fence then
   redis.call('HSET', KEYS[1], 'epoch', ARGV[1])
   redis.call('PEXPIRE', KEYS[1], 3600000)
 end
-return 0";
+return {0, now}";
 
 /// Seeded per process, so that each process has fence keys of its own.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
@@ -141,7 +148,9 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
                 }
             }
         }
-        Err(StoreError::Transient("the write was overtaken by newer writes".into()))
+        Err(StoreError::Transient(
+            "the write arrived late, or was overtaken by newer writes".into(),
+        ))
     }
 
     async fn try_apply(&self, changes: &[Change]) -> RedisResult<Outcome> {
@@ -183,10 +192,15 @@ impl<C: ConnectionLike + Clone + Send + Sync + 'static> RedisStore<C> {
                 None => script.arg(-1).arg("").arg(""),
             };
         }
+        let deadline = WRITE_DEADLINE.try_with(|deadline| *deadline).ok().flatten();
+        script.arg(deadline.map(|deadline| self.shared.clock.reached_by(deadline).to_string()));
         let mut in_flight = InFlight(Some(epoch));
-        let status: RedisResult<i64> = script.query_async(&mut self.connection.clone()).await;
+        let status: RedisResult<(i64, u64)> =
+            script.query_async(&mut self.connection.clone()).await;
         in_flight.0.take_if(|_| status.as_ref().err().is_none_or(is_reply));
-        Ok(match usize::try_from(status?) {
+        let (status, unix_ms) = status?;
+        self.shared.clock.update(unix_ms);
+        Ok(match usize::try_from(status) {
             Ok(0) => Outcome::Applied,
             Ok(position) => Outcome::Foreign(position - 1),
             Err(_) => Outcome::Fenced,

@@ -132,6 +132,26 @@ async fn check_failover<S: Store>(mut old: Server, new: Server, open: impl Async
     }
 }
 
+/// The request arrives before any other of its process, so the fence does not stop it.
+#[tokio::test(flavor = "multi_thread")]
+async fn redis_write_does_not_start_after_it_has_timed_out() {
+    let server = Server::start(Kind::Redis).await;
+    let (mesh, proxy) = (mesh().await, Proxy::start(server.port()).await);
+    let users = cache(&mesh, redis(server.url_at(proxy.port())).await, 0);
+    write_until_stored(&users, "flag", Some("first")).await;
+    proxy.silence();
+    users.put("flag", "old".into()).await.expect_err("the write times out");
+    assert!(proxy.held_bytes() > 0, "the request was not sent");
+    // Another program writes directly.
+    let client = ::redis::Client::open(server.url()).expect("a valid address");
+    let mut direct = client.get_multiplexed_async_connection().await.expect("a running server");
+    let set = ::redis::cmd("HSET").arg(&["ordered:flag", "value", "new"]).clone();
+    set.exec_async(&mut direct).await.expect("the server is running");
+    proxy.release();
+    timeout(DEADLINE, users.wait_for_owed()).await.expect("no write is in doubt");
+    assert_eq!(value(&redis(server.url()).await, "flag").await.as_deref(), Some("new"));
+}
+
 macro_rules! tests {
     ($open:ident, $kind:expr) => {
         mod $open {

@@ -91,6 +91,17 @@ async fn redis_errors_inside_a_write_are_transient_if_a_retry_can_succeed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn redis_write_succeeds_without_access_to_the_clock() {
+    let server = Server::start(Kind::Redis).await;
+    redis_command::<()>(&server.url(), "ACL SETUSER default -time").await;
+    let mesh = weft::Mesh::standalone("shop").start().await.expect("a standalone mesh");
+    let store = open(&server.url()).await;
+    let users = weft_store::StoredCache::builder(mesh.cache_builder("users"), store.clone(), Raw);
+    users.build().expect("a valid cache").put("a", "1".to_owned()).await.expect("a write");
+    assert_eq!(get(&store, "a").await.as_deref(), Some("1"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn redis_value_above_the_bulk_limit_is_rejected_permanently() {
     let server = Server::start_with(Kind::Redis, &["--proto-max-bulk-len", "2mb"]).await;
     let store = open(&server.url()).await;
