@@ -44,8 +44,8 @@ pub struct Config {
     pub min_replicas_to_write: usize,
     /// The keyspace events to publish. None by default.
     pub keyspace_events: Events,
-    /// The time after which a Lua script is stopped. Other clients of the agent wait while a script
-    /// runs. Defaults to one second.
+    /// The processor time after which a Lua script is stopped and rolled back. Other clients of the
+    /// agent wait while a script runs. Defaults to one second.
     pub script_timeout: Duration,
     /// The maximum memory of the Lua interpreter. Defaults to 64 MiB.
     pub script_memory_bytes: usize,
