@@ -11,7 +11,8 @@ use backon::{BackoffBuilder as _, ExponentialBuilder};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::store::{Change, Page, Store, StoreError, Stored, WRITE_DEADLINE};
+use crate::deadline::WRITE_DEADLINE;
+use crate::store::{Change, Page, Store, StoreError, Stored};
 
 /// Consecutive failures that open a breaker, and the time until it admits a probe.
 const FAILURES_MAX: u32 = 5;

@@ -54,6 +54,7 @@
 
 mod cache;
 mod client;
+mod deadline;
 #[cfg(feature = "file")]
 mod file;
 #[cfg(any(feature = "postgres", feature = "redis"))]

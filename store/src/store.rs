@@ -9,11 +9,6 @@ use thiserror::Error;
 /// The bytes of keys and values at which a page of results is cut short.
 pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 
-tokio::task_local! {
-    /// When the caller of the current [`Store::write`] is told that it has timed out, if ever.
-    pub(crate) static WRITE_DEADLINE: Option<tokio::time::Instant>;
-}
-
 /// An encoded value in a store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stored {

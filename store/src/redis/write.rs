@@ -16,7 +16,8 @@ use redis::{RedisResult, cmd, from_redis_value, pipe};
 
 use super::RedisStore;
 use super::errors::{foreign_key, has_code, is_demotion, is_reply, mentions, to_store_error};
-use crate::store::{Change, StoreError, Stored, WRITE_DEADLINE};
+use crate::deadline::WRITE_DEADLINE;
+use crate::store::{Change, StoreError, Stored};
 
 /// The default `proto-max-bulk-len`, and half the default `client-query-buffer-limit`.
 const WRITE_BYTES_MAX: usize = 512 << 20;
