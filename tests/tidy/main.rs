@@ -128,12 +128,13 @@ fn agent_layers() -> Vec<Layer> {
 fn store_layers() -> Vec<Layer> {
     vec![
         layer("store"),
+        layer("deadline"),
         layer("memory"),
         layer("file").only(&["store"]),
-        layer("redis").only(&["store"]),
+        layer("redis").only(&["store", "deadline"]),
         layer("sql").only(&["store"]),
         layer("suite").only(&["store", "memory"]),
-        layer("client").only(&["store"]),
+        layer("client").only(&["store", "deadline"]),
         layer("follow").only(&["redis"]),
         layer("cache").only(&["store", "memory", "client"]),
         layer("presets").only(&["redis", "sql", "cache"]),

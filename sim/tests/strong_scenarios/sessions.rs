@@ -78,8 +78,8 @@ pub(crate) fn cancelled_acquire_that_arrives_late_is_not_executed() {
     let arrives_at = cluster.sim.now() + secs(25);
     cluster.sim.delay(3, first, secs(25));
     // The earlier command is still awaited at the cancellation, so the session's floor stays below
-    // the acquisition.
-    let earlier = cluster.submit(3, tagged(0));
+    // the acquisition. Its timeout outlasts the delay, so that it does not lapse.
+    let earlier = cluster.client(3).call(tagged(0), secs(60));
     cluster.run(ms(1));
     let acquisition = cluster.queue(3, secs(60));
     cluster.sim.cut(3, first, true);
