@@ -60,6 +60,8 @@ pub(crate) struct Channel {
     is_refused: bool,
     /// When greeting began and when the next is due, until the other end confirms both sessions.
     greeting: Option<(Instant, Instant)>,
+    /// When the first greeting or data packet since the last answer was sent.
+    unanswered_since: Option<Instant>,
     sender: Sender,
     receiver: Receiver,
 }
@@ -74,6 +76,7 @@ impl Channel {
             is_open: false,
             is_refused: false,
             greeting: Some((now, now)),
+            unanswered_since: None,
             sender: Sender::default(),
             receiver: Receiver::default(),
         }
@@ -92,6 +95,11 @@ impl Channel {
     /// Returns whether the other end has opened the channel or refused it.
     pub(crate) const fn has_answered(&self) -> bool {
         self.is_open || self.is_refused
+    }
+
+    /// Returns since when this end has been sending without any answer.
+    pub(crate) const fn unanswered_since(&self) -> Option<Instant> {
+        self.unanswered_since
     }
 
     /// Returns the packet that tells the other end that this one no longer exists, unless that end
@@ -140,6 +148,9 @@ impl Channel {
             transition = was_open.then_some(Transition::Reset);
         }
         if is_current {
+            if self.greeting.is_some() || matches!(packet.body, Body::Ack(_)) {
+                self.unanswered_since = None;
+            }
             (self.greeting, self.is_open) = (None, true);
             transition = if was_open { transition } else { Some(Transition::Opened) };
         }
@@ -173,6 +184,7 @@ impl Channel {
                     0 => UNKNOWN_GREETING_INTERVAL,
                     _ => SILENT_GREETING_INTERVAL,
                 };
+            self.unanswered_since.get_or_insert(now);
             self.packet(Body::Greeting).encode(out);
             return true;
         }
@@ -187,6 +199,7 @@ impl Channel {
         else {
             return false;
         };
+        self.unanswered_since.get_or_insert(now);
         self.packet(Body::Data { number, offset, bytes: &[] }).encode(out);
         self.sender.copy(offset, end, out);
         true

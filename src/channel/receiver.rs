@@ -52,6 +52,8 @@ impl Receiver {
         // Segments can be split in three for a narrow path.
         let is_full = offset > self.received && self.early.len() >= 3 * SEGMENTS_MAX;
         if end > self.received + SPAN_BYTES_MAX || is_full || self.ready_bytes > READY_BYTES_MAX {
+            // The sender must not take a full buffer for a broken path.
+            self.ack_at = Some(now);
             return Ok(());
         }
         self.highest_number = self.highest_number.max(number);

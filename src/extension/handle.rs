@@ -14,7 +14,7 @@ use super::shared::{ExtensionTable, ITEM_OVERHEAD_BYTES, Inbox, Incoming, Outgoi
 use super::update::{After, Event, ExtensionError, MemberId, Update};
 use crate::publish::Publisher;
 use crate::registry::Registry;
-use crate::replicated::{Entry, Followed, ReadPoint, Replicated, WriteBatch};
+use crate::replicated::{Entry, Followed, ReadPoint, Replicated, Standing, WriteBatch};
 
 /// The most message bytes that wait for the event loop to take them.
 const OUTBOX_BYTES_MAX: usize = 4 * MESSAGE_BYTES_MAX;
@@ -39,6 +39,7 @@ pub struct Extension {
     /// The state that goes with the changes delivered so far.
     attached: usize,
     is_recovering: bool,
+    is_outdated: bool,
     horizon: Option<Duration>,
 }
 
@@ -66,6 +67,7 @@ impl Extension {
             is_writing: false,
             attached: 0,
             is_recovering: false,
+            is_outdated: false,
             horizon: None,
         };
         extension.wake_loop();
@@ -102,6 +104,15 @@ impl Extension {
         self.followed[namespace].0.scan(self.time.now().as_nanos(), visit);
     }
 
+    /// Sets whether the followed replicas remember deletions for longer than the usual minute, in up
+    /// to 8 MiB each.
+    ///
+    /// A write with [`keeps_version`](super::SetOptions::keeps_version) loses only against a deletion
+    /// that is still remembered, so set this while a peer that makes such writes is out of contact.
+    pub fn remember_deletions(&self, remembers: bool) {
+        self.followed.iter().for_each(|(followed, _)| followed.remember_deletions(remembers));
+    }
+
     /// Returns the time on the mesh's monotonic clock, which includes time spent suspended.
     #[must_use]
     pub fn now(&self) -> Duration {
@@ -124,15 +135,25 @@ impl Extension {
         self.id = MemberId(inbox.origin);
         self.is_writing &= !take(&mut inbox.is_written);
         let read_point = ReadPoint { at: self.now(), version: inbox.version };
-        let mut update = Update { read_point, ..Update::default() };
+        let Standing { is_recovering, is_provisional, is_outdated, spans_regions } = inbox.standing;
+        let mut update = Update {
+            read_point,
+            is_discarded: take(&mut inbox.is_discarded),
+            was_suspended: take(&mut inbox.was_suspended),
+            unreachable: inbox.unreachable.clone(),
+            is_provisional,
+            spans_regions,
+            ..Update::default()
+        };
         if self.is_writing {
-            self.is_recovering |= inbox.is_recovering;
+            self.is_recovering |= is_recovering;
+            self.is_outdated |= is_outdated;
         } else {
             let changes = take(&mut inbox.changes);
             update.changes = changes.list;
             update.is_lagged = changes.is_lagged || inbox.followed > self.attached;
             (self.attached, self.horizon) = (inbox.followed, inbox.horizon);
-            self.is_recovering = inbox.is_recovering;
+            (self.is_recovering, self.is_outdated) = (is_recovering, is_outdated);
         }
         let events = take_events(&mut inbox, self.is_writing);
         let was_full = !events.is_empty() && take(&mut inbox.is_full);
@@ -143,7 +164,10 @@ impl Extension {
         update.is_stopped = inbox.is_stopped;
         drop(inbox);
         update.is_recovering = self.is_recovering || self.attached < self.followed.len();
-        update.horizon = self.horizon;
+        (update.horizon, update.is_outdated) = (self.horizon, self.is_outdated);
+        update.refusal = self.registry.refusal.load().as_deref().cloned();
+        update.refusal =
+            update.refusal.or_else(|| self.followed.iter().find_map(|it| it.0.refusal()));
         for Incoming { event, epoch, .. } in events {
             match event {
                 Event::Up { member, .. } | Event::Reset(member) => {

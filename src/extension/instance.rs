@@ -12,7 +12,13 @@ use weft_proto::time::{Instant, Now};
 use super::link::{Events, Link, Sessions};
 use super::shared::{Outbox, Outgoing, Shared};
 use super::update::MemberId;
-use crate::replicated::{BatchWriter, Feed, Followed, ReplicaService};
+use crate::replicated::{BatchWriter, Feed, Followed, ReplicaService, Standing};
+
+/// How often the event loop runs at least while an extension follows a namespace and has a channel.
+const WAKE_INTERVAL: Duration = Duration::from_millis(500);
+/// A longer interval between two iterations is a suspension, after which other peers may have
+/// declared this one down.
+const SUSPENSION_MIN: Duration = Duration::from_secs(2);
 
 pub(super) struct Instance {
     pub(super) shared: Arc<Shared>,
@@ -29,6 +35,10 @@ pub(super) struct Instance {
     overflowed: BTreeSet<(MemberId, u64)>,
     /// Whether the extension emptied a full inbox during the last iteration.
     has_new_room: bool,
+    /// When the last iteration ran, if a suspension would have mattered then.
+    watched_at: Option<Instant>,
+    /// When the last suspension ended, and whether the extension has yet to be told.
+    resumed: (Instant, bool),
 }
 
 impl Instance {
@@ -44,6 +54,8 @@ impl Instance {
             outgoing: Vec::new(),
             overflowed: BTreeSet::new(),
             has_new_room: false,
+            watched_at: None,
+            resumed: (Instant::ZERO, false),
         }
     }
 
@@ -60,6 +72,14 @@ impl Instance {
         if self.events.committed_bytes > 0 {
             self.events.committed_bytes = self.shared.inbox().event_bytes;
         }
+    }
+
+    /// Notices a suspension, and discards a batch that it has outdated.
+    pub(super) fn check_for_suspension(&mut self, now: Instant) {
+        if self.watched_at.is_some_and(|at| now >= at + SUSPENSION_MIN) {
+            self.resumed = (now, true);
+        }
+        self.writer.iter_mut().for_each(|writer| writer.discard_if_before(self.resumed.0));
     }
 
     /// Returns whether the batch has records that wait only for the send window.
@@ -144,22 +164,32 @@ impl Instance {
         let mut changes = self.feed.take();
         let written = self.writer.take_if(|writer| writer.is_done());
         let is_written = written.is_some();
+        let is_discarded = written.as_ref().is_some_and(|writer| writer.is_discarded);
         if let Some(writer) = written {
             self.last_version = writer.last_version;
-            changes.is_lagged |= writer.is_overruled;
+            changes.is_lagged |= writer.is_overruled || is_discarded;
         }
+        let is_watched = !self.followed.is_empty() && self.links.values().any(Link::is_up);
+        self.watched_at = is_watched.then_some(now);
+        let was_suspended = take(&mut self.resumed.1);
+        let unreachable = self.links.iter().filter(|(_, link)| link.is_unreachable);
+        let unreachable: Vec<_> = unreachable.map(|(&origin, _)| MemberId(origin)).collect();
         let is_discovering = self.links.values().any(|link| link.is_discovering(now));
-        let progress = self.followed.iter().map(|followed| followed.progress(replicas));
-        let (is_recovering, version) = progress.fold((false, 0), |a, b| (a.0 || b.0, a.1.max(b.1)));
-        let state = (node.origin(), self.followed.len(), is_discovering, is_recovering);
+        let (standing, version) = Standing::of(&self.followed, replicas, node);
+        let state = (node.origin(), self.followed.len(), is_discovering, standing);
         let was_full = self.events.is_full();
 
         let mut inbox = self.shared.inbox();
         let has_news = is_written
             || !changes.is_empty()
             || !self.events.staged.is_empty()
-            || state != (inbox.origin, inbox.followed, inbox.is_discovering, inbox.is_recovering);
-        (inbox.origin, inbox.followed, inbox.is_discovering, inbox.is_recovering) = state;
+            || was_suspended
+            || unreachable != inbox.unreachable
+            || state != (inbox.origin, inbox.followed, inbox.is_discovering, inbox.standing);
+        (inbox.origin, inbox.followed, inbox.is_discovering, inbox.standing) = state;
+        inbox.unreachable = unreachable;
+        inbox.was_suspended |= was_suspended;
+        inbox.is_discarded |= is_discarded;
         inbox.horizon = node.horizon().map(|proven| Duration::from_nanos(proven.as_nanos()));
         inbox.version = version;
         inbox.is_written |= is_written;
@@ -177,7 +207,8 @@ impl Instance {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         let links = self.links.values().filter_map(Link::deadline);
-        links.chain(self.has_new_room.then_some(Instant::ZERO)).min()
+        let wake_at = self.watched_at.map(|at| at + WAKE_INTERVAL);
+        links.chain(wake_at).chain(self.has_new_room.then_some(Instant::ZERO)).min()
     }
 }
 

@@ -13,12 +13,16 @@ use weft_proto::wire::bytes::{Reader, Write as _};
 use weft_proto::wire::value::RecordRange;
 
 use super::MESSAGE_BYTES_MAX;
+use super::route::{RELAY_HEADER_BYTES, Relayed, Route};
 use super::shared::Incoming;
 use super::update::{After, Event, MemberId};
 use crate::channel::{ACK_BYTES_MAX, Channel, FRAME_BYTES_MAX, Packet, SILENT_AFTER, Transition};
 
 /// A message that cannot be delivered for this long resets the channel.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
+/// A member that answers on no path for this long is unreachable. It is sooner than another member
+/// could declare this one down.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 /// While events of this size wait to be polled, no more messages are delivered and no channels are
 /// opened.
 const EVENT_BYTES_MAX: usize = 64 << 20;
@@ -26,7 +30,8 @@ const EVENT_BYTES_MAX: usize = 64 << 20;
 const POSITION_BYTES: usize = 24;
 
 const _: () = assert!(MESSAGE_BYTES_MAX + STREAMS_MAX * POSITION_BYTES + 2 <= FRAME_BYTES_MAX);
-const _: () = assert!(1 + NAMESPACE_BYTES_MAX + ACK_BYTES_MAX <= HOLDING_BYTES_LEAST);
+const _: () =
+    assert!(1 + NAMESPACE_BYTES_MAX + RELAY_HEADER_BYTES + ACK_BYTES_MAX <= HOLDING_BYTES_LEAST);
 
 /// A counter for session numbers and epochs.
 pub(super) struct Sessions(pub(super) u64);
@@ -62,6 +67,9 @@ impl Events {
 pub(super) struct Link {
     member: MemberId,
     channel: Channel,
+    pub(super) route: Route,
+    /// Whether the member is up, but has stopped answering.
+    pub(super) is_unreachable: bool,
     /// Changes with every event other than a message. Zero while the member is not up.
     epoch: u64,
     created_at: Instant,
@@ -71,12 +79,27 @@ pub(super) struct Link {
 
 impl Link {
     pub(super) fn new(origin: Origin, sessions: &mut Sessions, now: Instant) -> Self {
-        let channel = Channel::new(sessions.next(), now);
-        Self { member: MemberId(origin), channel, epoch: 0, created_at: now, blocked_at: None }
+        Self {
+            member: MemberId(origin),
+            channel: Channel::new(sessions.next(), now),
+            route: Route::default(),
+            is_unreachable: false,
+            epoch: 0,
+            created_at: now,
+            blocked_at: None,
+        }
     }
 
     pub(super) fn is_discovering(&self, now: Instant) -> bool {
         !self.channel.has_answered() && now < self.created_at + SILENT_AFTER
+    }
+
+    pub(super) const fn is_up(&self) -> bool {
+        self.epoch != 0
+    }
+
+    fn unreachable_at(&self) -> Option<Instant> {
+        Some(self.channel.unanswered_since().filter(|_| self.is_up())? + UNREACHABLE_AFTER)
     }
 
     pub(super) const fn is_at(&self, epoch: u64) -> bool {
@@ -90,7 +113,8 @@ impl Link {
 
     pub(super) fn deadline(&self) -> Option<Instant> {
         let blocked = self.blocked_at.map(|at| at + BLOCKED_TIMEOUT);
-        self.channel.deadline().into_iter().chain(blocked).min()
+        let unreachable = self.unreachable_at().filter(|_| !self.is_unreachable);
+        self.channel.deadline().into_iter().chain(blocked).chain(unreachable).min()
     }
 
     pub(super) fn handle_packet(
@@ -196,16 +220,28 @@ impl Link {
         buffer: &mut Vec<u8>,
         now: Instant,
     ) {
+        self.is_unreachable = self.unreachable_at().is_some_and(|at| now >= at);
         if self.channel.deadline().is_none_or(|at| now < at) {
             return;
         }
         start_section(name.as_str(), buffer);
         let (peer, prefix) = (self.member.0.peer, buffer.len());
+        let relay = self.route.choose(node, peer, self.channel.unanswered_since(), now);
         let path_bytes = node.holding_bytes_max(peer).max(HOLDING_BYTES_LEAST);
-        let sizes = (HOLDING_BYTES_LEAST - prefix, path_bytes - prefix);
+        let sizes = match relay {
+            None => (HOLDING_BYTES_LEAST - prefix, path_bytes - prefix),
+            // This peer does not know what the second hop can carry.
+            Some(_) => [HOLDING_BYTES_LEAST - prefix - RELAY_HEADER_BYTES; 2].into(),
+        };
         while self.channel.poll_transmit(now, sizes, buffer) {
             // A full send queue is treated as packet loss.
             node.send_holding(peer, buffer);
+            if let Some((relay, wants_relay)) = relay {
+                let packet = &buffer.split_off(prefix);
+                Relayed { is_for_relay: true, other_end: self.member.0, wants_relay, packet }
+                    .encode(buffer);
+                node.send_holding(relay, buffer);
+            }
             buffer.truncate(prefix);
         }
     }
@@ -218,12 +254,11 @@ pub(super) fn start_section(name: &str, buffer: &mut Vec<u8>) {
     buffer.extend_from_slice(name.as_bytes());
 }
 
-/// Decodes a holding section. Returns `None` unless it is a channel packet.
-pub(super) fn parse_section(bytes: &[u8]) -> Option<(&str, Packet<'_>)> {
+/// Splits a holding section into its name and its message.
+pub(super) fn split_section(bytes: &[u8]) -> Option<(&str, &[u8])> {
     let (&len, rest) = bytes.split_first()?;
-    let (name, packet) = rest.split_at_checked(len.into())?;
-    let packet = Packet::decode(packet).ok()?;
-    Some((std::str::from_utf8(name).ok()?, packet))
+    let (name, message) = rest.split_at_checked(len.into())?;
+    Some((std::str::from_utf8(name).ok()?, message))
 }
 
 /// Returns the length of the message in a frame, and its encoded positions.

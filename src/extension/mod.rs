@@ -42,6 +42,7 @@
 mod handle;
 mod instance;
 mod link;
+mod route;
 mod service;
 mod shared;
 mod update;

@@ -11,8 +11,10 @@ use weft_proto::rng::mix;
 use weft_proto::time::{Instant, Now};
 
 use super::instance::Instance;
-use super::link::{Sessions, parse_section, start_section};
+use super::link::{Sessions, split_section, start_section};
+use super::route::Relayed;
 use super::shared::ExtensionTable;
+use crate::channel::Packet;
 use crate::replicated::ReplicaService;
 
 /// How often a dropped extension's farewell is sent, since nothing acknowledges it. A member that
@@ -43,6 +45,8 @@ pub(crate) struct ExtensionService {
     /// Whether the node has announced its last record, so that no more may be published.
     is_leaving: bool,
     has_left: bool,
+    /// Whether this peer passes on the packets of others. The simulator can turn that off.
+    pub(crate) relays: bool,
     buffer: Vec<u8>,
 }
 
@@ -59,6 +63,7 @@ impl ExtensionService {
             farewells: VecDeque::new(),
             is_leaving: false,
             has_left: false,
+            relays: true,
             buffer: Vec::new(),
         }
     }
@@ -79,6 +84,7 @@ impl ExtensionService {
         if self.table.take_input() && !self.has_left {
             self.take_input(replicas, node, now);
         }
+        self.instances.iter_mut().for_each(|instance| instance.check_for_suspension(now));
     }
 
     fn take_input(&mut self, replicas: &mut ReplicaService, node: &Node, now: Instant) {
@@ -153,11 +159,32 @@ impl ExtensionService {
         (from, bytes): (Origin, &[u8]),
         now: Instant,
     ) -> bool {
-        let Some((name, packet)) = parse_section(bytes) else { return false };
+        let Some((name, message)) = split_section(bytes) else { return false };
+        let (from, message, relay) = match Relayed::decode(message) {
+            None => (from, message, None),
+            Some(relayed) if relayed.is_for_relay && !self.relays => return true,
+            Some(relayed) if relayed.is_for_relay => {
+                start_section(name, &mut self.buffer);
+                Relayed { is_for_relay: false, other_end: from, ..relayed }
+                    .encode(&mut self.buffer);
+                node.send_holding(relayed.other_end.peer, &self.buffer);
+                return true;
+            }
+            Some(Relayed { other_end, wants_relay, packet, .. }) => {
+                (other_end, packet, Some((from.peer, wants_relay)))
+            }
+        };
+        let Ok(packet) = Packet::decode(message) else { return false };
         let is_named = |instance: &&mut Instance| instance.shared.name.as_str() == name;
         if let Some(instance) = self.instances.iter_mut().find(is_named) {
             // A member without a link is greeted as soon as it gets one.
             if let Some(link) = instance.links.get_mut(&from) {
+                match relay {
+                    Some((relay, wants_relay)) => {
+                        link.route.on_relayed_packet(relay, wants_relay, now)
+                    }
+                    None => link.route.on_direct_packet(now),
+                }
                 link.handle_packet(&packet, node, (&mut instance.events, &mut self.sessions), now);
             }
         } else if let Some(refusal) = packet.refusal(self.sessions.0) {

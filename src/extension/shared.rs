@@ -11,7 +11,7 @@ use weft_cache::sync::contained;
 use weft_proto::id::{Namespace, Origin};
 
 use super::update::{After, Event, ExtensionError, MemberId};
-use crate::replicated::{Changes, Followed, WriteBatch};
+use crate::replicated::{Changes, Followed, Standing, WriteBatch};
 
 /// The memory charged for a queued message or event in addition to its bytes.
 pub(super) const ITEM_OVERHEAD_BYTES: usize = 64;
@@ -66,8 +66,11 @@ pub(super) struct Inbox {
     pub(super) followed: usize,
     /// Whether `changes` includes the last change of the extension's batch.
     pub(super) is_written: bool,
+    pub(super) is_discarded: bool,
+    pub(super) was_suspended: bool,
     pub(super) is_discovering: bool,
-    pub(super) is_recovering: bool,
+    pub(super) unreachable: Vec<MemberId>,
+    pub(super) standing: Standing,
     pub(super) horizon: Option<Duration>,
     /// The highest version that the followed replicas have seen.
     pub(super) version: u64,
@@ -124,8 +127,11 @@ impl ExtensionTable {
             is_full: false,
             followed: 0,
             is_written: false,
+            is_discarded: false,
+            was_suspended: false,
             is_discovering: true,
-            is_recovering: false,
+            unreachable: Vec::new(),
+            standing: Standing::default(),
             horizon: None,
             version: 0,
             is_stopped: false,

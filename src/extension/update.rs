@@ -98,6 +98,25 @@ pub struct Update {
     pub is_discovering: bool,
     /// Whether a followed replica may lack values until anti-entropy has run.
     pub is_recovering: bool,
+    /// Whether a followed replica has started alone and met no other since. It may then lack values
+    /// that other peers have.
+    pub is_provisional: bool,
+    /// Whether such a replica has learned of other values and is copying them. Compute no writes
+    /// meanwhile.
+    pub is_outdated: bool,
+    /// Whether peers in other regions may write to the followed namespaces.
+    pub spans_regions: bool,
+    /// Why this peer must not serve the followed namespaces, with the remedy. A change does not
+    /// wake the extension.
+    pub refusal: Option<String>,
+    /// The members that are up, but have acknowledged no message for two seconds. A peer that has
+    /// lost its broker declares no member down, so this is its only sign of isolation.
+    pub unreachable: Vec<MemberId>,
+    /// Whether the process was suspended for two seconds or more while it followed a namespace and
+    /// a member was up. Other peers may have declared it down.
+    pub was_suspended: bool,
+    /// Whether the batch was [discarded](super::WriteBatch::discard_if_suspended) instead of written.
+    pub is_discarded: bool,
     /// The freshness watermark, on the clock of [`Extension::now`](super::Extension::now). Unless
     /// `is_recovering` is set, the changes so far include every write that members made before it.
     /// Its advance does not wake the extension.

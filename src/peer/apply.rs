@@ -17,7 +17,8 @@ use crate::registry::{AnyCache, Invalidation};
 use crate::{log, trace};
 
 impl Peer {
-    pub(super) fn apply_arrivals(&mut self, driver: &mut impl Driver) {
+    pub(super) fn apply_arrivals(&mut self, is_last_output: bool, driver: &mut impl Driver) {
+        self.replicas.order_arrivals(&self.node, (&mut self.arrivals, is_last_output));
         #[cfg(feature = "planted")]
         if self.applies_late {
             return;

@@ -338,8 +338,14 @@ impl Peer {
                 self.arrivals.push(arrival);
                 continue;
             }
+            // Channels deliver their messages only at the end of the iteration.
+            if let Output::Holding(from, bytes) = &output
+                && self.extensions.handle_message(&mut self.node, (*from, bytes), now)
+            {
+                continue;
+            }
             // Preserve the order of flushes relative to received records.
-            self.apply_arrivals(driver);
+            self.apply_arrivals(false, driver);
             let event = match output {
                 Output::Apply(_) => continue,
                 Output::Issued(arrival) => {
@@ -350,9 +356,7 @@ impl Peer {
                 }
                 Output::Holding(from, bytes) => {
                     let (node, message) = (&mut self.node, (from, &bytes[..]));
-                    if !self.extensions.handle_message(node, message, now)
-                        && !self.requests.handle_message(node, &self.registry, message, now)
-                    {
+                    if !self.requests.handle_message(node, &self.registry, message, now) {
                         self.replicas.handle_message(
                             node,
                             &self.registry,
@@ -383,7 +387,7 @@ impl Peer {
             };
             driver.on_event(&self.node, event);
         }
-        self.apply_arrivals(driver);
+        self.apply_arrivals(true, driver);
     }
 
     /// Publishes the node's horizon to readers. They use the driver's clock, so the instant needs

@@ -9,9 +9,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use weft_proto::id::{KeyHash, Namespace, Origin};
-use weft_proto::limits::{GROUP_BYTES_MAX, GROUP_KEYS_MAX, KEY_BYTES_MAX};
 use weft_proto::node::Node;
-use weft_proto::time::Now;
+use weft_proto::time::{Instant, Now};
 use weft_proto::wire::record::{Record, RecordKind, split_message};
 use weft_proto::wire::value::ValueRecord;
 
@@ -31,14 +30,13 @@ pub(crate) struct BatchWriter {
     batch: WriteBatch,
     next_value: usize,
     next_message: usize,
-    /// The end of the current group, if it is too large to be published as a unit.
-    ungrouped_end: usize,
     /// The progress of the next value, if it needs fragments and the first has been published.
     fragments: Option<Fragments>,
     /// The highest version of the extension's writes, including those of earlier batches.
     pub(crate) last_version: u64,
     /// Whether a late write has lost against a deletion. The change feed cannot express that.
     pub(crate) is_overruled: bool,
+    pub(crate) is_discarded: bool,
 }
 
 struct Fragments {
@@ -57,15 +55,26 @@ struct Unapplied {
 }
 
 impl BatchWriter {
-    pub(crate) const fn new(batch: WriteBatch, last_version: u64) -> Self {
+    pub(crate) fn new(mut batch: WriteBatch, last_version: u64) -> Self {
+        batch.mark_large_groups();
         Self {
             batch,
             next_value: 0,
             next_message: 0,
-            ungrouped_end: 0,
             fragments: None,
             last_version,
             is_overruled: false,
+            is_discarded: false,
+        }
+    }
+
+    /// Discards the batch if it allows that, was computed before `resumed_at` and has not begun.
+    pub(crate) fn discard_if_before(&mut self, resumed_at: Instant) {
+        let is_earlier = |point: ReadPoint| point.at < Duration::from_nanos(resumed_at.as_nanos());
+        let has_begun = self.next_value + self.next_message > 0 || self.fragments.is_some();
+        if self.batch.is_discardable && !has_begun && self.batch.read_point.is_some_and(is_earlier)
+        {
+            (self.batch, self.is_discarded) = (WriteBatch::default(), true);
         }
     }
 
@@ -95,7 +104,7 @@ impl BatchWriter {
             && self.is_ready(service, namespaces)
         {
             let (namespace, name) = (slot.namespace, namespaces[slot.namespace].name());
-            if is_large(slot) {
+            if slot.is_large() {
                 // A fragmented write is applied after the other records of its wire batch, so it
                 // gets a pass of its own.
                 if self.next_value > first {
@@ -104,7 +113,7 @@ impl BatchWriter {
                 return self.publish_fragments(service, name, node, now);
             }
             let Some(replica) = service.replica_mut(name) else { break };
-            let is_next = |slot: &Slot| slot.namespace == namespace && !is_large(slot);
+            let is_next = |slot: &Slot| slot.namespace == namespace && !slot.is_large();
             while self.batch.values.get(self.next_value).is_some_and(is_next)
                 && can_continue(node, self.next_value - first)
             {
@@ -131,39 +140,24 @@ impl BatchWriter {
         count
     }
 
-    /// Returns the next values to publish in one wire batch: a group, or one value of a group that
-    /// exceeds the limits.
-    fn next_unit(&mut self) -> Range<usize> {
-        let start = self.next_value;
-        if start >= self.ungrouped_end {
-            let group = self.group_at(start);
-            let bytes: usize = group.iter().map(|slot| slot.text.len()).sum();
-            let is_uniform = group.iter().all(|slot| slot.namespace == group[0].namespace);
-            if is_uniform && group.len() <= GROUP_KEYS_MAX && bytes <= GROUP_BYTES_MAX {
-                return start..start + group.len();
-            }
-            self.ungrouped_end = start + group.len();
-        }
-        start..start + 1
-    }
-
-    fn group_at(&self, start: usize) -> &[Slot] {
-        self.batch.values[start..]
-            .split_inclusive(|slot| slot.ends_group)
-            .next()
-            .unwrap_or_default()
+    /// Returns the values of the next group.
+    fn next_unit(&self) -> Range<usize> {
+        let mut groups =
+            self.batch.values[self.next_value..].split_inclusive(|slot| slot.ends_group);
+        self.next_value..self.next_value + groups.next().map_or(0, <[Slot]>::len)
     }
 
     /// Gives a value its version.
     fn stamp(&mut self, index: usize, replica: &mut Replica, unapplied: &mut Unapplied, now: Now) {
         let is_late =
             |point: &ReadPoint| Duration::from_nanos(now.at.as_nanos()) > point.at + LATE_AFTER;
-        let version = match self.batch.read_point.filter(is_late) {
-            Some(point) => self.late_version(index, replica, point),
-            None if self.batch.has_kept_versions => {
-                self.kept_version(index, replica, unapplied, now)
-            }
-            None => replica.next_version(now, false),
+        let outdated = self.batch.read_point.and_then(|point| replica.outdated_version(point.at));
+        self.is_overruled |= outdated.is_some();
+        let version = match (outdated, self.batch.read_point.filter(is_late)) {
+            (Some(version), _) => version,
+            (None, Some(point)) => self.late_version(index, replica, point),
+            _ if self.batch.has_kept_versions => self.kept_version(index, replica, unapplied, now),
+            _ => replica.next_version(now, false),
         };
         self.last_version = self.last_version.max(version);
         ValueRecord::stamp(&mut self.batch.texts[self.batch.values[index].text.clone()], version);
@@ -243,10 +237,6 @@ impl BatchWriter {
         }
         count
     }
-}
-
-fn is_large(slot: &Slot) -> bool {
-    slot.text.len() > KEY_BYTES_MAX
 }
 
 fn record<'a>(kind: RecordKind, namespace: &'a Namespace, text: &'a [u8]) -> Record<'a> {

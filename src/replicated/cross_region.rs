@@ -118,8 +118,17 @@ fn local_replica(table: &ReplicaTable, publisher: &Publisher, name: &str) -> Opt
 
 fn announcement(replica: &LocalReplica, wants_reply: bool) -> Message {
     let (schema, limit) = (replica.shared().schema.clone(), replica.shared().limit as u64);
-    let (is_restored, copies_first) = (false, false);
-    Message::IsReplica { is_synced: true, wants_reply, is_restored, copies_first, limit, schema }
+    let (is_synced, is_restored, copies_first, has_deletions) = (true, false, false, false);
+    Message::IsReplica {
+        is_synced,
+        wants_reply,
+        is_restored,
+        copies_first,
+        has_deletions,
+        is_ordered: false,
+        limit,
+        schema,
+    }
 }
 
 /// Returns the encoded responses to an anti-entropy request from `region`. Messages that are not

@@ -10,7 +10,7 @@ use weft_proto::rng::mix;
 use weft_proto::wire::value::Tags;
 
 use super::causal_context::Dot;
-use super::write_time::{is_time_tag, time_tag_len};
+use super::write_time::{is_time_tag, time_tag_len, written_version};
 
 /// The memory of an entry in addition to its key and value, as `weft-bench held` measures it.
 pub(crate) const ENTRY_BYTES: usize = 120;
@@ -158,6 +158,11 @@ impl Entry {
         let Content { key, share_id, .. } = self.content();
         let name = [key, share_id].concat();
         Self { hash: self.hash, deadline, data: ThinArc::from_header_and_slice(header, &name) }
+    }
+
+    /// Returns the ordinary version that corresponds to the time of the write.
+    pub(super) fn written_version(&self) -> u64 {
+        written_version(self.stamp.version, self.stamp.origin.boot.0, self.content().tags)
     }
 
     /// Returns the size of the content in bytes.

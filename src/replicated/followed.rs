@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_proto::id::Namespace;
+use weft_proto::node::Node;
 use weft_proto::time::Instant;
 use weft_proto::wire::value::RecordRange;
 
@@ -13,6 +14,36 @@ use super::namespace::ReplicaShared;
 use super::service::ReplicaService;
 use super::storage::{LEAVES, leaf_range};
 use crate::registry::Registry;
+
+/// The state of an extension's replicas, as [`Update`](crate::extension::Update) describes it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Standing {
+    pub(crate) is_recovering: bool,
+    pub(crate) is_provisional: bool,
+    pub(crate) is_outdated: bool,
+    pub(crate) spans_regions: bool,
+}
+
+impl Standing {
+    /// Returns the state of `followed`, and the highest version that they have seen.
+    pub(crate) fn of(followed: &[Followed], service: &ReplicaService, node: &Node) -> (Self, u64) {
+        let cluster = &node.config().cluster;
+        let spans_regions = cluster.common() != cluster.as_str();
+        let (mut standing, mut version) = (Self { spans_regions, ..Self::default() }, 0);
+        for Followed(shared) in followed {
+            let Some(replica) = service.replica(&shared.name) else {
+                standing.is_recovering = true;
+                continue;
+            };
+            standing.is_recovering |= !shared.is_synced() || replica.may_lack_values();
+            standing.is_provisional |= replica.is_provisional();
+            standing.is_outdated |= replica.is_holding_writes();
+            standing.spans_regions |= replica.has_imported;
+            version = version.max(replica.highest_version());
+        }
+        (standing, version)
+    }
+}
 
 /// A replica that an extension follows. It does not keep the replica open.
 #[derive(Clone, Debug)]
@@ -39,18 +70,21 @@ impl Followed {
         now: Instant,
     ) {
         self.0.storage.followers().add(feed, namespace);
-        service.update(self.name().as_str(), |replica, _| replica.expire_at = now);
+        service.update(self.name().as_str(), |replica, _| replica.begin_following(now));
     }
 
     pub(crate) fn detach(&self, feed: &Arc<Feed>) {
         self.0.storage.followers().remove(feed);
+        self.remember_deletions(false);
     }
 
-    /// Returns whether the replica may lack values until anti-entropy has run, and the highest
-    /// version that it has seen.
-    pub(crate) fn progress(&self, service: &ReplicaService) -> (bool, u64) {
-        let Some(replica) = service.replica(self.name()) else { return (true, 0) };
-        (!self.0.is_synced() || replica.may_lack_values(), replica.highest_version())
+    pub(crate) fn remember_deletions(&self, remembers: bool) {
+        self.0.storage.keep_tombstones(remembers);
+    }
+
+    /// Returns why the replica has stopped serving, if it has.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        self.0.refusal()
     }
 
     /// Returns whether the replica's values reflect all records in a range.

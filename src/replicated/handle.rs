@@ -24,7 +24,7 @@ use super::resolvers::Sibling;
 use super::snapshot::Snapshot;
 use super::storage::{LEAVES, leaf_range};
 use super::write::{LocalReplica, Operation, ReplicatedWrite, ShareWrite};
-use super::write_time::{time_of, version_at, written_version};
+use super::write_time::{time_of, version_at};
 use crate::cache::Cache;
 use crate::publish::{EntryOptions, Expected};
 use crate::snapshot::Owner;
@@ -370,7 +370,7 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         let history = inner.replica.storage()?.history().ok_or(ReplicatedError::Forgotten)?;
         // The history may have evicted the current value, so check storage first.
         let mut found = inner.find(key)?;
-        found.retain(|entry| written_version(entry) <= version_at(time));
+        found.retain(|entry| entry.written_version() <= version_at(time));
         if found.is_empty() {
             let entry = history.at(hash, key, time).inspect_err(|()| history.count_read(false));
             found.extend(entry.map_err(|()| ReplicatedError::Forgotten)?);

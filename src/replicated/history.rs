@@ -8,7 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
 use super::entry::{ENTRY_BYTES, Entry};
-use super::write_time::{version_at, written_version};
+use super::write_time::version_at;
 
 /// The number of recent `clear` operations that are remembered.
 const CLEARS_MAX: usize = 64;
@@ -144,7 +144,7 @@ impl History {
         slots.push_back(slot);
         let excess = if is_full { slots.pop_front() } else { None };
         let deleted_at = state.provisional_time(entry.stamp.version).filter(|_| entry.is_tombstone);
-        let time = deleted_at.unwrap_or_else(|| written_version(entry));
+        let time = deleted_at.unwrap_or_else(|| entry.written_version());
         state.queue.push_back(Some((entry.clone(), time)));
         state.bytes += SLOT_BYTES + ENTRY_BYTES + entry.len();
         if let Some(slot) = excess {

@@ -45,6 +45,12 @@ pub(super) enum Message {
         /// Whether the sender serves a synchronized replica only after it has copied from that one,
         /// because it has to check its snapshot first.
         copies_first: bool,
+        /// Whether the sender has just discarded values of the receiver, because it had deleted
+        /// their keys. The receiver learns which by running a round.
+        has_deletions: bool,
+        /// Whether an extension on some peer follows the namespace, so that replicas must apply
+        /// each stream in order.
+        is_ordered: bool,
         /// The sender's size limit in bytes.
         limit: u64,
         /// The names of the sender's codec and merge function.
@@ -221,6 +227,8 @@ impl Message {
                 wants_reply,
                 is_restored,
                 copies_first,
+                has_deletions,
+                is_ordered,
                 limit,
                 schema,
             } => {
@@ -229,7 +237,9 @@ impl Message {
                     u8::from(*is_synced)
                         | u8::from(*wants_reply) << 1
                         | u8::from(*is_restored) << 2
-                        | u8::from(*copies_first) << 3,
+                        | u8::from(*copies_first) << 3
+                        | u8::from(*has_deletions) << 4
+                        | u8::from(*is_ordered) << 5,
                 );
                 out.put_u64(*limit);
                 out.extend_from_slice(schema.as_bytes());
@@ -344,13 +354,15 @@ impl Message {
                 if schema.len() > SCHEMA_BYTES_MAX {
                     return Err(malformed);
                 }
-                let [is_synced, wants_reply, is_restored, copies_first] =
-                    [1, 2, 4, 8].map(|flag| flags & flag != 0);
+                let [is_synced, wants_reply, is_restored, copies_first, has_deletions, is_ordered] =
+                    [1, 2, 4, 8, 16, 32].map(|flag| flags & flag != 0);
                 Self::IsReplica {
                     is_synced,
                     wants_reply,
                     is_restored,
                     copies_first,
+                    has_deletions,
+                    is_ordered,
                     limit,
                     schema: schema.to_owned(),
                 }

@@ -8,7 +8,7 @@ use weft_proto::id::Origin;
 use super::causal::{clock_of, siblings_of};
 use super::entry::{Entry, tags_of};
 use super::expiry::NEVER;
-use super::write_time::{time_of, written_version};
+use super::write_time::time_of;
 
 /// Identifies a record in the mesh, in the same terms as [`Applied`](crate::Applied).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,7 +61,7 @@ impl ReplicatedMeta {
         let deadline =
             entries.iter().map(|entry| entry.deadline).max().filter(|&deadline| deadline != NEVER);
         Some(Self {
-            written_at: time_of(written_version(newest)),
+            written_at: time_of(newest.written_version()),
             records: entries.iter().map(RecordId::from_entry).collect(),
             clock: VectorClock::new(),
             region: None,

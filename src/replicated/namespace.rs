@@ -30,7 +30,7 @@ pub(super) enum SyncState {
     Synced,
     /// Another replica uses a different codec or merge function.
     SchemaMismatch { peer: String, schema: String },
-    /// A synchronized replica has a higher size limit, so its values may not fit here.
+    /// Every synchronized replica has a higher size limit, so their values may not fit here.
     LimitTooLow { peer: String, limit: u64 },
     /// The replica must not be merged with the others, for this reason.
     Refused(Arc<str>),
@@ -147,6 +147,16 @@ impl ReplicaShared {
         *self.sync_state.borrow() == SyncState::Synced
     }
 
+    /// Returns why this replica has stopped serving for good, if it has.
+    pub(super) fn refusal(&self) -> Option<String> {
+        if self.is_refused.load(Relaxed)
+            && let SyncState::Refused(reason) = &*self.sync_state.borrow()
+        {
+            return Some(reason.to_string());
+        }
+        None
+    }
+
     pub(super) fn set_hold(&self, hold: Hold) {
         self.hold.send_if_modified(|current| std::mem::replace(current, hold) != hold);
     }
@@ -188,10 +198,8 @@ impl ReplicaGuard {
 
     /// Fails if this peer or this replica refuses service.
     pub(super) fn check_admitted(&self) -> Result<(), ReplicatedError> {
-        if self.shared.is_refused.load(Relaxed)
-            && let SyncState::Refused(reason) = &*self.shared.sync_state.borrow()
-        {
-            return Err(ReplicatedError::Unavailable(reason.to_string()));
+        if let Some(reason) = self.shared.refusal() {
+            return Err(ReplicatedError::Unavailable(reason));
         }
         match &*self.registry().refusal.load() {
             Some(reason) => Err(ReplicatedError::Unavailable(reason.to_string())),

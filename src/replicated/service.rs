@@ -29,6 +29,7 @@ use super::causal_context::Dot;
 use super::contiguous::Contiguous;
 use super::message::{Message, remaining_ttl_ms};
 use super::namespace::ReplicaTable;
+use super::ordered::HeldBatches;
 use super::replica::{Delivery, Replica};
 use super::write_time::with_time_tag;
 use crate::log;
@@ -117,6 +118,9 @@ pub(crate) struct ReplicaService {
     /// Namespaces that anti-entropy has changed without a record for watchers.
     unannounced: Vec<Namespace>,
     contiguous: Contiguous,
+    /// Whether any replica has needed its batches in order.
+    has_ordered: bool,
+    held: HeldBatches,
     last_iteration_at: Instant,
     catching_up_until: Instant,
     /// Writes that are published but have no sequence number yet, in publishing order.
@@ -147,6 +151,8 @@ impl ReplicaService {
             changed: BTreeSet::new(),
             unannounced: Vec::new(),
             contiguous: Contiguous::new(),
+            has_ordered: false,
+            held: HeldBatches::default(),
             last_iteration_at: Instant::ZERO,
             catching_up_until: Instant::ZERO,
             in_flight: VecDeque::new(),
@@ -525,6 +531,15 @@ impl ReplicaService {
         done.iter().for_each(|change| change.complete(WriteOutcome::Done));
     }
 
+    /// Puts the batches for followed namespaces in order. See [`ordered`](super::ordered).
+    #[inline]
+    pub(crate) fn order_arrivals(&mut self, node: &Node, arrivals: (&mut Vec<Arrival>, bool)) {
+        if self.has_ordered {
+            let is_ordered = |name: &str| self.replicas.get(name).is_some_and(|it| it.is_ordered);
+            self.held.exchange(node, arrivals, is_ordered);
+        }
+    }
+
     /// Applies the records of other peers. The caller then invalidates their keys in the caches.
     ///
     /// Returns for each batch whether it is done, because no cache needs its invalidations.
@@ -544,8 +559,10 @@ impl ReplicaService {
                     this.update(namespace, |replica, _| {
                         replica.catch_up_with((arrival.origin, lo, first - 1));
                         replica.apply(delivery, first, texts);
-                        replica.changed_hashes.clear();
-                        replica.was_cleared = false;
+                        if !replica.has_applied_group {
+                            replica.changed_hashes.clear();
+                            replica.was_cleared = false;
+                        }
                         has_readers = replica.shared.has_readers.load(Relaxed);
                     });
                     is_unread &= !has_readers;
@@ -654,6 +671,7 @@ impl ReplicaService {
     pub(super) fn update(&mut self, name: &str, change: impl FnOnce(&mut Replica, &Contiguous)) {
         let Some(replica) = self.replicas.get_mut(name) else { return };
         change(replica, &self.contiguous);
+        self.has_ordered |= replica.is_ordered;
         replica.note_highest_version(self.last_iteration_at);
         replica.review_provisional(self.last_iteration_at);
         let (due, is_unannounced) = (replica.next_wakeup(), replica.take_unannounced());
@@ -691,6 +709,7 @@ impl ReplicaService {
     fn invalidate_caches(&mut self, registry: &Registry) {
         while let Some(name) = self.changed.pop_first() {
             let Some(replica) = self.replicas.get_mut(&name) else { continue };
+            replica.has_applied_group = false;
             let was_cleared = take(&mut replica.was_cleared);
             if replica.shared.has_readers.load(Relaxed)
                 && let Some(cache) = registry.cache_named(name.as_str())

@@ -1,6 +1,8 @@
 //! An extension's batch of writes, encoded as record texts.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::mem::take;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -12,6 +14,7 @@ use weft_proto::wire::value::{
 };
 
 use super::error::ReplicatedError;
+use super::group_marker::GroupMarker;
 use super::write::ttl_millis;
 use crate::types::{PublishError, check_tag};
 
@@ -54,6 +57,7 @@ pub struct WriteBatch {
     pub(super) messages: Vec<Slot>,
     pub(super) has_kept_versions: bool,
     pub(super) read_point: Option<ReadPoint>,
+    pub(super) is_discardable: bool,
     /// A buffer for encoding tags.
     tags: Vec<u8>,
 }
@@ -67,6 +71,7 @@ pub struct BatchMark {
 }
 
 /// One record of a batch.
+#[derive(Clone)]
 pub(super) struct Slot {
     pub(super) namespace: usize,
     pub(super) text: Range<usize>,
@@ -78,6 +83,11 @@ pub(super) struct Slot {
 impl Slot {
     const fn new(namespace: usize, text: Range<usize>) -> Self {
         Self { namespace, text, is_clear: false, keeps_version: false, ends_group: false }
+    }
+
+    /// Returns whether the record needs fragments.
+    pub(super) fn is_large(&self) -> bool {
+        self.text.len() > limits::KEY_BYTES_MAX
     }
 }
 
@@ -155,9 +165,9 @@ impl WriteBatch {
 
     /// Ends a group: the writes since the previous call, or since the start of the batch.
     ///
-    /// A group of at most 256 writes and 60 KiB in one namespace travels as a unit, so other
-    /// extensions get all of it in one update. That does not hold for values that a replica
-    /// recovers by anti-entropy.
+    /// Other extensions get all of a group in one update, or none of it if this peer fails first.
+    /// That does not hold beyond 200,000 writes or 96 MiB, for values that a replica recovers by
+    /// anti-entropy, or in other regions.
     pub fn end_group(&mut self) {
         if let Some(last) = self.values.last_mut() {
             last.ends_group = true;
@@ -171,6 +181,14 @@ impl WriteBatch {
     /// supersedes that state, and so loses against what other peers have written since.
     pub const fn set_read_point(&mut self, point: ReadPoint) {
         self.read_point = Some(point);
+    }
+
+    /// Makes the event loop discard the batch if the process is
+    /// [suspended](crate::extension::Update::was_suspended) between its read point and its first
+    /// write. The next update then has [`is_discarded`](crate::extension::Update::is_discarded) and
+    /// `is_lagged` set.
+    pub const fn discard_if_suspended(&mut self) {
+        self.is_discardable = true;
     }
 
     /// Returns the current end of the batch.
@@ -197,6 +215,45 @@ impl WriteBatch {
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.texts.len()
+    }
+
+    /// Splits each group that does not fit in one wire batch into single writes, and puts markers
+    /// around those.
+    pub(super) fn mark_large_groups(&mut self) {
+        let fits = |group: &[Slot]| {
+            let bytes: usize = group.iter().map(|slot| slot.text.len()).sum();
+            let is_uniform = group.iter().all(|slot| slot.namespace == group[0].namespace);
+            group.len() == 1
+                || is_uniform
+                    && group.len() <= limits::GROUP_KEYS_MAX
+                    && bytes <= limits::GROUP_BYTES_MAX
+        };
+        if self.values.split_inclusive(|slot| slot.ends_group).all(fits) {
+            return;
+        }
+        for group in take(&mut self.values).split_inclusive(|slot| slot.ends_group) {
+            if fits(group) {
+                self.values.extend_from_slice(group);
+                continue;
+            }
+            // Writes after the last `end_group` are not a group.
+            let mut counts = BTreeMap::<usize, u64>::new();
+            for slot in group.iter().filter(|_| group[group.len() - 1].ends_group) {
+                let records =
+                    if slot.is_large() { ValueRecord::pieces(slot.text.len()) } else { 1 };
+                *counts.entry(slot.namespace).or_default() += records as u64;
+            }
+            counts.keys().for_each(|&namespace| self.add_marker(namespace, GroupMarker::Begin));
+            self.values.extend(group.iter().map(|slot| Slot { ends_group: true, ..slot.clone() }));
+            for (namespace, count) in counts {
+                self.add_marker(namespace, GroupMarker::End { count });
+            }
+        }
+    }
+
+    fn add_marker(&mut self, namespace: usize, marker: GroupMarker) {
+        self.delete(namespace, &marker.key()).expect("invariant: the key is short");
+        self.end_group();
     }
 
     /// Returns whether all namespace numbers are below `count`.

@@ -7,8 +7,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
 
-use super::entry::Entry;
-
 /// A version is the wall-clock time in milliseconds, followed by a counter of this many bits.
 pub(super) const VERSION_SHIFT: u32 = 16;
 /// Versions that a replica without any values starts from are below this, which is in 2004.
@@ -59,11 +57,11 @@ pub(super) fn time_tag_len(tags: &[u8]) -> usize {
     if tags.starts_with(TAG_START) { TAG_BYTES } else { 0 }
 }
 
-/// Returns the ordinary version that corresponds to the time of an entry's write.
-pub(super) fn written_version(entry: &Entry) -> u64 {
-    let (version, boot) = (entry.stamp.version, entry.stamp.origin.boot.0);
+/// Returns the ordinary version that corresponds to the time of a write, given its own version, its
+/// writer's generation and its encoded tags.
+pub(super) fn written_version(version: u64, boot: u64, tags: &[u8]) -> u64 {
     // A peer of an earlier release may have copied the tag to a later write.
-    let tagged = entry.content().tags.strip_prefix(TAG_START);
+    let tagged = tags.strip_prefix(TAG_START);
     let tagged = tagged.and_then(|rest| rest.strip_prefix(&version.to_le_bytes()[..4]));
     match tagged.and_then(<[u8]>::first_chunk::<TIME_BYTES>) {
         Some(&[a, b, c, d, e, f]) => u64::from_le_bytes([a, b, c, d, e, f, 0, 0]) << VERSION_SHIFT,

@@ -256,6 +256,19 @@ impl Sim {
         self.processes[peer.0].clock.update(|clock| clock.set_skew(by, behind));
     }
 
+    /// Tells a peer that its broker has returned a test message. Once told, a peer declares members
+    /// down only while such confirmations are at most two seconds apart.
+    pub fn confirm_broker(&mut self, peer: PeerAt) {
+        let process = &mut self.processes[peer.0];
+        process.peer.node.confirm_network(process.clock.now(), crate::broker::PROBE_VALIDITY);
+        self.wake(peer);
+    }
+
+    /// Makes a peer drop the channel packets that others send through it, as earlier releases do.
+    pub fn stop_relaying(&mut self, peer: PeerAt) {
+        self.processes[peer.0].peer.extensions.relays = false;
+    }
+
     /// Sets [`min_members`](crate::MeshBuilder::min_members) for a peer that has just been started.
     pub fn set_min_members(&mut self, peer: PeerAt, members: usize) {
         self.processes[peer.0].peer.replicas.admission.min_members = members;

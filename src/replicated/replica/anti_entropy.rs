@@ -69,6 +69,13 @@ impl Replica {
             Err(is_done) => is_done,
         };
         self.wake_at = now;
+        if take(&mut self.has_overruled) {
+            let mut message = self.announcement(false);
+            if let Message::IsReplica { has_deletions, .. } = &mut message {
+                *has_deletions = true;
+            }
+            self.send(node, responder, &message, now);
+        }
         let (Some(round), Some(member)) = (self.round.take(), self.members.get_mut(&responder))
         else {
             return;
@@ -96,6 +103,12 @@ impl Replica {
         let message = self.corrupt_response(message);
         if matches!(message, Message::FingerprintResponse { .. }) {
             self.expire(now);
+        }
+        let is_periodic = |round: &Round| {
+            self.members.get(&round.responder.peer).is_some_and(|it| it.reconciled_at.is_some())
+        };
+        if self.awaits_group() && self.round.as_ref().is_some_and(is_periodic) {
+            (self.round, self.verifying) = (None, None);
         }
         let Some(round) = &mut self.round else { return };
         let late_after = LATE_AFTER + 2 * node.round_trip(round.responder.peer);
@@ -211,6 +224,7 @@ impl Replica {
                     }
                     JoinChange::Removed(entry) => (entry, has_missed && entry.deadline > expiring),
                     JoinChange::DeadlineChanged(entry) => (entry, false),
+                    JoinChange::Overruled => return self.has_overruled = true,
                 };
                 self.changed_hashes.push(entry.hash);
                 self.has_unannounced |= is_unannounced;

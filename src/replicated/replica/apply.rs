@@ -6,18 +6,19 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use weft_proto::event::{Flush, FlushReason};
-use weft_proto::id::Origin;
+use weft_proto::id::{Origin, PeerId};
 use weft_proto::node::Node;
 use weft_proto::time::Instant;
 use weft_proto::wire::record::split_message;
 use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
 
-use super::Replica;
 use super::verify::LATE_AFTER;
+use super::{LastWrite, Replica};
 use crate::replicated::causal_context::Dot;
 use crate::replicated::crdt;
 use crate::replicated::entry::{Content, Entry, Stamp, field_of};
 use crate::replicated::expiry::{self, NEVER, tombstone_deadline};
+use crate::replicated::group_marker::GroupMarker;
 use crate::replicated::storage::PREFETCH_GROUP;
 
 /// How a batch of records arrived.
@@ -46,7 +47,7 @@ impl Replica {
         let Delivery { origin, is_own, now, .. } = delivery;
         let (accepts_values, end) = (self.accepts_values(), first + texts.len() as u64);
         // Records whose effect is not in storage.
-        let mut unseen = BTreeSet::new();
+        let (mut unseen, mut last) = (BTreeSet::new(), None);
         for (index, (seq, text)) in (first..).zip(texts).enumerate() {
             if index % PREFETCH_GROUP == 0 && texts.len() > 1 {
                 let records = texts[index..].iter().take(PREFETCH_GROUP);
@@ -55,27 +56,24 @@ impl Replica {
             }
             let Some(record) = ValueRecord::read(text) else { continue };
             let dot = Dot { origin, seq };
-            match record.change {
-                // A fragmented write has the number of its last fragment.
-                ValueChange::Piece { place: (index, count), .. }
-                    if accepts_values && (index + 1 < count || !self.context.contains(dot)) =>
-                {
-                    if index + 1 == count {
-                        unseen.insert(seq);
-                    }
-                    if !is_own {
-                        self.apply_fragment(dot, &record, delivery);
-                    }
-                }
-                ValueChange::Cut if accepts_values && !self.context.contains(dot) => {
-                    unseen.insert(seq);
-                    self.schedule_rounds(now);
-                }
-                _ if accepts_values || !record.change.adds() => {
-                    unseen.extend((!self.apply_record(dot, &record, delivery)).then_some(seq));
-                }
-                _ => {}
+            if record.of.is_none() {
+                last = Some(LastWrite { version: record.version, arrived_at: now });
             }
+            match GroupMarker::of(&record) {
+                Some(_) if is_own => {}
+                Some(marker) => self.apply_marker(dot, marker, delivery),
+                None if self.hold_in_group(dot, text, delivery)
+                    || !self.apply_write(dot, &record, (delivery, accepts_values)) =>
+                {
+                    unseen.insert(seq);
+                }
+                None => {}
+            }
+        }
+        if let Some(member) = self.members.get_mut(&origin.peer).filter(|it| it.boot == origin.boot)
+        {
+            member.last_write =
+                member.last_write.into_iter().chain(last).max_by_key(|it| it.version);
         }
         if accepts_values {
             let mut from = first;
@@ -89,6 +87,35 @@ impl Replica {
         self.cursors.advance((origin, first, end - 1));
         if self.has_ack_request(origin) {
             self.wake_at = now;
+        }
+    }
+
+    /// Applies a record. Returns `false` if its effect is not in storage.
+    #[inline]
+    pub(super) fn apply_write(
+        &mut self,
+        dot: Dot,
+        record: &ValueRecord<'_>,
+        (delivery, accepts_values): (Delivery, bool),
+    ) -> bool {
+        match record.change {
+            // A fragmented write has the number of its last fragment.
+            ValueChange::Piece { place: (index, count), .. }
+                if accepts_values && (index + 1 < count || !self.context.contains(dot)) =>
+            {
+                if !delivery.is_own {
+                    self.apply_fragment(dot, record, delivery);
+                }
+                index + 1 < count
+            }
+            ValueChange::Cut if accepts_values && !self.context.contains(dot) => {
+                self.schedule_rounds(delivery.now);
+                false
+            }
+            _ if accepts_values || !record.change.adds() => {
+                self.apply_record(dot, record, delivery)
+            }
+            _ => true,
         }
     }
 
@@ -116,9 +143,16 @@ impl Replica {
     }
 
     /// Schedules anti-entropy with all other replicas, because this one may have missed a write.
-    fn schedule_rounds(&mut self, now: Instant) {
+    pub(super) fn schedule_rounds(&mut self, now: Instant) {
         self.members.values_mut().for_each(|member| member.reconciled_at = None);
         self.round.iter_mut().for_each(|round| round.is_outdated = true);
+        self.wake_at = now;
+    }
+
+    /// Schedules anti-entropy with one replica.
+    pub(super) fn schedule_round(&mut self, peer: PeerId, now: Instant) {
+        self.members.get_mut(&peer).into_iter().for_each(|member| member.reconciled_at = None);
+        self.round.iter_mut().for_each(|round| round.is_outdated |= round.responder.peer == peer);
         self.wake_at = now;
     }
 
@@ -142,6 +176,7 @@ impl Replica {
         // Anti-entropy between regions can return a write to the region that made it.
         if record.of.is_some() && !self.is_in_mesh(dot.origin) {
             self.shared.remote_writers.insert(dot.origin);
+            self.has_imported = true;
         }
         let is_seen = self.apply_change(dot, record, delivery.now);
         if let Some(range) = record.of {
@@ -155,7 +190,7 @@ impl Replica {
     }
 
     /// Returns whether `origin` is this peer or a current member of its mesh.
-    fn is_in_mesh(&self, origin: Origin) -> bool {
+    pub(super) fn is_in_mesh(&self, origin: Origin) -> bool {
         origin == Origin { peer: self.peer_id, boot: self.boot }
             || self.members.get(&origin.peer).is_some_and(|member| member.boot == origin.boot)
     }
@@ -325,7 +360,8 @@ impl Replica {
         {
             self.context.insert((lost.origin, lost.lo.0, lost.hi.0));
         }
-        // A replica that received the records has their effect.
+        // A replica that received the records has their effect. They may have ended a group.
+        self.groups.clear();
         self.schedule_rounds(now);
     }
 

@@ -11,6 +11,7 @@ mod acks;
 mod anti_entropy;
 mod apply;
 mod compatibility;
+mod groups;
 #[cfg(feature = "planted")]
 mod injected_bugs;
 mod provisional;
@@ -32,10 +33,11 @@ use weft_proto::limits::HOLDING_BYTES_LEAST;
 use weft_proto::node::Node;
 use weft_proto::rng::mix;
 use weft_proto::time::{Instant, Now};
-use weft_proto::wire::value::{RecordRange, ValueRecord};
+use weft_proto::wire::value::{RecordRange, VERSION_MAX, ValueRecord};
 
 use self::acks::Acks;
 pub(super) use self::apply::Delivery;
+use self::groups::OpenGroups;
 use self::provisional::Provisional;
 use self::verify::{Unverified, Verification};
 use super::admission::GREETING_WAIT;
@@ -51,7 +53,7 @@ use super::namespace::{ReplicaShared, Restored, SyncState};
 use super::restored_deadlines::RestoredDeadlines;
 use super::spares::Spares;
 use super::unverified_file::UnverifiedFile;
-use super::write_time::VERSION_SHIFT;
+use super::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
 
 /// How far a caller's vector clock can advance a replica's versions: one day, which covers a wall
 /// clock in the wrong time zone. Without a limit, one invalid counter could exhaust the versions.
@@ -110,6 +112,16 @@ struct MemberState {
     pinned: Option<Pinned>,
     /// Whether the member has announced that it copies from this replica before it serves it.
     copies_first: bool,
+    /// The size limit that the member has announced.
+    limit: u64,
+    last_write: Option<LastWrite>,
+}
+
+/// The latest write that has arrived from a member.
+#[derive(Clone, Copy, Debug)]
+struct LastWrite {
+    version: u64,
+    arrived_at: Instant,
 }
 
 /// Local writes that are published but have no sequence number yet.
@@ -220,6 +232,17 @@ pub(super) struct Replica {
     late_fragment: Option<u64>,
     /// Whether anti-entropy has changed values for which watchers get no record.
     has_unannounced: bool,
+    /// Whether the current round has discarded a value that the responder still serves.
+    has_overruled: bool,
+    /// Whether a write has come from another region.
+    pub(super) has_imported: bool,
+    /// Whether an extension on any peer has followed the namespace. See [`ordered`](super::ordered).
+    pub(super) is_ordered: bool,
+    /// Whether the other replicas have yet to be told that.
+    must_announce: bool,
+    groups: OpenGroups,
+    /// Whether `changed_hashes` has keys of records that arrived earlier.
+    pub(super) has_applied_group: bool,
     /// The hashes of changed keys, which the cache of decoded values must invalidate.
     pub(super) changed_hashes: Vec<u64>,
     pub(super) was_cleared: bool,
@@ -277,6 +300,12 @@ impl Replica {
             verifying: None,
             late_fragment: None,
             has_unannounced: false,
+            has_overruled: false,
+            has_imported: false,
+            is_ordered: false,
+            must_announce: false,
+            groups: OpenGroups::new(),
+            has_applied_group: false,
             changed_hashes: Vec::new(),
             was_cleared: false,
             pending: PendingWrites::default(),
@@ -391,6 +420,12 @@ impl Replica {
         contiguous.iter().for_each(|(&origin, &(lo, hi))| self.catch_up_with((origin, lo, hi)));
     }
 
+    /// Prepares for an extension that follows the namespace.
+    pub(super) const fn begin_following(&mut self, now: Instant) {
+        self.must_announce |= !self.is_ordered;
+        (self.is_ordered, self.expire_at, self.wake_at) = (true, now, now);
+    }
+
     /// Records whether this peer may serve.
     pub(super) fn set_admitted(&mut self, is_admitted: bool, now: Instant) {
         // Readers must not be served from the cache of decoded values either.
@@ -406,6 +441,16 @@ impl Replica {
             .map(|(member, _)| (member.peer(), member.boot))
             .filter(|(peer, _)| *peer != own_id)
             .collect();
+        let gone =
+            self.members.iter().filter(|(peer, member)| live.get(peer) != Some(&member.boot));
+        let gone = gone.filter_map(|(_, member)| member.last_write);
+        let gone = gone.filter(|last| last.version >= ORDINARY_VERSION_MIN).map(|last| {
+            let elapsed_ms = now.as_nanos().saturating_sub(last.arrived_at.as_nanos()) / 1_000_000;
+            last.version.saturating_add(elapsed_ms << VERSION_SHIFT).min(VERSION_MAX)
+        });
+        // Later writes must also win against the last ones of a member whose clock was ahead.
+        let reached = gone.max().filter(|_| !self.shared.storage.is_causal());
+        self.highest_version = self.highest_version.max(reached.unwrap_or(0));
         self.members.retain(|peer, member| live.get(peer) == Some(&member.boot));
         for (&peer, &boot) in &live {
             self.members.entry(peer).or_insert_with(|| {
@@ -420,6 +465,8 @@ impl Replica {
                     backoff_until: now,
                     pinned: None,
                     copies_first: false,
+                    limit: 0,
+                    last_write: None,
                 }
             });
         }
@@ -457,7 +504,16 @@ impl Replica {
         let limit = u64::try_from(*limit).unwrap_or(u64::MAX);
         let (is_synced, is_restored) = (self.shared.is_synced(), self.is_restored);
         let (copies_first, schema) = (self.has_unchecked_snapshot(), schema.clone());
-        Message::IsReplica { is_synced, wants_reply, is_restored, copies_first, limit, schema }
+        Message::IsReplica {
+            is_synced,
+            wants_reply,
+            is_restored,
+            copies_first,
+            has_deletions: false,
+            is_ordered: self.is_ordered,
+            limit,
+            schema,
+        }
     }
 
     /// Handles a message from another member.
@@ -493,12 +549,18 @@ impl Replica {
                 wants_reply,
                 is_restored,
                 copies_first,
+                has_deletions,
+                is_ordered,
                 limit,
                 schema,
             } => {
-                member.copies_first = copies_first;
-                self.check_compatible(node, from.peer, is_synced, (limit, schema));
+                self.is_ordered |= is_ordered;
+                (member.copies_first, member.limit) = (copies_first, limit);
+                self.check_schema(node, from.peer, schema);
                 self.record_replica(from.peer, is_synced, is_restored, now);
+                if has_deletions {
+                    self.schedule_round(from.peer, now);
+                }
                 if wants_reply {
                     self.send(node, from.peer, &self.announcement(false), now);
                 }
@@ -591,8 +653,9 @@ impl Replica {
     /// Marks this replica as synchronized and announces it, unless it has already left `Syncing` or
     /// this peer may not serve.
     fn mark_synced(&mut self, node: &mut Node, now: Instant) {
+        let fits = self.check_limit(node);
         let is_new = self.shared.sync_state.send_if_modified(|state| {
-            let is_new = *state == SyncState::Syncing && self.is_admitted;
+            let is_new = *state == SyncState::Syncing && self.is_admitted && fits;
             if is_new {
                 *state = SyncState::Synced;
             }
@@ -660,9 +723,14 @@ impl Replica {
             self.generation_check_at = now + TICK;
             has_work = !self.adopt_previous_generations(node);
             self.spares.release_if_idle();
+            self.drop_abandoned_groups(node);
         }
         self.unverified.prune(now, |peer| self.members.contains_key(&peer));
         self.probe_members(node, now);
+        self.check_limit(node);
+        if take(&mut self.must_announce) {
+            self.replicas().for_each(|peer| self.send(node, peer, &self.announcement(false), now));
+        }
         self.drive_acks(node, now);
         match &self.round {
             Some(round) if now >= round.deadline() => self.send_request(node, now),

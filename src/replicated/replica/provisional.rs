@@ -68,6 +68,16 @@ impl Replica {
         self.provisional.as_ref().is_some_and(|provisional| provisional.held_since.is_some())
     }
 
+    /// Returns a provisional version for a write that was computed at `computed_at`, if this replica
+    /// has copied the values of others since then.
+    pub(in crate::replicated) fn outdated_version(&mut self, computed_at: Duration) -> Option<u64> {
+        let is_outdated =
+            |(at, _): &&mut (Instant, u64)| computed_at.as_nanos() < at.as_nanos().into();
+        let (_, version) = self.outdated_before.as_mut().filter(is_outdated)?;
+        *version = mark_version(*version + 1, false);
+        Some(*version)
+    }
+
     /// Returns the next provisional version, if this replica is provisional.
     pub(super) fn next_provisional(&mut self, now: Now, keeps_deadline: bool) -> Option<u64> {
         let provisional = self.provisional.as_mut()?;

@@ -17,6 +17,8 @@ pub(in crate::replicated) enum JoinChange<'a> {
     Removed(&'a Entry),
     /// Only the entry's deadline changed.
     DeadlineChanged(&'a Entry),
+    /// The other replica's entry was new here, but lost against a deletion.
+    Overruled,
 }
 
 impl Storage {
@@ -59,6 +61,14 @@ impl Storage {
                     _ => {}
                 }
                 let local = mem::take(bucket);
+                let is_overruled = |new: &Entry| {
+                    let wins = |old: &Entry| old.name() == new.name() && old.stamp > new.stamp;
+                    !context.contains(new.dot())
+                        && local.iter().any(|old| old.is_tombstone && wins(old))
+                };
+                if remote.iter().any(is_overruled) {
+                    on_change(JoinChange::Overruled);
+                }
                 *bucket = merge(&local, remote, context, remote_context);
                 bucket.retain(|entry| entry.stamp.version > self.cleared_version());
                 expiry::reconcile(bucket, &local, remote);

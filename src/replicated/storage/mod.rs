@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry::Occupied;
 use std::mem;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use smallvec::SmallVec;
@@ -65,6 +65,9 @@ pub(crate) struct Storage {
     bytes: AtomicUsize,
     /// The total size of all tombstones.
     tombstone_bytes: AtomicUsize,
+    /// Whether tombstones outlive their minute while they use less than half of their limit.
+    /// Relaxed: it publishes no other data.
+    keeps_tombstones: AtomicBool,
     history: Option<History>,
     followers: Followers,
     /// In a causal namespace, the number of times that a key gained a concurrent sibling.
@@ -94,6 +97,7 @@ impl Storage {
             count: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
             tombstone_bytes: AtomicUsize::new(0),
+            keeps_tombstones: AtomicBool::new(false),
             history,
             followers: Followers::default(),
             conflicts: None,
@@ -320,6 +324,10 @@ impl Storage {
         drop_later((deadlines, removed));
     }
 
+    pub(super) fn keep_tombstones(&self, keeps: bool) {
+        self.keeps_tombstones.store(keeps, Relaxed);
+    }
+
     /// Returns the earliest time at which [`expire`](Self::expire) has work to do.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.deadlines().first_key_value().map(|(&(deadline, _), _)| deadline)
@@ -335,6 +343,13 @@ impl Storage {
         };
         let mut should_keep = |entry: &mut Entry| {
             if entry.deadline > now {
+                return true;
+            }
+            if entry.is_tombstone
+                && self.keeps_tombstones.load(Relaxed)
+                && self.tombstone_bytes.load(Relaxed) < TOMBSTONE_BYTES_MAX / 2
+            {
+                entry.deadline = tombstone_deadline(now);
                 return true;
             }
             let discard_at = tombstone_deadline(entry.deadline);
