@@ -30,6 +30,8 @@ pub(crate) struct Effects {
     pub(crate) block: Option<Block>,
     /// Set by the engine if commands that need the leader must fail, to their error.
     pub(crate) write_refusal: Option<Error>,
+    /// Set by the engine to the databases on which the client's agent and the leader disagree.
+    pub(crate) foreign_databases: super::DatabaseSet,
     /// Set by the engine if the transaction or script has started within the memory limit.
     pub(crate) has_room: bool,
     /// Started by the first script of a request, and shared by all of them.

@@ -57,6 +57,7 @@ pub(crate) fn admit<H: Copy>(
 /// Runs a command. After an error, the reply is unchanged.
 pub(crate) fn execute(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
     admit(spec, args, cx.permissions)?;
+    cx.effects.foreign_databases.refuse(cx.keys.selected(), spec, args)?;
     if needs_leader(spec) {
         admit_write(cx, spec, args)?;
     }
@@ -101,9 +102,11 @@ fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), 
 
 /// Evicts keys as configured, and fails if the databases still exceed the memory limit.
 pub(crate) fn make_room(keys: &mut Keyspace, config: &Config) -> Result<(), Error> {
-    let Some(max_bytes) = config.max_memory else { return Ok(()) };
+    let own_limit = config.max_memory.map(|max_bytes| (max_bytes, config.eviction));
+    let limit = keys.agreed_limit.or(own_limit).filter(|&(max_bytes, _)| max_bytes < usize::MAX);
+    let Some((max_bytes, policy)) = limit else { return Ok(()) };
     // A transaction or script must not lose keys that it has read or written.
-    let policy = if keys.has_savepoint() { Eviction::NoEviction } else { config.eviction };
+    let policy = if keys.has_savepoint() { Eviction::NoEviction } else { policy };
     if !keys.make_room(max_bytes, policy) {
         return Err(Error::limit("OOM command not allowed when used memory > 'maxmemory'."));
     }

@@ -110,6 +110,8 @@ pub(super) struct Pending {
     pub(super) queued: Option<Commands>,
     /// The agent that it was sent to, and its ID there.
     pub(super) sent: Option<(MemberId, u64)>,
+    /// When its latest attempt can no longer start, once it has been sent.
+    pub(super) lapses_at: Option<Duration>,
     pub(super) deadline: Duration,
 }
 

@@ -168,8 +168,10 @@ impl Engine {
         if client.transaction.is_some() && spec.name == "client|reply" {
             return Err(Error::fixed("ERR Command not allowed inside a transaction"));
         }
-        if !self.progress.is_loaded && needs_data(command, self.is_strong(id)) {
-            return Err(Error::fixed("LOADING Redis is loading the dataset in memory"));
+        if !self.progress.is_serving() && needs_data(command, self.is_strong(id)) {
+            let reason = self.progress.refusal.as_deref();
+            let reason = reason.unwrap_or("Redis is loading the dataset in memory");
+            return Err(Error::new(format!("LOADING {reason}")));
         }
         Ok(command)
     }
@@ -192,7 +194,10 @@ impl Engine {
             self.clients[id].output.reply.bulks([b"pong", message].into_iter());
         } else if !command::needs_leader(spec) {
             self.check_freshness(spec)?;
-            return self.run_data_command(id, spec, args);
+            if !(self.forwards_reads() && spec.is(Categories::READ)) {
+                return self.run_data_command(id, spec, args);
+            }
+            self.clients[id].activity = Activity::Gathering(Commands::one(args));
         } else if spec.is(Categories::BLOCKING) {
             self.request(id, Commands::one(args), false);
         } else if self.can_execute() {
@@ -212,7 +217,9 @@ impl Engine {
         let write_refusal = if spec.is_write() { self.write_refusal() } else { None };
         let client = &mut self.clients[id];
         let read_keys = client.tracks_reads().then(Vec::new);
-        let mut effects = Effects { write_refusal, read_keys, ..Effects::default() };
+        let foreign_databases = self.agreement.foreign_databases(self.election.followed());
+        let mut effects =
+            Effects { write_refusal, foreign_databases, read_keys, ..Effects::default() };
         let permissions = client.permissions.as_ref().map(Rc::as_ref);
         self.keyspace.select(client.db);
         let mut cx = Context {

@@ -29,8 +29,9 @@ const PASS_TIME_MAX: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(super) struct Served {
     waiting: VecDeque<Incoming>,
-    /// Encoded responses, each with the batch that must complete before it is sent.
-    responses: VecDeque<(u64, MemberId, Vec<u8>)>,
+    /// Encoded responses, each with the batch that must complete before it is sent, its receiver
+    /// and its request's ID.
+    responses: VecDeque<(u64, MemberId, u64, Vec<u8>)>,
     queued_bytes: usize,
     /// The agents for which a response has waited on other peers' writes, since the last of those
     /// reached the index. Further responses need only wait for this agent's own.
@@ -55,6 +56,16 @@ impl Incoming {
 impl Served {
     pub(super) fn is_empty(&self) -> bool {
         self.waiting.is_empty() && self.responses.is_empty()
+    }
+
+    /// Turns the responses that depend on a batch after `completed` into refusals.
+    pub(super) fn refuse_after(&mut self, completed: u64) {
+        for (batch, _, id, response) in self.responses.iter_mut().filter(|it| it.0 > completed) {
+            self.queued_bytes -= response.len();
+            (*batch, *response) =
+                (completed, Message::Response { id: *id, outcome: None }.encode());
+            self.queued_bytes += response.len();
+        }
     }
 
     /// Drops the waiting requests of an agent, or of one of its clients, after a reset or a
@@ -116,7 +127,7 @@ impl Engine {
             }
             self.served.queued_bytes = self.served.queued_bytes + response.len() - incoming.bytes();
             let batch = self.current_batch();
-            self.served.responses.push_back((batch, from, response));
+            self.served.responses.push_back((batch, from, id, response));
         }
         self.send_responses();
     }
@@ -124,7 +135,7 @@ impl Engine {
     /// Sends the responses whose writes have their sequence numbers.
     pub(super) fn send_responses(&mut self) {
         while self.served.responses.front().is_some_and(|next| next.0 <= self.progress.completed)
-            && let Some((_, to, response)) = self.served.responses.pop_front()
+            && let Some((_, to, _, response)) = self.served.responses.pop_front()
         {
             self.served.queued_bytes -= response.len();
             // An outcome can also depend on the writes of a Rust peer or of another leader.
@@ -174,11 +185,10 @@ impl Engine {
             }
         }
         let read_keys = request.wants_read_keys.then(Vec::new);
-        self.run_request(
-            from,
-            request,
-            &mut Effects { write_refusal, has_room, read_keys, ..Effects::default() },
-        )
+        let foreign_databases = self.agreement.foreign_databases(from.or(self.election.followed()));
+        let mut effects =
+            Effects { write_refusal, foreign_databases, has_room, read_keys, ..Effects::default() };
+        self.run_request(from, request, &mut effects)
     }
 
     /// Runs the commands of a request on the engine's keyspace.

@@ -3,7 +3,7 @@
 //! A request is executed at most once. It is sent again only after the receiver has refused it, and
 //! otherwise fails with an error that says whether it may have run. Closing the connection instead
 //! would make common clients repeat the command. The request carries its deadline, so that the
-//! leader does not start it after its client has timed out.
+//! leader does not start it after its client has got an error.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
@@ -21,6 +21,10 @@ use crate::leader::{Commands, Message, Outcome, RemoteClock, Request};
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// A request must start this long before its timeout, which leaves time for the response.
 const RESPONSE_TIME: Duration = Duration::from_millis(250);
+/// A small request first gets only this long to start. If contact with the leader is lost, its
+/// client must wait for that time to pass.
+const FIRST_ATTEMPT_TIME: Duration = Duration::from_secs(1);
+const SMALL_REQUEST_BYTES_MAX: usize = 256 << 10;
 /// How long after a refusal requests wait, so that the agents can agree on a leader.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -85,7 +89,8 @@ impl Engine {
         let deadline = self.now;
         Box::new(Pending {
             request,
-            is_local,
+            is_local: is_local && (self.is_strong(id) || !self.forwards_reads()),
+            lapses_at: None,
             is_strong: false,
             queued: None,
             sent: None,
@@ -94,7 +99,8 @@ impl Engine {
     }
 
     pub(super) fn submit(&mut self, id: ClientId, mut pending: Box<Pending>) {
-        (pending.sent, pending.deadline) = (None, self.now + REQUEST_TIMEOUT);
+        (pending.sent, pending.lapses_at) = (None, None);
+        pending.deadline = self.now + REQUEST_TIMEOUT;
         pending.is_strong = self.is_strong_request(&pending.request);
         let (is_strong, db) = (pending.is_strong, pending.request.db);
         self.clients[id].activity = Activity::Requesting(pending);
@@ -140,6 +146,11 @@ impl Engine {
         self.requests.last_id += 1;
         let request_id = self.requests.last_id;
         let request = pending.request.clone();
+        let is_small = request.commands.bytes() <= SMALL_REQUEST_BYTES_MAX;
+        let start_by = match pending.lapses_at {
+            None if is_small => start_by.min(self.now + FIRST_ATTEMPT_TIME),
+            _ => start_by,
+        };
         let deadline = self.requests.clocks.get(&leader).map(|clock| clock.reached_by(start_by));
         let message = match deadline {
             Some(deadline) => Message::RequestUntil { id: request_id, deadline, request },
@@ -152,6 +163,7 @@ impl Engine {
             return true;
         }
         pending.sent = Some((leader, request_id));
+        pending.lapses_at = Some(deadline.map_or(self.now, |_| start_by + RESPONSE_TIME));
         if client.watches > 0 {
             client.watched_at = Some(leader);
         }
@@ -175,6 +187,7 @@ impl Engine {
         }
         let Some(mut pending) = self.abandon_request(id) else { return };
         if let Some(outcome) = outcome {
+            self.progress.is_behind |= self.progress.recovering_since.is_some();
             self.complete(id, pending, outcome);
             self.runnable.push(id);
         } else {
@@ -185,10 +198,11 @@ impl Engine {
         }
     }
 
-    /// Fails the requests that were sent to an agent whose responses may have been lost.
+    /// Fails the requests that were sent to an agent whose responses may have been lost, each as
+    /// soon as that agent can no longer start it.
     pub(super) fn fail_requests_to(&mut self, member: MemberId) {
         for id in self.requests.sent.values().copied().collect::<Vec<_>>() {
-            let Activity::Requesting(pending) = &self.clients[id].activity else { continue };
+            let Activity::Requesting(pending) = &mut self.clients[id].activity else { continue };
             let Some((_, _request_id)) = pending.sent.filter(|&(to, _)| to == member) else {
                 continue;
             };
@@ -197,7 +211,10 @@ impl Engine {
                 self.on_response(member, _request_id, None);
                 continue;
             }
-            self.fail_request(id, &UNKNOWN_OUTCOME);
+            match pending.lapses_at.filter(|&at| at > self.now) {
+                Some(at) => pending.deadline = at,
+                None => self.fail_request(id, &UNKNOWN_OUTCOME),
+            }
         }
     }
 

@@ -14,9 +14,11 @@
 //! | `transaction`, `watch` | `MULTI`, `EXEC` and `WATCH` |
 //! | `scripting`, `blocking`, `pubsub`, `tracking`, `replicas` | The commands of those names |
 //! | `modes`, `strong` | Finds the requests to strong databases, and runs them |
+//! | `agreement` | The settings that must be equal on all agents |
 //! | `admin` | Connection and introspection commands |
 
 mod admin;
+mod agreement;
 mod blocking;
 mod client;
 mod connection;
@@ -65,7 +67,8 @@ pub(crate) trait Host {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Stats {
-    /// Whether the databases are still being copied. Commands on data then get `-LOADING`.
+    /// Whether the databases are still being copied, or the peer has not joined its mesh. Commands
+    /// on data then get `-LOADING`.
     pub is_loading: bool,
     /// Whether this server executes the writes of all.
     pub is_leader: bool,
@@ -103,6 +106,8 @@ pub struct Stats {
     pub tracked_keys: usize,
     /// Whether reads are refused because of [`Config::max_staleness`].
     pub is_stale: bool,
+    /// The settings that differ from those of other servers.
+    pub findings: Vec<weft::Finding>,
 }
 
 /// Runs a command that concerns the connection or this agent, and writes its reply.
@@ -181,6 +186,7 @@ pub(crate) struct Engine {
     tracked: tracking::TrackedKeys,
     syncs: replicas::Syncs,
     modes: modes::Modes,
+    agreement: agreement::Agreement,
     #[cfg(feature = "strong")]
     strong: strong::Strong,
 }
@@ -227,13 +233,14 @@ impl Engine {
             subscribers: pubsub::Subscribers::default(),
             tracked: tracking::TrackedKeys::default(),
             syncs: replicas::Syncs::default(),
+            agreement: agreement::Agreement::default(),
         }
     }
 
     pub(crate) fn stats(&self) -> Stats {
         let counters = &self.keyspace.counters;
         Stats {
-            is_loading: !self.progress.is_loaded,
+            is_loading: !self.progress.is_serving(),
             is_leader: self.election.is_leader(),
             leader: self.leader_name().map(str::to_owned),
             agents: self.election.ranked().count() + usize::from(self.progress.is_loaded),
@@ -246,6 +253,7 @@ impl Engine {
             evicted: counters.evicted,
             tracked_keys: self.tracked.len(),
             is_stale: self.progress.is_stale,
+            findings: self.agreement.findings.clone(),
             ..self.counters.clone()
         }
     }

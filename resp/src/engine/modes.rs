@@ -39,6 +39,16 @@ impl Modes {
         if self.own[db] { Ok(()) } else { Err(self.disagreement(db)) }
     }
 
+    /// Returns each agent with other strong databases, the setting, and the two values.
+    pub(super) fn differences(&self) -> impl Iterator<Item = (String, &'static str, [String; 2])> {
+        let describe =
+            |set: Strong| format!("{:?}", (0..DATABASES).filter(|&db| set[db]).collect::<Vec<_>>());
+        self.others.values().filter_map(move |(name, strong)| {
+            let strong = strong.filter(|&strong| strong != self.own)?;
+            Some((name.clone(), "resp-strong-databases", [self.own, strong].map(describe)))
+        })
+    }
+
     /// Returns the error for a command on a database whose mode differs between agents.
     pub(super) fn disagreement(&self, db: usize) -> Error {
         let found = self.others.values().find(|(_, strong)| strong.is_some_and(|set| set[db]));
@@ -69,18 +79,8 @@ impl Engine {
 
     /// Records an agent's announcement. `None` stands for a status, which follows any announcement.
     pub(super) fn on_modes(&mut self, from: MemberId, announced: Option<Strong>) {
-        let Some((name, known)) = self.modes.others.get_mut(&from) else { return };
-        let strong = announced.or(*known).unwrap_or(NONE);
-        if known.replace(strong) != Some(strong) && strong != self.modes.own {
-            let numbers = |set: Strong| (0..DATABASES).filter(|&db| set[db]).collect::<Vec<_>>();
-            tracing::warn!(
-                agent = name.as_str(),
-                here = ?numbers(self.modes.own),
-                there = ?numbers(strong),
-                "agents disagree on the strong Redis databases; give all agents the same \
-                 --resp-strong-databases"
-            );
-        }
+        let Some((_, known)) = self.modes.others.get_mut(&from) else { return };
+        *known = announced.or(*known).or(Some(NONE));
         self.merge_modes();
     }
 
@@ -88,6 +88,7 @@ impl Engine {
         let all = self.modes.others.values().filter_map(|(_, strong)| *strong);
         let all = all.chain([self.modes.own]);
         self.config.strong_databases = std::array::from_fn(|db| all.clone().any(|set| set[db]));
+        self.compare_settings();
     }
 
     pub(super) fn has_strong_databases(&self) -> bool {

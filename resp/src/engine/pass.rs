@@ -6,16 +6,18 @@ use std::mem::take;
 use std::time::Duration;
 
 use weft::Replicated;
-use weft::extension::{After, Change, ChangeKind, Event, MemberId};
+use weft::extension::{After, Change, ChangeKind, Event, MemberId, Update};
 
 use super::Engine;
 use super::client::{ClientId, Ending};
 use crate::config::DATABASES;
-use crate::keyspace::Keyspace;
-use crate::leader::{Conditions, Message, RemoteClock};
+use crate::keyspace::{Keyspace, Retention};
+use crate::leader::{Conditions, MAJORITY_WAIT, MINORITY_WAIT, Message, RemoteClock};
 
 /// The interval of the timers for requests, blocked clients and the election.
 const TICK: Duration = Duration::from_millis(100);
+/// How often a leader sends a message to each agent, to learn if it is still acknowledged.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// A longer interval between two passes is a pause, during which another agent may have led.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The size of the journal at which further writes wait for the batch in flight.
@@ -39,7 +41,14 @@ pub(super) struct Progress {
     deferred: Vec<Change>,
     /// Whether changes were lost, so that the index must be rebuilt.
     is_lagged: bool,
-    pub(super) is_recovering: bool,
+    /// Since when a replica may lack values until anti-entropy has run.
+    pub(super) recovering_since: Option<Duration>,
+    /// Whether a reply of the leader may reflect values that this agent has yet to copy.
+    pub(super) is_behind: bool,
+    /// Whether this agent started alone, and is copying the values of those that it has met.
+    is_outdated: bool,
+    /// Why this peer must not serve the replicated databases.
+    pub(super) refusal: Option<String>,
     is_discovering: bool,
     /// The index reflects every write that was acknowledged before this time.
     fresh_at: Option<Duration>,
@@ -47,6 +56,7 @@ pub(super) struct Progress {
     /// Whether this pass has run so long that further requests wait for the next.
     pub(super) is_overdue: bool,
     next_tick: Duration,
+    next_heartbeat: Duration,
     last_leader: Option<String>,
     leaving: Option<Leaving>,
 }
@@ -58,6 +68,10 @@ struct Leaving {
 }
 
 impl Progress {
+    pub(super) const fn is_serving(&self) -> bool {
+        self.is_loaded && self.refusal.is_none()
+    }
+
     pub(super) const fn is_leaving(&self) -> bool {
         self.leaving.is_some()
     }
@@ -71,34 +85,42 @@ impl Engine {
             self.extension.follow(database);
         }
         self.progress.is_open = true;
+        self.agreement.namespaces = databases.iter().map(|it| it.namespace().to_owned()).collect();
+        self.compare_settings();
+        for member in self.election.members().collect::<Vec<_>>() {
+            self.announce_settings(member);
+        }
     }
 
     pub(crate) fn begin_pass(&mut self, unix_ms: i64) {
-        let update = self.extension.poll();
+        let mut update = self.extension.poll();
         // After the poll, so that no update from after a pause is mistaken for one from before it.
         let now = self.check_for_pause();
         (self.now, self.progress.is_overdue) = (now, false);
         self.keyspace.set_time(now, unix_ms);
         self.keyspace.events = self.config.keyspace_events;
 
+        if update.is_discarded {
+            self.abandon_writes();
+        }
         // If a pause delays these writes, they must not overwrite those of a successor.
         if self.keyspace.journal_bytes() == 0 {
             self.keyspace.journal().set_read_point(update.read_point);
+            self.keyspace.journal().discard_if_suspended();
             #[cfg(test)]
             if self.election.bugs.versions_late_writes {
                 take(self.keyspace.journal());
             }
         }
 
-        let progress = &mut self.progress;
-        (progress.is_recovering, progress.is_discovering) =
-            (update.is_recovering, update.is_discovering);
+        self.update_standing(&mut update);
         self.apply_changes(update.changes, update.is_lagged);
         self.update_staleness(update.horizon);
         if !self.extension.is_writing() && self.progress.completed < self.progress.submitted {
             self.complete_batch();
         }
         update.events.into_iter().for_each(|event| self.handle_event(event));
+        self.election.set_unreachable(&update.unreachable, now);
         self.step_election();
         if now >= self.progress.next_tick {
             self.tick();
@@ -166,8 +188,20 @@ impl Engine {
     pub(super) fn can_execute(&self) -> bool {
         self.election.is_leader()
             && self.is_current()
+            && !self.progress.is_outdated
+            && self.progress.refusal.is_none()
             && !self.progress.is_overdue
             && self.keyspace.journal_bytes() < JOURNAL_BYTES_MAX
+    }
+
+    /// Returns whether reads go to the leader, because this agent is still copying its values.
+    pub(super) fn forwards_reads(&self) -> bool {
+        #[cfg(test)]
+        if self.election.bugs.reads_while_behind {
+            return false;
+        }
+        (self.progress.is_behind || self.progress.is_outdated)
+            && self.election.followed().is_some_and(|leader| self.election.is_reachable(leader))
     }
 
     /// Returns whether the index equals the replica.
@@ -219,6 +253,45 @@ impl Engine {
             }
         });
         *self.keyspace.touched() = touched;
+    }
+
+    /// Takes in how this agent's replicas stand relative to the others.
+    fn update_standing(&mut self, update: &mut Update) {
+        let progress = &mut self.progress;
+        if update.was_suspended || update.is_outdated && !progress.is_outdated {
+            self.election.step_back();
+        }
+        progress.recovering_since =
+            update.is_recovering.then(|| progress.recovering_since.unwrap_or(self.now));
+        progress.is_behind &= update.is_recovering;
+        (progress.is_outdated, progress.is_discovering) =
+            (update.is_outdated, update.is_discovering);
+        progress.refusal = update.refusal.take();
+        let is_follower = self.election.followed().is_some();
+        if update.changes.iter().any(|change| change.is_own || is_follower) {
+            self.election.on_write();
+        }
+        let wait_if = |applies, wait| if applies { wait } else { Duration::ZERO };
+        // This agent cannot tell whether the link to another region works.
+        let all = self.election.uncertainty().max(wait_if(update.spans_regions, MAJORITY_WAIT));
+        if all.is_zero() != self.keyspace.retention.all.is_zero() || update.is_lagged {
+            self.extension.remember_deletions(!all.is_zero());
+        }
+        self.keyspace.retention =
+            Retention { all, inherited: wait_if(update.is_provisional, MINORITY_WAIT) };
+    }
+
+    /// Withdraws all writes that a suspension has kept from the mesh. Another agent may have led
+    /// since, and the requests behind them may have timed out.
+    fn abandon_writes(&mut self) {
+        take(self.keyspace.journal());
+        self.served.refuse_after(self.progress.completed);
+        // Their replies are already encoded. Repeating the commands is safe.
+        for id in take(&mut self.held) {
+            if self.clients.get(id).is_some() {
+                self.close(id, Ending::Now);
+            }
+        }
     }
 
     fn apply_changes(&mut self, mut changes: Vec<Change>, is_lagged: bool) {
@@ -283,7 +356,7 @@ impl Engine {
             return;
         }
         // The horizon covers records, but not values that anti-entropy has yet to bring.
-        if self.is_current() && !self.progress.is_recovering {
+        if self.is_current() && self.progress.recovering_since.is_none() {
             self.progress.fresh_at = self.progress.fresh_at.max(horizon);
         }
         let is_stale = self.stale_at().is_none_or(|at| self.now >= at);
@@ -306,19 +379,21 @@ impl Engine {
             Event::Up { member, name } => {
                 self.send_clock(member);
                 self.add_agent_modes(member, name.clone());
+                self.announce_settings(member);
                 self.election.on_up(member, name, self.now);
             }
             Event::Reset(member) => {
                 self.forget_agent(member);
                 self.send_clock(member);
                 self.announce_modes(member);
-                self.election.on_reset(member);
+                self.announce_settings(member);
+                self.election.on_reset(member, self.now);
             }
             Event::Down(member) => {
                 self.forget_agent(member);
                 self.requests.clocks.remove(&member);
+                self.election.on_down(member, self.now);
                 self.remove_agent_modes(member);
-                self.election.on_down(member);
             }
             Event::Message { from, message } => {
                 // A later release may send messages that this one does not know.
@@ -341,6 +416,9 @@ impl Engine {
                         self.watches.remove_agent(from, Some(client));
                     }
                     Message::Configure { settings } => self.on_configure(&settings),
+                    Message::Settings { namespaces, settings } => {
+                        self.on_settings(from, namespaces, &settings)
+                    }
                     Message::Sync { number } => self.syncs.on_sync(from, number),
                     Message::Synced { number } => self.syncs.on_synced(from, number),
                     Message::Modes { strong } => self.on_modes(from, Some(strong)),
@@ -365,7 +443,7 @@ impl Engine {
             own: self.extension.id(),
             is_loaded: self.progress.is_loaded,
             is_idle: self.is_idle(),
-            is_recovering: self.progress.is_recovering,
+            recovering_since: self.progress.recovering_since,
             is_discovering: self.progress.is_discovering,
         };
         self.election.step(self.now, conditions);
@@ -408,6 +486,13 @@ impl Engine {
             self.expire_block(id);
             self.poll_parked(id);
             self.release_undecided(id);
+        }
+        self.prune_settings();
+        if self.election.is_chosen() && self.now >= self.progress.next_heartbeat {
+            self.progress.next_heartbeat = self.now + HEARTBEAT_INTERVAL - TICK;
+            // The channel itself keeps probing an agent that does not answer.
+            let agents = self.election.ranked().filter(|&id| self.election.is_reachable(id));
+            agents.collect::<Vec<_>>().into_iter().for_each(|id| self.send_clock(id));
         }
         if self.can_execute() {
             self.keyspace.sweep();

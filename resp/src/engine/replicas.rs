@@ -73,7 +73,7 @@ impl Engine {
     /// Sends requests and confirmations, and completes the `WAIT` commands that are done.
     pub(super) fn step_syncs(&mut self) {
         // A replica that waits for anti-entropy has skipped records without having their values.
-        if self.progress.is_loaded && !self.progress.is_recovering {
+        if self.progress.is_loaded && self.progress.recovering_since.is_none() {
             for (to, number) in take(&mut self.syncs.owed) {
                 self.send(to, &Message::Synced { number }, After::Nothing);
             }

@@ -3,6 +3,8 @@
 //! A header and its elements are separate entries, which can arrive in any order. Elements are
 //! therefore kept by collection ID, whether or not a header refers to them yet.
 
+use std::collections::BTreeSet;
+
 use indexmap::IndexMap;
 use smallvec::SmallVec;
 
@@ -17,6 +19,8 @@ pub(super) struct Database {
     /// that keep a record's content.
     pub(super) table: Table,
     pub(super) bodies: IndexMap<u64, Body>,
+    /// The [`orphaned_at`](Body::orphaned_at) and the ID of each body that has one.
+    pub(super) orphans: BTreeSet<(u64, u64)>,
     /// The memory that the entries take in a replica.
     pub(super) stored_bytes: usize,
     /// The number of keys that have a deadline.
@@ -39,8 +43,10 @@ pub(super) struct Body {
     /// The keys whose headers refer to it. There are several while a rename has partly arrived, or
     /// if two leaders have renamed it.
     pub(super) owners: SmallVec<[Box<[u8]>; 1]>,
-    /// When the periodic sweep first found it without an owner.
+    /// The time from which it counts as garbage, once it has been found without an owner.
     pub(super) orphaned_at: Option<u64>,
+    /// Whether it was already in the replica when the index was built.
+    pub(super) is_inherited: bool,
     /// Its share of [`Database::stored_bytes`].
     counted_bytes: usize,
     /// Its share of [`Database::hollow`].
@@ -56,7 +62,14 @@ impl Body {
 impl Database {
     pub(super) fn new(secret: u64) -> Self {
         let (table, hollow) = (Table::new(secret), KeyCounts::default());
-        Self { table, bodies: IndexMap::new(), stored_bytes: 0, expiring: 0, hollow }
+        Self {
+            table,
+            bodies: IndexMap::new(),
+            orphans: BTreeSet::new(),
+            stored_bytes: 0,
+            expiring: 0,
+            hollow,
+        }
     }
 
     /// Returns the number of keys, and how many of them expire.
@@ -84,9 +97,12 @@ impl Database {
         self.stored_bytes += record.stored_bytes();
         self.expiring += usize::from(record.deadline != NEVER);
         let collection = record.collection();
-        if let Some(body) = collection.and_then(|(kind, id)| self.body(kind, id)) {
+        if let Some((kind, id)) = collection
+            && let Some(body) = self.body(kind, id)
+        {
             body.owners.push(record.key().into());
-            body.orphaned_at = None;
+            let orphaned_at = body.orphaned_at.take();
+            self.unmark_orphan(id, orphaned_at);
         }
         let old = self.table.insert(record).inspect(|old| self.release(old));
         if let Some((_, id)) = collection {
@@ -118,8 +134,14 @@ impl Database {
         if !self.bodies.contains_key(&id) {
             let (collection, owners) = (AnyCollection::new(kind)?, SmallVec::new());
             let (counted_bytes, counted_hollow) = (0, KeyCounts::default());
-            let body =
-                Body { collection, owners, orphaned_at: None, counted_bytes, counted_hollow };
+            let body = Body {
+                collection,
+                owners,
+                orphaned_at: None,
+                is_inherited: false,
+                counted_bytes,
+                counted_hollow,
+            };
             self.bodies.insert(id, body);
         }
         self.bodies.get_mut(&id)
@@ -150,7 +172,23 @@ impl Database {
         self.hollow.keys = self.hollow.keys + hollow.keys - old.keys;
         self.hollow.expiring = self.hollow.expiring + hollow.expiring - old.expiring;
         if body.owners.is_empty() && is_empty && !body.collection.elements().log().has_edits() {
-            self.bodies.swap_remove(&id);
+            let orphaned_at = self.bodies.swap_remove(&id).and_then(|body| body.orphaned_at);
+            self.unmark_orphan(id, orphaned_at);
+        }
+    }
+
+    /// Makes a body count as garbage from the time `at`, unless it has an owner or a time already.
+    pub(super) fn mark_orphan(&mut self, id: u64, at: u64) {
+        let is_new = |body: &&mut Body| body.owners.is_empty() && body.orphaned_at.is_none();
+        if let Some(body) = self.bodies.get_mut(&id).filter(is_new) {
+            body.orphaned_at = Some(at);
+            self.orphans.insert((at, id));
+        }
+    }
+
+    fn unmark_orphan(&mut self, id: u64, orphaned_at: Option<u64>) {
+        if let Some(at) = orphaned_at {
+            self.orphans.remove(&(at, id));
         }
     }
 
@@ -159,6 +197,7 @@ impl Database {
         self.bodies.get(&id).filter(|body| body.owners.is_empty())?;
         let body = self.bodies.swap_remove(&id)?;
         self.stored_bytes -= body.counted_bytes;
+        self.unmark_orphan(id, body.orphaned_at);
         Some(body.collection)
     }
 }

@@ -33,11 +33,12 @@ use self::database::Database;
 use self::journal::Journal;
 pub(crate) use self::journal::{CHANNEL_DATABASE, SHARD_CHANNEL_DATABASE, Touched};
 pub(crate) use self::layout::{KEY_BYTES_MAX, Kind, MEMBER_BYTES_MAX, VALUE_BYTES_MAX};
+pub(crate) use self::reclaim::Retention;
 use self::record::{NEVER, Record};
 use self::table::SHARDS;
 pub(crate) use self::table::WARMED_MAX;
 use self::undo::UndoLog;
-use crate::config::{DATABASES, Events};
+use crate::config::{DATABASES, Events, Eviction};
 
 /// The most that a writer's Unix deadline may differ from the local one and still be reported.
 /// Beyond it the wall clocks disagree, and only the remaining time is meaningful.
@@ -81,6 +82,9 @@ pub(crate) struct Keyspace {
     open: Vec<OpenCollection>,
     /// The number of sweeps so far, which selects the part that the next one visits.
     sweeps: usize,
+    /// The memory limit and the eviction policy on which the agents agree, once they have compared.
+    pub(crate) agreed_limit: Option<(usize, Eviction)>,
+    pub(crate) retention: Retention,
     /// The keyspace events to publish.
     pub(crate) events: Events,
     /// Whether lookups count as hits and misses, as those of read-only commands do.
@@ -131,6 +135,8 @@ impl Keyspace {
             undo: UndoLog::default(),
             open: Vec::new(),
             sweeps: 0,
+            agreed_limit: None,
+            retention: Retention::default(),
             events: Events::default(),
             counts_lookups: false,
             marks_access: true,

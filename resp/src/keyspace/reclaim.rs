@@ -1,8 +1,10 @@
 //! Frees memory on the leader: LRU eviction, and a sweep for entries that nothing else removes.
 
-use super::Keyspace;
+use std::time::Duration;
+
 use super::record::NEVER;
 use super::table::SHARDS;
+use super::{Keyspace, millis};
 use crate::config::{DATABASES, Events, Eviction};
 
 /// The number of keys per database among which an eviction picks the least recently used.
@@ -12,10 +14,26 @@ const ORPHAN_GRACE_MS: u64 = 60_000;
 /// The number of collections per database that one sweep visits.
 const BODIES_PER_SWEEP: usize = 256;
 
+/// How long what has expired here stays in the replica, because another agent may have extended it.
+/// Deleting it would destroy it on that agent too.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Retention {
+    pub(crate) all: Duration,
+    /// For what was already in the replica when the index was built, if it is longer.
+    pub(crate) inherited: Duration,
+}
+
 impl Keyspace {
-    /// Evicts keys until at most `max_bytes` are used. Returns `false` if that is not possible.
+    /// Deletes garbage and evicts keys until at most `max_bytes` are used. Returns `false` if that
+    /// is not possible.
     pub(crate) fn make_room(&mut self, max_bytes: usize, policy: Eviction) -> bool {
         while self.used_bytes() > max_bytes {
+            let orphans = self.databases.iter().enumerate();
+            let oldest = orphans.filter_map(|(db, it)| Some((*it.orphans.first()?, db))).min();
+            if let Some(((_, id), db)) = oldest.filter(|&((at, _), _)| at <= self.now) {
+                self.delete_orphan(db, id);
+                continue;
+            }
             let Some((db, key)) = self.eviction_candidate(policy) else { return false };
             self.touched.has_evictions = true;
             if self.remove_from(db, &key) {
@@ -55,20 +73,29 @@ impl Keyspace {
             let (database, now) = (&mut self.databases[db], self.now);
             let records = database.table.shard(self.sweeps % SHARDS);
             // The grace period leaves ordinary expiry to the mesh, which needs no deletion.
-            let expired = records.filter(|record| record.deadline < now.saturating_sub(1_000));
+            let grace = 1_000 + millis(self.retention.all.max(self.retention.inherited));
+            let expired = records.filter(|record| record.deadline < now.saturating_sub(grace));
             let expired: Vec<Box<[u8]>> = expired.map(|record| record.key().into()).collect();
             let parts = database.bodies.len().div_ceil(BODIES_PER_SWEEP).max(1);
-            let bodies = database.bodies.iter_mut().skip(self.sweeps % parts * BODIES_PER_SWEEP);
+            let bodies = database.bodies.iter().skip(self.sweeps % parts * BODIES_PER_SWEEP);
             let orphans = bodies.take(BODIES_PER_SWEEP).filter(|(_, body)| body.owners.is_empty());
-            let orphans = orphans.filter_map(|(&id, body)| {
-                (now >= *body.orphaned_at.get_or_insert(now) + ORPHAN_GRACE_MS).then_some(id)
-            });
-            for id in orphans.collect::<Vec<_>>() {
-                self.delete_orphan(db, id);
+            for id in orphans.map(|(&id, _)| id).collect::<Vec<_>>() {
+                self.databases[db].mark_orphan(id, now + ORPHAN_GRACE_MS);
+                self.delete_if_garbage(db, id);
             }
             for key in expired {
                 self.remove_from(db, &key);
             }
+        }
+    }
+
+    /// Deletes the elements of a collection that has counted as garbage for the retention period.
+    pub(super) fn delete_if_garbage(&mut self, db: usize, id: u64) {
+        let Some(body) = self.databases[db].bodies.get(&id) else { return };
+        let Retention { all, inherited } = self.retention;
+        let retention = millis(if body.is_inherited { all.max(inherited) } else { all });
+        if body.orphaned_at.is_some_and(|at| self.now >= at.saturating_add(retention)) {
+            self.delete_orphan(db, id);
         }
     }
 }

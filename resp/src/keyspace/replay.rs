@@ -59,6 +59,7 @@ impl Keyspace {
             self.load(db, entry, deadline);
             self.touched.drain(|_, _| {});
         });
+        self.databases[db].bodies.values_mut().for_each(|body| body.is_inherited = true);
         self.touched.database(db);
     }
 
@@ -91,8 +92,17 @@ impl Keyspace {
         }
         let Some(old) = self.databases[db].remove(entry.key()) else { return };
         self.touched.key(db, entry.key());
-        if is_leader && old.deadline <= self.now {
-            self.retire(db, &old);
+        if old.deadline > self.now {
+            return;
+        }
+        if is_leader {
+            self.report_expiry(db, &old);
+        }
+        if let Some((_, id)) = old.collection() {
+            self.databases[db].mark_orphan(id, self.now);
+            if is_leader {
+                self.delete_if_garbage(db, id);
+            }
         }
     }
 

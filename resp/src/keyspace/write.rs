@@ -231,14 +231,18 @@ impl Keyspace {
 
     /// Finishes with a record that has left the index: reports it if it had expired, and deletes
     /// the elements of its collection.
-    pub(super) fn retire(&mut self, db: usize, old: &Record) {
+    fn retire(&mut self, db: usize, old: &Record) {
         if old.deadline <= self.now {
-            self.counters.expired += 1;
-            self.notify_in(db, Events::EXPIRED, "expired", old.key());
+            self.report_expiry(db, old);
         }
         if let Some((_, id)) = old.collection() {
             self.delete_orphan(db, id);
         }
+    }
+
+    pub(super) fn report_expiry(&mut self, db: usize, old: &Record) {
+        self.counters.expired += 1;
+        self.notify_in(db, Events::EXPIRED, "expired", old.key());
     }
 
     /// Deletes the elements of a collection, unless a key refers to it.

@@ -6,7 +6,8 @@
 //!    writes, and the promise arrives only after that agent's records. An agent that stays silent
 //!    counts as partitioned.
 //! 3. The leader repeats the barrier when an agent joins or returns, and after a pause.
-//! 4. A leaving agent withdraws its rank, and a leaving leader waits for its successor.
+//! 4. An agent that returns from an outage moves behind the others, so its successor keeps leading.
+//! 5. A leaving agent withdraws its rank, and a leaving leader waits for its successor.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,12 +15,19 @@ use std::time::Duration;
 use weft::extension::{After, MemberId};
 
 use super::message::Message;
+use super::missing::{FLAP_MAX, Missing};
 
 /// How long an agent may be silent before a barrier proceeds without it. One bad link must not stop
 /// all writes.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// How often a barrier asks again, which tells an agent that disagrees from a silent one.
 const PREPARE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a follower's promise waits for anti-entropy, which may find deletions that the leader
+/// has missed.
+const PROMISE_DELAY_MAX: Duration = Duration::from_secs(2);
+/// How far an agent moves behind the highest rank that it knows. It exceeds the number of agents
+/// that can have joined without its knowledge.
+const RANK_PENALTY: u64 = 1 << 16;
 
 /// The agent's state that the election depends on.
 #[derive(Clone, Copy, Debug)]
@@ -28,8 +36,8 @@ pub(crate) struct Conditions {
     pub(crate) is_loaded: bool,
     /// Whether all own writes have their sequence numbers and the index reflects the replica.
     pub(crate) is_idle: bool,
-    /// Whether a replica may lack values until anti-entropy has run.
-    pub(crate) is_recovering: bool,
+    /// Since when a replica may lack values until anti-entropy has run.
+    pub(crate) recovering_since: Option<Duration>,
     /// Whether some members have not said yet if they are agents.
     pub(crate) is_discovering: bool,
 }
@@ -44,8 +52,11 @@ struct Agent {
     heard_at: Duration,
     /// The epoch for which it has asked this agent to promise.
     requested_epoch: Option<u64>,
-    /// Whether it has promised in this agent's latest barrier.
+    /// Whether it has responded to this agent's latest barrier, and whether it has promised.
+    has_responded: bool,
     has_promised: bool,
+    /// Whether it acknowledges messages.
+    is_reachable: bool,
     /// Whether it has announced that it leads.
     has_begun: bool,
 }
@@ -62,8 +73,11 @@ enum Role {
 #[derive(Debug)]
 pub(crate) struct Election {
     agents: BTreeMap<MemberId, Agent>,
+    missing: Missing,
     rank: Option<u64>,
     role: Role,
+    /// When this agent stopped executing, if no other can have led its followers since.
+    interrupted_at: Option<Duration>,
     /// Numbers this agent's barriers.
     epoch: u64,
     is_leaving: bool,
@@ -77,8 +91,10 @@ impl Election {
     pub(crate) fn new() -> Self {
         Self {
             agents: BTreeMap::new(),
+            missing: Missing::default(),
             rank: None,
             role: Role::Follower(None),
+            interrupted_at: None,
             epoch: 0,
             is_leaving: false,
             outbox: Vec::new(),
@@ -120,7 +136,49 @@ impl Election {
 
     /// Returns how many of those follow this agent.
     pub(crate) fn followers(&self) -> usize {
-        self.ranked().filter(|id| self.agents[id].has_promised).count()
+        self.present().filter(|agent| agent.has_promised).count()
+    }
+
+    /// Returns the ranked agents that acknowledge messages.
+    fn present(&self) -> impl Iterator<Item = &Agent> {
+        self.agents.values().filter(|agent| agent.is_reachable && agent.rank.flatten().is_some())
+    }
+
+    pub(crate) fn is_reachable(&self, member: MemberId) -> bool {
+        self.agents.get(&member).is_some_and(|agent| agent.is_reachable)
+    }
+
+    pub(crate) fn name_of(&self, member: MemberId) -> Option<&str> {
+        Some(&self.agents.get(&member)?.name)
+    }
+
+    /// Returns whether an agent with this name has fallen silent without leaving.
+    pub(crate) fn is_missing(&self, name: &str) -> bool {
+        self.missing.has_name(name)
+    }
+
+    /// Returns how long a write on another agent may remain unknown to this one.
+    pub(crate) fn uncertainty(&self) -> Duration {
+        #[cfg(test)]
+        if self.bugs.reclaims_while_partitioned {
+            return Duration::ZERO;
+        }
+        self.missing.wait(self.present().count() + 1)
+    }
+
+    /// Notes that a database has changed.
+    pub(crate) const fn on_write(&mut self) {
+        self.missing.has_written = true;
+    }
+
+    /// Records which agents have stopped acknowledging messages. Call it after delivering events.
+    pub(crate) fn set_unreachable(&mut self, members: &[MemberId], now: Duration) {
+        for (id, agent) in &mut self.agents {
+            agent.is_reachable = !members.contains(id);
+            if !agent.is_reachable && agent.rank.flatten().is_some() {
+                self.missing.add(&agent.name, *id, now.saturating_sub(FLAP_MAX));
+            }
+        }
     }
 
     pub(crate) fn on_up(&mut self, member: MemberId, name: String, now: Duration) {
@@ -129,25 +187,47 @@ impl Election {
             rank: None,
             heard_at: now,
             requested_epoch: None,
+            has_responded: false,
             has_promised: false,
+            is_reachable: true,
             has_begun: false,
         };
         self.agents.insert(member, agent);
-        self.on_reset(member);
+        self.on_reset(member, now);
     }
 
     /// Handles a possible loss of messages. The agent may have followed another leader meanwhile.
-    pub(crate) fn on_reset(&mut self, member: MemberId) {
+    pub(crate) fn on_reset(&mut self, member: MemberId, now: Duration) {
+        let is_back = self.name_of(member).is_some_and(|name| self.missing.has(name, member));
+        let others = self.present().filter(|agent| !self.missing.has_name(&agent.name)).count();
+        if is_back && self.missing.outweighs(others + 1, now) {
+            self.step_back();
+        }
+        self.agents.entry(member).and_modify(|agent| agent.has_promised = false);
         self.outbox.push((member, Message::Status { rank: self.rank }, After::Nothing));
         #[cfg(test)]
         if self.bugs.ignores_returns {
             return;
         }
-        self.repeat_barrier();
+        self.repeat_barrier(now);
     }
 
-    pub(crate) fn on_down(&mut self, member: MemberId) {
-        self.agents.remove(&member);
+    pub(crate) fn on_down(&mut self, member: MemberId, now: Duration) {
+        if let Some(agent) = self.agents.remove(&member).filter(|it| it.rank.flatten().is_some()) {
+            self.missing.add(&agent.name, member, now);
+        }
+    }
+
+    /// Moves behind all other agents, because they may have writes that this one must copy first.
+    pub(crate) fn step_back(&mut self) {
+        #[cfg(test)]
+        if self.bugs.keeps_rank || self.bugs.ignores_pauses {
+            return;
+        }
+        let Some(own) = self.rank else { return };
+        let highest = self.agents.values().filter_map(|agent| agent.rank?).fold(own, u64::max);
+        self.set_rank(Some(highest.saturating_add(RANK_PENALTY)));
+        self.on_pause();
     }
 
     /// Handles a pause of this process, during which another agent may have led.
@@ -156,7 +236,8 @@ impl Election {
         if self.bugs.ignores_pauses {
             return;
         }
-        self.repeat_barrier();
+        self.repeat_barrier(Duration::ZERO);
+        self.interrupted_at = None;
     }
 
     /// Handles any message from another agent.
@@ -170,12 +251,13 @@ impl Election {
                 self.outbox.push((from, Message::Wait { epoch }, After::Nothing));
             }
             Message::Begin => agent.has_begun = true,
-            // The barrier had given up on this agent.
-            Message::Wait { epoch } | Message::Promise { epoch }
-                if epoch == self.epoch && self.role == Role::Leader && !agent.has_promised =>
+            // The barrier had taken this agent for partitioned.
+            Message::Wait { epoch }
+                if epoch == self.epoch && self.role == Role::Leader && !agent.has_responded =>
             {
-                self.repeat_barrier();
+                self.repeat_barrier(now);
             }
+            Message::Wait { epoch } if epoch == self.epoch => agent.has_responded = true,
             Message::Promise { epoch } if epoch == self.epoch => {
                 (agent.has_promised, agent.has_begun) = (true, false);
             }
@@ -199,19 +281,22 @@ impl Election {
 
     /// Advances the election. Call it after delivering events, and when `conditions` change.
     pub(crate) fn step(&mut self, now: Duration, conditions: Conditions) {
+        self.review_missing(now, conditions);
         self.take_rank(now, conditions);
         let others = self.agents.iter().filter_map(|(&id, agent)| Some((agent.rank??, id)));
         let chosen = others.chain(self.rank.map(|rank| (rank, conditions.own))).min();
         match chosen.map(|(_, id)| id) {
             Some(id) if id == conditions.own => self.run_barrier(now, conditions),
             leader => {
-                self.role = Role::Follower(leader);
+                (self.role, self.interrupted_at) = (Role::Follower(leader), None);
                 #[cfg(test)]
                 let conditions = Conditions {
                     is_idle: conditions.is_idle || self.bugs.promises_early,
                     ..conditions
                 };
-                if let Some(leader) = leader.filter(|_| conditions.is_idle)
+                let is_copying = conditions.is_loaded
+                    && conditions.recovering_since.is_some_and(|at| now < at + PROMISE_DELAY_MAX);
+                if let Some(leader) = leader.filter(|_| conditions.is_idle && !is_copying)
                     && let Some(agent) = self.agents.get_mut(&leader)
                     && let Some(epoch) = agent.requested_epoch.take()
                 {
@@ -219,6 +304,20 @@ impl Election {
                 }
             }
         }
+    }
+
+    /// Forgets the missing agents whose writes have arrived, or that are gone for good.
+    fn review_missing(&mut self, now: Duration, conditions: Conditions) {
+        if self.missing.is_empty() {
+            return;
+        }
+        let is_follower = !self.is_chosen();
+        for agent in self.agents.values().filter(|_| conditions.recovering_since.is_none()) {
+            if agent.is_reachable && (agent.has_promised || is_follower && agent.rank.is_some()) {
+                self.missing.remove(&agent.name);
+            }
+        }
+        self.missing.expire(self.present().count() + 1, now);
     }
 
     fn take_rank(&mut self, now: Duration, conditions: Conditions) {
@@ -243,7 +342,10 @@ impl Election {
         self.outbox.extend(self.agents.keys().map(status));
     }
 
-    fn repeat_barrier(&mut self) {
+    fn repeat_barrier(&mut self, now: Duration) {
+        if self.is_leader() {
+            self.interrupted_at = Some(now);
+        }
         if self.is_chosen() {
             self.role = Role::Candidate(None);
         }
@@ -258,7 +360,7 @@ impl Election {
         if asked_at.is_none() {
             self.epoch += 1;
             for agent in self.agents.values_mut() {
-                (agent.has_promised, agent.heard_at) = (false, now);
+                (agent.has_responded, agent.has_promised, agent.heard_at) = (false, false, now);
             }
         }
         if asked_at.is_none_or(|at| now >= at + PREPARE_INTERVAL) {
@@ -268,8 +370,13 @@ impl Election {
             self.outbox.extend(pending.map(prepare));
         }
         let is_settled = |agent: &Agent| agent.has_promised || now >= agent.heard_at + SILENCE_MAX;
-        let is_complete =
-            conditions.is_idle && !conditions.is_recovering && self.agents.values().all(is_settled);
+        // A leader already has the writes of its followers. It stops them only briefly for those of
+        // an agent that returns, as if the partition had lasted longer.
+        let is_overdue = |since| self.interrupted_at.is_some() && now >= since + SILENCE_MAX;
+        let is_complete = conditions.is_idle
+            && (self.interrupted_at.is_some_and(is_overdue)
+                || conditions.recovering_since.is_none_or(is_overdue)
+                    && self.agents.values().all(is_settled));
         #[cfg(test)]
         let is_complete = match self.bugs {
             bugs if bugs.ranks_while_loading => is_complete && conditions.is_loaded,

@@ -41,10 +41,13 @@ pub(crate) enum Message {
     /// Whether each database is strong on the sender. Precedes its status, unless none is.
     Modes { strong: [bool; DATABASES] },
     /// The time on the sender's monotonic clock. Precedes its first status and the refusal of a
-    /// request that has lapsed.
+    /// request that has lapsed, and is a leader's heartbeat.
     Clock { now: Duration },
     /// Replaces `Request` once the receiver has sent its clock, on which the deadline is measured.
     RequestUntil { id: u64, deadline: Duration, request: Request },
+    /// The namespace of each database on the sender, and its shared `CONFIG` parameters with their
+    /// values. Precedes a status that has a rank.
+    Settings { namespaces: Vec<String>, settings: Vec<(String, String)> },
 }
 
 impl Message {
@@ -151,6 +154,7 @@ mod tests {
         let strong = std::array::from_fn(|db| db == 1);
         let (now, deadline) = (Duration::new(7, 8), Duration::new(7, 9));
         let until = Message::RequestUntil { id: 9, deadline, request: request.clone() };
+        let (namespaces, settings) = (vec!["n".to_owned()], vec![("k".to_owned(), "v".to_owned())]);
         let vectors = [
             (Message::Status { rank: Some(3) }, "01000103"),
             (Message::Prepare { epoch: 4 }, "010104"),
@@ -165,6 +169,7 @@ mod tests {
             (Message::Modes { strong }, "010b00010000000000000000000000000000"),
             (Message::Clock { now }, "010c0708"),
             (until, "010d090709050200044745546b0203010102010100000000"),
+            (Message::Settings { namespaces, settings }, "010e01016e01016b0176"),
         ];
         for (message, expected) in vectors {
             let bytes = message.encode();

@@ -6,10 +6,12 @@
 mod clock;
 mod election;
 mod message;
+mod missing;
 
 pub(crate) use self::clock::RemoteClock;
 pub(crate) use self::election::{Conditions, Election};
 pub(crate) use self::message::{Commands, Message, Outcome, Request};
+pub(crate) use self::missing::{MAJORITY_WAIT, MINORITY_WAIT};
 
 /// Switches that each disable one safeguard, to prove that the simulator's checkers notice.
 #[cfg(test)]
@@ -41,6 +43,16 @@ pub(crate) struct InjectedBugs {
     pub(crate) resends_unknown: bool,
     /// Executes a forwarded request after its deadline.
     pub(crate) ignores_deadlines: bool,
+    /// Deletes the elements of expired collections while an agent is missing.
+    pub(crate) reclaims_while_partitioned: bool,
+    /// Evicts by its own memory limit, whatever those of the others are.
+    pub(crate) trusts_own_limit: bool,
+    /// Does not pass on the messages of agents whose link is broken.
+    pub(crate) drops_relayed: bool,
+    /// Keeps its rank after an outage.
+    pub(crate) keeps_rank: bool,
+    /// Reads locally although the leader's replies reflect values that it has yet to copy.
+    pub(crate) reads_while_behind: bool,
     /// Serves reads and keeps client caches beyond the staleness bound.
     pub(crate) ignores_staleness: bool,
     /// Commits to a strong database without comparing the revisions that were read.

@@ -19,6 +19,7 @@ use mio::Poll;
 use thiserror::Error;
 use tokio::sync::watch;
 use tracing::error;
+use weft::inspect::Annotation;
 use weft::{Mesh, Replicated};
 
 use self::acceptor::Acceptor;
@@ -51,6 +52,8 @@ pub struct Server {
     loaded: watch::Receiver<bool>,
     /// Accessed with `Relaxed`, because it publishes no other data.
     is_leaving: AtomicBool,
+    /// Adds the server's findings to those of the mesh.
+    _annotation: Annotation,
 }
 
 /// The error returned by [`Server::start`].
@@ -107,6 +110,10 @@ impl Server {
         let (sender, loaded) = watch::channel(false);
         #[cfg(feature = "strong")]
         let strong = has_strong.then(|| (mesh.strong_client(), Arc::clone(&wakeup).into()));
+        let state = Arc::clone(&shared);
+        let _annotation = mesh
+            .inspector()
+            .annotate(move |summary| summary.findings.extend_from_slice(&state.stats().findings));
         let mesh = mesh.clone();
         let run = move || {
             let name = mesh.name().to_owned();
@@ -119,7 +126,7 @@ impl Server {
         };
         // `closed` takes the place of joining, which would block an executor.
         thread::Builder::new().name("weft-resp".to_owned()).stack_size(STACK_BYTES).spawn(run)?;
-        Ok(Self { addrs, shared, wakeup, loaded, is_leaving: AtomicBool::new(false) })
+        Ok(Self { addrs, shared, wakeup, loaded, is_leaving: AtomicBool::new(false), _annotation })
     }
 
     /// Returns the addresses of the listeners, in the order given to [`start`](Self::start).

@@ -22,6 +22,7 @@ mod tests;
 mod users;
 
 use self::container::Container;
+pub(super) use self::settings::{apply_shared, differences, shared_settings};
 pub(super) use self::users::warn_of_unknown_commands;
 use super::client::ClientId;
 use super::{Command, Engine, SessionSpec};

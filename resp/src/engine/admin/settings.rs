@@ -41,17 +41,17 @@ struct Parameter {
     name: &'static str,
     get: fn(&Config) -> String,
     set: Option<Setter>,
-    /// Whether a change is sent to the other agents.
-    is_shared: bool,
+    /// The agent's name for the setting, if a change is sent to the other agents.
+    shared_as: Option<&'static str>,
 }
 
 impl Parameter {
     const fn fixed(name: &'static str, get: fn(&Config) -> String) -> Self {
-        Self { name, get, set: None, is_shared: false }
+        Self { name, get, set: None, shared_as: None }
     }
 
-    const fn shared(name: &'static str, get: fn(&Config) -> String, set: Setter) -> Self {
-        Self { name, get, set: Some(set), is_shared: true }
+    const fn shared(names: [&'static str; 2], get: fn(&Config) -> String, set: Setter) -> Self {
+        Self { name: names[0], get, set: Some(set), shared_as: Some(names[1]) }
     }
 
     fn find(name: &[u8]) -> Option<&'static Self> {
@@ -69,31 +69,32 @@ impl Parameter {
 }
 
 const MIN_REPLICAS: Parameter = Parameter::shared(
-    "min-replicas-to-write",
+    ["min-replicas-to-write", "resp-min-replicas"],
     |config| config.min_replicas_to_write.to_string(),
     |config, value| parse_count(value, 0).map(|count| config.min_replicas_to_write = count),
 );
+const MIN_SLAVES: Parameter = Parameter { name: "min-slaves-to-write", ..MIN_REPLICAS };
 
 static PARAMETERS: &[Parameter] = &[
     Parameter::shared(
-        "notify-keyspace-events",
+        ["notify-keyspace-events", "resp-keyspace-events"],
         |config| config.keyspace_events.to_string(),
         |config, value| parse(value).map(|events| config.keyspace_events = events),
     ),
     Parameter::shared(
-        "maxmemory",
+        ["maxmemory", "resp-maxmemory"],
         |config| config.max_memory.unwrap_or(0).to_string(),
         |config, value| {
             parse_bytes(value).map(|bytes| config.max_memory = (bytes > 0).then_some(bytes))
         },
     ),
     Parameter::shared(
-        "maxmemory-policy",
+        ["maxmemory-policy", "resp-maxmemory-policy"],
         |config| config.eviction.to_string(),
         |config, value| parse(value).map(|policy| config.eviction = policy),
     ),
     MIN_REPLICAS,
-    Parameter { name: "min-slaves-to-write", ..MIN_REPLICAS },
+    MIN_SLAVES,
     Parameter {
         set: Some(|config, value| parse_count(value, 1).map(|count| config.max_clients = count)),
         ..Parameter::fixed("maxclients", |config| config.max_clients.to_string())
@@ -109,18 +110,46 @@ static PARAMETERS: &[Parameter] = &[
     Parameter::fixed("lua-time-limit", |config| config.script_timeout.as_millis().to_string()),
 ];
 
-impl Engine {
-    /// Applies another agent's `CONFIG SET`.
-    pub(in crate::engine) fn on_configure(&mut self, settings: &[(String, String)]) {
-        for (name, value) in settings {
-            // A newer agent may send parameters or values that this one does not know.
-            let parameter =
-                Parameter::find(name.as_bytes()).filter(|parameter| parameter.is_shared);
-            if parameter.is_none_or(|parameter| parameter.apply(&mut self.config, value).is_err()) {
-                tracing::debug!(name, value, "ignoring a setting from another agent");
-            }
+/// Returns the parameters that all agents share, without aliases.
+fn shared() -> impl Iterator<Item = &'static Parameter> {
+    let shared = PARAMETERS.iter().filter(|parameter| parameter.shared_as.is_some());
+    shared.filter(|parameter| parameter.name != MIN_SLAVES.name)
+}
+
+/// Returns the names and values of the parameters that all agents share.
+pub(in crate::engine) fn shared_settings(config: &Config) -> Vec<(String, String)> {
+    shared().map(|parameter| (parameter.name.to_owned(), (parameter.get)(config))).collect()
+}
+
+/// Returns the agent's name and both values of each shared parameter that differs.
+pub(in crate::engine) fn differences(
+    here: &Config,
+    there: &Config,
+) -> impl Iterator<Item = (&'static str, [String; 2])> {
+    shared().filter_map(move |parameter| {
+        let values = [here, there].map(|config| format!("{:?}", (parameter.get)(config)));
+        (values[0] != values[1]).then_some((parameter.shared_as?, values))
+    })
+}
+
+/// Applies the values that another agent has sent for shared parameters.
+pub(in crate::engine) fn apply_shared(config: &mut Config, settings: &[(String, String)]) {
+    for (name, value) in settings {
+        // A newer agent may send parameters or values that this one does not know.
+        let parameter = Parameter::find(name.as_bytes()).filter(|it| it.shared_as.is_some());
+        if parameter.is_none_or(|parameter| parameter.apply(config, value).is_err()) {
+            tracing::debug!(name, value, "ignoring a setting from another agent");
         }
+    }
+}
+
+impl Engine {
+    /// Applies a `CONFIG SET` of shared parameters.
+    pub(in crate::engine) fn on_configure(&mut self, settings: &[(String, String)]) {
+        apply_shared(&mut self.config, settings);
         self.keyspace.events = self.config.keyspace_events;
+        self.agreement.configure(settings);
+        self.compare_settings();
     }
 }
 
@@ -163,12 +192,12 @@ fn set(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
         })?;
         changed.push(parameter);
     }
-    let shared = changed.into_iter().filter(|parameter| parameter.is_shared);
+    let shared = changed.into_iter().filter(|parameter| parameter.shared_as.is_some());
     let settings: Vec<_> =
         shared.map(|parameter| (parameter.name.to_owned(), (parameter.get)(&config))).collect();
-    engine.keyspace.events = config.keyspace_events;
     engine.config = config;
     if !settings.is_empty() {
+        engine.on_configure(&settings);
         // The channel is ordered, so the leader has the settings before this agent's next write.
         let message = Message::Configure { settings };
         for agent in engine.election.members().collect::<Vec<_>>() {

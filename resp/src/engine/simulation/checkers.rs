@@ -41,8 +41,10 @@ pub(super) fn check(history: &History, data: &Dump) -> Violations {
     let mut checker = Checker { history, data, violations: Violations::new() };
     checker.check_availability();
     checker.check_created_keys();
+    checker.check_sessions();
     checker.check_log();
     checker.check_lock_reads();
+    checker.check_lone_starter();
     if !history.was_partitioned {
         checker.check_counter();
         checker.check_counter_reads();
@@ -96,6 +98,34 @@ impl<'a> Checker<'a> {
             let has_timed_out = operation.ended_at - operation.started_at > seconds(4);
             let has_failed = has_timed_out || operation.outcome == Outcome::Unknown;
             self.require(Property::Available, !has_failed, operation);
+        }
+        for &(agent, since) in &self.history.healthy {
+            let operations = self.history.operations.iter();
+            for operation in operations.filter(|it| it.agent == agent && it.started_at >= since) {
+                let has_timed_out = operation.ended_at - operation.started_at >= seconds(5);
+                self.require(Property::Available, !has_timed_out, operation);
+            }
+        }
+    }
+
+    /// What an agent wrote without having seen the data replaces neither the counter nor the log.
+    fn check_lone_starter(&mut self) {
+        let Some(lone) = self.history.lone_starter else { return };
+        let others = self.increments().into_iter().filter(|(_, it)| it.agent != lone);
+        let highest = others.max_by_key(|&(sum, _)| sum);
+        let last = self.stored("counter").first().map_or(0, Value::number);
+        self.require(Property::Durable, highest.is_none_or(|(sum, _)| sum <= last), &highest);
+        let first = self.stored("log").first();
+        self.require(Property::Durable, first == Some(&"start".into()), &first);
+    }
+
+    /// An extension that was acknowledged keeps the whole session.
+    fn check_sessions(&mut self) {
+        for operation in &self.history.operations {
+            let Action::ExtendSession { key } = &operation.action else { continue };
+            if self.binding_reply(operation) == Some(&Value::Integer(1)) {
+                self.require(Property::Durable, self.stored(key).len() == 4, operation);
+            }
         }
     }
 

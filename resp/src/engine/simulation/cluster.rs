@@ -35,6 +35,13 @@ pub(super) struct Settings {
     pub(super) clock_skew: Duration,
     /// The least time until an agent opens its databases, which stands for copying large ones.
     pub(super) load_time: Duration,
+    /// Whether the agent on the first host has no seeds, and is the only seed of the others.
+    pub(super) has_seedless_founder: bool,
+    pub(super) min_members: usize,
+    /// Whether the network is a broker, whose loss an agent notices.
+    pub(super) has_broker: bool,
+    /// The namespace of database 1, unless it is the default.
+    pub(super) second_database: Option<&'static str>,
     /// The agents on this many of the first hosts are voters.
     #[cfg(feature = "strong")]
     pub(super) voters: usize,
@@ -51,6 +58,9 @@ pub(super) struct Cluster {
     /// Part of every name, so that the order of the member IDs varies.
     seed: u64,
     rng: Draw,
+    /// The agents that have lost the broker, and when it next confirms the others.
+    disconnected: Vec<PeerAt>,
+    next_echo: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -101,8 +111,16 @@ impl Cluster {
         // Scripts are timed by the real clock, which must not influence a run.
         settings.config.script_timeout = seconds(3_600);
         let (sim, rng) = (Sim::new(seed), Draw::new(!seed));
-        let mut cluster =
-            Self { sim, settings, agents: BTreeMap::new(), connections: Vec::new(), seed, rng };
+        let mut cluster = Self {
+            sim,
+            settings,
+            agents: BTreeMap::new(),
+            connections: Vec::new(),
+            seed,
+            rng,
+            disconnected: Vec::new(),
+            next_echo: Duration::ZERO,
+        };
         for host in 0..agents {
             cluster.start(host);
         }
@@ -115,13 +133,23 @@ impl Cluster {
         let clock_skew = settings.clock_skew * u32::from(host % 2 == 1);
         let mut options = StartOptions::new(&name);
         options.host = Some(host);
-        options.seeds = Some((0..self.sim.hosts().max(3)).collect());
+        let seeds =
+            if settings.has_seedless_founder { host.min(1) } else { self.sim.hosts().max(3) };
+        options.seeds = Some((0..seeds).collect());
         options.calendar_wrong = (clock_skew, false);
         (options.strict, options.log_age) = (settings.has_strict_horizon, settings.log_age);
         let peer = self.sim.start_with(options);
+        if settings.bugs.drops_relayed {
+            self.sim.stop_relaying(peer);
+        }
+        self.sim.set_min_members(peer, settings.min_members);
         let woken = Arc::new(Woken(AtomicBool::new(true)));
         let extension = self.sim.extension(peer, "redis", Arc::clone(&woken).into());
-        let open = |db| self.sim.replicated(peer, &format!("redis{db}"), DATABASE_BYTES_MAX);
+        let open = |db| {
+            let mapped = settings.second_database.filter(|_| db == 1).map(str::to_owned);
+            let name = mapped.unwrap_or_else(|| format!("redis{db}"));
+            self.sim.replicated(peer, &name, DATABASE_BYTES_MAX)
+        };
         let syncing = Some((0..DATABASES).map(open).collect());
         let (config, seed) = (settings.config.clone(), self.rng.bits());
         let mut engine = Engine::new(config, name, extension, Box::new(NoCaches), seed);
@@ -185,6 +213,13 @@ impl Cluster {
         let inside: Vec<_> = peers.iter().map(|&peer| self.sim.host(peer)).collect();
         let outside: Vec<_> = (0..self.sim.hosts()).filter(|h| !inside.contains(h)).collect();
         self.sim.split(&inside, &outside, true);
+        self.disconnected = peers.to_vec();
+    }
+
+    /// Ends all faults of the network.
+    pub(super) fn heal(&mut self) {
+        self.sim.mend();
+        self.disconnected.clear();
     }
 
     /// Drops or restores the packets from one agent to another.
@@ -242,6 +277,12 @@ impl Cluster {
     ///
     /// The peers see the work of those passes in the next step, so a fault can come in between.
     pub(super) fn step(&mut self, limit: Duration) {
+        if self.settings.has_broker && self.now() >= self.next_echo {
+            self.next_echo = self.now() + millis(250);
+            for peer in self.agents().into_iter().filter(|peer| !self.disconnected.contains(peer)) {
+                self.sim.confirm_broker(peer);
+            }
+        }
         self.sim.run_to(self.now());
         let now = self.now();
         let mut next = self.sim.next_at().map_or(limit, |at| at.min(limit));
@@ -379,7 +420,7 @@ impl Cluster {
 
     /// Heals the network, and waits until all agents have the same data. Returns that data.
     pub(super) fn converge(&mut self) -> Result<Dump, String> {
-        self.sim.mend();
+        self.heal();
         self.run_until("the agents agree on a leader", |cluster| cluster.is_settled());
         // Anti-entropy may have to run.
         let deadline = self.now() + 2 * WAIT_MAX;

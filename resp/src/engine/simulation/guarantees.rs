@@ -18,7 +18,7 @@ pub(super) fn three_agents(settings: Settings) -> (Cluster, [PeerAt; 3]) {
 }
 
 /// Runs a write, and waits until the two other agents have it.
-fn write_everywhere(cluster: &mut Cluster, agent: PeerAt, command: &str) {
+pub(super) fn write_everywhere(cluster: &mut Cluster, agent: PeerAt, command: &str) {
     assert_eq!(cluster.pipeline(agent, &[command, "WAIT 2 0"])[1], Integer(2));
 }
 
@@ -69,56 +69,6 @@ fn saving_a_lagging_read_undoes_a_logout() {
     cluster.sim.mend();
     cluster.call(follower, "SET session ann");
     assert_eq!(converged(&mut cluster, "session"), "ann".into());
-}
-
-#[test]
-fn packet_loss_can_show_a_later_write_first() {
-    let (mut cluster, [leader, follower, other]) = three_agents(Settings::default());
-    write_everywhere(&mut cluster, leader, "SET warm 1");
-    cluster.isolate(&[follower]);
-    cluster.pipeline(leader, &["SET earlier 1", "WAIT 1 0"]);
-    // The follower receives again, but its requests for the lost write go nowhere.
-    cluster.cut(leader, follower, false);
-    cluster.cut(other, follower, false);
-    cluster.call(leader, "SET later 1");
-    cluster.run_until("the later write arrives", |c| c.call(follower, "GET later") != Null);
-    assert_eq!(cluster.call(follower, "GET earlier"), Null);
-    assert_eq!(converged(&mut cluster, "earlier"), "1".into());
-}
-
-/// Writes keys in one transaction under packet loss, until a replica shows any. Returns how many.
-fn first_visible_part(cluster: &mut Cluster, [leader, replica]: [PeerAt; 2], keys: usize) -> usize {
-    cluster.sim.links_mut().loss = 0.2;
-    let id = cluster.connect(leader);
-    cluster.send(id, "MULTI");
-    (0..keys).for_each(|key| cluster.send(id, &format!("SET key:{key} {key}")));
-    cluster.send(id, "EXEC");
-    let mut visible = 0;
-    cluster.run_until("the replica has keys", |cluster| {
-        visible = cluster.call(replica, "DBSIZE").number() as usize;
-        visible > 0
-    });
-    visible
-}
-
-#[test]
-fn transaction_of_256_entries_appears_whole() {
-    let (mut cluster, [leader, follower, _]) = three_agents(Settings::default());
-    assert_eq!(first_visible_part(&mut cluster, [leader, follower], 256), 256);
-}
-
-#[test]
-fn large_transaction_stays_partial_only_if_the_leader_dies() {
-    const KEYS: usize = 3_000;
-    for dies in [false, true] {
-        let mut cluster = Cluster::new(1, 2, Settings::default());
-        let agents: [PeerAt; 2] = cluster.by_role().try_into().unwrap();
-        assert!(first_visible_part(&mut cluster, agents, KEYS) < KEYS);
-        if dies {
-            cluster.crash(agents[0]);
-        }
-        assert_eq!(cluster.converge().unwrap().len() < KEYS, dies);
-    }
 }
 
 #[test]

@@ -35,6 +35,14 @@ pub(super) enum Action {
     WriteGroup,
     /// Reads those keys in a transaction.
     ReadGroup,
+    /// Creates a hash with a short time to live, which is never deleted.
+    StartSession {
+        key: String,
+    },
+    /// Extends that time beyond the run.
+    ExtendSession {
+        key: String,
+    },
     /// Anything whose reply is not checked, such as changes of collections.
     Other,
 }
@@ -75,7 +83,11 @@ pub(super) struct History {
     pub(super) failures: Vec<(PeerAt, Duration)>,
     /// Whether two leaders may have executed writes at the same time.
     pub(super) was_partitioned: bool,
+    /// An agent that started without the data and without contact to the others.
+    pub(super) lone_starter: Option<PeerAt>,
     /// Whether no fault justifies an error reply to a write.
     pub(super) expects_success: bool,
+    /// The agents that no fault may stop for long, and from when.
+    pub(super) healthy: Vec<(PeerAt, Duration)>,
     pub(super) max_staleness: Option<Duration>,
 }

@@ -28,13 +28,6 @@ fn leading_before_loading_is_caught() {
 }
 
 #[test]
-fn skipping_the_barrier_is_caught() {
-    assert_caught(scenarios::rolling_restart, Property::Linearizable, |bugs| {
-        bugs.skips_barrier = true
-    });
-}
-
-#[test]
 fn ignoring_a_pause_is_caught() {
     assert_caught(scenarios::leader_pauses, Property::Linearizable, |bugs| {
         bugs.ignores_pauses = true
@@ -68,4 +61,21 @@ fn ignoring_the_staleness_bound_is_caught() {
 #[test]
 fn ignoring_watches_is_caught() {
     assert_caught(scenarios::joins, Property::Linearizable, |bugs| bugs.ignores_watches = true);
+}
+
+#[test]
+fn reclaiming_during_a_partition_is_caught() {
+    assert_caught(scenarios::outcast, Property::Durable, |bugs| {
+        bugs.reclaims_while_partitioned = true
+    });
+}
+
+#[test]
+fn evicting_by_one_agents_limit_is_caught() {
+    assert_caught(scenarios::outcast, Property::Durable, |bugs| bugs.trusts_own_limit = true);
+}
+
+#[test]
+fn dropping_relayed_packets_is_caught() {
+    assert_caught(scenarios::bad_link, Property::Available, |bugs| bugs.drops_relayed = true);
 }

@@ -9,6 +9,8 @@
 //! | `injected_bugs` | Proof that the checkers notice when a safeguard is missing |
 //! | `races` | The same proof for races that random runs rarely hit |
 //! | `guarantees` | One test for each documented outcome, including the unwelcome ones |
+//! | `outages`, `starts` | One agent or link is in trouble, starts alone or has other settings |
+//! | `order` | Followers show the leader's writes in order, and each transaction whole |
 //! | `atomic` | Atomicity at the limits of the server, and valid databases after a partition |
 //! | `strong` | Strong databases: their commands, limits and behaviour under faults |
 //!
@@ -21,9 +23,12 @@ mod cluster;
 mod guarantees;
 mod history;
 mod injected_bugs;
+mod order;
+mod outages;
 mod races;
 mod run;
 mod scenarios;
+mod starts;
 #[cfg(feature = "strong")]
 mod strong;
 mod value;

@@ -13,7 +13,10 @@ use crate::leader::InjectedBugs;
 
 /// Asserts that `is_correct` holds, but not with the injected bug.
 #[track_caller]
-fn assert_safeguard_works(inject: fn(&mut InjectedBugs), is_correct: fn(Settings) -> bool) {
+pub(super) fn assert_safeguard_works(
+    inject: fn(&mut InjectedBugs),
+    is_correct: fn(Settings) -> bool,
+) {
     let mut settings = Settings::default();
     assert!(is_correct(settings.clone()), "the safeguard failed");
     inject(&mut settings.bugs);
@@ -48,33 +51,38 @@ fn leader_fetches_the_writes_of_a_returning_agent_before_serving_it() {
     );
 }
 
-#[test]
-fn leaving_leader_finishes_its_writes_before_it_promises() {
-    assert_safeguard_works(
-        |bugs| bugs.promises_early = true,
-        |settings| {
-            let (mut cluster, [leader, follower, _]) = three_agents(settings);
-            // A peer that acknowledges nothing closes the send window for a second.
-            let slow = cluster.sim.start("slow");
-            cluster.run_for(seconds(2));
-            cluster.sim.pause(slow, true);
-            let id = cluster.connect(leader);
-            send_backlog(&mut cluster, id);
-            cluster.run_until("the backlog is in flight", |cluster| cluster.is_writing(leader));
-            cluster.send(id, "INCR counter");
-            cluster.run_for(millis(10));
-            assert!(cluster.is_writing(leader));
-            cluster.leave(leader);
-            cluster.run_for(millis(10));
-            let sum = cluster.call(follower, "INCR counter");
-            assert_eq!([cluster.reply(id), cluster.reply(id)], ["OK".into(), Integer(1)]);
-            sum == Integer(2)
-        },
-    );
+/// Returns whether a successor counts the last increment of a leader that leaves with a backlog.
+fn handover_keeps_the_count(settings: Settings) -> bool {
+    let (mut cluster, [leader, follower, _]) = three_agents(settings);
+    // A peer that acknowledges nothing closes the send window for a second.
+    let slow = cluster.sim.start("slow");
+    cluster.run_for(seconds(2));
+    cluster.sim.pause(slow, true);
+    let id = cluster.connect(leader);
+    send_backlog(&mut cluster, id);
+    cluster.run_until("the backlog is in flight", |cluster| cluster.is_writing(leader));
+    cluster.send(id, "INCR counter");
+    cluster.run_for(millis(10));
+    assert!(cluster.is_writing(leader));
+    cluster.leave(leader);
+    cluster.run_for(millis(10));
+    let sum = cluster.call(follower, "INCR counter");
+    assert_eq!([cluster.reply(id), cluster.reply(id)], ["OK".into(), Integer(1)]);
+    sum == Integer(2)
 }
 
 #[test]
-fn writes_in_flight_at_a_pause_lose_against_the_successor() {
+fn leaving_leader_finishes_its_writes_before_it_promises() {
+    assert_safeguard_works(|bugs| bugs.promises_early = true, handover_keeps_the_count);
+}
+
+#[test]
+fn successor_waits_for_the_barrier() {
+    assert_safeguard_works(|bugs| bugs.skips_barrier = true, handover_keeps_the_count);
+}
+
+#[test]
+fn writes_in_flight_at_a_long_pause_are_neither_applied_nor_acknowledged() {
     assert_safeguard_works(
         |bugs| bugs.versions_late_writes = true,
         |settings| {
@@ -87,9 +95,11 @@ fn writes_in_flight_at_a_pause_lose_against_the_successor() {
             cluster.pipeline(follower, &["MSET replaced new deleted new", "DEL deleted"]);
             cluster.run_for(millis(100));
             cluster.sim.pause(leader, false);
-            assert_eq!(cluster.reply(id), "OK".into());
-            assert_eq!(converged(&mut cluster, "untouched"), "old".into());
-            cluster.call(leader, "MGET replaced deleted").items() == ["new".into(), Null]
+            cluster.converge().expect("the agents converge");
+            let values = cluster.call(leader, "MGET replaced deleted untouched");
+            values.items() == ["new".into(), Null, Null]
+                && cluster.is_closed(id)
+                && cluster.receive(id).is_none()
         },
     );
 }
@@ -100,8 +110,9 @@ fn one_bad_link_does_not_stop_a_new_leader() {
         |bugs| bugs.waits_for_silent = true,
         |settings| {
             let (mut cluster, [leader, a, b]) = three_agents(settings);
-            // It relays the probes and records of the other two.
+            // It relays the probes and records of the other two, but not their messages.
             let relay = cluster.start(3);
+            [leader, relay].into_iter().for_each(|peer| cluster.sim.stop_relaying(peer));
             cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
             cluster.cut(a, b, true);
             cluster.cut(b, a, true);
@@ -173,7 +184,8 @@ fn request_lapses_behind_a_broken_link() {
     assert_safeguard_works(
         |bugs| bugs.ignores_deadlines = true,
         |settings| {
-            timed_out_write_lapses(settings, |c, [leader, follower, _]| {
+            timed_out_write_lapses(settings, |c, [leader, follower, other]| {
+                c.sim.stop_relaying(other);
                 c.cut(follower, leader, true)
             })
         },

@@ -11,7 +11,7 @@ use super::cluster::{Cluster, Settings, WAIT_MAX};
 use super::history::History;
 use super::millis;
 use super::value::Value;
-use super::workload::{Client, SETUP};
+use super::workload::{Client, SESSION_TTL, SETUP};
 
 const BURST: Duration = millis(70);
 const CLIENTS: usize = 6;
@@ -110,15 +110,15 @@ impl Run {
 
     /// Ends the workload, waits for the agents to converge, and checks what the clients saw.
     pub(super) fn finish(&mut self) -> Violations {
-        self.cluster.sim.mend();
+        self.cluster.heal();
         self.settle();
         self.work_into_burst(0..100);
         self.is_draining = true;
         self.work_until("all replies arrive", |run| {
             run.clients.iter().all(|c| c.next_at().is_some())
         });
-        // Lets the keys with a time to live expire.
-        self.cluster.run_for(millis(400));
+        // Lets the keys with a short time to live expire.
+        self.cluster.run_for(SESSION_TTL);
         let mut violations = match self.cluster.converge() {
             Ok(data) => checkers::check(&self.history, &data),
             Err(difference) => Violations::from([(Property::Convergent, difference)]),

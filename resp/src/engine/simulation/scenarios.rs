@@ -7,6 +7,7 @@ use weft::sim::{Draw, PeerAt};
 use super::cluster::Settings;
 use super::run::Run;
 use super::{millis, seconds};
+use crate::config::Eviction;
 
 /// The seeds of each scenario, unless `WEFT_RESP_SEEDS` names others.
 pub(super) const SEEDS: Range<u64> = 0..3;
@@ -123,6 +124,7 @@ pub(super) fn bad_link(rng: Draw, mut settings: Settings) -> Run {
     let (outward, inward) = *run.rng.pick(&[(true, true), (true, false), (false, true)]);
     run.cluster.cut(agents[0], agents[1], outward);
     run.cluster.cut(agents[1], agents[0], inward);
+    run.history.healthy = agents.iter().map(|&agent| (agent, run.cluster.now())).collect();
     run.work(0..2_000);
     run.cluster.start(run.cluster.sim.hosts());
     run.work_into_burst(4_000..7_000);
@@ -144,6 +146,37 @@ pub(super) fn deaf_agent(rng: Draw, mut settings: Settings) -> Run {
         run.work_into_burst(1_200..1_400);
         run.cluster.cut_all_to(deaf, false);
     }
+    run
+}
+
+/// The first agent has no seeds, and restarts empty while it cannot reach the others.
+pub(super) fn lone_founder(mut rng: Draw, mut settings: Settings) -> Run {
+    (settings.has_seedless_founder, settings.clock_skew) = (true, seconds(rng.within(0..3)));
+    let mut run = Run::new(rng, 2..4, settings);
+    run.history.was_partitioned = true;
+    run.work_into_burst(0..1_000);
+    let agents = run.cluster.agents();
+    leave(&mut run, agents[0]);
+    run.cluster.isolate(&agents[1..]);
+    run.history.lone_starter = Some(run.cluster.start(0));
+    run.work_into_burst(2_000..5_000);
+    run
+}
+
+/// One agent is cut off for longer than sessions live. Its settings would evict most of the data.
+pub(super) fn outcast(mut rng: Draw, mut settings: Settings) -> Run {
+    settings.has_broker = rng.chance(0.3);
+    let mut run = Run::new(rng, 2..4, settings);
+    run.history.was_partitioned = true;
+    let config = &mut run.cluster.settings.config;
+    (config.max_memory, config.eviction) = (Some(1_000), Eviction::AllKeysLru);
+    run.cluster.start(run.cluster.sim.hosts());
+    let mut agents = run.settle();
+    run.work_into_burst(0..500);
+    let alone = agents.swap_remove(run.rng.below(agents.len()));
+    run.cluster.isolate(&[alone]);
+    run.work(8_000..12_000);
+    run.history.healthy = agents.iter().map(|&agent| (agent, run.cluster.now())).collect();
     run
 }
 
@@ -218,6 +251,21 @@ fn deaf_agent_keeps_the_guarantees() {
 #[test]
 fn partition_heals_to_equal_data() {
     assert_guarantees_hold(partition);
+}
+
+#[test]
+fn partition_with_seed_109_keeps_the_guarantees() {
+    assert_eq!(partition(Draw::new(109), Settings::default()).finish(), [].into());
+}
+
+#[test]
+fn lone_founder_keeps_the_guarantees() {
+    assert_guarantees_hold(lone_founder);
+}
+
+#[test]
+fn outcast_keeps_the_guarantees() {
+    assert_guarantees_hold(outcast);
 }
 
 #[test]

@@ -15,6 +15,8 @@ pub(super) const SETUP: &[&str] =
     &["SET counter 0", "RPUSH log start", "MSET group:a 0 group:b 0", "HSET group:c token 0"];
 /// The clients contend for a new lock at this interval.
 const LOCK_INTERVAL: Duration = millis(100);
+/// Long enough that a session can be extended on the other side of a partition that began after it.
+pub(super) const SESSION_TTL: Duration = millis(6_000);
 /// The longest pause between two operations, during a burst and otherwise. Bursts spend the CPU time
 /// of a run where the races are: around faults and changes of leader.
 const BURST_PAUSE_MAX: Duration = millis(20);
@@ -28,6 +30,8 @@ pub(super) struct Client {
     pending: Option<Pending>,
     /// The operation that must come next on this connection.
     follow_up: Option<(Action, Vec<String>)>,
+    /// The session to extend, and when.
+    session: Option<(String, Duration)>,
     next_at: Duration,
     burst_end: Duration,
     rng: Draw,
@@ -46,7 +50,17 @@ impl Client {
     pub(super) const fn new(rng: Draw, is_caching: bool) -> Self {
         let (cached, connection, pending, follow_up) = (None, None, None, None);
         let (next_at, burst_end) = (Duration::ZERO, Duration::ZERO);
-        Self { is_caching, cached, connection, pending, follow_up, next_at, burst_end, rng }
+        Self {
+            is_caching,
+            cached,
+            connection,
+            pending,
+            follow_up,
+            session: None,
+            next_at,
+            burst_end,
+            rng,
+        }
     }
 
     /// Makes the client work at a high rate during a period that begins now.
@@ -107,7 +121,11 @@ impl Client {
 
     fn choose(&mut self, now: Duration) -> (Action, Vec<String>) {
         let token = format!("{:x}", self.rng.bits());
-        let (action, commands) = match if self.is_caching { 0 } else { self.rng.below(16) } {
+        if let Some((key, _)) = self.session.take_if(|(_, at)| now >= *at) {
+            let command = format!("EXPIRE {key} 3600");
+            return (Action::ExtendSession { key }, vec![command]);
+        }
+        let (action, commands) = match if self.is_caching { 0 } else { self.rng.below(18) } {
             0 => (Action::ReadCounter, "GET counter".to_owned()),
             1..3 => (Action::Increment, "INCR counter".to_owned()),
             3 => (Action::Increment, "INCR counter; WAIT 1 300".to_owned()),
@@ -136,6 +154,13 @@ impl Client {
                 Action::ReadGroup,
                 "MULTI; GET group:a; GET group:b; HGET group:c token; EXEC".to_owned(),
             ),
+            13..15 if self.session.is_none() => {
+                let key = format!("session:{token}");
+                self.session = Some((key.clone(), now + SESSION_TTL * 2 / 3));
+                let ttl = SESSION_TTL.as_secs();
+                let commands = format!("MULTI; HSET {key} a 1 b 2; EXPIRE {key} {ttl}; EXEC");
+                (Action::StartSession { key }, commands)
+            }
             _ => (Action::Other, [self.churn(), self.churn(), self.churn()].join("; ")),
         };
         (action, commands.split("; ").map(str::to_owned).collect())

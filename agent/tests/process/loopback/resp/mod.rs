@@ -4,6 +4,7 @@ mod data;
 mod failover;
 mod limits;
 mod operation;
+mod restarts;
 pub(super) mod writers;
 
 use std::process::Output;

@@ -43,6 +43,7 @@ fn request_that_reaches_a_limit_has_no_effect() {
 fn write_does_not_start_after_it_has_timed_out() {
     let mut cluster = Cluster::strong(2, 3, settings(1));
     let agents = cluster.agents();
+    cluster.sim.stop_relaying(agents[2]);
     let (direct, mut delayed) = (cluster.connect_strong(agents[0]), 0);
     // One of these delays breaks the link between the read and the commit.
     for delay_us in (0..1_500).step_by(150) {

@@ -1,0 +1,62 @@
+//! An agent that restarts without the data, or cannot join, does not harm the others.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+
+use weft_test_support::{ports, wait_until};
+
+use super::writers::{Writer, assert_nothing_lost, wait_for_progress};
+use super::{cli, connect, query, resp_agent, run, start_all, start_one, wait_for_leader};
+use crate::agents::Agent;
+use crate::support::{TIMEOUT, weft};
+
+#[test]
+fn resp_restarts_of_a_first_agent_without_seeds_lose_no_acknowledged_write() {
+    let addr = ports::reserve();
+    let mut agents = start_all([resp_agent("a").with("--bind", addr), resp_agent("b")]);
+    let writers = Writer::start_all(&agents, |_| "log");
+    for index in [0, 1, 0] {
+        wait_for_progress(&writers);
+        let old = agents.remove(index);
+        let spec = old.spec().clone();
+        agents.insert(index, writers[index].restart_agent(old, spec));
+    }
+    wait_for_progress(&writers);
+    assert_nothing_lost(writers, &agents);
+}
+
+#[test]
+fn resp_agent_with_another_key_refuses_and_says_why() {
+    let dir = tempfile::tempdir().unwrap();
+    let [right, wrong] = ["right", "wrong"].map(|name| {
+        let path = dir.path().join(name);
+        fs::write(&path, weft(&["keys", "new"]).stdout).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+        path.display().to_string()
+    });
+    let a = start_one(resp_agent("a").with("--key-file", &right).with("--replicated", "carts"));
+    run::<()>(&mut connect(&a), "SET orders 1000");
+    let joiner = |key| {
+        let spec = resp_agent("b").with("--seed", a.mesh()).with("--min-members", 2);
+        Agent::start(spec.with("--key-file", key).with("--replicated", "carts"))
+    };
+
+    let b = joiner(&wrong);
+    wait_until("the agent gives up on its seed", TIMEOUT, || {
+        b.status().is_ok_and(|status| status["warnings"].to_string().contains("no seed answers"))
+    });
+    let reason = "1 of 2 required members are live";
+    for command in ["INCR orders", "GET orders"] {
+        let refusal = query::<()>(&mut connect(&b), command).unwrap_err();
+        assert_eq!(refusal.code(), Some("LOADING"));
+        assert!(refusal.to_string().contains(reason), "{refusal}");
+    }
+    let refusal = cli(&b, &["get", "-n", "carts", "ann"]);
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains(reason), "{refusal:?}");
+    b.kill();
+
+    let b = joiner(&right);
+    let agents = [a, b];
+    wait_for_leader(&agents);
+    assert_eq!(run::<u64>(&mut connect(&agents[1]), "INCR orders"), 1_001);
+}

@@ -1,0 +1,124 @@
+//! Compares the settings that must be equal on all agents, and limits the harm of a difference.
+//!
+//! - A client cannot use a database that is another namespace on the leader than on its agent.
+//! - The memory limit and the eviction policy are the median of all agents' settings, so one agent
+//!   cannot evict the data of the others.
+//!
+//! Agents of release `fc357ba` announce no settings, and are left out.
+
+use std::collections::BTreeMap;
+
+use weft::extension::{After, MemberId};
+use weft::{Finding, Severity};
+
+use super::{Engine, admin};
+use crate::command::DatabaseSet;
+use crate::config::{Config, DATABASES, Eviction};
+use crate::leader::Message;
+
+#[derive(Debug, Default)]
+pub(super) struct Agreement {
+    /// The namespace of each of this agent's databases, once they are open.
+    pub(super) namespaces: Vec<String>,
+    /// The settings of the other agents, including missing ones, by name.
+    others: BTreeMap<String, Announced>,
+    /// The agents whose databases are not all this agent's, with those that differ.
+    foreign: BTreeMap<MemberId, DatabaseSet>,
+    pub(super) findings: Vec<Finding>,
+}
+
+#[derive(Debug)]
+struct Announced {
+    member: MemberId,
+    namespaces: Vec<String>,
+    config: Config,
+}
+
+impl Agreement {
+    /// Applies a `CONFIG SET`, which all agents receive.
+    pub(super) fn configure(&mut self, settings: &[(String, String)]) {
+        self.others.values_mut().for_each(|other| admin::apply_shared(&mut other.config, settings));
+    }
+
+    /// Returns the databases that are other namespaces on `member`.
+    pub(super) fn foreign_databases(&self, member: Option<MemberId>) -> DatabaseSet {
+        member.and_then(|member| self.foreign.get(&member)).copied().unwrap_or_default()
+    }
+}
+
+impl Engine {
+    pub(super) fn announce_settings(&mut self, to: MemberId) {
+        let namespaces = self.agreement.namespaces.clone();
+        if !namespaces.is_empty() {
+            let settings = admin::shared_settings(&self.config);
+            self.send(to, &Message::Settings { namespaces, settings }, After::Nothing);
+        }
+    }
+
+    pub(super) fn on_settings(
+        &mut self,
+        member: MemberId,
+        namespaces: Vec<String>,
+        settings: &[(String, String)],
+    ) {
+        let Some(name) = self.election.name_of(member) else { return };
+        let mut config = Config::default();
+        admin::apply_shared(&mut config, settings);
+        self.agreement.others.insert(name.to_owned(), Announced { member, namespaces, config });
+        self.compare_settings();
+    }
+
+    /// Forgets the settings of agents that are neither present nor missing.
+    pub(super) fn prune_settings(&mut self) {
+        let count = self.agreement.others.len();
+        self.agreement.others.retain(|name, other| {
+            self.election.name_of(other.member).is_some() || self.election.is_missing(name)
+        });
+        if self.agreement.others.len() < count {
+            self.compare_settings();
+        }
+    }
+
+    /// Draws the consequences of all agents' settings. Call it when any of them has changed.
+    pub(super) fn compare_settings(&mut self) {
+        let Agreement { namespaces, others, foreign, .. } = &mut self.agreement;
+        let configs = || others.values().map(|other| &other.config).chain([&self.config]);
+        let max_bytes = upper_median(configs().map(|it| it.max_memory.unwrap_or(usize::MAX)));
+        let policies = [Eviction::AllKeysLru, Eviction::VolatileLru, Eviction::NoEviction];
+        let caution = |config: &Config| policies.iter().position(|&it| it == config.eviction);
+        let policy = policies[upper_median(configs().filter_map(caution))];
+        self.keyspace.agreed_limit = Some((max_bytes, policy));
+        #[cfg(test)]
+        self.keyspace.agreed_limit.take_if(|_| self.election.bugs.trusts_own_limit);
+
+        let mut findings = Vec::from_iter(self.modes.differences());
+        foreign.clear();
+        for (name, other) in
+            others.iter().filter(|(_, it)| self.election.name_of(it.member).is_some())
+        {
+            let pairs = (0..DATABASES).zip(namespaces.iter().zip(&other.namespaces));
+            for (db, (here, there)) in pairs.filter(|(_, (here, there))| here != there) {
+                foreign.entry(other.member).or_default().insert(db);
+                let values = [here, there].map(|namespace| format!("{db}={namespace}"));
+                findings.push((name.clone(), "resp-database", values));
+            }
+            let differences = admin::differences(&self.config, &other.config);
+            findings.extend(differences.map(|(setting, values)| (name.clone(), setting, values)));
+        }
+        let findings = findings.into_iter().map(|(peer, setting, [here, there])| {
+            let message = format!("{setting} is {here} on {} but {there} on {peer}", self.name);
+            let remedy = format!("give all agents the same --{setting}");
+            Finding::new("settings_mismatch", Severity::Warning, message, remedy).about(peer)
+        });
+        let known = std::mem::replace(&mut self.agreement.findings, findings.collect());
+        for finding in self.agreement.findings.iter().filter(|finding| !known.contains(finding)) {
+            tracing::warn!("{finding}");
+        }
+    }
+}
+
+fn upper_median(values: impl Iterator<Item = usize>) -> usize {
+    let mut values: Vec<_> = values.collect();
+    values.sort_unstable();
+    values[values.len() / 2]
+}

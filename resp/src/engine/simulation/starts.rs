@@ -1,0 +1,93 @@
+//! An agent that starts alone, or with other settings, does not harm the data of the others.
+
+use super::cluster::{Cluster, Settings};
+use super::guarantees::{converged, partition, three_agents};
+use super::seconds;
+use super::value::Value::{Integer, Null};
+use crate::config::Eviction;
+
+#[test]
+fn founder_that_restarts_behind_a_broken_link_neither_wins_nor_leads() {
+    let mut cluster =
+        Cluster::new(1, 1, Settings { has_seedless_founder: true, ..Settings::default() });
+    let (founder, other) = (cluster.agents()[0], cluster.start(1));
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    cluster.pipeline(other, &["SET counter 1000", "RPUSH list a b c", "SET lock first"]);
+    cluster.crash(founder);
+    cluster.run_until("the other agent leads", |cluster| cluster.is_settled());
+    cluster.isolate(&[other]);
+    let founder = cluster.start(0);
+    cluster.run_until("the founder serves", |cluster| cluster.leaders().len() == 2);
+    cluster.pipeline(founder, &["INCR counter", "RPUSH list d", "SET lock second NX", "SET own 1"]);
+    cluster.heal();
+    // Each increment either loses, or has seen the other agent's value.
+    let mut last = 0;
+    cluster.run_until("an increment sees the old value", |cluster| {
+        last = cluster.call(founder, "INCR counter").number();
+        last > 1_000
+    });
+    assert_eq!((last, converged(&mut cluster, "counter")), (1_001, "1001".into()));
+    let replies = cluster.pipeline(founder, &["LLEN list", "GET lock", "GET own"]);
+    assert_eq!(replies, [Integer(3), "first".into(), "1".into()]);
+    assert_eq!(cluster.leaders(), [other]);
+}
+
+#[test]
+fn agent_below_min_members_says_why_it_is_loading() {
+    let mut cluster = Cluster::new(1, 1, Settings::default());
+    cluster.settings.min_members = 3;
+    let second = cluster.start(1);
+    cluster.run_for(seconds(30));
+    for command in ["GET key", "INCR key"] {
+        let reply = cluster.call(second, command);
+        assert!(reply.is_error("LOADING 2 of 3 required members are live"), "{reply:?}");
+    }
+    cluster.start(2);
+    cluster.run_until("all agents have loaded", |cluster| cluster.is_settled());
+    assert_eq!(cluster.call(second, "INCR key"), Integer(1));
+}
+
+#[test]
+fn agent_refuses_a_database_that_is_another_namespace_on_the_leader() {
+    let settings = Settings { second_database: Some("users"), ..Settings::default() };
+    let mut cluster = Cluster::new(1, 1, settings);
+    let leader = cluster.agents()[0];
+    cluster.settings.second_database = None;
+    let other = cluster.start(1);
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    assert_eq!(cluster.call(other, "SET key 0"), "OK".into());
+    let script = "EVAL redis.call('DEL','key')redis.call('SELECT',1)redis.call('SET','key',1) 0";
+    for commands in [
+        &["SELECT 1", "SET key 1"][..],
+        &["SELECT 1", "GET key"],
+        &["SET other 1", "MOVE key 1"],
+        &["COPY key copy DB 1"],
+        &["SWAPDB 0 1"],
+        &["FLUSHALL"],
+        &[script],
+        &["MULTI", "DEL key", "SELECT 1", "SET key 1", "EXEC"],
+    ] {
+        let reply = cluster.pipeline(other, commands).pop().expect("a reply");
+        assert!(format!("{reply:?}").contains("--resp-database"), "{commands:?}: {reply:?}");
+    }
+    let replies = cluster.pipeline(leader, &["GET key", "SELECT 1", "GET key", "SET key 1"]);
+    assert_eq!(replies, ["0".into(), "OK".into(), Null, "OK".into()]);
+}
+
+#[test]
+fn one_agent_with_a_low_memory_limit_evicts_nothing() {
+    let (mut cluster, [leader, follower, _]) = three_agents(Settings::default());
+    let fill: Vec<_> = (0..100).map(|key| format!("SET key:{key} 1")).collect();
+    cluster.pipeline(leader, &fill);
+    let config = &mut cluster.settings.config;
+    (config.max_memory, config.eviction) = (Some(5_000), Eviction::AllKeysLru);
+    let odd = cluster.start(3);
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    partition(&mut cluster, odd);
+    assert_eq!(cluster.call(odd, "SET other 1"), "OK".into());
+    assert_eq!(cluster.converge().expect("the agents converge").len(), 101);
+
+    // A change for all agents takes effect at once.
+    let commands = ["CONFIG SET maxmemory 5000 maxmemory-policy allkeys-lru", "SET a 1", "DBSIZE"];
+    assert!(cluster.pipeline(follower, &commands)[2].number() < 50);
+}
