@@ -89,6 +89,10 @@ impl Source {
         add("process", Severity::Warning, &self.registry.warnings());
         add("process", Severity::Warning, log::warning().as_slice());
         add("ignored_settings", Severity::Info, self.settings_warning.as_slice());
+        // In a fork, the table's lock may be held forever.
+        if self.publisher.is_here() {
+            findings.extend(self.replicas.findings());
+        }
         if self.shared.as_deref().is_some_and(Shared::has_failed) {
             findings.insert(0, loop_failed());
         }

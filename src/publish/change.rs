@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use weft_proto::id::Origin;
 
 /// The precondition of a conditional write: the fingerprint of the entries with these hashes.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +29,17 @@ pub(crate) enum WriteOutcome {
     TooFewReplicas(usize),
 }
 
+/// How a new share of a folded value was computed.
+#[derive(Debug)]
+pub(crate) struct Addition {
+    /// The encoded value that was added, if any.
+    pub(crate) value: Option<Box<[u8]>>,
+    /// The stream, sequence number and version of the share that it continues.
+    pub(crate) base: Option<(Origin, u64, u64)>,
+    /// If it leaves out additions that other peers have removed, the number of such removals so far.
+    pub(crate) rebuilt_at: Option<u64>,
+}
+
 /// The options and reply channel that accompany the record of a replicated write.
 #[derive(Debug)]
 pub(crate) struct Change {
@@ -41,6 +53,7 @@ pub(crate) struct Change {
     /// For a batch, the key hash of each record and its place in the concatenated texts. Empty for
     /// a single write.
     pub(crate) batch: Vec<(u64, Range<usize>)>,
+    pub(crate) addition: Option<Box<Addition>>,
     /// Dropped if the event loop ends before the write completes.
     reply: Mutex<Option<oneshot::Sender<WriteOutcome>>>,
 }
@@ -52,7 +65,18 @@ impl Change {
     ) -> (Self, oneshot::Receiver<WriteOutcome>) {
         let (reply, outcome) = oneshot::channel();
         let reply = Mutex::new(Some(reply));
-        (Self { expects, keeps_deadline, copies, timeout, batch: Vec::new(), reply }, outcome)
+        (
+            Self {
+                expects,
+                keeps_deadline,
+                copies,
+                timeout,
+                batch: Vec::new(),
+                addition: None,
+                reply,
+            },
+            outcome,
+        )
     }
 
     /// Returns `true` if the writer is still waiting for the outcome.

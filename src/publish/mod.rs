@@ -9,7 +9,7 @@ mod queue;
 
 pub use self::backpressure::Publishing;
 pub(crate) use self::backpressure::{Call, Portion};
-pub(crate) use self::change::{Change, Expected, WriteOutcome};
+pub(crate) use self::change::{Addition, Change, Expected, WriteOutcome};
 pub use self::entry_options::EntryOptions;
 pub(crate) use self::publisher::{Membership, Publisher};
 pub(crate) use self::queue::{

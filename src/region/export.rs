@@ -18,7 +18,7 @@ use super::frame::{Frame, Frames, KIND_LIMITED_VALUE, Records};
 use super::values::{Exported, ValueExporter};
 use super::{CarriedNamespaces, has_value, is_invalidation};
 use crate::region_traffic::RegionTraffic;
-use crate::replicated::{ReplicaTable, residency, with_remaining_ttl};
+use crate::replicated::{ReplicaTable, may_export_to, residency, with_remaining_ttl};
 use crate::watch::{AppliedBatch, AppliedRun, Chunk, RecordKind, Watch};
 
 /// Encoding stops once this many bytes are ready to send, or the source is drained.
@@ -370,10 +370,7 @@ impl Exporter {
         let has_destinations_left =
             has_destinations_left && (self.is_destination(run) || !self.planted.transit_refused);
         // A replica that was opened without the list writes records that do not carry it.
-        let is_listed = || {
-            let listed = residency(&self.replicas, &run.namespace);
-            listed.is_none_or(|listed| listed.contains(self.destination.as_str()))
-        };
+        let is_listed = || may_export_to(&self.replicas, &run.namespace, self.destination.as_str());
         let may_enter = run.kind != RecordKind::Value || self.is_destination(run) && is_listed();
         #[cfg(feature = "planted")]
         let may_enter = may_enter || self.values_transit;

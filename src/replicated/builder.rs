@@ -3,7 +3,7 @@
 use std::fmt;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use tokio::sync::{oneshot, watch};
 use weft_cache::sync::woken;
@@ -264,7 +264,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     ///   open in this mesh with different settings.
     /// - [`ReplicatedError::NameLength`] if the codec or merge name is empty or too long.
     /// - [`ReplicatedError::Terms`] if another replica uses a different codec or merge function.
-    /// - [`ReplicatedError::Limit`] if another replica has a higher size limit.
+    /// - [`ReplicatedError::Limit`] if all other replicas have a higher size limit.
     /// - [`ReplicatedError::Snapshot`] if the snapshot cannot be restored.
     /// - [`ReplicatedError::Unavailable`] if the snapshot may belong to another namespace.
     /// - [`ReplicatedError::Over`] if the mesh has shut down.
@@ -372,6 +372,10 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             ignored: 0.into(),
             region,
             own_shares: OwnShares { writer: random(), ..OwnShares::default() }.into(),
+            is_merged: matches!(merge, Merge::Join(..) | Merge::Fold(..) | Merge::Fields),
+            additions: Mutex::default(),
+            findings: Mutex::default(),
+            is_sealed: false.into(),
             // Random, because other replicas may later restore a snapshot of these writes.
             standalone_origin: Origin { peer: PeerId(random()), boot: Boot(random()) },
             standalone_version: restored.state.highest_version.into(),
@@ -392,7 +396,12 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         Reopened(&name).check("limit_bytes", Some(guard.shared.limit), limit)?;
         publisher.wake();
         let replica = LocalReplica { guard, publisher, registry };
-        Ok(Arc::new(Inner { decoded, codec, merge, replica }))
+        let inner = Arc::new(Inner { decoded, codec, merge, replica });
+        if matches!(inner.merge, Merge::Fold(..)) {
+            let handle: Weak<Inner<V>> = Arc::downgrade(&inner);
+            inner.replica.shared().additions().add_handle(handle);
+        }
+        Ok(inner)
     }
 }
 

@@ -11,7 +11,8 @@ use weft_proto::clock::vector::VectorClock;
 
 #[cfg(feature = "planted")]
 use super::causal_bugs::CausalBug;
-use super::entry::{Entry, writer_of};
+use super::causal_context::Dot;
+use super::entry::{Bucket, Entry, writer_of};
 
 /// The most entries in the clock of one write, including its own: half a kilobyte.
 pub(super) const CLOCK_ENTRIES_MAX: usize = 32;
@@ -98,22 +99,48 @@ pub(super) fn clock_of(writes: &[CausalWrite<'_>]) -> VectorClock {
 
 /// Returns the entries of one key that no other entry follows, oldest first.
 ///
-/// A replica stores a superseded write until the record that replaces it arrives, which may be
-/// after later writes have.
+/// Storage drops the others when it [finds them](remove_superseded), but a snapshot may have some.
 pub(super) fn siblings_of<'a>(
     entries: impl IntoIterator<Item = &'a Entry>,
 ) -> Vec<CausalWrite<'a>> {
+    let mut writes = unsuperseded(entries);
+    writes.sort_unstable_by_key(|write| write.entry.stamp);
+    #[cfg(feature = "planted")]
+    if CausalBug::DropsSiblings.is_injected() {
+        writes.drain(..writes.len().saturating_sub(1));
+    }
+    writes
+}
+
+/// Removes the writes that another one of their key follows, from the entries with one hash.
+///
+/// The record that replaces such a write may arrive late or never. Merely hiding the write would
+/// let it return when its successor is deleted or expires.
+pub(super) fn remove_superseded(bucket: &mut Bucket, mut on_removed: impl FnMut(Dot)) {
+    if bucket.len() < 2 {
+        return;
+    }
+    let mut kept = Vec::new();
+    for entries in bucket.chunk_by(|entry, next| entry.key() == next.key()) {
+        let siblings = unsuperseded(entries.iter().filter(|entry| !entry.is_tombstone));
+        kept.extend(siblings.iter().map(|write| write.entry.dot()));
+    }
+    bucket.retain(|entry| {
+        let is_kept = entry.is_tombstone || kept.contains(&entry.dot());
+        if !is_kept {
+            on_removed(entry.dot());
+        }
+        is_kept
+    });
+}
+
+fn unsuperseded<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Vec<CausalWrite<'a>> {
     let mut writes: Vec<_> = entries.into_iter().map(CausalWrite::of).collect();
     if writes.len() > 1 {
         let past: VectorClock = writes.iter().flat_map(|write| write.past()).collect();
         #[cfg(feature = "planted")]
         let past = if CausalBug::KeepsDominated.is_injected() { VectorClock::new() } else { past };
         writes.retain(|write| !write.is_covered_by(&past));
-        writes.sort_unstable_by_key(|write| write.entry.stamp);
-        #[cfg(feature = "planted")]
-        if CausalBug::DropsSiblings.is_injected() {
-            writes.drain(..writes.len() - 1);
-        }
     }
     writes
 }
@@ -121,14 +148,7 @@ pub(super) fn siblings_of<'a>(
 /// Returns the number of siblings beyond the first of each key, among the entries with one hash.
 pub(super) fn conflicts_in(bucket: &[Entry]) -> usize {
     let conflicts = |entries: &[Entry]| {
-        let values = || entries.iter().filter(|entry| !entry.is_tombstone);
-        // Live siblings share one deadline, so an entry with an earlier one has expired.
-        let deadline = values().map(|entry| entry.deadline).max();
-        let live = values().filter(|entry| Some(entry.deadline) == deadline);
-        #[cfg(feature = "planted")]
-        if CausalBug::CountsOverwrites.is_injected() {
-            return live.count().saturating_sub(1);
-        }
+        let live = entries.iter().filter(|entry| !entry.is_tombstone);
         siblings_of(live).len().saturating_sub(1)
     };
     let by_key = bucket.chunk_by(|entry, next| entry.key() == next.key());
@@ -214,13 +234,6 @@ mod tests {
         let entries = [third, write((4, 15), &[&first]), first];
         assert_eq!(dots(&entries), [(4, 15), (3, 30)]);
         assert_eq!(conflicts_in(&entries), 1);
-    }
-
-    #[test]
-    fn expired_write_is_no_conflict() {
-        let mut expired = write((1, 10), &[]);
-        expired.deadline = 5;
-        assert_eq!(conflicts_in(&[expired, write((2, 20), &[])]), 0);
     }
 
     #[test]

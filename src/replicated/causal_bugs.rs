@@ -21,8 +21,12 @@ pub enum CausalBug {
     KeepsDominated,
     /// Readers return only the newest sibling, as with last-writer-wins.
     DropsSiblings,
-    /// A superseded write that is still stored counts as a conflict.
+    /// A write that replaces another counts as a conflict.
     CountsOverwrites,
+    /// A write with `after` removes only the writes that have reached its replica.
+    IgnoresReceipts,
+    /// The latest write sets the deadline of all siblings.
+    SharesDeadline,
 }
 
 impl CausalBug {

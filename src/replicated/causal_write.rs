@@ -8,6 +8,7 @@ use super::causal_bugs::CausalBug;
 use super::crdt::ShareUpdate;
 use super::entry::Entry;
 use super::error::ReplicatedError;
+use super::receipt::KeyId;
 
 /// The most actors that one process uses, and so the most siblings that it can add to a key.
 ///
@@ -27,16 +28,20 @@ impl CausalChange {
     /// Returns the update of the key's `current` entries. `writer` is this process's first actor.
     pub(super) fn compute(
         &self,
-        current: &[Entry],
+        (key, current): (KeyId, &[Entry]),
         writer: u64,
         region: Option<&str>,
     ) -> Result<ShareUpdate, ReplicatedError> {
         let seen = self.seen.as_ref();
         let is_seen = |write: &CausalWrite<'_>| seen.is_none_or(|seen| write.is_covered_by(seen));
-        let (parents, kept): (Vec<_>, Vec<_>) =
-            current.iter().map(CausalWrite::of).partition(is_seen);
+        let stored: Vec<_> = current.iter().map(CausalWrite::of).collect();
+        let absent = seen.map_or(Ok(Vec::new()), |seen| key.verify(seen, &stored))?;
+        #[cfg(feature = "planted")]
+        let absent = if CausalBug::IgnoresReceipts.is_injected() { Vec::new() } else { absent };
+        let (parents, kept): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_seen);
         let replaced = parents.iter().map(|parent| parent.entry.clone()).collect();
-        let Some(value) = &self.value else { return Ok(ShareUpdate::new(None, replaced)) };
+        let removal = ShareUpdate { absent, ..ShareUpdate::new(None, replaced) };
+        let Some(value) = &self.value else { return Ok(removal) };
         let mut actors = (0..).map(|offset| writer.wrapping_add(offset)).take(ACTORS_MAX);
         let actor = actors
             .find(|&actor| kept.iter().all(|write| write.dot().0 != actor))
@@ -45,6 +50,6 @@ impl CausalChange {
         let parents =
             if CausalBug::ClaimsUnseen.is_injected() { [parents, kept].concat() } else { parents };
         let share = causal::encode(actor, (&parents, seen), region, value);
-        Ok(ShareUpdate { writer: Some(actor), ..ShareUpdate::new(Some(share), replaced) })
+        Ok(ShareUpdate { writer: Some(actor), value: Some(share), ..removal })
     }
 }

@@ -11,10 +11,12 @@ use weft_proto::id::{KeyHasher, Origin};
 use weft_proto::rng::mix;
 use weft_proto::wire::value::{RecordRange, ValueChange};
 
+use super::causal::remove_superseded;
 use super::causal_context::{CausalContext, Dot};
 use super::entry::{Content, Entry, Stamp, is_same_value};
 use super::expiry;
 use super::storage::Storage;
+use crate::publish::Addition;
 
 /// The number of low hash bits that come from the field. The rest come from the key, so the fields
 /// of a key are adjacent.
@@ -70,6 +72,10 @@ pub(super) struct ShareUpdate {
     /// The encoded share, or `None` for a removal.
     pub(super) value: Option<Vec<u8>>,
     pub(super) replaced: Vec<Entry>,
+    /// The records of further superseded shares, which this replica may not have.
+    pub(super) absent: Vec<Dot>,
+    /// What the share adds, in a folded namespace.
+    pub(super) addition: Option<Addition>,
     /// Whether the share inherits the current deadline and the tags of the shares that it
     /// supersedes, unless the caller sets them.
     pub(super) is_merged: bool,
@@ -79,7 +85,7 @@ pub(super) struct ShareUpdate {
 
 impl ShareUpdate {
     pub(super) const fn new(value: Option<Vec<u8>>, replaced: Vec<Entry>) -> Self {
-        Self { value, replaced, is_merged: false, writer: None }
+        Self { value, replaced, absent: Vec::new(), addition: None, is_merged: false, writer: None }
     }
 }
 
@@ -88,22 +94,23 @@ pub(crate) fn fingerprint_of(entries: &[Entry]) -> u64 {
     entries.iter().fold(0, |sum, entry| sum ^ mix(entry.fingerprint()))
 }
 
-/// Returns the records that set the entries, as sorted ranges.
-pub(super) fn records_of(entries: &[Entry]) -> Vec<RecordRange> {
-    let mut dots: Vec<Dot> = entries.iter().map(Entry::dot).collect();
+/// Returns the records that set the entries, and `others`, as sorted ranges.
+pub(super) fn records_of(entries: &[Entry], others: &[Dot]) -> Vec<RecordRange> {
+    let mut dots: Vec<Dot> = entries.iter().map(Entry::dot).chain(others.iter().copied()).collect();
     dots.sort_unstable();
+    dots.dedup();
     let mut ranges: Vec<RecordRange> = Vec::new();
     for Dot { origin, seq } in dots {
         match ranges.last_mut() {
-            Some((last, _, hi)) if (*last, *hi + 1) == (origin, seq) => *hi = seq,
+            Some((last, _, hi)) if (*last, hi.checked_add(1)) == (origin, Some(seq)) => *hi = seq,
             _ => ranges.push((origin, seq, seq)),
         }
     }
     ranges
 }
 
-/// Applies a record that adds or removes shares, and returns the record of the writer's previous
-/// share.
+/// Applies a record that adds or removes shares, and returns the records of the shares that
+/// it has displaced without listing them.
 ///
 /// Unless `should_add` is set, the superseded shares are removed but the new one is not added.
 /// `transit_max` is the longest time that the record may have been in transit.
@@ -114,7 +121,7 @@ pub(super) fn apply(
     (stamp, seq): (Stamp, u64),
     change: ValueChange<'_>,
     (should_add, (now, transit_max)): (bool, (u64, Duration)),
-) -> Option<Dot> {
+) -> Vec<Dot> {
     let (hashes, replaced) = match change {
         ValueChange::Share { field, replaced, .. }
         | ValueChange::Remove { field: Some(field), replaced } => {
@@ -122,7 +129,7 @@ pub(super) fn apply(
             ((hash, hash), replaced)
         }
         ValueChange::Remove { field: None, replaced } => (field_range(hash), replaced),
-        _ => return None,
+        _ => return Vec::new(),
     };
     let mut superseded = CausalContext::default();
     replaced.ranges().for_each(|range| superseded.insert(range));
@@ -130,25 +137,46 @@ pub(super) fn apply(
         (change, should_add)
     else {
         storage.remove_if(hashes, key, |entry| superseded.contains(entry.dot()));
-        return None;
+        return Vec::new();
     };
     let share_id = [field, &writer.to_be_bytes()].concat();
     let content = Content { key, share_id: &share_id, tags: tags.as_bytes(), value };
     let new = Entry::new(hashes.0, stamp, seq, content, expiry::deadline(now, ttl_ms));
+    let is_superseded = |entry: &Entry| entry.key() == key && superseded.contains(entry.dot());
+    let is_causal = storage.is_causal();
+    #[cfg(feature = "planted")]
+    let is_causal = is_causal && !super::causal_bugs::CausalBug::SharesDeadline.is_injected();
     storage.edit(hashes.0, |bucket| {
-        let shares: Vec<&Entry> =
-            bucket.iter().filter(|entry| is_same_value(entry, &new)).collect();
-        let deadline =
-            expiry::merged_deadline(&shares, &new, keeps_time.then_some(transit_max), now);
-        bucket.retain(|entry| entry.key() != key || !superseded.contains(entry.dot()));
-        let previous = storage.put_into(bucket, new.clone()).ok()?.map(|old| old.dot());
+        let deadline = if is_causal {
+            let parents: Vec<_> = bucket.iter().filter(|entry| is_superseded(entry)).collect();
+            let count = replaced
+                .ranges()
+                .fold(0, |sum, (_, lo, hi)| (hi - lo).saturating_add(sum).saturating_add(1));
+            // Without one of them, this replica does not know which deadline the write keeps.
+            let has_all = keeps_time && parents.len() as u64 == count;
+            expiry::causal_deadline(if has_all { &parents } else { &[] }, &new, transit_max)
+        } else {
+            let shares: Vec<_> = bucket.iter().filter(|entry| is_same_value(entry, &new)).collect();
+            expiry::merged_deadline(&shares, &new, keeps_time.then_some(transit_max), now)
+        };
+        bucket.retain(|entry| !is_superseded(entry));
+        let previous = storage.put_into(bucket, new.clone()).ok().flatten();
+        let mut displaced = Vec::from_iter(previous.as_ref().map(Entry::dot));
         if new.find_in(bucket).is_some() {
             let is_live = |entry: &Entry| !entry.is_tombstone && entry.deadline > now;
             let shares =
                 bucket.iter_mut().filter(|entry| is_live(entry) && is_same_value(entry, &new));
+            let shares = shares.filter(|share| !is_causal || share.dot() == new.dot());
             shares.for_each(|share| share.deadline = deadline);
         }
-        previous
+        if storage.is_causal() {
+            remove_superseded(bucket, |dot| displaced.push(dot));
+            // An expired sibling must not count as a conflict.
+            for entry in bucket.iter_mut().filter(|it| !it.is_tombstone && it.deadline <= now) {
+                *entry = entry.to_tombstone(expiry::tombstone_deadline(entry.deadline));
+            }
+        }
+        displaced
     })
 }
 

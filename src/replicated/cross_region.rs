@@ -23,7 +23,7 @@ use super::causal::{CausalWrite, clock_of};
 use super::causal_context::{CausalContext, CausalState, Dot};
 use super::crdt::{self, records_of};
 use super::entry::{Entry, Stamp, field_of, writer_of};
-use super::expiry::NEVER;
+use super::expiry::{NEVER, may_be_extended};
 use super::message::{Message, remaining_ttl_ms};
 use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
 use super::residency::Residency;
@@ -65,6 +65,11 @@ pub(crate) fn residency(table: &ReplicaTable, name: &str) -> Option<Residency> {
     table.get(name)?.shared.residency.clone()
 }
 
+/// Returns whether this peer's replica, if it has one, lets values go to `region`.
+pub(crate) fn may_export_to(table: &ReplicaTable, name: &str, region: &str) -> bool {
+    table.get(name).is_none_or(|guard| guard.shared.may_export_to(region))
+}
+
 /// Replaces the time to live in a record's text with what remains of it on this replica, because
 /// the record may have waited in the log. Returns `None` if this replica cannot tell, so that the
 /// value is left to anti-entropy.
@@ -75,9 +80,11 @@ pub(crate) fn with_remaining_ttl(
     text: Vec<u8>,
 ) -> Option<Vec<u8>> {
     let mut record = ValueRecord::read(&text)?;
-    let (ttl_ms, field) = match &mut record.change {
-        ValueChange::Set { lives_ms: ttl_ms @ 1.., .. } => (ttl_ms, None),
-        ValueChange::Share { lives_ms: ttl_ms @ 1.., field, .. } => (ttl_ms, Some(*field)),
+    let (ttl_ms, field, writer) = match &mut record.change {
+        ValueChange::Set { lives_ms: ttl_ms @ 1.., .. } => (ttl_ms, None, 0),
+        ValueChange::Share { lives_ms: ttl_ms @ 1.., field, writer, .. } => {
+            (ttl_ms, Some(*field), *writer)
+        }
         _ => return Some(text),
     };
     let Some(guard) = table.get(namespace) else { return Some(text) };
@@ -87,7 +94,12 @@ pub(crate) fn with_remaining_ttl(
     let mut parts =
         bucket.iter().filter(|entry| entry.key() == record.key && field_of(entry) == name);
     let now = table.registry().time().now().as_nanos();
-    match parts.clone().find(|entry| !entry.is_tombstone && entry.deadline > now) {
+    // The deadline of a concurrent sibling says nothing about this write.
+    let is_related = |entry: &Entry| {
+        !guard.shared.storage.is_causal()
+            || clock_of(&[CausalWrite::of(entry)]).get(writer) >= record.version
+    };
+    match parts.clone().find(|entry| entry.is_live(now, 0) && is_related(entry)) {
         Some(live) if live.deadline == NEVER => return Some(text),
         Some(live) => *ttl_ms = remaining_ttl_ms(live, now).min(*ttl_ms),
         // The value has ended, but its record must still replace older values in the other region.
@@ -149,9 +161,7 @@ pub(crate) async fn respond(
     let (shared, packet_bytes) = (replica.shared(), MESSAGE_BYTES_MAX);
     let responses = match message {
         Message::IsReplica { .. } => vec![announcement(&replica, false)],
-        _ if shared.residency.as_ref().is_some_and(|regions| !regions.contains(region)) => {
-            vec![Message::NotReplica]
-        }
+        _ if !shared.may_export_to(region) => vec![Message::NotReplica],
         Message::ContextRequest { round, instance: requested, after: Some(_) }
         | Message::FingerprintRequest { round, instance: requested, .. }
         | Message::EntriesRequest { round, instance: requested, .. }
@@ -314,9 +324,12 @@ impl CrossRegionRound {
             } => {
                 let (transfer, position) =
                     ((hash, fingerprint), (offset as usize, total_len as usize));
-                if let Some(entries) =
-                    self.round.handle_fragment(transfer, position, &data, Instant::from_nanos(now))
-                {
+                if let Some(entries) = self.round.handle_fragment(
+                    transfer,
+                    position,
+                    (&data, shared.storage.is_causal()),
+                    Instant::from_nanos(now),
+                ) {
                     self.compare((hash, hash), &entries, &mut repairs);
                     self.round.cover((hash, hash));
                 }
@@ -360,6 +373,16 @@ impl CrossRegionRound {
             is_new(entry.dot())
                 && counterpart(&local, entry).is_none_or(|(dot, _)| dot != entry.dot())
         };
+        let shared = self.replica.shared();
+        let may_be_extended = |share: &Entry| {
+            let [start, end] = [false, true].map(|is_end| {
+                local.partition_point(|entry| {
+                    entry.hash < share.hash || is_end && entry.hash == share.hash
+                })
+            });
+            shared.is_merged
+                && may_be_extended(share, &local[start..end], &self.round.remote_context)
+        };
         let is_deleted = |entry: &&Entry| {
             // A newer remote entry replaces this one when it is applied. A separate removal would
             // let readers see no value in between.
@@ -367,6 +390,7 @@ impl CrossRegionRound {
                 |(dot, stamp)| dot == entry.dot() || stamp > entry.stamp && is_new(dot);
             self.round.remote_context.contains(entry.dot())
                 && !counterpart(remote, entry).is_some_and(is_kept_or_replaced)
+                && !may_be_extended(entry)
         };
         let missing: Vec<&Entry> = remote.iter().filter(is_missing).collect();
         // For the same reason, a causal write removes the entries that it follows in its own record.
@@ -459,7 +483,7 @@ fn removal_record(entry: &Entry) -> Option<Vec<u8>> {
 /// Returns the text of a record that imports `entry` from another region. If it is a share, the
 /// record also removes `superseded`.
 fn import_record(entry: &Entry, superseded: &[Entry], now: u64) -> Option<Vec<u8>> {
-    let replaced = RecordRanges::bytes(&records_of(superseded));
+    let replaced = RecordRanges::bytes(&records_of(superseded, &[]));
     let content = entry.content();
     let (tags, value) = (Tags::read(content.tags)?, content.value);
     let ttl_ms = remaining_ttl_ms(entry, now);

@@ -32,6 +32,9 @@ pub(super) const CACHE_LINE_BYTES: usize = 64;
 /// The immutable header of an entry, followed by the bytes of its [`Content`].
 pub(super) type EntryData = ThinArc<EntryHeader, u8>;
 
+/// The entries with one hash, sorted by key and share ID.
+pub(super) type Bucket = SmallVec<[Entry; 2]>;
+
 /// Orders the writes to a key. The greatest stamp wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Stamp {

@@ -101,6 +101,12 @@ pub enum ReplicatedError {
         /// The maximum number of siblings of one key per writing process.
         max: usize,
     },
+    /// The clock passed to [`after`](crate::ReplicatedWrite::after) belongs to another key, was
+    /// altered, or has lost its receipts and names writes that this replica lacks. Nothing was changed.
+    #[error(
+        "the clock was not read from this key; read the key again, and pass its clock unchanged"
+    )]
+    UnknownClock,
     /// The codec failed to encode the value. Nothing was changed.
     #[error("failed to encode the value")]
     Encode(#[source] CodecError),

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use weft_proto::wire::value::VERSION_MAX;
 
+use super::causal_context::CausalContext;
 use super::entry::{Entry, is_same_value};
 
 /// The deadline of a value that does not expire.
@@ -87,8 +88,18 @@ pub(super) fn merged_deadline(
     }
 }
 
-/// Sets the deadlines of `merged`, the result of anti-entropy between `local` and `remote`.
-pub(super) fn reconcile(merged: &mut [Entry], local: &[Entry], remote: &[Entry]) {
+/// Returns the deadline of the sibling `new`, which keeps the latest deadline of `parents` if there
+/// are any.
+pub(super) fn causal_deadline(parents: &[&Entry], new: &Entry, transit: Duration) -> u64 {
+    let kept = parents.iter().map(|parent| expires_at(parent)).max();
+    kept.map_or(new.deadline, |kept| keep_if_delayed(kept, new.deadline, transit))
+}
+
+/// Sets the deadlines of `merged`, the result of anti-entropy between `local` and `remote`. In a
+/// causal namespace, each sibling has its own.
+pub(super) fn reconcile(merged: &mut [Entry], [local, remote]: [&[Entry]; 2], is_causal: bool) {
+    let is_same_value =
+        |a: &Entry, b: &Entry| if is_causal { a.name() == b.name() } else { is_same_value(a, b) };
     let mut values: Vec<Entry> = Vec::new();
     for entry in merged.iter().filter(|entry| !entry.is_tombstone) {
         if !values.iter().any(|value| is_same_value(value, entry)) {
@@ -117,6 +128,18 @@ pub(super) fn reconcile(merged: &mut [Entry], local: &[Entry], remote: &[Entry])
             .filter(|entry| is_part(entry))
             .for_each(|entry| entry.deadline = deadline);
     }
+}
+
+pub(super) fn is_expiring_share(entry: &Entry) -> bool {
+    entry.deadline != NEVER && !entry.content().share_id.is_empty()
+}
+
+/// Returns whether another replica may lack `share` only because it has missed an extension: it has
+/// not seen every share of that value among `local`.
+pub(super) fn may_be_extended(share: &Entry, local: &[Entry], remote: &CausalContext) -> bool {
+    let is_unseen = |entry: &Entry| !entry.is_tombstone && !remote.contains(entry.dot());
+    let mut siblings = local.iter().filter(|entry| is_same_value(entry, share));
+    is_expiring_share(share) && siblings.any(is_unseen)
 }
 
 /// Returns the deadline of a value, or for a tombstone the time at which the value expired or was

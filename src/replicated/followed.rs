@@ -27,9 +27,7 @@ pub(crate) struct Standing {
 impl Standing {
     /// Returns the state of `followed`, and the highest version that they have seen.
     pub(crate) fn of(followed: &[Followed], service: &ReplicaService, node: &Node) -> (Self, u64) {
-        let cluster = &node.config().cluster;
-        let spans_regions = cluster.common() != cluster.as_str();
-        let (mut standing, mut version) = (Self { spans_regions, ..Self::default() }, 0);
+        let (mut standing, mut version) = (Self::default(), 0);
         for Followed(shared) in followed {
             let Some(replica) = service.replica(&shared.name) else {
                 standing.is_recovering = true;
@@ -38,7 +36,7 @@ impl Standing {
             standing.is_recovering |= !shared.is_synced() || replica.may_lack_values();
             standing.is_provisional |= replica.is_provisional();
             standing.is_outdated |= replica.is_holding_writes();
-            standing.spans_regions |= replica.has_imported;
+            standing.spans_regions |= replica.spans_regions(node);
             version = version.max(replica.highest_version());
         }
         (standing, version)

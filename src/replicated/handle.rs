@@ -10,9 +10,8 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::try_join_all;
 
 use super::batch::Batch;
-use super::causal::{CausalWrite, clock_of, siblings_of};
+use super::causal::{CausalWrite, siblings_of};
 use super::causal_write::CausalChange;
-use super::crdt::{OwnShares, ShareUpdate};
 use super::entry::{Entry, HIDDEN_TAG, writer_of};
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
@@ -155,26 +154,12 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     /// has; see [`ReplicatedWrite::after`]. The write starts when it is awaited.
     #[doc(alias("insert", "put"))]
     pub fn set(&self, key: impl AsRef<[u8]>, value: &V) -> ReplicatedWrite<'_> {
-        let inner = &*self.inner;
-        let is_fold = match &inner.merge {
-            Merge::LastWriterWins | Merge::Fields | Merge::Causal(_) => {
-                return self.reset(key, value);
+        match self.inner.merge {
+            Merge::LastWriterWins | Merge::Fields | Merge::Causal(_) => self.reset(key, value),
+            Merge::Join(..) | Merge::Fold(..) => {
+                self.inner.merging_write(key.as_ref(), Some(value.clone()))
             }
-            Merge::Join(..) => false,
-            Merge::Fold(..) => true,
-        };
-        let value = value.clone();
-        let compute = move |current: &[Entry], own_shares: &OwnShares| {
-            // A fold builds on this writer's shares only, so that no contribution counts twice.
-            let absorbed = current.iter().filter(|entry| !is_fold || own_shares.contains(entry));
-            let replaced: Vec<Entry> = absorbed.cloned().collect();
-            let (old, new) = (inner.decode(&replaced)?, value.clone());
-            let merged = inner.merge.reduce(old.into_iter().chain([new]))?;
-            let value = merged.map(|value| inner.codec.encode(&value)).transpose();
-            let value = value.map_err(ReplicatedError::Encode)?;
-            Ok(ShareUpdate { is_merged: true, ..ShareUpdate::new(value, replaced) })
-        };
-        inner.write(key.as_ref(), Ok(Operation::Shares(ShareWrite::new(compute))))
+        }
     }
 
     /// Replaces the value of `key` without merging.
@@ -271,6 +256,9 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
     }
 
     /// Deletes all keys on all replicas. The write starts when it is awaited.
+    ///
+    /// In a causal namespace, it deletes the values that this peer has, key by key. Concurrent writes
+    /// survive, and after an error some keys may already be deleted.
     pub fn clear(&self) -> ReplicatedWrite<'_> {
         self.inner.write(&[], Ok(Operation::Clear))
     }
@@ -393,7 +381,11 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         let entries = self.inner.find(key.as_ref())?;
         let now = self.inner.replica.now();
         Ok(if self.inner.merge.is_causal() {
-            ReplicatedMeta::from_causal_entries(&entries, now)
+            ReplicatedMeta::from_causal_entries(
+                self.inner.replica.key_id(key.as_ref()),
+                &entries,
+                now,
+            )
         } else {
             ReplicatedMeta::from_entries(&entries, now)
         })
@@ -562,7 +554,7 @@ impl<V: Clone + Send + Sync + 'static> Inner<V> {
                           causal in every region, and upgrade this peer if others are newer";
             Ok(Sibling {
                 value: self.codec.decode(write.value.ok_or(reason)?)?,
-                clock: clock_of(&[write]),
+                clock: self.replica.key_id(write.entry.key()).clock_of_read(&[write]),
                 written_at: time_of(write.entry.stamp.version),
                 region: write.region.map(str::to_owned),
             })

@@ -5,9 +5,10 @@ use std::time::{Duration, SystemTime};
 use weft_proto::clock::vector::VectorClock;
 use weft_proto::id::Origin;
 
-use super::causal::{clock_of, siblings_of};
+use super::causal::siblings_of;
 use super::entry::{Entry, tags_of};
 use super::expiry::NEVER;
+use super::receipt::KeyId;
 use super::write_time::time_of;
 
 /// Identifies a record in the mesh, in the same terms as [`Applied`](crate::Applied).
@@ -72,11 +73,11 @@ impl ReplicatedMeta {
     }
 
     /// Like [`from_entries`](Self::from_entries), for a causal namespace.
-    pub(super) fn from_causal_entries(entries: &[Entry], now: u64) -> Option<Self> {
+    pub(super) fn from_causal_entries(key: KeyId, entries: &[Entry], now: u64) -> Option<Self> {
         let siblings = siblings_of(entries);
         let entries: Vec<Entry> = siblings.iter().map(|write| write.entry.clone()).collect();
         Some(Self {
-            clock: clock_of(&siblings),
+            clock: key.clock_of_read(&siblings),
             region: siblings.last()?.region.map(str::to_owned),
             bytes: siblings.iter().filter_map(|write| write.value).map(<[u8]>::len).sum(),
             ..Self::from_entries(&entries, now)?

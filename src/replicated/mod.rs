@@ -59,6 +59,7 @@
 //! | `cross_region` | Anti-entropy between regions |
 //! | `recovery_check` | An RPC that asks whether a peer's replicas may lack values |
 
+mod additions;
 mod admission;
 mod anti_entropy;
 mod audit;
@@ -79,6 +80,7 @@ mod entry;
 mod error;
 mod expiry;
 mod feed;
+mod fold;
 mod followed;
 mod fragments;
 mod group_marker;
@@ -90,6 +92,7 @@ mod message;
 mod meta;
 mod namespace;
 mod ordered;
+mod receipt;
 mod recovery_check;
 mod remote_writers;
 mod replica;
@@ -115,7 +118,7 @@ pub use self::builder::ReplicatedBuilder;
 pub use self::causal_bugs::CausalBug;
 #[cfg(feature = "regions")]
 pub(crate) use self::cross_region::{
-    CrossRegionRound, RoundFailure, is_replicated, is_synced, residency, respond,
+    CrossRegionRound, RoundFailure, is_replicated, is_synced, may_export_to, residency, respond,
     with_remaining_ttl,
 };
 pub(crate) use self::entry::ENTRY_BYTES;
@@ -178,4 +181,8 @@ pub(crate) struct InjectedBugs {
     pub(crate) trusts_restored_deadlines: bool,
     /// Serves although this peer is shut out or has too few members.
     pub(crate) serves_unjoined: bool,
+    /// Keeps additions in this peer's share although another peer has removed them.
+    pub(crate) ignores_resets: bool,
+    /// Keeps and exports values although another replica limits them to other regions.
+    pub(crate) ignores_other_lists: bool,
 }

@@ -9,6 +9,7 @@ use tokio::sync::{oneshot, watch};
 use weft_cache::sync::woken;
 use weft_proto::id::{Namespace, Origin};
 
+use super::additions::Additions;
 use super::causal_context::CausalState;
 use super::crdt::OwnShares;
 use super::error::ReplicatedError;
@@ -19,6 +20,7 @@ use super::restored_deadlines::RestoredDeadlines;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
+use crate::view::Finding;
 
 /// The synchronization state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -121,6 +123,14 @@ pub(super) struct ReplicaShared {
     pub(super) region: Option<String>,
     /// The shares that this peer's merged writes build on.
     pub(super) own_shares: Mutex<OwnShares>,
+    /// Whether values consist of shares that are merged and expire together.
+    pub(super) is_merged: bool,
+    pub(super) additions: Mutex<Additions>,
+    /// The differences from other replicas' schemas.
+    pub(super) findings: Mutex<Vec<Finding>>,
+    /// Whether this peer must send no values to other regions, because another replica limits them
+    /// to other regions than this one does. Relaxed: it publishes no other data.
+    pub(super) is_sealed: AtomicBool,
     /// A random origin for the writes of a standalone mesh, which has no stream.
     pub(super) standalone_origin: Origin,
     /// The version of the last write in a standalone mesh, which is also its sequence number.
@@ -159,6 +169,17 @@ impl ReplicaShared {
 
     pub(super) fn set_hold(&self, hold: Hold) {
         self.hold.send_if_modified(|current| std::mem::replace(current, hold) != hold);
+    }
+
+    pub(super) fn additions(&self) -> MutexGuard<'_, Additions> {
+        self.additions.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns whether this peer may send values to `region`.
+    #[cfg(feature = "regions")]
+    pub(super) fn may_export_to(&self, region: &str) -> bool {
+        !self.is_sealed.load(Relaxed)
+            && self.residency.as_ref().is_none_or(|it| it.contains(region))
     }
 
     pub(super) fn own_shares(&self) -> OwnShares {
@@ -325,6 +346,14 @@ impl ReplicaTable {
         self.all()
             .iter()
             .any(|shared| names.contains(shared.name.as_str()) && is_recovering(shared))
+    }
+
+    /// Returns the differences between the open replicas and those of other peers.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let findings = |shared: Arc<ReplicaShared>| {
+            shared.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        };
+        self.all().into_iter().flat_map(findings).collect()
     }
 
     /// Returns the name and state of each open replica.

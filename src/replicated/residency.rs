@@ -60,6 +60,11 @@ impl Residency {
         Note { regions: Some(Arc::clone(&self.0)), ..Note::default() }
     }
 
+    /// Returns whether a schema may list regions.
+    pub(super) fn is_in_schema(schema: &str) -> bool {
+        schema.contains(" in ") || schema.contains('#')
+    }
+
     /// Appends the regions to a schema. If the result is too long to announce, its end is replaced
     /// with a hash of the whole.
     pub(super) fn extend_schema(&self, schema: &str, hasher: &KeyHasher) -> String {

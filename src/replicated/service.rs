@@ -496,7 +496,7 @@ impl ReplicaService {
     /// Applies local records that have received their sequence numbers, and notifies the writers.
     pub(crate) fn apply_local(&mut self, registry: &Registry, arrival: &Arrival, now: Now) {
         let (delivery, mut done) = (self.delivery(arrival, true, now), Vec::new());
-        self.for_each_run(arrival, false, |this, namespace, (lo, first), texts| {
+        self.for_each_run(arrival, (true, false), |this, namespace, (lo, first), texts| {
             let origin = arrival.origin;
             let final_records =
                 (first..).zip(texts).filter(|(_, text)| ValueRecord::ends_write(text));
@@ -516,6 +516,11 @@ impl ReplicaService {
                         .text
                         .iter()
                         .for_each(|text| replica.apply_reassembled(record, text, delivery));
+                    if let Some(addition) =
+                        write.change.as_ref().and_then(|it| it.addition.as_ref())
+                    {
+                        replica.shared.additions().push(record, write.hash, addition);
+                    }
                     match write.change {
                         Some(change) if change.copies > 0 => {
                             replica.wait_for_acks((start, record), change, now.at)
@@ -553,8 +558,10 @@ impl ReplicaService {
             let is_past = node.is_past(arrival.origin, arrival.first);
             let delivery = Delivery { is_past, ..self.delivery(arrival, false, now) };
             let mut is_unread = true;
-            let is_plain =
-                self.for_each_run(arrival, is_past, |this, namespace, (lo, first), texts| {
+            let is_plain = self.for_each_run(
+                arrival,
+                (false, is_past),
+                |this, namespace, (lo, first), texts| {
                     let mut has_readers = true;
                     this.update(namespace, |replica, _| {
                         replica.catch_up_with((arrival.origin, lo, first - 1));
@@ -566,7 +573,8 @@ impl ReplicaService {
                         has_readers = replica.shared.has_readers.load(Relaxed);
                     });
                     is_unread &= !has_readers;
-                });
+                },
+            );
             is_plain && is_unread
         };
         arrivals.iter().map(apply).collect()
@@ -582,6 +590,7 @@ impl ReplicaService {
             is_past: false,
             now: now.at,
             age_ms,
+            wall_ms: now.wall.as_millis(),
             is_catching_up,
         }
     }
@@ -594,7 +603,7 @@ impl ReplicaService {
     fn for_each_run(
         &mut self,
         arrival: &Arrival,
-        is_past: bool,
+        (is_own, is_past): (bool, bool),
         mut visit: impl FnMut(&mut Self, &str, (u64, u64), &[Vec<u8>]),
     ) -> bool {
         let (origin, mut seq) = (arrival.origin, arrival.first.0);
@@ -616,7 +625,14 @@ impl ReplicaService {
                 && matches!((run.kind, &run.records), (RecordKind::Value, Records::Texts(_)));
             match (run.kind, &run.records) {
                 (RecordKind::Value, Records::Texts(texts)) => {
-                    visit(self, run.namespace, (lo, first), texts);
+                    let regions = run.note.as_ref().and_then(|note| note.regions.as_deref());
+                    match regions.zip(regions.and_then(|_| self.replicas.get_mut(run.namespace))) {
+                        Some((regions, replica)) if !is_own && !replica.check_regions(regions) => {
+                            replica.catch_up_with((origin, lo, first - 1));
+                            replica.skip(origin, first, texts.len());
+                        }
+                        _ => visit(self, run.namespace, (lo, first), texts),
+                    }
                 }
                 (RecordKind::Message, Records::Texts(texts)) if !is_past => {
                     if let Some(replica) = self.replicas.get(run.namespace) {
@@ -683,6 +699,9 @@ impl ReplicaService {
         }
         if replica.was_cleared || !replica.changed_hashes.is_empty() {
             self.changed.insert(name.clone());
+        }
+        for (key, removed) in replica.rebuilds.drain(..) {
+            replica.shared.additions().schedule_rebuild(self.table.registry(), key, removed);
         }
         if is_unannounced {
             self.unannounced.push(name.clone());

@@ -2,7 +2,7 @@
 
 use weft_proto::clock::vector::VectorClock;
 
-use super::causal::{clock_of, siblings_of};
+use super::causal::siblings_of;
 use super::entry::Entry;
 use super::error::ReplicatedError;
 use super::handle::Replicated;
@@ -41,7 +41,8 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
         key: impl AsRef<[u8]>,
     ) -> Result<Option<(V, VectorClock)>, ReplicatedError> {
         let entries = self.causal_entries(key.as_ref())?;
-        Ok(self.inner.decode(&entries)?.map(|value| (value, clock_of(&siblings_of(&entries)))))
+        let clock = self.inner.replica.key_id(key.as_ref()).clock_of_read(&siblings_of(&entries));
+        Ok(self.inner.decode(&entries)?.map(|value| (value, clock)))
     }
 
     /// Rewrites the resolved value of `key`, keeping its tags and deadline. Returns `false`, and

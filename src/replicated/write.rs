@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use weft_cache::TAGS_MAX;
@@ -25,10 +26,12 @@ use super::entry::{Entry, tags_of};
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
 use super::namespace::{ReplicaGuard, ReplicaShared, SyncState};
+use super::receipt::KeyId;
 use super::standalone::{apply_batch_standalone, apply_standalone};
 use super::storage::Storage;
 use crate::publish::{
-    Call, CapacityWait, Change, Expected, Outgoing, Portion, Publisher, Publishing, WriteOutcome,
+    Addition, Call, CapacityWait, Change, Expected, Outgoing, Portion, Publisher, Publishing,
+    WriteOutcome,
 };
 use crate::registry::{Invalidation, Registry};
 use crate::types::{PublishError, check_tag};
@@ -47,6 +50,10 @@ impl LocalReplica {
 
     pub(super) fn shared(&self) -> &ReplicaShared {
         &self.guard.shared
+    }
+
+    pub(super) fn key_id(&self, key: &[u8]) -> KeyId {
+        KeyId::new(self.publisher.hasher(), self.shared().name.as_str(), key)
     }
 
     /// Returns the storage. Fails in a forked child process, where its locks may never be released.
@@ -98,11 +105,22 @@ impl LocalReplica {
     ///
     /// The flag paired with `expects` is whether the write keeps the deadline of the expected
     /// value. `acks` is the number of acknowledgements to wait for and their timeout.
-    async fn write(
+    fn write<'a>(
+        &'a self,
+        hash: u64,
+        key: &'a [u8],
+        change: ValueChange<'a>,
+        options: ((Option<Expected>, bool), (usize, Duration)),
+    ) -> impl Future<Output = Result<bool, ReplicatedError>> {
+        self.write_adding(hash, key, (change, None), options)
+    }
+
+    /// Like [`write`](Self::write), and logs what a folded share adds.
+    async fn write_adding(
         &self,
         hash: u64,
         key: &[u8],
-        change: ValueChange<'_>,
+        (change, addition): (ValueChange<'_>, Option<Box<Addition>>),
         (expects, acks): ((Option<Expected>, bool), (usize, Duration)),
     ) -> Result<bool, ReplicatedError> {
         let (shared, publisher) = (self.shared(), &self.publisher);
@@ -123,7 +141,9 @@ impl LocalReplica {
             });
         };
         let outcome = if publisher.has_queue() {
-            self.publish(hash, text, Change::new(expects, acks)).await?
+            let (mut change, receiver) = Change::new(expects, acks);
+            change.addition = addition;
+            self.publish(hash, text, (change, receiver)).await?
         } else if acks.0 > 0 {
             WriteOutcome::TooFewReplicas(0)
         } else {
@@ -163,6 +183,28 @@ impl LocalReplica {
             outcome
         };
         self.result_of(outcome, acks.0)
+    }
+
+    /// Deletes the values that this replica of a causal namespace has. A record that cleared it by
+    /// version would also delete concurrent writes.
+    async fn clear_causal(&self, acks: (usize, Duration)) -> Result<bool, ReplicatedError> {
+        self.guard.wait_writable().await?;
+        let mut next = Some(0);
+        while let Some(from) = next.take() {
+            let mut keys = Vec::new();
+            self.storage()?.walk((from, u64::MAX), self.now(), |hash, entries| {
+                keys.extend(entries.iter().map(|entry| entry.key().to_vec()));
+                next = hash.checked_add(1).filter(|_| keys.len() >= CLEARED_AT_ONCE);
+                next.is_none()
+            });
+            keys.dedup();
+            let options = ((None, false), acks);
+            let deletions = keys
+                .iter()
+                .map(|key| ShareWrite::replace_all(None).run(self, key, (None, &[]), options));
+            try_join_all(deletions).await?;
+        }
+        Ok(true)
     }
 
     /// Queues a write for the event loop, and waits for its outcome.
@@ -246,6 +288,8 @@ type ComputeUpdate<'a> =
 
 /// The default for [`ReplicatedWrite::timeout`].
 const ACK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+/// The number of keys that `clear` deletes at a time in a causal namespace.
+const CLEARED_AT_ONCE: usize = 1_024;
 /// The most ranges of shares that one record removes.
 const REMOVED_RANGES_MAX: usize = 1_024;
 const _: () = assert!(REMOVED_RANGES_MAX * RecordRanges::RANGE_BYTES < u16::MAX as usize);
@@ -267,8 +311,8 @@ const _: () = assert!(REMOVED_RANGES_MAX * RecordRanges::RANGE_BYTES < u16::MAX 
 ///   been copying the others' values for more than five seconds.
 /// - [`ReplicatedError::Decode`] or [`ReplicatedError::Merge`] if merging fails.
 /// - [`ReplicatedError::TooFewHolders`] if there are too few replicas for [`acked`](Self::acked).
-/// - [`ReplicatedError::NotCausal`] or [`ReplicatedError::TooManySiblings`] with
-///   [`after`](Self::after).
+/// - [`ReplicatedError::NotCausal`], [`ReplicatedError::UnknownClock`] or
+///   [`ReplicatedError::TooManySiblings`] with [`after`](Self::after).
 ///
 /// After [`ReplicatedError::Uncopied`] the write has taken effect, and after
 /// [`ReplicatedError::Over`] it may have.
@@ -301,7 +345,8 @@ impl<'a> ReplicatedWrite<'a> {
     /// Sets the time to live, in whole milliseconds up to 49 days.
     ///
     /// By default a value does not expire, and a merged write keeps the expiry of the current
-    /// value. With a time to live, a merged write sets the deadline of the whole value. The value
+    /// value. With a time to live, a merged write sets the deadline of the whole value, and a causal
+    /// write only its own. The value
     /// has the same deadline on every replica, regardless of their wall clocks.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
@@ -342,8 +387,9 @@ impl<'a> ReplicatedWrite<'a> {
     /// siblings, even those made through this peer. By default, a write replaces all siblings that
     /// this peer has at the time of the write.
     ///
-    /// The clock may come from another peer. A deletion, though, removes only the siblings that have
-    /// reached this one.
+    /// The clock may come from another peer or region, and then also removes the writes that have yet
+    /// to reach this one. Store it as text; a clock that is rebuilt from its entries is accepted only
+    /// while this peer has the writes that it names, or their successors.
     pub fn after(mut self, clock: &VectorClock) -> Self {
         match &mut self.operation {
             Ok(Operation::Causal(change)) => change.seen = Some(clock.clone()),
@@ -385,6 +431,9 @@ impl<'a> ReplicatedWrite<'a> {
             Operation::Delete => {
                 return replica.write(hash, &key, ValueChange::Delete, options).await;
             }
+            Operation::Clear if replica.shared().storage.is_causal() => {
+                return Box::pin(replica.clear_causal(acks)).await;
+            }
             Operation::Clear => {
                 return replica.write(hash, &key, ValueChange::Clear, options).await;
             }
@@ -394,9 +443,12 @@ impl<'a> ReplicatedWrite<'a> {
                 return Box::pin(replica.write_batch(encoded, acks)).await;
             }
             Operation::Shares(shares) => shares,
-            Operation::Causal(change) => ShareWrite::new(move |current, own_shares| {
-                change.compute(current, own_shares.writer, replica.shared().region.as_deref())
-            }),
+            Operation::Causal(change) => {
+                let (id, region) = (replica.key_id(&key), replica.shared().region.as_deref());
+                ShareWrite::new(move |current, own| {
+                    change.compute((id, current), own.writer, region)
+                })
+            }
         };
         // Boxed, so that the far more frequent plain writes have a small future.
         Box::pin(shares.run(replica, &key, (ttl, &tags), options)).await
@@ -420,8 +472,9 @@ impl ShareWrite<'_> {
         loop {
             let (own_shares, now) = (replica.shared().own_shares(), replica.now());
             let current = replica.storage()?.live_entries(hashes, key, now);
-            let update = compute(&current, &own_shares)?;
-            let replaced = records_of(&update.replaced);
+            let mut update = compute(&current, &own_shares)?;
+            let replaced = records_of(&update.replaced, &update.absent);
+            let addition = update.addition.take().map(Box::new);
             // Only a limited number of ranges fit in the record with the value. The rest are
             // removed afterwards, so readers may briefly see too many shares, but never too few.
             let inline_count =
@@ -447,7 +500,7 @@ impl ShareWrite<'_> {
                     replaced,
                 };
                 let options = ((Some(expected), keeps_time), acks);
-                if !replica.write(hashes.0, key, change, options).await? {
+                if !replica.write_adding(hashes.0, key, (change, addition), options).await? {
                     if expects.is_some() {
                         return Ok(false);
                     }

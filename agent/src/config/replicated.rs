@@ -27,8 +27,8 @@ pub(super) fn namespaces(items: &[String], databases: &[NamespaceSpec]) -> Vec<N
     specs(items).filter(|spec| !is_database(spec)).chain(databases.iter().cloned()).collect()
 }
 
-/// Rejects options that contradict each other or a Redis database, and warns about an option that
-/// a comma has turned into a namespace.
+/// Rejects options that contradict each other or a Redis database. An option that a comma has turned
+/// into a namespace is an error if it names a region, and otherwise a warning.
 pub(super) fn validate(
     items: &Sourced<Vec<String>>,
     databases: &[NamespaceSpec],
@@ -64,8 +64,16 @@ pub(super) fn validate(
             ));
         }
     }
+    // Ignoring a limit would let the values leave their regions.
+    if let Some(item) = items.value.iter().find(|it| is_region_option(it)) {
+        return reject(format!(
+            "{item} is read as a namespace, so it limits nothing: separate an option from its \
+             namespace by a space, as in 'carts {item}', or write '{item} codec=raw' if it is one"
+        ));
+    }
     let is_option = |name: &str| name == "causal" || name.split_once('=').is_some_and(is_known);
-    let stray = specs.windows(2).find(|pair| is_option(&pair[1].name));
+    let is_stray = |name: &str| is_option(name) && !name.starts_with("region=");
+    let stray = specs.windows(2).find(|pair| is_stray(&pair[1].name));
     Ok(stray.map(|pair| {
         let (origin, previous, name) = (&items.origin, &pair[0].name, &pair[1].name);
         format!("{origin}: {name} is read as a namespace; for an option, write '{previous} {name}'")
@@ -95,6 +103,12 @@ pub(super) fn check_regions(
         ),
     };
     Err(ConfigError::BadValue { origin: items.origin.clone(), problem })
+}
+
+fn is_region_option(item: &str) -> bool {
+    let mut words = item.split(' ');
+    let is_limit = |word: &str| word.starts_with("region=") || word.starts_with("regions=");
+    words.next().is_some_and(is_limit) && !words.any(|word| word.starts_with("codec="))
 }
 
 fn is_known((option, _): (&str, &str)) -> bool {
@@ -201,6 +215,14 @@ mod tests {
         assert!(
             check_regions(&items, None).unwrap_err().to_string().contains("--separate-regions")
         );
+    }
+
+    #[test]
+    fn region_after_a_comma_is_an_error_unless_it_is_marked_as_a_namespace() {
+        for items in [["c", "region=eu"], ["region=eu", "c"], ["c causal", "regions=eu causal"]] {
+            assert!(check(&items, &[]).unwrap_err().contains("limits nothing"), "{items:?}");
+        }
+        assert_eq!(check(&["c", "region=eu codec=raw"], &[]), Ok(None));
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::str::FromStr;
 
 /// A map from actors to counters, partially ordered by causality.
@@ -10,6 +11,10 @@ use std::str::FromStr;
 /// has a higher counter than the one before. A missing actor has the counter zero.
 ///
 /// The text form lists `actor:counter` in hexadecimal, separated by commas. An empty clock is `0`.
+///
+/// A clock that was read from a causal namespace also carries receipts, which identify the key and
+/// the writes that the read found. Cloning, [merging](Self::merge) and the text form keep them, the
+/// latter as pairs with the counter zero. They play no part in comparisons.
 ///
 /// # Examples
 ///
@@ -26,11 +31,13 @@ use std::str::FromStr;
 /// assert!(right < left);
 /// assert_eq!(left.to_string(), "1:2,2:1");
 /// ```
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Default)]
 #[doc(alias = "VersionVector")]
 pub struct VectorClock {
     /// Sorted by actor, without duplicates or zero counters, so equal clocks have equal entries.
     entries: Vec<(u64, u64)>,
+    /// Sorted, without duplicates.
+    receipts: Vec<[u64; 4]>,
 }
 
 /// The error returned when a text is not a [`VectorClock`].
@@ -49,7 +56,7 @@ impl VectorClock {
     /// Returns an empty clock, which happens before every other.
     #[must_use]
     pub const fn new() -> Self {
-        Self { entries: Vec::new() }
+        Self { entries: Vec::new(), receipts: Vec::new() }
     }
 
     /// Returns the counter of `actor`, or zero if it has none.
@@ -72,6 +79,20 @@ impl VectorClock {
     #[doc(alias("update", "join"))]
     pub fn merge(&mut self, other: &Self) {
         self.extend(other.iter());
+        other.receipts.iter().for_each(|&receipt| self.add_receipt(receipt));
+    }
+
+    #[doc(hidden)]
+    pub fn add_receipt(&mut self, receipt: [u64; 4]) {
+        if let Err(index) = self.receipts.binary_search(&receipt) {
+            self.receipts.insert(index, receipt);
+        }
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub fn receipts(&self) -> &[[u64; 4]] {
+        &self.receipts
     }
 
     /// Returns whether `other` covers all events of this clock, and at least one more.
@@ -112,6 +133,20 @@ impl VectorClock {
     }
 }
 
+impl PartialEq for VectorClock {
+    fn eq(&self, other: &Self) -> bool {
+        self.entries == other.entries
+    }
+}
+
+impl Eq for VectorClock {}
+
+impl Hash for VectorClock {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.entries.hash(state);
+    }
+}
+
 impl PartialOrd for VectorClock {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         match (self.is_covered_by(other), other.is_covered_by(self)) {
@@ -146,7 +181,9 @@ impl fmt::Display for VectorClock {
         if self.is_empty() {
             return f.write_str("0");
         }
-        for (index, (actor, counter)) in self.iter().enumerate() {
+        // Earlier releases ignore pairs with the counter zero.
+        let receipts = self.receipts.iter().flatten().map(|&word| (word, 0));
+        for (index, (actor, counter)) in self.iter().chain(receipts).enumerate() {
             let separator = if index == 0 { "" } else { "," };
             write!(f, "{separator}{actor:x}:{counter:x}")?;
         }
@@ -175,7 +212,13 @@ impl FromStr for VectorClock {
             Some((number(actor)?, number(counter)?))
         };
         let entries = text.split(',').zip(1..);
-        entries.map(|(text, entry)| pair(text).ok_or(ParseClockError { entry })).collect()
+        let pairs = entries.map(|(text, entry)| pair(text).ok_or(ParseClockError { entry }));
+        let pairs = pairs.collect::<Result<Vec<_>, _>>()?;
+        let words: Vec<_> = pairs.iter().filter(|pair| pair.1 == 0).map(|pair| pair.0).collect();
+        let mut receipts = words.as_chunks().0.to_vec();
+        receipts.sort_unstable();
+        receipts.dedup();
+        Ok(Self { receipts, ..pairs.into_iter().collect() })
     }
 }
 
@@ -224,6 +267,14 @@ mod tests {
             let clock = VectorClock::from_iter(entries);
             prop_assert_eq!(clock.to_string().parse(), Ok(clock));
         }
+    }
+
+    #[test]
+    fn receipts_survive_text_and_merging_but_do_not_affect_order() {
+        let (plain, mut merged) = (VectorClock::from_iter([(1, 2)]), VectorClock::new());
+        merged.merge(&"1:2,a:0,0:0,c:0,d:0".parse().unwrap());
+        assert_eq!((&merged, merged.receipts()), (&plain, &[[0xa, 0, 0xc, 0xd]][..]));
+        assert_eq!(merged.to_string(), "1:2,a:0,0:0,c:0,d:0");
     }
 
     #[test]

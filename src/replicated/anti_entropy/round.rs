@@ -17,6 +17,7 @@ use weft_proto::wire::value::RecordRange;
 
 use crate::replicated::causal_context::{CausalContext, Dot};
 use crate::replicated::entry::{Entry, is_same_value};
+use crate::replicated::expiry::after;
 use crate::replicated::message::{
     FINGERPRINTS_PER_MESSAGE, HASH_RANGES_MAX, Message, ResponseHeader, take_entries,
 };
@@ -369,7 +370,7 @@ impl Round {
         &mut self,
         (hash, fingerprint): (u64, u64),
         (offset, total_len): (usize, usize),
-        bytes: &[u8],
+        (bytes, is_causal): (&[u8], bool),
         now: Instant,
     ) -> Option<Vec<Entry>> {
         let end = offset.checked_add(bytes.len()).filter(|&end| end <= total_len)?;
@@ -407,8 +408,11 @@ impl Round {
         let mut entries = take_entries(&buffer.bytes, buffer.first_fragment_at.as_nanos()).ok()?;
         // The times to live of later entries were computed for later fragments.
         if let Some((first, rest)) = entries.split_first_mut() {
-            let shares = rest.iter_mut().filter(|entry| is_same_value(entry, first));
-            shares.for_each(|share| share.deadline = first.deadline);
+            let elapsed = now.saturating_since(buffer.first_fragment_at);
+            for share in rest.iter_mut().filter(|entry| is_same_value(entry, first)) {
+                share.deadline =
+                    if is_causal { after(share.deadline, elapsed) } else { first.deadline };
+            }
         }
         entries.iter().all(|entry| entry.hash == hash).then_some(entries)
     }

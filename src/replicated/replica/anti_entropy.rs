@@ -84,6 +84,7 @@ impl Replica {
             // The responder may have closed the namespace.
             (member.role, member.probes, member.backoff_until) =
                 (Role::Unknown, 0, now + ROUND_BACKOFF);
+            self.on_lost_contact(now);
         } else if let Some(verifying) = self.verifying.take() {
             self.unverified.complete(verifying);
         } else {
@@ -129,8 +130,9 @@ impl Replica {
                     self.shared.storage.clear(cleared_version);
                     self.was_cleared = true;
                     self.has_unannounced |= self.shared.is_synced();
+                    self.on_cleared(cleared_version);
                 }
-                round.handle_context(ranges, is_last)
+                self.round.as_mut().is_some_and(|round| round.handle_context(ranges, is_last))
             }
             Message::FingerprintResponse { group, fingerprints, .. } => {
                 // A recheck waits for the retry timer, by when writes in flight have arrived.
@@ -150,7 +152,12 @@ impl Replica {
                 }
                 let (transfer, position) =
                     ((hash, fingerprint), (offset as usize, total_len as usize));
-                if let Some(entries) = round.handle_fragment(transfer, position, &data, now) {
+                if let Some(entries) = round.handle_fragment(
+                    transfer,
+                    position,
+                    (&data, self.shared.storage.is_causal()),
+                    now,
+                ) {
                     let is_late = self.late_fragment.take_if(|late| *late == hash).is_some();
                     self.merge_entries(
                         node,
@@ -231,6 +238,9 @@ impl Replica {
             },
         );
         round.cover(hashes);
+        if self.shared.is_merged {
+            entries.iter().for_each(|entry| self.repeat_removal(entry.key(), entry.dot()));
+        }
     }
 }
 

@@ -31,6 +31,8 @@ pub(in crate::replicated) struct Delivery {
     pub(in crate::replicated) now: Instant,
     /// The local wall clock minus the batch's timestamp: its age, if the clocks agree.
     pub(in crate::replicated) age_ms: i64,
+    /// The local wall clock, in Unix milliseconds.
+    pub(in crate::replicated) wall_ms: u64,
     /// Whether this peer has just repaired a stream or been suspended, which makes the age
     /// plausible.
     pub(in crate::replicated) is_catching_up: bool,
@@ -88,6 +90,11 @@ impl Replica {
         if self.has_ack_request(origin) {
             self.wake_at = now;
         }
+    }
+
+    /// Passes over records that this replica must not store, without having seen them.
+    pub(in crate::replicated) fn skip(&mut self, origin: Origin, first: u64, count: usize) {
+        self.cursors.advance((origin, first, first + count as u64 - 1));
     }
 
     /// Applies a record. Returns `false` if its effect is not in storage.
@@ -177,6 +184,18 @@ impl Replica {
         if record.of.is_some() && !self.is_in_mesh(dot.origin) {
             self.shared.remote_writers.insert(dot.origin);
             self.has_imported = true;
+        }
+        if let ValueChange::Share { replaced, .. } | ValueChange::Remove { replaced, .. } =
+            record.change
+        {
+            self.on_shares_removed(dot.origin, record.key, replaced);
+        }
+        if let (ValueChange::Share { field, .. }, Some(_)) = (record.change, record.of)
+            && !self.context.contains(dot)
+        {
+            let hash = crdt::field_hash(&self.hasher, self.hasher.hash(record.key).0, field);
+            self.doubt_expired_shares((hash, record.key, field), record.version, delivery);
+            self.repeat_removal(record.key, dot);
         }
         let is_seen = self.apply_change(dot, record, delivery.now);
         if let Some(range) = record.of {
@@ -283,6 +302,7 @@ impl Replica {
             ValueChange::Clear => {
                 self.shared.storage.clear(record.version);
                 self.was_cleared = true;
+                self.on_cleared(record.version);
                 return true;
             }
             ValueChange::Share { replaced, .. } | ValueChange::Remove { replaced, .. } => {
@@ -301,6 +321,9 @@ impl Replica {
                     (should_add, times),
                 );
                 previous.into_iter().for_each(|dot| self.context.insert_dot(dot));
+                if !is_seen && !self.doubts.is_empty() {
+                    self.context.readmit(dot);
+                }
                 self.changed_hashes.push(hash);
                 return true;
             }

@@ -1,31 +1,140 @@
 //! Compares the schema and size limit of this replica with those of the others.
 //!
-//! Only a replica that is still synchronizing fails these checks.
+//! A replica that is still synchronizing fails these checks. Two that opened without meeting keep
+//! running and report the difference. If they disagree on the regions, they exchange no values.
 
-use weft_proto::id::PeerId;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering::Relaxed;
+
+use weft_proto::id::{Label, PeerId};
 use weft_proto::node::Node;
 
 use super::{Replica, Role};
+use crate::log;
 use crate::replicated::namespace::SyncState;
+use crate::replicated::residency::Residency;
+use crate::view::{Finding, Severity};
+
+/// Another replica's schema, which differs from this one's.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Mismatch {
+    peer: String,
+    schema: String,
+    is_synced: bool,
+    /// Whether either replica limits its values to some regions.
+    is_limited: bool,
+}
 
 impl Replica {
-    /// Checks that another replica has the same schema.
-    pub(super) fn check_schema(&self, node: &Node, peer: PeerId, schema: String) {
-        if schema == self.shared.schema {
-            return;
+    /// Compares another replica's schema. Returns whether the two may exchange values.
+    pub(super) fn check_schema(
+        &mut self,
+        node: &Node,
+        id: PeerId,
+        (schema, is_synced): (String, bool),
+    ) -> bool {
+        let limits_regions = Residency::is_in_schema(&schema) && !self.ignores_other_lists();
+        let is_limited =
+            limits_regions || self.shared.residency.is_some() && !self.ignores_other_lists();
+        let mismatch = (schema != self.shared.schema).then(|| Mismatch {
+            peer: name_of(node, id),
+            schema,
+            is_synced,
+            is_limited,
+        });
+        let is_separate = is_limited && mismatch.is_some();
+        if let Some(Mismatch { peer, schema, .. }) = &mismatch {
+            self.fail(SyncState::SchemaMismatch { peer: peer.clone(), schema: schema.clone() });
+            if limits_regions && is_synced {
+                self.seal();
+            }
         }
-        let peer = name_of(node, peer);
-        let (namespace, theirs, ours) =
-            (self.shared.name.to_string(), schema.clone(), self.shared.schema.clone());
-        let other = peer.clone();
-        crate::log::warn!(
-            namespace,
-            other,
-            theirs,
-            ours,
-            "another replica uses a different codec or merge function"
-        );
-        self.fail(SyncState::SchemaMismatch { peer, schema });
+        let Some(member) = self.members.get_mut(&id) else { return false };
+        if is_separate {
+            member.role = Role::NotReplica;
+            self.round.take_if(|round| round.responder.peer == id);
+        }
+        if member.mismatch != mismatch {
+            if let Some(Mismatch { peer, schema, .. }) = &mismatch {
+                let (namespace, ours) = (self.shared.name.to_string(), self.shared.schema.clone());
+                let (other, theirs) = (peer.clone(), schema.clone());
+                log::warn!(
+                    namespace,
+                    other,
+                    theirs,
+                    ours,
+                    "another replica uses a different codec or merge function, or other regions"
+                );
+            }
+            member.mismatch = mismatch;
+            self.store_replica_count();
+            self.publish_findings();
+        }
+        !is_separate
+    }
+
+    /// Returns whether to answer a member's requests for values. Limited values go only to a
+    /// replica that has announced the same regions.
+    pub(super) fn may_serve(&self, peer: PeerId) -> bool {
+        self.members.get(&peer).is_none_or(|member| match &member.mismatch {
+            Some(mismatch) => !mismatch.is_limited,
+            None => {
+                self.shared.residency.is_none()
+                    || matches!(member.role, Role::Syncing | Role::Synced)
+            }
+        })
+    }
+
+    /// Returns whether this replica may store records that are limited to `regions`. They are empty
+    /// if a peer of `b31bfee` has dropped their names.
+    pub(in crate::replicated) fn check_regions(&self, regions: &[Label]) -> bool {
+        let is_same = |own: &Residency| {
+            regions.is_empty() || own.names().eq(regions.iter().map(Label::as_str))
+        };
+        let is_same =
+            self.shared.residency.as_ref().is_some_and(is_same) || self.ignores_other_lists();
+        if !is_same {
+            self.seal();
+        }
+        is_same
+    }
+
+    /// Stops sending values to other regions, until the namespace is reopened.
+    fn seal(&self) {
+        if !self.shared.is_sealed.swap(true, Relaxed) {
+            self.publish_findings();
+        }
+    }
+
+    const fn ignores_other_lists(&self) -> bool {
+        #[cfg(feature = "planted")]
+        if self.bugs.ignores_other_lists {
+            return true;
+        }
+        false
+    }
+
+    pub(super) fn publish_findings(&self) {
+        let (name, ours) = (&self.shared.name, &self.shared.schema);
+        // A replica that is still synchronizing fails to open, and reports that itself.
+        let mismatches = self.members.values().filter_map(|member| member.mismatch.as_ref());
+        let mismatches =
+            mismatches.filter(|it| it.is_synced).map(|Mismatch { peer, schema, .. }| {
+                let message = format!("namespace {name} is {ours:?} here but {schema:?} on {peer}");
+                let remedy =
+                    "open it with the same codec, merge function and regions on every peer";
+                Finding::new("schema_mismatch", Severity::Warning, message, remedy).about(peer)
+            });
+        let sealed = self.shared.is_sealed.load(Relaxed).then(|| {
+            let message = format!(
+                "another replica limits namespace {name} to other regions than this one does, so this \
+                 peer neither stores its values nor sends any to other regions"
+            );
+            let remedy = "give all replicas the same regions, and restart this peer";
+            Finding::new("regions_mismatch", Severity::Critical, message, remedy)
+        });
+        *self.shared.findings.lock().unwrap_or_else(PoisonError::into_inner) =
+            sealed.into_iter().chain(mismatches).collect();
     }
 
     /// Checks that this replica has the capacity of at least one synchronized replica, so that one

@@ -14,12 +14,13 @@ mod compatibility;
 mod groups;
 #[cfg(feature = "planted")]
 mod injected_bugs;
+mod merged;
 mod provisional;
 mod snapshot_check;
 mod verify;
 
 use std::collections::hash_map::Entry::Occupied;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::mem::take;
 use std::ops::Range;
@@ -37,6 +38,7 @@ use weft_proto::wire::value::{RecordRange, VERSION_MAX, ValueRecord};
 
 use self::acks::Acks;
 pub(super) use self::apply::Delivery;
+use self::compatibility::Mismatch;
 use self::groups::OpenGroups;
 use self::provisional::Provisional;
 use self::verify::{Unverified, Verification};
@@ -44,7 +46,7 @@ use super::admission::GREETING_WAIT;
 use super::anti_entropy::round::Round;
 use super::anti_entropy::serve::{self, Pinned, RESPONSE_BYTES_MAX};
 use super::capacity;
-use super::causal_context::{CausalContext, CausalState};
+use super::causal_context::{CausalContext, CausalState, Dot};
 use super::contiguous::{Contiguous, Cursors};
 use super::expiry::mark_version;
 use super::fragments::Reassembler;
@@ -114,6 +116,8 @@ struct MemberState {
     copies_first: bool,
     /// The size limit that the member has announced.
     limit: u64,
+    /// How the member's schema differs, if it does.
+    mismatch: Option<Mismatch>,
     last_write: Option<LastWrite>,
 }
 
@@ -235,7 +239,13 @@ pub(super) struct Replica {
     /// Whether the current round has discarded a value that the responder still serves.
     has_overruled: bool,
     /// Whether a write has come from another region.
-    pub(super) has_imported: bool,
+    has_imported: bool,
+    /// Until when an unreachable replica may have extended shares that expire here.
+    remembers_until: Instant,
+    /// The expired shares that count as unseen, and until when.
+    doubts: VecDeque<(Instant, Dot)>,
+    /// The keys that need a [rebuild](super::additions::Rebuild), each with any removal to repeat.
+    pub(super) rebuilds: Vec<(Vec<u8>, Option<Dot>)>,
     /// Whether an extension on any peer has followed the namespace. See [`ordered`](super::ordered).
     pub(super) is_ordered: bool,
     /// Whether the other replicas have yet to be told that.
@@ -302,6 +312,9 @@ impl Replica {
             has_unannounced: false,
             has_overruled: false,
             has_imported: false,
+            remembers_until: Instant::ZERO,
+            doubts: VecDeque::new(),
+            rebuilds: Vec::new(),
             is_ordered: false,
             must_announce: false,
             groups: OpenGroups::new(),
@@ -451,7 +464,13 @@ impl Replica {
         // Later writes must also win against the last ones of a member whose clock was ahead.
         let reached = gone.max().filter(|_| !self.shared.storage.is_causal());
         self.highest_version = self.highest_version.max(reached.unwrap_or(0));
+        let mut down =
+            node.members().filter(|(_, state)| *state == weft_proto::member::MemberState::Down);
+        if down.any(|(member, _)| self.members.contains_key(&member.peer())) {
+            self.on_lost_contact(now);
+        }
         self.members.retain(|peer, member| live.get(peer) == Some(&member.boot));
+        self.publish_findings();
         for (&peer, &boot) in &live {
             self.members.entry(peer).or_insert_with(|| {
                 self.member_joined_at = now;
@@ -466,6 +485,7 @@ impl Replica {
                     pinned: None,
                     copies_first: false,
                     limit: 0,
+                    mismatch: None,
                     last_write: None,
                 }
             });
@@ -527,6 +547,13 @@ impl Replica {
         if matches!(message, Message::ContextRequest { .. }) && self.must_copy_first(from.peer) {
             return; // The requester retries.
         }
+        if !matches!(message, Message::IsReplica { .. })
+            && message.is_request()
+            && !self.may_serve(from.peer)
+        {
+            // This makes the requester announce itself again, unless it knows the answer.
+            return self.send(node, from.peer, &self.announcement(true), now);
+        }
         let member = self.members.get_mut(&from.peer).filter(|member| member.boot == from.boot);
         let Some(member) = member else { return };
         match message {
@@ -556,8 +583,9 @@ impl Replica {
             } => {
                 self.is_ordered |= is_ordered;
                 (member.copies_first, member.limit) = (copies_first, limit);
-                self.check_schema(node, from.peer, schema);
-                self.record_replica(from.peer, is_synced, is_restored, now);
+                if self.check_schema(node, from.peer, (schema, is_synced)) {
+                    self.record_replica(from.peer, is_synced, is_restored, now);
+                }
                 if has_deletions {
                     self.schedule_round(from.peer, now);
                 }
@@ -566,7 +594,8 @@ impl Replica {
                 }
             }
             Message::NotReplica => {
-                member.role = Role::NotReplica;
+                (member.role, member.mismatch) = (Role::NotReplica, None);
+                self.publish_findings();
                 if self.round.as_ref().is_some_and(|round| round.responder == from) {
                     self.round = None;
                 }
@@ -724,6 +753,7 @@ impl Replica {
             has_work = !self.adopt_previous_generations(node);
             self.spares.release_if_idle();
             self.drop_abandoned_groups(node);
+            self.review_expired_shares(node, now);
         }
         self.unverified.prune(now, |peer| self.members.contains_key(&peer));
         self.probe_members(node, now);

@@ -3,10 +3,11 @@
 use std::cmp::Ordering::{Greater, Less};
 use std::mem;
 
-use super::{Bucket, Storage, shard_of};
+use super::{Storage, shard_of};
+use crate::replicated::causal::remove_superseded;
 use crate::replicated::causal_context::CausalContext;
-use crate::replicated::entry::{Entry, is_same_value};
-use crate::replicated::expiry::{self, NEVER};
+use crate::replicated::entry::{Bucket, Entry, is_same_value};
+use crate::replicated::expiry;
 
 /// A change that a join made.
 #[derive(Debug)]
@@ -69,9 +70,12 @@ impl Storage {
                 if remote.iter().any(is_overruled) {
                     on_change(JoinChange::Overruled);
                 }
-                *bucket = merge(&local, remote, context, remote_context);
+                *bucket = merge([&local, remote], (context, remote_context), self.is_causal());
                 bucket.retain(|entry| entry.stamp.version > self.cleared_version());
-                expiry::reconcile(bucket, &local, remote);
+                if self.is_causal() {
+                    remove_superseded(bucket, |dot| context.insert_dot(dot));
+                }
+                expiry::reconcile(bucket, [&local, remote], self.is_causal());
                 for entry in local.iter().filter(|entry| !entry.is_tombstone) {
                     match entry.find_in(bucket) {
                         None => on_change(JoinChange::Removed(entry)),
@@ -99,21 +103,13 @@ impl Storage {
 /// those shares expire, which looks like a deletion in its causal context. Two exceptions to
 /// [`decide`] keep that from destroying a value that is still alive elsewhere.
 fn merge(
-    local: &[Entry],
-    remote: &[Entry],
-    context: &mut CausalContext,
-    remote_context: &CausalContext,
+    [local, remote]: [&[Entry]; 2],
+    (context, remote_context): (&mut CausalContext, &CausalContext),
+    is_causal: bool,
 ) -> Bucket {
-    let is_expiring_share =
-        |entry: &Entry| entry.deadline != NEVER && !entry.content().share_id.is_empty();
-    // Keep an expiring share if the other replica has not seen every share of its value, because it
-    // may not know that the deadline was extended.
-    let is_protected = |share: &Entry| {
-        let is_unseen =
-            |entry: &Entry| !entry.is_tombstone && !remote_context.contains(entry.dot());
-        let mut siblings = local.iter().filter(|entry| is_same_value(entry, share));
-        is_expiring_share(share) && siblings.any(is_unseen)
-    };
+    let is_expiring_share = |entry: &Entry| !is_causal && expiry::is_expiring_share(entry);
+    let is_protected =
+        |share: &Entry| !is_causal && expiry::may_be_extended(share, local, remote_context);
     let mut merged = Bucket::new();
     let (mut left, mut right) = (local.iter().peekable(), remote.iter().peekable());
     loop {

@@ -27,7 +27,7 @@ pub(super) use self::join::JoinChange;
 use self::shard::{Position, Shard};
 use super::causal::conflicts_in;
 use super::causal_context::Dot;
-use super::entry::{Entry, Stamp};
+use super::entry::{Bucket, Entry, Stamp};
 use super::expiry::{self, NEVER, tombstone_deadline};
 use super::feed::Followers;
 use super::history::History;
@@ -46,9 +46,6 @@ pub(super) const PREFETCH_GROUP: usize = 32;
 const PREFETCH_ENTRIES_MIN: usize = 1_024;
 /// The memory limit for tombstones. Above it, no new ones are kept.
 const TOMBSTONE_BYTES_MAX: usize = 16 << 20;
-
-/// The entries with one hash, sorted by key and share ID.
-pub(super) type Bucket = SmallVec<[Entry; 2]>;
 
 /// The number of entries for each pair of deadline and hash, except those that never expire.
 type Deadlines = BTreeMap<(u64, u64), u32>;
@@ -202,6 +199,10 @@ impl Storage {
             if self.followers.any() {
                 self.followers.edited(before, &after);
             }
+            #[cfg(feature = "planted")]
+            if super::causal_bugs::CausalBug::CountsOverwrites.is_injected() && !before.is_empty() {
+                self.conflicts.as_ref().map(|conflicts| conflicts.fetch_add(1, Relaxed));
+            }
             if let Some(conflicts) = self.conflicts.as_ref().filter(|_| after.len() > 1) {
                 let added = conflicts_in(&after).saturating_sub(conflicts_in(before));
                 conflicts.fetch_add(added as u64, Relaxed);
@@ -328,6 +329,10 @@ impl Storage {
         self.keeps_tombstones.store(keeps, Relaxed);
     }
 
+    pub(super) fn can_keep_tombstones(&self) -> bool {
+        self.tombstone_bytes.load(Relaxed) < TOMBSTONE_BYTES_MAX / 2
+    }
+
     /// Returns the earliest time at which [`expire`](Self::expire) has work to do.
     pub(super) fn next_deadline(&self) -> Option<u64> {
         self.deadlines().first_key_value().map(|(&(deadline, _), _)| deadline)
@@ -347,7 +352,7 @@ impl Storage {
             }
             if entry.is_tombstone
                 && self.keeps_tombstones.load(Relaxed)
-                && self.tombstone_bytes.load(Relaxed) < TOMBSTONE_BYTES_MAX / 2
+                && self.can_keep_tombstones()
             {
                 entry.deadline = tombstone_deadline(now);
                 return true;

@@ -22,6 +22,8 @@ pub const BUGS: &[(&str, CausalBug)] = &[
     ("keeps-dominated", CausalBug::KeepsDominated),
     ("drops-siblings", CausalBug::DropsSiblings),
     ("counts-overwrites", CausalBug::CountsOverwrites),
+    ("ignores-receipts", CausalBug::IgnoresReceipts),
+    ("shares-deadline", CausalBug::SharesDeadline),
 ];
 
 /// The results of one run, or the totals of several.

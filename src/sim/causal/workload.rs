@@ -226,7 +226,7 @@ impl Workload {
         }
         let deletes = self.plan.is_deletable(key) && self.rng.chance(DELETE_RATE);
         let updates = after.is_none() && self.rng.chance(UPDATE_RATE);
-        let expires = !updates && self.plan.expires(key) && self.rng.chance(TTL_RATE);
+        let expires = self.plan.expires(key) && (updates || self.rng.chance(TTL_RATE));
         let effect = match (deletes, expires) {
             (true, _) => Effect::Delete,
             (false, true) => Effect::SetExpiring,

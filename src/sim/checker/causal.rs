@@ -38,10 +38,10 @@ pub(in crate::sim) struct Shown {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::sim) enum Effect {
     Set,
-    /// Sets a value with a time to live.
+    /// Sets a value with a time to live, or with that of the values that it replaces.
     SetExpiring,
     Delete,
-    /// Clears the namespace, which also removes concurrent writes with older timestamps.
+    /// Deletes every key of the namespace.
     Clear,
 }
 
@@ -52,8 +52,8 @@ struct Op {
     effect: Effect,
     /// The writes whose clock was passed to `after`, or `None` for a plain operation.
     read: Option<Ops>,
-    /// The part of `follows` that it removes without relying on clocks: the siblings at its own
-    /// replica, and those that they replace. `None` until the first attempt.
+    /// The part of `follows` that it removes without relying on clocks: the writes that its
+    /// caller saw, and what those at its own replica replace. `None` until the first attempt.
     replaces: Option<Ops>,
     follows: Ops,
     may_follow: Ops,
@@ -77,6 +77,8 @@ struct Replica {
     current: BTreeMap<usize, Ops>,
     /// The operations that took effect here. They must last as long as the replica does.
     applied: Ops,
+    /// The writes that it has shown and then stopped showing.
+    gone: Ops,
     /// Whether a key went from fewer than two siblings to more.
     has_gained_sibling: bool,
 }
@@ -124,6 +126,7 @@ impl CausalChecker {
         let op = &self.ops[id];
         let saw = op.read.as_ref().unwrap_or(visible);
         let mut replaces = self.with_ancestors(&(saw & visible), |op| op.replaces.as_ref());
+        replaces.extend(saw);
         let mut follows = self.with_ancestors(saw, |op| Some(&op.follows));
         if let Some(earlier) = &op.replaces {
             (replaces, follows) = (&replaces & earlier, &follows & &op.follows);
@@ -189,18 +192,13 @@ impl CausalChecker {
         let before = state.current.insert(key, visible.clone());
         let had_one = before.as_ref().is_some_and(|before| before.len() < 2);
         state.has_gained_sibling |= had_one && visible.len() > 1;
-        for &id in before.unwrap_or_default().difference(visible) {
-            let ops = &self.keys[&key].ops;
-            let may_remove = |other: &OpId| match self.ops[*other].effect {
-                // Siblings share one deadline.
-                Effect::SetExpiring => true,
-                Effect::Clear => {
-                    let write = &self.ops[id];
-                    write.replica != self.ops[*other].replica || !write.may_follow.contains(other)
-                }
-                Effect::Set | Effect::Delete => false,
-            };
-            if !self.keys[&key].seen.contains(&id) && !ops.iter().any(may_remove) {
+        if let Some(id) = visible.intersection(&state.gone).next() {
+            return Err(format!("returned write: {id} had disappeared from this replica"));
+        }
+        let before = before.unwrap_or_default();
+        state.gone.extend(before.difference(visible));
+        for &id in before.difference(visible) {
+            if !self.keys[&key].seen.contains(&id) && self.ops[id].effect != Effect::SetExpiring {
                 return Err(format!("lost write: no operation saw {id}, but {visible:?} is left"));
             }
             let is_successor = |other: &OpId| self.ops[*other].may_follow.contains(&id);
@@ -216,7 +214,7 @@ impl CausalChecker {
     pub(in crate::sim) fn check_superseded(&self, key: usize, last: &Ops) -> Result<(), String> {
         let Some(state) = self.keys.get(&key) else { return Ok(()) };
         let survives = |id: &&OpId| self.replicas.values().any(|open| open.applied.contains(id));
-        // A write that only a clock hides returns if that clock is deleted or loses an entry.
+        // What a lost write had replaced is known only to the clocks of its successors.
         let are_clocks_kept = self.are_clocks_kept(key);
         for &id in state.ops.iter().filter(survives) {
             let op = &self.ops[id];

@@ -192,6 +192,25 @@ fn clock_far_ahead_does_not_stop_merged_writes_after_restore() {
     assert_eq!(world.imported_cart("ann"), Some(vec![1, 1]), "by link");
 }
 
+#[test]
+fn extended_contributions_survive_their_expiry_in_another_region() {
+    for log_age in [None, Some(SECOND)] {
+        let mut world =
+            World::unlinked((1, 4), RegionConfig { log_age, ..RegionConfig::default() });
+        for region in [FROM, TO] {
+            world.reopen_carts(region, |it| it.fold("append", |all, more| [all, more].concat()));
+        }
+        world.run_with_queries(4 * SECOND);
+        world.write_cart(APP.0, |replica| replica.set("ann", &vec![1]).ttl(5 * SECOND));
+        world.links.clear();
+        world.write_cart(3, |replica| replica.set("ann", &vec![1]).ttl(DAY));
+        world.run_for(70 * SECOND);
+        world.run_with_queries(50 * SECOND);
+        let own = world.regions[FROM].replicas[APP.0].get("ann").unwrap();
+        assert_eq!([own, world.imported_cart("ann")], [Some(vec![1, 1]), Some(vec![1, 1])]);
+    }
+}
+
 /// Writes after a replica whose clock is days ahead. Also returns the number of `applied` results.
 fn write_after_skewed_replica(config: RegionConfig) -> (World, usize) {
     let mut world = World::unlinked((1, 4), config);

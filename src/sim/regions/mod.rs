@@ -195,6 +195,8 @@ struct RegionConfig {
     values_transit: bool,
     /// Injected bug: gateways serve anti-entropy without checking which region asks.
     requester_trusted: bool,
+    /// Injected bug: a replica takes no notice of a list of regions that differs from its own.
+    other_lists_ignored: bool,
 }
 
 /// A completed write of a cached key.

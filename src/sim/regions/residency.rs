@@ -54,6 +54,10 @@ impl Listed {
 pub(super) struct Wiretap(Arc<Mutex<BTreeSet<String>>>);
 
 impl Wiretap {
+    pub(super) fn findings(&self) -> Vec<String> {
+        self.0.lock().expect("no panic under the lock").iter().cloned().collect()
+    }
+
     pub(super) fn inspect(&self, path: &str, to: &Label, bytes: &[u8]) {
         if bytes.windows(MARKER.len()).any(|window| window == MARKER) {
             let finding = format!("{path} carried a restricted value to {to}");
@@ -78,6 +82,8 @@ impl Region {
         let listed = self.config.listed;
         let Some(first) = listed.names().next() else { return };
         let claimed = if listed.contains(&self.name) { self.name.as_str() } else { first };
+        let bugs = &mut self.sim.processes[peer.0].peer.replicas.bugs;
+        bugs.ignores_other_lists = self.config.other_lists_ignored;
         let mailbox = self.sim.processes[peer.0].registry.mailbox();
         mailbox.set_region(Label::new(claimed).expect("valid region name"));
         let open = |builder: ReplicatedBuilder<_>| builder.regions(listed.names()).open_unsynced();
@@ -143,7 +149,7 @@ impl World {
     /// Returns the values that have left the listed regions, and those that a listed region lacks
     /// or should have deleted.
     pub(super) fn check_residency(&self) -> Vec<String> {
-        let mut findings = Vec::from_iter(self.wiretap.0.lock().expect("no panic").iter().cloned());
+        let mut findings = self.wiretap.findings();
         let is_divided = self.is_star && self.regions[super::HUB].is_unlisted();
         let completed = || self.vault_changes.iter().filter(|change| change.future.is_none());
         for (index, region) in self.regions.iter().enumerate() {

@@ -106,3 +106,54 @@ fn checker_detects_anti_entropy_with_an_unlisted_region() {
     let findings = run_scenario(false, config).check_residency();
     assert!(findings.contains(&"anti-entropy carried a restricted value to hub".to_owned()));
 }
+
+/// The gateway of `eu` opens the namespace without its list, while it cannot reach the writer. `us`
+/// has no list either, so it would accept the values.
+fn run_gateway_without_list(config: RegionConfig) -> World {
+    const GATEWAY: PeerAt = PeerAt(0);
+    let config = RegionConfig { listed: Listed(1 << EU), ..config };
+    let mut rng = Draw::new(1);
+    let regions = NAMES[..3].iter().map(|name| Region::new(name, (1, 2), config, &mut rng));
+    let mut world = World::from_regions(regions.collect(), config, rng);
+    (world.size, world.is_star) = (Size::Small, false);
+    world.heal();
+    world.run_for(5 * SECOND);
+    let write = |world: &mut World, peer| {
+        world.change_vault((EU, peer), None);
+        for _ in 0..2 {
+            world.poll_writes();
+            world.run_for(SECOND);
+        }
+    };
+    write(&mut world, WRITER);
+    world.regions[EU].sim.split(&[0], &[1], true);
+    world.regions[US].vaults.truncate(1);
+    for region in [EU, US] {
+        world.regions[region].vaults.remove(GATEWAY.0);
+        world.run_for(SECOND);
+        let Region { sim, vaults, .. } = &mut world.regions[region];
+        vaults.insert(GATEWAY.0, sim.replicated(GATEWAY, residency::NAMESPACE, usize::MAX));
+    }
+    world.run_for(15 * SECOND);
+    assert!(world.regions[EU].vaults[GATEWAY.0].state().is_whole);
+    world.regions[EU].sim.mend();
+    world.link_all();
+    world.run_for(15 * SECOND);
+    [WRITER, GATEWAY].into_iter().for_each(|peer| write(&mut world, peer));
+    world.run_for(30 * SECOND);
+    world
+}
+
+#[test]
+fn gateway_without_the_list_neither_keeps_nor_exports_values() {
+    let world = run_gateway_without_list(RegionConfig::default());
+    let counts =
+        |region: usize| Vec::from_iter(world.regions[region].vaults.iter().map(|it| it.len()));
+    assert_eq!((world.wiretap.findings(), counts(EU), counts(US)), (vec![], vec![1, 3], vec![0]));
+}
+
+#[test]
+fn checker_detects_a_gateway_that_ignores_other_lists() {
+    let config = RegionConfig { other_lists_ignored: true, ..RegionConfig::default() };
+    assert_ne!(run_gateway_without_list(config).wiretap.findings(), [""; 0]);
+}

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::replicated::{finish, get, lists, replicated_mesh, set, sorted, write};
 use crate::replicated::Replicated;
-use crate::sim::Sim;
 use crate::sim::faults::FaultKind;
 use crate::sim::random_run::{self, Plan};
+use crate::sim::{Sim, StartOptions};
 
 const SECOND: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(86_400);
@@ -127,17 +127,29 @@ fn latest_ttl_applies_to_all_contributions_of_a_merged_value() {
 
 #[test]
 fn extended_contributions_survive_their_expiry_on_a_partitioned_replica() {
+    for (outage, log_age) in [(10, None), (200, None), (200, Some(SECOND))] {
+        assert_extension_survives(outage * SECOND, log_age);
+    }
+}
+
+#[expect(clippy::unwrap_used, reason = "a test")]
+fn assert_extension_survives(outage: Duration, log_age: Option<Duration>) {
     let mut sim = Sim::new(1);
-    let peers = ["a", "b", "c"].map(|name| sim.start(name));
+    let peers = ["a", "b", "c"]
+        .map(|name| sim.start_with(StartOptions { log_age, ..StartOptions::new(name) }));
     let replicas = lists(&mut sim, peers);
     write(&mut sim, peers[0], replicas[0].set("all", &vec![1]).ttl(3 * SECOND)).unwrap();
     sim.run_for(SECOND);
     sim.split(&[0, 1], &[2], true);
-    write(&mut sim, peers[1], replicas[1].set("all", &vec![2]).ttl(100 * SECOND)).unwrap();
-    sim.run_for(10 * SECOND);
+    write(&mut sim, peers[1], replicas[1].set("all", &vec![2]).ttl(DAY)).unwrap();
+    sim.run_for(outage);
     sim.mend();
     sim.run_for(60 * SECOND);
-    assert_eq!(replicas.each_ref().map(|replica| sorted(replica, "all")), [[1, 2]; 3]);
+    assert_eq!(
+        replicas.each_ref().map(|replica| sorted(replica, "all")),
+        [[1, 2]; 3],
+        "{outage:?}"
+    );
 }
 
 #[test]

@@ -15,10 +15,10 @@ use crate::types::Raw;
 use crate::{Mesh, VectorClock};
 
 const SECOND: Duration = Duration::from_secs(1);
-const SETTLE: Duration = Duration::from_secs(40);
+pub(super) const SETTLE: Duration = Duration::from_secs(40);
 
 type Replica = Replicated<Vec<u8>>;
-type Builder = ReplicatedBuilder<Vec<u8>>;
+pub(super) type Builder = ReplicatedBuilder<Vec<u8>>;
 
 /// Resolves to the sorted union of the siblings' bytes.
 fn union(builder: Builder) -> Builder {
@@ -28,12 +28,16 @@ fn union(builder: Builder) -> Builder {
     })
 }
 
-fn open(sim: &mut Sim, peer: PeerAt, configure: impl FnOnce(Builder) -> Builder) -> Replica {
+pub(super) fn open(
+    sim: &mut Sim,
+    peer: PeerAt,
+    configure: impl FnOnce(Builder) -> Builder,
+) -> Replica {
     sim.open_replicated_with(peer, "carts", Raw, |builder| configure(builder).open_unsynced())
         .unwrap()
 }
 
-fn causal_mesh<const N: usize>(
+pub(super) fn causal_mesh<const N: usize>(
     configure: impl Fn(Builder) -> Builder,
 ) -> (Sim, [PeerAt; N], [Replica; N]) {
     let mut sim = Sim::new(1);
@@ -58,12 +62,12 @@ fn conflict(configure: impl Fn(Builder) -> Builder) -> (Sim, [PeerAt; 3], [Repli
     (sim, peers, replicas)
 }
 
-fn values(replica: &Replica) -> Vec<String> {
+pub(super) fn values(replica: &Replica) -> Vec<String> {
     let text = |sibling: Sibling<_>| String::from_utf8(sibling.value).unwrap();
     replica.siblings("ann").unwrap().into_iter().map(text).collect()
 }
 
-fn clock(replica: &Replica) -> VectorClock {
+pub(super) fn clock(replica: &Replica) -> VectorClock {
     replica.get_with_clock("ann").unwrap().unwrap().1
 }
 
@@ -124,14 +128,18 @@ fn write_after_clock_supersedes_write_that_has_not_arrived_despite_clock_skew() 
 
 #[test]
 fn counter_days_ahead_does_not_advance_versions() {
-    let (mut sim, [a], [replica]) = causal_mesh(Builder::causal);
-    set(&mut sim, a, &replica, "ann", "first");
-    let (first, mut seen) = (replica.meta("ann").unwrap().unwrap().written_at, clock(&replica));
-    let (actor, counter) = seen.iter().next().unwrap();
-    seen.extend([(!actor, counter + ((2 * 86_400_000) << 16)), (actor ^ 1 << 40, u64::MAX)]);
-    write(&mut sim, a, replica.set("ann", &b"next".to_vec()).after(&seen)).unwrap();
-    assert!(replica.meta("ann").unwrap().unwrap().written_at < first + SECOND);
-    assert_eq!((values(&replica), clock(&replica).len()), (vec!["next".to_owned()], 1));
+    let (mut sim, [a, b], replicas) = causal_mesh(Builder::causal);
+    sim.set_calendar_wrong(a, 2 * 86_400 * SECOND, false);
+    set(&mut sim, b, &replicas[1], "bob", "now");
+    sim.split(&[0], &[1], true);
+    set(&mut sim, a, &replicas[0], "ann", "first");
+    write(&mut sim, b, replicas[1].set("ann", &b"next".to_vec()).after(&clock(&replicas[0])))
+        .unwrap();
+    let [now, next] = ["bob", "ann"].map(|key| replicas[1].meta(key).unwrap().unwrap().written_at);
+    assert!(next < now + SECOND);
+    sim.mend();
+    sim.run_for(SETTLE);
+    assert!(replicas.iter().all(|replica| values(replica) == ["next"]));
 }
 
 #[cfg(feature = "regions")]

@@ -40,6 +40,7 @@ fn to_api_error(error: &ReplicatedError) -> ApiError {
         ReplicatedError::TooLong { .. }
         | ReplicatedError::KeyLength { .. }
         | ReplicatedError::Ttl { .. }
+        | ReplicatedError::UnknownClock
         | ReplicatedError::Publish(
             PublishError::TagLength { .. } | PublishError::TooManyTags { .. },
         ) => ApiError::bad_request(error.to_string()),
