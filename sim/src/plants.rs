@@ -41,8 +41,6 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("others-ignored", 76),
     ("transit-refused", 131),
     ("unasked", 183),
-    ("counts-overwrites", 19),
-    ("counts-overwrites (regions)", 10),
     ("unconfirmed-reads", 8),
     ("early-acknowledgement", 14),
     ("no-deduplication", 12),

@@ -85,7 +85,7 @@ impl Admission {
             ));
         }
         let answer = node.answered(now);
-        self.answered_since = answer.and(self.answered_since.or(Some(now.at)));
+        self.answered_since = answer.map(|_| self.answered_since.unwrap_or(now.at));
         let name = &answer?.by.name;
         (now.at >= self.answered_since? + JOIN_TIMEOUT).then(|| {
             format!("{name} responds but does not admit it; see the warnings of both peers")

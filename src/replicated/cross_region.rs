@@ -24,7 +24,7 @@ use super::causal_context::{CausalContext, CausalState, Dot};
 use super::crdt::{self, records_of};
 use super::entry::{Entry, Stamp, field_of, writer_of};
 use super::expiry::{NEVER, may_be_extended};
-use super::message::{Message, remaining_ttl_ms};
+use super::message::{Announcement, Message, remaining_ttl_ms};
 use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
 use super::residency::Residency;
 use super::write::LocalReplica;
@@ -130,17 +130,13 @@ fn local_replica(table: &ReplicaTable, publisher: &Publisher, name: &str) -> Opt
 
 fn announcement(replica: &LocalReplica, wants_reply: bool) -> Message {
     let (schema, limit) = (replica.shared().schema.clone(), replica.shared().limit as u64);
-    let (is_synced, is_restored, copies_first, has_deletions) = (true, false, false, false);
-    Message::IsReplica {
-        is_synced,
+    Message::IsReplica(Announcement {
+        is_synced: true,
         wants_reply,
-        is_restored,
-        copies_first,
-        has_deletions,
-        is_ordered: false,
         limit,
         schema,
-    }
+        ..Announcement::default()
+    })
 }
 
 /// Returns the encoded responses to an anti-entropy request from `region`. Messages that are not
@@ -160,7 +156,7 @@ pub(crate) async fn respond(
     let Some(replica) = replica else { return vec![Message::NotReplica.encode(name, now)] };
     let (shared, packet_bytes) = (replica.shared(), MESSAGE_BYTES_MAX);
     let responses = match message {
-        Message::IsReplica { .. } => vec![announcement(&replica, false)],
+        Message::IsReplica(_) => vec![announcement(&replica, false)],
         _ if !shared.may_export_to(region) => vec![Message::NotReplica],
         Message::ContextRequest { round, instance: requested, after: Some(_) }
         | Message::FingerprintRequest { round, instance: requested, .. }
@@ -284,10 +280,10 @@ impl CrossRegionRound {
         let mut repairs = Vec::new();
         let should_continue = match message {
             Message::NotReplica => self.fail(RoundFailure::NoReplica),
-            Message::IsReplica { schema, .. } if schema != shared.schema => {
+            Message::IsReplica(Announcement { schema, .. }) if schema != shared.schema => {
                 self.fail(RoundFailure::SchemaMismatch)
             }
-            Message::IsReplica { .. } => {
+            Message::IsReplica(_) => {
                 self.is_compatible = true;
                 true
             }

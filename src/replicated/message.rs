@@ -27,6 +27,31 @@ pub(super) const ENTRIES_HEADER_BYTES: usize = 1 + 1 + 4 + 5 + 8 + 8;
 /// The size of a causal context response, excluding the ranges and the namespace name.
 pub(super) const CONTEXT_HEADER_BYTES: usize = 1 + 1 + 4 + 4 + 8 + 8 + 1;
 
+/// What a replica tells other members about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Announcement {
+    /// Whether the sender is synchronized.
+    pub(super) is_synced: bool,
+    /// Whether the sender asks if the receiver is a replica.
+    pub(super) wants_reply: bool,
+    /// Whether the sender restored a snapshot, and so may have values that no other replica
+    /// has.
+    pub(super) is_restored: bool,
+    /// Whether the sender serves a synchronized replica only after it has copied from that one,
+    /// because it has to check its snapshot first.
+    pub(super) copies_first: bool,
+    /// Whether the sender has just discarded values of the receiver, because it had deleted
+    /// their keys. The receiver learns which by running a round.
+    pub(super) has_deletions: bool,
+    /// Whether an extension on some peer follows the namespace, so that replicas must apply
+    /// each stream in order.
+    pub(super) is_ordered: bool,
+    /// The sender's size limit in bytes.
+    pub(super) limit: u64,
+    /// The names of the sender's codec and merge function.
+    pub(super) schema: String,
+}
+
 /// A message between replicas.
 ///
 /// `round` identifies an anti-entropy round, and `instance` one opening of the namespace by the
@@ -34,28 +59,7 @@ pub(super) const CONTEXT_HEADER_BYTES: usize = 1 + 1 + 4 + 4 + 8 + 8 + 1;
 #[derive(Clone, Debug)]
 pub(super) enum Message {
     /// Kind 0: the sender is a replica of the namespace.
-    IsReplica {
-        /// Whether the sender is synchronized.
-        is_synced: bool,
-        /// Whether the sender asks if the receiver is a replica.
-        wants_reply: bool,
-        /// Whether the sender restored a snapshot, and so may have values that no other replica
-        /// has.
-        is_restored: bool,
-        /// Whether the sender serves a synchronized replica only after it has copied from that one,
-        /// because it has to check its snapshot first.
-        copies_first: bool,
-        /// Whether the sender has just discarded values of the receiver, because it had deleted
-        /// their keys. The receiver learns which by running a round.
-        has_deletions: bool,
-        /// Whether an extension on some peer follows the namespace, so that replicas must apply
-        /// each stream in order.
-        is_ordered: bool,
-        /// The sender's size limit in bytes.
-        limit: u64,
-        /// The names of the sender's codec and merge function.
-        schema: String,
-    },
+    IsReplica(Announcement),
     /// Kind 1: the sender is not a replica of the namespace.
     NotReplica,
     /// Kind 9: the sender has reopened the namespace since it reported its causal context.
@@ -190,6 +194,25 @@ pub(super) fn take_entries(bytes: &[u8], now: u64) -> Result<Vec<Entry>, DropRea
     Ok(entries)
 }
 
+impl Announcement {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let Self {
+            is_synced,
+            wants_reply,
+            is_restored,
+            copies_first,
+            has_deletions,
+            is_ordered,
+            ..
+        } = *self;
+        let flags = [is_synced, wants_reply, is_restored, copies_first, has_deletions, is_ordered];
+        out.put_u8(0);
+        out.put_u8(flags.into_iter().rfold(0, |bits, flag| bits << 1 | u8::from(flag)));
+        out.put_u64(self.limit);
+        out.extend_from_slice(self.schema.as_bytes());
+    }
+}
+
 impl Message {
     /// Returns the round that a response belongs to.
     #[cfg(feature = "regions")]
@@ -208,7 +231,7 @@ impl Message {
     pub(super) const fn is_request(&self) -> bool {
         matches!(
             self,
-            Self::IsReplica { wants_reply: true, .. }
+            Self::IsReplica(Announcement { wants_reply: true, .. })
                 | Self::ContextRequest { .. }
                 | Self::FingerprintRequest { .. }
                 | Self::EntriesRequest { .. }
@@ -222,28 +245,7 @@ impl Message {
         out.put_u8(u8::try_from(name.len()).expect("invariant: namespace names are short"));
         out.extend_from_slice(name.as_bytes());
         match self {
-            Self::IsReplica {
-                is_synced,
-                wants_reply,
-                is_restored,
-                copies_first,
-                has_deletions,
-                is_ordered,
-                limit,
-                schema,
-            } => {
-                out.put_u8(0);
-                out.put_u8(
-                    u8::from(*is_synced)
-                        | u8::from(*wants_reply) << 1
-                        | u8::from(*is_restored) << 2
-                        | u8::from(*copies_first) << 3
-                        | u8::from(*has_deletions) << 4
-                        | u8::from(*is_ordered) << 5,
-                );
-                out.put_u64(*limit);
-                out.extend_from_slice(schema.as_bytes());
-            }
+            Self::IsReplica(announcement) => announcement.encode(&mut out),
             Self::NotReplica => out.put_u8(1),
             Self::Reopened { round } => {
                 out.put_u8(9);
@@ -356,7 +358,7 @@ impl Message {
                 }
                 let [is_synced, wants_reply, is_restored, copies_first, has_deletions, is_ordered] =
                     [1, 2, 4, 8, 16, 32].map(|flag| flags & flag != 0);
-                Self::IsReplica {
+                Self::IsReplica(Announcement {
                     is_synced,
                     wants_reply,
                     is_restored,
@@ -365,7 +367,7 @@ impl Message {
                     is_ordered,
                     limit,
                     schema: schema.to_owned(),
-                }
+                })
             }
             1 => Self::NotReplica,
             2 => {

@@ -21,6 +21,8 @@
 //! | `maps` | [`ReplicatedMaps`]: keys with fields |
 //! | `write` | [`ReplicatedWrite`]: write options and publishing |
 //! | `causal_write` | The siblings that a causal write replaces |
+//! | `receipt` | Ties a clock to the key and the writes that it was read from |
+//! | `fold` | The share that a merging write computes |
 //! | `batch` | The entries of a batch write, and their limits |
 //! | `standalone` | Writes in a mesh without an event loop |
 //! | `merge` | Conflict resolution strategies |
@@ -34,11 +36,13 @@
 //! | `followed` | Access to a followed replica |
 //! | `write_batch` | [`WriteBatch`] |
 //! | `batch_writer` | Publishes such a batch from the event loop |
+//! | `group_marker`, `ordered` | Large groups of writes, and streams that are applied in order |
 //! | **Data** | |
 //! | `namespace` | State shared between handles and the event loop |
 //! | `storage` | Entries, ordered by key hash |
 //! | `entry` | One stored value |
 //! | `crdt` | Per-writer CRDT state (shares) |
+//! | `additions` | The log from which a folded share is rebuilt after a reset |
 //! | `causal` | The vector clocks in the shares of a causal namespace |
 //! | `causal_bugs` | Injected bugs in those clocks |
 //! | `expiry` | Rules that give a value one deadline on all replicas |

@@ -70,7 +70,8 @@ impl RestoredDeadlines {
             storage.edit(doubt.hash, |bucket| bucket.retain(|entry| !has_expired(entry)));
             self.expired += 1;
         }
-        while let Some(doubt) = self.doubts.pop_front_if(|doubt| doubt.latest <= now) {
+        while let Some(&doubt) = self.doubts.front().filter(|doubt| doubt.latest <= now) {
+            self.doubts.pop_front();
             context.readmit(doubt.dot);
             (self.excluded, self.expired) = (self.excluded - 1, self.expired - 1);
             if self.is_empty() {

@@ -172,6 +172,7 @@ async fn run_peer(
     };
     tokio::select! {
         () = server => unreachable!("the server runs until it is dropped"),
+        never = super::key_check::run(&config, &mesh) => match never {},
         never = check_scopes(&config, &mesh) => match never {},
         result = lifecycle => result,
     }

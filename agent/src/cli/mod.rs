@@ -21,6 +21,7 @@ mod fleet;
 mod forget;
 mod hints;
 mod invalidate;
+mod key_check;
 mod key_list;
 mod keys;
 mod lease;

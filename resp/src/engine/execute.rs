@@ -185,7 +185,8 @@ impl Engine {
             }
         }
         let read_keys = request.wants_read_keys.then(Vec::new);
-        let foreign_databases = self.agreement.foreign_databases(from.or(self.election.followed()));
+        let foreign_databases =
+            self.agreement.foreign_databases(from.or_else(|| self.election.followed()));
         let mut effects =
             Effects { write_refusal, foreign_databases, has_room, read_keys, ..Effects::default() };
         self.run_request(from, request, &mut effects)

@@ -12,7 +12,7 @@ use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::causal_context::{CausalContext, Dot};
 use crate::replicated::entry::Entry;
 use crate::replicated::expiry::{NEVER, TRANSIT_MAX, after};
-use crate::replicated::message::Message;
+use crate::replicated::message::{Announcement, Message};
 use crate::replicated::storage::JoinChange;
 
 impl Replica {
@@ -70,10 +70,8 @@ impl Replica {
         };
         self.wake_at = now;
         if take(&mut self.has_overruled) {
-            let mut message = self.announcement(false);
-            if let Message::IsReplica { has_deletions, .. } = &mut message {
-                *has_deletions = true;
-            }
+            let message =
+                Message::IsReplica(Announcement { has_deletions: true, ..self.announcement() });
             self.send(node, responder, &message, now);
         }
         let (Some(round), Some(member)) = (self.round.take(), self.members.get_mut(&responder))

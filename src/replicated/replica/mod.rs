@@ -15,6 +15,7 @@ mod groups;
 #[cfg(feature = "planted")]
 mod injected_bugs;
 mod merged;
+mod messages;
 mod provisional;
 mod snapshot_check;
 mod verify;
@@ -30,7 +31,6 @@ use std::time::Duration;
 
 use weft_proto::error::DropReason;
 use weft_proto::id::{Boot, KeyHasher, Origin, PeerId};
-use weft_proto::limits::HOLDING_BYTES_LEAST;
 use weft_proto::node::Node;
 use weft_proto::rng::mix;
 use weft_proto::time::{Instant, Now};
@@ -44,13 +44,12 @@ use self::provisional::Provisional;
 use self::verify::{Unverified, Verification};
 use super::admission::GREETING_WAIT;
 use super::anti_entropy::round::Round;
-use super::anti_entropy::serve::{self, Pinned, RESPONSE_BYTES_MAX};
+use super::anti_entropy::serve::Pinned;
 use super::capacity;
 use super::causal_context::{CausalContext, CausalState, Dot};
 use super::contiguous::{Contiguous, Cursors};
 use super::expiry::mark_version;
 use super::fragments::Reassembler;
-use super::message::{CONTEXT_HEADER_BYTES, Message};
 use super::namespace::{ReplicaShared, Restored, SyncState};
 use super::restored_deadlines::RestoredDeadlines;
 use super::spares::Spares;
@@ -514,171 +513,6 @@ impl Replica {
         self.shared.replica_count.store(self.replica_count() as u64, Relaxed);
     }
 
-    fn send(&self, node: &mut Node, to: PeerId, message: &Message, now: Instant) {
-        node.send_holding(to, &message.encode(self.shared.name.as_str(), now.as_nanos()));
-    }
-
-    /// Returns the message that announces this replica.
-    fn announcement(&self, wants_reply: bool) -> Message {
-        let ReplicaShared { schema, limit, .. } = &*self.shared;
-        let limit = u64::try_from(*limit).unwrap_or(u64::MAX);
-        let (is_synced, is_restored) = (self.shared.is_synced(), self.is_restored);
-        let (copies_first, schema) = (self.has_unchecked_snapshot(), schema.clone());
-        Message::IsReplica {
-            is_synced,
-            wants_reply,
-            is_restored,
-            copies_first,
-            has_deletions: false,
-            is_ordered: self.is_ordered,
-            limit,
-            schema,
-        }
-    }
-
-    /// Handles a message from another member.
-    pub(super) fn handle_message(
-        &mut self,
-        node: &mut Node,
-        now: Instant,
-        from: Origin,
-        message: Message,
-    ) {
-        if matches!(message, Message::ContextRequest { .. }) && self.must_copy_first(from.peer) {
-            return; // The requester retries.
-        }
-        if !matches!(message, Message::IsReplica { .. })
-            && message.is_request()
-            && !self.may_serve(from.peer)
-        {
-            // This makes the requester announce itself again, unless it knows the answer.
-            return self.send(node, from.peer, &self.announcement(true), now);
-        }
-        let member = self.members.get_mut(&from.peer).filter(|member| member.boot == from.boot);
-        let Some(member) = member else { return };
-        match message {
-            Message::ContextRequest { .. } if member.role == Role::NotReplica => {
-                // The member has become a replica, and its announcement was lost.
-                (member.role, member.probes, self.wake_at) = (Role::Unknown, 0, now);
-            }
-            _ => {}
-        }
-        match message {
-            Message::ContextRequest { round, instance, after: Some(_) }
-            | Message::FingerprintRequest { round, instance, .. }
-            | Message::EntriesRequest { round, instance, .. }
-                if instance != self.instance =>
-            {
-                self.send(node, from.peer, &Message::Reopened { round }, now);
-            }
-            Message::IsReplica {
-                is_synced,
-                wants_reply,
-                is_restored,
-                copies_first,
-                has_deletions,
-                is_ordered,
-                limit,
-                schema,
-            } => {
-                self.is_ordered |= is_ordered;
-                (member.copies_first, member.limit) = (copies_first, limit);
-                if self.check_schema(node, from.peer, (schema, is_synced)) {
-                    self.record_replica(from.peer, is_synced, is_restored, now);
-                }
-                if has_deletions {
-                    self.schedule_round(from.peer, now);
-                }
-                if wants_reply {
-                    self.send(node, from.peer, &self.announcement(false), now);
-                }
-            }
-            Message::NotReplica => {
-                (member.role, member.mismatch) = (Role::NotReplica, None);
-                self.publish_findings();
-                if self.round.as_ref().is_some_and(|round| round.responder == from) {
-                    self.round = None;
-                }
-                self.store_replica_count();
-                self.wake_at = now;
-            }
-            Message::ContextRequest { round, after, .. } => {
-                member.pinned = None;
-                let versions = (self.highest_version, self.shared.storage.cleared_version());
-                let bytes_max =
-                    HOLDING_BYTES_LEAST - CONTEXT_HEADER_BYTES - self.shared.name.as_str().len();
-                let message = serve::causal_context(
-                    &self.context,
-                    (round, self.instance),
-                    after,
-                    versions,
-                    bytes_max,
-                );
-                self.send(node, from.peer, &message, now);
-            }
-            Message::FingerprintRequest { round, groups, .. } => {
-                self.expire(now);
-                for message in serve::fingerprints(&self.shared.storage, round, groups) {
-                    self.send(node, from.peer, &message, now);
-                }
-            }
-            Message::EntriesRequest {
-                round, request_id, small_packets, offset, hashes, ..
-            } => {
-                let path_bytes_max = node.holding_bytes_max(from.peer);
-                let packet_bytes = if small_packets {
-                    HOLDING_BYTES_LEAST.min(path_bytes_max)
-                } else {
-                    path_bytes_max
-                };
-                let (source, wanted) = ((&*self.shared, &mut member.pinned), (&hashes[..], offset));
-                let (ids, limits) = ((round, request_id), (packet_bytes, RESPONSE_BYTES_MAX));
-                for mut message in
-                    serve::pinned_entries(source, ids, wanted, limits, now.as_nanos())
-                {
-                    self.unverified.flag(&mut message);
-                    self.send(node, from.peer, &message, now);
-                }
-            }
-            Message::AckRequest { lo, hi } => self.handle_ack_request(from, (lo, hi), now),
-            Message::Ack { boot, lo, hi } => self.handle_ack(from.peer, boot, (lo, hi)),
-            Message::Reopened { round }
-            | Message::ContextResponse { round, .. }
-            | Message::FingerprintResponse { round, .. }
-            | Message::EntriesResponse { round, .. }
-            | Message::EntriesFragment { round, .. } => {
-                let is_current =
-                    |current: &Round| (current.responder, current.number) == (from, round);
-                if self.round.as_ref().is_some_and(is_current) {
-                    self.handle_response(node, now, message);
-                }
-            }
-        }
-    }
-
-    /// Records that a member is a replica, and decides whether a round with it is needed.
-    fn record_replica(&mut self, peer: PeerId, is_synced: bool, is_restored: bool, now: Instant) {
-        let is_self_synced = self.shared.is_synced();
-        let Some(member) = self.members.get_mut(&peer) else { return };
-        self.has_met_synced |= is_synced;
-        self.has_met_restored |= is_restored;
-        let old_role = member.role;
-        member.role = if is_synced { Role::Synced } else { Role::Syncing };
-        if old_role == member.role {
-            return;
-        }
-        // A replica that started empty after this one has nothing that this one lacks. One that was
-        // synchronized before the two met, or that restored a snapshot, may have.
-        let may_have_more = is_synced && (old_role == Role::Unknown || is_restored);
-        member.reconciled_at = (is_self_synced && !may_have_more).then_some(now);
-        if let Some(round) = self.round.as_mut().filter(|round| round.responder.peer == peer) {
-            // This replica may have skipped that replica's writes until now. See `accepts_values`.
-            round.is_outdated |= is_synced;
-        }
-        self.store_replica_count();
-        self.wake_at = now;
-    }
-
     /// Marks this replica as synchronized and announces it, unless it has already left `Syncing` or
     /// this peer may not serve.
     fn mark_synced(&mut self, node: &mut Node, now: Instant) {
@@ -700,9 +534,7 @@ impl Replica {
                 .iter()
                 .for_each(|history| history.mark_complete_from(self.highest_version));
             let peers: Vec<PeerId> = self.members.keys().copied().collect();
-            peers
-                .into_iter()
-                .for_each(|peer| self.send(node, peer, &self.announcement(false), now));
+            peers.into_iter().for_each(|peer| self.announce(node, peer, false, now));
         }
     }
 
@@ -759,7 +591,7 @@ impl Replica {
         self.probe_members(node, now);
         self.check_limit(node);
         if take(&mut self.must_announce) {
-            self.replicas().for_each(|peer| self.send(node, peer, &self.announcement(false), now));
+            self.replicas().for_each(|peer| self.announce(node, peer, false, now));
         }
         self.drive_acks(node, now);
         match &self.round {
@@ -829,7 +661,7 @@ impl Replica {
                 targets.push(peer);
             }
         }
-        targets.into_iter().for_each(|peer| self.send(node, peer, &self.announcement(true), now));
+        targets.into_iter().for_each(|peer| self.announce(node, peer, true, now));
     }
 
     /// Becomes synchronized if this replica has copied from another, or is the first.

@@ -45,7 +45,7 @@ pub fn play(seed: u64, bug: Option<RestartBug>) -> Vec<String> {
         let mut fleet = Fleet::start(seed, bugs)?;
         (0..FAULTS).try_for_each(|_| fleet.suffer_fault())
     };
-    catch_panic(run).flatten().err().into_iter().collect()
+    catch_panic(run).and_then(|result| result).err().into_iter().collect()
 }
 
 #[cfg(test)]

@@ -86,6 +86,20 @@ fn key_rotation_under_load_loses_nothing() {
 }
 
 #[test]
+fn key_file_that_lacks_the_key_in_use_is_a_finding() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let ((file, _), (new_file, new)) = (new_key_file(&dir, "old"), new_key_file(&dir, "new"));
+    let agents = keyed_mesh(&["a"], &file);
+    keys(&agents[0], &["add", new_file.to_str().expect("valid UTF-8")]).unwrap();
+    keys(&agents[0], &["use", &new]).unwrap();
+    let is_reported =
+        || agents[0].status().unwrap()["findings"].to_string().contains("key_not_saved");
+    wait_until("the agent reports its key file", TIMEOUT, is_reported);
+    std::fs::copy(&new_file, &file).unwrap();
+    wait_until("the finding ends", TIMEOUT, || !is_reported());
+}
+
+#[test]
 fn agents_with_wrong_or_no_key_cannot_join() {
     let dir = tempfile::tempdir().expect("a directory");
     let (key, _) = new_key_file(&dir, "key");

@@ -60,3 +60,25 @@ fn resp_agent_with_another_key_refuses_and_says_why() {
     wait_for_leader(&agents);
     assert_eq!(run::<u64>(&mut connect(&agents[1]), "INCR orders"), 1_001);
 }
+
+#[test]
+fn resp_settings_that_differ_are_findings_on_both_agents() {
+    let odd = resp_agent("b").with("--resp-database", "1=users").with("--resp-maxmemory", "1MiB");
+    let agents = start_all([resp_agent("a"), odd]);
+    for (agent, other) in agents.iter().zip(["on b", "on a"]) {
+        wait_until("the agent reports the differences", TIMEOUT, || {
+            let findings = agent.status().unwrap()["findings"].to_string();
+            ["--resp-database", "--resp-maxmemory", other].iter().all(|it| findings.contains(it))
+        });
+    }
+}
+
+#[test]
+fn resp_agent_restarts_after_another_has_raised_its_limit() {
+    let agents = start_all([resp_agent("a"), resp_agent("b")]);
+    let joiner = |name| resp_agent(name).with("--seed", agents[0].mesh());
+    let _raised = start_one(joiner("c").with("--replicated-limit", "1GiB"));
+    run::<()>(&mut connect(&agents[0]), "SET orders 1000");
+    let unchanged = start_one(joiner("d"));
+    assert_eq!(run::<u64>(&mut connect(&unchanged), "INCR orders"), 1_001);
+}
