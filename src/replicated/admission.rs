@@ -18,6 +18,8 @@ pub(super) const GREETING_WAIT: Duration = Duration::from_secs(1);
 /// seeds send a request at least every 19 seconds, so a key mismatch would have been noticed by
 /// then. Afterwards, a misconfigured newcomer cannot stop it.
 pub(crate) const FIRST_PEER_LATCH: Duration = Duration::from_secs(60);
+/// How the refusal of a peer that others do not admit begins.
+pub(super) const SHUT_OUT: &str = "this peer cannot join its mesh";
 /// How long joining may take after another peer has responded.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -53,7 +55,7 @@ impl Admission {
         if !self.is_settled {
             self.is_expected |= uptime <= GREETING_WAIT && node.refused_key(now).is_some();
             if let Some(reason) = self.exclusion(node, now) {
-                return Some(format!("this peer cannot join its mesh: {reason}"));
+                return Some(format!("{SHUT_OUT}: {reason}"));
             }
             self.is_settled = uptime > FIRST_PEER_LATCH && self.answered_since.is_none();
         }

@@ -117,6 +117,10 @@ pub(super) fn siblings_of<'a>(
 /// The record that replaces such a write may arrive late or never. Merely hiding the write would
 /// let it return when its successor is deleted or expires.
 pub(super) fn remove_superseded(bucket: &mut Bucket, mut on_removed: impl FnMut(Dot)) {
+    #[cfg(feature = "planted")]
+    if CausalBug::IgnoresReceipts.is_injected() {
+        return;
+    }
     if bucket.len() < 2 {
         return;
     }

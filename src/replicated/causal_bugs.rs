@@ -23,7 +23,7 @@ pub enum CausalBug {
     DropsSiblings,
     /// A write that replaces another counts as a conflict.
     CountsOverwrites,
-    /// A write with `after` removes only the writes that have reached its replica.
+    /// A write with `after` removes only the writes that have reached its replica, and hides the rest.
     IgnoresReceipts,
     /// The latest write sets the deadline of all siblings.
     SharesDeadline,

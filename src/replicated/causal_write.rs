@@ -8,7 +8,7 @@ use super::causal_bugs::CausalBug;
 use super::crdt::ShareUpdate;
 use super::entry::Entry;
 use super::error::ReplicatedError;
-use super::receipt::KeyId;
+use super::receipt::{KeyId, actor_of};
 
 /// The most actors that one process uses, and so the most siblings that it can add to a key.
 ///
@@ -42,7 +42,7 @@ impl CausalChange {
         let replaced = parents.iter().map(|parent| parent.entry.clone()).collect();
         let removal = ShareUpdate { absent, ..ShareUpdate::new(None, replaced) };
         let Some(value) = &self.value else { return Ok(removal) };
-        let mut actors = (0..).map(|offset| writer.wrapping_add(offset)).take(ACTORS_MAX);
+        let mut actors = (0..).map(|offset| actor_of(writer.wrapping_add(offset))).take(ACTORS_MAX);
         let actor = actors
             .find(|&actor| kept.iter().all(|write| write.dot().0 != actor))
             .ok_or(ReplicatedError::TooManySiblings { max: ACTORS_MAX })?;

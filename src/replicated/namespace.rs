@@ -10,6 +10,7 @@ use weft_cache::sync::woken;
 use weft_proto::id::{Namespace, Origin};
 
 use super::additions::Additions;
+use super::admission::SHUT_OUT;
 use super::causal_context::CausalState;
 use super::crdt::OwnShares;
 use super::error::ReplicatedError;
@@ -20,7 +21,7 @@ use super::restored_deadlines::RestoredDeadlines;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
-use crate::view::Finding;
+use crate::view::{Finding, Severity};
 
 /// The synchronization state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -348,12 +349,16 @@ impl ReplicaTable {
             .any(|shared| names.contains(shared.name.as_str()) && is_recovering(shared))
     }
 
-    /// Returns the differences between the open replicas and those of other peers.
+    /// Returns why the open replicas do not serve, and how they differ from those of other peers.
     pub(crate) fn findings(&self) -> Vec<Finding> {
         let findings = |shared: Arc<ReplicaShared>| {
             shared.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
         };
-        self.all().into_iter().flat_map(findings).collect()
+        let (all, refusal) = (self.all(), self.registry.refusal.load_full());
+        // Waiting for `min-members` is part of starting, and has its own readiness gate.
+        let refusal = refusal.filter(|reason| reason.starts_with(SHUT_OUT) && !all.is_empty());
+        let refusal = refusal.map(|it| Finding::from_warning("isolated", Severity::Critical, &it));
+        all.into_iter().flat_map(findings).chain(refusal).collect()
     }
 
     /// Returns the name and state of each open replica.

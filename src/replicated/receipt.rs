@@ -12,6 +12,16 @@ use super::causal::{CausalWrite, clock_of};
 use super::causal_context::Dot;
 use super::error::ReplicatedError;
 
+/// The high bits of the actors whose writes get receipts. The clocks of values that earlier releases
+/// wrote thus read exactly as they did there.
+const ACTOR_MARK: u64 = 0x7e57 << 48;
+const ACTOR_MARK_MASK: u64 = u64::MAX << 48;
+
+/// Returns the actor for a writer ID.
+pub(super) const fn actor_of(writer: u64) -> u64 {
+    ACTOR_MARK | writer & !ACTOR_MARK_MASK
+}
+
 /// Identifies a key and its namespace, equally on all peers of all regions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct KeyId(u64);
@@ -24,7 +34,7 @@ impl KeyId {
     /// Returns the clock of a read that found `writes`, with a receipt for each.
     pub(super) fn clock_of_read(self, writes: &[CausalWrite<'_>]) -> VectorClock {
         let mut clock = clock_of(writes);
-        for write in writes {
+        for write in writes.iter().filter(|write| write.dot().0 & ACTOR_MARK_MASK == ACTOR_MARK) {
             let (dot, version) = (write.entry.dot(), write.entry.stamp.version);
             clock.add_receipt([
                 dot.origin.peer.0,

@@ -100,7 +100,8 @@ fn discovery_ends_on_refusal_or_after_three_silent_seconds() {
     world.run_for(300 * MILLISECOND);
     assert!(world.services.iter().all(|s| !s.state.is_discovering && s.events.len() == 2));
 
-    // The others vouch for the member that does not answer.
+    // The others vouch for the member that does not answer, but relay nothing.
+    world.sim.live().collect::<Vec<_>>().into_iter().for_each(|peer| world.sim.stop_relaying(peer));
     world.sim.cut(0, 3, true);
     let mut other = world.sim.extension(plain, NAME, Waker::noop().clone());
     world.run_for(2_900 * MILLISECOND);
@@ -117,6 +118,7 @@ fn discovery_ends_on_refusal_or_after_three_silent_seconds() {
 #[test]
 fn silent_live_member_stays_up_and_loses_nothing() {
     let mut world = World::new(3, 3);
+    world.sim.live().collect::<Vec<_>>().into_iter().for_each(|peer| world.sim.stop_relaying(peer));
     world.sim.split(&[0], &[1], true);
     world.send(0, 1, &noise(0, 50_000), After::Nothing);
     world.run_for(15 * SECOND);

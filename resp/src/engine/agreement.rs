@@ -1,6 +1,7 @@
 //! Compares the settings that must be equal on all agents, and limits the harm of a difference.
 //!
 //! - A client cannot use a database that is another namespace on the leader than on its agent.
+//!   A leader yields to a majority that agrees on other namespaces.
 //! - The memory limit and the eviction policy are the median of all agents' settings, so one agent
 //!   cannot evict the data of the others.
 //!
@@ -79,6 +80,19 @@ impl Engine {
         }
     }
 
+    /// Returns whether most agents agree on other namespaces than this one's. As their leader, it
+    /// would keep them from their databases.
+    pub(super) fn is_outvoted(&self) -> bool {
+        let Agreement { others, foreign, .. } = &self.agreement;
+        let ranked: Vec<_> = self.election.ranked().collect();
+        let is_foreign =
+            |it: &&Announced| foreign.contains_key(&it.member) && ranked.contains(&it.member);
+        let foreign = || others.values().filter(is_foreign);
+        let votes =
+            |one: &Announced| foreign().filter(|it| it.namespaces == one.namespaces).count();
+        foreign().any(|one| 2 * votes(one) > ranked.len() + 1)
+    }
+
     /// Draws the consequences of all agents' settings. Call it when any of them has changed.
     pub(super) fn compare_settings(&mut self) {
         let Agreement { namespaces, others, foreign, .. } = &mut self.agreement;
@@ -107,7 +121,12 @@ impl Engine {
         }
         let findings = findings.into_iter().map(|(peer, setting, [here, there])| {
             let message = format!("{setting} is {here} on {} but {there} on {peer}", self.name);
-            let remedy = format!("give all agents the same --{setting}");
+            let note = if setting == "resp-maxmemory" {
+                ", which defaults to --replicated-limit"
+            } else {
+                ""
+            };
+            let remedy = format!("give all agents the same --{setting}{note}");
             Finding::new("settings_mismatch", Severity::Warning, message, remedy).about(peer)
         });
         let known = std::mem::replace(&mut self.agreement.findings, findings.collect());

@@ -488,6 +488,9 @@ impl Engine {
             self.release_undecided(id);
         }
         self.prune_settings();
+        if self.election.is_chosen() && self.is_outvoted() {
+            self.election.step_back();
+        }
         if self.election.is_chosen() && self.now >= self.progress.next_heartbeat {
             self.progress.next_heartbeat = self.now + HEARTBEAT_INTERVAL - TICK;
             // The channel itself keeps probing an agent that does not answer.

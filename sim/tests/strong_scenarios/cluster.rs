@@ -77,6 +77,8 @@ impl Cluster {
         let mut options = StartOptions::new(NAMES[host]);
         options.host = Some(host);
         let peer = self.sim.start_with(options);
+        // The scenarios script which messages arrive.
+        self.sim.stop_relaying(peer);
         let mut options = StrongOptions::default();
         options.voters = self.lists[host].iter().map(|&name| name.to_owned()).collect();
         (options.tuning, options.bug) = (TUNING, BUG.get());

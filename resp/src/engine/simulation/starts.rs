@@ -75,6 +75,17 @@ fn agent_refuses_a_database_that_is_another_namespace_on_the_leader() {
 }
 
 #[test]
+fn leader_with_other_databases_yields_to_the_majority() {
+    let settings = Settings { second_database: Some("users"), ..Settings::default() };
+    let mut cluster = Cluster::new(1, 1, settings);
+    cluster.settings.second_database = None;
+    let others = [1, 2].map(|host| cluster.start(host));
+    cluster.run_for(seconds(10));
+    let replies = cluster.pipeline(others[0], &["SELECT 1", "INCR counter"]);
+    assert_eq!(replies[1], Integer(1));
+}
+
+#[test]
 fn one_agent_with_a_low_memory_limit_evicts_nothing() {
     let (mut cluster, [leader, follower, _]) = three_agents(Settings::default());
     let fill: Vec<_> = (0..100).map(|key| format!("SET key:{key} 1")).collect();

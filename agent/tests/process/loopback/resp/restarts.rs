@@ -75,10 +75,11 @@ fn resp_settings_that_differ_are_findings_on_both_agents() {
 
 #[test]
 fn resp_agent_restarts_after_another_has_raised_its_limit() {
-    let agents = start_all([resp_agent("a"), resp_agent("b")]);
-    let joiner = |name| resp_agent(name).with("--seed", agents[0].mesh());
-    let _raised = start_one(joiner("c").with("--replicated-limit", "1GiB"));
+    let mut agents = start_all([resp_agent("a")]);
     run::<()>(&mut connect(&agents[0]), "SET orders 1000");
-    let unchanged = start_one(joiner("d"));
-    assert_eq!(run::<u64>(&mut connect(&unchanged), "INCR orders"), 1_001);
+    for spec in [resp_agent("b").with("--replicated-limit", "1GiB"), resp_agent("c")] {
+        agents.push(Agent::start(spec.with("--seed", agents[0].mesh())));
+        wait_for_leader(&agents);
+    }
+    assert_eq!(run::<u64>(&mut connect(&agents[2]), "INCR orders"), 1_001);
 }
