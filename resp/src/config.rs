@@ -85,6 +85,22 @@ impl Default for Config {
     }
 }
 
+/// A set of database numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DatabaseSet(u16);
+
+const _: () = assert!(DATABASES <= u16::BITS as usize);
+
+impl DatabaseSet {
+    pub(crate) const fn insert(&mut self, db: usize) {
+        self.0 |= 1 << db;
+    }
+
+    pub(crate) const fn contains(self, db: usize) -> bool {
+        self.0 & 1 << db != 0
+    }
+}
+
 /// An invalid [`Eviction`] or [`Events`] value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]

@@ -21,7 +21,6 @@ use super::restored_deadlines::RestoredDeadlines;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
-use crate::view::{Finding, Severity};
 
 /// The synchronization state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +48,16 @@ pub(super) enum Hold {
     None,
     Wait,
     Refuse,
+}
+
+/// A condition that an operator must correct, which the mesh reports as a finding.
+#[derive(Clone, Debug)]
+pub(crate) struct Problem {
+    pub(crate) code: &'static str,
+    /// The other peer that it concerns. Without one, this peer cannot do its work.
+    pub(crate) peer: Option<String>,
+    /// The message and the remedy, separated by a semicolon.
+    pub(crate) text: String,
 }
 
 /// What a snapshot has left for the event loop to take over.
@@ -128,7 +137,7 @@ pub(super) struct ReplicaShared {
     pub(super) is_merged: bool,
     pub(super) additions: Mutex<Additions>,
     /// The differences from other replicas' schemas.
-    pub(super) findings: Mutex<Vec<Finding>>,
+    pub(super) findings: Mutex<Vec<Problem>>,
     /// Whether this peer must send no values to other regions, because another replica limits them
     /// to other regions than this one does. Relaxed: it publishes no other data.
     pub(super) is_sealed: AtomicBool,
@@ -350,14 +359,15 @@ impl ReplicaTable {
     }
 
     /// Returns why the open replicas do not serve, and how they differ from those of other peers.
-    pub(crate) fn findings(&self) -> Vec<Finding> {
+    pub(crate) fn findings(&self) -> Vec<Problem> {
         let findings = |shared: Arc<ReplicaShared>| {
             shared.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
         };
         let (all, refusal) = (self.all(), self.registry.refusal.load_full());
         // Waiting for `min-members` is part of starting, and has its own readiness gate.
         let refusal = refusal.filter(|reason| reason.starts_with(SHUT_OUT) && !all.is_empty());
-        let refusal = refusal.map(|it| Finding::from_warning("isolated", Severity::Critical, &it));
+        let refusal =
+            refusal.map(|it| Problem { code: "isolated", peer: None, text: it.to_string() });
         all.into_iter().flat_map(findings).chain(refusal).collect()
     }
 

@@ -257,10 +257,10 @@ impl Sim {
     }
 
     /// Tells a peer that its broker has returned a test message. Once told, a peer declares members
-    /// down only while such confirmations are at most two seconds apart.
-    pub fn confirm_broker(&mut self, peer: PeerAt) {
+    /// down only while such confirmations are at most `validity` apart.
+    pub fn confirm_broker(&mut self, peer: PeerAt, validity: Duration) {
         let process = &mut self.processes[peer.0];
-        process.peer.node.confirm_network(process.clock.now(), crate::broker::PROBE_VALIDITY);
+        process.peer.node.confirm_network(process.clock.now(), validity);
         self.wake(peer);
     }
 

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::error::Error;
 use super::work_clock::WorkClock;
 use crate::acl::Permissions;
-use crate::config::Config;
+use crate::config::{Config, DatabaseSet};
 use crate::keyspace::Keyspace;
 use crate::protocol::Reply;
 
@@ -31,7 +31,7 @@ pub(crate) struct Effects {
     /// Set by the engine if commands that need the leader must fail, to their error.
     pub(crate) write_refusal: Option<Error>,
     /// Set by the engine to the databases on which the client's agent and the leader disagree.
-    pub(crate) foreign_databases: super::DatabaseSet,
+    pub(crate) foreign_databases: DatabaseSet,
     /// Set by the engine if the transaction or script has started within the memory limit.
     pub(crate) has_room: bool,
     /// Started by the first script of a request, and shared by all of them.

@@ -3,6 +3,7 @@
 use super::args::{check_len, check_value_len};
 use super::context::Context;
 use super::error::Error;
+use super::isolation::check_namespaces;
 use super::spec::Spec;
 use crate::acl::{Categories, Permissions};
 use crate::config::{Config, Eviction};
@@ -57,7 +58,7 @@ pub(crate) fn admit<H: Copy>(
 /// Runs a command. After an error, the reply is unchanged.
 pub(crate) fn execute(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
     admit(spec, args, cx.permissions)?;
-    cx.effects.foreign_databases.refuse(cx.keys.selected(), spec, args)?;
+    check_namespaces(cx.effects.foreign_databases, cx.keys.selected(), spec, args)?;
     if needs_leader(spec) {
         admit_write(cx, spec, args)?;
     }

@@ -5,49 +5,42 @@ use super::args::{database, is};
 use super::error::Error;
 use super::spec::Spec;
 use crate::acl::Categories;
-use crate::config::{Config, DATABASES};
+use crate::config::{Config, DATABASES, DatabaseSet};
 use crate::keyspace::{CHANNEL_DATABASE, SHARD_CHANNEL_DATABASE};
 
 /// The most keys in one request to a strong database. Its transaction has two more operations.
 pub(crate) const STRONG_KEYS_MAX: usize = 126;
 
-/// A set of database numbers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct DatabaseSet(u16);
-
-const _: () = assert!(DATABASES <= u16::BITS as usize);
-
-impl DatabaseSet {
-    pub(crate) const fn insert(&mut self, db: usize) {
-        self.0 |= 1 << db;
+/// Refuses a command that runs in database `selected` if it would use one of `foreign`.
+pub(super) fn check_namespaces(
+    foreign: DatabaseSet,
+    selected: usize,
+    spec: &Spec,
+    args: &[&[u8]],
+) -> Result<(), Error> {
+    if foreign == DatabaseSet::default() {
+        return Ok(());
     }
-
-    /// Refuses a command that runs in database `selected` if it would use one of this set.
-    pub(super) fn refuse(self, selected: usize, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
-        if self.0 == 0 {
-            return Ok(());
+    let named = |arg: &[u8]| database(arg).ok();
+    let used: Vec<usize> = match spec.name {
+        "flushall" => (0..DATABASES).collect(),
+        "swapdb" => args[1..].iter().filter_map(|arg| named(arg)).collect(),
+        "move" => named(args[2]).into_iter().chain([selected]).collect(),
+        "copy" => {
+            let options = args[3..].windows(2).filter(|pair| is(pair[0], "db"));
+            options.filter_map(|pair| named(pair[1])).chain([selected]).collect()
         }
-        let named = |arg: &[u8]| database(arg).ok();
-        let used: Vec<usize> = match spec.name {
-            "flushall" => (0..DATABASES).collect(),
-            "swapdb" => args[1..].iter().filter_map(|arg| named(arg)).collect(),
-            "move" => named(args[2]).into_iter().chain([selected]).collect(),
-            "copy" => {
-                let options = args[3..].windows(2).filter(|pair| is(pair[0], "db"));
-                options.filter_map(|pair| named(pair[1])).chain([selected]).collect()
-            }
-            "publish" => vec![CHANNEL_DATABASE],
-            "spublish" => vec![SHARD_CHANNEL_DATABASE],
-            _ if spec.is(Categories::READ) || spec.is_write() => vec![selected],
-            _ => Vec::new(),
-        };
-        used.into_iter().find(|db| self.0 & 1 << db != 0).map_or(Ok(()), |db| {
-            Err(Error::limit(format!(
-                "ERR database {db} is another namespace on the leader than on this agent; give all \
-                 agents the same --resp-database"
-            )))
-        })
-    }
+        "publish" => vec![CHANNEL_DATABASE],
+        "spublish" => vec![SHARD_CHANNEL_DATABASE],
+        _ if spec.is(Categories::READ) || spec.is_write() => vec![selected],
+        _ => Vec::new(),
+    };
+    used.into_iter().find(|&db| foreign.contains(db)).map_or(Ok(()), |db| {
+        Err(Error::limit(format!(
+            "ERR database {db} is another namespace on the leader than on this agent; give all \
+             agents the same --resp-database"
+        )))
+    })
 }
 
 /// Returns whether a command works on all keys of the selected database.

@@ -36,9 +36,7 @@ pub(crate) use self::dispatch::{admit, execute, make_room, needs_leader};
 pub(crate) use self::error::{Error, excerpt};
 #[cfg(feature = "strong")]
 pub(crate) use self::isolation::covers_database;
-pub(crate) use self::isolation::{
-    DatabaseSet, STRONG_KEYS_MAX, check_isolation, check_nested_isolation,
-};
+pub(crate) use self::isolation::{STRONG_KEYS_MAX, check_isolation, check_nested_isolation};
 pub(crate) use self::spec::{Handler, KeyPositions, Spec, numkeys_at};
 pub(crate) use self::table::CommandTable;
 pub(crate) use self::work_clock::WorkClock;

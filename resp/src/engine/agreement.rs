@@ -13,8 +13,7 @@ use weft::extension::{After, MemberId};
 use weft::{Finding, Severity};
 
 use super::{Engine, admin};
-use crate::command::DatabaseSet;
-use crate::config::{Config, DATABASES, Eviction};
+use crate::config::{Config, DATABASES, DatabaseSet, Eviction};
 use crate::leader::Message;
 
 #[derive(Debug, Default)]

@@ -11,9 +11,8 @@ use weft_proto::node::Node;
 
 use super::{Replica, Role};
 use crate::log;
-use crate::replicated::namespace::SyncState;
+use crate::replicated::namespace::{Problem, SyncState};
 use crate::replicated::residency::Residency;
-use crate::view::{Finding, Severity};
 
 /// Another replica's schema, which differs from this one's.
 #[derive(Debug, PartialEq, Eq)]
@@ -123,7 +122,11 @@ impl Replica {
                 let message = format!("namespace {name} is {ours:?} here but {schema:?} on {peer}");
                 let remedy =
                     "open it with the same codec, merge function and regions on every peer";
-                Finding::new("schema_mismatch", Severity::Warning, message, remedy).about(peer)
+                Problem {
+                    code: "schema_mismatch",
+                    peer: Some(peer.clone()),
+                    text: format!("{message}; {remedy}"),
+                }
             });
         let sealed = self.shared.is_sealed.load(Relaxed).then(|| {
             let message = format!(
@@ -131,7 +134,7 @@ impl Replica {
                  peer neither stores its values nor sends any to other regions"
             );
             let remedy = "give all replicas the same regions, and restart this peer";
-            Finding::new("regions_mismatch", Severity::Critical, message, remedy)
+            Problem { code: "regions_mismatch", peer: None, text: format!("{message}; {remedy}") }
         });
         *self.shared.findings.lock().unwrap_or_else(PoisonError::into_inner) =
             sealed.into_iter().chain(mismatches).collect();

@@ -9,6 +9,7 @@ use weft_proto::event::FlushReason;
 use weft_proto::limits::AWAY_MAX;
 use weft_proto::member::MemberEvent;
 
+use crate::broker::PROBE_VALIDITY;
 use crate::cache::Cache;
 use crate::sim::rng::Draw;
 use crate::sim::{Note, PeerAt, Sim, StartOptions};
@@ -82,7 +83,7 @@ impl Model {
             for peer in self.sim.live().collect::<Vec<_>>() {
                 let has_echo = (self.ticks + peer.0 as u32).is_multiple_of(TICKS_PER_PROBE);
                 if has_echo && self.confirms && self.is_connected[peer.0] {
-                    self.sim.confirm_broker(peer);
+                    self.sim.confirm_broker(peer, PROBE_VALIDITY);
                 }
                 (0..KEYS as usize).for_each(|key| self.read(peer.0, key));
             }

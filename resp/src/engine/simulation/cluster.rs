@@ -280,7 +280,7 @@ impl Cluster {
         if self.settings.has_broker && self.now() >= self.next_echo {
             self.next_echo = self.now() + millis(250);
             for peer in self.agents().into_iter().filter(|peer| !self.disconnected.contains(peer)) {
-                self.sim.confirm_broker(peer);
+                self.sim.confirm_broker(peer, millis(600));
             }
         }
         self.sim.run_to(self.now());
