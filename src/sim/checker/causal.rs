@@ -77,7 +77,7 @@ struct Replica {
     current: BTreeMap<usize, Ops>,
     /// The operations that took effect here. They must last as long as the replica does.
     applied: Ops,
-    /// The writes that it has shown and then stopped showing.
+    /// The writes that it has stopped showing, or that one of its calls has named in `after`.
     gone: Ops,
     /// Whether a key went from fewer than two siblings to more.
     has_gained_sibling: bool,
@@ -150,6 +150,7 @@ impl CausalChecker {
         op.is_complete = true;
         let replica = self.replicas.entry(op.replica).or_default();
         replica.applied.insert(id);
+        replica.gone.extend(op.read.iter().flatten());
         if op.effect == Effect::Set {
             replica.current.entry(op.key).or_default().insert(id);
         }
@@ -193,7 +194,7 @@ impl CausalChecker {
         let had_one = before.as_ref().is_some_and(|before| before.len() < 2);
         state.has_gained_sibling |= had_one && visible.len() > 1;
         if let Some(id) = visible.intersection(&state.gone).next() {
-            return Err(format!("returned write: {id} had disappeared from this replica"));
+            return Err(format!("returned write: {id} was already gone from this replica"));
         }
         let before = before.unwrap_or_default();
         state.gone.extend(before.difference(visible));
