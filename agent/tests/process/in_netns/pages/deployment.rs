@@ -83,6 +83,7 @@ fn rotate_key(page: &mut Page, hosts: &mut Machines) {
         }
     }
     assert_eq!(ids(), [new.as_str()]);
+    hosts.run_on_each("cat new.key > /etc/weft/key");
 }
 
 fn proxy(page: &mut Page, hosts: &mut Machines) {
