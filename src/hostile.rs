@@ -2,6 +2,7 @@
 //!
 //! Not part of the public API.
 
+use weft_proto::clock::vector::VectorClock;
 pub use weft_proto::hostile::{Decoder, Target, section_kinds};
 
 use crate::types::ConsistencyToken;
@@ -12,6 +13,17 @@ fn token(bytes: &[u8]) {
         && let Ok(token) = text.parse::<ConsistencyToken>()
     {
         assert_eq!(token.to_string().parse(), Ok(token), "token should round-trip");
+    }
+}
+
+/// Parses a vector clock with its receipts, which is client input too.
+fn clock(bytes: &[u8]) {
+    if let Ok(text) = std::str::from_utf8(bytes)
+        && let Ok(clock) = text.parse::<VectorClock>()
+    {
+        let parsed: VectorClock = clock.to_string().parse().expect("clock should parse");
+        assert_eq!(parsed, clock, "clock should round-trip");
+        assert!(clock.is_empty() || parsed.receipts() == clock.receipts(), "receipts were lost");
     }
 }
 
@@ -30,6 +42,8 @@ pub fn targets() -> impl Iterator<Item = Target> {
         Target { name: "asks", make: || Box::new(crate::region::fuzz_gateway_request) },
         Target { name: "question", make: || Box::new(rpc_message) },
         Target { name: "channel", make: || Box::new(crate::channel::fuzz_packets) },
+        Target { name: "relay", make: || Box::new(crate::extension::fuzz_relayed) },
+        Target { name: "clock", make: || Box::new(clock) },
         #[cfg(feature = "strong")]
         Target { name: "strong-voter", make: || Box::new(weft_strong::hostile::voter_messages) },
         #[cfg(feature = "strong")]

@@ -52,6 +52,7 @@ use std::time::Duration;
 use weft_proto::wire::value::{VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX};
 
 pub use self::handle::Extension;
+pub(crate) use self::route::fuzz_relayed;
 pub(crate) use self::service::ExtensionService;
 pub(crate) use self::shared::ExtensionTable;
 pub use self::update::{After, Event, ExtensionError, MemberId, Update};

@@ -20,6 +20,7 @@ const RELAY_AFTER: Duration = Duration::from_millis(250);
 const REQUEST_VALIDITY: Duration = Duration::from_secs(2);
 
 /// A channel packet that travels through a third member.
+#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Relayed<'a> {
     /// Whether the receiver of the section is the relay.
     pub(super) is_for_relay: bool,
@@ -93,6 +94,14 @@ impl Route {
         let wants_relay = is_stalled || self.is_deaf;
         Some((self.relay.filter(|_| wants_relay || now < self.requested_until)?, wants_relay))
     }
+}
+
+/// Fuzz target: checks that any input either fails to decode or survives a round trip.
+pub(crate) fn fuzz_relayed(bytes: &[u8]) {
+    let Some(relayed) = Relayed::decode(bytes) else { return };
+    let mut encoded = Vec::new();
+    relayed.encode(&mut encoded);
+    assert_eq!(Relayed::decode(&encoded), Some(relayed), "relayed packet should round-trip");
 }
 
 #[cfg(test)]

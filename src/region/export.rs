@@ -18,7 +18,9 @@ use super::frame::{Frame, Frames, KIND_LIMITED_VALUE, Records};
 use super::values::{Exported, ValueExporter};
 use super::{CarriedNamespaces, has_value, is_invalidation};
 use crate::region_traffic::RegionTraffic;
-use crate::replicated::{ReplicaTable, may_export_to, residency, with_remaining_ttl};
+use crate::replicated::{
+    ReplicaTable, is_withheld_from, may_export_to, residency, with_remaining_ttl,
+};
 use crate::watch::{AppliedBatch, AppliedRun, Chunk, RecordKind, Watch};
 
 /// Encoding stops once this many bytes are ready to send, or the source is drained.
@@ -445,6 +447,14 @@ impl Exporter {
                 run.region.as_deref().is_some_and(|region| region != self.destination.as_str());
             if run.kind == RecordKind::Value && run.regions.as_deref() == Some(&[]) {
                 self.skip_unaddressed(carried, &run.namespace);
+            }
+            // The destination must not report these values as imported.
+            if run.kind == RecordKind::Value
+                && carried.contains(&run.namespace)
+                && self.is_destination(run)
+                && is_withheld_from(&self.replicas, &run.namespace, self.destination.as_str())
+            {
+                self.missing_values.insert(Arc::clone(&run.namespace));
             }
             if run.records.end <= start || !self.should_export(carried, run) {
                 continue;

@@ -70,6 +70,15 @@ pub(crate) fn may_export_to(table: &ReplicaTable, name: &str, region: &str) -> b
     table.get(name).is_none_or(|guard| guard.shared.may_export_to(region))
 }
 
+/// Returns whether values that are meant for `region` stay here, because this peer's replica has met
+/// one with another list.
+pub(crate) fn is_withheld_from(table: &ReplicaTable, name: &str, region: &str) -> bool {
+    table.get(name).is_some_and(|guard| {
+        guard.shared.is_sealed.load(Relaxed)
+            && guard.shared.residency.as_ref().is_none_or(|it| it.contains(region))
+    })
+}
+
 /// Replaces the time to live in a record's text with what remains of it on this replica, because
 /// the record may have waited in the log. Returns `None` if this replica cannot tell, so that the
 /// value is left to anti-entropy.

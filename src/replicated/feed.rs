@@ -128,7 +128,8 @@ impl Changes {
         self.list.is_empty() && !self.is_lagged
     }
 
-    /// Appends later changes.
+    /// Appends the changes of one iteration. They count for at most half of each limit, so that a
+    /// group of any size reaches an extension that keeps up.
     pub(crate) fn append(&mut self, mut later: Self) {
         if later.is_lagged {
             self.discard();
@@ -138,11 +139,8 @@ impl Changes {
         } else {
             self.list.append(&mut later.list);
         }
-        self.grow(later.counted);
-    }
-
-    fn grow(&mut self, (count, bytes): (usize, usize)) {
-        self.counted = (self.counted.0 + count, self.counted.1 + bytes);
+        self.counted.0 += later.counted.0.min(CHANGES_MAX / 2);
+        self.counted.1 += later.counted.1.min(CHANGE_BYTES_MAX / 2);
         if self.counted.0 > CHANGES_MAX || self.counted.1 > CHANGE_BYTES_MAX {
             self.discard();
         }
@@ -176,11 +174,12 @@ impl Feed {
 
     fn push(&self, namespace: usize, kind: ChangeKind) {
         let (mut staged, is_own) = (self.staged(), self.is_own.load(Relaxed));
-        let counted = if is_own { (0, 0) } else { (1, kind.bytes()) };
+        if !is_own {
+            staged.counted = (staged.counted.0 + 1, staged.counted.1 + kind.bytes());
+        }
         // Unlocking would otherwise wait for each new cache line of the list.
         weft_cache::prefetch(staged.list.as_ptr().wrapping_add(staged.list.len() + PREFETCH_AHEAD));
         staged.list.push(Change { namespace, is_own, kind });
-        staged.grow(counted);
     }
 
     fn staged(&self) -> MutexGuard<'_, Changes> {

@@ -122,8 +122,8 @@ pub use self::builder::ReplicatedBuilder;
 pub use self::causal_bugs::CausalBug;
 #[cfg(feature = "regions")]
 pub(crate) use self::cross_region::{
-    CrossRegionRound, RoundFailure, is_replicated, is_synced, may_export_to, residency, respond,
-    with_remaining_ttl,
+    CrossRegionRound, RoundFailure, is_replicated, is_synced, is_withheld_from, may_export_to,
+    residency, respond, with_remaining_ttl,
 };
 pub(crate) use self::entry::ENTRY_BYTES;
 pub use self::entry::HIDDEN_TAG;

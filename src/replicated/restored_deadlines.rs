@@ -81,13 +81,19 @@ impl RestoredDeadlines {
     }
 
     /// Gives local values the later deadlines that another replica has for the same writes.
-    pub(super) fn adopt(storage: &Storage, remote: &[Entry]) {
+    ///
+    /// If that replica `is_restored` too, its clock may be the wrong one. Its earlier deadlines are
+    /// then raised in `remote`, so that the merge does not apply them.
+    pub(super) fn adopt(storage: &Storage, remote: &mut [Entry], is_restored: bool) {
         for entry in remote {
+            let dot = entry.dot();
             storage.edit(entry.hash, |bucket| {
-                let is_same =
-                    |local: &&mut Entry| local.dot() == entry.dot() && !local.is_tombstone;
+                let is_same = |local: &&mut Entry| local.dot() == dot && !local.is_tombstone;
                 for local in bucket.iter_mut().filter(is_same) {
                     local.deadline = local.deadline.max(entry.deadline);
+                    if is_restored {
+                        entry.deadline = local.deadline;
+                    }
                 }
             });
         }

@@ -166,8 +166,8 @@ impl WriteBatch {
     /// Ends a group: the writes since the previous call, or since the start of the batch.
     ///
     /// Other extensions get all of a group in one update, or none of it if this peer fails first.
-    /// That does not hold beyond 200,000 writes or 96 MiB, for values that a replica recovers by
-    /// anti-entropy, or in other regions.
+    /// That does not hold beyond 512 MiB, for values that a replica recovers by anti-entropy, or in
+    /// other regions.
     pub fn end_group(&mut self) {
         if let Some(last) = self.values.last_mut() {
             last.ends_group = true;

@@ -95,6 +95,22 @@ fn groups_arrive_in_one_update() {
 }
 
 #[test]
+fn group_beyond_the_limit_of_the_feed_arrives_in_one_update() {
+    const WRITES: usize = 270_000;
+    let (mut world, mut batch) = (World::new(1, 2), WriteBatch::default());
+    for number in 0..WRITES {
+        batch.set(0, &(number % 100).to_le_bytes(), b"", SetOptions::default()).unwrap();
+    }
+    batch.end_group();
+    world.services[0].extension.write(batch);
+    world.run_until("the group arrives", 60 * SECOND, |world| {
+        !world.services[1].index[0].is_empty()
+    });
+    let follower = &world.services[1];
+    assert_eq!((follower.changes[0].len(), follower.scans), (WRITES, 1));
+}
+
+#[test]
 fn largest_group_fits_in_a_wire_batch() {
     let mut world = World::new(4, 2);
     let mut batch = WriteBatch::default();

@@ -64,7 +64,7 @@ pub(super) async fn load(
     for (index, spec) in databases.iter().enumerate() {
         let replica = namespaces.wait_opened(&spec.name).await;
         replicas.push(replica.map_err(|problem| {
-            format!("cannot serve Redis database {index}: {problem}; see --resp-database")
+            format!("cannot serve Redis database {index} (--resp-database): {problem}")
         })?);
     }
     let replicas = replicas.try_into().expect("invariant: every database has a namespace");

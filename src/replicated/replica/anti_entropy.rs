@@ -137,9 +137,17 @@ impl Replica {
                 round.handle_fingerprints(group, &fingerprints, &self.shared.storage)
                     && !round.is_rechecking()
             }
-            Message::EntriesResponse { header, hashes, entries, .. } if round.accepts_entries() => {
+            Message::EntriesResponse { header, hashes, mut entries, .. }
+                if round.accepts_entries() =>
+            {
                 let is_late = round.measure_latency(header, now) > late_after;
-                self.merge_entries(node, hashes, &entries, (is_late, header.is_unverified), now);
+                self.merge_entries(
+                    node,
+                    hashes,
+                    &mut entries,
+                    (is_late, header.is_unverified),
+                    now,
+                );
                 self.round.as_ref().is_some_and(|round| round.should_continue(header))
             }
             Message::EntriesFragment {
@@ -150,7 +158,7 @@ impl Replica {
                 }
                 let (transfer, position) =
                     ((hash, fingerprint), (offset as usize, total_len as usize));
-                if let Some(entries) = round.handle_fragment(
+                if let Some(mut entries) = round.handle_fragment(
                     transfer,
                     position,
                     (&data, self.shared.storage.is_causal()),
@@ -160,7 +168,7 @@ impl Replica {
                     self.merge_entries(
                         node,
                         (hash, hash),
-                        &entries,
+                        &mut entries,
                         (is_late, header.is_unverified),
                         now,
                     );
@@ -187,7 +195,7 @@ impl Replica {
         &mut self,
         node: &Node,
         hashes: (u64, u64),
-        entries: &[Entry],
+        entries: &mut [Entry],
         (is_late, is_unverified): (bool, bool),
         now: Instant,
     ) {

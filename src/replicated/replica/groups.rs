@@ -12,10 +12,9 @@ use super::{Delivery, Replica};
 use crate::replicated::causal_context::Dot;
 use crate::replicated::group_marker::GroupMarker;
 
-/// The most records and bytes of one group that are held. A larger group is applied in parts of
-/// this size, which fit in an extension's change feed and do not stall the event loop.
-const RECORDS_MAX: usize = 200_000;
-const BYTES_MAX: usize = 96 << 20;
+/// The most bytes of one group that are held; a larger one is applied in parts. This is twice what
+/// the Redis server lets a transaction write.
+const BYTES_MAX: usize = 512 << 20;
 
 /// The incomplete group of each writer.
 pub(super) type OpenGroups = BTreeMap<Origin, OpenGroup>;
@@ -52,7 +51,7 @@ impl Replica {
         let Some(group) = group else { return false };
         group.records.push((dot.seq, delivery, text.into()));
         (group.bytes, group.count) = (group.bytes + text.len(), group.count + 1);
-        if group.records.len() >= RECORDS_MAX || group.bytes >= BYTES_MAX {
+        if group.bytes >= BYTES_MAX {
             let rest = OpenGroup { start: group.start, count: group.count, ..OpenGroup::default() };
             let part = std::mem::replace(group, rest);
             self.apply_group(part);

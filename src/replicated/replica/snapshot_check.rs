@@ -45,12 +45,12 @@ impl Replica {
     }
 
     /// Compares the snapshot with entries of the current round, before they are merged.
-    pub(super) fn check_snapshot_against(&mut self, remote: &[Entry], now: Instant) {
-        if self.round.as_ref().is_none_or(|round| round.checked_leaves.is_empty()) {
-            return;
-        }
+    pub(super) fn check_snapshot_against(&mut self, remote: &mut [Entry], now: Instant) {
+        let round = self.round.as_ref().filter(|round| !round.checked_leaves.is_empty());
+        let Some(responder) = round.map(|round| round.responder.peer) else { return };
+        let is_restored = self.members.get(&responder).is_some_and(|member| member.copies_first);
         self.restored_deadlines.advance(&self.shared.storage, &mut self.context, now.as_nanos());
-        RestoredDeadlines::adopt(&self.shared.storage, remote);
+        RestoredDeadlines::adopt(&self.shared.storage, remote, is_restored);
         self.unverified_file.iter_mut().for_each(|file| file.compare(remote));
     }
 

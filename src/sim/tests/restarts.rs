@@ -258,6 +258,36 @@ fn restore_under_a_fast_clock_expires_nothing_early() {
 }
 
 #[test]
+fn full_restart_keeps_the_deadlines_of_the_correct_clock() {
+    for (fast, first, minutes_ahead) in [(0, 0, 20), (1, 1, 20), (0, 1, 20), (0, 0, 60)] {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = ["a", "b"].map(|name| dir.path().join(name));
+        let (mut sim, pair) = pair();
+        for key in 0..20_u8 {
+            let (peer, replica) = &pair[0];
+            write(&mut sim, *peer, replica.set([key], &vec![key]).ttl(30 * MINUTE)).unwrap();
+        }
+        let deadline = sim.now() + 30 * MINUTE;
+        sim.run_for(SECOND);
+        for ((peer, replica), path) in pair.iter().zip(&paths) {
+            save(&mut sim, *peer, replica, path);
+            stop(&mut sim, *peer);
+        }
+        let replicas = [first, 1 - first].map(|host| {
+            let calendar_wrong = (u32::from(host == fast) * minutes_ahead * MINUTE, false);
+            let options = StartOptions { calendar_wrong, ..options(host) };
+            open(&mut sim, options, Some(&paths[host])).1
+        });
+        let count =
+            |replica: &Replica| (0..20).filter_map(|key| replica.get([key]).unwrap()).count();
+        sim.run_to(deadline - 2 * SECOND);
+        assert_eq!(replicas.each_ref().map(count), [20; 2], "{fast}, {first}, {minutes_ahead}");
+        sim.run_to(deadline + SECOND);
+        assert_eq!(replicas.each_ref().map(count), [0; 2], "{fast}, {first}, {minutes_ahead}");
+    }
+}
+
+#[test]
 fn peer_below_min_members_does_not_open() {
     let mut sim = Sim::new(1);
     let (a, first) = open(&mut sim, options(0), None);

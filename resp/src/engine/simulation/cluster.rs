@@ -1,11 +1,14 @@
 //! Agents on simulated peers, and the connections to them. It stands in for the socket thread.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::Wake;
+use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
+use tempfile::TempPath;
 use weft::Replicated;
 use weft::sim::{Draw, PeerAt, Sim, StartOptions};
 
@@ -42,6 +45,8 @@ pub(super) struct Settings {
     pub(super) has_broker: bool,
     /// The namespace of database 1, unless it is the default.
     pub(super) second_database: Option<&'static str>,
+    /// The file from which to restore database 0.
+    pub(super) snapshot: Option<PathBuf>,
     /// The agents on this many of the first hosts are voters.
     #[cfg(feature = "strong")]
     pub(super) voters: usize,
@@ -68,9 +73,9 @@ pub(super) struct ConnectionId(usize);
 
 struct Agent {
     engine: Engine,
-    /// The replicas, until they are synchronised and the engine opens them.
-    syncing: Option<Vec<Replicated<Vec<u8>>>>,
-    opens_at: Duration,
+    replicas: Vec<Replicated<Vec<u8>>>,
+    /// When the engine opens the replicas if they are synchronised, until it has done so.
+    opens_at: Option<Duration>,
     woken: Arc<Woken>,
     /// When the next pass runs, unless the command thread is stalled.
     due: Duration,
@@ -148,9 +153,12 @@ impl Cluster {
         let open = |db| {
             let mapped = settings.second_database.filter(|_| db == 1).map(str::to_owned);
             let name = mapped.unwrap_or_else(|| format!("redis{db}"));
-            self.sim.replicated(peer, &name, DATABASE_BYTES_MAX)
+            match settings.snapshot.as_ref().filter(|_| db == 0) {
+                Some(path) => self.sim.replicated_from(peer, &name, DATABASE_BYTES_MAX, path),
+                None => Ok(self.sim.replicated(peer, &name, DATABASE_BYTES_MAX)),
+            }
         };
-        let syncing = Some((0..DATABASES).map(open).collect());
+        let replicas = (0..DATABASES).map(open).collect::<Result<_, _>>().expect("a valid file");
         let (config, seed) = (settings.config.clone(), self.rng.bits());
         let mut engine = Engine::new(config, name, extension, Box::new(NoCaches), seed);
         engine.election.bugs = settings.bugs;
@@ -158,10 +166,11 @@ impl Cluster {
         #[cfg(feature = "strong")]
         let engine = engine.with_group(self.join_group(peer, Arc::clone(&woken).into()));
         let (due, stalled_until, clients) = (self.now(), Duration::ZERO, Vec::new());
+        let load_time = self.settings.load_time + self.rng.time(Duration::ZERO..millis(300));
         let agent = Agent {
             engine,
-            syncing,
-            opens_at: due + self.settings.load_time + self.rng.time(Duration::ZERO..millis(300)),
+            replicas,
+            opens_at: Some(due + load_time),
             woken,
             due,
             stalled_until,
@@ -178,17 +187,30 @@ impl Cluster {
     }
 
     #[cfg(feature = "strong")]
-    fn join_group(
-        &mut self,
-        peer: PeerAt,
-        waker: std::task::Waker,
-    ) -> Option<(weft::strong::Client, std::task::Waker)> {
+    fn join_group(&mut self, peer: PeerAt, waker: Waker) -> Option<(weft::strong::Client, Waker)> {
         let names: Vec<_> = (0..self.settings.voters).map(|host| self.name(host)).collect();
         if self.sim.host(peer) < names.len() {
             self.sim.start_voter(peer, &names.iter().map(String::as_str).collect::<Vec<_>>());
         }
         let has_strong = self.settings.config.strong_databases.contains(&true);
         has_strong.then(|| (self.sim.strong_client(peer), waker))
+    }
+
+    /// Saves an agent's database 0 in a temporary file.
+    pub(super) fn save(&mut self, peer: PeerAt) -> TempPath {
+        let replica = self.agents[&peer].replicas[0].clone();
+        let (mut snapshot, mut context) =
+            (pin!(replica.snapshot()), Context::from_waker(Waker::noop()));
+        let path = tempfile::NamedTempFile::new().expect("a temporary file").into_temp_path();
+        self.run_until("the snapshot is saved", |cluster| {
+            let Poll::Ready(snapshot) = snapshot.as_mut().poll(&mut context) else {
+                cluster.sim.wake(peer);
+                return false;
+            };
+            snapshot.expect("a synchronised replica").write_to(&path).expect("a writable file");
+            true
+        });
+        path
     }
 
     pub(super) fn crash(&mut self, peer: PeerAt) {
@@ -452,11 +474,9 @@ impl Agent {
     fn run_pass(&mut self, now: Duration, connections: &mut [Connection]) {
         let engine = &mut self.engine;
         engine.begin_pass(START_UNIX_MS + (now + self.clock_skew).as_millis() as i64);
-        if now >= self.opens_at
-            && let Some(replicas) =
-                self.syncing.take_if(|all| all.iter().all(|r| r.state().is_whole))
-        {
-            engine.open(&replicas);
+        let is_synced = || self.replicas.iter().all(|replica| replica.state().is_whole);
+        if self.opens_at.take_if(|at| now >= *at && is_synced()).is_some() {
+            engine.open(&self.replicas);
         }
         if self.is_leaving {
             engine.leave();

@@ -163,6 +163,36 @@ pub(super) fn lone_founder(mut rng: Draw, mut settings: Settings) -> Run {
     run
 }
 
+/// An agent restarts from an old snapshot, perhaps with a wrong clock or without reaching the others.
+pub(super) fn stale_restore(mut rng: Draw, mut settings: Settings) -> Run {
+    settings.has_seedless_founder = rng.chance(0.5);
+    let mut run = Run::new(rng, 2..4, settings);
+    run.work_into_burst(500..4_000);
+    let mut agents = run.cluster.agents();
+    let agent = agents.swap_remove(run.rng.below(agents.len()));
+    let snapshot = run.cluster.save(agent);
+    run.work_into_burst(500..3_000);
+    let is_alone = run.rng.chance(0.5);
+    if run.rng.chance(0.5) {
+        leave(&mut run, agent);
+    } else {
+        run.record_failure(agent);
+        run.cluster.crash(agent);
+    }
+    run.work(0..4_000);
+    if is_alone {
+        run.cluster.isolate(&agents);
+    }
+    run.cluster.settings.snapshot = Some(snapshot.to_path_buf());
+    run.cluster.settings.clock_skew = *run.rng.pick(&[0, 20, 7_200].map(seconds));
+    let restored = run.cluster.start(run.cluster.sim.host(agent));
+    (run.history.was_partitioned, run.history.lone_starter) =
+        (is_alone, is_alone.then_some(restored));
+    // An agent whose seeds are silent serves after ten seconds.
+    run.work_into_burst(if is_alone { 11_000..14_000 } else { 0..3_000 });
+    run
+}
+
 /// One agent is cut off for longer than sessions live. Its settings would evict most of the data.
 pub(super) fn outcast(mut rng: Draw, mut settings: Settings) -> Run {
     settings.has_broker = rng.chance(0.3);
@@ -261,6 +291,11 @@ fn partition_with_seed_109_keeps_the_guarantees() {
 #[test]
 fn lone_founder_keeps_the_guarantees() {
     assert_guarantees_hold(lone_founder);
+}
+
+#[test]
+fn stale_restore_keeps_the_guarantees() {
+    assert_guarantees_hold(stale_restore);
 }
 
 #[test]

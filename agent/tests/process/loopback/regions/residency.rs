@@ -116,3 +116,26 @@ async fn limited_values_are_refused_by_a_named_region_that_omits_the_list() {
     wait_applied(&eu, &["us"]).await;
     assert!(has(&reopened.expect("open succeeds"), "ann"));
 }
+
+#[tokio::test]
+async fn gateway_that_meets_a_list_is_unhealthy_and_confirms_no_values() {
+    let in_eu = |name| peer("shop", name).region("eu").separate_regions();
+    let (eu, writer, us) = tokio::join!(site("eu"), start(in_eu("writer")), site("us"));
+    let (unlimited, in_writer, in_us) =
+        tokio::join!(open_carts(&eu), open(&writer, &["eu"]), open_carts(&us));
+    let _gateways = connect(&[&eu, &us], &[(0, 1)], |gateway| gateway).await;
+    set(&unlimited, "early").await;
+    wait_applied(&eu, &["us"]).await;
+
+    // This peer joins the two meshes of `eu`.
+    let seeds = [&eu, &writer].map(|mesh| mesh.status().addr.to_string());
+    let _bridge = start(seeds.into_iter().fold(in_eu("bridge"), MeshBuilder::seed)).await;
+    let is_reported = || eu.health().findings.iter().any(|it| it.code == "regions_mismatch");
+    eventually("the gateway meets the list", is_reported).await;
+    assert_eq!(eu.health().status, weft::Health::Unhealthy);
+    let in_writer = in_writer.expect("open succeeds");
+    set(&in_writer, "limited").await;
+    set(&unlimited, "late").await;
+    assert_not_imported_in_us(&eu).await;
+    assert_eq!((has(&in_us, "early"), in_us.len()), (true, 1));
+}

@@ -1,14 +1,16 @@
 //! An agent that restarts without the data, or cannot join, does not harm the others.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
-
+use tempfile::TempDir;
 use weft_test_support::{ports, wait_until};
 
 use super::writers::{Writer, assert_nothing_lost, wait_for_progress};
 use super::{cli, connect, query, resp_agent, run, start_all, start_one, wait_for_leader};
 use crate::agents::Agent;
-use crate::support::{TIMEOUT, weft};
+use crate::support::{TIMEOUT, new_key_file};
+
+fn key_files(dir: &TempDir) -> [String; 2] {
+    ["right", "wrong"].map(|name| new_key_file(dir, name).0.display().to_string())
+}
 
 #[test]
 fn resp_restarts_of_a_first_agent_without_seeds_lose_no_acknowledged_write() {
@@ -28,12 +30,7 @@ fn resp_restarts_of_a_first_agent_without_seeds_lose_no_acknowledged_write() {
 #[test]
 fn resp_agent_with_another_key_refuses_and_says_why() {
     let dir = tempfile::tempdir().unwrap();
-    let [right, wrong] = ["right", "wrong"].map(|name| {
-        let path = dir.path().join(name);
-        fs::write(&path, weft(&["keys", "new"]).stdout).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-        path.display().to_string()
-    });
+    let [right, wrong] = key_files(&dir);
     let a = start_one(resp_agent("a").with("--key-file", &right).with("--replicated", "carts"));
     run::<()>(&mut connect(&a), "SET orders 1000");
     let joiner = |key| {
@@ -59,6 +56,24 @@ fn resp_agent_with_another_key_refuses_and_says_why() {
     let agents = [a, b];
     wait_for_leader(&agents);
     assert_eq!(run::<u64>(&mut connect(&agents[1]), "INCR orders"), 1_001);
+}
+
+#[test]
+fn resp_agent_that_restarts_with_an_outdated_key_is_unhealthy() {
+    let dir = tempfile::tempdir().unwrap();
+    let [right, wrong] = key_files(&dir);
+    let [first, second] = [(); 2].map(|()| ports::reserve());
+    let spec = |name, (own, seed), key: &str| {
+        resp_agent(name).with("--bind", own).with("--seed", seed).with("--key-file", key)
+    };
+    let _a = Agent::start(spec("a", (first, second), &right));
+    let b = Agent::start(spec("b", (second, first), &wrong));
+    wait_until("the agent reports that it is shut out", TIMEOUT, || {
+        let health = b.health();
+        health["status"] == "unhealthy" && health.to_string().contains("cannot join its mesh")
+    });
+    let refusal = query::<()>(&mut connect(&b), "SET orders 1").unwrap_err();
+    assert!(refusal.to_string().contains("uses another key"), "{refusal}");
 }
 
 #[test]
