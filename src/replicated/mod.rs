@@ -187,6 +187,8 @@ pub(crate) struct InjectedBugs {
     pub(crate) serves_unjoined: bool,
     /// Keeps additions in this peer's share although another peer has removed them.
     pub(crate) ignores_resets: bool,
+    /// Forgets expired shares although an unreachable replica may have extended them.
+    pub(crate) forgets_expired_shares: bool,
     /// Keeps and exports values although another replica limits them to other regions.
     pub(crate) ignores_other_lists: bool,
 }

@@ -26,6 +26,10 @@ const DOUBTS_MAX: usize = 65_536;
 impl Replica {
     /// Notes that another replica has fallen silent without leaving.
     pub(super) fn on_lost_contact(&mut self, now: Instant) {
+        #[cfg(feature = "planted")]
+        if self.bugs.forgets_expired_shares {
+            return;
+        }
         self.remembers_until = now + CONTACT_WAIT;
     }
 

@@ -72,8 +72,9 @@ impl Hosts {
         let run = &self.run;
         let options = StartOptions { host: Some(host), ..StartOptions::new(NAMES[host]) };
         let peer = run.sim().start_with(options);
-        // Relays would hide most broken links from Raft.
-        run.sim().stop_relaying(peer);
+        if !run.plan.has_relays {
+            run.sim().stop_relaying(peer);
+        }
         if run.plan.has_slewed_clocks {
             self.slew(peer);
         }

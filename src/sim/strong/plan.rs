@@ -68,6 +68,8 @@ pub struct Plan {
     pub(super) has_leases: bool,
     pub(super) has_slewed_clocks: bool,
     pub(super) changes_voters: bool,
+    /// Whether peers relay for each other. That hides most broken links from Raft, so it is rare.
+    pub(super) has_relays: bool,
     pub(super) faults: Vec<Fault>,
     /// The source of the run's remaining choices.
     pub(super) rng: Draw,
@@ -100,6 +102,7 @@ impl Plan {
             has_leases: rng.chance(0.4),
             has_slewed_clocks: rng.chance(0.5),
             changes_voters: rng.chance(0.5),
+            has_relays: seed.is_multiple_of(5),
             faults,
             rng,
         }
@@ -114,7 +117,8 @@ impl fmt::Display for Plan {
         writeln!(
             f,
             "leased reads: {has_leases}, slewed clocks: {has_slewed_clocks}, voter changes: \
-             {changes_voters}"
+             {changes_voters}, relays: {}",
+            self.has_relays
         )?;
         self.faults.iter().try_for_each(|Fault { kind, from, duration }| {
             let (from, to) = (from.as_secs_f64(), (*from + *duration).as_secs_f64());

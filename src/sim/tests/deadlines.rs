@@ -128,15 +128,22 @@ fn latest_ttl_applies_to_all_contributions_of_a_merged_value() {
 #[test]
 fn extended_contributions_survive_their_expiry_on_a_partitioned_replica() {
     for (outage, log_age) in [(10, None), (200, None), (200, Some(SECOND))] {
-        assert_extension_survives(outage * SECOND, log_age);
+        assert_eq!(miss_extension(outage * SECOND, log_age, false), [[1, 2]; 3], "{outage} s");
     }
 }
 
+#[test]
+fn forgetting_expired_contributions_loses_them_everywhere() {
+    assert_eq!(miss_extension(200 * SECOND, Some(SECOND), true), [[2]; 3]);
+}
+
+/// Extends a merged value while one replica is cut off. Returns what each has in the end.
 #[expect(clippy::unwrap_used, reason = "a test")]
-fn assert_extension_survives(outage: Duration, log_age: Option<Duration>) {
+fn miss_extension(outage: Duration, log_age: Option<Duration>, has_bug: bool) -> [Vec<u8>; 3] {
     let mut sim = Sim::new(1);
     let peers = ["a", "b", "c"]
         .map(|name| sim.start_with(StartOptions { log_age, ..StartOptions::new(name) }));
+    sim.processes[peers[2].0].peer.replicas.bugs.forgets_expired_shares = has_bug;
     let replicas = lists(&mut sim, peers);
     write(&mut sim, peers[0], replicas[0].set("all", &vec![1]).ttl(3 * SECOND)).unwrap();
     sim.run_for(SECOND);
@@ -145,11 +152,7 @@ fn assert_extension_survives(outage: Duration, log_age: Option<Duration>) {
     sim.run_for(outage);
     sim.mend();
     sim.run_for(60 * SECOND);
-    assert_eq!(
-        replicas.each_ref().map(|replica| sorted(replica, "all")),
-        [[1, 2]; 3],
-        "{outage:?}"
-    );
+    replicas.each_ref().map(|replica| sorted(replica, "all"))
 }
 
 #[test]
