@@ -90,6 +90,7 @@ fn doctor_names_a_duplicate_name() {
     let agents = loopback_mesh(&["seed", "web"]);
     wait_for_agreement(&agents);
     let twin = Agent::start(joining("web", &agents[0]));
+    wait_until("the seed knows both peers of that name", TIMEOUT, || agents[0].alive() == 3);
     let words = ["web", &twin.mesh().to_string(), "unique name"];
     Diagnosis::wait_for(&agents[0], "duplicate_name").assert_finds(
         "duplicate_name",
