@@ -109,6 +109,7 @@ impl Importer {
                     return Ok(RoundOutcome::Interrupted);
                 };
                 let (texts, is_last) = round.handle_response(&response);
+                round.record_compatibility(from.region.as_str());
                 count += texts.len();
                 if merges_early {
                     round.merge_remote_context();

@@ -12,14 +12,15 @@ use super::gaps::Gaps;
 use super::import::{Importer, Neighbour};
 use super::progress::StatusQuery;
 use super::routes::Path;
-use crate::replicated::{Residency, is_synced, residency};
+use crate::replicated::{Residency, is_incompatible, is_synced, residency};
 
 impl Importer {
     /// Returns whether `records` may be published here, and opens a gap if values are refused that
     /// this region should have.
     ///
     /// Values need a local replica with exactly their regions. A replica without that list would
-    /// pass them on to any region that runs anti-entropy with it.
+    /// pass them on to any region that runs anti-entropy with it. The records of a region with
+    /// another merge function could remove values that their writer has not seen.
     pub(super) fn admits(&self, from: &Neighbour, records: &Records<'_>, gaps: &Gaps) -> bool {
         let name = records.namespace;
         if records.record_kind() != Some(RecordKind::Value) || !self.carried.contains(name) {
@@ -33,6 +34,8 @@ impl Importer {
             }
             (Some(_), None) | (None, Some(_)) => false,
         };
+        let is_admitted =
+            is_admitted && !is_incompatible(&self.replicas, name, from.region.as_str());
         if !is_admitted {
             gaps.open(name);
         }

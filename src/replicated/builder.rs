@@ -376,6 +376,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             additions: Mutex::default(),
             findings: Mutex::default(),
             is_sealed: false.into(),
+            is_linked: false.into(),
+            incompatible_regions: Mutex::default(),
             // Random, because other replicas may later restore a snapshot of these writes.
             standalone_origin: Origin { peer: PeerId(random()), boot: Boot(random()) },
             standalone_version: restored.state.highest_version.into(),

@@ -8,8 +8,8 @@
 //! use, except that those apply the differences directly.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use weft_proto::id::{Boot, KeyHasher, Origin, PeerId};
@@ -68,6 +68,14 @@ pub(crate) fn residency(table: &ReplicaTable, name: &str) -> Option<Residency> {
 /// Returns whether this peer's replica, if it has one, lets values go to `region`.
 pub(crate) fn may_export_to(table: &ReplicaTable, name: &str, region: &str) -> bool {
     table.get(name).is_none_or(|guard| guard.shared.may_export_to(region))
+}
+
+/// Returns whether the replica in `region` had another schema at the last comparison.
+pub(crate) fn is_incompatible(table: &ReplicaTable, name: &str, region: &str) -> bool {
+    table.get(name).is_some_and(|guard| {
+        let regions = guard.shared.incompatible_regions.lock();
+        regions.unwrap_or_else(PoisonError::into_inner).contains(region)
+    })
 }
 
 /// Returns whether values that are meant for `region` stay here, because this peer's replica has met
@@ -420,6 +428,17 @@ impl CrossRegionRound {
                 self.fragmented.insert(new.dot());
             }
             repairs.push(text);
+        }
+    }
+
+    /// Remembers for [`is_incompatible`] what this round has found out about `region`.
+    pub(crate) fn record_compatibility(&self, region: &str) {
+        let regions = self.replica.shared().incompatible_regions.lock();
+        let mut regions = regions.unwrap_or_else(PoisonError::into_inner);
+        if self.is_compatible {
+            regions.remove(region);
+        } else if self.failure == Some(RoundFailure::SchemaMismatch) {
+            regions.insert(region.to_owned());
         }
     }
 

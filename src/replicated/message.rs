@@ -46,6 +46,10 @@ pub(super) struct Announcement {
     /// Whether an extension on some peer follows the namespace, so that replicas must apply
     /// each stream in order.
     pub(super) is_ordered: bool,
+    /// Whether the sender's writes get provisional versions.
+    pub(super) is_provisional: bool,
+    /// Whether a gateway carries the namespace, and may have yet to compare it with another region.
+    pub(super) awaits_region: bool,
     /// The sender's size limit in bytes.
     pub(super) limit: u64,
     /// The names of the sender's codec and merge function.
@@ -196,16 +200,16 @@ pub(super) fn take_entries(bytes: &[u8], now: u64) -> Result<Vec<Entry>, DropRea
 
 impl Announcement {
     fn encode(&self, out: &mut Vec<u8>) {
-        let Self {
-            is_synced,
-            wants_reply,
-            is_restored,
-            copies_first,
-            has_deletions,
-            is_ordered,
-            ..
-        } = *self;
-        let flags = [is_synced, wants_reply, is_restored, copies_first, has_deletions, is_ordered];
+        let flags = [
+            self.is_synced,
+            self.wants_reply,
+            self.is_restored,
+            self.copies_first,
+            self.has_deletions,
+            self.is_ordered,
+            self.is_provisional,
+            self.awaits_region,
+        ];
         out.put_u8(0);
         out.put_u8(flags.into_iter().rfold(0, |bits, flag| bits << 1 | u8::from(flag)));
         out.put_u64(self.limit);
@@ -356,15 +360,16 @@ impl Message {
                 if schema.len() > SCHEMA_BYTES_MAX {
                     return Err(malformed);
                 }
-                let [is_synced, wants_reply, is_restored, copies_first, has_deletions, is_ordered] =
-                    [1, 2, 4, 8, 16, 32].map(|flag| flags & flag != 0);
+                let has = |flag: u8| flags & flag != 0;
                 Self::IsReplica(Announcement {
-                    is_synced,
-                    wants_reply,
-                    is_restored,
-                    copies_first,
-                    has_deletions,
-                    is_ordered,
+                    is_synced: has(1),
+                    wants_reply: has(2),
+                    is_restored: has(4),
+                    copies_first: has(8),
+                    has_deletions: has(16),
+                    is_ordered: has(32),
+                    is_provisional: has(64),
+                    awaits_region: has(128),
                     limit,
                     schema: schema.to_owned(),
                 })

@@ -122,8 +122,8 @@ pub use self::builder::ReplicatedBuilder;
 pub use self::causal_bugs::CausalBug;
 #[cfg(feature = "regions")]
 pub(crate) use self::cross_region::{
-    CrossRegionRound, RoundFailure, is_replicated, is_synced, is_withheld_from, may_export_to,
-    residency, respond, with_remaining_ttl,
+    CrossRegionRound, RoundFailure, is_incompatible, is_replicated, is_synced, is_withheld_from,
+    may_export_to, residency, respond, with_remaining_ttl,
 };
 pub(crate) use self::entry::ENTRY_BYTES;
 pub use self::entry::HIDDEN_TAG;
@@ -181,6 +181,8 @@ pub(crate) struct InjectedBugs {
     pub(crate) acks_cover_last_record: bool,
     /// Gives a replica that starts alone ordinary versions.
     pub(crate) trusts_silence: bool,
+    /// Gives ordinary versions to a region that has not been compared with another.
+    pub(crate) trusts_own_region: bool,
     /// Keeps the records of restored values in the causal context when those expire.
     pub(crate) trusts_restored_deadlines: bool,
     /// Serves although this peer is shut out or has too few members.

@@ -141,6 +141,11 @@ pub(super) struct ReplicaShared {
     /// Whether this peer must send no values to other regions, because another replica limits them
     /// to other regions than this one does. Relaxed: it publishes no other data.
     pub(super) is_sealed: AtomicBool,
+    /// Whether a gateway on this peer exchanges the values with another region. Relaxed: the event
+    /// loop polls it.
+    pub(super) is_linked: AtomicBool,
+    /// The regions whose replicas had another schema at the last comparison.
+    pub(super) incompatible_regions: Mutex<BTreeSet<String>>,
     /// A random origin for the writes of a standalone mesh, which has no stream.
     pub(super) standalone_origin: Origin,
     /// The version of the last write in a standalone mesh, which is also its sequence number.
@@ -175,6 +180,12 @@ impl ReplicaShared {
             return Some(reason.to_string());
         }
         None
+    }
+
+    fn link_to(&self, regions: &[String]) {
+        let has_values =
+            |region: &String| self.residency.as_ref().is_none_or(|it| it.contains(region));
+        self.is_linked.fetch_or(regions.iter().any(has_values), Relaxed);
     }
 
     pub(super) fn set_hold(&self, hold: Hold) {
@@ -277,6 +288,8 @@ impl Drop for ReplicaGuard {
 #[derive(Debug, Default)]
 struct TableState {
     replicas: BTreeMap<Namespace, Weak<ReplicaGuard>>,
+    /// The regions to which a gateway on this peer carries each namespace.
+    links: BTreeMap<String, Vec<String>>,
     is_stopped: bool,
 }
 
@@ -318,10 +331,19 @@ impl ReplicaTable {
         if state.is_stopped {
             guard.shared.sync_state.send_replace(SyncState::Stopped);
         }
+        state.links.get(name.as_str()).into_iter().for_each(|to| guard.shared.link_to(to));
         state.replicas.insert(name.clone(), Arc::downgrade(&guard));
         drop(state);
         self.change_count.fetch_add(1, AcqRel);
         guard
+    }
+
+    /// Records that a gateway on this peer carries `names` to `regions`.
+    #[cfg(feature = "regions")]
+    pub(crate) fn link(&self, names: &BTreeSet<String>, regions: &[String]) {
+        self.lock().links.extend(names.iter().map(|name| (name.clone(), regions.to_vec())));
+        let linked = self.all().into_iter().filter(|shared| names.contains(shared.name.as_str()));
+        linked.for_each(|shared| shared.link_to(regions));
     }
 
     /// Returns the replica of a namespace, if it is open.

@@ -120,6 +120,8 @@ pub(crate) struct ReplicaService {
     contiguous: Contiguous,
     /// Whether any replica has needed its batches in order.
     has_ordered: bool,
+    /// Whether any replica has been limited to some regions.
+    has_limited: bool,
     held: HeldBatches,
     last_iteration_at: Instant,
     catching_up_until: Instant,
@@ -152,6 +154,7 @@ impl ReplicaService {
             unannounced: Vec::new(),
             contiguous: Contiguous::new(),
             has_ordered: false,
+            has_limited: false,
             held: HeldBatches::default(),
             last_iteration_at: Instant::ZERO,
             catching_up_until: Instant::ZERO,
@@ -188,6 +191,7 @@ impl ReplicaService {
             is_open
         });
         for (name, shared) in open {
+            self.has_limited |= shared.residency.is_some();
             let is_first_replica = self.replicas.is_empty();
             let replica = self.replicas.entry(name).or_insert_with_key(|name| {
                 let mut replica = Replica::new(shared, node, &self.contiguous, (started_at, now));
@@ -387,6 +391,8 @@ impl ReplicaService {
     /// Publishes a write, if its preconditions hold.
     pub(crate) fn publish(&mut self, node: &mut Node, now: Now, mut record: Outgoing) -> Published {
         let write = match record.change.take() {
+            // Its writer has timed out, and may have written a newer value elsewhere.
+            Some(change) if !change.is_awaited() => None,
             Some(change) if !change.batch.is_empty() => {
                 self.batch = self.accept_batch(now, record, change);
                 if self.has_open_batch() {
@@ -626,8 +632,9 @@ impl ReplicaService {
             match (run.kind, &run.records) {
                 (RecordKind::Value, Records::Texts(texts)) => {
                     let regions = run.note.as_ref().and_then(|note| note.regions.as_deref());
-                    match regions.zip(regions.and_then(|_| self.replicas.get_mut(run.namespace))) {
-                        Some((regions, replica)) if !is_own && !replica.check_regions(regions) => {
+                    let is_checked = regions.is_some() || self.has_limited;
+                    match is_checked.then(|| self.replicas.get_mut(run.namespace)).flatten() {
+                        Some(replica) if !is_own && !replica.check_regions(regions) => {
                             replica.catch_up_with((origin, lo, first - 1));
                             replica.skip(origin, first, texts.len());
                         }

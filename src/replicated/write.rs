@@ -297,7 +297,7 @@ const _: () = assert!(REMOVED_RANGES_MAX * RecordRanges::RANGE_BYTES < u16::MAX 
 /// A pending write to a replicated namespace. Await it to perform the write.
 ///
 /// The future waits while the publish queue is full, and then until the write is visible on this
-/// peer. If it is dropped after the first poll, the write may or may not take effect.
+/// peer. Dropping it withdraws the write, unless the event loop has already begun to publish it.
 ///
 /// # Errors
 ///

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::error::ApiError;
 use super::limits::{BODY_BYTES_MAX, DISCARDED_BYTES_MAX, PUBLIC_BODY_BYTES_MAX, REQUEST_TIMEOUT};
+use super::serve::ClientSocket;
 
 /// Extracts a JSON body in any encoding that [`weft::text::decode`] accepts.
 pub(super) struct JsonBody<T>(pub(super) T);
@@ -23,6 +24,24 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
         let text = weft::text::decode(&read(body).await?)
             .map_err(|error| ApiError::bad_request(format!("invalid request body: {error}")))?;
         let Json(value) = Json::from_request(Request::from_parts(head, text.into()), state).await?;
+        Ok(Self(value))
+    }
+}
+
+/// Like [`JsonBody`], for a write that must not start after its client has given up. The request
+/// may have waited in the socket while this process was suspended.
+pub(super) struct WriteBody<T>(pub(super) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for WriteBody<T> {
+    type Rejection = ApiError;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, ApiError> {
+        let socket = request.extensions().get::<ClientSocket>().cloned();
+        let JsonBody(value) = JsonBody::from_request(request, state).await?;
+        if socket.is_some_and(|socket| socket.is_closed()) {
+            let message = "the client has closed the connection, so nothing was written";
+            return Err(ApiError::new(StatusCode::REQUEST_TIMEOUT, message));
+        }
         Ok(Self(value))
     }
 }

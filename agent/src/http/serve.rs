@@ -4,8 +4,9 @@
 //! out others, including health checks. A connection with an authenticated request in flight is
 //! never evicted.
 
-use std::sync::Arc;
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use axum::Router;
 use hyper::Request;
@@ -14,8 +15,10 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use rustix::io::Errno;
+use rustix::net::{RecvFlags, recv};
 use tokio::task::{AbortHandle, JoinSet};
-use tracing::debug;
+use tracing::{debug, warn};
 use weft::monotonic_nanos;
 
 use super::limits::{
@@ -48,6 +51,20 @@ impl Connection {
     // `Relaxed` suffices for `busy` and `served_at`, because they publish no other data.
     fn is_busy(&self) -> bool {
         self.busy.load(Ordering::Relaxed)
+    }
+}
+
+/// The socket on which a request has arrived, attached to it as an extension.
+#[derive(Clone, Debug)]
+pub(super) struct ClientSocket(Weak<OwnedFd>);
+
+impl ClientSocket {
+    /// Returns whether the client has closed the connection. Call it after reading the body.
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.upgrade().is_none_or(|socket| {
+            let peeked = recv(&socket, &mut [0; 1], RecvFlags::PEEK | RecvFlags::DONTWAIT);
+            matches!(peeked, Ok((0, _)) | Err(Errno::CONNRESET))
+        })
     }
 }
 
@@ -104,8 +121,13 @@ fn evict_idle(connections: &mut Vec<(Arc<Connection>, AbortHandle)>) {
 
 async fn serve_connection(stream: Box<dyn Stream>, connection: Arc<Connection>, router: Router) {
     let router_service = TowerToHyperService::new(router);
+    let socket = match stream.as_fd().try_clone_to_owned() {
+        Ok(socket) => Arc::new(socket),
+        Err(error) => return warn!(%error, "admin interface cannot serve a connection"),
+    };
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(Arc::clone(&connection));
+        request.extensions_mut().insert(ClientSocket(Arc::downgrade(&socket)));
         router_service.call(request)
     });
     let result = http1::Builder::new()

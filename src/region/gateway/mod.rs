@@ -306,6 +306,7 @@ impl GatewayBuilder {
         let local_region = self.validate()?;
         let Self { mesh, carries, listen, broker, keys, dials, source_lag, .. } = self;
         let Self { push_ttl, compare_every, min_members, .. } = self;
+        mesh.replicas().link(&carries, &Vec::from_iter(keys.keys().map(ToString::to_string)));
         let listener = match listen {
             None => None,
             Some(addr) => {

@@ -90,8 +90,10 @@ impl Replica {
             let is_source = member.role == Role::Synced && !round.is_outdated;
             self.finish_snapshot_check(node, &round, now);
             self.context.merge(round.remote_context);
-            if is_source {
+            if is_source && self.is_authority(&self.members[&responder]) {
                 self.mark_synced(node, now);
+            } else if is_source {
+                self.follow_counter();
             }
         }
     }
@@ -228,8 +230,8 @@ impl Replica {
                 if let (JoinChange::Removed(entry), Some(provisional)) =
                     (&change, &mut self.provisional)
                 {
-                    let own = Origin { peer: self.peer_id, boot: self.boot };
-                    provisional.replaced += u64::from(entry.stamp.origin == own);
+                    provisional
+                        .count_replaced(entry, Origin { peer: self.peer_id, boot: self.boot });
                 }
                 let (entry, is_unannounced) = match change {
                     JoinChange::Adopted(entry) => {

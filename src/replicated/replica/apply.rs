@@ -183,7 +183,7 @@ impl Replica {
         // Anti-entropy between regions can return a write to the region that made it.
         if record.of.is_some() && !self.is_in_mesh(dot.origin) {
             self.shared.remote_writers.insert(dot.origin);
-            self.has_imported = true;
+            self.last_import = Some(delivery);
         }
         if let ValueChange::Share { replaced, .. } | ValueChange::Remove { replaced, .. } =
             record.change
@@ -341,6 +341,12 @@ impl Replica {
             Ok(None) => {}
             Ok(Some(replaced)) => {
                 self.context.insert_dot(replaced.dot());
+                if let Some(provisional) = &mut self.provisional
+                    && replaced.stamp.origin != dot.origin
+                {
+                    provisional
+                        .count_replaced(&replaced, Origin { peer: self.peer_id, boot: self.boot });
+                }
                 self.spares.add(replaced);
             }
             Err(winner) if winner != stamp && !is_seen => {

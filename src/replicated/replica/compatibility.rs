@@ -72,6 +72,14 @@ impl Replica {
         !is_separate
     }
 
+    /// Records the size limit that another replica has announced.
+    pub(super) fn note_limit(&mut self, node: &Node, id: PeerId, limit: u64) {
+        let Some(member) = self.members.get_mut(&id).filter(|it| it.limit != limit) else { return };
+        let is_higher = limit > self.shared.limit as u64;
+        (member.limit, member.name_if_larger) = (limit, is_higher.then(|| name_of(node, id)));
+        self.publish_findings();
+    }
+
     /// Returns whether to answer a member's requests for values. Limited values go only to a
     /// replica that has announced the same regions.
     pub(super) fn may_serve(&self, peer: PeerId) -> bool {
@@ -84,9 +92,12 @@ impl Replica {
         })
     }
 
-    /// Returns whether this replica may store records that are limited to `regions`. They are empty
-    /// if a peer of `b31bfee` has dropped their names.
-    pub(in crate::replicated) fn check_regions(&self, regions: &[Label]) -> bool {
+    /// Returns whether this replica may store records that are limited to `regions`, or to none.
+    /// They are empty if a peer of `b31bfee` has dropped their names.
+    pub(in crate::replicated) fn check_regions(&self, regions: Option<&[Label]>) -> bool {
+        let Some(regions) = regions else {
+            return self.shared.residency.is_none() || self.ignores_other_lists();
+        };
         let is_same = |own: &Residency| {
             regions.is_empty() || own.names().eq(regions.iter().map(Label::as_str))
         };
@@ -136,8 +147,18 @@ impl Replica {
             let remedy = "give all replicas the same regions, and restart this peer";
             Problem { code: "regions_mismatch", peer: None, text: format!("{message}; {remedy}") }
         });
+        let higher = self.members.values().filter_map(|member| {
+            let (peer, theirs, ours) =
+                (member.name_if_larger.as_ref()?, member.limit, self.shared.limit);
+            let message = format!(
+                "namespace {name} is limited to {ours} bytes here but {theirs} on {peer}, whose \
+                 writes can overfill this replica"
+            );
+            let text = format!("{message}; give all replicas the same --replicated-limit");
+            Some(Problem { code: "settings_mismatch", peer: Some(peer.clone()), text })
+        });
         *self.shared.findings.lock().unwrap_or_else(PoisonError::into_inner) =
-            sealed.into_iter().chain(mismatches).collect();
+            sealed.into_iter().chain(mismatches).chain(higher.take(1)).collect();
     }
 
     /// Checks that this replica has the capacity of at least one synchronized replica, so that one

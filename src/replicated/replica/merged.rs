@@ -59,7 +59,7 @@ impl Replica {
     /// Returns whether peers in other regions may write to the namespace.
     pub(in crate::replicated) fn spans_regions(&self, node: &Node) -> bool {
         let cluster = &node.config().cluster;
-        self.has_imported || cluster.common() != cluster.as_str()
+        self.last_import.is_some() || cluster.common() != cluster.as_str()
     }
 
     /// Makes the expired shares of a value count as unseen, if another region's write to it is late.

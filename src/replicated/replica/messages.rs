@@ -31,6 +31,8 @@ impl Replica {
             is_restored: self.is_restored,
             copies_first: self.has_unchecked_snapshot(),
             is_ordered: self.is_ordered,
+            is_provisional: self.is_provisional(),
+            awaits_region: self.awaits_region(),
             limit: u64::try_from(self.shared.limit).unwrap_or(u64::MAX),
             schema: self.shared.schema.clone(),
             ..Announcement::default()
@@ -77,6 +79,7 @@ impl Replica {
             }
             Message::NotReplica => {
                 (member.role, member.mismatch) = (Role::NotReplica, None);
+                (member.limit, member.name_if_larger) = (0, None);
                 self.publish_findings();
                 if self.round.as_ref().is_some_and(|round| round.responder == from) {
                     self.round = None;
@@ -146,13 +149,17 @@ impl Replica {
         now: Instant,
     ) {
         self.is_ordered |= it.is_ordered;
+        self.has_met_linked |= it.awaits_region;
+        let mut has_copied = false;
         if let Some(member) = self.members.get_mut(&from) {
-            (member.copies_first, member.limit) = (it.copies_first, it.limit);
+            has_copied = member.is_provisional && !it.is_provisional;
+            (member.copies_first, member.is_provisional) = (it.copies_first, it.is_provisional);
         }
+        self.note_limit(node, from, it.limit);
         if self.check_schema(node, from, (it.schema, it.is_synced)) {
             self.record_replica(from, it.is_synced, it.is_restored, now);
         }
-        if it.has_deletions {
+        if it.has_deletions || has_copied && self.awaits_region() {
             self.schedule_round(from, now);
         }
         if it.wants_reply {

@@ -113,8 +113,11 @@ struct MemberState {
     pinned: Option<Pinned>,
     /// Whether the member has announced that it copies from this replica before it serves it.
     copies_first: bool,
+    is_provisional: bool,
     /// The size limit that the member has announced.
     limit: u64,
+    /// The member's name, if that limit is above this replica's.
+    name_if_larger: Option<String>,
     /// How the member's schema differs, if it does.
     mismatch: Option<Mismatch>,
     last_write: Option<LastWrite>,
@@ -237,8 +240,10 @@ pub(super) struct Replica {
     has_unannounced: bool,
     /// Whether the current round has discarded a value that the responder still serves.
     has_overruled: bool,
-    /// Whether a write has come from another region.
-    has_imported: bool,
+    /// How the latest write from another region arrived.
+    last_import: Option<Delivery>,
+    /// Whether a member has announced that the region has yet to be compared with another.
+    has_met_linked: bool,
     /// Until when an unreachable replica may have extended shares that expire here.
     remembers_until: Instant,
     /// The expired shares that count as unseen, and until when.
@@ -247,7 +252,7 @@ pub(super) struct Replica {
     pub(super) rebuilds: Vec<(Vec<u8>, Option<Dot>)>,
     /// Whether an extension on any peer has followed the namespace. See [`ordered`](super::ordered).
     pub(super) is_ordered: bool,
-    /// Whether the other replicas have yet to be told that.
+    /// Whether the other replicas have yet to be told of a change in the announcement.
     must_announce: bool,
     groups: OpenGroups,
     /// Whether `changed_hashes` has keys of records that arrived earlier.
@@ -310,7 +315,8 @@ impl Replica {
             late_fragment: None,
             has_unannounced: false,
             has_overruled: false,
-            has_imported: false,
+            last_import: None,
+            has_met_linked: false,
             remembers_until: Instant::ZERO,
             doubts: VecDeque::new(),
             rebuilds: Vec::new(),
@@ -483,7 +489,9 @@ impl Replica {
                     backoff_until: now,
                     pinned: None,
                     copies_first: false,
+                    is_provisional: false,
                     limit: 0,
+                    name_if_larger: None,
                     mismatch: None,
                     last_write: None,
                 }
@@ -594,13 +602,12 @@ impl Replica {
             self.replicas().for_each(|peer| self.announce(node, peer, false, now));
         }
         self.drive_acks(node, now);
-        match &self.round {
-            Some(round) if now >= round.deadline() => self.send_request(node, now),
-            Some(_) => {}
-            None => self.start_round(node, now),
+        if self.round.as_ref().is_some_and(|round| now >= round.deadline()) {
+            self.send_request(node, now);
         }
         if self.round.is_none() {
             self.try_open(node, time);
+            self.start_round(node, now);
         }
         self.shared.is_recovering.store(self.may_lack_values(), Relaxed);
         has_work |= self.members.values().any(|member| match member.role {
@@ -648,10 +655,14 @@ impl Replica {
     fn probe_members(&mut self, node: &mut Node, now: Instant) {
         // The replica with the lowest ID is the first to become synchronized.
         let (mut targets, first) = (Vec::new(), self.replicas().next());
+        let is_holding = self.is_holding_writes();
         for (&peer, member) in &mut self.members {
+            // The announcement that it has copied from another region may have been lost.
+            let is_awaited = is_holding && member.is_provisional;
             let is_urgent = member.role == Role::Unknown || Some(peer) == first;
-            let interval = if is_urgent { PROBE_INTERVAL } else { SYNCING_PROBE_INTERVAL };
-            let needs_probe = matches!(member.role, Role::Unknown | Role::Syncing);
+            let interval =
+                if is_urgent || is_awaited { PROBE_INTERVAL } else { SYNCING_PROBE_INTERVAL };
+            let needs_probe = is_awaited || matches!(member.role, Role::Unknown | Role::Syncing);
             if needs_probe && member.probed_at.is_none_or(|at| now >= at + interval) {
                 if member.probes >= PROBES_MAX && member.role == Role::Unknown {
                     member.role = Role::NotReplica;
@@ -671,16 +682,16 @@ impl Replica {
         }
         let is_source =
             |member: &MemberState| member.role == Role::Synced && member.reconciled_at.is_some();
-        if !self.members.values().any(is_source) {
-            if !self.can_bootstrap(node, now.at) {
-                return;
-            }
-            // A causal write replaces only what its writer has seen, whatever its version.
-            let is_alone = self.replica_count() == 0 && !self.shared.storage.is_causal();
-            #[cfg(feature = "planted")]
-            let is_alone = is_alone && !self.bugs.trusts_silence;
-            self.provisional = is_alone.then(|| Provisional::new(self.highest_version, now));
+        if !self.members.values().any(is_source) && !self.can_bootstrap(node, now.at) {
+            return;
         }
+        let has_authority = self.members.values().any(|it| is_source(it) && self.is_authority(it));
+        let is_alone = !has_authority && (self.replica_count() == 0 || self.awaits_region());
+        #[cfg(feature = "planted")]
+        let is_alone = is_alone && !self.bugs.trusts_silence;
+        // A causal write replaces only what its writer has seen, whatever its version.
+        let is_provisional = is_alone && !self.shared.storage.is_causal();
+        self.provisional = is_provisional.then(|| Provisional::new(self.highest_version, now));
         self.mark_synced(node, now.at);
     }
 

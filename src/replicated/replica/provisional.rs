@@ -4,14 +4,19 @@
 //! serves at once, but takes its versions from a counter that is below the versions of all writes
 //! that it has not seen. When it learns of such writes, it holds its own until it has copied them,
 //! and then uses ordinary versions. Decision 078 has the reasons.
+//!
+//! The replicas of a region with a gateway share that state and the counter, until the gateway has
+//! compared the namespace with another region.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use weft_proto::id::Origin;
 use weft_proto::time::{Instant, Now};
 
-use super::{Replica, Role};
+use super::{MemberState, Replica, Role};
 use crate::log;
+use crate::replicated::entry::Entry;
 use crate::replicated::expiry::mark_version;
 use crate::replicated::namespace::Hold;
 use crate::replicated::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
@@ -22,15 +27,18 @@ const _: () = assert!(u32::MAX as u64 * VERSIONS_PER_SECOND < ORDINARY_VERSION_M
 /// How long writes wait for the copy before they are refused. It is also how long a replica waits
 /// for the source of foreign records to appear.
 const HOLD_MAX: Duration = Duration::from_secs(5);
+/// How long a replica waits for the round of a gateway that keeps importing values.
+const IMPORT_WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Provisional {
     /// The counter's initial value, and the version of the latest write.
     versions: (u64, u64),
-    /// Since when this replica has known of values that it may lack.
-    held_since: Option<Instant>,
+    /// Since when this replica has known of values that it may lack, and its own last version.
+    held_since: Option<(Instant, u64)>,
+    has_written: bool,
     /// The number of this replica's values that writes of other replicas have replaced.
-    pub(super) replaced: u64,
+    replaced: u64,
 }
 
 impl Provisional {
@@ -42,11 +50,18 @@ impl Provisional {
             0 => seconds_left * VERSIONS_PER_SECOND,
             restored => restored,
         };
-        Self { versions: (first, first), held_since: None, replaced: 0 }
+        Self { versions: (first, first), held_since: None, has_written: false, replaced: 0 }
+    }
+
+    /// Counts `entry`, which another replica's write has replaced, if it was a value of `own`.
+    pub(super) fn count_replaced(&mut self, entry: &Entry, own: Origin) {
+        self.replaced += u64::from(entry.stamp.origin == own && !entry.is_tombstone);
     }
 
     pub(super) fn next_version(&mut self, keeps_deadline: bool) -> u64 {
         self.versions.1 = mark_version(self.versions.1 + 1, keeps_deadline);
+        self.has_written = true;
+        self.held_since.iter_mut().for_each(|(_, last)| *last = self.versions.1);
         self.versions.1
     }
 
@@ -61,6 +76,29 @@ impl Provisional {
 impl Replica {
     pub(in crate::replicated) const fn is_provisional(&self) -> bool {
         self.provisional.is_some()
+    }
+
+    /// Returns whether this replica is or becomes provisional together with its whole region.
+    pub(super) fn awaits_region(&self) -> bool {
+        #[cfg(feature = "planted")]
+        if self.bugs.trusts_own_region {
+            return false;
+        }
+        let is_linked = self.has_met_linked || self.shared.is_linked.load(Relaxed);
+        is_linked && (self.is_provisional() || !self.shared.is_synced())
+    }
+
+    /// Returns whether a member that is synchronized has all values that this replica waits for.
+    pub(super) fn is_authority(&self, member: &MemberState) -> bool {
+        !(member.is_provisional && self.awaits_region())
+    }
+
+    /// Continues the counter after the writes of the region's other provisional replicas.
+    pub(super) fn follow_counter(&mut self) {
+        if let Some(provisional) = self.provisional.as_mut().filter(|_| self.last_import.is_none())
+        {
+            provisional.versions.1 = provisional.versions.1.max(self.highest_version);
+        }
     }
 
     /// Returns whether writes must wait, because they could be based on outdated values.
@@ -92,33 +130,49 @@ impl Replica {
 
     /// Starts to hold writes, or ends the provisional state. Call it after every change.
     pub(in crate::replicated) fn review_provisional(&mut self, now: Instant) {
-        let Some(provisional) = &mut self.provisional else { return };
+        let Some(counter) = self.provisional.as_ref().map(|it| it.versions.1) else { return };
         let synced = || self.members.values().filter(|member| member.role == Role::Synced);
-        let has_copied = synced().any(|member| member.reconciled_at.is_some());
+        let has_copied = synced().any(|it| it.reconciled_at.is_some() && self.is_authority(it));
         let must_copy = synced().any(|member| member.reconciled_at.is_none());
-        if must_copy || self.highest_version > provisional.versions.1 {
-            provisional.held_since.get_or_insert(now);
+        let is_shared = synced().any(|member| !self.is_authority(member));
+        let awaits_region = self.awaits_region();
+        // An ordinary version is further ahead, even of a counter that continues a snapshot.
+        if awaits_region && self.highest_version.saturating_sub(counter) < VERSIONS_PER_SECOND {
+            self.follow_counter();
         }
-        let refuse_at = provisional.held_since.map(|since| since + HOLD_MAX);
+        let Some(provisional) = &mut self.provisional else { return };
+        if must_copy || self.highest_version > provisional.versions.1 {
+            provisional.held_since.get_or_insert((now, counter));
+        } else if awaits_region && let Some((_, version)) = provisional.held_since.take() {
+            self.outdated_before = Some((now, version));
+            self.shared.set_hold(Hold::None);
+        }
+        let held_since = provisional.held_since.map(|(since, _)| since);
+        let is_importing = is_shared
+            && self.last_import.is_some_and(|it| !it.is_own && now < it.now + HOLD_MAX)
+            && held_since.is_some_and(|since| now < since + IMPORT_WAIT_MAX);
+        let refuse_at = held_since.map(|since| since + HOLD_MAX);
         let is_overdue = refuse_at.is_some_and(|at| now >= at);
-        let has_source = must_copy || self.shared.region_rounds.load(Relaxed) > 0;
+        let has_source = must_copy || is_importing || self.shared.region_rounds.load(Relaxed) > 0;
         if has_copied && !must_copy || is_overdue && (has_copied || !has_source) {
             return self.end_provisional(now);
         }
-        if let Some(at) = refuse_at {
-            self.wake_at = self.wake_at.min(if is_overdue { now + super::TICK } else { at });
+        if held_since.is_some() {
+            self.wake_at = self.wake_at.min(now + super::PROBE_INTERVAL);
             self.shared.set_hold(if is_overdue { Hold::Refuse } else { Hold::Wait });
         }
     }
 
     /// Returns to ordinary versions, because this replica has the values of another.
     pub(super) fn end_provisional(&mut self, now: Instant) {
-        let Some(Provisional { versions, held_since, replaced }) = self.provisional.take() else {
+        let Some(Provisional { held_since, has_written, replaced, .. }) = self.provisional.take()
+        else {
             return;
         };
-        self.outdated_before = held_since.map(|_| (now, versions.1));
+        self.outdated_before = held_since.map(|(_, version)| (now, version));
         self.shared.set_hold(Hold::None);
-        if held_since.is_some() && versions.1 > versions.0 {
+        (self.must_announce, self.wake_at) = (true, now);
+        if held_since.is_some() && has_written {
             let namespace = self.shared.name.to_string();
             log::warn!(
                 namespace,

@@ -12,7 +12,7 @@ const APP: PeerAt = PeerAt(2);
 
 impl World {
     /// Returns two converged regions with no faults and no links.
-    fn unlinked(size: (usize, usize), config: RegionConfig) -> Self {
+    pub(super) fn unlinked(size: (usize, usize), config: RegionConfig) -> Self {
         let mut rng = Draw::new(1);
         let regions = ["eu", "us"].map(|name| Region::new(name, size, config, &mut rng));
         let mut world = Self::from_regions(regions.into(), config, rng);
@@ -24,7 +24,7 @@ impl World {
 
     /// Runs while peers query the lag and writers wait for `applied`. Returns the number of waits
     /// that ended as applied.
-    fn run_with_queries(&mut self, time: Duration) -> usize {
+    pub(super) fn run_with_queries(&mut self, time: Duration) -> usize {
         let (end, before) = (self.now + time, self.applied);
         while self.now < end {
             self.link_all();
@@ -53,7 +53,7 @@ impl World {
     }
 
     /// Runs a replicated write of the exporting region to completion.
-    fn write_cart(
+    pub(super) fn write_cart(
         &mut self,
         index: usize,
         write: impl FnOnce(&Replicated<Vec<u8>>) -> ReplicatedWrite<'_>,
@@ -68,7 +68,7 @@ impl World {
     }
 
     /// Closes every replica of a region, and opens new ones.
-    fn reopen_carts(
+    pub(super) fn reopen_carts(
         &mut self,
         region: usize,
         configure: impl Fn(ReplicatedBuilder<Vec<u8>>) -> ReplicatedBuilder<Vec<u8>>,

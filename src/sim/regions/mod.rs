@@ -19,6 +19,8 @@ mod replicated;
 mod residency;
 #[cfg(test)]
 mod residency_tests;
+#[cfg(test)]
+mod restart_tests;
 mod scopes;
 #[cfg(test)]
 mod tests;
@@ -307,6 +309,10 @@ impl Region {
         let vault = self.config.listed.is_used().then_some(residency::NAMESPACE);
         let names = [NAMESPACE, replicated::NAMESPACE].into_iter().chain(vault);
         let names = names.map(ToOwned::to_owned).collect();
+        if slot < self.gateways {
+            let others = NAMES.iter().filter(|&&name| name != self.name.as_str());
+            spaces.link(&names, &Vec::from_iter(others.map(ToString::to_string)));
+        }
         let mut carried =
             CarriedNamespaces::new(self.name.clone(), names, publisher.hasher().clone());
         if versions_refused {

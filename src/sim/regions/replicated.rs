@@ -6,6 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io;
+use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,7 +19,7 @@ use super::residency::{self, Wiretap};
 use super::{LINK_DELAY, Link, Size, World};
 use crate::publish::Publisher;
 use crate::region::{RemoteReplica, RoundOutcome};
-use crate::replicated::{ReplicaTable, ReplicatedError, respond};
+use crate::replicated::{ReplicaTable, ReplicatedError, ReplicatedWrite, respond};
 use crate::sim::options::PeerAt;
 use crate::sim::rng::Draw;
 
@@ -101,6 +102,24 @@ impl RemoteReplica for RemoteGateway {
     }
 }
 
+/// Repeats a write at each poll while a new region refuses it, because it is copying from another.
+pub(super) async fn write_until_accepted<'a>(
+    write: impl Fn() -> ReplicatedWrite<'a>,
+) -> Result<(), ReplicatedError> {
+    loop {
+        match write().await {
+            Err(ReplicatedError::Unavailable(_)) => {
+                let mut has_waited = false;
+                poll_fn(|_| {
+                    if replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }
+                })
+                .await;
+            }
+            result => return result,
+        }
+    }
+}
+
 fn key(number: usize) -> String {
     format!("cart-{number}")
 }
@@ -148,11 +167,10 @@ impl World {
         }
         let replica = self.regions[region].replicas[peer.0].clone();
         let future = async move {
-            if deletes {
-                replica.delete(key(number)).await
-            } else {
-                replica.set(key(number), &bytes).await
-            }
+            let write = || {
+                if deletes { replica.delete(key(number)) } else { replica.set(key(number), &bytes) }
+            };
+            write_until_accepted(write).await
         };
         let future: Option<WriteFuture> = Some(Box::pin(future));
         self.changes.push(Change { region, peer, key: number, observed, written, future });
@@ -249,6 +267,10 @@ impl World {
     pub(super) fn check_replicated(&self) -> Vec<String> {
         let mut findings = Vec::new();
         let completed = || self.changes.iter().filter(|change| change.future.is_none());
+        let is_stuck =
+            |it: &&Change| it.future.is_some() && self.regions[it.region].is_running(it.peer);
+        let stuck = self.changes.iter().find(is_stuck);
+        findings.extend(stuck.map(|it| format!("a write of {} never completed", key(it.key))));
         for number in 0..KEYS {
             let of_key = || completed().filter(|change| change.key == number);
             let replaced: BTreeSet<u64> = of_key().filter_map(|change| change.observed).collect();

@@ -127,7 +127,8 @@ impl World {
         }
         let future = Box::pin(async move {
             let key = key.to_string();
-            if is_delete { vault.delete(key).await } else { vault.set(key, &value).await }
+            let write = || if is_delete { vault.delete(&key) } else { vault.set(&key, &value) };
+            super::replicated::write_until_accepted(write).await
         });
         self.vault_changes.push(Change { region, peer, key, is_delete, future: Some(future) });
     }

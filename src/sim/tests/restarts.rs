@@ -5,6 +5,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+
 use super::replicated::{finish, get, set, write};
 use crate::replicated::{Replicated, ReplicatedBuilder, ReplicatedError};
 use crate::sim::{PeerAt, Sim, StartOptions};
@@ -285,6 +287,17 @@ fn full_restart_keeps_the_deadlines_of_the_correct_clock() {
         sim.run_to(deadline + SECOND);
         assert_eq!(replicas.each_ref().map(count), [0; 2], "{fast}, {first}, {minutes_ahead}");
     }
+}
+
+#[test]
+fn write_that_is_dropped_in_the_queue_does_not_run() {
+    let (mut sim, [(a, first), (b, second)]) = pair();
+    sim.pause(a, true);
+    assert!(first.set("orders", &b"stale".to_vec()).into_future().now_or_never().is_none());
+    set(&mut sim, b, &second, "orders", "new");
+    sim.pause(a, false);
+    sim.run_for(SECOND);
+    assert_eq!([&first, &second].map(|it| values(it, ["orders"])), [["new"]; 2]);
 }
 
 #[test]

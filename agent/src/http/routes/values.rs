@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use weft::text::excerpt;
 use weft::{ConsistencyToken, PublishError, Replicated, ReplicatedError, ReplicatedWrite};
 
-use crate::http::body::JsonBody;
+use crate::http::body::WriteBody;
 use crate::http::causal::{Siblings, check_causal, parse_after};
 use crate::http::error::ApiError;
 use crate::http::guard::AuthenticatedRequest;
@@ -155,7 +155,7 @@ pub(super) async fn siblings(
 
 pub(super) async fn set(
     State(admin): State<Admin>,
-    JsonBody(request): JsonBody<SetRequest>,
+    WriteBody(request): WriteBody<SetRequest>,
 ) -> Result<Json<WriteResponse>, ApiError> {
     let SetRequest { namespace, key, key_hex, value, value_hex, after, .. } = request;
     let SetRequest { ttl_ms, tags, acked, timeout_ms, .. } = request;
@@ -183,7 +183,7 @@ pub(super) async fn set(
 
 pub(super) async fn delete(
     State(admin): State<Admin>,
-    JsonBody(request): JsonBody<DeleteRequest>,
+    WriteBody(request): WriteBody<DeleteRequest>,
 ) -> Result<Json<WriteResponse>, ApiError> {
     let DeleteRequest { namespace, keys, keys_hex, all, tag, after } = request;
     check_served(&admin, &namespace)?;
@@ -227,7 +227,8 @@ pub(super) async fn delete(
 }
 
 fn check_write(result: Result<Result<(), ReplicatedError>, Elapsed>) -> Result<(), ApiError> {
-    let message = "timed out because the publish queue is full; the write may still take effect";
+    let message = "timed out, because the publish queue is full or the replica is copying the \
+                   values of the others; the write may have begun, but will not begin later";
     let result = result.map_err(|_| ApiError::unavailable(message))?;
     result.map_err(|error| to_api_error(&error))
 }

@@ -303,3 +303,24 @@ async fn meshes_from_the_same_preset_share_data() {
     })
     .await;
 }
+
+#[test]
+fn write_does_not_run_after_its_client_has_timed_out() {
+    let agent = Agent::start(loopback_agent("a").with("--replicated", "carts"));
+    let run = |args: &[&str]| {
+        let output = agent.client().args(args).args(["-n", "carts"]).output().expect("run weft");
+        (output.status.code(), String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    };
+    for key in ["ann", "bob"] {
+        wait_until("the agent serves", TIMEOUT, || run(&["set", key, "new"]).0 == Some(0));
+    }
+    agent.pause();
+    wait_until("the agent stops", TIMEOUT, || super::freshness::has_stopped(agent.pid()));
+    for write in [&["set", "ann", "stale"][..], &["delete", "bob"]] {
+        assert_eq!(run(&[write, &["--timeout", "1s"]].concat()).0, Some(3));
+    }
+    agent.resume();
+    // The agent accepts connections in order, and applies writes in order.
+    assert_eq!(run(&["set", "carl", "later"]).0, Some(0));
+    assert_eq!(["ann", "bob"].map(|key| run(&["get", key]).1), ["new", "new"]);
+}

@@ -16,7 +16,7 @@ use weft_proto::id::PeerName;
 
 use super::call::{Caller, Timeouts};
 use super::error::StrongError;
-use crate::http::body::JsonBody;
+use crate::http::body::WriteBody;
 use crate::http::error::ApiError;
 use crate::http::guard::AuthenticatedRequest;
 use crate::http::state::Admin;
@@ -68,9 +68,9 @@ fn format_id(id: u64) -> String {
 /// Handles `POST /v1/strong/voters`.
 pub(in crate::http) async fn change_voters(
     caller: Caller,
-    body: Result<JsonBody<VotersRequest>, ApiError>,
+    body: Result<WriteBody<VotersRequest>, ApiError>,
 ) -> Result<Json<VotersResponse>, StrongError> {
-    let JsonBody(VotersRequest { add, remove, timeout_ms }) = body?;
+    let WriteBody(VotersRequest { add, remove, timeout_ms }) = body?;
     for name in add.iter().chain(&remove) {
         PeerName::new(name).map_err(|error| StrongError::invalid(error.to_string()))?;
     }

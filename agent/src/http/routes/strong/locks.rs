@@ -11,7 +11,7 @@ use weft::strong::raw::{self, Command, LockSpec, Owner, Reply, Request};
 
 use super::call::{Caller, Timeouts};
 use super::error::StrongError;
-use crate::http::body::JsonBody;
+use crate::http::body::{JsonBody, WriteBody};
 use crate::http::error::ApiError;
 use crate::http::params;
 use crate::http::types::SCHEMA;
@@ -27,9 +27,9 @@ type StateResult = Result<Json<LockStateResponse>, StrongError>;
 /// Handles `POST /v1/strong/locks/acquire`.
 pub(in crate::http) async fn acquire(
     caller: Caller,
-    body: Result<JsonBody<AcquireRequest>, ApiError>,
+    body: Result<WriteBody<AcquireRequest>, ApiError>,
 ) -> StateResult {
-    let JsonBody(AcquireRequest { name, owner, ttl_ms, value, value_hex, wait_ms, timeout_ms }) =
+    let WriteBody(AcquireRequest { name, owner, ttl_ms, value, value_hex, wait_ms, timeout_ms }) =
         body?;
     let owner = parse_owner(&owner)?;
     let value = match (value, value_hex) {

@@ -12,7 +12,7 @@ use weft::strong::raw::{
 
 use super::call::{Caller, Timeouts};
 use super::error::StrongError;
-use crate::http::body::JsonBody;
+use crate::http::body::{JsonBody, WriteBody};
 use crate::http::error::ApiError;
 use crate::http::limits::BODY_BYTES_MAX;
 use crate::http::params;
@@ -51,9 +51,9 @@ pub(in crate::http) async fn get(
 /// Handles `POST /v1/strong/txn`.
 pub(in crate::http) async fn txn(
     caller: Caller,
-    body: Result<JsonBody<TxnRequest>, ApiError>,
+    body: Result<WriteBody<TxnRequest>, ApiError>,
 ) -> Result<(StatusCode, Json<TxnResponse>), StrongError> {
-    let JsonBody(request) = body?;
+    let WriteBody(request) = body?;
     let position = to_position(&request)?;
     let TxnRequest { namespace, when, then, otherwise, timeout_ms, .. } = request;
     let to_ops = |operations: Vec<Operation>| {

@@ -138,4 +138,10 @@ async fn gateway_that_meets_a_list_is_unhealthy_and_confirms_no_values() {
     set(&unlimited, "late").await;
     assert_not_imported_in_us(&eu).await;
     assert_eq!((has(&in_us, "early"), in_us.len()), (true, 1));
+
+    // Nor do records without the list reach the limited replica.
+    set(&in_us, "foreign").await;
+    in_us.clear().await.expect("clear succeeds");
+    wait_applied(&us, &["eu"]).await;
+    assert_eq!((has(&in_writer, "limited"), in_writer.len()), (true, 1));
 }

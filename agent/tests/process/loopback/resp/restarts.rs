@@ -97,4 +97,6 @@ fn resp_agent_restarts_after_another_has_raised_its_limit() {
         wait_for_leader(&agents);
     }
     assert_eq!(run::<u64>(&mut connect(&agents[2]), "INCR orders"), 1_001);
+    let findings = agents[2].status().unwrap()["findings"].to_string();
+    assert!(findings.contains("on b, whose writes can overfill this replica"), "{findings}");
 }
