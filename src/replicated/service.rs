@@ -193,7 +193,7 @@ impl ReplicaService {
         for (name, shared) in open {
             self.has_limited |= shared.residency.is_some();
             let is_first_replica = self.replicas.is_empty();
-            let replica = self.replicas.entry(name).or_insert_with_key(|name| {
+            self.replicas.entry(name.clone()).or_insert_with_key(|name| {
                 let mut replica = Replica::new(shared, node, &self.contiguous, (started_at, now));
                 replica.set_admitted(self.refusal.is_none(), now);
                 if let Some(reason) = self.refusal.clone().filter(|_| is_first_replica) {
@@ -204,7 +204,7 @@ impl ReplicaService {
                 self.schedule.insert((replica.scheduled_at, name.clone()));
                 replica
             });
-            replica.exchange_causal_state(&self.contiguous, now);
+            self.update(name.as_str(), |it, contiguous| it.exchange_causal_state(contiguous, now));
         }
     }
 

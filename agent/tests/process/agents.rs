@@ -328,7 +328,7 @@ impl Agent {
 
     /// Pauses the process with SIGSTOP.
     pub(crate) fn pause(&self) {
-        self.signal(libc::SIGSTOP);
+        weft_test_support::servers::pause(&self.child);
     }
 
     /// Resumes the process with SIGCONT.

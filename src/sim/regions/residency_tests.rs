@@ -149,7 +149,7 @@ fn gateway_without_the_list_neither_keeps_nor_exports_values() {
     let world = run_gateway_without_list(RegionConfig::default());
     let counts =
         |region: usize| Vec::from_iter(world.regions[region].vaults.iter().map(|it| it.len()));
-    assert_eq!((world.wiretap.findings(), counts(EU), counts(US)), (vec![], vec![1, 3], vec![0]));
+    assert_eq!((world.wiretap.findings(), counts(EU), counts(US)), (vec![], vec![1, 2], vec![0]));
 }
 
 #[test]

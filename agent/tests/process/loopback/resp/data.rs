@@ -72,7 +72,7 @@ fn resp_clients_share_values_and_invalidations_with_an_embedded_peer() {
     // The namespace is JSON on its other replicas, so an agent that expects raw values must stop.
     let spec = resp_agent("b").with("--resp-database", "2=users").with("--seed", agent.mesh());
     let mismatched = Agent::start(spec);
-    let message = "cannot serve Redis database 2: cannot open replicated namespace users: codec";
+    let message = "database 2 (--resp-database): cannot open replicated namespace users: codec";
     wait_until("the agent gives up", TIMEOUT, || mismatched.log().contains(message));
     assert_eq!(mismatched.terminate(TIMEOUT).code(), Some(4));
 }
