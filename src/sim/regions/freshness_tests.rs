@@ -214,7 +214,10 @@ fn extended_contributions_survive_their_expiry_in_another_region() {
 /// Writes after a replica whose clock is days ahead. Also returns the number of `applied` results.
 fn write_after_skewed_replica(config: RegionConfig) -> (World, usize) {
     let mut world = World::unlinked((1, 4), config);
+    // Versions follow the clock only after a round of anti-entropy, which an injected bug may omit.
+    world.planted = Planted::NONE;
     world.run_with_queries(2 * SECOND);
+    world.planted = config.planted;
     world.write_from_future(2 * DAY);
     world.write_item(FROM, 0);
     world.change_value((FROM, APP), 1, false);
