@@ -109,9 +109,12 @@ mod registry;
 mod replicated;
 mod rpc;
 mod run;
+pub mod runtime;
+mod seeds;
 #[cfg(feature = "sim")]
 pub mod sim;
 mod snapshot;
+mod station;
 #[cfg(feature = "strong")]
 pub mod strong;
 #[doc(hidden)]

@@ -22,6 +22,7 @@ use super::strategy::ReplicationStrategy;
 use super::tiering::{Hooks, check_tiers, needs_push};
 use crate::publish::Publisher;
 use crate::registry::{NamespaceRef, Registry};
+use crate::runtime::Runtime;
 use crate::types::{CacheError, Codec, Digest, Policy, Rules, Tier};
 
 /// Keeps the description of a peer's namespaces within one response.
@@ -59,6 +60,10 @@ pub struct CacheBuilder<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
+    pub(crate) fn runtime(&self) -> &Runtime {
+        &self.registry.runtime
+    }
+
     pub(crate) fn new(namespace: &str, registry: Arc<Registry>, publisher: Publisher) -> Self {
         Self {
             namespace: namespace.to_owned(),

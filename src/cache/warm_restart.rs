@@ -23,9 +23,9 @@ use super::handle::Cache;
 use crate::log;
 use crate::mailbox::Request;
 use crate::registry::{Resumption, State};
+use crate::runtime::wall_clock;
 use crate::snapshot::{
     BLOCK_BYTES, Blocks, Format, Owner, Trailer, atomic_file, blocks, corrupt, invalid, put_block,
-    wall_clock,
 };
 use crate::types::Codec;
 

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use tokio::time::{Instant, sleep_until, timeout};
 
 use super::audit::{AuditOptions, AuditReport, Auditor, InvalidAudit, READ_TIMEOUT, Request, Step};
 use super::inspector::Inspector;
@@ -37,27 +36,28 @@ impl Inspector {
         mut on_progress: impl FnMut(&AuditReport),
     ) -> Result<AuditReport, InvalidAudit> {
         options.check()?;
-        let random = || getrandom::u64().map_err(|error| InvalidAudit(error.to_string()));
+        let runtime = self.source.runtime();
         let peers = self.audited_peers();
-        let mut auditor = Auditor::new(options, peers.clone(), [random()?, random()?]);
-        let start = Instant::now();
+        let mut auditor =
+            Auditor::new(options, peers.clone(), [runtime.random(), runtime.random()]);
+        let start = runtime.now();
         loop {
-            match auditor.poll(start.elapsed()) {
+            match auditor.poll(runtime.since(start)) {
                 Step::Ask(requests) => {
                     let ask = |(peer, request): (usize, Request)| {
                         let name = &peers[peer];
                         async move {
                             let reply = self.ask(name, Method::Audit, &request);
-                            let reply = timeout(REQUEST_TIMEOUT, reply).await;
+                            let reply = runtime.timeout(REQUEST_TIMEOUT, reply).await;
                             (peer, reply.unwrap_or(Err(InspectError::NoReply)))
                         }
                     };
                     let answers = stream::iter(requests).map(ask).buffer_unordered(CONCURRENCY);
                     let answers = answers.collect().await;
-                    auditor.handle_answers(start.elapsed(), answers);
+                    auditor.handle_answers(runtime.since(start), answers);
                     on_progress(auditor.report());
                 }
-                Step::Wait(until) => sleep_until(start + until).await,
+                Step::Wait(until) => runtime.sleep_until(start + until).await,
                 Step::Done => return Ok(auditor.report().clone()),
             }
         }

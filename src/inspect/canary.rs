@@ -53,7 +53,7 @@ pub(super) async fn answer(source: &Source, _: Request) -> Canary {
         .timeout(CANARY_TIMEOUT);
     // The timeout above starts only when flow control lets the record leave the queue.
     let failed = |error: String| Canary { error: Some(error), ..Canary::default() };
-    match tokio::time::timeout(2 * CANARY_TIMEOUT, acked).await {
+    match source.runtime().timeout(2 * CANARY_TIMEOUT, acked).await {
         Ok(Ok(acks)) => delivered(acks),
         Ok(Err(AckError::Unconfirmed { acks, missing })) => {
             let mut canary = delivered(acks);
@@ -69,7 +69,7 @@ pub(super) async fn answer(source: &Source, _: Request) -> Canary {
 /// Queues the record with high priority, so that a backlog is not mistaken for a broken link.
 fn publish(source: &Source) -> Result<(), PublishError> {
     // Random bytes, because batches are compressed.
-    let mut rng = Rng::new(crate::net::monotonic_nanos());
+    let mut rng = Rng::new(source.runtime().random());
     let words = std::iter::repeat_with(|| rng.next().to_le_bytes());
     let padding: Vec<u8> = words.flatten().take(PADDING_BYTES).collect();
     let text = message_text(b"", &padding);

@@ -1,7 +1,7 @@
 //! Answers `weft.links`: a peer's wall clock, its findings and its view of other members.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use weft_proto::id::PeerName;
@@ -10,7 +10,6 @@ use super::message::{Method, encode_request, encode_response};
 use super::recorder::millis;
 use super::source::Source;
 use super::summary;
-use crate::net::monotonic_nanos;
 use crate::rpc::{self, DECLINED};
 use crate::view::{Finding, Member, MemberPath, MemberState, View};
 
@@ -110,8 +109,8 @@ async fn build(source: &Source, request: &Request) -> Links {
     // This also replaces an old view.
     let summary = summary::answer(source, summary::Request::default()).await;
     let view = source.view().unwrap_or_default();
-    let age = |at: u64| Duration::from_nanos(monotonic_nanos().saturating_sub(at));
-    let wall = UNIX_EPOCH.elapsed().unwrap_or_default();
+    let age = |at: u64| Duration::from_nanos(source.runtime().monotonic_nanos().saturating_sub(at));
+    let wall = source.runtime().wall();
     Links {
         version: summary.version,
         wall_us: u64::try_from(wall.as_micros()).unwrap_or(u64::MAX),

@@ -5,19 +5,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use super::message::{Method, decode, encode_response};
 use super::source::Source;
 use super::{audit, canary, links, summary};
 use crate::registry::Registry;
 use crate::rpc::{DECLINED, RpcRequest};
+use crate::runtime::{Runtime, TaskSet};
 
 /// The number of requests that can be queued, and the number that can be in progress. Further ones
 /// are declined.
@@ -60,16 +58,16 @@ impl Service {
     }
 
     /// Answers requests and records the peer's history until the runtime `tasks` ends.
-    pub(crate) fn spawn(self, source: &Arc<Source>, tasks: &Handle) {
+    pub(crate) fn spawn(self, source: &Arc<Source>, tasks: &Runtime) {
         tasks.spawn(self.run(Arc::clone(source)));
         tasks.spawn(Arc::clone(source).record());
     }
 
     async fn run(mut self, source: Arc<Source>) {
-        let (mut limiter, mut answers) = (Limiter::default(), JoinSet::new());
+        let (mut limiter, mut answers) = (Limiter::default(), TaskSet::new(source.runtime()));
         while let Some((method, request)) = self.requests.recv().await {
-            while answers.try_join_next().is_some() {}
-            if answers.len() >= REQUESTS_MAX || !limiter.admit(method, Instant::now()) {
+            answers.prune();
+            if answers.len() >= REQUESTS_MAX || !limiter.admit(method, source.runtime().now()) {
                 request.respond(DECLINED.to_vec());
                 continue;
             }

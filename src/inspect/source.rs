@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Semaphore;
 use weft_cache::{BootTime, CacheStats};
@@ -13,7 +13,8 @@ use crate::log;
 use crate::publish::Publisher;
 use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
-use crate::run::{Shared, loop_failed};
+use crate::runtime::Runtime;
+use crate::station::{Shared, loop_failed};
 use crate::view::{Finding, HealthRules, HorizonStatus, OperationStats, Severity, View};
 
 /// A function that adds to a summary.
@@ -28,7 +29,7 @@ pub(crate) struct Source {
     pub(crate) publisher: Publisher,
     /// `None` in a standalone mesh.
     pub(super) shared: Option<Arc<Shared>>,
-    pub(crate) started_at: Instant,
+    started_at: Instant,
     /// Names the builder's settings that have no effect.
     settings_warning: Option<String>,
     operations: Mutex<OperationStats>,
@@ -52,10 +53,10 @@ impl Source {
         Arc::new(Self {
             name,
             registry: Arc::clone(replicas.registry()),
+            started_at: replicas.registry().runtime.now(),
             replicas,
             publisher,
             shared,
-            started_at: Instant::now(),
             settings_warning,
             operations: Mutex::default(),
             health_rules: Mutex::default(),
@@ -63,6 +64,14 @@ impl Source {
             audit_permit: Arc::new(Semaphore::new(1)),
             annotations: Mutex::default(),
         })
+    }
+
+    pub(super) fn runtime(&self) -> &Runtime {
+        &self.registry.runtime
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.runtime().since(self.started_at)
     }
 
     /// Returns the event loop's latest view, and asks it to publish the next one sooner.
@@ -75,7 +84,8 @@ impl Source {
     /// Returns the horizon of `view`, with its current age.
     pub(crate) fn horizon(&self, view: Option<&View>) -> HorizonStatus {
         let proven = self.registry.horizon().proven();
-        let age = (proven > BootTime::NEVER).then(|| BootTime::now().saturating_since(proven));
+        let age =
+            (proven > BootTime::NEVER).then(|| self.registry.time().now().saturating_since(proven));
         HorizonStatus { age, ..view.map(|view| view.horizon.clone()).unwrap_or_default() }
     }
 
@@ -140,11 +150,11 @@ impl Source {
     /// Records membership changes as they are published, and a sample at each interval.
     pub(super) async fn record(self: Arc<Self>) {
         let Some(shared) = &self.shared else { return };
-        let mut next_sample = Instant::now();
+        let mut next_sample = self.runtime().now();
         loop {
             let changed = shared.view_changed.notified();
             // Not `self.view()`, which would make the loop publish twenty views a second.
-            let (view, now) = (shared.view.load_full(), Instant::now());
+            let (view, now) = (shared.view.load_full(), self.runtime().now());
             self.recorder().observe_members(now, &view.members);
             if now >= next_sample {
                 next_sample = now + SAMPLE_INTERVAL;
@@ -156,7 +166,7 @@ impl Source {
             }
             drop(view);
             // Either a new view or the deadline ends the wait.
-            let _ = tokio::time::timeout_at(next_sample.into(), changed).await;
+            let _ = self.runtime().timeout_at(next_sample, changed).await;
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Weak;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use weft_cache::CacheStats;
@@ -39,10 +39,10 @@ pub(super) async fn answer(source: &Source, request: Request) -> Summary {
     if let Some(shared) = &source.shared {
         let changed = shared.view_changed.notified();
         let built_at = source.view().map_or(0, |view| view.built_at);
-        if Duration::from_nanos(crate::net::monotonic_nanos() - built_at) > VIEW_AGE_MAX {
-            shared.waker.wake();
+        if Duration::from_nanos(source.runtime().monotonic_nanos() - built_at) > VIEW_AGE_MAX {
+            shared.waker.wake_by_ref();
             // After a timeout the current view is reported.
-            let _ = tokio::time::timeout(3 * VIEW_AGE_MAX, changed).await;
+            let _ = source.runtime().timeout(3 * VIEW_AGE_MAX, changed).await;
         }
     }
     build(source, request)
@@ -60,7 +60,7 @@ pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
         name,
         version: env!("CARGO_PKG_VERSION").to_owned(),
         boot: view.status.boot,
-        uptime_ms: millis(source.started_at.elapsed()),
+        uptime_ms: millis(source.uptime()),
         staleness_ms: horizon.age.map(millis),
         among_reachable: horizon.among_reachable,
         held_back_by: horizon.held_back_by,
@@ -82,7 +82,7 @@ pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
     summary.findings.extend(stalled);
     summary.findings.extend(stats.iter().filter_map(violations));
     {
-        let (recorder, now) = (source.recorder(), Instant::now());
+        let (recorder, now) = (source.recorder(), source.runtime().now());
         summary.events = recorder.events(now, if history { Duration::MAX } else { RECENT_EVENTS });
         if history {
             summary.history = recorder.history(now);

@@ -4,9 +4,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
-use tokio::task::AbortHandle;
 use weft_proto::time::unslewed;
 
 use super::failures::Failures;
@@ -14,6 +12,7 @@ use super::loader::{AnyLoader, Loader};
 use super::remote::RemoteLoader;
 use super::{LoaderState, LoadingCache};
 use crate::cache::{CacheBuilder, Reopened};
+use crate::runtime::AbortHandle;
 use crate::types::{CacheError, Codec, Digest};
 
 /// The default for [`LoadingBuilder::hard_timeout`].
@@ -209,7 +208,7 @@ impl<V: Clone + Send + Sync + 'static> LoadingBuilder<V> {
     /// - Any error of [`CacheBuilder::build`].
     pub fn build(self) -> Result<LoadingCache<V>, CacheError> {
         let Self { max_loads, soft_timeout, hard_timeout, retry_after, refresh_ahead, .. } = self;
-        let runtime = Handle::try_current().map_err(|_| CacheError::NoRuntime)?;
+        let runtime = self.cache.runtime().current().ok_or(CacheError::NoRuntime)?;
         let slots = max_loads.unwrap_or(Semaphore::MAX_PERMITS);
         if !(1..=Semaphore::MAX_PERMITS).contains(&slots) {
             return Err(CacheError::MaxLoads { max_loads: slots });

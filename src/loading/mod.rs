@@ -35,9 +35,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use thiserror::Error;
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
 use weft_cache::flight::{self, Brought, Landed, LoadFailure, Share};
 use weft_cache::{Entry, TimeSource};
 use weft_proto::id::KeyHash;
@@ -47,6 +45,7 @@ use self::failures::{Failures, RetryState};
 use self::loader::{AnyLoader, BoxFuture, LoadResult, LoaderError};
 use self::waiting::{SoftTimeout, Waiter};
 use crate::cache::{Answer, Cache, FillMode, Load, Loaded, Shared, Stale, load_request};
+use crate::runtime::Runtime;
 use crate::trace::LoadTrace;
 use crate::types::{KeyTooLong, check_key};
 
@@ -103,7 +102,7 @@ struct LoaderState<V> {
     loader: Box<dyn AnyLoader<V>>,
     settings: Arc<LoadSettings<V>>,
     failures: Failures,
-    runtime: Handle,
+    runtime: Runtime,
 }
 
 /// An error from fetching a value through a [`LoadingCache`]. Nothing was cached.
@@ -467,8 +466,9 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
                 // The other peer's copy may be only slightly younger, and due for a refresh too.
                 let max_age =
                     if force_reload { Some(Duration::ZERO) } else { age().map(|age| age / 2) };
-                if let Some(sender) =
-                    remote.fetch(&shared, (hash, &owned_key), max_age, sleep).await
+                if let Some(sender) = remote
+                    .fetch(&shared, (hash, &owned_key), max_age, |time| loading.runtime.sleep(time))
+                    .await
                 {
                     return sender;
                 }
@@ -585,10 +585,13 @@ impl<V: Clone + Send + Sync + 'static> LoaderState<V> {
         load: impl FnOnce(&'a dyn AnyLoader<V>) -> BoxFuture<'a, T>,
     ) -> Result<T, LoaderError> {
         let timeout = self.settings.hard_timeout;
-        let deadline = Instant::now() + timeout.min(TIMEOUT_MAX);
-        let permit = timeout_at(deadline, self.settings.permits.acquire()).await;
+        let deadline = self.runtime.now() + timeout.min(TIMEOUT_MAX);
+        let permit = self.runtime.timeout_at(deadline, self.settings.permits.acquire()).await;
         let _permit = permit.map_err(|_| LoaderError::Busy(timeout))?;
-        timeout_at(deadline, load(&*self.loader)).await.map_err(|_| LoaderError::TimedOut(timeout))
+        self.runtime
+            .timeout_at(deadline, load(&*self.loader))
+            .await
+            .map_err(|_| LoaderError::TimedOut(timeout))
     }
 }
 

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use tokio::sync::oneshot;
-use tokio::task::{AbortHandle, JoinSet};
 use weft_cache::sync::woken;
 use weft_cache::{BootTime, TAGS_MAX, TimeSource, is_lease};
 use weft_proto::error::DropReason;
@@ -36,6 +35,7 @@ use crate::cache::{Answer, Cache, FillMode, Shared};
 use crate::mailbox::{Mailbox, Request, RpcCall};
 use crate::registry::AnyCache as _;
 use crate::rpc::{DECLINED, Listener, NO_HANDLER, RpcRequest};
+use crate::runtime::{AbortHandle, TaskSet};
 use crate::types::{Codec, ConsistencyToken, check_key};
 
 /// The number of unresponsive peers after which the requester loads the key itself.
@@ -464,9 +464,9 @@ impl<V: Clone + Send + Sync + 'static> LoadingCache<V> {
         let mut listener = self.cache.listen_for_loads();
         let (shared, loading) = (Arc::downgrade(&self.cache.shared), Arc::clone(&self.loading));
         let responder = self.loading.runtime.spawn(async move {
-            let mut tasks = JoinSet::new();
+            let mut tasks = TaskSet::new(&loading.runtime);
             while let Some(request) = listener.recv().await {
-                while tasks.try_join_next().is_some() {}
+                tasks.prune();
                 if tasks.len() >= CONCURRENT_REQUESTS_MAX {
                     tasks.join_next().await;
                 }

@@ -3,17 +3,15 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use tokio::runtime::Handle;
-use tokio::task::JoinHandle;
-use tokio::time::sleep;
 use weft_cache::flight::{Landed, LoadFailure, Wait};
 
 use super::FetchError;
 use super::loader::LoaderError;
+use crate::runtime::{Runtime, Task};
 
 /// One caller's handle to an in-flight load.
 pub(super) struct Waiter<V> {
-    pub(super) load: JoinHandle<Result<Landed<V>, LoadFailure<LoaderError>>>,
+    pub(super) load: Task<Result<Landed<V>, LoadFailure<LoaderError>>>,
     /// Whether this caller started the load. If so, the task keeps running when the caller is
     /// cancelled.
     pub(super) is_new: bool,
@@ -26,7 +24,7 @@ pub(super) struct Waiter<V> {
 impl<V> Waiter<V> {
     pub(super) async fn result(&mut self) -> Result<Landed<V>, FetchError> {
         // The task can only have been cancelled by the shutdown of its runtime.
-        (&mut self.load).await.map_err(|_| FetchError::NoAnswer)?.map_err(FetchError::from)
+        (&mut self.load).await.ok_or(FetchError::NoAnswer)?.map_err(FetchError::from)
     }
 }
 
@@ -42,7 +40,7 @@ impl<V> Drop for Waiter<V> {
 pub(super) struct SoftTimeout {
     pub(super) duration: Option<Duration>,
     /// Runs on the cache's runtime, because the caller's executor may have no timers.
-    pub(super) timer: Option<JoinHandle<()>>,
+    pub(super) timer: Option<Task<()>>,
     pub(super) has_elapsed: bool,
 }
 
@@ -50,15 +48,17 @@ impl SoftTimeout {
     /// Returns the output of `future`, or `None` if the timeout elapses first.
     pub(super) async fn race<T>(
         &mut self,
-        runtime: &Handle,
+        runtime: &Runtime,
         future: impl Future<Output = T>,
     ) -> Option<T> {
         let Some(duration) = self.duration else { return Some(future.await) };
         if self.has_elapsed {
             return future.now_or_never();
         }
-        let timer =
-            self.timer.get_or_insert_with(|| runtime.spawn(async move { sleep(duration).await }));
+        let timer = self.timer.get_or_insert_with(|| {
+            let clock = runtime.clone();
+            runtime.spawn(async move { clock.sleep(duration).await })
+        });
         tokio::select! {
             biased;
             output = future => Some(output),
@@ -72,6 +72,6 @@ impl SoftTimeout {
 
 impl Drop for SoftTimeout {
     fn drop(&mut self) {
-        self.timer.iter().for_each(JoinHandle::abort);
+        self.timer.iter().for_each(Task::abort);
     }
 }

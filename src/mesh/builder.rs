@@ -14,6 +14,7 @@ use weft_proto::key::{Key, Keyring};
 use weft_proto::limits::{LOG_BYTES_DEFAULT, LOG_BYTES_MIN, PACKET_BYTES_MAX, PACKET_BYTES_SAFE};
 
 use super::Mesh;
+use super::plan::Plan;
 use super::profile::Profile;
 use super::readiness::Readiness;
 #[cfg(feature = "strong")]
@@ -24,8 +25,10 @@ use crate::inspect::Service;
 use crate::net::{self, AdvertiseError};
 use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
-use crate::run::seeds::InvalidSeed;
-use crate::run::{Multicast, Running, Settings, StartError, random_bytes};
+use crate::run::{self, Multicast, Settings, StartError, random_bytes};
+use crate::runtime::Runtime;
+use crate::seeds::InvalidSeed;
+use crate::station::Capacities;
 use crate::types::{FailureDetector, MeshTiers, Scope, Scopes, Tier};
 use crate::view::{HealthRules, HorizonPolicy};
 
@@ -625,35 +628,67 @@ impl MeshBuilder {
     }
 
     async fn start_peer(self, cluster: ClusterName, profile: Profile) -> Result<Mesh, StartError> {
-        let hasher = cluster.key_hasher();
-        let mut registry = if self.standalone {
-            Registry::new(Horizon::alone()).with_time(self.time.clone().unwrap_or_default())
-        } else {
-            Registry::new(Horizon::unproven())
-        };
-        registry.scopes = Scopes::new(self.scopes.clone());
-        registry.tiers = self.tiers;
-        let registry = Arc::new(registry);
-        let replicas = ReplicaTable::new(Arc::clone(&registry));
         if self.standalone {
-            let readiness = Readiness::default();
-            return Ok(Mesh::from_parts(None, replicas, hasher, cluster, profile, readiness));
+            let registry = Registry::new(Horizon::alone());
+            let replicas = self.replicas(registry.with_time(self.time.clone().unwrap_or_default()));
+            return Ok(Mesh::from_parts(None, replicas, cluster, profile, Readiness::default()));
         }
-        let resume = resume_from(registry.resumption(), &self.resume, &hasher);
+        let plan = self.plan(cluster, profile, Registry::new(Horizon::unproven()))?;
+        let diagnostics = Service::register(plan.replicas.registry());
+        let (running, tasks) =
+            run::start(plan.settings.clone(), Arc::clone(&plan.replicas)).await?;
+        let mesh = plan.into_mesh(running);
+        mesh.serve_diagnostics(diagnostics, &Runtime::tokio(Some(tasks)));
+        Ok(mesh)
+    }
+
+    fn replicas(&self, mut registry: Registry) -> Arc<ReplicaTable> {
+        (registry.scopes, registry.tiers) = (Scopes::new(self.scopes.clone()), self.tiers);
+        ReplicaTable::new(Arc::new(registry))
+    }
+
+    fn plan(
+        self,
+        cluster: ClusterName,
+        profile: Profile,
+        registry: Registry,
+    ) -> Result<Plan, StartError> {
+        let (replicas, health_rules) = (self.replicas(registry), self.health_rules);
+        let registry = replicas.registry();
+        let resume = resume_from(registry.resumption(), &self.resume, &cluster.key_hasher());
         // Resuming from no positions fetches every stream from its start.
         let resume = resume.or_else(|| self.fetch_log.then(Default::default));
-        let (min_members, health_rules) = (self.min_members, self.health_rules);
-        let mut settings = self.settings(cluster.clone(), &profile, &registry)?;
+        let mut settings = self.settings(cluster.clone(), &profile, registry)?;
         settings.node.resume = resume;
-        let expects_peers =
-            !settings.seeds.is_empty() || settings.multicast.is_some() || settings.broker.is_some();
-        let diagnostics = Service::register(&registry);
-        let (running, tasks) = Running::start(settings, Arc::clone(&replicas)).await?;
-        let readiness = Readiness::new(expects_peers, min_members);
-        let mesh = Mesh::from_parts(Some(running), replicas, hasher, cluster, profile, readiness);
-        *mesh.inner.source.health_rules() = health_rules;
-        diagnostics.spawn(&mesh.inner.source, &tasks);
-        Ok(mesh)
+        Ok(Plan { settings, replicas, cluster, profile, health_rules })
+    }
+
+    /// Validates the settings of a simulated peer.
+    ///
+    /// # Panics
+    /// Panics if they are invalid, or need something that the simulator lacks.
+    #[cfg(feature = "sim")]
+    pub(crate) fn plan_simulated(self, registry: Registry) -> Plan {
+        assert!(!self.standalone, "a standalone mesh cannot be simulated; use `Mesh::builder`");
+        assert!(self.broker.is_none(), "a broker cannot be simulated; use seeds");
+        assert!(self.resume.is_empty(), "`resume` cannot be simulated; remove it");
+        let plan = || {
+            self.health_rules.validate()?;
+            let (cluster, profile) = (ClusterName::new(&self.cluster)?, self.profile()?);
+            self.plan(cluster, profile, registry)
+        };
+        plan().unwrap_or_else(|error| panic!("cannot start the simulated peer: {error}"))
+    }
+
+    /// Returns the peer's name, which a simulated peer needs in order to run the same each time.
+    #[cfg(feature = "sim")]
+    pub(crate) fn configured_name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    #[cfg(all(feature = "sim", feature = "strong"))]
+    pub(crate) fn configured_voters(&self) -> Vec<String> {
+        self.voter.voters.clone()
     }
 
     fn profile(&self) -> Result<Profile, StartError> {
@@ -777,8 +812,10 @@ impl MeshBuilder {
             multicast: self.multicast,
             broker: self.broker,
             min_members: self.min_members,
-            queue_capacity: check_range("queue_capacity", self.queue_capacity, 16, 1 << 24)?,
-            watch_batches: check_range("watch_capacity", self.watch_batches, 16, 1 << 20)?,
+            capacities: Capacities {
+                queue_records: check_range("queue_capacity", self.queue_capacity, 16, 1 << 24)?,
+                watch_batches: check_range("watch_capacity", self.watch_batches, 16, 1 << 20)?,
+            },
             socket_buffer: check_range("socket_buffer", self.socket_buffer, 4_096, 1 << 30)?,
             portable: self.portable,
             metadata,

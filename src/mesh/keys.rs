@@ -4,7 +4,8 @@ use weft_proto::key::{Key, KeyError, KeyId};
 use weft_proto::node::KeyRefusal;
 
 use super::Mesh;
-use crate::run::{KeyCommand, StartError, random_bytes};
+use crate::run::{StartError, random_bytes};
+use crate::station::KeyCommand;
 
 /// An error from changing the keyring of a running peer. The keyring is left unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

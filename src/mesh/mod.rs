@@ -3,6 +3,7 @@
 mod builder;
 mod health;
 mod keys;
+mod plan;
 mod profile;
 mod readiness;
 #[cfg(feature = "strong")]
@@ -10,14 +11,15 @@ mod strong;
 #[cfg(test)]
 mod tests;
 
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock};
 use std::task::Waker;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use weft_cache::sync::woken;
 use weft_proto::clock::vector::VectorClock;
+use weft_proto::event::NodeConfig;
 pub use weft_proto::id::InvalidName;
-use weft_proto::id::{ClusterName, KeyHasher, PeerName};
+use weft_proto::id::{Boot, ClusterName, KeyHasher, PeerName};
 pub use weft_proto::key::{Key, KeyError, KeyId};
 pub use weft_proto::node::KeyRefusal;
 pub use weft_proto::wire::seal::Suite;
@@ -33,7 +35,7 @@ use self::readiness::Readiness;
 use crate::cache::{Cache, CacheBuilder};
 pub use crate::directory::InvalidFact;
 use crate::extension::{Extension, ExtensionError};
-use crate::inspect::{Inspector, Source};
+use crate::inspect::{Inspector, Service, Source};
 use crate::log;
 use crate::mailbox::AckEvents;
 pub use crate::net::{AdvertiseError, BindError, MulticastError};
@@ -41,12 +43,13 @@ use crate::ops::{
     AckError, Acked, Acks, Invalidate, Lease, Message, Missing, NamespaceOrCache, Target,
     query_acks,
 };
-use crate::publish::{Membership, Publisher};
+use crate::publish::{FeedQueue, Membership, Publisher};
 use crate::registry::Registry;
 use crate::replicated::{ReplicaTable, ReplicatedBuilder, ReplicatedState};
-use crate::run::Running;
-pub use crate::run::seeds::{InvalidSeed, SeedSpec};
 pub use crate::run::{Multicast, StartError};
+use crate::runtime::Runtime;
+pub use crate::seeds::{InvalidSeed, SeedSpec};
+use crate::station::{Capacities, Feed, Running};
 #[cfg(feature = "strong")]
 use crate::strong::{Host, Network};
 use crate::types::{Behind, CacheError, Codec, ConsistencyToken, PublishError, Scope};
@@ -94,7 +97,6 @@ pub struct Mesh {
     inner: Arc<Inner>,
 }
 
-#[derive(Debug)]
 struct Inner {
     cluster: ClusterName,
     hasher: KeyHasher,
@@ -103,6 +105,9 @@ struct Inner {
     publisher: Publisher,
     /// `None` in a standalone mesh.
     running: Option<Arc<Running>>,
+    /// Serves the watchers of a standalone mesh.
+    feed: OnceLock<Arc<Feed>>,
+    feed_queue: FeedQueue,
     source: Arc<Source>,
     profile: Profile,
     readiness: Readiness,
@@ -110,7 +115,18 @@ struct Inner {
     strong: Host,
     /// Adds the state of this peer's voter to its summary.
     #[cfg(feature = "strong")]
-    voter_annotation: std::sync::OnceLock<crate::inspect::Annotation>,
+    voter_annotation: OnceLock<crate::inspect::Annotation>,
+}
+
+impl std::fmt::Debug for Inner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { cluster, profile, running, .. } = self;
+        let mut mesh = f.debug_struct("Mesh");
+        mesh.field("cluster", cluster)
+            .field("profile", profile)
+            .field("running", running)
+            .finish_non_exhaustive()
+    }
 }
 
 /// Returns the current time on the system's monotonic clock, in nanoseconds.
@@ -152,7 +168,7 @@ impl Mesh {
     /// Returns a builder for a standalone mesh, which has one peer and uses no network.
     ///
     /// Use it in tests and single-process programs. Code written against a standalone mesh runs
-    /// unchanged on a networked one. Watchers of a standalone mesh receive no events.
+    /// unchanged on a networked one.
     pub fn standalone(cluster: impl Into<String>) -> MeshBuilder {
         MeshBuilder::new(cluster.into(), true)
     }
@@ -160,15 +176,19 @@ impl Mesh {
     fn from_parts(
         running: Option<Running>,
         replicas: Arc<ReplicaTable>,
-        hasher: KeyHasher,
         cluster: ClusterName,
         profile: Profile,
         readiness: Readiness,
     ) -> Self {
+        let hasher = cluster.key_hasher();
         let queue = running.as_ref().map(|running| Arc::clone(&running.shared.queue));
         let running = running.map(Arc::new);
         let membership = running.clone().map(|running| running as Membership);
-        let publisher = Publisher::new(queue, hasher.clone());
+        let feed_queue = FeedQueue::default();
+        let publisher = match queue {
+            Some(queue) => Publisher::new(Some(queue), hasher.clone()),
+            None => Publisher::standalone(Arc::clone(&feed_queue), hasher.clone()),
+        };
         #[cfg(feature = "strong")]
         let network = running.as_ref().map(|running| Network {
             extensions: Arc::clone(&running.shared.extensions),
@@ -183,13 +203,15 @@ impl Mesh {
             #[cfg(feature = "strong")]
             strong: Host::new(profile.name.clone(), Arc::clone(replicas.registry()), network),
             #[cfg(feature = "strong")]
-            voter_annotation: std::sync::OnceLock::new(),
+            voter_annotation: OnceLock::new(),
             cluster,
             hasher,
             registry: Arc::clone(replicas.registry()),
             replicas,
             publisher,
             running,
+            feed: OnceLock::new(),
+            feed_queue,
             source,
             profile,
             readiness,
@@ -371,6 +393,12 @@ impl Mesh {
         let warnings = findings.iter().map(Finding::warning).collect();
         let (joined, horizon) = (status.joined && running, self.horizon());
         Status { running, joined, isolated, horizon, warnings, findings, ..status }
+    }
+
+    /// Returns the clock, timers and tasks for services on this peer. See [`runtime`](crate::runtime).
+    #[must_use]
+    pub fn runtime(&self) -> &Runtime {
+        &self.inner.registry.runtime
     }
 
     /// Returns a handle that asks other peers about their state. See [`inspect`](crate::inspect).
@@ -579,7 +607,8 @@ impl Mesh {
     pub async fn refresh_older(&self, age: Duration) {
         let built_at =
             self.inner.running.as_ref().map(|running| running.shared.view.load().built_at);
-        let is_recent = |at| Duration::from_nanos(monotonic_nanos().saturating_sub(at)) < age;
+        let is_recent =
+            |at| Duration::from_nanos(self.runtime().monotonic_nanos().saturating_sub(at)) < age;
         if !built_at.is_some_and(is_recent) {
             self.refresh().await;
         }
@@ -608,7 +637,7 @@ impl Mesh {
                 return Some(status);
             }
             // The loop may be sleeping for a second, unaware that the view is now being read.
-            running?.shared.waker.wake();
+            running?.shared.waker.wake_by_ref();
             woken(changed?).await;
         }
     }
@@ -650,12 +679,22 @@ impl Mesh {
         &self.inner.replicas
     }
 
+    /// Answers diagnostic requests and records this peer's history, on `runtime`.
+    pub(crate) fn serve_diagnostics(&self, service: Service, runtime: &Runtime) {
+        service.spawn(&self.inner.source, runtime);
+    }
+
+    /// Closes the readiness gate `staying`.
+    pub(crate) fn begin_leaving(&self) {
+        self.inner.readiness.begin_leaving();
+    }
+
     fn view(&self) -> Option<Arc<View>> {
         self.inner.source.view()
     }
 
     fn standalone_status(&self) -> Status {
-        let uptime = self.inner.source.started_at.elapsed().as_millis();
+        let uptime = self.inner.source.uptime().as_millis();
         Status {
             name: self.inner.profile.name.clone(),
             region: self.inner.profile.region.to_string(),
@@ -685,12 +724,12 @@ impl Mesh {
     /// Subscribes to the invalidations, writes and messages that this peer applies or publishes.
     ///
     /// The [`Watch`] delivers records that match `filter`, starting when this call returns, or from
-    /// a cursor if the filter has [one](WatchFilter::after). In a standalone mesh it delivers
-    /// nothing. See `docs/guide/watching.md`.
+    /// a cursor if the filter has [one](WatchFilter::after). A standalone mesh logs records only
+    /// from its first watch on, and keeps the last MiB of them. See `docs/guide/watching.md`.
     #[doc(alias = "subscribe")]
     pub async fn watch(&self, filter: WatchFilter) -> Watch {
-        let watch = Watch::start(self.watchers().cloned(), filter, &self.inner.hasher).await;
-        watch.with_membership(self.membership())
+        let (channel, membership) = self.watchers();
+        Watch::start(channel, filter, &self.inner.hasher).await.with_membership(membership)
     }
 
     /// Subscribes to all records from now on, as unfiltered batches in the order they are applied.
@@ -699,17 +738,37 @@ impl Mesh {
     /// order or recover batches that a slow reader missed. See [`BatchWatch`].
     #[must_use]
     pub fn watch_batches(&self) -> BatchWatch {
-        BatchWatch::new(self.watchers().cloned()).with_membership(self.membership())
+        let (channel, membership) = self.watchers();
+        BatchWatch::new(channel).with_membership(membership)
     }
 
-    fn membership(&self) -> Option<Membership> {
-        self.inner.running.clone().map(|running| running as Membership)
+    /// Returns the watch channel unless the peer has stopped, and a guard that keeps it running.
+    fn watchers(&self) -> (Option<Arc<Channel>>, Option<Membership>) {
+        let (shared, membership): (_, Membership) = match &self.inner.running {
+            Some(running) => (&running.shared, Arc::<Running>::clone(running)),
+            None => (&self.feed().running.shared, Arc::<Feed>::clone(self.feed())),
+        };
+        ((!shared.is_stopped()).then(|| Arc::clone(&shared.watchers)), Some(membership))
     }
 
-    /// Returns the watch channel, or `None` if no event loop is running.
-    fn watchers(&self) -> Option<&Arc<Channel>> {
-        let running = self.inner.running.as_ref().filter(|running| !running.is_stopped());
-        running.map(|running| &running.shared.watchers)
+    /// Returns the feed of a standalone mesh, and starts it if necessary.
+    fn feed(&self) -> &Arc<Feed> {
+        let Inner { feed, feed_queue, cluster, profile, .. } = &*self.inner;
+        feed.get_or_init(|| {
+            let name = PeerName::new(&profile.name).expect("invariant: the builder checked it");
+            let mut config =
+                NodeConfig::new(cluster.clone(), name, Status::default().addr, Boot(0));
+            config.region = profile.region.clone();
+            let capacities = Capacities {
+                queue_records: QUEUE_RECORDS_DEFAULT,
+                watch_batches: WATCH_BATCHES_DEFAULT,
+            };
+            let feed = Feed::start(config, capacities);
+            feed_queue.get_or_init(|| {
+                (Arc::clone(&feed.running.shared.queue), Arc::<Feed>::clone(&feed))
+            });
+            feed
+        })
     }
 
     /// Leaves the mesh gracefully and releases the UDP port.
@@ -728,16 +787,19 @@ impl Mesh {
     /// disk has stalled, the call waits ten more seconds and the directory may stay locked.
     #[doc(alias("shutdown", "close"))]
     pub async fn leave(&self) -> LeaveReport {
-        let start = Instant::now();
-        self.inner.readiness.begin_leaving();
+        let start = self.runtime().now();
+        self.begin_leaving();
         #[cfg(feature = "strong")]
         self.inner.strong.leave().await;
         let (confirmed, writes_under_way) = match &self.inner.running {
             Some(running) => (running.leave().await, running.shared.queue.writes()),
-            None => (false, 0),
+            None => {
+                self.inner.feed.get().inspect(|feed| feed.running.shared.watchers.close());
+                (false, 0)
+            }
         };
         #[cfg(feature = "strong")]
         self.inner.strong.closed().await;
-        LeaveReport { confirmed, writes_under_way, waited: start.elapsed() }
+        LeaveReport { confirmed, writes_under_way, waited: self.runtime().since(start) }
     }
 }

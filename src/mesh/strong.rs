@@ -56,8 +56,13 @@ impl VoterSettings {
 }
 
 impl Mesh {
+    #[cfg(feature = "sim")]
+    pub(crate) fn strong_host(&self) -> &crate::strong::Host {
+        &self.inner.strong
+    }
+
     /// Adds the role and any problem of this peer's voter to its summary.
-    pub(super) fn annotate_voter(&self) {
+    pub(crate) fn annotate_voter(&self) {
         let metrics = self.inner.strong.metrics_reader();
         let annotation = self.inspector().annotate(move |summary| {
             let Some(voter) = metrics().and_then(|metrics| metrics.voter) else { return };

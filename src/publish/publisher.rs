@@ -1,7 +1,8 @@
-//! The handle through which API calls reach the publish queue. A standalone mesh has no queue.
+//! The handle through which API calls reach the publish queue. A standalone mesh has no queue
+//! of its own, but feeds one once it has been watched.
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use weft_proto::id::{KeyHash, KeyHasher};
 use weft_proto::wire::note::Priority;
@@ -15,10 +16,14 @@ use crate::types::PublishError;
 /// must not own one, or the peer would never leave.
 pub(crate) type Membership = Arc<dyn Send + Sync>;
 
+/// The queue of the watchers of a standalone mesh, and the owner of the peer that drains it.
+pub(crate) type FeedQueue = Arc<OnceLock<(Arc<PublishQueue>, Membership)>>;
+
 /// The key hasher and the publish queue of one mesh. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Publisher {
     queue: Option<Arc<PublishQueue>>,
+    feed: Option<FeedQueue>,
     hasher: KeyHasher,
     membership: Option<Membership>,
 }
@@ -26,7 +31,24 @@ pub(crate) struct Publisher {
 impl Publisher {
     /// Creates a publisher. Without a queue, nothing is published and calls never wait or fail.
     pub(crate) const fn new(queue: Option<Arc<PublishQueue>>, hasher: KeyHasher) -> Self {
-        Self { queue, hasher, membership: None }
+        Self { queue, feed: None, hasher, membership: None }
+    }
+
+    /// Creates the publisher of a standalone mesh.
+    pub(crate) const fn standalone(feed: FeedQueue, hasher: KeyHasher) -> Self {
+        Self { queue: None, feed: Some(feed), hasher, membership: None }
+    }
+
+    /// Returns the queue that takes records, if there is one. A fork does not feed its parent's.
+    #[inline]
+    fn queue(&self) -> Option<&Arc<PublishQueue>> {
+        let feed = || Some(&self.feed.as_ref()?.get()?.0).filter(|queue| queue.is_here());
+        self.queue.as_ref().or_else(feed)
+    }
+
+    /// Returns whether any queue takes records.
+    pub(crate) fn takes_records(&self) -> bool {
+        self.queue().is_some()
     }
 
     /// Makes this publisher and its clones keep the peer in the mesh.
@@ -47,7 +69,7 @@ impl Publisher {
         records: usize,
         priority: Priority,
     ) -> Result<Option<Slots<'_>>, PublishError> {
-        let Some(queue) = &self.queue else { return Ok(None) };
+        let Some(queue) = self.queue() else { return Ok(None) };
         Ok(Some(queue.try_reserve(records, priority)?))
     }
 
@@ -56,13 +78,13 @@ impl Publisher {
         &self,
         records: usize,
     ) -> Result<Option<Slots<'_>>, PublishError> {
-        let Some(queue) = &self.queue else { return Ok(None) };
+        let Some(queue) = self.queue() else { return Ok(None) };
         Ok(Some(queue.try_reserve_for_dropped(records)?))
     }
 
     /// See [`PublishQueue::push_flush`].
     pub(crate) fn push_flush(&self, flush: Outgoing) -> Result<(), PublishError> {
-        let Some(queue) = &self.queue else { return Ok(()) };
+        let Some(queue) = self.queue() else { return Ok(()) };
         Ok(queue.push_flush(flush)?)
     }
 
@@ -104,13 +126,13 @@ impl Publisher {
     /// Like [`try_reserve`](Self::try_reserve), for a write of `keys` keys. Can also fail with
     /// [`PublishError::TooManyWrites`].
     pub(crate) fn try_begin(&self, keys: usize) -> Result<Option<WriteSlot>, PublishError> {
-        let Some(queue) = &self.queue else { return Ok(None) };
+        let Some(queue) = self.queue() else { return Ok(None) };
         Ok(Some(queue.try_begin(keys)?))
     }
 
     /// See [`PublishQueue::wait_for_capacity`].
     pub(crate) fn wait_for_capacity(&self) -> Option<CapacityWait> {
-        self.queue.as_ref().map(|queue| queue.wait_for_capacity())
+        self.queue().map(|queue| queue.wait_for_capacity())
     }
 
     #[inline]

@@ -7,17 +7,17 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use snow::{Builder, HandshakeState, StatelessTransportState};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
 use tokio_util::bytes::BytesMut;
 use tokio_util::codec::{Decoder as _, LengthDelimitedCodec};
 
 use super::frame::{Frames, codec};
 use crate::mesh::Key;
+use crate::runtime::Runtime;
+use crate::runtime::streams::Stream;
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 const MAGIC: &[u8] = b"weft link 2\n";
@@ -25,31 +25,9 @@ const MAGIC: &[u8] = b"weft link 2\n";
 const MESSAGE_BYTES: usize = 32 * 1024;
 /// The size of the authentication tag that encryption adds to each message.
 const TAG_BYTES: usize = 16;
-/// The limit on unsent data in the kernel, which high-priority frames cannot overtake.
-#[cfg(target_os = "linux")]
-const UNSENT_BYTES_MAX: u32 = 128 * 1024;
-/// A TCP connection is considered dead after this long without incoming data.
-const TCP_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn invalid_data(reason: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
-}
-
-/// An ordered byte stream to a remote gateway.
-pub(super) struct Stream {
-    pub(super) reader: Box<dyn AsyncRead + Send + Unpin>,
-    pub(super) writer: Box<dyn AsyncWrite + Send + Unpin>,
-    /// The connection is considered dead after this long without incoming data.
-    pub(super) idle_timeout: Duration,
-}
-
-impl Stream {
-    pub(super) fn tcp(stream: TcpStream) -> io::Result<Self> {
-        configure_socket(&stream)?;
-        let (reader, writer) = stream.into_split();
-        let idle_timeout = TCP_IDLE_TIMEOUT;
-        Ok(Self { reader: Box::new(reader), writer: Box::new(writer), idle_timeout })
-    }
 }
 
 /// The write half of a connection.
@@ -65,6 +43,7 @@ pub(super) struct Receiver {
     nonce: u64,
     reader: Box<dyn AsyncRead + Send + Unpin>,
     idle_timeout: Duration,
+    runtime: Runtime,
     last_read_at: Instant,
     /// Decoder and buffer for Noise messages, each with a two-byte length prefix.
     ciphertext: (LengthDelimitedCodec, BytesMut),
@@ -72,20 +51,9 @@ pub(super) struct Receiver {
     plaintext: (LengthDelimitedCodec, BytesMut),
 }
 
-/// Tunes the socket for a long-distance link, keeping the host's defaults for options that it
-/// refuses.
-///
-/// BBR paces by delivery rate, so packet loss does not slow the link down.
-fn configure_socket(stream: &TcpStream) -> io::Result<()> {
-    #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(stream).set_tcp_congestion(b"bbr");
-    #[cfg(target_os = "linux")]
-    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
-    stream.set_nodelay(true)
-}
-
 /// Performs the handshake as the initiator, from region `local` to region `remote`.
 pub(super) async fn dial(
+    runtime: &Runtime,
     mut stream: Stream,
     cluster: &str,
     (local, remote): (&str, &str),
@@ -100,12 +68,13 @@ pub(super) async fn dial(
     let mut noise = builder(&key.of_link(), &prologue)?.build_initiator().map_err(invalid_data)?;
     write_handshake(&mut stream, &mut noise).await?;
     read_handshake(&mut stream, &mut noise).await?;
-    into_split(stream, noise)
+    into_split(runtime, stream, noise)
 }
 
 /// Performs the handshake as the responder, and returns the remote region's name with the
 /// connection. Fails if `key_of` has no key for that region.
 pub(super) async fn accept(
+    runtime: &Runtime,
     mut stream: Stream,
     cluster: &str,
     local: &str,
@@ -136,7 +105,7 @@ pub(super) async fn accept(
     let mut noise = builder(&key.of_link(), &prologue)?.build_responder().map_err(invalid_data)?;
     read_handshake(&mut stream, &mut noise).await?;
     write_handshake(&mut stream, &mut noise).await?;
-    let (sender, receiver) = into_split(stream, noise)?;
+    let (sender, receiver) = into_split(runtime, stream, noise)?;
     Ok((remote.to_owned(), sender, receiver))
 }
 
@@ -178,7 +147,11 @@ async fn read_handshake(stream: &mut Stream, noise: &mut HandshakeState) -> io::
         .map_err(|_| invalid_data("handshake failed: the link key or cluster name differs"))
 }
 
-fn into_split(stream: Stream, noise: HandshakeState) -> io::Result<(Sender, Receiver)> {
+fn into_split(
+    runtime: &Runtime,
+    stream: Stream,
+    noise: HandshakeState,
+) -> io::Result<(Sender, Receiver)> {
     let noise = Arc::new(noise.into_stateless_transport_mode().map_err(invalid_data)?);
     let Stream { reader, writer, idle_timeout } = stream;
     let message_codec = LengthDelimitedCodec::builder().length_field_type::<u16>().new_codec();
@@ -189,7 +162,8 @@ fn into_split(stream: Stream, noise: HandshakeState) -> io::Result<(Sender, Rece
         nonce: 0,
         reader,
         idle_timeout,
-        last_read_at: Instant::now(),
+        runtime: runtime.clone(),
+        last_read_at: runtime.now(),
         ciphertext,
         plaintext,
     };
@@ -244,10 +218,11 @@ impl Receiver {
             }
             // The read is polled before the deadline, so buffered data is returned even if the
             // caller was away for longer than the timeout.
-            let read =
-                timeout_at(self.last_read_at + self.idle_timeout, self.reader.read_buf(ciphertext))
-                    .await??;
-            self.last_read_at = Instant::now();
+            let read = self
+                .runtime
+                .timeout_at(self.last_read_at + self.idle_timeout, self.reader.read_buf(ciphertext))
+                .await??;
+            self.last_read_at = self.runtime.now();
             if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -257,7 +232,7 @@ impl Receiver {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use futures_util::StreamExt as _;
 
     use super::super::frame::Frame;
     use super::*;
@@ -266,16 +241,18 @@ mod tests {
         names: (&str, &str),
         keys: [u8; 2],
     ) -> (io::Result<(Sender, Receiver)>, io::Result<(String, Sender, Receiver)>) {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let addr = listener.local_addr().unwrap();
+        let runtime = &Runtime::tokio(None);
+        let (mut listener, addr) =
+            runtime.streams().listen(([127, 0, 0, 1], 0).into()).await.unwrap();
         let [dial_key, accept_key] = keys.map(|byte| Key::from_bytes([byte; 32]));
         let dialled = async {
-            let stream = Stream::tcp(TcpStream::connect(addr).await.unwrap()).unwrap();
-            dial(stream, "shop", names, &dial_key).await
+            let stream = runtime.streams().connect(addr).await.unwrap();
+            dial(runtime, stream, "shop", names, &dial_key).await
         };
         let accepted = async {
-            let stream = Stream::tcp(listener.accept().await.unwrap().0).unwrap();
-            accept(stream, "shop", "us", |region| (region == "eu").then_some(accept_key)).await
+            let stream = listener.next().await.unwrap().unwrap().0;
+            accept(runtime, stream, "shop", "us", |region| (region == "eu").then_some(accept_key))
+                .await
         };
         tokio::join!(dialled, accepted)
     }

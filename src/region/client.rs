@@ -10,8 +10,6 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use futures_util::{StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
-use tokio::time::{sleep, timeout};
 use weft_cache::{BootTime, Horizon};
 use weft_proto::id::{InvalidName, Label, PeerId, PeerName};
 use weft_proto::limits::LABEL_BYTES_MAX;
@@ -24,6 +22,7 @@ use crate::mesh::Mesh;
 use crate::region_traffic::RegionTraffic;
 use crate::replicated::ReplicatedError;
 use crate::rpc::call;
+use crate::runtime::Runtime;
 use crate::types::{Behind, ConsistencyToken};
 use crate::view::MemberState;
 
@@ -90,7 +89,7 @@ pub(crate) fn fuzz_gateway_request(bytes: &[u8]) {
 pub struct Regions {
     pub(super) mesh: Mesh,
     shared: SharedState,
-    runtime: Handle,
+    pub(super) runtime: Runtime,
 }
 
 /// The state of a remote region, as returned by [`Regions::list`].
@@ -166,7 +165,8 @@ async fn call_peer<A: for<'a> Deserialize<'a>>(
 
 impl Regions {
     pub(super) fn new(mesh: &Mesh, shared: SharedState) -> Self {
-        Self { mesh: mesh.clone(), shared, runtime: Handle::current() }
+        let runtime = mesh.runtime().current().expect("regions require a tokio runtime");
+        Self { mesh: mesh.clone(), shared, runtime }
     }
 
     /// Returns a freshness watermark that follows whichever of `regions` is furthest behind.
@@ -305,10 +305,10 @@ impl Regions {
                 if let Some(response) = self.call_any_gateway(region, request).await {
                     return response;
                 }
-                sleep(POLL_INTERVAL).await;
+                self.runtime.sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(time_limit, attempts).await.map_err(|_| Behind)
+        self.runtime.timeout(time_limit, attempts).await.map_err(|_| Behind)
     }
 
     /// Sends a request to one gateway.
@@ -376,7 +376,7 @@ impl Regions {
                 horizon.advance(watermark);
             }
             drop(horizon);
-            sleep(POLL_INTERVAL).await;
+            self.runtime.sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -5,11 +5,12 @@
 //! link has closed in the meantime.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep_until};
+
+use crate::runtime::Runtime;
 
 /// Limits on the number and total size of queued frames. When either is reached, the gateway stops
 /// reading from the link, and the backlog stays in the remote region's log.
@@ -24,6 +25,7 @@ type Entry = (Instant, Vec<u8>, Option<OwnedSemaphorePermit>);
 /// The sending half of a link's delay queue.
 #[derive(Debug)]
 pub(super) struct DelaySender {
+    runtime: Runtime,
     lag: Duration,
     queue: Sender<Entry>,
     capacity: Arc<Semaphore>,
@@ -31,14 +33,19 @@ pub(super) struct DelaySender {
 
 /// The receiving half of a link's delay queue.
 #[derive(Debug)]
-pub(super) struct DelayReceiver(Receiver<Entry>);
+pub(super) struct DelayReceiver(Receiver<Entry>, Runtime);
 
 /// Creates a FIFO queue that releases each frame `lag` after it was added.
-pub(super) fn delay_queue(lag: Duration) -> (DelaySender, DelayReceiver) {
+pub(super) fn delay_queue(runtime: &Runtime, lag: Duration) -> (DelaySender, DelayReceiver) {
     let (queue, receiver) = channel(FRAMES_MAX);
     (
-        DelaySender { lag, queue, capacity: Arc::new(Semaphore::new(BYTES_MAX)) },
-        DelayReceiver(receiver),
+        DelaySender {
+            runtime: runtime.clone(),
+            lag,
+            queue,
+            capacity: Arc::new(Semaphore::new(BYTES_MAX)),
+        },
+        DelayReceiver(receiver, runtime.clone()),
     )
 }
 
@@ -49,7 +56,7 @@ impl DelaySender {
             u32::try_from((frame.len() + FRAME_OVERHEAD_BYTES).min(BYTES_MAX)).unwrap_or(u32::MAX);
         let permit = Arc::clone(&self.capacity).acquire_many_owned(bytes).await.ok();
         // Errors can be ignored: the receiving task normally outlives this sender.
-        let _ = self.queue.send((Instant::now() + self.lag, frame.to_vec(), permit)).await;
+        let _ = self.queue.send((self.runtime.now() + self.lag, frame.to_vec(), permit)).await;
     }
 }
 
@@ -58,7 +65,7 @@ impl DelayReceiver {
     /// `None` once the queue is closed and empty.
     pub(super) async fn next(&mut self) -> Option<(Vec<u8>, bool)> {
         let (deadline, frame, _permit) = self.0.recv().await?;
-        sleep_until(deadline).await;
+        self.1.sleep_until(deadline).await;
         Some((frame, self.0.is_closed()))
     }
 }
@@ -72,7 +79,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn queue_is_bounded_and_releases_frames_in_order_after_lag() {
         let lag = Duration::from_secs(2);
-        let (start, (sender, mut receiver)) = (Instant::now(), delay_queue(lag));
+        let (start, (sender, mut receiver)) =
+            (tokio::time::Instant::now(), delay_queue(&Runtime::tokio(None), lag));
         sender.add(b"first").await;
         sender.add(&vec![0; BYTES_MAX - 3 * FRAME_OVERHEAD_BYTES]).await;
         assert!(

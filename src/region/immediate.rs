@@ -1,7 +1,5 @@
 //! Extends the wait of immediate writes to other regions.
 
-use tokio::runtime::Handle;
-
 use super::client::Regions;
 use super::operation::OperationError;
 use super::progress::Stage;
@@ -36,7 +34,7 @@ async fn confirm(regions: Regions, request: RegionWait) -> Result<(), Unconfirme
         Some(quorum) => wait = wait.quorum(quorum),
         None => {}
     }
-    if Handle::try_current().is_err() {
+    if regions.mesh.runtime().current().is_none() {
         return Err(Unconfirmed::because("waiting for other regions requires a tokio runtime"));
     }
     let Err(error) = wait.await else { return Ok(()) };

@@ -7,13 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
 use futures_util::future::{BoxFuture, join, join_all};
 use futures_util::stream::FuturesUnordered;
 use thiserror::Error;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
 use weft_proto::id::{Label, PeerName};
 
 use super::client::{GatewayRequest, POLL_INTERVAL, Regions};
@@ -268,7 +267,7 @@ impl Regions {
         let (token, time_limit) = (token.to_string(), query.time_limit);
         let request = GatewayRequest::Progress { token: &token, query };
         let calls = self.gateways().map(|gateway| self.call_gateway(gateway, &request)).collect();
-        timeout(time_limit, first_some(calls)).await.ok()?
+        self.runtime.timeout(time_limit, first_some(calls)).await.ok()?
     }
 
     /// Polls a region until it reaches the stage in `query`, storing each response in `current`.
@@ -278,12 +277,12 @@ impl Regions {
         query: StatusQuery,
         current: &mut Progress,
     ) {
-        let start = Instant::now();
+        let start = self.runtime.now();
         while current.stage < query.stage {
             let response = if current.stage == Stage::Sent {
                 self.is_exported(id).await.then(|| Progress::at(Stage::Exported))
             } else {
-                let time_limit = start.elapsed().max(QUERY_TIMEOUT);
+                let time_limit = self.runtime.since(start).max(QUERY_TIMEOUT);
                 self.query_once(id, StatusQuery { time_limit, ..query.clone() }, current).await
             };
             let previous = current.stage;
@@ -291,7 +290,7 @@ impl Regions {
                 *current = progress;
             }
             if current.stage <= previous {
-                sleep(POLL_INTERVAL).await;
+                self.runtime.sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -309,10 +308,11 @@ impl Regions {
         let mut response = pin!(self.query_status(id, query.clone()));
         let may_be_imported = (current.stage, query.stage) == (Stage::Exported, Stage::Applied);
         let imported = async {
-            sleep(POLL_INTERVAL).await;
+            self.runtime.sleep(POLL_INTERVAL).await;
             self.query_status(id, StatusQuery { stage: Stage::Imported, ..query }).await
         };
         tokio::select! {
+            biased;
             response = &mut response => return response,
             Some(imported) = imported, if may_be_imported => *current = imported,
         }
@@ -447,8 +447,12 @@ impl Wait<'_> {
         let awaited = self.check()?;
         let Self { regions, mut id, refusal, namespace, stage, quorum, time_limit, .. } = self;
         let (deadline, wanted) =
-            (Instant::now() + time_limit.min(TIMEOUT_MAX), quorum.unwrap_or(awaited.len()));
-        let id = timeout_at(deadline, &mut id).await.map_err(|_| refusal.time_out())??;
+            (regions.runtime.now() + time_limit.min(TIMEOUT_MAX), quorum.unwrap_or(awaited.len()));
+        let id = regions
+            .runtime
+            .timeout_at(deadline, &mut id)
+            .await
+            .map_err(|_| refusal.time_out())??;
         let mut by_region: BTreeMap<_, _> =
             awaited.into_iter().map(|region| (region, Progress::at(Stage::Sent))).collect();
         let polls = FuturesUnordered::new();
@@ -456,7 +460,7 @@ impl Wait<'_> {
             let query = StatusQuery { namespace: namespace.clone(), ..status_query(region, stage) };
             polls.push(regions.poll_until_stage(&id, query, current));
         }
-        let is_met = timeout_at(deadline, polls.take(wanted).count()).await.is_ok();
+        let is_met = regions.runtime.timeout_at(deadline, polls.take(wanted).count()).await.is_ok();
         let operation = Operation { id, regions: by_region };
         if is_met { Ok(operation) } else { Err(OperationError::TimedOut(operation)) }
     }
@@ -495,7 +499,7 @@ impl<'a> WaitSlot<'a> {
             return Err(OperationError::TooMany { max: PENDING_MAX });
         }
         stats.pending += 1;
-        Ok(Self { mesh, start: Instant::now(), is_finished: false })
+        Ok(Self { mesh, start: mesh.runtime().now(), is_finished: false })
     }
 
     fn finish(mut self, result: &Result<Operation, OperationError>) {
@@ -504,7 +508,7 @@ impl<'a> WaitSlot<'a> {
         match result {
             Ok(_) => {
                 stats.met += 1;
-                stats.waited += self.start.elapsed();
+                stats.waited += self.mesh.runtime().since(self.start);
             }
             Err(OperationError::TimedOut(_)) => stats.timed_out += 1,
             Err(_) => stats.failed += 1,

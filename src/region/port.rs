@@ -11,11 +11,11 @@ use tokio::sync::Notify;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
-use super::channel::Stream;
 use super::pipe::{End, Message, Pipe, PipeId, SILENCE_TIMEOUT, WINDOW_BYTES};
 use crate::broker::{
     BrokerError, DynBroker, Endpoint, EndpointConfig, Mailbox, Received, Recipient,
 };
+use crate::runtime::streams::Stream;
 use crate::view::BrokerStatus;
 
 /// The maximum number of pipes, which bounds their buffers to 64 MiB. No further pipe is opened or

@@ -48,7 +48,7 @@ use crate::key_trace::KeyTraces;
 use crate::mailbox::Mailbox;
 use crate::region_traffic::RegionTraffic;
 use crate::rpc::Handlers;
-use crate::snapshot::wall_clock;
+use crate::runtime::Runtime;
 use crate::types::{CacheError, Figure, MeshTiers, NAMESPACES_MAX, NamespaceError, Scopes};
 
 /// A housekeeping delay beyond this suggests that the thread has exited.
@@ -102,8 +102,7 @@ pub(crate) struct Registry {
     resumption: Resumption,
     /// The clock that the caches use.
     time: TimeSource,
-    /// Replaces the system's wall clock in the simulator. It counts from the Unix epoch.
-    pub(crate) wall_clock: Option<TimeSource>,
+    pub(crate) runtime: Runtime,
     /// Decoding jobs that wait for the simulator to run them.
     #[cfg(feature = "sim")]
     pending_decodes: Mutex<Vec<Box<dyn FnOnce() + Send>>>,
@@ -130,7 +129,7 @@ impl Registry {
             housekeeper: Some(Housekeeper::new()),
             resumption: Resumption::default(),
             time: TimeSource::default(),
-            wall_clock: None,
+            runtime: Runtime::tokio(None),
             #[cfg(feature = "sim")]
             pending_decodes: Mutex::default(),
         }
@@ -139,12 +138,6 @@ impl Registry {
     /// Replaces the system clock, for a standalone mesh.
     pub(crate) fn with_time(self, time: TimeSource) -> Self {
         Self { time, ..self }
-    }
-
-    /// Returns the time since the Unix epoch.
-    pub(crate) fn wall_time(&self) -> Duration {
-        let simulated = |clock: &TimeSource| Duration::from_nanos(clock.now().as_nanos());
-        self.wall_clock.as_ref().map_or_else(wall_clock, simulated)
     }
 
     /// Creates a registry with a simulated clock. It starts no threads, so the caller must drive

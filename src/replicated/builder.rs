@@ -1,7 +1,6 @@
 //! Configuration and opening of a replicated namespace.
 
 use std::fmt;
-use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 
@@ -26,11 +25,6 @@ use crate::cache::{CacheBuilder, Reopened, ReplicaConfig};
 use crate::publish::Publisher;
 use crate::snapshot::Owner;
 use crate::types::Codec;
-
-/// Returns a random number for use as a unique ID.
-fn random() -> u64 {
-    RandomState::new().build_hasher().finish()
-}
 
 /// The default for [`ReplicatedBuilder::limit_bytes`].
 const LIMIT_BYTES_DEFAULT: usize = 256 << 20;
@@ -289,8 +283,9 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         let inner = if let Some(path) = self.restore_path.clone() {
             // Gigabytes may take seconds to read.
             let (sender, receiver) = oneshot::channel();
-            let thread = std::thread::Builder::new().name("weft-restore".to_owned());
-            let started = thread.spawn(move || drop(sender.send(self.open_inner())));
+            let runtime = self.table.registry().runtime.clone();
+            let started =
+                runtime.run_blocking("weft-restore", move || drop(sender.send(self.open_inner())));
             started.map_err(|error| ReplicatedError::Snapshot { path, error })?;
             woken(receiver).await.map_err(|_| ReplicatedError::Over)??
         } else {
@@ -350,6 +345,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             .replica(ready_values, config)
             .build()?;
         let is_standalone = !publisher.has_queue();
+        let random = || table.registry().runtime.random();
         let storage = if merge.is_causal() { Storage::causal() } else { Storage::new(history) };
         let mut restored = Restored::default();
         if let Some(path) = restore_path {

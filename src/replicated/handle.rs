@@ -364,7 +364,9 @@ impl<V: Clone + Send + Sync + 'static> Replicated<V> {
             found.extend(entry.map_err(|()| ReplicatedError::Forgotten)?);
         }
         // Convert `time` to the monotonic clock, and drop values that had expired by then.
-        let ago = SystemTime::now().duration_since(time).unwrap_or_default();
+        let ago = (SystemTime::UNIX_EPOCH + inner.replica.registry.runtime.wall())
+            .duration_since(time)
+            .unwrap_or_default();
         let then =
             u64::try_from(ago.as_nanos()).map_or(0, |ago| inner.replica.now().saturating_sub(ago));
         found.retain(|entry| entry.deadline > then);

@@ -274,7 +274,7 @@ fn aged(mut entry: Entry, age: Duration, now: u64) -> Option<Entry> {
 
 /// Returns the wall-clock time, and the monotonic time in nanoseconds.
 fn read_clocks(registry: &Registry) -> (Duration, u64) {
-    (registry.wall_time(), registry.time().now().as_nanos())
+    (registry.runtime.wall(), registry.time().now().as_nanos())
 }
 
 /// Reads the blocks after the header, and passes each entry to `visit`, as if the file had been

@@ -1,7 +1,8 @@
 //! Writes in a standalone mesh, which has no event loop to order and apply them.
 
 use std::ops::Range;
-use std::sync::PoisonError;
+use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
 
 use weft_proto::id::KeyHasher;
 use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
@@ -11,21 +12,29 @@ use super::crdt;
 use super::entry::{Content, Entry, Stamp};
 use super::expiry::{self, NEVER, tombstone_deadline};
 use super::namespace::ReplicaShared;
+use super::write_time::VERSION_SHIFT;
 use crate::publish::{Expected, WriteOutcome};
 
 /// A standalone mesh has no event loop, so each write removes this many expired values or
 /// tombstones. A write causes at most two.
 const EXPIRED_PER_WRITE: usize = 8;
 
-/// Applies a write in a standalone mesh.
+/// Locks the version of the last write, and advances it to the wall-clock time `wall`.
+fn last_version(shared: &ReplicaShared, wall: Duration) -> MutexGuard<'_, u64> {
+    let mut version = shared.standalone_version.lock().unwrap_or_else(PoisonError::into_inner);
+    *version = (*version).max((wall.as_millis() as u64) << VERSION_SHIFT);
+    version
+}
+
+/// Applies a write in a standalone mesh, and stamps `text` with its version.
 pub(super) fn apply_standalone(
     shared: &ReplicaShared,
     hasher: &KeyHasher,
-    (entry_hash, text): (u64, &[u8]),
+    (entry_hash, text): (u64, &mut [u8]),
     (expects, keeps_deadline): (Option<Expected>, bool),
-    now: u64,
+    (now, wall): (u64, Duration),
 ) -> WriteOutcome {
-    let mut last_version = shared.standalone_version.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last_version = last_version(shared, wall);
     let record = ValueRecord::read(text).expect("invariant: the caller just encoded the record");
     if expects.is_some_and(|expected| !expected.is_met(&shared.storage, record.key, now)) {
         return WriteOutcome::Conflict;
@@ -35,6 +44,7 @@ pub(super) fn apply_standalone(
         return WriteOutcome::Full;
     }
     store(shared, hasher, &record, (&mut last_version, keeps_deadline), now);
+    ValueRecord::stamp(text, *last_version);
     WriteOutcome::Done
 }
 
@@ -42,16 +52,18 @@ pub(super) fn apply_standalone(
 pub(super) fn apply_batch_standalone(
     shared: &ReplicaShared,
     hasher: &KeyHasher,
-    (records, texts): (&[(u64, Range<usize>)], &[u8]),
-    now: u64,
+    (records, texts): (&[(u64, Range<usize>)], &mut [u8]),
+    (now, wall): (u64, Duration),
 ) -> WriteOutcome {
-    let mut last_version = shared.standalone_version.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut last_version = last_version(shared, wall);
     shared.storage.expire(now, EXPIRED_PER_WRITE * records.len(), drop);
     if admit_batch(shared, (records, texts), (0, now), drop).is_none() {
         return WriteOutcome::Full;
     }
-    for record in records.iter().filter_map(|(_, range)| ValueRecord::read(&texts[range.clone()])) {
+    for (_, range) in records {
+        let Some(record) = ValueRecord::read(&texts[range.clone()]) else { continue };
         store(shared, hasher, &record, (&mut last_version, false), now);
+        ValueRecord::stamp(&mut texts[range.clone()], *last_version);
     }
     WriteOutcome::Done
 }

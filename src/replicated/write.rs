@@ -134,7 +134,7 @@ impl LocalReplica {
         if len > max {
             return Err(ReplicatedError::KeyLength { len, max });
         }
-        let Some(text) = (ValueRecord { version: 1, key, of: None, change }).text() else {
+        let Some(mut text) = (ValueRecord { version: 1, key, of: None, change }).text() else {
             return Err(ReplicatedError::TooLong {
                 len: key.len() + value.len(),
                 max: VALUE_BYTES_MAX,
@@ -147,14 +147,22 @@ impl LocalReplica {
         } else if acks.0 > 0 {
             WriteOutcome::TooFewReplicas(0)
         } else {
-            let outcome =
-                apply_standalone(shared, publisher.hasher(), (hash, &text), expects, self.now());
+            let outcome = apply_standalone(
+                shared,
+                publisher.hasher(),
+                (hash, &mut text),
+                expects,
+                (self.now(), self.registry.runtime.wall()),
+            );
             let (is_clear, keys) = (change == ValueChange::Clear, [publisher.hash(key).0]);
             self.invalidate_cache(if is_clear {
                 Invalidation::ALL
             } else {
                 Invalidation::Keys(&keys)
             });
+            if matches!(outcome, WriteOutcome::Done) && publisher.takes_records() {
+                self.enqueue(hash, text, None).await?;
+            }
             outcome
         };
         self.result_of(outcome, acks.0)
@@ -163,7 +171,7 @@ impl LocalReplica {
     /// Publishes a batch, and waits until all of it is visible locally.
     async fn write_batch(
         &self,
-        EncodedBatch { texts, records }: EncodedBatch,
+        EncodedBatch { mut texts, records }: EncodedBatch,
         acks: (usize, Duration),
     ) -> Result<bool, ReplicatedError> {
         let outcome = if records.is_empty() {
@@ -176,10 +184,19 @@ impl LocalReplica {
             WriteOutcome::TooFewReplicas(0)
         } else {
             let hasher = self.publisher.hasher();
-            let outcome =
-                apply_batch_standalone(self.shared(), hasher, (&records, &texts), self.now());
+            let outcome = apply_batch_standalone(
+                self.shared(),
+                hasher,
+                (&records, &mut texts),
+                (self.now(), self.registry.runtime.wall()),
+            );
             let hashes: Vec<u64> = records.iter().map(|&(hash, _)| hash).collect();
             self.invalidate_cache(Invalidation::Keys(&hashes));
+            if matches!(outcome, WriteOutcome::Done) && self.publisher.takes_records() {
+                for (hash, range) in records {
+                    self.enqueue(hash, texts[range].to_vec(), None).await?;
+                }
+            }
             outcome
         };
         self.result_of(outcome, acks.0)
@@ -215,6 +232,17 @@ impl LocalReplica {
         (change, receiver): (Change, oneshot::Receiver<WriteOutcome>),
     ) -> Result<WriteOutcome, ReplicatedError> {
         self.guard.wait_writable().await?;
+        self.enqueue(hash, text, Some(change)).await?;
+        woken(receiver).await.map_err(|_| ReplicatedError::Over)
+    }
+
+    /// Queues a record. Without `change`, it is a write that has already been applied.
+    async fn enqueue(
+        &self,
+        hash: u64,
+        text: Vec<u8>,
+        change: Option<Change>,
+    ) -> Result<(), PublishError> {
         let record = Outgoing {
             kind: RecordKind::Value,
             namespace: self.shared().name.clone(),
@@ -222,10 +250,9 @@ impl LocalReplica {
             text: Some(text.into()),
             note: self.shared().residency.as_ref().map(|regions| Arc::new(regions.note())),
             others: Box::default(),
-            change: Some(Arc::new(change)),
+            change: change.map(Arc::new),
         };
-        Publishing::new(Enqueue { publisher: &self.publisher, record: Some(record) }).await?;
-        woken(receiver).await.map_err(|_| ReplicatedError::Over)
+        Publishing::new(Enqueue { publisher: &self.publisher, record: Some(record) }).await
     }
 
     fn result_of(&self, outcome: WriteOutcome, wanted: usize) -> Result<bool, ReplicatedError> {

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use weft_proto::id::InvalidName;
 use weft_proto::key::KeyError;
 
-use super::seeds::InvalidSeed;
 use crate::broker::BrokerError;
 use crate::directory::InvalidFact;
 use crate::net::{AdvertiseError, BindError, MulticastError};
+use crate::seeds::InvalidSeed;
 use crate::view::InvalidHealthRules;
 
 /// An error from [`MeshBuilder::start`](crate::MeshBuilder::start). No peer is left running.

@@ -1,5 +1,7 @@
-//! The peer driver for a real process: connects the peer to its transport, the clock and watchers.
+//! The peer driver for a real process: connects the peer to its transport, the clock and the
+//! metadata directory.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use weft_proto::event::Via;
@@ -7,40 +9,18 @@ use weft_proto::member::MemberEvent;
 use weft_proto::node::{Destination, Node};
 use weft_proto::time::Now;
 
+use super::broker_port::BrokerPort;
 use super::now;
 use super::transport::Transport;
-use super::watchers::Watchers;
 use crate::directory::Directory;
+use crate::net::{self, MulticastPort};
 use crate::peer::{Driver, Event};
+use crate::station::{Attachment, Surroundings};
+use crate::view::{BrokerStatus, Metrics, SocketStatus};
 
-/// The [`Driver`] that owns the transport, the metadata directory and the watchers.
 pub(super) struct Io {
     pub(super) transport: Transport,
     pub(super) directory: Directory,
-    pub(super) watchers: Watchers,
-    /// Whether a packet was received or a record was published in this iteration.
-    pub(super) had_activity: bool,
-    /// The membership events of this iteration.
-    pub(super) member_events: Vec<MemberEvent>,
-    /// Set when the node has left the mesh, to whether a peer confirmed its head.
-    pub(super) left: Option<bool>,
-}
-
-impl Io {
-    pub(super) const fn new(
-        transport: Transport,
-        directory: Directory,
-        watchers: Watchers,
-    ) -> Self {
-        Self {
-            transport,
-            directory,
-            watchers,
-            had_activity: false,
-            member_events: Vec::new(),
-            left: None,
-        }
-    }
 }
 
 impl Driver for Io {
@@ -49,9 +29,7 @@ impl Driver for Io {
     }
 
     fn receive(&mut self, via: Via, on_datagram: &mut dyn FnMut(SocketAddr, Via, &[u8])) -> bool {
-        let has_packets = self.transport.receive(via, on_datagram);
-        self.had_activity |= has_packets;
-        has_packets
+        self.transport.receive(via, on_datagram)
     }
 
     fn send(&mut self, to: Destination, packet: &[u8]) {
@@ -62,18 +40,63 @@ impl Driver for Io {
         self.transport.flush();
     }
 
-    fn on_event(&mut self, node: &Node, event: Event<'_>) {
+    fn on_event(&mut self, _node: &Node, event: Event<'_>) {
         match event {
-            Event::Applied(arrivals) => self.watchers.applied(node, arrivals),
-            Event::Issued(arrival) => {
-                self.had_activity = true;
-                self.watchers.issued(node, &arrival);
+            Event::Member(MemberEvent::Up(member) | MemberEvent::Renamed { new: member, .. }) => {
+                self.directory.contact(member.addr);
             }
-            Event::Flushed(flush) => self.watchers.flushed(node, &flush),
-            Event::Repaired(namespace) => self.watchers.repaired(&namespace),
-            Event::Member(event) => self.member_events.push(event),
             Event::Directory(from, bytes) => self.directory.handle(from, &bytes),
-            Event::Left(confirmed) => self.left = Some(confirmed),
+            _ => {}
         }
+    }
+}
+
+impl Surroundings for Io {
+    fn attachment(&self) -> Attachment {
+        match self.transport.broker() {
+            Some(port) => Attachment::Broker { is_connected: port.is_connected() },
+            None => Attachment::Udp {
+                bound: self.transport.local_addr(),
+                has_local_multicast: self
+                    .transport
+                    .multicast()
+                    .is_some_and(MulticastPort::is_local),
+                is_local_ip: net::is_local_ip,
+            },
+        }
+    }
+
+    fn is_local(&self) -> bool {
+        self.transport.is_local()
+    }
+
+    fn multicast_group(&self) -> Option<SocketAddr> {
+        self.transport.multicast().map(|port| port.group().addr())
+    }
+
+    fn broker_status(&self) -> Option<BrokerStatus> {
+        self.transport.broker().map(BrokerPort::status)
+    }
+
+    fn socket_status(&self) -> SocketStatus {
+        let Some(sockets) = self.transport.sockets() else { return SocketStatus::default() };
+        let buffers = sockets.port.buffers();
+        SocketStatus {
+            recv_buffer_asked: buffers.recv_requested as u64,
+            recv_buffer_granted: buffers.recv_granted as u64,
+            send_buffer_asked: buffers.send_requested as u64,
+            send_buffer_granted: buffers.send_granted as u64,
+            kernel_drops: sockets.port.kernel_drops(),
+            ..SocketStatus::default()
+        }
+    }
+
+    fn fill_metrics(&self, metrics: &mut Metrics) {
+        metrics.directory_drops = self.directory.stats().drops();
+        self.transport.fill_metrics(metrics);
+    }
+
+    fn facts(&self, name: &str) -> BTreeMap<String, String> {
+        self.directory.metadata(name)
     }
 }

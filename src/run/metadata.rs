@@ -16,7 +16,7 @@ impl EventLoop {
             return;
         }
         let mut names = String::new();
-        for (name, _) in self.shared().replicas.states() {
+        for (name, _) in self.station.shared.replicas.states() {
             if !name.starts_with("weft.") && names.len() + name.len() <= FACT_VALUE_BYTES_MAX {
                 names.extend([&name, " "]);
             }

@@ -1,11 +1,17 @@
 //! Validated settings for starting a peer.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::Waker;
 
 use weft_proto::event::NodeConfig;
+use weft_proto::node::Node;
+use weft_proto::time::Now;
 
-use super::seeds::SeedSpec;
 use crate::broker::DynBroker;
+use crate::replicated::ReplicaTable;
+use crate::seeds::SeedSpec;
+use crate::station::{Capacities, Running, Shared, Station};
 
 /// Settings for peer discovery and record delivery by IP multicast.
 ///
@@ -34,9 +40,25 @@ pub(crate) struct Settings {
     /// Replaces the sockets. `advertise`, `seeds` and `multicast` are then unset.
     pub(crate) broker: Option<DynBroker>,
     pub(crate) min_members: usize,
-    pub(crate) queue_capacity: usize,
-    pub(crate) watch_batches: usize,
+    pub(crate) capacities: Capacities,
     pub(crate) socket_buffer: usize,
     pub(crate) portable: bool,
     pub(crate) metadata: Vec<(String, String)>,
+}
+
+impl Settings {
+    /// Assembles a peer with these settings. `waker` makes its driver run an iteration.
+    pub(crate) fn assemble(
+        &self,
+        node: Node,
+        replicas: Arc<ReplicaTable>,
+        waker: Waker,
+        now: Now,
+    ) -> (Station, Running) {
+        let needs_seed = self.broker.is_none() && self.multicast.is_none();
+        let shared = Shared::new(replicas, self.capacities, waker);
+        let (mut station, running) = Station::new(node, shared, needs_seed, now);
+        station.peer.replicas.admission.min_members = self.min_members;
+        (station, running)
+    }
 }

@@ -2,11 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use arc_swap::ArcSwap;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::oneshot;
+use weft_cache::sync::woken;
 use weft_proto::event::{NodeConfig, Reach};
 use weft_proto::id::Boot;
 use weft_proto::node::Node;
@@ -15,31 +14,41 @@ use weft_proto::wire::seal::Suite;
 use super::broker_port::{ANNOUNCED_BUFFER_BYTES, BrokerPort, PULL_TIMEOUT_MIN};
 use super::event_loop::EventLoop;
 use super::interfaces::Interfaces;
-use super::seeds::Resolver;
+use super::io::Io;
 use super::sockets::Sockets;
 use super::transport::Transport;
-use super::{Command, Settings, Shared, StartError, now, random_bytes};
+use super::{Settings, StartError, now, random_bytes};
 use crate::directory::{Directory, DirectoryConfig};
 use crate::log;
 use crate::net::{self, MulticastError, MulticastPort, PortOptions, UdpPort, Waker};
-use crate::publish::PublishQueue;
 use crate::replicated::ReplicaTable;
-use crate::view::{Finding, Severity, View};
-use crate::watch::Channel;
+use crate::seeds::Resolver;
+use crate::station::Running;
+use crate::view::{Finding, Severity};
 
-/// Entry point of the event loop thread.
-pub(super) fn thread_main(
+/// Binds the sockets and starts the event loop on a dedicated thread. Also returns the runtime of
+/// the thread `weft-tasks`, which ends after the loop.
+pub(crate) async fn start(
     settings: Settings,
     replicas: Arc<ReplicaTable>,
-    commands: mpsc::Receiver<Command>,
-    started: oneshot::Sender<Result<(Arc<Shared>, Handle), StartError>>,
+) -> Result<(Running, Handle), StartError> {
+    let (sender, started) = oneshot::channel();
+    let thread = std::thread::Builder::new().name(format!("weft-{}", settings.node.name));
+    thread.spawn(move || thread_main(settings, replicas, sender)).map_err(StartError::Thread)?;
+    let exited = |_| StartError::Thread(std::io::Error::other("the thread exited during startup"));
+    woken(started).await.map_err(exited)?
+}
+
+fn thread_main(
+    settings: Settings,
+    replicas: Arc<ReplicaTable>,
+    started: oneshot::Sender<Result<(Running, Handle), StartError>>,
 ) {
     let opened = start_tasks().and_then(|(tasks, stop)| {
         let _guard = tasks.enter();
-        EventLoop::open(settings, replicas, commands)
-            .map(|event_loop| (event_loop, tasks.clone(), stop))
+        EventLoop::open(settings, replicas).map(|opened| (opened, tasks.clone(), stop))
     });
-    let (event_loop, tasks, stop) = match opened {
+    let ((event_loop, running), tasks, stop) = match opened {
         Ok(opened) => opened,
         Err(error) => {
             // Sending fails only if the caller has stopped waiting.
@@ -47,13 +56,12 @@ pub(super) fn thread_main(
             return;
         }
     };
-    let shared = event_loop.shared();
-    if started.send(Ok((Arc::clone(&shared), tasks))).is_ok() {
+    if started.send(Ok((running, tasks))).is_ok() {
         // If the task thread has already exited, there is nothing left to stop.
         let _ = stop.send(event_loop.run());
     } else {
         // The caller cancelled the start. Shut down explicitly, so that no failure is reported.
-        shared.shutdown();
+        event_loop.station.stop();
     }
 }
 
@@ -177,13 +185,12 @@ fn open_sockets(
 
 impl EventLoop {
     fn open(
-        mut settings: Settings,
+        settings: Settings,
         replicas: Arc<ReplicaTable>,
-        commands: mpsc::Receiver<Command>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<(Self, Running), StartError> {
         let waker = Arc::new(Waker::open(settings.portable).map_err(StartError::Thread)?);
         let mut findings = Vec::new();
-        let (transport, addr, socket_buffer) = match settings.broker.take() {
+        let (transport, addr, socket_buffer) = match settings.broker.clone() {
             Some(broker) => {
                 let port = BrokerPort::connect(broker, &settings.node.cluster, Arc::clone(&waker))?;
                 let addr = port.addr();
@@ -217,26 +224,6 @@ impl EventLoop {
             let waker = Arc::clone(&waker);
             move || waker.wake()
         };
-        let registry = Arc::clone(replicas.registry());
-        registry.mailbox().open(Box::new(wake_fn()));
-        let queue = Arc::new(PublishQueue::new(settings.queue_capacity, Box::new(wake_fn())));
-        let watchers = Arc::new(Channel::new(settings.watch_batches, Box::new(wake_fn())));
-        let shared = Arc::new(Shared {
-            extensions: Arc::default(),
-            queue,
-            registry,
-            replicas,
-            view: ArcSwap::from_pointee(View::default()),
-            view_read: AtomicBool::new(false),
-            leave_requested: AtomicBool::new(false),
-            confirmed: AtomicBool::new(false),
-            view_changed: Arc::default(),
-            commands_taken: Notify::new(),
-            watchers,
-            waker: Arc::clone(&waker),
-            stopped: AtomicBool::new(false),
-            failed: AtomicBool::new(false),
-        });
         let directory = Directory::start(DirectoryConfig {
             node_id: settings.node.name.to_string(),
             boot: start.wall.as_micros(),
@@ -256,8 +243,10 @@ impl EventLoop {
                 wake();
             }
         });
-        Ok(Self::new(
-            settings, node, transport, shared, commands, directory, resolver, interfaces, findings,
-        ))
+        let (mut station, running) =
+            settings.assemble(node, replicas, Arc::clone(&waker).into(), start);
+        station.startup_findings = findings;
+        let io = (Io { transport, directory }, waker);
+        Ok((Self::new(settings, station, io, resolver, interfaces), running))
     }
 }

@@ -80,6 +80,11 @@ impl Network {
         }
     }
 
+    #[cfg(feature = "regions")]
+    pub(super) fn is_cut(&self, from: usize, to: usize) -> bool {
+        self.blocked.contains(&(from, to))
+    }
+
     pub(super) fn set_path_mtu(&mut self, from: usize, to: usize, mtu: usize) {
         self.path_mtu.insert((from, to), mtu);
     }

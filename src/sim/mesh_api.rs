@@ -1,11 +1,9 @@
-//! Simulated equivalents of the [`Mesh`](crate::Mesh) methods that do not belong to a cache.
+//! Shortcuts for [`Mesh`](crate::Mesh) methods, which need neither a future nor a peer's services.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::task::Waker;
 
 use super::options::PeerAt;
-use super::process::Process;
 use super::world::Sim;
 use crate::extension::Extension;
 use crate::ops::{Acked, Message};
@@ -51,9 +49,7 @@ impl Sim {
         codec: impl Codec<V>,
         open: impl FnOnce(ReplicatedBuilder<V>) -> R,
     ) -> R {
-        let process = &self.processes[peer.0];
-        let (spaces, publisher) = (Arc::clone(&process.spaces), process.publisher.clone());
-        let opened = open(ReplicatedBuilder::new(name, Arc::new(codec), spaces, publisher));
+        let opened = open(self.processes[peer.0].mesh.replicated(name, codec));
         self.schedule_now(peer);
         opened
     }
@@ -63,9 +59,7 @@ impl Sim {
     /// # Panics
     /// Panics if the name is invalid or in use, or if the peer has stopped.
     pub fn extension(&mut self, peer: PeerAt, name: &str, waker: Waker) -> Extension {
-        let process = &self.processes[peer.0];
-        let tables = (process.peer.extensions.table(), &process.registry);
-        let opened = Extension::open(name, &waker, tables, process.publisher.clone());
+        let opened = self.processes[peer.0].mesh.extension(name, waker);
         self.wake(peer);
         opened.expect("cannot open the extension")
     }
@@ -78,8 +72,8 @@ impl Sim {
         &self,
         peer: PeerAt,
     ) -> impl Future<Output = Result<ConsistencyToken, PublishError>> + Send + 'static {
-        let requests = Arc::clone(self.processes[peer.0].registry.mailbox());
-        async move { requests.issue().await }
+        let mesh = self.processes[peer.0].mesh.clone();
+        async move { mesh.token().await }
     }
 
     /// Publishes a message from a peer, like [`Mesh::publish`](crate::Mesh::publish).
@@ -90,13 +84,12 @@ impl Sim {
         key: impl AsRef<[u8]>,
         message: impl AsRef<[u8]>,
     ) -> Message<'_> {
-        let Process { publisher, registry, .. } = &self.processes[peer.0];
-        Message::new(publisher, registry, namespace, key.as_ref(), message.as_ref())
+        self.processes[peer.0].mesh.publish(namespace, key, message)
     }
 
     /// Waits until `peers` other peers have applied everything this peer has published, like
     /// [`Mesh::acked`](crate::Mesh::acked).
     pub fn acked(&self, peer: PeerAt, peers: usize) -> Acked<'static> {
-        Acked::new(&self.processes[peer.0].registry, Some(peers))
+        self.processes[peer.0].mesh.acked(peers)
     }
 }

@@ -37,6 +37,7 @@
 //! ```
 
 mod clock;
+mod executor;
 mod hostile_bytes;
 mod links;
 mod mesh_api;
@@ -45,6 +46,10 @@ mod options;
 mod pair;
 mod process;
 mod rng;
+mod start;
+#[cfg(feature = "regions")]
+mod streams;
+mod wake_flag;
 mod world;
 
 #[cfg(feature = "planted")]
@@ -77,8 +82,6 @@ pub mod strong;
 mod strong_api;
 #[cfg(feature = "strong")]
 mod strong_thread;
-#[cfg(any(feature = "planted", feature = "strong"))]
-mod wake_flag;
 
 #[cfg(all(test, feature = "planted"))]
 mod tests;

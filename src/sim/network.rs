@@ -26,8 +26,9 @@ pub(super) enum Event {
     PacketArrival(u32),
     /// A process runs one event loop iteration.
     Iteration(u32),
-    /// A process that has left the mesh exits.
-    Exit(u32),
+    /// A segment of a stream arrives.
+    #[cfg(feature = "regions")]
+    Streams,
     /// A process rereads the addresses of its host.
     RefreshAddresses(u32),
     /// Every process resolves its seeds again.
@@ -85,7 +86,7 @@ impl Transport {
     }
 
     /// Returns the host that currently has this address.
-    fn host_of(&self, addr: SocketAddr) -> Option<usize> {
+    pub(super) fn host_of(&self, addr: SocketAddr) -> Option<usize> {
         let SocketAddr::V4(v4) = addr else { return None };
         let [_, _, high, low] = v4.ip().octets();
         let host = usize::from(u16::from_be_bytes([high, low]));
@@ -104,7 +105,7 @@ impl Transport {
     }
 
     /// Mixes `word` into the run's trace hash.
-    fn trace(&mut self, word: u64) {
+    pub(super) fn trace(&mut self, word: u64) {
         let mixed = self.totals.trace ^ word;
         self.totals.trace = mixed.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
     }

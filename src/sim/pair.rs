@@ -8,10 +8,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::task::Waker;
 use std::time::Duration;
 
-use weft_proto::event::{NodeConfig, Via};
-use weft_proto::id::{Boot, ClusterName, PeerName};
+use weft_proto::event::Via;
+use weft_proto::id::Boot;
 use weft_proto::limits::LOG_BYTES_MIN;
 use weft_proto::node::{Destination, Node};
 use weft_proto::time::Now;
@@ -20,7 +21,8 @@ use super::clock::{Clock, SharedClock};
 use super::links::nanos;
 use super::process::Process;
 use super::world::CLUSTER;
-use crate::cache::{Cache, CacheBuilder};
+use crate::cache::Cache;
+use crate::mesh::Mesh;
 use crate::peer::{Driver, Event};
 
 /// The initial virtual time. It is nonzero so that earlier instants can be represented.
@@ -99,17 +101,16 @@ impl Endpoint {
         let addr = SocketAddr::from(([10, 0, 0, host], 7_946));
         let clock = SharedClock::new(Arc::clone(time), Clock::new(START, 0));
         let now = clock.now();
-        let cluster = ClusterName::new(CLUSTER).expect("valid cluster name");
-        let name = PeerName::new(format!("peer-{host}")).expect("valid peer name");
-        let mut config = NodeConfig::new(cluster, name, addr, Boot(now.wall.as_micros()));
-        config.seed = host.into();
-        config.sender = [host; 16];
-        config.log_bytes = LOG_BYTES_MIN;
-        config.socket_buffer = 4 << 20;
-        let mut process = Process::new(config, host.into(), clock, 64);
-        process.peer.node.set_addresses(now, vec![addr]);
-        let registry = Arc::clone(&process.registry);
-        let cache = CacheBuilder::new("users", registry, process.publisher.clone());
+        let builder = Mesh::builder(CLUSTER).name(format!("peer-{host}")).log_bytes(LOG_BYTES_MIN);
+        let (builder, waker) = (builder.queue_capacity(64), Waker::noop().clone());
+        let mut process =
+            Process::new(builder, (host.into(), host.into()), clock, waker, |settings| {
+                let node = &mut settings.node;
+                (node.addr, node.boot, node.sender) =
+                    (addr, Boot(now.wall.as_micros()), [host; 16]);
+            });
+        process.station.peer.node.set_addresses(now, vec![addr]);
+        let cache = process.mesh.cache_builder("users");
         let cache = cache.capacity(2 * ENTRIES as usize).build().expect("a valid namespace");
         Self { process, addr, cache, inbox: Packets::default() }
     }
@@ -117,7 +118,7 @@ impl Endpoint {
     fn run_iteration(&mut self, remote: SocketAddr, outbox: &mut Packets) {
         let Self { process, inbox, .. } = self;
         let now = process.clock.now();
-        process.peer.step(&mut PairDriver { now, remote, inbox, outbox });
+        process.station.peer.step(&mut PairDriver { now, remote, inbox, outbox });
     }
 }
 
@@ -131,13 +132,13 @@ impl Pair {
         let time = Arc::new(AtomicU64::new(START));
         let (publisher, mut receiver) = (Endpoint::new(1, &time), Endpoint::new(2, &time));
         let now = receiver.process.clock.now();
-        receiver.process.peer.node.set_seeds(now, vec![publisher.addr]);
+        receiver.process.station.peer.node.set_seeds(now, vec![publisher.addr]);
         let mut pair = Self { time, publisher, receiver, published: 0 };
         for _ in 0..JOIN_ITERATIONS {
             pair.step_publisher();
             pair.step_receiver();
         }
-        let live = |endpoint: &Endpoint| endpoint.process.peer.node.live_members();
+        let live = |endpoint: &Endpoint| endpoint.process.station.peer.node.live_members();
         assert_eq!((live(&pair.publisher), live(&pair.receiver)), (1, 1), "the peers did not join");
         (0..ENTRIES).for_each(|key| pair.load(key));
         for _ in 0..FILL_RECORDS {

@@ -1,26 +1,35 @@
-//! A simulated process: a production [`Peer`] with simulated clocks, socket buffer and driver.
+//! A simulated process: a production [`Station`] with simulated clocks, socket buffer and driver.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
-use weft_proto::event::{NodeConfig, Via};
+use weft_proto::event::Via;
 use weft_proto::limits::{PACKET_BYTES_MAX, SUMMARY_BYTES_MAX};
 use weft_proto::node::{Destination, Node};
 use weft_proto::time::Now;
 
 use super::clock::SharedClock;
+#[cfg(feature = "strong")]
+use super::disk::Disk;
+use super::executor::Executor;
 #[cfg(feature = "planted")]
 use super::injected_bugs::Plant;
 use super::network::{Datagram, Transport};
 use super::options::{Note, PeerAt};
 #[cfg(feature = "strong")]
-use super::strong_thread::StrongThread;
-use crate::peer::{Driver, Event, Peer};
-use crate::publish::{PublishQueue, Publisher};
+use super::strong_thread::{Launched, StrongThread};
+use crate::inspect::Service;
+use crate::mesh::{Mesh, MeshBuilder};
+use crate::peer::{Driver, Event};
+use crate::publish::PublishQueue;
 use crate::registry::Registry;
-use crate::replicated::ReplicaTable;
+use crate::run::Settings;
+use crate::runtime::Runtime;
+use crate::seeds::SeedSpec;
+use crate::station::{Attachment, Station, Surroundings};
 #[cfg(feature = "planted")]
 use weft_cache::BootTime;
 use weft_cache::{Horizon, TimeSource};
@@ -47,14 +56,18 @@ pub(super) struct SocketBuffer {
 
 /// One lifetime of a simulated peer.
 pub(super) struct Process {
-    pub(super) peer: Peer,
+    pub(super) station: Station,
+    pub(super) mesh: Mesh,
+    pub(super) executor: Arc<Executor>,
+    runs_services: bool,
     pub(super) host: usize,
     /// The hosts that it contacts to join the mesh.
     pub(super) seeds: Vec<usize>,
+    /// Further seeds, in the form that a mesh takes.
+    pub(super) seed_specs: Vec<SeedSpec>,
     pub(super) clock: Arc<SharedClock>,
     pub(super) alive: bool,
     pub(super) paused: bool,
-    pub(super) left: bool,
     /// The true time of its next scheduled iteration, if any.
     pub(super) next_iteration: Option<u64>,
     /// The true time before which no iteration runs.
@@ -62,13 +75,13 @@ pub(super) struct Process {
     /// The processing time per datagram. Zero except for slow consumers.
     pub(super) per_datagram: Duration,
     pub(super) registry: Arc<Registry>,
-    pub(super) spaces: Arc<ReplicaTable>,
     pub(super) queue: Arc<PublishQueue>,
-    pub(super) publisher: Publisher,
     pub(super) socket: SocketBuffer,
     /// Present once the process uses strong mode.
     #[cfg(feature = "strong")]
     pub(super) strong: Option<Box<StrongThread>>,
+    #[cfg(feature = "strong")]
+    launched: Launched,
     /// Injected bug: the horizon runs ahead of the freshness proofs.
     #[cfg(feature = "planted")]
     horizon_optimistic: bool,
@@ -89,7 +102,6 @@ struct SimDriver<'a> {
     transport: &'a mut Transport,
     notes: &'a mut Vec<Note>,
     received: usize,
-    left: bool,
     repairs: &'a mut u64,
 }
 
@@ -130,13 +142,26 @@ impl Driver for SimDriver<'_> {
             Event::Issued(arrival) => self.notes.push(Note::Issued(handle, arrival)),
             Event::Flushed(flush) => self.notes.push(Note::Flushed(handle, flush)),
             Event::Member(event) => self.notes.push(Note::Member(handle, event)),
-            Event::Left(confirmed) => {
-                self.left = true;
-                self.notes.push(Note::Left(handle, confirmed));
-            }
+            Event::Left(confirmed) => self.notes.push(Note::Left(handle, confirmed)),
             Event::Repaired(_) => *self.repairs += 1,
             Event::Directory(..) => {}
         }
+    }
+}
+
+/// The surroundings of a peer with this address.
+struct Host(SocketAddr);
+
+impl Surroundings for Host {
+    fn attachment(&self) -> Attachment {
+        Attachment::Udp { bound: self.0, has_local_multicast: false, is_local_ip: |_| true }
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Tasks refer to their executor.
+        self.executor.stop();
     }
 }
 
@@ -164,51 +189,86 @@ impl SocketBuffer {
 }
 
 impl Process {
+    /// Assembles a peer. `configure` completes the settings, and `waker` schedules an iteration.
     pub(super) fn new(
-        config: NodeConfig,
-        host: usize,
+        builder: MeshBuilder,
+        (host, seed): (usize, u64),
         clock: Arc<SharedClock>,
-        queue_records: usize,
+        waker: Waker,
+        configure: impl FnOnce(&mut Settings),
     ) -> Self {
-        let hasher = config.cluster.key_hasher();
-        let queue = Arc::new(PublishQueue::new(queue_records, Box::new(|| {})));
-        let bytes_max = config.socket_buffer as usize;
+        let executor = Arc::new(Executor::new(Arc::clone(&clock), waker.clone(), !seed));
         let cache_clock = Arc::clone(&clock);
         let time = TimeSource::new(move || cache_clock.now().at.as_nanos());
-        let (mut registry, wall) =
-            (Registry::simulated(Horizon::unproven(), time), Arc::clone(&clock));
-        registry.wall_clock = Some(TimeSource::new(move || wall.now().wall.as_micros() * 1_000));
-        let registry = Arc::new(registry);
+        let mut registry = Registry::simulated(Horizon::unproven(), time);
+        registry.runtime = Runtime::simulated(Arc::<Executor>::clone(&executor));
+        let mut plan = builder.plan_simulated(registry);
+        let settings = &mut plan.settings;
+        settings.node.seed = seed;
+        settings.node.socket_buffer = u32::try_from(settings.socket_buffer).unwrap_or(u32::MAX);
+        configure(settings);
+        let (config, spaces) = (settings.node.clone(), Arc::clone(&plan.replicas));
+        let (registry, bytes_max) = (Arc::clone(spaces.registry()), config.socket_buffer as usize);
         if let Some(positions) = &config.resume {
             registry.resumption().resume(positions.clone());
         }
-        // No waker is needed: callers that request a token wake the loop with `Sim::wake`.
-        registry.mailbox().open(Box::new(|| {}));
-        let spaces = ReplicaTable::new(Arc::clone(&registry));
-        let node = Node::new(config, clock.now());
-        Self {
-            peer: Peer::new(node, &spaces, Arc::default(), Arc::clone(&queue)),
+        let (node, now) = (Node::new(config, clock.now()), clock.now());
+        let (station, running) = settings.assemble(node, spaces, waker, now);
+        let (queue, seed_specs) = (Arc::clone(&station.shared.queue), settings.seeds.clone());
+        let process = Self {
+            station,
+            mesh: plan.into_mesh(running),
+            executor,
+            runs_services: false,
             host,
             seeds: Vec::new(),
+            seed_specs,
             clock,
             alive: true,
             paused: false,
-            left: false,
             next_iteration: None,
             busy_until: 0,
             per_datagram: Duration::ZERO,
             registry,
-            spaces,
-            publisher: Publisher::new(Some(Arc::clone(&queue)), hasher),
             queue,
             socket: SocketBuffer { datagrams: VecDeque::new(), bytes: 0, bytes_max },
             #[cfg(feature = "strong")]
             strong: None,
+            #[cfg(feature = "strong")]
+            launched: Launched::default(),
             #[cfg(feature = "planted")]
             horizon_optimistic: false,
             iterations: 0,
             repairs: 0,
             housekeep_at: 0,
+        };
+        #[cfg(feature = "strong")]
+        process
+            .mesh
+            .strong_host()
+            .launcher
+            .get_or_init(|| process.launched.launcher(process.station.shared.waker.clone()));
+        process
+    }
+
+    /// Starts to publish views, run tasks and answer diagnostic requests.
+    pub(super) fn start_services(&mut self) {
+        self.runs_services = true;
+        self.publish_view();
+        self.mesh.serve_diagnostics(Service::register(&self.registry), self.mesh.runtime());
+    }
+
+    fn publish_view(&mut self) {
+        let host = Host(self.station.peer.node.config().addr);
+        self.station.publish_view(self.clock.now(), &host);
+    }
+
+    /// Takes over the strong-mode thread, if the mesh has just started it.
+    #[cfg(feature = "strong")]
+    pub(super) fn adopt_strong(&mut self, disk: Option<Disk>) {
+        if let Some(mut thread) = self.launched.take() {
+            thread.disk = disk;
+            self.strong = Some(thread);
         }
     }
 
@@ -216,31 +276,41 @@ impl Process {
     #[cfg(feature = "planted")]
     pub(super) fn inject_bug(&mut self, bug: Option<Plant>) {
         self.horizon_optimistic = bug == Some(Plant::HorizonOptimistic);
-        self.peer.applies_late = bug == Some(Plant::AppliesLate);
-        self.peer.ignores_broad = bug == Some(Plant::BroadIgnored);
-        self.peer.replicas.bugs = Plant::replica_switches(bug);
+        self.station.peer.applies_late = bug == Some(Plant::AppliesLate);
+        self.station.peer.ignores_broad = bug == Some(Plant::BroadIgnored);
+        self.station.peer.replicas.bugs = Plant::replica_switches(bug);
     }
 
-    /// Resolves the seeds to their current addresses.
-    pub(super) fn resolve_seeds(&mut self, transport: &Transport) {
-        let seeds: Vec<_> = self.seeds.iter().map(|&host| transport.addr(host)).collect();
-        self.peer.note_seeds(seeds.iter().copied().collect(), Vec::new());
-        self.peer.node.set_seeds(self.clock.now(), seeds);
+    /// Stops the peer if it has left the mesh. Returns whether the process exits.
+    pub(super) fn stop_if_due(&mut self) -> bool {
+        let must_stop = self.station.must_stop(self.clock.now().at);
+        if must_stop {
+            self.publish_view();
+            self.station.stop();
+            self.station.release();
+            // A task that was waiting for this gets to finish.
+            self.executor.run();
+        }
+        must_stop
     }
 
     /// Terminates the process, which fails every call that is waiting for its event loop.
     pub(super) fn terminate(&mut self) {
         self.alive = false;
-        self.peer.terminate();
+        self.station.peer.terminate();
+        self.station.shared.close();
+        self.station.release();
+        self.executor.stop();
     }
 
     /// Starts a graceful shutdown. Strong mode hands over its work before the peer leaves the mesh.
     pub(super) fn leave(&mut self) {
+        self.mesh.begin_leaving();
         #[cfg(feature = "strong")]
         if let Some(strong) = &mut self.strong {
             return strong.leave();
         }
-        self.peer.leave(self.clock.now());
+        self.station.begin_leaving(self.clock.now());
     }
 
     /// Returns whether the application has queued work since the last iteration.
@@ -249,15 +319,20 @@ impl Process {
         if self.strong.as_ref().is_some_and(|strong| strong.is_woken()) {
             return true;
         }
-        self.queue.len() > 0 || self.peer.extensions.table().has_input()
+        self.queue.len() > 0 || self.station.peer.extensions.table().has_input()
     }
 
     /// Returns the true time at which a timer, or a message from strong mode, needs an iteration.
     pub(super) fn deadline(&self) -> Option<u64> {
-        let due = self.peer.deadline().map(|due| self.clock.true_time_of(due));
+        let mut due = self.station.deadline();
+        if self.runs_services {
+            let deadlines = [due, self.station.view_deadline(), self.executor.deadline()];
+            due = deadlines.into_iter().flatten().min();
+        }
+        let due = due.map(|due| self.clock.true_time_of(due));
         #[cfg(feature = "strong")]
         if let Some(strong) = &self.strong {
-            if strong.is_woken() || self.peer.extensions.table().has_input() {
+            if strong.is_woken() || self.station.peer.extensions.table().has_input() {
                 return Some(self.clock.true_now());
             }
             return due.into_iter().chain(strong.deadline(&self.clock)).min();
@@ -274,29 +349,28 @@ impl Process {
         notes: &mut Vec<Note>,
     ) {
         self.registry.decode();
-        let Self { peer, clock, socket, host, repairs, .. } = self;
+        self.queue.cancel_sleep();
+        let Self { station, clock, socket, host, repairs, .. } = self;
         let (host, now) = (*host, clock.now());
-        let mut driver = SimDriver {
-            handle,
-            host,
-            now,
-            socket,
-            transport,
-            notes,
-            received: 0,
-            left: false,
-            repairs,
-        };
-        peer.step(&mut driver);
-        let (received, left) = (driver.received, driver.left);
-        self.left |= left;
+        let mut driver =
+            SimDriver { handle, host, now, socket, transport, notes, received: 0, repairs };
+        station.step(&mut driver);
+        let received = driver.received;
+        if self.runs_services {
+            if self.station.is_view_due(now.at) {
+                self.publish_view();
+            }
+            self.executor.run();
+            #[cfg(feature = "strong")]
+            self.adopt_strong(None);
+        }
         #[cfg(feature = "strong")]
         if self.strong.as_mut().is_some_and(|strong| strong.step(now, transport.now)) {
-            self.peer.leave(now);
+            self.station.begin_leaving(now);
         }
         #[cfg(feature = "planted")]
         if self.horizon_optimistic
-            && let Some(proven) = self.peer.node.horizon()
+            && let Some(proven) = self.station.peer.node.horizon()
         {
             let horizon = (proven + HORIZON_ERROR).min(self.clock.now().at);
             self.registry.horizon().advance(BootTime::from_nanos(horizon.as_nanos()));
@@ -309,20 +383,20 @@ impl Process {
                 transport.now + super::links::nanos(interval.unwrap_or(IDLE_HOUSEKEEPING_INTERVAL));
         }
         self.iterations += 1;
-        let interval = FULL_CHECK_INTERVAL.max(self.peer.node.live_members() as u64);
+        let interval = FULL_CHECK_INTERVAL.max(self.station.peer.node.live_members() as u64);
         if self.iterations.is_multiple_of(interval) {
-            self.peer.node.check_invariants();
+            self.station.peer.node.check_invariants();
             self.check_limits();
         } else {
-            self.peer.node.check_cheap_invariants();
+            self.station.peer.node.check_cheap_invariants();
         }
     }
 
     /// Panics if a log, queue, buffer or cache exceeds its limit.
     pub(super) fn check_limits(&self) {
-        let (log, log_max) = self.peer.node.log_bytes();
+        let (log, log_max) = self.station.peer.node.log_bytes();
         assert!(log <= log_max, "log has {log} bytes; the limit is {log_max}");
-        assert!(self.peer.node.summary_bytes() <= SUMMARY_BYTES_MAX, "too many summaries");
+        assert!(self.station.peer.node.summary_bytes() <= SUMMARY_BYTES_MAX, "too many summaries");
         let ([queued, _], capacity) = (self.queue.queued(), self.queue.limit());
         assert!(queued <= capacity, "queue has {queued} records; the limit is {capacity}");
         assert!(self.socket.bytes <= self.socket.bytes_max, "the socket buffer exceeds its limit");

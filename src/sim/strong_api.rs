@@ -1,22 +1,13 @@
 //! Strong mode on simulated peers.
 
-use std::pin::pin;
-use std::task::{Context, Poll};
-use std::time::Duration;
-
 #[cfg(feature = "planted")]
 use weft_strong::Bug;
 use weft_strong::{Config, Metrics, Tuning, VoterConfig, check_voters};
 
 use super::disk::Disk;
 use super::options::PeerAt;
-use super::strong_thread::StrongThread;
-use super::wake_flag::WakeFlag;
 use super::world::Sim;
-use crate::strong::{Client, EXTENSION_NAME, Service};
-
-/// How long [`Sim::block_on`] waits: twice the longest time to live of a lock.
-const BLOCK_TIMEOUT: Duration = Duration::from_secs(600);
+use crate::strong::{Client, Service};
 
 /// Options for [`Sim::start_strong`].
 #[derive(Clone, Debug, Default)]
@@ -85,8 +76,8 @@ impl Sim {
             self.processes[peer.0].strong.is_none(),
             "the peer already uses strong mode; start its voter before requesting its client"
         );
-        let (woken, waker) = WakeFlag::new();
-        let extension = self.extension(peer, EXTENSION_NAME, waker.clone());
+        assert!(self.is_alive(peer), "the peer has stopped");
+        self.wake(peer);
         let mut config = Config { seed: self.rng.bits(), ..Config::default() };
         #[cfg(feature = "planted")]
         {
@@ -96,8 +87,8 @@ impl Sim {
         let (host, node) = (self.host(peer), self.node(peer));
         let name = node.members().find(|(member, _)| member.origin() == node.origin());
         let name = name.expect("a peer is its own member").0.name.to_string();
-        let mut disk = None;
-        if !voters.is_empty() {
+        let (mut disk, is_voter) = (None, !voters.is_empty());
+        if is_voter {
             check_voters(&name, &voters).expect("invalid list of voters");
             let stored = self.disk_mut(host).open();
             assert!(
@@ -108,9 +99,11 @@ impl Sim {
             disk = self.disks.remove(&host);
         }
         let process = &mut self.processes[peer.0];
-        let wall_us = process.clock.now().wall.as_micros();
-        let service = Service::new(config, Some(extension), &process.registry, waker, wall_us);
-        process.strong = Some(Box::new(StrongThread::new(service, woken, disk)));
+        process.mesh.strong_host().start_with(config, None).expect("cannot start strong mode");
+        process.adopt_strong(disk);
+        if is_voter {
+            process.mesh.annotate_voter();
+        }
     }
 
     /// Returns a peer's strong-mode client, like
@@ -121,13 +114,11 @@ impl Sim {
     /// # Panics
     /// Panics if the peer has stopped.
     pub fn strong_client(&mut self, peer: PeerAt) -> Client {
-        match &self.processes[peer.0].strong {
-            Some(thread) => thread.client.clone(),
-            None => {
-                self.start_strong(peer, StrongOptions::default());
-                self.strong_client(peer)
-            }
+        self.processes[peer.0].adopt_strong(None);
+        if self.processes[peer.0].strong.is_none() {
+            self.start_strong(peer, StrongOptions::default());
         }
+        self.processes[peer.0].mesh.strong_client()
     }
 
     /// Returns a peer's counters, like [`Mesh::strong_metrics`](crate::Mesh::strong_metrics).
@@ -149,31 +140,5 @@ impl Sim {
         thread
             .and_then(|thread| thread.disk.as_mut())
             .unwrap_or_else(|| self.disks.entry(host).or_insert_with(|| Disk::new(self.rng.fork())))
-    }
-
-    /// Advances virtual time until `future` completes, and returns its output.
-    ///
-    /// The future must wait only for simulated peers, not for real timers or I/O.
-    ///
-    /// # Panics
-    /// Panics if it has not completed after ten minutes of virtual time.
-    pub fn block_on<F: IntoFuture>(&mut self, future: F) -> F::Output {
-        let (mut future, (woken, waker)) = (pin!(future.into_future()), WakeFlag::new());
-        let deadline = self.now() + BLOCK_TIMEOUT;
-        loop {
-            while woken.is_set() {
-                woken.clear();
-                if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker))
-                {
-                    return output;
-                }
-                self.wake_publishers();
-            }
-            assert!(
-                self.next_at().is_some_and(|next| next <= deadline),
-                "the future did not complete within {BLOCK_TIMEOUT:?} of virtual time"
-            );
-            self.step();
-        }
     }
 }

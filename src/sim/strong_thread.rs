@@ -1,14 +1,17 @@
 //! The simulated counterpart of the strong-mode thread, which drives the production [`Service`].
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::task::Waker;
 
+use tokio::sync::watch;
 use weft_proto::time::{Instant, Now};
 
 use super::clock::SharedClock;
 use super::disk::Disk;
+use super::executor::lock;
 use super::links::nanos;
 use super::wake_flag::WakeFlag;
-use crate::strong::{Client, Service};
+use crate::strong::{Launcher, Service};
 
 /// More passes than this at one instant mean that a real thread would spin.
 const PASSES_PER_INSTANT_MAX: u32 = 100_000;
@@ -16,7 +19,8 @@ const PASSES_PER_INSTANT_MAX: u32 = 100_000;
 pub(super) struct StrongThread {
     /// `None` once the thread has ended.
     pub(super) service: Option<Service>,
-    pub(super) client: Client,
+    /// Dropped when the thread ends.
+    running: Option<watch::Sender<bool>>,
     /// The host's disk, which a voter owns while its process runs.
     pub(super) disk: Option<Disk>,
     woken: Arc<WakeFlag>,
@@ -26,15 +30,30 @@ pub(super) struct StrongThread {
     passes: (u64, u32),
 }
 
-impl StrongThread {
-    pub(super) fn new(
-        (service, client): (Service, Client),
-        woken: Arc<WakeFlag>,
-        disk: Option<Disk>,
-    ) -> Self {
-        Self { service: Some(service), client, disk, woken, due: None, passes: (0, 0) }
+/// Receives the thread that a mesh starts.
+#[derive(Default)]
+pub(super) struct Launched(Arc<Mutex<Option<Box<StrongThread>>>>);
+
+impl Launched {
+    /// Returns a launcher that passes its thread here, and then wakes the process.
+    pub(super) fn launcher(&self, process: Waker) -> Launcher {
+        let ((woken, waker), slot) = (WakeFlag::new(), Arc::clone(&self.0));
+        let launch = move |service, running| {
+            let (service, running, woken) = (Some(service), Some(running), Arc::clone(&woken));
+            let thread =
+                StrongThread { service, running, disk: None, woken, due: None, passes: (0, 0) };
+            *lock(&slot) = Some(Box::new(thread));
+            process.wake_by_ref();
+        };
+        Launcher { waker, launch: Box::new(launch) }
     }
 
+    pub(super) fn take(&self) -> Option<Box<StrongThread>> {
+        lock(&self.0).take()
+    }
+}
+
+impl StrongThread {
     pub(super) fn is_woken(&self) -> bool {
         self.service.is_some() && self.woken.is_set()
     }
@@ -61,7 +80,10 @@ impl StrongThread {
             self.disk.as_mut().expect("only a voter writes").begin_write(write, true_now);
         }
         self.due = service.deadline().map(|due| Instant::from_nanos(nanos(due)));
-        self.service.take_if(|service| service.has_left()).is_some()
+        self.service
+            .take_if(|service| service.has_left())
+            .and_then(|_| self.running.take())
+            .is_some()
     }
 
     /// Returns the true time of the next pass, unless the thread is woken earlier.

@@ -1,9 +1,13 @@
-//! A waker for a single-threaded driver, which only records that it was called.
+//! Wakers for a single-threaded driver, which only record that they were called.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
+
+use super::executor::lock;
+use super::options::PeerAt;
 
 /// Accessed with `Relaxed` ordering, because a simulation runs on one thread.
 pub(super) struct WakeFlag(AtomicBool);
@@ -27,5 +31,27 @@ impl WakeFlag {
 impl Wake for WakeFlag {
     fn wake(self: Arc<Self>) {
         self.0.store(true, Relaxed);
+    }
+}
+
+/// The processes whose event loop has been woken.
+#[derive(Default)]
+pub(super) struct WokenProcesses(Arc<Mutex<BTreeSet<PeerAt>>>);
+
+struct ProcessWaker(Arc<Mutex<BTreeSet<PeerAt>>>, PeerAt);
+
+impl WokenProcesses {
+    pub(super) fn waker(&self, peer: PeerAt) -> Waker {
+        Arc::new(ProcessWaker(Arc::clone(&self.0), peer)).into()
+    }
+
+    pub(super) fn take(&self) -> BTreeSet<PeerAt> {
+        std::mem::take(&mut lock(&self.0))
+    }
+}
+
+impl Wake for ProcessWaker {
+    fn wake(self: Arc<Self>) {
+        lock(&self.0).insert(self.1);
     }
 }

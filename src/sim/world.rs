@@ -1,33 +1,31 @@
 //! The discrete-event loop: delivers packets, runs peers and advances virtual time.
 
 use std::cmp::Reverse;
-#[cfg(feature = "strong")]
-use std::collections::BTreeMap;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::task::Poll;
 use std::time::Duration;
 
-use weft_proto::event::NodeConfig;
-use weft_proto::horizon::Policy;
-use weft_proto::id::{Boot, ClusterName, Label, Origin, PeerName};
-use weft_proto::key::{Key, Keyring};
+use weft_proto::id::{Origin, PeerName};
 use weft_proto::member::Acquaintance;
 use weft_proto::member::MemberConfig;
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
-use super::clock::{Clock, SharedClock};
 #[cfg(feature = "strong")]
 use super::disk::Disk;
-#[cfg(feature = "planted")]
-use super::injected_bugs::Plant;
+use super::executor::poll;
 use super::links::{Links, Network, nanos};
 use super::network::{Event, InFlight, Transport};
-use super::options::{Note, PeerAt, StartOptions, Totals};
+use super::options::{Note, PeerAt, Totals};
 use super::process::Process;
 use super::rng::Draw;
+#[cfg(feature = "regions")]
+use super::streams::StreamNetwork;
+use super::wake_flag::{WakeFlag, WokenProcesses};
 use crate::cache::{Cache, CacheBuilder};
 use crate::types::FailureDetector;
 
@@ -35,16 +33,12 @@ use crate::types::FailureDetector;
 pub(super) const CLUSTER: &str = "simulated";
 /// The initial virtual time. It is nonzero so that earlier instants can be represented.
 const START: u64 = 1_000_000_000;
-/// The host number has to fit in two bytes of an IPv4 address.
-const HOSTS_MAX: usize = 1 << 16;
-/// The largest initial offset of a process's monotonic clock: one hour.
-const CLOCK_ORIGIN_MAX: u64 = 3_600_000_000_000;
-/// How long a peer keeps announcing its departure after it has left, as the agent does.
-const LEAVE_LINGER: Duration = Duration::from_millis(350);
 /// The delay until a process notices that its host has a new address.
 const ADDRESS_REFRESH_DELAY: Range<Duration> = Duration::from_millis(10)..Duration::from_secs(1);
 /// The delay until seed names resolve to a host's new address.
 const SEED_RESOLVE_DELAY: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(30);
+/// How long [`Sim::block_on`] waits: twice the longest time to live of a lock.
+const BLOCK_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often [`Sim::run_until`] checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -54,13 +48,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Methods that act on a process take its [`PeerAt`] handle, and network faults take
 /// [host numbers](Self::host). See the [module documentation](crate::sim) for an example.
 pub struct Sim {
-    transport: Transport,
+    pub(super) transport: Transport,
     pub(super) processes: Vec<Process>,
     notes: Vec<Note>,
     records_notes: bool,
     pub(super) rng: Draw,
     /// The failure detector of the peers that start next.
-    member_config: MemberConfig,
+    pub(super) member_config: MemberConfig,
+    /// The host on which a peer of each name was last started.
+    pub(super) names: BTreeMap<String, usize>,
+    /// Whether processes publish views, run tasks and wake up by themselves.
+    pub(super) runs_services: bool,
+    pub(super) woken: WokenProcesses,
+    #[cfg(feature = "regions")]
+    pub(super) streams: Arc<std::sync::Mutex<StreamNetwork>>,
     /// The disks that no running voter owns, by host.
     #[cfg(feature = "strong")]
     pub(super) disks: BTreeMap<usize, Disk>,
@@ -102,6 +103,11 @@ impl Sim {
             records_notes: false,
             rng,
             member_config: MemberConfig::default(),
+            names: BTreeMap::new(),
+            runs_services: false,
+            woken: WokenProcesses::default(),
+            #[cfg(feature = "regions")]
+            streams: Arc::default(),
             #[cfg(feature = "strong")]
             disks: BTreeMap::new(),
         }
@@ -123,75 +129,6 @@ impl Sim {
         let is_valid = |interval| FailureDetector::PROBE_INTERVALS.contains(&interval);
         assert!(probe_interval.is_none_or(is_valid), "the probe interval is out of range");
         self.member_config = profile.member_config(probe_interval);
-    }
-
-    /// Starts a peer on a new host, with default [`StartOptions`].
-    ///
-    /// Hosts are numbered from 0 in the order they are created. Hosts 0 to 2 are the seed nodes.
-    ///
-    /// # Panics
-    /// Panics if `name` is not a valid peer name.
-    pub fn start(&mut self, name: &str) -> PeerAt {
-        self.start_with(StartOptions::new(name))
-    }
-
-    /// Starts a peer with the given options.
-    ///
-    /// # Panics
-    /// Panics if the name or zone is invalid, a process is already running on the host, or the host
-    /// number is 65,536 or more.
-    pub fn start_with(&mut self, options: StartOptions) -> PeerAt {
-        let host = options.host.unwrap_or(self.transport.hosts.len());
-        assert!(host < HOSTS_MAX, "host {host} is out of range: the limit is {HOSTS_MAX} hosts");
-        while self.transport.hosts.len() <= host {
-            self.transport.hosts.push(None);
-            self.transport.address_epochs.push(1);
-            self.transport.sent_by.push(0);
-        }
-        assert!(
-            self.transport.hosts[host].is_none(),
-            "a process is already running on host {host}"
-        );
-        let mut clock = Clock::new(self.transport.now, self.rng.within(0..CLOCK_ORIGIN_MAX));
-        clock.set_skew(options.calendar_wrong.0, options.calendar_wrong.1);
-        let clock = SharedClock::new(Arc::clone(&self.transport.shared_now), clock);
-        let now = clock.now();
-        let name = PeerName::new(&options.name).expect("invalid peer name");
-        let cluster = ClusterName::new(CLUSTER).expect("valid cluster name");
-        let generation = Boot(now.wall.as_micros());
-        let mut config = NodeConfig::new(cluster, name, self.transport.addr(host), generation);
-        config.zone = Label::new(&options.zone).expect("invalid zone name");
-        config.member = self.member_config.clone();
-        config.seed = self.rng.bits();
-        config.sender[..8].copy_from_slice(&self.rng.bits().to_le_bytes());
-        config.sender[8..].copy_from_slice(&self.rng.bits().to_le_bytes());
-        config.log_bytes = options.log_bytes;
-        config.log_age = options.log_age.unwrap_or(config.log_age);
-        config.socket_buffer = options.socket_buffer;
-        config.multicast = self.transport.network.links.multicast;
-        #[cfg(feature = "planted")]
-        {
-            config.planted = Plant::node_switches(options.plant);
-            config.resume = options.resume;
-        }
-        if options.strict {
-            config.horizon.policy = Policy::Strict;
-        }
-        if let Some(key) = options.key {
-            config.keys =
-                Keyring::new([Key::from_bytes(key)]).expect("a single key cannot conflict");
-        }
-        let mut process = Process::new(config, host, clock, options.queue_records);
-        #[cfg(feature = "planted")]
-        process.inject_bug(options.plant);
-        process.peer.node.set_addresses(now, vec![self.transport.addr(host)]);
-        process.seeds = options.seeds.unwrap_or_else(|| vec![0, 1, 2]);
-        process.resolve_seeds(&self.transport);
-        let peer = PeerAt(self.processes.len());
-        self.transport.hosts[host] = Some(peer.0);
-        self.processes.push(process);
-        self.schedule_now(peer);
-        peer
     }
 
     /// Kills a process immediately. It sends nothing more, and packets in flight to it are lost.
@@ -260,18 +197,18 @@ impl Sim {
     /// down only while such confirmations are at most `validity` apart.
     pub fn confirm_broker(&mut self, peer: PeerAt, validity: Duration) {
         let process = &mut self.processes[peer.0];
-        process.peer.node.confirm_network(process.clock.now(), validity);
+        process.station.peer.node.confirm_network(process.clock.now(), validity);
         self.wake(peer);
     }
 
     /// Makes a peer drop the channel packets that others send through it, as earlier releases do.
     pub fn stop_relaying(&mut self, peer: PeerAt) {
-        self.processes[peer.0].peer.extensions.relays = false;
+        self.processes[peer.0].station.peer.extensions.relays = false;
     }
 
     /// Sets [`min_members`](crate::MeshBuilder::min_members) for a peer that has just been started.
     pub fn set_min_members(&mut self, peer: PeerAt, members: usize) {
-        self.processes[peer.0].peer.replicas.admission.min_members = members;
+        self.processes[peer.0].station.peer.replicas.admission.min_members = members;
     }
 
     /// Gives a peer a list of members, as if it had read a list saved before a restart.
@@ -282,7 +219,7 @@ impl Sim {
     ) {
         let process = &mut self.processes[peer.0];
         let now = process.clock.now();
-        process.peer.node.learn_members(now, members);
+        process.station.peer.node.learn_members(now, members);
         self.schedule_now(peer);
     }
 
@@ -303,9 +240,7 @@ impl Sim {
     where
         V: Clone + Send + Sync + 'static,
     {
-        let process = &self.processes[peer.0];
-        let registry = Arc::clone(&process.registry);
-        CacheBuilder::new(name, registry, process.publisher.clone()).default_capacity(10_000)
+        self.processes[peer.0].mesh.cache_builder(name).default_capacity(10_000)
     }
 
     /// Returns a peer's publish queue.
@@ -323,7 +258,7 @@ impl Sim {
     pub fn forget(&mut self, peer: PeerAt, name: &str) -> usize {
         let process = &mut self.processes[peer.0];
         let name = PeerName::new(name).expect("invalid peer name");
-        let forgotten = process.peer.node.forget_peer(process.clock.now(), &name);
+        let forgotten = process.station.peer.node.forget_peer(process.clock.now(), &name);
         self.schedule_now(peer);
         forgotten
     }
@@ -421,6 +356,31 @@ impl Sim {
         }
     }
 
+    /// Advances virtual time until `future` completes, and returns its output.
+    ///
+    /// The future must wait only for simulated peers, not for real timers or I/O.
+    ///
+    /// # Panics
+    /// Panics if it has not completed after ten minutes of virtual time.
+    pub fn block_on<F: IntoFuture>(&mut self, future: F) -> F::Output {
+        let (mut future, (woken, waker)) = (pin!(future.into_future()), WakeFlag::new());
+        let deadline = self.now() + BLOCK_TIMEOUT;
+        loop {
+            while woken.is_set() {
+                woken.clear();
+                if let Poll::Ready(output) = poll(&mut future, &waker) {
+                    return output;
+                }
+                self.wake_publishers();
+            }
+            assert!(
+                self.next_at().is_some_and(|next| next <= deadline),
+                "the future did not complete within {BLOCK_TIMEOUT:?} of virtual time"
+            );
+            self.step();
+        }
+    }
+
     /// Advances virtual time to the next scheduled event, if there is one, and processes it.
     pub fn step(&mut self) {
         let Some(Reverse((time, _, event))) = self.transport.events.pop() else { return };
@@ -436,24 +396,24 @@ impl Sim {
                     }
                 }
             }
-            Event::Exit(index) => self.crash(PeerAt(index as usize)),
+            // `wake_services` delivers the segments.
+            #[cfg(feature = "regions")]
+            Event::Streams => {}
             Event::RefreshAddresses(index) => {
                 let process = &mut self.processes[index as usize];
                 if process.alive {
                     let now = process.clock.now();
-                    process.peer.node.set_addresses(now, vec![self.transport.addr(process.host)]);
+                    process
+                        .station
+                        .peer
+                        .node
+                        .set_addresses(now, vec![self.transport.addr(process.host)]);
                     self.schedule_now(PeerAt(index as usize));
                 }
             }
-            Event::ResolveSeeds => {
-                for index in 0..self.processes.len() {
-                    if self.processes[index].alive {
-                        self.processes[index].resolve_seeds(&self.transport);
-                        self.schedule_now(PeerAt(index));
-                    }
-                }
-            }
+            Event::ResolveSeeds => self.resolve_names(self.live().collect()),
         }
+        self.wake_services();
     }
 
     /// Like [`step`](Self::step), but returns the packet that arrived, if any, and the packets that
@@ -504,6 +464,16 @@ impl Sim {
                 self.wake(PeerAt(index));
             }
         }
+        self.wake_services();
+    }
+
+    /// Advances the streams, and schedules the processes that have been woken.
+    fn wake_services(&mut self) {
+        if self.runs_services {
+            #[cfg(feature = "regions")]
+            super::executor::lock(&self.streams).advance(&mut self.transport);
+            self.woken.take().into_iter().for_each(|peer| self.wake(peer));
+        }
     }
 
     pub(super) fn schedule_now(&mut self, peer: PeerAt) {
@@ -525,21 +495,23 @@ impl Sim {
     fn run_iteration(&mut self, peer: PeerAt) {
         self.transport.totals.steps += 1;
         let process = &mut self.processes[peer.0];
-        let had_left = process.left;
         process.run_iteration(peer, &mut self.transport, &mut self.notes);
-        if process.left && !had_left {
-            let alone = process.peer.node.live_members() == 0;
-            let linger = if alone { 0 } else { nanos(LEAVE_LINGER) };
-            self.transport.schedule(self.transport.now + linger, Event::Exit(index_of(peer)));
+        if !self.records_notes {
+            self.notes.clear();
+        }
+        if process.stop_if_due() {
+            return self.crash(peer);
         }
         let has_work = !process.socket.is_empty()
-            || process.queue.has_ready(|p| process.peer.node.has_room_for(p));
+            || !process.queue.prepare_sleep(|p| process.station.peer.node.has_room_for(p));
         let next = if has_work { Some(self.transport.now) } else { process.deadline() };
         if let Some(next) = next {
             self.schedule(peer, next);
         }
-        if !self.records_notes {
-            self.notes.clear();
+        if let Some(specs) = self.processes[peer.0].station.new_seeds.take() {
+            let process = &mut self.processes[peer.0];
+            (process.seeds, process.seed_specs) = (Vec::new(), specs);
+            self.resolve_seeds(peer);
         }
     }
 
@@ -559,7 +531,7 @@ impl Sim {
     /// Returns the protocol state machine of a process, for inspection.
     #[must_use]
     pub fn node(&self, peer: PeerAt) -> &Node {
-        &self.processes[peer.0].peer.node
+        &self.processes[peer.0].station.peer.node
     }
 
     /// Returns the number of the host on which a process was started.
@@ -592,17 +564,25 @@ impl Sim {
     }
 
     /// Returns whether membership has converged: every running peer has joined and considers
-    /// exactly the running peers to be live.
+    /// exactly the running peers of its mesh to be live.
     #[doc(alias = "converged")]
     #[must_use]
     pub fn agree(&self) -> bool {
-        let live: BTreeSet<Origin> = self.live().map(|peer| self.node(peer).origin()).collect();
-        let count_matches =
-            |peer| self.node(peer).joined() && self.node(peer).live_members() + 1 == live.len();
-        // Counting is cheap, so it comes first.
-        live.len() == 1
-            || self.live().all(count_matches)
-                && self.live().all(|peer| self.live_view(peer).eq(&live))
+        let mut meshes = BTreeMap::<&str, Vec<PeerAt>>::new();
+        for peer in self.live() {
+            meshes.entry(self.node(peer).config().cluster.as_str()).or_default().push(peer);
+        }
+        meshes.values().all(|peers| {
+            let count_matches = |&peer: &PeerAt| {
+                self.node(peer).joined() && self.node(peer).live_members() + 1 == peers.len()
+            };
+            // Counting is cheap, so it comes first.
+            peers.len() == 1
+                || peers.iter().all(count_matches) && {
+                    let live = peers.iter().map(|&peer| self.node(peer).origin()).collect();
+                    peers.iter().all(|&peer| self.live_view(peer) == live)
+                }
+        })
     }
 
     /// Returns a peer's view of the live members, including itself.

@@ -12,7 +12,6 @@
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use weft_proto::id::KeyHasher;
 use weft_proto::wire::bytes::{Reader, Write as _};
@@ -102,11 +101,6 @@ impl Trailer {
         };
         Ok(Self { owner: Some(Owner { namespace: name()?, region: name()? }) })
     }
-}
-
-/// Returns the wall-clock time, which unlike monotonic clocks survives a restart of the host.
-pub(crate) fn wall_clock() -> Duration {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Returns the error for a file with unacceptable contents.

@@ -4,5 +4,5 @@ pub(crate) mod atomic_file;
 pub(crate) mod blocks;
 
 pub(crate) use self::blocks::{
-    BLOCK_BYTES, Blocks, Format, Owner, Trailer, corrupt, invalid, put_block, wall_clock,
+    BLOCK_BYTES, Blocks, Format, Owner, Trailer, corrupt, invalid, put_block,
 };

@@ -5,11 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::task::Waker;
 use std::thread;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use weft_cache::sync::woken;
 use weft_strong::{Backup, Directory, DirectoryError, DiskWrite, Recovered, Stored};
+
+use crate::runtime::{Runtime, wall_clock};
 
 /// How long stopping waits for the directory to close. Only a stalled disk takes this long.
 const CLOSE_WAIT: Duration = Duration::from_secs(10);
@@ -105,20 +107,10 @@ pub fn recover(
     backup_file: Option<&Path>,
 ) -> Result<Recovered, DirectoryError> {
     let backup = backup_file.map(Backup::read).transpose()?;
-    weft_strong::recover(dir, name, backup, random_seed(), wall_us())
-}
-
-/// Returns a seed that differs between processes and between calls.
-pub(super) fn random_seed() -> u64 {
-    // The standard library seeds its hashers from the operating system.
-    std::hash::BuildHasher::hash_one(
-        &std::hash::RandomState::new(),
-        (std::process::id(), wall_us()),
-    )
+    weft_strong::recover(dir, name, backup, Runtime::tokio(None).random(), wall_us())
 }
 
 /// Returns the wall clock in microseconds.
 pub(super) fn wall_us() -> u64 {
-    let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
+    u64::try_from(wall_clock().as_micros()).unwrap_or(u64::MAX)
 }

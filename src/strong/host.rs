@@ -10,7 +10,7 @@ use weft_cache::sync::woken;
 use weft_strong::{Config, Error, Metrics, Outage, VoterConfig};
 
 use super::client::Client;
-use super::disk::{Disk, random_seed, wall_us};
+use super::disk::{Disk, wall_us};
 use super::inbox::Inbox;
 use super::service::{EXTENSION_NAME, Service};
 use crate::extension::{Extension, ExtensionError, ExtensionTable};
@@ -32,6 +32,14 @@ pub(crate) struct Host {
     /// `None` in a standalone mesh.
     network: Option<Network>,
     started: OnceLock<Started>,
+    /// Set by the simulator, to run the service in place of the thread.
+    pub(crate) launcher: OnceLock<Launcher>,
+}
+
+/// Runs a service that wakes `waker`. The sender must be dropped when the service has stopped.
+pub(crate) struct Launcher {
+    pub(crate) waker: Waker,
+    pub(crate) launch: Box<dyn Fn(Service, watch::Sender<bool>) + Send + Sync>,
 }
 
 struct Started {
@@ -52,14 +60,22 @@ impl Host {
         registry: Arc<Registry>,
         network: Option<Network>,
     ) -> Self {
-        Self { name, registry, network, started: OnceLock::new() }
+        Self { name, registry, network, started: OnceLock::new(), launcher: OnceLock::new() }
     }
 
     /// Starts the service with a durable voter. Call this before any other method.
     pub(crate) fn start_voter(&self, voter: VoterConfig, disk: Disk) -> io::Result<()> {
-        let started = self.start(Some(voter), Some(disk))?;
-        self.started.get_or_init(|| started);
-        Ok(())
+        self.start_with(self.config(Some(voter)), Some(disk))
+    }
+
+    /// Starts the service, unless it has been started before.
+    pub(crate) fn start_with(&self, config: Config, disk: Option<Disk>) -> io::Result<()> {
+        let started = self.start(config, disk)?;
+        self.started.set(started).map_err(|_| io::Error::other("strong mode is already in use"))
+    }
+
+    fn config(&self, voter: Option<VoterConfig>) -> Config {
+        Config { seed: self.registry.runtime.random(), voter, bug: None }
     }
 
     /// Returns a handle, and starts the service if necessary.
@@ -70,7 +86,7 @@ impl Host {
                 voters: vec![self.name.clone()],
                 ..VoterConfig::default()
             });
-            self.start(voter, None).unwrap_or_else(|error| {
+            self.start(self.config(voter), None).unwrap_or_else(|error| {
                 let reason = format!("cannot start strong mode on this peer: {error}");
                 self.refuse(Error::Unavailable(Outage::new(reason)))
             })
@@ -107,9 +123,10 @@ impl Host {
         }
     }
 
-    fn start(&self, voter: Option<VoterConfig>, disk: Option<Disk>) -> io::Result<Started> {
+    fn start(&self, config: Config, disk: Option<Disk>) -> io::Result<Started> {
         let parker = Parker::new();
-        let waker = Waker::from(Arc::new(Signal(parker.unparker().clone())));
+        let signal = || Waker::from(Arc::new(Signal(parker.unparker().clone())));
+        let waker = self.launcher.get().map_or_else(signal, |launcher| launcher.waker.clone());
         let open = |network: &Network| {
             let tables = (&network.extensions, &self.registry);
             Extension::open(EXTENSION_NAME, &waker, tables, network.publisher.clone())
@@ -119,17 +136,21 @@ impl Host {
             Err(ExtensionError::Stopped) => return Ok(self.refuse(Error::Stopped)),
             Err(error) => return Err(io::Error::other(error)),
         };
-        let config = Config { seed: random_seed(), voter, bug: None };
+        let wall = u64::try_from(self.registry.runtime.wall().as_micros()).unwrap_or(u64::MAX);
         let (service, mut client) =
-            Service::new(config, extension, &self.registry, waker.clone(), wall_us());
+            Service::new(config, extension, &self.registry, waker.clone(), wall);
         let (stopped, is_stopped) = watch::channel(false);
         let inbox = Arc::clone(&client.inbox);
-        thread::Builder::new().name("weft-strong".to_owned()).spawn(move || {
-            // A local variable, so that the directory is unlocked before `stopped` is dropped.
-            let mut disk = disk;
-            run(service, disk.as_mut(), &inbox, (&parker, &waker));
-            stopped.send_replace(true);
-        })?;
+        if let Some(launcher) = self.launcher.get() {
+            (launcher.launch)(service, stopped);
+        } else {
+            thread::Builder::new().name("weft-strong".to_owned()).spawn(move || {
+                // A local variable, so that the directory is unlocked before `stopped` is dropped.
+                let mut disk = disk;
+                run(service, disk.as_mut(), &inbox, (&parker, &waker));
+                stopped.send_replace(true);
+            })?;
+        }
         client.membership = Some(match &self.network {
             Some(network) => Arc::clone(&network.membership),
             None => Arc::new(LeaveOnDrop(Arc::clone(&client.inbox))),

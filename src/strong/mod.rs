@@ -63,11 +63,13 @@ pub use self::client::{Call, Client};
 pub use self::disk::recover;
 pub(crate) use self::disk::{Disk, OpenError};
 pub use self::election::{Election, Observer};
+#[cfg(feature = "sim")]
+pub(crate) use self::host::Launcher;
 pub(crate) use self::host::{Host, Network};
 pub use self::keeper::LockKeeper;
 pub use self::lock::{Lock, LockGuard};
 #[cfg(feature = "sim")]
-pub(crate) use self::service::{EXTENSION_NAME, Service};
+pub(crate) use self::service::Service;
 pub use self::txn::{Compare, Op, OpResult, Txn, TxnResult};
 pub use self::values::{Strong, StrongBuilder, Versioned};
 

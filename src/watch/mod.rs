@@ -68,6 +68,12 @@ impl Channel {
         Self { batches, notifier, requests, wake }
     }
 
+    /// Makes the event loop wake watchers itself if `is_inline`, as the simulator needs.
+    pub(crate) const fn waking_inline(mut self, is_inline: bool) -> Self {
+        self.notifier.is_inline = is_inline;
+        self
+    }
+
     /// Returns the number of watchers.
     pub(crate) fn watchers(&self) -> usize {
         self.batches.receiver_count()
@@ -287,7 +293,7 @@ impl Watch {
 
     /// Returns the position just after the last event that [`next`](Self::next) returned.
     ///
-    /// Returns `None` in a standalone mesh, or if the peer left the mesh before the watch started.
+    /// Returns `None` if the peer left the mesh before the watch started.
     #[must_use]
     pub fn cursor(&self) -> Option<&Cursor> {
         self.sequencer.cursor()

@@ -30,6 +30,8 @@ pub(super) struct Notifier {
     /// Whether a watcher has started waiting since the last notification.
     has_waiters: AtomicBool,
     thread: Worker,
+    /// Whether the caller does the work of the thread.
+    pub(super) is_inline: bool,
 }
 
 /// Pending work for the notifier thread.
@@ -65,7 +67,12 @@ impl Work {
 impl Notifier {
     /// Creates a notifier. Its thread starts on first use.
     pub(super) fn new() -> Self {
-        Self { work: Arc::default(), has_waiters: AtomicBool::new(false), thread: Worker::new() }
+        Self {
+            work: Arc::default(),
+            has_waiters: AtomicBool::new(false),
+            thread: Worker::new(),
+            is_inline: false,
+        }
     }
 
     /// Returns a future that completes on the next [`notify`](Self::notify).
@@ -116,8 +123,8 @@ impl Notifier {
                 }
             }
         };
-        if self.thread.wake("weft-watchers", run).is_err() {
-            // The thread could not be spawned, so do the work inline. The next call tries again.
+        if self.is_inline || self.thread.wake("weft-watchers", run).is_err() {
+            // If the thread could not be spawned, the next call tries again.
             self.work.run_once();
         }
     }

@@ -1,9 +1,10 @@
 //! [`SinkRunner`] and its builder.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::watch;
 use weft::{Finding, Mesh};
 
@@ -42,7 +43,7 @@ const SECOND_DELETE_MAX: Duration = Duration::from_secs(600);
 #[derive(Clone, Debug)]
 #[must_use = "the runner stops when it is dropped"]
 pub struct SinkRunner {
-    monitor: Arc<Monitor>,
+    pub(super) monitor: Arc<Monitor>,
     stop: watch::Sender<bool>,
 }
 
@@ -52,7 +53,7 @@ pub struct SinkRunner {
 pub struct SinkBuilder {
     name: String,
     sink: DynSink,
-    rules: Rules,
+    pub(super) rules: Rules,
 }
 
 impl SinkRunner {
@@ -66,7 +67,7 @@ impl SinkRunner {
         sink: impl Sink,
     ) -> SinkBuilder {
         let (namespace, on_gap) = (namespace.into(), OnGap::default());
-        let rules = Rules { namespace, sink: sink.info(), on_gap, second_delete: None };
+        let rules = Rules { namespace, sink: sink.info(), on_gap, second_delete: None, bug: None };
         SinkBuilder { name: name.into(), sink: DynSink::new(sink), rules }
     }
 
@@ -116,7 +117,7 @@ impl SinkBuilder {
     ///
     /// Returns an error if the name is invalid, or if the sink does not support a setting.
     pub fn check(&self) -> Result<(), BrokerError> {
-        let Rules { namespace, sink, on_gap, second_delete } = &self.rules;
+        let Rules { namespace, sink, on_gap, second_delete, .. } = &self.rules;
         let is_valid = |c: char| c.is_ascii_alphanumeric() || ".-_".contains(c);
         let clears = *on_gap == OnGap::Clear;
         Err(self.error(
@@ -159,14 +160,17 @@ impl SinkBuilder {
 
         let Self { name, sink, rules } = self;
         let (namespace, target) = (rules.namespace.clone(), rules.sink.target.clone());
-        let monitor = Arc::new(Monitor::new(name, namespace, target));
+        let monitor = Arc::new(Monitor::new(name, namespace, target, mesh.runtime().clone()));
         let (sender, stop) = watch::channel(false);
         let runner = SinkRunner { monitor: Arc::clone(&monitor), stop: sender };
         let driver = Driver { mesh: mesh.clone(), sink, rules, monitor, stop };
-        let thread = std::thread::Builder::new().name("weft-sink".to_owned());
-        thread.spawn(move || run_thread(driver)).map_err(|error| {
-            BrokerError::unavailable(format_args!("cannot start the sink's thread: {error}"))
-        })?;
+        if mesh.runtime().is_simulated() {
+            mesh.runtime().spawn(run(driver));
+        } else {
+            start_thread(driver).map_err(|error| {
+                BrokerError::unavailable(format_args!("cannot start the sink's thread: {error}"))
+            })?;
+        }
         Ok(runner)
     }
 
@@ -175,19 +179,27 @@ impl SinkBuilder {
     }
 }
 
-fn run_thread(driver: Driver) {
+fn start_thread(driver: Driver) -> std::io::Result<()> {
+    let thread = std::thread::Builder::new().name("weft-sink".to_owned());
+    let run = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => {
+            runtime.block_on(run(driver));
+            // Blocking requests of the sink end by their own timeouts.
+            runtime.shutdown_background();
+        }
+        Err(error) => driver.monitor.record_failure(&error.to_string()),
+    };
+    thread.spawn(run).map(drop)
+}
+
+async fn run(driver: Driver) {
     // `SinkRunner::stop` returns when the last receiver is dropped.
     let (monitor, _running) = (Arc::clone(&driver.monitor), driver.stop.clone());
-    let run = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| error.to_string())?;
-        let result = runtime.block_on(driver.run());
-        // Blocking requests of the sink end by their own timeouts.
-        runtime.shutdown_background();
-        result.map_err(|error| error.to_string())
-    };
-    let result = catch_unwind(AssertUnwindSafe(run));
-    if let Err(cause) = result.unwrap_or_else(|_| Err("the runner panicked".to_owned())) {
+    let result = AssertUnwindSafe(driver.run()).catch_unwind().await;
+    let panicked = |_| Some("the runner panicked".to_owned());
+    if let Some(cause) =
+        result.map_or_else(panicked, |result| result.err().map(|it| it.to_string()))
+    {
         monitor.set_active(false);
         monitor.record_failure(&cause);
     }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use weft::runtime::Runtime;
 use weft::{Cursor, Flushed, Mesh, ReplicatedError, Watch, WatchEvent, WatchFilter};
 
+use super::bugs::Bug;
 use super::change::{Change, changes};
 use super::election::{RENEW_INTERVAL, SharedState};
 use super::machine::{Machine, Rules};
@@ -48,7 +49,7 @@ impl Driver {
         let Self { mesh, mut sink, rules, monitor, stop } = self;
         let open = async {
             mesh.ready().await;
-            SharedState::open(&mesh, &monitor).await
+            SharedState::open(&mesh, &monitor, rules.bug).await
         };
         let shared = tokio::select! {
             biased;
@@ -64,7 +65,7 @@ impl Driver {
                 () = stopped(&stop) => break,
                 () = shared.campaign_until(&mut registration, true, || ()) => {}
             }
-            let mut machine = Machine::new(rules.clone(), fastrand::u64(..));
+            let mut machine = Machine::new(rules.clone(), mesh.runtime().random());
             let (shared, renew) = (&shared, &Notify::new());
             let (mesh, rules, monitor, stop) = (&mesh, &rules, &*monitor, &stop);
             let term = Term { mesh, rules, monitor, shared, stop, renew };
@@ -73,7 +74,7 @@ impl Driver {
             let is_replaced = tokio::select! {
                 biased;
                 () = mesh.closed() => false,
-                () = stopped(stop).then(|()| sleep(DRAIN_TIMEOUT)) => false,
+                () = stopped(stop).then(|()| mesh.runtime().sleep(DRAIN_TIMEOUT)) => false,
                 () = campaign => true,
                 () = term.deliver(&mut machine, &mut sink) => false,
             };
@@ -115,28 +116,31 @@ impl Term<'_> {
         let Some(saved) = self.shared.cursor().await else { return };
         // Without a cursor, starting at the present would skip the records of the time when no
         // candidate ran. The default cursor replays them, or reports them as missed.
-        let cursor = saved.unwrap_or_else(|gap| {
+        let cursor = saved.map(Some).unwrap_or_else(|gap| {
             self.handle(machine, Change::Gap(gap));
-            Cursor::default()
+            (!Bug::StartsAtHeadWithoutCursor.is(self.rules.bug)).then(Cursor::default)
         });
         let mut feed = Feed { watch: self.watch_after(cursor).await, last_flush: None };
         self.read(machine, &mut feed, None);
-        let start = Instant::now();
+        let runtime = self.mesh.runtime();
+        let start = runtime.now();
         let mut renew_at = start + RENEW_INTERVAL;
         loop {
             self.monitor.set_pending(machine.pending());
-            let batch = machine.poll_batch(start.elapsed());
-            if let Some(cursor) = machine.poll_save(start.elapsed()) {
-                self.shared.save(&cursor).await;
+            let batch = machine.poll_batch(runtime.since(start));
+            let unfinished =
+                feed.watch.cursor().filter(|_| Bug::SavesBeforeDelivery.is(self.rules.bug));
+            if let Some(cursor) = machine.poll_save(runtime.since(start)) {
+                self.shared.save(unfinished.unwrap_or(&cursor)).await;
             }
             if let Some(batch) = batch {
                 let mut receipt = Receipt::default();
-                let result = attempt(sink, &batch, &mut receipt).await;
-                let outcome =
-                    machine.handle_attempt(start.elapsed(), batch, receipt, result.is_ok());
+                let result = attempt(runtime, sink, &batch, &mut receipt).await;
+                let is_ok = result.is_ok() || Bug::IgnoresFailures.is(self.rules.bug);
+                let outcome = machine.handle_attempt(runtime.since(start), batch, receipt, is_ok);
                 self.monitor.record_attempt(&outcome, result.as_ref().err());
                 // A sink that is always ready must not keep the election from running.
-                tokio::task::yield_now().await;
+                runtime.yield_now().await;
                 continue;
             }
             let (has_capacity, deadline) = (machine.has_capacity(), machine.deadline());
@@ -146,25 +150,26 @@ impl Term<'_> {
                 event = feed.watch.next(), if has_capacity => {
                     let Some(event) = event else { return };
                     self.read(machine, &mut feed, Some(event));
-                    tokio::task::yield_now().await;
+                    runtime.yield_now().await;
                 }
-                () = sleep_until(start + deadline.unwrap_or_default()), if deadline.is_some() => {}
-                () = self.renew.notified() => renew_at = Instant::now(),
-                () = sleep_until(renew_at), if has_capacity => {
+                () = runtime.sleep_until(start + deadline.unwrap_or_default()), if deadline.is_some() => {}
+                () = self.renew.notified() => renew_at = runtime.now(),
+                () = runtime.sleep_until(renew_at), if has_capacity => {
                     // A cursor's timestamp advances only when its watch reads the log. A successor
                     // that started or flushed after that time would report a needless gap.
                     let Some(cursor) = feed.watch.cursor().cloned() else { return };
-                    feed.watch = self.watch_after(cursor).await;
+                    feed.watch = self.watch_after(Some(cursor)).await;
                     self.read(machine, &mut feed, None);
-                    renew_at = Instant::now() + RENEW_INTERVAL;
+                    renew_at = runtime.now() + RENEW_INTERVAL;
                 }
-                () = stopped(self.stop).then(|()| sleep(DRAIN_QUIET)), if is_idle => return,
+                () = stopped(self.stop).then(|()| runtime.sleep(DRAIN_QUIET)), if is_idle => return,
             }
         }
     }
 
-    async fn watch_after(&self, cursor: Cursor) -> Watch {
-        self.mesh.watch(WatchFilter::namespace(&self.rules.namespace).after(cursor)).await
+    async fn watch_after(&self, cursor: Option<Cursor>) -> Watch {
+        let filter = WatchFilter::namespace(&self.rules.namespace);
+        self.mesh.watch(cursor.into_iter().fold(filter, WatchFilter::after)).await
     }
 
     /// Passes `first` and the events that are ready to the machine, as one segment.
@@ -195,12 +200,16 @@ impl Term<'_> {
 }
 
 async fn attempt(
+    runtime: &Runtime,
     sink: &mut DynSink,
     batch: &Batch,
     receipt: &mut Receipt,
 ) -> Result<(), BrokerError> {
     let limit = if matches!(batch, Batch::Prefix(_)) { PREFIX_TIMEOUT } else { ATTEMPT_TIMEOUT };
-    match timeout(limit, AssertUnwindSafe(sink.deliver(batch, receipt)).catch_unwind()).await {
+    match runtime
+        .timeout(limit, AssertUnwindSafe(sink.deliver(batch, receipt)).catch_unwind())
+        .await
+    {
         Ok(Ok(result)) => result,
         Ok(Err(_)) => Err(BrokerError::unavailable("the sink panicked; see this process's stderr")),
         Err(_) => Err(BrokerError::unavailable(format_args!("no result within {limit:?}"))),

@@ -8,14 +8,14 @@
 //! The election is not exclusive. Each saved cursor is safe by itself, so it does not matter which
 //! of two concurrent ones wins.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::time::{Instant, sleep, timeout};
 use weft::{
     Cursor, Member, Mesh, Raw, RecordKind, Replicated, ReplicatedError, ReplicatedWrite,
     WatchEvent, WatchFilter,
 };
 
+use super::bugs::Bug;
 use super::change::Gap;
 use super::status::Monitor;
 
@@ -39,6 +39,7 @@ pub(super) struct SharedState<'a> {
     values: Replicated<Vec<u8>>,
     name: String,
     namespace: String,
+    bug: Option<Bug>,
 }
 
 /// This peer's last registration.
@@ -53,10 +54,11 @@ impl<'a> SharedState<'a> {
     pub(super) async fn open(
         mesh: &'a Mesh,
         monitor: &'a Monitor,
+        bug: Option<Bug>,
     ) -> Result<Self, ReplicatedError> {
         let values = mesh.replicated(STATE_NAMESPACE, Raw).open().await?;
         let status = monitor.status();
-        Ok(Self { mesh, monitor, values, name: status.name, namespace: status.namespace })
+        Ok(Self { mesh, monitor, values, name: status.name, namespace: status.namespace, bug })
     }
 
     fn cursor_key(&self) -> String {
@@ -89,7 +91,7 @@ impl<'a> SharedState<'a> {
             let filter = WatchFilter::namespace(STATE_NAMESPACE).key(&key);
             let mut watch = self.mesh.watch(filter.after(Cursor::default())).await;
             loop {
-                match timeout(SEARCH_POLL_INTERVAL, watch.next()).await {
+                match self.mesh.runtime().timeout(SEARCH_POLL_INTERVAL, watch.next()).await {
                     Ok(Some(WatchEvent::Applied(record))) if record.kind == RecordKind::Value => {
                         let saved = record.message.map(|value| (record.version, record.seq, value));
                         newest = newest.take().max(saved);
@@ -100,13 +102,13 @@ impl<'a> SharedState<'a> {
                 }
             }
         };
-        let _ = timeout(SEARCH_TIMEOUT, search).await;
+        let _ = self.mesh.runtime().timeout(SEARCH_TIMEOUT, search).await;
         newest.map(|(.., value)| value)
     }
 
     pub(super) async fn save(&self, cursor: &Cursor) {
         let value = format!("1 {cursor}").into_bytes();
-        self.monitor.record_write(write(self.values.set(self.cursor_key(), &value)).await, true);
+        self.write(self.values.set(self.cursor_key(), &value), true).await;
     }
 
     /// Keeps this peer registered until its being elected equals `is_elected`. Calls `on_change`
@@ -133,35 +135,41 @@ impl<'a> SharedState<'a> {
             if first.is_some_and(|member| member.is_self) == is_elected {
                 return;
             }
-            sleep(ELECTION_INTERVAL).await;
+            self.mesh.runtime().sleep(ELECTION_INTERVAL).await;
         }
     }
 
     fn is_candidate(&self, member: &Member) -> bool {
         let boot = || self.values.get(self.candidate_key(&member.name)).ok().flatten();
-        member.state.is_live() && boot() == Some(member.boot.to_string().into_bytes())
+        (member.state.is_live() || Bug::ElectsDeadCandidate.is(self.bug))
+            && !Bug::IgnoresRivals.is(self.bug)
+            && boot() == Some(member.boot.to_string().into_bytes())
     }
 
     async fn register(&self, last: &mut Option<Registration>, own: &Member) {
+        let now = self.mesh.runtime().now();
         if last.as_ref().is_some_and(|last| {
-            (&last.peer, last.boot) == (&own.name, own.boot) && last.at.elapsed() < RENEW_INTERVAL
+            (&last.peer, last.boot) == (&own.name, own.boot) && now < last.at + RENEW_INTERVAL
         }) {
             return;
         }
-        *last = Some(Registration { peer: own.name.clone(), boot: own.boot, at: Instant::now() });
+        *last = Some(Registration { peer: own.name.clone(), boot: own.boot, at: now });
         let set =
             self.values.set(self.candidate_key(&own.name), &own.boot.to_string().into_bytes());
-        self.monitor.record_write(write(set.ttl(REGISTRATION_TTL)).await, false);
+        self.write(set.ttl(REGISTRATION_TTL), false).await;
     }
 
     /// Lets the next candidate take over without waiting for the registration to expire.
     pub(super) async fn withdraw(&self, registration: Registration) {
         let delete = self.values.delete(self.candidate_key(&registration.peer));
-        self.monitor.record_write(write(delete).await, false);
+        self.write(delete, false).await;
     }
-}
 
-async fn write(write: ReplicatedWrite<'_>) -> Result<(), String> {
-    let result = timeout(WRITE_TIMEOUT, write).await.map_err(|_| "the publish queue is full")?;
-    result.map_err(|error| error.to_string())
+    async fn write(&self, write: ReplicatedWrite<'_>, is_cursor: bool) {
+        let result = match self.mesh.runtime().timeout(WRITE_TIMEOUT, write).await {
+            Ok(result) => result.map_err(|error| error.to_string()),
+            Err(_) => Err("the publish queue is full".to_owned()),
+        };
+        self.monitor.record_write(result, is_cursor);
+    }
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use weft::RecordKind;
 
+use super::bugs::Bug;
 use super::change::{Change, Gap};
 use super::event::Event;
 use super::target::{Accepts, Batch, Receipt, SinkInfo};
@@ -63,6 +64,7 @@ pub(super) struct Rules {
     pub(super) sink: SinkInfo,
     pub(super) on_gap: OnGap,
     pub(super) second_delete: Option<Duration>,
+    pub(super) bug: Option<Bug>,
 }
 
 /// The effect of one attempt.
@@ -166,7 +168,9 @@ impl<C> Machine<C> {
     /// Ends a segment. `cursor` follows every change passed in so far.
     pub(super) fn handle_cursor(&mut self, cursor: C) {
         assert!(self.current.is_none(), "a segment began without capacity");
-        let repeats = self.rules.second_delete.map(|_| Work::default());
+        let repeats =
+            self.rules.second_delete.filter(|_| !Bug::OmitsSecondDelete.is(self.rules.bug));
+        let repeats = repeats.map(|_| Work::default());
         let work = mem::take(&mut self.incoming);
         self.current = Some(Segment { work, cursor, repeats, is_repeat: false });
     }

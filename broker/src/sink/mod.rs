@@ -4,6 +4,7 @@
 //! failures, and elects one of the peers that run the same sink to deliver. Delivery is at least
 //! once, and changes that cannot be delivered are reported as gaps. See `docs/guide/sinks.md`.
 
+mod bugs;
 mod builder;
 mod change;
 mod driver;

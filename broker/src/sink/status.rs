@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
+use weft::runtime::Runtime;
 use weft::{Finding, Severity};
 
 use super::change::Gap;
@@ -61,7 +62,7 @@ pub struct SinkStatus {
 
 /// Collects the reports of the runner's thread for the handles.
 #[derive(Debug)]
-pub(super) struct Monitor(Mutex<State>);
+pub(super) struct Monitor(Mutex<State>, Runtime);
 
 #[derive(Debug, Default)]
 struct State {
@@ -69,12 +70,14 @@ struct State {
     /// The findings by code, each with the time at which it expires.
     findings: BTreeMap<&'static str, (Finding, Option<Instant>)>,
     logged_at: BTreeMap<&'static str, Instant>,
+    #[cfg(test)]
+    gaps: Vec<String>,
 }
 
 impl Monitor {
-    pub(super) fn new(name: String, namespace: String, target: String) -> Self {
+    pub(super) fn new(name: String, namespace: String, target: String, runtime: Runtime) -> Self {
         let status = SinkStatus { name, namespace, target, ..SinkStatus::default() };
-        Self(Mutex::new(State { status, ..State::default() }))
+        Self(Mutex::new(State { status, ..State::default() }), runtime)
     }
 
     pub(super) fn status(&self) -> SinkStatus {
@@ -82,7 +85,7 @@ impl Monitor {
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
-        let (state, now) = (self.state(), Instant::now());
+        let (state, now) = (self.state(), self.1.now());
         let current = state.findings.values().filter(|(_, end)| end.is_none_or(|end| now < end));
         current.map(|(finding, _)| finding.clone()).collect()
     }
@@ -137,7 +140,15 @@ impl Monitor {
         }
     }
 
+    /// Returns the gaps that were recorded since the last call.
+    #[cfg(test)]
+    pub(super) fn take_gaps(&self) -> Vec<String> {
+        std::mem::take(&mut self.state().gaps)
+    }
+
     pub(super) fn record_gap(&self, gap: &Gap, on_gap: OnGap) {
+        #[cfg(test)]
+        self.state().gaps.push(gap.to_string());
         let (code, severity) = if *gap == Gap::NoCursor {
             ("sink_no_cursor", Severity::Info)
         } else {
@@ -180,7 +191,7 @@ impl Monitor {
     ) {
         let mut state = self.state();
         let message = format!("sink {}: {problem}", state.status.name);
-        let end = expires.then(|| Instant::now() + FINDING_RETENTION);
+        let end = expires.then(|| self.1.now() + FINDING_RETENTION);
         state.findings.insert(code, (Finding::new(code, severity, message, remedy), end));
         drop(state);
         self.log(code, severity, &format!("{problem}; {remedy}"));
@@ -188,10 +199,10 @@ impl Monitor {
 
     fn log(&self, code: &'static str, severity: Severity, text: &str) {
         let mut state = self.state();
-        if state.logged_at.get(code).is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+        if state.logged_at.get(code).is_some_and(|at| self.1.since(*at) < LOG_INTERVAL) {
             return;
         }
-        state.logged_at.insert(code, Instant::now());
+        state.logged_at.insert(code, self.1.now());
         let sink = state.status.name.clone();
         drop(state);
         match severity {

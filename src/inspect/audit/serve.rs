@@ -1,11 +1,9 @@
 //! Runs the responder for `weft.audit`, with digest functions on a thread of their own.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::timeout;
 
 use super::message::{Failure, Reply, Request};
 use super::responder::respond;
@@ -23,7 +21,8 @@ pub(in crate::inspect) async fn answer(source: &Source, request: Request) -> Rep
     let generation = source.view().map_or(0, |view| view.status.boot);
     match request {
         Request::Read { .. } => {
-            let reply = timeout(READ_TIMEOUT, read(source, generation, request)).await;
+            let reply =
+                source.runtime().timeout(READ_TIMEOUT, read(source, generation, request)).await;
             let stalled = || Reply { failure: Some(Failure::Stalled), ..Reply::default() };
             reply.ok().flatten().unwrap_or_else(stalled)
         }
@@ -60,7 +59,7 @@ async fn read(source: &Source, generation: u64, request: Request) -> Option<Repl
         // The receiver is gone after a timeout.
         let _ = sender.send(reply);
     };
-    thread::Builder::new().name("weft-audit".to_owned()).spawn(work).ok()?;
+    source.runtime().run_blocking("weft-audit", work).ok()?;
     reply.await.ok()
 }
 

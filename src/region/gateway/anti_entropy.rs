@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout, timeout_at};
 use weft_proto::id::Label;
 
 use super::Inner;
@@ -20,6 +19,7 @@ use crate::region::anti_entropy::RemoteReplica;
 use crate::region::frame::{Frame, Frames};
 use crate::region::gaps::RoundOutcome;
 use crate::replicated::respond;
+use crate::runtime::Runtime;
 
 /// Longer intervals are clamped to this, so that adding one to the time cannot overflow.
 const INTERVAL_MAX: Duration = Duration::from_secs(365 * 24 * 60 * 60);
@@ -78,6 +78,7 @@ impl Schedule {
 
 /// The replica of the gateway at the other end of a connection.
 struct RemoteGateway<'a> {
+    runtime: &'a Runtime,
     connection: &'a Connection,
     responses: mpsc::Receiver<Vec<u8>>,
 }
@@ -88,7 +89,7 @@ impl RemoteReplica for RemoteGateway<'_> {
     }
 
     async fn recv(&mut self) -> Option<Vec<u8>> {
-        timeout(RESPONSE_TIMEOUT, self.responses.recv()).await.ok().flatten()
+        self.runtime.timeout(RESPONSE_TIMEOUT, self.responses.recv()).await.ok().flatten()
     }
 }
 
@@ -101,25 +102,26 @@ impl Inner {
         self: Arc<Self>,
         connection: Arc<Connection>,
     ) -> io::Result<()> {
-        let mut schedule = Schedule::new(Instant::now(), self.compare_every);
+        let mut schedule = Schedule::new(self.runtime.now(), self.compare_every);
         loop {
             // Wait for a gap or for the next scheduled round, whichever comes first.
-            let _ = timeout_at(schedule.next(), connection.gaps.due()).await;
+            let _ = self.runtime.timeout_at(schedule.next(), connection.gaps.due()).await;
             let mut names = connection.gaps.take_due();
             let from = connection
                 .import_source
                 .get()
                 .filter(|_| !connection.is_import_stopped.load(Relaxed));
             let Some(from) = from else {
-                schedule.postpone(Instant::now());
+                schedule.postpone(self.runtime.now());
                 continue;
             };
-            names.append(&mut schedule.take_due(Instant::now(), self.carried.all_names()));
+            names.append(&mut schedule.take_due(self.runtime.now(), self.carried.all_names()));
             for name in names {
                 let (sender, responses) = mpsc::channel(MESSAGES_MAX);
                 *connection.anti_entropy_responses.lock().unwrap_or_else(PoisonError::into_inner) =
                     Some(sender);
-                let mut remote = RemoteGateway { connection: &connection, responses };
+                let mut remote =
+                    RemoteGateway { runtime: &self.runtime, connection: &connection, responses };
                 let outcome = self
                     .importer
                     .run_anti_entropy(from, &connection.gaps, &name, &mut remote)
@@ -140,7 +142,7 @@ impl Inner {
             }
             let has_gap = !connection.gaps.is_closed(None, connection.gaps.mark());
             schedule.retry_at =
-                Instant::now() + if has_gap { RETRY_DELAY_WITH_GAP } else { RETRY_DELAY };
+                self.runtime.now() + if has_gap { RETRY_DELAY_WITH_GAP } else { RETRY_DELAY };
         }
     }
 

@@ -18,9 +18,10 @@ use super::links::{DOWN_WARN_AFTER, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, REFUSED};
 use super::{GatewayError, Inner};
 use crate::broker::{DynBroker, Mailbox};
 use crate::log;
-use crate::region::channel::{Stream, accept, dial};
+use crate::region::channel::{accept, dial};
 use crate::region::pipe::SILENCE_TIMEOUT;
 use crate::region::port::{Event, Port};
+use crate::runtime::streams::Stream;
 use crate::view::BrokerStatus;
 
 /// The interval of announcements, and thus the longest wait before a link is dialled again.
@@ -202,8 +203,14 @@ impl Inner {
     ) -> io::Result<()> {
         let key_of = |region: &str| self.keys.get(region).cloned();
         let accepted = async {
-            let (region, sender, mut receiver) =
-                accept(stream, self.mesh.common_name(), self.region.as_str(), key_of).await?;
+            let (region, sender, mut receiver) = accept(
+                &self.runtime,
+                stream,
+                self.mesh.common_name(),
+                self.region.as_str(),
+                key_of,
+            )
+            .await?;
             // Every subscriber of the broker can replay a handshake.
             receiver.decrypt_message().await?;
             io::Result::Ok((region, sender, receiver))
@@ -230,7 +237,13 @@ impl Inner {
         is_authenticated: &AtomicBool,
     ) {
         let Some(key) = self.keys.get(&region) else { return };
-        let dialled = dial(stream, self.mesh.common_name(), (self.region.as_str(), &region), key);
+        let dialled = dial(
+            &self.runtime,
+            stream,
+            self.mesh.common_name(),
+            (self.region.as_str(), &region),
+            key,
+        );
         let dialled = timeout(HANDSHAKE_TIMEOUT, dialled).await;
         let (why, pause) = match dialled {
             Ok(Ok((sender, receiver))) => {

@@ -7,9 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tokio::time::{Instant, timeout};
 use weft_proto::id::Label;
 
 use super::connection::Connection;
@@ -48,9 +47,9 @@ impl Inner {
     /// Advertises this gateway's links, and starts or stops imports as the election result and the
     /// routes change.
     pub(super) async fn run_election(self: Arc<Self>) {
-        let shared = &self.importer.shared;
+        let (shared, runtime) = (&self.importer.shared, &self.runtime);
         let mut published: Option<(String, Links)> = None;
-        let mut published_at = Instant::now();
+        let mut published_at = runtime.now();
         let mut last_mismatched = Vec::new();
         // When the set of regions that each neighbour should relay began to differ from the running
         // import.
@@ -65,18 +64,18 @@ impl Inner {
                 self.sessions().values().map(|session| session.region.clone()).collect();
             let links = self.own_links(&connected, &reachable);
             let current = (self.mesh.status().name, links);
-            if published.as_ref() != Some(&current) || published_at.elapsed() > LINKS_TTL / 3 {
+            if published.as_ref() != Some(&current) || runtime.since(published_at) > LINKS_TTL / 3 {
                 // This peer was renamed, and another peer may now have the old name.
                 if let Some((name, _)) = published.filter(|(name, _)| *name != current.0) {
                     let _ = shared.remove_links(&name).await;
                 }
                 let set = shared.set_links(&current.0, &current.1).await;
-                (published, published_at) = (set.is_ok().then_some(current), Instant::now());
+                (published, published_at) = (set.is_ok().then_some(current), runtime.now());
             }
             self.mesh.refresh_older(ELECTION_INTERVAL / 2).await;
             self.warn_if_mismatched(&mut last_mismatched);
             let routes = shared.routes(&self.mesh);
-            reachable.update(routes.keys());
+            reachable.update(routes.keys(), runtime.now());
             for region in connected {
                 let relayed = relayed_by(&routes, region.as_str());
                 let relayed = relayed.into_iter().filter(|name| !shared.is_paused(name));
@@ -95,10 +94,8 @@ impl Inner {
                     .is_none_or(|session| session.connection.import_source.get() == Some(&from));
                 if is_unchanged {
                     route_changed_at.remove(&region);
-                } else if route_changed_at
-                    .entry(region.clone())
-                    .or_insert_with(Instant::now)
-                    .elapsed()
+                } else if runtime
+                    .since(*route_changed_at.entry(region.clone()).or_insert_with(|| runtime.now()))
                     > ROUTE_SETTLE_TIME
                 {
                     route_changed_at.remove(&region);
@@ -127,7 +124,7 @@ impl Inner {
                     let _ = session.connection.import_source.set(from.clone());
                     let (inner, connection) = (Arc::clone(&self), Arc::clone(&session.connection));
                     drop(sessions);
-                    tokio::spawn(async move { inner.start_import(id, from, connection).await });
+                    runtime.spawn(async move { inner.start_import(id, from, connection).await });
                 } else if !should_import && importing {
                     let remote = region.clone();
                     log::info!(region = %remote, "stopped importing: paused, or another gateway took over");
@@ -139,13 +136,13 @@ impl Inner {
                         session.imports = false;
                         session.connection.is_import_stopped.store(true, Relaxed);
                         let connection = Arc::clone(&session.connection);
-                        tokio::spawn(async move {
+                        runtime.spawn(async move {
                             connection.send(&Frames::single(&Frame::Unsubscribe)?).await
                         });
                     }
                 }
             }
-            let _ = timeout(ELECTION_INTERVAL, self.sessions_changed.notified()).await;
+            let _ = runtime.timeout(ELECTION_INTERVAL, self.sessions_changed.notified()).await;
         }
     }
 
@@ -228,11 +225,11 @@ impl Inner {
 struct LastReachable(BTreeMap<String, Instant>);
 
 impl LastReachable {
-    fn update<'a>(&mut self, regions: impl Iterator<Item = &'a String>) {
-        self.0.retain(|_, at| at.elapsed() < UNREACHABLE_RETENTION);
+    fn update<'a>(&mut self, regions: impl Iterator<Item = &'a String>, now: Instant) {
+        self.0.retain(|_, at| now < *at + UNREACHABLE_RETENTION);
         for region in regions.filter(|region| Label::new(region).is_ok()) {
             if self.0.len() < PATHS_MAX || self.0.contains_key(region) {
-                self.0.insert(region.clone(), Instant::now());
+                self.0.insert(region.clone(), now);
             }
         }
     }
@@ -259,12 +256,13 @@ impl PathAdvertiser {
             routes.filter(|path| !visits_neighbour(path)).take(PATHS_MAX).collect();
         // Refresh periodically, because another local gateway may have advertised different paths
         // since.
-        let is_current =
-            |(at, sent): &(Instant, _)| *sent == paths && at.elapsed() < ADVERTISE_INTERVAL;
+        let is_current = |(at, sent): &(Instant, _)| {
+            *sent == paths && inner.runtime.since(*at) < ADVERTISE_INTERVAL
+        };
         if !self.last_sent.as_ref().is_some_and(is_current) {
             let rows = paths.iter().map(|path| path.iter().map(String::as_str).collect());
             frames.push(&Frame::Paths(rows.collect()))?;
-            self.last_sent = Some((Instant::now(), paths));
+            self.last_sent = Some((inner.runtime.now(), paths));
         }
         Ok(())
     }

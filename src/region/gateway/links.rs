@@ -10,22 +10,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpStream, lookup_host};
-use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
+use futures_util::StreamExt as _;
 use weft_proto::id::Label;
 
 use super::connection::{BARRIERS_MAX, Connection};
 use super::election::PathAdvertiser;
 use super::{Inner, Session};
 use crate::log;
-use crate::region::channel::{Receiver, Sender, Stream, accept, dial};
+use crate::region::channel::{Receiver, Sender, accept, dial};
 use crate::region::delayed::{DelayReceiver, DelaySender, delay_queue};
 use crate::region::export::{CATCH_UP_INTERVAL, Exporter};
 use crate::region::frame::{Frame, Frames};
 use crate::region::progress::QUERY_BYTES_MAX;
 use crate::region::routes::PATHS_MAX;
-use crate::snapshot::wall_clock;
+use crate::runtime::streams::Incoming;
+use crate::runtime::{AbortHandle, TaskSet};
 use crate::watch::{Cursor, WatchBatch, WatchFilter};
 
 /// The time limit for a handshake.
@@ -55,31 +54,32 @@ pub(super) const REFUSED: &str = "the remote gateway refused the handshake; chec
                                   region and cluster name, or see its log";
 
 impl Inner {
-    pub(super) async fn listen(self: Arc<Self>, listener: TcpListener) {
-        let mut handshakes = JoinSet::<Option<(String, Sender, Receiver)>>::new();
-        let mut links = JoinSet::new();
+    pub(super) async fn listen(self: Arc<Self>, mut listener: Incoming) {
+        let mut handshakes = TaskSet::<Option<(String, Sender, Receiver)>>::new(&self.runtime);
+        let mut links = TaskSet::new(&self.runtime);
         // Handshakes in progress, oldest first.
         let mut pending = VecDeque::<AbortHandle>::new();
         loop {
             let (stream, from) = tokio::select! {
+                biased;
                 Some(_) = links.join_next() => continue,
                 Some(result) = handshakes.join_next() => {
-                    if let Ok(Some((region, sender, receiver))) = result {
+                    if let Some(Some((region, sender, receiver))) = result {
                         let inner = Arc::clone(&self);
                         links.spawn(async move { inner.serve(&region, sender, receiver).await });
                     }
                     continue;
                 }
-                accepted = listener.accept() => match accepted {
+                Some(accepted) = listener.next() => match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
                         log::warn!(%error, "cannot accept gateway connections; retrying");
-                        sleep(DIAL_BACKOFF[2]).await;
+                        self.runtime.sleep(DIAL_BACKOFF[2]).await;
                         continue;
                     }
                 },
             };
-            pending.retain(|handshake| !handshake.is_finished());
+            pending.retain(|handshake| !handshake.is_aborted());
             if pending.len() >= HANDSHAKES_MAX
                 && let Some(oldest) = pending.pop_front()
             {
@@ -89,8 +89,8 @@ impl Inner {
             pending.push_back(handshakes.spawn(async move {
                 let key_of = |region: &str| inner.keys.get(region).cloned();
                 let (cluster, local) = (inner.mesh.common_name(), inner.region.as_str());
-                let accepted = async { accept(Stream::tcp(stream)?, cluster, local, key_of).await };
-                let accepted = timeout(HANDSHAKE_TIMEOUT, accepted).await;
+                let accepted = accept(&inner.runtime, stream, cluster, local, key_of);
+                let accepted = inner.runtime.timeout(HANDSHAKE_TIMEOUT, accepted).await;
                 let accepted = accepted.map_err(io::Error::from).and_then(identity);
                 accepted
                     .inspect_err(|error| {
@@ -104,15 +104,15 @@ impl Inner {
 
     pub(super) async fn keep_dialling(self: Arc<Self>, region: String, addr: String) {
         let (mut attempts, mut last_warning, mut warn_at) =
-            (0, String::new(), Instant::now() + DOWN_WARN_AFTER);
+            (0, String::new(), self.runtime.now() + DOWN_WARN_AFTER);
         while self.mesh.is_running() {
             let why = match self.dial(&region, &addr).await {
                 Ok((sender, receiver)) => {
-                    let start = Instant::now();
+                    let start = self.runtime.now();
                     let result = Arc::clone(&self).serve(&region, sender, receiver).await;
-                    if start.elapsed() >= STABLE_AFTER {
+                    if self.runtime.since(start) >= STABLE_AFTER {
                         (attempts, last_warning, warn_at) =
-                            (0, String::new(), Instant::now() + DOWN_WARN_AFTER);
+                            (0, String::new(), self.runtime.now() + DOWN_WARN_AFTER);
                     }
                     result
                         .map_or_else(|error| error.to_string(), |()| "connection closed".to_owned())
@@ -121,26 +121,29 @@ impl Inner {
                 Err(error) => error.to_string(),
             };
             self.dial_errors().insert(region.clone(), why.clone());
-            if last_warning != why && Instant::now() >= warn_at && self.mesh.is_running() {
+            if last_warning != why && self.runtime.now() >= warn_at && self.mesh.is_running() {
                 last_warning.clone_from(&why);
                 let (region, addr) = (region.clone(), addr.clone());
                 log::warn!(region, addr, why, "no link to remote gateway; retrying");
             }
-            sleep(DIAL_BACKOFF[attempts.min(DIAL_BACKOFF.len() - 1)]).await;
+            self.runtime.sleep(DIAL_BACKOFF[attempts.min(DIAL_BACKOFF.len() - 1)]).await;
             attempts += 1;
         }
     }
 
     async fn dial(&self, region: &str, addr: &str) -> io::Result<(Sender, Receiver)> {
         let key = self.keys.get(region).ok_or(io::ErrorKind::NotFound)?;
-        let names = (self.region.as_str(), region);
+        let (runtime, names) = (&self.runtime, (self.region.as_str(), region));
         let mut last_error = io::Error::from(io::ErrorKind::NotFound);
-        for addr in lookup_host(addr).await? {
-            match timeout(CONNECT_TIMEOUT, TcpStream::connect(addr)).await.map_err(io::Error::from)
+        for addr in runtime.streams().resolve(addr).await? {
+            match runtime
+                .timeout(CONNECT_TIMEOUT, runtime.streams().connect(addr))
+                .await
+                .map_err(io::Error::from)
             {
                 Ok(Ok(stream)) => {
-                    let dialled = dial(Stream::tcp(stream)?, self.mesh.common_name(), names, key);
-                    return timeout(HANDSHAKE_TIMEOUT, dialled).await?;
+                    let dialled = dial(runtime, stream, self.mesh.common_name(), names, key);
+                    return runtime.timeout(HANDSHAKE_TIMEOUT, dialled).await?;
                 }
                 Ok(Err(error)) | Err(error) => last_error = error,
             }
@@ -165,19 +168,16 @@ impl Inner {
         let connection = Arc::new(Connection::new(sender));
         let (inner, remote, task_connection) =
             (Arc::clone(&self), region.clone(), Arc::clone(&connection));
-        let task =
-            tokio::spawn(
-                async move { inner.run_session(&remote, &task_connection, receiver).await },
-            );
+        let task = self
+            .runtime
+            .spawn(async move { inner.run_session(&remote, &task_connection, receiver).await });
         let id = self.next_session_id.fetch_add(1, Relaxed);
         let session = Session { region, connection, imports: false, task: task.abort_handle() };
         self.sessions().insert(id, session);
         self.sessions_changed.notify_one();
         // The guard also runs if this future is cancelled.
         let _guard = SessionGuard { inner: &self, id };
-        task.await
-            .map_err(|_| io::Error::other("this gateway reset the connection"))
-            .and_then(identity)
+        task.await.unwrap_or_else(|| Err(io::Error::other("this gateway reset the connection")))
     }
 
     /// Reads and dispatches the frames of one connection.
@@ -187,10 +187,10 @@ impl Inner {
         connection: &Arc<Connection>,
         mut receiver: Receiver,
     ) -> io::Result<()> {
-        let mut tasks = JoinSet::new();
+        let mut tasks = TaskSet::new(&self.runtime);
         let delay = (!self.source_lag.is_zero()).then(|| {
-            let (delay, delayed) = delay_queue(self.source_lag);
-            tokio::spawn(Arc::clone(&self).reapply_delayed(Arc::clone(connection), delayed));
+            let (delay, delayed) = delay_queue(&self.runtime, self.source_lag);
+            self.runtime.spawn(Arc::clone(&self).reapply_delayed(Arc::clone(connection), delayed));
             delay
         });
         tasks.spawn(Arc::clone(&self).schedule_anti_entropy(Arc::clone(connection)));
@@ -199,7 +199,7 @@ impl Inner {
             let frame = tokio::select! {
                 biased;
                 Some(result) = tasks.join_next() => {
-                    result.map_err(io::Error::other).and_then(identity)?;
+                    result.ok_or_else(|| io::Error::other("a task of the link panicked"))??;
                     continue;
                 }
                 frame = receiver.next() => frame?,
@@ -290,14 +290,14 @@ impl Inner {
         region: Label,
         connection: Arc<Connection>,
     ) -> io::Result<()> {
-        let (mut ticks, mut advertiser) =
-            (interval(HEARTBEAT_INTERVAL), PathAdvertiser::new(region));
+        let mut advertiser = PathAdvertiser::new(region);
         loop {
-            ticks.tick().await;
+            let pause = self.runtime.sleep(HEARTBEAT_INTERVAL);
             let mut frames = Frames::default();
             advertiser.advertise(&self, &mut frames)?;
             frames.push(&Frame::Heartbeat(self.importer.registry.time().now().as_nanos()))?;
             connection.send(&frames).await?;
+            pause.await;
         }
     }
 
@@ -392,7 +392,7 @@ impl Inner {
         let horizon = |other: &String| Some((other.clone(), regions.horizon([other]).ok()?));
         *connection.relayed.lock().unwrap_or_else(PoisonError::into_inner) =
             relayed.iter().filter_map(horizon).collect();
-        let (start, replicas) = (Instant::now(), Arc::clone(&self.importer.replicas));
+        let (start, replicas) = (self.runtime.now(), Arc::clone(&self.importer.replicas));
         let mut exporter = Exporter::new(replicas, destination.clone(), relayed, after.is_none());
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
@@ -402,8 +402,7 @@ impl Inner {
             exporter.push_barrier(&mut watch, Frames::single(&Frame::ValuesMissing(replicated))?);
         }
         let mut live = self.mesh.watch_batches();
-        let mut pacer = interval(CATCH_UP_INTERVAL);
-        pacer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut next_catch_up = start;
         while !connection.is_unsubscribed.load(Relaxed) {
             for frames in connection.take_barriers() {
                 exporter.push_barrier(&mut watch, frames);
@@ -416,9 +415,13 @@ impl Inner {
                 }
             }
             let (mut frames, before) = (Frames::default(), exporter.records_exported);
-            exporter.pushes_expire_before = wall_clock().saturating_sub(self.push_ttl);
-            let has_more =
-                exporter.encode(&self.carried, start.elapsed(), &mut watch, &mut frames)?;
+            exporter.pushes_expire_before = self.runtime.wall().saturating_sub(self.push_ttl);
+            let has_more = exporter.encode(
+                &self.carried,
+                self.runtime.since(start),
+                &mut watch,
+                &mut frames,
+            )?;
             self.counters.exported.fetch_add(exporter.records_exported - before, Relaxed);
             let overtakes = overtaking > 0 && (has_more || watch.is_behind());
             exporter.sent.invalidations_sent += if overtakes { overtaking } else { 0 };
@@ -431,7 +434,8 @@ impl Inner {
             }
             if has_more {
                 if watch.caught_up() == 0 {
-                    pacer.tick().await;
+                    self.runtime.sleep_until(next_catch_up).await;
+                    next_catch_up = self.runtime.now() + CATCH_UP_INTERVAL;
                 }
                 continue;
             }
@@ -439,7 +443,7 @@ impl Inner {
                 biased;
                 is_open = watch.changed() => if !is_open { return Ok(()) },
                 () = connection.barrier_added.notified() => {}
-                () = sleep_until(start + exporter.checkpoint_deadline()) => {}
+                () = self.runtime.sleep_until(start + exporter.checkpoint_deadline()) => {}
             }
         }
         Ok(())

@@ -26,10 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use thiserror::Error;
-use tokio::net::TcpListener;
-use tokio::runtime::Handle;
 use tokio::sync::Notify;
-use tokio::task::{AbortHandle, JoinSet};
 use weft_proto::id::Label;
 use weft_proto::limits::LABEL_BYTES_MAX;
 
@@ -44,6 +41,7 @@ use crate::broker::{Broker, BrokerError, DynBroker};
 use crate::inspect::Annotation;
 use crate::mesh::{InvalidName, Key, Mesh};
 use crate::replicated::ReplicatedError;
+use crate::runtime::{AbortHandle, Runtime, TaskSet};
 
 /// The default for [`GatewayBuilder::push_ttl`].
 const PUSH_TTL_DEFAULT: Duration = Duration::from_secs(300);
@@ -144,8 +142,7 @@ pub struct Gateway {
     inner: Arc<Inner>,
     /// The bound listening address.
     addr: Option<SocketAddr>,
-    runtime: Handle,
-    _tasks: JoinSet<()>,
+    _tasks: TaskSet<()>,
     _annotation: Annotation,
 }
 
@@ -161,6 +158,7 @@ struct Session {
 /// State shared by the tasks of a gateway.
 struct Inner {
     mesh: Mesh,
+    runtime: Runtime,
     region: Label,
     carried: Arc<CarriedNamespaces>,
     importer: Importer,
@@ -306,15 +304,16 @@ impl GatewayBuilder {
         let local_region = self.validate()?;
         let Self { mesh, carries, listen, broker, keys, dials, source_lag, .. } = self;
         let Self { push_ttl, compare_every, min_members, .. } = self;
+        let runtime = mesh.runtime().current().expect("a gateway requires a tokio runtime");
         mesh.replicas().link(&carries, &Vec::from_iter(keys.keys().map(ToString::to_string)));
         let listener = match listen {
             None => None,
             Some(addr) => {
-                let bound = TcpListener::bind(addr).await;
+                let bound = runtime.streams().listen(addr).await;
                 Some(bound.map_err(|source| GatewayError::Listen { addr, source })?)
             }
         };
-        let addr = listener.as_ref().and_then(|listener| listener.local_addr().ok());
+        let addr = listener.as_ref().map(|(_, addr)| *addr);
         let broker = match broker {
             None => None,
             Some(broker) => {
@@ -350,7 +349,8 @@ impl GatewayBuilder {
             region: local_region,
             carried,
             importer,
-            started_at: Instant::now(),
+            started_at: runtime.now(),
+            runtime,
             withheld_while_alone: AtomicBool::new(false),
             resumed: Mutex::default(),
             counters: Counters::default(),
@@ -371,8 +371,8 @@ impl GatewayBuilder {
         inner.importer.shared.register_metrics(move || {
             weak.upgrade().map_or_else(Vec::new, |inner| inner.status().metrics())
         });
-        let mut tasks = JoinSet::new();
-        if let Some(listener) = listener {
+        let mut tasks = TaskSet::new(&inner.runtime);
+        if let Some((listener, _)) = listener {
             tasks.spawn(Arc::clone(&inner).listen(listener));
         }
         if let Some(links) = inner.broker.clone() {
@@ -387,7 +387,7 @@ impl GatewayBuilder {
         tasks.spawn(Arc::clone(&inner).serve_local_requests(requests));
         tasks.spawn(Arc::clone(&inner).publish_warnings());
         let _annotation = inner.annotate();
-        Ok(Gateway { inner, addr, runtime: Handle::current(), _tasks: tasks, _annotation })
+        Ok(Gateway { inner, addr, _tasks: tasks, _annotation })
     }
 
     /// Checks the settings, and returns this peer's region.
@@ -452,7 +452,7 @@ impl Drop for Gateway {
         // Other gateways notice when a peer leaves, but not when it keeps running without its
         // gateway.
         let inner = Arc::clone(&self.inner);
-        self.runtime.spawn(async move {
+        self.inner.runtime.spawn(async move {
             inner.importer.shared.remove_links(&inner.mesh.status().name).await
         });
     }

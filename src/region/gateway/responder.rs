@@ -9,8 +9,6 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
-use tokio::task::JoinSet;
-use tokio::time::timeout;
 use weft_cache::BootTime;
 use weft_proto::id::Label;
 
@@ -22,6 +20,7 @@ use crate::region::freshness::{local_age, nanos};
 use crate::region::import::CheckpointHistory;
 use crate::region::progress::QUERY_BYTES_MAX;
 use crate::rpc::{Listener, RpcRequest};
+use crate::runtime::TaskSet;
 use crate::types::ConsistencyToken;
 
 /// The maximum time to wait for a token, which may be forged and never be reached.
@@ -111,9 +110,10 @@ impl Inner {
 
     /// Serves requests from the peers of this region.
     pub(super) async fn serve_local_requests(self: Arc<Self>, mut requests: Listener) {
-        let mut pending = JoinSet::new();
+        let mut pending = TaskSet::new(&self.runtime);
         loop {
             let request = tokio::select! {
+                biased;
                 Some(_) = pending.join_next() => continue,
                 request = requests.recv() => request,
             };
@@ -138,7 +138,8 @@ impl Inner {
                     let inner = Arc::clone(&self);
                     pending.spawn(async move {
                         let translation = inner.translate_token(&token);
-                        let result = timeout(time_limit.min(TIMEOUT_MAX), translation).await;
+                        let result =
+                            inner.runtime.timeout(time_limit.min(TIMEOUT_MAX), translation).await;
                         respond(request, result.ok().flatten().map(|token| token.to_string()));
                     });
                 }
@@ -147,8 +148,10 @@ impl Inner {
                     let (inner, time_limit) =
                         (Arc::clone(&self), query.time_limit.min(TIMEOUT_MAX));
                     pending.spawn(async move {
-                        let result =
-                            timeout(time_limit, inner.forward_status_query(&token, query)).await;
+                        let result = inner
+                            .runtime
+                            .timeout(time_limit, inner.forward_status_query(&token, query))
+                            .await;
                         respond(request, result.ok().flatten());
                     });
                 }
@@ -177,7 +180,7 @@ impl Inner {
         let frames = Frames::single(&Frame::TokenRequest { id, token: &token.to_string() }).ok()?;
         // Send in a separate task, because cancelling a partly written message would break the
         // link.
-        tokio::spawn(async move { connection.send(&frames).await });
+        self.runtime.spawn(async move { connection.send(&frames).await });
         response.await.ok()?;
         self.importer.registry.mailbox().issue().await.ok()
     }

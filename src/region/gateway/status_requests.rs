@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use tokio::time::timeout;
 use weft_proto::id::PeerName;
 use weft_proto::limits::TARGETS_MAX;
 
@@ -100,7 +99,7 @@ impl Inner {
     /// Returns `true` if this gateway is alone, and started too recently to conclude that it is the
     /// whole region.
     pub(super) fn may_be_undiscovered(&self) -> bool {
-        self.started_at.elapsed() < DISCOVERY_TIMEOUT
+        self.runtime.since(self.started_at) < DISCOVERY_TIMEOUT
             && self.importer.registry.discovered.load().last_met_at.is_none()
     }
 
@@ -115,7 +114,8 @@ impl Inner {
         query.time_limit = query.time_limit.min(TIMEOUT_MAX);
         // The rest of the time is for the link and for the peers' confirmations.
         let (gaps, time_limit) = (&connection.gaps, query.time_limit / 3);
-        let closed = timeout(time_limit, gaps.closed(query.namespace.as_deref(), gaps.mark()));
+        let closed =
+            self.runtime.timeout(time_limit, gaps.closed(query.namespace.as_deref(), gaps.mark()));
         if closed.await.is_err() {
             return Some(Progress::at(Stage::Exported));
         }

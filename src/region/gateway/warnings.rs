@@ -6,9 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
-
-use tokio::time::{Instant, sleep};
+use std::time::{Duration, Instant};
 
 use super::Inner;
 use crate::log;
@@ -36,7 +34,7 @@ impl Inner {
         let guard = WarningsGuard(&self.importer.registry);
         let mut first_seen = BTreeMap::<String, Instant>::new();
         while self.mesh.is_running() {
-            let now = Instant::now();
+            let now = self.runtime.now();
             let with_start = |warning: String| {
                 let start = first_seen.get(&warning).copied().unwrap_or(now);
                 (warning, start)
@@ -49,7 +47,7 @@ impl Inner {
                 let warning = warning.clone();
                 log::warn!("{warning}");
             }
-            sleep(CHECK_INTERVAL).await;
+            self.runtime.sleep(CHECK_INTERVAL).await;
         }
     }
 

@@ -304,8 +304,8 @@ impl Region {
         options.calendar_wrong = draw_clock_skew(rng);
         let peer = self.sim.start_with(options);
         let process = &self.sim.processes[peer.0];
-        let (registry, publisher) = (Arc::clone(&process.registry), process.publisher.clone());
-        let spaces = Arc::clone(&process.spaces);
+        let (registry, publisher) = (Arc::clone(&process.registry), process.mesh.parts().1.clone());
+        let spaces = Arc::clone(process.mesh.replicas());
         let vault = self.config.listed.is_used().then_some(residency::NAMESPACE);
         let names = [NAMESPACE, replicated::NAMESPACE].into_iter().chain(vault);
         let names = names.map(ToOwned::to_owned).collect();

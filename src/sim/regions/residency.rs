@@ -82,7 +82,7 @@ impl Region {
         let listed = self.config.listed;
         let Some(first) = listed.names().next() else { return };
         let claimed = if listed.contains(&self.name) { self.name.as_str() } else { first };
-        let bugs = &mut self.sim.processes[peer.0].peer.replicas.bugs;
+        let bugs = &mut self.sim.processes[peer.0].station.peer.replicas.bugs;
         bugs.ignores_other_lists = self.config.other_lists_ignored;
         let mailbox = self.sim.processes[peer.0].registry.mailbox();
         mailbox.set_region(Label::new(claimed).expect("valid region name"));

@@ -91,7 +91,8 @@ fn serve(sim: &mut Sim, listeners: &mut BTreeMap<PeerAt, Listener>, bug: Option<
         while let Ok(call) = listener.try_recv() {
             let request = rmp_serde::from_slice(call.bytes()).expect("a valid request");
             let generation = sim.node(peer).origin().boot.0;
-            let mut reply = respond(&sim.processes[peer.0].spaces, generation, &request);
+            let mut reply =
+                respond(&sim.processes[peer.0].station.shared.replicas, generation, &request);
             let copies = reply.copies.iter_mut().flatten();
             match bug {
                 Some(Bug::IgnoresHorizon) => reply.horizon = u64::MAX,
@@ -339,8 +340,9 @@ fn audit_finds_corrupted_bytes_in_a_replica_under_writes() {
     let corrupted: Corruptions = (100..120).map(|key| (key.to_string(), key % 3)).collect();
     for (key, &peer) in &corrupted {
         let process = &sim.processes[peers[peer].0];
-        let hash = process.publisher.hash(key.as_bytes());
-        AuditedReplica::all(&process.spaces).for_each(|replica| replica.corrupt(hash));
+        let hash = process.station.peer.node.config().cluster.key_hasher().hash(key.as_bytes());
+        AuditedReplica::all(&process.station.shared.replicas)
+            .for_each(|replica| replica.corrupt(hash));
     }
     sim.links_mut().loss = 0.05;
     let mut rng = Draw::new(1);
@@ -357,7 +359,7 @@ fn audit_finds_corrupted_bytes_in_a_replica_under_writes() {
 fn audit_responder_rejects_requests_beyond_its_limits() {
     let fleet = Fleet::new(1);
     assert!(fleet.caches[0].reserve([b'k'; 1_025]).fill(0));
-    let ask = |request| respond(&fleet.sim.processes[0].spaces, 1, &request);
+    let ask = |request| respond(&fleet.sim.processes[0].station.shared.replicas, 1, &request);
     let namespace = || "users".to_owned();
     let list = |from| ask(Request::List { namespace: namespace(), from });
     let Reply { keys, next, failure, .. } = list(Position::Cursor(u64::MAX));

@@ -47,7 +47,11 @@ impl Model {
         let start = |index| {
             let options = StartOptions::new(format!("peer-{index}"));
             let peer = sim.start_with(StartOptions { seeds: Some(Vec::new()), ..options });
-            sim.processes[peer.0].peer.node.set_pull_timeout_min(Duration::from_millis(250));
+            sim.processes[peer.0]
+                .station
+                .peer
+                .node
+                .set_pull_timeout_min(Duration::from_millis(250));
             sim.cache_builder(peer, "users").max_staleness(BOUND).build().expect("a new cache")
         };
         let mut model = Self {

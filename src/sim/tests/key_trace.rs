@@ -15,7 +15,7 @@ const KEY: &str = "eu/ann";
 /// Answers a request as the peer's `weft.trace` handler does.
 pub(super) fn trace(sim: &Sim, peer: PeerAt, request: &TraceRequest) -> TraceLane {
     let process = &sim.processes[peer.0];
-    process.registry.trace_key(request, process.publisher.hasher())
+    process.registry.trace_key(request, &process.station.peer.node.config().cluster.key_hasher())
 }
 
 fn mesh(log_age: Option<Duration>) -> (Sim, [PeerAt; 3], [Cache<u8>; 3]) {

@@ -118,7 +118,7 @@ fn traced_and_observed(seed: u64, ignores_route: bool) -> (Events, Events) {
     let key: Vec<u8> = (0..400).flat_map(|_| rng.bits().to_le_bytes()).collect();
     let (request, mut checker) = (TraceRequest::new("users", &key), Checker::default());
     for &peer in &peers {
-        sim.processes[peer.0].peer.traced_keys.ignores_route = ignores_route;
+        sim.processes[peer.0].station.peer.traced_keys.ignores_route = ignores_route;
         trace(&sim, peer, &request);
         checker.installed_at.push(micros(&sim, peer));
     }

@@ -47,7 +47,7 @@ fn wrong_items(seed: u64, ignores_resets: bool) -> Vec<u8> {
     let (mut sim, mut rng) = (Sim::new(seed), Draw::new(seed));
     let peers = ["a", "b", "c"].map(|name| sim.start(name));
     for peer in peers {
-        sim.processes[peer.0].peer.replicas.bugs.ignores_resets = ignores_resets;
+        sim.processes[peer.0].station.peer.replicas.bugs.ignores_resets = ignores_resets;
     }
     let replicas = lists(&mut sim, peers);
     sim.links_mut().loss = 0.1;

@@ -161,7 +161,7 @@ fn anti_entropy_between_regions_replaces_sibling_in_one_record() {
     set(&mut us, b, &new, "ann", "new");
 
     let [local, remote] = [&eu.processes[a.0], &us.processes[b.0]]
-        .map(|process| (Arc::clone(&process.spaces), process.publisher.clone()));
+        .map(|process| (Arc::clone(process.mesh.replicas()), process.mesh.parts().1.clone()));
     let start = CrossRegionRound::start(&local.0, &local.1, "carts", u64::MAX);
     let (mut round, mut repairs) = (finish(&mut eu, a, start).unwrap(), Vec::new());
     while let Some(request) = round.next_request() {

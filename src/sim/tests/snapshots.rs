@@ -24,7 +24,7 @@ fn save(sim: &mut Sim, peer: PeerAt, replica: &Replica, path: &Path) {
 /// Saves a replica as release `b31bfee` did: with a trailer that ends after the number of entries.
 fn save_version_2(sim: &mut Sim, peer: PeerAt, replica: &Replica, namespace: &str, path: &Path) {
     save(sim, peer, replica, path);
-    let hasher: &KeyHasher = sim.processes[peer.0].publisher.hasher();
+    let hasher: &KeyHasher = &sim.node(peer).config().cluster.key_hasher();
     let mut bytes = fs::read(path).unwrap();
     let mut trailer = bytes.split_off(bytes.len() - (1 + 8 + 3 + namespace.len()));
     trailer.truncate(1 + 8);

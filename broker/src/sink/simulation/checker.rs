@@ -1,41 +1,29 @@
 //! The invariant checker. It sees only the records, the target's operations and the alerts.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(super) const PEERS: usize = 3;
+use weft::{Applied, Cursor, RecordKind};
+
 pub(super) const PREFIX: &str = "p:";
 
-/// The number of records that a watch has read from each peer's stream.
-pub(super) type Position = [usize; PEERS];
-/// A stream and an index in it.
-pub(super) type RecordId = (usize, usize);
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Subject {
-    Key(String),
-    Prefix(String),
-    /// A record whose keys are unknown, such as a tag.
-    Unknown,
-    /// A record of another namespace.
-    Foreign,
-}
+/// A process's peer ID and generation.
+pub(super) type Stream = (u64, u64);
 
 #[derive(Debug)]
 struct Record {
-    subject: Subject,
+    record: Applied,
     /// The first and the last time at which the target dealt with the record.
     applied: Option<(Duration, Duration)>,
-    /// Whether it was refused or reported as a gap, or needs no delivery.
+    /// Whether it was refused or reported as a gap.
     is_excused: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Checker {
-    streams: [Vec<Record>; PEERS],
+    streams: BTreeMap<Stream, Vec<Record>>,
     /// The time that must separate the first and the last deletion of a record.
     second_delete: Duration,
-    appended: BTreeSet<RecordId>,
 }
 
 impl Checker {
@@ -43,13 +31,9 @@ impl Checker {
         Self { second_delete: second_delete.unwrap_or_default(), ..Self::default() }
     }
 
-    pub(super) fn published(&mut self, stream: usize, subject: Subject) {
-        let is_excused = subject == Subject::Foreign;
-        self.streams[stream].push(Record { subject, applied: None, is_excused });
-    }
-
-    pub(super) fn heads(&self) -> Position {
-        self.streams.each_ref().map(Vec::len)
+    pub(super) fn published(&mut self, record: Applied) {
+        let stream = self.streams.entry((record.peer, record.boot)).or_default();
+        stream.push(Record { record, applied: None, is_excused: false });
     }
 
     /// Notes that the target deleted `name`, or refused to.
@@ -60,54 +44,99 @@ impl Checker {
         is_prefix: bool,
         is_refused: bool,
     ) -> Result<(), String> {
-        let name = String::from_utf8_lossy(name);
-        let name = name.strip_prefix(PREFIX).ok_or("a deletion left the sink's prefix")?;
+        let name =
+            name.strip_prefix(PREFIX.as_bytes()).ok_or("a deletion left the sink's prefix")?;
         let mut was_requested = is_prefix && name.is_empty();
-        for record in self.streams.iter_mut().flatten() {
-            let (is_exact, is_within) = match &record.subject {
-                Subject::Key(key) => (!is_prefix && key == name, key.starts_with(name)),
-                Subject::Prefix(prefix) => (is_prefix && prefix == name, prefix.starts_with(name)),
-                Subject::Unknown | Subject::Foreign => (false, name.is_empty()),
+        for Record { record, applied, is_excused } in self.streams.values_mut().flatten() {
+            let (is_exact, is_within) = match (record.kind, &record.key) {
+                (RecordKind::Key, Some(key)) => (!is_prefix && key == name, key.starts_with(name)),
+                (RecordKind::Prefix, Some(key)) => {
+                    (is_prefix && key == name, key.starts_with(name))
+                }
+                _ => (false, name.is_empty()),
             };
             was_requested |= is_exact;
             if is_refused {
-                record.is_excused |= is_exact;
+                *is_excused |= is_exact;
             } else if is_exact || (is_prefix && is_within) {
-                record.applied.get_or_insert((now, now)).1 = now;
+                applied.get_or_insert((now, now)).1 = now;
             }
         }
-        if was_requested { Ok(()) } else { Err(format!("{name} was never invalidated")) }
+        if was_requested {
+            Ok(())
+        } else {
+            Err(format!("{} was never invalidated", name.escape_ascii()))
+        }
     }
 
-    /// Notes that the target appended the event of a record, or a gap event that names it.
-    pub(super) fn appended(&mut self, now: Duration, id: RecordId) -> Result<(), String> {
-        let (stream, index) = id;
-        let is_skipped = |earlier: &usize| {
-            !self.streams[stream][*earlier].is_excused
-                && !self.appended.contains(&(stream, *earlier))
+    /// Notes that the target appended the event with this ID.
+    pub(super) fn appended(&mut self, now: Duration, id: &str) -> Result<(), String> {
+        let has_id = |Record { record, .. }: &Record| {
+            format!("{:016x}-{}-{}", record.peer, record.boot, record.seq) == id
         };
-        if let Some(earlier) = (0..index).find(is_skipped) {
-            return Err(format!("record {id:?} was appended before record {earlier}"));
+        for records in self.streams.values_mut() {
+            let Some(index) = records.iter().position(has_id) else { continue };
+            if let Some(earlier) =
+                records[..index].iter().find(|it| !it.is_excused && it.applied.is_none())
+            {
+                return Err(format!("record {id} was appended before {earlier:?}"));
+            }
+            records[index].applied = Some((now, now));
+            return Ok(());
         }
-        self.appended.insert(id);
-        self.streams[stream][index].applied = Some((now, now));
-        Ok(())
+        Err(format!("record {id} was never published"))
     }
 
-    pub(super) fn alerted(&mut self, (stream, index): RecordId) {
-        self.streams[stream][index].is_excused = true;
-    }
-
-    /// Checks that every record before `position` is settled.
-    pub(super) fn check_covered(&self, position: Position) -> Result<(), String> {
-        for (stream, records) in self.streams.iter().enumerate() {
-            for (index, record) in records[..position[stream]].iter().enumerate() {
-                let is_complete = |(first, last)| last >= first + self.second_delete;
-                if !record.is_excused && !record.applied.is_some_and(is_complete) {
-                    return Err(format!("undelivered record {stream}/{index}: {record:?}"));
+    /// Excuses the records so far that an alert with this text tells an operator about.
+    pub(super) fn alerted(&mut self, text: &str) {
+        let lacked = text.strip_prefix("this peer's log lacks records ").and_then(|range| {
+            let [from, _, to, _, origin] = Vec::from_iter(range.split(' '))[..] else {
+                return None;
+            };
+            Some((from.parse::<u64>().ok()?..=to.parse().ok()?, origin))
+        });
+        for Record { record, is_excused, .. } in self.streams.values_mut().flatten() {
+            *is_excused |= match &lacked {
+                Some((seqs, origin)) => {
+                    let is_origin = [record.origin.clone(), format!("{:016x}", record.peer)];
+                    seqs.contains(&record.seq) && is_origin.iter().any(|it| it == origin)
                 }
+                None if text.starts_with("this peer ") => true,
+                None => {
+                    text == format!("a {} invalidation cannot be forwarded", record.kind.label())
+                }
+            };
+        }
+    }
+
+    /// Checks that every record before `cursor` is settled.
+    pub(super) fn check_covered(&self, cursor: &str) -> Result<(), String> {
+        let is_complete = |(first, last)| last >= first + self.second_delete;
+        for (&stream, records) in &self.streams {
+            let position = position(cursor, stream);
+            let mut covered = records.iter().take_while(|it| it.record.seq <= position);
+            if let Some(lost) =
+                covered.find(|it| !it.is_excused && !it.applied.is_some_and(is_complete))
+            {
+                return Err(format!("undelivered record: {lost:?}"));
             }
         }
         Ok(())
     }
+
+    /// Returns whether `cursor` follows every record of the processes with these generations.
+    pub(super) fn is_at_head(&self, cursor: &str, boots: &[u64]) -> bool {
+        let mut streams = self.streams.iter().filter(|((_, boot), _)| boots.contains(boot));
+        streams.all(|(&stream, records)| {
+            records.iter().all(|it| it.record.seq <= position(cursor, stream))
+        })
+    }
+}
+
+/// Returns the last sequence number of `stream` that the text of a cursor covers.
+fn position(cursor: &str, (peer, boot): Stream) -> u64 {
+    let start = Cursor::default().with(peer, boot, 0).to_string();
+    let id = &start["0-".len()..start.len() - 1];
+    let seq = cursor.split('-').find_map(|part| part.strip_prefix(id));
+    seq.map_or(0, |seq| u64::from_str_radix(seq, 16).unwrap())
 }

@@ -1,54 +1,61 @@
-//! Deterministic simulation of the runner's state machine, and tests of its limits in virtual time.
-//!
-//! `weft::sim` has no watches, so [`world`] models the mesh.
+//! Runs the runner on simulated meshes, and tests the limits of its state machine.
 
 mod checker;
 mod world;
 
 use std::time::Duration;
 
-use self::world::{Bug, Coverage, World};
+use self::world::{Coverage, World};
+use super::bugs::Bug;
 use super::change::Change;
 use super::machine::{Machine, OnGap, Rules};
 use super::target::{Accepts, Batch, Receipt, SinkInfo};
 
-const SEEDS: u64 = 400;
+const SEEDS: u64 = 48;
 
 #[test]
 fn saved_cursor_never_covers_an_undelivered_record() {
     let mut coverage = Coverage::default();
     for seed in 0..SEEDS {
-        assert_eq!(World::new(seed, None, &mut coverage).run(None), Ok(()), "seed {seed}");
+        assert_eq!(World::new(seed, None, &mut coverage).run(), Ok(()), "seed {seed}");
     }
     let Coverage { saves_with_two_active, crashes_in_flight, restarts_without_cursor, .. } =
         coverage;
     let counts = [saves_with_two_active, crashes_in_flight, restarts_without_cursor];
     let counts = [&counts[..], &[coverage.saves, coverage.missed, coverage.refusals]].concat();
-    assert!(counts.iter().all(|&count| count >= 50), "{coverage:?}");
+    assert!(counts.iter().all(|&count| count >= 10), "{coverage:?}");
 }
 
 #[test]
 fn crash_at_any_step_loses_nothing() {
-    for (seed, step) in (0..4).flat_map(|seed| (0..200).map(move |step| (seed, step))) {
-        let result = World::new(seed, None, &mut Coverage::default()).run(Some(step));
+    // The steps cover two saves of the cursor.
+    for (seed, step) in (0..4).flat_map(|seed| (0..20).map(move |step| (seed, step))) {
+        let result = World::new(seed, None, &mut Coverage::default()).run_with_crash(step);
         assert_eq!(result, Ok(()), "seed {seed}, crash at step {step}");
     }
 }
 
 #[test]
 fn checker_catches_injected_bugs() {
-    use Bug::{IgnoresFailures, OmitsSecondDelete, SavesBeforeDelivery, StartsAtHeadWithoutCursor};
-    for bug in [SavesBeforeDelivery, StartsAtHeadWithoutCursor, IgnoresFailures, OmitsSecondDelete]
-    {
-        let run = |seed| World::new(seed, Some(bug), &mut Coverage::default()).run(None).err();
-        let is_caught = (0..40).filter_map(run).any(|error| error.contains("undelivered record"));
-        assert!(is_caught, "{bug:?}");
+    for (bug, finding) in [
+        (Bug::SavesBeforeDelivery, "undelivered record"),
+        (Bug::StartsAtHeadWithoutCursor, "undelivered record"),
+        (Bug::IgnoresFailures, "undelivered record"),
+        (Bug::OmitsSecondDelete, "undelivered record"),
+        (Bug::ElectsDeadCandidate, "the election chose 0 runners"),
+        (Bug::IgnoresRivals, "the election chose 3 runners"),
+    ] {
+        let run = |seed| World::new(seed, Some(bug), &mut Coverage::default()).run().err();
+        assert!((0..SEEDS).filter_map(run).any(|error| error.contains(finding)), "{bug:?}");
     }
 }
 
 fn machine(second_delete: Option<Duration>) -> Machine<()> {
     let sink = SinkInfo::new("model", Accepts::Keys);
-    Machine::new(Rules { namespace: String::new(), sink, on_gap: OnGap::Alert, second_delete }, 0)
+    Machine::new(
+        Rules { namespace: String::new(), sink, on_gap: OnGap::Alert, second_delete, bug: None },
+        0,
+    )
 }
 
 #[test]

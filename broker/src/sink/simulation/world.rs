@@ -1,32 +1,32 @@
-//! A model of three candidates around the production [`Machine`]: their streams and logs, the
-//! replicated cursor, a network that partitions, and a target that fails.
+//! Three simulated peers that run a sink, with crashes, partitions and a target that fails.
 
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fastrand::Rng;
 use serde_json::Value;
+use weft::runtime::Runtime;
+use weft::sim::{PeerAt, Sim};
+use weft::{Mesh, Raw, Replicated, WatchEvent, WatchFilter};
 
-use super::checker::{Checker, PEERS, PREFIX, Position, RecordId, Subject};
-use crate::sink::change::{Change, Gap};
-use crate::sink::event::Event;
-use crate::sink::machine::{Machine, OnGap, Rules};
-use crate::sink::target::{Accepts, Batch, Receipt, SinkInfo};
+use super::checker::{Checker, PREFIX};
+use crate::BrokerError;
+use crate::sink::bugs::Bug;
+use crate::sink::election::STATE_NAMESPACE;
 use crate::sink::work::Item;
+use crate::sink::{Accepts, Batch, OnGap, Receipt, Sink, SinkInfo, SinkRunner};
 
-const STEP: Duration = Duration::from_millis(20);
+const NAMES: [&str; 3] = ["a", "b", "c"];
+const NAMESPACE: &str = "pages";
+const STEP: Duration = Duration::from_millis(50);
 const STEPS_WITH_FAULTS: usize = 600;
 /// Covers the longest backoff and the replay of every record, in batches of one.
-const STEPS_TO_SETTLE_MAX: usize = 20_000;
+const SETTLE_TIME_MAX: Duration = Duration::from_secs(120);
+/// Registrations that expired in a partition are renewed within this time.
+const REJOIN_TIME: Duration = Duration::from_secs(11);
+/// The time for a failover, once the failure has been detected.
+const FAILOVER_TIME: Duration = Duration::from_secs(1);
 const REFUSED_KEY: &[u8] = b"p:13";
-
-/// A mistake in the use of the machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Bug {
-    SavesBeforeDelivery,
-    StartsAtHeadWithoutCursor,
-    IgnoresFailures,
-    OmitsSecondDelete,
-}
 
 /// How often the situations of interest occurred.
 #[derive(Debug, Default)]
@@ -39,44 +39,90 @@ pub(super) struct Coverage {
     pub(super) refusals: u64,
 }
 
-#[derive(Default)]
-struct Peer {
-    is_down: bool,
-    started_at: usize,
-    side: bool,
-    /// The records that this peer has applied, and those that its log lacks.
-    applied: Position,
-    floor: Position,
-    /// This replica's cursor, with the time of its write by a skewed clock.
-    saved: Option<(usize, Position)>,
-    term: Option<Term>,
+/// The external system that all runners deliver to.
+struct Target {
+    rng: Rng,
+    info: SinkInfo,
+    /// The probability that it fails on an item.
+    failure_rate: f64,
+    checker: Checker,
+    violation: Option<String>,
+    /// For each peer, whether it has a batch in flight.
+    in_flight: [bool; NAMES.len()],
+    refusals: u64,
 }
 
-struct Term {
-    machine: Machine<Position>,
-    position: Position,
-    stage: Stage,
+/// One peer's connection to the target.
+struct Client(Arc<Mutex<Target>>, Runtime, usize);
+
+impl Sink for Client {
+    fn info(&self) -> SinkInfo {
+        self.0.lock().unwrap().info.clone()
+    }
+
+    async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
+        let Self(target, runtime, index) = self;
+        target.lock().unwrap().in_flight[*index] = true;
+        // A crash can fall before or after the target's work.
+        runtime.sleep(STEP).await;
+        let is_ok = target.lock().unwrap().apply(runtime.wall(), batch, receipt);
+        runtime.sleep(STEP).await;
+        target.lock().unwrap().in_flight[*index] = false;
+        if is_ok { Ok(()) } else { Err(BrokerError::unavailable("the target has failed")) }
+    }
 }
 
-/// The next action of a driver. A crash can fall between any two.
-enum Stage {
-    Poll,
-    Read,
-    Send(Batch),
-    Acknowledge(Batch, Receipt, bool),
-    Save(Position),
+impl Target {
+    /// Applies a batch, which can fail before or after any item.
+    fn apply(&mut self, now: Duration, batch: &Batch, receipt: &mut Receipt) -> bool {
+        let items = Item::all(batch.clone());
+        assert!((1..=self.info.batch_items_max).contains(&items.len()), "{items:?}");
+        let has_receipts = self.rng.bool();
+        for (index, item) in items.iter().enumerate() {
+            if self.rng.f64() < self.failure_rate {
+                return false;
+            }
+            let is_refused = item.name() == REFUSED_KEY;
+            let result = match item {
+                Item::Key(key) => self.checker.deleted(now, key, false, is_refused),
+                Item::Prefix(prefix) => self.checker.deleted(now, prefix, true, false),
+                Item::Event(event) if event.kind() == "gap" => {
+                    let json: Value = serde_json::from_str(event.json()).unwrap();
+                    self.checker.alerted(json["reason"].as_str().unwrap());
+                    Ok(())
+                }
+                Item::Event(event) => self.checker.appended(now, event.id()),
+            };
+            self.violation = self.violation.take().or_else(|| result.err());
+            if is_refused {
+                self.refusals += 1;
+                receipt.refuse(index, "too long");
+            } else if has_receipts {
+                receipt.accept(index);
+            }
+        }
+        self.rng.f64() >= self.failure_rate
+    }
+}
+
+struct Process {
+    peer: PeerAt,
+    mesh: Mesh,
+    runner: SinkRunner,
+    /// The runner's replica of the shared state, and the cursor that it had at the last step.
+    state: Arc<Mutex<Option<Replicated<Vec<u8>>>>>,
+    cursor: Option<String>,
 }
 
 pub(super) struct World<'a> {
+    sim: Sim,
     rng: Rng,
-    step: usize,
-    rules: Rules,
+    on_gap: OnGap,
+    second_delete: Option<Duration>,
     bug: Option<Bug>,
-    streams: [Vec<Subject>; PEERS],
-    peers: [Peer; PEERS],
-    /// The probability that the target fails on an item.
-    failure_rate: f64,
-    checker: Checker,
+    processes: [Option<Process>; NAMES.len()],
+    sides: [bool; NAMES.len()],
+    target: Arc<Mutex<Target>>,
     coverage: &'a mut Coverage,
 }
 
@@ -89,251 +135,197 @@ impl<'a> World<'a> {
             (Accepts::KeysAndPrefixes, OnGap::Clear),
             (Accepts::Events, OnGap::Alert),
         ][(seed % 4) as usize];
-        let sink = SinkInfo::new("model", accepts).prefix(PREFIX).batch_items_max(rng.usize(1..9));
+        let info = SinkInfo::new("model", accepts).prefix(PREFIX).batch_items_max(rng.usize(1..9));
         let second_delete =
             (accepts != Accepts::Events && rng.bool()).then(|| STEP * rng.u32(1..99));
-        let mut rules = Rules { namespace: "pages".to_owned(), sink, on_gap, second_delete };
-        rules.second_delete.take_if(|_| bug == Some(Bug::OmitsSecondDelete));
-        let checker = Checker::new(second_delete);
-        let (streams, peers) = Default::default();
-        Self { rng, step: 0, rules, bug, streams, peers, failure_rate: 0.0, checker, coverage }
+        let target = Arc::new(Mutex::new(Target {
+            rng: rng.fork(),
+            info,
+            failure_rate: 0.0,
+            checker: Checker::new(second_delete),
+            violation: None,
+            in_flight: [false; _],
+            refusals: 0,
+        }));
+        let (sim, (processes, sides)) = (Sim::new(seed), Default::default());
+        let mut world =
+            Self { sim, rng, on_gap, second_delete, bug, processes, sides, target, coverage };
+        (0..NAMES.len()).for_each(|index| world.restart(index));
+        world
     }
 
-    /// Runs with random faults, crashing the active peers at step `crash_at`, and then without.
-    pub(super) fn run(mut self, crash_at: Option<usize>) -> Result<(), String> {
-        while self.step < STEPS_WITH_FAULTS {
+    /// Runs with random faults, and then without.
+    pub(super) fn run(mut self) -> Result<(), String> {
+        for _ in 0..STEPS_WITH_FAULTS {
             self.publish();
             self.inject_fault();
-            for index in 0..PEERS {
-                if crash_at == Some(self.step) && self.peers[index].term.is_some() {
-                    self.crash(index);
-                }
-            }
-            self.advance()?;
+            self.advance(STEP)?;
         }
-        self.failure_rate = 0.0;
-        for index in 0..PEERS {
-            self.restart(index);
-            self.peers[index].side = false;
-        }
-        let heads = self.checker.heads();
-        for _ in 0..STEPS_TO_SETTLE_MAX {
-            self.advance()?;
-            if self.peers.iter().all(|peer| peer.saved.is_some_and(|(_, saved)| saved == heads)) {
-                return Ok(());
-            }
-        }
-        Err("the saved cursor never reached the last record".to_owned())
+        self.target.lock().unwrap().failure_rate = 0.0;
+        self.sim.mend();
+        (0..NAMES.len()).for_each(|index| self.restart(index));
+        let active = self.check_election(REJOIN_TIME)?;
+        self.crash(active);
+        self.check_election(FAILOVER_TIME)?;
+        self.settle()
     }
 
-    fn now(&self) -> Duration {
-        STEP * self.step as u32
+    /// Runs briefly without faults, and crashes the active peer at step `crash_at`.
+    pub(super) fn run_with_crash(mut self, crash_at: usize) -> Result<(), String> {
+        let active = self.check_election(3 * FAILOVER_TIME)?;
+        for step in 0..crash_at + 5 {
+            self.publish();
+            if step == crash_at {
+                self.crash(active);
+            }
+            self.advance(STEP)?;
+        }
+        self.settle()
+    }
+
+    /// Checks that exactly one runner is active `time` after the members agree, and returns it.
+    fn check_election(&mut self, time: Duration) -> Result<usize, String> {
+        self.advance_until("the members never agreed", |world| world.sim.agree())?;
+        self.advance(time)?;
+        match self.active()[..] {
+            [index] => Ok(index),
+            ref active => Err(format!("the election chose {} runners", active.len())),
+        }
+    }
+
+    fn settle(&mut self) -> Result<(), String> {
+        self.advance(STEP)?;
+        self.coverage.refusals += self.target.lock().unwrap().refusals;
+        let boots = Vec::from_iter(self.processes.iter().flatten().map(|it| it.mesh.status().boot));
+        self.advance_until("the saved cursor never reached the last record", |world| {
+            let checker = &world.target.lock().unwrap().checker;
+            let is_at_head = |cursor: &String| checker.is_at_head(cursor, &boots);
+            world.processes.iter().flatten().all(|it| it.cursor.as_ref().is_some_and(is_at_head))
+        })
+    }
+
+    fn active(&self) -> Vec<usize> {
+        let is_active = |process: &Process| process.runner.status().active;
+        (0..NAMES.len())
+            .filter(|&index| self.processes[index].as_ref().is_some_and(is_active))
+            .collect()
     }
 
     fn publish(&mut self) {
-        let index = self.rng.usize(..PEERS);
-        if self.peers[index].is_down || self.rng.f64() > 0.3 {
-            return;
-        }
-        let subject = match self.rng.u8(..20) {
-            0 => Subject::Unknown,
-            1 => Subject::Prefix(self.rng.u8(1..10).to_string()),
-            2..6 => Subject::Foreign,
-            _ => Subject::Key(self.rng.u8(..60).to_string()),
+        let process = self.processes[self.rng.usize(..NAMES.len())].as_ref();
+        let Some(Process { mesh, .. }) = process.filter(|_| self.rng.f64() < 0.3) else { return };
+        let (short, key) = (self.rng.u8(1..10).to_string(), self.rng.u8(..60).to_string());
+        let published = match self.rng.u8(..20) {
+            0 => mesh.invalidate_tag(NAMESPACE, short).try_now(),
+            1 => mesh.invalidate_prefix(NAMESPACE, short).try_now(),
+            2..6 => mesh.invalidate("other", "99").full_keys().try_now(),
+            _ => mesh.invalidate(NAMESPACE, key).full_keys().try_now(),
         };
-        self.streams[index].push(subject.clone());
-        self.checker.published(index, subject);
+        published.unwrap();
     }
 
     fn inject_fault(&mut self) {
-        let index = self.rng.usize(..PEERS);
-        match self.rng.u16(..400) {
+        let index = self.rng.usize(..NAMES.len());
+        match self.rng.u16(..600) {
             0..3 => self.crash(index),
-            3..12 => self.restart(index),
-            12..17 => self.peers[index].side ^= true,
-            17..22 => self.failure_rate = [0.0, 0.0, 0.2, 1.0][self.rng.usize(..4)],
-            22 => self.peers[index].floor = self.peers[index].applied,
-            23 if self.rng.bool() => (0..PEERS).for_each(|index| self.crash(index)),
+            3..18 => self.restart(index),
+            18..21 => {
+                self.sides[index] ^= true;
+                for other in 0..NAMES.len() {
+                    self.sim.split(&[index], &[other], self.sides[index] != self.sides[other]);
+                }
+            }
+            21..28 => {
+                self.target.lock().unwrap().failure_rate = [0.0, 0.0, 0.2, 1.0][self.rng.usize(..4)]
+            }
+            28 => (0..NAMES.len()).for_each(|index| self.crash(index)),
             _ => {}
         }
     }
 
     fn crash(&mut self, index: usize) {
-        let peer = std::mem::take(&mut self.peers[index]);
-        let is_in_flight =
-            |term: Term| matches!(term.stage, Stage::Send(_) | Stage::Acknowledge(..));
-        self.coverage.crashes_in_flight += u64::from(peer.term.is_some_and(is_in_flight));
-        self.peers[index] = Peer { is_down: true, side: peer.side, ..Peer::default() };
+        let Some(process) = self.processes[index].take() else { return };
+        self.sim.crash(process.peer);
+        let is_in_flight = std::mem::take(&mut self.target.lock().unwrap().in_flight[index]);
+        self.coverage.crashes_in_flight += u64::from(is_in_flight);
     }
 
     fn restart(&mut self, index: usize) {
-        if self.peers[index].is_down {
-            // A joining peer may skip the records before it.
-            let floor = if self.rng.bool() { self.checker.heads() } else { [0; PEERS] };
-            let (started_at, side) = (self.step, self.peers[index].side);
-            self.peers[index] = Peer { started_at, side, floor, applied: floor, ..Peer::default() };
+        if self.processes[index].is_some() {
+            return;
         }
+        let peer = self.sim.start_mesh(
+            Mesh::builder("shop")
+                .name(NAMES[index])
+                .seeds(NAMES.map(|name| format!("{name}:7946"))),
+        );
+        let (mesh, target) = (self.sim.mesh(peer), Arc::clone(&self.target));
+        let mut watch = self.sim.block_on(mesh.watch(WatchFilter::namespace(NAMESPACE)));
+        mesh.runtime().spawn(async move {
+            while let Some(event) = watch.next().await {
+                if let WatchEvent::Applied(record) = event
+                    && record.local
+                {
+                    target.lock().unwrap().checker.published(record);
+                }
+            }
+        });
+        let client = Client(Arc::clone(&self.target), mesh.runtime().clone(), index);
+        let builder = SinkRunner::builder("cdn", NAMESPACE, client).on_gap(self.on_gap);
+        let mut builder = builder.second_delete(self.second_delete.unwrap_or_default());
+        builder.rules.bug = self.bug;
+        let runner = self.sim.block_on(builder.start(&mesh)).unwrap();
+        let state = Arc::<Mutex<_>>::default();
+        let (own, opened) = (mesh.clone(), Arc::clone(&state));
+        mesh.runtime().spawn(async move {
+            own.ready().await;
+            let replica = own.replicated(STATE_NAMESPACE, Raw).open().await;
+            *opened.lock().unwrap() = replica.ok();
+        });
+        self.processes[index] = Some(Process { peer, mesh, runner, state, cursor: None });
     }
 
-    fn advance(&mut self) -> Result<(), String> {
-        self.step += 1;
-        let heads = self.checker.heads();
-        for (index, head) in heads.into_iter().enumerate() {
-            if self.peers[index].is_down {
-                continue;
+    fn advance_until(
+        &mut self,
+        failure: &str,
+        is_done: impl Fn(&Self) -> bool,
+    ) -> Result<(), String> {
+        let deadline = self.sim.now() + SETTLE_TIME_MAX;
+        while !is_done(self) {
+            if self.sim.now() > deadline {
+                return Err(failure.to_owned());
             }
-            self.peers[index].applied[index] = head;
-            let other = self.rng.usize(..PEERS);
-            if self.reaches(index, other) {
-                let Peer { applied, saved, .. } = self.peers[other];
-                let peer = &mut self.peers[index];
-                peer.applied = std::array::from_fn(|at| peer.applied[at].max(applied[at]));
-                peer.saved = peer.saved.max(saved);
-            }
-            // Peers notice changes of membership late, and at different times.
-            if self.rng.u8(..10) == 0 {
-                self.elect(index);
-            }
-            if let Some(mut term) = self.peers[index].term.take() {
-                let stage = std::mem::replace(&mut term.stage, Stage::Poll);
-                let next = self.drive(index, &mut term, stage);
-                term.stage = next.map_err(|error| format!("step {}: {error}", self.step))?;
-                self.peers[index].term = Some(term);
-            }
+            self.advance(STEP)?;
         }
         Ok(())
     }
 
-    fn reaches(&self, from: usize, to: usize) -> bool {
-        !self.peers[to].is_down && self.peers[from].side == self.peers[to].side
-    }
-
-    fn elect(&mut self, index: usize) {
-        let live = (0..PEERS).filter(|&other| self.reaches(index, other));
-        let is_elected = live.min_by_key(|&other| self.peers[other].started_at) == Some(index);
-        let peer = &mut self.peers[index];
-        if !is_elected {
-            peer.term = None;
-        } else if peer.term.is_none() {
-            let mut machine = Machine::new(self.rules.clone(), self.rng.u64(..));
-            let position = peer.saved.map(|(_, position)| position).unwrap_or_else(|| {
-                self.coverage.restarts_without_cursor += u64::from(peer.started_at > 0);
-                machine.handle_change(Change::Gap(Gap::NoCursor));
-                let skips = self.bug == Some(Bug::StartsAtHeadWithoutCursor);
-                if skips { peer.applied } else { [0; PEERS] }
-            });
-            peer.term = Some(Term { machine, position, stage: Stage::Read });
-        }
-    }
-
-    fn drive(&mut self, index: usize, term: &mut Term, stage: Stage) -> Result<Stage, String> {
-        let now = self.now();
-        match stage {
-            Stage::Poll => {
-                // A driver sleeps until the deadline, so the machine gets no call before it.
-                if term.machine.deadline().is_some_and(|deadline| deadline <= now) {
-                    if let Some(position) = term.machine.poll_save(now) {
-                        return Ok(Stage::Save(position));
-                    }
-                    return Ok(term.machine.poll_batch(now).map_or(Stage::Poll, Stage::Send));
-                }
-                if term.machine.has_capacity() {
-                    return Ok(Stage::Read);
+    /// Advances time, and checks each cursor that appears in a replica.
+    fn advance(&mut self, time: Duration) -> Result<(), String> {
+        for _ in 0..time.as_millis() / STEP.as_millis() {
+            self.sim.run_for(STEP);
+            let (has_rivals, mut target) = (self.active().len() > 1, self.target.lock().unwrap());
+            target.violation.take().map_or(Ok(()), Err)?;
+            let alerts = self.on_gap == OnGap::Alert && target.info.accepts != Accepts::Events;
+            let processes = self.processes.iter().flatten();
+            for gap in processes.flat_map(|process| process.runner.monitor.take_gaps()) {
+                self.coverage.missed += u64::from(gap.starts_with("this peer"));
+                let is_restart = self.sim.live().any(|peer| peer.0 >= NAMES.len());
+                self.coverage.restarts_without_cursor +=
+                    u64::from(is_restart && gap.contains("without a saved"));
+                alerts.then(|| target.checker.alerted(&gap));
+            }
+            for process in self.processes.iter_mut().flatten() {
+                let state = process.state.lock().unwrap();
+                let saved = state.as_ref().and_then(|it| it.get("cursor cdn pages").ok()?);
+                let cursor = saved.map(|saved| String::from_utf8(saved).unwrap());
+                if let Some(cursor) = cursor.filter(|it| process.cursor.as_ref() != Some(it)) {
+                    target.checker.check_covered(process.cursor.insert(cursor))?;
+                    self.coverage.saves += 1;
+                    self.coverage.saves_with_two_active += u64::from(has_rivals);
                 }
             }
-            Stage::Read => {
-                while term.machine.has_capacity() && self.rng.u8(..12) > 0 {
-                    self.read(index, term);
-                }
-                term.machine.handle_cursor(term.position);
-                if self.bug == Some(Bug::SavesBeforeDelivery) {
-                    return Ok(Stage::Save(term.position));
-                }
-            }
-            Stage::Send(batch) => {
-                let mut receipt = Receipt::default();
-                let is_ok = self.apply(&batch, &mut receipt)?;
-                return Ok(Stage::Acknowledge(batch, receipt, is_ok));
-            }
-            Stage::Acknowledge(batch, receipt, is_ok) => {
-                let is_ok = is_ok || self.bug == Some(Bug::IgnoresFailures);
-                let outcome = term.machine.handle_attempt(now, batch, receipt, is_ok);
-                self.coverage.refusals += outcome.refused.len() as u64;
-            }
-            Stage::Save(position) => {
-                self.checker.check_covered(position)?;
-                self.peers[index].saved = Some((self.step + 40 * index, position));
-                self.coverage.saves += 1;
-                let has_rival = self.peers.iter().any(|peer| peer.term.is_some());
-                self.coverage.saves_with_two_active += u64::from(has_rival);
-            }
         }
-        Ok(Stage::Poll)
+        Ok(())
     }
-
-    /// Passes the next record of a random stream to the machine.
-    fn read(&mut self, index: usize, term: &mut Term) {
-        let (stream, peer) = (self.rng.usize(..PEERS), &self.peers[index]);
-        let at = term.position[stream];
-        if at >= peer.applied[stream] {
-            return;
-        }
-        term.position[stream] += 1;
-        let (id, accepts) = (format!("{stream}-{at}"), self.rules.sink.accepts);
-        let (change, may_alert) = match &self.streams[stream][at] {
-            _ if at < peer.floor[stream] => {
-                self.coverage.missed += 1;
-                (Change::Gap(Gap::Missed(id)), true)
-            }
-            Subject::Foreign => return,
-            _ if accepts == Accepts::Events => {
-                (Change::Event(Event::new(id, "pages", "key", None, [].into())), false)
-            }
-            Subject::Key(key) => (Change::Key(key.clone().into()), false),
-            Subject::Prefix(text) => {
-                (Change::Prefix(text.clone().into()), accepts == Accepts::Keys)
-            }
-            Subject::Unknown => (Change::Gap(Gap::Unnamed), true),
-        };
-        let is_gap = term.machine.handle_change(change).is_some();
-        if is_gap && may_alert && self.rules.on_gap == OnGap::Alert && accepts != Accepts::Events {
-            self.checker.alerted((stream, at));
-        }
-    }
-
-    /// Applies a batch to the target, which can fail before or after any item.
-    fn apply(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<bool, String> {
-        let (now, items) = (self.now(), Item::all(batch.clone()));
-        if !(1..=self.rules.sink.batch_items_max).contains(&items.len()) {
-            return Err(format!("a batch has {} items", items.len()));
-        }
-        let has_receipts = self.rng.bool();
-        for (index, item) in items.iter().enumerate() {
-            if self.rng.f64() < self.failure_rate {
-                return Ok(false);
-            }
-            let is_refused = item.name() == REFUSED_KEY;
-            match item {
-                Item::Key(key) => self.checker.deleted(now, key, false, is_refused)?,
-                Item::Prefix(prefix) => self.checker.deleted(now, prefix, true, false)?,
-                Item::Event(event) => {
-                    record_of(event).map_or(Ok(()), |id| self.checker.appended(now, id))?;
-                }
-            }
-            if is_refused {
-                receipt.refuse(index, "too long");
-            } else if has_receipts {
-                receipt.accept(index);
-            }
-        }
-        Ok(self.rng.f64() >= self.failure_rate)
-    }
-}
-
-/// Returns the record that an event carries, or that a gap event reports.
-fn record_of(event: &Event) -> Option<RecordId> {
-    let json: Value = serde_json::from_str(event.json()).ok()?;
-    let field = if event.kind() == "gap" { "reason" } else { "id" };
-    let (stream, index) = json[field].as_str()?.split_once('-')?;
-    Some((stream.parse().ok()?, index.parse().ok()?))
 }

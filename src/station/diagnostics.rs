@@ -4,7 +4,7 @@
 //! gets no response, while the others see packets that they cannot decrypt. Anyone can send such
 //! packets, so these warnings are only hints and their logging is rate-limited.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_proto::key::KeyId;
@@ -12,9 +12,7 @@ use weft_proto::member::{Answered, Unreached};
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
-use super::transport::Transport;
 use crate::log;
-use crate::net::{self, MulticastPort};
 use crate::view::{Finding, Severity};
 
 /// The time within which a running seed is expected to respond.
@@ -25,27 +23,17 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How a peer is attached to the network.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Attachment {
+pub(crate) enum Attachment {
     Udp {
         bound: SocketAddr,
         /// Whether the multicast group is joined only on loopback.
         has_local_multicast: bool,
+        /// Returns whether an interface of the host has an address.
+        is_local_ip: fn(IpAddr) -> bool,
     },
     Broker {
         is_connected: bool,
     },
-}
-
-impl Attachment {
-    pub(super) fn of(transport: &Transport) -> Self {
-        match transport.broker() {
-            Some(port) => Self::Broker { is_connected: port.is_connected() },
-            None => Self::Udp {
-                bound: transport.local_addr(),
-                has_local_multicast: transport.multicast().is_some_and(MulticastPort::is_local),
-            },
-        }
-    }
 }
 
 /// The likely causes of discovery failures, as observed by this peer.
@@ -106,7 +94,7 @@ impl Diagnostics {
             let warning = explain_isolation(node, now, attachment);
             findings.push(Finding::from_warning("isolated", severity, &warning));
         }
-        if let Attachment::Udp { bound, has_local_multicast: true } = attachment
+        if let Attachment::Udp { bound, has_local_multicast: true, .. } = attachment
             && !bound.ip().is_loopback()
         {
             findings.push(Finding::new(
@@ -151,13 +139,13 @@ impl Diagnostics {
 
 /// Explains why this peer has no live members.
 fn explain_isolation(node: &Node, now: Now, attachment: Attachment) -> String {
-    let Attachment::Udp { bound, .. } = attachment else {
+    let Attachment::Udp { bound, is_local_ip, .. } = attachment else {
         return "another peer responds through the broker but does not admit this one; see its \
                 warnings"
             .to_owned();
     };
     let own = node.config().addr;
-    if !bound.ip().is_unspecified() && !net::is_local_ip(bound.ip()) {
+    if !bound.ip().is_unspecified() && !is_local_ip(bound.ip()) {
         return format!(
             "this peer is bound to {bound}, which no local interface has any more; restart it, and \
              set `bind` to 0.0.0.0 or [::] if the host's addresses can change"

@@ -11,9 +11,9 @@ use weft_proto::node::Node;
 use weft_proto::shards::{SHARDS, Touched};
 use weft_proto::time::Now;
 
-use super::now;
+use super::Shared;
 use crate::log;
-use crate::net::monotonic_nanos;
+use crate::runtime::Runtime;
 use crate::view::Metrics;
 use crate::watch::{
     Channel, FlushCause, FlushHistory, FlushedNamespace, Unpacker, WatchBatch, read_page,
@@ -26,6 +26,7 @@ const REQUESTS_PER_ITERATION_MAX: usize = 4;
 /// The event loop's side of the watch channel.
 pub(super) struct Watchers {
     channel: Arc<Channel>,
+    runtime: Runtime,
     unpacker: Unpacker,
     flushes: FlushHistory,
     /// Pages read from the repair log.
@@ -35,15 +36,16 @@ pub(super) struct Watchers {
 }
 
 impl Watchers {
-    pub(super) fn new(channel: Arc<Channel>, node: &Node) -> Self {
+    pub(super) fn new(shared: &Shared, node: &Node) -> Self {
+        let (channel, runtime) = (Arc::clone(&shared.watchers), shared.registry.runtime.clone());
         let config = node.config();
         let (unpacker, flushes) =
             (Unpacker::new(config.cluster.key_hasher()), FlushHistory::new(config.boot));
-        Self { channel, unpacker, flushes, pages: 0, missing: 0 }
+        Self { channel, runtime, unpacker, flushes, pages: 0, missing: 0 }
     }
 
     /// Reports a cache flush. A flush in several parts is reported once, at its last part.
-    pub(super) fn flushed(&mut self, node: &Node, flush: &Flush) {
+    pub(super) fn flushed(&mut self, node: &Node, now: Now, flush: &Flush) {
         if !flush.ends {
             return;
         }
@@ -65,16 +67,16 @@ impl Watchers {
                 (FlushCause::Gone { origin, peer, boot, from: lo, to: hi }, reason)
             }
         };
-        let flushed = self.flushes.record(now(), cause, namespaces(&flush.whole), reason);
+        let flushed = self.flushes.record(now, cause, namespaces(&flush.whole), reason);
         self.channel.broadcast(WatchBatch::Flushed(flushed));
     }
 
     /// Reports that anti-entropy changed values of a replicated namespace.
-    pub(super) fn repaired(&mut self, namespace: &Namespace) {
+    pub(super) fn repaired(&mut self, now: Now, namespace: &Namespace) {
         let name = namespace.to_string();
         let reason = format!("repaired: anti-entropy changed values of {name}");
         let namespaces = Some(vec![FlushedNamespace { name, is_whole: true }]);
-        let flushed = self.flushes.record(now(), FlushCause::Repaired, namespaces, reason);
+        let flushed = self.flushes.record(now, FlushCause::Repaired, namespaces, reason);
         self.channel.broadcast(WatchBatch::Flushed(flushed));
     }
 
@@ -101,7 +103,7 @@ impl Watchers {
 
     fn broadcast(&mut self, node: &Node, arrival: &Arrival, is_last: bool) {
         // Read the clock here, because the iteration may have started milliseconds ago.
-        let batch = self.unpacker.unpack(node, arrival, monotonic_nanos(), is_last);
+        let batch = self.unpacker.unpack(node, arrival, self.runtime.monotonic_nanos(), is_last);
         self.channel.broadcast(WatchBatch::Applied(Arc::new(batch)));
     }
 

@@ -10,32 +10,32 @@ use weft_proto::spread::PathFault;
 use weft_proto::stream::OriginState;
 use weft_proto::time::Now;
 
-use super::broker_port::BrokerPort;
-use super::event_loop::EventLoop;
-use crate::net::monotonic_nanos;
+use super::{Station, Surroundings};
 use crate::view::{
-    Flushes, HorizonPolicy, HorizonStatus, Member, MemberState, MulticastStatus, SocketStatus,
-    Status, StreamState, StreamStatus, View,
+    Flushes, HorizonPolicy, HorizonStatus, Member, MemberState, Metrics, MulticastStatus,
+    SocketStatus, Status, StreamState, StreamStatus, View,
 };
 
 /// Maximum number of streams in a view. A mesh with many restarts has more; live streams and those
 /// with the highest heads are kept.
 const STREAMS_LISTED_MAX: usize = 1_024;
 
-impl EventLoop {
-    pub(super) fn build_view(&self, now: Now) -> View {
+impl Station {
+    pub(super) fn build_view(&self, now: Now, surroundings: &dyn Surroundings) -> View {
         let members: Vec<Member> = self
             .peer
             .node
             .members()
-            .map(|(identity, state)| self.member(identity, state))
+            .map(|(identity, state)| self.member(identity, state, surroundings))
             .collect();
-        let (status, metrics) = (self.status(now, &members), self.metrics());
+        let (status, metrics) =
+            (self.status(now, &members, surroundings), self.metrics(surroundings));
         let actor = |origin: Origin| mix(origin.peer.0 ^ mix(origin.boot.0));
         let streams = self.peer.node.streams();
         let vector_clock = streams.map(|stream| (actor(stream.origin), stream.applied.0)).collect();
-        let (built_at, horizon) = (monotonic_nanos(), self.horizon_status());
-        let paths = self.paths(now, metrics.kernel_drops, built_at);
+        let (built_at, horizon) =
+            (self.shared.registry.runtime.monotonic_nanos(), self.horizon_status());
+        let paths = self.paths(now, status.multicast.is_some(), metrics.kernel_drops, built_at);
         View { built_at, status, metrics, members, horizon, vector_clock, paths }
     }
 
@@ -47,10 +47,10 @@ impl EventLoop {
         name.map_or_else(|| peer.to_string(), ToString::to_string)
     }
 
-    fn member(&self, identity: &Identity, state: State) -> Member {
+    fn member(&self, identity: &Identity, state: State, surroundings: &dyn Surroundings) -> Member {
         let is_self = identity.name == self.peer.node.config().name;
         // The directory lists this peer under the name that it was started with.
-        let directory_name = if is_self { &self.settings.node.name } else { &identity.name };
+        let directory_name = if is_self { &self.name } else { &identity.name };
         Member {
             name: identity.name.to_string(),
             addr: identity.addr,
@@ -66,11 +66,11 @@ impl EventLoop {
             is_self,
             round_trip_us: u64::try_from(self.peer.node.round_trip(identity.peer()).as_micros())
                 .unwrap_or(u64::MAX),
-            facts: self.io.directory.metadata(directory_name.as_str()),
+            facts: surroundings.facts(directory_name.as_str()),
         }
     }
 
-    fn status(&self, now: Now, members: &[Member]) -> Status {
+    fn status(&self, now: Now, members: &[Member], surroundings: &dyn Surroundings) -> Status {
         let config = self.peer.node.config();
         let live: BTreeMap<&str, u64> = members
             .iter()
@@ -88,15 +88,15 @@ impl EventLoop {
             boot: config.boot.0,
             region: config.region.to_string(),
             zone: config.zone.to_string(),
-            insecure: !self.io.transport.is_local() && self.peer.node.keys().is_none(),
+            insecure: !surroundings.is_local() && self.peer.node.keys().is_none(),
             encryption: self.peer.node.suite(),
             keys: self.peer.node.keys().map_or_else(Vec::new, |keyring| keyring.ids().collect()),
-            multicast: self.io.transport.multicast().map(|port| MulticastStatus {
-                group: port.group().addr(),
+            multicast: surroundings.multicast_group().map(|group| MulticastStatus {
+                group,
                 heard_by: self.peer.node.multicast_receivers(now),
                 of: self.peer.node.live_members(),
             }),
-            broker: self.io.transport.broker().map(BrokerPort::status),
+            broker: surroundings.broker_status(),
             joined: self.peer.node.joined(),
             shut_out: self.diagnostics.shut_out(),
             is_first: self.diagnostics.is_first(),
@@ -108,33 +108,46 @@ impl EventLoop {
                 .find(|s| s.peer == config.name.as_str() && s.boot == config.boot.0)
                 .map_or(0, |s| s.head),
             members_alive: live.len(),
-            queue_len: self.shared().queue.len(),
-            queue_capacity: self.shared().queue.capacity(),
+            queue_len: self.shared.queue.len(),
+            queue_capacity: self.shared.queue.capacity(),
             streams,
             horizon: self.horizon_status(),
             flushes: self.flushes(),
-            socket: self.socket_status(),
+            socket: SocketStatus {
+                packet_bytes: self.peer.node.packet_bytes() as u64,
+                ..surroundings.socket_status()
+            },
             unheard: blocked,
-            findings: self.findings(now, members),
+            findings: self.findings(now, members, surroundings),
             // `Mesh::status` sets `running` and `warnings`.
             ..Status::default()
         }
     }
 
-    fn socket_status(&self) -> SocketStatus {
-        let packet_bytes = self.peer.node.packet_bytes() as u64;
-        let Some(sockets) = self.io.transport.sockets() else {
-            return SocketStatus { packet_bytes, ..SocketStatus::default() };
+    /// Collects the metrics of the node and the event loop. `Mesh::metrics` adds the others.
+    fn metrics(&self, surroundings: &dyn Surroundings) -> Metrics {
+        let node = &self.peer.node;
+        let (outstanding, window, lagging) = node.flow();
+        let (log, log_max) = node.log_bytes();
+        let mut metrics = Metrics {
+            running: true,
+            repairs_open: node.open_repairs() as u64,
+            members_live: node.live_members() as u64 + 1,
+            window_bytes: window,
+            outstanding_bytes: outstanding,
+            receivers_lagging: lagging as u64,
+            log_bytes: log as u64,
+            log_bytes_max: log_max as u64,
+            log_summary_bytes: node.summary_bytes() as u64,
+            records_missing: node.streams().map(|stream| stream.missing).sum(),
+            queue_records: self.shared.queue.len() as u64,
+            queue_records_max: self.shared.queue.capacity() as u64,
+            publish_wait_times: self.shared.queue.wait_times(),
+            ..Metrics::from_node_stats(&node.stats())
         };
-        let buffers = sockets.port.buffers();
-        SocketStatus {
-            recv_buffer_asked: buffers.recv_requested as u64,
-            recv_buffer_granted: buffers.recv_granted as u64,
-            send_buffer_asked: buffers.send_requested as u64,
-            send_buffer_granted: buffers.send_granted as u64,
-            kernel_drops: sockets.port.kernel_drops(),
-            packet_bytes,
-        }
+        surroundings.fill_metrics(&mut metrics);
+        self.watchers.fill_metrics(&mut metrics);
+        metrics
     }
 
     /// Returns the status of each stream, those of live members first.

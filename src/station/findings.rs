@@ -9,9 +9,8 @@ use weft_proto::member::MemberState;
 use weft_proto::spread::PathFault;
 use weft_proto::time::Now;
 
-use super::broker_port::BrokerPort;
-use super::event_loop::EventLoop;
-use super::seeds::Seeds;
+use super::{Station, Surroundings};
+use crate::seeds::Seeds;
 use crate::text::shell_word;
 use crate::view::Severity::{Critical, Info, Warning};
 use crate::view::{Finding, Member};
@@ -24,14 +23,19 @@ const UNREACHABLE_MAX: usize = 32;
 
 const CHECK_MTU: &str = "check the path MTU";
 
-impl EventLoop {
-    pub(super) fn findings(&self, now: Now, members: &[Member]) -> Vec<Finding> {
+impl Station {
+    pub(super) fn findings(
+        &self,
+        now: Now,
+        members: &[Member],
+        surroundings: &dyn Surroundings,
+    ) -> Vec<Finding> {
         let node = &self.peer.node;
         let mut findings = self.startup_findings.clone();
-        let broker = self.io.transport.broker().map(BrokerPort::status);
+        let broker = surroundings.broker_status();
         findings.extend(broker.and_then(|status| status.finding("broker_disconnected", Critical)));
         findings.extend(self.rename_finding(members));
-        let seeds = self.seed_warnings.iter();
+        let seeds = self.seeds.warnings.iter();
         findings.extend(seeds.map(|warning| Finding::from_warning("seed", Info, warning)));
         findings.extend(self.diagnostics.findings().cloned());
         let conflict = self.name_conflict.iter().filter(|(_, at)| now.at < *at + NAME_CONFLICT_TTL);
@@ -64,22 +68,21 @@ impl EventLoop {
             Finding::new("path_mtu", Info, message, CHECK_MTU).about(name)
         }));
         findings.extend(self.unreachable_members().take(UNREACHABLE_MAX));
-        findings.extend(self.alone_finding());
+        findings.extend(self.alone_finding(surroundings));
         findings
     }
 
     /// Reports a peer that knows no other, and whose settings give it no way to find one. A single
     /// peer, or the first of a mesh, is started like this on purpose, so health is not affected.
-    pub(super) fn alone_finding(&self) -> Option<Finding> {
-        let needs_seed = self.settings.broker.is_none() && self.settings.multicast.is_none();
+    pub(super) fn alone_finding(&self, surroundings: &dyn Surroundings) -> Option<Finding> {
         let node = &self.peer.node;
         // The members include this peer and those that are down or have left.
-        if !needs_seed || node.live_members() > 0 || node.members().count() > 1 {
+        if !self.needs_seed || node.live_members() > 0 || node.members().count() > 1 {
             return None;
         }
-        let Seeds { addrs, unresolved, .. } = self.seeds.borrow().clone();
+        let Seeds { addrs, unresolved, .. } = &self.seeds;
         let is_remote = |seed: &SocketAddr| !seed.ip().to_canonical().is_loopback();
-        let (cause, remedy) = match (self.io.transport.is_local(), addrs.is_empty()) {
+        let (cause, remedy) = match (surroundings.is_local(), addrs.is_empty()) {
             _ if !unresolved.is_empty() => return None,
             (true, true) => (
                 "is on loopback and has no seed",
@@ -127,7 +130,7 @@ impl EventLoop {
     /// Reports that this peer was renamed after a name conflict, while the peer that kept the name
     /// is live.
     fn rename_finding(&self, members: &[Member]) -> Option<Finding> {
-        let (configured, own) = (self.settings.node.name.as_str(), &self.peer.node.config().name);
+        let (configured, own) = (self.name.as_str(), &self.peer.node.config().name);
         let has_name = |member: &&Member| member.name == configured && member.state.is_live();
         let other = members.iter().find(has_name).filter(|_| own.as_str() != configured)?;
         Some(Finding::new(

@@ -3,14 +3,19 @@
 use weft_proto::member::{Identity, MemberState};
 use weft_proto::time::Now;
 
-use super::event_loop::EventLoop;
+use super::Station;
 use crate::view::{MemberPath, Paths};
 
-impl EventLoop {
+impl Station {
     /// `kernel_drops` and `built_at` are those of the view that is being built.
-    pub(super) fn paths(&self, now: Now, kernel_drops: u64, built_at: u64) -> Paths {
+    pub(super) fn paths(
+        &self,
+        now: Now,
+        has_multicast: bool,
+        kernel_drops: u64,
+        built_at: u64,
+    ) -> Paths {
         let node = &self.peer.node;
-        let has_multicast = self.io.transport.multicast().is_some();
         let member = |(identity, state): (&Identity, MemberState)| {
             let path = node.path(identity.peer(), now);
             MemberPath {
@@ -20,7 +25,7 @@ impl EventLoop {
                 is_forgotten: state == MemberState::Down && !node.may_publish(identity.origin()),
             }
         };
-        let previous = self.shared().view.load_full();
+        let previous = self.shared.view.load_full();
         let has_new_drops = kernel_drops > previous.metrics.kernel_drops;
         Paths {
             members: node.members().map(member).collect(),

@@ -1,0 +1,351 @@
+//! The assembly of a peer, without I/O: a [`Peer`] with its commands, watchers and views.
+//!
+//! The event loop and the simulator both drive a [`Station`], and a `Mesh` is a handle to one.
+//! Application threads never access the state machine. They push to a bounded lock-free queue and
+//! read atomically swapped snapshots.
+
+mod diagnostics;
+mod feed;
+mod findings;
+mod handle;
+mod keys;
+mod observer;
+mod paths;
+mod view;
+mod watchers;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio::sync::{mpsc, oneshot};
+use weft_proto::id::PeerName;
+use weft_proto::member::MemberEvent;
+use weft_proto::node::Node;
+use weft_proto::time::{Instant, Now};
+
+pub(crate) use self::diagnostics::Attachment;
+use self::diagnostics::Diagnostics;
+pub(crate) use self::feed::Feed;
+pub(crate) use self::findings::loop_failed;
+use self::handle::{COMMANDS_MAX, Command};
+pub(crate) use self::handle::{Capacities, KeyCommand, Running, Shared, ShutdownGuard};
+use self::keys::KeyChanges;
+use self::observer::{Observed, Observer};
+use self::watchers::Watchers;
+use crate::log;
+use crate::peer::{Driver, Peer};
+use crate::seeds::{SeedSpec, Seeds};
+use crate::view::{BrokerStatus, Finding, Metrics, SocketStatus};
+
+/// Interval between views while the state is changing and the view is being read.
+const VIEW_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval between views that are not being read. Membership changes are published immediately.
+const UNREAD_VIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the peer keeps running after it announces its departure. The membership protocol
+/// repeats the announcement twice, the last time after 300 ms.
+const LEAVE_LINGER: Duration = Duration::from_millis(350);
+/// Time limit for leaving: the node's two seconds, plus time to drain the publish queue and
+/// announce the departure. Anything unsent by then is lost.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What a view reports about the transport and the metadata directory.
+pub(crate) trait Surroundings {
+    fn attachment(&self) -> Attachment;
+
+    /// Returns `true` if packets stay on this host.
+    fn is_local(&self) -> bool {
+        false
+    }
+
+    fn multicast_group(&self) -> Option<SocketAddr> {
+        None
+    }
+
+    fn broker_status(&self) -> Option<BrokerStatus> {
+        None
+    }
+
+    fn socket_status(&self) -> SocketStatus {
+        SocketStatus::default()
+    }
+
+    fn fill_metrics(&self, _metrics: &mut Metrics) {}
+
+    /// Returns the metadata of the member that was started as `name`.
+    fn facts(&self, _name: &str) -> BTreeMap<String, String> {
+        BTreeMap::new()
+    }
+}
+
+/// A peer, and everything that connects it to the handles of its mesh.
+pub(crate) struct Station {
+    pub(crate) peer: Peer,
+    pub(crate) shared: Arc<Shared>,
+    commands: mpsc::Receiver<Command>,
+    watchers: Watchers,
+    /// The name that the peer was started with.
+    name: PeerName,
+    /// Whether the peer has neither multicast nor a broker to find others.
+    needs_seed: bool,
+    seeds: Seeds,
+    /// Seeds that a handle has set, and that the driver has to resolve.
+    pub(crate) new_seeds: Option<Vec<SeedSpec>>,
+    pub(crate) startup_findings: Vec<Finding>,
+    /// The warning about another peer with this peer's name, and when it was last raised.
+    name_conflict: Option<(String, Instant)>,
+    diagnostics: Diagnostics,
+    started_at: Instant,
+    confirmed: bool,
+    /// The deadline for stopping. Set once the peer starts to leave.
+    stop_at: Option<Instant>,
+    key_changes: KeyChanges,
+    refresh_waiters: Vec<oneshot::Sender<()>>,
+    view_published_at: Instant,
+    /// Whether the state has changed since the last view.
+    pub(crate) view_stale: bool,
+}
+
+impl Station {
+    /// Assembles a peer around `node`, and returns it with the handle for its `Mesh`.
+    pub(crate) fn new(node: Node, shared: Shared, needs_seed: bool, now: Now) -> (Self, Running) {
+        let shared = Arc::new(shared);
+        let (running, commands) = Running::new(Arc::clone(&shared));
+        let (extensions, queue) = (Arc::clone(&shared.extensions), Arc::clone(&shared.queue));
+        let station = Self {
+            watchers: Watchers::new(&shared, &node),
+            name: node.config().name.clone(),
+            peer: Peer::new(node, &shared.replicas, extensions, queue),
+            shared,
+            commands,
+            needs_seed,
+            seeds: Seeds::default(),
+            new_seeds: None,
+            startup_findings: Vec::new(),
+            name_conflict: None,
+            diagnostics: Diagnostics::default(),
+            started_at: now.at,
+            confirmed: false,
+            stop_at: None,
+            key_changes: KeyChanges::default(),
+            refresh_waiters: Vec::new(),
+            view_published_at: Instant::ZERO,
+            view_stale: true,
+        };
+        (station, running)
+    }
+
+    /// Runs one iteration: handles commands, steps the peer and serves the watchers.
+    pub(crate) fn step(&mut self, driver: &mut impl Driver) {
+        let time = driver.now();
+        self.poll_commands(time);
+        let mut observer = Observer::new(driver, &mut self.watchers);
+        self.peer.step(&mut observer);
+        let Observed { had_activity, member_events, left } = observer.observed;
+        if self.watchers.serve_requests(&self.peer.node, time) {
+            self.shared.waker.wake_by_ref();
+        }
+        self.view_stale |= had_activity;
+        for event in member_events {
+            self.handle_member_event(time, event);
+        }
+        if let Some(confirmed) = left {
+            // Other peers stop sending records to this one as soon as they see that it has left.
+            self.shared.registry.stop();
+            self.confirmed = confirmed;
+            let alone = self.peer.node.live_members() == 0;
+            let linger_until = time.at + if alone { Duration::ZERO } else { LEAVE_LINGER };
+            self.stop_at = Some(self.stop_at.map_or(linger_until, |at| at.min(linger_until)));
+        }
+    }
+
+    /// Returns the earliest timer deadline, other than that of the next view.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        [self.peer.deadline(), self.stop_at, self.key_changes.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    /// Returns `true` if a handle has asked the peer to leave, or the last one was dropped.
+    pub(crate) fn is_asked_to_leave(&self) -> bool {
+        self.shared.leave_requested.load(Ordering::Acquire) || self.commands.is_closed()
+    }
+
+    pub(crate) fn begin_leaving(&mut self, time: Now) {
+        if self.stop_at.is_none() {
+            self.peer.leave(time);
+            self.stop_at = Some(time.at + LEAVE_TIMEOUT);
+            let peer = self.peer.node.config().name.clone();
+            log::info!(%peer, "leaving");
+        }
+    }
+
+    /// Returns `true` once the peer has left, or has run out of time to do so.
+    pub(crate) fn must_stop(&self, now: Instant) -> bool {
+        self.stop_at.is_some_and(|at| at <= now)
+    }
+
+    /// Stops the caches and fails all calls. [`release`](Self::release) must follow.
+    pub(crate) fn stop(&self) {
+        self.shared.confirmed.store(self.confirmed, Ordering::Release);
+        self.shared.shutdown();
+    }
+
+    /// Releases the callers that wait for the peer to stop.
+    pub(crate) fn release(&mut self) {
+        self.commands = mpsc::channel(1).1;
+        (self.key_changes, self.refresh_waiters) = Default::default();
+    }
+
+    /// Replaces the resolved seeds. `is_own` recognises the addresses of this peer.
+    pub(crate) fn set_seeds(
+        &mut self,
+        time: Now,
+        seeds: Seeds,
+        is_own: impl Fn(&SocketAddr) -> bool,
+    ) {
+        self.diagnostics.set_seeds(&seeds.addrs, self.peer.node.config().addr);
+        let others = seeds.addrs.iter().copied().filter(|seed| !is_own(seed));
+        self.peer.note_seeds(others.collect(), seeds.unresolved.clone());
+        self.peer.node.set_seeds(time, seeds.addrs.clone());
+        (self.seeds, self.view_stale) = (seeds, true);
+    }
+
+    fn poll_commands(&mut self, time: Now) {
+        if self.shared.leave_requested.load(Ordering::Acquire) {
+            self.begin_leaving(time);
+        }
+        // A caller that queues a command after this point also wakes the loop.
+        let mut taken = 0;
+        while taken < COMMANDS_MAX {
+            match self.commands.try_recv() {
+                Ok(command) => {
+                    taken += 1;
+                    self.handle_command(time, command);
+                }
+                Err(TryRecvError::Empty) => break,
+                Err(TryRecvError::Disconnected) => {
+                    // The last handle was dropped.
+                    self.begin_leaving(time);
+                    break;
+                }
+            }
+        }
+        if taken > 0 {
+            self.shared.commands_taken.notify_waiters();
+        }
+        if taken == COMMANDS_MAX {
+            // The channel may have more commands, or may have been closed.
+            self.shared.waker.wake_by_ref();
+        }
+        if self.key_changes.poll(&mut self.peer.node, time.at) {
+            self.view_stale = true;
+        }
+    }
+
+    fn handle_command(&mut self, time: Now, command: Command) {
+        match command {
+            Command::Keys(command, reply) => {
+                self.key_changes.submit(&mut self.peer.node, time.at, command, reply);
+            }
+            Command::Refresh(reply) => self.refresh_waiters.push(reply),
+            Command::Seeds(specs) => self.new_seeds = Some(specs),
+            #[cfg(feature = "sim")]
+            Command::Panic => panic!("panic injected by a test"),
+            Command::Forget(peer, reply) => {
+                let forgotten = self.peer.node.forget_peer(time, &peer);
+                if forgotten > 0 {
+                    log::warn!(%peer, forgotten, "peer forgotten by an operator");
+                    self.view_stale = true;
+                }
+                // The caller may have stopped waiting.
+                let _ = reply.send(forgotten);
+            }
+        }
+    }
+
+    fn handle_member_event(&mut self, time: Now, event: MemberEvent) {
+        self.expedite_view();
+        match event {
+            MemberEvent::Up(identity) => {
+                log::info!(peer = %identity.name, addr = %identity.addr, "member up");
+            }
+            MemberEvent::Down(identity) => {
+                log::info!(peer = %identity.name, addr = %identity.addr, "member down");
+            }
+            MemberEvent::Left(identity) => log::info!(peer = %identity.name, "member left"),
+            MemberEvent::Renamed { old, new } => {
+                let message =
+                    if old.boot == new.boot { "member moved" } else { "member restarted" };
+                log::info!(peer = %new.name, addr = %new.addr, "{message}");
+            }
+            MemberEvent::Moved { addr } => {
+                log::warn!(%addr, "this peer's advertised address changed");
+            }
+            MemberEvent::Rejoined { bump } => {
+                log::warn!(bump, "this peer had been declared down and has rejoined");
+            }
+            MemberEvent::NameConflict { other } => {
+                let (own, other_name) = (&self.peer.node.config().name, &other.name);
+                let warning = format!(
+                    "another live peer at {} has this peer's name {other_name}; give each peer a \
+                     unique name",
+                    other.addr
+                );
+                if own == other_name {
+                    self.name_conflict = Some((warning.clone(), time.at));
+                    log::error!("{warning}");
+                } else {
+                    // The status shows this warning for as long as the other peer is live.
+                    let own = own.clone();
+                    log::error!("{warning} (this peer continues as {own})");
+                }
+            }
+            MemberEvent::BootBehind { seen } => {
+                log::warn!(
+                    seen = seen.0,
+                    "the mesh knows a later generation of this peer's name, so this peer raised \
+                     its own; either the wall clock went backwards or another peer has the name"
+                );
+            }
+        }
+    }
+
+    /// Makes the next view due at once.
+    pub(crate) const fn expedite_view(&mut self) {
+        (self.view_stale, self.view_published_at) = (true, Instant::ZERO);
+    }
+
+    /// Returns when to publish the next view, either because the current one is stale or because
+    /// the diagnostics are due.
+    pub(crate) fn view_deadline(&self) -> Option<Instant> {
+        // Relaxed: an outdated value only delays the next view.
+        let read = self.shared.view_read.load(Ordering::Relaxed);
+        let interval = if read { VIEW_INTERVAL } else { UNREAD_VIEW_INTERVAL };
+        let stale = self.view_stale.then(|| self.view_published_at + interval);
+        stale.into_iter().chain(self.diagnostics.deadline(self.started_at)).min()
+    }
+
+    pub(crate) fn is_view_due(&self, now: Instant) -> bool {
+        self.view_deadline().is_some_and(|at| at <= now) || !self.refresh_waiters.is_empty()
+    }
+
+    pub(crate) fn publish_view(&mut self, time: Now, surroundings: &dyn Surroundings) {
+        self.diagnostics.update(&self.peer.node, time, self.started_at, surroundings.attachment());
+        let isolation = self.alone_finding(surroundings).map(|it| Arc::new(it.to_string()));
+        self.shared.registry.isolation.store(isolation);
+        let view = self.build_view(time, surroundings);
+        self.shared.view_read.store(false, Ordering::Relaxed);
+        self.shared.view.store(Arc::new(view));
+        self.shared.view_changed.notify_waiters();
+        (self.view_stale, self.view_published_at) = (false, time.at);
+        for reply in self.refresh_waiters.drain(..) {
+            // The caller may have stopped waiting.
+            let _ = reply.send(());
+        }
+    }
+}
