@@ -17,7 +17,7 @@ use super::options::Totals;
 use super::rng::Draw;
 
 /// The UDP port of every host.
-const PORT: u16 = 7_946;
+pub(super) const PORT: u16 = 7_946;
 
 /// A scheduled simulation event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

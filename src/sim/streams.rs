@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::executor::lock;
 use super::links::nanos;
-use super::network::{Event, Transport};
+use super::network::{Event, PORT, Transport};
 use crate::runtime::streams::{Incoming, Stream, Streams, TCP_IDLE_TIMEOUT};
 
 /// The bytes that can be in flight or unread in one direction.
@@ -71,7 +71,7 @@ impl StreamNetwork {
     /// Sends what has been written, and delivers the segments that have arrived.
     pub(super) fn advance(&mut self, transport: &mut Transport) {
         for (from, addr, dial) in std::mem::take(&mut self.dials) {
-            let Some(to) = transport.host_of(addr) else { continue };
+            let Some(to) = transport.host_of(SocketAddr::new(addr.ip(), PORT)) else { continue };
             let (_, open) = self.pipe(from, to);
             lock(&open.0).segments.push_back((None, Segment::Open(addr.port(), dial)));
         }

@@ -124,9 +124,9 @@ impl Checker {
         Ok(())
     }
 
-    /// Returns whether `cursor` follows every record of the processes with these generations.
-    pub(super) fn is_at_head(&self, cursor: &str, boots: &[u64]) -> bool {
-        let mut streams = self.streams.iter().filter(|((_, boot), _)| boots.contains(boot));
+    /// Returns whether `cursor` follows every record of the `live` streams.
+    pub(super) fn is_at_head(&self, cursor: &str, live: &[Stream]) -> bool {
+        let mut streams = self.streams.iter().filter(|(stream, _)| live.contains(stream));
         streams.all(|(&stream, records)| {
             records.iter().all(|it| it.record.seq <= position(cursor, stream))
         })

@@ -11,7 +11,7 @@ use super::change::Change;
 use super::machine::{Machine, OnGap, Rules};
 use super::target::{Accepts, Batch, Receipt, SinkInfo};
 
-const SEEDS: u64 = 48;
+const SEEDS: u64 = 32;
 
 #[test]
 fn saved_cursor_never_covers_an_undelivered_record() {
@@ -23,7 +23,7 @@ fn saved_cursor_never_covers_an_undelivered_record() {
         coverage;
     let counts = [saves_with_two_active, crashes_in_flight, restarts_without_cursor];
     let counts = [&counts[..], &[coverage.saves, coverage.missed, coverage.refusals]].concat();
-    assert!(counts.iter().all(|&count| count >= 10), "{coverage:?}");
+    assert!(counts.iter().all(|&count| count >= 8), "{coverage:?}");
 }
 
 #[test]

@@ -196,10 +196,11 @@ impl<'a> World<'a> {
     fn settle(&mut self) -> Result<(), String> {
         self.advance(STEP)?;
         self.coverage.refusals += self.target.lock().unwrap().refusals;
-        let boots = Vec::from_iter(self.processes.iter().flatten().map(|it| it.mesh.status().boot));
+        let live = self.processes.iter().flatten().map(|it| self.sim.node(it.peer).origin());
+        let live = Vec::from_iter(live.map(|origin| (origin.peer.0, origin.boot.0)));
         self.advance_until("the saved cursor never reached the last record", |world| {
             let checker = &world.target.lock().unwrap().checker;
-            let is_at_head = |cursor: &String| checker.is_at_head(cursor, &boots);
+            let is_at_head = |cursor: &String| checker.is_at_head(cursor, &live);
             world.processes.iter().flatten().all(|it| it.cursor.as_ref().is_some_and(is_at_head))
         })
     }
@@ -293,7 +294,9 @@ impl<'a> World<'a> {
         let deadline = self.sim.now() + SETTLE_TIME_MAX;
         while !is_done(self) {
             if self.sim.now() > deadline {
-                return Err(failure.to_owned());
+                let states =
+                    self.processes.iter().flatten().map(|it| (it.runner.status(), &it.cursor));
+                return Err(format!("{failure}: {:?}", Vec::from_iter(states)));
             }
             self.advance(STEP)?;
         }
