@@ -82,6 +82,7 @@
 #![deny(unsafe_code)]
 
 pub mod broker;
+mod bugs;
 mod cache;
 mod channel;
 mod compat;

@@ -13,17 +13,16 @@ use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::{Driver, Event, Peer};
+use crate::bugs::Bug;
 use crate::registry::{AnyCache, Invalidation};
 use crate::{log, trace};
 
 impl Peer {
     pub(super) fn apply_arrivals(&mut self, is_last_output: bool, driver: &mut impl Driver) {
         self.replicas.order_arrivals(&self.node, (&mut self.arrivals, is_last_output));
-        #[cfg(feature = "planted")]
-        if self.applies_late {
-            return;
+        if !Bug::AppliesLate.is(self.bugs) {
+            self.apply_now(driver);
         }
-        self.apply_now(driver);
     }
 
     /// Applies all pending batches. Consecutive key invalidations in one namespace are combined
@@ -83,8 +82,7 @@ impl Peer {
                     if has_targets {
                         cache.mark_local_invalidation();
                     }
-                    #[cfg(feature = "planted")]
-                    if self.ignores_broad && kind != RecordKind::Key {
+                    if Bug::IgnoresBroad.is(self.bugs) && kind != RecordKind::Key {
                         return;
                     }
                     if kind == RecordKind::Key && !soft && !group {

@@ -27,6 +27,7 @@ use weft_proto::wire::record::RecordKind;
 
 use self::requests::Requests;
 use self::traced_keys::TracedKeys;
+use crate::bugs::{Bug, Bugs};
 use crate::extension::{ExtensionService, ExtensionTable};
 use crate::mailbox::KnownMember;
 use crate::publish::{PublishQueue, WRITE_DRAIN_TIMEOUT};
@@ -100,12 +101,7 @@ pub(crate) struct Peer {
     members_changed: bool,
     /// While the peer is leaving, the deadline for in-flight writes.
     leave_deadline: Option<Instant>,
-    /// Injected bug: applies received records one iteration late, after their waiters were woken.
-    #[cfg(feature = "planted")]
-    pub(crate) applies_late: bool,
-    /// Injected bug: ignores all remote records except key invalidations.
-    #[cfg(feature = "planted")]
-    pub(crate) ignores_broad: bool,
+    pub(crate) bugs: Bugs,
     // Scratch buffers, reused to avoid allocation.
     packet: Vec<u8>,
     arrivals: Vec<Arrival>,
@@ -137,10 +133,7 @@ impl Peer {
             requests: Requests::default(),
             members_changed: false,
             leave_deadline: None,
-            #[cfg(feature = "planted")]
-            applies_late: false,
-            #[cfg(feature = "planted")]
-            ignores_broad: false,
+            bugs: Bugs::default(),
             packet: Vec::new(),
             arrivals: Vec::new(),
             hashes: Vec::new(),
@@ -155,8 +148,9 @@ impl Peer {
     /// [deadline](Self::deadline).
     pub(crate) fn step(&mut self, driver: &mut impl Driver) {
         let now = driver.now();
-        #[cfg(feature = "planted")]
-        self.apply_now(driver);
+        if Bug::AppliesLate.is(self.bugs) {
+            self.apply_now(driver);
+        }
         // Must come first, so that a newly opened namespace sees every record from here on.
         self.replicas.begin_iteration(&self.node, now.at);
         self.extensions.begin_iteration(&mut self.replicas, &self.node, now.at);

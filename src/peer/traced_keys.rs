@@ -7,6 +7,7 @@ use weft_proto::node::{Destination, Hop, Node, Route, Transfer};
 use weft_proto::shards::{ShardSet, shard_of};
 use weft_proto::time::Instant;
 
+use crate::bugs::{Bug, Bugs};
 use crate::key_trace::{Filter, LogSearch, TraceEvent, name_of};
 use crate::registry::Registry;
 
@@ -18,9 +19,7 @@ const NAMED_RECEIVERS_MAX: usize = 8;
 pub(crate) struct TracedKeys {
     /// Each filter, with the search for its earlier records until that ends.
     filters: Vec<(Arc<Filter>, Option<LogSearch>)>,
-    /// Injected bug: reports every record as received from its origin.
-    #[cfg(feature = "planted")]
-    pub(crate) ignores_route: bool,
+    pub(crate) bugs: Bugs,
 }
 
 impl TracedKeys {
@@ -104,8 +103,7 @@ impl TracedKeys {
         match &transfer.hop {
             Hop::Issued => TraceEvent::new("publish"),
             Hop::Sent(route, destinations) => sent(node, *route, destinations),
-            #[cfg(feature = "planted")]
-            Hop::Received(..) if self.ignores_route => {
+            Hop::Received(..) if Bug::IgnoresRoute.is(self.bugs) => {
                 received(Route::Direct, name_of(node, transfer.origin.peer))
             }
             Hop::Received(route, from) => received(*route, name_of(node, *from)),

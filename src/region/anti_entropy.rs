@@ -10,6 +10,7 @@ use super::frame::Frame;
 use super::freshness::watermark_from_echo;
 use super::gaps::{Gaps, RoundOutcome};
 use super::import::{ImportError, Importer, Neighbour};
+use crate::bugs::Bug;
 use crate::ops::forward;
 use crate::replicated::{CrossRegionRound, RoundFailure, is_replicated};
 
@@ -96,10 +97,6 @@ impl Importer {
             return Ok(RoundOutcome::Reconciled(0)); // That region has no values to contribute.
         }
         let mut count = 0;
-        #[cfg(feature = "planted")]
-        let merges_early = self.planted.seen_early;
-        #[cfg(not(feature = "planted"))]
-        let merges_early = false;
         while let Some(request) = round.next_request() {
             if remote.send(request).await.is_err() {
                 return Ok(RoundOutcome::Interrupted);
@@ -111,7 +108,7 @@ impl Importer {
                 let (texts, is_last) = round.handle_response(&response);
                 round.record_compatibility(from.region.as_str());
                 count += texts.len();
-                if merges_early {
+                if Bug::SeenEarly.is(self.bugs) {
                     round.merge_remote_context();
                 }
                 let records = self.recovered_records(from, (name, round.residency()), texts);

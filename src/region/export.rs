@@ -17,6 +17,7 @@ use weft_proto::wire::record::split_message;
 use super::frame::{Frame, Frames, KIND_LIMITED_VALUE, Records};
 use super::values::{Exported, ValueExporter};
 use super::{CarriedNamespaces, has_value, is_invalidation};
+use crate::bugs::{Bug, Bugs};
 use crate::region_traffic::RegionTraffic;
 use crate::replicated::{
     ReplicaTable, is_withheld_from, may_export_to, residency, with_remaining_ttl,
@@ -192,11 +193,7 @@ pub(crate) struct Exporter {
     pub(super) sent: RegionTraffic,
     /// Pushed values that were published before this wall-clock time are sent as invalidations.
     pub(super) pushes_expire_before: Duration,
-    /// Injected bug: values pass through regions that they do not name, as invalidations do.
-    #[cfg(feature = "planted")]
-    pub(crate) values_transit: bool,
-    #[cfg(feature = "planted")]
-    pub(crate) planted: super::Planted,
+    pub(crate) bugs: Bugs,
 }
 
 impl Exporter {
@@ -223,17 +220,13 @@ impl Exporter {
             records_exported: 0,
             sent: RegionTraffic::default(),
             pushes_expire_before: Duration::ZERO,
-            #[cfg(feature = "planted")]
-            values_transit: false,
-            #[cfg(feature = "planted")]
-            planted: super::Planted::NONE,
+            bugs: Bugs::default(),
         }
     }
 
     /// Queues `frames` to be sent after all records that have been published so far.
     pub(crate) fn push_barrier(&mut self, source: &mut impl Source, frames: Frames) {
-        #[cfg(feature = "planted")]
-        if self.planted.fresh_early {
+        if Bug::FreshEarly.is(self.bugs) {
             return self.barriers.push_back((0, frames));
         }
         self.barriers.push_back((source.catch_up(), frames));
@@ -251,9 +244,7 @@ impl Exporter {
         out: &mut Frames,
     ) -> io::Result<bool> {
         let mut builder = FrameBuilder::default();
-        #[cfg(feature = "planted")]
-        if self.planted.position_early && self.checkpoint_due() <= now {
-            // Injected bug: the checkpoint precedes the records that it covers.
+        if Bug::PositionEarly.is(self.bugs) && self.checkpoint_due() <= now {
             return self.encode_checkpoint_first(carried, now, source, out);
         }
         let quota = if source.caught_up() == 0 { catch_up_quota(now) } else { u64::MAX };
@@ -326,9 +317,8 @@ impl Exporter {
                 }
             },
         };
-        #[cfg(feature = "planted")]
-        if self.planted.missing_ignored
-            || self.planted.youth_untold && matches!(part, Chunk::Flushed(_))
+        if Bug::MissingIgnored.is(self.bugs)
+            || Bug::YouthUntold.is(self.bugs) && matches!(part, Chunk::Flushed(_))
         {
             return Ok(());
         }
@@ -337,7 +327,7 @@ impl Exporter {
         if to_flush.is_empty() { Ok(()) } else { out.push(&Frame::Flush(to_flush)) }
     }
 
-    #[cfg(feature = "planted")]
+    /// Acts out [`Bug::PositionEarly`].
     fn encode_checkpoint_first(
         &mut self,
         carried: &CarriedNamespaces,
@@ -367,21 +357,17 @@ impl Exporter {
         };
         // Any neighbour may be on the route to a destination region, now or after a link fails.
         let has_destinations_left =
-            run.regions.as_ref().is_none_or(|regions| !regions.iter().all(has_visited));
-        #[cfg(feature = "planted")]
-        let has_destinations_left =
-            has_destinations_left && (self.is_destination(run) || !self.planted.transit_refused);
+            run.regions.as_ref().is_none_or(|regions| !regions.iter().all(has_visited))
+                && (!Bug::TransitRefused.is(self.bugs) || self.is_destination(run));
         // A replica that was opened without the list writes records that do not carry it.
         let is_listed = || may_export_to(&self.replicas, &run.namespace, self.destination.as_str());
         let may_enter = run.kind != RecordKind::Value || self.is_destination(run) && is_listed();
-        #[cfg(feature = "planted")]
-        let may_enter = may_enter || self.values_transit;
         let is_wanted = match &run.region {
             None => !run.is_targeted,
             Some(source) => self.relayed.contains(&**source),
         };
         has_destinations_left
-            && may_enter
+            && (may_enter || Bug::ValuesTransit.is(self.bugs))
             && is_wanted
             && !has_visited(&self.destination)
             && carried.contains(&run.namespace)

@@ -7,8 +7,6 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 use tokio_util::bytes::{Bytes, BytesMut};
-#[cfg(feature = "planted")]
-use tokio_util::codec::Decoder as _;
 use tokio_util::codec::{Encoder as _, LengthDelimitedCodec};
 use weft_proto::wire::record::RecordKind;
 
@@ -133,45 +131,6 @@ impl Frames {
         let bytes = postcard::to_allocvec(frame).map_err(io::Error::other)?;
         codec().encode(Bytes::from(bytes), &mut self.0)
     }
-}
-
-/// Splits a buffer into individual frames, without their length prefixes.
-#[cfg(feature = "planted")]
-pub(crate) fn split_frames(mut frames: Frames) -> impl Iterator<Item = Vec<u8>> {
-    let mut codec = codec();
-    std::iter::from_fn(move || codec.decode(&mut frames.0).ok().flatten().map(Vec::from))
-}
-
-/// Encodes a [`Frame::Freshness`] for the simulator.
-#[cfg(feature = "planted")]
-pub(crate) fn freshness_frame(
-    carried: &super::CarriedNamespaces,
-    (echo_ns, age_ns): (u64, u64),
-    region: Option<&str>,
-) -> Frames {
-    Frames::single(&Frame::Freshness {
-        echo_ns,
-        age_ns,
-        region,
-        fingerprint: carried.fingerprint(),
-    })
-    .expect("invariant: frame is within the size limit")
-}
-
-/// Encodes a [`Frame::StatusRequest`] for the simulator, which asks whether all preceding records
-/// are applied.
-#[cfg(feature = "planted")]
-pub(crate) fn status_request_frame() -> Frames {
-    let (path, region, namespace, time_limit) = Default::default();
-    let query = StatusQuery { path, region, namespace, stage: super::Stage::Applied, time_limit };
-    Frames::single(&Frame::StatusRequest { id: 0, fingerprint: 0, query })
-        .expect("invariant: frame is within the size limit")
-}
-
-/// Returns `true` if `frame` decodes as a [`Frame::StatusRequest`].
-#[cfg(feature = "planted")]
-pub(crate) fn is_status_request(frame: &[u8]) -> bool {
-    matches!(postcard::from_bytes(frame), Ok(Frame::StatusRequest { .. }))
 }
 
 /// Fuzz target: arbitrary bytes either fail to decode or yield a frame that round-trips.

@@ -25,6 +25,7 @@ use super::freshness::{Freshness, ImportStreams, Watermarks};
 use super::gaps::Gaps;
 use super::shared_state::SharedState;
 use super::{CarriedNamespaces, is_invalidation};
+use crate::bugs::{Bug, Bugs};
 use crate::ops::forward;
 use crate::publish::{Outgoing, Publisher};
 use crate::registry::Registry;
@@ -67,8 +68,7 @@ struct RecordDecoder<'a> {
     is_repeat: bool,
     /// The maximum number of keys that can be published as one group.
     group_keys_max: usize,
-    #[cfg(feature = "planted")]
-    planted: super::Planted,
+    bugs: Bugs,
 }
 
 impl RecordDecoder<'_> {
@@ -103,10 +103,9 @@ impl RecordDecoder<'_> {
         let reason = reason.filter(|reason| (1..=REASON_BYTES_MAX).contains(&reason.len()));
         let regions = incoming.regions.as_ref();
         regions.is_none_or(|regions| regions.len() <= TARGETS_MAX).then_some(())?;
-        let is_destination =
-            regions.is_none_or(|names| names.contains(&self.carried.local_region.as_str()));
-        #[cfg(feature = "planted")]
-        let is_destination = is_destination || self.planted.scopes_ignored;
+        let is_destination = regions
+            .is_none_or(|names| names.contains(&self.carried.local_region.as_str()))
+            || Bug::ScopesIgnored.is(self.bugs);
         if !is_destination && (self.is_repeat || !is_invalidation(kind)) {
             return Some(Vec::new());
         }
@@ -268,8 +267,7 @@ pub(crate) struct Importer {
     pub(crate) carried: Arc<CarriedNamespaces>,
     pub(crate) streams: Arc<ImportStreams>,
     pub(crate) watermarks: Arc<Watermarks>,
-    #[cfg(feature = "planted")]
-    pub(crate) planted: super::Planted,
+    pub(crate) bugs: Bugs,
 }
 
 /// An error importing a frame.
@@ -342,8 +340,7 @@ impl Importer {
     /// Continues another gateway's import, so that later tokens also cover its records. This peer
     /// must have reached `token`.
     pub(super) fn take_over(&self, token: &ConsistencyToken) {
-        #[cfg(feature = "planted")]
-        if self.planted.own_head {
+        if Bug::OwnHead.is(self.bugs) {
             return;
         }
         self.streams.add(token.positions(), self.registry.time().now());
@@ -367,8 +364,7 @@ impl Importer {
             from,
             is_repeat: gaps.is_none(),
             group_keys_max,
-            #[cfg(feature = "planted")]
-            planted: self.planted,
+            bugs: self.bugs,
         };
         let records = match frame {
             // Records that cannot be read must not block the link, so a flush replaces them.
@@ -435,18 +431,6 @@ impl Importer {
         }
     }
 
-    /// Like [`import`](Self::import), but takes an encoded frame.
-    #[cfg(feature = "planted")]
-    pub(crate) async fn import_bytes(
-        &self,
-        from: &Neighbour,
-        gaps: &Gaps,
-        frame: &[u8],
-    ) -> Result<usize, ImportError> {
-        let frame = postcard::from_bytes(frame).expect("invariant: exporter produces valid frames");
-        self.import(from, gaps, &frame).await
-    }
-
     /// Returns the cursor to resume from, once the records before it are applied locally.
     ///
     /// Returns `None` if there is no checkpoint, if the previous importer's last records were lost
@@ -470,8 +454,7 @@ impl Importer {
         let (cursor, token) = (fields.next()?, fields.next()?);
         let relayed: BTreeSet<&str> = fields.collect();
         let is_covered = wanted.iter().all(|other| relayed.contains(other.as_str()));
-        #[cfg(feature = "planted")]
-        let is_covered = is_covered || self.planted.others_ignored;
+        let is_covered = is_covered || Bug::OthersIgnored.is(self.bugs);
         let token = token.parse::<ConsistencyToken>().ok().filter(|_| is_covered)?;
         Some(Checkpoint { cursor: cursor.to_owned(), token })
     }
@@ -482,8 +465,7 @@ impl Importer {
         &self,
         Checkpoint { cursor, token }: Checkpoint,
     ) -> Option<String> {
-        #[cfg(feature = "planted")]
-        if self.planted.note_trusted {
+        if Bug::NoteTrusted.is(self.bugs) {
             return Some(cursor);
         }
         let now = Duration::from_nanos(self.registry.time().now().as_nanos());
@@ -506,8 +488,7 @@ impl Importer {
         namespace: Option<&str>,
     ) -> Result<Vec<PeerId>, PublishError> {
         let token = self.sequence_pending().await?;
-        #[cfg(feature = "planted")]
-        let token = if self.planted.unasked { Default::default() } else { token };
+        let token = if Bug::Unasked.is(self.bugs) { Default::default() } else { token };
         let mut replicated = self.carried.replicated(&self.replicas);
         replicated.retain(|name| namespace.is_none_or(|only| only == *name));
         let (registry, token, replicated) = (&self.registry, &token, &replicated);

@@ -27,6 +27,7 @@
 //! | `gaps` | Replicated namespaces in which an import may have missed values |
 //! | `delayed` | Repeated invalidation for lagging database replicas |
 //! | `status` | Gateway status and metrics |
+//! | `simulated` | Entry points for the simulator |
 
 mod anti_entropy;
 mod channel;
@@ -47,6 +48,8 @@ mod progress;
 mod residency;
 mod routes;
 mod shared_state;
+#[cfg(feature = "planted")]
+mod simulated;
 mod status;
 mod values;
 
@@ -56,36 +59,28 @@ use weft_proto::id::{KeyHasher, Label};
 use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::VERSION_MAX;
 
-#[cfg(feature = "planted")]
-pub(crate) use self::anti_entropy::RemoteReplica;
 #[cfg(all(test, feature = "planted"))]
 pub(crate) use self::channel::wire_bytes;
 pub(crate) use self::client::fuzz_gateway_request;
 pub use self::client::{KnownRegion, RegionHorizon, Regions};
-#[cfg(feature = "planted")]
-pub(crate) use self::export::{Exporter, Source};
 pub(crate) use self::frame::fuzz_frame;
-#[cfg(feature = "planted")]
-pub(crate) use self::frame::{
-    Frames, freshness_frame, is_status_request, split_frames, status_request_frame,
-};
-#[cfg(feature = "planted")]
-pub(crate) use self::freshness::{PendingWatermarks, covers_region, local_age};
-#[cfg(feature = "planted")]
-pub(crate) use self::gaps::{Gaps, RoundOutcome};
 pub use self::gateway::{Gateway, GatewayBuilder, GatewayError};
-#[cfg(feature = "planted")]
-pub(crate) use self::import::{Importer, Neighbour};
 pub use self::key::{FederatedKey, InvalidFederatedKey};
 pub use self::operation::{Operation, OperationError, Wait};
-#[cfg(feature = "planted")]
-pub use self::pipe::PipeBug;
-#[cfg(feature = "planted")]
-pub(crate) use self::pipe::{End, Message as PipeMessage, Pipe, PipeId, WINDOW_BYTES};
 pub use self::progress::{InvalidStage, Progress, Stage};
-#[cfg(feature = "planted")]
-pub(crate) use self::shared_state::SharedState;
 pub use self::status::{GatewayStatus, RegionStatus};
+#[cfg(feature = "planted")]
+pub(crate) use self::{
+    anti_entropy::RemoteReplica,
+    export::{Exporter, Source},
+    frame::Frames,
+    freshness::{PendingWatermarks, covers_region, local_age},
+    gaps::{Gaps, RoundOutcome},
+    import::{Importer, Neighbour},
+    pipe::{End, Message as PipeMessage, Pipe, PipeId, WINDOW_BYTES},
+    shared_state::SharedState,
+    simulated::{freshness_frame, is_status_request, split_frames, status_request_frame},
+};
 use crate::replicated::{ReplicaTable, is_replicated};
 use crate::watch::Cursor;
 
@@ -165,59 +160,4 @@ const fn is_invalidation(kind: RecordKind) -> bool {
 /// Returns `true` for replicated writes and pushed values.
 const fn has_value(kind: RecordKind) -> bool {
     matches!(kind, RecordKind::Value | RecordKind::Push)
-}
-
-/// Bugs that can be injected into gateways, to test the simulator's invariant checkers.
-#[cfg(feature = "planted")]
-#[doc(alias = "InjectedBugs")]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Planted {
-    /// The exporter sends its cursor before the records that precede it.
-    pub position_early: bool,
-    /// The exporter skips records that have left the log instead of requesting a flush.
-    pub missing_ignored: bool,
-    /// The exporter reports its region's freshness before sending the records it depends on.
-    pub fresh_early: bool,
-    /// A peer accepts a gateway's freshness report before applying the records it depends on.
-    pub hasty: bool,
-    /// After a route change, the importer resumes from a cursor that did not cover the rerouted
-    /// region.
-    pub others_ignored: bool,
-    /// Invalidations scoped to some regions are applied in all regions.
-    pub scopes_ignored: bool,
-    /// Scoped records are not relayed through regions outside their scope.
-    pub transit_refused: bool,
-    /// Replicated values whose records have left the log do not trigger anti-entropy.
-    pub lacks_ignored: bool,
-    /// A remote region's causal context is merged before its values have arrived.
-    pub seen_early: bool,
-    /// Peers are reported as having applied imported records, whether or not they have.
-    pub unasked: bool,
-    /// A gateway's consistency token covers only its own stream, not those of earlier importers.
-    pub own_head: bool,
-    /// A gateway resumes from another gateway's cursor before applying the records preceding it.
-    pub note_trusted: bool,
-    /// A gateway that started after a cursor was issued does not report that it may have missed
-    /// short-lived writers.
-    pub youth_untold: bool,
-}
-
-#[cfg(feature = "planted")]
-impl Planted {
-    /// No injected bugs.
-    pub const NONE: Self = Self {
-        position_early: false,
-        missing_ignored: false,
-        fresh_early: false,
-        hasty: false,
-        others_ignored: false,
-        scopes_ignored: false,
-        transit_refused: false,
-        lacks_ignored: false,
-        seen_early: false,
-        unasked: false,
-        own_head: false,
-        note_trusted: false,
-        youth_untold: false,
-    };
 }

@@ -17,20 +17,18 @@ use super::network::{Datagram, Transport};
 use super::options::{Note, PeerAt};
 #[cfg(feature = "strong")]
 use super::strong_thread::StrongThread;
+use crate::bugs::Bug;
 use crate::peer::{Driver, Event, Peer};
 use crate::publish::{PublishQueue, Publisher};
 use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
-#[cfg(feature = "planted")]
-use weft_cache::BootTime;
-use weft_cache::{Horizon, TimeSource};
+use weft_cache::{BootTime, Horizon, TimeSource};
 
 /// The datagrams read per iteration, matching one receive call of the real event loop.
 const DATAGRAMS_PER_ITERATION: usize = 32;
 /// The socket buffer overhead that the kernel charges per datagram, in bytes.
 const DATAGRAM_OVERHEAD_BYTES: usize = 512;
-/// How far [`Plant::HorizonOptimistic`] moves the horizon ahead.
-#[cfg(feature = "planted")]
+/// How far [`Bug::HorizonOptimistic`] moves the horizon ahead.
 const HORIZON_ERROR: Duration = Duration::from_secs(2);
 /// The housekeeping interval of a process that has no caches yet.
 const IDLE_HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,9 +67,6 @@ pub(super) struct Process {
     /// Present once the process uses strong mode.
     #[cfg(feature = "strong")]
     pub(super) strong: Option<Box<StrongThread>>,
-    /// Injected bug: the horizon runs ahead of the freshness proofs.
-    #[cfg(feature = "planted")]
-    horizon_optimistic: bool,
     iterations: u64,
     /// The number of times that watchers were notified of changes made by anti-entropy.
     pub(super) repairs: u64,
@@ -204,8 +199,6 @@ impl Process {
             socket: SocketBuffer { datagrams: VecDeque::new(), bytes: 0, bytes_max },
             #[cfg(feature = "strong")]
             strong: None,
-            #[cfg(feature = "planted")]
-            horizon_optimistic: false,
             iterations: 0,
             repairs: 0,
             housekeep_at: 0,
@@ -215,9 +208,9 @@ impl Process {
     /// Injects the bugs that live outside the protocol state machine.
     #[cfg(feature = "planted")]
     pub(super) fn inject_bug(&mut self, bug: Option<Plant>) {
-        self.horizon_optimistic = bug == Some(Plant::HorizonOptimistic);
-        self.peer.applies_late = bug == Some(Plant::AppliesLate);
-        self.peer.ignores_broad = bug == Some(Plant::BroadIgnored);
+        self.peer.bugs.add(Bug::HorizonOptimistic, bug == Some(Plant::HorizonOptimistic));
+        self.peer.bugs.add(Bug::AppliesLate, bug == Some(Plant::AppliesLate));
+        self.peer.bugs.add(Bug::IgnoresBroad, bug == Some(Plant::BroadIgnored));
         self.peer.replicas.bugs = Plant::replica_switches(bug);
     }
 
@@ -294,8 +287,7 @@ impl Process {
         if self.strong.as_mut().is_some_and(|strong| strong.step(now, transport.now)) {
             self.peer.leave(now);
         }
-        #[cfg(feature = "planted")]
-        if self.horizon_optimistic
+        if Bug::HorizonOptimistic.is(self.peer.bugs)
             && let Some(proven) = self.peer.node.horizon()
         {
             let horizon = (proven + HORIZON_ERROR).min(self.clock.now().at);

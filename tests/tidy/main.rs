@@ -40,9 +40,10 @@ fn library_layers() -> Vec<Layer> {
         "strong",
     ];
     const DRIVER: &[&str] = &["net", "directory", "view", "broker", "watch"];
-    let core_and = |modules: &[&'static str]| [CORE, modules].concat();
+    let core_and = |modules: &[&'static str]| [&["bugs"], CORE, modules].concat();
 
     let mut order = vec![
+        layer("bugs"),
         layer("text"),
         layer("file"),
         layer("log").only(&[]),
@@ -52,7 +53,7 @@ fn library_layers() -> Vec<Layer> {
         layer("region_traffic").only(&[]),
         layer("view").only(&["region_traffic"]),
         layer("broker").only(&["log", "view"]),
-        layer("watch").only(&[]),
+        layer("watch").only(&["bugs"]),
     ];
     order.extend(CORE.iter().map(|name| layer(name).except(DRIVER)));
     order.extend([

@@ -341,8 +341,7 @@ impl GatewayBuilder {
             publisher: publisher.clone(),
             shared,
             carried: Arc::clone(&carried),
-            #[cfg(feature = "planted")]
-            planted: super::Planted::NONE,
+            bugs: crate::bugs::Bugs::default(),
         };
         let requests = importer.registry.rpc().listen(super::shared_state::NAMESPACE);
         let inner = Arc::new(Inner {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use self::message::DATA_HEADER_BYTES;
 pub(crate) use self::message::{Message, PipeId};
 use crate::broker::BODY_BYTES_MAX;
+use crate::bugs::PipeBug;
 
 /// The number of unread bytes that an end accepts. It allows 2.5 MB/s at a round trip of 100 ms,
 /// and a broker connection of 1 Mbit/s carries it before its probes time out.
@@ -40,21 +41,6 @@ pub(crate) enum End {
     Overrun,
 }
 
-/// Bugs that can be injected into links over a broker, to test the simulator's invariant checkers.
-#[cfg(feature = "planted")]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum PipeBug {
-    /// The receiver continues after a lost message.
-    GapIgnored,
-    /// The receiver delivers a repeated message again.
-    DuplicateDelivered,
-    /// The sender writes beyond its credit.
-    CreditIgnored,
-    /// An end waits for ever for a silent remote end.
-    SilenceIgnored,
-}
-
 /// One end of a pipe. Times are durations since any fixed origin.
 #[derive(Debug)]
 pub(crate) struct Pipe {
@@ -74,7 +60,6 @@ pub(crate) struct Pipe {
     end: Option<End>,
     /// Whether a close message still has to be sent.
     owes_close: bool,
-    #[cfg(feature = "planted")]
     pub(crate) bug: Option<PipeBug>,
 }
 
@@ -99,7 +84,6 @@ impl Pipe {
             keepalive_at: now,
             end: None,
             owes_close: false,
-            #[cfg(feature = "planted")]
             bug: None,
         }
     }
@@ -125,15 +109,11 @@ impl Pipe {
             self.end = Some(End::Closed);
             return;
         };
-        #[cfg(feature = "planted")]
-        let offset = match self.bug {
-            Some(PipeBug::GapIgnored) if offset > self.received => {
-                self.received = offset;
-                offset
-            }
-            Some(PipeBug::DuplicateDelivered) => offset.max(self.received),
-            _ => offset,
-        };
+        if PipeBug::GapIgnored.is(self.bug) {
+            self.received = self.received.max(offset);
+        }
+        let is_repeated = PipeBug::DuplicateDelivered.is(self.bug);
+        let offset = if is_repeated { offset.max(self.received) } else { offset };
         if offset < self.received {
             return;
         }
@@ -151,11 +131,7 @@ impl Pipe {
 
     /// Ends the pipe if the remote end has been silent for too long.
     pub(crate) fn handle_timeout(&mut self, now: Duration) {
-        #[cfg(feature = "planted")]
-        if self.bug == Some(PipeBug::SilenceIgnored) {
-            return;
-        }
-        if now >= self.heard_at + SILENCE_TIMEOUT {
+        if now >= self.heard_at + SILENCE_TIMEOUT && !PipeBug::SilenceIgnored.is(self.bug) {
             self.close(End::Silence);
         }
     }
@@ -185,8 +161,7 @@ impl Pipe {
         send: impl FnOnce(Message<'_>) -> bool,
     ) -> usize {
         let credit = self.send_limit.saturating_sub(self.sent);
-        #[cfg(feature = "planted")]
-        let credit = if self.bug == Some(PipeBug::CreditIgnored) { u64::MAX } else { credit };
+        let credit = if PipeBug::CreditIgnored.is(self.bug) { u64::MAX } else { credit };
         let len =
             usize::try_from(credit).unwrap_or(usize::MAX).min(bytes.len()).min(DATA_BYTES_MAX);
         let Some(to) = self.remote.filter(|_| len > 0 && self.end.is_none()) else { return 0 };

@@ -9,7 +9,8 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::LINK_DELAY;
-use crate::region::{End, Pipe, PipeBug, PipeId, PipeMessage, WINDOW_BYTES};
+use crate::bugs::PipeBug;
+use crate::region::{End, Pipe, PipeId, PipeMessage, WINDOW_BYTES};
 use crate::sim::rng::Draw;
 
 const EXPORTER: usize = 0;

@@ -4,6 +4,7 @@
 //! and can stall or break.
 
 use super::*;
+use crate::bugs::Bug;
 
 /// The exporter's view of its peer's record log.
 struct LogReader<'a> {
@@ -159,8 +160,8 @@ impl World {
                         others,
                         cursor.is_none(),
                     );
-                    exports.planted = self.planted;
-                    exports.values_transit = self.regions[from].config.values_transit;
+                    exports.bugs = self.planted.bugs();
+                    exports.bugs.add(Bug::ValuesTransit, self.regions[from].config.values_transit);
                     let filter = cursor.into_iter().fold(WatchFilter::all(), WatchFilter::after);
                     let order = Sequencer::new(filter, &hasher);
                     link.exports = Some((order, Unpacker::new(hasher), exports));

@@ -13,6 +13,7 @@ mod faults;
 mod freshness;
 #[cfg(test)]
 mod freshness_tests;
+mod injected_bugs;
 mod links;
 mod operations;
 mod replicated;
@@ -60,7 +61,8 @@ use crate::watch::{
 };
 
 pub use self::causal::play_causal;
-pub use crate::region::{PipeBug, Planted};
+pub use self::injected_bugs::Planted;
+pub use crate::bugs::PipeBug;
 
 /// The bugs that can be injected into gateways, by their `weft-sim regions --plant` names.
 pub const PLANTS: [(&str, Planted); 10] = [
@@ -331,7 +333,7 @@ impl Region {
             carried: Arc::new(carried),
             streams: Arc::default(),
             watermarks: Arc::default(),
-            planted,
+            bugs: planted.bugs(),
         });
         if !self.config.is_causal {
             let (name, limit) = (replicated::NAMESPACE, replicated::LIMIT_BYTES);

@@ -14,6 +14,7 @@ use weft_proto::wire::seal::PLAIN_TAG_BYTES;
 use weft_proto::wire::section::{self, BatchHead, Fragment, Kind, WholeBatch};
 
 use super::key_trace::trace;
+use crate::bugs::Bug;
 use crate::key_trace::TraceRequest;
 use crate::sim::{Draw, Note, PeerAt, Sim};
 
@@ -118,7 +119,7 @@ fn traced_and_observed(seed: u64, ignores_route: bool) -> (Events, Events) {
     let key: Vec<u8> = (0..400).flat_map(|_| rng.bits().to_le_bytes()).collect();
     let (request, mut checker) = (TraceRequest::new("users", &key), Checker::default());
     for &peer in &peers {
-        sim.processes[peer.0].peer.traced_keys.ignores_route = ignores_route;
+        sim.processes[peer.0].peer.traced_keys.bugs.add(Bug::IgnoresRoute, ignores_route);
         trace(&sim, peer, &request);
         checker.installed_at.push(micros(&sim, peer));
     }
