@@ -21,6 +21,7 @@ use super::network::{Datagram, Transport};
 use super::options::{Note, PeerAt};
 #[cfg(feature = "strong")]
 use super::strong_thread::{Launched, StrongThread};
+use crate::bugs::Bug;
 use crate::inspect::Service;
 use crate::mesh::{Mesh, MeshBuilder};
 use crate::peer::{Driver, Event};
@@ -30,16 +31,13 @@ use crate::run::Settings;
 use crate::runtime::Runtime;
 use crate::seeds::SeedSpec;
 use crate::station::{Attachment, Station, Surroundings};
-#[cfg(feature = "planted")]
-use weft_cache::BootTime;
-use weft_cache::{Horizon, TimeSource};
+use weft_cache::{BootTime, Horizon, TimeSource};
 
 /// The datagrams read per iteration, matching one receive call of the real event loop.
 const DATAGRAMS_PER_ITERATION: usize = 32;
 /// The socket buffer overhead that the kernel charges per datagram, in bytes.
 const DATAGRAM_OVERHEAD_BYTES: usize = 512;
-/// How far [`Plant::HorizonOptimistic`] moves the horizon ahead.
-#[cfg(feature = "planted")]
+/// How far [`Bug::HorizonOptimistic`] moves the horizon ahead.
 const HORIZON_ERROR: Duration = Duration::from_secs(2);
 /// The housekeeping interval of a process that has no caches yet.
 const IDLE_HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,9 +80,6 @@ pub(super) struct Process {
     pub(super) strong: Option<Box<StrongThread>>,
     #[cfg(feature = "strong")]
     launched: Launched,
-    /// Injected bug: the horizon runs ahead of the freshness proofs.
-    #[cfg(feature = "planted")]
-    horizon_optimistic: bool,
     iterations: u64,
     /// The number of times that watchers were notified of changes made by anti-entropy.
     pub(super) repairs: u64,
@@ -236,8 +231,6 @@ impl Process {
             strong: None,
             #[cfg(feature = "strong")]
             launched: Launched::default(),
-            #[cfg(feature = "planted")]
-            horizon_optimistic: false,
             iterations: 0,
             repairs: 0,
             housekeep_at: 0,
@@ -275,9 +268,10 @@ impl Process {
     /// Injects the bugs that live outside the protocol state machine.
     #[cfg(feature = "planted")]
     pub(super) fn inject_bug(&mut self, bug: Option<Plant>) {
-        self.horizon_optimistic = bug == Some(Plant::HorizonOptimistic);
-        self.station.peer.applies_late = bug == Some(Plant::AppliesLate);
-        self.station.peer.ignores_broad = bug == Some(Plant::BroadIgnored);
+let bugs = &mut self.station.peer.bugs;
+bugs.add(Bug::HorizonOptimistic, bug == Some(Plant::HorizonOptimistic));
+bugs.add(Bug::AppliesLate, bug == Some(Plant::AppliesLate));
+bugs.add(Bug::IgnoresBroad, bug == Some(Plant::BroadIgnored));
         self.station.peer.replicas.bugs = Plant::replica_switches(bug);
     }
 
@@ -368,8 +362,7 @@ impl Process {
         if self.strong.as_mut().is_some_and(|strong| strong.step(now, transport.now)) {
             self.station.begin_leaving(now);
         }
-        #[cfg(feature = "planted")]
-        if self.horizon_optimistic
+if Bug::HorizonOptimistic.is(self.station.peer.bugs)
             && let Some(proven) = self.station.peer.node.horizon()
         {
             let horizon = (proven + HORIZON_ERROR).min(self.clock.now().at);
