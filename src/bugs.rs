@@ -22,6 +22,9 @@ pub(crate) enum Bug {
 
     /// Values pass through regions that they do not name, as invalidations do.
     ValuesTransit,
+    // The variants of `ElectionBug` describe these.
+    ElectsAll,
+    WaitsForDown,
     // The fields of `sim::regions::Planted` describe these.
     PositionEarly,
     MissingIgnored,

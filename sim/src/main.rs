@@ -4,6 +4,7 @@
 
 mod causal;
 mod chart;
+mod operations;
 mod output;
 mod plants;
 mod regions;
@@ -14,7 +15,7 @@ mod strong;
 use std::fmt::Write as _;
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
-use std::sync::Mutex;
+use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::builder::RangedU64ValueParser;
@@ -47,6 +48,7 @@ Examples:
   weft-sim regions --seeds 1000              Simulate regions joined by gateways
   weft-sim causal --seeds 1000               Check vector clocks against true causality
   weft-sim restarts --seeds 1000             Restart replicas empty, stale or misconfigured
+  weft-sim operations --seeds 100            Deploy, restart and stop real meshes and gateways
   weft-sim strong --seeds 1000               Simulate strong mode
   weft-sim scale --peers 5,50,500            Measure cost by mesh size
 
@@ -113,6 +115,8 @@ enum Command {
     Causal(causal::CausalArgs),
     /// Restart one replica at a time under other faults; exit 1 if another loses a value
     Restarts(restarts::RestartsArgs),
+    /// Join, restart and stop peers with gateways and a sink; exit 1 if anything is lost
+    Operations(operations::OperationsArgs),
     /// Simulate strong mode; exit 1 if a history is not linearizable or another check fails
     Strong(strong::StrongArgs),
     /// Inject each bug in turn, in meshes, regions and strong mode; exit 1 if one goes undetected
@@ -198,6 +202,7 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Some(Command::Regions(args)) => return regions::run(args),
         Some(Command::Causal(args)) => return causal::run(args),
         Some(Command::Restarts(args)) => return restarts::run(args),
+        Some(Command::Operations(args)) => return operations::run(args),
         Some(Command::Strong(args)) => return strong::run(args),
         Some(Command::Plants) => return plants::run(),
         Some(Command::Receive { records }) => {
@@ -241,6 +246,28 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
     } else {
         ExitCode::from(EXIT_CHECK_FAILED)
     })
+}
+
+/// Runs `play` for each seed, and prints the findings with the command that replays them.
+fn play_seeds(
+    seeds: &Seeds,
+    (command, options): (&str, &str),
+    play: impl Fn(u64) -> Vec<String> + Sync,
+) -> anyhow::Result<ExitCode> {
+    let results = Mutex::new((0, Vec::new()));
+    seeds.play(|seed| {
+        let findings = play(seed);
+        let (runs, failed) = &mut *results.lock().unwrap_or_else(PoisonError::into_inner);
+        let passed = findings.is_empty();
+        *runs += 1;
+        failed.extend((!passed).then_some(FailedSeed { seed, findings }));
+        passed
+    });
+    let (runs, mut failed) = results.into_inner().unwrap_or_else(PoisonError::into_inner);
+    failed.sort_by_key(|failed| failed.seed);
+    print_failures(&failed, command, options);
+    output::write(&format!("{runs} runs, {} failed\n", failed.len()))?;
+    Ok(if failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
 }
 
 /// Returns a random seed below 2^32, which is short enough to read out or retype.

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use weft::sim::campaign;
 use weft::sim::{Bug, Plant, causal, random_run, regions, restarts, strong};
 
+use crate::operations;
 use crate::output::{self, EXIT_CHECK_FAILED};
 use crate::strong::bug_name;
 
@@ -76,6 +77,9 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
     }
     for &(name, bug) in restarts::BUGS {
         search(name, SEEDS, &|seed| restarts::play(seed, Some(bug)).is_empty())?;
+    }
+    for &(name, bug) in operations::BUGS {
+        search(name, SEEDS, &|seed| operations::passes(seed, bug))?;
     }
     for bug in STRONG_BUGS {
         let passes = |seed| strong::play(seed, Some(bug)).findings.is_empty();

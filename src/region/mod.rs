@@ -49,7 +49,7 @@ mod residency;
 mod routes;
 mod shared_state;
 #[cfg(feature = "planted")]
-mod simulated;
+pub(crate) mod simulated;
 mod status;
 mod values;
 

@@ -1,4 +1,4 @@
-//! The simulator's access to frames and their import.
+//! The simulator's access to frames, their import and the election.
 
 use tokio_util::codec::Decoder as _;
 
@@ -6,7 +6,27 @@ use super::frame::{Frame, Frames, codec};
 use super::gaps::Gaps;
 use super::import::{ImportError, Importer, Neighbour};
 use super::progress::StatusQuery;
-use super::{CarriedNamespaces, Stage};
+use super::{CarriedNamespaces, GatewayBuilder, Stage};
+use crate::bugs::Bug;
+
+/// Bugs that can be injected into the election of an importer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ElectionBug {
+    /// Every gateway imports.
+    ElectsAll,
+    /// No gateway imports while a member is down.
+    WaitsForDown,
+}
+
+impl GatewayBuilder {
+    #[doc(hidden)]
+    pub fn with_bug(mut self, bug: Option<ElectionBug>) -> Self {
+        self.bugs.add(Bug::ElectsAll, bug == Some(ElectionBug::ElectsAll));
+        self.bugs.add(Bug::WaitsForDown, bug == Some(ElectionBug::WaitsForDown));
+        self
+    }
+}
 
 /// Splits a buffer into individual frames, without their length prefixes.
 pub(crate) fn split_frames(mut frames: Frames) -> impl Iterator<Item = Vec<u8>> {

@@ -268,10 +268,10 @@ impl Process {
     /// Injects the bugs that live outside the protocol state machine.
     #[cfg(feature = "planted")]
     pub(super) fn inject_bug(&mut self, bug: Option<Plant>) {
-let bugs = &mut self.station.peer.bugs;
-bugs.add(Bug::HorizonOptimistic, bug == Some(Plant::HorizonOptimistic));
-bugs.add(Bug::AppliesLate, bug == Some(Plant::AppliesLate));
-bugs.add(Bug::IgnoresBroad, bug == Some(Plant::BroadIgnored));
+        let bugs = &mut self.station.peer.bugs;
+        bugs.add(Bug::HorizonOptimistic, bug == Some(Plant::HorizonOptimistic));
+        bugs.add(Bug::AppliesLate, bug == Some(Plant::AppliesLate));
+        bugs.add(Bug::IgnoresBroad, bug == Some(Plant::BroadIgnored));
         self.station.peer.replicas.bugs = Plant::replica_switches(bug);
     }
 
@@ -362,7 +362,7 @@ bugs.add(Bug::IgnoresBroad, bug == Some(Plant::BroadIgnored));
         if self.strong.as_mut().is_some_and(|strong| strong.step(now, transport.now)) {
             self.station.begin_leaving(now);
         }
-if Bug::HorizonOptimistic.is(self.station.peer.bugs)
+        if Bug::HorizonOptimistic.is(self.station.peer.bugs)
             && let Some(proven) = self.station.peer.node.horizon()
         {
             let horizon = (proven + HORIZON_ERROR).min(self.clock.now().at);

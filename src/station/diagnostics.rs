@@ -245,7 +245,8 @@ mod tests {
         let mut diagnostics = Diagnostics::default();
         diagnostics.set_seeds(&[balancer], own);
         let mut warnings = |node: &Node| {
-            let attachment = Attachment::Udp { bound: own, has_local_multicast: false };
+            let attachment =
+                Attachment::Udp { bound: own, has_local_multicast: false, is_local_ip: |_| true };
             diagnostics.update(node, at(20), at(1).at, attachment);
             diagnostics.findings().map(Finding::warning).collect::<Vec<_>>().join("\n")
         };
@@ -259,7 +260,7 @@ mod tests {
         assert!(warnings(&node).contains(text));
 
         let bound = SocketAddr::from(([0, 0, 0, 0], balancer.port()));
-        let itself = Attachment::Udp { bound, has_local_multicast: false };
+        let itself = Attachment::Udp { bound, has_local_multicast: false, is_local_ip: |_| true };
         assert!(!explain_isolation(&node, at(20), itself).contains(text));
     }
 }

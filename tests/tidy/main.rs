@@ -54,10 +54,14 @@ fn library_layers() -> Vec<Layer> {
         layer("view").only(&["region_traffic"]),
         layer("broker").only(&["log", "view"]),
         layer("watch").only(&["bugs"]),
+        layer("seeds").only(&["text", "file", "log"]),
+        layer("runtime").only(&["net"]),
     ];
     order.extend(CORE.iter().map(|name| layer(name).except(DRIVER)));
     order.extend([
         layer("peer").only(&core_and(&["log", "trace"])),
+        layer("station")
+            .only(&core_and(&["log", "text", "view", "watch", "seeds", "runtime", "peer"])),
         layer("run").except(&["trace"]),
         layer("inspect").except(&["trace"]),
         layer("mesh").except(&["text", "file", "trace", "peer"]),
@@ -68,11 +72,14 @@ fn library_layers() -> Vec<Layer> {
             "view",
             "broker",
             "watch",
+            "runtime",
             "inspect",
             "mesh",
         ])),
         layer("hostile").only(&core_and(&["directory", "region"])),
-        layer("sim").only(&core_and(&["watch", "peer", "region"])),
+        layer("sim").only(&core_and(&[
+            "watch", "seeds", "runtime", "peer", "station", "run", "inspect", "mesh", "region",
+        ])),
         layer("compat").only(&core_and(&["view", "mesh", "sim"])),
     ]);
     order
@@ -194,6 +201,20 @@ const ALL: &[&str] = &[
     "examples",
 ];
 
+/// The services that run in virtual time.
+const SIMULATED_SERVICES: &[&str] = &[
+    "src/station",
+    "src/inspect",
+    "src/loading",
+    "src/mesh",
+    "src/region",
+    "broker/src/sink/driver",
+    "broker/src/sink/election",
+    "broker/src/sink/status",
+];
+/// These need the thread of a broker, which is not simulated.
+const BROKER_LINKS: &[&str] = &["src/region/port", "src/region/gateway/broker_links"];
+
 const BANS: &[Ban] = &[
     Ban {
         pattern: Paths(&["weft_proto"]),
@@ -242,9 +263,29 @@ const BANS: &[Ban] = &[
             "store/src/store",
             "store/src/presets",
         ],
-        // These use `oneshot` channels, which need no runtime.
-        except: &["src/peer/ack_waits", "src/peer/requests"],
+        // These use only channels and traits, which need no runtime.
+        except: &[
+            "src/peer/ack_waits",
+            "src/peer/requests",
+            "src/sim/executor",
+            "src/sim/streams",
+            "src/sim/strong_thread",
+        ],
         reason: "this module must work on any thread, with or without a runtime",
+    },
+    Ban {
+        pattern: Paths(&[
+            "tokio::time",
+            "tokio::task",
+            "tokio::spawn",
+            "tokio::net",
+            "Instant::now",
+            "SystemTime::now",
+            "getrandom",
+        ]),
+        within: SIMULATED_SERVICES,
+        except: BROKER_LINKS,
+        reason: "use `Mesh::runtime`, so that the simulator can run this service",
     },
     Ban {
         pattern: Paths(&["thread::sleep"]),

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use weft_cache::{Horizon, TimeSource};
 use weft_proto::id::ClusterName;
 

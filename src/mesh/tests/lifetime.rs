@@ -1,5 +1,7 @@
 //! Handles keep their peer in the mesh, and serve nothing once it has stopped.
 
+use std::time::Instant;
+
 use std::any::Any;
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;

@@ -13,12 +13,14 @@ use weft_proto::id::Label;
 
 use super::connection::Connection;
 use super::{Inner, Session};
+use crate::bugs::Bug;
 use crate::log;
 use crate::region::frame::{Frame, Frames};
 use crate::region::freshness::{time_before, with_margin};
 use crate::region::import::Neighbour;
 use crate::region::routes::{PATHS_MAX, Path, relayed_by};
 use crate::region::shared_state::{LINKS_TTL, Links};
+use crate::view::{Member, MemberState};
 
 /// How long a route change must persist before the import is restarted to follow it.
 const ROUTE_SETTLE_TIME: Duration = Duration::from_secs(1);
@@ -216,7 +218,9 @@ impl Inner {
     /// Returns `true` if this gateway ranks first among the live gateways connected to `region`.
     fn is_elected(&self, region: &Label) -> bool {
         let gateways = self.importer.shared.gateways(&self.mesh, region.as_str());
-        gateways.first().is_some_and(|gateway| gateway.is_self)
+        let (bugs, is_down) = (self.importer.bugs, |it: &Member| it.state == MemberState::Down);
+        let waits = Bug::WaitsForDown.is(bugs) && self.mesh.members().iter().any(is_down);
+        gateways.first().is_some_and(|gateway| gateway.is_self) && !waits || Bug::ElectsAll.is(bugs)
     }
 }
 

@@ -38,6 +38,7 @@ use super::import::{CheckpointHistory, Importer};
 use super::shared_state::{LiveGateway, SharedState};
 use super::status::{Counters, GatewayStatus, RegionStatus};
 use crate::broker::{Broker, BrokerError, DynBroker};
+use crate::bugs::Bugs;
 use crate::inspect::Annotation;
 use crate::mesh::{InvalidName, Key, Mesh};
 use crate::replicated::ReplicatedError;
@@ -101,6 +102,7 @@ pub struct GatewayBuilder {
     push_ttl: Duration,
     compare_every: Duration,
     min_members: usize,
+    pub(super) bugs: Bugs,
 }
 
 /// Forwards records between this peer's region and other regions.
@@ -303,7 +305,7 @@ impl GatewayBuilder {
     pub async fn start(self) -> Result<Gateway, GatewayError> {
         let local_region = self.validate()?;
         let Self { mesh, carries, listen, broker, keys, dials, source_lag, .. } = self;
-        let Self { push_ttl, compare_every, min_members, .. } = self;
+        let Self { push_ttl, compare_every, min_members, bugs, .. } = self;
         let runtime = mesh.runtime().current().expect("a gateway requires a tokio runtime");
         mesh.replicas().link(&carries, &Vec::from_iter(keys.keys().map(ToString::to_string)));
         let listener = match listen {
@@ -340,7 +342,7 @@ impl GatewayBuilder {
             publisher: publisher.clone(),
             shared,
             carried: Arc::clone(&carried),
-            bugs: crate::bugs::Bugs::default(),
+            bugs,
         };
         let requests = importer.registry.rpc().listen(super::shared_state::NAMESPACE);
         let inner = Arc::new(Inner {
@@ -428,6 +430,7 @@ impl Gateway {
             push_ttl: PUSH_TTL_DEFAULT,
             compare_every: COMPARE_INTERVAL_DEFAULT,
             min_members: 1,
+            bugs: Bugs::default(),
         }
     }
 
