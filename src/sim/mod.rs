@@ -1,11 +1,11 @@
 //! Deterministic simulation of whole meshes, in one process and in virtual time.
 //!
-//! Simulated peers run the production protocol and cache code over a simulated network that can
+//! Simulated peers run the production code of a mesh and its services over a simulated network that can
 //! drop, duplicate, delay and corrupt packets, or partition hosts. There are no sockets, no async
 //! runtime and no real clock. All randomness comes from one seed, so a seed produces the same
 //! packets on every run and on every machine.
 //!
-//! - [`Sim`] tests your own code: start peers, use their caches, inject faults and advance time.
+//! - [`Sim`] tests your own code: start peers, use their meshes, inject faults and advance time.
 //!   See `docs/guide/testing.md`.
 //! - With the `strong` feature, `Sim::start_voter` and `Sim::strong_client` run strong mode on
 //!   simulated disks. The `linearizability` feature adds `History`, which checks the results.

@@ -225,8 +225,8 @@ impl Sim {
 
     /// Returns a peer's cache for the namespace `name`, by default with a capacity of 10,000.
     ///
-    /// This is an ordinary [`Cache`]. Finish writes and invalidations with `try_now`: nothing
-    /// drains the publish queue while the test waits, so waiting on a full queue never ends.
+    /// This is an ordinary [`Cache`]. Finish writes and invalidations with `try_now`, or pass them to
+    /// [`block_on`](Self::block_on).
     ///
     /// # Panics
     /// Panics if the name is invalid, or the peer has that namespace with another value type.
