@@ -74,18 +74,20 @@ impl Sim {
     /// [`mesh`](Self::mesh).
     ///
     /// The peer's name is also the name of its host, for use in seeds and
-    /// `GatewayBuilder::dial`. A peer whose name was used before restarts on the same host. Peers
+    /// `GatewayBuilder::dial`. A peer restarts on the host of its name, unless that is in use. Peers
     /// with different cluster names or separate regions form separate meshes on one network.
     ///
     /// The simulator ignores the builder's addresses, ports, multicast group and metadata. A voter
     /// uses the host's simulated disk.
     ///
     /// # Panics
-    /// Panics if the builder has no name or is invalid, if a peer of that name is running, or if
-    /// the builder is standalone, has a broker or resumes from saved caches.
+    /// Panics if the builder has no name, is invalid or standalone, has a broker or resumes from
+    /// saved caches.
     pub fn start_mesh(&mut self, builder: MeshBuilder) -> PeerAt {
         let name = builder.configured_name().expect("a simulated peer needs a name; set `name`");
-        let host = self.names.get(name).copied().unwrap_or_else(|| self.hosts());
+        let host =
+            self.names.get(name).copied().filter(|&host| self.transport.hosts[host].is_none());
+        let host = host.unwrap_or_else(|| self.hosts());
         #[cfg(feature = "strong")]
         let voters = builder.configured_voters();
         self.run_services();
@@ -120,7 +122,9 @@ impl Sim {
     fn start_services(&mut self, peer: PeerAt) {
         let process = &mut self.processes[peer.0];
         #[cfg(feature = "regions")]
-        process.executor.streams.0.get_or_init(|| (Arc::clone(&self.streams), process.host));
+        process.executor.streams.0.get_or_init(|| {
+            (Arc::clone(&self.streams), process.host, self.transport.addr(process.host))
+        });
         process.start_services();
         self.schedule_now(peer);
     }

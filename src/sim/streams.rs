@@ -200,16 +200,16 @@ impl Drop for Writer {
     }
 }
 
-/// One process's access to the network, and its host.
+/// One process's access to the network, its host and that host's address.
 #[derive(Default)]
-pub(super) struct HostStreams(pub(super) OnceLock<(Arc<Mutex<StreamNetwork>>, usize)>);
+pub(super) struct HostStreams(pub(super) OnceLock<(Arc<Mutex<StreamNetwork>>, usize, SocketAddr)>);
 
 impl HostStreams {
     fn with<T>(
         &self,
         act: impl FnOnce(&mut StreamNetwork, usize) -> io::Result<T>,
     ) -> io::Result<T> {
-        let (network, host) = self.0.get().ok_or(io::ErrorKind::NetworkDown)?;
+        let (network, host, _) = self.0.get().ok_or(io::ErrorKind::NetworkDown)?;
         act(&mut lock(network), *host)
     }
 }
@@ -222,6 +222,7 @@ impl Streams for HostStreams {
             let mut ports = if addr.port() == 0 { any } else { addr.port()..=addr.port() };
             let port = ports.find(|&port| !network.listeners.contains_key(&(host, port)));
             addr.set_port(port.ok_or(io::ErrorKind::AddrInUse)?);
+            addr.set_ip(self.0.get().map_or_else(|| addr.ip(), |(.., own)| own.ip()));
             let (listener, mut accepted) = mpsc::channel(BACKLOG);
             network.listeners.insert((host, addr.port()), listener);
             let incoming = stream::poll_fn(move |context| {

@@ -3,4 +3,6 @@
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
 mod api;
+mod regions;
 mod services;
+mod virtual_time;

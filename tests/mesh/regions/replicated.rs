@@ -35,7 +35,6 @@ async fn converged(carts: &[&Carts]) -> Vec<(Vec<u8>, String)> {
     first
 }
 
-#[tokio::test]
 async fn replicas_converge_across_regions_including_after_an_outage() {
     let (eu, us) = (region("eu").await, region("us").await);
     let (eu_carts, us_carts) = tokio::join!(carts(&eu), carts(&us));
@@ -93,7 +92,6 @@ async fn replicas_converge_across_regions_including_after_an_outage() {
     assert!(entries.contains(&(b"eu 4".to_vec(), "us".to_owned())));
 }
 
-#[tokio::test]
 async fn value_that_crosses_late_keeps_its_deadline() {
     const TTL: Duration = Duration::from_secs(600);
     const AGE: Duration = Duration::from_secs(3);
@@ -136,7 +134,6 @@ pub(super) fn noise(seed: usize, len: usize) -> Vec<u8> {
     std::iter::repeat_with(next).take(len).collect()
 }
 
-#[tokio::test]
 async fn values_evicted_from_the_log_still_cross_without_going_missing() {
     let small = |builder: MeshBuilder| builder.log_bytes(LOG_BYTES_MIN);
     let (eu, us) = (region_with("eu", small).await, region_with("us", small).await);
@@ -188,7 +185,6 @@ async fn values_evicted_from_the_log_still_cross_without_going_missing() {
     }
 }
 
-#[tokio::test]
 async fn counter_is_exact_when_peers_in_two_regions_share_a_name() {
     let same_name = |region: &str, seed: Option<&Mesh>, name: &str| {
         let builder = peer("shop", name).region(region).separate_regions();
@@ -227,7 +223,7 @@ async fn counter_is_exact_when_peers_in_two_regions_share_a_name() {
         for visits in [&in_eu, &in_us] {
             visits.set("home", &1).await.expect("set the value");
         }
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        sleep(Duration::from_millis(100)).await;
     }
     connect(&mut gateways).await;
     eventually("both regions have the total", || {
@@ -236,7 +232,6 @@ async fn counter_is_exact_when_peers_in_two_regions_share_a_name() {
     .await;
 }
 
-#[tokio::test]
 async fn older_write_arriving_late_is_ignored_and_counted() {
     let (eu, us) = (region("eu").await, region("us").await);
     let (eu_carts, us_carts) = tokio::join!(carts(&eu), carts(&us));
@@ -256,12 +251,7 @@ async fn older_write_arriving_late_is_ignored_and_counted() {
     regions.pause("eu", true).await.expect("open regions");
     eventually("the import stops", || !us_gateway.status().regions[0].imports).await;
     eu_carts[2].set("ann", &"older".to_owned()).await.expect("set the value");
-    let written =
-        eu_carts[2].meta("ann").expect("replica is open").expect("the value exists").written_at;
-    eventually("the wall clock advances", || {
-        written.elapsed().is_ok_and(|since| since > POLL_INTERVAL)
-    })
-    .await;
+    sleep(POLL_INTERVAL).await;
     us_carts[2].set("ann", &"newer".to_owned()).await.expect("set the value");
     regions.pause("eu", false).await.expect("open regions");
     wait_for_catch_up(&eu, &us).await;
@@ -271,7 +261,6 @@ async fn older_write_arriving_late_is_ignored_and_counted() {
     assert_eq!([&eu_carts[2], &us_carts[2]].map(counts), [(0, 0), (1, 1)]);
 }
 
-#[tokio::test]
 async fn federation_hits_count_replicated_values_from_the_other_region() {
     let (eu, us) = (region("eu").await, region("us").await);
     let (eu_carts, us_carts) = tokio::join!(carts(&eu), carts(&us));
@@ -303,3 +292,12 @@ async fn federation_hits_count_replicated_values_from_the_other_region() {
         }
     }
 }
+
+simulated!(
+    replicas_converge_across_regions_including_after_an_outage,
+    value_that_crosses_late_keeps_its_deadline,
+    values_evicted_from_the_log_still_cross_without_going_missing,
+    counter_is_exact_when_peers_in_two_regions_share_a_name,
+    older_write_arriving_late_is_ignored_and_counted,
+    federation_hits_count_replicated_values_from_the_other_region,
+);

@@ -22,7 +22,6 @@ async fn chain(eu: Region) -> ([Region; 3], Vec<Gateway>, Regions) {
     ([eu, hub, us], vec![first, west, east, last], regions)
 }
 
-#[tokio::test]
 async fn writer_waits_for_all_regions_or_a_quorum_and_any_peer_reports_status() {
     let ([eu, hub, us], mut gateways, regions) = chain(region("eu").await).await;
     let write = || eu.users.invalidate("ann").wait(&regions, Stage::Applied);
@@ -57,7 +56,6 @@ async fn writer_waits_for_all_regions_or_a_quorum_and_any_peer_reports_status() 
     assert_eq!((stats.met, stats.timed_out, stats.pending), (52, 1, 0));
 }
 
-#[tokio::test]
 async fn unsatisfiable_wait_is_rejected_before_publishing() {
     use OperationError::{NotCarried, NotSentTo, TooFewRegions, TooMany, ZeroTimeout};
     let ((eu, _eu_gateway), (us, _us_gateway)) = linked_regions().await;
@@ -88,7 +86,6 @@ async fn unsatisfiable_wait_is_rejected_before_publishing() {
     assert_eq!((stats.failed, stats.abandoned, stats.pending), (6, 1_024, 0));
 }
 
-#[tokio::test]
 async fn scoped_records_pass_through_other_regions_without_effect() {
     let scopes = ["users us/* = us", "users eu/* = eu", "prices us/* = us", "prices = hub"];
     let scopes = scopes.map(|text| text.parse::<weft::Scope>().expect("a scope"));
@@ -146,7 +143,6 @@ async fn scoped_records_pass_through_other_regions_without_effect() {
     assert_eq!(found.map(|price| price.map(|price| price.value)), [Some(1), None, Some(1)]);
 }
 
-#[tokio::test]
 async fn high_priority_record_overtakes_the_link_backlog() {
     const BACKLOG: u64 = 1_000_000;
     let ((eu, _eu_gateway), (us, us_gateway)) = linked_regions().await;
@@ -165,7 +161,6 @@ async fn high_priority_record_overtakes_the_link_backlog() {
     assert_eq!(us.users.get("stock"), Some(1));
 }
 
-#[tokio::test]
 async fn resync_flushes_forwarded_namespaces_in_one_region() {
     let ([eu, hub, us], _gateways, regions) = chain(region("eu").await).await;
     assert_propagates(&us, &eu, 1).await;
@@ -186,7 +181,6 @@ async fn resync_flushes_forwarded_namespaces_in_one_region() {
     assert_eq!(remaining, [Some(1), None, Some(1), Some(1)]);
 }
 
-#[tokio::test]
 async fn progress_is_not_reported_for_a_namespace_that_the_link_does_not_forward() {
     let ((eu, _eu_gateway), _us_gateway) = linked_regions().await;
     let other = Gateway::builder(&eu.meshes[1]).carry(["users", "local"]).link("us", key());
@@ -198,3 +192,12 @@ async fn progress_is_not_reported_for_a_namespace_that_the_link_does_not_forward
         eu.local.invalidate("k").wait(&regions, Stage::Applied).timeout(SHORT_TIMEOUT).await;
     assert!(matches!(result, Err(OperationError::TimedOut(_))), "{result:?}");
 }
+
+simulated!(
+    writer_waits_for_all_regions_or_a_quorum_and_any_peer_reports_status,
+    unsatisfiable_wait_is_rejected_before_publishing,
+    scoped_records_pass_through_other_regions_without_effect,
+    high_priority_record_overtakes_the_link_backlog,
+    resync_flushes_forwarded_namespaces_in_one_region,
+    progress_is_not_reported_for_a_namespace_that_the_link_does_not_forward,
+);

@@ -1,7 +1,5 @@
 //! The `applied` stage and the reported lag are either accurate or withheld with a warning.
 
-use std::net::UdpSocket;
-
 use weft::{HorizonPolicy, OperationError, Progress, PublishError, Raw, Replicated};
 
 use super::*;
@@ -51,7 +49,6 @@ async fn wait(mesh: &Mesh, namespace: &str, timeout: Duration) -> Progress {
 /// Long enough for a gateway that does not withhold `applied` to report it.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[tokio::test]
 async fn applied_is_withheld_until_the_importer_has_a_replica() {
     let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", |peer| peer));
     let eu_carts = carts(&eu).await;
@@ -68,7 +65,6 @@ async fn applied_is_withheld_until_the_importer_has_a_replica() {
     eventually("the warning ends", is_quiet).await;
 }
 
-#[tokio::test]
 async fn applied_is_withheld_if_regions_merge_differently() {
     let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", |peer| peer));
     let _gateways = link(&eu[0], &us[0]).await;
@@ -80,7 +76,6 @@ async fn applied_is_withheld_if_regions_merge_differently() {
     wait_for_warning(&us[0], "different codec or merge function").await;
 }
 
-#[tokio::test]
 async fn applied_waits_for_large_values_and_for_values_that_left_the_log() {
     let small_log = |peer: MeshBuilder| peer.log_bytes(LOG_BYTES_MIN);
     let (eu, us) = tokio::join!(pair("eu", small_log), pair("us", |peer| peer));
@@ -105,25 +100,23 @@ async fn applied_waits_for_large_values_and_for_values_that_left_the_log() {
     }
 }
 
-#[tokio::test]
 async fn silent_seed_is_awaited_if_strict_and_named_as_down_otherwise() {
-    let silent = UdpSocket::bind(ANY_PORT).expect("a free port");
-    let seed = silent.local_addr().expect("socket is bound").to_string();
+    let seed = "192.0.2.1:7946".to_owned();
     let with_policy = async |policy| {
         let configure = |peer: MeshBuilder| peer.horizon_policy(policy).seed(&seed);
         let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", configure));
         let [eu_gateway, _us_gateway] = link(&eu[0], &us[0]).await;
         wait_for_warning(&us[0], &format!("seeds have never answered ({seed})")).await;
         let regions = eu[1].regions().await.expect("open succeeds");
-        let (id, deadline) = (regions.id().await.expect("an ID"), Instant::now() + TIMEOUT);
+        let (id, deadline) = (regions.id().await.expect("an ID"), now() + TIMEOUT);
         loop {
             let progress =
                 regions.status(&id).await.expect("a local operation").regions.remove("us");
             if let Some(progress) = progress.filter(|progress| progress.stage >= Stage::Imported) {
                 break (progress, eu_gateway.status().regions[0].age);
             }
-            assert!(Instant::now() < deadline, "the other region does not respond");
-            tokio::time::sleep(POLL_INTERVAL).await;
+            assert!(now() < deadline, "the other region does not respond");
+            sleep(POLL_INTERVAL).await;
         }
     };
     let ((strict, lag), (available, _)) =
@@ -132,7 +125,6 @@ async fn silent_seed_is_awaited_if_strict_and_named_as_down_otherwise() {
     assert_eq!(available.down, [seed]);
 }
 
-#[tokio::test]
 async fn restarted_gateway_without_seeds_withholds_lag_until_it_is_found() {
     let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", |peer| peer));
     let builder = Gateway::builder(&eu[0]).carry(["users"]).link("us", key()).listen(ANY_PORT);
@@ -143,9 +135,9 @@ async fn restarted_gateway_without_seeds_withholds_lag_until_it_is_found() {
 
     let alone = start(peer("shop", "us-2").region("us").separate_regions()).await;
     let _after = dialing_gateway(&alone, "eu", &eu_gateway).await;
-    let started = Instant::now();
+    let started = now();
     wait_for_warning(&alone, "waiting for its peers to find it").await;
-    let elapsed = started.elapsed();
+    let elapsed = now() - started;
     assert!(
         eu_gateway[0].status().regions[0].age >= Some(elapsed),
         "the lag has grown since the start"
@@ -153,23 +145,21 @@ async fn restarted_gateway_without_seeds_withholds_lag_until_it_is_found() {
 
     let finder = peer("shop", "us-3").region("us").separate_regions();
     let _finder = start(finder.seed(alone.status().addr.to_string())).await;
-    let is_fresh = || eu_gateway[0].status().regions[0].age < Some(started.elapsed());
+    let is_fresh = || eu_gateway[0].status().regions[0].age < Some(now() - started);
     eventually("the lag is reported again", is_fresh).await;
 }
 
-#[tokio::test]
 async fn region_names_asks_a_gateway_without_becoming_a_replica() {
     let eu = pair("eu", |peer| peer).await;
     assert_eq!(eu[1].region_names().await, None);
     let gateway = listening_gateway(&eu[0], "us").await;
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = now() + TIMEOUT;
     while eu[1].region_names().await != Some(["us".to_owned()].into()) {
-        assert!(Instant::now() < deadline, "{:?}", gateway.status());
-        tokio::time::sleep(POLL_INTERVAL).await;
+        assert!(now() < deadline, "{:?}", gateway.status());
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-#[tokio::test]
 async fn only_regions_rejects_invalid_name_as_a_region() {
     let mesh = start(peer("shop", "alone")).await;
     for name in ["", "us east"] {
@@ -177,3 +167,13 @@ async fn only_regions_rejects_invalid_name_as_a_region() {
         assert_eq!(result, Err(PublishError::InvalidRegion { name: name.to_owned() }));
     }
 }
+
+simulated!(
+    applied_is_withheld_until_the_importer_has_a_replica,
+    applied_is_withheld_if_regions_merge_differently,
+    applied_waits_for_large_values_and_for_values_that_left_the_log,
+    silent_seed_is_awaited_if_strict_and_named_as_down_otherwise,
+    restarted_gateway_without_seeds_withholds_lag_until_it_is_found,
+    region_names_asks_a_gateway_without_becoming_a_replica,
+    only_regions_rejects_invalid_name_as_a_region,
+);

@@ -1,27 +1,7 @@
 //! Records that are routed through an intermediate region.
 
-use tokio::net::TcpListener;
-use tokio::task::{JoinHandle, JoinSet};
-
 use super::*;
 
-/// Forwards connections to `target` until its task is aborted, which also closes them.
-async fn start_proxy(target: SocketAddr) -> (SocketAddr, JoinHandle<()>) {
-    let listener = TcpListener::bind(ANY_PORT).await.expect("a free port");
-    let addr = listener.local_addr().expect("a bound listener");
-    let forward = async move {
-        let mut connections = JoinSet::new();
-        while let Ok((mut client, _)) = listener.accept().await {
-            connections.spawn(async move {
-                let mut server = TcpStream::connect(target).await?;
-                tokio::io::copy_bidirectional(&mut client, &mut server).await
-            });
-        }
-    };
-    (addr, tokio::spawn(forward))
-}
-
-#[tokio::test]
 async fn unlinked_regions_exchange_records_through_a_hub() {
     let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
     let hub_gateway = gateway(&hub.meshes[0], &[("eu", None), ("us", None)]).await;
@@ -38,14 +18,12 @@ async fn unlinked_regions_exchange_records_through_a_hub() {
     eventually("the hub also applies it", || hub.users.get("ann").is_none()).await;
 }
 
-#[tokio::test]
 async fn link_failure_reroutes_without_a_flush() {
     let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
     let eu_gateway = gateway(&eu.meshes[0], &[("us", None), ("hub", None)]).await;
     let us_gateway = gateway(&us.meshes[0], &[("eu", None), ("hub", None)]).await;
-    // A second gateway provides the direct link, through a proxy that later fails.
-    let (proxy_addr, proxy) = start_proxy(us_gateway.addr().expect("a listening gateway")).await;
-    let _direct = gateway(&eu.meshes[1], &[("us", Some(proxy_addr))]).await;
+    // A second gateway provides the direct link, which later fails.
+    let _direct = gateway(&eu.meshes[1], &[("us", us_gateway.addr())]).await;
     for (side, other) in [(&us, "eu"), (&eu, "us")] {
         wait_for_region(side, other, |known| known.gateways == 1 && known.age.is_some()).await;
     }
@@ -58,12 +36,11 @@ async fn link_failure_reroutes_without_a_flush() {
         assert!(side.users.reserve("kept").fill(1));
     }
     // A younger gateway cannot account for records from before its start.
-    tokio::time::sleep(GATEWAY_WARMUP).await;
+    sleep(GATEWAY_WARMUP).await;
     let cleared =
         || [&eu_gateway, &hub_gateway, &us_gateway].map(|gateway| gateway.status().cleared);
     let cleared_before = cleared();
-    proxy.abort();
-    assert!(proxy.await.is_err_and(|error| error.is_cancelled()));
+    cut([&eu.meshes[1], &us.meshes[0]]);
     for key in 100..200_u64 {
         assert!(us.users.reserve(key.to_le_bytes()).fill(key));
         eu.users.invalidate(key.to_le_bytes()).await.expect("published");
@@ -78,7 +55,6 @@ async fn link_failure_reroutes_without_a_flush() {
     assert_eq!(cleared(), cleared_before);
 }
 
-#[tokio::test]
 async fn gateway_failover_during_a_route_change_causes_no_flush() {
     let (eu, hub, us) = tokio::join!(region("eu"), region("hub"), region("us"));
     let us_gateway = gateway(&us.meshes[2], &[("eu", None)]).await;
@@ -91,7 +67,7 @@ async fn gateway_failover_during_a_route_change_causes_no_flush() {
         gateway(&us.meshes[1], &with_hub),
     );
     wait_for_region(&us, "hub", |known| known.gateways == 2 && known.age.is_some()).await;
-    tokio::time::sleep(GATEWAY_WARMUP).await;
+    sleep(GATEWAY_WARMUP).await;
     assert!(us.users.reserve("kept").fill(1));
 
     let mut standby = vec![one, other];
@@ -102,3 +78,9 @@ async fn gateway_failover_during_a_route_change_causes_no_flush() {
     assert_propagates(&eu, &us, 1).await;
     assert_eq!(us.users.get("kept"), Some(1));
 }
+
+simulated!(
+    unlinked_regions_exchange_records_through_a_hub,
+    link_failure_reroutes_without_a_flush,
+    gateway_failover_during_a_route_change_causes_no_flush,
+);

@@ -24,7 +24,6 @@ async fn assert_not_imported_in_us(mesh: &Mesh) {
     assert!(matches!(result, Err(OperationError::TimedOut(_))), "{result:?}");
 }
 
-#[tokio::test]
 async fn limited_namespace_rejects_invalid_lists_and_peers_outside_them() {
     let (eu, mixed) = tokio::join!(site("eu"), start(peer("shop", "mixed").region("eu")));
     assert!(matches!(open(&eu, &[]).await, Err(ReplicatedError::NoRegions)));
@@ -47,7 +46,6 @@ async fn limited_namespace_rejects_invalid_lists_and_peers_outside_them() {
     open(&other, &["us", "eu"]).await.expect("the order does not matter");
 }
 
-#[tokio::test]
 async fn limited_causal_values_cross_a_named_hub_and_skip_the_unnamed_region() {
     let (hub, eu, us, ap) = tokio::join!(site("hub"), site("eu"), site("us"), site("ap"));
     let causal = async |mesh: &Mesh| {
@@ -78,7 +76,6 @@ async fn limited_causal_values_cross_a_named_hub_and_skip_the_unnamed_region() {
     assert_eq!(["eu", "hub"].map(|from| traffic(&gateways[3], from).values_received), [0, 0]);
 }
 
-#[tokio::test]
 async fn limited_values_stop_at_an_unnamed_hub_with_a_warning() {
     let (hub, eu, us) = tokio::join!(site("hub"), site("eu"), site("us"));
     let (in_eu, in_us) = tokio::join!(limited(&eu), limited(&us));
@@ -95,7 +92,6 @@ async fn limited_values_stop_at_an_unnamed_hub_with_a_warning() {
     assert!(!hub.status().warnings.iter().any(|warning| warning.contains("carts")));
 }
 
-#[tokio::test]
 async fn limited_values_are_refused_by_a_named_region_that_omits_the_list() {
     let (eu, us) = tokio::join!(site("eu"), site("us"));
     let (in_eu, unlimited) = tokio::join!(limited(&eu), open_carts(&us));
@@ -107,17 +103,16 @@ async fn limited_values_are_refused_by_a_named_region_that_omits_the_list() {
 
     drop(unlimited);
     let mut reopened = open(&us, &["eu", "us"]).await;
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = now() + TIMEOUT;
     // A round of anti-entropy keeps the old replica open until it ends.
-    while reopened.is_err() && Instant::now() < deadline {
-        tokio::time::sleep(POLL_INTERVAL).await;
+    while reopened.is_err() && now() < deadline {
+        sleep(POLL_INTERVAL).await;
         reopened = open(&us, &["eu", "us"]).await;
     }
     wait_applied(&eu, &["us"]).await;
     assert!(has(&reopened.expect("open succeeds"), "ann"));
 }
 
-#[tokio::test]
 async fn gateway_that_meets_a_list_is_unhealthy_and_confirms_no_values() {
     let in_eu = |name| peer("shop", name).region("eu").separate_regions();
     let (eu, writer, us) = tokio::join!(site("eu"), start(in_eu("writer")), site("us"));
@@ -145,3 +140,11 @@ async fn gateway_that_meets_a_list_is_unhealthy_and_confirms_no_values() {
     wait_applied(&us, &["eu"]).await;
     assert_eq!((has(&in_writer, "limited"), in_writer.len()), (true, 1));
 }
+
+simulated!(
+    limited_namespace_rejects_invalid_lists_and_peers_outside_them,
+    limited_causal_values_cross_a_named_hub_and_skip_the_unnamed_region,
+    limited_values_stop_at_an_unnamed_hub_with_a_warning,
+    limited_values_are_refused_by_a_named_region_that_omits_the_list,
+    gateway_that_meets_a_list_is_unhealthy_and_confirms_no_values,
+);

@@ -7,7 +7,6 @@ use super::*;
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 
-#[tokio::test]
 async fn chain_delivers_a_value_hop_by_hop_to_the_tail() {
     let meshes = join_all(NAMES.map(site)).await;
     let carts = join_all(meshes.iter().map(open_carts)).await;
@@ -29,7 +28,6 @@ async fn chain_delivers_a_value_hop_by_hop_to_the_tail() {
     assert_eq!(carts[3].get("ann").expect("valid UTF-8").as_deref(), Some("apples"));
 }
 
-#[tokio::test]
 async fn calm_ring_carries_each_record_once_per_region() {
     const KEYS: u64 = 20;
     let meshes = join_all(NAMES.map(site)).await;
@@ -50,7 +48,7 @@ async fn calm_ring_carries_each_record_once_per_region() {
     let expected = vec![[0, 0], [KEYS, 1], [KEYS, 1], [KEYS, 1]];
     // Links come up in any order, so a route may still change once, which replays records. A ring
     // that always duplicated them would never pass.
-    let deadline = Instant::now() + TIMEOUT;
+    let deadline = now() + TIMEOUT;
     for round in 0.. {
         settle().await;
         let before: Vec<_> = gateways.iter().map(received).collect();
@@ -66,6 +64,11 @@ async fn calm_ring_carries_each_record_once_per_region() {
         if found == expected {
             break;
         }
-        assert!(Instant::now() < deadline, "{found:?}");
+        assert!(now() < deadline, "{found:?}");
     }
 }
+
+simulated!(
+    chain_delivers_a_value_hop_by_hop_to_the_tail,
+    calm_ring_carries_each_record_once_per_region,
+);

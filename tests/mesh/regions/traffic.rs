@@ -12,7 +12,6 @@ const fn counts(traffic: RegionTraffic) -> [u64; 5] {
     [invalidations_sent, invalidations_received, values_sent, values_received, possible_repeats]
 }
 
-#[tokio::test]
 async fn traffic_counters_match_a_scripted_workload() {
     let (eu, us) = tokio::join!(site("eu"), site("us"));
     let (in_eu, in_us) = tokio::join!(open_carts(&eu), open_carts(&us));
@@ -39,7 +38,6 @@ async fn traffic_counters_match_a_scripted_workload() {
     assert_eq!(samples.flat_map(|family| family.samples).collect::<Vec<_>>(), expected);
 }
 
-#[tokio::test]
 async fn takeover_counts_replayed_records_as_possible_repeats() {
     let (eu, us) = tokio::join!(region("eu"), region("us"));
     let eu_gateway = [listening_gateway(&eu.meshes[0], "us").await];
@@ -66,7 +64,6 @@ async fn takeover_counts_replayed_records_as_possible_repeats() {
     assert_eq!(counts(traffic(&second, "eu")), [0, replayed + 1, 0, 0, replayed]);
 }
 
-#[tokio::test]
 async fn push_older_than_its_ttl_crosses_as_an_invalidation() {
     const TTL: Duration = Duration::from_millis(200);
     let after_outage = async |ttl| {
@@ -78,8 +75,8 @@ async fn push_older_than_its_ttl_crosses_as_an_invalidation() {
         let regions = pause(&us, &gateways[1], "eu").await;
         assert!(in_us.reserve("ann").fill(Versioned::new(1, 1)));
         let _ = in_eu.begin_write("ann").await.expect("published").insert(Versioned::new(2, 2));
-        let written_at = Instant::now();
-        eventually("the value has aged", || written_at.elapsed() > 2 * TTL).await;
+        let written_at = now();
+        eventually("the value has aged", || now() - written_at > 2 * TTL).await;
         regions.pause("eu", false).await.expect("resume");
         eventually("the old value is gone", || in_us.get("ann") != Some(Versioned::new(1, 1)))
             .await;
@@ -90,7 +87,6 @@ async fn push_older_than_its_ttl_crosses_as_an_invalidation() {
     assert_eq!((expired, recent), ((1, 0), (0, 1)));
 }
 
-#[tokio::test]
 async fn compare_every_restores_silently_lost_values_but_not_deleted_ones() {
     let (eu, us) = tokio::join!(site("eu"), site("us"));
     let result = Gateway::builder(&eu).compare_every(Duration::ZERO).start().await;
@@ -117,7 +113,6 @@ async fn compare_every_restores_silently_lost_values_but_not_deleted_ones() {
     }
 }
 
-#[tokio::test]
 async fn gateway_below_min_members_reports_neither_applied_nor_lag() {
     let eu = site("eu").await;
     let us = site("us").await;
@@ -140,3 +135,11 @@ async fn gateway_below_min_members_reports_neither_applied_nor_lag() {
     wait(Stage::Applied).await.expect("enough members are live");
     eventually("the lag is reported", || gateways[0].status().regions[0].age.is_some()).await;
 }
+
+simulated!(
+    traffic_counters_match_a_scripted_workload,
+    takeover_counts_replayed_records_as_possible_repeats,
+    push_older_than_its_ttl_crosses_as_an_invalidation,
+    compare_every_restores_silently_lost_values_but_not_deleted_ones,
+    gateway_below_min_members_reports_neither_applied_nor_lag,
+);
