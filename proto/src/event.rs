@@ -62,13 +62,11 @@ pub struct NodeConfig {
     pub resume: Option<Marks>,
     /// The wire version to send. Only compatibility tests change the default.
     pub wire_version: u8,
-    /// Injected bugs that the simulator must detect.
-    #[cfg(feature = "planted")]
+    /// Injected bugs that the simulator must detect. They need the feature `planted`.
     pub planted: Planted,
 }
 
 /// Injected bugs. Each disables a mechanism, to prove that the invariant checkers notice.
-#[cfg(feature = "planted")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
     /// An idle sender does not repeat its head.
@@ -123,7 +121,6 @@ impl NodeConfig {
             horizon: HorizonConfig::default(),
             resume: None,
             wire_version: crate::wire::packet::VERSION,
-            #[cfg(feature = "planted")]
             planted: Planted::default(),
         }
     }

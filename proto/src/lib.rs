@@ -37,6 +37,7 @@
 #![forbid(unsafe_code)]
 
 pub mod admit;
+mod bugs;
 pub mod clock;
 pub mod error;
 pub mod event;

@@ -81,6 +81,7 @@ fn library_layers() -> Vec<Layer> {
 fn proto_layers() -> Vec<Layer> {
     vec![
         layer("limits"),
+        layer("bugs"),
         layer("error"),
         layer("time"),
         layer("id"),

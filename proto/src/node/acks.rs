@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 
 use super::{Node, PacketSource};
+use crate::bugs::is_injected;
 use crate::id::{Origin, PeerId, Seq};
 use crate::member::Identity;
 use crate::time::Now;
@@ -49,18 +50,13 @@ impl Node {
 
     /// Handles an acknowledgement of the local stream or of a previous generation's stream.
     pub(super) fn on_ack(&mut self, now: Now, from: PacketSource, ack: Ack) {
-        #[cfg(feature = "planted")]
-        let ack = if self.config.planted.gaps_confirmed {
-            Ack { applied: ack.highest, ..ack }
-        } else {
-            ack
-        };
-        #[cfg(feature = "planted")]
-        let ack = Ack { adopted: ack.adopted && !self.config.planted.adopted_confirmed, ..ack };
+        let applied =
+            if is_injected(self.config.planted.gaps_confirmed) { ack.highest } else { ack.applied };
+        let adopted = ack.adopted && !is_injected(self.config.planted.adopted_confirmed);
         // Only the member's current generation can confirm records, not an earlier process or a
         // duplicate of its name.
-        let adopted = ack.adopted || !self.is_live_origin(from.origin);
-        let ack = Ack { adopted, ..ack };
+        let adopted = adopted || !self.is_live_origin(from.origin);
+        let ack = Ack { applied, adopted, ..ack };
         if ack.boot == self.streams.own().boot {
             self.on_announcement_acked(from.origin.peer);
             self.spread.window.ack(from.origin.peer, &ack, now.at);

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Node;
+use crate::bugs::is_injected;
 use crate::id::{Boot, Origin, Seq};
 use crate::limits::DIRECT_RECEIVERS_MAX;
 use crate::member::Identity;
@@ -84,8 +85,7 @@ impl Node {
     }
 
     fn change_name(&mut self, now: Now) {
-        #[cfg(feature = "planted")]
-        if self.config.planted.names_kept {
+        if is_injected(self.config.planted.names_kept) {
             return;
         }
         self.previous_streams.generation_changes = 0;

@@ -2,6 +2,7 @@
 //! and applied records, and preserves the ordering that freshness proofs depend on.
 
 use super::{Node, PacketSource};
+use crate::bugs::is_injected;
 use crate::error::DropReason;
 use crate::horizon::HorizonView;
 use crate::id::{Origin, PeerName, Seq};
@@ -20,8 +21,8 @@ impl Node {
     /// Freshness requests are answered once the reported records have been published, so a driver
     /// that never calls this proves nothing to other peers.
     pub fn handle_queued(&mut self, now: Now, queued: [usize; Priority::COUNT]) {
-        #[cfg(feature = "planted")]
-        let queued = if self.config.planted.queue_ignored { [0, queued[1]] } else { queued };
+        let queued =
+            if is_injected(self.config.planted.queue_ignored) { [0, queued[1]] } else { queued };
         self.horizon.replies.queued(now.at, queued);
     }
 
@@ -180,8 +181,7 @@ impl Node {
         origin: Origin,
         head: Seq,
     ) -> Result<(), DropReason> {
-        #[cfg(feature = "planted")]
-        if self.config.planted.digests_off {
+        if is_injected(self.config.planted.digests_off) {
             return Ok(());
         }
         self.on_head(now, from.origin.peer, Head { origin, head, floor: Seq(1) })

@@ -1,6 +1,7 @@
 //! Handling of membership events: adds and removes receivers, and tracks this peer's identity.
 
 use super::Node;
+use crate::bugs::is_injected;
 use crate::event::Output;
 use crate::limits::DIRECT_RECEIVERS_MAX;
 use crate::member::{Identity, MemberEvent};
@@ -72,8 +73,7 @@ impl Node {
         if !self.streams.joined() {
             self.on_member_while_joining(now);
         } else if self.spread.members().len() <= DIRECT_RECEIVERS_MAX {
-            #[cfg(feature = "planted")]
-            if self.config.planted.digests_off {
+            if is_injected(self.config.planted.digests_off) {
                 return;
             }
             let digest =

@@ -49,6 +49,7 @@ use std::slice;
 use std::time::Duration;
 
 use crate::admit::{Gate, Standing};
+use crate::bugs::is_injected;
 use crate::clock::hlc::HybridClock;
 use crate::error::DropReason;
 use crate::event::{Arrival, NodeConfig, NodeStats, Output, Queue, Via};
@@ -202,10 +203,7 @@ impl Node {
             needs_drive: false,
             config,
         };
-        #[cfg(feature = "planted")]
-        {
-            node.spread.window.marks_confirmed = node.config.planted.marks_confirmed;
-        }
+        node.spread.window.marks_confirmed = node.config.planted.marks_confirmed;
         node.resume(now);
         node.drain_members(now);
         node
@@ -274,8 +272,7 @@ impl Node {
     }
 
     fn add_to_batch(&mut self, now: Now, records: &[Record<'_>]) {
-        #[cfg(feature = "planted")]
-        if self.config.planted.groups_cut && records.len() > 1 {
+        if is_injected(self.config.planted.groups_cut) && records.len() > 1 {
             for record in records {
                 self.close_batch(now);
                 self.spread.push(slice::from_ref(record));
@@ -545,11 +542,9 @@ impl Node {
         self.drive_lifecycle(now);
         self.spread.window.leave_behind(now.at);
         for addr in self.spread.due_beacon(now.at, &mut self.rng) {
-            #[cfg(feature = "planted")]
-            if self.config.planted.beacons_off {
-                continue;
+            if !is_injected(self.config.planted.beacons_off) {
+                self.control.beacon(addr, self.streams.own_head());
             }
-            self.control.beacon(addr, self.streams.own_head());
         }
         while let Some(probe) = self.spread.due_probe(now.at) {
             self.probe_path(&probe);
@@ -567,9 +562,8 @@ impl Node {
         let since = now.at - Duration::from_secs(1);
         let busy = self.streams.any_moved_since(since);
         let due = self.repair.digests.due(now.at, busy, self.streams.fingerprint(), live, rng);
-        #[cfg(feature = "planted")]
-        let due = due.filter(|_| !self.config.planted.digests_off);
         if let Some((peer, digest)) = due
+            && !is_injected(self.config.planted.digests_off)
             && let Some(addr) = self.spread.addr_of(peer)
         {
             self.control.digest(addr, &digest);

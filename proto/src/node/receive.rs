@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::keys::RejectedPacket;
 use super::{Hop, Node, PacketSource, Route};
 use crate::admit::Standing;
+use crate::bugs::is_injected;
 use crate::error::DropReason;
 use crate::event::{Arrival, Output, Via};
 use crate::id::{Origin, PeerId, Seq};
@@ -95,7 +96,7 @@ impl Node {
             return Err(DropReason::Echo);
         }
         let header_bytes = &datagram[..HEADER_BYTES];
-        let decrypted = self.gate.open(now.at, addr, &header, header_bytes, ciphertext, body);
+        let mut decrypted = self.gate.open(now.at, addr, &header, header_bytes, ciphertext, body);
         if decrypted == Err(DropReason::UnknownKey) {
             let (key, from_seed) = (KeyId::new(header.key_id), self.membership.is_seed(addr));
             self.peer_keys.record_unknown_key(RejectedPacket {
@@ -105,16 +106,13 @@ impl Node {
                 from_seed,
             });
         }
-        #[cfg(feature = "planted")]
-        let decrypted = if self.config.planted.seal_off && decrypted == Err(DropReason::BadTag) {
+        if is_injected(self.config.planted.seal_off) && decrypted == Err(DropReason::BadTag) {
             body.clear();
             body.extend_from_slice(
                 &ciphertext[..ciphertext.len().saturating_sub(self.gate.overhead())],
             );
-            Ok(Standing::Proven)
-        } else {
-            decrypted
-        };
+            decrypted = Ok(Standing::Proven);
+        }
         let verification = decrypted?;
         let mut reader = Reader::new(body);
         let origin = packet::decode_prelude(&mut reader)?;

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use super::Node;
+use crate::bugs::is_injected;
 use crate::id::{Origin, PeerId, Seq};
 use crate::member::Identity;
 use crate::stream::Marks;
@@ -57,11 +58,7 @@ impl Node {
         let (Some(resume), Some(positions)) = (&mut self.resume, &self.config.resume) else {
             return false;
         };
-        #[cfg(feature = "planted")]
-        if self.config.planted.saved_is_trusted {
-            return true;
-        }
-        if resume.is_done {
+        if resume.is_done || is_injected(self.config.planted.saved_is_trusted) {
             return true;
         }
         if resume.heads.is_none() {

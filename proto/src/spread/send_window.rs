@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::multiset::Multiset;
+use crate::bugs::is_injected;
 use crate::id::{PeerId, Seq};
 use crate::limits::{LAGGING_AFTER, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_BYTES_START};
 use crate::time::Instant;
@@ -95,7 +96,6 @@ pub struct SendWindow {
     /// [`SendWindow::take_risen`], including removed receivers.
     advanced: BTreeMap<PeerId, (Seq, Seq)>,
     /// Injected bug: records that the window does not wait for count as acknowledged.
-    #[cfg(feature = "planted")]
     pub marks_confirmed: bool,
 }
 
@@ -117,7 +117,6 @@ impl SendWindow {
             limit_bytes,
             shrunk_at: Seq(0),
             advanced: BTreeMap::new(),
-            #[cfg(feature = "planted")]
             marks_confirmed: false,
         }
     }
@@ -301,8 +300,7 @@ impl SendWindow {
     /// Returns the position that each receiver has acknowledged.
     pub fn confirmations(&self) -> impl Iterator<Item = (PeerId, Seq)> + '_ {
         self.receivers.iter().map(|(&peer, receiver)| {
-            #[cfg(feature = "planted")]
-            if self.marks_confirmed {
+            if is_injected(self.marks_confirmed) {
                 return (peer, receiver.acked);
             }
             (peer, receiver.confirmed)
