@@ -58,10 +58,8 @@ pub struct Settings<V> {
     /// The store's clock.
     pub time: TimeSource,
     /// Injected bug: granting an expired lease again revives the entries that were attached to it.
-    #[cfg(feature = "planted")]
     pub leases_revive: bool,
     /// Injected bug: a pushed value also replaces newer values.
-    #[cfg(feature = "planted")]
     pub pushes_blind: bool,
     /// Called on the drop thread for every removed entry.
     pub listener: Option<Listener<V>>,
@@ -88,9 +86,7 @@ impl<V: 'static> Settings<V> {
             restores: false,
             version_of: None,
             time,
-            #[cfg(feature = "planted")]
             leases_revive: false,
-            #[cfg(feature = "planted")]
             pushes_blind: false,
             listener: None,
             wake: None,

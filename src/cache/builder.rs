@@ -45,7 +45,7 @@ const AUDIT_NAME_CHARS_MAX: usize = 64;
 pub struct CacheBuilder<V> {
     namespace: String,
     /// The defaults and the application's callbacks. `build` adds the values in `config`.
-    settings: Settings<V>,
+    pub(crate) settings: Settings<V>,
     /// The settings that were set explicitly.
     config: Config,
     /// The horizon for the staleness bound, if it is not the mesh's.
@@ -425,21 +425,6 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     #[cfg(feature = "opentelemetry")]
     pub const fn trace_reads(mut self, is_traced: bool) -> Self {
         self.config.trace_reads = Some(is_traced);
-        self
-    }
-
-    /// Injects a bug: granting a lease again revives the entries that were attached to it before it
-    /// ended.
-    #[cfg(feature = "planted")]
-    pub(crate) const fn inject_lease_revival(mut self) -> Self {
-        self.settings.leases_revive = true;
-        self
-    }
-
-    /// Injects a bug: a pushed value also replaces newer versions.
-    #[cfg(feature = "planted")]
-    pub(crate) const fn inject_unversioned_push(mut self) -> Self {
-        self.settings.pushes_blind = true;
         self
     }
 

@@ -107,9 +107,9 @@ fn proto_layers() -> Vec<Layer> {
 
 fn cache_layers() -> Vec<Layer> {
     let order = [
-        "sync", "horizon", "clock", "removal", "pattern", "raw", "ghost", "shard", "counters",
-        "stats", "fence", "lease", "policy", "adaptive", "error", "entry", "settings", "ratios",
-        "store", "flight",
+        "bugs", "sync", "horizon", "clock", "removal", "pattern", "raw", "ghost", "shard",
+        "counters", "stats", "fence", "lease", "policy", "adaptive", "error", "entry", "settings",
+        "ratios", "store", "flight",
     ];
     order.map(layer).into()
 }

@@ -12,6 +12,7 @@ use weft_proto::id::KeyHash;
 
 use super::Store;
 use super::ownership::Incoming;
+use crate::bugs::is_injected;
 use crate::clock::Tick;
 use crate::error::NotStored;
 use crate::fence::Ticket;
@@ -57,8 +58,8 @@ impl<V: Send + Sync + 'static> Store<V> {
             let current = current.filter(|&node| !self.is_expired(node) && !bulk.covers(node));
             drop(bulk);
             let ordering = current.map(|node| version_of(node.value()).cmp(&version));
-            #[cfg(feature = "planted")]
-            let ordering = ordering.map(|is| if self.settings.pushes_blind { Less } else { is });
+            let is_blind = is_injected(self.settings.pushes_blind);
+            let ordering = ordering.map(|is| if is_blind { Less } else { is });
             if ordering == Some(Greater) {
                 return None;
             }

@@ -281,12 +281,8 @@ impl Run {
         if self.plan.pushes {
             cache = cache.push(ContentCodec(Arc::clone(&self.sim.processes[peer.0].clock)));
         }
-        if self.plan.plant == Some(Plant::LeasesRevive) {
-            cache = cache.inject_lease_revival();
-        }
-        if self.plan.plant == Some(Plant::PushesBlind) {
-            cache = cache.inject_unversioned_push();
-        }
+        cache.settings.leases_revive = self.plan.plant == Some(Plant::LeasesRevive);
+        cache.settings.pushes_blind = self.plan.plant == Some(Plant::PushesBlind);
         // Invalidations made by destructors must not be published.
         let cache = cache.policy(DESTRUCTOR_KEY, Policy::new().local());
         self.caches.push(Arc::new(cache.build().expect("valid namespace")));
