@@ -5,6 +5,8 @@
     expect(dead_code, unreachable_pub, reason = "only the simulator's campaigns inject bugs")
 )]
 
+use std::cell::Cell;
+
 /// Constant, so that ordinary builds contain none of the faulty branches.
 const IS_ENABLED: bool = cfg!(feature = "planted");
 
@@ -19,7 +21,52 @@ pub(crate) enum Bug {
     IgnoresRoute,
     /// The horizon runs ahead of the freshness proofs.
     HorizonOptimistic,
+    /// A peer answers a load request without waiting for its consistency token.
+    IgnoresToken,
+    /// A watch delivers batches in arrival order instead of sequence order.
+    SkipsOrdering,
 
+    // In replicas.
+    /// Adds unrecoverable records to the causal context.
+    LostCountsAsSeen,
+    /// Ignores the remote causal context, so anti-entropy never removes a value.
+    IgnoresRemoteContext,
+    /// Makes a writer fold other writers' shares into its own.
+    TakesAllShares,
+    /// Adds the records that a peer applied before it opened the namespace to the causal context.
+    AdoptedCountsAsSeen,
+    /// Stores a record's value even if the record is already in the causal context.
+    ReappliesSeenRecords,
+    /// Extends the remote causal context to records that the responder applies only after it has
+    /// listed its entries.
+    OverstatesRemoteContext,
+    /// Merges the local causal context into the remote one.
+    MergesContexts,
+    /// Makes anti-entropy copy values, but neither the highest version nor the last `clear`.
+    ClearNotCopied,
+    /// Makes a replica declare itself synchronized whenever it knows of no synchronized replica,
+    /// without waiting for other members to respond.
+    SyncsWithoutAsking,
+    /// Counts the time to live of a late record from its arrival, and never verifies it.
+    DeadlinesUnverified,
+    /// Counts a batch as acknowledged when its last record is.
+    AcksCoverLastRecord,
+    /// Gives a replica that starts alone ordinary versions.
+    TrustsSilence,
+    /// Gives ordinary versions to a region that has not been compared with another.
+    TrustsOwnRegion,
+    /// Keeps the records of restored values in the causal context when those expire.
+    TrustsRestoredDeadlines,
+    /// Serves although this peer is shut out or has too few members.
+    ServesUnjoined,
+    /// Keeps additions in this peer's share although another peer has removed them.
+    IgnoresResets,
+    /// Forgets expired shares although an unreachable replica may have extended them.
+    ForgetsExpiredShares,
+    /// Keeps and exports values although another replica limits them to other regions.
+    IgnoresOtherLists,
+
+    // In gateways.
     /// Values pass through regions that they do not name, as invalidations do.
     ValuesTransit,
     // The fields of `sim::regions::Planted` describe these.
@@ -77,5 +124,43 @@ impl PipeBug {
     /// Returns whether this is the injected bug.
     pub(crate) fn is(self, injected: Option<Self>) -> bool {
         IS_ENABLED && injected == Some(self)
+    }
+}
+
+thread_local! {
+    /// Per thread, because clocks are computed by functions that have no replica at hand. A
+    /// simulation runs all of its peers on one thread.
+    static INJECTED: Cell<Option<CausalBug>> = const { Cell::new(None) };
+}
+
+/// A bug that can be injected into causal namespaces, to test the invariant checker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CausalBug {
+    /// The clock of a write with `after` also covers the siblings that its caller did not see.
+    ClaimsUnseen,
+    /// The clock of a write leaves out the writes that it follows.
+    OmitsSeen,
+    /// Readers return stored writes that another stored write follows.
+    KeepsDominated,
+    /// Readers return only the newest sibling, as with last-writer-wins.
+    DropsSiblings,
+    /// A write that replaces another counts as a conflict.
+    CountsOverwrites,
+    /// A write with `after` removes only the writes that have reached its replica, and hides the rest.
+    IgnoresReceipts,
+    /// The latest write sets the deadline of all siblings.
+    SharesDeadline,
+}
+
+impl CausalBug {
+    /// Injects `bug` into all causal namespaces that this thread uses, in place of any earlier one.
+    pub(crate) fn inject(bug: Option<Self>) {
+        INJECTED.set(bug);
+    }
+
+    /// Returns whether this is the injected bug.
+    pub(crate) fn is_injected(self) -> bool {
+        IS_ENABLED && INJECTED.get() == Some(self)
     }
 }

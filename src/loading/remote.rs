@@ -32,6 +32,7 @@ use weft_proto::wire::bytes::{Reader, Write as _};
 use super::failures::RetryState;
 use super::loader::{LoadResult, LoaderError};
 use super::{FetchError, LoadingCache};
+use crate::bugs::{Bug, Bugs};
 use crate::cache::{Answer, Cache, FillMode, Shared};
 use crate::mailbox::{Mailbox, Request, RpcCall};
 use crate::registry::AnyCache as _;
@@ -80,9 +81,7 @@ pub(crate) struct RemoteLoader<V> {
     hard_timeout: Duration,
     /// The peers to skip, and until when, in nanoseconds since system boot.
     backoffs: Mutex<BTreeMap<PeerId, u64>>,
-    /// An injected bug: responds without waiting for the request's consistency token.
-    #[cfg(feature = "planted")]
-    pub(crate) ignores_token: bool,
+    pub(crate) bugs: Bugs,
 }
 
 /// A request for the value of a key. Times are in nanoseconds.
@@ -243,8 +242,7 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
             max_staleness,
             hard_timeout,
             backoffs: Mutex::default(),
-            #[cfg(feature = "planted")]
-            ignores_token: false,
+            bugs: Bugs::default(),
         }
     }
 
@@ -384,8 +382,8 @@ impl<V: Clone + Send + Sync + 'static> RemoteLoader<V> {
             return;
         }
         let deadline = BootTime::from_nanos(arrived.saturating_add(nanos(CATCH_UP_TIMEOUT)));
-        #[cfg(feature = "planted")]
-        let token = if self.ignores_token { ConsistencyToken::default() } else { token };
+        let token =
+            if Bug::IgnoresToken.is(self.bugs) { ConsistencyToken::default() } else { token };
         let reached = shared.registry().mailbox().reach(&token, deadline).await;
         if reached.is_err() || shared.is_local_key(key) {
             return request.respond(DECLINED.to_vec());

@@ -9,10 +9,9 @@ use std::cmp::Reverse;
 
 use weft_proto::clock::vector::VectorClock;
 
-#[cfg(feature = "planted")]
-use super::causal_bugs::CausalBug;
 use super::causal_context::Dot;
 use super::entry::{Bucket, Entry, writer_of};
+use crate::bugs::CausalBug;
 
 /// The most entries in the clock of one write, including its own: half a kilobyte.
 pub(super) const CLOCK_ENTRIES_MAX: usize = 32;
@@ -105,7 +104,6 @@ pub(super) fn siblings_of<'a>(
 ) -> Vec<CausalWrite<'a>> {
     let mut writes = unsuperseded(entries);
     writes.sort_unstable_by_key(|write| write.entry.stamp);
-    #[cfg(feature = "planted")]
     if CausalBug::DropsSiblings.is_injected() {
         writes.drain(..writes.len().saturating_sub(1));
     }
@@ -117,11 +115,7 @@ pub(super) fn siblings_of<'a>(
 /// The record that replaces such a write may arrive late or never. Merely hiding the write would
 /// let it return when its successor is deleted or expires.
 pub(super) fn remove_superseded(bucket: &mut Bucket, mut on_removed: impl FnMut(Dot)) {
-    #[cfg(feature = "planted")]
-    if CausalBug::IgnoresReceipts.is_injected() {
-        return;
-    }
-    if bucket.len() < 2 {
+    if bucket.len() < 2 || CausalBug::IgnoresReceipts.is_injected() {
         return;
     }
     let mut kept = Vec::new();
@@ -142,7 +136,6 @@ fn unsuperseded<'a>(entries: impl IntoIterator<Item = &'a Entry>) -> Vec<CausalW
     let mut writes: Vec<_> = entries.into_iter().map(CausalWrite::of).collect();
     if writes.len() > 1 {
         let past: VectorClock = writes.iter().flat_map(|write| write.past()).collect();
-        #[cfg(feature = "planted")]
         let past = if CausalBug::KeepsDominated.is_injected() { VectorClock::new() } else { past };
         writes.retain(|write| !write.is_covered_by(&past));
     }
@@ -172,8 +165,9 @@ pub(super) fn encode(
     let mut clock = clock_of(parents);
     clock.extend(seen.into_iter().flat_map(VectorClock::iter));
     let mut past: Vec<_> = clock.iter().filter(|&(other, _)| other != actor).collect();
-    #[cfg(feature = "planted")]
-    past.retain(|_| !CausalBug::OmitsSeen.is_injected());
+    if CausalBug::OmitsSeen.is_injected() {
+        past.clear();
+    }
     if past.len() >= CLOCK_ENTRIES_MAX {
         let dots: VectorClock = parents.iter().map(|parent| parent.dot()).collect();
         past.sort_by_key(|&(actor, counter)| Reverse((dots.get(actor) > 0, counter)));

@@ -3,12 +3,11 @@
 use weft_proto::clock::vector::VectorClock;
 
 use super::causal::{self, CausalWrite};
-#[cfg(feature = "planted")]
-use super::causal_bugs::CausalBug;
 use super::crdt::ShareUpdate;
 use super::entry::Entry;
 use super::error::ReplicatedError;
 use super::receipt::{KeyId, actor_of};
+use crate::bugs::CausalBug;
 
 /// The most actors that one process uses, and so the most siblings that it can add to a key.
 ///
@@ -36,7 +35,6 @@ impl CausalChange {
         let is_seen = |write: &CausalWrite<'_>| seen.is_none_or(|seen| write.is_covered_by(seen));
         let stored: Vec<_> = current.iter().map(CausalWrite::of).collect();
         let absent = seen.map_or(Ok(Vec::new()), |seen| key.verify(seen, &stored))?;
-        #[cfg(feature = "planted")]
         let absent = if CausalBug::IgnoresReceipts.is_injected() { Vec::new() } else { absent };
         let (parents, kept): (Vec<_>, Vec<_>) = stored.into_iter().partition(is_seen);
         let replaced = parents.iter().map(|parent| parent.entry.clone()).collect();
@@ -46,7 +44,6 @@ impl CausalChange {
         let actor = actors
             .find(|&actor| kept.iter().all(|write| write.dot().0 != actor))
             .ok_or(ReplicatedError::TooManySiblings { max: ACTORS_MAX })?;
-        #[cfg(feature = "planted")]
         let parents =
             if CausalBug::ClaimsUnseen.is_injected() { [parents, kept].concat() } else { parents };
         let share = causal::encode(actor, (&parents, seen), region, value);

@@ -16,6 +16,7 @@ use super::causal_context::{CausalContext, Dot};
 use super::entry::{Content, Entry, Stamp, is_same_value};
 use super::expiry;
 use super::storage::Storage;
+use crate::bugs::{Bug, Bugs, CausalBug};
 use crate::publish::Addition;
 
 /// The number of low hash bits that come from the field. The rest come from the key, so the fields
@@ -50,20 +51,15 @@ pub(super) struct OwnShares {
     /// For each previous generation, the sequence number from which this replica has seen all of
     /// its records, so that no unseen one can arrive.
     pub(super) previous_generations: BTreeMap<Origin, u64>,
-    /// See [`InjectedBugs::takes_all_shares`](super::InjectedBugs::takes_all_shares).
-    #[cfg(feature = "planted")]
-    pub(super) takes_all_shares: bool,
+    pub(super) bugs: Bugs,
 }
 
 impl OwnShares {
     pub(super) fn contains(&self, entry: &Entry) -> bool {
-        #[cfg(feature = "planted")]
-        if self.takes_all_shares {
-            return true;
-        }
         let is_complete = |from: &u64| entry.seq >= *from;
         entry.content().share_id.ends_with(&self.writer.to_be_bytes())
             || self.previous_generations.get(&entry.stamp.origin).is_some_and(is_complete)
+            || Bug::TakesAllShares.is(self.bugs)
     }
 }
 
@@ -143,9 +139,7 @@ pub(super) fn apply(
     let content = Content { key, share_id: &share_id, tags: tags.as_bytes(), value };
     let new = Entry::new(hashes.0, stamp, seq, content, expiry::deadline(now, ttl_ms));
     let is_superseded = |entry: &Entry| entry.key() == key && superseded.contains(entry.dot());
-    let is_causal = storage.is_causal();
-    #[cfg(feature = "planted")]
-    let is_causal = is_causal && !super::causal_bugs::CausalBug::SharesDeadline.is_injected();
+    let is_causal = storage.is_causal() && !CausalBug::SharesDeadline.is_injected();
     storage.edit(hashes.0, |bucket| {
         let deadline = if is_causal {
             let parents: Vec<_> = bucket.iter().filter(|entry| is_superseded(entry)).collect();

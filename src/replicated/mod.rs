@@ -44,7 +44,6 @@
 //! | `crdt` | Per-writer CRDT state (shares) |
 //! | `additions` | The log from which a folded share is rebuilt after a reset |
 //! | `causal` | The vector clocks in the shares of a causal namespace |
-//! | `causal_bugs` | Injected bugs in those clocks |
 //! | `expiry` | Rules that give a value one deadline on all replicas |
 //! | `capacity` | The size limit |
 //! | `history` | Previous versions of keys |
@@ -72,8 +71,6 @@ mod batch_writer;
 mod builder;
 mod capacity;
 mod causal;
-#[cfg(feature = "planted")]
-mod causal_bugs;
 mod causal_context;
 mod causal_write;
 mod contiguous;
@@ -118,8 +115,6 @@ pub(crate) use self::admission::FIRST_PEER_LATCH;
 pub(crate) use self::audit::AuditedReplica;
 pub(crate) use self::batch_writer::BatchWriter;
 pub use self::builder::ReplicatedBuilder;
-#[cfg(feature = "planted")]
-pub use self::causal_bugs::CausalBug;
 #[cfg(feature = "regions")]
 pub(crate) use self::cross_region::{
     CrossRegionRound, RoundFailure, is_incompatible, is_replicated, is_synced, is_withheld_from,
@@ -150,47 +145,3 @@ pub(crate) use self::service::{Published, ReplicaService};
 pub use self::snapshot::Snapshot;
 pub use self::write::ReplicatedWrite;
 pub use self::write_batch::{BatchMark, PUBLISH_BYTES_MAX, ReadPoint, SetOptions, WriteBatch};
-
-/// Injected bugs, each of which disables one safeguard to prove that the checkers detect it.
-#[cfg(feature = "planted")]
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct InjectedBugs {
-    /// Adds unrecoverable records to the causal context.
-    pub(crate) lost_counts_as_seen: bool,
-    /// Ignores the remote causal context, so anti-entropy never removes a value.
-    pub(crate) ignores_remote_context: bool,
-    /// Makes a writer fold other writers' shares into its own.
-    pub(crate) takes_all_shares: bool,
-    /// Adds the records that a peer applied before it opened the namespace to the causal context.
-    pub(crate) adopted_counts_as_seen: bool,
-    /// Stores a record's value even if the record is already in the causal context.
-    pub(crate) reapplies_seen_records: bool,
-    /// Extends the remote causal context to records that the responder applies only after it has
-    /// listed its entries.
-    pub(crate) overstates_remote_context: bool,
-    /// Merges the local causal context into the remote one.
-    pub(crate) merges_contexts: bool,
-    /// Makes anti-entropy copy values, but neither the highest version nor the last `clear`.
-    pub(crate) clear_not_copied: bool,
-    /// Makes a replica declare itself synchronized whenever it knows of no synchronized replica,
-    /// without waiting for other members to respond.
-    pub(crate) syncs_without_asking: bool,
-    /// Counts the time to live of a late record from its arrival, and never verifies it.
-    pub(crate) deadlines_unverified: bool,
-    /// Counts a batch as acknowledged when its last record is.
-    pub(crate) acks_cover_last_record: bool,
-    /// Gives a replica that starts alone ordinary versions.
-    pub(crate) trusts_silence: bool,
-    /// Gives ordinary versions to a region that has not been compared with another.
-    pub(crate) trusts_own_region: bool,
-    /// Keeps the records of restored values in the causal context when those expire.
-    pub(crate) trusts_restored_deadlines: bool,
-    /// Serves although this peer is shut out or has too few members.
-    pub(crate) serves_unjoined: bool,
-    /// Keeps additions in this peer's share although another peer has removed them.
-    pub(crate) ignores_resets: bool,
-    /// Forgets expired shares although an unreachable replica may have extended them.
-    pub(crate) forgets_expired_shares: bool,
-    /// Keeps and exports values although another replica limits them to other regions.
-    pub(crate) ignores_other_lists: bool,
-}

@@ -32,6 +32,7 @@ use super::namespace::ReplicaTable;
 use super::ordered::HeldBatches;
 use super::replica::{Delivery, Replica};
 use super::write_time::with_time_tag;
+use crate::bugs::{Bug, Bugs};
 use crate::log;
 use crate::publish::{Change, Outgoing, WriteOutcome};
 use crate::registry::{Invalidation, Registry};
@@ -136,8 +137,7 @@ pub(crate) struct ReplicaService {
     /// The first record of the latest local write that has a sequence number.
     write_start: Option<Dot>,
     text_pool: TextPool,
-    #[cfg(feature = "planted")]
-    pub(crate) bugs: super::InjectedBugs,
+    pub(crate) bugs: Bugs,
 }
 
 impl ReplicaService {
@@ -164,8 +164,7 @@ impl ReplicaService {
             batch: None,
             write_start: None,
             text_pool: TextPool::default(),
-            #[cfg(feature = "planted")]
-            bugs: super::InjectedBugs::default(),
+            bugs: Bugs::default(),
         }
     }
 
@@ -199,7 +198,6 @@ impl ReplicaService {
                 if let Some(reason) = self.refusal.clone().filter(|_| is_first_replica) {
                     log::warn!("not serving replicated values: {reason}");
                 }
-                #[cfg(feature = "planted")]
                 replica.inject_bugs(self.bugs, node);
                 self.schedule.insert((replica.scheduled_at, name.clone()));
                 replica
@@ -224,8 +222,7 @@ impl ReplicaService {
     /// Starts or stops refusing service.
     fn review_admission(&mut self, node: &Node, registry: &Registry, now: Now) {
         let refusal = self.admission.refusal(node, now);
-        #[cfg(feature = "planted")]
-        let refusal = refusal.filter(|_| !self.bugs.serves_unjoined);
+        let refusal = refusal.filter(|_| !Bug::ServesUnjoined.is(self.bugs));
         if refusal == self.refusal {
             return;
         }

@@ -2,7 +2,7 @@
 
 use weft_proto::event::Planted;
 
-use crate::replicated::InjectedBugs;
+use crate::bugs::{Bug, Bugs};
 
 /// A bug that can be injected into simulated peers, to test the invariant checkers.
 #[doc(alias = "InjectedBug")]
@@ -174,23 +174,22 @@ impl Plant {
     /// Returns whether this bug affects only replicated namespaces.
     #[must_use]
     pub fn is_of_holders(self) -> bool {
-        Self::replica_switches(Some(self)) != InjectedBugs::default()
+        Self::replica_switches(Some(self)) != Bugs::default()
     }
 
     /// Returns the switches that inject `plant` into replicas.
-    pub(super) fn replica_switches(plant: Option<Self>) -> InjectedBugs {
-        InjectedBugs {
-            lost_counts_as_seen: plant == Some(Self::GoneIsSeen),
-            ignores_remote_context: plant == Some(Self::SeenNotShown),
-            takes_all_shares: plant == Some(Self::SharesOfOthers),
-            adopted_counts_as_seen: plant == Some(Self::AdoptedIsSeen),
-            reapplies_seen_records: plant == Some(Self::SeenNotAsked),
-            overstates_remote_context: plant == Some(Self::SeenLate),
-            merges_contexts: plant == Some(Self::SeenUnited),
-            clear_not_copied: plant == Some(Self::ClearNotCopied),
-            syncs_without_asking: plant == Some(Self::WholeUnasked),
-            ..InjectedBugs::default()
-        }
+    pub(super) fn replica_switches(plant: Option<Self>) -> Bugs {
+        Bugs::of(&[
+            (Bug::LostCountsAsSeen, plant == Some(Self::GoneIsSeen)),
+            (Bug::IgnoresRemoteContext, plant == Some(Self::SeenNotShown)),
+            (Bug::TakesAllShares, plant == Some(Self::SharesOfOthers)),
+            (Bug::AdoptedCountsAsSeen, plant == Some(Self::AdoptedIsSeen)),
+            (Bug::ReappliesSeenRecords, plant == Some(Self::SeenNotAsked)),
+            (Bug::OverstatesRemoteContext, plant == Some(Self::SeenLate)),
+            (Bug::MergesContexts, plant == Some(Self::SeenUnited)),
+            (Bug::ClearNotCopied, plant == Some(Self::ClearNotCopied)),
+            (Bug::SyncsWithoutAsking, plant == Some(Self::WholeUnasked)),
+        ])
     }
 
     /// Returns the switches that inject `plant` into the protocol state machine.

@@ -14,6 +14,7 @@ use super::event::Flushed;
 use super::event::{AppliedBatch, WatchBatch, WatchEvent};
 use super::filter::{Matcher, WatchFilter};
 use super::page::{Item, Missing, Page, PageRequest};
+use crate::bugs::{Bug, Bugs};
 
 /// The sans-I/O state machine that orders the events of one watcher.
 #[derive(Debug)]
@@ -42,9 +43,7 @@ pub(crate) struct Sequencer {
     /// log.
     #[cfg(feature = "regions")]
     caught_up: usize,
-    /// Injected bug: delivers batches in arrival order instead of sequence order.
-    #[cfg(feature = "planted")]
-    pub(crate) skips_ordering: bool,
+    pub(crate) bugs: Bugs,
 }
 
 /// An unfiltered unit of delivery, in the order of each stream.
@@ -77,8 +76,7 @@ impl Sequencer {
             required_requests: 0,
             #[cfg(feature = "regions")]
             caught_up: 0,
-            #[cfg(feature = "planted")]
-            skips_ordering: false,
+            bugs: Bugs::default(),
         }
     }
 
@@ -192,8 +190,7 @@ impl Sequencer {
     }
 
     fn handle_applied(&mut self, batch: Arc<AppliedBatch>) {
-        #[cfg(feature = "planted")]
-        if self.skips_ordering {
+        if Bug::SkipsOrdering.is(self.bugs) {
             let first = batch.first_seq;
             return self.ready.push_back(Item::Batch(batch, first));
         }

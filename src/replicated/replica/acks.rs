@@ -10,6 +10,7 @@ use weft_proto::range_set::RangeSet;
 use weft_proto::time::Instant;
 
 use super::Replica;
+use crate::bugs::Bug;
 use crate::publish::{Change, WriteOutcome};
 use crate::replicated::causal_context::Dot;
 use crate::replicated::message::Message;
@@ -64,8 +65,7 @@ impl Replica {
         change: Arc<Change>,
         now: Instant,
     ) {
-        #[cfg(feature = "planted")]
-        let first = if self.bugs.acks_cover_last_record { record } else { first };
+        let first = if Bug::AcksCoverLastRecord.is(self.bugs) { record } else { first };
         // A batch spans two streams if this peer changed its generation while publishing it.
         if self.acks.unacked.len() >= UNACKED_MAX || first.origin != record.origin {
             return change.complete(WriteOutcome::UnderReplicated(0));

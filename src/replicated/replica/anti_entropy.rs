@@ -8,6 +8,7 @@ use weft_proto::time::Instant;
 
 use super::verify::LATE_AFTER;
 use super::{MemberState, ROUND_BACKOFF, ROUND_INTERVAL, Replica, Role};
+use crate::bugs::Bug;
 use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::causal_context::{CausalContext, Dot};
 use crate::replicated::entry::Entry;
@@ -100,8 +101,6 @@ impl Replica {
 
     /// Applies a response to the current round.
     pub(super) fn handle_response(&mut self, node: &mut Node, now: Instant, message: Message) {
-        #[cfg(feature = "planted")]
-        let message = self.corrupt_response(message);
         if matches!(message, Message::FingerprintResponse { .. }) {
             self.expire(now);
         }
@@ -123,8 +122,19 @@ impl Replica {
                 false
             }
             Message::ContextResponse {
-                highest_version, cleared_version, is_last, ranges, ..
+                mut highest_version,
+                mut cleared_version,
+                is_last,
+                mut ranges,
+                ..
             } => {
+                if Bug::ClearNotCopied.is(self.bugs) {
+                    (highest_version, cleared_version) = (0, 0);
+                }
+                if Bug::OverstatesRemoteContext.is(self.bugs) {
+                    // As if the responder applied eight records of each stream during the round.
+                    ranges.iter_mut().for_each(|(.., hi)| *hi += 8);
+                }
                 self.highest_version = self.highest_version.max(highest_version);
                 if cleared_version > self.shared.storage.cleared_version() {
                     self.shared.storage.clear(cleared_version);
@@ -201,10 +211,14 @@ impl Replica {
         (is_late, is_unverified): (bool, bool),
         now: Instant,
     ) {
-        #[cfg(feature = "planted")]
-        self.corrupt_remote_context();
+        if let Some(round) = self.round.as_mut().filter(|_| Bug::MergesContexts.is(self.bugs)) {
+            round.remote_context.merge(self.context.clone());
+        }
         self.check_snapshot_against(entries, now);
         let Some(round) = &mut self.round else { return };
+        if Bug::IgnoresRemoteContext.is(self.bugs) {
+            round.remote_context = CausalContext::default();
+        }
         self.highest_version =
             entries.iter().map(|entry| entry.stamp.version).fold(self.highest_version, u64::max);
         for entry in entries.iter().filter(|entry| is_late && entry.deadline != NEVER) {

@@ -14,6 +14,7 @@ use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
 
 use super::verify::LATE_AFTER;
 use super::{LastWrite, Replica};
+use crate::bugs::Bug;
 use crate::replicated::causal_context::Dot;
 use crate::replicated::crdt;
 use crate::replicated::entry::{Content, Entry, Stamp, field_of};
@@ -223,11 +224,7 @@ impl Replica {
             ValueChange::Share { lives_ms: ttl_ms, field, .. } => (ttl_ms, Some(field)),
             _ => return true,
         };
-        #[cfg(feature = "planted")]
-        if self.bugs.deadlines_unverified {
-            return true;
-        }
-        if ttl_ms == 0 || delivery.is_own {
+        if ttl_ms == 0 || delivery.is_own || Bug::DeadlinesUnverified.is(self.bugs) {
             return true;
         }
         if u128::from(age_ms.unsigned_abs()) > LATE_AFTER.as_millis() {
@@ -290,8 +287,7 @@ impl Replica {
         };
         let reflects = self.round.as_ref().is_some_and(|round| round.reflects(entry_hash, dot));
         let is_seen = self.context.contains(dot) || reflects;
-        #[cfg(feature = "planted")]
-        let is_seen = is_seen && !self.bugs.reapplies_seen_records;
+        let is_seen = is_seen && !Bug::ReappliesSeenRecords.is(self.bugs);
         let (stamp, now) = (Stamp { version: record.version, origin: dot.origin }, now.as_nanos());
         let mut entry = |tags: Tags<'_>, value, deadline| {
             let content = Content { key: record.key, share_id: &[], tags: tags.as_bytes(), value };
@@ -381,11 +377,10 @@ impl Replica {
             self.context.insert((lost.origin, lost.lo.0, lost.hi.0));
             return;
         }
-        #[cfg(feature = "planted")]
         if let FlushReason::GoneShards(lost)
         | FlushReason::GoneNamespaces(lost)
         | FlushReason::Gone(lost) = flush.reason
-            && self.bugs.lost_counts_as_seen
+            && Bug::LostCountsAsSeen.is(self.bugs)
         {
             self.context.insert((lost.origin, lost.lo.0, lost.hi.0));
         }
@@ -407,10 +402,7 @@ impl Replica {
         // never reached this region.
         let is_region = cluster.common() != cluster.as_str();
         let mut own_shares = self.shared.own_shares.lock().unwrap_or_else(PoisonError::into_inner);
-        #[cfg(feature = "planted")]
-        {
-            own_shares.takes_all_shares = self.bugs.takes_all_shares;
-        }
+        own_shares.bugs = self.bugs;
         let generations: Vec<_> = self
             .context
             .generations_of(own.peer)

@@ -10,6 +10,7 @@ use weft_proto::id::{Label, PeerId};
 use weft_proto::node::Node;
 
 use super::{Replica, Role};
+use crate::bugs::Bug;
 use crate::log;
 use crate::replicated::namespace::{Problem, SyncState};
 use crate::replicated::residency::Residency;
@@ -32,9 +33,10 @@ impl Replica {
         id: PeerId,
         (schema, is_synced): (String, bool),
     ) -> bool {
-        let limits_regions = Residency::is_in_schema(&schema) && !self.ignores_other_lists();
-        let is_limited =
-            limits_regions || self.shared.residency.is_some() && !self.ignores_other_lists();
+        let limits_regions =
+            Residency::is_in_schema(&schema) && !Bug::IgnoresOtherLists.is(self.bugs);
+        let is_limited = limits_regions
+            || self.shared.residency.is_some() && !Bug::IgnoresOtherLists.is(self.bugs);
         let mismatch = (schema != self.shared.schema).then(|| Mismatch {
             peer: name_of(node, id),
             schema,
@@ -96,13 +98,13 @@ impl Replica {
     /// They are empty if a peer of `b31bfee` has dropped their names.
     pub(in crate::replicated) fn check_regions(&self, regions: Option<&[Label]>) -> bool {
         let Some(regions) = regions else {
-            return self.shared.residency.is_none() || self.ignores_other_lists();
+            return self.shared.residency.is_none() || Bug::IgnoresOtherLists.is(self.bugs);
         };
         let is_same = |own: &Residency| {
             regions.is_empty() || own.names().eq(regions.iter().map(Label::as_str))
         };
-        let is_same =
-            self.shared.residency.as_ref().is_some_and(is_same) || self.ignores_other_lists();
+        let is_same = self.shared.residency.as_ref().is_some_and(is_same)
+            || Bug::IgnoresOtherLists.is(self.bugs);
         if !is_same {
             self.seal();
         }
@@ -114,14 +116,6 @@ impl Replica {
         if !self.shared.is_sealed.swap(true, Relaxed) {
             self.publish_findings();
         }
-    }
-
-    const fn ignores_other_lists(&self) -> bool {
-        #[cfg(feature = "planted")]
-        if self.bugs.ignores_other_lists {
-            return true;
-        }
-        false
     }
 
     pub(super) fn publish_findings(&self) {

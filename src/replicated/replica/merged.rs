@@ -8,6 +8,7 @@ use weft_proto::time::Instant;
 use weft_proto::wire::value::RecordRanges;
 
 use super::{Delivery, Replica};
+use crate::bugs::Bug;
 use crate::log;
 use crate::replicated::additions::Removal;
 use crate::replicated::causal_context::Dot;
@@ -26,11 +27,9 @@ const DOUBTS_MAX: usize = 65_536;
 impl Replica {
     /// Notes that another replica has fallen silent without leaving.
     pub(super) fn on_lost_contact(&mut self, now: Instant) {
-        #[cfg(feature = "planted")]
-        if self.bugs.forgets_expired_shares {
-            return;
+        if !Bug::ForgetsExpiredShares.is(self.bugs) {
+            self.remembers_until = now + CONTACT_WAIT;
         }
-        self.remembers_until = now + CONTACT_WAIT;
     }
 
     /// Keeps the tombstones of expired shares while another replica may have extended them, so that
@@ -136,8 +135,7 @@ impl Replica {
     }
 
     fn remove_additions(&mut self, share: &Entry, is_removed: impl Fn(Dot, u64) -> bool) {
-        #[cfg(feature = "planted")]
-        if self.bugs.ignores_resets {
+        if Bug::IgnoresResets.is(self.bugs) {
             return;
         }
         let removal = self.shared.additions().remove(share, is_removed);

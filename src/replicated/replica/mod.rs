@@ -12,8 +12,6 @@ mod anti_entropy;
 mod apply;
 mod compatibility;
 mod groups;
-#[cfg(feature = "planted")]
-mod injected_bugs;
 mod merged;
 mod messages;
 mod provisional;
@@ -55,6 +53,7 @@ use super::restored_deadlines::RestoredDeadlines;
 use super::spares::Spares;
 use super::unverified_file::UnverifiedFile;
 use super::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
+use crate::bugs::{Bug, Bugs};
 
 /// How far a caller's vector clock can advance a replica's versions: one day, which covers a wall
 /// clock in the wrong time zone. Without a limit, one invalid counter could exhaust the versions.
@@ -265,8 +264,7 @@ pub(super) struct Replica {
     reassembler: Reassembler,
     acks: Acks,
     spares: Spares,
-    #[cfg(feature = "planted")]
-    bugs: super::InjectedBugs,
+    bugs: Bugs,
 }
 
 impl Replica {
@@ -330,12 +328,24 @@ impl Replica {
             reassembler: Reassembler::default(),
             acks: Acks::default(),
             spares: Spares::default(),
-            #[cfg(feature = "planted")]
-            bugs: super::InjectedBugs::default(),
+            bugs: Bugs::default(),
         };
         replica.reset_own_shares(origin);
         replica.update_members(node, now);
         replica
+    }
+
+    /// Enables injected bugs when the namespace is opened.
+    pub(super) fn inject_bugs(&mut self, bugs: Bugs, node: &Node) {
+        self.bugs = bugs;
+        if Bug::TrustsRestoredDeadlines.is(bugs) {
+            let everything = self.context.clone();
+            take(&mut self.restored_deadlines).confirm(&mut self.context, &everything);
+        }
+        if Bug::AdoptedCountsAsSeen.is(bugs) {
+            node.greatest_applied()
+                .for_each(|(origin, seq)| self.context.insert((origin, 1, seq.0)));
+        }
     }
 
     /// Picks a new writer ID, and stops building on the shares of previous generations.
@@ -687,8 +697,7 @@ impl Replica {
         }
         let has_authority = self.members.values().any(|it| is_source(it) && self.is_authority(it));
         let is_alone = !has_authority && (self.replica_count() == 0 || self.awaits_region());
-        #[cfg(feature = "planted")]
-        let is_alone = is_alone && !self.bugs.trusts_silence;
+        let is_alone = is_alone && !Bug::TrustsSilence.is(self.bugs);
         // A causal write replaces only what its writer has seen, whatever its version.
         let is_provisional = is_alone && !self.shared.storage.is_causal();
         self.provisional = is_provisional.then(|| Provisional::new(self.highest_version, now));
@@ -698,8 +707,7 @@ impl Replica {
     /// Returns whether this replica may declare itself synchronized, because no other replica can
     /// be.
     fn can_bootstrap(&self, node: &Node, now: Instant) -> bool {
-        #[cfg(feature = "planted")]
-        if self.bugs.syncs_without_asking && !self.has_met_synced {
+        if Bug::SyncsWithoutAsking.is(self.bugs) && !self.has_met_synced {
             return true;
         }
         let own_id = node.origin().peer;

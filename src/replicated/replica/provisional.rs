@@ -15,6 +15,7 @@ use weft_proto::id::Origin;
 use weft_proto::time::{Instant, Now};
 
 use super::{MemberState, Replica, Role};
+use crate::bugs::Bug;
 use crate::log;
 use crate::replicated::entry::Entry;
 use crate::replicated::expiry::mark_version;
@@ -80,12 +81,10 @@ impl Replica {
 
     /// Returns whether this replica is or becomes provisional together with its whole region.
     pub(super) fn awaits_region(&self) -> bool {
-        #[cfg(feature = "planted")]
-        if self.bugs.trusts_own_region {
-            return false;
-        }
         let is_linked = self.has_met_linked || self.shared.is_linked.load(Relaxed);
-        is_linked && (self.is_provisional() || !self.shared.is_synced())
+        is_linked
+            && (self.is_provisional() || !self.shared.is_synced())
+            && !Bug::TrustsOwnRegion.is(self.bugs)
     }
 
     /// Returns whether a member that is synchronized has all values that this replica waits for.

@@ -31,6 +31,7 @@ use super::entry::{Bucket, Entry, Stamp};
 use super::expiry::{self, NEVER, tombstone_deadline};
 use super::feed::Followers;
 use super::history::History;
+use crate::bugs::CausalBug;
 
 /// The highest bits of a hash select its leaf (W-70).
 const LEAF_BITS: u32 = 12;
@@ -199,8 +200,7 @@ impl Storage {
             if self.followers.any() {
                 self.followers.edited(before, &after);
             }
-            #[cfg(feature = "planted")]
-            if super::causal_bugs::CausalBug::CountsOverwrites.is_injected() && !before.is_empty() {
+            if CausalBug::CountsOverwrites.is_injected() && !before.is_empty() {
                 self.conflicts.as_ref().map(|conflicts| conflicts.fetch_add(1, Relaxed));
             }
             if let Some(conflicts) = self.conflicts.as_ref().filter(|_| after.len() > 1) {

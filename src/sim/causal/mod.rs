@@ -13,7 +13,7 @@ mod workload;
 
 pub(super) use self::snapshot_dir::SnapshotDir;
 pub(super) use self::workload::Workload;
-pub use crate::replicated::CausalBug;
+pub use crate::bugs::CausalBug;
 
 /// The bugs that can be injected, by their `weft-sim causal --plant` names.
 pub const BUGS: &[(&str, CausalBug)] = &[

@@ -14,6 +14,7 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 use super::Run;
 use super::actions::Action;
 use super::calls::{Call, CallKind};
+use crate::bugs::Bug;
 use crate::replicated::Replicated;
 use crate::sim::faults::FaultKind;
 use crate::sim::links::nanos;
@@ -84,7 +85,7 @@ impl Run {
             value.writer = value.writer.filter(|&(writer, _)| writer != peer);
         }
         let switches = &mut self.sim.processes[peer.0].peer.replicas.bugs;
-        switches.deadlines_unverified = self.expiring.has_injected_bug;
+        switches.add(Bug::DeadlinesUnverified, self.expiring.has_injected_bug);
         let replica = self.sim.replicated(peer, NAMESPACE, LIMIT_BYTES);
         self.expiring.replicas.insert(peer, replica);
     }

@@ -12,6 +12,7 @@ use super::Run;
 use super::actions::{Action, Handle, LOAD_DELAY, Pending};
 use super::calls::{Call, CallKind, SourceRead};
 use super::items::{Item, ItemCodec};
+use crate::bugs::Bug;
 use crate::cache::{Answer, Cache};
 use crate::loading::{FetchError, RemoteLoader};
 use crate::rpc::Listener;
@@ -77,7 +78,7 @@ impl Run {
             let codec = ItemCodec(Arc::clone(&self.sim.processes[peer.0].clock));
             let bound = (!self.plan.keeps_stale).then_some(self.plan.max_staleness);
             let mut remote = RemoteLoader::new(Box::new(codec), bound, Duration::MAX);
-            remote.ignores_token = self.plan.plant == Some(Plant::AnswersHasty);
+            remote.bugs.add(Bug::IgnoresToken, self.plan.plant == Some(Plant::AnswersHasty));
             SingleFlight {
                 remote: Arc::new(remote),
                 requests: self.caches[peer.0].listen_for_loads(),

@@ -14,6 +14,7 @@ use std::time::Duration;
 use weft_proto::id::{Boot, KeyHasher, Origin, PeerId, Seq};
 
 use super::Run;
+use crate::bugs::Bug;
 use crate::sim::checker::Checker;
 use crate::sim::injected_bugs::Plant;
 use crate::sim::options::{Note, PeerAt};
@@ -68,7 +69,7 @@ impl Run {
             first_issued: BTreeMap::new(),
             delivered: BTreeMap::new(),
         };
-        watcher.order.skips_ordering = delivers_on_arrival;
+        watcher.order.bugs.add(Bug::SkipsOrdering, delivers_on_arrival);
         watcher.read(&self.sim, &mut self.checker);
         self.watcher = Some(watcher);
     }
@@ -141,7 +142,7 @@ impl Watcher {
         let cursor = self.order.cursor().expect("watcher has started").to_string();
         let cursor: Cursor = cursor.parse().expect("cursor round-trips through text");
         self.order = Sequencer::new(WatchFilter::all().after(cursor), &self.hasher);
-        self.order.skips_ordering = self.delivers_on_arrival;
+        self.order.bugs.add(Bug::SkipsOrdering, self.delivers_on_arrival);
         self.flushes = FlushHistory::new(sim.node(self.peer).config().boot);
         self.channel.clear();
     }

@@ -12,6 +12,7 @@ use futures_util::future::LocalBoxFuture;
 use weft_proto::id::Label;
 
 use super::{NAMES, Region, Size, World};
+use crate::bugs::Bug;
 use crate::replicated::{ReplicatedBuilder, ReplicatedError};
 use crate::sim::options::PeerAt;
 use crate::sim::rng::Draw;
@@ -83,7 +84,7 @@ impl Region {
         let Some(first) = listed.names().next() else { return };
         let claimed = if listed.contains(&self.name) { self.name.as_str() } else { first };
         let bugs = &mut self.sim.processes[peer.0].peer.replicas.bugs;
-        bugs.ignores_other_lists = self.config.other_lists_ignored;
+        bugs.add(Bug::IgnoresOtherLists, self.config.other_lists_ignored);
         let mailbox = self.sim.processes[peer.0].registry.mailbox();
         mailbox.set_region(Label::new(claimed).expect("valid region name"));
         let open = |builder: ReplicatedBuilder<_>| builder.regions(listed.names()).open_unsynced();

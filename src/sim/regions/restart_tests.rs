@@ -2,6 +2,7 @@
 
 use super::tests::{FROM, SECOND, TO};
 use super::*;
+use crate::bugs::Bug;
 use crate::replicated::ReplicatedWrite;
 use crate::sim::tests::replicated::finish;
 
@@ -34,7 +35,7 @@ fn restart_region(trusts_own_region: bool) -> World {
         world.write_cart(2, |replica| replica.set(key, &vec![100]));
     }
     for process in &mut world.regions[TO].sim.processes {
-        process.peer.replicas.bugs.trusts_own_region = trusts_own_region;
+        process.peer.replicas.bugs.add(Bug::TrustsOwnRegion, trusts_own_region);
     }
     world.reopen_carts(TO, |builder| builder);
     world.write_remote_cart(1, |replica| replica.set("counter", &vec![1]));

@@ -6,7 +6,8 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::checker::{Checker, Contents, Value};
-use crate::replicated::{InjectedBugs, Replicated, ReplicatedError};
+use crate::bugs::Bugs;
+use crate::replicated::{Replicated, ReplicatedError};
 use crate::sim::causal::SnapshotDir;
 use crate::sim::{Draw, PeerAt, Sim, StartOptions};
 
@@ -39,7 +40,7 @@ struct Host {
 pub(super) struct Fleet {
     sim: Sim,
     rng: Draw,
-    bugs: InjectedBugs,
+    bugs: Bugs,
     dir: SnapshotDir,
     hosts: Vec<Host>,
     size: usize,
@@ -52,7 +53,7 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    pub(super) fn start(seed: u64, bugs: InjectedBugs) -> Result<Self, String> {
+    pub(super) fn start(seed: u64, bugs: Bugs) -> Result<Self, String> {
         let mut rng = Draw::new(!seed);
         let mut fleet = Self {
             sim: Sim::new(seed),

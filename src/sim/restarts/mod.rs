@@ -8,7 +8,7 @@ mod fleet;
 
 use self::fleet::Fleet;
 use super::findings::catch_panic;
-use crate::replicated::InjectedBugs;
+use crate::bugs::{Bug, Bugs};
 
 /// The number of faults in one run.
 const FAULTS: usize = 6;
@@ -35,12 +35,11 @@ pub const BUGS: &[(&str, RestartBug)] = &[
 /// Runs one seed, and returns a description of each invariant violation.
 #[must_use]
 pub fn play(seed: u64, bug: Option<RestartBug>) -> Vec<String> {
-    let bugs = InjectedBugs {
-        trusts_silence: bug == Some(RestartBug::TrustsSilence),
-        trusts_restored_deadlines: bug == Some(RestartBug::TrustsClock),
-        serves_unjoined: bug == Some(RestartBug::ServesUnjoined),
-        ..InjectedBugs::default()
-    };
+    let bugs = Bugs::of(&[
+        (Bug::TrustsSilence, bug == Some(RestartBug::TrustsSilence)),
+        (Bug::TrustsRestoredDeadlines, bug == Some(RestartBug::TrustsClock)),
+        (Bug::ServesUnjoined, bug == Some(RestartBug::ServesUnjoined)),
+    ]);
     let run = || {
         let mut fleet = Fleet::start(seed, bugs)?;
         (0..FAULTS).try_for_each(|_| fleet.suffer_fault())

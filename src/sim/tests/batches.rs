@@ -7,6 +7,7 @@ use futures_util::future::join;
 use weft_proto::rng::mix;
 
 use super::replicated::{finish, get, replicated_mesh, write};
+use crate::bugs::Bug;
 use crate::mesh::Mesh;
 use crate::replicated::{Replicated, ReplicatedError};
 use crate::sim::Sim;
@@ -107,11 +108,10 @@ fn leaving_peer_publishes_its_whole_batch() {
 }
 
 /// Writes batches over a lossy link. Returns how many were acknowledged before they had arrived.
-#[cfg(feature = "planted")]
 fn premature_acks(has_bug: bool) -> usize {
     let mut sim = Sim::new(1);
     let [a, b] = ["a", "b"].map(|name| sim.start(name));
-    sim.processes[a.0].peer.replicas.bugs.acks_cover_last_record = has_bug;
+    sim.processes[a.0].peer.replicas.bugs.add(Bug::AcksCoverLastRecord, has_bug);
     let replicas = [a, b].map(|peer| sim.replicated(peer, "carts", 64 << 20));
     let is_ready =
         |replica: &Replicated<_>| replica.state().is_whole && replica.state().holders == 1;
@@ -125,7 +125,6 @@ fn premature_acks(has_bug: bool) -> usize {
     (0..20).filter(is_premature).count()
 }
 
-#[cfg(feature = "planted")]
 #[test]
 fn acknowledgement_covers_every_record_of_a_batch() {
     assert_eq!(premature_acks(false), 0);

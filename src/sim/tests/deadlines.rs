@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::replicated::{finish, get, lists, replicated_mesh, set, sorted, write};
+use crate::bugs::Bug;
 use crate::replicated::Replicated;
 use crate::sim::faults::FaultKind;
 use crate::sim::random_run::{self, Plan};
@@ -143,7 +144,7 @@ fn miss_extension(outage: Duration, log_age: Option<Duration>, has_bug: bool) ->
     let mut sim = Sim::new(1);
     let peers = ["a", "b", "c"]
         .map(|name| sim.start_with(StartOptions { log_age, ..StartOptions::new(name) }));
-    sim.processes[peers[2].0].peer.replicas.bugs.forgets_expired_shares = has_bug;
+    sim.processes[peers[2].0].peer.replicas.bugs.add(Bug::ForgetsExpiredShares, has_bug);
     let replicas = lists(&mut sim, peers);
     write(&mut sim, peers[0], replicas[0].set("all", &vec![1]).ttl(3 * SECOND)).unwrap();
     sim.run_for(SECOND);

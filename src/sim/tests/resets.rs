@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::replicated::{lists, sorted, write};
+use crate::bugs::Bug;
 use crate::replicated::{Replicated, ReplicatedWrite};
 use crate::sim::{Draw, Sim, StartOptions};
 
@@ -47,7 +48,7 @@ fn wrong_items(seed: u64, ignores_resets: bool) -> Vec<u8> {
     let (mut sim, mut rng) = (Sim::new(seed), Draw::new(seed));
     let peers = ["a", "b", "c"].map(|name| sim.start(name));
     for peer in peers {
-        sim.processes[peer.0].peer.replicas.bugs.ignores_resets = ignores_resets;
+        sim.processes[peer.0].peer.replicas.bugs.add(Bug::IgnoresResets, ignores_resets);
     }
     let replicas = lists(&mut sim, peers);
     sim.links_mut().loss = 0.1;
