@@ -47,6 +47,7 @@
 //! The crate uses only the public API of [`weft`], and needs no async runtime.
 
 mod acl;
+mod bugs;
 mod command;
 mod config;
 mod engine;

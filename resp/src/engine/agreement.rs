@@ -13,6 +13,7 @@ use weft::extension::{After, MemberId};
 use weft::{Finding, Severity};
 
 use super::{Engine, admin};
+use crate::bugs::Bug;
 use crate::config::{Config, DATABASES, DatabaseSet, Eviction};
 use crate::leader::Message;
 
@@ -100,9 +101,8 @@ impl Engine {
         let policies = [Eviction::AllKeysLru, Eviction::VolatileLru, Eviction::NoEviction];
         let caution = |config: &Config| policies.iter().position(|&it| it == config.eviction);
         let policy = policies[upper_median(configs().filter_map(caution))];
-        self.keyspace.agreed_limit = Some((max_bytes, policy));
-        #[cfg(test)]
-        self.keyspace.agreed_limit.take_if(|_| self.election.bugs.trusts_own_limit);
+        self.keyspace.agreed_limit =
+            (!Bug::TrustsOwnLimit.is(self.election.bug)).then_some((max_bytes, policy));
 
         let mut findings = Vec::from_iter(self.modes.differences());
         foreign.clear();

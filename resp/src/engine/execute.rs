@@ -10,6 +10,7 @@ use super::forward::REQUEST_TIMEOUT;
 use super::transaction::aborted;
 use super::watch::Watcher;
 use crate::acl::Permissions;
+use crate::bugs::Bug;
 use crate::command::args::is;
 use crate::command::{self, Context, Effects, Error};
 use crate::config::DATABASES;
@@ -96,8 +97,8 @@ impl Engine {
         if self.served.queued_bytes > QUEUED_BYTES_MAX || request.db >= DATABASES {
             return self.send(from, &Message::Response { id, outcome: None }, After::Nothing);
         }
-        #[cfg(test)]
-        let deadline = if self.election.bugs.ignores_deadlines { Duration::MAX } else { deadline };
+        let deadline =
+            if Bug::IgnoresDeadlines.is(self.election.bug) { Duration::MAX } else { deadline };
         let deadline = deadline.min(self.now + QUEUE_TIME_MAX);
         let incoming = Incoming { from, id, request, deadline };
         self.served.queued_bytes += incoming.bytes();
@@ -139,12 +140,11 @@ impl Engine {
         {
             self.served.queued_bytes -= response.len();
             // An outcome can also depend on the writes of a Rust peer or of another leader.
-            let is_behind = self.served.caught_up.insert(to);
-            #[cfg(test)]
-            let is_behind = is_behind && !self.election.bugs.omits_foreign_writes;
+            let is_behind =
+                self.served.caught_up.insert(to) && !Bug::OmitsForeignWrites.is(self.election.bug);
             let after = if is_behind { After::AllWrites } else { After::OwnWrites };
-            #[cfg(test)]
-            let after = if self.election.bugs.responds_early { After::Nothing } else { after };
+            let after =
+                if Bug::RespondsEarly.is(self.election.bug) { After::Nothing } else { after };
             self.extension.send(to, response, after);
         }
     }
@@ -175,11 +175,8 @@ impl Engine {
             room => room == Some(Ok(true)),
         };
         if let Some(count) = request.transaction.filter(|&count| count > 0) {
-            outcome.is_aborted = !self.watches.finish(watcher, count, &self.keyspace);
-            #[cfg(test)]
-            if self.election.bugs.ignores_watches {
-                outcome.is_aborted = false;
-            }
+            outcome.is_aborted = !self.watches.finish(watcher, count, &self.keyspace)
+                && !Bug::IgnoresWatches.is(self.election.bug);
             if outcome.is_aborted {
                 return outcome;
             }

@@ -13,6 +13,7 @@ use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
 
 use super::Engine;
 use super::client::{Activity, ClientId, Ending, Pending};
+use crate::bugs::Bug;
 use crate::command::Error;
 use crate::command::args::is;
 use crate::leader::{Commands, Message, Outcome, RemoteClock, Request};
@@ -203,12 +204,11 @@ impl Engine {
     pub(super) fn fail_requests_to(&mut self, member: MemberId) {
         for id in self.requests.sent.values().copied().collect::<Vec<_>>() {
             let Activity::Requesting(pending) = &mut self.clients[id].activity else { continue };
-            let Some((_, _request_id)) = pending.sent.filter(|&(to, _)| to == member) else {
+            let Some((_, request_id)) = pending.sent.filter(|&(to, _)| to == member) else {
                 continue;
             };
-            #[cfg(test)]
-            if self.election.bugs.resends_unknown {
-                self.on_response(member, _request_id, None);
+            if Bug::ResendsUnknown.is(self.election.bug) {
+                self.on_response(member, request_id, None);
                 continue;
             }
             match pending.lapses_at.filter(|&at| at > self.now) {

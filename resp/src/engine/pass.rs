@@ -10,6 +10,7 @@ use weft::extension::{After, Change, ChangeKind, Event, MemberId, Update};
 
 use super::Engine;
 use super::client::{ClientId, Ending};
+use crate::bugs::Bug;
 use crate::config::DATABASES;
 use crate::keyspace::{Keyspace, Retention};
 use crate::leader::{Conditions, MAJORITY_WAIT, MINORITY_WAIT, Message, RemoteClock};
@@ -107,8 +108,7 @@ impl Engine {
         if self.keyspace.journal_bytes() == 0 {
             self.keyspace.journal().set_read_point(update.read_point);
             self.keyspace.journal().discard_if_suspended();
-            #[cfg(test)]
-            if self.election.bugs.versions_late_writes {
+            if Bug::VersionsLateWrites.is(self.election.bug) {
                 take(self.keyspace.journal());
             }
         }
@@ -167,12 +167,10 @@ impl Engine {
 
     pub(crate) fn has_left(&self) -> bool {
         let Some(Leaving { deadline, round }) = self.progress.leaving else { return false };
-        #[cfg(test)]
-        if self.election.bugs.skips_handover {
-            return true;
-        }
         let has_handed_over = round.0 > FAREWELL_ROUNDS && self.election.has_successor();
-        self.now >= deadline || has_handed_over && self.clients.len() == 0
+        self.now >= deadline
+            || has_handed_over && self.clients.len() == 0
+            || Bug::SkipsHandover.is(self.election.bug)
     }
 
     /// Stops executing writes if the process was suspended since the pass began. Returns the time.
@@ -196,11 +194,8 @@ impl Engine {
 
     /// Returns whether reads go to the leader, because this agent is still copying its values.
     pub(super) fn forwards_reads(&self) -> bool {
-        #[cfg(test)]
-        if self.election.bugs.reads_while_behind {
-            return false;
-        }
         (self.progress.is_behind || self.progress.is_outdated)
+            && !Bug::ReadsWhileBehind.is(self.election.bug)
             && self.election.followed().is_some_and(|leader| self.election.is_reachable(leader))
     }
 
@@ -359,9 +354,8 @@ impl Engine {
         if self.is_current() && self.progress.recovering_since.is_none() {
             self.progress.fresh_at = self.progress.fresh_at.max(horizon);
         }
-        let is_stale = self.stale_at().is_none_or(|at| self.now >= at);
-        #[cfg(test)]
-        let is_stale = is_stale && !self.election.bugs.ignores_staleness;
+        let is_stale = self.stale_at().is_none_or(|at| self.now >= at)
+            && !Bug::IgnoresStaleness.is(self.election.bug);
         if is_stale && !self.progress.is_stale {
             self.invalidate_all();
         }

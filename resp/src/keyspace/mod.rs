@@ -38,6 +38,7 @@ use self::record::{NEVER, Record};
 use self::table::SHARDS;
 pub(crate) use self::table::WARMED_MAX;
 use self::undo::UndoLog;
+use crate::bugs::Bug;
 use crate::config::{DATABASES, Events, Eviction};
 
 /// The most that a writer's Unix deadline may differ from the local one and still be reported.
@@ -95,20 +96,7 @@ pub(crate) struct Keyspace {
     /// Every event, published or not, as "event key".
     #[cfg(test)]
     pub(crate) emitted: Vec<String>,
-    #[cfg(test)]
-    pub(crate) bugs: InjectedBugs,
-}
-
-/// Switches that each disable one safeguard, to prove that the simulator's checkers notice.
-#[cfg(test)]
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct InjectedBugs {
-    /// Keeps the writes of a transaction or script that a limit has interrupted.
-    pub(crate) skips_rollback: bool,
-    /// Writes to a collection that several keys name.
-    pub(crate) shares_collections: bool,
-    /// Counts a header without elements as a key.
-    pub(crate) counts_empty_collections: bool,
+    pub(crate) bug: Option<Bug>,
 }
 
 /// A collection that the current command has borrowed mutably.
@@ -143,8 +131,7 @@ impl Keyspace {
             counters: Counters::default(),
             #[cfg(test)]
             emitted: Vec::new(),
-            #[cfg(test)]
-            bugs: InjectedBugs::default(),
+            bug: None,
         }
     }
 
@@ -176,8 +163,7 @@ impl Keyspace {
 
     /// Returns the number of keys. Expired ones may count for a moment longer.
     pub(crate) fn len(&self) -> usize {
-        #[cfg(test)]
-        if self.bugs.counts_empty_collections {
+        if Bug::CountsEmptyCollections.is(self.bug) {
             return self.database().table.len();
         }
         self.database().counts().0

@@ -11,6 +11,7 @@ use super::database::Database;
 use super::journal::TouchedMark;
 use super::layout::Kind;
 use super::record::Record;
+use crate::bugs::Bug;
 use crate::config::DATABASES;
 
 /// Room for more steps than this is freed after use.
@@ -117,8 +118,7 @@ impl Keyspace {
 
     /// Closes the savepoint, and withdraws all writes, events and messages since.
     pub(crate) fn roll_back(&mut self) {
-        #[cfg(test)]
-        if self.bugs.skips_rollback {
+        if Bug::SkipsRollback.is(self.bug) {
             return self.release_savepoint();
         }
         let Some(savepoint) = self.undo.savepoint.take() else { return };

@@ -8,6 +8,7 @@ use super::layout::{Kind, Metadata};
 use super::record::{NEVER, Record};
 use super::undo::Step;
 use super::{Keyspace, OpenCollection, Ttl, WrongType};
+use crate::bugs::Bug;
 use crate::config::Events;
 
 /// A rename gives a collection a new ID if its entries take at most this much of a replica: about a
@@ -294,9 +295,7 @@ impl Keyspace {
     fn open<C: Collection>(&mut self, key: &[u8], id: u64, is_new: bool) -> Option<&mut C> {
         let db = self.selected;
         let (index, _, body) = self.databases[db].bodies.get_full(&id)?;
-        let is_shared = body.owners.len() > 1;
-        #[cfg(test)]
-        let is_shared = is_shared && !self.bugs.shares_collections;
+        let is_shared = body.owners.len() > 1 && !Bug::SharesCollections.is(self.bug);
         if is_shared {
             let id = self.unshare(key, id)?;
             return self.open(key, id, is_new);

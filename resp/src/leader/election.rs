@@ -16,6 +16,7 @@ use weft::extension::{After, MemberId};
 
 use super::message::Message;
 use super::missing::{FLAP_MAX, Missing};
+use crate::bugs::Bug;
 
 /// How long an agent may be silent before a barrier proceeds without it. One bad link must not stop
 /// all writes.
@@ -83,8 +84,7 @@ pub(crate) struct Election {
     is_leaving: bool,
     /// Messages to send. The engine empties it in every pass.
     pub(crate) outbox: Vec<(MemberId, Message, After)>,
-    #[cfg(test)]
-    pub(crate) bugs: super::InjectedBugs,
+    pub(crate) bug: Option<Bug>,
 }
 
 impl Election {
@@ -98,8 +98,7 @@ impl Election {
             epoch: 0,
             is_leaving: false,
             outbox: Vec::new(),
-            #[cfg(test)]
-            bugs: super::InjectedBugs::default(),
+            bug: None,
         }
     }
 
@@ -159,8 +158,7 @@ impl Election {
 
     /// Returns how long a write on another agent may remain unknown to this one.
     pub(crate) fn uncertainty(&self) -> Duration {
-        #[cfg(test)]
-        if self.bugs.reclaims_while_partitioned {
+        if Bug::ReclaimsWhilePartitioned.is(self.bug) {
             return Duration::ZERO;
         }
         self.missing.wait(self.present().count() + 1)
@@ -205,11 +203,9 @@ impl Election {
         }
         self.agents.entry(member).and_modify(|agent| agent.has_promised = false);
         self.outbox.push((member, Message::Status { rank: self.rank }, After::Nothing));
-        #[cfg(test)]
-        if self.bugs.ignores_returns {
-            return;
+        if !Bug::IgnoresReturns.is(self.bug) {
+            self.repeat_barrier(now);
         }
-        self.repeat_barrier(now);
     }
 
     pub(crate) fn on_down(&mut self, member: MemberId, now: Duration) {
@@ -220,8 +216,7 @@ impl Election {
 
     /// Moves behind all other agents, because they may have writes that this one must copy first.
     pub(crate) fn step_back(&mut self) {
-        #[cfg(test)]
-        if self.bugs.keeps_rank || self.bugs.ignores_pauses {
+        if Bug::KeepsRank.is(self.bug) || Bug::IgnoresPauses.is(self.bug) {
             return;
         }
         let Some(own) = self.rank else { return };
@@ -232,8 +227,7 @@ impl Election {
 
     /// Handles a pause of this process, during which another agent may have led.
     pub(crate) fn on_pause(&mut self) {
-        #[cfg(test)]
-        if self.bugs.ignores_pauses {
+        if Bug::IgnoresPauses.is(self.bug) {
             return;
         }
         self.repeat_barrier(Duration::ZERO);
@@ -289,14 +283,10 @@ impl Election {
             Some(id) if id == conditions.own => self.run_barrier(now, conditions),
             leader => {
                 (self.role, self.interrupted_at) = (Role::Follower(leader), None);
-                #[cfg(test)]
-                let conditions = Conditions {
-                    is_idle: conditions.is_idle || self.bugs.promises_early,
-                    ..conditions
-                };
+                let is_idle = conditions.is_idle || Bug::PromisesEarly.is(self.bug);
                 let is_copying = conditions.is_loaded
                     && conditions.recovering_since.is_some_and(|at| now < at + PROMISE_DELAY_MAX);
-                if let Some(leader) = leader.filter(|_| conditions.is_idle && !is_copying)
+                if let Some(leader) = leader.filter(|_| is_idle && !is_copying)
                     && let Some(agent) = self.agents.get_mut(&leader)
                     && let Some(epoch) = agent.requested_epoch.take()
                 {
@@ -324,8 +314,7 @@ impl Election {
         if self.rank.is_some() || self.is_leaving {
             return;
         }
-        #[cfg(test)]
-        if self.bugs.ranks_while_loading {
+        if Bug::RanksWhileLoading.is(self.bug) {
             return self.set_rank(Some(0));
         }
         let is_known = |agent: &Agent| agent.rank.is_some() || now >= agent.heard_at + SILENCE_MAX;
@@ -377,15 +366,9 @@ impl Election {
             && (self.interrupted_at.is_some_and(is_overdue)
                 || conditions.recovering_since.is_none_or(is_overdue)
                     && self.agents.values().all(is_settled));
-        #[cfg(test)]
-        let is_complete = match self.bugs {
-            bugs if bugs.ranks_while_loading => is_complete && conditions.is_loaded,
-            bugs if bugs.waits_for_silent => {
-                is_complete && self.agents.values().all(|agent| agent.has_promised)
-            }
-            bugs => is_complete || bugs.skips_barrier,
-        };
-        if is_complete {
+        let is_held_up = Bug::RanksWhileLoading.is(self.bug) && !conditions.is_loaded
+            || Bug::WaitsForSilent.is(self.bug) && self.agents.values().any(|it| !it.has_promised);
+        if is_complete && !is_held_up || Bug::SkipsBarrier.is(self.bug) {
             self.role = Role::Leader;
             self.outbox
                 .extend(self.agents.keys().map(|&id| (id, Message::Begin, After::AllWrites)));

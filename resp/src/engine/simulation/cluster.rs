@@ -14,9 +14,9 @@ use weft::sim::{Draw, PeerAt, Sim, StartOptions};
 
 use super::value::Value;
 use super::{millis, seconds};
+use crate::bugs::Bug;
 use crate::config::{Config, DATABASES};
 use crate::engine::{ClientId, Engine, Host};
-use crate::leader::InjectedBugs;
 
 /// The simulator's wall clock at virtual time zero.
 const START_UNIX_MS: i64 = 1_750_000_000_000;
@@ -28,8 +28,7 @@ pub(super) const WAIT_MAX: Duration = seconds(60);
 #[derive(Clone, Default)]
 pub(super) struct Settings {
     pub(super) config: Config,
-    pub(super) bugs: InjectedBugs,
-    pub(super) keyspace_bugs: crate::keyspace::InjectedBugs,
+    pub(super) bug: Option<Bug>,
     /// Whether a run also has a client whose transfers reach the server's limits.
     pub(super) has_transfers: bool,
     pub(super) has_strict_horizon: bool,
@@ -144,7 +143,7 @@ impl Cluster {
         options.calendar_wrong = (clock_skew, false);
         (options.strict, options.log_age) = (settings.has_strict_horizon, settings.log_age);
         let peer = self.sim.start_with(options);
-        if settings.bugs.drops_relayed {
+        if Bug::DropsRelayed.is(settings.bug) {
             self.sim.stop_relaying(peer);
         }
         self.sim.set_min_members(peer, settings.min_members);
@@ -161,8 +160,7 @@ impl Cluster {
         let replicas = (0..DATABASES).map(open).collect::<Result<_, _>>().expect("a valid file");
         let (config, seed) = (settings.config.clone(), self.rng.bits());
         let mut engine = Engine::new(config, name, extension, Box::new(NoCaches), seed);
-        engine.election.bugs = settings.bugs;
-        engine.keyspace.bugs = settings.keyspace_bugs;
+        (engine.election.bug, engine.keyspace.bug) = (settings.bug, settings.bug);
         #[cfg(feature = "strong")]
         let engine = engine.with_group(self.join_group(peer, Arc::clone(&woken).into()));
         let (due, stalled_until, clients) = (self.now(), Duration::ZERO, Vec::new());

@@ -7,6 +7,7 @@ use super::guarantees::{converged, three_agents, write_everywhere};
 use super::races::assert_safeguard_works;
 use super::value::Value::{Integer, Null};
 use super::{millis, seconds};
+use crate::bugs::Bug;
 
 const KEYS: usize = 3_000;
 
@@ -102,7 +103,7 @@ fn incomplete_transaction_is_lost_whole_with_its_leader_or_completed_after_a_par
 
 #[test]
 fn failed_lock_attempt_makes_the_lock_visible_before_anti_entropy_has_copied_it() {
-    assert_safeguard_works(|bugs| bugs.reads_while_behind = true, sees_contended_locks);
+    assert_safeguard_works(Bug::ReadsWhileBehind, sees_contended_locks);
 }
 
 fn sees_contended_locks(settings: Settings) -> bool {

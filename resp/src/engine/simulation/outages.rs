@@ -9,6 +9,7 @@ use super::guarantees::{converged, partition, three_agents, write_everywhere};
 use super::races::assert_safeguard_works;
 use super::value::Value::{Integer, Null};
 use super::{millis, seconds};
+use crate::bugs::Bug;
 
 const SESSIONS: i64 = 20;
 
@@ -146,7 +147,7 @@ fn successor_stays(settings: Settings, agents: usize, is_paused: bool) -> bool {
 
 #[test]
 fn successor_keeps_leading_when_the_old_leader_returns_slowly() {
-    assert_safeguard_works(|bugs| bugs.keeps_rank = true, |it| successor_stays(it, 3, true));
+    assert_safeguard_works(Bug::KeepsRank, |it| successor_stays(it, 3, true));
     for (agents, is_paused, has_broker) in
         [(3, false, false), (3, false, true), (2, true, false), (2, false, false)]
     {

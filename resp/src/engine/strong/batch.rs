@@ -11,6 +11,7 @@ use super::job::{Group, Job, NOT_EXECUTED, error_reply, unexpected_reply};
 use super::queue::JobGroup;
 use super::scratch::{Attempt, Executed, Interruption};
 use super::watch::{Snapshot, revision};
+use crate::bugs::Bug;
 use crate::engine::Engine;
 
 pub(super) struct Batch {
@@ -132,9 +133,8 @@ impl Engine {
             return Ok(());
         }
         // Without writes, the jobs took effect at the read.
-        let compared = snapshot.iter().filter(|_| !writes.is_empty());
-        #[cfg(test)]
-        let compared = compared.filter(|_| !self.election.bugs.commits_without_comparing);
+        let compares = !writes.is_empty() && !Bug::CommitsWithoutComparing.is(self.election.bug);
+        let compared = snapshot.iter().filter(|_| compares);
         let compare = |(key, value): (&Key, &Option<_>)| {
             Compare::Revision(key.clone(), revision(value.as_ref()))
         };

@@ -7,7 +7,7 @@ use super::super::cluster::Settings;
 use super::super::scenarios::{self, Scenario, seeds};
 use super::check_validity;
 use super::healing::{LARGE, TYPES, diverge, fill};
-use crate::keyspace::InjectedBugs;
+use crate::bugs::Bug;
 
 /// Most bugs show with the first seed. The rest allow for changes that shift the random choices.
 const SEEDS_MAX: u64 = 10;
@@ -27,13 +27,13 @@ const CONFLICTS: [&str; 12] = [
     "SADD $ #",
 ];
 
-fn transfers(scenario: Scenario, seed: u64, keyspace_bugs: InjectedBugs) -> Violations {
-    let settings = Settings { has_transfers: true, keyspace_bugs, ..Settings::default() };
+fn transfers(scenario: Scenario, seed: u64, bug: Option<Bug>) -> Violations {
+    let settings = Settings { has_transfers: true, bug, ..Settings::default() };
     scenario(Draw::new(seed), settings).finish()
 }
 
 /// Two leaders change the same collections, of which some are large and the others nearly empty.
-fn conflicts(seed: u64, keyspace_bugs: InjectedBugs) -> Option<(Property, String)> {
+fn conflicts(seed: u64, bug: Option<Bug>) -> Option<(Property, String)> {
     const KEYS: usize = 32;
     let mut rng = Draw::new(seed);
     let setup = (0..KEYS).flat_map(|key| {
@@ -47,7 +47,7 @@ fn conflicts(seed: u64, keyspace_bugs: InjectedBugs) -> Option<(Property, String
         };
         (0..2 * KEYS).map(command).collect::<Vec<_>>()
     });
-    let settings = Settings { keyspace_bugs, ..Settings::default() };
+    let settings = Settings { bug, ..Settings::default() };
     check_validity(&mut diverge(settings, &setup.collect::<Vec<_>>(), [&sides[0], &sides[1]]).0)
 }
 
@@ -55,8 +55,7 @@ fn conflicts(seed: u64, keyspace_bugs: InjectedBugs) -> Option<(Property, String
 fn transfers_keep_their_totals_at_the_limits() {
     let kinds = [scenarios::stalls, scenarios::rolling_restart, scenarios::leader_crashes];
     for seed in seeds() {
-        let violations =
-            transfers(kinds[seed as usize % kinds.len()], seed, InjectedBugs::default());
+        let violations = transfers(kinds[seed as usize % kinds.len()], seed, None);
         assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
     }
 }
@@ -64,24 +63,25 @@ fn transfers_keep_their_totals_at_the_limits() {
 #[test]
 fn conflicting_commands_heal_to_a_valid_database() {
     for seed in seeds() {
-        assert_eq!(conflicts(seed, InjectedBugs::default()), None, "seed {seed}");
+        assert_eq!(conflicts(seed, None), None, "seed {seed}");
     }
 }
 
 #[test]
 fn skipping_the_rollback_is_caught() {
-    let bugs = InjectedBugs { skips_rollback: true, ..InjectedBugs::default() };
-    assert!(transfers(scenarios::stalls, 0, bugs).contains_key(&Property::Atomic));
+    assert!(
+        transfers(scenarios::stalls, 0, Some(Bug::SkipsRollback)).contains_key(&Property::Atomic)
+    );
 }
 
 #[test]
 fn sharing_a_collection_is_caught() {
-    let bugs = InjectedBugs { shares_collections: true, ..InjectedBugs::default() };
-    assert!((0..SEEDS_MAX).any(|seed| conflicts(seed, bugs).is_some()));
+    assert!((0..SEEDS_MAX).any(|seed| conflicts(seed, Some(Bug::SharesCollections)).is_some()));
 }
 
 #[test]
 fn counting_an_empty_collection_is_caught() {
-    let bugs = InjectedBugs { counts_empty_collections: true, ..InjectedBugs::default() };
-    assert!((0..SEEDS_MAX).any(|seed| conflicts(seed, bugs).is_some()));
+    assert!(
+        (0..SEEDS_MAX).any(|seed| conflicts(seed, Some(Bug::CountsEmptyCollections)).is_some())
+    );
 }

@@ -6,6 +6,7 @@ use super::super::cluster::{Cluster, ConnectionId, Settings};
 use super::super::value::Value;
 use super::super::{millis, seconds};
 use super::settings;
+use crate::bugs::Bug;
 
 const LOCK_TTL: Duration = seconds(2);
 const HOLD_TIME: Duration = millis(150);
@@ -106,7 +107,7 @@ fn lock_is_exclusive_through_partitions() {
 #[test]
 fn checker_catches_a_commit_without_comparison() {
     let mut settings = settings(3);
-    settings.bugs.commits_without_comparing = true;
+    settings.bug = Some(Bug::CommitsWithoutComparing);
     assert!(contend_through_partitions(0, settings).have_overlap());
 }
 

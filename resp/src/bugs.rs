@@ -1,0 +1,61 @@
+//! Bugs that the simulation injects, to show that its checkers detect them.
+
+/// A safeguard that the server disables on purpose. It has an effect only in this crate's tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Bug {
+    /// Takes the lowest rank before the databases have loaded.
+    RanksWhileLoading,
+    /// Executes without asking the other agents for their records.
+    SkipsBarrier,
+    /// Promises to follow another agent before its own writes are complete.
+    PromisesEarly,
+    /// Never completes a barrier without an agent that is silent.
+    WaitsForSilent,
+    /// Runs a transaction whose watches are broken, or were with an earlier leader.
+    IgnoresWatches,
+    /// Keeps executing when an agent joins or returns.
+    IgnoresReturns,
+    /// Keeps executing after a pause.
+    IgnoresPauses,
+    /// Gives new versions to writes that a pause has delayed.
+    VersionsLateWrites,
+    /// Exits without waiting for a successor.
+    SkipsHandover,
+    /// Answers a forwarded request before its agent has the records.
+    RespondsEarly,
+    /// Answers a forwarded request before its agent has the writes of other peers.
+    OmitsForeignWrites,
+    /// Sends a request again although its outcome is unknown.
+    ResendsUnknown,
+    /// Executes a forwarded request after its deadline.
+    IgnoresDeadlines,
+    /// Deletes the elements of expired collections while an agent is missing.
+    ReclaimsWhilePartitioned,
+    /// Evicts by its own memory limit, whatever those of the others are.
+    TrustsOwnLimit,
+    /// Does not pass on the messages of agents whose link is broken.
+    #[cfg(test)]
+    DropsRelayed,
+    /// Keeps its rank after an outage.
+    KeepsRank,
+    /// Reads locally although the leader's replies reflect values that it has yet to copy.
+    ReadsWhileBehind,
+    /// Serves reads and keeps client caches beyond the staleness bound.
+    IgnoresStaleness,
+    /// Commits to a strong database without comparing the revisions that were read.
+    #[cfg(feature = "strong")]
+    CommitsWithoutComparing,
+    /// Keeps the writes of a transaction or script that a limit has interrupted.
+    SkipsRollback,
+    /// Writes to a collection that several keys name.
+    SharesCollections,
+    /// Counts a header without elements as a key.
+    CountsEmptyCollections,
+}
+
+impl Bug {
+    /// Returns whether this is the injected bug.
+    pub(crate) fn is(self, injected: Option<Self>) -> bool {
+        cfg!(test) && injected == Some(self)
+    }
+}
