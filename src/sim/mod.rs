@@ -10,12 +10,9 @@
 //! - With the `strong` feature, `Sim::start_voter` and `Sim::strong_client` run strong mode on
 //!   simulated disks. The `linearizability` feature adds `History`, which checks the results.
 //! - [`HostileBytes`] generates malformed inputs for your codecs and decoders.
-//! - [`scale`] measures how the cost of a mesh grows with its size.
-//! - [`Pair`] isolates the cost of receiving one record, for profiling.
-//! - The `planted` feature adds Weft's own randomised tests. `random_run` runs one seed against
-//!   independent invariant checkers, `campaign` runs many seeds, `regions` simulates meshes
-//!   joined by gateways, `causal` tests causal namespaces in both, and `strong` tests strong mode.
-//!   See `docs/simulator.md`.
+//!
+//! Weft's own randomised tests and cost measurements are hidden from this documentation. See
+//! `docs/simulator.md`.
 //!
 //! # Examples
 //!
@@ -48,8 +45,10 @@ mod rng;
 mod world;
 
 #[cfg(feature = "planted")]
+#[doc(hidden)]
 pub mod campaign;
 #[cfg(feature = "planted")]
+#[doc(hidden)]
 pub mod causal;
 #[cfg(feature = "planted")]
 mod checker;
@@ -60,11 +59,15 @@ mod findings;
 #[cfg(feature = "planted")]
 mod injected_bugs;
 #[cfg(feature = "planted")]
+#[doc(hidden)]
 pub mod random_run;
 #[cfg(all(feature = "planted", feature = "regions"))]
+#[doc(hidden)]
 pub mod regions;
 #[cfg(feature = "planted")]
+#[doc(hidden)]
 pub mod restarts;
+#[doc(hidden)]
 pub mod scale;
 
 #[cfg(feature = "strong")]
@@ -72,6 +75,7 @@ mod disk;
 #[cfg(feature = "linearizability")]
 pub mod history;
 #[cfg(all(feature = "linearizability", feature = "planted"))]
+#[doc(hidden)]
 pub mod strong;
 #[cfg(feature = "strong")]
 mod strong_api;
@@ -97,6 +101,7 @@ pub use self::hostile_bytes::HostileBytes;
 pub use self::injected_bugs::Plant;
 pub use self::links::{Fate, Links};
 pub use self::options::{Note, PeerAt, StartOptions, Totals};
+#[doc(hidden)]
 pub use self::pair::Pair;
 pub use self::rng::Draw;
 #[cfg(feature = "strong")]
