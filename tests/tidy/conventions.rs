@@ -76,3 +76,23 @@ pub(crate) fn check_root_globs(source: &Source) -> Vec<String> {
         .map(|glob| format!("{}:{}: import items from the crate by name", source.path, glob.line))
         .collect()
 }
+
+/// Forbids conditional fields and statements that inject bugs. Outside the simulator and the `bugs`
+/// modules, the feature `planted` may select only whole items.
+pub(crate) fn check_injected_bugs(source: &Source) -> Vec<String> {
+    if source.is_under("src/sim") || source.is_under("tests") || source.path.ends_with("/bugs.rs") {
+        return Vec::new();
+    }
+    let lines: Vec<_> = source.text.lines().map(str::trim).collect();
+    let is_violation = |&at: &usize| {
+        let (line, next) = (lines[at - 1], lines[at]);
+        let has = |words: &[&str]| {
+            next.split([' ', '.', ':', '(', '!', '<']).any(|it| words.contains(&it))
+        };
+        let is_for_bugs = line.contains(r#"feature = "planted""#)
+            || line == "#[cfg(test)]" && has(&["Bug", "bug", "bugs"]);
+        is_for_bugs && !(line.starts_with("#[cfg(") && has(&["mod", "use", "impl", "fn"]))
+    };
+    let report = |line| format!("{}:{line}: inject a bug with a call into `bugs.rs`", source.path);
+    (1..lines.len()).filter(is_violation).map(report).collect()
+}

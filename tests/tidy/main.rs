@@ -396,6 +396,11 @@ fn crate_root_is_not_glob_imported() {
 }
 
 #[test]
+fn bugs_are_injected_without_conditional_code() {
+    assert_none(SOURCES.iter().flat_map(conventions::check_injected_bugs));
+}
+
+#[test]
 fn banned_paths_are_not_used() {
     assert_none(BANS.iter().flat_map(|ban| SOURCES.iter().flat_map(|source| ban.check(source))));
 }

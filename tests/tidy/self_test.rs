@@ -200,3 +200,12 @@ fn bans_ignore_text_tests_and_other_directories() {
         assert_none(bans(path, code));
     }
 }
+
+#[test]
+fn injected_bugs_need_no_conditional_code() {
+    let check = |code: &str| conventions::check_injected_bugs(&file("src/x.rs", code));
+    assert_one(&check("struct S {\n#[cfg(feature = \"planted\")]\nis_late: bool }"), "x.rs:2");
+    assert_one(&check("fn f() {\n#[cfg(test)]\nif self.bugs.is_late {} }"), "x.rs:2");
+    assert_one(&check("fn f() {\nif cfg!(feature = \"planted\") {}\n}"), "x.rs:2");
+    assert_none(check("#[cfg(feature = \"planted\")]\npub(crate) use a::B;"));
+}
