@@ -88,6 +88,7 @@ fn library_layers() -> Vec<Layer> {
 fn proto_layers() -> Vec<Layer> {
     vec![
         layer("limits"),
+        layer("bugs"),
         layer("error"),
         layer("time"),
         layer("id"),
@@ -113,9 +114,9 @@ fn proto_layers() -> Vec<Layer> {
 
 fn cache_layers() -> Vec<Layer> {
     let order = [
-        "sync", "horizon", "clock", "removal", "pattern", "raw", "ghost", "shard", "counters",
-        "stats", "fence", "lease", "policy", "adaptive", "error", "entry", "settings", "ratios",
-        "store", "flight",
+        "bugs", "sync", "horizon", "clock", "removal", "pattern", "raw", "ghost", "shard",
+        "counters", "stats", "fence", "lease", "policy", "adaptive", "error", "entry", "settings",
+        "ratios", "store", "flight",
     ];
     order.map(layer).into()
 }
@@ -168,8 +169,8 @@ fn broker_layers() -> Vec<Layer> {
 
 fn resp_layers() -> Vec<Layer> {
     let order = [
-        "protocol", "acl", "config", "keyspace", "command", "script", "leader", "engine", "server",
-        "hostile",
+        "bugs", "protocol", "acl", "config", "keyspace", "command", "script", "leader", "engine",
+        "server", "hostile",
     ];
     order.map(layer).into()
 }
@@ -433,6 +434,11 @@ fn lints_are_expected_rather_than_allowed() {
 #[test]
 fn crate_root_is_not_glob_imported() {
     assert_none(SOURCES.iter().flat_map(conventions::check_root_globs));
+}
+
+#[test]
+fn bugs_are_injected_without_conditional_code() {
+    assert_none(SOURCES.iter().flat_map(conventions::check_injected_bugs));
 }
 
 #[test]
