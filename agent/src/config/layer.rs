@@ -38,21 +38,12 @@ impl Layer {
         }
     }
 
-    /// Adds the comma-separated items of every occurrence of a flag.
-    pub(crate) fn flag_list(
+    /// Adds the comma-separated items of every occurrence of a flag. An occurrence stays in one
+    /// piece if `is_one_item` returns true for its parts.
+    pub(crate) fn flag_list<'a>(
         &mut self,
         setting: Setting,
-        values: &[String],
-    ) -> Result<(), ConfigError> {
-        self.flag_list_with(setting, values, |_| false)
-    }
-
-    /// Like [`flag_list`](Self::flag_list), but keeps an occurrence in one piece if `is_one_item`
-    /// returns true for its comma-separated parts.
-    pub(crate) fn flag_list_with(
-        &mut self,
-        setting: Setting,
-        values: &[String],
+        values: impl Iterator<Item = &'a String>,
         is_one_item: impl Fn(&[String]) -> bool,
     ) -> Result<(), ConfigError> {
         let origin = SettingSource::Flag(setting);
@@ -80,13 +71,6 @@ impl Layer {
         let all = Raw::List(items.iter().chain(added).cloned().collect());
         for setting in [first, second] {
             self.values.entry(setting).and_modify(|raw| raw.value = all.clone());
-        }
-    }
-
-    /// Adds a boolean flag, if it was given.
-    pub(crate) fn flag_switch(&mut self, setting: Setting, value: Option<bool>) {
-        if let Some(value) = value {
-            self.set(setting, Raw::Switch(value), SettingSource::Flag(setting));
         }
     }
 

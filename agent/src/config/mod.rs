@@ -31,6 +31,7 @@ mod sink_target;
 mod spelling;
 mod strong;
 mod suggest;
+mod table;
 mod url;
 mod validate;
 mod value;
@@ -46,6 +47,7 @@ pub(crate) use self::environment::misspelt_variables;
 pub(crate) use self::error::ConfigError;
 use self::layer::Layer;
 use self::reload::ConfigSources;
+use self::resolver::Resolver;
 pub(crate) use self::resp::RespConfig;
 pub(crate) use self::secret::{
     LinkKeys, Secret, parse_keys, read_keys, read_link_keys, read_secret, secret_file_name,
@@ -114,7 +116,7 @@ fn load(
 
 /// Merges `layers`, highest precedence first, and validates the result.
 fn resolve(layers: &[&Layer]) -> Result<AgentConfig, ConfigError> {
-    let mut config = AgentConfig::from_layers(layers)?;
+    let mut config = AgentConfig::resolve(&Resolver::new(layers))?;
     let warnings = validate::validate(&config)?;
     config.warnings.extend(warnings);
     Ok(config)

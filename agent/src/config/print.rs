@@ -1,6 +1,8 @@
 //! Renders settings as TOML that can be loaded again.
 
 use std::fmt::{Display, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use super::schema::{Setting, SettingSource, Sourced};
 use super::secret::SecretConfig;
@@ -55,6 +57,21 @@ pub(super) fn text(field: &Sourced<impl Display>) -> Entry {
 pub(super) fn optional(field: &Sourced<Option<impl Display>>, unset: &'static str) -> Entry {
     let value = field.value.as_ref().map(quoted);
     entry(value.map_or(Printed::Comment(unset), Printed::Value), &field.origin)
+}
+
+/// Prints a path, if there is one.
+pub(super) fn path(field: &Sourced<Option<PathBuf>>) -> Entry {
+    optional(&field.map(|path| path.as_deref().map(Path::display)), "none")
+}
+
+/// Prints a duration.
+pub(super) fn duration(field: &Sourced<Duration>) -> Entry {
+    text(&field.map(|&time| weft::text::duration::format(time)))
+}
+
+/// Formats a duration in whole milliseconds.
+pub(super) fn millis(duration: &Duration) -> String {
+    format!("{}ms", duration.as_millis())
 }
 
 /// Prints an array of strings.

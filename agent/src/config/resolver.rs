@@ -10,7 +10,9 @@ use super::layer::{Layer, Raw};
 use super::path::{self, PathKind};
 use super::schema::{Setting, SettingSource, Sourced};
 use super::secret::{Secret, SecretConfig};
+use super::sink::SinkConfig;
 use super::url::{SecretUrl, sensitive_part};
+use super::value;
 
 /// Looks settings up in the layers, in order of precedence.
 pub(super) struct Resolver<'a> {
@@ -25,8 +27,12 @@ impl<'a> Resolver<'a> {
     }
 
     /// Returns the warnings of the layers, followed by those from resolving values.
-    pub(super) fn into_warnings(self) -> Vec<String> {
-        self.warnings.into_inner()
+    pub(super) fn take_warnings(&self) -> Vec<String> {
+        self.warnings.take()
+    }
+
+    pub(super) fn sinks(&self) -> Vec<Sourced<SinkConfig>> {
+        self.layers.iter().flat_map(|layer| layer.sinks.clone()).collect()
     }
 
     fn find(&self, setting: Setting) -> Option<&Sourced<Raw>> {
@@ -145,6 +151,25 @@ impl<'a> Resolver<'a> {
         }
     }
 
+    /// Parses a text setting that has no default.
+    pub(super) fn optional<T>(
+        &self,
+        setting: Setting,
+        parse: impl Fn(&str) -> Result<T, String>,
+    ) -> Result<Sourced<Option<T>>, ConfigError> {
+        self.text_or(setting, None, |text| parse(text).map(Some))
+    }
+
+    /// Parses a whole number of at least `min`.
+    pub(super) fn count(
+        &self,
+        setting: Setting,
+        default: usize,
+        min: usize,
+    ) -> Result<Sourced<usize>, ConfigError> {
+        self.text_or(setting, default, |text| value::count(text, min))
+    }
+
     /// Parses each item of a list setting, which is empty by default.
     pub(super) fn list(
         &self,
@@ -165,8 +190,8 @@ impl<'a> Resolver<'a> {
     /// Setting both is an error.
     pub(super) fn secret(
         &self,
-        inline: Setting,
         file: Setting,
+        inline: Setting,
     ) -> Result<Sourced<SecretConfig>, ConfigError> {
         let from_env = match self.find(inline) {
             None => None,
@@ -200,13 +225,13 @@ impl<'a> Resolver<'a> {
     }
 
     /// Returns a boolean setting, which is false by default.
-    pub(super) fn switch(&self, setting: Setting) -> Sourced<bool> {
-        match self.find(setting) {
+    pub(super) fn switch(&self, setting: Setting) -> Result<Sourced<bool>, ConfigError> {
+        Ok(match self.find(setting) {
             Some(Sourced { value: Raw::Switch(value), origin }) => {
                 Sourced { value: *value, origin: origin.clone() }
             }
             _ => Sourced { value: false, origin: SettingSource::Default },
-        }
+        })
     }
 }
 

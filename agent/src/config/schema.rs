@@ -30,14 +30,6 @@ pub(crate) struct Setting {
 }
 
 impl Setting {
-    pub(super) const fn new(key: &'static str, shape: Shape) -> Self {
-        Self { key, renamed_to: None, shape, is_secret: false }
-    }
-
-    pub(super) const fn secret(key: &'static str) -> Self {
-        Self { is_secret: true, ..Self::new(key, Shape::Text) }
-    }
-
     /// Returns an earlier name of this setting. A layer stores each name's value separately.
     pub(super) const fn alias(self, key: &'static str) -> Self {
         Self { key, renamed_to: Some(self.key), ..self }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use weft::text::{excerpt, list, trim};
 use weft::{FailureDetector, HorizonPolicy, Scope};
-use weft_proto::id::{Label, Namespace, PeerName};
+use weft_proto::id::{ClusterName, Label, Namespace, PeerName};
 
 const MIB: u64 = 1 << 20;
 /// 1 MB to 1 TiB.
@@ -141,6 +141,14 @@ pub(super) fn compare_interval(text: &str) -> Result<Duration, String> {
 pub(super) fn count(text: &str, min: usize) -> Result<usize, String> {
     let count = trim(text).parse().ok().filter(|&count| count >= min);
     count.ok_or_else(|| format!("{} is not a whole number of at least {min}", excerpt(text)))
+}
+
+pub(super) fn cluster(text: &str) -> Result<ClusterName, String> {
+    ClusterName::new(text).map_err(|error| error.to_string())
+}
+
+pub(super) fn peer_name(text: &str) -> Result<PeerName, String> {
+    PeerName::new(text).map_err(|error| error.to_string())
 }
 
 pub(super) fn label(text: &str) -> Result<Label, String> {
