@@ -1,7 +1,6 @@
 //! Builds the path and query of a `GET` request.
 
-use std::fmt::Write as _;
-
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use weft_proto::wire::value::VALUE_KEY_BYTES_MAX;
 
 use super::exit::{Failure, USAGE};
@@ -53,13 +52,7 @@ impl Target {
 
 /// Encodes every byte except the unreserved characters of RFC 3986.
 fn percent_encode(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(byte.into());
-        } else {
-            write!(out, "%{byte:02X}").expect("invariant: writing to a String cannot fail");
-        }
-    }
-    out
+    const ENCODED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ENCODED).to_string()
 }
