@@ -166,6 +166,8 @@ pub use crate::replicated::{
     Pages, Past, RecordId, Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedMaps,
     ReplicatedMeta, ReplicatedState, ReplicatedWrite, Sibling, Snapshot, check_join, resolvers,
 };
+#[doc(hidden)]
+pub use crate::snapshot::atomic_file::replace as replace_file;
 #[cfg(feature = "json")]
 pub use crate::types::Json;
 #[cfg(feature = "postcard")]

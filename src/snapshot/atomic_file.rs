@@ -21,7 +21,7 @@ const SUFFIX_BYTES: usize = 21;
 ///
 /// The previous file remains if writing fails or the process exits. Only the owner can read the new
 /// file, because values may be secrets.
-pub(crate) fn replace<T>(
+pub fn replace<T>(
     path: &Path,
     write: impl FnOnce(&mut BufWriter<&File>) -> io::Result<T>,
 ) -> io::Result<T> {

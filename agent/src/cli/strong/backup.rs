@@ -2,7 +2,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -58,15 +57,8 @@ pub(super) fn run(args: &BackupArgs) -> Result<ExitCode, Failure> {
 
 /// Replaces the file at an absolute path durably, or leaves it unchanged. Returns its size.
 fn write_atomically(path: &Path, mut content: impl Read) -> io::Result<u64> {
-    let suffix = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-    let temporary = path.with_file_name(format!(".weft-backup-{suffix:016x}"));
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&temporary)?;
-    let written = io::copy(&mut content, &mut file).and_then(|bytes| {
-        file.sync_all()?;
-        fs::rename(&temporary, path)?;
-        Ok(bytes)
-    });
-    let bytes = written.inspect_err(|_| drop(fs::remove_file(&temporary)))?;
+    let bytes = weft::replace_file(path, |file| io::copy(&mut content, file))?;
+    // Unlike a snapshot, a backup fails if its directory cannot be synced.
     File::open(path.with_file_name("."))?.sync_all()?;
     Ok(bytes)
 }
