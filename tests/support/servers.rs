@@ -31,16 +31,26 @@ impl Server {
     ///
     /// Panics with the server's output if it does not start.
     pub fn start(program: &str, arguments: &[&str]) -> Self {
+        let mut server = Self::new(|_, port| {
+            let mut command = Command::new(program);
+            command.args(arguments.iter().map(|text| text.replace("{port}", &port.to_string())));
+            // Some replies follow the locale, such as that of Redis's SORT ALPHA.
+            command.env("LC_ALL", "C");
+            command
+        });
+        server.restart();
+        server
+    }
+
+    /// Prepares a server without starting it. `command` receives its directory and port.
+    pub fn new(command: impl FnOnce(&Path, u16) -> Command) -> Self {
         let addr = ports::reserve();
         let directory = tempfile::tempdir().expect("a temporary directory");
-        let mut command = Command::new(program);
-        command.args(arguments.iter().map(|text| text.replace("{port}", &addr.port().to_string())));
+        let mut command = command(directory.path(), addr.port());
         let log = File::create(directory.path().join("server.log")).expect("a writable directory");
         command.stdout(log.try_clone().expect("a free descriptor")).stderr(log);
         command.stdin(Stdio::null()).current_dir(directory.path());
-        let mut server = Self { command, addr, directory, process: None };
-        server.restart();
-        server
+        Self { command, addr, directory, process: None }
     }
 
     /// Starts Redis without persistence. Later arguments override earlier ones.
@@ -95,17 +105,22 @@ impl Server {
     ///
     /// Panics with the server's output if it does not start.
     pub fn restart(&mut self) {
-        self.kill();
+        self.spawn();
         let program = self.command.get_program().display().to_string();
-        let process = self.command.spawn().unwrap_or_else(|error| {
-            panic!("cannot run {program}: {error}; run scripts/install-tools.sh, and add target/tools/bin to PATH")
-        });
-        self.process = Some(process);
         wait_until(&format!("{program} accepts connections"), START_TIMEOUT, || {
             let status = self.process.as_mut().and_then(|process| process.try_wait().ok()?);
             assert!(status.is_none(), "{program} exited with {status:?}: {}", self.log());
             TcpStream::connect(self.addr).is_ok()
         });
+    }
+
+    /// Like [`restart`](Self::restart), but does not wait for the server.
+    pub fn spawn(&mut self) {
+        self.kill();
+        self.process = Some(self.command.spawn().unwrap_or_else(|error| {
+            let program = self.command.get_program().display();
+            panic!("cannot run {program}: {error}; run scripts/install-tools.sh, and add target/tools/bin to PATH")
+        }));
     }
 
     /// Freezes the server with SIGSTOP. Its connections stay open.

@@ -1,14 +1,13 @@
 //! Starts `redis-server` and two Weft agents on loopback.
 
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 use weft_resp::Config;
-use weft_test_support::{ports, wait_until};
+use weft_test_support::servers::Server;
 
 use crate::client::Client;
-use crate::common::{Node, TIMEOUT, cluster, wait_for_leader};
+use crate::common::{Node, cluster, wait_for_leader};
 
 /// Every keyspace event that Weft emits.
 const EVENTS: &str = "KEAn";
@@ -18,16 +17,16 @@ pub(crate) struct Servers {
     pub(crate) redis: SocketAddr,
     pub(crate) leader: SocketAddr,
     pub(crate) follower: SocketAddr,
-    process: Child,
+    _redis: Server,
     _nodes: Vec<Node>,
-    _directory: TempDir,
+    _voter_directory: Option<TempDir>,
 }
 
 impl Servers {
     pub(crate) fn start() -> Self {
         let mut config = Config::default();
         config.keyspace_events = EVENTS.parse().expect("valid event classes");
-        Self::beside(cluster(2, &config), tempfile::tempdir().expect("a temporary directory"))
+        Self::beside(cluster(2, &config), None)
     }
 
     /// Starts agents whose database 0 is strong. One of them is the only voter.
@@ -41,48 +40,30 @@ impl Servers {
             _ => peer,
         });
         for node in &nodes {
-            wait_until("the group serves", TIMEOUT, || {
+            weft_test_support::wait_until("the group serves", crate::common::TIMEOUT, || {
                 let reply = Client::connect(node.addr()).and_then(|mut it| it.call(&["FLUSHDB"]));
                 reply.is_ok_and(|reply| reply.is("+OK"))
             });
         }
-        Self::beside(nodes, directory)
+        Self::beside(nodes, Some(directory))
     }
 
-    /// Starts Redis in `directory`.
-    fn beside(nodes: Vec<Node>, directory: TempDir) -> Self {
+    /// Starts Redis.
+    fn beside(nodes: Vec<Node>, voter_directory: Option<TempDir>) -> Self {
         let leader = wait_for_leader(&nodes);
-        let redis = ports::reserve();
-        let process = Command::new("redis-server")
-            .args(["--bind", "127.0.0.1", "--port", &redis.port().to_string(), "--save", ""])
-            .args(["--notify-keyspace-events", EVENTS])
-            // Blocking commands time out on the next tick.
-            .args(["--hz", "500"])
-            // SORT ALPHA follows the locale; Weft compares bytes.
-            .env("LC_ALL", "C")
-            .current_dir(directory.path())
-            .stdout(Stdio::null())
-            .spawn()
-            .expect("cannot run redis-server; scripts/install-tools.sh installs it");
-        let servers = Self {
-            redis,
-            leader: nodes[leader].addr(),
-            follower: nodes[1 - leader].addr(),
-            process,
-            _nodes: nodes,
-            _directory: directory,
-        };
-        wait_until("redis-server accepts clients", TIMEOUT, || Client::connect(redis).is_ok());
+        // Blocking commands time out on the next tick, which `--hz` brings forward.
+        let server = Server::redis(&["--notify-keyspace-events", EVENTS, "--hz", "500"]);
+        let redis = server.addr();
         let info = Client::connect(redis).and_then(|mut client| client.call(&["INFO", "server"]));
         let info = info.expect("a reply to INFO").text();
         assert!(info.contains("redis_version:7.0."), "this test needs Redis 7.0, not:\n{info}");
-        servers
-    }
-}
-
-impl Drop for Servers {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        Self {
+            redis,
+            leader: nodes[leader].addr(),
+            follower: nodes[1 - leader].addr(),
+            _redis: server,
+            _nodes: nodes,
+            _voter_directory: voter_directory,
+        }
     }
 }

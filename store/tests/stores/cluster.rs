@@ -1,14 +1,12 @@
 //! A Redis Cluster of three primaries on loopback.
 
-use std::fs::File;
-use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
-use redis::{Client, FromRedisValue, cmd};
-use tempfile::TempDir;
+use redis::{AsyncConnectionConfig, Client, FromRedisValue, cmd};
 use tokio::time::{sleep, timeout};
 use weft_test_support::ports;
+use weft_test_support::servers::Server;
 
 /// The first and last hash slot of each primary.
 const SLOTS: [(u16, u16); 3] = [(0, 5_460), (5_461, 10_922), (10_923, 16_383)];
@@ -82,21 +80,15 @@ impl Cluster {
 struct Node {
     port: u16,
     bus_port: u16,
-    process: Child,
-    _directory: TempDir,
+    _server: Server,
 }
 
 impl Node {
     fn start() -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let [port, bus_port] = [(); 2].map(|()| ports::reserve().port());
-        let log = File::create(directory.path().join("log")).expect("a log file");
-        let mut command = Command::new("redis-server");
-        command.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", ""]);
-        command.args(["--cluster-enabled", "yes", "--cluster-port", &bus_port.to_string()]);
-        command.current_dir(directory.path()).stdin(Stdio::null()).stdout(log);
-        let process = command.spawn().expect("redis-server is installed");
-        Self { port, bus_port, process, _directory: directory }
+        let bus_port = ports::reserve().port();
+        let server =
+            Server::redis(&["--cluster-enabled", "yes", "--cluster-port", &bus_port.to_string()]);
+        Self { port: server.addr().port(), bus_port, _server: server }
     }
 
     fn url(&self) -> String {
@@ -105,16 +97,11 @@ impl Node {
 
     async fn connect(&self) -> MultiplexedConnection {
         let client = Client::open(self.url()).expect("a valid URL");
-        let connecting = async {
-            loop {
-                if let Ok(mut connection) = client.get_multiplexed_async_connection().await {
-                    connection.set_response_timeout(START_TIMEOUT);
-                    return connection;
-                }
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-        timeout(START_TIMEOUT, connecting).await.expect("the node accepts connections")
+        let config = AsyncConnectionConfig::new()
+            .set_connection_timeout(Some(START_TIMEOUT))
+            .set_response_timeout(Some(START_TIMEOUT));
+        let connection = client.get_multiplexed_async_connection_with_config(&config).await;
+        connection.expect("the node accepts connections")
     }
 
     async fn until_contains(&self, command: &str, text: &str) {
@@ -130,14 +117,6 @@ impl Node {
         command.arg(words.collect::<Vec<_>>());
         let reply = command.query_async(&mut self.connect().await).await;
         reply.unwrap_or_else(|error| panic!("{line}: {error}"))
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

@@ -6,12 +6,12 @@ use std::time::Duration;
 use sqlx::PgPool;
 use sqlx::postgres::{PgListener, PgPoolOptions};
 use tokio::time::sleep;
+use weft_test_support::proxy::Proxy;
 
 use crate::adapters::eventually;
 use crate::followers::{
     Follower, fill, is_cached, issued, peers, peers_with, settle, wait_until_invalidated,
 };
-use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
 const CHANGES: usize = 10_000;

@@ -8,11 +8,11 @@ use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Client, FromRedisValue, cmd};
 use tokio::time::timeout;
 use weft_test_support::ports;
+use weft_test_support::proxy::Proxy;
 
 use crate::adapters::eventually;
 use crate::cluster::Cluster;
 use crate::followers::{Follower, Peer, fill, is_cached, peers, settle, wait_until_invalidated};
-use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
 const DEADLINE: Duration = Duration::from_secs(60);

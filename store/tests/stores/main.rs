@@ -9,7 +9,6 @@ mod follow_redis;
 mod followers;
 mod order;
 mod outage;
-mod proxy;
 mod redis_connect;
 mod redis_errors;
 mod servers;

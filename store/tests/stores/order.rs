@@ -8,9 +8,9 @@ use sqlx::{MySqlPool, PgPool};
 use tokio::time::timeout;
 use weft::{Mesh, Raw};
 use weft_store::{RedisStore, Saved, SqlStore, Store, StoredCache};
+use weft_test_support::proxy::Proxy;
 use weft_test_support::wait_until_async;
 
-use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
 const DEADLINE: Duration = Duration::from_secs(90);

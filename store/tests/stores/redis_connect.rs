@@ -1,14 +1,12 @@
 //! Stores that own their Redis connection: lost writes, and Redis Sentinel.
 
-use std::process::{Child, Command, Stdio};
-
 use redis::{Client, cmd};
 use weft::Raw;
 use weft_store::{RedisStore, Store, presets};
-use weft_test_support::ports;
+use weft_test_support::proxy::Proxy;
+use weft_test_support::servers;
 
 use crate::adapters::{eventually, get, put, redis_command, scan_all, unique_cluster};
-use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,16 +33,6 @@ async fn redis_write_from_a_lost_connection_is_fenced() {
     assert_eq!(scan_all(&store).await.0, [b"a"], "the fence is not a value");
 }
 
-/// A Sentinel process, which is killed when this is dropped.
-struct Sentinel(Child);
-
-impl Drop for Sentinel {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn redis_sentinel_is_refused_as_a_server_but_can_locate_the_primary() {
     let mut old = Server::start_with(Kind::Redis, &["--repl-diskless-sync-delay", "0"]).await;
@@ -55,19 +43,14 @@ async fn redis_sentinel_is_refused_as_a_server_but_can_locate_the_primary() {
     })
     .await;
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (config, port) = (directory.path().join("sentinel.conf"), ports::reserve().port());
-    let settings =
-        format!("bind 127.0.0.1\nport {port}\nsentinel monitor shop 127.0.0.1 {old_port} 1");
-    std::fs::write(&config, settings).expect("a configuration file");
-    let mut command = Command::new("redis-server");
-    command.arg(&config).arg("--sentinel").current_dir(directory.path()).stdout(Stdio::null());
-    let _sentinel = Sentinel(command.spawn().expect("redis-server is installed"));
-    let url = format!("redis://127.0.0.1:{port}");
+    let config = directory.path().join("sentinel.conf");
+    let monitor = format!("sentinel monitor shop 127.0.0.1 {old_port} 1");
+    std::fs::write(&config, monitor).expect("a configuration file");
+    let config = config.to_str().expect("a UTF-8 path");
+    let arguments = [config, "--sentinel", "--bind", "127.0.0.1", "--port", "{port}"];
+    let process = servers::Server::start("redis-server", &arguments);
+    let url = format!("redis://{}", process.addr());
     let sentinel = Client::open(url.as_str()).expect("a valid URL");
-    eventually("the Sentinel starts", async || {
-        sentinel.get_multiplexed_async_connection().await.is_ok()
-    })
-    .await;
 
     let opened = presets::redis::<String>(&unique_cluster(), &url, Raw).await;
     let error = opened.map(drop).expect_err("a Sentinel is refused");

@@ -8,13 +8,13 @@ use redis::cluster::ClusterClient;
 use weft::Raw;
 use weft_store::{Change, RedisStore, Store, presets};
 use weft_test_support::ports;
+use weft_test_support::proxy::Proxy;
 
 use crate::adapters::{
     DEADLINE, assert_permanent, assert_transient, delete, eventually, get, put, redis_command,
     scan_all, unique_cluster,
 };
 use crate::cluster::Cluster;
-use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
 async fn open(url: &str) -> RedisStore<ConnectionManager> {

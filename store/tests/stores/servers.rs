@@ -4,12 +4,11 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use sqlx::{Connection as _, MySqlConnection, PgConnection};
-use tempfile::TempDir;
-use weft_test_support::ports;
+use weft_test_support::servers;
 
 /// How long a server may take to start accepting connections.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,10 +26,7 @@ pub(crate) enum Kind {
 /// A running server. It is killed, and its data removed, when this is dropped.
 pub(crate) struct Server {
     kind: Kind,
-    folder: TempDir,
-    port: u16,
-    arguments: Vec<String>,
-    process: Child,
+    process: servers::Server,
 }
 
 impl Server {
@@ -40,58 +36,23 @@ impl Server {
 
     /// Starts a server with extra command-line arguments, which also apply after a restart.
     pub(crate) async fn start_with(kind: Kind, arguments: &[&str]) -> Self {
-        let folder = tempfile::tempdir().expect("a folder for the server's data");
-        // PostgreSQL runs as another user, which must be able to reach its directory.
-        let open = fs::Permissions::from_mode(0o755);
-        fs::set_permissions(folder.path(), open).expect("a writable directory");
-        let data = folder.path().join("data");
-        let mut prepare = match kind {
-            Kind::Postgres => {
-                fs::create_dir(&data).expect("a writable directory");
-                if is_root() {
-                    chown(&data, Some(NOBODY), Some(NOBODY)).expect("root can change owners");
-                }
-                let mut initdb = postgres("initdb");
-                initdb.args(["--username=weft", "--auth=trust", "--no-sync", "--encoding=UTF8"]);
-                initdb.args(["--locale=C", "--pgdata"]).arg(&data);
-                initdb
-            }
-            Kind::MariaDb => {
-                let mut install =
-                    Command::new(program("mariadb-install-db", "mariadb-server-core"));
-                install.args(["--no-defaults", "--auth-root-authentication-method=normal"]);
-                install.args(["--skip-test-db", "--skip-name-resolve"]);
-                install.arg(format!("--datadir={}", data.display()));
-                // A starting server deletes the temporary tables of others in a shared directory.
-                install.env("TMPDIR", folder.path());
-                allow_root(&mut install);
-                install
-            }
-            Kind::Redis => {
-                fs::create_dir(&data).expect("a writable directory");
-                Command::new("true")
-            }
-        };
-        let prepared =
-            prepare.current_dir(folder.path()).output().expect("the program is installed");
-        let output = [prepared.stdout, prepared.stderr].concat();
-        let output = String::from_utf8_lossy(&output);
-        assert!(prepared.status.success(), "failed to initialize {kind:?}: {output}");
-        let port = ports::reserve().port();
-        let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
-        let process = run(kind, &data, port, &arguments);
-        let mut server = Self { kind, folder, port, arguments, process };
-        server.wait_until_ready().await;
+        let process = servers::Server::new(|folder, port| {
+            let mut command = prepare(kind, folder, port);
+            command.args(arguments);
+            command
+        });
+        let mut server = Self { kind, process };
+        server.restart().await;
         server
     }
 
     pub(crate) fn port(&self) -> u16 {
-        self.port
+        self.process.addr().port()
     }
 
     /// Returns the URL for a direct connection.
     pub(crate) fn url(&self) -> String {
-        self.url_at(self.port)
+        self.url_at(self.port())
     }
 
     /// Returns the URL for a connection through another loopback port, such as a proxy's.
@@ -105,19 +66,15 @@ impl Server {
 
     /// Kills the server with SIGKILL. Does nothing if it has already been killed.
     pub(crate) fn kill(&mut self) {
-        self.process.kill().expect("a running child process");
-        self.process.wait().expect("a running child process");
+        self.process.kill();
     }
 
     /// Kills the server if it is running, and starts it with the same port and data directory.
     pub(crate) async fn restart(&mut self) {
         self.kill();
-        let data = self.folder.path().join("data");
-        self.process = run(self.kind, &data, self.port, &self.arguments);
-        self.wait_until_ready().await;
-    }
-
-    async fn wait_until_ready(&mut self) {
+        // A killed PostgreSQL server leaves its lock file behind.
+        let _ = fs::remove_file(self.process.directory().join("data/postmaster.pid"));
+        self.process.spawn();
         let url = self.url();
         let is_ready = async || match self.kind {
             Kind::Postgres => PgConnection::connect(&url).await.is_ok(),
@@ -133,31 +90,47 @@ impl Server {
             }
         };
         let result = tokio::time::timeout(START_TIMEOUT, waiting).await;
-        let log = fs::read_to_string(self.folder.path().join("log")).unwrap_or_default();
-        assert!(result.is_ok(), "{:?} did not start: {log}", self.kind);
+        assert!(result.is_ok(), "{:?} did not start: {}", self.kind, self.process.log());
     }
 }
 
-impl Drop for Server {
-    fn drop(&mut self) {
-        // The process may have exited already.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-fn run(kind: Kind, data: &Path, port: u16, arguments: &[String]) -> Child {
-    let folder = data.parent().expect("the data directory has a parent");
-    let mut command = match kind {
+/// Creates the data directory in `folder`, and returns the command that runs the server.
+fn prepare(kind: Kind, folder: &Path, port: u16) -> Command {
+    let data = folder.join("data");
+    let initialize = |command: &mut Command| {
+        let prepared = command.current_dir(folder).output().expect("the program is installed");
+        let output = [prepared.stdout, prepared.stderr].concat();
+        let output = String::from_utf8_lossy(&output);
+        assert!(prepared.status.success(), "failed to initialize {kind:?}: {output}");
+    };
+    match kind {
         Kind::Postgres => {
-            // A killed server leaves its lock file behind.
-            let _ = fs::remove_file(data.join("postmaster.pid"));
+            // PostgreSQL runs as another user, which must be able to reach its directory.
+            let open = fs::Permissions::from_mode(0o755);
+            fs::set_permissions(folder, open).expect("a writable directory");
+            fs::create_dir(&data).expect("a writable directory");
+            if is_root() {
+                chown(&data, Some(NOBODY), Some(NOBODY)).expect("root can change owners");
+            }
+            let mut initdb = postgres("initdb");
+            initdb.args(["--username=weft", "--auth=trust", "--no-sync", "--encoding=UTF8"]);
+            initialize(initdb.args(["--locale=C", "--pgdata"]).arg(&data));
+
             let mut postgres = postgres("postgres");
-            postgres.arg("-D").arg(data).arg("-k").arg(data).args(["-p", &port.to_string()]);
+            postgres.arg("-D").arg(&data).arg("-k").arg(&data).args(["-p", &port.to_string()]);
             postgres.args(["-c", "listen_addresses=127.0.0.1"]);
             postgres
         }
         Kind::MariaDb => {
+            let mut install = Command::new(program("mariadb-install-db", "mariadb-server-core"));
+            install.args(["--no-defaults", "--auth-root-authentication-method=normal"]);
+            install.args(["--skip-test-db", "--skip-name-resolve"]);
+            install.arg(format!("--datadir={}", data.display()));
+            // A starting server deletes the temporary tables of others in a shared directory.
+            install.env("TMPDIR", folder);
+            allow_root(&mut install);
+            initialize(&mut install);
+
             let mut mariadb = Command::new(program("mariadbd", "mariadb-server-core"));
             mariadb.args(["--no-defaults", "--bind-address=127.0.0.1", "--skip-name-resolve"]);
             mariadb.arg(format!("--port={port}")).arg(format!("--datadir={}", data.display()));
@@ -169,15 +142,9 @@ fn run(kind: Kind, data: &Path, port: u16, arguments: &[String]) -> Child {
         Kind::Redis => {
             let mut redis = Command::new(program("redis-server", "redis-server"));
             redis.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""]);
-            redis.arg("--dir").arg(data);
             redis
         }
-    };
-    let log = fs::File::create(folder.join("log")).expect("a writable directory");
-    let log = || Stdio::from(log.try_clone().expect("an open file"));
-    command.args(arguments).current_dir(folder);
-    command.stdout(log()).stderr(log()).stdin(Stdio::null());
-    command.spawn().expect("the program is installed")
+    }
 }
 
 fn is_root() -> bool {

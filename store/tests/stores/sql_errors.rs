@@ -8,12 +8,12 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use weft_store::presets::PresetError;
 use weft_store::{Store, TableError};
+use weft_test_support::proxy::Proxy;
 
 use crate::adapters::{
     DEADLINE, Sql, assert_permanent, assert_transient, eventually, get, pool, put, sqlite_options,
     sqlite_pool,
 };
-use crate::proxy::Proxy;
 use crate::servers::{Kind, Server};
 
 /// Writes each code as a key, to a table whose trigger raises the error with that code.

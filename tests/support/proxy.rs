@@ -22,7 +22,7 @@ const BUFFERED_CHUNKS: usize = 1024;
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// A running proxy. Dropping it closes the listener and all connections.
-pub(crate) struct Proxy {
+pub struct Proxy {
     port: u16,
     shared: Arc<Shared>,
     listener: JoinHandle<()>,
@@ -57,7 +57,7 @@ enum Direction {
 
 impl Proxy {
     /// Listens on a new loopback port and forwards connections to the loopback port `target`.
-    pub(crate) async fn start(target: u16) -> Self {
+    pub async fn start(target: u16) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
         let port = listener.local_addr().expect("a bound socket").port();
         let shared = Arc::new(Shared {
@@ -69,46 +69,47 @@ impl Proxy {
         Self { port, listener: tokio::spawn(accept(listener, shared.clone())), shared }
     }
 
-    pub(crate) fn port(&self) -> u16 {
+    /// Returns the port that the proxy listens on.
+    pub fn port(&self) -> u16 {
         self.port
     }
 
     /// Adds `delay` to every response from now on.
-    pub(crate) fn delay(&self, delay: Duration) {
+    pub fn delay(&self, delay: Duration) {
         self.shared.rules.send_modify(|rules| rules.delay = delay);
     }
 
     /// Holds all traffic of existing and new connections.
-    pub(crate) fn silence(&self) {
+    pub fn silence(&self) {
         self.silence_new();
         self.silence_existing();
     }
 
     /// Holds all traffic of the connections accepted so far.
-    pub(crate) fn silence_existing(&self) {
+    pub fn silence_existing(&self) {
         self.shared.rules.send_modify(|rules| rules.silent_before = self.accepted());
     }
 
     /// Forwards `count` more reads from clients, and then calls [`Self::silence_existing`]. If a
     /// client waits for each response, this selects the request that stays in the network.
-    pub(crate) fn silence_after_requests(&self, count: usize) {
+    pub fn silence_after_requests(&self, count: usize) {
         self.shared.rules.send_modify(|rules| rules.requests_until_silence = Some(count));
     }
 
     /// Accepts new connections, but holds all their traffic.
-    pub(crate) fn silence_new(&self) {
+    pub fn silence_new(&self) {
         self.shared.rules.send_modify(|rules| rules.silent_from = Some(self.accepted()));
     }
 
     /// Lets new connections work again. The connections accepted so far become or stay silent.
-    pub(crate) fn admit_new(&self) {
+    pub fn admit_new(&self) {
         self.shared.rules.send_modify(|rules| {
             (rules.silent_before, rules.silent_from) = (self.accepted(), None);
         });
     }
 
     /// Ends every silence and delivers the held bytes, even if their sender has disconnected.
-    pub(crate) fn release(&self) {
+    pub fn release(&self) {
         self.shared.rules.send_modify(|rules| {
             rules.silent_before = 0;
             (rules.silent_from, rules.requests_until_silence) = (None, None);
@@ -116,33 +117,33 @@ impl Proxy {
     }
 
     /// Closes both sides of the connections accepted so far, and discards their held bytes.
-    pub(crate) fn cut(&self) {
+    pub fn cut(&self) {
         self.shared.rules.send_modify(|rules| rules.cut_before = self.accepted());
     }
 
     /// Closes only the client's side of the connections accepted so far. The server still
     /// receives their held requests after [`Self::release`].
-    pub(crate) fn cut_clients(&self) {
+    pub fn cut_clients(&self) {
         self.shared.rules.send_modify(|rules| rules.clients_cut_before = self.accepted());
     }
 
     /// Forwards new connections to the loopback port `target`. Existing ones keep their server.
-    pub(crate) fn redirect(&self, target: u16) {
+    pub fn redirect(&self, target: u16) {
         self.shared.rules.send_modify(|rules| rules.target = target);
     }
 
     /// Returns the number of connections accepted since the start.
-    pub(crate) fn accepted(&self) -> usize {
+    pub fn accepted(&self) -> usize {
         self.shared.accepted.load(SeqCst)
     }
 
     /// Returns the number of connections that either side still has open.
-    pub(crate) fn open(&self) -> usize {
+    pub fn open(&self) -> usize {
         self.shared.open.load(SeqCst)
     }
 
     /// Returns the number of bytes, in both directions, that a silence has held since the start.
-    pub(crate) fn held_bytes(&self) -> usize {
+    pub fn held_bytes(&self) -> usize {
         self.shared.held_bytes.load(SeqCst)
     }
 }
