@@ -73,7 +73,7 @@ impl Fleet {
                 if event == Event::Visit {
                     self.wait_until_started(visitor)?;
                 }
-                self.stop(visitor)?;
+                self.stop(&[visitor])?;
             }
             Event::RollingRestart => {
                 places(region).try_for_each(|place| self.restart(place, "kept"))?
@@ -102,7 +102,7 @@ impl Fleet {
                 self.serve_for(2 * SECOND);
                 let mut stopped = Vec::from_iter(places(SINK_REGION));
                 stopped.retain(|&place| place == runner || event == Event::BacklogShutdown);
-                stopped.iter().try_for_each(|&place| self.stop(place))?;
+                self.stop(&stopped)?;
                 lock(&self.cdn.0).is_down = false;
                 stopped.into_iter().for_each(|place| self.launch(place));
             }
@@ -133,19 +133,20 @@ impl Fleet {
         })
     }
 
-    /// Stops a process gracefully, just after it has invalidated a page.
-    fn stop(&mut self, place: Place) -> Result<(), String> {
-        self.write_page(place);
-        let process = self.processes.remove(&place).ok_or("the process is not running")?;
-        let peer = process.peer;
-        process.stop();
-        self.ended.push(process);
-        self.serve_until(&format!("{} never exits", place.name()), |it| !it.sim.is_alive(peer))
+    /// Stops processes gracefully and at once, just after each has invalidated a page.
+    fn stop(&mut self, places: &[Place]) -> Result<(), String> {
+        for &place in places {
+            self.write_page(place);
+            self.ended.extend(self.processes.remove(&place).inspect(Process::stop));
+        }
+        self.serve_until("a process never exits", |fleet| {
+            fleet.ended.iter().all(|process| !fleet.sim.is_alive(process.peer))
+        })
     }
 
     /// Restarts a process with this version of its snapshot, or none if there is no such file.
     fn restart(&mut self, place: Place, version: &str) -> Result<(), String> {
-        self.stop(place)?;
+        self.stop(&[place])?;
         let (from, to) = (self.path(place, version), self.path(place, "kept"));
         let replaced =
             fs::read(from).map_or_else(|_| fs::remove_file(&to), |it| fs::write(&to, it));

@@ -40,13 +40,12 @@ enum Event {
     BacklogExit,
     /// A peer starts, invalidates and leaves without waiting until it is ready
     HastyVisit,
-    /// Every peer with a sink stops while its target is down
+    /// The whole region of the sink stops while its target is down
     BacklogShutdown,
 }
 
 /// The events that fail today, each with its finding. Random runs omit them.
-const EXPECTED_FAILURES: &[(Event, &str)] =
-    &[(Event::HastyVisit, "serves version"), (Event::BacklogShutdown, "the sink neither")];
+const EXPECTED_FAILURES: &[(Event, &str)] = &[(Event::HastyVisit, "serves version")];
 
 #[derive(Debug, Args)]
 pub(crate) struct OperationsArgs {

@@ -111,9 +111,14 @@ impl Checker {
 
     /// Checks that every record before `cursor` is settled.
     pub(super) fn check_covered(&self, cursor: &str) -> Result<(), String> {
+        self.check_settled(|stream| position(cursor, stream))
+    }
+
+    /// Checks that the records of each stream are settled up to its `end`.
+    pub(super) fn check_settled(&self, end: impl Fn(Stream) -> u64) -> Result<(), String> {
         let is_complete = |(first, last)| last >= first + self.second_delete;
         for (&stream, records) in &self.streams {
-            let position = position(cursor, stream);
+            let position = end(stream);
             let mut covered = records.iter().take_while(|it| it.record.seq <= position);
             if let Some(lost) =
                 covered.find(|it| !it.is_excused && !it.applied.is_some_and(is_complete))

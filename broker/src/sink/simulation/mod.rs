@@ -35,6 +35,13 @@ fn crash_at_any_step_loses_nothing() {
     }
 }
 
+/// An expected failure: the backlog is kept only in memory, and its loss is not reported as a gap.
+#[test]
+fn stopping_every_runner_loses_the_backlog() {
+    let result = World::new(0, None, &mut Coverage::default()).run_with_shutdown();
+    assert!(result.as_ref().is_err_and(|error| error.contains("undelivered record")), "{result:?}");
+}
+
 #[test]
 fn checker_catches_injected_bugs() {
     for (bug, finding) in [

@@ -183,6 +183,27 @@ impl<'a> World<'a> {
         self.settle()
     }
 
+    /// Stops all peers gracefully while the target is down, and starts them again.
+    pub(super) fn run_with_shutdown(mut self) -> Result<(), String> {
+        self.check_election(3 * FAILOVER_TIME)?;
+        self.target.lock().unwrap().failure_rate = 1.0;
+        (0..20).for_each(|_| self.publish());
+        self.advance(FAILOVER_TIME)?;
+        for Process { mesh, runner, .. } in
+            std::mem::take(&mut self.processes).into_iter().flatten()
+        {
+            mesh.runtime().clone().spawn(async move {
+                runner.stop().await;
+                mesh.leave().await
+            });
+        }
+        self.advance_until("a peer never exits", |world| world.sim.live().count() == 0)?;
+        self.target.lock().unwrap().failure_rate = 0.0;
+        (0..NAMES.len()).for_each(|index| self.restart(index));
+        self.check_election(REJOIN_TIME)?;
+        self.target.lock().unwrap().checker.check_settled(|_| u64::MAX)
+    }
+
     /// Checks that exactly one runner is active `time` after the members agree, and returns it.
     fn check_election(&mut self, time: Duration) -> Result<usize, String> {
         self.advance_until("the members never agreed", |world| world.sim.agree())?;

@@ -9,7 +9,6 @@ use weft::{
     Cache, Gateway, GatewayBuilder, Key, KnownRegion, Mesh, MeshBuilder, RecordKind, Stage,
     WatchEvent, WatchFilter,
 };
-use weft_proto::limits::LOG_BYTES_MIN;
 use weft_test_support::wait_until;
 
 use super::{TIMEOUT, eventually, peer, start, wait_for_membership};
@@ -280,6 +279,29 @@ async fn gateway(mesh: &Mesh, links: &[(&str, Option<SocketAddr>)]) -> Gateway {
         addr.into_iter().fold(gateway, |gateway, addr| gateway.dial(other, addr.to_string()))
     };
     links.iter().fold(gateway, link).start().await.expect("a free port")
+}
+
+/// Waits until `region`'s view of `other` satisfies `condition`.
+async fn wait_for_region(region: &Region, other: &str, condition: impl Fn(&KnownRegion) -> bool) {
+    let regions = region.meshes[2].regions().await.expect("open regions");
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let known = regions.list().await;
+        if known.iter().any(|known| known.region == other && condition(known)) {
+            return;
+        }
+        assert!(Instant::now() < deadline, "{known:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the last peer of `to` has applied everything that `from` has published. The regions
+/// must be linked.
+async fn wait_for_catch_up(from: &Region, to: &Region) {
+    let token = from.meshes[2].token().await.expect("a token");
+    let regions = to.meshes[2].regions().await.expect("open regions");
+    let token = regions.arrived_here(&token, TIMEOUT).await.expect("the token arrives");
+    to.users.get_at_least("any", &token, TIMEOUT).await.expect("the token is reached");
 }
 
 #[tokio::test]
