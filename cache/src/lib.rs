@@ -34,7 +34,6 @@
 compile_error!("Weft needs Linux or macOS; on Windows, build and run it in WSL 2");
 
 mod adaptive;
-mod bugs;
 mod clock;
 mod counters;
 mod entry;

@@ -22,6 +22,12 @@ pub(crate) type Weigher<V> = Arc<dyn Fn(&[u8], &V) -> u32 + Send + Sync>;
 /// A function that returns a key's policy.
 pub(crate) type PolicyOf = Arc<dyn Fn(&[u8]) -> KeyPolicy + Send + Sync>;
 
+/// See the fields of [`Settings`] with these names.
+pub(crate) struct Bugs {
+    pub(crate) leases_revive: bool,
+    pub(crate) pushes_blind: bool,
+}
+
 /// Configuration of a [`Store`](super::Store).
 pub struct Settings<V> {
     /// Maximum number of entries, from 1 to [`CAPACITY_MAX`]. Defaults to 1,000,000.
@@ -58,8 +64,10 @@ pub struct Settings<V> {
     /// The store's clock.
     pub time: TimeSource,
     /// Injected bug: granting an expired lease again revives the entries that were attached to it.
+    #[cfg(feature = "planted")]
     pub leases_revive: bool,
     /// Injected bug: a pushed value also replaces newer values.
+    #[cfg(feature = "planted")]
     pub pushes_blind: bool,
     /// Called on the drop thread for every removed entry.
     pub listener: Option<Listener<V>>,
@@ -86,11 +94,22 @@ impl<V: 'static> Settings<V> {
             restores: false,
             version_of: None,
             time,
+            #[cfg(feature = "planted")]
             leases_revive: false,
+            #[cfg(feature = "planted")]
             pushes_blind: false,
             listener: None,
             wake: None,
         }
+    }
+
+    /// Returns the injected bugs. Without the feature `planted`, each is the constant `false`.
+    #[inline]
+    pub(crate) const fn bugs(&self) -> Bugs {
+        #[cfg(feature = "planted")]
+        return Bugs { leases_revive: self.leases_revive, pushes_blind: self.pushes_blind };
+        #[cfg(not(feature = "planted"))]
+        Bugs { leases_revive: false, pushes_blind: false }
     }
 }
 

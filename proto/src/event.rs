@@ -62,7 +62,8 @@ pub struct NodeConfig {
     pub resume: Option<Marks>,
     /// The wire version to send. Only compatibility tests change the default.
     pub wire_version: u8,
-    /// Injected bugs that the simulator must detect. They need the feature `planted`.
+    /// Injected bugs that the simulator must detect.
+    #[cfg(feature = "planted")]
     pub planted: Planted,
 }
 
@@ -121,8 +122,22 @@ impl NodeConfig {
             horizon: HorizonConfig::default(),
             resume: None,
             wire_version: crate::wire::packet::VERSION,
+            #[cfg(feature = "planted")]
             planted: Planted::default(),
         }
+    }
+
+    /// Returns the injected bugs. Without the feature `planted`, each is the constant `false`.
+    #[inline]
+    #[cfg_attr(
+        feature = "planted",
+        expect(clippy::missing_const_for_fn, reason = "`default` is not const")
+    )]
+    pub(crate) fn bugs(&self) -> Planted {
+        #[cfg(feature = "planted")]
+        return self.planted;
+        #[cfg(not(feature = "planted"))]
+        Planted::default()
     }
 }
 

@@ -37,7 +37,6 @@
 #![forbid(unsafe_code)]
 
 pub mod admit;
-mod bugs;
 pub mod clock;
 pub mod error;
 pub mod event;

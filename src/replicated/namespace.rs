@@ -145,6 +145,10 @@ pub(super) struct ReplicaShared {
     /// loop polls it.
     pub(super) is_linked: AtomicBool,
     /// The regions whose replicas had another schema at the last comparison.
+    #[cfg_attr(
+        not(feature = "regions"),
+        expect(dead_code, reason = "only gateways compare regions")
+    )]
     pub(super) incompatible_regions: Mutex<BTreeSet<String>>,
     /// A random origin for the writes of a standalone mesh, which has no stream.
     pub(super) standalone_origin: Origin,

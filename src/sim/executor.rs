@@ -5,7 +5,7 @@ use std::mem::take;
 use std::pin::pin;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, MutexGuard, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::{Duration, Instant};
 
@@ -18,6 +18,7 @@ use super::links::nanos;
 use super::rng::Draw;
 #[cfg(feature = "regions")]
 use super::streams::HostStreams;
+use super::wake_flag::lock;
 use crate::runtime::Scheduler;
 
 /// The [`Instant`] that stands for zero on every simulated clock.
@@ -26,10 +27,6 @@ static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 const POLLS_PER_ITERATION: usize = 256;
 /// More polls than this at one instant mean that a real task would spin.
 const POLLS_PER_INSTANT_MAX: u32 = 10_000_000;
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// A single-threaded executor that runs tasks in the order in which they were woken.
 pub(super) struct Executor {

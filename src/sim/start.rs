@@ -182,7 +182,7 @@ impl Sim {
         {
             let addrs =
                 self.names.iter().map(|(name, &host)| (name.clone(), self.transport.addr(host)));
-            super::executor::lock(&self.streams).names = addrs.collect();
+            super::wake_flag::lock(&self.streams).names = addrs.collect();
         }
         peers.into_iter().for_each(|peer| self.resolve_seeds(peer));
     }

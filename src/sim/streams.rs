@@ -16,9 +16,9 @@ use futures_util::stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{mpsc, oneshot};
 
-use super::executor::lock;
 use super::links::nanos;
 use super::network::{Event, PORT, Transport};
+use super::wake_flag::lock;
 use crate::runtime::streams::{Incoming, Stream, Streams, TCP_IDLE_TIMEOUT};
 
 /// The bytes that can be in flight or unread in one direction.

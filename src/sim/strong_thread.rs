@@ -8,9 +8,8 @@ use weft_proto::time::{Instant, Now};
 
 use super::clock::SharedClock;
 use super::disk::Disk;
-use super::executor::lock;
 use super::links::nanos;
-use super::wake_flag::WakeFlag;
+use super::wake_flag::{WakeFlag, lock};
 use crate::strong::{Launcher, Service};
 
 /// More passes than this at one instant mean that a real thread would spin.

@@ -3,11 +3,15 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Wake, Waker};
 
-use super::executor::lock;
 use super::options::PeerAt;
+
+/// Locks state that a waker shares. A simulation runs on one thread, so this never waits.
+pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// Accessed with `Relaxed` ordering, because a simulation runs on one thread.
 pub(super) struct WakeFlag(AtomicBool);

@@ -471,7 +471,7 @@ impl Sim {
     fn wake_services(&mut self) {
         if self.runs_services {
             #[cfg(feature = "regions")]
-            super::executor::lock(&self.streams).advance(&mut self.transport);
+            super::wake_flag::lock(&self.streams).advance(&mut self.transport);
             self.woken.take().into_iter().for_each(|peer| self.wake(peer));
         }
     }

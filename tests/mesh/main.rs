@@ -2,7 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests")]
 
+mod acks;
 mod api;
+mod invalidation_options;
 mod regions;
 mod services;
 mod virtual_time;

@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use weft::sim::Sim;
+use weft::sim::{PeerAt, Sim};
 use weft::{Mesh, MeshBuilder};
 
 /// The longest virtual time that a test waits for one condition.
@@ -84,13 +84,18 @@ pub(crate) async fn wait_for_membership(meshes: &[Mesh]) {
     eventually("membership converges", || meshes.iter().all(is_complete)).await;
 }
 
+fn process_of(mesh: &Mesh) -> PeerAt {
+    let addr = mesh.status().addr;
+    SIM.with_borrow(|sim| sim.live().find(|&peer| sim.node(peer).config().addr == addr).unwrap())
+}
+
+pub(crate) fn crash(mesh: &Mesh) {
+    let peer = process_of(mesh);
+    SIM.with_borrow_mut(|sim| sim.crash(peer));
+}
+
 /// Drops all traffic between the hosts of two peers.
 pub(crate) fn cut(meshes: [&Mesh; 2]) {
-    let addrs = meshes.map(|mesh| mesh.status().addr);
-    SIM.with_borrow_mut(|sim| {
-        let [a, b] = addrs.map(|addr| {
-            sim.host(sim.live().find(|&peer| sim.node(peer).config().addr == addr).unwrap())
-        });
-        sim.split(&[a], &[b], true);
-    });
+    let [a, b] = meshes.map(process_of);
+    SIM.with_borrow_mut(|sim| sim.split(&[sim.host(a)], &[sim.host(b)], true));
 }

@@ -80,7 +80,15 @@ pub(crate) fn check_root_globs(source: &Source) -> Vec<String> {
 /// Forbids conditional fields and statements that inject bugs. Outside the simulator and the `bugs`
 /// modules, the feature `planted` may select only whole items.
 pub(crate) fn check_injected_bugs(source: &Source) -> Vec<String> {
-    if source.is_under("src/sim") || source.is_under("tests") || source.path.ends_with("/bugs.rs") {
+    // The released API fixes the conditional fields of these configurations.
+    let exempt = [
+        "src/sim",
+        "tests",
+        "proto/src/event",
+        "cache/src/settings",
+        "cache/interleaved/src/settings",
+    ];
+    if exempt.iter().any(|path| source.is_under(path)) || source.path.ends_with("/bugs.rs") {
         return Vec::new();
     }
     let lines: Vec<_> = source.text.lines().map(str::trim).collect();

@@ -78,7 +78,8 @@ fn library_layers() -> Vec<Layer> {
         ])),
         layer("hostile").only(&core_and(&["directory", "region"])),
         layer("sim").only(&core_and(&[
-            "watch", "seeds", "runtime", "peer", "station", "run", "inspect", "mesh", "region",
+            "view", "watch", "seeds", "runtime", "peer", "station", "run", "inspect", "mesh",
+            "region",
         ])),
         layer("compat").only(&core_and(&["view", "mesh", "sim"])),
     ]);
@@ -88,7 +89,6 @@ fn library_layers() -> Vec<Layer> {
 fn proto_layers() -> Vec<Layer> {
     vec![
         layer("limits"),
-        layer("bugs"),
         layer("error"),
         layer("time"),
         layer("id"),
@@ -114,9 +114,9 @@ fn proto_layers() -> Vec<Layer> {
 
 fn cache_layers() -> Vec<Layer> {
     let order = [
-        "bugs", "sync", "horizon", "clock", "removal", "pattern", "raw", "ghost", "shard",
-        "counters", "stats", "fence", "lease", "policy", "adaptive", "error", "entry", "settings",
-        "ratios", "store", "flight",
+        "sync", "horizon", "clock", "removal", "pattern", "raw", "ghost", "shard", "counters",
+        "stats", "fence", "lease", "policy", "adaptive", "error", "entry", "settings", "ratios",
+        "store", "flight",
     ];
     order.map(layer).into()
 }

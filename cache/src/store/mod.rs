@@ -30,7 +30,6 @@ use weft_proto::id::KeyHash;
 use weft_proto::shards::{ShardSet, shard_of};
 
 use crate::adaptive::AdaptiveTtls;
-use crate::bugs::is_injected;
 use crate::clock::{Clock, Tick, ticks};
 use crate::counters::LookupCounters;
 use crate::entry::EntryMeta;
@@ -442,7 +441,7 @@ impl<V: Send + Sync + 'static> Store<V> {
 
     /// Returns the fence number for a new lease grant.
     fn next_lease_seq(&self) -> u64 {
-        if is_injected(self.settings.leases_revive) { 0 } else { self.fence.advance().0 }
+        if self.settings.bugs().leases_revive { 0 } else { self.fence.advance().0 }
     }
 
     /// Sets the times of policy `number`. Existing entries are affected too.

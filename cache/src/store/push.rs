@@ -12,7 +12,6 @@ use weft_proto::id::KeyHash;
 
 use super::Store;
 use super::ownership::Incoming;
-use crate::bugs::is_injected;
 use crate::clock::Tick;
 use crate::error::NotStored;
 use crate::fence::Ticket;
@@ -58,7 +57,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             let current = current.filter(|&node| !self.is_expired(node) && !bulk.covers(node));
             drop(bulk);
             let ordering = current.map(|node| version_of(node.value()).cmp(&version));
-            let is_blind = is_injected(self.settings.pushes_blind);
+            let is_blind = self.settings.bugs().pushes_blind;
             let ordering = ordering.map(|is| if is_blind { Less } else { is });
             if ordering == Some(Greater) {
                 return None;

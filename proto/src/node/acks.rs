@@ -4,7 +4,6 @@
 use std::net::SocketAddr;
 
 use super::{Node, PacketSource};
-use crate::bugs::is_injected;
 use crate::id::{Origin, PeerId, Seq};
 use crate::member::Identity;
 use crate::time::Now;
@@ -50,9 +49,8 @@ impl Node {
 
     /// Handles an acknowledgement of the local stream or of a previous generation's stream.
     pub(super) fn on_ack(&mut self, now: Now, from: PacketSource, ack: Ack) {
-        let applied =
-            if is_injected(self.config.planted.gaps_confirmed) { ack.highest } else { ack.applied };
-        let adopted = ack.adopted && !is_injected(self.config.planted.adopted_confirmed);
+        let applied = if self.config.bugs().gaps_confirmed { ack.highest } else { ack.applied };
+        let adopted = ack.adopted && !self.config.bugs().adopted_confirmed;
         // Only the member's current generation can confirm records, not an earlier process or a
         // duplicate of its name.
         let adopted = adopted || !self.is_live_origin(from.origin);

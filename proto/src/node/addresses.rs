@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Node;
-use crate::bugs::is_injected;
 use crate::event::Reach;
 use crate::id::PeerId;
 use crate::member::{Answered, Identity, MEMBERS_MAX, MemberTransmit, Target, Unreached};
@@ -56,7 +55,7 @@ impl Node {
     /// If the advertised address disappears or proves unreachable, the node advertises another. Use
     /// this only if no advertised address was configured.
     pub fn set_addresses(&mut self, now: Now, addresses: Vec<SocketAddr>) {
-        if is_injected(self.config.planted.addresses_kept) {
+        if self.config.bugs().addresses_kept {
             return;
         }
         self.membership.set_addresses(now.at, addresses);

@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::Node;
-use crate::bugs::is_injected;
 use crate::id::{Boot, Origin, Seq};
 use crate::limits::DIRECT_RECEIVERS_MAX;
 use crate::member::Identity;
@@ -85,7 +84,7 @@ impl Node {
     }
 
     fn change_name(&mut self, now: Now) {
-        if is_injected(self.config.planted.names_kept) {
+        if self.config.bugs().names_kept {
             return;
         }
         self.previous_streams.generation_changes = 0;

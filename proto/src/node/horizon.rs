@@ -2,7 +2,6 @@
 //! and applied records, and preserves the ordering that freshness proofs depend on.
 
 use super::{Node, PacketSource};
-use crate::bugs::is_injected;
 use crate::error::DropReason;
 use crate::horizon::HorizonView;
 use crate::id::{Origin, PeerName, Seq};
@@ -21,8 +20,7 @@ impl Node {
     /// Freshness requests are answered once the reported records have been published, so a driver
     /// that never calls this proves nothing to other peers.
     pub fn handle_queued(&mut self, now: Now, queued: [usize; Priority::COUNT]) {
-        let queued =
-            if is_injected(self.config.planted.queue_ignored) { [0, queued[1]] } else { queued };
+        let queued = if self.config.bugs().queue_ignored { [0, queued[1]] } else { queued };
         self.horizon.replies.queued(now.at, queued);
     }
 
@@ -181,7 +179,7 @@ impl Node {
         origin: Origin,
         head: Seq,
     ) -> Result<(), DropReason> {
-        if is_injected(self.config.planted.digests_off) {
+        if self.config.bugs().digests_off {
             return Ok(());
         }
         self.on_head(now, from.origin.peer, Head { origin, head, floor: Seq(1) })

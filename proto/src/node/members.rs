@@ -1,7 +1,6 @@
 //! Handling of membership events: adds and removes receivers, and tracks this peer's identity.
 
 use super::Node;
-use crate::bugs::is_injected;
 use crate::event::Output;
 use crate::limits::DIRECT_RECEIVERS_MAX;
 use crate::member::{Identity, MemberEvent};
@@ -73,7 +72,7 @@ impl Node {
         if !self.streams.joined() {
             self.on_member_while_joining(now);
         } else if self.spread.members().len() <= DIRECT_RECEIVERS_MAX {
-            if is_injected(self.config.planted.digests_off) {
+            if self.config.bugs().digests_off {
                 return;
             }
             let digest =

@@ -49,7 +49,6 @@ use std::slice;
 use std::time::Duration;
 
 use crate::admit::{Gate, Standing};
-use crate::bugs::is_injected;
 use crate::clock::hlc::HybridClock;
 use crate::error::DropReason;
 use crate::event::{Arrival, NodeConfig, NodeStats, Output, Queue, Via};
@@ -203,7 +202,7 @@ impl Node {
             needs_drive: false,
             config,
         };
-        node.spread.window.marks_confirmed = node.config.planted.marks_confirmed;
+        node.spread.window.marks_confirmed = node.config.bugs().marks_confirmed;
         node.resume(now);
         node.drain_members(now);
         node
@@ -272,7 +271,7 @@ impl Node {
     }
 
     fn add_to_batch(&mut self, now: Now, records: &[Record<'_>]) {
-        if is_injected(self.config.planted.groups_cut) && records.len() > 1 {
+        if self.config.bugs().groups_cut && records.len() > 1 {
             for record in records {
                 self.close_batch(now);
                 self.spread.push(slice::from_ref(record));
@@ -542,7 +541,7 @@ impl Node {
         self.drive_lifecycle(now);
         self.spread.window.leave_behind(now.at);
         for addr in self.spread.due_beacon(now.at, &mut self.rng) {
-            if !is_injected(self.config.planted.beacons_off) {
+            if !self.config.bugs().beacons_off {
                 self.control.beacon(addr, self.streams.own_head());
             }
         }
@@ -563,7 +562,7 @@ impl Node {
         let busy = self.streams.any_moved_since(since);
         let due = self.repair.digests.due(now.at, busy, self.streams.fingerprint(), live, rng);
         if let Some((peer, digest)) = due
-            && !is_injected(self.config.planted.digests_off)
+            && !self.config.bugs().digests_off
             && let Some(addr) = self.spread.addr_of(peer)
         {
             self.control.digest(addr, &digest);

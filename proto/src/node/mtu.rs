@@ -4,7 +4,6 @@ use std::net::SocketAddr;
 
 use super::receive::MULTICAST_VALID_PERIODS;
 use super::{Node, PacketSource};
-use crate::bugs::is_injected;
 use crate::id::PeerId;
 use crate::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, PROBE_BYTES_LEAST};
 use crate::spread::{MtuProbe, PathFault, PathView};
@@ -46,7 +45,7 @@ impl Node {
     /// Probes the path to a peer that pulled more than a minimum-size packet holds, because the
     /// original packet may have been too large.
     pub(super) fn suspect_path(&mut self, peer: PeerId, now: Now) {
-        if !is_injected(self.config.planted.paths_trusted) {
+        if !self.config.bugs().paths_trusted {
             self.spread.doubt_path(peer, now.at);
         }
     }

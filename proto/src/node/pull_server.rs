@@ -7,7 +7,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 
 use super::{Node, PacketSource};
-use crate::bugs::is_injected;
 use crate::error::DropReason;
 use crate::id::{Origin, PeerId, Seq};
 use crate::limits::{
@@ -204,8 +203,7 @@ impl Node {
         if let Some(range) = pull.ranges.iter().find(|range| range.origin == own) {
             self.spread.window.shrink(range.lo);
         }
-        let pull =
-            Pull { small: pull.small && !is_injected(self.config.planted.paths_trusted), ..pull };
+        let pull = Pull { small: pull.small && !self.config.bugs().paths_trusted, ..pull };
         // The log may still hold a forgotten stream, so serve it and also report that it is
         // forgotten.
         let is_forgotten = |range: &&StreamRange| {

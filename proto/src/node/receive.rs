@@ -9,7 +9,6 @@ use std::time::Duration;
 use super::keys::RejectedPacket;
 use super::{Hop, Node, PacketSource, Route};
 use crate::admit::Standing;
-use crate::bugs::is_injected;
 use crate::error::DropReason;
 use crate::event::{Arrival, Output, Via};
 use crate::id::{Origin, PeerId, Seq};
@@ -106,7 +105,7 @@ impl Node {
                 from_seed,
             });
         }
-        if is_injected(self.config.planted.seal_off) && decrypted == Err(DropReason::BadTag) {
+        if self.config.bugs().seal_off && decrypted == Err(DropReason::BadTag) {
             body.clear();
             body.extend_from_slice(
                 &ciphertext[..ciphertext.len().saturating_sub(self.gate.overhead())],

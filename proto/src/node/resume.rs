@@ -9,7 +9,6 @@
 use std::collections::BTreeMap;
 
 use super::Node;
-use crate::bugs::is_injected;
 use crate::id::{Origin, PeerId, Seq};
 use crate::member::Identity;
 use crate::stream::Marks;
@@ -58,7 +57,7 @@ impl Node {
         let (Some(resume), Some(positions)) = (&mut self.resume, &self.config.resume) else {
             return false;
         };
-        if resume.is_done || is_injected(self.config.planted.saved_is_trusted) {
+        if resume.is_done || self.config.bugs().saved_is_trusted {
             return true;
         }
         if resume.heads.is_none() {

@@ -7,7 +7,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::multiset::Multiset;
-use crate::bugs::is_injected;
 use crate::id::{PeerId, Seq};
 use crate::limits::{LAGGING_AFTER, WINDOW_BYTES_MAX, WINDOW_BYTES_MIN, WINDOW_BYTES_START};
 use crate::time::Instant;
@@ -300,7 +299,7 @@ impl SendWindow {
     /// Returns the position that each receiver has acknowledged.
     pub fn confirmations(&self) -> impl Iterator<Item = (PeerId, Seq)> + '_ {
         self.receivers.iter().map(|(&peer, receiver)| {
-            if is_injected(self.marks_confirmed) {
+            if self.marks_confirmed {
                 return (peer, receiver.acked);
             }
             (peer, receiver.confirmed)

@@ -22,6 +22,7 @@ mod residency;
 mod residency_tests;
 #[cfg(test)]
 mod restart_tests;
+mod retry;
 mod scopes;
 #[cfg(test)]
 mod tests;

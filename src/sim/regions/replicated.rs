@@ -6,7 +6,6 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::io;
-use std::mem::replace;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,10 +15,11 @@ use std::time::Duration;
 use weft_proto::id::Label;
 
 use super::residency::{self, Wiretap};
+use super::retry::write_until_accepted;
 use super::{LINK_DELAY, Link, Size, World};
 use crate::publish::Publisher;
 use crate::region::{RemoteReplica, RoundOutcome};
-use crate::replicated::{ReplicaTable, ReplicatedError, ReplicatedWrite, respond};
+use crate::replicated::{ReplicaTable, ReplicatedError, respond};
 use crate::sim::options::PeerAt;
 use crate::sim::rng::Draw;
 
@@ -99,24 +99,6 @@ impl RemoteReplica for RemoteGateway {
             self.wait_latency().await;
         }
         self.responses.pop_front()
-    }
-}
-
-/// Repeats a write at each poll while a new region refuses it, because it is copying from another.
-pub(super) async fn write_until_accepted<'a>(
-    write: impl Fn() -> ReplicatedWrite<'a>,
-) -> Result<(), ReplicatedError> {
-    loop {
-        match write().await {
-            Err(ReplicatedError::Unavailable(_)) => {
-                let mut has_waited = false;
-                poll_fn(|_| {
-                    if replace(&mut has_waited, true) { Poll::Ready(()) } else { Poll::Pending }
-                })
-                .await;
-            }
-            result => return result,
-        }
     }
 }
 

@@ -129,7 +129,7 @@ impl World {
         let future = Box::pin(async move {
             let key = key.to_string();
             let write = || if is_delete { vault.delete(&key) } else { vault.set(&key, &value) };
-            super::replicated::write_until_accepted(write).await
+            super::retry::write_until_accepted(write).await
         });
         self.vault_changes.push(Change { region, peer, key, is_delete, future: Some(future) });
     }

@@ -1,6 +1,5 @@
 //! Tests on loopback, with in-process meshes and agent processes.
 
-mod acks;
 mod agent_lifecycle;
 mod audit;
 mod bad_input;
@@ -19,7 +18,6 @@ mod fleet;
 mod freshness;
 mod group_writes;
 mod health;
-mod invalidation_options;
 mod leases;
 mod library;
 mod logging;

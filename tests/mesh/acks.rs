@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use weft::{AckError, Mesh};
 
-use super::{peer, start, wait_for_membership};
-use crate::support::TIMEOUT;
+use crate::virtual_time::*;
 
 /// Starts a cluster of three meshes: `a` in zone `x`, and the others in zone `y`.
 async fn three_peers() -> Vec<Mesh> {
@@ -19,7 +18,6 @@ async fn three_peers() -> Vec<Mesh> {
     meshes
 }
 
-#[tokio::test]
 async fn acks_list_the_peers_that_applied_the_write() {
     let meshes = three_peers().await;
     let caches: Vec<_> = meshes.iter().map(|mesh| mesh.cache::<u32>("users").unwrap()).collect();
@@ -42,7 +40,6 @@ async fn acks_list_the_peers_that_applied_the_write() {
     );
 }
 
-#[tokio::test]
 async fn unsatisfiable_ack_request_is_rejected_without_side_effects() {
     let meshes = three_peers().await;
     let users = meshes[0].cache::<u32>("users").unwrap();
@@ -58,13 +55,12 @@ async fn unsatisfiable_ack_request_is_rejected_without_side_effects() {
     assert_eq!((users.get("ann"), meshes[0].status().head), (Some(1), 0));
 }
 
-#[tokio::test]
 async fn ack_timeout_names_missing_peers_and_does_not_roll_back() {
     let meshes = three_peers().await;
     let users = meshes[0].cache::<u32>("users").unwrap();
     assert!(users.reserve("ann").fill(1));
     // The peer crashes without leaving, so it counts as live for a few more seconds.
-    meshes[2].fail().await;
+    crash(&meshes[2]);
     let result = users.invalidate("ann").acked(2).timeout(Duration::from_secs(1)).await;
     let Err(AckError::Unconfirmed { acks, missing }) = &result else { panic!("{result:?}") };
     assert_eq!(acks.by.iter().map(|ack| &*ack.peer).collect::<Vec<_>>(), ["b"]);
@@ -74,7 +70,6 @@ async fn ack_timeout_names_missing_peers_and_does_not_roll_back() {
     assert!(text.ends_with("acknowledgements: 1 received; missing: c"), "{text}");
 }
 
-#[tokio::test]
 async fn standalone_mesh_has_no_peers_to_acknowledge() {
     let mesh = Mesh::standalone("alone").start().await.unwrap();
     let users = mesh.cache::<u32>("users").unwrap();
@@ -82,3 +77,10 @@ async fn standalone_mesh_has_no_peers_to_acknowledge() {
     let result = users.invalidate("ann").acked(1).await;
     assert_eq!(result, Err(AckError::TooFewPeers { wanted: 1, live: 0 }));
 }
+
+simulated!(
+    acks_list_the_peers_that_applied_the_write,
+    unsatisfiable_ack_request_is_rejected_without_side_effects,
+    ack_timeout_names_missing_peers_and_does_not_roll_back,
+    standalone_mesh_has_no_peers_to_acknowledge
+);

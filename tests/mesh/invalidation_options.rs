@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::sync::Notify;
 use weft::{AckError, Cache, Loaded, Mesh, Priority, PublishError, Stale};
 
-use super::{peer, start, wait_for_membership};
-use crate::support::TIMEOUT;
+use crate::virtual_time::*;
 
 /// Starts three meshes with a cache each: `a` in zone `x`, and `b` and `c` in zone `y`.
 async fn three_peers(cluster: &str) -> (Vec<Mesh>, Vec<Cache<u32>>) {
@@ -29,7 +29,6 @@ fn is_cached(caches: &[Cache<u32>]) -> Vec<bool> {
     caches.iter().map(|cache| cache.get("ann").is_some()).collect()
 }
 
-#[tokio::test]
 async fn targeted_invalidation_applies_only_to_named_peers_and_zones() {
     let (meshes, caches) = three_peers("targets").await;
     let fill = || caches.iter().for_each(|cache| assert!(cache.reserve("ann").fill(1)));
@@ -66,7 +65,6 @@ async fn targeted_invalidation_applies_only_to_named_peers_and_zones() {
     );
 }
 
-#[tokio::test]
 async fn soft_invalidation_serves_stale_value_during_reload() {
     let (meshes, caches) = three_peers("soft").await;
     let load = |cache: &Cache<u32>, value: u32, started: &Arc<Notify>, release: &Arc<Notify>| {
@@ -93,7 +91,7 @@ async fn soft_invalidation_serves_stale_value_during_reload() {
         assert_eq!(is_cached(&caches), [false; 3], "a plain get does not return stale values");
         for cache in &caches {
             let (started, release) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-            let first = tokio::spawn(load(cache, old + 1, &started, &release));
+            let first = meshes[0].runtime().spawn(load(cache, old + 1, &started, &release));
             started.notified().await;
             let Loaded { value, stale, .. } = load(cache, 99, &never, &never).await;
             assert_eq!((value, stale), (old, Some(Stale::Loading)));
@@ -106,19 +104,17 @@ async fn soft_invalidation_serves_stale_value_during_reload() {
     // After a hard invalidation, every caller waits for the load.
     caches[0].invalidate("ann").acked(2).timeout(TIMEOUT).await.unwrap();
     let (started, release) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let first = tokio::spawn(load(&caches[1], 7, &started, &release));
+    let first = meshes[0].runtime().spawn(load(&caches[1], 7, &started, &release));
     started.notified().await;
-    let mut second = tokio::spawn(load(&caches[1], 8, &started, &release));
-    tokio::task::yield_now().await;
-    assert!(!second.is_finished());
+    let mut second = meshes[0].runtime().spawn(load(&caches[1], 8, &started, &release));
+    sleep(POLL_INTERVAL).await;
+    assert!((&mut second).now_or_never().is_none());
     release.notify_one();
     assert_eq!((first.await.unwrap().value, (&mut second).await.unwrap().value), (7, 7));
-    drop(meshes);
 }
 
-#[tokio::test]
 async fn high_priority_invalidation_is_published_and_covered_by_a_token() {
-    let mesh = Mesh::builder("priority").bind(([127, 0, 0, 1], 0).into()).queue_capacity(16);
+    let mesh = Mesh::builder("priority").name("a").queue_capacity(16);
     let mesh = start(mesh).await;
     let users = mesh.cache::<u32>("users").unwrap();
     users.invalidate("ann").priority(Priority::High).reason("a price").await.unwrap();
@@ -128,11 +124,10 @@ async fn high_priority_invalidation_is_published_and_covered_by_a_token() {
     assert_eq!((found, mesh.status().head), (Ok(None), 1));
 }
 
-#[tokio::test]
 async fn acks_can_be_queried_after_a_timeout() {
     let (meshes, caches) = three_peers("late").await;
     let mut events = meshes[0].ack_events();
-    meshes[2].fail().await;
+    crash(&meshes[2]);
     let result = caches[0].invalidate("ann").acked(2).timeout(Duration::from_secs(1)).await;
     let Err(AckError::Unconfirmed { acks, .. }) = result else { panic!("{result:?}") };
     let (by, missing) = meshes[0].acks(acks.boot, acks.seq).await.unwrap();
@@ -145,3 +140,10 @@ async fn acks_can_be_queried_after_a_timeout() {
     let counts = meshes[0].metrics().acks;
     assert!(counts.contains(&("unconfirmed", 1)) && counts.contains(&("met", 0)), "{counts:?}");
 }
+
+simulated!(
+    targeted_invalidation_applies_only_to_named_peers_and_zones,
+    soft_invalidation_serves_stale_value_during_reload,
+    high_priority_invalidation_is_published_and_covered_by_a_token,
+    acks_can_be_queried_after_a_timeout
+);
