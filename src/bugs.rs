@@ -69,6 +69,16 @@ pub(crate) enum Bug {
     // In gateways.
     /// Values pass through regions that they do not name, as invalidations do.
     ValuesTransit,
+    /// A gateway serves anti-entropy without checking which region asks.
+    TrustsRequester,
+    /// A gateway refuses versions that are more than a day ahead of its wall clock.
+    RefusesVersions,
+    /// A gateway runs no anti-entropy.
+    SkipsRounds,
+    /// A gateway reports progress although it may lack values.
+    IgnoresGaps,
+    /// A limited namespace opens outside its regions.
+    OpensAnywhere,
     // The variants of `ElectionBug` describe these.
     ElectsAll,
     WaitsForDown,
@@ -76,6 +86,7 @@ pub(crate) enum Bug {
     PositionEarly,
     MissingIgnored,
     FreshEarly,
+    Hasty,
     OthersIgnored,
     ScopesIgnored,
     TransitRefused,
@@ -101,6 +112,10 @@ impl Bugs {
     /// Returns the bugs whose switch is on.
     pub(crate) fn of(switches: &[(Bug, bool)]) -> Self {
         Self(switches.iter().fold(0, |bits, &(bug, is_on)| bits | u64::from(is_on) << bug as u8))
+    }
+
+    pub(crate) const fn union(self, other: Self) -> Self {
+        Self(self.0 | other.0)
     }
 
     /// Injects `bug` as well, if `is_on`.

@@ -120,7 +120,7 @@ fn prologue(cluster: &str, names: &str) -> Vec<u8> {
     [MAGIC, cluster.as_bytes(), b"\n", names.as_bytes()].concat()
 }
 
-fn builder<'a>(secret: &'a [u8; 32], prologue: &'a [u8]) -> io::Result<Builder<'a>> {
+pub(super) fn builder<'a>(secret: &'a [u8; 32], prologue: &'a [u8]) -> io::Result<Builder<'a>> {
     let pattern = PATTERN.parse().expect("invariant: Noise pattern is valid");
     Builder::new(pattern)
         .psk(0, secret)
@@ -152,7 +152,18 @@ fn into_split(
     stream: Stream,
     noise: HandshakeState,
 ) -> io::Result<(Sender, Receiver)> {
-    let noise = Arc::new(noise.into_stateless_transport_mode().map_err(invalid_data)?);
+    Ok(split(
+        runtime,
+        stream,
+        Arc::new(noise.into_stateless_transport_mode().map_err(invalid_data)?),
+    ))
+}
+
+pub(super) fn split(
+    runtime: &Runtime,
+    stream: Stream,
+    noise: Arc<StatelessTransportState>,
+) -> (Sender, Receiver) {
     let Stream { reader, writer, idle_timeout } = stream;
     let message_codec = LengthDelimitedCodec::builder().length_field_type::<u16>().new_codec();
     let ciphertext = (message_codec, BytesMut::new());
@@ -167,7 +178,7 @@ fn into_split(
         ciphertext,
         plaintext,
     };
-    Ok((Sender { noise, nonce: 0, writer }, receiver))
+    (Sender { noise, nonce: 0, writer }, receiver)
 }
 
 impl Sender {

@@ -17,6 +17,7 @@ use weft_proto::limits::LABEL_BYTES_MAX;
 use super::freshness::{Freshness, PendingWatermarks};
 use super::progress::StatusQuery;
 use super::shared_state::{LiveGateway, NAMESPACE, SharedState};
+use crate::bugs::{Bug, Bugs};
 use crate::cache::CacheBuilder;
 use crate::mesh::Mesh;
 use crate::region_traffic::RegionTraffic;
@@ -88,7 +89,8 @@ pub(crate) fn fuzz_gateway_request(bytes: &[u8]) {
 #[derive(Clone)]
 pub struct Regions {
     pub(super) mesh: Mesh,
-    shared: SharedState,
+    pub(super) shared: SharedState,
+    pub(crate) bugs: Bugs,
     pub(super) runtime: Runtime,
 }
 
@@ -166,7 +168,7 @@ async fn call_peer<A: for<'a> Deserialize<'a>>(
 impl Regions {
     pub(super) fn new(mesh: &Mesh, shared: SharedState) -> Self {
         let runtime = mesh.runtime().current().expect("regions require a tokio runtime");
-        Self { mesh: mesh.clone(), shared, runtime }
+        Self { mesh: mesh.clone(), shared, bugs: Bugs::default(), runtime }
     }
 
     /// Returns a freshness watermark that follows whichever of `regions` is furthest behind.
@@ -355,7 +357,10 @@ impl Regions {
     /// records that it depends on.
     async fn age_of(&self, region: &str) -> Option<Duration> {
         let freshness = self.freshness(region).await?;
-        freshness.wait_for_records(self.mesh.parts().0).await.map(|_| freshness.age())
+        if !Bug::Hasty.is(self.bugs) {
+            freshness.wait_for_records(self.mesh.parts().0).await?;
+        }
+        Some(freshness.age())
     }
 
     /// Advances `horizon` until it is dropped or the mesh stops.
@@ -372,7 +377,10 @@ impl Regions {
             if let Some(age) = ages.into_iter().try_fold(Duration::ZERO, furthest) {
                 pending.push((requested_at, registry.time().now()), age);
             }
-            if let Some(watermark) = pending.take_ready(registry.horizon().proven()) {
+            let is_hasty = Bug::Hasty.is(self.bugs);
+            let proven =
+                if is_hasty { BootTime::from_nanos(u64::MAX) } else { registry.horizon().proven() };
+            if let Some(watermark) = pending.take_ready(proven) {
                 horizon.advance(watermark);
             }
             drop(horizon);

@@ -65,22 +65,14 @@ pub(crate) use self::client::fuzz_gateway_request;
 pub use self::client::{KnownRegion, RegionHorizon, Regions};
 pub(crate) use self::frame::fuzz_frame;
 pub use self::gateway::{Gateway, GatewayBuilder, GatewayError};
+#[cfg(all(test, feature = "planted"))]
+pub(crate) use self::import::{Importer, Neighbour};
 pub use self::key::{FederatedKey, InvalidFederatedKey};
 pub use self::operation::{Operation, OperationError, Wait};
+#[cfg(feature = "planted")]
+pub(crate) use self::pipe::{End, Message as PipeMessage, Pipe, PipeId, WINDOW_BYTES};
 pub use self::progress::{InvalidStage, Progress, Stage};
 pub use self::status::{GatewayStatus, RegionStatus};
-#[cfg(feature = "planted")]
-pub(crate) use self::{
-    anti_entropy::RemoteReplica,
-    export::{Exporter, Source},
-    frame::Frames,
-    freshness::{PendingWatermarks, covers_region, local_age},
-    gaps::{Gaps, RoundOutcome},
-    import::{Importer, Neighbour},
-    pipe::{End, Message as PipeMessage, Pipe, PipeId, WINDOW_BYTES},
-    shared_state::SharedState,
-    simulated::{freshness_frame, is_status_request, split_frames, status_request_frame},
-};
 use crate::replicated::{ReplicaTable, is_replicated};
 use crate::watch::Cursor;
 

@@ -64,12 +64,6 @@ impl SharedState {
         mesh.replicated(NAMESPACE, Raw).open().await.map(Self)
     }
 
-    /// Wraps a replicated namespace that is already open.
-    #[cfg(feature = "planted")]
-    pub(crate) const fn from_replica(replica: Replicated<Vec<u8>>) -> Self {
-        Self(replica)
-    }
-
     pub(super) fn register_metrics(
         &self,
         metrics: impl Fn() -> Vec<Figure> + Send + Sync + 'static,

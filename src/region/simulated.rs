@@ -1,13 +1,19 @@
-//! The simulator's access to frames, their import and the election.
+//! The simulator's access to connections, frames and the election.
 
-use tokio_util::codec::Decoder as _;
+use std::io;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use snow::StatelessTransportState;
+use tokio_util::codec::Encoder as _;
+
+use super::GatewayBuilder;
+use super::channel::{Receiver, Sender, builder, split};
 use super::frame::{Frame, Frames, codec};
-use super::gaps::Gaps;
-use super::import::{ImportError, Importer, Neighbour};
-use super::progress::StatusQuery;
-use super::{CarriedNamespaces, GatewayBuilder, Stage};
 use crate::bugs::Bug;
+use crate::runtime::Runtime;
+use crate::runtime::streams::Stream;
 
 /// Bugs that can be injected into the election of an importer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,50 +34,83 @@ impl GatewayBuilder {
     }
 }
 
-/// Splits a buffer into individual frames, without their length prefixes.
-pub(crate) fn split_frames(mut frames: Frames) -> impl Iterator<Item = Vec<u8>> {
-    let mut codec = codec();
-    std::iter::from_fn(move || codec.decode(&mut frames.0).ok().flatten().map(Vec::from))
+/// What the checkers need to know about a frame.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FrameKind {
+    Subscribe {
+        has_cursor: bool,
+    },
+    /// A flush of the namespace in question.
+    Flush,
+    AntiEntropy,
+    Other,
 }
 
-/// Encodes a [`Frame::Freshness`] for the simulator.
-pub(crate) fn freshness_frame(
-    carried: &CarriedNamespaces,
-    (echo_ns, age_ns): (u64, u64),
-    region: Option<&str>,
-) -> Frames {
-    Frames::single(&Frame::Freshness {
-        echo_ns,
-        age_ns,
-        region,
-        fingerprint: carried.fingerprint(),
-    })
-    .expect("invariant: frame is within the size limit")
+impl FrameKind {
+    pub(crate) fn of(frame: &[u8], namespace: &str) -> Self {
+        match postcard::from_bytes(frame).expect("invariant: a gateway sends valid frames") {
+            Frame::Subscribe { after, .. } => Self::Subscribe { has_cursor: after.is_some() },
+            Frame::Flush(names) if names.contains(&namespace) => Self::Flush,
+            Frame::AntiEntropyResponse(_) => Self::AntiEntropy,
+            _ => Self::Other,
+        }
+    }
 }
 
-/// Encodes a [`Frame::StatusRequest`] for the simulator, which asks whether all preceding records
-/// are applied.
-pub(crate) fn status_request_frame() -> Frames {
-    let (path, region, namespace, time_limit) = Default::default();
-    let query = StatusQuery { path, region, namespace, stage: Stage::Applied, time_limit };
-    Frames::single(&Frame::StatusRequest { id: 0, fingerprint: 0, query })
-        .expect("invariant: frame is within the size limit")
+/// The two ends of one handshake, which all simulated connections share because it is slow.
+static NOISE: LazyLock<[Arc<StatelessTransportState>; 2]> = LazyLock::new(|| {
+    let handshake = || {
+        let builder = || builder(&[0; 32], b"").ok();
+        let mut ends = [builder()?.build_initiator().ok()?, builder()?.build_responder().ok()?];
+        let mut message = [0; 256];
+        for side in 0..2 {
+            let len = ends[side].write_message(&[], &mut message).ok()?;
+            ends[1 - side].read_message(&message[..len], &mut []).ok()?;
+        }
+        let [one, other] = ends.map(|end| end.into_stateless_transport_mode().ok().map(Arc::new));
+        Some([one?, other?])
+    };
+    handshake().expect("invariant: the keys are equal")
+});
+
+/// The end of a gateway's connection that the simulator holds.
+pub(crate) struct RemoteEnd(Sender, Receiver);
+
+impl RemoteEnd {
+    /// Returns a connection that never blocks a writer, and outlasts the simulator's stalls.
+    pub(super) fn pair(gateway: &Runtime, still: &Runtime) -> ((Sender, Receiver), Self) {
+        let end = |runtime, stream, noise: &Arc<_>| {
+            let (reader, writer) = tokio::io::split(stream);
+            let (reader, writer) = (Box::new(reader), Box::new(writer));
+            split(
+                runtime,
+                Stream { reader, writer, idle_timeout: Duration::from_secs(10) },
+                Arc::clone(noise),
+            )
+        };
+        let (near, far) = tokio::io::duplex(usize::MAX);
+        let (sender, receiver) = end(still, far, &NOISE[1]);
+        (end(gateway, near, &NOISE[0]), Self(sender, receiver))
+    }
+
+    /// Returns the gateway's next frame, if it has sent one. Fails once it has closed.
+    pub(crate) fn receive(&mut self) -> io::Result<Option<Vec<u8>>> {
+        self.1.next().now_or_never().map(|frame| frame.map(Vec::from)).transpose()
+    }
+
+    pub(crate) fn send(&mut self, frame: &[u8]) -> io::Result<()> {
+        let mut frames = Frames::default();
+        codec().encode(frame, &mut frames.0)?;
+        self.0.send(&frames).now_or_never().expect("invariant: the buffer has no limit")
+    }
 }
 
-/// Returns `true` if `frame` decodes as a [`Frame::StatusRequest`].
-pub(crate) fn is_status_request(frame: &[u8]) -> bool {
-    matches!(postcard::from_bytes(frame), Ok(Frame::StatusRequest { .. }))
-}
-
-impl Importer {
-    /// Like [`import`](Self::import), but takes an encoded frame.
-    pub(crate) async fn import_bytes(
-        &self,
-        from: &Neighbour,
-        gaps: &Gaps,
-        frame: &[u8],
-    ) -> Result<usize, ImportError> {
-        let frame = postcard::from_bytes(frame).expect("invariant: exporter produces valid frames");
-        self.import(from, gaps, &frame).await
+#[cfg(test)]
+impl super::import::Importer {
+    /// Imports a report from `from` that its region was fresh at time zero.
+    pub(crate) async fn import_freshness(&self, from: &super::Neighbour) {
+        let fingerprint = self.carried.fingerprint();
+        let frame = Frame::Freshness { echo_ns: 0, age_ns: 0, region: None, fingerprint };
+        assert_eq!(self.import(from, &super::gaps::Gaps::default(), &frame).await.unwrap(), 0);
     }
 }

@@ -21,6 +21,7 @@ use super::resolvers::Sibling;
 use super::snapshot::restore;
 use super::storage::Storage;
 use super::write::LocalReplica;
+use crate::bugs::{Bug, Bugs};
 use crate::cache::{CacheBuilder, Reopened, ReplicaConfig};
 use crate::publish::Publisher;
 use crate::snapshot::Owner;
@@ -50,6 +51,7 @@ pub struct ReplicatedBuilder<V> {
     restore_path: Option<PathBuf>,
     regions: Option<Vec<String>>,
     region: Option<String>,
+    pub(crate) bugs: Bugs,
     table: Arc<ReplicaTable>,
     publisher: Publisher,
 }
@@ -71,6 +73,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             restore_path: None,
             regions: None,
             region: None,
+            bugs: Bugs::default(),
             table,
             publisher,
         }
@@ -328,7 +331,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
         let mut schema = self.schema()?;
         let residency = self.regions.clone().map(Residency::new).transpose()?;
         if let Some(residency) = &residency {
-            if self.publisher.has_queue() {
+            if self.publisher.has_queue() && !Bug::OpensAnywhere.is(self.bugs) {
                 residency.admit(self.table.registry().mailbox().region())?;
             }
             schema = residency.extend_schema(&schema, self.publisher.hasher());

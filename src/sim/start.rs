@@ -41,8 +41,13 @@ impl Sim {
     /// Panics if the name or zone is invalid, a process is already running on the host, or the host
     /// number is 65,536 or more.
     pub fn start_with(&mut self, options: StartOptions) -> PeerAt {
+        self.start_from(Mesh::builder(CLUSTER), options)
+    }
+
+    /// Like [`start_with`](Self::start_with), with further settings in `builder`.
+    pub(super) fn start_from(&mut self, builder: MeshBuilder, options: StartOptions) -> PeerAt {
         let policy = if options.strict { HorizonPolicy::Strict } else { HorizonPolicy::Available };
-        let builder = Mesh::builder(CLUSTER).name(&options.name).zone(&options.zone);
+        let builder = builder.name(&options.name).zone(&options.zone);
         let builder = builder.horizon_policy(policy).watch_capacity(WATCH_BATCHES);
         let builder = options.key.map(Key::from_bytes).into_iter().fold(builder, MeshBuilder::key);
         let host = options.host.unwrap_or_else(|| self.hosts());

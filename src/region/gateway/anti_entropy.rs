@@ -14,6 +14,7 @@ use weft_proto::id::Label;
 
 use super::Inner;
 use super::connection::Connection;
+use crate::bugs::Bug;
 use crate::log;
 use crate::region::anti_entropy::RemoteReplica;
 use crate::region::frame::{Frame, Frames};
@@ -107,10 +108,10 @@ impl Inner {
             // Wait for a gap or for the next scheduled round, whichever comes first.
             let _ = self.runtime.timeout_at(schedule.next(), connection.gaps.due()).await;
             let mut names = connection.gaps.take_due();
-            let from = connection
-                .import_source
-                .get()
-                .filter(|_| !connection.is_import_stopped.load(Relaxed));
+            let from = connection.import_source.get().filter(|_| {
+                !connection.is_import_stopped.load(Relaxed)
+                    && !Bug::SkipsRounds.is(self.importer.bugs)
+            });
             let Some(from) = from else {
                 schedule.postpone(self.runtime.now());
                 continue;
@@ -154,6 +155,8 @@ impl Inner {
         request: Vec<u8>,
     ) -> io::Result<()> {
         let (replicas, publisher) = (&self.importer.replicas, &self.importer.publisher);
+        let region =
+            if Bug::TrustsRequester.is(self.importer.bugs) { &self.region } else { &region };
         for response in respond(replicas, publisher, (region.as_str(), &request)).await {
             connection.send(&Frames::single(&Frame::AntiEntropyResponse(&response))?).await?;
         }

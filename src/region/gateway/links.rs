@@ -394,6 +394,7 @@ impl Inner {
             relayed.iter().filter_map(horizon).collect();
         let (start, replicas) = (self.runtime.now(), Arc::clone(&self.importer.replicas));
         let mut exporter = Exporter::new(replicas, destination.clone(), relayed, after.is_none());
+        exporter.bugs = self.importer.bugs;
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
         // Values may predate the cursor, and an importer without a replica cannot know of them.

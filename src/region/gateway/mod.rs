@@ -11,6 +11,8 @@ mod connection;
 mod election;
 mod links;
 mod responder;
+#[cfg(feature = "planted")]
+mod simulated;
 mod status_requests;
 mod summary;
 mod traffic;
@@ -38,7 +40,7 @@ use super::import::{CheckpointHistory, Importer};
 use super::shared_state::{LiveGateway, SharedState};
 use super::status::{Counters, GatewayStatus, RegionStatus};
 use crate::broker::{Broker, BrokerError, DynBroker};
-use crate::bugs::Bugs;
+use crate::bugs::{Bug, Bugs};
 use crate::inspect::Annotation;
 use crate::mesh::{InvalidName, Key, Mesh};
 use crate::replicated::ReplicatedError;
@@ -102,7 +104,7 @@ pub struct GatewayBuilder {
     push_ttl: Duration,
     compare_every: Duration,
     min_members: usize,
-    pub(super) bugs: Bugs,
+    pub(crate) bugs: Bugs,
 }
 
 /// Forwards records between this peer's region and other regions.
@@ -329,11 +331,12 @@ impl GatewayBuilder {
         for region in keys.keys() {
             registry.region_traffic().entry(region.clone()).or_default();
         }
-        let carried = Arc::new(CarriedNamespaces::new(
-            local_region.clone(),
-            carries,
-            publisher.hasher().clone(),
-        ));
+        let mut carried =
+            CarriedNamespaces::new(local_region.clone(), carries, publisher.hasher().clone());
+        if Bug::RefusesVersions.is(bugs) {
+            carried.version_max = (runtime.wall().as_millis() as u64 + 86_400_000) << 16;
+        }
+        let carried = Arc::new(carried);
         let importer = Importer {
             streams: Arc::default(),
             watermarks: Arc::default(),
@@ -463,7 +466,10 @@ impl Drop for Gateway {
 impl Inner {
     /// Returns the same handle that [`Mesh::regions`] gives any peer of the region.
     fn regions(&self) -> Regions {
-        Regions::new(&self.mesh, self.importer.shared.clone())
+        Regions {
+            bugs: self.importer.bugs,
+            ..Regions::new(&self.mesh, self.importer.shared.clone())
+        }
     }
 
     fn status(&self) -> GatewayStatus {

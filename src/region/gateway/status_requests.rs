@@ -15,6 +15,7 @@ use weft_proto::limits::TARGETS_MAX;
 use super::connection::Connection;
 use super::responder::TIMEOUT_MAX;
 use super::{Inner, Session};
+use crate::bugs::Bug;
 use crate::region::frame::{Frame, Frames};
 use crate::region::freshness::covers_region;
 use crate::region::progress::{LISTED_PEERS_MAX, Progress, Stage, StatusQuery, first_some};
@@ -116,7 +117,7 @@ impl Inner {
         let (gaps, time_limit) = (&connection.gaps, query.time_limit / 3);
         let closed =
             self.runtime.timeout(time_limit, gaps.closed(query.namespace.as_deref(), gaps.mark()));
-        if closed.await.is_err() {
+        if closed.await.is_err() && !Bug::IgnoresGaps.is(self.importer.bugs) {
             return Some(Progress::at(Stage::Exported));
         }
         // Records that are still in the publish queue could be lost with this gateway.

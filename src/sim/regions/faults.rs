@@ -26,8 +26,6 @@ const IMPORTING_CRASH_FACTOR: f64 = 3.0;
 const RESTART_RATE: f64 = 0.005;
 const LINK_BREAK_RATE: f64 = 0.001;
 const LINK_OPEN_RATE: f64 = 0.005;
-/// The probability that a new link also forwards the records of a given third region.
-const TRANSIT_RATE: f64 = 0.6;
 const FAULT_DURATION: Range<Duration> = Duration::from_millis(20)..Duration::from_secs(8);
 /// The fraction of processes whose wall clock is slightly wrong, and the size of the error.
 const SMALL_SKEW_RATE: f64 = 0.2;
@@ -148,17 +146,14 @@ impl World {
             if rng.chance(stall) {
                 link.stalled_until = now + rng.time(FAULT_DURATION);
             }
-            let is_isolated =
-                [link.from.0, link.to.0].iter().any(|&index| regions[index].is_isolated(now));
+            let is_isolated = link.ends.iter().any(|&(index, _)| regions[index].is_isolated(now));
             !rng.chance(LINK_BREAK_RATE) && !is_isolated
         });
         if rng.chance(LINK_OPEN_RATE) {
             let routes = self.routes();
-            let &(from, to, _) = self.rng.pick(&routes);
+            let &(from, to) = self.rng.pick(&routes);
             if ![from, to].iter().any(|&index| self.regions[index].is_isolated(now)) {
-                let mut others: Vec<usize> = self.others(from, to).collect();
-                others.retain(|_| self.rng.chance(TRANSIT_RATE));
-                self.open_link(from, to, others);
+                self.open_link(from, to);
             }
         }
     }

@@ -10,6 +10,12 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The application peer that writes, in a region of two gateways and one application.
 const APP: PeerAt = PeerAt(2);
 
+impl RegionConfig {
+    pub(super) fn with_bug(bug: Bug) -> Self {
+        Self { bugs: Bugs::of(&[(bug, true)]), ..Self::default() }
+    }
+}
+
 impl World {
     /// Returns two converged regions with no faults and no links.
     pub(super) fn unlinked(size: (usize, usize), config: RegionConfig) -> Self {
@@ -28,14 +34,10 @@ impl World {
         let (end, before) = (self.now + time, self.applied);
         while self.now < end {
             self.link_all();
-            for index in 0..self.links.len() {
-                if self.links[index].inquiry.is_none() {
-                    self.links[index].inquiry = self.begin_inquiry(self.links[index].from);
-                }
-            }
+            self.drive_inquiries();
             self.run_for(HEALED_TICK);
             self.poll_writes();
-            self.query_freshness();
+            self.check_watermarks();
         }
         self.applied - before
     }
@@ -214,10 +216,8 @@ fn extended_contributions_survive_their_expiry_in_another_region() {
 /// Writes after a replica whose clock is days ahead. Also returns the number of `applied` results.
 fn write_after_skewed_replica(config: RegionConfig) -> (World, usize) {
     let mut world = World::unlinked((1, 4), config);
-    // Versions follow the clock only after a round of anti-entropy, which an injected bug may omit.
-    world.planted = Planted::NONE;
-    world.run_with_queries(2 * SECOND);
-    world.planted = config.planted;
+    // Versions follow the clock only after a round of anti-entropy.
+    world.run_with_queries(4 * SECOND);
     world.write_from_future(2 * DAY);
     world.write_item(FROM, 0);
     world.change_value((FROM, APP), 1, false);
@@ -233,13 +233,13 @@ fn checker_detects_versions_refused_by_the_clock() {
     let (world, applied) = write_after_skewed_replica(RegionConfig::default());
     assert!(applied > 0 && world.findings.is_empty() && world.check_replicated().is_empty());
 
-    let refusing = RegionConfig { versions_refused: true, ..RegionConfig::default() };
+    let mut refusing = RegionConfig::with_bug(Bug::RefusesVersions);
     let (world, applied) = write_after_skewed_replica(refusing);
     assert!(applied == 0 && world.findings.is_empty(), "`applied` should be withheld");
     assert!(!world.check_replicated().is_empty());
 
-    let planted = Planted { lacks_ignored: true, ..Planted::NONE };
-    let (world, _) = write_after_skewed_replica(RegionConfig { planted, ..refusing });
+    refusing.bugs.add(Bug::IgnoresGaps, true);
+    let (world, _) = write_after_skewed_replica(refusing);
     assert!(world.has_finding("as applied but has"), "{:?}", world.findings);
 }
 
@@ -255,7 +255,7 @@ fn shared_state_opened_by_many_peers_at_once_needs_few_packets() {
         sim.totals().packets - before
     };
     let idle = packets(&mut sim);
-    let open = |&peer: &PeerAt| sim.replicated(peer, "weft.regions", SHARED_STATE_BYTES);
+    let open = |&peer: &PeerAt| sim.replicated(peer, "weft.regions", 1 << 20);
     let replicas: Vec<_> = peers.iter().map(open).collect();
     let per_pair = packets(&mut sim).saturating_sub(idle) / (PEERS * (PEERS - 1));
     assert!(replicas.iter().all(|replica| replica.state().is_whole));

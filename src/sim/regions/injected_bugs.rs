@@ -54,12 +54,14 @@ impl Planted {
         youth_untold: false,
     };
 
-    /// Returns the bugs in the gateway's own code. The simulator acts out the others.
     pub(super) fn bugs(self) -> Bugs {
         Bugs::of(&[
             (Bug::PositionEarly, self.position_early),
             (Bug::MissingIgnored, self.missing_ignored),
             (Bug::FreshEarly, self.fresh_early),
+            (Bug::Hasty, self.hasty),
+            (Bug::SkipsRounds, self.lacks_ignored),
+            (Bug::IgnoresGaps, self.lacks_ignored),
             (Bug::OthersIgnored, self.others_ignored),
             (Bug::ScopesIgnored, self.scopes_ignored),
             (Bug::TransitRefused, self.transit_refused),

@@ -1,8 +1,8 @@
 //! Simulation of two to four regions whose gateways and links can fail at any time.
 //!
 //! Regions form either a full mesh or a hub and spokes. Applications in every region read and write
-//! one shared source and invalidate locally. Gateways start importing at random, sometimes two at
-//! once, while faults are injected. After all faults are healed, no cache may contain a value that
+//! one shared source and invalidate locally. Real gateways are connected at random, and
+//! sometimes import two at once, while faults are injected. After all faults are healed, no cache may contain a value that
 //! differs from the source.
 
 mod broker;
@@ -27,39 +27,35 @@ mod scopes;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
 use std::mem::take;
-use std::pin::Pin;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, LazyLock};
-use std::task::{Context, Waker};
+use std::sync::{Arc, LazyLock, OnceLock};
+use std::task::Waker;
 use std::time::Duration;
 
-use weft_cache::BootTime;
 use weft_proto::id::Label;
 use weft_proto::wire::note::Priority;
 
-use self::broker::{BrokerFaults, BrokerPath};
+use self::broker::BrokerFaults;
 use self::faults::{ActiveFaults, FaultRates, draw_clock_skew};
+use self::freshness::Watermark;
+use self::links::Link;
 use self::operations::Inquiry;
-use self::replicated::{AntiEntropy, Change};
+use self::replicated::Change;
 use self::residency::{Listed, Wiretap};
 use self::scopes::{Scope, ScopeChecker};
+use super::clock::{Clock, SharedClock};
+use super::executor::Executor;
 use super::findings::catch_panic;
 use super::options::{Note, PeerAt, StartOptions};
 use super::random_run::QUEUE_RECORDS_AMPLE;
 use super::rng::Draw;
-use super::world::Sim;
+use super::world::{CLUSTER, Sim};
+use crate::bugs::{Bug, Bugs};
 use crate::cache::{Cache, Reservation};
-use crate::region::{
-    CarriedNamespaces, Exporter, Frames, Gaps, Importer, Neighbour, PendingWatermarks, SharedState,
-    Source, freshness_frame, local_age, split_frames,
-};
+use crate::mesh::{Key, Mesh};
+use crate::region::{Gateway, Regions};
 use crate::replicated::Replicated;
-use crate::watch::{
-    Chunk, FlushCause, FlushHistory, Sequencer, Unpacker, WatchBatch, WatchFilter, read_page,
-};
+use crate::runtime::Runtime;
 
 pub use self::causal::play_causal;
 pub use self::injected_bugs::Planted;
@@ -104,11 +100,8 @@ const READ_RATE: f64 = 0.2;
 const GROUP_RATE: f64 = 0.2;
 /// The fraction of the other writes that have high priority.
 const HIGH_PRIORITY_RATE: f64 = 0.2;
-/// The per-tick probability that an exporter's log reads are delayed, and the length of the delay.
-const LOG_DELAY_RATE: f64 = 0.002;
-const LOG_DELAY: std::ops::Range<Duration> = Duration::from_millis(1)..Duration::from_secs(3);
-/// The per-tick probability that an importer sends a freshness request.
-const FRESHNESS_REQUEST_RATE: f64 = 0.02;
+/// The fraction of runs in which every gateway imports, which must do no harm.
+const CONCURRENT_IMPORTERS_RATE: f64 = 0.2;
 /// The maximum age of a cross-region watermark at the end of a run.
 const WATERMARK_LAG_MAX: Duration = Duration::from_secs(20);
 /// The duration of a load.
@@ -119,15 +112,20 @@ const LINK_DELAY: std::ops::Range<Duration> = Duration::from_millis(1)..Duration
 const LOG_AGES: std::ops::Range<Duration> = Duration::from_millis(300)..Duration::from_secs(4);
 /// The maximum extra delay of a reordered packet within a region.
 const REORDER_DELAY: Duration = Duration::from_millis(300);
+/// The interval of anti-entropy over a link, even if no record is known to be missing.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(20);
 const FINDINGS_MAX: usize = 20;
-const SHARED_STATE_BYTES: usize = 1 << 20;
 
 /// The cache keys of the workload.
 static ITEMS: LazyLock<[String; KEYS]> =
     LazyLock::new(|| std::array::from_fn(|key| format!("item-{key}")));
 
-type ImportTask = Pin<Box<dyn Future<Output = Result<Option<String>, String>>>>;
-type AgeFuture = Pin<Box<dyn Future<Output = Option<Duration>>>>;
+/// The handles that a process opens in the background.
+#[derive(Default)]
+struct Services {
+    regions: OnceLock<Regions>,
+    gateway: OnceLock<Gateway>,
+}
 
 struct Region {
     sim: Sim,
@@ -142,42 +140,14 @@ struct Region {
     replicas: Vec<Replicated<Vec<u8>>>,
     /// The replica of the limited namespace of each process, if the run uses it.
     vaults: Vec<Replicated<Vec<u8>>>,
-    importers: Vec<Importer>,
-    /// The freshness reports received, by process and remote region.
-    claims: Vec<[PendingWatermarks; REGIONS_MAX]>,
-    /// The watermark by process and remote region, on the process's clock and in virtual time.
-    watermarks: Vec<[(BootTime, Duration); REGIONS_MAX]>,
-    flushes: Vec<FlushHistory>,
+    services: Vec<Arc<Services>>,
+    /// By process and remote region.
+    watermarks: Vec<[Watermark; REGIONS_MAX]>,
     /// The current process for each peer name.
     named_peers: Vec<PeerAt>,
     notes: Vec<Note>,
     scope_checker: ScopeChecker,
     loads: Vec<(Duration, PeerAt, u32, Reservation<u32>)>,
-}
-
-/// A one-way link from an exporting gateway to an importing one.
-struct Link {
-    from: (usize, PeerAt),
-    to: (usize, PeerAt),
-    /// The third regions whose records are also forwarded.
-    others: Vec<usize>,
-    /// The export state, created once the importer has reported its resume position.
-    exports: Option<(Sequencer, Unpacker, Exporter)>,
-    /// Frames in flight, with their arrival times.
-    pipe: VecDeque<(Duration, Vec<u8>)>,
-    /// The way that frames take before they enter `pipe`, in a run over a broker.
-    broker: Option<BrokerPath>,
-    task: Option<ImportTask>,
-    log_delayed_until: Duration,
-    /// No frame arrives before this time.
-    stalled_until: Duration,
-    /// A freshness request in flight: its arrival time, and the importer's clock when it was sent.
-    freshness_request: Option<(Duration, u64)>,
-    /// A freshness request that the exporter is answering.
-    freshness_response: Option<(u64, AgeFuture)>,
-    gaps: Arc<Gaps>,
-    anti_entropy: AntiEntropy,
-    inquiry: Option<Inquiry>,
 }
 
 /// The settings with which a region's processes start.
@@ -192,15 +162,11 @@ struct RegionConfig {
     is_causal: bool,
     /// Injected bug: only gateways are seeds, so a restarted one cannot miss an application peer.
     few_seeds: bool,
-    /// Injected bug: gateways refuse versions that are more than a day ahead of their wall clocks.
-    versions_refused: bool,
     /// See [`GatewayBuilder::min_members`](crate::GatewayBuilder::min_members).
     min_members: usize,
     listed: Listed,
-    /// Injected bug: gateways send limited values to any neighbour that could relay them.
-    values_transit: bool,
-    /// Injected bug: gateways serve anti-entropy without checking which region asks.
-    requester_trusted: bool,
+    /// Injected into gateways, in addition to `planted`.
+    bugs: Bugs,
     /// Injected bug: a replica takes no notice of a list of regions that differs from its own.
     other_lists_ignored: bool,
 }
@@ -214,25 +180,10 @@ struct Write {
     version: u32,
 }
 
-/// A peer's query to a gateway of its region for the freshness of another region.
-struct FreshnessQuery {
-    region: usize,
-    other: usize,
-    peer: PeerAt,
-    gateway: PeerAt,
-    /// When the query was sent, on the peer's clock.
-    sent_at: BootTime,
-    /// When the gateway responds.
-    until: Duration,
-    /// Set once the gateway has responded. The peer then waits for the records that the response
-    /// depends on.
-    response: Option<AgeFuture>,
-}
-
 struct World {
     regions: Vec<Region>,
     writes: Vec<Write>,
-    queries: Vec<FreshnessQuery>,
+    inquiries: Vec<Inquiry>,
     findings: Vec<String>,
     size: Size,
     is_healed: bool,
@@ -251,10 +202,9 @@ struct World {
     inquire_replicated: Option<bool>,
     /// The number of inquiries that ended as applied.
     applied: usize,
-    /// A copy of `now` for futures that wait for virtual time.
-    clock: Arc<AtomicU64>,
+    /// A runtime whose time stands still, for the links' ends of their connections.
+    still: Runtime,
     rng: Draw,
-    planted: Planted,
     now: Duration,
 }
 
@@ -276,17 +226,21 @@ impl Region {
             caches: Vec::new(),
             replicas: Vec::new(),
             vaults: Vec::new(),
-            importers: Vec::new(),
-            claims: Vec::new(),
+            services: Vec::new(),
             watermarks: Vec::new(),
-            flushes: Vec::new(),
             named_peers: Vec::new(),
             notes: Vec::new(),
             scope_checker: ScopeChecker::new(),
             loads: Vec::new(),
         };
         (0..peers).for_each(|slot| region.start(slot, rng));
-        region.sim.run_until("membership converges", Duration::from_secs(20), Sim::agree);
+        let has_started = |it: &Arc<Services>| it.regions.get().is_some() || config.is_causal;
+        let Self { sim, services, .. } = &mut region;
+        sim.run_until("the region starts", Duration::from_secs(20), |sim| {
+            services.iter().all(has_started)
+                && services[..gateways].iter().all(|it| it.gateway.get().is_some())
+                && sim.agree()
+        });
         let links = region.sim.links_mut();
         links.loss = *rng.pick(&[0.0, 0.05, 0.3]);
         links.doubled = *rng.pick(&[0.0, 0.0, 0.3]);
@@ -296,8 +250,7 @@ impl Region {
     }
 
     fn start(&mut self, slot: usize, rng: &mut Draw) {
-        let RegionConfig { log_age, is_strict, planted, few_seeds, versions_refused, .. } =
-            self.config;
+        let RegionConfig { log_age, is_strict, few_seeds, .. } = self.config;
         let mut options = StartOptions::new(format!("{}-{slot}", self.name));
         (options.host, options.log_age, options.strict) = (Some(slot), log_age, is_strict);
         options.queue_records = QUEUE_RECORDS_AMPLE;
@@ -306,52 +259,52 @@ impl Region {
         options.seeds =
             Some((0..hosts).filter(|&host| !few_seeds || host < self.gateways).collect());
         options.calendar_wrong = draw_clock_skew(rng);
-        let peer = self.sim.start_with(options);
-        let process = &self.sim.processes[peer.0];
-        let (registry, publisher) = (Arc::clone(&process.registry), process.mesh.parts().1.clone());
-        let spaces = Arc::clone(process.mesh.replicas());
-        let vault = self.config.listed.is_used().then_some(residency::NAMESPACE);
-        let names = [NAMESPACE, replicated::NAMESPACE].into_iter().chain(vault);
-        let names = names.map(ToOwned::to_owned).collect();
-        if slot < self.gateways {
-            let others = NAMES.iter().filter(|&&name| name != self.name.as_str());
-            spaces.link(&names, &Vec::from_iter(others.map(ToString::to_string)));
-        }
-        let mut carried =
-            CarriedNamespaces::new(self.name.clone(), names, publisher.hasher().clone());
-        if versions_refused {
-            carried.version_max = (self.sim.time_at(peer).wall.as_millis() + 86_400_000) << 16;
-        }
-        let known = SharedState::from_replica(self.sim.replicated(
-            peer,
-            "weft.regions",
-            SHARED_STATE_BYTES,
-        ));
-        self.importers.push(Importer {
-            registry,
-            replicas: spaces,
-            publisher,
-            shared: known,
-            carried: Arc::new(carried),
-            streams: Arc::default(),
-            watermarks: Arc::default(),
-            bugs: planted.bugs(),
-        });
+        let builder = Mesh::builder(CLUSTER).region(self.name.as_str()).separate_regions();
+        let peer = self.sim.start_from(builder, options);
+        self.start_services(peer, slot < self.gateways);
         if !self.config.is_causal {
             let (name, limit) = (replicated::NAMESPACE, replicated::LIMIT_BYTES);
             self.replicas.push(self.sim.replicated(peer, name, limit));
         }
         self.open_vault(peer);
-        self.claims.push(Default::default());
-        self.watermarks.push([(BootTime::ZERO, Duration::ZERO); REGIONS_MAX]);
+        self.watermarks.push(Default::default());
         // Half of the peers publish full keys, and the others only hashes.
         let cache = self.sim.cache_builder(peer, NAMESPACE).full_keys(slot.is_multiple_of(2));
         self.caches.push(cache.build().expect("valid namespace"));
-        self.flushes.push(FlushHistory::new(self.sim.node(peer).config().boot));
         if slot == self.named_peers.len() {
             self.named_peers.push(peer);
         }
         self.named_peers[slot] = peer;
+    }
+
+    fn start_services(&mut self, peer: PeerAt, is_gateway: bool) {
+        let (mesh, config, services) =
+            (self.sim.mesh(peer), self.config, Arc::<Services>::default());
+        let vault = config.listed.is_used().then_some(residency::NAMESPACE);
+        let builder =
+            Gateway::builder(&mesh).carry([NAMESPACE, replicated::NAMESPACE]).carry(vault);
+        let others = NAMES.into_iter().filter(|&name| name != self.name.as_str());
+        let builder = others.fold(builder, |it, name| it.link(name, Key::from_bytes([0; 32])));
+        let mut builder = builder.min_members(config.min_members).compare_every(COMPARE_INTERVAL);
+        let bugs = config.planted.bugs().union(config.bugs);
+        builder.bugs = bugs;
+        self.services.push(Arc::clone(&services));
+        mesh.runtime().clone().spawn(async move {
+            if is_gateway && let Ok(gateway) = builder.start().await {
+                services.gateway.get_or_init(|| gateway);
+            }
+            if !config.is_causal
+                && let Ok(mut regions) = mesh.regions().await
+            {
+                regions.bugs = bugs;
+                services.regions.get_or_init(|| regions);
+            }
+        });
+    }
+
+    /// Returns the gateway of a process, if it has started one and is running.
+    fn gateway(&self, peer: PeerAt) -> Option<&Gateway> {
+        self.services[peer.0].gateway.get().filter(|_| self.is_running(peer))
     }
 
     /// Returns whether a process is alive and not paused.
@@ -396,19 +349,10 @@ impl Region {
         }
     }
 
-    /// Passes events to the scope checker, and records flushes for readers of the log.
+    /// Passes events to the scope checker.
     fn process_events(&mut self) {
         self.sim.take_notes(&mut self.notes);
-        for note in &self.notes {
-            self.scope_checker.observe(&self.sim, &self.name, note);
-            if let Note::Flushed(peer, flush) = note
-                && flush.ends
-            {
-                let now = self.sim.time_at(*peer);
-                let reason = "as any flush".to_owned();
-                drop(self.flushes[peer.0].record(now, FlushCause::Joined, None, reason));
-            }
-        }
+        self.notes.iter().for_each(|note| self.scope_checker.observe(&self.sim, &self.name, note));
     }
 
     /// Completes the loads that are due.
@@ -431,7 +375,8 @@ impl World {
     fn new(seed: u64, base: RegionConfig, size: Size) -> Self {
         let mut rng = Draw::new(seed);
         let log_age = rng.chance(0.4).then(|| rng.time(LOG_AGES));
-        let config = RegionConfig { log_age, is_strict: rng.chance(0.5), ..base };
+        let mut config = RegionConfig { log_age, is_strict: rng.chance(0.5), ..base };
+        config.bugs.add(Bug::ElectsAll, rng.chance(CONCURRENT_IMPORTERS_RATE));
         let is_small = size == Size::Small;
         let count = 2 + rng.below(if is_small { 2 } else { REGIONS_MAX - 1 });
         let region = |name: &&str| {
@@ -457,7 +402,7 @@ impl World {
             now: regions.iter().map(|region| region.sim.now()).max().unwrap_or_default(),
             regions,
             writes: Vec::new(),
-            queries: Vec::new(),
+            inquiries: Vec::new(),
             findings: Vec::new(),
             size: Size::Whole,
             is_healed: false,
@@ -472,16 +417,17 @@ impl World {
             wiretap: Wiretap::default(),
             inquire_replicated: None,
             applied: 0,
-            clock: Arc::default(),
+            still: Runtime::simulated(Arc::new(Executor::new(
+                SharedClock::new(Arc::default(), Clock::new(0, 0)),
+                Waker::noop().clone(),
+                0,
+            ))),
             rng,
-            planted: config.planted,
         }
     }
 
     fn tick(&mut self, tick: Duration) {
         self.now += tick;
-        // Nanoseconds fit in a `u64` for centuries.
-        self.clock.store(self.now.as_nanos() as u64, Relaxed);
         for region in &mut self.regions {
             region.sim.run_to(self.now);
             region.process_events();
@@ -525,39 +471,19 @@ impl World {
         }
     }
 
-    /// Returns the links that the topology needs, as `(from, to, forwarded third regions)`.
-    fn routes(&self) -> Vec<(usize, usize, Vec<usize>)> {
-        let mut routes = Vec::new();
-        for from in 0..self.regions.len() {
-            for to in (0..self.regions.len()).filter(|&to| to != from) {
-                if !self.is_star || to == HUB {
-                    routes.push((from, to, Vec::new()));
-                } else if from == HUB {
-                    routes.push((from, to, self.others(from, to).collect()));
-                }
-            }
-        }
-        routes
+    /// Returns the pairs of regions that the topology links.
+    fn routes(&self) -> Vec<(usize, usize)> {
+        let pairs = (0..self.regions.len()).flat_map(|to| (0..to).map(move |from| (from, to)));
+        pairs.filter(|&(from, _)| !self.is_star || from == HUB).collect()
     }
 
     /// Opens the required links that are missing.
     fn link_all(&mut self) {
-        for (from, to, others) in self.routes() {
-            if !self.links.iter().any(|link| (link.from.0, link.to.0) == (from, to)) {
-                self.open_link(from, to, others);
+        for (from, to) in self.routes() {
+            if !self.links.iter().any(|link| link.joins(from, to)) {
+                self.open_link(from, to);
             }
         }
-    }
-
-    /// Returns all regions except these two.
-    fn others(&self, one: usize, other: usize) -> impl Iterator<Item = usize> + use<> {
-        (0..self.regions.len()).filter(move |region| ![one, other].contains(region))
-    }
-
-    /// Returns the per-tick probability of an event: `rate` during faults, and 1 in the long ticks
-    /// after healing.
-    const fn rate_per_tick(&self, rate: f64) -> f64 {
-        if self.is_healed { 1.0 } else { rate }
     }
 
     /// Returns all violations, including cached values that differ from the source and watermarks
@@ -569,7 +495,9 @@ impl World {
         findings.extend(self.check_residency());
         for region in &self.regions {
             for peer in &region.named_peers {
-                for (other, (_, watermark)) in self.regions.iter().zip(region.watermarks[peer.0]) {
+                for (other, &Watermark { time: watermark, .. }) in
+                    self.regions.iter().zip(&region.watermarks[peer.0])
+                {
                     if other.name != region.name && watermark < watermark_min {
                         let (name, other) = (&region.name, &other.name);
                         findings.push(format!(
@@ -647,7 +575,8 @@ fn run(seed: u64, planted: Planted, size: Size, broker: Option<BrokerFaults>) ->
         world.run_replicated_workload();
         world.inject_faults();
         world.drive_links();
-        world.query_freshness();
+        world.check_watermarks();
+        world.drive_inquiries();
     }
     world.heal();
     let (healed_at, mut checked_at) = (world.now, world.now);
@@ -661,7 +590,7 @@ fn run(seed: u64, planted: Planted, size: Size, broker: Option<BrokerFaults>) ->
         world.tick(HEALED_TICK);
         world.poll_writes();
         world.drive_links();
-        world.query_freshness();
+        world.check_watermarks();
         world.link_all();
     }
     world.check(world.now.saturating_sub(WATERMARK_LAG_MAX))

@@ -3,25 +3,13 @@
 //! Each change records the value that its writer had observed. Reports regions that diverge,
 //! overwritten values that reappear, and values that disappear without a deletion.
 
-use std::collections::{BTreeSet, VecDeque};
-use std::future::poll_fn;
-use std::io;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::collections::BTreeSet;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
-use weft_proto::id::Label;
-
-use super::residency::{self, Wiretap};
 use super::retry::write_until_accepted;
-use super::{LINK_DELAY, Link, Size, World};
-use crate::publish::Publisher;
-use crate::region::{RemoteReplica, RoundOutcome};
-use crate::replicated::{ReplicaTable, ReplicatedError, respond};
+use super::{Size, World};
+use crate::replicated::ReplicatedError;
 use crate::sim::options::PeerAt;
-use crate::sim::rng::Draw;
 
 pub(super) const NAMESPACE: &str = "carts";
 pub(super) const LIMIT_BYTES: usize = 64 << 20;
@@ -32,8 +20,6 @@ const WRITE_RATE: f64 = 0.02;
 const DELETE_RATE: f64 = 0.4;
 const LARGE_RATE: f64 = 0.03;
 const LARGE_BYTES: usize = 70_000;
-/// The interval of anti-entropy over a link, even if no record is known to be missing.
-const ANTI_ENTROPY_INTERVAL: Duration = Duration::from_secs(20);
 
 type WriteFuture = std::pin::Pin<Box<dyn Future<Output = Result<(), ReplicatedError>>>>;
 
@@ -48,58 +34,6 @@ pub(super) struct Change {
     written: Option<u64>,
     /// The call in flight, or `None` once it has completed.
     future: Option<WriteFuture>,
-}
-
-/// The state of anti-entropy over a link.
-#[derive(Default)]
-pub(super) struct AntiEntropy {
-    is_due: bool,
-    started_at: Duration,
-    task: Option<std::pin::Pin<Box<dyn Future<Output = bool>>>>,
-}
-
-/// A gateway of another region, reached with link latency.
-struct RemoteGateway {
-    spaces: Arc<ReplicaTable>,
-    publisher: Publisher,
-    /// The region that the gateway takes the requester to be in.
-    requester: Label,
-    /// Inspects the responses, if the requester is in this region that is not listed.
-    wiretap: Option<(Wiretap, Label)>,
-    now: Arc<AtomicU64>,
-    rng: Draw,
-    request: Option<Vec<u8>>,
-    responses: VecDeque<Vec<u8>>,
-}
-
-impl RemoteGateway {
-    async fn wait_latency(&mut self) {
-        let (now, time) = (Arc::clone(&self.now), self.rng.time(LINK_DELAY));
-        // Nanoseconds fit in a `u64` for centuries.
-        let arrival_time = now.load(Relaxed) + time.as_nanos() as u64;
-        poll_fn(|_| if now.load(Relaxed) < arrival_time { Poll::Pending } else { Poll::Ready(()) })
-            .await;
-    }
-}
-
-impl RemoteReplica for RemoteGateway {
-    async fn send(&mut self, request: Vec<u8>) -> io::Result<()> {
-        self.request = Some(request);
-        Ok(())
-    }
-
-    async fn recv(&mut self) -> Option<Vec<u8>> {
-        if let Some(request) = self.request.take() {
-            self.wait_latency().await;
-            let request = (self.requester.as_str(), &*request);
-            self.responses = respond(&self.spaces, &self.publisher, request).await.into();
-            if let Some((wiretap, to)) = &self.wiretap {
-                self.responses.iter().for_each(|bytes| wiretap.inspect("anti-entropy", to, bytes));
-            }
-            self.wait_latency().await;
-        }
-        self.responses.pop_front()
-    }
 }
 
 fn key(number: usize) -> String {
@@ -197,51 +131,6 @@ impl World {
                 change.future = None;
             }
             self.regions[change.region].sim.wake(change.peer);
-        }
-    }
-
-    /// Starts or advances anti-entropy between the two ends of a link.
-    pub(super) fn drive_anti_entropy(&mut self, link: &mut Link) {
-        let ((from, exporter), (to, importer)) = (link.from, link.to);
-        link.anti_entropy.is_due |= !link.gaps.take_due().is_empty() && !self.planted.lacks_ignored;
-        let is_time = self.now >= link.anti_entropy.started_at + ANTI_ENTROPY_INTERVAL
-            && !self.planted.lacks_ignored;
-        if link.anti_entropy.task.is_none() && (link.anti_entropy.is_due || is_time) {
-            (link.anti_entropy.is_due, link.anti_entropy.started_at) = (false, self.now);
-            let local = self.regions[to].importers[importer.0].clone();
-            let exporter_state = &self.regions[from].importers[exporter.0];
-            let (source, target) = (&self.regions[from], &self.regions[to]);
-            let (has_vault, is_unlisted) = (target.config.listed.is_used(), target.is_unlisted());
-            let requester = if source.config.requester_trusted { source } else { target };
-            let mut remote = RemoteGateway {
-                requester: requester.name.clone(),
-                wiretap: is_unlisted.then(|| (self.wiretap.clone(), target.name.clone())),
-                spaces: Arc::clone(&exporter_state.replicas),
-                publisher: exporter_state.publisher.clone(),
-                now: Arc::clone(&self.clock),
-                rng: Draw::new(self.rng.bits()),
-                request: None,
-                responses: VecDeque::new(),
-            };
-            let (neighbour, gaps) = (self.neighbour(from, &link.others), Arc::clone(&link.gaps));
-            link.anti_entropy.task = Some(Box::pin(async move {
-                let mut reconciles = async |name| {
-                    let outcome = local.run_anti_entropy(&neighbour, &gaps, name, &mut remote);
-                    matches!(outcome.await, Ok(RoundOutcome::Reconciled(_)))
-                };
-                let is_same = reconciles(NAMESPACE).await;
-                // A region that is not listed is refused, and tries again only in the next round.
-                (!has_vault || reconciles(residency::NAMESPACE).await || is_unlisted) && is_same
-            }));
-        }
-        if let Some(task) = &mut link.anti_entropy.task {
-            let polled = task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-            self.regions[to].sim.wake(importer);
-            self.regions[from].sim.wake(exporter);
-            if let Poll::Ready(is_same) = polled {
-                link.anti_entropy.task = None;
-                link.anti_entropy.is_due |= !is_same;
-            }
         }
     }
 

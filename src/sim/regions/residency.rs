@@ -1,11 +1,10 @@
 //! Workload and checks of a replicated namespace that is limited to some regions.
 //!
 //! Every value contains a marker. The checker searches all bytes that travel to another region for
-//! it, without decoding them. Peers in those regions also open the namespace, under the name of a
-//! region that is listed, so that only the gateways' checks keep the values from them.
+//! it, without decoding them. Peers in those regions also open the namespace, so
+//! that only the gateways' checks keep the values from them.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
@@ -51,18 +50,18 @@ impl Listed {
 }
 
 /// Records the paths on which a value has travelled to a region that is not listed.
-#[derive(Clone, Default)]
-pub(super) struct Wiretap(Arc<Mutex<BTreeSet<String>>>);
+#[derive(Default)]
+pub(super) struct Wiretap(BTreeSet<String>);
 
 impl Wiretap {
     pub(super) fn findings(&self) -> Vec<String> {
-        self.0.lock().expect("no panic under the lock").iter().cloned().collect()
+        self.0.iter().cloned().collect()
     }
 
-    pub(super) fn inspect(&self, path: &str, to: &Label, bytes: &[u8]) {
+    pub(super) fn inspect(&mut self, path: &str, to: &Label, bytes: &[u8]) {
         if bytes.windows(MARKER.len()).any(|window| window == MARKER) {
             let finding = format!("{path} carried a restricted value to {to}");
-            self.0.lock().expect("no panic under the lock").insert(finding);
+            self.0.insert(finding);
         }
     }
 }
@@ -81,15 +80,17 @@ impl Region {
     /// Opens the namespace in a new process, if the run uses it.
     pub(super) fn open_vault(&mut self, peer: PeerAt) {
         let listed = self.config.listed;
-        let Some(first) = listed.names().next() else { return };
-        let claimed = if listed.contains(&self.name) { self.name.as_str() } else { first };
+        if !listed.is_used() {
+            return;
+        }
         let bugs = &mut self.sim.processes[peer.0].station.peer.replicas.bugs;
         bugs.add(Bug::IgnoresOtherLists, self.config.other_lists_ignored);
-        let mailbox = self.sim.processes[peer.0].registry.mailbox();
-        mailbox.set_region(Label::new(claimed).expect("valid region name"));
-        let open = |builder: ReplicatedBuilder<_>| builder.regions(listed.names()).open_unsynced();
+        let open = |mut builder: ReplicatedBuilder<_>| {
+            builder.bugs.add(Bug::OpensAnywhere, true);
+            builder.regions(listed.names()).open_unsynced()
+        };
         let vault = self.sim.open_replicated_with(peer, NAMESPACE, Raw, open);
-        self.vaults.push(vault.expect("the claimed region is listed"));
+        self.vaults.push(vault.expect("valid region names"));
     }
 
     /// Returns whether values must stay out of this region.

@@ -58,8 +58,9 @@ fn limited_values_do_not_pass_through_an_unlisted_hub() {
 
 /// Publishes a value in `eu` with `note` in place of the namespace's own.
 fn publish_with_note(world: &mut World, value: &[u8], note: Option<Note>) {
-    let Region { sim, importers, .. } = &mut world.regions[EU];
-    let Importer { registry, publisher, .. } = &importers[WRITER.0];
+    let sim = &mut world.regions[EU].sim;
+    let mesh = sim.mesh(WRITER);
+    let (registry, publisher) = mesh.parts();
     let change = ValueChange::Set { lives_ms: 0, tags: Tags::default(), value };
     let record = Outgoing {
         kind: RecordKind::Value,
@@ -95,14 +96,14 @@ fn limited_value_written_without_the_list_reaches_no_unlisted_region() {
 
 #[test]
 fn checker_detects_limited_values_in_transit() {
-    let config = RegionConfig { values_transit: true, ..RegionConfig::default() };
+    let config = RegionConfig::with_bug(Bug::ValuesTransit);
     let findings = run_scenario(true, config).check_residency();
     assert_eq!(findings, ["a frame carried a restricted value to hub"]);
 }
 
 #[test]
 fn checker_detects_anti_entropy_with_an_unlisted_region() {
-    let config = RegionConfig { requester_trusted: true, ..RegionConfig::default() };
+    let config = RegionConfig::with_bug(Bug::TrustsRequester);
     let findings = run_scenario(false, config).check_residency();
     assert!(findings.contains(&"anti-entropy carried a restricted value to hub".to_owned()));
 }

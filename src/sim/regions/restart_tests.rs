@@ -2,7 +2,6 @@
 
 use super::tests::{FROM, SECOND, TO};
 use super::*;
-use crate::bugs::Bug;
 use crate::replicated::ReplicatedWrite;
 use crate::sim::tests::replicated::finish;
 

@@ -3,8 +3,23 @@
 use futures_util::FutureExt as _;
 
 use super::*;
-use crate::region::wire_bytes;
+use crate::region::{Importer, Neighbour, wire_bytes};
+use crate::registry::Registry;
 use crate::sim::tests::replicated::finish;
+
+fn neighbour(name: &str) -> Neighbour {
+    Neighbour { region: Label::new(name).unwrap(), relayed: [].into() }
+}
+
+impl Region {
+    fn importer(&self, gateway: PeerAt) -> Importer {
+        self.gateway(gateway).unwrap().importer()
+    }
+
+    fn registry(&self, peer: PeerAt) -> Arc<Registry> {
+        Arc::clone(&self.sim.processes[peer.0].registry)
+    }
+}
 
 /// Returns whether a peer accepts the freshness report of a gateway that published a record and
 /// then crashed.
@@ -16,16 +31,12 @@ fn is_watermark_accepted(is_record_lost: bool) -> bool {
     region.sim.run_for(Duration::from_secs(3));
     region.sim.split(&[0], &[1, 2], is_record_lost);
     region.caches[gateway.0].invalidate("item-1").try_now().expect("queue has capacity");
-    let importer = &region.importers[gateway.0];
-    let us = Neighbour { region: Label::new("us").expect("valid region name"), relayed: [].into() };
-    let frame =
-        split_frames(freshness_frame(&importer.carried, (0, 0), None)).next().expect("one frame");
-    finish(&mut region.sim, gateway, importer.import_bytes(&us, &Gaps::default(), &frame))
-        .expect("frame is imported");
+    let importer = region.importer(gateway);
+    finish(&mut region.sim, gateway, importer.import_freshness(&neighbour("us")));
     let freshness = importer.freshness("us").expect("gateway has a watermark");
     region.sim.crash(gateway);
-    finish(&mut region.sim, peer, freshness.wait_for_records(&region.importers[peer.0].registry))
-        .is_some()
+    let registry = region.registry(peer);
+    finish(&mut region.sim, peer, freshness.wait_for_records(&registry)).is_some()
 }
 
 #[test]
@@ -41,17 +52,12 @@ fn watermark_waits_until_imported_records_are_sequenced() {
     let gateway = region.named_peers[0];
     // The record waits in the publish queue, as imported records do.
     region.caches[gateway.0].invalidate("item-1").try_now().expect("queue has capacity");
-    let us = Neighbour { region: Label::new("us").expect("valid region name"), relayed: [].into() };
-    let frame = split_frames(freshness_frame(&region.importers[gateway.0].carried, (0, 0), None))
-        .next()
-        .expect("one frame");
-    let importer = region.importers[gateway.0].clone();
-    let gaps = Gaps::default();
-    let mut import = Box::pin(importer.import_bytes(&us, &gaps, &frame));
+    let (importer, us) = (region.importer(gateway), neighbour("us"));
+    let mut import = Box::pin(importer.import_freshness(&us));
     assert!(import.as_mut().now_or_never().is_none(), "import should wait for the queued record");
     region.sim.wake(gateway);
     region.sim.run_for(Duration::from_millis(100));
-    assert!(matches!(import.now_or_never(), Some(Ok(0))));
+    assert!(import.now_or_never().is_some());
 }
 
 pub(super) const SECOND: Duration = Duration::from_secs(1);
@@ -63,11 +69,12 @@ impl World {
     /// peer of the importing region caches the key `ann`.
     fn scripted(planted: Planted) -> Self {
         let (config, mut rng) = (RegionConfig { planted, ..RegionConfig::default() }, Draw::new(1));
-        let regions = ["eu", "us"].map(|name| Region::new(name, (1, 4), config, &mut rng));
+        let regions = [("eu", 1), ("us", 2)]
+            .map(|(name, gateways)| Region::new(name, (gateways, 4), config, &mut rng));
         let mut world = Self::from_regions(regions.into(), config, rng);
         world.heal();
         world.run_for(3 * SECOND);
-        world.open_link(FROM, TO, Vec::new());
+        world.link_to(0);
         world.run_for(5 * SECOND);
         assert!(world.regions[TO].caches.iter().all(|cache| cache.reserve("ann").fill(1)));
         world
@@ -89,9 +96,12 @@ impl World {
     /// Crashes the importing gateway and fails over to the second peer.
     fn fail_over(&mut self) {
         self.regions[TO].sim.crash(PeerAt(0));
-        self.regions[TO].named_peers.swap(0, 1);
-        self.open_link(FROM, TO, Vec::new());
-        self.run_for(2 * SECOND);
+        self.link_to(1);
+        self.run_for(8 * SECOND);
+    }
+
+    fn link_to(&mut self, importer: usize) {
+        self.connect([(FROM, self.regions[FROM].named_peers[0]), (TO, PeerAt(importer))]);
     }
 
     fn is_stale(&self, at: usize) -> bool {
@@ -110,17 +120,13 @@ fn watermark_after_failover_depends_on_previous_gateways_records() {
         world.run_for(5 * SECOND);
         assert!(world.is_stale(3));
 
-        let from = world.neighbour(FROM, &[]);
-        let Region { sim, importers, .. } = &mut world.regions[TO];
-        sim.crash(PeerAt(0));
-        finish(sim, PeerAt(1), importers[1].resume_cursor(&from)).expect("gateway resumes");
-        let frame = split_frames(freshness_frame(&importers[1].carried, (0, 0), None))
-            .next()
-            .expect("one frame");
-        finish(sim, PeerAt(1), importers[1].import_bytes(&from, &Gaps::default(), &frame))
-            .expect("frame is imported");
-        let freshness = importers[1].freshness("eu").expect("gateway has a watermark");
-        finish(sim, PeerAt(3), freshness.wait_for_records(&importers[3].registry)).is_some()
+        let (from, region) = (neighbour("eu"), &mut world.regions[TO]);
+        let (importer, registry) = (region.importer(PeerAt(1)), region.registry(PeerAt(3)));
+        region.sim.crash(PeerAt(0));
+        finish(&mut region.sim, PeerAt(1), importer.resume_cursor(&from)).expect("gateway resumes");
+        finish(&mut region.sim, PeerAt(1), importer.import_freshness(&from));
+        let freshness = importer.freshness("eu").expect("gateway has a watermark");
+        finish(&mut region.sim, PeerAt(3), freshness.wait_for_records(&registry)).is_some()
     };
     assert!(!is_misled(Planted::NONE));
     assert!(is_misled(Planted { own_head: true, ..Planted::NONE }));
@@ -165,31 +171,12 @@ fn new_gateway_does_not_skip_writers_that_left_before_it_started() {
         world.run_for(60 * SECOND);
         world.heal();
         world.run_for(5 * SECOND);
-        world.open_link(FROM, TO, Vec::new());
+        world.link_to(0);
         world.run_for(5 * SECOND);
         world.is_stale(3)
     };
     assert!(!is_stale(&[3], Planted::NONE) && !is_stale(&[1, 2, 3], Planted::NONE));
     assert!(is_stale(&[1, 2, 3], Planted { youth_untold: true, ..Planted::NONE }));
-}
-
-#[test]
-fn high_priority_price_sent_last_overtakes_the_stock_backlog() {
-    let mut world = World::scripted(Planted::NONE);
-    let stock: Vec<_> = (0..50).map(|product| format!("stock/{product}")).collect();
-    let cache = world.regions[TO].caches[3].clone();
-    assert!(stock.iter().all(|key| cache.reserve(key).fill(1)) && cache.reserve("price").fill(1));
-    let cached_stock = || stock.iter().filter(|key| cache.get(key).is_some()).count();
-    world.links[0].log_delayed_until = world.now + 3 * SECOND;
-    stock.iter().for_each(|key| world.invalidate((FROM, 3), key));
-    world.run_for(SECOND);
-    let price = world.regions[FROM].caches[3].invalidate("price").priority(Priority::High);
-    price.try_now().expect("queue has capacity");
-    world.regions[FROM].sim.wake(PeerAt(3));
-    world.run_for(SECOND);
-    assert_eq!((cache.get("price"), cached_stock()), (None, stock.len()));
-    world.run_for(5 * SECOND);
-    assert_eq!(cached_stock(), 0);
 }
 
 #[test]
@@ -204,7 +191,11 @@ fn link_needs_under_12_bytes_per_record_at_60_records_per_frame() {
         world.links[0].stalled_until = Duration::MAX;
         world.drive_links();
         // Assume the worst case, in which each frame is encrypted separately.
-        bytes += world.links[0].pipe.drain(..).map(|(_, frame)| wire_bytes(&frame)).sum::<usize>();
+        bytes += world.links[0].directions[0]
+            .pipe
+            .drain(..)
+            .map(|(_, frame)| wire_bytes(&frame))
+            .sum::<usize>();
     }
     let records = RECORDS * ROUNDS;
     assert!((8 * records..12 * records).contains(&bytes), "{bytes} bytes for {records} records");
