@@ -32,7 +32,7 @@ pub const STREAMS_MAX: usize = 10_000;
 /// invalidation that carries only a hash makes every browser revalidate everything.
 ///
 /// Streams end when the peer leaves, so call [`Mesh::leave`] before waiting for the server's
-/// graceful shutdown. A standalone mesh has no stream, and responds with 503.
+/// graceful shutdown.
 ///
 /// # Errors
 ///

@@ -746,6 +746,7 @@ impl Mesh {
     fn watchers(&self) -> (Option<Arc<Channel>>, Option<Membership>) {
         let (shared, membership): (_, Membership) = match &self.inner.running {
             Some(running) => (&running.shared, Arc::<Running>::clone(running)),
+            None if self.inner.readiness.is_leaving() => return (None, None),
             None => (&self.feed().running.shared, Arc::<Feed>::clone(self.feed())),
         };
         ((!shared.is_stopped()).then(|| Arc::clone(&shared.watchers)), Some(membership))

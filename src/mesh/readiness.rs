@@ -123,6 +123,10 @@ impl Readiness {
         self.leaving.store(true, Ordering::Relaxed);
     }
 
+    pub(super) fn is_leaving(&self) -> bool {
+        self.leaving.load(Ordering::Relaxed)
+    }
+
     /// Returns the value of [`Status::isolated`].
     pub(super) fn isolation(&self, status: &Status) -> Option<String> {
         let no_answer = if status.broker.is_some() {
@@ -165,7 +169,7 @@ impl Readiness {
             "records from {} cannot reach this peer; see the status warnings",
             blocked_peers.join(", ")
         );
-        let staying = status.running && !self.leaving.load(Ordering::Relaxed);
+        let staying = status.running && !self.is_leaving();
         let not_staying = if status.running {
             "the peer is leaving"
         } else {

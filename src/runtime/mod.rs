@@ -57,6 +57,11 @@ pub(crate) trait Scheduler: Send + Sync {
 
     fn random(&self) -> u64;
 
+    /// Returns `true` if it runs tasks without tokio.
+    fn runs_tasks(&self) -> bool {
+        false
+    }
+
     #[cfg(feature = "regions")]
     fn streams(&self) -> &dyn streams::Streams;
 }
@@ -143,10 +148,10 @@ impl Runtime {
         Self { scheduler, is_simulated: true }
     }
 
-    /// Returns a handle that can later spawn from any thread, or `None` if the caller is neither in
-    /// a tokio runtime nor simulated.
+    /// Returns a handle that can later spawn from any thread, or `None` if that needs a tokio
+    /// runtime and the caller is in none.
     pub(crate) fn current(&self) -> Option<Self> {
-        if self.is_simulated {
+        if self.scheduler.runs_tasks() {
             return Some(self.clone());
         }
         Handle::try_current().ok().map(|handle| Self::tokio(Some(handle)))

@@ -33,6 +33,8 @@ pub(super) struct Executor {
     clock: Arc<SharedClock>,
     queues: Arc<Queues>,
     rng: Mutex<Draw>,
+    /// Whether the process runs services. Until then, its loaders use the caller's tokio runtime.
+    pub(super) is_started: AtomicBool,
     #[cfg(feature = "regions")]
     pub(super) streams: HostStreams,
 }
@@ -100,6 +102,7 @@ impl Executor {
         Self {
             clock,
             queues: Arc::new(Queues { state: Mutex::default(), process }),
+            is_started: AtomicBool::new(false),
             rng: Mutex::new(Draw::new(seed)),
             #[cfg(feature = "regions")]
             streams: HostStreams::default(),
@@ -201,6 +204,10 @@ impl Scheduler for Executor {
             Arc::new(Task { id, future: Mutex::new(Some(future)), is_ready: false.into(), queues });
         self.state().tasks.insert(id, Arc::clone(&task));
         task.wake();
+    }
+
+    fn runs_tasks(&self) -> bool {
+        self.is_started.load(Relaxed)
     }
 
     fn random(&self) -> u64 {

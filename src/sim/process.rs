@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Waker;
 use std::time::Duration;
 
@@ -28,7 +29,7 @@ use crate::peer::{Driver, Event};
 use crate::publish::PublishQueue;
 use crate::registry::Registry;
 use crate::run::Settings;
-use crate::runtime::Runtime;
+use crate::runtime::{Runtime, Scheduler as _};
 use crate::seeds::SeedSpec;
 use crate::station::{Attachment, Station, Surroundings};
 use weft_cache::{BootTime, Horizon, TimeSource};
@@ -57,7 +58,6 @@ pub(super) struct Process {
     pub(super) station: Station,
     pub(super) mesh: Mesh,
     pub(super) executor: Arc<Executor>,
-    runs_services: bool,
     pub(super) host: usize,
     /// The hosts that it contacts to join the mesh.
     pub(super) seeds: Vec<usize>,
@@ -214,7 +214,6 @@ impl Process {
             station,
             mesh: plan.into_mesh(running),
             executor,
-            runs_services: false,
             host,
             seeds: Vec::new(),
             seed_specs,
@@ -246,7 +245,7 @@ impl Process {
 
     /// Starts to publish views, run tasks and answer diagnostic requests.
     pub(super) fn start_services(&mut self) {
-        self.runs_services = true;
+        self.executor.is_started.store(true, Relaxed);
         self.publish_view();
         self.mesh.serve_diagnostics(Service::register(&self.registry), self.mesh.runtime());
     }
@@ -319,7 +318,7 @@ impl Process {
     /// Returns the true time at which a timer, or a message from strong mode, needs an iteration.
     pub(super) fn deadline(&self) -> Option<u64> {
         let mut due = self.station.deadline();
-        if self.runs_services {
+        if self.executor.runs_tasks() {
             let deadlines = [due, self.station.view_deadline(), self.executor.deadline()];
             due = deadlines.into_iter().flatten().min();
         }
@@ -350,7 +349,7 @@ impl Process {
             SimDriver { handle, host, now, socket, transport, notes, received: 0, repairs };
         station.step(&mut driver);
         let received = driver.received;
-        if self.runs_services {
+        if self.executor.runs_tasks() {
             if self.station.is_view_due(now.at) {
                 self.publish_view();
             }

@@ -17,6 +17,8 @@ use super::routes::router;
 use super::serve::Connection;
 use super::state::{Admin, Namespaces};
 
+const STREAMS: [&str; 3] = ["/watch", "/invalidated", "/events"];
+
 /// Returns a fuzz target that treats each input as everything a client sends on one connection.
 ///
 /// For any input, the connection must end, and the response must be empty or HTTP.
@@ -25,18 +27,29 @@ pub(crate) fn request_target() -> impl FnMut(&[u8]) {
         .enable_all()
         .build()
         .expect("failed to build the runtime");
-    let mesh = runtime
-        .block_on(Mesh::standalone("test").start())
-        .expect("failed to start a standalone mesh");
-    let namespaces = Namespaces::open(&mesh, &[], 0, None);
-    let router = router(Admin::new(mesh, namespaces, None));
+    let [running, left] = [false, true].map(|has_left| {
+        let mesh = runtime
+            .block_on(Mesh::standalone("test").start())
+            .expect("failed to start a standalone mesh");
+        if has_left {
+            runtime.block_on(mesh.leave());
+        }
+        let namespaces = Namespaces::open(&mesh, &[], 0, None);
+        TowerToHyperService::new(router(Admin::new(mesh, namespaces, None)))
+    });
     move |bytes| {
-        let router_service = TowerToHyperService::new(router.clone());
+        let (running, left) = (running.clone(), left.clone());
         // A trusted connection can reach every route.
         let connection = Connection::new(true, None);
         let service = service_fn(move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(Arc::clone(&connection));
-            router_service.call(request)
+            // A response that follows the mesh's changes ends only when the peer has left.
+            let follows = |route| request.uri().path().ends_with(route);
+            if STREAMS.into_iter().any(follows) {
+                left.call(request)
+            } else {
+                running.call(request)
+            }
         });
         let response = runtime.block_on(async {
             let (mut client, server) = UnixStream::pair().expect("failed to create a socket pair");

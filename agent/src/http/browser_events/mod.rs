@@ -49,8 +49,7 @@ impl<F: Fn(Subject<'_>) -> bool + Send + 'static> EventStream<F> {
         let Some(events) = Events::start(self, headers).await else {
             return refusal(
                 StatusCode::SERVICE_UNAVAILABLE,
-                "cannot stream invalidations: this peer has left its mesh, or is standalone; use a \
-                 running mesh from `Mesh::builder`",
+                "cannot stream invalidations: this peer has left its mesh; use a running one",
             );
         };
         let headers = [

@@ -121,7 +121,8 @@ async fn standalone_mesh_caches_without_sending() {
     let Traffic { received, sent, .. } = metrics.packets;
     assert_eq!((received, sent, metrics.socket_calls.sent), (0, 0, 0));
     assert_eq!(mesh.members().len(), 0);
-    assert_eq!(mesh.watch(WatchFilter::all()).await.next().await, None, "watchers get no events");
+    mesh.leave().await;
+    assert_eq!(mesh.watch(WatchFilter::all()).await.next().await, None, "the peer has left");
 }
 
 #[tokio::test]
