@@ -105,8 +105,8 @@ impl World {
             let runs = [from.is_running(ends[0].1), to.is_running(ends[1].1)];
             path.advance(self.now, runs, link.stalled_until, pipe).then_some(())?;
         }
-        while let Some((_, frame)) =
-            pipe.pop_front_if(|(at, _)| (*at).max(link.stalled_until) <= self.now)
+        while pipe.front().is_some_and(|(at, _)| (*at).max(link.stalled_until) <= self.now)
+            && let Some((_, frame)) = pipe.pop_front()
         {
             link.remotes[1 - side].send(&frame).ok()?;
         }
