@@ -11,7 +11,7 @@ use super::{MemberState, ROUND_BACKOFF, ROUND_INTERVAL, Replica, Role};
 use crate::bugs::Bug;
 use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::causal_context::{CausalContext, Dot};
-use crate::replicated::entry::Entry;
+use crate::replicated::entry::{Entry, field_of};
 use crate::replicated::expiry::{NEVER, TRANSIT_MAX, after};
 use crate::replicated::message::{Announcement, Message};
 use crate::replicated::storage::JoinChange;
@@ -215,6 +215,7 @@ impl Replica {
             round.remote_context.merge(self.context.clone());
         }
         self.check_snapshot_against(entries, now);
+        let may_be_imported = self.shared.is_merged && self.spans_regions(node);
         let Some(round) = &mut self.round else { return };
         if Bug::IgnoresRemoteContext.is(self.bugs) {
             round.remote_context = CausalContext::default();
@@ -230,6 +231,7 @@ impl Replica {
         let has_missed =
             is_watched && has_missed_records(node, &self.context, &round.remote_context);
         let expiring = after(now.as_nanos(), TRANSIT_MAX);
+        let mut adopted = Vec::new();
         self.shared.storage.join(
             hashes,
             entries,
@@ -249,6 +251,7 @@ impl Replica {
                 }
                 let (entry, is_unannounced) = match change {
                     JoinChange::Adopted(entry) => {
+                        adopted.extend(may_be_imported.then(|| entry.clone()));
                         (entry, is_watched && !will_arrive(node, entry.dot()))
                     }
                     JoinChange::Removed(entry) => (entry, has_missed && entry.deadline > expiring),
@@ -260,6 +263,9 @@ impl Replica {
             },
         );
         round.cover(hashes);
+        for share in adopted {
+            self.doubt_expired_shares((share.hash, share.key(), field_of(&share)), now);
+        }
         if self.shared.is_merged {
             entries.iter().for_each(|entry| self.repeat_removal(entry.key(), entry.dot()));
         }

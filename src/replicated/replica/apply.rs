@@ -18,9 +18,10 @@ use crate::bugs::Bug;
 use crate::replicated::causal_context::Dot;
 use crate::replicated::crdt;
 use crate::replicated::entry::{Content, Entry, Stamp, field_of};
-use crate::replicated::expiry::{self, NEVER, tombstone_deadline};
+use crate::replicated::expiry::{self, NEVER, TRANSIT_MAX, tombstone_deadline};
 use crate::replicated::group_marker::GroupMarker;
 use crate::replicated::storage::PREFETCH_GROUP;
+use crate::replicated::write_time::VERSION_SHIFT;
 
 /// How a batch of records arrived.
 #[derive(Clone, Copy, Debug)]
@@ -195,7 +196,11 @@ impl Replica {
             && !self.context.contains(dot)
         {
             let hash = crdt::field_hash(&self.hasher, self.hasher.hash(record.key).0, field);
-            self.doubt_expired_shares((hash, record.key, field), record.version, delivery);
+            // A write from the future says nothing about its delay.
+            let age_ms = delivery.wall_ms.abs_diff(record.version >> VERSION_SHIFT);
+            if Duration::from_millis(age_ms) > TRANSIT_MAX {
+                self.doubt_expired_shares((hash, record.key, field), delivery.now);
+            }
             self.repeat_removal(record.key, dot);
         }
         let is_seen = self.apply_change(dot, record, delivery.now);

@@ -7,14 +7,12 @@ use weft_proto::node::Node;
 use weft_proto::time::Instant;
 use weft_proto::wire::value::RecordRanges;
 
-use super::{Delivery, Replica};
+use super::Replica;
 use crate::bugs::Bug;
 use crate::log;
 use crate::replicated::additions::Removal;
 use crate::replicated::causal_context::Dot;
 use crate::replicated::entry::{Entry, field_of};
-use crate::replicated::expiry::TRANSIT_MAX;
-use crate::replicated::write_time::VERSION_SHIFT;
 
 /// How long after losing contact with a replica this one remembers which shares have expired. That
 /// replica may have extended them.
@@ -61,16 +59,14 @@ impl Replica {
         self.last_import.is_some() || cluster.common() != cluster.as_str()
     }
 
-    /// Makes the expired shares of a value count as unseen, if another region's write to it is late.
+    /// Makes the expired shares of a value count as unseen, because a write to it has arrived late.
     /// It may have extended them, and anti-entropy between regions copies only unseen values.
     pub(super) fn doubt_expired_shares(
         &mut self,
         (hash, key, field): (u64, &[u8], &[u8]),
-        version: u64,
-        Delivery { now, wall_ms, .. }: Delivery,
+        now: Instant,
     ) {
-        let age = Duration::from_millis(wall_ms.saturating_sub(version >> VERSION_SHIFT));
-        if !self.shared.is_merged || age <= TRANSIT_MAX {
+        if !self.shared.is_merged {
             return;
         }
         let has_expired =

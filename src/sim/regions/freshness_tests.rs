@@ -196,9 +196,12 @@ fn clock_far_ahead_does_not_stop_merged_writes_after_restore() {
 
 #[test]
 fn extended_contributions_survive_their_expiry_in_another_region() {
-    for log_age in [None, Some(SECOND)] {
+    for (log_age, is_gateway_behind) in [(None, false), (None, true), (Some(SECOND), false)] {
         let mut world =
             World::unlinked((1, 4), RegionConfig { log_age, ..RegionConfig::default() });
+        if is_gateway_behind {
+            world.regions[TO].sim.set_calendar_wrong(PeerAt(0), DAY, true);
+        }
         for region in [FROM, TO] {
             world.reopen_carts(region, |it| it.fold("append", |all, more| [all, more].concat()));
         }
