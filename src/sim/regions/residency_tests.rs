@@ -32,8 +32,8 @@ fn run_scenario(is_star: bool, config: RegionConfig) -> World {
         }
     };
     write(&mut world, EU);
-    world.link_all();
-    world.run_for(5 * SECOND);
+    // Gateways reconnect once they have learned the routes.
+    world.run_with_queries(10 * SECOND);
     write(&mut world, EU);
     write(&mut world, US);
     world.run_for(3 * SECOND);
@@ -138,8 +138,7 @@ fn run_gateway_without_list(config: RegionConfig) -> World {
     world.run_for(15 * SECOND);
     assert!(world.regions[EU].vaults[GATEWAY.0].state().is_whole);
     world.regions[EU].sim.mend();
-    world.link_all();
-    world.run_for(15 * SECOND);
+    world.run_with_queries(15 * SECOND);
     [WRITER, GATEWAY].into_iter().for_each(|peer| write(&mut world, peer));
     world.run_for(30 * SECOND);
     world

@@ -113,8 +113,8 @@ impl World {
 fn watermark_after_failover_depends_on_previous_gateways_records() {
     let is_misled = |planted| {
         let mut world = World::scripted(planted);
-        world.invalidate((TO, 1), "so that it has a stream");
-        world.run_for(SECOND);
+        // The second gateway renews its links every ten seconds, and must not do so in the partition.
+        world.run_for(3 * SECOND);
         world.regions[TO].sim.split(&[3], &[0, 1, 2], true);
         world.invalidate((FROM, 3), "ann");
         world.run_for(5 * SECOND);
