@@ -1,9 +1,9 @@
 //! Simulation of two to four regions whose gateways and links can fail at any time.
 //!
 //! Regions form either a full mesh or a hub and spokes. Applications in every region read and write
-//! one shared source and invalidate locally. Real gateways are connected at random, and
-//! sometimes import two at once, while faults are injected. After all faults are healed, no cache may contain a value that
-//! differs from the source.
+//! one shared source and invalidate locally. Real gateways are connected at random, and sometimes
+//! import concurrently, while faults are injected. After all faults are healed, no cache may contain
+//! a value that differs from the source.
 
 mod broker;
 #[cfg(test)]

@@ -15,27 +15,34 @@ const EU: usize = 1;
 const US: usize = 2;
 const WRITER: PeerAt = PeerAt(1);
 
-/// Links `hub`, `eu` and `us`. `eu` writes before the links are up, and both regions afterwards.
-fn run_scenario(is_star: bool, config: RegionConfig) -> World {
-    let config = RegionConfig { listed: Listed(1 << EU | 1 << US), ..config };
+/// Returns `hub`, `eu` and `us` without links.
+fn three_regions(is_star: bool, config: RegionConfig) -> World {
     let mut rng = Draw::new(1);
     let regions = NAMES[..3].iter().map(|name| Region::new(name, (1, 2), config, &mut rng));
     let mut world = World::from_regions(regions.collect(), config, rng);
     (world.size, world.is_star) = (Size::Small, is_star);
     world.heal();
     world.run_for(5 * SECOND);
-    let write = |world: &mut World, region| {
-        world.change_vault((region, WRITER), None);
-        for _ in 0..2 {
-            world.poll_writes();
-            world.run_for(SECOND);
-        }
-    };
-    write(&mut world, EU);
+    world
+}
+
+fn write(world: &mut World, writer: (usize, PeerAt)) {
+    world.change_vault(writer, None);
+    for _ in 0..2 {
+        world.poll_writes();
+        world.run_for(SECOND);
+    }
+}
+
+/// Links the regions. `eu` writes before the links are up, and both listed regions afterwards.
+fn run_scenario(is_star: bool, config: RegionConfig) -> World {
+    let config = RegionConfig { listed: Listed(1 << EU | 1 << US), ..config };
+    let mut world = three_regions(is_star, config);
+    write(&mut world, (EU, WRITER));
     // Gateways reconnect once they have learned the routes.
     world.run_with_queries(10 * SECOND);
-    write(&mut world, EU);
-    write(&mut world, US);
+    write(&mut world, (EU, WRITER));
+    write(&mut world, (US, WRITER));
     world.run_for(3 * SECOND);
     world
 }
@@ -112,21 +119,8 @@ fn checker_detects_anti_entropy_with_an_unlisted_region() {
 /// has no list either, so it would accept the values.
 fn run_gateway_without_list(config: RegionConfig) -> World {
     const GATEWAY: PeerAt = PeerAt(0);
-    let config = RegionConfig { listed: Listed(1 << EU), ..config };
-    let mut rng = Draw::new(1);
-    let regions = NAMES[..3].iter().map(|name| Region::new(name, (1, 2), config, &mut rng));
-    let mut world = World::from_regions(regions.collect(), config, rng);
-    (world.size, world.is_star) = (Size::Small, false);
-    world.heal();
-    world.run_for(5 * SECOND);
-    let write = |world: &mut World, peer| {
-        world.change_vault((EU, peer), None);
-        for _ in 0..2 {
-            world.poll_writes();
-            world.run_for(SECOND);
-        }
-    };
-    write(&mut world, WRITER);
+    let mut world = three_regions(false, RegionConfig { listed: Listed(1 << EU), ..config });
+    write(&mut world, (EU, WRITER));
     world.regions[EU].sim.split(&[0], &[1], true);
     world.regions[US].vaults.truncate(1);
     for region in [EU, US] {
@@ -139,7 +133,7 @@ fn run_gateway_without_list(config: RegionConfig) -> World {
     assert!(world.regions[EU].vaults[GATEWAY.0].state().is_whole);
     world.regions[EU].sim.mend();
     world.run_with_queries(15 * SECOND);
-    [WRITER, GATEWAY].into_iter().for_each(|peer| write(&mut world, peer));
+    [WRITER, GATEWAY].into_iter().for_each(|peer| write(&mut world, (EU, peer)));
     world.run_for(30 * SECOND);
     world
 }
