@@ -25,8 +25,7 @@ pub struct Sibling<V> {
     pub value: V,
     /// The vector clock of the write, with at most 32 entries.
     pub clock: VectorClock,
-    /// The time of the write, on the writer's wall clock. A standalone mesh numbers its writes
-    /// instead, so there the time is close to the Unix epoch.
+    /// The time of the write, on the writer's wall clock.
     pub written_at: SystemTime,
     /// The writer's region, if it has one.
     pub region: Option<String>,

@@ -122,6 +122,10 @@ impl WatchFilter {
     }
 }
 
+fn is_clear(text: &[u8]) -> bool {
+    ValueRecord::read(text).is_some_and(|record| record.change == ValueChange::Clear)
+}
+
 impl Keys {
     fn matches(&self, key: &[u8]) -> bool {
         match self {
@@ -165,6 +169,7 @@ impl Matcher {
         let payload_matches = |covers: &dyn Fn(&[u8]) -> bool| payload.is_none_or(covers);
         match (kind, &self.keys) {
             (_, Keys::All) => true,
+            (RecordKind::Value, _) if payload.is_some_and(is_clear) => true,
             (RecordKind::Message | RecordKind::Value | RecordKind::Push, keys) => {
                 payload_matches(&|payload| keys.matches(split_message(payload).0))
             }

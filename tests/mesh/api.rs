@@ -38,6 +38,7 @@ macro_rules! suite {
 suite!(
     watch_delivers_every_kind_of_change,
     watch_resumes_from_its_cursor,
+    watch_of_some_keys_sees_replicated_clear,
     writes_have_the_current_time,
     loader_runs_and_times_out,
     peer_is_ready_and_describes_itself
@@ -95,6 +96,18 @@ async fn watch_resumes_from_its_cursor(mesh: Mesh) {
     let mut resumed = mesh.watch(filter).await;
     for number in 1..5_000_u32 {
         assert_eq!(next(&mut resumed).await.key.unwrap(), number.to_be_bytes());
+    }
+}
+
+async fn watch_of_some_keys_sees_replicated_clear(mesh: Mesh) {
+    let carts = mesh.replicated::<u64>("carts", Raw).open().await.unwrap();
+    let all = || WatchFilter::namespace("carts");
+    for filter in [all().key("ann"), all().prefix("a"), all().pattern("a*").unwrap()] {
+        let mut watch = mesh.watch(filter).await;
+        carts.set("bob", &1).await.unwrap();
+        carts.clear().await.unwrap();
+        carts.set("ann", &1).await.unwrap();
+        assert_eq!(next(&mut watch).await.key.unwrap(), b"");
     }
 }
 
