@@ -689,6 +689,10 @@ impl Mesh {
         self.inner.readiness.begin_leaving();
     }
 
+    pub(crate) fn is_leaving(&self) -> bool {
+        self.inner.readiness.is_leaving()
+    }
+
     fn view(&self) -> Option<Arc<View>> {
         self.inner.source.view()
     }
@@ -746,7 +750,7 @@ impl Mesh {
     fn watchers(&self) -> (Option<Arc<Channel>>, Option<Membership>) {
         let (shared, membership): (_, Membership) = match &self.inner.running {
             Some(running) => (&running.shared, Arc::<Running>::clone(running)),
-            None if self.inner.readiness.is_leaving() => return (None, None),
+            None if self.is_leaving() => return (None, None),
             None => (&self.feed().running.shared, Arc::<Feed>::clone(self.feed())),
         };
         ((!shared.is_stopped()).then(|| Arc::clone(&shared.watchers)), Some(membership))

@@ -25,8 +25,8 @@ use crate::runtime::Scheduler;
 static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
 /// The number of polls after which the event loop gets its turn.
 const POLLS_PER_ITERATION: usize = 256;
-/// More polls than this at one instant mean that a real task would spin.
-const POLLS_PER_INSTANT_MAX: u32 = 10_000_000;
+/// More polls and empty sleeps than this at one instant mean that a real task would spin.
+const POLLS_PER_INSTANT_MAX: u32 = 1_000_000;
 
 /// A single-threaded executor that runs tasks in the order in which they were woken.
 pub(super) struct Executor {
@@ -56,6 +56,16 @@ struct State {
     is_stopped: bool,
     /// The time of the last poll, and the number of polls at that time.
     polls: (LocalTime, u32),
+}
+
+impl State {
+    fn count_poll(&mut self, now: LocalTime) {
+        self.polls = (now, if self.polls.0 == now { self.polls.1 + 1 } else { 1 });
+        assert!(
+            self.polls.1 <= POLLS_PER_INSTANT_MAX,
+            "a task never lets virtual time advance; make its loop sleep for more than zero"
+        );
+    }
 }
 
 struct Task {
@@ -121,8 +131,7 @@ impl Executor {
         for _ in 0..POLLS_PER_ITERATION {
             let mut state = self.state();
             let Some(task) = state.ready.pop_front() else { return };
-            state.polls = (now, if state.polls.0 == now { state.polls.1 + 1 } else { 1 });
-            assert!(state.polls.1 <= POLLS_PER_INSTANT_MAX, "a task never sleeps");
+            state.count_poll(now);
             drop(state);
             task.is_ready.store(false, Relaxed);
             let Some(mut future) = lock(&task.future).take() else { continue };
@@ -185,7 +194,10 @@ impl Scheduler for Executor {
     fn sleep_until(&self, deadline: Instant) -> BoxFuture<'static, ()> {
         let deadline = LocalTime::from_nanos(nanos(deadline.saturating_duration_since(*EPOCH)));
         let timer = Timer { key: (deadline, self.next_id()), queues: Arc::clone(&self.queues) };
-        let clock = Arc::clone(&self.clock);
+        let (clock, now) = (Arc::clone(&self.clock), self.clock.now().at);
+        if now >= deadline {
+            self.state().count_poll(now);
+        }
         Box::pin(std::future::poll_fn(move |context| {
             if clock.now().at >= deadline {
                 return Poll::Ready(());

@@ -155,8 +155,8 @@ impl Surroundings for Host {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Tasks refer to their executor.
-        self.executor.stop();
+        // Tasks refer to their executor, and handles may outlive the simulation.
+        self.terminate();
     }
 }
 

@@ -87,11 +87,16 @@ impl Sim {
     ///
     /// # Panics
     /// Panics if the builder has no name, is invalid or standalone, has a broker or resumes from
-    /// saved caches.
+    /// saved caches, if a peer of that name is still leaving, or within a tokio runtime.
     pub fn start_mesh(&mut self, builder: MeshBuilder) -> PeerAt {
         let name = builder.configured_name().expect("a simulated peer needs a name; set `name`");
-        let host =
-            self.names.get(name).copied().filter(|&host| self.transport.hosts[host].is_none());
+        let host = self.names.get(name).copied();
+        let previous = host.and_then(|host| self.transport.hosts[host]);
+        assert!(
+            previous.is_none_or(|index| !self.processes[index].mesh.is_leaving()),
+            "{name} is still leaving; run until `is_alive` is false before restarting it"
+        );
+        let host = host.filter(|_| previous.is_none());
         let host = host.unwrap_or_else(|| self.hosts());
         #[cfg(feature = "strong")]
         let voters = builder.configured_voters();
@@ -113,6 +118,9 @@ impl Sim {
     ///
     /// From the first call on, all peers also publish their status and run tasks, which makes the
     /// simulation slower.
+    ///
+    /// # Panics
+    /// Panics within a tokio runtime, where a service's direct use of tokio would wait unnoticed.
     pub fn mesh(&mut self, peer: PeerAt) -> Mesh {
         self.run_services();
         self.processes[peer.0].mesh.clone()
@@ -120,6 +128,10 @@ impl Sim {
 
     fn run_services(&mut self) {
         if !std::mem::replace(&mut self.runs_services, true) {
+            assert!(
+                tokio::runtime::Handle::try_current().is_err(),
+                "a simulated mesh cannot run within a tokio runtime; use `#[test]`"
+            );
             self.live().collect::<Vec<_>>().into_iter().for_each(|peer| self.start_services(peer));
         }
     }

@@ -39,6 +39,8 @@ const ADDRESS_REFRESH_DELAY: Range<Duration> = Duration::from_millis(10)..Durati
 const SEED_RESOLVE_DELAY: Range<Duration> = Duration::from_millis(100)..Duration::from_secs(30);
 /// How long [`Sim::block_on`] waits: twice the longest time to live of a lock.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(600);
+/// How often [`Sim::block_on`] polls a future that wakes itself before it advances the time.
+const POLLS_PER_STEP: usize = 256;
 /// How often [`Sim::run_until`] checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -366,7 +368,8 @@ impl Sim {
         let (mut future, (woken, waker)) = (pin!(future.into_future()), WakeFlag::new());
         let deadline = self.now() + BLOCK_TIMEOUT;
         loop {
-            while woken.is_set() {
+            // A future that keeps yielding must not stop the time.
+            for _ in (0..POLLS_PER_STEP).take_while(|_| woken.is_set()) {
                 woken.clear();
                 if let Poll::Ready(output) = poll(&mut future, &waker) {
                     return output;
@@ -375,7 +378,8 @@ impl Sim {
             }
             assert!(
                 self.next_at().is_some_and(|next| next <= deadline),
-                "the future did not complete within {BLOCK_TIMEOUT:?} of virtual time"
+                "the future did not complete within {BLOCK_TIMEOUT:?} of virtual time; it may be \
+                 waiting for a peer that is stopped, paused or unreachable, or for real time or I/O"
             );
             self.step();
         }

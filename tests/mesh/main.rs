@@ -5,6 +5,7 @@
 mod acks;
 mod api;
 mod invalidation_options;
+mod mistakes;
 mod regions;
 mod services;
 mod virtual_time;

@@ -83,14 +83,11 @@ fn lock_of_a_peer_that_leaves_passes_to_the_next() {
 }
 
 #[tokio::test]
-async fn simulation_runs_inside_a_tokio_runtime() {
+async fn simulation_without_services_runs_inside_a_tokio_runtime() {
     let mut sim = Sim::new(1);
-    let (_, mesh) = start(&mut sim, peer("a"));
+    let peer = sim.start("a");
     // More waits than a tokio task has budget for.
-    sim.block_on(async {
-        for _ in 0..1_000 {
-            mesh.refresh().await;
-        }
-    });
-    assert!(mesh.is_running());
+    for _ in 0..1_000 {
+        assert!(sim.block_on(sim.token(peer)).is_ok());
+    }
 }
