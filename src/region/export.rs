@@ -226,9 +226,6 @@ impl Exporter {
 
     /// Queues `frames` to be sent after all records that have been published so far.
     pub(crate) fn push_barrier(&mut self, source: &mut impl Source, frames: Frames) {
-        if Bug::FreshEarly.is(self.bugs) {
-            return self.barriers.push_back((0, frames));
-        }
         self.barriers.push_back((source.catch_up(), frames));
     }
 
@@ -246,6 +243,9 @@ impl Exporter {
         let mut builder = FrameBuilder::default();
         if Bug::PositionEarly.is(self.bugs) && self.checkpoint_due() <= now {
             return self.encode_checkpoint_first(carried, now, source, out);
+        }
+        if Bug::FreshEarly.is(self.bugs) {
+            self.barriers.drain(..).for_each(|(_, frames)| out.0.extend_from_slice(&frames.0));
         }
         let quota = if source.caught_up() == 0 { catch_up_quota(now) } else { u64::MAX };
         let records_limit = self.records_exported.saturating_add(quota);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use snow::StatelessTransportState;
+use tokio::io::DuplexStream;
 use tokio_util::codec::Encoder as _;
 
 use super::GatewayBuilder;
@@ -77,20 +78,21 @@ static NOISE: LazyLock<[Arc<StatelessTransportState>; 2]> = LazyLock::new(|| {
 pub(crate) struct RemoteEnd(Sender, Receiver);
 
 impl RemoteEnd {
-    /// Returns a connection that never blocks a writer, and outlasts the simulator's stalls.
-    pub(super) fn pair(gateway: &Runtime, still: &Runtime) -> ((Sender, Receiver), Self) {
-        let end = |runtime, stream, noise: &Arc<_>| {
-            let (reader, writer) = tokio::io::split(stream);
+    /// Returns a connection that blocks the gateway once `buffer_bytes` are unread. It never blocks
+    /// the simulator, and outlasts its stalls.
+    pub(super) fn pair(
+        gateway: &Runtime,
+        still: &Runtime,
+        buffer_bytes: usize,
+    ) -> ((Sender, Receiver), Self) {
+        let end = |runtime, reader: DuplexStream, writer: DuplexStream, noise: &Arc<_>| {
             let (reader, writer) = (Box::new(reader), Box::new(writer));
-            split(
-                runtime,
-                Stream { reader, writer, idle_timeout: Duration::from_secs(10) },
-                Arc::clone(noise),
-            )
+            let stream = Stream { reader, writer, idle_timeout: Duration::from_secs(10) };
+            split(runtime, stream, Arc::clone(noise))
         };
-        let (near, far) = tokio::io::duplex(usize::MAX);
-        let (sender, receiver) = end(still, far, &NOISE[1]);
-        (end(gateway, near, &NOISE[0]), Self(sender, receiver))
+        let [inbound, outbound] = [usize::MAX, buffer_bytes].map(tokio::io::duplex);
+        let (sender, receiver) = end(still, outbound.0, inbound.0, &NOISE[1]);
+        (end(gateway, inbound.1, outbound.1, &NOISE[0]), Self(sender, receiver))
     }
 
     /// Returns the gateway's next frame, if it has sent one. Fails once it has closed.

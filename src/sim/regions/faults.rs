@@ -58,7 +58,7 @@ pub(super) struct FaultRates {
     pause: f64,
     /// A region temporarily loses all its links.
     isolation: f64,
-    /// A link temporarily delivers nothing.
+    /// A link temporarily delivers nothing, in one direction or both.
     stall: f64,
 }
 
@@ -144,7 +144,9 @@ impl World {
         let stall = self.rates.stall;
         self.links.retain_mut(|link| {
             if rng.chance(stall) {
-                link.stalled_until = now + rng.time(FAULT_DURATION);
+                let (until, sides) = (now + rng.time(FAULT_DURATION), [0..1, 1..2, 0..2]);
+                let stalled = &mut link.directions[rng.pick(&sides).clone()];
+                stalled.iter_mut().for_each(|direction| direction.stalled_until = until);
             }
             let is_isolated = link.ends.iter().any(|&(index, _)| regions[index].is_isolated(now));
             !rng.chance(LINK_BREAK_RATE) && !is_isolated

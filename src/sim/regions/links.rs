@@ -12,20 +12,25 @@ use super::{LINK_DELAY, NAMESPACE, World};
 use crate::region::simulated::{FrameKind, RemoteEnd};
 use crate::sim::options::PeerAt;
 
+/// The fraction of links with a small buffer, behind which exporters build a backlog. A link reads
+/// its buffer once per tick, unless it has stalled.
+const NARROW_RATE: f64 = 0.5;
+const NARROW_BUFFER_BYTES: usize = 128;
+
 /// A connection between two gateways, each given by its region and process.
 pub(super) struct Link {
     pub(super) ends: [(usize, PeerAt); 2],
     /// The frames from each end.
     pub(super) directions: [Direction; 2],
     remotes: [RemoteEnd; 2],
-    /// No frame arrives before this time.
-    pub(super) stalled_until: Duration,
 }
 
 #[derive(Default)]
 pub(super) struct Direction {
     /// Frames in flight, with their arrival times.
     pub(super) pipe: VecDeque<(Duration, Vec<u8>)>,
+    /// No frame is read or arrives before this time.
+    pub(super) stalled_until: Duration,
     /// The way that frames take before they enter `pipe`, in a run over a broker.
     broker: Option<BrokerPath>,
     /// Whether the receiver has subscribed without a cursor, and awaits its first flush.
@@ -59,12 +64,15 @@ impl World {
             return;
         };
         let names = ends.map(|(index, _)| self.regions[index].name.as_str());
-        let remotes = [one.connect(names[1], &self.still), other.connect(names[0], &self.still)];
+        let is_narrow = !self.is_healed && self.rng.chance(NARROW_RATE);
+        let buffer_bytes = if is_narrow { NARROW_BUFFER_BYTES } else { usize::MAX };
+        let remotes = [(one, names[1]), (other, names[0])]
+            .map(|(gateway, remote)| gateway.connect(remote, &self.still, buffer_bytes));
         let directions = [(); 2].map(|()| {
             let broker = self.broker.as_mut().map(|faults| faults.open(self.now, self.is_healed));
             Direction { broker, ..Direction::default() }
         });
-        self.links.push(Link { ends, directions, remotes, stalled_until: Duration::ZERO });
+        self.links.push(Link { ends, directions, remotes });
     }
 
     pub(super) fn drive_links(&mut self) {
@@ -78,8 +86,10 @@ impl World {
         let ends = [link.ends[side], link.ends[1 - side]];
         let [from, to] = ends.map(|(index, _)| &self.regions[index]);
         let last = link.directions[side].pipe.back().map_or(self.now, |(arrival, _)| *arrival);
-        let mut arrival = last;
-        while let Some(frame) = link.remotes[side].receive().ok()? {
+        let (mut arrival, stalled_until) = (last, link.directions[side].stalled_until);
+        while self.now >= stalled_until
+            && let Some(frame) = link.remotes[side].receive().ok()?
+        {
             let kind = FrameKind::of(&frame, NAMESPACE);
             if let FrameKind::Subscribe { has_cursor } = kind {
                 link.directions[1 - side].awaits_flush = !has_cursor;
@@ -103,9 +113,9 @@ impl World {
         let Direction { pipe, broker, .. } = &mut link.directions[side];
         if let Some(path) = broker {
             let runs = [from.is_running(ends[0].1), to.is_running(ends[1].1)];
-            path.advance(self.now, runs, link.stalled_until, pipe).then_some(())?;
+            path.advance(self.now, runs, stalled_until, pipe).then_some(())?;
         }
-        while pipe.front().is_some_and(|(at, _)| (*at).max(link.stalled_until) <= self.now)
+        while pipe.front().is_some_and(|(at, _)| (*at).max(stalled_until) <= self.now)
             && let Some((_, frame)) = pipe.pop_front()
         {
             link.remotes[1 - side].send(&frame).ok()?;

@@ -188,7 +188,6 @@ fn link_needs_under_12_bytes_per_record_at_60_records_per_frame() {
         // This peer publishes key hashes, which is the default.
         (0..RECORDS).for_each(|key| world.invalidate((FROM, 3), &format!("{round}/{key}")));
         world.tick(HEALED_TICK);
-        world.links[0].stalled_until = Duration::MAX;
         world.drive_links();
         // Assume the worst case, in which each frame is encrypted separately.
         bytes += world.links[0].directions[0]
