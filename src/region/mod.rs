@@ -37,7 +37,7 @@ mod export;
 mod frame;
 mod freshness;
 mod gaps;
-mod gateway;
+pub(crate) mod gateway;
 mod immediate;
 mod import;
 mod key;

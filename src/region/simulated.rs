@@ -1,4 +1,4 @@
-//! The simulator's access to connections, frames and the election.
+//! The simulator's access to connections and frames.
 
 use std::io;
 use std::sync::{Arc, LazyLock};
@@ -9,31 +9,10 @@ use snow::StatelessTransportState;
 use tokio::io::DuplexStream;
 use tokio_util::codec::Encoder as _;
 
-use super::GatewayBuilder;
 use super::channel::{Receiver, Sender, builder, split};
 use super::frame::{Frame, Frames, codec};
-use crate::bugs::Bug;
 use crate::runtime::Runtime;
 use crate::runtime::streams::Stream;
-
-/// Bugs that can be injected into the election of an importer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum ElectionBug {
-    /// Every gateway imports.
-    ElectsAll,
-    /// No gateway imports while a member is down.
-    WaitsForDown,
-}
-
-impl GatewayBuilder {
-    #[doc(hidden)]
-    pub fn with_bug(mut self, bug: Option<ElectionBug>) -> Self {
-        self.bugs.add(Bug::ElectsAll, bug == Some(ElectionBug::ElectsAll));
-        self.bugs.add(Bug::WaitsForDown, bug == Some(ElectionBug::WaitsForDown));
-        self
-    }
-}
 
 /// What the checkers need to know about a frame.
 #[derive(Clone, Copy, PartialEq, Eq)]

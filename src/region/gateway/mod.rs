@@ -12,7 +12,7 @@ mod election;
 mod links;
 mod responder;
 #[cfg(feature = "planted")]
-mod simulated;
+pub(crate) mod simulated;
 mod status_requests;
 mod summary;
 mod traffic;

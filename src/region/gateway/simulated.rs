@@ -1,12 +1,32 @@
-//! The simulator's access to a running gateway.
+//! The simulator's access to a gateway.
 
 use std::sync::Arc;
 
-use super::Gateway;
+use super::{Gateway, GatewayBuilder};
+use crate::bugs::Bug;
 #[cfg(test)]
 use crate::region::import::Importer;
 use crate::region::simulated::RemoteEnd;
 use crate::runtime::Runtime;
+
+/// Bugs that can be injected into the election of an importer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ElectionBug {
+    /// Every gateway imports.
+    ElectsAll,
+    /// No gateway imports while a member is down.
+    WaitsForDown,
+}
+
+impl GatewayBuilder {
+    #[doc(hidden)]
+    pub fn with_bug(mut self, bug: Option<ElectionBug>) -> Self {
+        self.bugs.add(Bug::ElectsAll, bug == Some(ElectionBug::ElectsAll));
+        self.bugs.add(Bug::WaitsForDown, bug == Some(ElectionBug::WaitsForDown));
+        self
+    }
+}
 
 impl Gateway {
     /// Starts a session with a gateway of `region`, as if it had connected. Returns the other end of

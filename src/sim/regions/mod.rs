@@ -60,7 +60,7 @@ use crate::runtime::Runtime;
 pub use self::causal::play_causal;
 pub use self::injected_bugs::Planted;
 pub use crate::bugs::PipeBug;
-pub use crate::region::simulated::ElectionBug;
+pub use crate::region::gateway::simulated::ElectionBug;
 
 /// The bugs that can be injected into gateways, by their `weft-sim regions --plant` names.
 pub const PLANTS: [(&str, Planted); 10] = [
