@@ -4,8 +4,6 @@
 //! are parsed from its startup log line (`peer started … addr=ADDR http=ADDR`), so every agent can
 //! bind port 0 and tests can run concurrently.
 
-#![expect(dead_code, reason = "not every helper is used by a test")]
-
 use std::collections::VecDeque;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -145,13 +143,6 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Starts `bin agent ARGS…` in the current network namespace and waits until it listens.
-    ///
-    /// Panics with the agent's log on timeout.
-    pub(crate) fn spawn(bin: impl Into<PathBuf>, args: &[&str]) -> Self {
-        Self::start(AgentSpec::new(bin, args.iter().copied()))
-    }
-
     /// Starts an agent and waits until it listens.
     ///
     /// Panics with the agent's log on timeout.
