@@ -7,15 +7,9 @@ use weft::{AckError, Mesh};
 use crate::virtual_time::*;
 
 /// Starts a cluster of three meshes: `a` in zone `x`, and the others in zone `y`.
-async fn three_peers() -> Vec<Mesh> {
-    let first = start(peer("acks", "a").zone("x")).await;
-    let seed = first.status().addr.to_string();
-    let mut meshes = vec![first];
-    for name in ["b", "c"] {
-        meshes.push(start(peer("acks", name).zone("y").seed(&seed)).await);
-    }
-    wait_for_membership(&meshes).await;
-    meshes
+pub(crate) async fn three_peers() -> [Mesh; 3] {
+    let zones = [("a", "x"), ("b", "y"), ("c", "y")];
+    start_cluster(zones.map(|(name, zone)| peer("zones", name).zone(zone))).await
 }
 
 async fn acks_list_the_peers_that_applied_the_write() {

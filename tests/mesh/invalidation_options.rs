@@ -10,14 +10,8 @@ use weft::{AckError, Cache, Loaded, Mesh, Priority, PublishError, Stale};
 use crate::virtual_time::*;
 
 /// Starts three meshes with a cache each: `a` in zone `x`, and `b` and `c` in zone `y`.
-async fn three_peers(cluster: &str) -> (Vec<Mesh>, Vec<Cache<u32>>) {
-    let first = start(peer(cluster, "a").zone("x")).await;
-    let seed = first.status().addr.to_string();
-    let mut meshes = vec![first];
-    for name in ["b", "c"] {
-        meshes.push(start(peer(cluster, name).zone("y").seed(&seed)).await);
-    }
-    wait_for_membership(&meshes).await;
+async fn three_peers() -> ([Mesh; 3], Vec<Cache<u32>>) {
+    let meshes = crate::acks::three_peers().await;
     let cache = |mesh: &Mesh| {
         mesh.cache_builder("users").stale_while_revalidate(true).build().expect("a valid name")
     };
@@ -30,7 +24,7 @@ fn is_cached(caches: &[Cache<u32>]) -> Vec<bool> {
 }
 
 async fn targeted_invalidation_applies_only_to_named_peers_and_zones() {
-    let (meshes, caches) = three_peers("targets").await;
+    let (meshes, caches) = three_peers().await;
     let fill = || caches.iter().for_each(|cache| assert!(cache.reserve("ann").fill(1)));
 
     fill();
@@ -66,7 +60,7 @@ async fn targeted_invalidation_applies_only_to_named_peers_and_zones() {
 }
 
 async fn soft_invalidation_serves_stale_value_during_reload() {
-    let (meshes, caches) = three_peers("soft").await;
+    let (meshes, caches) = three_peers().await;
     let load = |cache: &Cache<u32>, value: u32, started: &Arc<Notify>, release: &Arc<Notify>| {
         let (cache, started, release) = (cache.clone(), Arc::clone(started), Arc::clone(release));
         async move {
@@ -125,7 +119,7 @@ async fn high_priority_invalidation_is_published_and_covered_by_a_token() {
 }
 
 async fn acks_can_be_queried_after_a_timeout() {
-    let (meshes, caches) = three_peers("late").await;
+    let (meshes, caches) = three_peers().await;
     let mut events = meshes[0].ack_events();
     crash(&meshes[2]);
     let result = caches[0].invalidate("ann").acked(2).timeout(Duration::from_secs(1)).await;

@@ -75,6 +75,17 @@ pub(crate) async fn start(builder: MeshBuilder) -> Mesh {
     })
 }
 
+/// Starts meshes with the first as their seed, and waits until they all see each other.
+pub(crate) async fn start_cluster<const N: usize>(builders: [MeshBuilder; N]) -> [Mesh; N] {
+    let mut meshes: Vec<Mesh> = Vec::new();
+    for builder in builders {
+        let seed = meshes.first().map(|first| first.status().addr.to_string());
+        meshes.push(start(builder.seeds(seed)).await);
+    }
+    wait_for_membership(&meshes).await;
+    meshes.try_into().expect("one mesh per builder")
+}
+
 /// Waits until each mesh sees exactly as many live members as there are meshes.
 pub(crate) async fn wait_for_membership(meshes: &[Mesh]) {
     let is_complete = |mesh: &Mesh| {

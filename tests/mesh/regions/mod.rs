@@ -1,14 +1,13 @@
 //! Regions that are separate meshes, connected by gateways.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft::{
-    Cache, Gateway, GatewayBuilder, Key, KnownRegion, Mesh, MeshBuilder, Stage, WatchEvent,
-    WatchFilter,
+    Gateway, GatewayBuilder, KnownRegion, Mesh, MeshBuilder, Stage, WatchEvent, WatchFilter,
 };
 use weft_proto::limits::LOG_BYTES_MIN;
 
+use self::setup::*;
 use crate::virtual_time::*;
 
 mod multi_hop;
@@ -16,72 +15,14 @@ mod operations;
 mod progress_reports;
 mod replicated;
 mod residency;
+mod setup;
 mod sites;
 mod topologies;
 mod traffic;
 
-const ANY_PORT: SocketAddr =
-    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
-
 /// How long a new gateway cannot take over from another one, because wall clocks may differ by that
 /// much.
 const GATEWAY_WARMUP: Duration = Duration::from_secs(12);
-
-/// A region of three peers. The first two can be gateways, and the last is an ordinary peer.
-struct Region {
-    meshes: Vec<Mesh>,
-    /// Caches of the last peer.
-    users: Cache<u64>,
-    local: Cache<u64>,
-}
-
-async fn region(name: &str) -> Region {
-    region_with(name, |builder| builder).await
-}
-
-async fn region_with(name: &str, configure: impl Fn(MeshBuilder) -> MeshBuilder) -> Region {
-    let mut meshes: Vec<Mesh> = Vec::new();
-    for number in 0..3 {
-        let builder = peer("shop", &format!("{name}-{number}")).region(name).separate_regions();
-        let seeds = meshes.first().map(|first| first.status().addr.to_string());
-        meshes.push(start(configure(seeds.into_iter().fold(builder, MeshBuilder::seed))).await);
-    }
-    wait_for_membership(&meshes).await;
-    let [users, local] = ["users", "local"].map(|name| meshes[2].cache(name).expect("a cache"));
-    Region { meshes, users, local }
-}
-
-fn key() -> Key {
-    Key::from_bytes([7; 32])
-}
-
-async fn listening_gateway(mesh: &Mesh, other: &str) -> Gateway {
-    let gateway = Gateway::builder(mesh).carry(["users"]).link(other, key());
-    gateway.listen(ANY_PORT).start().await.expect("a free port")
-}
-
-async fn dialing_gateway(mesh: &Mesh, other: &str, gateways: &[Gateway]) -> Gateway {
-    let gateway = Gateway::builder(mesh).carry(["users"]).link(other, key());
-    let addrs = gateways.iter().filter_map(Gateway::addr);
-    let gateway = addrs.fold(gateway, |gateway, addr| gateway.dial(other, addr.to_string()));
-    gateway.start().await.expect("start the gateway")
-}
-
-/// Waits until one of `gateways` imports.
-async fn wait_for_import(gateways: &[&Gateway]) {
-    eventually("a gateway imports", || {
-        gateways.iter().any(|gateway| gateway.status().regions.iter().any(|region| region.imports))
-    })
-    .await;
-}
-
-/// Caches `key` in `to`, invalidates it in `from` and waits until it is removed.
-async fn assert_propagates(from: &Region, to: &Region, key: u64) {
-    assert!(to.users.reserve(key.to_le_bytes()).fill(key));
-    from.users.invalidate(key.to_le_bytes()).await.expect("published");
-    eventually("the key is invalidated remotely", || to.users.get(key.to_le_bytes()).is_none())
-        .await;
-}
 
 async fn forwarded_namespace_mismatch_is_reported() {
     let (eu, us) = (region("eu").await, region("us").await);
@@ -146,12 +87,7 @@ async fn records_evicted_from_the_log_during_an_outage_cause_a_flush() {
 /// Starts two linked regions with three peers and one gateway each.
 async fn linked_regions() -> ((Region, Gateway), (Region, Gateway)) {
     let (eu, us) = (region("eu").await, region("us").await);
-    let us_gateway = listening_gateway(&us.meshes[0], "eu").await;
-    let eu_gateway = dialing_gateway(&eu.meshes[0], "us", std::slice::from_ref(&us_gateway)).await;
-    eventually("both sides have done the initial flush", || {
-        [&eu_gateway, &us_gateway].iter().all(|gateway| gateway.status().cleared > 0)
-    })
-    .await;
+    let [eu_gateway, us_gateway] = link_and_flush(&eu.meshes[0], &us.meshes[0], &["users"]).await;
     ((eu, eu_gateway), (us, us_gateway))
 }
 
@@ -245,28 +181,26 @@ async fn paused_import_resumes_without_a_flush() {
     assert_eq!(us.users.get("kept"), Some(1));
 }
 
-/// Starts a gateway with a link to each region in `links`, dialing those that have an address.
-async fn gateway(mesh: &Mesh, links: &[(&str, Option<SocketAddr>)]) -> Gateway {
-    let gateway = Gateway::builder(mesh).carry(["users", "prices"]).listen(ANY_PORT);
-    let link = |gateway: GatewayBuilder, &(other, addr): &(&str, Option<SocketAddr>)| {
-        let gateway = gateway.link(other, key());
-        addr.into_iter().fold(gateway, |gateway, addr| gateway.dial(other, addr.to_string()))
-    };
-    links.iter().fold(gateway, link).start().await.expect("a free port")
+async fn wait_for_warning(mesh: &Mesh, text: &str) {
+    eventually(text, || mesh.status().warnings.iter().any(|warning| warning.contains(text))).await;
 }
 
-/// Waits until `region`'s view of `other` satisfies `condition`.
-async fn wait_for_region(region: &Region, other: &str, condition: impl Fn(&KnownRegion) -> bool) {
-    let regions = region.meshes[2].regions().await.expect("open regions");
-    let deadline = now() + TIMEOUT;
-    loop {
-        let known = regions.list().await;
-        if known.iter().any(|known| known.region == other && condition(known)) {
-            return;
-        }
-        assert!(now() < deadline, "{known:?}");
-        sleep(POLL_INTERVAL).await;
-    }
+/// Links `eu` and `us` for these namespaces, and returns their gateways in that order.
+async fn link(eu: &Mesh, us: &Mesh, namespaces: &[&str]) -> [Gateway; 2] {
+    let builder =
+        |mesh, other| Gateway::builder(mesh).carry(namespaces.iter().copied()).link(other, key());
+    let us_gateway = builder(us, "eu").listen(ANY_PORT).start().await.expect("a free port");
+    let addr = us_gateway.addr().expect("gateway is listening").to_string();
+    let eu_gateway = builder(eu, "us").dial("us", addr).start().await.expect("start the gateway");
+    [eu_gateway, us_gateway]
+}
+
+/// Like [`link`], but waits until both sides have done the initial flush.
+async fn link_and_flush(eu: &Mesh, us: &Mesh, namespaces: &[&str]) -> [Gateway; 2] {
+    let gateways = link(eu, us, namespaces).await;
+    let has_flushed = |gateway: &Gateway| gateway.status().cleared > 0;
+    eventually("both sides have done the initial flush", || gateways.iter().all(has_flushed)).await;
+    gateways
 }
 
 /// Waits until `region` receives the records of `other` through `via`.
@@ -291,15 +225,6 @@ async fn source_lag_repeats_imported_invalidations() {
         us.users.get(1_u64.to_le_bytes()).is_none()
     })
     .await;
-}
-
-/// Waits until the last peer of `to` has applied everything that `from` has published. The regions
-/// must be linked.
-async fn wait_for_catch_up(from: &Region, to: &Region) {
-    let token = from.meshes[2].token().await.expect("a token");
-    let regions = to.meshes[2].regions().await.expect("open regions");
-    let token = regions.arrived_here(&token, TIMEOUT).await.expect("the token arrives");
-    to.users.get_at_least("any", &token, TIMEOUT).await.expect("the token is reached");
 }
 
 async fn targeted_repeated_and_paused_invalidations_do_not_pass_the_hub() {

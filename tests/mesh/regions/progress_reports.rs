@@ -4,36 +4,18 @@ use weft::{HorizonPolicy, OperationError, Progress, PublishError, Raw, Replicate
 
 use super::*;
 
+const NAMESPACES: &[&str] = &["users", "carts"];
+
 /// A gateway and an application peer.
 async fn pair(name: &str, configure: impl Fn(MeshBuilder) -> MeshBuilder) -> [Mesh; 2] {
     let builder =
         |number| peer("shop", &format!("{name}-{number}")).region(name).separate_regions();
-    let gateway = start(configure(builder(0))).await;
-    let app = start(configure(builder(1)).seed(gateway.status().addr.to_string())).await;
-    let meshes = [gateway, app];
-    wait_for_membership(&meshes).await;
-    meshes
-}
-
-async fn link(eu: &Mesh, us: &Mesh) -> [Gateway; 2] {
-    let builder = |mesh, other| Gateway::builder(mesh).carry(["users", "carts"]).link(other, key());
-    let us_gateway = builder(us, "eu").listen(ANY_PORT).start().await.expect("a free port");
-    let addr = us_gateway.addr().expect("gateway is listening").to_string();
-    let eu_gateway = builder(eu, "us").dial("us", addr).start().await.expect("start the gateway");
-    eventually("both import", || {
-        [&eu_gateway, &us_gateway].iter().all(|gateway| gateway.status().cleared > 0)
-    })
-    .await;
-    [eu_gateway, us_gateway]
+    start_cluster([0, 1].map(builder).map(configure)).await
 }
 
 async fn carts(meshes: &[Mesh; 2]) -> [Replicated<Vec<u8>>; 2] {
     let [first, second] = meshes.each_ref().map(|mesh| mesh.replicated("carts", Raw).open());
     <[_; 2]>::from(tokio::join!(first, second)).map(|opened| opened.expect("open succeeds"))
-}
-
-async fn wait_for_warning(mesh: &Mesh, text: &str) {
-    eventually(text, || mesh.status().warnings.iter().any(|warning| warning.contains(text))).await;
 }
 
 /// Waits for `applied` in `us`, and returns the progress there.
@@ -53,7 +35,7 @@ async fn applied_is_withheld_until_the_importer_has_a_replica() {
     let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", |peer| peer));
     let eu_carts = carts(&eu).await;
     eu_carts[1].set("ann", &vec![1]).await.expect("published");
-    let _gateways = link(&eu[0], &us[0]).await;
+    let _gateways = link_and_flush(&eu[0], &us[0], NAMESPACES).await;
     assert!(wait(&eu[1], "carts", SHORT_TIMEOUT).await.stage < Stage::Imported);
     wait_for_warning(&us[0], "this gateway does not replicate").await;
     assert_eq!(wait(&eu[1], "users", TIMEOUT).await.stage, Stage::Applied, "other namespaces work");
@@ -67,7 +49,7 @@ async fn applied_is_withheld_until_the_importer_has_a_replica() {
 
 async fn applied_is_withheld_if_regions_merge_differently() {
     let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", |peer| peer));
-    let _gateways = link(&eu[0], &us[0]).await;
+    let _gateways = link_and_flush(&eu[0], &us[0], NAMESPACES).await;
     let sums = us[0].replicated("carts", Raw).fold("sum", |old: u64, new| old + new).open();
     let (eu_carts, sums) = tokio::join!(carts(&eu), sums);
     let _sums = sums.expect("open succeeds");
@@ -80,7 +62,7 @@ async fn applied_waits_for_large_values_and_for_values_that_left_the_log() {
     let small_log = |peer: MeshBuilder| peer.log_bytes(LOG_BYTES_MIN);
     let (eu, us) = tokio::join!(pair("eu", small_log), pair("us", |peer| peer));
     let (eu_carts, us_carts) = tokio::join!(carts(&eu), carts(&us));
-    let [_eu_gateway, us_gateway] = link(&eu[0], &us[0]).await;
+    let [_eu_gateway, us_gateway] = link_and_flush(&eu[0], &us[0], NAMESPACES).await;
     let importing = us[0].regions().await.expect("open succeeds");
     for (round, is_paused) in [false, true].into_iter().enumerate() {
         if is_paused {
@@ -105,7 +87,7 @@ async fn silent_seed_is_awaited_if_strict_and_named_as_down_otherwise() {
     let with_policy = async |policy| {
         let configure = |peer: MeshBuilder| peer.horizon_policy(policy).seed(&seed);
         let (eu, us) = tokio::join!(pair("eu", |peer| peer), pair("us", configure));
-        let [eu_gateway, _us_gateway] = link(&eu[0], &us[0]).await;
+        let [eu_gateway, _us_gateway] = link_and_flush(&eu[0], &us[0], NAMESPACES).await;
         wait_for_warning(&us[0], &format!("seeds have never answered ({seed})")).await;
         let regions = eu[1].regions().await.expect("open succeeds");
         let (id, deadline) = (regions.id().await.expect("an ID"), now() + TIMEOUT);

@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use weft::{Raw, Replicated};
 
+use super::sites::pause;
 use super::*;
 
 /// One replica per peer of a region.
@@ -12,10 +13,6 @@ async fn carts(region: &Region) -> Carts {
     let open =
         region.meshes.iter().map(|mesh| async { mesh.replicated("carts", Raw).open().await });
     join_all(open).await.into_iter().map(|replica| replica.expect("open succeeds")).collect()
-}
-
-fn gateway_builder(mesh: &Mesh, other: &str) -> GatewayBuilder {
-    Gateway::builder(mesh).carry(["carts"]).link(other, key())
 }
 
 /// Waits until all replicas have the same entries, and returns them.
@@ -43,17 +40,7 @@ async fn replicas_converge_across_regions_including_after_an_outage() {
         eu_carts[2].set(format!("eu {number}"), &"old".to_owned()).await.expect("set the value");
     }
     us_carts[2].set("us", &"old".to_owned()).await.expect("set the value");
-    let us_gateway = gateway_builder(&us.meshes[0], "eu")
-        .listen(ANY_PORT)
-        .start()
-        .await
-        .expect("start the gateway");
-    let addr = us_gateway.addr().expect("gateway is listening").to_string();
-    let eu_gateway = gateway_builder(&eu.meshes[0], "us")
-        .dial("us", &addr)
-        .start()
-        .await
-        .expect("start the gateway");
+    let [eu_gateway, us_gateway] = link(&eu.meshes[0], &us.meshes[0], &["carts"]).await;
     assert_eq!(converged(&[&eu_carts, &us_carts]).await.len(), 501);
 
     // Live writes and deletions cross the link.
@@ -72,17 +59,7 @@ async fn replicas_converge_across_regions_including_after_an_outage() {
     us_carts[2].delete("eu 3").await.expect("published");
     eu_carts[2].delete("us").await.expect("published");
     us_carts[2].set("eu 4", &"us".to_owned()).await.expect("set the value");
-    let us_gateway = gateway_builder(&us.meshes[1], "eu")
-        .listen(ANY_PORT)
-        .start()
-        .await
-        .expect("start the gateway");
-    let addr = us_gateway.addr().expect("gateway is listening").to_string();
-    let _eu_gateway = gateway_builder(&eu.meshes[1], "us")
-        .dial("us", &addr)
-        .start()
-        .await
-        .expect("start the gateway");
+    let _gateways = link(&eu.meshes[1], &us.meshes[1], &["carts"]).await;
     eventually("the deletion crosses", || {
         eu_carts[2].get("eu 3").is_ok_and(|found| found.is_none())
     })
@@ -97,22 +74,10 @@ async fn value_that_crosses_late_keeps_its_deadline() {
     const AGE: Duration = Duration::from_secs(3);
     let (eu, us) = (region("eu").await, region("us").await);
     let (in_eu, in_us) = tokio::join!(carts(&eu), carts(&us));
-    let us_gateway = gateway_builder(&us.meshes[0], "eu")
-        .listen(ANY_PORT)
-        .start()
-        .await
-        .expect("start the gateway");
-    let addr = us_gateway.addr().expect("gateway is listening").to_string();
-    let _eu_gateway = gateway_builder(&eu.meshes[0], "us")
-        .dial("us", &addr)
-        .start()
-        .await
-        .expect("start the gateway");
+    let [_eu_gateway, us_gateway] = link(&eu.meshes[0], &us.meshes[0], &["carts"]).await;
     in_eu[1].set("first", &String::new()).await.expect("set the value");
     converged(&[&in_eu, &in_us]).await;
-    let regions = us.meshes[2].regions().await.expect("open succeeds");
-    regions.pause("eu", true).await.expect("pause");
-    eventually("the import is paused", || !us_gateway.status().regions[0].imports).await;
+    let regions = pause(&us.meshes[2], &us_gateway, "eu").await;
 
     let remaining =
         |carts: &Replicated<String>| carts.meta("ann").expect("replica is open")?.ends_in;
@@ -137,17 +102,7 @@ pub(super) fn noise(seed: usize, len: usize) -> Vec<u8> {
 async fn values_evicted_from_the_log_still_cross_without_going_missing() {
     let small = |builder: MeshBuilder| builder.log_bytes(LOG_BYTES_MIN);
     let (eu, us) = (region_with("eu", small).await, region_with("us", small).await);
-    let us_gateway = gateway_builder(&us.meshes[0], "eu")
-        .listen(ANY_PORT)
-        .start()
-        .await
-        .expect("start the gateway");
-    let addr = us_gateway.addr().expect("gateway is listening").to_string();
-    let _eu_gateway = gateway_builder(&eu.meshes[0], "us")
-        .dial("us", &addr)
-        .start()
-        .await
-        .expect("start the gateway");
+    let [_eu_gateway, us_gateway] = link(&eu.meshes[0], &us.meshes[0], &["carts"]).await;
     wait_for_import(&[&us_gateway]).await;
     // Open the replicas only after the link is up.
     let open = |region: &Region| {
@@ -163,9 +118,7 @@ async fn values_evicted_from_the_log_still_cross_without_going_missing() {
     }
     eventually("all values cross", || in_us[1].len() == 400).await;
 
-    let regions = us.meshes[2].regions().await.expect("open regions");
-    regions.pause("eu", true).await.expect("pause");
-    eventually("the import stops", || !us_gateway.status().regions[0].imports).await;
+    let regions = pause(&us.meshes[2], &us_gateway, "eu").await;
     for number in 0..400 {
         let value = noise(number, if number % 40 == 0 { 300_000 } else { 3_000 });
         in_eu[1].set(format!("{number}"), &value).await.expect("set the value");
@@ -202,14 +155,7 @@ async fn counter_is_exact_when_peers_in_two_regions_share_a_name() {
     let (in_eu, in_us) = (sum(&eu_web).await, sum(&us).await);
     let _replica = sum(&eu).await;
     in_eu.set("home", &10).await.expect("set the value");
-    let link = |mesh: &Mesh, other| Gateway::builder(mesh).carry(["visits"]).link(other, key());
-    let mut gateways = Vec::new();
-    let connect = async |gateways: &mut Vec<Gateway>| {
-        gateways.push(link(&us, "eu").listen(ANY_PORT).start().await.expect("start the gateway"));
-        let addr = gateways[0].addr().expect("gateway is listening").to_string();
-        gateways.push(link(&eu, "us").dial("us", &addr).start().await.expect("start the gateway"));
-    };
-    connect(&mut gateways).await;
+    let gateways = link(&eu, &us, &["visits"]).await;
     eventually("the value crosses", || in_us.get("home").is_ok_and(|sum| sum == Some(10))).await;
     // Make the next joiner copy the replica's state instead of replaying records.
     let keys: Vec<_> = (0..6_000_u64).map(u64::to_le_bytes).collect();
@@ -217,7 +163,7 @@ async fn counter_is_exact_when_peers_in_two_regions_share_a_name() {
     let us_web = same_name("us", Some(&us), "web").await;
     let in_us = sum(&us_web).await;
     assert_eq!(in_us.get("home").expect("a number"), Some(10));
-    gateways.clear();
+    drop(gateways);
     // Write slowly, so that in the meantime a peer checks whose per-writer state it can take over.
     for _ in 0..25 {
         for visits in [&in_eu, &in_us] {
@@ -225,7 +171,7 @@ async fn counter_is_exact_when_peers_in_two_regions_share_a_name() {
         }
         sleep(Duration::from_millis(100)).await;
     }
-    connect(&mut gateways).await;
+    let _gateways = link(&eu, &us, &["visits"]).await;
     eventually("both regions have the total", || {
         [&in_eu, &in_us].iter().all(|visits| visits.get("home").is_ok_and(|sum| sum == Some(60)))
     })
@@ -235,21 +181,9 @@ async fn counter_is_exact_when_peers_in_two_regions_share_a_name() {
 async fn older_write_arriving_late_is_ignored_and_counted() {
     let (eu, us) = (region("eu").await, region("us").await);
     let (eu_carts, us_carts) = tokio::join!(carts(&eu), carts(&us));
-    let us_gateway = gateway_builder(&us.meshes[0], "eu")
-        .listen(ANY_PORT)
-        .start()
-        .await
-        .expect("start the gateway");
-    let addr = us_gateway.addr().expect("gateway is listening").to_string();
-    let _eu_gateway = gateway_builder(&eu.meshes[0], "us")
-        .dial("us", &addr)
-        .start()
-        .await
-        .expect("start the gateway");
+    let [_eu_gateway, us_gateway] = link(&eu.meshes[0], &us.meshes[0], &["carts"]).await;
     wait_for_catch_up(&eu, &us).await;
-    let regions = us.meshes[2].regions().await.expect("open regions");
-    regions.pause("eu", true).await.expect("open regions");
-    eventually("the import stops", || !us_gateway.status().regions[0].imports).await;
+    let regions = pause(&us.meshes[2], &us_gateway, "eu").await;
     eu_carts[2].set("ann", &"older".to_owned()).await.expect("set the value");
     sleep(POLL_INTERVAL).await;
     us_carts[2].set("ann", &"newer".to_owned()).await.expect("set the value");
@@ -264,11 +198,7 @@ async fn older_write_arriving_late_is_ignored_and_counted() {
 async fn federation_hits_count_replicated_values_from_the_other_region() {
     let (eu, us) = (region("eu").await, region("us").await);
     let (eu_carts, us_carts) = tokio::join!(carts(&eu), carts(&us));
-    let listening = gateway_builder(&us.meshes[0], "eu").listen(ANY_PORT);
-    let us_gateway = listening.start().await.expect("a free port");
-    let addr = us_gateway.addr().expect("the gateway listens").to_string();
-    let dialing = gateway_builder(&eu.meshes[0], "us").dial("us", addr);
-    let _eu_gateway = dialing.start().await.expect("start the gateway");
+    let _gateways = link(&eu.meshes[0], &us.meshes[0], &["carts"]).await;
     eu_carts[2].set("ann", &"eu".to_owned()).await.expect("set the value");
     us_carts[2].set("bob", &"us".to_owned()).await.expect("set the value");
     assert_eq!(converged(&[&eu_carts, &us_carts]).await.len(), 2);

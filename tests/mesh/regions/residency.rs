@@ -13,10 +13,6 @@ async fn limited(mesh: &Mesh) -> Replicated<String> {
     open(mesh, &["eu", "us"]).await.expect("open succeeds")
 }
 
-async fn wait_for_warning(mesh: &Mesh, text: &str) {
-    eventually(text, || mesh.status().warnings.iter().any(|warning| warning.contains(text))).await;
-}
-
 async fn assert_not_imported_in_us(mesh: &Mesh) {
     let regions = mesh.regions().await.expect("open regions");
     let wait = regions.wait(Stage::Imported).in_regions(["us"]).namespace("carts");

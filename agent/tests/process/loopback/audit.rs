@@ -12,7 +12,7 @@ use weft::inspect::{AuditOptions, AuditReport};
 use weft::{Cache, Digest, Gateway, Key, Load, Mesh, MeshBuilder};
 use weft_test_support::wait_until;
 
-use super::{eventually, peer, start, wait_for_membership, wait_for_status};
+use super::{eventually, peer, start, start_cluster, wait_for_status};
 use crate::agents::Agent;
 use crate::support::{TIMEOUT, WEFT, loopback_agent, loopback_mesh, wait_for_agreement, weft};
 
@@ -178,10 +178,7 @@ async fn audit_survives_digest_functions_that_panic_block_or_differ() {
 async fn disagreeing(
     configure: impl Fn(MeshBuilder) -> MeshBuilder,
 ) -> ([Mesh; 2], Vec<impl Sized>) {
-    let first = start(configure(peer("audit", "a"))).await;
-    let second = start(configure(peer("audit", "b")).seed(first.status().addr.to_string())).await;
-    let meshes = [first, second];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster(["a", "b"].map(|name| configure(peer("audit", name)))).await;
     let mut caches = Vec::new();
     for (value, mesh) in (0..).zip(&meshes) {
         let loader = move |_: Load<u64>| async move { Ok::<u64, std::io::Error>(value) };
@@ -226,10 +223,7 @@ async fn audit_of_a_region_is_undecided_without_a_gateway_or_its_link() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn audit_compares_entries_that_the_staleness_bound_hides() {
-    let first = start(peer("audit", "a")).await;
-    let second = start(peer("audit", "b").seed(first.status().addr.to_string())).await;
-    let meshes = [first, second];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("audit", "a"), peer("audit", "b")]).await;
     let mut caches = Vec::new();
     // Only the first peer lists the key, because a scan omits hidden entries.
     let bounds = [Duration::from_secs(3_600), Duration::from_millis(50)];

@@ -11,7 +11,7 @@ use pollster::block_on;
 use weft::{Cache, Codec, CodecError, Mesh, Raw, Replicated, Versioned};
 use weft_test_support::wait_until;
 
-use super::{peer, start, wait_for_membership};
+use super::{peer, start_cluster};
 use crate::support::TIMEOUT;
 
 /// The value whose encoding runs the hook.
@@ -56,10 +56,7 @@ struct Pair {
 impl Pair {
     async fn start(hook: impl Fn() + Send + Sync + 'static) -> Self {
         let codec = Hooked(Arc::new(hook));
-        let writer = start(peer("codecs", "writer")).await;
-        let seed = writer.status().addr.to_string();
-        let meshes = [writer, start(peer("codecs", "reader").seed(seed)).await];
-        wait_for_membership(&meshes).await;
+        let meshes = start_cluster([peer("codecs", "writer"), peer("codecs", "reader")]).await;
         let cache = |mesh: &Mesh| mesh.cache_builder("users").push(codec.clone()).build();
         let caches = meshes.each_ref().map(|mesh| cache(mesh).expect("build the cache"));
         let open = async |mesh: &Mesh| {

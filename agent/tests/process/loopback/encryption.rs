@@ -10,7 +10,7 @@ use weft::{Mesh, StartError, new_key};
 use weft_proto::error::DropReason;
 use weft_test_support::{ports, wait_until};
 
-use super::{peer, start, wait_for_applied, wait_for_membership};
+use super::{peer, start_cluster, wait_for_applied};
 use crate::agents::{Agent, AgentSpec, signal};
 use crate::support::{
     TIMEOUT, WEFT, flushes, loopback_agent, new_key_file, publish, wait_for_agreement,
@@ -221,10 +221,9 @@ async fn mesh_without_key_requires_loopback_or_insecure() {
 #[tokio::test]
 async fn library_mesh_rotates_its_key() {
     let (old, new) = (new_key().unwrap(), new_key().unwrap());
-    let first = start(peer("keyed", "a").key(old.clone())).await;
-    let seed = first.status().addr.to_string();
-    let meshes: [Mesh; 2] = [first, start(peer("keyed", "b").key(old.clone()).seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes =
+        start_cluster([peer("keyed", "a").key(old.clone()), peer("keyed", "b").key(old.clone())])
+            .await;
     for mesh in &meshes {
         mesh.add_key(new.clone()).await.unwrap();
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use weft::{Behind, ConsistencyToken, Mesh};
 use weft_test_support::wait_until;
 
-use super::{eventually, peer, start, wait_for_applied, wait_for_membership};
+use super::{eventually, peer, start, start_cluster, wait_for_applied};
 use crate::agents::{Agent, POLL_INTERVAL, signal};
 use crate::support::{TIMEOUT, WEFT, loopback_agent, wait_for_agreement};
 
@@ -21,10 +21,7 @@ fn age(mesh: &Mesh) -> Duration {
 #[tokio::test(flavor = "multi_thread")]
 async fn consistency_token_gives_read_your_writes_on_another_peer() {
     const READ_TIMEOUT: Duration = Duration::from_secs(20);
-    let writer = start(peer("tokens", "writer")).await;
-    let seed = writer.status().addr.to_string();
-    let meshes = [writer, start(peer("tokens", "reader").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("tokens", "writer"), peer("tokens", "reader")]).await;
     let [writer_cache, reader_cache] =
         [&meshes[0], &meshes[1]].map(|mesh| mesh.cache::<u32>("users").unwrap());
     for n in 0..500_u32 {
@@ -46,10 +43,7 @@ async fn consistency_token_gives_read_your_writes_on_another_peer() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bounded_staleness_serves_old_entries_while_the_horizon_is_fresh() {
-    let first = start(peer("bound", "first")).await;
-    let seed = first.status().addr.to_string();
-    let meshes = [first, start(peer("bound", "second").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("bound", "first"), peer("bound", "second")]).await;
     eventually("both horizons are fresh", || meshes.iter().all(|mesh| age(mesh) < MAX_STALENESS))
         .await;
     let bounded =

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use weft::{Cache, Reservation, Written};
 
-use super::{eventually, peer, start, wait_for_membership};
+use super::{eventually, peer, start_cluster};
 
 /// The largest possible group, so that a non-atomic apply would be slow enough to observe.
 const KEYS: u32 = 256;
@@ -35,10 +35,7 @@ fn read(cache: &Cache<u32>, source: &AtomicU32, loads: &AtomicU32, stop: &Atomic
 
 #[tokio::test(flavor = "multi_thread")]
 async fn group_write_is_invalidated_atomically_on_other_peers() {
-    let writer_mesh = start(peer("groups", "a")).await;
-    let reader_mesh = start(peer("groups", "b").seed(writer_mesh.status().addr.to_string())).await;
-    let meshes = [writer_mesh, reader_mesh];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("groups", "a"), peer("groups", "b")]).await;
     let [writer, reader] =
         [0, 1].map(|index: usize| meshes[index].cache::<u32>("accounts").unwrap());
     let shared =

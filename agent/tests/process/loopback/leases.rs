@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use weft::{Cache, EntryOptions, Mesh};
 
-use super::eventually;
-use super::write_ordering::start_cluster;
+use super::{eventually, peer, start_cluster};
 
 /// Fills a key attached to `lease`. Returns `false` if the peer does not know the lease.
 fn fill_leased(cache: &Cache<u32>, lease: &str) -> bool {
@@ -14,7 +13,7 @@ fn fill_leased(cache: &Cache<u32>, lease: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leased_entries_are_removed_on_revocation_or_expiry() {
-    let meshes = start_cluster("leases", ["a", "b", "c"]).await;
+    let meshes = start_cluster(["a", "b", "c"].map(|name| peer("leases", name))).await;
     let open = |mesh: &Mesh| mesh.cache::<u32>("sessions").unwrap();
     let caches: Vec<Cache<u32>> = meshes.iter().map(open).collect();
 

@@ -4,7 +4,9 @@ use std::net::{SocketAddr, UdpSocket};
 
 use weft::{BindError, Cache, Mesh, Multicast, PublishError, Raw, StartError, Versioned, Written};
 
-use super::{eventually, peer, start, wait_for_applied, wait_for_membership, wait_for_status};
+use super::{
+    eventually, peer, start, start_cluster, wait_for_applied, wait_for_membership, wait_for_status,
+};
 
 /// Returns a multicast group on a port that is currently free on all addresses.
 fn multicast() -> Multicast {
@@ -20,13 +22,7 @@ fn drops(mesh: &Mesh, reason: &str) -> u64 {
 
 #[tokio::test]
 async fn invalidation_reaches_five_meshes_in_one_process() {
-    let seed = start(peer("five", "mesh-0")).await;
-    let seed_addr = seed.status().addr.to_string();
-    let mut meshes = vec![seed];
-    for n in 1..5 {
-        meshes.push(start(peer("five", &format!("mesh-{n}")).seed(&seed_addr)).await);
-    }
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([0, 1, 2, 3, 4].map(|n| peer("five", &format!("mesh-{n}")))).await;
 
     let caches: Vec<_> = meshes.iter().map(|m| m.cache::<u32>("users").unwrap()).collect();
     for cache in &caches {
@@ -52,13 +48,7 @@ async fn invalidation_reaches_five_meshes_in_one_process() {
 
 #[tokio::test]
 async fn pushed_value_replaces_older_versions_on_other_peers() {
-    let writer = start(peer("push", "writer")).await;
-    let seed = writer.status().addr.to_string();
-    let mut meshes = vec![writer];
-    for name in ["reader", "other"] {
-        meshes.push(start(peer("push", name).seed(&seed)).await);
-    }
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster(["writer", "reader", "other"].map(|name| peer("push", name))).await;
     let cache = |mesh: &Mesh| mesh.cache_builder("prices").push(Raw).build().unwrap();
     let caches: Vec<Cache<Versioned<u64>>> = meshes.iter().map(cache).collect();
     for cache in &caches[..2] {
@@ -116,11 +106,8 @@ async fn clusters_sharing_a_multicast_group_stay_separate() {
 #[tokio::test]
 async fn portable_io_interoperates_with_batched_io() {
     const RECORDS: u64 = 5_000;
-    let native = start(peer("mixed", "native")).await;
-    let seed = native.status().addr.to_string();
-    let portable = start(peer("mixed", "portable").portable_io(true).seed(seed)).await;
-    let meshes = [native, portable];
-    wait_for_membership(&meshes).await;
+    let portable = peer("mixed", "portable").portable_io(true);
+    let meshes = start_cluster([peer("mixed", "native"), portable]).await;
     for n in 0..RECORDS {
         for mesh in &meshes {
             mesh.invalidate("users", n.to_le_bytes()).await.unwrap();
@@ -138,10 +125,9 @@ async fn portable_io_interoperates_with_batched_io() {
 #[tokio::test(flavor = "multi_thread")]
 async fn full_queue_rejects_try_now_and_loses_no_accepted_record() {
     const ATTEMPTS: u64 = 200_000;
-    let publisher = start(peer("full", "publisher").queue_capacity(16)).await;
-    let seed = publisher.status().addr.to_string();
-    let meshes = [publisher, start(peer("full", "receiver").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes =
+        start_cluster([peer("full", "publisher").queue_capacity(16), peer("full", "receiver")])
+            .await;
     let cache = meshes[0].cache::<u32>("users").unwrap();
 
     let (mut accepted, mut rejected) = (0, 0);

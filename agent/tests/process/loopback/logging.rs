@@ -12,7 +12,9 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Metadata, Subscriber, subscriber};
 use weft::{Mesh, Raw};
 
-use super::{eventually, peer, start, wait_for_applied, wait_for_membership, wait_for_status};
+use super::{
+    eventually, peer, start, start_cluster, wait_for_applied, wait_for_membership, wait_for_status,
+};
 
 /// Whether the subscriber blocks forever instead of panicking.
 static BLOCKS: AtomicBool = AtomicBool::new(false);
@@ -98,10 +100,7 @@ async fn logged_load_process() {
     }
     let logs = tracing_subscriber::fmt().with_max_level(tracing::Level::TRACE);
     subscriber::set_global_default(logs.with_writer(std::io::stderr).finish()).unwrap();
-    let writer = start(peer("quiet", "writer")).await;
-    let seed = writer.status().addr.to_string();
-    let meshes = [writer, start(peer("quiet", "reader").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("quiet", "writer"), peer("quiet", "reader")]).await;
     let [users, copy] = meshes.each_ref().map(|mesh| mesh.cache::<u64>("users").unwrap());
     let carts = meshes[0].replicated::<u64>("carts", Raw).open().await.unwrap();
     let replica = meshes[1].replicated::<u64>("carts", Raw).open().await.unwrap();

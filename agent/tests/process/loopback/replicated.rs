@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 use weft::{Json, Mesh, Postcard, Raw, Replicated, ReplicatedError};
 use weft_test_support::wait_until;
 
-use super::{eventually, peer, start, wait_for_membership};
+use super::{eventually, peer, start, start_cluster, wait_for_membership};
 use crate::agents::Agent;
 use crate::support::{TIMEOUT, WEFT, loopback_agent};
 
@@ -86,10 +86,7 @@ async fn rolling_restart_of_five_replicas_loses_no_concurrent_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn codec_mismatch_is_rejected_and_names_the_peer() {
-    let first = start(peer("codecs", "first")).await;
-    let seed = first.status().addr.to_string();
-    let meshes = [first, start(peer("codecs", "second").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("codecs", "first"), peer("codecs", "second")]).await;
     let _replica = open_carts(&meshes[0]).await;
     let other =
         tokio::time::timeout(TIMEOUT, meshes[1].replicated::<u64>("carts", Json).open()).await;
@@ -104,10 +101,7 @@ async fn codec_mismatch_is_rejected_and_names_the_peer() {
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_limit_mismatch_is_rejected_without_affecting_other_replicas() {
     const BYTES: usize = 100 << 20;
-    let first = start(peer("limits", "first")).await;
-    let seed = first.status().addr.to_string();
-    let meshes = [first, start(peer("limits", "small").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("limits", "first"), peer("limits", "small")]).await;
     let open =
         |mesh: &Mesh, bytes| mesh.replicated::<String>("carts", Raw).limit_bytes(bytes).open();
     let replica = open(&meshes[0], BYTES).await.expect("open the replica");
@@ -128,10 +122,7 @@ struct Cart {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn serde_values_replicate_with_json_and_postcard() {
-    let first = start(peer("types", "first")).await;
-    let seed = first.status().addr.to_string();
-    let meshes = [first, start(peer("types", "second").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("types", "first"), peer("types", "second")]).await;
     let cart = Cart { items: vec![("apples".to_owned(), 3)], note: None };
     let (open_json, open_postcard) = (
         |mesh: &Mesh| mesh.replicated::<Cart>("json", Json).open(),
@@ -274,10 +265,7 @@ fn snapshots_preserve_values_when_all_agents_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fold_sums_concurrent_writes_on_both_peers() {
-    let first = start(peer("sums", "first")).await;
-    let seed = first.status().addr.to_string();
-    let meshes = [first, start(peer("sums", "second").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("sums", "first"), peer("sums", "second")]).await;
     let open =
         |mesh: &Mesh| mesh.replicated("stock", Raw).fold("sum", |old: u64, new| old + new).open();
     let (one, other) = (open(&meshes[0]).await.unwrap(), open(&meshes[1]).await.unwrap());

@@ -11,7 +11,7 @@ use std::time::Duration;
 use pollster::block_on;
 use weft::{AckError, Cache, EntryOptions, Mesh, PublishError, Write, Written};
 
-use super::{eventually, peer, start, wait_for_membership, wait_for_status};
+use super::{eventually, peer, start, start_cluster, wait_for_status};
 use crate::support::TIMEOUT;
 
 /// A value that runs a callback on drop, unless it was returned to the test.
@@ -277,10 +277,7 @@ async fn drop_may_use_its_own_cache_and_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_propagate_while_other_values_panic_on_drop() {
     const KEYS: u32 = 5_000;
-    let first = start(peer("drops", "first")).await;
-    let seed = first.status().addr.to_string();
-    let meshes = [first, start(peer("drops", "second").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("drops", "first"), peer("drops", "second")]).await;
     // The count belongs to the process, in which `cargo test` has run other tests.
     let earlier_panics = meshes[0].metrics().drop_panics;
     let caches = [&meshes[0], &meshes[1]].map(|mesh| mesh.cache::<Value>("users").unwrap());

@@ -10,7 +10,7 @@ use std::task::{Context, Wake, Waker};
 use tokio::time::timeout;
 use weft::{WatchBatch, WatchFilter};
 
-use super::{eventually, peer, start, wait_for_membership};
+use super::{eventually, peer, start, start_cluster};
 use crate::support::TIMEOUT;
 
 /// Repetitions of each call, since some may complete without ever waiting.
@@ -26,10 +26,8 @@ impl Wake for PanickingWaker {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn panicking_waker_affects_neither_the_mesh_nor_other_callers() {
-    let first = start(peer("wakers", "first").queue_capacity(16)).await;
-    let seed = first.status().addr.to_string();
-    let meshes = [first, start(peer("wakers", "second").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes =
+        start_cluster([peer("wakers", "first").queue_capacity(16), peer("wakers", "second")]).await;
     let mesh = &meshes[0];
     let users = mesh.cache::<u8>("users").unwrap();
 
@@ -133,10 +131,7 @@ impl Wake for BlockingWaker {
 #[tokio::test(flavor = "multi_thread")]
 async fn blocking_watcher_waker_stalls_neither_publishers_nor_peers() {
     const ROUNDS: u64 = 20;
-    let first = start(peer("blocked", "first")).await;
-    let seed = first.status().addr.to_string();
-    let meshes = [first, start(peer("blocked", "second").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("blocked", "first"), peer("blocked", "second")]).await;
     let users = meshes.each_ref().map(|mesh| mesh.cache::<u8>("users").unwrap());
 
     let (release, gate) = mpsc::sync_channel(0);

@@ -4,22 +4,12 @@ use std::time::Instant;
 
 use weft::{Cache, EntryOptions, Mesh, Policy, Raw, RestoreError};
 
-use super::{peer, start};
+use super::{peer, start, start_cluster};
 
 const KEYS: u64 = 10_000;
 
 async fn three_peers(names: [&str; 3]) -> (Vec<Mesh>, Vec<Cache<u64>>) {
-    let mut meshes: Vec<Mesh> = Vec::new();
-    for name in names {
-        let mut mesh = peer("restarts", name);
-        if let Some(first) = meshes.first() {
-            mesh = mesh.seed(first.status().addr.to_string());
-        }
-        meshes.push(start(mesh).await);
-    }
-    for mesh in &meshes {
-        mesh.wait_for(|status| status.joined && status.members_alive == 3).await;
-    }
+    let meshes = Vec::from(start_cluster(names.map(|name| peer("restarts", name))).await);
     let caches = meshes.iter().map(|mesh| mesh.cache("users").expect("a valid name")).collect();
     (meshes, caches)
 }

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use weft::{PublishError, RecordKind, Watch, WatchBatch, WatchEvent, WatchFilter};
 use weft_proto::limits::KEY_BYTES_MAX;
 
-use super::{peer, start, wait_for_membership};
+use super::{peer, start, start_cluster};
 use crate::agents::Agent;
 use crate::support::{TIMEOUT, loopback_mesh, publish};
 
@@ -29,10 +29,7 @@ fn noise(len: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn keys_up_to_64_kib_reach_watchers_and_longer_ones_are_rejected() {
-    let publisher = start(peer("keys", "publisher")).await;
-    let seed = publisher.status().addr.to_string();
-    let meshes = [publisher, start(peer("keys", "receiver").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("keys", "publisher"), peer("keys", "receiver")]).await;
     let pages = meshes[0].cache_builder::<u32>("pages").full_keys(true).build().unwrap();
     let mut watch = meshes[1].watch(WatchFilter::namespace("pages")).await;
 
@@ -55,10 +52,7 @@ async fn keys_up_to_64_kib_reach_watchers_and_longer_ones_are_rejected() {
 
 #[tokio::test]
 async fn named_only_delivers_no_key_outside_the_prefix_and_counts_hashes() {
-    let hashing = start(peer("named", "hashing")).await;
-    let seed = hashing.status().addr.to_string();
-    let meshes = [hashing, start(peer("named", "naming").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("named", "hashing"), peer("named", "naming")]).await;
     let named = meshes[1].cache_builder::<u32>("users").full_keys(true).build().unwrap();
     let filter = WatchFilter::namespace("users").named_only();
     let mut by_prefix = meshes[1].watch(filter.clone().prefix("eu/")).await;
@@ -85,10 +79,7 @@ async fn named_only_delivers_no_key_outside_the_prefix_and_counts_hashes() {
 
 #[tokio::test]
 async fn message_reaches_watchers_of_its_key_and_leaves_caches_alone() {
-    let one = start(peer("news", "one")).await;
-    let seed = one.status().addr.to_string();
-    let meshes = [one, start(peer("news", "two").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("news", "one"), peer("news", "two")]).await;
     let orders = meshes.each_ref().map(|mesh| mesh.cache::<u32>("orders").unwrap());
     orders.iter().for_each(|orders| assert!(orders.reserve("42").fill(1)));
     let filter = WatchFilter::namespace("orders").key("42");
@@ -150,10 +141,7 @@ async fn slow_watcher_catches_up_from_the_log() {
 async fn two_thousand_single_key_watchers_miss_nothing() {
     const WATCHERS: u32 = 2_000;
     const ROUNDS: u64 = 3;
-    let one = start(peer("crowd", "one")).await;
-    let seed = one.status().addr.to_string();
-    let meshes = [one, start(peer("crowd", "two").seed(seed)).await];
-    wait_for_membership(&meshes).await;
+    let meshes = start_cluster([peer("crowd", "one"), peer("crowd", "two")]).await;
     let mut watchers = JoinSet::new();
     for key in 0..WATCHERS {
         let filter = WatchFilter::namespace("users").key(key.to_le_bytes());

@@ -8,25 +8,12 @@ use std::time::Duration;
 
 use weft::{Cache, Mesh, PublishError, Written};
 
-use super::{peer, start, wait_for_applied, wait_for_membership};
+use super::{peer, start_cluster, wait_for_applied};
 use crate::support::TIMEOUT;
-
-pub(super) async fn start_cluster<const N: usize>(cluster: &str, names: [&str; N]) -> Vec<Mesh> {
-    let mut meshes: Vec<Mesh> = Vec::new();
-    for name in names {
-        let builder = peer(cluster, name);
-        meshes.push(match meshes.first() {
-            Some(first) => start(builder.seed(first.status().addr.to_string())).await,
-            None => start(builder).await,
-        });
-    }
-    wait_for_membership(&meshes).await;
-    meshes
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn delayed_writer_does_not_store_an_outdated_value() {
-    let meshes = start_cluster("held-up", ["a", "b", "c"]).await;
+    let meshes = start_cluster(["a", "b", "c"].map(|name| peer("held-up", name))).await;
     let bounded = |mesh: &Mesh| {
         let builder = mesh.cache_builder::<u32>("users").max_staleness(Duration::from_secs(60));
         builder.build().unwrap()
@@ -65,7 +52,7 @@ async fn write_randomly(cache: Cache<u32>, source: Arc<Vec<AtomicU32>>, mut rng:
 async fn caches_match_the_source_after_concurrent_writes() {
     const WRITERS: u32 = 8;
     const WRITES: u32 = 200;
-    let meshes = start_cluster("storm", ["a", "b"]).await;
+    let meshes = start_cluster(["a", "b"].map(|name| peer("storm", name))).await;
     let caches: Vec<Cache<u32>> = meshes.iter().map(|mesh| mesh.cache("users").unwrap()).collect();
     let source: Arc<Vec<AtomicU32>> = Arc::new((0..16).map(|_| AtomicU32::new(0)).collect());
     let writers: Vec<_> = (0..2 * WRITERS)
@@ -96,7 +83,7 @@ async fn caches_match_the_source_after_concurrent_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leave_does_not_wait_for_unfinished_writes() {
-    let meshes = start_cluster("leaving", ["a", "b"]).await;
+    let meshes = start_cluster(["a", "b"].map(|name| peer("leaving", name))).await;
     let cache = meshes[0].cache::<u32>("users").unwrap();
     let unfinished = cache.begin_write("ann").await.unwrap();
     cache.invalidate("bob").await.unwrap();

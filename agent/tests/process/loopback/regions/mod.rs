@@ -5,77 +5,18 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use tokio::net::TcpStream;
-use weft::{
-    Cache, Gateway, GatewayBuilder, Key, KnownRegion, Mesh, MeshBuilder, RecordKind, Stage,
-    WatchEvent, WatchFilter,
-};
+use weft::{Gateway, Mesh, RecordKind, Stage, WatchEvent, WatchFilter};
 use weft_test_support::wait_until;
 
-use super::{TIMEOUT, eventually, peer, start, wait_for_membership};
+use self::setup::*;
+use super::{TIMEOUT, eventually, peer, start, start_cluster};
 use crate::agents::{Agent, POLL_INTERVAL};
 use crate::support::{WEFT, loopback_agent, new_key_file, weft};
 
 mod causal;
+#[path = "../../../../../tests/mesh/regions/setup.rs"]
+mod setup;
 mod statistics;
-
-const ANY_PORT: SocketAddr =
-    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 0);
-
-/// A region of three peers. The first two can be gateways, and the last is an ordinary peer.
-struct Region {
-    meshes: Vec<Mesh>,
-    /// Caches of the last peer.
-    users: Cache<u64>,
-    local: Cache<u64>,
-}
-
-async fn region(name: &str) -> Region {
-    region_with(name, |builder| builder).await
-}
-
-async fn region_with(name: &str, configure: impl Fn(MeshBuilder) -> MeshBuilder) -> Region {
-    let mut meshes: Vec<Mesh> = Vec::new();
-    for number in 0..3 {
-        let builder = peer("shop", &format!("{name}-{number}")).region(name).separate_regions();
-        let seeds = meshes.first().map(|first| first.status().addr.to_string());
-        meshes.push(start(configure(seeds.into_iter().fold(builder, MeshBuilder::seed))).await);
-    }
-    wait_for_membership(&meshes).await;
-    let [users, local] = ["users", "local"].map(|name| meshes[2].cache(name).expect("a cache"));
-    Region { meshes, users, local }
-}
-
-fn key() -> Key {
-    Key::from_bytes([7; 32])
-}
-
-async fn listening_gateway(mesh: &Mesh, other: &str) -> Gateway {
-    let gateway = Gateway::builder(mesh).carry(["users"]).link(other, key());
-    gateway.listen(ANY_PORT).start().await.expect("a free port")
-}
-
-async fn dialing_gateway(mesh: &Mesh, other: &str, gateways: &[Gateway]) -> Gateway {
-    let gateway = Gateway::builder(mesh).carry(["users"]).link(other, key());
-    let addrs = gateways.iter().filter_map(Gateway::addr);
-    let gateway = addrs.fold(gateway, |gateway, addr| gateway.dial(other, addr.to_string()));
-    gateway.start().await.expect("start the gateway")
-}
-
-/// Waits until one of `gateways` imports.
-async fn wait_for_import(gateways: &[&Gateway]) {
-    eventually("a gateway imports", || {
-        gateways.iter().any(|gateway| gateway.status().regions.iter().any(|region| region.imports))
-    })
-    .await;
-}
-
-/// Caches `key` in `to`, invalidates it in `from` and waits until it is removed.
-async fn assert_propagates(from: &Region, to: &Region, key: u64) {
-    assert!(to.users.reserve(key.to_le_bytes()).fill(key));
-    from.users.invalidate(key.to_le_bytes()).await.expect("published");
-    eventually("the key is invalidated remotely", || to.users.get(key.to_le_bytes()).is_none())
-        .await;
-}
 
 #[tokio::test]
 async fn invalidations_cross_regions_and_survive_gateway_failover() {
@@ -269,39 +210,6 @@ async fn idle_connections_do_not_lock_out_a_gateway() {
     tokio::time::timeout(TIMEOUT, linking)
         .await
         .expect("the link comes up despite idle connections");
-}
-
-/// Starts a gateway with a link to each region in `links`, dialing those that have an address.
-async fn gateway(mesh: &Mesh, links: &[(&str, Option<SocketAddr>)]) -> Gateway {
-    let gateway = Gateway::builder(mesh).carry(["users", "prices"]).listen(ANY_PORT);
-    let link = |gateway: GatewayBuilder, &(other, addr): &(&str, Option<SocketAddr>)| {
-        let gateway = gateway.link(other, key());
-        addr.into_iter().fold(gateway, |gateway, addr| gateway.dial(other, addr.to_string()))
-    };
-    links.iter().fold(gateway, link).start().await.expect("a free port")
-}
-
-/// Waits until `region`'s view of `other` satisfies `condition`.
-async fn wait_for_region(region: &Region, other: &str, condition: impl Fn(&KnownRegion) -> bool) {
-    let regions = region.meshes[2].regions().await.expect("open regions");
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let known = regions.list().await;
-        if known.iter().any(|known| known.region == other && condition(known)) {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{known:?}");
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Waits until the last peer of `to` has applied everything that `from` has published. The regions
-/// must be linked.
-async fn wait_for_catch_up(from: &Region, to: &Region) {
-    let token = from.meshes[2].token().await.expect("a token");
-    let regions = to.meshes[2].regions().await.expect("open regions");
-    let token = regions.arrived_here(&token, TIMEOUT).await.expect("the token arrives");
-    to.users.get_at_least("any", &token, TIMEOUT).await.expect("the token is reached");
 }
 
 #[tokio::test]
