@@ -257,16 +257,7 @@ fn save(sim: &mut Sim, peer: PeerAt, replica: &Replicated<Vec<u8>>, path: &Path)
 }
 
 fn snapshot(sim: &mut Sim, peer: PeerAt, replica: &Replicated<Vec<u8>>) -> Snapshot {
-    let mut snapshot = Box::pin(replica.snapshot());
-    let mut context = Context::from_waker(Waker::noop());
-    for _ in 0..1_000 {
-        if let Poll::Ready(snapshot) = snapshot.as_mut().poll(&mut context) {
-            return snapshot.expect("event loop is running");
-        }
-        sim.wake(peer);
-        sim.run_for(Duration::from_millis(1));
-    }
-    panic!("snapshot did not complete within 1 s of virtual time");
+    finish(sim, peer, replica.snapshot()).expect("event loop is running")
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Scripted scenarios for failure modes that were found in Weft or are known from other systems.
 
 use std::collections::BTreeSet;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use weft_proto::id::Origin;
@@ -401,32 +400,15 @@ fn leave_is_unconfirmed_if_no_peer_has_the_last_record() {
     assert_eq!(confirmed, Some(false));
 }
 
-/// Steps the simulation until `call` completes, polling it after each step.
-fn block_on<T>(sim: &mut Sim, call: impl IntoFuture<Output = T>) -> T {
-    let mut call = std::pin::pin!(call.into_future());
-    let mut context = Context::from_waker(Waker::noop());
-    let end = sim.now() + 10 * SECOND;
-    loop {
-        if let Poll::Ready(output) = call.as_mut().poll(&mut context) {
-            return output;
-        }
-        assert!(sim.now() < end, "call timed out");
-        sim.step();
-    }
-}
-
 #[test]
 fn acks_do_not_wait_for_periodic_confirmation() {
     let (mut sim, [a, b, _]) = mesh(13, ["a", "b", "c"]);
     let acks = sim.acked(a, 2);
-    assert_eq!(block_on(&mut sim, acks).unwrap().by.len(), 2);
+    assert_eq!(sim.block_on(acks).unwrap().by.len(), 2);
     let users = sim.cache::<u32>(a, "users");
     for _ in 0..10 {
         let start = sim.now();
-        let mut call = std::pin::pin!(users.invalidate("ann").acked(2).into_future());
-        assert!(call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-        sim.wake(a);
-        let acks = block_on(&mut sim, call).unwrap();
+        let acks = sim.block_on(users.invalidate("ann").acked(2)).unwrap();
         assert_eq!(acks.by.len(), 2);
         // They must not wait for the publisher's first beacon either.
         assert!(sim.now() - start < BEACON_DELAYS[0], "{:?}", sim.now() - start);
@@ -439,13 +421,13 @@ fn acks_do_not_wait_for_periodic_confirmation() {
     sim.pause(b, false);
     sim.run_until("b rejoins", 10 * SECOND, Sim::agree);
     let acks = sim.acked(a, 3);
-    let acks = block_on(&mut sim, acks).unwrap();
+    let acks = sim.block_on(acks).unwrap();
     assert_eq!((acks.seq, acks.by.len()), (10, 3));
     sim.pause(b, true);
     users.invalidate("bob").try_now().unwrap();
     sim.wake(a);
     let acks = sim.acked(a, 3).timeout(SECOND);
-    let Err(AckError::Unconfirmed { acks, missing }) = block_on(&mut sim, acks) else {
+    let Err(AckError::Unconfirmed { acks, missing }) = sim.block_on(acks) else {
         panic!("paused peer should not acknowledge");
     };
     assert_eq!((acks.by.len(), &*missing[0].peer), (2, "b"));
@@ -458,7 +440,7 @@ fn acks_after_group_write_cover_its_last_record() {
     users.begin_write_all(["ann", "bob", "cat"]).try_now().unwrap().insert([]);
     sim.wake(a);
     let acks = sim.acked(a, 1);
-    assert_eq!(block_on(&mut sim, acks).unwrap().seq, 3);
+    assert_eq!(sim.block_on(acks).unwrap().seq, 3);
 }
 
 #[test]
