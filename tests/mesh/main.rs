@@ -6,5 +6,6 @@ mod acks;
 mod api;
 mod invalidation_options;
 mod regions;
+mod replicated;
 mod services;
 mod virtual_time;

@@ -71,6 +71,19 @@ fn leaving_delivers_queued_records_and_ends_the_process() {
 }
 
 #[test]
+fn bounded_staleness_serves_old_entries_while_the_horizon_is_fresh() {
+    let mut sim = Sim::new(1);
+    let [(_, a), (_, b)] = ["a", "b"].map(|name| start(&mut sim, peer(name)));
+    sim.run_for(3 * SECOND);
+    let bounded = b.cache_builder::<u32>("users").max_staleness(5 * SECOND).build().unwrap();
+    assert!(bounded.reserve("key").fill(1));
+    sim.run_for(8 * SECOND);
+    assert_eq!(bounded.get("key"), Some(1));
+    sim.block_on(a.invalidate("users", "key").acked(1)).unwrap();
+    assert_eq!(bounded.get("key"), None);
+}
+
+#[test]
 fn lock_of_a_peer_that_leaves_passes_to_the_next() {
     let mut sim = Sim::new(1);
     let (_, voter) = start(&mut sim, peer("a").voters(["a"]).strong_dir("unused"));

@@ -1,4 +1,4 @@
-//! Replicated values in a chain and in a ring of four regions.
+//! Invalidations and replicated values in a chain and in a ring of four regions.
 
 use futures_util::future::join_all;
 
@@ -6,6 +6,26 @@ use super::sites::{connect, has, open_carts, pause, set, site, wait_applied};
 use super::*;
 
 const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+
+async fn records_cross_a_chain_of_four_regions() {
+    let meshes = join_all(NAMES.map(site)).await;
+    let links = [(0, 1), (1, 2), (2, 3)];
+    let _gateways = connect(&Vec::from_iter(&meshes), &links, |gateway| gateway).await;
+    for (own, other) in [(0, "d"), (3, "a")] {
+        let regions = meshes[own].regions().await.expect("open regions");
+        let horizon = regions.horizon([other]).expect("a name");
+        eventually("the far end's horizon is known", || horizon.age().is_some()).await;
+    }
+    let [head, tail] = [0, 3].map(|index| {
+        let mesh: &Mesh = &meshes[index];
+        let [users, local] = ["users", "local"].map(|name| mesh.cache(name).expect("a cache"));
+        Region { meshes: vec![mesh.clone()], users, local }
+    });
+    for key in 0..20 {
+        assert_propagates(&head, &tail, key).await;
+        assert_propagates(&tail, &head, key).await;
+    }
+}
 
 async fn chain_delivers_a_value_hop_by_hop_to_the_tail() {
     let meshes = join_all(NAMES.map(site)).await;
@@ -69,6 +89,7 @@ async fn calm_ring_carries_each_record_once_per_region() {
 }
 
 simulated!(
+    records_cross_a_chain_of_four_regions,
     chain_delivers_a_value_hop_by_hop_to_the_tail,
     calm_ring_carries_each_record_once_per_region,
 );

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use weft::{Behind, ConsistencyToken, Mesh};
 use weft_test_support::wait_until;
 
-use super::{eventually, peer, start, start_cluster, wait_for_applied};
-use crate::agents::{Agent, POLL_INTERVAL, signal};
+use super::{eventually, peer, start, start_cluster};
+use crate::agents::{Agent, signal};
 use crate::support::{TIMEOUT, WEFT, loopback_agent, wait_for_agreement};
 
 /// Staleness bound. It exceeds the age of a healthy horizon, even on a busy machine.
@@ -39,24 +39,6 @@ async fn consistency_token_gives_read_your_writes_on_another_peer() {
     let foreign: ConsistencyToken = format!("w1-{:016x}{:016x}{:016x}", 7, 7, 7).parse().unwrap();
     let behind = reader_cache.get_at_least("key", &foreign, Duration::from_millis(30)).await;
     assert_eq!(behind, Err(Behind));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn bounded_staleness_serves_old_entries_while_the_horizon_is_fresh() {
-    let meshes = start_cluster([peer("bound", "first"), peer("bound", "second")]).await;
-    eventually("both horizons are fresh", || meshes.iter().all(|mesh| age(mesh) < MAX_STALENESS))
-        .await;
-    let bounded =
-        meshes[1].cache_builder::<u32>("users").max_staleness(MAX_STALENESS).build().unwrap();
-    let filled = Instant::now();
-    assert!(bounded.reserve("key").fill(1));
-    while filled.elapsed() < MAX_STALENESS + MAX_STALENESS / 2 {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    eventually("the entry is served", || bounded.get("key") == Some(1)).await;
-    meshes[0].invalidate("users", "key").await.unwrap();
-    wait_for_applied(&meshes[1], "first", 1).await;
-    assert_eq!(bounded.get("key"), None, "the entry is invalidated");
 }
 
 /// A child process with a cache. It prints one response for each line on its stdin.

@@ -1,118 +1,13 @@
 //! Replicated values over real sockets.
 
-use std::collections::BTreeMap;
 use std::process::Command;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use tokio::task::JoinSet;
-use weft::{Json, Mesh, Postcard, Raw, Replicated, ReplicatedError};
+use weft::{Json, Mesh, Postcard, Raw, ReplicatedError};
 use weft_test_support::wait_until;
 
-use super::{eventually, peer, start, start_cluster, wait_for_membership};
+use super::{eventually, peer, start, start_cluster};
 use crate::agents::Agent;
 use crate::support::{TIMEOUT, WEFT, loopback_agent};
-
-async fn open_carts(mesh: &Mesh) -> Replicated<String> {
-    let opened = tokio::time::timeout(TIMEOUT, mesh.replicated("carts", Raw).open()).await;
-    opened.expect("synchronizes in time").expect("open the replica")
-}
-
-fn entries(replica: &Replicated<String>) -> BTreeMap<Vec<u8>, String> {
-    replica.scan("").map(|(key, value)| (key, value.expect("valid UTF-8"))).collect()
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an idle machine"]
-async fn rolling_restart_of_five_replicas_loses_no_concurrent_write() {
-    const PEERS: usize = 5;
-    /// Together they write more than 10,000 values per second.
-    const WRITERS: usize = 32;
-    /// Writes per task and restart at full speed. On a slow machine each restart would otherwise
-    /// add values that make the next one slower still.
-    const UNPACED_WRITES: usize = 2_000;
-    let first = start(peer("rolling", "peer-0")).await;
-    let seed = first.status().addr.to_string();
-    let mut meshes = vec![first];
-    for number in 1..PEERS {
-        meshes.push(start(peer("rolling", &format!("peer-{number}")).seed(&seed)).await);
-    }
-    wait_for_membership(&meshes).await;
-    let mut replicas = Vec::new();
-    for mesh in &meshes {
-        replicas.push(open_carts(mesh).await);
-    }
-    for restarted in 0..PEERS {
-        // Another peer keeps writing during the restart.
-        let (writer, running) =
-            (replicas[(restarted + 1) % PEERS].clone(), Arc::new(AtomicBool::new(true)));
-        let keep_writing = Arc::clone(&running);
-        let mut writes = JoinSet::new();
-        for task in 0..WRITERS {
-            let (writer, keep_writing) = (writer.clone(), Arc::clone(&keep_writing));
-            writes.spawn(async move {
-                let mut written = 0;
-                while keep_writing.load(Relaxed) {
-                    let (key, value) =
-                        (format!("{restarted}/{task}/{written}"), "value".to_owned());
-                    writer.set(key, &value).await.expect("set the value");
-                    written += 1;
-                    if written > UNPACED_WRITES {
-                        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-                    }
-                }
-                written
-            });
-        }
-        replicas.remove(restarted);
-        meshes.remove(restarted).leave().await;
-        let builder = peer("rolling", &format!("peer-{restarted}"));
-        let seed = meshes[0].status().addr.to_string();
-        let mesh = start(builder.seed(seed)).await;
-        replicas.insert(restarted, open_carts(&mesh).await);
-        meshes.insert(restarted, mesh);
-        running.store(false, Relaxed);
-        let written: usize = writes.join_all().await.into_iter().sum();
-        for (index, replica) in replicas.iter().enumerate() {
-            let description =
-                format!("{written} values at {index} after {restarted} was restarted");
-            let prefix = format!("{restarted}/");
-            eventually(&description, || replica.scan(&prefix).count() == written).await;
-        }
-    }
-    let all = entries(&replicas[0]);
-    assert!(all.len() > PEERS && replicas.iter().all(|replica| entries(replica) == all));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn codec_mismatch_is_rejected_and_names_the_peer() {
-    let meshes = start_cluster([peer("codecs", "first"), peer("codecs", "second")]).await;
-    let _replica = open_carts(&meshes[0]).await;
-    let other =
-        tokio::time::timeout(TIMEOUT, meshes[1].replicated::<u64>("carts", Json).open()).await;
-    match other.expect("fails in time") {
-        Err(ReplicatedError::Terms { peer, theirs, ours }) => {
-            assert_eq!([&*peer, &*theirs, &*ours], ["first", "raw", "json"]);
-        }
-        other => panic!("{other:?}"),
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn memory_limit_mismatch_is_rejected_without_affecting_other_replicas() {
-    const BYTES: usize = 100 << 20;
-    let meshes = start_cluster([peer("limits", "first"), peer("limits", "small")]).await;
-    let open =
-        |mesh: &Mesh, bytes| mesh.replicated::<String>("carts", Raw).limit_bytes(bytes).open();
-    let replica = open(&meshes[0], BYTES).await.expect("open the replica");
-    let small = tokio::time::timeout(TIMEOUT, open(&meshes[1], BYTES / 10)).await;
-    let small = small.expect("fails in time");
-    assert!(
-        matches!(small, Err(ReplicatedError::Limit { theirs, .. }) if theirs == BYTES as u64),
-        "{small:?}"
-    );
-    replica.set("ann", &"3 apples".to_owned()).await.expect("set the value");
-}
 
 #[derive(Clone, Debug, PartialEq, serde::Serialize, serde::Deserialize)]
 struct Cart {

@@ -211,31 +211,3 @@ async fn idle_connections_do_not_lock_out_a_gateway() {
         .await
         .expect("the link comes up despite idle connections");
 }
-
-#[tokio::test]
-async fn records_cross_a_chain_of_four_regions() {
-    let single_peer = async |name: &str| {
-        let mesh = start(peer("shop", name).region(name).separate_regions()).await;
-        let [users, local] = ["users", "local"].map(|name| mesh.cache(name).expect("a cache"));
-        Region { meshes: vec![mesh], users, local }
-    };
-    let (edge, eu, us, shop) = tokio::join!(
-        single_peer("edge"),
-        single_peer("eu"),
-        single_peer("us"),
-        single_peer("shop")
-    );
-    let first = gateway(&edge.meshes[0], &[("eu", None)]).await;
-    let second = gateway(&eu.meshes[0], &[("edge", first.addr()), ("us", None)]).await;
-    let third = gateway(&us.meshes[0], &[("eu", second.addr()), ("shop", None)]).await;
-    let _last = gateway(&shop.meshes[0], &[("us", third.addr())]).await;
-    for (side, other) in [(&edge, "shop"), (&shop, "edge")] {
-        let regions = side.meshes[0].regions().await.expect("open regions");
-        let horizon = regions.horizon([other]).expect("a name");
-        eventually("the far end's horizon is known", || horizon.age().is_some()).await;
-    }
-    for key in 0..20 {
-        assert_propagates(&edge, &shop, key).await;
-        assert_propagates(&shop, &edge, key).await;
-    }
-}
