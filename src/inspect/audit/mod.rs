@@ -20,10 +20,9 @@ pub use self::options::{AuditOptions, InvalidAudit};
 pub use self::report::{AuditReport, Difference, NamespaceAudit};
 pub(super) use self::serve::{READ_TIMEOUT, answer};
 
-/// The parts that the simulator's tests connect to a simulated network.
+/// The responder, which the simulator's tests call directly and inject bugs into.
 #[cfg(all(test, feature = "planted"))]
 pub(crate) mod parts {
-    pub(crate) use super::auditor::{Auditor, Step};
     pub(crate) use super::message::{Failure, Key, Position, Reply, Request};
     pub(crate) use super::responder::respond;
 }

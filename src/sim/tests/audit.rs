@@ -4,16 +4,17 @@
 //! Injected bugs falsify one field of the replies, which disables the safeguard that reads it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
 
 use super::replicated::{replicated_mesh, set};
-use crate::inspect::audit_parts::{Auditor, Failure, Key, Position, Reply, Request, Step, respond};
+use crate::inspect::audit_parts::{Failure, Key, Position, Reply, Request, respond};
 use crate::inspect::{AuditOptions, AuditReport, InspectError};
 use crate::replicated::AuditedReplica;
-use crate::rpc::{self, CONFIRMED, Listener};
+use crate::rpc::CONFIRMED;
 use crate::sim::{Draw, PeerAt, Sim, StartOptions};
 use crate::{Cache, Policy};
 
@@ -47,68 +48,46 @@ fn audit(
 ) -> AuditReport {
     let rechecks = vec![SECOND, 4 * SECOND, 12 * SECOND];
     let options = AuditOptions { sample, rechecks, ..AuditOptions::default() };
-    let names = NAMES[..peers.len()].iter().map(|&name| name.to_owned()).collect();
-    let mut auditor = Auditor::new(options, names, [sim.rng.bits(), sim.rng.bits()]);
-    let (start, mut listeners) = (sim.now(), BTreeMap::new());
-    let (mut calls, mut answers) = (Vec::new(), Vec::new());
-    serve(sim, &mut listeners, bug);
+    if let Some(bug) = bug {
+        peers.iter().for_each(|&peer| inject(sim, peer, bug));
+    }
+    let (inspector, start) = (sim.mesh(peers[0]).inspector(), sim.now());
+    let mut audit = pin!(inspector.audit(options, |_| {}));
     loop {
+        if let Some(report) = audit.as_mut().now_or_never() {
+            return report.expect("valid options");
+        }
         let now = sim.now() - start;
         assert!(now < 300 * SECOND, "the audit should end");
-        if calls.is_empty() {
-            if !answers.is_empty() {
-                auditor.handle_answers(now, std::mem::take(&mut answers));
-            }
-            match auditor.poll(now) {
-                Step::Ask(requests) => calls.extend(requests.iter().map(|(peer, request)| {
-                    let mailbox = Arc::clone(sim.processes[peers[0].0].registry.mailbox());
-                    let to = sim.node(peers[*peer]).origin().peer;
-                    let request = rmp_serde::to_vec_named(request).expect("plain data");
-                    (*peer, Box::pin(async move { rpc::call(&mailbox, to, RPC, request).await }))
-                })),
-                Step::Wait(_) => {}
-                Step::Done => return auditor.report().clone(),
-            }
-        }
-        calls.retain_mut(|(peer, call)| {
-            let Some(response) = call.now_or_never() else { return true };
-            let decode =
-                |bytes: Vec<u8>| rmp_serde::from_slice(&bytes[1..]).expect("a valid reply");
-            answers.push((*peer, response.map(decode).ok_or(InspectError::NoReply)));
-            false
-        });
-        sim.wake(peers[0]);
         on_tick(sim, now);
-        serve(sim, &mut listeners, bug);
         sim.run_for(TICK);
     }
 }
 
-fn serve(sim: &mut Sim, listeners: &mut BTreeMap<PeerAt, Listener>, bug: Option<Bug>) {
-    for peer in sim.live().collect::<Vec<_>>() {
-        let registry = Arc::clone(&sim.processes[peer.0].registry);
-        let listener = listeners.entry(peer).or_insert_with(|| registry.rpc().listen(RPC));
-        while let Ok(call) = listener.try_recv() {
+/// Replaces a peer's responder with one that has `bug`.
+fn inject(sim: &mut Sim, peer: PeerAt, bug: Bug) {
+    let (runtime, generation) = (sim.mesh(peer).runtime().clone(), sim.node(peer).origin().boot.0);
+    let process = &sim.processes[peer.0];
+    let replicas = Arc::downgrade(&process.station.shared.replicas);
+    process.registry.rpc().register(RPC, move |call| {
+        let replicas = replicas.upgrade().expect("the peer is running");
+        runtime.spawn(async move {
             let request = rmp_serde::from_slice(call.bytes()).expect("a valid request");
-            let generation = sim.node(peer).origin().boot.0;
-            let mut reply =
-                respond(&sim.processes[peer.0].station.shared.replicas, generation, &request);
+            let mut reply = respond(&replicas, generation, &request);
             let copies = reply.copies.iter_mut().flatten();
             match bug {
-                Some(Bug::IgnoresHorizon) => reply.horizon = u64::MAX,
-                Some(Bug::TrustsPartialHorizon) => {
-                    reply.horizon = registry.horizon().proven().as_nanos();
+                Bug::IgnoresHorizon => reply.horizon = u64::MAX,
+                Bug::TrustsPartialHorizon => {
+                    reply.horizon = replicas.registry().horizon().proven().as_nanos();
                 }
-                Some(Bug::IgnoresReloads) => copies.for_each(|copy| copy.entry = 0),
-                Some(Bug::IgnoresPartialInvalidations) => reply.partial_invalidation_at = None,
-                Some(Bug::ConstantDigest) => copies.for_each(|copy| copy.digest = 0),
-                None => {}
+                Bug::IgnoresReloads => copies.for_each(|copy| copy.entry = 0),
+                Bug::IgnoresPartialInvalidations => reply.partial_invalidation_at = None,
+                Bug::ConstantDigest => copies.for_each(|copy| copy.digest = 0),
             }
             let reply = rmp_serde::to_vec_named(&reply).expect("plain data");
             call.respond([CONFIRMED, &reply].concat());
-            sim.wake(peer);
-        }
-    }
+        });
+    });
 }
 
 /// Four peers that cache one source, in which every key starts at 0.
