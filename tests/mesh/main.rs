@@ -7,5 +7,6 @@ mod api;
 mod invalidation_options;
 mod mistakes;
 mod regions;
+mod replicated;
 mod services;
 mod virtual_time;
