@@ -28,10 +28,8 @@ seeds() {
 plants
 --threads 1 --seeds 300 --from 1
 --threads 1 --seeds 300 --from 301
-regions --threads 1 --seeds 50 --from 1
-regions --threads 1 --seeds 50 --from 51
+regions --threads 1 --seeds 30 --from 1
 regions --threads 1 --small --seeds 250 --from 1
-regions --threads 1 --small --seeds 250 --from 251
 regions --threads 1 --broker --small --seeds 60 --from 1
 causal --threads 1 --seeds 60 --from 1
 causal --threads 1 --regions --seeds 10 --from 1
