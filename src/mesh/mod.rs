@@ -142,8 +142,8 @@ pub fn monotonic_nanos() -> u64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LeaveReport {
-    /// Whether another peer acknowledged every record that this peer published. Also `false` if
-    /// there was no other peer.
+    /// Whether a peer that was not itself leaving acknowledged every record that this peer
+    /// published. Also `false` if there was no other peer.
     pub confirmed: bool,
     /// The number of writes still in flight, whose invalidations will never reach other peers.
     /// `leave` waits only half a second for such writes, so finish them before leaving.
@@ -778,8 +778,9 @@ impl Mesh {
 
     /// Leaves the mesh gracefully and releases the UDP port.
     ///
-    /// The peer sends its queued records, waits up to two seconds for another peer to acknowledge
-    /// them, announces its departure and stops. The call takes at most three seconds, even if the
+    /// The peer sends its queued records, and waits up to two seconds until a staying peer has them
+    /// and those that this peer has acknowledged. If it has not joined yet, it keeps trying its
+    /// seeds for that long. It then announces its departure and stops. The call takes at most three seconds, even if the
     /// peer's first records are still waiting for the members to learn of its stream.
     ///
     /// Afterwards, writes are rejected, caches are empty and store nothing, and reads of replicated

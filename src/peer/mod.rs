@@ -309,6 +309,7 @@ impl Peer {
         if self.leave_deadline.is_some_and(is_done) {
             self.leave_deadline = None;
             self.extensions.begin_leaving();
+            self.node.set_silent_seeds(self.discovery.has_silent_seeds());
             self.node.leave(now);
         }
     }

@@ -48,6 +48,10 @@ impl Discovery {
         (self.seeds, self.unresolved, self.has_new_seeds) = (seeds, unresolved, true);
     }
 
+    pub(crate) fn has_silent_seeds(&self) -> bool {
+        !(self.silent.is_empty() && self.unresolved.is_empty())
+    }
+
     /// Checks which seeds have responded, and publishes any change in `registry`.
     pub(crate) fn update(
         &mut self,

@@ -156,6 +156,13 @@ impl Station {
             // Other peers stop sending records to this one as soon as they see that it has left.
             self.shared.registry.stop();
             self.confirmed = confirmed;
+            if let streams @ 1.. = self.peer.node.pending_handovers() {
+                log::warn!(
+                    streams,
+                    "no staying peer has confirmed the records that this one acknowledged; if \
+                     their origins have left too, other caches may keep old values until they expire"
+                );
+            }
             let alone = self.peer.node.live_members() == 0;
             let linger_until = time.at + if alone { Duration::ZERO } else { LEAVE_LINGER };
             self.stop_at = Some(self.stop_at.map_or(linger_until, |at| at.min(linger_until)));

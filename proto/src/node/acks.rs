@@ -11,7 +11,8 @@ use crate::wire::section::Ack;
 
 impl Node {
     /// Returns the sequence number up to which each live member has acknowledged this peer's
-    /// stream. Positions that a joining member merely adopted do not count.
+    /// stream. Positions that a joining member merely adopted do not count, nor do those that a
+    /// member reports while leaving.
     pub fn confirmations(&self) -> impl Iterator<Item = (PeerId, Seq)> + '_ {
         self.spread.window.confirmations()
     }
@@ -58,6 +59,9 @@ impl Node {
         if ack.boot == self.streams.own().boot {
             self.on_announcement_acked(from.origin.peer);
             self.spread.window.ack(from.origin.peer, &ack, now.at);
+            if !adopted {
+                self.handover.accept(self.streams.own(), applied);
+            }
         } else {
             self.previous_streams.ack(&ack);
         }
@@ -81,7 +85,8 @@ impl Node {
     fn send_ack(&mut self, addr: SocketAddr, origin: Origin) {
         let (applied, highest) = self.streams.marks(origin);
         let (boot, buffer) = (origin.boot, self.config.socket_buffer);
-        let adopted = self.streams.is_adopted(origin);
+        // A leaving peer may take the only copy with it.
+        let adopted = !(self.lifecycle.is_staying() && self.streams.vouch(origin, applied));
         self.control.ack(addr, &Ack { boot, applied, highest, buffer, adopted });
     }
 }

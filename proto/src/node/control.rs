@@ -94,7 +94,11 @@ impl ControlQueue {
     }
 
     pub(super) fn beacon(&mut self, to: SocketAddr, head: Head) {
-        self.push_unicast(to, |out| Heads::new(Heads::ACK_WANTED, &[head]).put(out));
+        self.list_heads(to, Heads::ACK_WANTED, &[head]);
+    }
+
+    pub(super) fn list_heads(&mut self, to: SocketAddr, flags: u8, heads: &[Head]) {
+        self.push_unicast(to, |out| Heads::new(flags, heads).put(out));
     }
 
     pub(super) fn pull(&mut self, to: SocketAddr, pull: &Pull) {
@@ -180,11 +184,11 @@ impl ControlQueue {
         let heads: Vec<Head> = streams.heads(wanted).collect();
         let mut chunks = heads.chunks(HEADS_MAX).peekable();
         if chunks.peek().is_none() && last_flags != 0 {
-            self.push_unicast(to, |out| Heads::new(last_flags, &[]).put(out));
+            self.list_heads(to, last_flags, &[]);
         }
         while let Some(chunk) = chunks.next() {
             let flags = if chunks.peek().is_none() { last_flags } else { 0 };
-            self.push_unicast(to, |out| Heads::new(flags, chunk).put(out));
+            self.list_heads(to, flags, chunk);
         }
     }
 

@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Node;
+use super::handover::Handover;
 use crate::event::{FlushReason, Output};
 use crate::id::PeerId;
 use crate::limits::{DIRECT_RECEIVERS_MAX, INTRODUCTION_PATIENCE};
@@ -43,10 +44,8 @@ pub(super) enum Lifecycle {
     Announcing { deadline: Instant, retry_at: Instant, waiting: BTreeSet<PeerId> },
     /// Operating normally.
     Running,
-    /// Waiting for a peer to acknowledge the last record.
-    ///
-    /// An unfinished join continues, because this peer's acknowledgements count only after it has
-    /// joined, and peers that leave at the same time wait for them.
+    /// Waiting for a staying peer to acknowledge the last record and accept the handover. An
+    /// unfinished join continues.
     Leaving { deadline: Instant, joining: Option<Joining> },
     /// The node has announced its departure.
     Left,
@@ -76,6 +75,10 @@ impl Lifecycle {
 
     pub(super) const fn has_left(&self) -> bool {
         matches!(self, Self::Left)
+    }
+
+    pub(super) const fn is_staying(&self) -> bool {
+        !matches!(self, Self::Leaving { .. } | Self::Left)
     }
 
     const fn joining(&mut self) -> Option<&mut Joining> {
@@ -166,16 +169,23 @@ impl Node {
 
     /// Starts a graceful leave, which ends with [`Output::Left`].
     ///
-    /// The node sends its published records, waits up to 1.65 seconds for one peer to acknowledge
-    /// them, and then notifies the other members.
+    /// The node sends its published records, and waits up to 1.65 seconds until a staying peer has
+    /// them and those that this node has acknowledged. It then notifies the other members.
     pub fn leave(&mut self, now: Now) {
-        if !matches!(self.lifecycle, Lifecycle::Leaving { .. } | Lifecycle::Left) {
+        if self.lifecycle.is_staying() {
             self.close_batch(now);
-            let joining = self.lifecycle.joining().copied();
-            self.lifecycle = Lifecycle::Leaving { deadline: now.at + LEAVE_TIMEOUT, joining };
+            let (deadline, joining) = (now.at + LEAVE_TIMEOUT, self.lifecycle.joining().copied());
+            self.lifecycle = Lifecycle::Leaving { deadline, joining };
             self.spread.restart_beacon(now.at);
+            self.begin_handover();
         }
         self.drive(now);
+    }
+
+    /// Tells the node whether a seed has never answered. A leaving node that has no staying member
+    /// to give its records to waits for that seed.
+    pub const fn set_silent_seeds(&mut self, has_silent_seeds: bool) {
+        self.has_silent_seeds = has_silent_seeds;
     }
 
     /// Sends the requests for heads and the stream announcements that are due, and unblocks
@@ -212,7 +222,7 @@ impl Node {
         }
     }
 
-    /// Completes leaving once a peer has acknowledged all records, no member is live, or the
+    /// Completes leaving once staying peers have all records, no peer is left to wait for, or the
     /// deadline has passed.
     pub(super) fn finish_leaving(&mut self, now: Now) {
         let Lifecycle::Leaving { deadline, .. } = self.lifecycle else { return };
@@ -220,13 +230,21 @@ impl Node {
         let confirmed =
             previous_acked && self.spread.window.head_confirmed() && !self.spread.has_jobs();
         let is_alone = self.live_members() == 0;
-        if !confirmed && !is_alone && now.at < deadline {
+        let may_meet_others = self.has_silent_seeds || self.expects_others() && !self.joined();
+        let has_heir = may_meet_others || self.staying_members().next().is_some();
+        if has_heir && !(confirmed && self.handover.is_done()) && now.at < deadline {
             if !previous_acked || self.spread.window.behind().next().is_some() {
                 self.spread.keep_beacon(now.at);
             }
             self.request_previous_acks(now);
+            self.request_handover(now);
             return;
         }
+        if !has_heir {
+            self.handover = Handover::default();
+        }
+        // The peer that acknowledged the records may have left, and handed them back.
+        let confirmed = confirmed && !self.handover.is_pending(self.streams.own());
         self.lifecycle = Lifecycle::Left;
         self.send_farewell();
         self.membership.leave(now.at);

@@ -27,6 +27,7 @@ mod challenge;
 mod control;
 mod endings;
 mod generations;
+mod handover;
 mod history;
 mod horizon;
 mod keys;
@@ -71,6 +72,7 @@ use crate::wire::section::SECTION_HEADER_BYTES;
 use self::addresses::Routes;
 use self::control::ControlQueue;
 use self::generations::PreviousStreams;
+use self::handover::Handover;
 use self::keys::PeerKeys;
 use self::lifecycle::Lifecycle;
 use self::misbehaviour::Trust;
@@ -96,6 +98,9 @@ const CHECK_INTERVAL_PACKETS: u64 = 16;
 pub struct Node {
     config: NodeConfig,
     lifecycle: Lifecycle,
+    handover: Handover,
+    /// See [`Node::set_silent_seeds`].
+    has_silent_seeds: bool,
     membership: Membership,
     confirmations: Confirmations,
     streams: Streams,
@@ -175,6 +180,8 @@ impl Node {
         }
         let mut node = Self {
             lifecycle: Lifecycle::new(now.at),
+            handover: Handover::default(),
+            has_silent_seeds: false,
             membership,
             confirmations: Confirmations::default(),
             streams: Streams::new(own, log),
@@ -386,6 +393,7 @@ impl Node {
         let acks = self.spread.acks.poll_timeout().filter(|_| self.outputs.are_applied());
         [
             self.lifecycle.poll_timeout(is_alone),
+            self.handover.poll_timeout().filter(|_| !is_alone && !self.lifecycle.has_left()),
             self.confirmations.defer(self.membership.poll_timeout()),
             self.spread.poll_timeout(),
             acks,

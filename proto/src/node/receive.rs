@@ -364,6 +364,9 @@ impl Node {
             self.on_head(now, from.origin.peer, head)?;
         }
         self.send_forgotten(from, forgotten);
+        if flags & (Heads::LEAVING | Heads::ACCEPTED) != 0 {
+            self.on_handover(from, &heads);
+        }
         if flags & Heads::ACK_WANTED != 0 {
             let is_own_stream = first_origin == from.origin;
             if is_own_stream {

@@ -79,6 +79,8 @@ struct Stream {
     head: u64,
     /// Whether this peer adopted the stream at a head while joining.
     adopted: bool,
+    /// Whether another peer relies on this one to pass the stream on.
+    is_vouched: bool,
     /// The head when this peer finished joining, or when it later first learned of the stream.
     initial_head: u64,
     /// The peer that most recently revealed missing records.
@@ -474,6 +476,23 @@ impl Streams {
     #[must_use]
     pub fn is_adopted(&self, origin: Origin) -> bool {
         !self.joined && self.streams.get(&origin).is_some_and(|stream| stream.adopted)
+    }
+
+    /// Takes responsibility for passing a stream on. Returns `false` if it is not applied up to
+    /// `position`, or only [adopted](Self::is_adopted).
+    pub(crate) fn vouch(&mut self, origin: Origin, position: Seq) -> bool {
+        let Some(stream) = self.streams.get_mut(&origin) else {
+            return position <= self.forgotten(origin).unwrap_or_default();
+        };
+        let is_applied = position.0 <= stream.applied && (self.joined || !stream.adopted);
+        stream.is_vouched |= is_applied && position.0 > 0;
+        is_applied
+    }
+
+    /// Returns the streams that this peer has [vouched](Self::vouch) for, with their positions.
+    pub(crate) fn vouched(&self) -> impl Iterator<Item = (Origin, Seq)> {
+        let vouched = self.streams.iter().filter(|(_, stream)| stream.is_vouched);
+        vouched.map(|(&origin, stream)| (origin, Seq(stream.applied)))
     }
 
     /// Returns the total number of streams ever tracked.

@@ -44,9 +44,6 @@ enum Event {
     BacklogShutdown,
 }
 
-/// The events that fail today, each with its finding. Random runs omit them.
-const EXPECTED_FAILURES: &[(Event, &str)] = &[(Event::HastyVisit, "serves version")];
-
 #[derive(Debug, Args)]
 pub(crate) struct OperationsArgs {
     #[command(flatten)]
@@ -54,7 +51,7 @@ pub(crate) struct OperationsArgs {
     /// Inject the named bug into all gateways, and stop when it is detected
     #[arg(long, value_name = "NAME", value_parser = |text: &str| named_bug(BUGS, text))]
     plant: Option<(&'static str, ElectionBug)>,
-    /// Run only this event, even if it is expected to fail
+    /// Run only this event
     #[arg(long, value_enum)]
     event: Option<Event>,
 }
@@ -75,30 +72,14 @@ pub(crate) fn passes(seed: u64, bug: ElectionBug) -> bool {
 
 /// Runs one seed, and returns its first finding, if any.
 fn play(seed: u64, bug: Option<ElectionBug>, only: Option<Event>) -> Vec<String> {
-    let mut events = Event::value_variants().to_vec();
-    events.retain(|event| EXPECTED_FAILURES.iter().all(|(failing, _)| failing != event));
     let run = || {
         let mut fleet = Fleet::start(seed, bug)?;
         (0..if only.is_some() { 1 } else { EVENTS }).try_for_each(|_| {
-            let event = only.unwrap_or_else(|| *fleet.rng.pick(&events));
+            let event = only.unwrap_or_else(|| *fleet.rng.pick(Event::value_variants()));
             fleet.undergo(event).map_err(|finding| format!("after {event:?}: {finding}"))
         })
     };
     // The panic hook has printed the message.
     let result = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| Err("panicked".to_owned()));
     result.err().into_iter().collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn expected_failures_still_fail() {
-        for &(event, finding) in EXPECTED_FAILURES {
-            let findings = play(1, None, Some(event));
-            let fails = findings.iter().any(|found| found.contains(finding));
-            assert!(fails, "{event:?}: {findings:?}; if it passes, remove it from the list");
-        }
-    }
 }

@@ -182,3 +182,19 @@ async fn live_member_has_a_stream_before_it_publishes() {
     live.sort();
     assert_eq!(live, ["other", "seed"]);
 }
+
+#[tokio::test]
+async fn programs_that_leave_without_waiting_for_readiness_lose_no_invalidation() {
+    let server = start(peer("hasty", "server")).await;
+    let (users, seed) = (server.cache::<u32>("users").unwrap(), server.status().addr.to_string());
+    let program = async |name: String| {
+        assert!(users.reserve(&name).fill(1));
+        let mesh = start(peer("hasty", &name).seed(&seed)).await;
+        mesh.invalidate("users", &name).await.unwrap();
+        assert!(mesh.leave().await.confirmed, "{name}");
+        eventually("the server drops the key", || users.get(&name).is_none()).await;
+    };
+    for round in 0..5 {
+        tokio::join!(program(format!("a-{round}")), program(format!("b-{round}")));
+    }
+}

@@ -1,5 +1,7 @@
 //! Tests of graceful leaving, and of which acknowledgements count as confirmation.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use super::net::{Net, addr, config};
@@ -7,6 +9,7 @@ use super::{SECOND, joined_mesh, origin, publish};
 use crate::event::FlushReason;
 use crate::id::{Boot, Origin, PeerId, Seq};
 use crate::member::Identity;
+use crate::rng::Rng;
 use crate::stream::OriginState;
 use crate::wire::section::{Head, StreamRange};
 
@@ -47,6 +50,100 @@ fn confirmation_survives_departure_of_confirming_peer() {
             net.peer(0).node.live_members() == left
         });
         assert!(leave(&mut net, 0), "alone: {is_alone}");
+    }
+}
+
+#[test]
+fn peer_that_leaves_before_joining_delivers_its_records() {
+    let mut net = joined_mesh(99, 2);
+    net.start(2, config(2, 1), &[addr(0)]);
+    assert!(net.publish(2, 1, None));
+    let writer = origin(&net, 2);
+    assert!(leave(&mut net, 2));
+    net.wait_until("delivered", SECOND, |net| (0..2).all(|at| net.peer(at).has_all(writer, 1)));
+}
+
+#[test]
+fn peer_without_an_answer_from_its_seeds_is_unconfirmed() {
+    let mut net = Net::new(100);
+    net.start(1, config(1, 1), &[addr(0)]);
+    assert!(net.publish(1, 1, None));
+    assert!(!leave(&mut net, 1));
+}
+
+#[test]
+fn confirming_peer_hands_over_before_it_leaves() {
+    let mut net = joined_mesh(101, 3);
+    net.run_for(SECOND);
+    net.set_partition(&[0], &[1, 2], true);
+    assert!(net.publish(1, 1, None));
+    let writer = origin(&net, 1);
+    assert!(leave(&mut net, 1));
+    let now = net.now();
+    net.node(2).leave(now);
+    net.drive(2);
+    net.run_for(SECOND / 2);
+    net.set_partition(&[0], &[1, 2], false);
+    leave(&mut net, 2);
+    assert!(net.peer(0).has_all(writer, 1));
+}
+
+#[test]
+fn peers_that_leave_together_do_not_confirm_each_other() {
+    let mut net = joined_mesh(102, 3);
+    net.run_for(SECOND);
+    net.set_partition(&[0], &[1, 2], true);
+    for index in [1, 2] {
+        assert!(net.publish(index, 1, None));
+        let now = net.now();
+        net.node(index).leave(now);
+    }
+    assert_eq!([1, 2].map(|index| leave(&mut net, index)), [false; 2]);
+}
+
+#[test]
+fn whole_mesh_leaves_without_waiting() {
+    let mut net = joined_mesh(103, 4);
+    net.run_for(SECOND);
+    (0..4).for_each(|index| assert!(net.publish(index, 1, None)));
+    net.run_for(SECOND);
+    let now = net.now();
+    (0..4).for_each(|index| net.node(index).leave(now));
+    (0..4).for_each(|index| net.drive(index));
+    net.run_for(SECOND / 10);
+    assert!((0..4).all(|index| net.peer(index).left == Some(true)));
+}
+
+#[test]
+fn short_lived_peers_lose_no_record_in_any_order_of_departure() {
+    for seed in 0..100 {
+        let (mut net, mut rng) = (Net::new(seed), Rng::new(seed));
+        net.start(0, config(0, 1), &[]);
+        net.run_for(SECOND);
+        // The server is slow to answer, so the workers find each other first.
+        net.set_partition(&[0], &[1, 2, 3], true);
+        let mut steps = vec![0, 1, 1, 2, 2, 3, 3];
+        let mut writers = BTreeMap::new();
+        while !steps.is_empty() {
+            let index = steps.swap_remove(rng.below(steps.len()));
+            if index == 0 {
+                net.set_partition(&[0], &[1, 2, 3], false);
+            } else if let Entry::Vacant(entry) = writers.entry(index) {
+                net.start(index, config(index, 1), &[0, 1, 2, 3].map(addr));
+                assert!(net.publish(index, 1, None));
+                entry.insert(origin(&net, index));
+            } else {
+                let now = net.now();
+                net.node(index).leave(now);
+                net.drive(index);
+            }
+            net.run_for(Duration::from_micros([100, 1_000, 30_000][rng.below(3)]));
+        }
+        net.run_for(3 * SECOND);
+        for (index, writer) in writers {
+            assert!(net.peer(0).has_all(writer, 1), "seed {seed} lost the record of {index}");
+            assert_eq!(net.peer(index).left, Some(true), "seed {seed}, peer {index}");
+        }
     }
 }
 

@@ -46,6 +46,10 @@ impl<'a> Heads<'a> {
     pub const WANTED: u8 = 4;
     /// Set with [`ALL`](Self::ALL) if the sender is still joining.
     pub const FROM_JOINER: u8 = 8;
+    /// The sender is leaving, and asks the receiver to accept the listed streams (W-31).
+    pub const LEAVING: u8 = 16;
+    /// The sender has applied the listed streams, and will hand them over before it leaves.
+    pub const ACCEPTED: u8 = 32;
 
     /// Creates a section with at most [`HEADS_MAX`] heads.
     #[must_use]
