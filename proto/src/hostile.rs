@@ -22,9 +22,9 @@ use crate::wire::bytes::Reader;
 use crate::wire::packet::{self, HEADER_BYTES, Header, SenderId, VERSION};
 use crate::wire::seal::{BodyBuffer, Suite};
 use crate::wire::section::{
-    self, Ack, BatchHead, Challenge, Digest, Endings, Farewell, Fragment, FreshnessQuery,
-    FreshnessReply, Heads, Keys, Kind, Listing, Pull, Pulled, Response, Section, Summary,
-    WholeBatch,
+    self, Ack, BatchHead, Challenge, Departures, Digest, Endings, Farewell, Fragment,
+    FreshnessQuery, FreshnessReply, Heads, Keys, Kind, Listing, Pull, Pulled, Response, Section,
+    Summary, WholeBatch,
 };
 
 /// A decoder under test, with any state that it keeps between inputs.
@@ -53,7 +53,7 @@ pub const TARGETS: &[Target] = &[
 
 /// Returns the wire number of every section kind.
 pub fn section_kinds() -> impl Iterator<Item = u8> {
-    (0..=u8::MAX).filter(|&byte| Kind::from_wire(byte).is_some())
+    (0..=u8::MAX).filter(|&byte| Kind::from_wire(byte).is_some() || byte == Departures::KIND)
 }
 
 /// The key of the fuzzed meshes. Captured packets in the corpus are encrypted with it.
@@ -79,7 +79,9 @@ fn header(bytes: &[u8]) {
 fn sections(bytes: &[u8]) {
     let mut reader = Reader::new(bytes);
     let Ok(origin) = packet::decode_prelude(&mut reader) else { return };
-    while let Ok(Some(section)) = section::next(&mut reader) {
+    loop {
+        while Departures::is_next(&reader) && Departures::take(&mut reader).is_ok() {}
+        let Ok(Some(section)) = section::next(&mut reader) else { return };
         decode_section(origin, &section);
     }
 }

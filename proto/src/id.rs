@@ -197,6 +197,22 @@ pub struct Origin {
     pub boot: Boot,
 }
 
+impl Origin {
+    /// The generation of all retirements: `retired!` in ASCII, which no wall clock reaches.
+    const RETIREMENT: Boot = Boot(0x7265_7469_7265_6421);
+
+    pub(crate) const fn retirement(hash: u64) -> Self {
+        Self { peer: PeerId(hash), boot: Self::RETIREMENT }
+    }
+
+    /// Returns `true` if this stream belongs to no process, but stands for the retired streams of
+    /// departed ones (W-32).
+    #[must_use]
+    pub const fn is_retirement(self) -> bool {
+        self.boot.0 == Self::RETIREMENT.0
+    }
+}
+
 /// The seeded 64-bit hash that represents a key on the wire and in caches.
 ///
 /// A collision causes an extra miss, never a stale read.

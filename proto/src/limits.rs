@@ -91,6 +91,22 @@ pub const LOST_MEMBER_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 pub const AWAY_MAX: Duration = Duration::from_secs(12 * 60 * 60);
 /// Maximum number of down members remembered for [`LOST_MEMBER_AGE`]. Equal to the member limit.
 pub const LOST_MEMBERS_MAX: usize = 8_192;
+/// Maximum number of entries in a departures section. It fits in [`PACKET_BYTES_LEAST`] together
+/// with the end of a pull response.
+pub const DEPARTURES_MAX: usize = 17;
+/// How long an origin must be unreachable before its stream is retired without agreement. It is a
+/// little less than a day, so that this precedes the expiry of [`FORGOTTEN_AGE`].
+pub const PRESUMED_AFTER: Duration = Duration::from_secs(24 * 60 * 60 - 5 * 60);
+/// Maximum number of streams that wait for [`PRESUMED_AFTER`]: half of [`LISTED_MAX`]. Beyond it,
+/// the oldest are retired early, which is a health finding.
+pub const UNRETIRED_MAX: usize = 1_024;
+/// Number of retirements whose entries are kept, in at most 1 MiB. A peer that has missed more
+/// flushes once, and a watcher is told that it lagged.
+pub const RETIREMENTS_MAX: usize = 1_024;
+/// Number of retired streams whose markers are kept: half of [`FORGOTTEN_MAX`].
+pub const MARKERS_MAX: usize = 8_192;
+/// Number of those markers that a joining peer copies, in 30 kB.
+pub const MARKERS_COPIED_MAX: usize = 1_024;
 /// Maximum number of gaps tracked per stream. A record that would open another gap is not applied,
 /// and is pulled later.
 pub const GAPS_MAX: usize = 1_024;
@@ -280,6 +296,8 @@ pub const PROBE_BYTES_LEAST: usize = 80;
 const _: () =
     assert!(WINDOW_BYTES_MIN < WINDOW_BYTES_START && WINDOW_BYTES_START < WINDOW_BYTES_MAX);
 const _: () = assert!(AWAY_MAX.as_secs() * 2 <= LOST_MEMBER_AGE.as_secs());
+const _: () = assert!(PRESUMED_AFTER.as_secs() < FORGOTTEN_AGE.as_secs());
+const _: () = assert!(MARKERS_COPIED_MAX <= MARKERS_MAX && MARKERS_MAX < FORGOTTEN_MAX);
 const _: () = assert!(LOG_BYTES_MIN >= 2 * WINDOW_BYTES_START);
 const _: () = assert!(BATCH_BYTES_MAX > KEY_BYTES_MAX);
 const _: () = assert!(BATCH_BYTES_MAX >= GROUP_BYTES_MAX + 8 * GROUP_KEYS_MAX + 512);

@@ -17,6 +17,7 @@
 //! This module sends nothing itself, and knows only the length of the driver's queue.
 
 mod aggregators;
+mod departed;
 mod proofs;
 mod queries;
 mod reply;
@@ -38,6 +39,7 @@ use self::aggregators::{aggregators, part_of, parts_for, period_for, targets};
 use self::proofs::StreamProofs;
 use self::queries::{OpenQueries, OpenQuery};
 
+pub(crate) use self::departed::Departed;
 pub use self::reply::Replies;
 
 /// Maximum number of tracked streams: a full stream table, plus members that have issued nothing.
@@ -216,7 +218,8 @@ impl Horizon {
         let is_excluded = |proofs: &StreamProofs| {
             !proofs.counted && !proofs.is_done(positions_of(streams, origin).0)
         };
-        self.tracked.get(&origin).map_or(self.view.excluded > 0, is_excluded)
+        let has_ended = streams.marker(origin).is_some_and(|it| it.is_retired && !it.is_presumed);
+        self.tracked.get(&origin).map_or(self.view.excluded > 0 && !has_ended, is_excluded)
     }
 
     /// Returns `true` if this stream is known and has not been closed.
@@ -277,7 +280,7 @@ impl Horizon {
     fn mark_down(&mut self, origin: Origin, now: Instant) {
         if let Some(proofs) = self.tracked.get_mut(&origin) {
             proofs.live = false;
-            proofs.down_since = now;
+            (proofs.down_since, proofs.absent_before) = (now, Duration::ZERO);
         }
     }
 
@@ -312,6 +315,8 @@ impl Horizon {
         for (&origin, proofs) in self.tracked.range_mut(peer_streams) {
             if !proofs.live && proofs.closed.is_none() && origin != streams.own() {
                 proofs.closed = Some(positions_of(streams, origin).1);
+                // Other strict peers learn of this from listings.
+                proofs.is_listed = true;
                 forgotten += 1;
             }
         }
@@ -323,7 +328,12 @@ impl Horizon {
 
     /// Records that a stream exists, even if none of its records has been received.
     pub fn learn(&mut self, origin: Origin, now: Instant) {
-        if self.tracked.contains_key(&origin) {
+        if let Some(proofs) = self.tracked.get_mut(&origin) {
+            if !std::mem::replace(&mut proofs.is_listed, true) {
+                // The outstanding queries do not cover it.
+                proofs.serial = self.next_serial;
+                self.next_serial += 1;
+            }
             return;
         }
         if self.tracked.len() >= TRACKED_MAX {
@@ -336,10 +346,22 @@ impl Horizon {
         let partial = self.view.excluded > 0;
         // A watermark computed before joining covers only this peer.
         let proven = self.view.proven.filter(|_| !partial && self.joined);
-        let counted = !partial || self.config.policy == Policy::Strict;
+        let counted =
+            !partial || self.view.proven.is_none() || self.config.policy == Policy::Strict;
         let serial = self.next_serial;
         self.next_serial += 1;
-        self.tracked.insert(origin, StreamProofs::new(serial, proven, counted, now));
+        let mut proofs = StreamProofs::new(serial, proven, counted, now);
+        proofs.closed = origin.is_retirement().then_some(Seq(1));
+        self.tracked.insert(origin, proofs);
+    }
+
+    /// Returns the streams that fingerprints and listings cover.
+    fn listable(&self) -> impl Iterator<Item = (Origin, &StreamProofs)> {
+        self.tracked.iter().filter(|(_, it)| it.is_listed).map(|(&origin, it)| (origin, it))
+    }
+
+    pub(crate) fn listed_count(&self) -> usize {
+        self.listable().count()
     }
 
     /// Starts tracking the streams added to the stream table since the last call.
@@ -460,7 +482,7 @@ impl Horizon {
                 if !live && origin.peer != streams.own().peer && known_head <= head {
                     self.close(origin, head);
                 }
-            } else {
+            } else if !streams.is_retired(origin) {
                 self.learn(origin, now);
             }
         }
@@ -475,7 +497,8 @@ impl Horizon {
         self.sync_streams(streams, now);
         let known = |(&origin, &(class, head)): (&Origin, &(Class, Seq))| {
             class == Class::Closed
-                || (self.tracked.contains_key(&origin) && positions_of(streams, origin).1 >= head)
+                || ((self.tracked.contains_key(&origin) || streams.is_retired(origin))
+                    && positions_of(streams, origin).1 >= head)
                 || origin == streams.own()
         };
         let is_truncated = reply.parts.iter().any(|part| part.listed == Listed::Untold);
@@ -498,6 +521,7 @@ impl Horizon {
             if let Some(part_reply) =
                 part_reply.filter(|part_reply| part_reply.listed == Listed::Same)
                 && proofs.serial <= query.serial
+                && proofs.is_listed
             {
                 let (applied, head) = positions.get(origin);
                 proofs.prove(head, proven_at(part_reply), applied);
@@ -559,7 +583,7 @@ impl Horizon {
             if proofs.is_done(applied) {
                 continue;
             }
-            if policy == Policy::Available && !proofs.live && now >= proofs.down_since + grace {
+            if policy == Policy::Available && !proofs.live && proofs.absence(now) >= grace {
                 proofs.counted = false;
             }
             let caught_up = proofs.live && proofs.closed.is_none() && proofs.proven >= proven;

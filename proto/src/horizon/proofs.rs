@@ -4,6 +4,8 @@
 //! before that instant is at or below the head. A proof can be relayed at once, and advances the
 //! watermark as soon as its head is applied locally.
 
+use std::time::Duration;
+
 use crate::id::Seq;
 use crate::limits::{LOST_MEMBER_AGE, PROOFS_WAITING_MAX};
 use crate::time::Instant;
@@ -29,6 +31,12 @@ pub(super) struct StreamProofs {
     pub(super) live: bool,
     /// When the origin stopped being live.
     pub(super) down_since: Instant,
+    /// For how long another peer had already missed the origin at `down_since`.
+    pub(super) absent_before: Duration,
+    /// Whether the origin itself closed the stream.
+    pub(super) has_farewell: bool,
+    /// `false` for a retired stream that a strict watermark still waits for.
+    pub(super) is_listed: bool,
     /// When a newer generation of the origin became known.
     pub(super) superseded_since: Option<Instant>,
 }
@@ -50,6 +58,9 @@ impl StreamProofs {
             counted,
             live: false,
             down_since: now,
+            absent_before: Duration::ZERO,
+            has_farewell: false,
+            is_listed: true,
             superseded_since: None,
         }
     }
@@ -57,7 +68,12 @@ impl StreamProofs {
     /// Returns `true` if the origin is live or may still return with its records. After a longer
     /// absence, both the origin and the peers that meet it again flush everything.
     pub(super) fn is_live_or_may_return(&self, now: Instant) -> bool {
-        self.live || now < self.down_since + LOST_MEMBER_AGE
+        self.live || self.absence(now) < LOST_MEMBER_AGE
+    }
+
+    /// Returns for how long the origin has not been live, assuming that it is not.
+    pub(super) fn absence(&self, now: Instant) -> Duration {
+        now.saturating_since(self.down_since) + self.absent_before
     }
 
     /// Adds a proof, given the stream's current applied position.

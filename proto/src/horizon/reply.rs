@@ -17,6 +17,10 @@ use crate::wire::section::{
     AGE_UNKNOWN, Class, FreshnessQuery, FreshnessReply, Listed, Listing, PartReply,
 };
 
+/// One in this many replies lists the heads of unreachable origins although both peers know their
+/// streams. Digests compare those heads too, but only until the streams are forgotten.
+const FULL_LISTING_ONE_IN: u64 = 16;
+
 /// The number of queued records, by [priority](Priority).
 type Queued = [usize; Priority::COUNT];
 
@@ -78,7 +82,7 @@ impl Horizon {
     pub(super) fn fingerprints(&self, parts: usize, streams: &Streams) -> (Vec<u64>, Vec<u64>) {
         let (mut stream_hashes, mut head_hashes) = (vec![0; parts], vec![0; parts]);
         let mut positions = PositionCursor::new(streams);
-        for (&origin, proofs) in &self.tracked {
+        for (origin, proofs) in self.listable() {
             let head = positions.get(origin).1;
             if proofs.closed.is_some() && head == Seq(0) {
                 continue;
@@ -104,7 +108,7 @@ impl Horizon {
         let parts = query.streams.len();
         let (fingerprints, heads) = self.fingerprints(parts, streams);
         let mut by_part: Vec<Vec<(Origin, &StreamProofs)>> = vec![Vec::new(); parts];
-        for (&origin, proofs) in &self.tracked {
+        for (origin, proofs) in self.listable() {
             by_part[part_of(origin, parts)].push((origin, proofs));
         }
         let mut reply =
@@ -112,12 +116,18 @@ impl Horizon {
         let mut listings = Vec::new();
         let mut capacity = LISTED_MAX;
         let mut query_heads = query.heads.iter();
-        for (part, part_streams) in by_part.iter().enumerate() {
+        for (part, part_streams) in by_part.iter_mut().enumerate() {
             let wanted = query.wanted & (1 << part) != 0;
             let streams_differ = query.streams[part] != fingerprints[part];
             let heads_differ = wanted && query_heads.next() != Some(&heads[part]);
             let excluded =
                 wanted && part_streams.iter().any(|(_, proofs)| proofs.class() == Class::Excluded);
+            // The requester knows the excluded streams, and gets no proof for them.
+            if !(streams_differ
+                || heads_differ && mix(query.nonce).is_multiple_of(FULL_LISTING_ONE_IN))
+            {
+                part_streams.retain(|(_, proofs)| proofs.live || proofs.class() != Class::Excluded);
+            }
             let listed = if !(streams_differ || heads_differ || excluded) {
                 Listed::Same
             } else if part_streams.len() <= capacity {

@@ -83,7 +83,8 @@ impl Node {
     }
 
     fn send_ack(&mut self, addr: SocketAddr, origin: Origin) {
-        let (applied, highest) = self.streams.marks(origin);
+        let applied = self.streams.position(origin);
+        let highest = applied.max(self.streams.marks(origin).1);
         let (boot, buffer) = (origin.boot, self.config.socket_buffer);
         // A leaving peer may take the only copy with it.
         let adopted = !(self.lifecycle.is_staying() && self.streams.vouch(origin, applied));

@@ -5,14 +5,16 @@ use std::net::SocketAddr;
 
 use crate::id::{Origin, Seq};
 use crate::key::KeyId;
-use crate::limits::{CONTROL_QUEUE_MAX, DIRECTORY_BYTES_MAX, ENDINGS_MAX, HEADS_MAX};
+use crate::limits::{
+    CONTROL_QUEUE_MAX, DEPARTURES_MAX, DIRECTORY_BYTES_MAX, ENDINGS_MAX, HEADS_MAX,
+};
 use crate::member::{MemberBody, MemberTransmit, Target};
 use crate::spread::Destination;
 use crate::stream::Streams;
 use crate::wire::packet::{HEADER_BYTES, PRELUDE_BYTES};
 use crate::wire::section::{
-    self, Ack, Digest, Endings, Farewell, FreshnessQuery, FreshnessReply, Head, Heads, Keys, Kind,
-    Listing, Pull, SECTION_HEADER_BYTES,
+    self, Ack, Departure, Departures, Digest, Endings, Farewell, FreshnessQuery, FreshnessReply,
+    Head, Heads, Keys, Kind, Listing, Pull, Pulled, SECTION_HEADER_BYTES, Subject,
 };
 
 /// Initial buffer capacity for a section. Most sections fit without reallocation.
@@ -34,6 +36,8 @@ pub(super) struct Outgoing {
 pub(super) struct ControlQueue {
     sections: VecDeque<Outgoing>,
     dropped: u64,
+    /// Whether this peer poses as a release without retirement, which only tests ask for.
+    pub(super) hides_support: bool,
 }
 
 impl ControlQueue {
@@ -113,7 +117,31 @@ impl ControlQueue {
     }
 
     pub(super) fn digest(&mut self, to: SocketAddr, digest: &Digest) {
-        self.push_unicast(to, |out| digest.put(out));
+        let flags = self.support_flag();
+        self.push_unicast(to, |out| digest.put_with(flags, out));
+    }
+
+    const fn support_flag(&self) -> u8 {
+        if self.hides_support { 0 } else { Heads::RETIRES }
+    }
+
+    pub(super) fn departures(&mut self, to: SocketAddr, subject: Subject, entries: &[Departure]) {
+        for entries in entries.chunks(DEPARTURES_MAX) {
+            self.push_unicast(to, |out| Departures::put(subject, entries, out));
+        }
+    }
+
+    /// Queues a retirement in one packet with the end of its pull response.
+    pub(super) fn pulled_retirement(
+        &mut self,
+        to: SocketAddr,
+        entries: &[Departure],
+        end: &Pulled,
+    ) {
+        self.push_unicast(to, |out| {
+            Departures::put(Subject::Retirement, entries, out);
+            end.put(out);
+        });
     }
 
     /// Queues sections in their own packet, encrypted with `key` if it is in the keyring.
@@ -194,12 +222,22 @@ impl ControlQueue {
 
     /// Sends a joining peer's heads and requests all of the recipient's.
     pub(super) fn request_heads(&mut self, to: SocketAddr, streams: &Streams) {
-        self.heads(to, streams, |_| true, Heads::WANTED);
+        self.heads(to, streams, |_| true, Heads::WANTED | self.support_flag());
     }
 
-    /// Sends all heads in response to a joining peer.
-    pub(super) fn all_heads(&mut self, to: SocketAddr, streams: &Streams, flags: u8) {
-        self.heads(to, streams, |_| true, Heads::ALL | flags);
+    /// Sends all heads in response to a joining peer. The response began when the queue had the
+    /// length `start`.
+    pub(super) fn all_heads(&mut self, to: SocketAddr, streams: &Streams, flags: u8, start: usize) {
+        let heads: Vec<Head> = streams.heads(|_| true).collect();
+        let mut chunks = heads.chunks(HEADS_MAX);
+        let last = Heads::new(Heads::ALL | flags, chunks.next_back().unwrap_or_default());
+        chunks.for_each(|chunk| self.list_heads(to, Heads::CONTINUED, chunk));
+        let preceding = u32::try_from(self.len() - start).unwrap_or(u32::MAX);
+        self.push_unicast(to, |out| last.put_after(preceding, out));
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.sections.len()
     }
 
     pub(super) fn front(&self) -> Option<&Outgoing> {

@@ -78,7 +78,8 @@ impl Node {
     ) -> Result<(), DropReason> {
         let peer = from.origin.peer;
         for &(origin, last_seq) in &endings.endings {
-            if origin == self.streams.own() {
+            // Only a released peer takes a retirement for a stream that can be forgotten.
+            if origin == self.streams.own() || origin.is_retirement() && self.tracks(origin) {
                 continue;
             }
             if self.streams.forgotten(origin).is_some_and(|final_seq| last_seq <= final_seq) {
@@ -100,7 +101,7 @@ impl Node {
         Ok(())
     }
 
-    /// Notifies a peer that still tracks these streams that they have been forgotten.
+    /// Notifies a peer that still tracks these streams that they are forgotten or retired.
     pub(super) fn send_forgotten(
         &mut self,
         to: PacketSource,
@@ -109,7 +110,13 @@ impl Node {
         if to.verification != Standing::Proven {
             return;
         }
-        let ending_of = |origin| Some((origin, self.streams.forgotten(origin)?));
+        let mut origins = Vec::from_iter(origins);
+        if !self.retirements.is_unsupported_by(to.origin) {
+            self.send_retired(to.addr, &origins);
+            origins.retain(|&origin| !self.streams.is_retired(origin));
+        }
+        let ending_of =
+            |origin| Some((origin, self.streams.forgotten(origin).filter(|it| it.0 > 0)?));
         let endings: Vec<(Origin, Seq)> = origins.into_iter().filter_map(ending_of).collect();
         if !endings.is_empty() {
             self.control.endings(to.addr, true, &endings);

@@ -2,6 +2,7 @@
 
 use super::Node;
 use crate::id::{Origin, Seq};
+use crate::stream::Marker;
 use crate::time::Instant;
 use crate::wire::batch::Batch;
 
@@ -25,7 +26,7 @@ impl Node {
         self.streams.is_past(origin, seq)
     }
 
-    /// Returns `true` if the stream is not known to have ended, or some member lacks part of it.
+    /// Returns `true` if the stream has records, and is neither forgotten nor retired.
     #[must_use]
     pub fn tracks(&self, origin: Origin) -> bool {
         self.streams.marks(origin).1 > Seq(0)
@@ -42,9 +43,20 @@ impl Node {
         self.streams.logged_at(self.origin(), seq)
     }
 
-    /// Returns the streams forgotten in the last day, with their final sequence numbers and the
-    /// times at which they were forgotten.
+    /// Returns the streams that were recently forgotten or retired, with their final sequence
+    /// numbers and the times at which this peer stopped tracking them.
     pub fn forgotten_streams(&self) -> impl Iterator<Item = (Origin, Seq, Instant)> {
-        self.streams.all_forgotten()
+        self.streams.all_forgotten().filter(|(origin, ..)| !origin.is_retirement())
+    }
+
+    /// Returns what this peer remembers of a stream that it no longer tracks.
+    #[must_use]
+    pub fn marker(&self, origin: Origin) -> Option<Marker> {
+        self.streams.marker(origin)
+    }
+
+    /// Returns all markers, including those of retirements and of empty streams.
+    pub fn markers(&self) -> impl Iterator<Item = (Origin, Marker)> {
+        self.streams.markers()
     }
 }

@@ -4,7 +4,7 @@
 use super::{Node, PacketSource};
 use crate::error::DropReason;
 use crate::horizon::HorizonView;
-use crate::id::{Origin, PeerName, Seq};
+use crate::id::{Origin, PeerId, PeerName, Seq};
 use crate::limits::DIRECT_RECEIVERS_MAX;
 use crate::stream::Advanced;
 use crate::time::{Instant, Now};
@@ -60,8 +60,7 @@ impl Node {
         if !self.streams.joined() && origin != self.streams.own() {
             return Seq(0);
         }
-        let applied = self.streams.marks(origin).0;
-        applied.max(self.streams.forgotten(origin).unwrap_or_default())
+        self.streams.position(origin).max(Seq(self.streams.resumed_position(origin)))
     }
 
     /// Returns the streams whose [`applied_of`](Self::applied_of) may have advanced since the last
@@ -89,8 +88,12 @@ impl Node {
     ///
     /// Its streams end at their known heads and stop holding back the watermark. Returns the number
     /// of streams ended, which is 0 if the peer is live or its streams are unknown or have ended.
+    /// A peer whose name is no longer known can be given by its ID, in 16 hexadecimal digits.
     pub fn forget_peer(&mut self, now: Now, peer: &PeerName) -> usize {
-        let forgotten = self.horizon.forget(peer.id(), &self.streams);
+        let id = u64::from_str_radix(peer.as_str(), 16).ok().map(PeerId);
+        let id = id.filter(|id| id.to_string() == peer.as_str());
+        let ids = id.into_iter().chain([peer.id()]);
+        let forgotten = ids.map(|id| self.horizon.forget(id, &self.streams)).sum();
         self.drive_horizon(now);
         forgotten
     }
@@ -152,6 +155,12 @@ impl Node {
                 self.on_reported_head(now, from, origin, head)?;
             }
             self.horizon.listed(from.origin, &listing, &self.streams, now.at);
+            let origins = listing.entries.iter().map(|&(origin, _)| origin);
+            let retired = Vec::from_iter(origins.filter(|&it| self.streams.is_retired(it)));
+            // A released peer lists a stream for a day, whatever it is told.
+            if !self.retirements.is_unsupported_by(from.origin) {
+                self.send_forgotten(from, retired);
+            }
         }
         Ok(())
     }
@@ -163,10 +172,10 @@ impl Node {
         section: &Section<'_>,
     ) -> Result<(), DropReason> {
         let Farewell { head } = Farewell::take(section)?;
-        if self.is_live_origin(from.origin) {
+        // The news that the member has left may overtake its farewell.
+        if self.is_live_origin(from.origin) || self.horizon.is_departed(from.origin) {
             self.on_reported_head(now, from, from.origin, head)?;
-            self.horizon.learn(from.origin, now.at);
-            self.horizon.close(from.origin, head);
+            self.horizon.farewell(from.origin, head, now.at);
         }
         Ok(())
     }

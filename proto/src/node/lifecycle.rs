@@ -24,6 +24,9 @@ use crate::time::{Instant, Now};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval between a joining peer's requests for heads.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of incomplete responses after which a peer joins anyway. Their contents add up, and a
+/// stream that is in none of them costs a pull or a flush.
+const JOIN_RESPONSES_MAX: u32 = 4;
 /// Interval between announcements to members that have not acknowledged. A member may not yet know
 /// of the joining peer when the first one arrives.
 const ANNOUNCE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,11 +60,23 @@ pub(super) struct Joining {
     /// When a live member was first seen.
     since: Option<Instant>,
     retry_at: Instant,
+    /// The number of sections received since the last request, apart from the end of a response.
+    received: u32,
+    /// What that end said: the number of other sections, and whether their sender is joining.
+    end: Option<(u32, bool)>,
+    /// The number of responses whose end has arrived.
+    responses: u32,
+}
+
+impl Joining {
+    const fn new(since: Option<Instant>, retry_at: Instant) -> Self {
+        Self { since, retry_at, received: 0, end: None, responses: 0 }
+    }
 }
 
 impl Lifecycle {
     pub(super) const fn new(now: Instant) -> Self {
-        Self::Joining { joining: Joining { since: None, retry_at: now }, blocked_until: None }
+        Self::Joining { joining: Joining::new(None, now), blocked_until: None }
     }
 
     /// Returns `true` if publishing is blocked in this state.
@@ -112,10 +127,23 @@ impl Node {
         if let Some(joining) = self.lifecycle.joining()
             && joining.since.is_none()
         {
-            *joining = Joining { since: Some(now.at), retry_at: now.at };
+            *joining = Joining::new(Some(now.at), now.at);
             if let Lifecycle::Joining { blocked_until, .. } = &mut self.lifecycle {
                 *blocked_until = is_new.then_some(now.at + INTRODUCTION_PATIENCE);
             }
+        }
+    }
+
+    /// Counts a section of the response to a request for heads, whose `end` may overtake the rest.
+    pub(super) fn on_join_response(&mut self, now: Now, end: Option<(u32, bool)>) {
+        let Some(joining) = self.lifecycle.joining() else { return };
+        let count = if end.is_some() { &mut joining.responses } else { &mut joining.received };
+        *count = count.saturating_add(1);
+        joining.end = end.or(joining.end);
+        if let Some((expected, from_joiner)) = joining.end
+            && (joining.received >= expected || joining.responses >= JOIN_RESPONSES_MAX)
+        {
+            self.finish_joining(now, from_joiner);
         }
     }
 
@@ -123,7 +151,7 @@ impl Node {
     ///
     /// Heads from another joining peer may be incomplete, so they are accepted only after
     /// [`JOIN_TIMEOUT`].
-    pub(super) fn finish_joining(&mut self, now: Now, from_joiner: bool) {
+    fn finish_joining(&mut self, now: Now, from_joiner: bool) {
         let Some(joining) = self.lifecycle.joining() else { return };
         let within_timeout = joining.since.is_none_or(|since| now.at < since + JOIN_TIMEOUT);
         if from_joiner && within_timeout {
@@ -197,6 +225,7 @@ impl Node {
             && !live.is_empty()
         {
             joining.retry_at = now.at + JOIN_RETRY_INTERVAL;
+            (joining.received, joining.end) = (0, None);
             let peer = live[self.rng.below(live.len())];
             if let Some(addr) = self.spread.addr_of(peer) {
                 self.control.request_heads(addr, &self.streams);

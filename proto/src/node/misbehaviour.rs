@@ -13,6 +13,7 @@ use crate::error::DropReason;
 use crate::id::{Origin, PeerId, Seq};
 use crate::rng::Rng;
 use crate::time::{Instant, Now};
+use crate::wire::section::Departure;
 
 /// Rate limits for pulls. A few 128 KiB responses saturate any link, and small ones at this rate
 /// need less than one core.
@@ -157,6 +158,22 @@ impl Node {
             return Err(DropReason::Throttled);
         }
         Ok(())
+    }
+
+    /// Validates a departures section, all of which is about other peers.
+    pub(super) fn check_departures(
+        &self,
+        now: Now,
+        from: &PacketSource,
+        entries: &[Departure],
+    ) -> Result<(), DropReason> {
+        if !self.trust.is_trusted(now.at, from.origin.peer) {
+            return Err(DropReason::Quarantined);
+        }
+        let is_valid = |it: &Departure| {
+            is_plausible(it.origin, Seq(it.number), self.streams.position(it.origin), now)
+        };
+        if entries.iter().all(is_valid) { Ok(()) } else { Err(DropReason::Implausible) }
     }
 
     /// Returns `true` if the sender's claims about `origin` are accepted. A quarantined peer is

@@ -42,6 +42,7 @@ mod pull_server;
 mod reassembly;
 mod receive;
 mod resume;
+mod retirement;
 mod transfers;
 mod transmit;
 
@@ -82,9 +83,11 @@ use self::outputs::Outputs;
 use self::pull_server::PullServer;
 use self::reassembly::Reassembly;
 use self::resume::Resume;
+use self::retirement::Retirements;
 use self::transmit::SendState;
 
 pub use self::keys::KeyRefusal;
+pub use self::retirement::{RetirementBug, RetirementConfig, RetirementView};
 pub use self::transfers::{Hop, Route, Transfer};
 pub use crate::spread::Destination;
 
@@ -106,6 +109,7 @@ pub struct Node {
     streams: Streams,
     spread: Spread,
     repair: Repair,
+    retirements: Retirements,
     horizon: Horizon,
     clock: HybridClock,
     gate: Gate,
@@ -187,6 +191,7 @@ impl Node {
             streams: Streams::new(own, log),
             spread: Spread::new(config.log_bytes, config.packet_bytes_max),
             repair: Repair::default(),
+            retirements: Retirements::default(),
             horizon,
             clock: HybridClock::default(),
             gate,
@@ -446,9 +451,9 @@ impl Node {
         self.spread.multicast_receivers(now.at)
     }
 
-    /// Returns all known streams.
+    /// Returns all known streams, except applied retirements.
     pub fn streams(&self) -> impl Iterator<Item = StreamView> {
-        self.streams.views(self.driven_at)
+        self.streams.views(self.driven_at).filter(|it| it.missing > 0 || !it.origin.is_retirement())
     }
 
     /// Returns `true` once this peer has adopted the heads of a mesh.
@@ -558,6 +563,7 @@ impl Node {
         }
         self.streams.expire(now.at);
         self.review_endings(now);
+        self.drive_retirement(now);
         self.flush_lost(now);
         self.send_due_acks(now);
         let (live, rng) = (self.spread.members(), &mut self.rng);

@@ -94,6 +94,9 @@ impl Node {
     pub(super) fn flush_lost(&mut self, now: Now) {
         while let Some(part) = self.repair.next_flush(now.at, &mut self.rng) {
             let FlushPart { range, now: part, whole, ends } = part;
+            if whole.is_everything() && self.flush_retired(now, range) {
+                continue;
+            }
             if ends {
                 self.streams.give_up(range, &whole, now.at);
                 self.horizon.applied(range.origin);

@@ -199,6 +199,9 @@ impl Node {
         pull: Pull,
     ) -> Result<(), DropReason> {
         self.trust.limits.check_pull(now.at, from.addr)?;
+        if self.serve_retirement(from, &pull) {
+            return Ok(());
+        }
         let own = self.streams.own();
         if let Some(range) = pull.ranges.iter().find(|range| range.origin == own) {
             self.spread.window.shrink(range.lo);

@@ -22,8 +22,8 @@ use crate::wire::bytes::Reader;
 use crate::wire::packet::{self, HEADER_BYTES, Header};
 use crate::wire::seal::BodyBuffer;
 use crate::wire::section::{
-    self, Ack, BatchHead, Digest, Endings, Fragment, Head, Heads, Kind, Pull, Pulled, Section,
-    Summary, WholeBatch,
+    self, Ack, BatchHead, Departures, Digest, Endings, Fragment, Head, Heads, Kind, Pull, Pulled,
+    Section, Summary, WholeBatch,
 };
 
 /// Number of hello periods for which a multicast confirmation is valid, so that it survives two
@@ -125,6 +125,10 @@ impl Node {
         }
         let (mut skipped_section, mut response_wanted) = (false, false);
         loop {
+            while Departures::is_next(&reader) {
+                let read = self.read_departures(now, sender, &mut reader);
+                read.inspect_err(|&reason| self.record_violation(now, &sender, reason))?;
+            }
             let read = section::next(&mut reader).and_then(|section| {
                 let Some(section) = section else { return Ok(false) };
                 if self.authorize(now, &mut sender, &header, &section)? {
@@ -197,7 +201,11 @@ impl Node {
                 Ok(())
             }
             Kind::Endings => self.on_endings(now, from, &Endings::take(section)?),
-            Kind::Digest => self.on_digest(now, from, &Digest::take(section)?),
+            Kind::Digest => {
+                let digest = Digest::take(section)?;
+                self.retirements.note_support(from.origin, section.flags & Heads::RETIRES != 0);
+                self.on_digest(now, from, &digest)
+            }
             Kind::Swim => self.on_swim(now, section),
             Kind::Hello => self.on_hello(now, from, section),
             Kind::Directory if !self.outputs.has_capacity() => Err(DropReason::Backlog),
@@ -328,7 +336,7 @@ impl Node {
 
     /// Records a head that a peer reported, and schedules a pull if records are missing.
     pub(super) fn on_head(&mut self, now: Now, from: PeerId, head: Head) -> Result<(), DropReason> {
-        if self.streams.hear(head, from, now.at)? {
+        if self.streams.hear(head, from, now.at)? && !self.retirements.is_pending(head.origin) {
             self.schedule_pull(now, from, head.origin);
         }
         Ok(())
@@ -363,7 +371,9 @@ impl Node {
             }
             self.on_head(now, from.origin.peer, head)?;
         }
-        self.send_forgotten(from, forgotten);
+        if !forgotten.is_empty() {
+            self.send_forgotten(from, forgotten);
+        }
         if flags & (Heads::LEAVING | Heads::ACCEPTED) != 0 {
             self.on_handover(from, &heads);
         }
@@ -383,11 +393,18 @@ impl Node {
             self.trust.limits.check_heads(now.at, from.addr)?;
             // From now on, no peer that relies on this one's proofs can overlook the joining peer.
             self.horizon.learn(from.origin, now.at);
+            self.retirements.note_support(from.origin, flags & Heads::RETIRES != 0);
+            let start = self.control.len();
+            if flags & Heads::RETIRES != 0 {
+                self.send_departures(now, from.addr);
+            }
             let extra_flags = if self.streams.joined() { 0 } else { Heads::FROM_JOINER };
-            self.control.all_heads(from.addr, &self.streams, extra_flags);
+            self.control.all_heads(from.addr, &self.streams, extra_flags, start);
         }
         if flags & Heads::ALL != 0 {
-            self.finish_joining(now, flags & Heads::FROM_JOINER != 0);
+            self.on_join_response(now, Some((section.word, flags & Heads::FROM_JOINER != 0)));
+        } else if flags & Heads::CONTINUED != 0 {
+            self.on_join_response(now, None);
         }
         Ok(())
     }

@@ -93,6 +93,9 @@ impl Node {
             });
             resume.is_done = heads.is_empty();
         }
+        if resume.is_done {
+            self.streams.finish_resuming();
+        }
         resume.is_done
     }
 }

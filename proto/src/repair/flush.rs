@@ -70,6 +70,10 @@ impl Flushes {
         self.active.insert(range.origin, ActiveFlush { range, affected, parts, due: now });
     }
 
+    pub(super) fn cancel(&mut self, origin: Origin) {
+        self.active.remove(&origin);
+    }
+
     pub(super) fn is_active(&self, origin: Origin) -> bool {
         self.active.contains_key(&origin)
     }

@@ -226,6 +226,11 @@ impl Repair {
         self.gaps.remove(&origin);
     }
 
+    /// Omits the remaining parts of a stream's flush, because another flush has covered them.
+    pub(crate) fn cancel_flush(&mut self, origin: Origin) {
+        self.flushes.cancel(origin);
+    }
+
     /// Returns the number of streams under repair.
     #[must_use]
     pub fn open(&self) -> usize {

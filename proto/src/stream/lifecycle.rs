@@ -5,12 +5,12 @@
 //! reopens the stream.
 //!
 //! When every peer that could need the stream has reported the same ending, it is *forgotten*. Only
-//! its final sequence number is kept, for a day, to recognise late heads. Its records stay in the
-//! log until normal eviction, because a peer that has just joined may still be pulling them.
+//! its [`Marker`] is kept, for a day unless the stream is retired. Its records stay in the log
+//! until normal eviction, because a peer that has just joined may still be pulling them.
 
-use super::{Stream, Streams, bucket_of, stream_fingerprint};
+use super::{Marker, MarkerBasis, Stream, Streams, bucket_of, stream_fingerprint};
 use crate::id::{Origin, PeerId, Seq};
-use crate::limits::{ENDED_AFTER, FORGOTTEN_AGE, FORGOTTEN_MAX};
+use crate::limits::{ENDED_AFTER, FORGOTTEN_AGE};
 use crate::time::Instant;
 use crate::wire::section::StreamRange;
 
@@ -59,6 +59,7 @@ impl Streams {
         for (&origin, stream) in self.streams.iter_mut().rev() {
             let state = match state_of(origin) {
                 _ if origin == own => OriginState::Open,
+                _ if origin.is_retirement() => OriginState::Closed,
                 OriginState::Open => OriginState::Open,
                 _ if newer == Some(origin.peer) => OriginState::Superseded,
                 OriginState::Down if stream.state.is_over() => stream.state,
@@ -68,8 +69,12 @@ impl Streams {
             if state != stream.state {
                 (stream.state, stream.state_changed_at) = (state, now);
             }
+            stream.is_history = stream.has_ended(now);
         }
-        self.forgotten.retain(|_, (_, at)| *at + FORGOTTEN_AGE > now);
+        // Retired streams leave by count, and are usually the only ones here.
+        if self.forgotten.len() > self.retired.len() {
+            self.forgotten.retain(|_, marker| marker.is_retired || marker.at + FORGOTTEN_AGE > now);
+        }
         // An empty stream has no ending to agree on, so it is dropped without reports.
         let log = &mut self.log;
         self.streams.retain(|&origin, stream| {
@@ -92,6 +97,8 @@ impl Streams {
         self.streams
             .iter()
             .filter(move |(_, stream)| stream.head > 0 && stream.has_ended(now))
+            // Only a later retirement may remove one.
+            .filter(|(origin, _)| !origin.is_retirement())
             .map(|(&origin, stream)| (origin, Seq(stream.head)))
     }
 
@@ -104,28 +111,28 @@ impl Streams {
     /// Returns the final sequence number of a forgotten stream.
     #[must_use]
     pub fn forgotten(&self, origin: Origin) -> Option<Seq> {
-        self.forgotten.get(&origin).map(|&(last_seq, _)| Seq(last_seq))
+        self.forgotten.get(&origin).map(|marker| marker.last)
     }
 
     /// Returns all forgotten streams, with their final sequence numbers and the times at which they
     /// were forgotten.
     pub fn all_forgotten(&self) -> impl Iterator<Item = (Origin, Seq, Instant)> {
-        self.forgotten.iter().map(|(&origin, &(last_seq, at))| (origin, Seq(last_seq), at))
+        let markers = self.markers().filter(|(_, marker)| marker.last.0 > 0);
+        markers.map(|(origin, marker)| (origin, marker.last, marker.at))
     }
 
     /// Forgets a stream's positions. Its batches stay in the log until they are evicted.
     pub fn forget(&mut self, origin: Origin, now: Instant) {
-        let Some(stream) = self.streams.remove(&origin) else { return };
+        if let Some(stream) = self.untrack(origin) {
+            self.insert_marker(origin, Marker::new(Seq(stream.head), now, MarkerBasis::Agreement));
+        }
+    }
+
+    pub(super) fn untrack(&mut self, origin: Origin) -> Option<Stream> {
+        let stream = self.streams.remove(&origin)?;
         self.buckets[bucket_of(origin)] ^= stream_fingerprint(origin, stream.head);
         self.log.forget(origin);
-        if self.forgotten.len() >= FORGOTTEN_MAX {
-            let oldest = self.forgotten.iter().map(|(&origin, &(_, at))| (at, origin)).min();
-            if let Some((_, oldest)) = oldest {
-                self.forgotten.remove(&oldest);
-            }
-        }
-        self.forgotten.insert(origin, (stream.head, now));
-        self.advanced.add(origin);
+        Some(stream)
     }
 
     /// Resumes tracking a forgotten stream from its ending, because its origin has returned.
@@ -143,8 +150,9 @@ impl Streams {
     pub(super) fn evict_stream(&mut self, now: Instant) {
         let candidates =
             self.streams.iter().filter(|(_, stream)| stream.state != OriginState::Open);
-        let oldest =
-            candidates.min_by_key(|(_, stream)| (stream.applied < stream.head, stream.moved_at));
+        let oldest = candidates.min_by_key(|(origin, stream)| {
+            (origin.is_retirement(), stream.applied < stream.head, stream.moved_at)
+        });
         let Some((&origin, stream)) = oldest else { return };
         if let Some((lo, _)) = stream.missing().next() {
             let hi = Seq(stream.head);

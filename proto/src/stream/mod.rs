@@ -9,10 +9,11 @@
 
 mod lifecycle;
 mod log;
+mod markers;
 mod positions;
 mod summary;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use crate::error::DropReason;
@@ -27,6 +28,7 @@ use crate::wire::seal::BodyBuffer;
 use crate::wire::section::{Head, StreamRange};
 
 use self::log::Log;
+pub use self::markers::{Marker, MarkerBasis};
 pub use self::positions::Marks;
 
 pub use self::lifecycle::OriginState;
@@ -90,6 +92,8 @@ struct Stream {
     /// The state of the origin, which last changed at `state_changed_at`.
     state: OriginState,
     state_changed_at: Instant,
+    /// Whether the stream had ended at the last review.
+    is_history: bool,
 }
 
 impl Stream {
@@ -148,11 +152,15 @@ pub struct Streams {
     /// The positions of a previous process, after a warm restart. If set, no records are skipped
     /// while joining.
     resumed: Option<BTreeMap<Origin, u64>>,
+    /// See [`Streams::finish_resuming`].
+    has_resumed: bool,
     adopted: bool,
     /// When any head last advanced.
     moved_at: Instant,
-    /// The final sequence number of each forgotten stream, and when it was forgotten.
-    forgotten: BTreeMap<Origin, (u64, Instant)>,
+    /// The markers of the streams that are forgotten or retired.
+    forgotten: BTreeMap<Origin, Marker>,
+    /// The retired streams, oldest first. Some may have reopened since.
+    retired: VecDeque<Origin>,
     lost: Vec<StreamRange>,
     advanced: Advanced,
 }
@@ -184,16 +192,18 @@ impl Streams {
             buckets: [0; DIGEST_BUCKETS],
             joined: false,
             resumed: None,
+            has_resumed: false,
             adopted: false,
             moved_at: Instant::ZERO,
             forgotten: BTreeMap::new(),
+            retired: VecDeque::new(),
             lost: Vec::new(),
             advanced: Advanced::All,
         }
     }
 
     /// Returns `true` if a newly discovered stream is pulled from its start instead of adopted.
-    const fn pulls_from_start(&self) -> bool {
+    pub(crate) const fn pulls_from_start(&self) -> bool {
         self.joined || self.resumed.is_some()
     }
 
@@ -250,7 +260,7 @@ impl Streams {
             return Ok(());
         }
         // Read this before evicting: forgetting another stream may displace this entry.
-        let known = self.forgotten.get(&origin).map_or(0, |&(last_seq, _)| last_seq);
+        let known = self.forgotten.get(&origin).map_or(0, |marker| marker.last.0);
         let known = known.max(self.resumed_position(origin));
         if self.streams.len() >= STREAMS_MAX {
             self.evict_stream(now);
@@ -352,8 +362,8 @@ impl Streams {
         if head.origin == self.own || head.head.0 == 0 || head.head <= known {
             return Ok(false);
         }
-        let pull_all =
-            self.pulls_from_start() || (head.floor.0 <= 1 && head.head.0 <= JOIN_PULL_RECORDS_MAX);
+        let is_short = head.floor.0 <= 1 && head.head.0 <= JOIN_PULL_RECORDS_MAX;
+        let pull_all = self.pulls_from_start() || (is_short && !head.origin.is_retirement());
         // A peer that joins later is tracked before it has records, so an untracked stream is an
         // old one.
         let is_old = !self.streams.contains_key(&head.origin);
@@ -471,6 +481,12 @@ impl Streams {
             .map_or_else(Default::default, |stream| (Seq(stream.applied), Seq(stream.head)))
     }
 
+    /// Returns the position up to which a stream is applied, whether or not it is still tracked.
+    pub(crate) fn position(&self, origin: Origin) -> Seq {
+        let tracked = self.streams.get(&origin).map(|stream| Seq(stream.applied));
+        tracked.or_else(|| self.forgotten(origin)).unwrap_or_default()
+    }
+
     /// Returns `true` if a joining peer adopted the stream at its head and has not flushed its
     /// caches yet, so the stream's positions overstate what the caches reflect.
     #[must_use]
@@ -531,7 +547,10 @@ impl Streams {
     }
 
     fn head_of(&self, origin: Origin, stream: &Stream) -> Head {
-        Head { origin, head: Seq(stream.head), floor: Seq(self.log.floor(origin)) }
+        // A floor above the head makes a joining peer adopt the stream instead of replaying it.
+        let is_history = stream.is_history || origin.is_retirement();
+        let floor = if is_history { stream.head + 1 } else { self.log.floor(origin) };
+        Head { origin, head: Seq(stream.head), floor: Seq(floor) }
     }
 
     /// Returns the head of this peer's stream.

@@ -50,15 +50,22 @@ impl Streams {
     }
 
     /// Returns the position up to which the previous process had applied a stream.
-    pub(super) fn resumed_position(&self, origin: Origin) -> u64 {
+    pub(crate) fn resumed_position(&self, origin: Origin) -> u64 {
         let resumed = self.resumed.as_ref().and_then(|resumed| resumed.get(&origin));
         resumed.copied().unwrap_or_default()
+    }
+
+    /// Stops saving the positions of the previous process, which would otherwise accumulate over
+    /// restarts. Call this after catching up, when every listed stream has been mentioned.
+    pub(crate) const fn finish_resuming(&mut self) {
+        self.has_resumed = true;
     }
 
     /// Returns the positions applied by this process, or by the process that it resumed from.
     #[must_use]
     pub fn marks_to_resume(&self) -> Marks {
-        let saved = self.resumed.iter().flatten().map(|(&origin, &applied)| (origin, Seq(applied)));
+        let saved = self.resumed.iter().filter(|_| !self.has_resumed).flatten();
+        let saved = saved.map(|(&origin, &applied)| (origin, Seq(applied)));
         let applied = self.all_marks().map(|(origin, applied, _)| (origin, applied));
         let forgotten = self.all_forgotten().map(|(origin, last, _)| (origin, last));
         let forgotten: BTreeMap<Origin, Seq> = forgotten.collect();

@@ -167,7 +167,7 @@ fn merging_meshes_recover_forgotten_streams() {
 }
 
 #[test]
-fn isolated_peer_recovers_forgotten_stream_on_joining() {
+fn isolated_peer_flushes_once_for_forgotten_stream_on_joining() {
     let leave = |net: &mut Net| {
         let now = net.now();
         net.node(0).leave(now);
@@ -195,7 +195,8 @@ fn isolated_peer_recovers_forgotten_stream_on_joining() {
         net.node(4).set_seeds(now, vec![seed_addr]);
         net.drive(4);
         net.wait_until("members agree", 60 * SECOND, Net::all_agree_on_members);
-        net.wait_until("peer 4 has caught up", 2 * SECOND, |net| net.peer(4).has_all(gone, 100));
-        assert_eq!(flushes(&net), 0, "the records are still logged");
+        net.wait_until("peer 4 has flushed", 2 * SECOND, |net| net.peer(4).flushed.is_everything());
+        net.run_for(20 * SECOND);
+        assert_eq!((flushes(&net), net.peer(4).node.applied_of(gone).0), (1, 100));
     }
 }

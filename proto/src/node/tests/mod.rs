@@ -11,6 +11,7 @@ mod leave;
 mod mtu;
 mod net;
 mod repair;
+mod retirement;
 
 use std::time::Duration;
 

@@ -50,6 +50,10 @@ impl<'a> Heads<'a> {
     pub const LEAVING: u8 = 16;
     /// The sender has applied the listed streams, and will hand them over before it leaves.
     pub const ACCEPTED: u8 = 32;
+    /// The sender supports retirement (W-32). Set with [`WANTED`](Self::WANTED), and in digests.
+    pub(crate) const RETIRES: u8 = 64;
+    /// The section is part of the response to [`WANTED`](Self::WANTED), but not its last.
+    pub(crate) const CONTINUED: u8 = 128;
 
     /// Creates a section with at most [`HEADS_MAX`] heads.
     #[must_use]
@@ -68,11 +72,16 @@ impl<'a> Heads<'a> {
 
     /// Appends the section.
     pub fn put(&self, out: &mut Vec<u8>) {
+        self.put_after(0, out);
+    }
+
+    /// Like [`put`](Self::put), for the end of a response that has `preceding` other sections.
+    pub(crate) fn put_after(&self, preceding: u32, out: &mut Vec<u8>) {
         debug_assert!(
             self.iter().count() <= HEADS_MAX,
             "the caller must limit the number of heads"
         );
-        put(out, Kind::Heads, self.flags, 0, |out| {
+        put(out, Kind::Heads, self.flags, preceding, |out| {
             for head in self.iter() {
                 put_origin(out, head.origin);
                 out.put_u64(head.head.0);
@@ -158,7 +167,12 @@ pub struct Digest {
 impl Digest {
     /// Appends the fingerprint.
     pub fn put(&self, out: &mut Vec<u8>) {
-        put(out, Kind::Digest, u8::from(self.ask), 0, |out| {
+        self.put_with(0, out);
+    }
+
+    /// Like [`put`](Self::put), with further flags.
+    pub(crate) fn put_with(&self, flags: u8, out: &mut Vec<u8>) {
+        put(out, Kind::Digest, u8::from(self.ask) | flags, 0, |out| {
             out.put_u64(self.nonce);
             for bucket in self.buckets {
                 out.put_u64(bucket);

@@ -10,6 +10,7 @@
 
 mod batch;
 mod challenge;
+mod departures;
 mod endings;
 mod freshness;
 mod heads;
@@ -23,6 +24,7 @@ use crate::wire::bytes::{Reader, Write};
 pub use self::batch::{BATCH_HEADER_BYTES_MAX, BatchHead, Fragment, Interval, Part, WholeBatch};
 pub(crate) use self::batch::{FLAG_REPAIR, mark_repair};
 pub use self::challenge::{Challenge, Cookie, Keys, Response};
+pub(crate) use self::departures::{Departure, Departures, Subject};
 pub use self::endings::Endings;
 pub use self::freshness::{
     AGE_UNKNOWN, Class, Farewell, FreshnessQuery, FreshnessReply, Listed, Listing, PartReply,
@@ -144,24 +146,34 @@ pub struct Section<'a> {
 /// Returns [`DropReason::Truncated`] if a section extends past the end of the packet.
 pub fn next<'a>(reader: &mut Reader<'a>) -> Result<Option<Section<'a>>, DropReason> {
     while !reader.is_empty() {
-        let kind = Kind::from_wire(reader.u8()?);
-        let flags = reader.u8()?;
-        let len = usize::from(reader.u16()?);
-        let word = reader.u32()?;
-        let body = reader.take(len)?;
-        reader.take((padded(len) - len).min(reader.rest().len()))?;
-        if let Some(kind) = kind {
+        let (kind, flags, word, body) = take_raw(reader)?;
+        if let Some(kind) = Kind::from_wire(kind) {
             return Ok(Some(Section { kind, flags, word, body }));
         }
     }
     Ok(None)
 }
 
+/// Reads the kind, flags, word and content of one section.
+#[inline]
+fn take_raw<'a>(reader: &mut Reader<'a>) -> Result<(u8, u8, u32, &'a [u8]), DropReason> {
+    let (kind, flags) = (reader.u8()?, reader.u8()?);
+    let len = usize::from(reader.u16()?);
+    let word = reader.u32()?;
+    let body = reader.take(len)?;
+    reader.take((padded(len) - len).min(reader.rest().len()))?;
+    Ok((kind, flags, word, body))
+}
+
 /// Appends a section whose content `fill` writes. The length of `out` must be a multiple of eight.
 pub fn put(out: &mut Vec<u8>, kind: Kind, flags: u8, word: u32, fill: impl FnOnce(&mut Vec<u8>)) {
+    put_raw(out, kind as u8, flags, word, fill);
+}
+
+fn put_raw(out: &mut Vec<u8>, kind: u8, flags: u8, word: u32, fill: impl FnOnce(&mut Vec<u8>)) {
     debug_assert!(out.len().is_multiple_of(8), "sections must be 8-byte aligned");
     let start = out.len();
-    out.put_u8(kind as u8);
+    out.put_u8(kind);
     out.put_u8(flags);
     out.put_u16(0);
     out.put_u32(word);

@@ -1,0 +1,62 @@
+//! The watermark's view of streams whose origins are not live, until they are retired.
+
+use std::time::Duration;
+
+use super::{Horizon, Policy};
+use crate::id::{Origin, Seq};
+use crate::time::Instant;
+
+/// A listed stream whose origin is not a live member.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Departed {
+    pub(crate) origin: Origin,
+    /// For how long the origin has not been live.
+    pub(crate) absence: Duration,
+    /// The final sequence number, if the stream is closed.
+    pub(crate) closed: Option<Seq>,
+    /// Whether the origin itself announced that number.
+    pub(crate) has_farewell: bool,
+}
+
+impl Horizon {
+    pub(crate) fn departed(&self, own: Origin, now: Instant) -> impl Iterator<Item = Departed> {
+        let departed = self.listable().filter(move |(origin, it)| !it.live && *origin != own);
+        departed.map(move |(origin, proofs)| Departed {
+            origin,
+            absence: proofs.absence(now),
+            closed: proofs.closed,
+            has_farewell: proofs.has_farewell,
+        })
+    }
+
+    /// Returns `true` if the stream is listed and its origin is not a live member.
+    pub(crate) fn is_departed(&self, origin: Origin) -> bool {
+        self.tracked.get(&origin).is_some_and(|proofs| !proofs.live && proofs.is_listed)
+    }
+
+    /// Closes a stream at the head that its leaving origin announced.
+    pub(crate) fn farewell(&mut self, origin: Origin, head: Seq, now: Instant) {
+        self.learn(origin, now);
+        self.close(origin, head);
+        if let Some(proofs) = self.tracked.get_mut(&origin) {
+            proofs.has_farewell = true;
+        }
+    }
+
+    /// Takes over another peer's measure of an origin's absence, so that its timers do not restart.
+    pub(crate) fn learn_absence(&mut self, origin: Origin, absence: Duration, now: Instant) {
+        self.learn(origin, now);
+        if let Some(proofs) = self.tracked.get_mut(&origin).filter(|proofs| !proofs.live) {
+            proofs.absent_before += absence.saturating_sub(proofs.absence(now));
+        }
+    }
+
+    /// Stops listing a retired stream. A strict watermark presumes nothing, and keeps waiting.
+    pub(crate) fn retire(&mut self, origin: Origin, is_presumed: bool) {
+        let is_awaited = is_presumed && self.config.policy == Policy::Strict;
+        match self.tracked.get_mut(&origin) {
+            Some(proofs) if is_awaited && proofs.closed.is_none() => proofs.is_listed = false,
+            _ => self.dirty |= self.tracked.remove(&origin).is_some(),
+        }
+    }
+}

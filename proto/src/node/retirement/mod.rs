@@ -1,0 +1,201 @@
+//! Retirement: how a mesh stops advertising the streams of departed processes (W-32).
+//!
+//! A *retirement* is a closed stream of one record, which names other streams and their final
+//! positions. It counts as applied once all of those are, and is then advertised in their place.
+//! Each retirement also names the earlier ones, so a mesh normally advertises only its latest. A
+//! peer that was absent finds a gap there, which leads to everything that it missed.
+//!
+//! [`publish`] decides what to retire, [`apply`] handles retirements, and [`markers`] tells joining
+//! and outdated peers about streams that are gone.
+
+mod apply;
+mod markers;
+mod publish;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::{Node, PacketSource};
+use crate::admit::Standing;
+use crate::error::DropReason;
+use crate::id::{Origin, Seq};
+use crate::limits::{MARKERS_MAX, PRESUMED_AFTER, RETIREMENTS_MAX, UNRETIRED_MAX};
+use crate::member::MEMBERS_MAX;
+use crate::time::{Instant, Now};
+use crate::wire::bytes::Reader;
+use crate::wire::section::{Departure, Departures, Subject};
+
+/// The limits of retirement. Simulations lower them, so that a short run reaches them.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct RetirementConfig {
+    /// See [`PRESUMED_AFTER`].
+    pub presumed_after: Duration,
+    /// See [`UNRETIRED_MAX`].
+    pub unretired_max: usize,
+    /// See [`RETIREMENTS_MAX`].
+    pub retirements_max: usize,
+    /// See [`MARKERS_MAX`].
+    pub markers_max: usize,
+    /// An injected bug, which has an effect only with the feature `planted`.
+    pub bug: Option<RetirementBug>,
+}
+
+/// A rule of retirement that a peer breaks on purpose, to show that the checkers notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RetirementBug {
+    /// The peer neither reads nor publishes retirements, like the releases up to `fc357ba`.
+    Unsupported,
+    /// A retirement counts as applied although the streams that it names are not.
+    SkipsRecords,
+    /// A joining peer restarts the timers of unreachable origins.
+    RestartsTimers,
+}
+
+/// The state of retirement on one peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RetirementView {
+    /// The number of streams that a freshness reply lists.
+    pub listed: usize,
+    /// A live member whose release does not support retirement, which stops it in the whole mesh.
+    pub blocked_by: Option<Origin>,
+    /// When [`UNRETIRED_MAX`] was last exceeded.
+    pub overflowed_at: Option<Instant>,
+}
+
+/// An applied retirement.
+#[derive(Debug)]
+struct Applied {
+    entries: Vec<Departure>,
+    /// The entries for which this peer had no marker before.
+    removed: Vec<(Origin, Seq)>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Retirements {
+    config: RetirementConfig,
+    /// The retirements that wait for the streams that they name, in order of arrival.
+    pending: Vec<(Origin, Vec<Departure>)>,
+    applied: BTreeMap<Origin, Applied>,
+    /// The keys of `applied`, oldest first.
+    order: VecDeque<Origin>,
+    applied_total: u64,
+    /// Whether each member supports retirement, if that is known.
+    support: BTreeMap<Origin, bool>,
+    /// Since when each stream could have been retired.
+    eligible_since: BTreeMap<Origin, Instant>,
+    /// The listed streams that another peer has retired, and whether it presumed their end.
+    outdated: BTreeMap<Origin, bool>,
+    next_round_at: Instant,
+    overflowed_at: Option<Instant>,
+}
+
+impl Default for RetirementConfig {
+    fn default() -> Self {
+        Self {
+            presumed_after: PRESUMED_AFTER,
+            unretired_max: UNRETIRED_MAX,
+            retirements_max: RETIREMENTS_MAX,
+            markers_max: MARKERS_MAX,
+            bug: None,
+        }
+    }
+}
+
+impl Retirements {
+    fn has_bug(&self, bug: RetirementBug) -> bool {
+        cfg!(any(test, feature = "planted")) && self.config.bug == Some(bug)
+    }
+
+    /// Returns `true` if this is a retirement whose entries have arrived, so that it needs no pull.
+    pub(super) fn is_pending(&self, origin: Origin) -> bool {
+        origin.is_retirement() && self.pending.iter().any(|(id, _)| *id == origin)
+    }
+
+    pub(super) fn note_support(&mut self, origin: Origin, is_supported: bool) {
+        // Each round removes those that are not members.
+        if self.support.len() < 2 * MEMBERS_MAX {
+            self.support.insert(origin, is_supported);
+        }
+    }
+
+    pub(super) fn is_unsupported_by(&self, origin: Origin) -> bool {
+        self.support.get(&origin) == Some(&false)
+    }
+}
+
+impl Node {
+    /// Replaces the limits of retirement. Call this before the node receives a packet.
+    pub fn set_retirement(&mut self, config: RetirementConfig) {
+        self.retirements.config = config;
+        self.control.hides_support = self.retirements.has_bug(RetirementBug::Unsupported);
+    }
+
+    /// Returns the state of retirement, for diagnostics.
+    #[must_use]
+    pub fn retirement_view(&self) -> RetirementView {
+        let Retirements { support, overflowed_at, .. } = &self.retirements;
+        RetirementView {
+            listed: self.horizon.listed_count(),
+            blocked_by: support.iter().find(|(_, it)| !**it).map(|(&origin, _)| origin),
+            overflowed_at: *overflowed_at,
+        }
+    }
+
+    /// Returns the number of retirements that this peer has applied.
+    #[must_use]
+    pub const fn retirements_applied(&self) -> u64 {
+        self.retirements.applied_total
+    }
+
+    /// Returns the streams that a retirement removed from this peer, with their final positions.
+    /// Returns `None` if this peer skipped, flushed or has evicted the retirement.
+    #[must_use]
+    pub fn retired_by(&self, retirement: Origin) -> Option<&[(Origin, Seq)]> {
+        self.retirements.applied.get(&retirement).map(|applied| &applied.removed[..])
+    }
+
+    pub(super) fn read_departures(
+        &mut self,
+        now: Now,
+        from: PacketSource,
+        reader: &mut Reader<'_>,
+    ) -> Result<(), DropReason> {
+        let Some(Departures { subject, entries }) = Departures::take(reader)? else {
+            return Ok(());
+        };
+        if from.verification != Standing::Proven
+            || self.retirements.has_bug(RetirementBug::Unsupported)
+        {
+            return Ok(());
+        }
+        self.check_departures(now, &from, &entries)?;
+        match subject {
+            Subject::Retirement => return self.on_retirement(now, from, entries),
+            Subject::Absent => self.on_absences(now, &entries),
+            _ if !self.streams.pulls_from_start() => self.copy_markers(now, subject, &entries),
+            Subject::Retired => self.on_retired(now, from, &entries)?,
+            Subject::Forgotten => {}
+        }
+        self.on_join_response(now, None);
+        Ok(())
+    }
+
+    /// Applies the retirements that are complete, and publishes those that are due.
+    #[inline]
+    pub(super) fn drive_retirement(&mut self, now: Now) {
+        let is_due = now.at >= self.retirements.next_round_at;
+        // The driver looks up the streams of its outputs, and a handover needs its streams.
+        if (is_due || !self.retirements.pending.is_empty())
+            && self.outputs.are_applied()
+            && self.lifecycle.is_staying()
+        {
+            self.apply_retirements(now);
+            if is_due {
+                self.run_retirement_round(now);
+            }
+        }
+    }
+}

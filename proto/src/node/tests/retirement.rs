@@ -1,0 +1,278 @@
+//! Mesh tests of retirement, under processes that keep coming and going.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::net::{Net, addr, config};
+use super::{SECOND, origin, publish, wait_until_joined};
+use crate::event::{FlushReason, NodeConfig};
+use crate::horizon::Policy;
+use crate::id::{Origin, PeerName, Seq};
+use crate::node::{RetirementBug, RetirementConfig};
+use crate::rng::Rng;
+use crate::time::Instant;
+
+const PRESUMED_AFTER: Duration = Duration::from_secs(100);
+
+/// A mesh in which every process has a new name, and peers 0 to 2 start first.
+struct Fleet {
+    net: Net,
+    limits: RetirementConfig,
+    /// The last sequence number of each process that left with its records confirmed, and when.
+    visitors: BTreeMap<Origin, (u64, Instant)>,
+}
+
+impl Fleet {
+    fn new(seed: u64, configure: impl Fn(&mut RetirementConfig)) -> Self {
+        let mut limits = RetirementConfig { presumed_after: PRESUMED_AFTER, ..Default::default() };
+        configure(&mut limits);
+        let mut fleet = Self { net: Net::new(seed), limits, visitors: BTreeMap::new() };
+        for _ in 0..3 {
+            fleet.start(0, |_| {});
+        }
+        wait_until_joined(&mut fleet.net);
+        fleet
+    }
+
+    fn start(&mut self, seed: usize, configure: impl Fn(&mut NodeConfig)) -> usize {
+        let index = self.net.peers.len();
+        let mut config = config(index, index as u64 + 1);
+        configure(&mut config);
+        self.net.start(index, config, &[addr(seed)]);
+        self.net.node(index).set_retirement(self.limits);
+        index
+    }
+
+    fn join(&mut self, seed: usize, configure: impl Fn(&mut NodeConfig)) -> usize {
+        let index = self.start(seed, configure);
+        self.net.run_for(SECOND);
+        index
+    }
+
+    fn leave(&mut self, index: usize) -> bool {
+        let now = self.net.now();
+        self.net.node(index).leave(now);
+        self.net.drive(index);
+        self.net.wait_until("left", 3 * SECOND, |net| net.peer(index).left.is_some());
+        let is_confirmed = self.net.peer(index).left == Some(true);
+        self.net.kill(index);
+        is_confirmed
+    }
+
+    /// Runs a process that publishes and leaves, and cannot reach the peers in `absent`.
+    fn visit(&mut self, seed: usize, records: u64, absent: &[usize]) -> Origin {
+        self.net.set_partition(&[self.net.peers.len()], absent, true);
+        let index = self.join(seed, |_| {});
+        publish(&mut self.net, index, records);
+        let origin = origin(&self.net, index);
+        if self.leave(index) && records > 0 {
+            self.visitors.insert(origin, (records, self.net.now));
+        }
+        origin
+    }
+
+    fn crash(&mut self, records: u64) -> Origin {
+        let index = self.join(0, |_| {});
+        publish(&mut self.net, index, records);
+        self.net.run_for(SECOND);
+        let origin = origin(&self.net, index);
+        self.net.kill(index);
+        origin
+    }
+
+    /// Lets 40 visitors pass while peer 2 is partitioned, and heals the partition.
+    fn churn_without_peer_2(&mut self) {
+        self.net.set_partition(&[2], &[0, 1], true);
+        self.net.run_for(20 * SECOND);
+        for _ in 0..40 {
+            self.visit(0, 3, &[2]);
+        }
+        self.net.run_for(20 * SECOND);
+        assert_eq!(self.listed(0), 4, "a partitioned member does not delay retirement");
+        self.net.set_partition(&[2], &[0, 1], false);
+        self.net.wait_until("healed", 60 * SECOND, Net::all_agree_on_members);
+        self.net.run_for(10 * SECOND);
+    }
+
+    fn listed(&self, index: usize) -> usize {
+        self.net.peer(index).node.retirement_view().listed
+    }
+
+    /// Returns `true` if a peer's driver has received the records of all visitors that left before.
+    fn has_visitors(&self, index: usize, before: Instant) -> bool {
+        let mut visitors = self.visitors.iter().filter(|(_, (_, at))| *at <= before);
+        visitors.all(|(&origin, &(last, _))| self.net.peer(index).has_all(origin, last))
+    }
+
+    fn is_fresh(&self, index: usize) -> bool {
+        self.net.horizon(index) > Some(self.net.now - 2 * SECOND)
+    }
+}
+
+#[test]
+fn joiner_replays_no_departed_stream_and_flushes_once() {
+    let mut fleet = Fleet::new(1, |_| {});
+    for records in [0, 1, 5_000].repeat(10) {
+        fleet.visit(0, records, &[]);
+    }
+    fleet.net.run_for(10 * SECOND);
+    let retirements = fleet.net.peer(0).node.retirements_applied();
+    let joiner = fleet.join(0, |_| {});
+    assert!(fleet.is_fresh(joiner));
+    fleet.net.run_for(120 * SECOND);
+    let peer = fleet.net.peer(joiner);
+    assert_eq!((&peer.flushes[..], peer.applied.len()), (&[FlushReason::Joined][..], 0));
+    for (&origin, &(last, _)) in &fleet.visitors {
+        assert_eq!(peer.node.applied_of(origin), Seq(last), "tokens are still satisfied");
+    }
+    for index in 0..3 {
+        assert_eq!(fleet.listed(index), 5, "four members and one retirement");
+        assert_eq!(fleet.net.peer(index).flushes, []);
+        assert_eq!(fleet.net.peer(index).node.retirements_applied(), retirements);
+    }
+}
+
+#[test]
+fn partitioned_peer_recovers_retired_streams() {
+    for bug in [None, Some(RetirementBug::SkipsRecords)] {
+        let mut fleet = Fleet::new(2, |limits| limits.bug = bug);
+        fleet.churn_without_peer_2();
+        assert_eq!(fleet.has_visitors(2, fleet.net.now), bug.is_none());
+        assert_eq!((fleet.net.peer(2).flushes.len(), fleet.listed(2)), (0, 4));
+    }
+}
+
+#[test]
+fn peer_that_missed_more_retirements_than_are_kept_flushes_once() {
+    let mut fleet = Fleet::new(3, |limits| limits.retirements_max = 4);
+    fleet.visit(0, 1, &[]);
+    fleet.net.run_for(10 * SECOND);
+    fleet.churn_without_peer_2();
+    assert!(fleet.net.peer(2).flushed.is_everything() && fleet.is_fresh(2));
+    assert_eq!([0, 1, 2].map(|index| fleet.net.peer(index).flushes.len()), [0, 0, 1]);
+    assert_eq!([0, 1, 2].map(|index| fleet.listed(index)), [4; 3]);
+}
+
+#[test]
+fn released_member_stops_retirement_and_flushes_after_an_absence() {
+    let mut fleet = Fleet::new(4, |_| {});
+    let released = RetirementConfig { bug: Some(RetirementBug::Unsupported), ..fleet.limits };
+    fleet.net.node(2).set_retirement(released);
+    fleet.net.run_for(20 * SECOND);
+    fleet.visit(0, 3, &[]);
+    fleet.net.run_for(90 * SECOND);
+    let node = &fleet.net.peer(0).node;
+    assert_eq!(node.retirement_view().blocked_by, Some(origin(&fleet.net, 2)));
+    assert_eq!((node.retirements_applied(), fleet.net.peer(2).flushes.len()), (0, 0));
+    fleet.churn_without_peer_2();
+    assert!(fleet.net.peer(2).flushed.is_everything() && fleet.is_fresh(2));
+    assert_eq!([0, 1, 2].map(|index| fleet.net.peer(index).flushes.len()), [0, 0, 1]);
+}
+
+#[test]
+fn crash_is_retired_on_time_although_every_peer_is_replaced() {
+    for (records, bug) in [(0, None), (3, None), (3, Some(RetirementBug::RestartsTimers))] {
+        let mut fleet = Fleet::new(5, |limits| limits.bug = bug);
+        fleet.crash(records);
+        let mut newest = 0;
+        for _ in 0..8 {
+            fleet.net.run_for(PRESUMED_AFTER / 6);
+            newest = fleet.join(newest, |_| {});
+            assert!(fleet.is_fresh(newest) || bug.is_some(), "a joiner needs no grace period");
+            let oldest = fleet.net.live().next().unwrap();
+            fleet.leave(oldest);
+        }
+        fleet.net.run_for(10 * SECOND);
+        assert_eq!(fleet.net.peer(newest).node.horizon_view().excluded, usize::from(bug.is_some()));
+    }
+}
+
+#[test]
+fn strict_peer_awaits_a_presumed_origin_until_its_id_is_forgotten() {
+    let strict = |config: &mut NodeConfig| config.horizon.policy = Policy::Strict;
+    let mut fleet = Fleet::new(6, |_| {});
+    let early = [fleet.join(0, strict), fleet.join(0, strict)];
+    let crashed = fleet.crash(3);
+    fleet.net.run_for(PRESUMED_AFTER + 20 * SECOND);
+    let late = fleet.join(early[0], strict);
+    fleet.net.run_for(5 * SECOND);
+    assert_eq!((early.map(|it| fleet.is_fresh(it)), fleet.is_fresh(late)), ([false; 2], true));
+    let (now, id) = (fleet.net.now(), PeerName::new(crashed.peer.to_string()).unwrap());
+    assert_eq!(fleet.net.node(early[0]).forget_peer(now, &id), 1);
+    fleet.net.run_for(70 * SECOND);
+    assert_eq!(early.map(|it| fleet.is_fresh(it)), [true; 2]);
+}
+
+#[test]
+fn crashes_beyond_the_limit_are_retired_early_and_reported() {
+    let mut fleet = Fleet::new(7, |limits| limits.unretired_max = 2);
+    let crashed = [1, 2, 3].map(|records| {
+        assert_eq!(fleet.net.peer(0).node.retirement_view().overflowed_at, None);
+        let origin = fleet.crash(records);
+        fleet.net.run_for(15 * SECOND);
+        origin
+    });
+    assert!(fleet.net.peer(0).node.retirement_view().overflowed_at.is_some());
+    assert_eq!(crashed.map(|it| fleet.net.peer(1).node.may_publish(it)), [false, true, true]);
+}
+
+#[test]
+fn presumed_origins_reopen_their_streams_when_they_return() {
+    let mut fleet = Fleet::new(8, |_| {});
+    (0..3).for_each(|index| publish(&mut fleet.net, index, 5));
+    fleet.net.run_for(SECOND);
+    fleet.net.set_partition(&[2], &[0, 1], true);
+    fleet.net.run_for(PRESUMED_AFTER + 30 * SECOND);
+    assert_eq!([0, 2].map(|index| fleet.listed(index)), [3, 2]);
+    (0..3).for_each(|index| publish(&mut fleet.net, index, 5));
+    fleet.net.set_partition(&[2], &[0, 1], false);
+    fleet.net.run_for(60 * SECOND);
+    for (at, from) in [(0, 2), (1, 2), (2, 0), (2, 1)] {
+        assert!(fleet.net.peer(at).has_all(origin(&fleet.net, from), 10) && fleet.is_fresh(at));
+        assert_eq!(fleet.net.peer(at).flushes, []);
+    }
+}
+
+/// Visits random sides of changing partitions under packet loss. Returns `true` if no complete
+/// watermark ever passed a visitor whose records its peer had neither applied nor flushed.
+fn watermarks_hold(seed: u64, bug: Option<RetirementBug>, extra_members: usize) -> bool {
+    let mut fleet = Fleet::new(seed, |it| *it = RetirementConfig { bug, ..Default::default() });
+    for _ in 0..extra_members {
+        fleet.start(0, |_| {});
+    }
+    wait_until_joined(&mut fleet.net);
+    let (mut rng, members) = (Rng::new(seed), Vec::from_iter(fleet.net.live()));
+    fleet.net.links.loss_percent = rng.below(10);
+    for _ in 0..3 {
+        let (left, right) = members.split_at(1 + rng.below(2));
+        fleet.net.set_partition(left, right, true);
+        for _ in 0..2 + rng.below(6) {
+            let (near, far) = if rng.below(2) == 0 { (left, right) } else { (right, left) };
+            fleet.visit(near[0], 3, far);
+            fleet.net.run_for(4 * SECOND);
+        }
+        fleet.net.set_partition(left, right, false);
+        for _ in 0..4_000 {
+            fleet.net.run_for(Duration::from_millis(5));
+            let overstates = |&index: &usize| {
+                let (peer, proven) = (fleet.net.peer(index), fleet.net.horizon(index));
+                peer.node.horizon_view().excluded == 0
+                    && peer.flushes.is_empty()
+                    && proven.is_some_and(|proven| !fleet.has_visitors(index, proven))
+            };
+            if members.iter().any(overstates) {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+#[test]
+fn watermark_never_passes_a_missed_retirement() {
+    for seed in 0..12 {
+        assert!(watermarks_hold(seed, None, 2), "seed {seed}");
+    }
+    assert!(watermarks_hold(12, None, 32), "with proofs in four parts");
+    assert!((0..12).any(|seed| !watermarks_hold(seed, Some(RetirementBug::SkipsRecords), 2)));
+}
