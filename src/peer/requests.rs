@@ -278,7 +278,7 @@ fn issue_token(node: &Node, now: Now) -> ConsistencyToken {
 }
 
 /// Returns a token for everything that the local caches reflect. Forgotten streams are omitted,
-/// because every live peer has applied them.
+/// because every live peer has applied them, and a retirement stands for its streams.
 fn issue_full_token(node: &Node) -> ConsistencyToken {
     ConsistencyToken::untruncated(node.greatest_applied().collect())
 }

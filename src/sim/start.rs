@@ -176,6 +176,7 @@ impl Sim {
             node.multicast = self.transport.network.links.multicast;
             configure(settings);
         });
+        process.station.peer.node.set_retirement(self.retirement);
         process.station.peer.node.set_addresses(now, vec![addr]);
         self.transport.hosts[host] = Some(peer.0);
         self.processes.push(process);

@@ -12,7 +12,7 @@ use std::time::Duration;
 use weft_proto::id::{Origin, PeerName};
 use weft_proto::member::Acquaintance;
 use weft_proto::member::MemberConfig;
-use weft_proto::node::Node;
+use weft_proto::node::{Node, RetirementConfig};
 use weft_proto::time::{Instant, Now};
 
 #[cfg(feature = "strong")]
@@ -57,6 +57,7 @@ pub struct Sim {
     pub(super) rng: Draw,
     /// The failure detector of the peers that start next.
     pub(super) member_config: MemberConfig,
+    pub(super) retirement: RetirementConfig,
     /// The host on which a peer of each name was last started.
     pub(super) names: BTreeMap<String, usize>,
     /// Whether processes publish views, run tasks and wake up by themselves.
@@ -105,6 +106,7 @@ impl Sim {
             records_notes: false,
             rng,
             member_config: MemberConfig::default(),
+            retirement: RetirementConfig::default(),
             names: BTreeMap::new(),
             runs_services: false,
             woken: WokenProcesses::default(),
@@ -131,6 +133,12 @@ impl Sim {
         let is_valid = |interval| FailureDetector::PROBE_INTERVALS.contains(&interval);
         assert!(probe_interval.is_none_or(is_valid), "the probe interval is out of range");
         self.member_config = profile.member_config(probe_interval);
+    }
+
+    /// Sets the limits of retirement for the peers that are started after this call.
+    #[doc(hidden)]
+    pub const fn set_retirement(&mut self, config: RetirementConfig) {
+        self.retirement = config;
     }
 
     /// Kills a process immediately. It sends nothing more, and packets in flight to it are lost.

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_proto::id::PeerId;
-use weft_proto::limits::{PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
+use weft_proto::limits::{LISTED_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
 use weft_proto::member::MemberState;
 use weft_proto::spread::PathFault;
 use weft_proto::time::Now;
@@ -20,6 +20,9 @@ const NAME_CONFLICT_TTL: Duration = Duration::from_secs(150);
 
 /// The number of suspect and down members that are reported, which bounds the size of a status.
 const UNREACHABLE_MAX: usize = 32;
+
+/// How long an early retirement is reported: as long as a down member is.
+const OVERFLOW_TTL: Duration = Duration::from_secs(60 * 60);
 
 const CHECK_MTU: &str = "check the path MTU";
 
@@ -68,6 +71,7 @@ impl Station {
             Finding::new("path_mtu", Info, message, CHECK_MTU).about(name)
         }));
         findings.extend(self.unreachable_members().take(UNREACHABLE_MAX));
+        findings.extend(self.retirement_finding(now));
         findings.extend(self.alone_finding(surroundings));
         findings
     }
@@ -100,6 +104,30 @@ impl Station {
         };
         let message = format!("this peer {cause}, so it is a mesh of one");
         Some(Finding::new("alone", Info, message, remedy))
+    }
+
+    /// Reports that departed processes have filled a table.
+    fn retirement_finding(&self, now: Now) -> Option<Finding> {
+        let node = &self.peer.node;
+        let view = node.retirement_view();
+        let departed = view.listed.saturating_sub(node.live_members());
+        if let Some(member) = view.blocked_by.filter(|_| departed > LISTED_MAX / 2) {
+            let name = self.name_of(member.peer);
+            let message = format!(
+                "{departed} departed processes cannot be retired while {name} runs an earlier \
+                 release; beyond {LISTED_MAX} processes, new peers get no horizon"
+            );
+            let remedy = "upgrade every peer";
+            return Some(Finding::new("retirement_blocked", Warning, message, remedy).about(name));
+        }
+        view.overflowed_at.filter(|&at| now.at < at + OVERFLOW_TTL)?;
+        Some(Finding::new(
+            "departed_limit",
+            Warning,
+            "so many processes have ended without leaving that the oldest are presumed gone \
+             before a day has passed",
+            "stop agents with SIGTERM, and call `Mesh::leave` before a program exits",
+        ))
     }
 
     /// Reports members that are suspect, or are down and have not been forgotten.

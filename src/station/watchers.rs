@@ -33,6 +33,8 @@ pub(super) struct Watchers {
     pages: u64,
     /// Requested records that the repair log did not have.
     missing: u64,
+    /// The number of retirements that watchers have been told of.
+    retirements: u64,
 }
 
 impl Watchers {
@@ -41,7 +43,7 @@ impl Watchers {
         let config = node.config();
         let (unpacker, flushes) =
             (Unpacker::new(config.cluster.key_hasher()), FlushHistory::new(config.boot));
-        Self { channel, runtime, unpacker, flushes, pages: 0, missing: 0 }
+        Self { channel, runtime, unpacker, flushes, pages: 0, missing: 0, retirements: 0 }
     }
 
     /// Reports a cache flush. A flush in several parts is reported once, at its last part.
@@ -63,7 +65,7 @@ impl Watchers {
                 let reason = format!("gone: {origin} {lo}..={hi}: {dropped}");
                 log::warn!(%origin, lo, hi, dropped, "flushed caches: records are unrecoverable");
                 let (peer, boot) = (origin.peer.0, origin.boot.0);
-                let origin = self.unpacker.name_of(node, origin.peer).to_string();
+                let origin = self.unpacker.stream_name(node, origin).to_string();
                 (FlushCause::Gone { origin, peer, boot, from: lo, to: hi }, reason)
             }
         };
@@ -112,6 +114,10 @@ impl Watchers {
     ///
     /// Must be called only after every batch that the node has applied has been broadcast.
     pub(super) fn serve_requests(&mut self, node: &Node, now: Now) -> bool {
+        if self.retirements != node.retirements_applied() {
+            self.retirements = node.retirements_applied();
+            self.channel.prompt();
+        }
         let requests = self.channel.take_requests(REQUESTS_PER_ITERATION_MAX);
         let count = requests.len();
         for (request, reply) in requests {

@@ -12,6 +12,7 @@ mod filter;
 mod flushes;
 mod notifier;
 mod page;
+mod retired;
 mod sequencer;
 mod topic;
 mod unpack;
@@ -84,6 +85,11 @@ impl Channel {
         // Sending fails only if there are no watchers.
         let _ = self.batches.send(Some(batch));
         self.notifier.notify();
+    }
+
+    /// Makes every [`Watch`] request a page, which brings its cursor up to date.
+    pub(crate) fn prompt(&self) {
+        self.broadcast(WatchBatch::Lagged(0));
     }
 
     /// Dequeues up to `limit` requests, oldest first. Called by the event loop.
@@ -160,6 +166,11 @@ impl Subscription {
     }
 }
 
+/// Returns `true` for the broadcast of [`Channel::prompt`].
+const fn is_prompt(batch: &WatchBatch) -> bool {
+    matches!(batch, WatchBatch::Lagged(0))
+}
+
 fn try_receive(
     receiver: &mut broadcast::Receiver<Option<WatchBatch>>,
 ) -> Option<Option<WatchBatch>> {
@@ -196,14 +207,17 @@ impl BatchWatch {
     /// Returns the next batch if one is ready, without registering a waker.
     #[cfg(feature = "regions")]
     pub(crate) fn try_next(&mut self) -> Option<WatchBatch> {
-        self.batches.as_mut()?.try_next()?
+        std::iter::from_fn(|| self.batches.as_mut()?.try_next()?).find(|it| !is_prompt(it))
     }
 
     /// Waits for the next batch. Returns `None` once the peer has left the mesh.
     ///
     /// This method is cancel safe.
     pub async fn next(&mut self) -> Option<WatchBatch> {
-        let batch = self.batches.as_mut()?.next().await;
+        let mut batch = self.batches.as_mut()?.next().await;
+        while batch.as_ref().is_some_and(is_prompt) {
+            batch = self.batches.as_mut()?.next().await;
+        }
         if batch.is_none() {
             self.batches = None;
         }

@@ -4,17 +4,20 @@
 //! records beyond it, in sequence order, and the ranges that the log has evicted. The log is the
 //! only buffer for watchers that fall behind, resume or see a gap.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use weft_proto::event::Arrival;
 use weft_proto::id::{Origin, Seq};
 use weft_proto::node::Node;
+use weft_proto::stream::MarkerBasis;
 use weft_proto::time::Now;
 
 use super::cursor::{Cursor, StreamId};
 use super::event::{AppliedBatch, Flushed};
 use super::flushes::FlushHistory;
+use super::retired::Unread;
 use super::unpack::Unpacker;
 
 /// Page size limit, which bounds a read to a few hundred microseconds of event loop time. The batch
@@ -34,6 +37,10 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_secs(10);
 /// again to watchers that resume from them.
 const FORGOTTEN_RETENTION: Duration = Duration::from_secs(600);
 const _: () = assert!(FORGOTTEN_RETENTION.as_secs() > 2 * CLOCK_SKEW_MAX.as_secs());
+
+/// The number of streams that a cursor keeps although this peer does not know them. A few may be
+/// beyond a partition, and would be delivered again. More are left over from departed processes.
+const UNKNOWN_STREAMS_MAX: usize = 256;
 
 /// A watcher's request for the records after its cursor.
 #[derive(Debug)]
@@ -69,6 +76,8 @@ pub(super) enum Item {
     Batch(Arc<AppliedBatch>, u64),
     Missing(Missing),
     Flushed(Arc<Flushed>),
+    /// A retirement whose streams have all been delivered.
+    Retired(StreamId),
     /// The end of the log: a wall-clock time before which all forgotten streams have been
     /// delivered, and the streams that can be removed from the cursor.
     Checkpoint(u64, Vec<StreamId>),
@@ -133,9 +142,12 @@ pub(crate) fn read_page(
     let Some(cursor) = cursor else {
         let live =
             node.held_streams().map(|(origin, _, applied_through)| (origin, applied_through));
-        let forgotten = node.forgotten_streams();
-        let forgotten = forgotten.filter(|&(.., since)| elapsed(since) <= FORGOTTEN_RETENTION);
-        let all = live.chain(forgotten.map(|(origin, last, _)| (origin, last)));
+        // A retirement stands for the many markers that a new peer copies.
+        let recent = node.markers().filter(|(_, marker)| {
+            let is_copy = marker.is_retired && marker.basis == MarkerBasis::Join;
+            !is_copy && marker.last.0 > 0 && elapsed(marker.at) <= FORGOTTEN_RETENTION
+        });
+        let all = live.chain(recent.map(|(origin, marker)| (origin, marker.last)));
         let positions = all.map(|(origin, seq)| (StreamId::from_origin(origin), seq.0)).collect();
         let cursor = Cursor { timestamp_ms: now_ms, positions };
         return Page { cursor, items: Vec::new(), last_flush, is_complete: true };
@@ -150,25 +162,38 @@ pub(crate) fn read_page(
 
     // Read forgotten streams first, because a cursor that has advanced in a live stream counts as
     // having finished them.
-    let mut finished = Vec::new();
-    for (origin, last, since) in node.forgotten_streams() {
+    let Unread { retirements, streams: mut unread } = Unread::find(node, positions, starts_at_head);
+    let (mut finished, mut unknown) = (Vec::new(), BTreeSet::from_iter(positions.keys().copied()));
+    for (origin, marker) in node.markers() {
         let stream = StreamId::from_origin(origin);
         // A stream that is absent from the cursor was missed entirely if it was forgotten after the
         // cursor's timestamp.
-        let is_recent = elapsed(since) <= age + CLOCK_SKEW_MAX;
-        let known = positions.get(&stream).copied();
+        let is_recent =
+            marker.basis == MarkerBasis::Agreement && elapsed(marker.at) <= age + CLOCK_SKEW_MAX;
+        let known = unknown.take(&stream).map(|stream| positions[&stream]);
         let Some(position) = known.or_else(|| is_recent.then_some(0)) else { continue };
-        if position < last.0 {
-            positions.insert(stream, position);
-            if !reader.read(origin, position + 1, last.0) {
-                page.items = reader.items;
-                return page;
-            }
-        } else if elapsed(since) > FORGOTTEN_RETENTION {
+        if position < marker.last.0 {
+            unread.insert(origin, marker.last);
+        } else if elapsed(marker.at) > FORGOTTEN_RETENTION {
             finished.push(stream);
         }
     }
+    for (origin, last) in unread {
+        let position = *positions.entry(StreamId::from_origin(origin)).or_default();
+        if !reader.read(origin, position + 1, last.0) {
+            page.items = reader.items;
+            return page;
+        }
+    }
+    reader.items.extend(retirements.into_iter().map(Item::Retired));
     let mut streams: Vec<_> = node.held_streams().collect();
+    for &(origin, ..) in &streams {
+        unknown.remove(&StreamId::from_origin(origin));
+    }
+    if node.joined() && unknown.len() > UNKNOWN_STREAMS_MAX {
+        finished.extend(unknown);
+    }
+    streams.retain(|(origin, ..)| !origin.is_retirement());
     let rotation = number % streams.len().max(1);
     streams.rotate_left(rotation);
     for (origin, start, applied_through) in streams {
@@ -225,7 +250,7 @@ impl Reader<'_> {
 
     fn push_missing(&mut self, origin: Origin, from: u64, to: u64) {
         let (stream, name) =
-            (StreamId::from_origin(origin), self.unpacker.name_of(self.node, origin.peer));
+            (StreamId::from_origin(origin), self.unpacker.stream_name(self.node, origin));
         self.items.push(Item::Missing(Missing { stream, origin, name, from, to }));
     }
 }

@@ -133,6 +133,7 @@ impl Sequencer {
                     return Some(WatchEvent::Lagged { origin, peer, boot, from, to });
                 }
                 Item::Flushed(flushed) => return Some(WatchEvent::Flushed(flushed)),
+                Item::Retired(stream) => drop(self.cursor.positions.insert(stream, 1)),
                 Item::Checkpoint(timestamp_ms, finished) => {
                     // Update both together, because the timestamp implies that these streams were
                     // delivered.
@@ -161,6 +162,7 @@ impl Sequencer {
                     return Some(Chunk::Missing);
                 }
                 Item::Flushed(flushed) => return Some(Chunk::Flushed(flushed)),
+                Item::Retired(stream) => drop(self.cursor.positions.insert(stream, 1)),
                 Item::Checkpoint(timestamp_ms, finished) => {
                     self.caught_up = self.requests;
                     self.cursor.timestamp_ms = timestamp_ms;

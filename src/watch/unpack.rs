@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use weft_proto::event::Arrival;
-use weft_proto::id::{KeyHasher, PeerId};
+use weft_proto::id::{KeyHasher, Origin, PeerId};
 use weft_proto::node::Node;
 use weft_proto::wire::batch::{Records, Run};
 use weft_proto::wire::note::Note;
@@ -14,6 +14,9 @@ use super::event::{AppliedBatch, AppliedRun};
 
 /// Maximum cached origin names. The cache is cleared when it is full.
 const NAMES_MAX: usize = 4_096;
+
+/// Stands for the processes of a retirement. No peer name contains a space.
+const RETIRED_NAME: &str = "departed peers";
 
 /// A batch decoder with a cache of origin names.
 pub(crate) struct Unpacker {
@@ -87,6 +90,11 @@ impl Unpacker {
             stream: StreamId::from_origin(origin),
             applied_through: if is_last { node.held_of(origin).0 } else { 0 },
         }
+    }
+
+    /// Returns the name under which lost records of a stream are reported.
+    pub(crate) fn stream_name(&mut self, node: &Node, origin: Origin) -> Arc<str> {
+        if origin.is_retirement() { RETIRED_NAME.into() } else { self.name_of(node, origin.peer) }
     }
 
     /// Returns the peer's name, or its ID in hexadecimal if the name is unknown.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use weft_proto::id::Seq;
+use weft_proto::node::RetirementConfig;
 use weft_proto::stream::JOIN_PULL_RECORDS_MAX;
 
 use crate::sim::{PeerAt, Sim, StartOptions};
@@ -289,4 +290,64 @@ fn busy_stream_does_not_starve_others_during_catch_up() {
     while !reader.next(&sim, peers[2]).is_some_and(is_quiet) {
         assert!(reader.pages <= 3, "quiet stream should not wait for the busy one");
     }
+}
+
+/// Runs a peer that publishes one message and leaves, and waits until `at` has retired it.
+fn visit(sim: &mut Sim, at: PeerAt) -> u64 {
+    let visitor = sim.start(&format!("visitor-{}", sim.hosts()));
+    sim.run_for(2 * SECOND);
+    sim.publish(visitor, "news", "key", "").try_now().unwrap();
+    let origin = sim.node(visitor).origin();
+    sim.leave(visitor);
+    sim.run_until("the visitor is retired", 20 * SECOND, |sim| {
+        sim.node(at).marker(origin).is_some_and(|marker| marker.is_retired)
+    });
+    origin.peer.0
+}
+
+#[test]
+fn cursor_of_partitioned_peer_skips_no_retired_stream() {
+    for retirements_max in [1, 2] {
+        let (mut sim, mut limits) = (Sim::new(9), RetirementConfig::default());
+        limits.retirements_max = retirements_max;
+        sim.set_retirement(limits);
+        let (a, b) = (sim.start("a"), sim.start("b"));
+        sim.run_until("membership converges", 10 * SECOND, Sim::agree);
+        sim.split(&[1], &[0, 2, 3], true);
+        sim.run_for(20 * SECOND);
+        let [first, second] = [(); 2].map(|()| visit(&mut sim, a));
+        sim.run_for(60 * SECOND);
+        let mut reader = Reader::new(&sim, b, WatchFilter::all());
+        assert_eq!(reader.next(&sim, b), None);
+        let after = WatchFilter::all().after(reader.order.cursor().unwrap().clone());
+
+        let mut reader = Reader::new(&sim, a, after);
+        let events = std::iter::from_fn(|| reader.next(&sim, a)).map(|event| match event {
+            WatchEvent::Applied(record) => Some(record.peer),
+            WatchEvent::Lagged { origin, .. } if origin == "departed peers" => None,
+            other => panic!("unexpected event: {other:?}"),
+        });
+        let mut events = Vec::from_iter(events);
+        events.sort_by_key(|&peer| peer == Some(second));
+        assert_eq!(events, [(retirements_max == 2).then_some(first), Some(second)]);
+    }
+}
+
+#[test]
+fn cursor_drops_retired_and_unknown_streams() {
+    let mut sim = Sim::new(10);
+    let (a, _) = (sim.start("a"), sim.start("b"));
+    let old = (1..=300).fold(crate::Cursor::default(), |cursor, peer| cursor.with(peer, 1, 1));
+    let mut reader = Reader::new(&sim, a, WatchFilter::all().after(old));
+    for _ in 0..3 {
+        visit(&mut sim, a);
+    }
+    assert_eq!(std::iter::from_fn(|| reader.next(&sim, a)).count(), 3);
+    for _ in 0..2 {
+        sim.run_for(601 * SECOND);
+        reader.order.handle_broadcast(WatchBatch::Lagged(0));
+        assert_eq!(reader.next(&sim, a), None);
+    }
+    let cursor = reader.order.cursor().unwrap().to_string();
+    assert_eq!(cursor.matches('-').count(), 3, "two members and one retirement: {cursor}");
 }
