@@ -49,6 +49,7 @@ Examples:
   weft-sim causal --seeds 1000               Check vector clocks against true causality
   weft-sim restarts --seeds 1000             Restart replicas empty, stale or misconfigured
   weft-sim operations --seeds 100            Deploy, restart and stop real meshes and gateways
+  weft-sim churn --small --lifetimes 500     Check that a fleet does not age
   weft-sim strong --seeds 1000               Simulate strong mode
   weft-sim scale --peers 5,50,500            Measure cost by mesh size
 
@@ -117,6 +118,8 @@ enum Command {
     Restarts(restarts::RestartsArgs),
     /// Join, restart and stop peers with gateways and a sink; exit 1 if anything is lost
     Operations(operations::OperationsArgs),
+    /// Replace the processes of a fleet many times; exit 1 if its costs grow or anything is lost
+    Churn(operations::churn::ChurnArgs),
     /// Simulate strong mode; exit 1 if a history is not linearizable or another check fails
     Strong(strong::StrongArgs),
     /// Inject each bug in turn, in meshes, regions and strong mode; exit 1 if one goes undetected
@@ -203,6 +206,7 @@ fn run(args: &Args) -> anyhow::Result<ExitCode> {
         Some(Command::Causal(args)) => return causal::run(args),
         Some(Command::Restarts(args)) => return restarts::run(args),
         Some(Command::Operations(args)) => return operations::run(args),
+        Some(Command::Churn(args)) => return operations::churn::run(args),
         Some(Command::Strong(args)) => return strong::run(args),
         Some(Command::Plants) => return plants::run(),
         Some(Command::Receive { records }) => {

@@ -72,6 +72,8 @@ pub(super) struct Transport {
     /// For each host, a counter of address changes that forms the second byte of its address.
     pub(super) address_epochs: Vec<u8>,
     pub(super) sent_by: Vec<u64>,
+    /// The bytes sent from and to each host.
+    pub(super) bytes_of: Vec<u64>,
     /// The packets sent while a test captures them.
     #[cfg(all(test, feature = "planted"))]
     pub(super) captured: Option<Vec<Captured>>,
@@ -142,7 +144,9 @@ impl Transport {
     fn send_to(&mut self, from: usize, to: SocketAddr, via: Via, packet: &Rc<[u8]>) {
         self.totals.packets += 1;
         self.totals.bytes += packet.len() as u64;
+        self.bytes_of[from] += packet.len() as u64;
         let Some(host) = self.host_of(to) else { return };
+        self.bytes_of[host] += packet.len() as u64;
         self.trace(host as u64);
         let fate = self.network.fate(&mut self.rng, from, host, packet.len());
         for latency in fate.copies.into_iter().flatten() {

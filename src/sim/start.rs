@@ -97,7 +97,7 @@ impl Sim {
             "{name} is still leaving; run until `is_alive` is false before restarting it"
         );
         let host = host.filter(|_| previous.is_none());
-        let host = host.unwrap_or_else(|| self.hosts());
+        let host = host.or_else(|| self.recycled_host()).unwrap_or_else(|| self.hosts());
         #[cfg(feature = "strong")]
         let voters = builder.configured_voters();
         self.run_services();
@@ -124,6 +124,28 @@ impl Sim {
     pub fn mesh(&mut self, peer: PeerAt) -> Mesh {
         self.run_services();
         self.processes[peer.0].mesh.clone()
+    }
+
+    /// Lets a later process replace one that has ended, which bounds the memory of a long run.
+    /// `peer` then refers to that process.
+    ///
+    /// # Panics
+    /// Panics if the process is running.
+    #[doc(hidden)]
+    pub fn recycle(&mut self, peer: PeerAt) {
+        assert!(!self.is_alive(peer), "a running process cannot be recycled");
+        self.recycled.push(peer);
+    }
+
+    /// Returns the host of the next recycled process, with a new address, unless it is in use.
+    fn recycled_host(&mut self) -> Option<usize> {
+        let host = self.host(*self.recycled.last()?);
+        self.transport.hosts[host].is_none().then(|| {
+            self.names.retain(|_, named| *named != host);
+            let epoch = &mut self.transport.address_epochs[host];
+            *epoch = epoch.wrapping_add(1);
+            host
+        })
     }
 
     fn run_services(&mut self) {
@@ -157,6 +179,7 @@ impl Sim {
             self.transport.hosts.push(None);
             self.transport.address_epochs.push(1);
             self.transport.sent_by.push(0);
+            self.transport.bytes_of.push(0);
         }
         assert!(
             self.transport.hosts[host].is_none(),
@@ -165,8 +188,8 @@ impl Sim {
         let mut clock = Clock::new(self.transport.now, self.rng.within(0..CLOCK_ORIGIN_MAX));
         clock.set_skew(skew, is_behind);
         let clock = SharedClock::new(Arc::clone(&self.transport.shared_now), clock);
-        let (now, addr, peer) =
-            (clock.now(), self.transport.addr(host), PeerAt(self.processes.len()));
+        let (now, addr) = (clock.now(), self.transport.addr(host));
+        let peer = self.recycled.pop().unwrap_or(PeerAt(self.processes.len()));
         let (seed, sender) = (self.rng.bits(), [self.rng.bits(), self.rng.bits()]);
         let waker = self.woken.waker(peer);
         let mut process = Process::new(builder, (host, seed), clock, waker, |settings| {
@@ -179,7 +202,10 @@ impl Sim {
         process.station.peer.node.set_retirement(self.retirement);
         process.station.peer.node.set_addresses(now, vec![addr]);
         self.transport.hosts[host] = Some(peer.0);
-        self.processes.push(process);
+        match self.processes.get_mut(peer.0) {
+            Some(slot) => *slot = process,
+            None => self.processes.push(process),
+        }
         peer
     }
 

@@ -52,6 +52,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 pub struct Sim {
     pub(super) transport: Transport,
     pub(super) processes: Vec<Process>,
+    /// The ended processes whose handles and hosts the next meshes take over.
+    pub(super) recycled: Vec<PeerAt>,
     notes: Vec<Note>,
     records_notes: bool,
     pub(super) rng: Draw,
@@ -98,10 +100,12 @@ impl Sim {
                 hosts: Vec::new(),
                 address_epochs: Vec::new(),
                 sent_by: Vec::new(),
+                bytes_of: Vec::new(),
                 #[cfg(all(test, feature = "planted"))]
                 captured: None,
             },
             processes: Vec::new(),
+            recycled: Vec::new(),
             notes: Vec::new(),
             records_notes: false,
             rng,
@@ -628,6 +632,12 @@ impl Sim {
     #[must_use]
     pub fn sent_by(&self, host: usize) -> u64 {
         self.transport.sent_by[host]
+    }
+
+    /// Returns the bytes of UDP payload that were sent from and to a host.
+    #[must_use]
+    pub fn bytes_of(&self, host: usize) -> u64 {
+        self.transport.bytes_of[host]
     }
 
     /// Returns counters for the whole simulation so far.

@@ -20,7 +20,7 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(45);
 const PAGES: usize = 200;
 
 pub(super) struct Fleet {
-    sim: Sim,
+    pub(super) sim: Sim,
     pub(super) rng: Draw,
     bug: Option<ElectionBug>,
     dir: TempDir,
@@ -31,13 +31,13 @@ pub(super) struct Fleet {
     /// The result of the last acknowledged write of each cart. One with a write in flight is absent.
     pub(super) carts: Arc<Mutex<BTreeMap<u64, Option<u64>>>>,
     pub(super) cdn: Cdn,
-    last_number: u64,
+    pub(super) last_number: u64,
 }
 
 impl Fleet {
-    pub(super) fn start(seed: u64, bug: Option<ElectionBug>) -> Result<Self, String> {
+    pub(super) fn start(sim: Sim, seed: u64, bug: Option<ElectionBug>) -> Result<Self, String> {
         let mut fleet = Self {
-            sim: Sim::new(seed),
+            sim,
             rng: Draw::new(!seed),
             bug,
             dir: tempfile::tempdir().map_err(|error| error.to_string())?,
@@ -122,7 +122,7 @@ impl Fleet {
         self.dir.path().join(format!("{}.{version}", place.name()))
     }
 
-    fn launch(&mut self, place: Place) {
+    pub(super) fn launch(&mut self, place: Place) {
         let (path, cdn) = (self.path(place, "kept"), self.cdn.clone());
         self.processes.insert(place, Process::start(&mut self.sim, place, path, cdn, self.bug));
     }
@@ -145,7 +145,7 @@ impl Fleet {
     }
 
     /// Restarts a process with this version of its snapshot, or none if there is no such file.
-    fn restart(&mut self, place: Place, version: &str) -> Result<(), String> {
+    pub(super) fn restart(&mut self, place: Place, version: &str) -> Result<(), String> {
         self.stop(&[place])?;
         let (from, to) = (self.path(place, version), self.path(place, "kept"));
         let replaced =
@@ -156,7 +156,7 @@ impl Fleet {
     }
 
     /// Runs without clients until every check passes.
-    fn settle(&mut self) -> Result<(), String> {
+    pub(super) fn settle(&mut self) -> Result<(), String> {
         let deadline = self.sim.now() + SETTLE_TIME_MAX;
         loop {
             self.sim.run_for(SECOND);
@@ -195,7 +195,7 @@ impl Fleet {
     }
 
     /// Changes a page that every process has just cached.
-    fn write_page(&mut self, place: Place) {
+    pub(super) fn write_page(&mut self, place: Place) {
         let page = self.rng.below(PAGES);
         let key = page.to_string();
         for process in self.processes.values().filter(|it| it.services().is_some()) {

@@ -4,6 +4,7 @@
 //! the fleet must converge with nothing lost, and with one importer per region and one sink runner.
 
 mod checker;
+pub(crate) mod churn;
 mod fleet;
 mod process;
 
@@ -11,6 +12,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
+use weft::sim::Sim;
 use weft::sim::regions::ElectionBug;
 
 use self::fleet::Fleet;
@@ -73,7 +75,7 @@ pub(crate) fn passes(seed: u64, bug: ElectionBug) -> bool {
 /// Runs one seed, and returns its first finding, if any.
 fn play(seed: u64, bug: Option<ElectionBug>, only: Option<Event>) -> Vec<String> {
     let run = || {
-        let mut fleet = Fleet::start(seed, bug)?;
+        let mut fleet = Fleet::start(Sim::new(seed), seed, bug)?;
         (0..if only.is_some() { 1 } else { EVENTS }).try_for_each(|_| {
             let event = only.unwrap_or_else(|| *fleet.rng.pick(Event::value_variants()));
             fleet.undergo(event).map_err(|finding| format!("after {event:?}: {finding}"))

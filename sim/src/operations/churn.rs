@@ -1,0 +1,239 @@
+//! `weft-sim churn`: replaces the processes of a fleet many times, and checks that it does not age.
+//!
+//! The fleet is that of `weft-sim operations`, with pods that bring its first region to 20 peers.
+//! Each pod has a new name, invalidates pages, and writes and deletes carts.
+
+use std::collections::VecDeque;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use clap::Args;
+use weft::sim::{PeerAt, Sim};
+use weft_proto::event::FlushReason;
+use weft_proto::node::{RetirementBug, RetirementConfig};
+
+use super::fleet::Fleet;
+use super::process::{Place, SLOTS, lock};
+use crate::chart::{self, Line, Panel};
+use crate::named_bug;
+use crate::output::{self, EXIT_CHECK_FAILED};
+
+const SECOND: Duration = Duration::from_secs(1);
+/// The time between starts, at which 100,000 lifetimes take three days.
+const INTERVAL: Duration = Duration::from_millis(2_600);
+const CRASHES_ONE_IN: usize = 10;
+/// The number of lifetimes between checks of the data. One permanent peer then restarts.
+const CHECK_EVERY: usize = 50;
+/// The number of carts that exist at a time, so that the data does not grow.
+const CARTS: u64 = 32;
+const SAMPLES: usize = 10;
+/// The number of joins over which a sample takes the median.
+const JOINS: usize = 9;
+const GROWTH_MAX: f64 = 1.5;
+const MEASURES: [&str; 3] =
+    ["table entries of a peer", "idle bytes per second of a peer", "bytes to join"];
+
+const BUGS: &[(&str, RetirementBug)] = &[("never-retires", RetirementBug::Unsupported)];
+
+#[derive(Debug, Args)]
+pub(crate) struct ChurnArgs {
+    /// Number of process lifetimes; costs must be steady after a tenth of them
+    #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..))]
+    lifetimes: u32,
+    /// Run 8 peers with limits that 40 lifetimes reach
+    #[arg(long)]
+    small: bool,
+    /// Seed of the run
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// Inject the named bug into all peers
+    #[arg(long, value_name = "NAME", value_parser = |text: &str| named_bug(BUGS, text))]
+    plant: Option<(&'static str, RetirementBug)>,
+    /// Write the measurements to this SVG file
+    #[arg(long, value_name = "FILE")]
+    plot: Option<PathBuf>,
+}
+
+struct Churn {
+    fleet: Fleet,
+    /// The running pods, oldest first.
+    pods: VecDeque<Place>,
+    pods_max: usize,
+    started: usize,
+    /// The bytes that the latest pods exchanged until they had their data and their horizon.
+    join_bytes: VecDeque<u64>,
+}
+
+/// The values of [`MEASURES`] after some number of lifetimes.
+type Sample = (usize, [f64; MEASURES.len()]);
+
+pub(crate) fn run(args: &ChurnArgs) -> anyhow::Result<ExitCode> {
+    let mut samples = Vec::new();
+    let result = play(args, &mut samples);
+    if let Some(path) = &args.plot {
+        std::fs::write(path, plot(&samples))
+            .with_context(|| format!("cannot write {}", path.display()))?;
+    }
+    output::write(&format!("{}\n", result.as_ref().err().map_or("passed", String::as_str)))?;
+    Ok(if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::from(EXIT_CHECK_FAILED) })
+}
+
+fn play(args: &ChurnArgs, samples: &mut Vec<Sample>) -> Result<(), String> {
+    let mut churn = Churn::start(args)?;
+    for sample in 1..=SAMPLES {
+        while churn.started < args.lifetimes as usize * sample / SAMPLES {
+            churn.replace_pod().map_err(|it| format!("in lifetime {}: {it}", churn.started))?;
+        }
+        let (values, hours) = (churn.measure()?, churn.fleet.sim.now().as_secs_f64() / 3_600.0);
+        let text = MEASURES.iter().zip(values).map(|(name, value)| format!("{value:.0} {name}"));
+        let text = Vec::from_iter(text).join(", ");
+        output::write(&format!("{} lifetimes, {hours:.1} h: {text}\n", churn.started))
+            .map_err(|error| error.to_string())?;
+        samples.push((churn.started, values));
+        for ((name, first), last) in MEASURES.iter().zip(samples[0].1).zip(values) {
+            if last > first * GROWTH_MAX {
+                return Err(format!("the {name} grew from {first:.0} to {last:.0}"));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn plot(samples: &[Sample]) -> String {
+    let panels = MEASURES.iter().enumerate().map(|(index, &title)| {
+        // The axis is logarithmic, so these are evenly spaced.
+        let samples = [0, 1, 2, 4, 6, 9].iter().filter_map(|&at| samples.get(at));
+        let points = samples.map(|(lifetimes, values)| (*lifetimes as f64, values[index]));
+        Panel { title, lines: vec![Line { name: "by lifetimes", points: points.collect() }] }
+    });
+    chart::svg(&Vec::from_iter(panels))
+}
+
+impl Churn {
+    fn start(args: &ChurnArgs) -> Result<Self, String> {
+        let (mut sim, mut limits) = (Sim::new(args.seed), RetirementConfig::default());
+        limits.bug = args.plant.map(|(_, bug)| bug);
+        if args.small {
+            (limits.presumed_after, limits.unretired_max) = (90 * SECOND, 3);
+            (limits.retirements_max, limits.markers_max) = (16, 48);
+        }
+        sim.set_retirement(limits);
+        let mut fleet = Fleet::start(sim, args.seed, None)?;
+        // Under loss, a crash may take records with it, and a flush is then correct.
+        fleet.sim.mend();
+        let pods_max = if args.small { 8 } else { 20 } - SLOTS;
+        Ok(Self { fleet, pods: VecDeque::new(), pods_max, started: 0, join_bytes: VecDeque::new() })
+    }
+
+    fn replace_pod(&mut self) -> Result<(), String> {
+        let next_at = self.fleet.sim.now() + INTERVAL;
+        self.started += 1;
+        let place = self.start_pod()?;
+        self.fleet.write_page(place);
+        self.replace_cart(place)?;
+        if self.pods.len() > self.pods_max {
+            self.end_pod()?;
+        }
+        if self.started.is_multiple_of(CHECK_EVERY) {
+            self.check()?;
+            let place = Place { region: 0, slot: self.started / CHECK_EVERY % SLOTS };
+            self.fleet.restart(place, "kept")?;
+            self.fleet.ended.drain(..).for_each(|process| self.fleet.sim.recycle(process.peer));
+        }
+        self.fleet.sim.run_to(next_at);
+        Ok(())
+    }
+
+    fn start_pod(&mut self) -> Result<Place, String> {
+        let place = Place { region: 0, slot: SLOTS + self.started };
+        self.fleet.launch(place);
+        self.pods.push_back(place);
+        let (process, sim) = (&self.fleet.processes[&place], &mut self.fleet.sim);
+        let (host, deadline) = (sim.host(process.peer), sim.now() + 30 * SECOND);
+        let before = sim.bytes_of(host);
+        while process.services().is_none() || sim.horizon_lag(process.peer).is_none() {
+            if sim.now() >= deadline {
+                return Err(format!("{} never gets its data and its horizon", place.name()));
+            }
+            sim.run_for(SECOND / 50);
+        }
+        self.join_bytes.truncate(JOINS - 1);
+        self.join_bytes.push_front(sim.bytes_of(host) - before);
+        Ok(place)
+    }
+
+    /// Writes a new cart and deletes the oldest.
+    fn replace_cart(&mut self, place: Place) -> Result<(), String> {
+        let fleet = &mut self.fleet;
+        let replica = &fleet.processes[&place].services().ok_or("the pod has no replica")?.carts;
+        fleet.last_number += 1;
+        let key = fleet.last_number;
+        fleet.sim.block_on(replica.set(key.to_string(), &key)).map_err(|it| it.to_string())?;
+        lock(&fleet.carts).insert(key, Some(key));
+        let old = Vec::from_iter(lock(&fleet.carts).keys().copied().filter(|it| it + CARTS < key));
+        for key in old {
+            fleet.sim.block_on(replica.delete(key.to_string())).map_err(|it| it.to_string())?;
+            lock(&fleet.carts).remove(&key);
+        }
+        Ok(())
+    }
+
+    fn end_pod(&mut self) -> Result<(), String> {
+        let place = self.pods.pop_front().ok_or("no pod is running")?;
+        let peer = self.fleet.processes[&place].peer;
+        self.check_flushes(peer)?;
+        if self.started % CRASHES_ONE_IN == CRASHES_ONE_IN / 2 {
+            self.fleet.sim.crash(peer);
+        } else {
+            self.fleet.write_page(place);
+            self.fleet.sim.leave(peer);
+            self.fleet.sim.run_until("a pod exits", 5 * SECOND, |sim| !sim.is_alive(peer));
+        }
+        self.fleet.processes.remove(&place);
+        self.fleet.sim.recycle(peer);
+        Ok(())
+    }
+
+    fn check_flushes(&self, peer: PeerAt) -> Result<(), String> {
+        let node = self.fleet.sim.node(peer);
+        let flushes = node.stats().flushes;
+        if flushes.iter().sum::<u64>() > flushes[FlushReason::Joined.slot()].min(1) {
+            return Err(format!(
+                "{} flushed more than on joining: {flushes:?}",
+                node.config().name
+            ));
+        }
+        Ok(())
+    }
+
+    fn check(&mut self) -> Result<(), String> {
+        self.fleet.settle()?;
+        let expected = lock(&self.fleet.carts).values().flatten().count();
+        for (place, process) in &self.fleet.processes {
+            self.check_flushes(process.peer)?;
+            if process.services().is_some_and(|it| it.carts.len() != expected) {
+                return Err(format!("a deleted cart has returned on {}", place.name()));
+            }
+        }
+        Ok(())
+    }
+
+    fn measure(&mut self) -> Result<[f64; MEASURES.len()], String> {
+        const IDLE: Duration = Duration::from_secs(20);
+        self.check()?;
+        let sim = &mut self.fleet.sim;
+        sim.run_for(IDLE);
+        let before = sim.totals().bytes;
+        sim.run_for(IDLE);
+        let idle = (sim.totals().bytes - before) / sim.live().count() as u64 / IDLE.as_secs();
+        let entries = sim.live().map(|peer| {
+            let node = sim.node(peer);
+            node.streams().count() + node.markers().count() + node.retirement_view().listed
+        });
+        let mut joins = Vec::from(self.join_bytes.clone());
+        joins.sort_unstable();
+        Ok([entries.max().unwrap_or(0) as f64, idle as f64, joins[joins.len() / 2] as f64])
+    }
+}
