@@ -47,6 +47,8 @@ pub(crate) enum Bug {
     CommitsWithoutComparing,
     /// Keeps the writes of a transaction or script that a limit has interrupted.
     SkipsRollback,
+    /// Keeps the ID of a renamed collection, like a leader that has not noticed a partition yet.
+    RenamesInPlace,
     /// Writes to a collection that several keys name.
     SharesCollections,
     /// Counts a header without elements as a key.

@@ -3,11 +3,13 @@
 //! - A client cannot use a database that is another namespace on the leader than on its agent.
 //!   A leader yields to a majority that agrees on other namespaces.
 //! - The memory limit and the eviction policy are the median of all agents' settings, so one agent
-//!   cannot evict the data of the others.
+//!   cannot evict the data of the others. An agent that is alone keeps the limit that it last shared
+//!   for an hour, and does not shrink data that it has restored or copied for a day.
 //!
 //! Agents of release `fc357ba` announce no settings, and are left out.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use weft::extension::{After, MemberId};
 use weft::{Finding, Severity};
@@ -15,7 +17,7 @@ use weft::{Finding, Severity};
 use super::{Engine, admin};
 use crate::bugs::Bug;
 use crate::config::{Config, DATABASES, DatabaseSet, Eviction};
-use crate::leader::Message;
+use crate::leader::{MAJORITY_WAIT, MINORITY_WAIT, Message};
 
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
@@ -26,6 +28,10 @@ pub(super) struct Agreement {
     /// The agents whose databases are not all this agent's, with those that differ.
     foreign: BTreeMap<MemberId, DatabaseSet>,
     pub(super) findings: Vec<Finding>,
+    /// The least memory limit while no other agent confirms a lower one, and until when.
+    floor: Option<(usize, Duration)>,
+    /// Whether the index is taking in data that this agent did not admit under its own limit.
+    pub(super) is_inheriting: bool,
 }
 
 #[derive(Debug)]
@@ -38,6 +44,7 @@ struct Announced {
 impl Agreement {
     /// Applies a `CONFIG SET`, which all agents receive.
     pub(super) fn configure(&mut self, settings: &[(String, String)]) {
+        self.floor.take_if(|_| settings.iter().any(|(name, _)| name == "maxmemory"));
         self.others.values_mut().for_each(|other| admin::apply_shared(&mut other.config, settings));
     }
 
@@ -75,7 +82,23 @@ impl Engine {
         self.agreement.others.retain(|name, other| {
             self.election.name_of(other.member).is_some() || self.election.is_missing(name)
         });
-        if self.agreement.others.len() < count {
+        let has_expired = self.agreement.floor.take_if(|(_, until)| self.now >= *until).is_some();
+        if count > 0 && self.agreement.others.is_empty() {
+            // The last other agent may only be restarting.
+            let until = self.now + MAJORITY_WAIT;
+            self.agreement.floor = self.keyspace.agreed_limit.map(|(bytes, _)| (bytes, until));
+        }
+        if self.agreement.others.len() < count || has_expired {
+            self.compare_settings();
+        }
+    }
+
+    /// Protects restored or copied data that exceeds this agent's limit by more than a few writes
+    /// can. Agents with a higher limit may have it too.
+    pub(super) fn inherit_data(&mut self) {
+        let used = self.keyspace.used_bytes();
+        if self.config.max_memory.is_some_and(|max| used - used / 5 > max) {
+            self.agreement.floor = Some((used, self.now + MINORITY_WAIT));
             self.compare_settings();
         }
     }
@@ -95,12 +118,16 @@ impl Engine {
 
     /// Draws the consequences of all agents' settings. Call it when any of them has changed.
     pub(super) fn compare_settings(&mut self) {
-        let Agreement { namespaces, others, foreign, .. } = &mut self.agreement;
+        let Agreement { namespaces, others, foreign, floor, .. } = &mut self.agreement;
         let configs = || others.values().map(|other| &other.config).chain([&self.config]);
         let max_bytes = upper_median(configs().map(|it| it.max_memory.unwrap_or(usize::MAX)));
         let policies = [Eviction::AllKeysLru, Eviction::VolatileLru, Eviction::NoEviction];
         let caution = |config: &Config| policies.iter().position(|&it| it == config.eviction);
         let policy = policies[upper_median(configs().filter_map(caution))];
+        let evicts_alone = others.is_empty() && policy != Eviction::NoEviction;
+        let floor = floor.map(|(bytes, _)| bytes).filter(|&it| evicts_alone && it > max_bytes);
+        let unconfirmed = floor.map(|_| unconfirmed_limit(&self.name, max_bytes));
+        let max_bytes = floor.unwrap_or(max_bytes);
         self.keyspace.agreed_limit =
             (!Bug::TrustsOwnLimit.is(self.election.bug)).then_some((max_bytes, policy));
 
@@ -128,11 +155,22 @@ impl Engine {
             let remedy = format!("give all agents the same --{setting}{note}");
             Finding::new("settings_mismatch", Severity::Warning, message, remedy).about(peer)
         });
-        let known = std::mem::replace(&mut self.agreement.findings, findings.collect());
+        let known =
+            std::mem::replace(&mut self.agreement.findings, findings.chain(unconfirmed).collect());
         for finding in self.agreement.findings.iter().filter(|finding| !known.contains(finding)) {
             tracing::warn!("{finding}");
         }
     }
+}
+
+fn unconfirmed_limit(name: &str, max_bytes: usize) -> Finding {
+    let message = format!(
+        "resp-maxmemory is {max_bytes} on {name}, which does not evict down to that yet, because \
+         its data was stored under a higher limit"
+    );
+    let remedy =
+        format!("raise --resp-maxmemory, or confirm it with `CONFIG SET maxmemory {max_bytes}`");
+    Finding::new("settings_mismatch", Severity::Warning, message, remedy)
 }
 
 fn upper_median(values: impl Iterator<Item = usize>) -> usize {

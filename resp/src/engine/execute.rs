@@ -26,6 +26,9 @@ const REQUEST_OVERHEAD_BYTES: usize = 256;
 /// How long a pass may execute requests. A longer one would look like a pause of this agent.
 const PASS_TIME_MAX: Duration = Duration::from_millis(100);
 
+/// A request that seems older than this has not lapsed only because the wall clocks disagree.
+const CLOCK_LEAD_MAX_MS: i64 = 1_000 * (REQUEST_TIMEOUT.as_secs().cast_signed() + 1);
+
 /// The requests of other agents.
 #[derive(Debug, Default)]
 pub(super) struct Served {
@@ -46,6 +49,8 @@ struct Incoming {
     request: Request,
     /// The request is refused from this time on.
     deadline: Duration,
+    /// The time on the sender's wall clock, or the maximum if it is unknown.
+    unix_ms: i64,
 }
 
 impl Incoming {
@@ -92,7 +97,7 @@ impl Engine {
         from: MemberId,
         id: u64,
         request: Request,
-        deadline: Duration,
+        (deadline, unix_ms): (Duration, i64),
     ) {
         if self.served.queued_bytes > QUEUED_BYTES_MAX || request.db >= DATABASES {
             return self.send(from, &Message::Response { id, outcome: None }, After::Nothing);
@@ -100,7 +105,7 @@ impl Engine {
         let deadline =
             if Bug::IgnoresDeadlines.is(self.election.bug) { Duration::MAX } else { deadline };
         let deadline = deadline.min(self.now + QUEUE_TIME_MAX);
-        let incoming = Incoming { from, id, request, deadline };
+        let incoming = Incoming { from, id, request, deadline, unix_ms };
         self.served.queued_bytes += incoming.bytes();
         self.served.waiting.push_back(incoming);
     }
@@ -119,7 +124,13 @@ impl Engine {
             if has_lapsed {
                 self.send_clock(from);
             }
+            // With the earlier of two clocks, an absolute deadline never ends a key too soon.
+            let own_ms = self.keyspace.now_ms();
+            if (0..own_ms - CLOCK_LEAD_MAX_MS).contains(&incoming.unix_ms) {
+                self.keyspace.set_time(self.now, incoming.unix_ms);
+            }
             let outcome = (!is_refused).then(|| self.execute(Some(from), request, false));
+            self.keyspace.set_time(self.now, own_ms);
             self.announce_changes(None);
             let mut response = Message::Response { id, outcome }.encode();
             if response.len() > MESSAGE_BYTES_MAX {

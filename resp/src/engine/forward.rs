@@ -154,7 +154,12 @@ impl Engine {
         };
         let deadline = self.requests.clocks.get(&leader).map(|clock| clock.reached_by(start_by));
         let message = match deadline {
-            Some(deadline) => Message::RequestUntil { id: request_id, deadline, request },
+            Some(deadline) => Message::RequestUntil {
+                id: request_id,
+                deadline,
+                request,
+                unix_ms: self.keyspace.now_ms(),
+            },
             None => Message::Request { id: request_id, request },
         }
         .encode();

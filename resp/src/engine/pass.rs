@@ -115,6 +115,9 @@ impl Engine {
 
         self.update_standing(&mut update);
         self.apply_changes(update.changes, update.is_lagged);
+        if self.is_current() && take(&mut self.agreement.is_inheriting) {
+            self.inherit_data();
+        }
         self.update_staleness(update.horizon);
         if !self.extension.is_writing() && self.progress.completed < self.progress.submitted {
             self.complete_batch();
@@ -272,8 +275,11 @@ impl Engine {
         if all.is_zero() != self.keyspace.retention.all.is_zero() || update.is_lagged {
             self.extension.remember_deletions(!all.is_zero());
         }
-        self.keyspace.retention =
-            Retention { all, inherited: wait_if(update.is_provisional, MINORITY_WAIT) };
+        let inherited = wait_if(update.is_provisional, MINORITY_WAIT);
+        // A lone starter has just copied the data of others, perhaps in another region.
+        self.agreement.is_inheriting |= inherited < self.keyspace.retention.inherited;
+        let is_shared = self.election.members().next().is_some();
+        self.keyspace.retention = Retention { all, inherited, is_shared };
     }
 
     /// Withdraws all writes that a suspension has kept from the mesh. Another agent may have led
@@ -330,6 +336,7 @@ impl Engine {
             self.keyspace.reload(db, |visit| self.extension.scan(db, visit));
             self.announce_changes(None);
         }
+        self.agreement.is_inheriting |= !self.progress.is_loaded;
         self.progress.is_loaded = true;
     }
 
@@ -395,10 +402,10 @@ impl Engine {
                 self.election.on_message(from, &message, self.now);
                 match message {
                     Message::Request { id, request } => {
-                        self.on_request(from, id, request, Duration::MAX)
+                        self.on_request(from, id, request, (Duration::MAX, i64::MAX))
                     }
-                    Message::RequestUntil { id, deadline, request } => {
-                        self.on_request(from, id, request, deadline)
+                    Message::RequestUntil { id, deadline, request, unix_ms } => {
+                        self.on_request(from, id, request, (deadline, unix_ms))
                     }
                     Message::Clock { now: reading } => {
                         let clock = RemoteClock { reading, received_at: self.now };

@@ -43,7 +43,7 @@ pub(super) struct Body {
     /// The keys whose headers refer to it. There are several while a rename has partly arrived, or
     /// if two leaders have renamed it.
     pub(super) owners: SmallVec<[Box<[u8]>; 1]>,
-    /// The time from which it counts as garbage, once it has been found without an owner.
+    /// The time from which it counts as garbage, once it has been found [unused](Self::is_unused).
     pub(super) orphaned_at: Option<u64>,
     /// Whether it was already in the replica when the index was built.
     pub(super) is_inherited: bool,
@@ -56,6 +56,11 @@ pub(super) struct Body {
 impl Body {
     pub(super) fn is_empty(&self) -> bool {
         self.collection.elements().len() == 0
+    }
+
+    /// Returns whether it lacks either a header or elements, so that no command sees it.
+    pub(super) fn is_unused(&self) -> bool {
+        self.owners.is_empty() || self.is_empty()
     }
 }
 
@@ -174,12 +179,20 @@ impl Database {
         if body.owners.is_empty() && is_empty && !body.collection.elements().log().has_edits() {
             let orphaned_at = self.bodies.swap_remove(&id).and_then(|body| body.orphaned_at);
             self.unmark_orphan(id, orphaned_at);
+        } else if !body.is_unused() {
+            let orphaned_at = body.orphaned_at.take();
+            self.unmark_orphan(id, orphaned_at);
         }
     }
 
-    /// Makes a body count as garbage from the time `at`, unless it has an owner or a time already.
+    /// Returns whether `old`, which has just been removed, was a header without elements.
+    pub(super) fn was_hollow(&self, old: &Record) -> bool {
+        old.collection().is_some_and(|(_, id)| self.bodies.get(&id).is_none_or(Body::is_empty))
+    }
+
+    /// Makes a body count as garbage from the time `at`, unless it is in use or has a time already.
     pub(super) fn mark_orphan(&mut self, id: u64, at: u64) {
-        let is_new = |body: &&mut Body| body.owners.is_empty() && body.orphaned_at.is_none();
+        let is_new = |body: &&mut Body| body.is_unused() && body.orphaned_at.is_none();
         if let Some(body) = self.bodies.get_mut(&id).filter(is_new) {
             body.orphaned_at = Some(at);
             self.orphans.insert((at, id));

@@ -7,6 +7,7 @@
 
 mod collection;
 mod database;
+mod hollow;
 #[cfg(feature = "strong")]
 mod image;
 mod journal;

@@ -11,6 +11,11 @@ use crate::config::{DATABASES, Events, Eviction};
 const EVICTION_SAMPLES: usize = 10;
 /// How long elements may lack a header before they are deleted. It may still be on its way.
 const ORPHAN_GRACE_MS: u64 = 60_000;
+/// How long the header of an emptied collection stays at least. A leader that has been cut off
+/// knows so by then.
+const HOLLOW_GRACE_MS: u64 = 5_000;
+/// The number of unused collections per database that one sweep deletes, in a few milliseconds.
+const GARBAGE_PER_SWEEP: usize = 8_192;
 /// The number of collections per database that one sweep visits.
 const BODIES_PER_SWEEP: usize = 256;
 
@@ -21,6 +26,8 @@ pub(crate) struct Retention {
     pub(crate) all: Duration,
     /// For what was already in the replica when the index was built, if it is longer.
     pub(crate) inherited: Duration,
+    /// Whether there are other agents. They may have replaced this leader without its knowledge.
+    pub(crate) is_shared: bool,
 }
 
 impl Keyspace {
@@ -31,7 +38,7 @@ impl Keyspace {
             let orphans = self.databases.iter().enumerate();
             let oldest = orphans.filter_map(|(db, it)| Some((*it.orphans.first()?, db))).min();
             if let Some(((_, id), db)) = oldest.filter(|&((at, _), _)| at <= self.now) {
-                self.delete_orphan(db, id);
+                self.delete_garbage(db, id);
                 continue;
             }
             let Some((db, key)) = self.eviction_candidate(policy) else { return false };
@@ -78,10 +85,17 @@ impl Keyspace {
             let expired: Vec<Box<[u8]>> = expired.map(|record| record.key().into()).collect();
             let parts = database.bodies.len().div_ceil(BODIES_PER_SWEEP).max(1);
             let bodies = database.bodies.iter().skip(self.sweeps % parts * BODIES_PER_SWEEP);
-            let orphans = bodies.take(BODIES_PER_SWEEP).filter(|(_, body)| body.owners.is_empty());
+            let orphans = bodies.take(BODIES_PER_SWEEP).filter(|(_, body)| body.is_unused());
             for id in orphans.map(|(&id, _)| id).collect::<Vec<_>>() {
                 self.databases[db].mark_orphan(id, now + ORPHAN_GRACE_MS);
                 self.delete_if_garbage(db, id);
+            }
+            for _ in 0..GARBAGE_PER_SWEEP {
+                let Some(&(at, id)) = self.databases[db].orphans.first() else { break };
+                self.delete_if_garbage(db, id);
+                if self.databases[db].orphans.first() == Some(&(at, id)) {
+                    break;
+                }
             }
             for key in expired {
                 self.remove_from(db, &key);
@@ -89,13 +103,23 @@ impl Keyspace {
         }
     }
 
-    /// Deletes the elements of a collection that has counted as garbage for the retention period.
+    /// Deletes what is left of a collection that has counted as garbage for the retention period.
     pub(super) fn delete_if_garbage(&mut self, db: usize, id: u64) {
         let Some(body) = self.databases[db].bodies.get(&id) else { return };
-        let Retention { all, inherited } = self.retention;
+        let Retention { all, inherited, .. } = self.retention;
         let retention = millis(if body.is_inherited { all.max(inherited) } else { all });
+        let retention = if body.is_empty() { retention.max(HOLLOW_GRACE_MS) } else { retention };
         if body.orphaned_at.is_some_and(|at| self.now >= at.saturating_add(retention)) {
-            self.delete_orphan(db, id);
+            self.delete_garbage(db, id);
         }
+    }
+
+    fn delete_garbage(&mut self, db: usize, id: u64) {
+        let hollow = self.databases[db].bodies.get(&id).filter(|body| body.is_empty());
+        for key in hollow.map(|body| body.owners.clone()).unwrap_or_default() {
+            self.delete_entries(db, &key);
+        }
+        self.delete_orphan(db, id);
+        self.databases[db].settle(id);
     }
 }

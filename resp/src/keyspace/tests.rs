@@ -61,3 +61,23 @@ fn scan_cursor_continues_on_another_agent() {
     }
     assert_eq!((found.len(), found.iter().collect::<BTreeSet<_>>().len()), (500, 500));
 }
+
+#[test]
+fn header_of_an_emptied_collection_is_invisible_and_swept() {
+    let mut session = Session::new();
+    session.keys.retention.is_shared = true;
+    session.check(&[
+        ("SADD k a", ":1"),
+        ("EXPIRE k 99", ":1"),
+        ("SREM k a", ":1"),
+        ("DBSIZE", ":0"),
+    ]);
+    session.check(&[("SADD k b", ":1"), ("TTL k", ":-1"), ("SREM k b", ":1"), ("TYPE k", "+none")]);
+    session.events();
+    for (elapsed_ms, is_removed) in [(4_999, false), (1, true)] {
+        session.advance_ms(elapsed_ms);
+        session.keys.sweep();
+        assert_eq!(session.keys.used_bytes() == 0, is_removed);
+    }
+    assert!(session.events().is_empty());
+}

@@ -139,7 +139,11 @@ impl Keyspace {
             Step::AddedKey(key) => drop(database.remove(&key)),
             Step::RemovedKey(record) => drop(database.insert(record, self.now)),
             Step::AddedBody(id) => drop(database.take_orphan(id)),
-            Step::RemovedBody(id, collection) => database.put_body(id, collection),
+            Step::RemovedBody(id, collection) => {
+                database.put_body(id, collection);
+                // It may have been, and this only delays the deletion of its header.
+                database.bodies.entry(id).and_modify(|body| body.is_inherited = true);
+            }
             Step::Edited(kind, id, reversals) => {
                 let Some(body) = database.body(kind, id) else { return };
                 let elements = body.collection.elements_mut();

@@ -14,6 +14,8 @@ use crate::config::Events;
 /// A rename gives a collection a new ID if its entries take at most this much of a replica: about a
 /// hundred short elements, whose writes and deletions still travel as one unit.
 const RENAME_COPY_BYTES_MAX: usize = 15 << 10;
+/// The same limit while another leader may exist. The copy then stops writes for up to a second.
+const RENAME_COPY_APART_BYTES_MAX: usize = 64 << 20;
 
 impl Keyspace {
     /// Sets a string, replacing a value of any type.
@@ -51,13 +53,20 @@ impl Keyspace {
         if let Some(id) = self.collection_id::<C>(key)?.or(emptied) {
             return self.open(key, id, false).ok_or(WrongType);
         }
-        self.remove(key);
-        let id = self.rng.u64(..);
+        // A header without elements keeps its ID, under which other agents may have some.
+        let hollow = self.own_collection(self.selected, key).filter(|&(kind, _)| kind == C::KIND);
+        let id = hollow.map_or_else(|| self.rng.u64(..), |(_, id)| id);
+        if hollow.is_none() {
+            self.delete_entries(self.selected, key);
+        }
         let header = Record::owned(key, &id.to_be_bytes(), Metadata::key(C::KIND, None), NEVER);
-        self.databases[self.selected].insert(header, self.now);
-        self.undo.record_insertion(self.selected, key, None);
+        if hollow.is_some() {
+            self.journal.write(self.selected, &header, false, self.now);
+        }
+        let old = self.databases[self.selected].insert(header, self.now);
+        self.undo.record_insertion(self.selected, key, old);
         self.notify(Events::NEW, "new", key);
-        self.open(key, id, true).ok_or(WrongType)
+        self.open(key, id, hollow.is_none()).ok_or(WrongType)
     }
 
     /// Replaces a key with a collection, or removes the key if the collection is empty.
@@ -97,7 +106,10 @@ impl Keyspace {
         // Under its old ID, the collection receives what another leader does to the old key.
         let body = current.collection().map(|(_, id)| &self.database().bodies[&id]);
         let bytes = body.map(|body| body.collection.elements().log().stored_bytes());
-        if bytes.is_some_and(|bytes| bytes <= RENAME_COPY_BYTES_MAX) {
+        let keeps_id = Bug::RenamesInPlace.is(self.bug) || Bug::SharesCollections.is(self.bug);
+        let is_apart = !self.retention.all.is_zero() && !keeps_id;
+        let bytes_max = if is_apart { RENAME_COPY_APART_BYTES_MAX } else { RENAME_COPY_BYTES_MAX };
+        if bytes.is_some_and(|bytes| bytes <= bytes_max) {
             self.copy(from, self.selected, to);
         } else {
             let record = Record::owned(to, current.value(), current.metadata(), current.deadline);
@@ -173,7 +185,8 @@ impl Keyspace {
             let (kind, is_empty) = (body.collection.kind(), body.is_empty());
             self.undo.record_edits(db, id, &mut body.collection);
             let log = body.collection.elements_mut().log_mut();
-            if log.has_edits() {
+            let has_edits = log.has_edits();
+            if has_edits {
                 self.touched.key(db, &key);
             }
             log.drain(|name, value| self.journal.edit(db, (kind, id), name, value));
@@ -187,8 +200,14 @@ impl Keyspace {
                 (true, true) => drop(database.remove(&key)),
                 (true, false) => self.journal.write(db, header, false, self.now),
                 (false, true) => {
-                    self.remove_from(db, &key);
-                    self.notify_in(db, Events::GENERIC, "del", &key);
+                    if self.keeps_header(db, id) {
+                        self.databases[db].mark_orphan(id, self.now);
+                    } else {
+                        self.delete_entries(db, &key);
+                    }
+                    if has_edits {
+                        self.notify_in(db, Events::GENERIC, "del", &key);
+                    }
                 }
                 (false, false) => {}
             }
@@ -222,12 +241,22 @@ impl Keyspace {
 
     pub(super) fn remove_from(&mut self, db: usize, key: &[u8]) -> bool {
         let was_live = self.databases[db].live(key, self.now).is_some();
-        let Some(old) = self.databases[db].remove(key) else { return false };
+        if !self.empty_restored(db, key) {
+            self.delete_entries(db, key);
+        }
+        was_live
+    }
+
+    /// Deletes a string, or a header with its elements.
+    pub(super) fn delete_entries(&mut self, db: usize, key: &[u8]) {
+        let Some(old) = self.databases[db].remove(key) else { return };
         self.journal.delete(db, key);
-        self.touched.key(db, key);
+        // A command that has emptied the collection may not have reported that yet.
+        if !self.databases[db].was_hollow(&old) || !self.open.is_empty() {
+            self.touched.key(db, key);
+        }
         self.retire(db, &old);
         self.undo.record(db, || Step::RemovedKey(old));
-        was_live
     }
 
     /// Finishes with a record that has left the index: reports it if it had expired, and deletes
@@ -242,6 +271,9 @@ impl Keyspace {
     }
 
     pub(super) fn report_expiry(&mut self, db: usize, old: &Record) {
+        if self.databases[db].was_hollow(old) {
+            return;
+        }
         self.counters.expired += 1;
         self.notify_in(db, Events::EXPIRED, "expired", old.key());
     }
@@ -262,8 +294,11 @@ impl Keyspace {
         self.journal.write(db, &record, false, self.now);
         self.touched.key(db, key);
         let old = self.databases[db].insert(record, self.now);
+        let was_hidden =
+            |old: &Record| old.deadline <= self.now || self.databases[db].was_hollow(old);
+        let is_new = old.as_ref().is_none_or(was_hidden);
         old.iter().for_each(|old| self.retire(db, old));
-        if old.as_ref().is_none_or(|old| old.deadline <= self.now) {
+        if is_new {
             self.notify_in(db, Events::NEW, "new", key);
         }
         self.undo.record_insertion(db, key, old);

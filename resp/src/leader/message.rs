@@ -44,7 +44,8 @@ pub(crate) enum Message {
     /// request that has lapsed, and is a leader's heartbeat.
     Clock { now: Duration },
     /// Replaces `Request` once the receiver has sent its clock, on which the deadline is measured.
-    RequestUntil { id: u64, deadline: Duration, request: Request },
+    /// `unix_ms` is the time on the sender's wall clock.
+    RequestUntil { id: u64, deadline: Duration, request: Request, unix_ms: i64 },
     /// The namespace of each database on the sender, and its shared `CONFIG` parameters with their
     /// values. Precedes a status that has a rank.
     Settings { namespaces: Vec<String>, settings: Vec<(String, String)> },
@@ -153,7 +154,7 @@ mod tests {
             Outcome { replies: b"_".into(), lengths: vec![1], db: 2, ..Outcome::default() };
         let strong = std::array::from_fn(|db| db == 1);
         let (now, deadline) = (Duration::new(7, 8), Duration::new(7, 9));
-        let until = Message::RequestUntil { id: 9, deadline, request: request.clone() };
+        let until = Message::RequestUntil { id: 9, deadline, request: request.clone(), unix_ms: 1 };
         let (namespaces, settings) = (vec!["n".to_owned()], vec![("k".to_owned(), "v".to_owned())]);
         let vectors = [
             (Message::Status { rank: Some(3) }, "01000103"),
@@ -168,7 +169,7 @@ mod tests {
             (Message::Synced { number: 6 }, "010906"),
             (Message::Modes { strong }, "010b00010000000000000000000000000000"),
             (Message::Clock { now }, "010c0708"),
-            (until, "010d090709050200044745546b0203010102010100000000"),
+            (until, "010d090709050200044745546b020301010201010000000002"),
             (Message::Settings { namespaces, settings }, "010e01016e01016b0176"),
         ];
         for (message, expected) in vectors {

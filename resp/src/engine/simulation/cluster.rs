@@ -19,7 +19,7 @@ use crate::config::{Config, DATABASES};
 use crate::engine::{ClientId, Engine, Host};
 
 /// The simulator's wall clock at virtual time zero.
-const START_UNIX_MS: i64 = 1_750_000_000_000;
+pub(super) const START_UNIX_MS: i64 = 1_750_000_000_000;
 pub(super) const DATABASE_BYTES_MAX: usize = 256 << 20;
 /// How long a helper waits for something that must happen.
 pub(super) const WAIT_MAX: Duration = seconds(60);

@@ -206,3 +206,28 @@ fn request_does_not_start_after_its_client_has_lost_the_leader() {
     cluster.run_for(seconds(4));
     assert_eq!(converged(&mut cluster, "flag"), Null);
 }
+
+#[test]
+fn large_collection_renamed_in_a_partition_survives_the_deletion_of_its_twin() {
+    let (mut cluster, [leader, follower, _]) = three_agents(Settings::default());
+    cluster.pipeline(leader, &Vec::from_iter((0..500).map(|n| format!("SADD pending {n}"))));
+    cluster.run_for(millis(100));
+    partition(&mut cluster, follower);
+    cluster.call(leader, "RENAME pending a");
+    cluster.pipeline(follower, &["RENAME pending b", "DEL b"]);
+    cluster.converge().expect("the agents converge");
+    assert_eq!(cluster.call(follower, "SCARD a"), Integer(500));
+}
+
+#[test]
+fn leader_that_was_just_cut_off_empties_a_collection_without_deleting_later_elements() {
+    let (mut cluster, [leader, follower, _]) = three_agents(Settings::default());
+    cluster.pipeline(leader, &["RPUSH l 0", "SADD s 0"]);
+    cluster.run_for(millis(100));
+    cluster.isolate(&[leader]);
+    assert_eq!(cluster.pipeline(leader, &["LPOP l", "SREM s 0", "DBSIZE"])[2], Integer(0));
+    cluster.run_for(seconds(15));
+    cluster.pipeline(follower, &["RPUSH l 1 2", "SADD s 1 2"]);
+    cluster.converge().expect("the agents converge");
+    assert_eq!(cluster.pipeline(leader, &["LLEN l", "SCARD s"]), [2, 2].map(Integer));
+}

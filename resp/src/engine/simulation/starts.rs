@@ -1,10 +1,12 @@
 //! An agent that starts alone, or with other settings, does not harm the data of the others.
 
-use super::cluster::{Cluster, Settings};
+use weft::sim::PeerAt;
+
+use super::cluster::{Cluster, START_UNIX_MS, Settings};
 use super::guarantees::{converged, partition, three_agents};
 use super::seconds;
 use super::value::Value::{Integer, Null};
-use crate::config::Eviction;
+use crate::config::{Config, Eviction};
 
 #[test]
 fn founder_that_restarts_behind_a_broken_link_neither_wins_nor_leads() {
@@ -101,4 +103,96 @@ fn one_agent_with_a_low_memory_limit_evicts_nothing() {
     // A change for all agents takes effect at once.
     let commands = ["CONFIG SET maxmemory 5000 maxmemory-policy allkeys-lru", "SET a 1", "DBSIZE"];
     assert!(cluster.pipeline(follower, &commands)[2].number() < 50);
+}
+
+/// Restarts the first of two agents from a snapshot, behind a broken link. `seen` runs before the
+/// snapshot and `unseen` after it. Returns the restarted agent and the other.
+fn restore_alone(
+    seen: &[impl AsRef<str>],
+    unseen: &[&str],
+    config: Config,
+) -> (Cluster, [PeerAt; 2]) {
+    let mut cluster =
+        Cluster::new(1, 1, Settings { has_seedless_founder: true, ..Settings::default() });
+    let (founder, other) = (cluster.agents()[0], cluster.start(1));
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    cluster.pipeline(other, seen);
+    let snapshot = cluster.save(founder);
+    cluster.crash(founder);
+    cluster.run_until("the other agent leads", |cluster| cluster.is_settled());
+    cluster.pipeline(other, unseen);
+    cluster.isolate(&[other]);
+    (cluster.settings.snapshot, cluster.settings.config) = (Some(snapshot.to_path_buf()), config);
+    let founder = cluster.start(0);
+    cluster.run_until("the founder serves", |cluster| cluster.leaders().len() == 2);
+    (cluster, [founder, other])
+}
+
+fn fill() -> Vec<String> {
+    (0..100).map(|key| format!("SET key:{key} 1")).collect()
+}
+
+fn low_limit() -> Config {
+    Config { max_memory: Some(5_000), eviction: Eviction::AllKeysLru, ..Config::default() }
+}
+
+#[test]
+fn lone_starter_removes_only_the_elements_that_it_has_seen() {
+    let seen = ["RPUSH l 0", "SADD s 0", "HSET h 0 0", "ZADD z 0 0"];
+    let unseen = ["RPUSH l 1 2", "SADD s 1 2", "HSET h 1 1 2 2", "ZADD z 1 1 2 2"];
+    let lengths = ["LLEN l", "SCARD s", "HLEN h", "ZCARD z"];
+    for (commands, added) in [
+        (&["LPOP l", "SREM s 0", "HDEL h 0", "ZPOPMIN z"][..], 0),
+        (&["DEL l", "DEL l", "RENAME s t", "EXPIRE h 0", "MOVE z 1"], 0),
+        (&["DEL l s h z", "RPUSH l x", "SADD s x", "HSET h x x", "ZADD z 9 x"], 1),
+    ] {
+        let (mut cluster, [founder, other]) = restore_alone(&seen, &unseen, Config::default());
+        cluster.pipeline(founder, commands);
+        assert_eq!(cluster.call(founder, "EXISTS l s h z"), Integer(4 * added));
+        cluster.converge().expect("the agents converge");
+        assert_eq!(cluster.pipeline(other, &lengths), [2 + added; 4].map(Integer), "{commands:?}");
+    }
+}
+
+#[test]
+fn lone_starter_evicts_down_to_a_lower_limit_only_when_told() {
+    let (mut cluster, [founder, _]) = restore_alone(&fill(), &["PING"], low_limit());
+    assert_eq!(cluster.pipeline(founder, &["SET a 1", "DBSIZE"])[1], Integer(101));
+    cluster.pipeline(founder, &Vec::from_iter((0..20).map(|key| format!("SET new:{key} 1"))));
+    assert!((99..=102).contains(&cluster.call(founder, "DBSIZE").number()), "it does not grow");
+    let commands = ["CONFIG SET maxmemory 5000", "SET a 1", "DBSIZE"];
+    assert!(cluster.pipeline(founder, &commands)[2].number() < 50);
+}
+
+#[test]
+fn low_memory_limit_evicts_nothing_while_the_other_agent_restarts() {
+    let mut cluster = Cluster::new(1, 1, Settings::default());
+    cluster.settings.config = low_limit();
+    let (healthy, odd) = (cluster.agents()[0], cluster.start(1));
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    cluster.pipeline(healthy, &fill());
+    cluster.leave(healthy);
+    cluster.run_for(seconds(30));
+    assert_eq!(cluster.pipeline(odd, &["SET a 1", "SET b 1", "DBSIZE"])[2], Integer(102));
+}
+
+#[test]
+fn leader_with_a_fast_clock_keeps_the_absolute_deadlines_of_other_agents() {
+    let mut cluster =
+        Cluster::new(1, 1, Settings { clock_skew: seconds(3_600), ..Settings::default() });
+    let (first, fast) = (cluster.agents()[0], cluster.start(1));
+    cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
+    let healthy = cluster.start(2);
+    cluster.leave(first);
+    cluster.run_for(seconds(15));
+    assert_eq!(cluster.leaders(), [fast]);
+    let at = START_UNIX_MS / 1_000 + cluster.now().as_secs().cast_signed() + 600;
+    cluster.pipeline(
+        healthy,
+        &["HSET a f 1", &format!("EXPIREAT a {at}"), &format!("SET b 1 EXAT {at}")],
+    );
+    for agent in [healthy, fast] {
+        let ttls = cluster.pipeline(agent, &["TTL a", "TTL b"]);
+        assert!(ttls.iter().all(|ttl| (598..=601).contains(&ttl.number())), "{ttls:?}");
+    }
 }

@@ -48,7 +48,8 @@ fn keys_renamed_from_one_collection_are_independent() {
         sides[0].push(format!("RENAME pending{index} a{index}"));
         sides[1].push(format!("RENAME pending{index} b{index}"));
     }
-    let (mut cluster, agents) = diverge(Settings::default(), &setup, [&sides[0], &sides[1]]);
+    let settings = Settings { bug: Some(crate::bugs::Bug::RenamesInPlace), ..Settings::default() };
+    let (mut cluster, agents) = diverge(settings, &setup, [&sides[0], &sides[1]]);
     for (index, &(kind, change)) in cases.iter().enumerate() {
         let key = format!("a{index}");
         let command =

@@ -63,7 +63,9 @@ fn transfers_keep_their_totals_at_the_limits() {
 #[test]
 fn conflicting_commands_heal_to_a_valid_database() {
     for seed in seeds() {
-        assert_eq!(conflicts(seed, None), None, "seed {seed}");
+        for bug in [None, Some(Bug::RenamesInPlace)] {
+            assert_eq!(conflicts(seed, bug), None, "seed {seed}");
+        }
     }
 }
 
