@@ -282,3 +282,9 @@ impl fmt::Debug for Runtime {
         f.debug_struct("Runtime").field("is_simulated", &self.is_simulated).finish_non_exhaustive()
     }
 }
+
+/// Returns `true` if the calling thread is within a tokio runtime.
+#[cfg(feature = "sim")]
+pub(crate) fn is_within_tokio() -> bool {
+    tokio::runtime::Handle::try_current().is_ok()
+}

@@ -151,7 +151,7 @@ impl Sim {
     fn run_services(&mut self) {
         if !std::mem::replace(&mut self.runs_services, true) {
             assert!(
-                tokio::runtime::Handle::try_current().is_err(),
+                !crate::runtime::is_within_tokio(),
                 "a simulated mesh cannot run within a tokio runtime; use `#[test]`"
             );
             self.live().collect::<Vec<_>>().into_iter().for_each(|peer| self.start_services(peer));

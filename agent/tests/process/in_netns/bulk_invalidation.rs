@@ -225,7 +225,8 @@ fn bulk_invalidations_hide_old_values_or_mark_them_stale() {
     let stop = AtomicBool::new(false);
     let read = |mesh| {
         let mut reader = Reader::new(mesh, &source, &hits);
-        wait_until("enough hits are checked", TIMEOUT, || {
+        // This waits for an amount of work, which takes much longer on a busy machine.
+        wait_until("enough hits are checked", 5 * TIMEOUT, || {
             (0..10).for_each(|_| reader.read_all());
             hits.is_enough()
         });
