@@ -65,6 +65,12 @@ pub(crate) enum Bug {
     ForgetsExpiredShares,
     /// Keeps and exports values although another replica limits them to other regions.
     IgnoresOtherLists,
+    /// Prunes writers from the causal context without raising its floor.
+    PrunesWithoutFloor,
+    /// Builds on the shares of a previous generation whose final record is unknown.
+    AdoptsUnclosed,
+    /// Exchanges causal contexts without fingerprints or a floor, like releases up to `fc357ba`.
+    SendsPlainContexts,
 
     // In gateways.
     /// Values pass through regions that they do not name, as invalidations do.

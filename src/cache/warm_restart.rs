@@ -33,8 +33,13 @@ const HEADER: u8 = 0;
 const ENTRIES: u8 = 1;
 const TRAILER: u8 = 2;
 
-const FORMAT: Format =
-    Format { name: "cache snapshot", magic: b"weft cache 1\n", trailer: TRAILER, version: 2 };
+const FORMAT: Format = Format {
+    name: "cache snapshot",
+    magic: b"weft cache 1\n",
+    trailer: TRAILER,
+    version: 2,
+    oldest_version: 2,
+};
 
 /// How long a restore waits for this process to catch up on the invalidations that it missed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);

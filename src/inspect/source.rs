@@ -101,11 +101,9 @@ impl Source {
         add("ignored_settings", Severity::Info, self.settings_warning.as_slice());
         // In a fork, the table's lock may be held forever.
         if self.publisher.is_here() {
-            findings.extend(self.replicas.findings().into_iter().map(|it| match it.peer {
-                Some(peer) => {
-                    Finding::from_warning(it.code, Severity::Warning, &it.text).about(peer)
-                }
-                None => Finding::from_warning(it.code, Severity::Critical, &it.text),
+            findings.extend(self.replicas.findings().into_iter().map(|it| Finding {
+                peer: it.peer,
+                ..Finding::from_warning(it.code, it.severity, &it.text)
             }));
         }
         if self.shared.as_deref().is_some_and(Shared::has_failed) {

@@ -122,6 +122,7 @@ impl Importer {
         // then may the remote causal context be merged.
         self.registry.mailbox().issue().await?;
         if round.is_done() {
+            round.report_doubtful(from.region.as_str());
             round.merge_remote_context();
             return Ok(RoundOutcome::Reconciled(count));
         }

@@ -377,6 +377,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             is_sealed: false.into(),
             is_linked: false.into(),
             incompatible_regions: Mutex::default(),
+            doubtful_by_region: Mutex::default(),
+            needs_backup: false.into(),
             // Random, because other replicas may later restore a snapshot of these writes.
             standalone_origin: Origin { peer: PeerId(random()), boot: Boot(random()) },
             standalone_version: restored.state.highest_version.into(),

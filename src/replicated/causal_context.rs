@@ -4,19 +4,25 @@
 //! has seen the record but lacks the value knows that it was deleted. An incomplete context is
 //! safe, since at worst a deleted value reappears until the next round with a replica that knows of
 //! the deletion. A context that claims too much loses values.
+//!
+//! Only the streams that wrote to the namespace are sent and saved. Writers that are long gone are
+//! pruned, and a [`Floor`] takes their place.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Included, Unbounded};
+use std::ops::Range;
 
 use weft_proto::id::{Boot, Origin, PeerId};
 use weft_proto::range_set::RangeSet;
 use weft_proto::wire::value::RecordRange;
 
-/// The most streams that are tracked, about half a megabyte. Beyond this, the stream with the
-/// oldest generation is dropped.
-const ORIGINS_MAX: usize = 16_384;
-/// The most ranges per stream. Beyond this, the upper half is dropped.
-const RANGES_MAX: usize = 1_024;
+use super::floor::Floor;
+
+/// The most writers, about 150 MB. Further ones are not recorded. Pruning keeps a context far below
+/// this, unless that many writers have values.
+const WRITERS_MAX: usize = 1 << 20;
+/// The most ranges per stream, so that an insertion moves at most 256 KiB. Beyond this, the upper
+/// half is dropped.
+const RANGES_MAX: usize = 16_384;
 
 /// Identifies a record by its stream and sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,10 +31,35 @@ pub(super) struct Dot {
     pub(super) seq: u64,
 }
 
+/// What a replica knows of a stream that has written to the namespace.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Writer {
+    pub(super) seqs: RangeSet,
+    /// The highest known version when the writer was found to be gone and without values, or zero.
+    /// No write in `seqs` has a higher one.
+    drained_at: u64,
+    /// Whether `seqs` includes the stream's final record. Only merged namespaces record this.
+    pub(super) is_closed: bool,
+}
+
+/// One range of a [`Writer`] with its other fields, as it is sent and saved.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WriterRange {
+    pub(super) records: RecordRange,
+    pub(super) drained_at: u64,
+    pub(super) is_closed: bool,
+}
+
 /// The sequence numbers that a replica has seen, by stream.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CausalContext {
-    streams: BTreeMap<Origin, RangeSet>,
+    writers: BTreeMap<Origin, Writer>,
+    /// The other streams that the node tracks, whose ranges become a writer's with their first write.
+    bystanders: BTreeMap<Origin, RangeSet>,
+    pub(super) floor: Floor,
+    /// Whether writers will be pruned once they are old enough, so that a snapshot must keep their
+    /// ages.
+    pub(super) awaits_pruning: bool,
     /// Records that count as unseen for now. See [`restored_deadlines`](super::restored_deadlines).
     excluded: BTreeSet<Dot>,
 }
@@ -40,10 +71,48 @@ pub(super) struct CausalState {
     pub(super) highest_version: u64,
 }
 
+impl Dot {
+    /// The span of all records.
+    pub(super) const ALL: Range<Self> = Self::filled(0)..Self::filled(u64::MAX);
+
+    const fn filled(number: u64) -> Self {
+        Self { origin: Origin { peer: PeerId(number), boot: Boot(number) }, seq: number }
+    }
+}
+
+impl Writer {
+    fn insert(&mut self, lo: u64, hi: u64) {
+        if self.drained_at > 0 && self.seqs.gaps(lo, hi).next().is_some() {
+            self.drained_at = 0;
+        }
+        insert_bounded(&mut self.seqs, lo, hi);
+    }
+}
+
+impl WriterRange {
+    pub(super) const fn start(&self) -> Dot {
+        Dot { origin: self.records.0, seq: self.records.1 }
+    }
+}
+
 impl CausalContext {
     pub(super) fn contains(&self, dot: Dot) -> bool {
-        self.streams.get(&dot.origin).is_some_and(|seqs| seqs.contains(dot.seq))
-            && !self.excluded.contains(&dot)
+        self.lists(dot) && !self.excluded.contains(&dot)
+    }
+
+    /// Returns whether a write that counts as unseen may have been seen and pruned.
+    pub(super) fn may_have_pruned(&self, dot: Dot, version: u64) -> bool {
+        self.floor.covers(dot.origin, version) && !self.lists(dot)
+    }
+
+    pub(super) fn writer_count(&self) -> usize {
+        self.writers.len()
+    }
+
+    /// Returns whether half of a limit is used, which is still so after records were dropped for it.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.writers.len() >= WRITERS_MAX / 2
+            || self.writers.values().any(|writer| writer.seqs.ranges() >= RANGES_MAX / 2)
     }
 
     /// Makes a record count as unseen until it is [readmitted](Self::readmit).
@@ -55,20 +124,102 @@ impl CausalContext {
         self.excluded.remove(&dot);
     }
 
+    /// Removes [excluded](Self::exclude) records for good.
+    pub(super) fn forget(&mut self, mut dots: Vec<Dot>) {
+        dots.sort_unstable();
+        for dots in dots.chunk_by(|dot, next| dot.origin == next.origin) {
+            let mut holes = RangeSet::new();
+            for &dot in dots {
+                holes.insert(dot.seq, dot.seq);
+                self.readmit(dot);
+            }
+            if let Some(Writer { seqs, .. }) = self.writers.get_mut(&dots[0].origin) {
+                let old = std::mem::take(seqs);
+                let kept = old.iter().flat_map(|(lo, hi)| holes.gaps(lo, hi));
+                kept.for_each(|(lo, hi)| insert_bounded(seqs, lo, hi));
+            }
+        }
+    }
+
+    /// Adds records that may include writes to the namespace.
     pub(super) fn insert(&mut self, (origin, lo, hi): RecordRange) {
-        if !self.streams.contains_key(&origin)
-            && self.streams.len() >= ORIGINS_MAX
-            && let Some(&oldest) = self.streams.keys().min_by_key(|origin| origin.boot)
-        {
-            self.streams.remove(&oldest);
+        if let Some(writer) = self.writer(origin) {
+            writer.insert(lo, hi);
         }
-        let seqs = self.streams.entry(origin).or_default();
-        seqs.insert(lo, hi);
-        if seqs.ranges() > RANGES_MAX {
-            let mut kept = RangeSet::new();
-            seqs.iter().take(RANGES_MAX / 2).for_each(|(lo, hi)| kept.insert(lo, hi));
-            *seqs = kept;
+    }
+
+    /// Adds records of which none is a write to the namespace.
+    pub(super) fn insert_unrelated(&mut self, (origin, lo, hi): RecordRange) {
+        match self.writers.get_mut(&origin) {
+            Some(writer) => writer.insert(lo, hi),
+            None => insert_bounded(self.bystanders.entry(origin).or_default(), lo, hi),
         }
+    }
+
+    /// Adds a range of another context.
+    pub(super) fn absorb(&mut self, range: WriterRange) {
+        let WriterRange { records: (origin, lo, hi), drained_at, is_closed } = range;
+        let is_new = !self.writers.contains_key(&origin);
+        let Some(writer) = self.writer(origin) else { return };
+        let before = writer.drained_at;
+        writer.insert(lo, hi);
+        writer.is_closed |= is_closed;
+        let has_grown = writer.drained_at != before;
+        if drained_at > 0 && (is_new || has_grown) {
+            writer.drained_at = before.max(drained_at);
+        }
+    }
+
+    /// Makes a stream count as a writer, if any of its records were seen.
+    pub(super) fn promote(&mut self, origin: Origin) {
+        if self.bystanders.contains_key(&origin) {
+            self.writer(origin);
+        }
+    }
+
+    /// Notes that a stream has ended with record `last`.
+    pub(super) fn close(&mut self, origin: Origin, last: u64) {
+        if let Some(writer) = self.writers.get_mut(&origin) {
+            writer.is_closed |= writer.seqs.last() >= Some(last);
+        }
+    }
+
+    /// Drops the streams that never wrote, except those to `keep`. Unless the namespace
+    /// `has_writes`, that includes the streams that merely count as writers.
+    pub(super) fn retain_bystanders(&mut self, has_writes: bool, keep: impl Fn(Origin) -> bool) {
+        self.bystanders.retain(|&origin, _| keep(origin));
+        if !has_writes {
+            self.writers.retain(|&origin, _| keep(origin));
+        }
+    }
+
+    /// Updates which writers are drained. `is_drained` receives them in order, each with whether it
+    /// is closed.
+    pub(super) fn mark_drained(
+        &mut self,
+        highest_version: u64,
+        mut is_drained: impl FnMut(Origin, bool) -> bool,
+    ) {
+        for (&origin, writer) in &mut self.writers {
+            let dots = Dot { origin, seq: 0 }..=Dot { origin, seq: u64::MAX };
+            // The value of an excluded record may be copied back.
+            if !is_drained(origin, writer.is_closed) || self.excluded.range(dots).next().is_some() {
+                writer.drained_at = 0;
+            } else if writer.drained_at == 0 {
+                writer.drained_at = highest_version;
+            }
+        }
+    }
+
+    /// Returns the version at which each drained writer became so.
+    pub(super) fn drained_versions(&self) -> Vec<u64> {
+        self.writers.values().map(|writer| writer.drained_at).filter(|&at| at > 0).collect()
+    }
+
+    /// Replaces the writers that were drained up to `version` with the floor.
+    pub(super) fn prune(&mut self, version: u64) {
+        let pruned = self.writers.extract_if(.., |_, it| (1..=version).contains(&it.drained_at));
+        pruned.for_each(|(origin, writer)| self.floor.raise(origin, writer.drained_at));
     }
 
     pub(super) fn insert_dot(&mut self, dot: Dot) {
@@ -82,37 +233,74 @@ impl CausalContext {
         &self,
         (origin, lo, hi): RecordRange,
     ) -> impl Iterator<Item = (u64, u64)> {
-        let ranges = self.streams.get(&origin).into_iter().flat_map(RangeSet::iter);
+        let ranges = self.seqs_of(origin).into_iter().flat_map(RangeSet::iter);
         ranges.map(move |(from, to)| (from.max(lo), to.min(hi))).filter(|(from, to)| from <= to)
     }
 
     /// Returns the first record in a range that was not seen.
     pub(super) fn first_gap(&self, (origin, lo, hi): RecordRange) -> Option<Dot> {
-        let gap = self.streams.get(&origin).map_or(Some((lo, hi)), |seqs| seqs.gaps(lo, hi).next());
+        let gap = self.seqs_of(origin).map_or(Some((lo, hi)), |seqs| seqs.gaps(lo, hi).next());
         gap.map(|(seq, _)| Dot { origin, seq })
     }
 
-    /// Returns the seen sequence numbers of each generation of `peer`, oldest generation first.
-    pub(super) fn generations_of(&self, peer: PeerId) -> impl Iterator<Item = (Origin, &RangeSet)> {
+    /// Returns the generations of `peer` that have written, oldest first.
+    pub(super) fn generations_of(
+        &self,
+        peer: PeerId,
+    ) -> impl DoubleEndedIterator<Item = (Origin, &Writer)> {
         let [first, last] = [u64::MIN, u64::MAX].map(|boot| Origin { peer, boot: Boot(boot) });
-        self.streams.range(first..=last).map(|(&origin, seqs)| (origin, seqs))
+        self.writers.range(first..=last).map(|(&origin, writer)| (origin, writer))
     }
 
-    pub(super) fn merge(&mut self, other: Self) {
-        for (origin, seqs) in other.streams {
-            seqs.iter().for_each(|(lo, hi)| self.insert((origin, lo, hi)));
-        }
+    /// Adds the records that count as seen in `other`, and prunes up to the higher floor.
+    pub(super) fn merge(&mut self, other: &Self) {
+        other.ranges_in(Dot::ALL).for_each(|range| self.absorb(range));
+        self.floor.merge(other.floor);
+        self.prune(self.floor.version);
+    }
+
+    /// Returns the writers' ranges in order, cut to `span`.
+    pub(super) fn ranges_in(&self, span: Range<Dot>) -> impl Iterator<Item = WriterRange> {
+        let Range { start, end } = span;
+        let writers = self.writers.range(start.origin..).take_while(move |it| *it.0 <= end.origin);
+        writers.flat_map(move |(&origin, &Writer { ref seqs, drained_at, is_closed })| {
+            let first = if origin == start.origin { start.seq } else { 0 };
+            let last = if origin == end.origin { end.seq.checked_sub(1) } else { Some(u64::MAX) };
+            seqs.iter()
+                .filter_map(move |(lo, hi)| Some((origin, lo.max(first), hi.min(last?))))
+                .filter(|(_, lo, hi)| lo <= hi)
+                .flat_map(|records| self.without_excluded(records))
+                .map(move |records| WriterRange { records, drained_at, is_closed })
+        })
     }
 
     /// Returns the ranges that start after `last`, ordered by stream and sequence number.
     pub(super) fn ranges_after(&self, last: Option<Dot>) -> impl Iterator<Item = RecordRange> + '_ {
-        let from = last.map_or(Unbounded, |last| Included(last.origin));
-        let ranges = self.streams.range((from, Unbounded)).flat_map(move |(&origin, seqs)| {
-            let first = last.filter(|last| last.origin == origin).map_or(0, |last| last.seq);
-            let rest = seqs.iter().filter(move |&(_, hi)| hi >= first);
-            rest.flat_map(move |(lo, hi)| self.without_excluded((origin, lo.max(first), hi)))
-        });
+        let span = last.unwrap_or(Dot::ALL.start)..Dot::ALL.end;
+        let ranges = self.ranges_in(span).map(|range| range.records);
         ranges.filter(move |&(origin, seq, _)| Some(Dot { origin, seq }) > last)
+    }
+
+    fn lists(&self, dot: Dot) -> bool {
+        self.writers.get(&dot.origin).is_some_and(|writer| writer.seqs.contains(dot.seq))
+    }
+
+    fn seqs_of(&self, origin: Origin) -> Option<&RangeSet> {
+        self.writers
+            .get(&origin)
+            .map(|writer| &writer.seqs)
+            .or_else(|| self.bystanders.get(&origin))
+    }
+
+    /// Returns a writer, which is added if there is capacity.
+    fn writer(&mut self, origin: Origin) -> Option<&mut Writer> {
+        if self.writers.len() >= WRITERS_MAX {
+            return self.writers.get_mut(&origin);
+        }
+        Some(self.writers.entry(origin).or_insert_with(|| Writer {
+            seqs: self.bystanders.remove(&origin).unwrap_or_default(),
+            ..Writer::default()
+        }))
     }
 
     /// Splits a range at the excluded records.
@@ -124,5 +312,14 @@ impl CausalContext {
             let end = hole.map_or(Some(hi), |seq| seq.checked_sub(1))?;
             (start <= end).then_some((origin, start, end))
         })
+    }
+}
+
+fn insert_bounded(seqs: &mut RangeSet, lo: u64, hi: u64) {
+    seqs.insert(lo, hi);
+    if seqs.ranges() > RANGES_MAX {
+        let mut kept = RangeSet::new();
+        seqs.iter().take(RANGES_MAX / 2).for_each(|(lo, hi)| kept.insert(lo, hi));
+        *seqs = kept;
     }
 }

@@ -24,6 +24,7 @@ use super::causal_context::{CausalContext, CausalState, Dot};
 use super::crdt::{self, records_of};
 use super::entry::{Entry, Stamp, field_of, writer_of};
 use super::expiry::{NEVER, may_be_extended};
+use super::floor::Floor;
 use super::message::{Announcement, Message, remaining_ttl_ms};
 use super::namespace::{ReplicaShared, ReplicaTable, SyncState};
 use super::residency::Residency;
@@ -176,28 +177,26 @@ pub(crate) async fn respond(
         Message::IsReplica(_) => vec![announcement(&replica, false)],
         _ if !shared.may_export_to(region) => vec![Message::NotReplica],
         Message::ContextRequest { round, instance: requested, after: Some(_) }
+        | Message::SpanRequest { round, instance: requested, .. }
         | Message::FingerprintRequest { round, instance: requested, .. }
         | Message::EntriesRequest { round, instance: requested, .. }
             if requested != instance_of(shared) =>
         {
             vec![Message::Reopened { round }]
         }
-        Message::ContextRequest { round, after, .. } => {
+        Message::ContextRequest { .. } | Message::SpanRequest { .. } => {
             let Ok(CausalState { context, highest_version }) = replica.causal_state().await else {
                 return Vec::new();
             };
             // The remote gateway takes a completed round as proof that it lacks nothing.
-            if after.is_none() && shared.is_recovering.load(Relaxed) {
+            if matches!(message, Message::ContextRequest { after: None, .. })
+                && shared.is_recovering.load(Relaxed)
+            {
                 return vec![Message::NotReplica.encode(name, now)];
             }
             let versions = (highest_version, shared.storage.cleared_version());
-            vec![serve::causal_context(
-                &context,
-                (round, instance_of(shared)),
-                after,
-                versions,
-                packet_bytes,
-            )]
+            let source = (&context, instance_of(shared));
+            Vec::from_iter(serve::causal_context(source, &message, versions, packet_bytes))
         }
         Message::FingerprintRequest { round, groups, .. } => {
             serve::fingerprints(&shared.storage, round, groups)
@@ -312,15 +311,14 @@ impl CrossRegionRound {
             {
                 self.fail(RoundFailure::Refused)
             }
-            Message::ContextResponse {
-                highest_version, cleared_version, is_last, ranges, ..
-            } => {
+            Message::ContextResponse { highest_version, cleared_version, page, .. } => {
                 self.highest_version = self.highest_version.max(highest_version);
-                if is_last && cleared_version > shared.storage.cleared_version() {
+                let is_new = self.round.handle_context(page, &self.context);
+                if self.round.has_context() && cleared_version > shared.storage.cleared_version() {
                     let (version, change) = (cleared_version, ValueChange::Clear);
                     repairs.extend(ValueRecord { version, key: &[], of: None, change }.text());
                 }
-                self.round.handle_context(ranges, is_last)
+                is_new
             }
             Message::FingerprintResponse { group, fingerprints, .. } => {
                 self.round.handle_fingerprints(group, &fingerprints, &shared.storage)
@@ -328,7 +326,7 @@ impl CrossRegionRound {
             Message::EntriesResponse { header, hashes, entries, .. }
                 if self.round.accepts_entries() =>
             {
-                self.compare(hashes, &entries, &mut repairs);
+                self.compare(hashes, entries, &mut repairs);
                 self.round.cover(hashes);
                 self.round.should_continue(header)
             }
@@ -343,7 +341,7 @@ impl CrossRegionRound {
                     (&data, shared.storage.is_causal()),
                     Instant::from_nanos(now),
                 ) {
-                    self.compare((hash, hash), &entries, &mut repairs);
+                    self.compare((hash, hash), entries, &mut repairs);
                     self.round.cover((hash, hash));
                 }
                 self.round.should_continue(header)
@@ -371,9 +369,14 @@ impl CrossRegionRound {
 
     /// Compares the local and remote entries in a hash range. Appends records to `repairs` that
     /// remove the values that the other region has deleted, and add those that this region lacks.
-    fn compare(&mut self, hashes: (u64, u64), remote: &[Entry], repairs: &mut Vec<Vec<u8>>) {
+    fn compare(&mut self, hashes: (u64, u64), mut remote: Vec<Entry>, repairs: &mut Vec<Vec<u8>>) {
         let (mut local, now) = (Vec::new(), self.replica.now());
-        self.replica.shared().storage.walk(hashes, now, |_, bucket| {
+        let (storage, Round { doubtful, remote_context, .. }) =
+            (&self.replica.shared().storage, &mut self.round);
+        let doubted =
+            doubtful.screen((storage, &self.context), (&mut remote, remote_context), hashes, now);
+        doubtful.keep(&doubted);
+        storage.walk(hashes, now, |_, bucket| {
             local.extend_from_slice(bucket);
             true
         });
@@ -402,7 +405,7 @@ impl CrossRegionRound {
             let is_kept_or_replaced =
                 |(dot, stamp)| dot == entry.dot() || stamp > entry.stamp && is_new(dot);
             self.round.remote_context.contains(entry.dot())
-                && !counterpart(remote, entry).is_some_and(is_kept_or_replaced)
+                && !counterpart(&remote, entry).is_some_and(is_kept_or_replaced)
                 && !may_be_extended(entry)
         };
         let missing: Vec<&Entry> = remote.iter().filter(is_missing).collect();
@@ -442,6 +445,16 @@ impl CrossRegionRound {
         }
     }
 
+    /// Reports the doubtful values that a complete round with `region` has found.
+    pub(crate) fn report_doubtful(&self, region: &str) {
+        let (shared, found) = (self.replica.shared(), &self.round.doubtful);
+        let mut regions = shared.doubtful_by_region.lock().unwrap_or_else(PoisonError::into_inner);
+        if regions.insert(region.to_owned(), found.clone()).as_ref() != Some(found) {
+            drop(regions);
+            found.log_keys(shared.name.as_str());
+        }
+    }
+
     /// Returns why the round cannot complete, if the reason is known.
     pub(crate) const fn failure(&self) -> Option<RoundFailure> {
         self.failure
@@ -456,19 +469,11 @@ impl CrossRegionRound {
     ///
     /// Call this only after the round is done and all of its records were applied locally.
     pub(crate) fn merge_remote_context(&self) {
-        let mut context = CausalContext::default();
-        for (origin, mut lo, hi) in self.round.remote_context.ranges_after(None) {
-            let fragmented =
-                self.fragmented.range(Dot { origin, seq: lo }..=Dot { origin, seq: hi });
-            for &Dot { seq, .. } in fragmented {
-                if lo < seq {
-                    context.insert((origin, lo, seq - 1));
-                }
-                lo = seq + 1;
-            }
-            if lo <= hi {
-                context.insert((origin, lo, hi));
-            }
+        let mut context = self.round.remote_context.clone();
+        self.fragmented.iter().for_each(|&dot| context.exclude(dot));
+        if !self.fragmented.is_empty() {
+            // Those writes would arrive below the floor. The next round merges it.
+            context.floor = Floor::default();
         }
         self.replica
             .import_causal_state(CausalState { context, highest_version: self.highest_version });

@@ -7,11 +7,13 @@ use weft_proto::error::DropReason;
 use weft_proto::id::{Boot, Origin, PeerId};
 use weft_proto::limits::NAMESPACE_BYTES_MAX;
 use weft_proto::wire::bytes::{Reader, Write as _};
-use weft_proto::wire::value::{RecordRange, RecordRanges, Tags, VERSION_MAX};
+use weft_proto::wire::value::{RecordRanges, Tags, VERSION_MAX};
 
 use super::causal_context::Dot;
+use super::context_message::{ContextPage, SpanContent, SpanQuery, put_dot, take_dot};
 use super::entry::{Content, Entry, Stamp};
 use super::expiry::{NEVER, deadline};
+use super::floor::Floor;
 
 /// The number of fingerprints per message. This is also the number of groups, and of leaves per
 /// group.
@@ -70,15 +72,16 @@ pub(super) enum Message {
     Reopened { round: u32 },
     /// Kind 2: requests the receiver's causal context, continuing after the given record.
     ContextRequest { round: u32, instance: u32, after: Option<Dot> },
-    /// Kind 3: part of the sender's causal context, the highest version that it knows, and the
-    /// version up to which all values are deleted.
+    /// Kind 22: requests a span of the receiver's causal context.
+    SpanRequest { round: u32, instance: u32, query: SpanQuery },
+    /// Kinds 3 and 23: part of the sender's causal context, the highest version that it knows, and
+    /// the version up to which all values are deleted.
     ContextResponse {
         round: u32,
         instance: u32,
         highest_version: u64,
         cleared_version: u64,
-        is_last: bool,
-        ranges: Vec<RecordRange>,
+        page: ContextPage,
     },
     /// Kind 4: requests the leaf fingerprints of each group in the bitmap `groups`. An empty bitmap
     /// requests the group fingerprints.
@@ -135,6 +138,20 @@ fn put_header(out: &mut Vec<u8>, header: ResponseHeader) {
 fn take_header(reader: &mut Reader<'_>) -> Result<ResponseHeader, DropReason> {
     let (request_id, flags) = (reader.u32()?, reader.u8()?);
     Ok(ResponseHeader { request_id, is_last: flags & 1 != 0, is_unverified: flags & 2 != 0 })
+}
+
+fn put_page(out: &mut Vec<u8>, page: &ContextPage) {
+    match page {
+        ContextPage::Plain { is_last, ranges } => {
+            out.put_u8(u8::from(*is_last));
+            out.extend_from_slice(&RecordRanges::bytes(ranges));
+        }
+        ContextPage::Span { step, floor, content } => {
+            out.put_u32(*step);
+            floor.encode(out);
+            content.encode(out);
+        }
+    }
 }
 
 fn put_origin(out: &mut Vec<u8>, origin: Origin) {
@@ -237,6 +254,7 @@ impl Message {
             self,
             Self::IsReplica(Announcement { wants_reply: true, .. })
                 | Self::ContextRequest { .. }
+                | Self::SpanRequest { .. }
                 | Self::FingerprintRequest { .. }
                 | Self::EntriesRequest { .. }
                 | Self::AckRequest { .. }
@@ -259,26 +277,21 @@ impl Message {
                 out.put_u8(2);
                 out.put_u32(*round);
                 out.put_u32(*instance);
-                if let Some(Dot { origin, seq }) = after {
-                    put_origin(&mut out, *origin);
-                    out.put_u64(*seq);
-                }
+                after.iter().for_each(|&dot| put_dot(&mut out, dot));
             }
-            Self::ContextResponse {
-                round,
-                instance,
-                highest_version,
-                cleared_version,
-                is_last,
-                ranges,
-            } => {
-                out.put_u8(3);
+            Self::SpanRequest { round, instance, query } => {
+                out.put_u8(22);
+                out.put_u32(*round);
+                out.put_u32(*instance);
+                query.encode(&mut out);
+            }
+            Self::ContextResponse { round, instance, highest_version, cleared_version, page } => {
+                out.put_u8(if matches!(page, ContextPage::Plain { .. }) { 3 } else { 23 });
                 out.put_u32(*round);
                 out.put_u32(*instance);
                 out.put_u64(*highest_version);
                 out.put_u64(*cleared_version);
-                out.put_u8(u8::from(*is_last));
-                out.extend_from_slice(&RecordRanges::bytes(ranges));
+                put_page(&mut out, page);
             }
             Self::FingerprintRequest { round, instance, groups } => {
                 out.put_u8(4);
@@ -377,13 +390,10 @@ impl Message {
             1 => Self::NotReplica,
             2 => {
                 let (round, instance) = (reader.u32()?, reader.u32()?);
-                let take_dot = |reader: &mut Reader<'_>| {
-                    Ok(Dot { origin: take_origin(reader)?, seq: reader.u64()? })
-                };
                 let after = if reader.is_empty() { None } else { Some(take_dot(&mut reader)?) };
                 Self::ContextRequest { round, instance, after }
             }
-            3 => Self::decode_context_response(&mut reader)?,
+            kind @ (3 | 23) => Self::decode_context_response(kind, &mut reader)?,
             4 => Self::FingerprintRequest {
                 round: reader.u32()?,
                 instance: reader.u32()?,
@@ -436,28 +446,36 @@ impl Message {
                 let (lo, hi) = check_range((reader.u64()?, reader.u64()?))?;
                 Self::Ack { boot, lo, hi }
             }
+            22 => Self::decode_span_request(&mut reader)?,
             _ => return Err(malformed),
         };
         Ok((name, message))
     }
 
-    fn decode_context_response(reader: &mut Reader<'_>) -> Result<Self, DropReason> {
+    fn decode_span_request(reader: &mut Reader<'_>) -> Result<Self, DropReason> {
+        let (round, instance) = (reader.u32()?, reader.u32()?);
+        Ok(Self::SpanRequest { round, instance, query: SpanQuery::decode(reader)? })
+    }
+
+    fn decode_context_response(kind: u8, reader: &mut Reader<'_>) -> Result<Self, DropReason> {
         let (round, instance) = (reader.u32()?, reader.u32()?);
         let (highest_version, cleared_version) = (reader.u64()?, reader.u64()?);
         if highest_version.max(cleared_version) > VERSION_MAX {
             return Err(DropReason::BadSection);
         }
-        let is_last = reader.u8()? != 0;
-        let ranges =
-            RecordRanges::read(reader.rest()).ok_or(DropReason::BadSection)?.ranges().collect();
-        Ok(Self::ContextResponse {
-            round,
-            instance,
-            highest_version,
-            cleared_version,
-            is_last,
-            ranges,
-        })
+        let page = if kind == 3 {
+            let is_last = reader.u8()? != 0;
+            let ranges = RecordRanges::read(reader.rest()).ok_or(DropReason::BadSection)?;
+            ContextPage::Plain { is_last, ranges: ranges.ranges().collect() }
+        } else {
+            let (step, floor) = (reader.u32()?, Floor::decode(reader, highest_version)?);
+            ContextPage::Span {
+                step,
+                floor,
+                content: SpanContent::decode(reader, highest_version)?,
+            }
+        };
+        Ok(Self::ContextResponse { round, instance, highest_version, cleared_version, page })
     }
 }
 

@@ -55,10 +55,12 @@
 //! | `admission` | Whether this peer has joined its mesh, and so may serve |
 //! | `replica` | Event-loop state of one namespace: known replicas, anti-entropy schedule |
 //! | `causal_context` | The set of records that a replica's values reflect |
+//! | `floor` | What remains of the writers that were pruned from it |
+//! | `doubtful` | Values that another replica may have deleted before it pruned their writers |
 //! | `contiguous` | Deferred updates of the causal context |
 //! | `fragments` | Reassembly of values that span several records |
 //! | `anti_entropy` | The requester and responder of an anti-entropy round |
-//! | `message` | Wire format of messages between replicas |
+//! | `message`, `context_message` | Wire format of messages between replicas |
 //! | `cross_region` | Anti-entropy between regions |
 //! | `recovery_check` | An RPC that asks whether a peer's replicas may lack values |
 
@@ -73,14 +75,17 @@ mod capacity;
 mod causal;
 mod causal_context;
 mod causal_write;
+mod context_message;
 mod contiguous;
 mod crdt;
 #[cfg(feature = "regions")]
 mod cross_region;
+mod doubtful;
 mod entry;
 mod error;
 mod expiry;
 mod feed;
+mod floor;
 mod fold;
 mod followed;
 mod fragments;
@@ -125,6 +130,8 @@ pub use self::entry::HIDDEN_TAG;
 pub use self::error::ReplicatedError;
 pub use self::feed::{Change, ChangeKind, Entry};
 pub(crate) use self::feed::{Changes, Feed};
+#[cfg(feature = "sim")]
+pub(crate) use self::floor::Retention;
 pub(crate) use self::followed::{Followed, Standing};
 #[cfg(feature = "regions")]
 pub(crate) use self::fragments::Reassembler;

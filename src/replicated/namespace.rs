@@ -13,6 +13,7 @@ use super::additions::Additions;
 use super::admission::SHUT_OUT;
 use super::causal_context::CausalState;
 use super::crdt::OwnShares;
+use super::doubtful::Doubtful;
 use super::error::ReplicatedError;
 use super::history::History;
 use super::remote_writers::RemoteWriters;
@@ -21,6 +22,7 @@ use super::restored_deadlines::RestoredDeadlines;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
+use crate::view::Severity;
 
 /// The synchronization state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,10 +56,17 @@ pub(super) enum Hold {
 #[derive(Clone, Debug)]
 pub(crate) struct Problem {
     pub(crate) code: &'static str,
-    /// The other peer that it concerns. Without one, this peer cannot do its work.
+    pub(crate) severity: Severity,
+    /// The other peer that it concerns.
     pub(crate) peer: Option<String>,
     /// The message and the remedy, separated by a semicolon.
     pub(crate) text: String,
+}
+
+impl Problem {
+    pub(super) const fn doubtful(text: String) -> Self {
+        Self { code: "replica_doubtful", severity: Severity::Warning, peer: None, text }
+    }
 }
 
 /// What a snapshot has left for the event loop to take over.
@@ -150,6 +159,11 @@ pub(super) struct ReplicaShared {
         expect(dead_code, reason = "only gateways compare regions")
     )]
     pub(super) incompatible_regions: Mutex<BTreeSet<String>>,
+    /// What the last comparison with each linked region found.
+    pub(super) doubtful_by_region: Mutex<BTreeMap<String, Doubtful>>,
+    /// Whether values of the restored snapshot were dropped as doubtful, so that the next save must
+    /// keep the file. Relaxed: a save first exchanges a message with the event loop.
+    pub(super) needs_backup: AtomicBool,
     /// A random origin for the writes of a standalone mesh, which has no stream.
     pub(super) standalone_origin: Origin,
     /// The version of the last write in a standalone mesh, which is also its sequence number.
@@ -387,13 +401,23 @@ impl ReplicaTable {
     /// Returns why the open replicas do not serve, and how they differ from those of other peers.
     pub(crate) fn findings(&self) -> Vec<Problem> {
         let findings = |shared: Arc<ReplicaShared>| {
-            shared.findings.lock().unwrap_or_else(PoisonError::into_inner).clone()
+            let mut all = shared.findings.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let regions = shared.doubtful_by_region.lock().unwrap_or_else(PoisonError::into_inner);
+            for (region, found) in regions.iter() {
+                let other = format!("the gateway of region {region}");
+                all.extend(found.warning(shared.name.as_str(), &other).map(Problem::doubtful));
+            }
+            all
         };
         let (all, refusal) = (self.all(), self.registry.refusal.load_full());
         // Waiting for `min-members` is part of starting, and has its own readiness gate.
         let refusal = refusal.filter(|reason| reason.starts_with(SHUT_OUT) && !all.is_empty());
-        let refusal =
-            refusal.map(|it| Problem { code: "isolated", peer: None, text: it.to_string() });
+        let refusal = refusal.map(|it| Problem {
+            code: "isolated",
+            severity: Severity::Critical,
+            peer: None,
+            text: it.to_string(),
+        });
         all.into_iter().flat_map(findings).chain(refusal).collect()
     }
 

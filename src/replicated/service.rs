@@ -27,6 +27,7 @@ use super::admission::Admission;
 use super::causal::counters_in;
 use super::causal_context::Dot;
 use super::contiguous::Contiguous;
+use super::floor::Retention;
 use super::message::{Message, remaining_ttl_ms};
 use super::namespace::ReplicaTable;
 use super::ordered::HeldBatches;
@@ -137,6 +138,7 @@ pub(crate) struct ReplicaService {
     /// The first record of the latest local write that has a sequence number.
     write_start: Option<Dot>,
     text_pool: TextPool,
+    pub(crate) retention: Retention,
     pub(crate) bugs: Bugs,
 }
 
@@ -164,6 +166,7 @@ impl ReplicaService {
             batch: None,
             write_start: None,
             text_pool: TextPool::default(),
+            retention: Retention::default(),
             bugs: Bugs::default(),
         }
     }
@@ -198,6 +201,7 @@ impl ReplicaService {
                 if let Some(reason) = self.refusal.clone().filter(|_| is_first_replica) {
                     log::warn!("not serving replicated values: {reason}");
                 }
+                replica.pruning.retention = self.retention;
                 replica.inject_bugs(self.bugs, node);
                 self.schedule.insert((replica.scheduled_at, name.clone()));
                 replica
@@ -243,6 +247,12 @@ impl ReplicaService {
 
     pub(super) fn replica(&self, name: &Namespace) -> Option<&Replica> {
         self.replicas.get(name)
+    }
+
+    /// Returns the total number of writers in the causal contexts of all replicas.
+    #[cfg(feature = "sim")]
+    pub(crate) fn writer_count(&self) -> usize {
+        self.replicas.values().map(Replica::writer_count).sum()
     }
 
     /// Returns a replica for changes that do not affect its timers.

@@ -13,12 +13,15 @@
 //! [`unverified_file`](super::unverified_file) keeps its values out of another namespace.
 //!
 //! The first byte of each [block](crate::snapshot::blocks) is its type: 0 header, 1 ranges of the
-//! causal context, 2 entries in wire format, 3 trailer.
+//! causal context, 2 entries in wire format, 3 trailer. Version 4 replaces type 1 with type 4: the
+//! context's floor, and ranges as in kind 23 of W-70. Earlier releases refuse it, so it is written
+//! only once pruning is due.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::path::Path;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -27,9 +30,11 @@ use weft_proto::rng::mix;
 use weft_proto::wire::bytes::{Reader, Write as _};
 use weft_proto::wire::value::RecordRanges;
 
-use super::causal_context::{CausalContext, CausalState};
+use super::causal_context::{CausalContext, CausalState, Dot};
+use super::context_message::{put_writer_range, take_writer_ranges};
 use super::entry::Entry;
 use super::expiry::{NEVER, after};
+use super::floor::Floor;
 use super::message::{put_entry, take_entries};
 use super::namespace::{ReplicaGuard, Restored};
 use super::restored_deadlines::RestoredDeadlines;
@@ -45,9 +50,16 @@ const HEADER: u8 = 0;
 const CONTEXT: u8 = 1;
 const ENTRIES: u8 = 2;
 const TRAILER: u8 = 3;
+const PRUNED_CONTEXT: u8 = 4;
 
-const FORMAT: Format =
-    Format { name: "replica snapshot", magic: b"weft held 2\n", trailer: TRAILER, version: 3 };
+const FORMAT: Format = Format {
+    name: "replica snapshot",
+    magic: b"weft held 2\n",
+    trailer: TRAILER,
+    version: 4,
+    oldest_version: 3,
+};
+const UNPRUNED_FORMAT: Format = Format { version: 3, ..FORMAT };
 
 /// A snapshot of a replica that is ready to be written to a file.
 ///
@@ -98,8 +110,31 @@ impl Snapshot {
         if is_legacy {
             self.back_up_if_unrelated(path)?;
         }
+        self.back_up_if_doubtful(path)?;
         atomic_file::remove_abandoned(path, FORMAT.magic);
         atomic_file::replace(path, |file| self.write(file))
+    }
+
+    /// Keeps a copy of the restored file if some of its values were dropped as doubtful.
+    fn back_up_if_doubtful(&self, path: &Path) -> io::Result<()> {
+        let shared = &self.guard.shared;
+        if !shared.needs_backup.load(Relaxed) || !path.try_exists()? {
+            return Ok(());
+        }
+        let (wall, _) = read_clocks(self.guard.registry());
+        let backup = atomic_file::with_suffix(path, &format!(".{}.doubtful", wall.as_millis()));
+        if !backup.try_exists()? {
+            fs::hard_link(path, &backup).or_else(|_| fs::copy(path, &backup).map(drop))?;
+        }
+        shared.needs_backup.store(false, Relaxed);
+        let (namespace, backup) = (shared.name.to_string(), backup.display().to_string());
+        log::warn!(
+            namespace,
+            backup,
+            "kept the previous snapshot, some of whose values were dropped; delete the backup if \
+             no value is missing"
+        );
+        Ok(())
     }
 
     /// Keeps a copy of a version 2 file if most of its values are not in this replica, because it
@@ -150,15 +185,7 @@ impl Snapshot {
             cleared_version: storage.cleared_version(),
         };
         put_block(file, hasher, &header.encode(&self.guard.shared.schema))?;
-        let mut block = vec![CONTEXT];
-        for range in self.state.context.ranges_after(None) {
-            block.extend(RecordRanges::bytes(&[range]));
-            if block.len() >= BLOCK_BYTES {
-                put_block(file, hasher, &block)?;
-                block.truncate(1);
-            }
-        }
-        put_block(file, hasher, &block)?;
+        let format = self.write_context(file)?;
         let (mut count, mut next) = (0, Some(0));
         while let Some(from) = next.take() {
             let mut blocks = vec![vec![ENTRIES]];
@@ -178,8 +205,32 @@ impl Snapshot {
             });
             blocks.iter().try_for_each(|block| put_block(file, hasher, block))?;
         }
-        put_block(file, hasher, &Trailer::encode(&FORMAT, count, &self.owner))?;
+        put_block(file, hasher, &Trailer::encode(&format, count, &self.owner))?;
         Ok(count)
+    }
+
+    /// Writes the causal context in the earliest format that can hold it, and returns that format.
+    fn write_context(&self, file: &mut impl io::Write) -> io::Result<Format> {
+        let context = &self.state.context;
+        let is_pruned = context.floor.version > 0 || context.awaits_pruning;
+        let mut block = vec![if is_pruned { PRUNED_CONTEXT } else { CONTEXT }];
+        if is_pruned {
+            context.floor.encode(&mut block);
+        }
+        let prefix_len = block.len();
+        for range in context.ranges_in(Dot::ALL) {
+            if is_pruned {
+                put_writer_range(&mut block, &range);
+            } else {
+                block.extend(RecordRanges::bytes(&[range.records]));
+            }
+            if block.len() >= BLOCK_BYTES {
+                put_block(file, &self.hasher, &block)?;
+                block.truncate(prefix_len);
+            }
+        }
+        put_block(file, &self.hasher, &block)?;
+        Ok(if is_pruned { FORMAT } else { UNPRUNED_FORMAT })
     }
 }
 
@@ -297,6 +348,13 @@ fn read_body(
             CONTEXT => {
                 let ranges = RecordRanges::read(payload).ok_or_else(|| corrupt(()))?;
                 ranges.ranges().for_each(|range| state.context.insert(range));
+            }
+            PRUNED_CONTEXT => {
+                let (mut reader, highest) = (Reader::new(payload), header.highest_version);
+                state.context.awaits_pruning = true;
+                state.context.floor = Floor::decode(&mut reader, highest).map_err(corrupt)?;
+                let ranges = take_writer_ranges(&mut reader, highest).map_err(corrupt)?;
+                ranges.into_iter().for_each(|range| state.context.absorb(range));
             }
             ENTRIES => {
                 for entry in take_entries(payload, now).map_err(corrupt)? {

@@ -12,7 +12,7 @@ pub(super) const VERSION_SHIFT: u32 = 16;
 /// Versions that a replica without any values starts from are below this, which is in 2004.
 pub(super) const ORDINARY_VERSION_MIN: u64 = 1 << 56;
 /// A generation is the start time of its process in microseconds, unless it is above this.
-const BOOT_TIME_MAX: u64 = 1 << 52;
+pub(super) const BOOT_TIME_MAX: u64 = 1 << 52;
 
 /// The tag's length field and first bytes. The low half of the version and the time follow.
 const TAG_START: &[u8] = b"\x0d\0\0at";

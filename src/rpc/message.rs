@@ -96,7 +96,7 @@ impl<'a> Message<'a> {
         let name = std::str::from_utf8(reader.take(len.into())?).map_err(|_| malformed)?;
         let name = Namespace::new(name).map_err(|_| malformed)?;
         let kind = reader.u8()?;
-        if kind < REQUEST {
+        if !(REQUEST..=UNKNOWN).contains(&kind) {
             return Ok(None);
         }
         let id = reader.u64()?;

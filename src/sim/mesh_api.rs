@@ -2,12 +2,13 @@
 
 use std::path::Path;
 use std::task::Waker;
+use std::time::Duration;
 
 use super::options::PeerAt;
 use super::world::Sim;
 use crate::extension::Extension;
 use crate::ops::{Acked, Message};
-use crate::replicated::{Replicated, ReplicatedBuilder, ReplicatedError};
+use crate::replicated::{Replicated, ReplicatedBuilder, ReplicatedError, Retention};
 use crate::types::{Codec, ConsistencyToken, PublishError, Raw};
 
 impl Sim {
@@ -52,6 +53,20 @@ impl Sim {
         let opened = open(self.processes[peer.0].mesh.replicated(name, codec));
         self.schedule_now(peer);
         opened
+    }
+
+    /// Sets how long, and how many, departed writers are remembered by the replicas of peers that
+    /// start after this call. The defaults are one day and 4,096.
+    #[doc(hidden)]
+    pub const fn set_writer_retention(&mut self, age: Duration, writers: usize) {
+        self.writer_retention = Retention { age, writers };
+    }
+
+    /// Returns the total number of writers in the causal contexts of a peer's replicas.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn context_writers(&self, peer: PeerAt) -> usize {
+        self.processes[peer.0].station.peer.replicas.writer_count()
     }
 
     /// Opens an extension at a peer, like [`Mesh::extension`](crate::Mesh::extension).

@@ -27,6 +27,7 @@ use super::rng::Draw;
 use super::streams::StreamNetwork;
 use super::wake_flag::{WakeFlag, WokenProcesses};
 use crate::cache::{Cache, CacheBuilder};
+use crate::replicated::Retention;
 use crate::types::FailureDetector;
 
 /// The cluster name of all simulated peers.
@@ -62,6 +63,7 @@ pub struct Sim {
     /// Whether processes publish views, run tasks and wake up by themselves.
     pub(super) runs_services: bool,
     pub(super) woken: WokenProcesses,
+    pub(super) writer_retention: Retention,
     #[cfg(feature = "regions")]
     pub(super) streams: Arc<std::sync::Mutex<StreamNetwork>>,
     /// The disks that no running voter owns, by host.
@@ -108,6 +110,7 @@ impl Sim {
             names: BTreeMap::new(),
             runs_services: false,
             woken: WokenProcesses::default(),
+            writer_retention: Retention::default(),
             #[cfg(feature = "regions")]
             streams: Arc::default(),
             #[cfg(feature = "strong")]

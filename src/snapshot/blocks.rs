@@ -31,6 +31,8 @@ pub(crate) struct Format {
     pub(crate) trailer: u8,
     /// The version that is written to the trailer.
     pub(crate) version: u8,
+    /// The earliest version in a trailer that is still read.
+    pub(crate) oldest_version: u8,
 }
 
 /// The namespace and region that a file belongs to, within its cluster.
@@ -91,7 +93,7 @@ impl Trailer {
         }
         let _entries = reader.u64().map_err(corrupt)?;
         let Ok(version) = reader.u8() else { return Ok(Self { owner: None }) };
-        if version != format.version {
+        if !(format.oldest_version..=format.version).contains(&version) {
             let problem = format!("the file has format version {version}; use a newer release");
             return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
         }

@@ -2,3 +2,4 @@
 
 pub(super) mod round;
 pub(super) mod serve;
+pub(super) mod spans;

@@ -13,9 +13,11 @@ use weft_proto::id::Origin;
 use weft_proto::range_set::RangeSet;
 use weft_proto::rng::mix;
 use weft_proto::time::Instant;
-use weft_proto::wire::value::RecordRange;
 
+use super::spans::SpanFetch;
 use crate::replicated::causal_context::{CausalContext, Dot};
+use crate::replicated::context_message::{ContextPage, READS_SPANS};
+use crate::replicated::doubtful::Doubtful;
 use crate::replicated::entry::{Entry, is_same_value};
 use crate::replicated::expiry::after;
 use crate::replicated::message::{
@@ -41,7 +43,7 @@ const SEND_TIMES_MAX: usize = 16;
 /// The stage of a round, which determines the next request.
 #[derive(Debug)]
 enum Stage {
-    /// Fetching the remote causal context, continuing after the given record.
+    /// Fetching the remote causal context. A plain listing continues after the given record.
     Context(Option<Dot>),
     /// Fetching the group fingerprints (`None`), and then the leaf fingerprints of the groups that
     /// differ (a bitmap of those still outstanding).
@@ -73,6 +75,8 @@ pub(in crate::replicated) struct Round {
     instance: Option<u32>,
     /// The causal context that the responder reported before listing its entries.
     pub(in crate::replicated) remote_context: CausalContext,
+    spans: SpanFetch,
+    pub(in crate::replicated) doubtful: Doubtful,
     stage: Stage,
     /// The hash ranges that are done, because their fingerprints matched or their entries were
     /// merged.
@@ -134,6 +138,8 @@ impl Round {
             is_outdated: false,
             instance: None,
             remote_context: CausalContext::default(),
+            spans: SpanFetch::new(),
+            doubtful: Doubtful::default(),
             stage: Stage::Context(None),
             covered: RangeSet::new(),
             scope: None,
@@ -217,6 +223,10 @@ impl Round {
             self.stage = Stage::Entries;
         }
         match &self.stage {
+            Stage::Context(None) => Ok(match self.spans.query(self.attempts > 1) {
+                Some(query) => Message::SpanRequest { round, instance, query },
+                None => Message::ContextRequest { round, instance: READS_SPANS, after: None },
+            }),
             Stage::Context(after) => Ok(Message::ContextRequest { round, instance, after: *after }),
             Stage::Fingerprints(groups) => Ok(Message::FingerprintRequest {
                 round,
@@ -268,21 +278,36 @@ impl Round {
     /// Handles a causal context response. Returns whether to send the next request.
     pub(in crate::replicated) fn handle_context(
         &mut self,
-        ranges: Vec<RecordRange>,
-        is_last: bool,
+        page: ContextPage,
+        local: &CausalContext,
     ) -> bool {
         let Stage::Context(after) = &mut self.stage else { return false };
-        let last = ranges.last().map(|&(origin, lo, _)| Dot { origin, seq: lo });
-        ranges.into_iter().for_each(|range| self.remote_context.insert(range));
-        if is_last {
-            self.stage = Stage::Fingerprints(None);
-        } else if last > *after {
-            *after = last;
-        } else {
-            return false; // a duplicate response
+        let is_complete = match page {
+            ContextPage::Plain { is_last, ranges } => {
+                let last = ranges.last().map(|&(origin, lo, _)| Dot { origin, seq: lo });
+                ranges.into_iter().for_each(|range| self.remote_context.insert(range));
+                let is_new = is_last || last > *after;
+                *after = last.max(*after);
+                is_new.then_some(is_last)
+            }
+            ContextPage::Span { step, floor, content } => {
+                // The responder may prune between two responses.
+                self.remote_context.floor.merge(floor);
+                self.spans.handle((self.number, step), content, (local, &mut self.remote_context))
+            }
+        };
+        match is_complete {
+            Some(true) => self.stage = Stage::Fingerprints(None),
+            Some(false) => {}
+            None => return false, // a duplicate response
         }
         self.attempts = 0;
         true
+    }
+
+    /// Returns whether the remote causal context is complete.
+    pub(in crate::replicated) const fn has_context(&self) -> bool {
+        !matches!(self.stage, Stage::Context(_))
     }
 
     /// Handles a fingerprint response. Returns whether to send the next request, which is the case

@@ -2,11 +2,13 @@
 
 use weft_proto::wire::value::RecordRanges;
 
-use super::round;
-use crate::replicated::causal_context::{CausalContext, Dot};
+use super::{round, spans};
+use crate::replicated::causal_context::CausalContext;
+use crate::replicated::context_message::{ContextPage, READS_SPANS, SPAN_HEADER_BYTES};
 use crate::replicated::entry::Entry;
 use crate::replicated::message::{
-    ENTRIES_HEADER_BYTES, FINGERPRINTS_PER_MESSAGE, Message, ResponseHeader, encoded_len, put_entry,
+    CONTEXT_HEADER_BYTES, ENTRIES_HEADER_BYTES, FINGERPRINTS_PER_MESSAGE, Message, ResponseHeader,
+    encoded_len, put_entry,
 };
 use crate::replicated::namespace::ReplicaShared;
 use crate::replicated::storage::Storage;
@@ -17,19 +19,31 @@ pub(in crate::replicated) const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// The size of a fragment message, excluding its data and the namespace name.
 const FRAGMENT_HEADER_BYTES: usize = 1 + 1 + 4 + 5 + 8 + 8 + 4 + 4;
 
-/// Returns a causal context response with the ranges following `after` that fit in `bytes_max`.
+/// Returns the response to a request for the causal context, or `None` for any other message. It
+/// takes at most `bytes_max` in addition to the namespace name.
 pub(in crate::replicated) fn causal_context(
-    context: &CausalContext,
-    (round, instance): (u32, u32),
-    after: Option<Dot>,
+    (context, instance): (&CausalContext, u32),
+    request: &Message,
     (highest_version, cleared_version): (u64, u64),
     bytes_max: usize,
-) -> Message {
-    let ranges_max = bytes_max / RecordRanges::RANGE_BYTES;
-    let mut ranges: Vec<_> = context.ranges_after(after).take(ranges_max + 1).collect();
-    let is_last = ranges.len() <= ranges_max;
-    ranges.truncate(ranges_max);
-    Message::ContextResponse { round, instance, highest_version, cleared_version, is_last, ranges }
+) -> Option<Message> {
+    let (round, page) = match *request {
+        Message::ContextRequest { round, instance: READS_SPANS, after: None } => {
+            (round, spans::opening(context, round))
+        }
+        Message::SpanRequest { round, ref query, .. } => {
+            (round, spans::respond(context, round, query, bytes_max - SPAN_HEADER_BYTES))
+        }
+        Message::ContextRequest { round, after, .. } => {
+            let ranges_max = (bytes_max - CONTEXT_HEADER_BYTES) / RecordRanges::RANGE_BYTES;
+            let mut ranges: Vec<_> = context.ranges_after(after).take(ranges_max + 1).collect();
+            let is_last = ranges.len() <= ranges_max;
+            ranges.truncate(ranges_max);
+            (round, ContextPage::Plain { is_last, ranges })
+        }
+        _ => return None,
+    };
+    Some(Message::ContextResponse { round, instance, highest_version, cleared_version, page })
 }
 
 /// Returns the responses to a [`Message::FingerprintRequest`], one per group.

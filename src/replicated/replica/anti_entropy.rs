@@ -11,6 +11,7 @@ use super::{MemberState, ROUND_BACKOFF, ROUND_INTERVAL, Replica, Role};
 use crate::bugs::Bug;
 use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::causal_context::{CausalContext, Dot};
+use crate::replicated::context_message::ContextPage;
 use crate::replicated::entry::{Entry, field_of};
 use crate::replicated::expiry::{NEVER, TRANSIT_MAX, after};
 use crate::replicated::message::{Announcement, Message};
@@ -66,7 +67,7 @@ impl Replica {
         let Some(round) = &mut self.round else { return };
         let responder = round.responder.peer;
         let is_done = match round.next_request(now, is_empty) {
-            Ok(request) => return self.send(node, responder, &request, now),
+            Ok(request) => return self.send(node, responder, &self.downgrade(request), now),
             Err(is_done) => is_done,
         };
         self.wake_at = now;
@@ -90,7 +91,8 @@ impl Replica {
             member.reconciled_at = (!round.is_outdated).then_some(now);
             let is_source = member.role == Role::Synced && !round.is_outdated;
             self.finish_snapshot_check(node, &round, now);
-            self.context.merge(round.remote_context);
+            self.report_doubtful(node, responder, round.doubtful);
+            self.context.merge(&round.remote_context);
             if is_source && self.is_authority(&self.members[&responder]) {
                 self.mark_synced(node, now);
             } else if is_source {
@@ -121,19 +123,9 @@ impl Replica {
                 (self.round, self.wake_at) = (None, now);
                 false
             }
-            Message::ContextResponse {
-                mut highest_version,
-                mut cleared_version,
-                is_last,
-                mut ranges,
-                ..
-            } => {
+            Message::ContextResponse { mut highest_version, mut cleared_version, page, .. } => {
                 if Bug::ClearNotCopied.is(self.bugs) {
                     (highest_version, cleared_version) = (0, 0);
-                }
-                if Bug::OverstatesRemoteContext.is(self.bugs) {
-                    // As if the responder applied eight records of each stream during the round.
-                    ranges.iter_mut().for_each(|(.., hi)| *hi += 8);
                 }
                 self.highest_version = self.highest_version.max(highest_version);
                 if cleared_version > self.shared.storage.cleared_version() {
@@ -142,7 +134,7 @@ impl Replica {
                     self.has_unannounced |= self.shared.is_synced();
                     self.on_cleared(cleared_version);
                 }
-                self.round.as_mut().is_some_and(|round| round.handle_context(ranges, is_last))
+                self.handle_context(page)
             }
             Message::FingerprintResponse { group, fingerprints, .. } => {
                 // A recheck waits for the retry timer, by when writes in flight have arrived.
@@ -195,6 +187,23 @@ impl Replica {
         self.round.iter().for_each(|round| self.wake_at = self.wake_at.min(round.deadline()));
     }
 
+    /// Passes a part of the responder's causal context to the round. Returns whether to send the
+    /// next request.
+    fn handle_context(&mut self, page: ContextPage) -> bool {
+        let Some(round) = &mut self.round else { return false };
+        if let Some(member) = self.members.get_mut(&round.responder.peer) {
+            member.ignores_floor = matches!(page, ContextPage::Plain { .. });
+        }
+        let is_new = round.handle_context(page, &self.context);
+        if Bug::OverstatesRemoteContext.is(self.bugs) && is_new && round.has_context() {
+            // As if the responder applied eight records of each stream during the round.
+            for (origin, lo, hi) in Vec::from_iter(round.remote_context.ranges_after(None)) {
+                round.remote_context.insert((origin, lo, hi + 8));
+            }
+        }
+        is_new
+    }
+
     /// Returns whether watchers must be notified that anti-entropy has changed values. They are
     /// notified once, when the round has ended.
     pub(in crate::replicated) fn take_unannounced(&mut self) -> bool {
@@ -207,14 +216,15 @@ impl Replica {
         &mut self,
         node: &Node,
         hashes: (u64, u64),
-        entries: &mut [Entry],
+        entries: &mut Vec<Entry>,
         (is_late, is_unverified): (bool, bool),
         now: Instant,
     ) {
         if let Some(round) = self.round.as_mut().filter(|_| Bug::MergesContexts.is(self.bugs)) {
-            round.remote_context.merge(self.context.clone());
+            round.remote_context.merge(&self.context);
         }
         self.check_snapshot_against(entries, now);
+        self.screen_entries(hashes, entries, now);
         let may_be_imported = self.shared.is_merged && self.spans_regions(node);
         let Some(round) = &mut self.round else { return };
         if Bug::IgnoresRemoteContext.is(self.bugs) {
@@ -285,5 +295,7 @@ fn has_missed_records(
     remote_context: &CausalContext,
 ) -> bool {
     let mut unseen = remote_context.ranges_after(None).filter_map(|range| context.first_gap(range));
-    unseen.any(|dot| !will_arrive(node, dot))
+    // The other replica no longer lists the records of the writers that it has pruned.
+    remote_context.floor.version > context.floor.version
+        || unseen.any(|dot| !will_arrive(node, dot))
 }

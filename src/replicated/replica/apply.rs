@@ -1,13 +1,11 @@
 //! Applies records to a namespace's values, and handles records that cannot be recovered.
 
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use weft_proto::event::{Flush, FlushReason};
 use weft_proto::id::{Origin, PeerId};
-use weft_proto::node::Node;
 use weft_proto::time::Instant;
 use weft_proto::wire::record::split_message;
 use weft_proto::wire::value::{Tags, ValueChange, ValueRecord};
@@ -177,6 +175,10 @@ impl Replica {
             && !self.context.contains(dot)
         {
             self.schedule_rounds(delivery.now);
+            return false;
+        }
+        let is_local_write = delivery.is_own && record.of.is_none();
+        if !is_local_write && self.is_doubtful(dot, record) {
             return false;
         }
         if !self.check_deadline(dot, record, delivery) {
@@ -379,7 +381,7 @@ impl Replica {
         if let FlushReason::GoneShards(lost) | FlushReason::GoneNamespaces(lost) = flush.reason
             && !is_affected
         {
-            self.context.insert((lost.origin, lost.lo.0, lost.hi.0));
+            self.context.insert_unrelated((lost.origin, lost.lo.0, lost.hi.0));
             return;
         }
         if let FlushReason::GoneShards(lost)
@@ -392,42 +394,5 @@ impl Replica {
         // A replica that received the records has their effect. They may have ended a group.
         self.groups.clear();
         self.schedule_rounds(now);
-    }
-
-    /// Finds the previous generations of this peer whose shares it can safely build on. Returns
-    /// `false` if it has to wait for one.
-    ///
-    /// A generation qualifies once the mesh has forgotten its stream, which means that every peer
-    /// had all of its records, and this replica reflects them too. The search goes from newest to
-    /// oldest and stops at the first that does not qualify, because that one may have superseded
-    /// older shares.
-    pub(super) fn adopt_previous_generations(&self, node: &Node) -> bool {
-        let (own, cluster) = (node.origin(), &node.config().cluster);
-        // Another region may have a peer with this name, or records of a previous generation that
-        // never reached this region.
-        let is_region = cluster.common() != cluster.as_str();
-        let mut own_shares = self.shared.own_shares.lock().unwrap_or_else(PoisonError::into_inner);
-        own_shares.bugs = self.bugs;
-        let generations: Vec<_> = self
-            .context
-            .generations_of(own.peer)
-            .filter(|(generation, _)| generation.boot < own.boot)
-            .collect();
-        for (generation, seqs) in generations.into_iter().rev() {
-            if own_shares.previous_generations.contains_key(&generation) {
-                continue;
-            }
-            let last = node.forgotten_streams().find(|(origin, ..)| *origin == generation);
-            let is_complete = match last {
-                Some((_, last, _)) => seqs.last() >= Some(last.0),
-                // The stream was forgotten long ago. If a snapshot was involved, though, another
-                // snapshot may contain more of it.
-                None => !self.has_met_restored && !is_region,
-            };
-            let from = seqs.iter().last().filter(|_| is_complete && node.joined());
-            let Some((from, _)) = from.filter(|_| !node.tracks(generation)) else { return false };
-            own_shares.previous_generations.insert(generation, from);
-        }
-        true
     }
 }

@@ -14,6 +14,7 @@ use crate::bugs::Bug;
 use crate::log;
 use crate::replicated::namespace::{Problem, SyncState};
 use crate::replicated::residency::Residency;
+use crate::view::Severity::{Critical, Warning};
 
 /// Another replica's schema, which differs from this one's.
 #[derive(Debug, PartialEq, Eq)]
@@ -129,6 +130,7 @@ impl Replica {
                     "open it with the same codec, merge function and regions on every peer";
                 Problem {
                     code: "schema_mismatch",
+                    severity: Warning,
                     peer: Some(peer.clone()),
                     text: format!("{message}; {remedy}"),
                 }
@@ -139,7 +141,7 @@ impl Replica {
                  peer neither stores its values nor sends any to other regions"
             );
             let remedy = "give all replicas the same regions, and restart this peer";
-            Problem { code: "regions_mismatch", peer: None, text: format!("{message}; {remedy}") }
+            Problem { code: "regions_mismatch",severity: Critical, peer: None, text: format!("{message}; {remedy}") }
         });
         let higher = self.members.values().filter_map(|member| {
             let (peer, theirs, ours) =
@@ -149,10 +151,17 @@ impl Replica {
                  writes can overfill this replica"
             );
             let text = format!("{message}; give all replicas the same --replicated-limit");
-            Some(Problem { code: "settings_mismatch", peer: Some(peer.clone()), text })
+            Some(Problem {
+                code: "settings_mismatch",
+                severity: Warning,
+                peer: Some(peer.clone()),
+                text,
+            })
         });
+        let doubtful = self.members.values().find_map(|member| member.doubt_warning.clone());
+        let limits = self.pruning.findings(name.as_str()).chain(doubtful.map(Problem::doubtful));
         *self.shared.findings.lock().unwrap_or_else(PoisonError::into_inner) =
-            sealed.into_iter().chain(mismatches).chain(higher.take(1)).collect();
+            sealed.into_iter().chain(mismatches).chain(higher.take(1)).chain(limits).collect();
     }
 
     /// Checks that this replica has the capacity of at least one synchronized replica, so that one
@@ -179,6 +188,6 @@ impl Replica {
     }
 }
 
-fn name_of(node: &Node, peer: PeerId) -> String {
+pub(super) fn name_of(node: &Node, peer: PeerId) -> String {
     node.name_of(peer).map_or_else(|| peer.to_string(), ToString::to_string)
 }

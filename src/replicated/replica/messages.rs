@@ -6,9 +6,11 @@ use weft_proto::node::Node;
 use weft_proto::time::Instant;
 
 use super::{Replica, Role};
+use crate::bugs::Bug;
 use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::anti_entropy::serve::{self, RESPONSE_BYTES_MAX};
-use crate::replicated::message::{Announcement, CONTEXT_HEADER_BYTES, Message};
+use crate::replicated::context_message::READS_SPANS;
+use crate::replicated::message::{Announcement, Message};
 
 impl Replica {
     pub(super) fn send(&self, node: &mut Node, to: PeerId, message: &Message, now: Instant) {
@@ -68,6 +70,7 @@ impl Replica {
         }
         match message {
             Message::ContextRequest { round, instance, after: Some(_) }
+            | Message::SpanRequest { round, instance, .. }
             | Message::FingerprintRequest { round, instance, .. }
             | Message::EntriesRequest { round, instance, .. }
                 if instance != self.instance =>
@@ -79,7 +82,8 @@ impl Replica {
             }
             Message::NotReplica => {
                 (member.role, member.mismatch) = (Role::NotReplica, None);
-                (member.limit, member.name_if_larger) = (0, None);
+                (member.limit, member.name_if_larger, member.ignores_floor) = (0, None, false);
+                (member.doubtful, member.doubt_warning) = Default::default();
                 self.publish_findings();
                 if self.round.as_ref().is_some_and(|round| round.responder == from) {
                     self.round = None;
@@ -87,20 +91,11 @@ impl Replica {
                 self.store_replica_count();
                 self.wake_at = now;
             }
-            Message::ContextRequest { round, after, .. } => {
-                member.pinned = None;
-                let versions = (self.highest_version, self.shared.storage.cleared_version());
-                let bytes_max =
-                    HOLDING_BYTES_LEAST - CONTEXT_HEADER_BYTES - self.shared.name.as_str().len();
-                let message = serve::causal_context(
-                    &self.context,
-                    (round, self.instance),
-                    after,
-                    versions,
-                    bytes_max,
-                );
-                self.send(node, from.peer, &message, now);
+            Message::ContextRequest { instance, .. } => {
+                (member.pinned, member.ignores_floor) = (None, instance != READS_SPANS);
+                self.serve_context(node, from.peer, message, now);
             }
+            Message::SpanRequest { .. } => self.serve_context(node, from.peer, message, now),
             Message::FingerprintRequest { round, groups, .. } => {
                 self.expire(now);
                 for message in serve::fingerprints(&self.shared.storage, round, groups) {
@@ -139,6 +134,31 @@ impl Replica {
                 }
             }
         }
+    }
+
+    fn serve_context(&self, node: &mut Node, to: PeerId, request: Message, now: Instant) {
+        let packet_bytes = match &request {
+            Message::SpanRequest { query, .. } if !query.small_packets => {
+                node.holding_bytes_max(to).max(HOLDING_BYTES_LEAST)
+            }
+            _ => HOLDING_BYTES_LEAST,
+        };
+        let bytes_max = packet_bytes - self.shared.name.as_str().len();
+        let versions = (self.highest_version, self.shared.storage.cleared_version());
+        let (source, request) = ((&self.context, self.instance), self.downgrade(request));
+        if let Some(response) = serve::causal_context(source, &request, versions, bytes_max) {
+            self.send(node, to, &response, now);
+        }
+    }
+
+    /// Returns a request unchanged, unless the simulator has this replica act as an earlier release.
+    pub(super) fn downgrade(&self, mut request: Message) -> Message {
+        if let Message::ContextRequest { instance, after: None, .. } = &mut request
+            && Bug::SendsPlainContexts.is(self.bugs)
+        {
+            *instance = 0;
+        }
+        request
     }
 
     fn handle_announcement(

@@ -11,15 +11,18 @@ mod acks;
 mod anti_entropy;
 mod apply;
 mod compatibility;
+mod doubtful;
+mod generations;
 mod groups;
 mod merged;
 mod messages;
 mod provisional;
+mod pruning;
 mod snapshot_check;
 mod verify;
 
 use std::collections::hash_map::Entry::Occupied;
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::mem::take;
 use std::ops::Range;
@@ -39,6 +42,7 @@ pub(super) use self::apply::Delivery;
 use self::compatibility::Mismatch;
 use self::groups::OpenGroups;
 use self::provisional::Provisional;
+use self::pruning::Pruning;
 use self::verify::{Unverified, Verification};
 use super::admission::GREETING_WAIT;
 use super::anti_entropy::round::Round;
@@ -46,6 +50,7 @@ use super::anti_entropy::serve::Pinned;
 use super::capacity;
 use super::causal_context::{CausalContext, CausalState, Dot};
 use super::contiguous::{Contiguous, Cursors};
+use super::doubtful::Doubtful;
 use super::expiry::mark_version;
 use super::fragments::Reassembler;
 use super::namespace::{ReplicaShared, Restored, SyncState};
@@ -120,6 +125,11 @@ struct MemberState {
     /// How the member's schema differs, if it does.
     mismatch: Option<Mismatch>,
     last_write: Option<LastWrite>,
+    /// Whether the member runs a release that knows nothing of pruned writers.
+    ignores_floor: bool,
+    /// What the last round with the member found, and the text of the finding for it.
+    doubtful: Doubtful,
+    doubt_warning: Option<String>,
 }
 
 /// The latest write that has arrived from a member.
@@ -185,6 +195,11 @@ pub(super) struct Replica {
     pub(super) shared: Arc<ReplicaShared>,
     pub(super) hasher: KeyHasher,
     context: CausalContext,
+    pub(super) pruning: Pruning,
+    /// The tracked streams whose processes have left or restarted, in a merged namespace.
+    ending: BTreeSet<Origin>,
+    /// The doubtful values that were dropped since the last complete round.
+    dropped: Vec<Dot>,
     /// The highest version that this replica has seen, directly or through anti-entropy.
     highest_version: u64,
     /// The highest version as last noted, and since when it has been the highest.
@@ -284,6 +299,9 @@ impl Replica {
             shared,
             hasher: node.config().cluster.key_hasher(),
             context,
+            pruning: Pruning::default(),
+            ending: BTreeSet::new(),
+            dropped: Vec::new(),
             highest_version,
             highest_since: (highest_version, now),
             provisional: None,
@@ -433,7 +451,7 @@ impl Replica {
     /// applied.
     pub(super) fn catch_up_with(&mut self, range: RecordRange) {
         if let Some(range) = self.cursors.advance(range).filter(|_| self.accepts_values()) {
-            self.context.insert(range);
+            self.context.insert_unrelated(range);
         }
     }
 
@@ -484,7 +502,12 @@ impl Replica {
         if down.any(|(member, _)| self.members.contains_key(&member.peer())) {
             self.on_lost_contact(now);
         }
-        self.members.retain(|peer, member| live.get(peer) == Some(&member.boot));
+        let gone = self.members.extract_if(.., |peer, member| live.get(peer) != Some(&member.boot));
+        for member in Vec::from_iter(gone.map(|(peer, member)| Origin { peer, boot: member.boot }))
+        {
+            self.on_member_gone(node, member);
+        }
+        self.close_ended_writers(node);
         self.publish_findings();
         for (&peer, &boot) in &live {
             self.members.entry(peer).or_insert_with(|| {
@@ -504,6 +527,9 @@ impl Replica {
                     name_if_larger: None,
                     mismatch: None,
                     last_write: None,
+                    ignores_floor: false,
+                    doubtful: Doubtful::default(),
+                    doubt_warning: None,
                 }
             });
         }
@@ -562,7 +588,7 @@ impl Replica {
         let imported =
             take(&mut *self.shared.imported_states.lock().unwrap_or_else(PoisonError::into_inner));
         for CausalState { context, highest_version } in imported {
-            self.context.merge(context);
+            self.context.merge(&context);
             self.highest_version = self.highest_version.max(highest_version);
             self.end_provisional(now);
         }
@@ -600,6 +626,8 @@ impl Replica {
         let mut has_work = now < self.generation_check_at;
         if !has_work {
             self.generation_check_at = now + TICK;
+            self.close_ended_writers(node);
+            self.drop_bystanders(node);
             has_work = !self.adopt_previous_generations(node);
             self.spares.release_if_idle();
             self.drop_abandoned_groups(node);
@@ -619,6 +647,7 @@ impl Replica {
             self.try_open(node, time);
             self.start_round(node, now);
         }
+        self.drive_pruning(node, time);
         self.shared.is_recovering.store(self.may_lack_values(), Relaxed);
         has_work |= self.members.values().any(|member| match member.role {
             Role::Unknown | Role::Syncing => true,
@@ -631,11 +660,17 @@ impl Replica {
             (true, true) => TICK,
             (true, false) => ROUND_INTERVAL,
         };
-        let periodic = [Some(self.next_round_at), self.unverified.next_at()];
+        let periodic =
+            [Some(self.next_round_at), self.unverified.next_at(), self.pruning.next_step_at()];
         let periodic = periodic.into_iter().flatten().filter(|&at| at > now);
         let timers =
             self.round.as_ref().map(Round::deadline).into_iter().chain(self.next_ack_wakeup());
         self.wake_at = timers.chain(periodic).fold(now + pause, Instant::min);
+    }
+
+    #[cfg(feature = "sim")]
+    pub(super) fn writer_count(&self) -> usize {
+        self.context.writer_count()
     }
 
     /// Returns whether the values reflect all records in a range.

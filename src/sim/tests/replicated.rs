@@ -861,6 +861,8 @@ fn update_replaces_more_contributions_than_fit_in_one_record() {
     }
     let [replica] = lists(&mut sim, [peers[0]]);
     assert_eq!((replica.len(), sorted(&replica, "all").len()), (CONTRIBUTIONS, CONTRIBUTIONS));
+    sim.run_for(SECOND);
+    assert_eq!(super::departed_writers::finding_codes(&sim, peers[0]), ["replica_shares"]);
     let append = |old: Option<Vec<u8>>| old.map(|old| [old, vec![2]].concat());
     finish(&mut sim, peers[0], replica.update("all", append)).unwrap();
     assert_eq!((replica.len(), sorted(&replica, "all").len()), (1, CONTRIBUTIONS + 1));
