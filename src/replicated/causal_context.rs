@@ -54,7 +54,7 @@ pub(super) struct WriterRange {
 #[derive(Clone, Debug, Default)]
 pub(super) struct CausalContext {
     writers: BTreeMap<Origin, Writer>,
-    /// The other streams that the node tracks, whose ranges become a writer's with their first write.
+    /// The other streams that the node tracks. A first write moves one to `writers`.
     bystanders: BTreeMap<Origin, RangeSet>,
     pub(super) floor: Floor,
     /// Whether writers will be pruned once they are old enough, so that a snapshot must keep their
@@ -109,7 +109,7 @@ impl CausalContext {
         self.writers.len()
     }
 
-    /// Returns whether half of a limit is used, which is still so after records were dropped for it.
+    /// Returns whether half of a limit is used, which is still so after records were dropped.
     pub(super) fn is_nearly_full(&self) -> bool {
         self.writers.len() >= WRITERS_MAX / 2
             || self.writers.values().any(|writer| writer.seqs.ranges() >= RANGES_MAX / 2)

@@ -1,7 +1,7 @@
 //! Finds the values that one replica has and another may have deleted long ago (W-70).
 //!
-//! Such a *doubtful* write is below the other replica's [floor](super::floor). Copying it could undo
-//! a deletion, and removing it could lose a write, so both replicas report it instead.
+//! Such a *doubtful* write is below the other replica's [floor](super::floor). Copying it could
+//! undo a deletion, and removing it could lose a write, so both replicas report it instead.
 
 use std::collections::BTreeSet;
 

@@ -17,7 +17,7 @@ use crate::replicated::context_message::{
 const OPENING_RANGES_MAX: usize = 4;
 /// A span with more ranges, about 8 KiB, is divided even if it would fit in one message.
 const UNDIVIDED_RANGES_MAX: usize = 200;
-/// With this many spans outstanding, no further one is divided. Only a faulty responder causes that.
+/// With this many spans outstanding, none is divided. Only a faulty responder causes that.
 const PENDING_MAX: usize = 1_024;
 
 /// The requester's progress.
@@ -161,10 +161,12 @@ mod tests {
             let (mut fetch, mut page) = (SpanFetch::new(), opening(&remote, 7));
             while let ContextPage::Span { step, content, .. } = page.clone() {
                 let (round, instance, highest_version, cleared_version) = (7, 1, 1, 0);
-                let response =
-                    Message::ContextResponse { round, instance, highest_version, cleared_version, page };
+                let response = Message::ContextResponse {
+                    round, instance, highest_version, cleared_version, page,
+                };
                 fuzz_message(&response.encode("carts", 0));
-                let mut handle = || fetch.handle((round, step), content.clone(), (&local, &mut fetched));
+                let mut handle =
+                    || fetch.handle((round, step), content.clone(), (&local, &mut fetched));
                 prop_assert!(handle().is_some());
                 prop_assert!(handle().is_none());
                 let Some(query) = fetch.query(false) else { break };

@@ -141,7 +141,8 @@ impl Replica {
                  peer neither stores its values nor sends any to other regions"
             );
             let remedy = "give all replicas the same regions, and restart this peer";
-            Problem { code: "regions_mismatch",severity: Critical, peer: None, text: format!("{message}; {remedy}") }
+            let text = format!("{message}; {remedy}");
+            Problem { code: "regions_mismatch", severity: Critical, peer: None, text }
         });
         let higher = self.members.values().filter_map(|member| {
             let (peer, theirs, ours) =

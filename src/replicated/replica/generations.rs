@@ -11,7 +11,7 @@ use super::Replica;
 use crate::bugs::Bug;
 
 impl Replica {
-    /// Counts a member that has vanished without leaving as a writer, where its lost records matter.
+    /// Counts a member that vanished without leaving as a writer, where its lost records matter.
     ///
     /// A channel may wait until anti-entropy has covered them. They may also have superseded the
     /// shares of the member's previous generation.

@@ -151,7 +151,7 @@ impl Replica {
         }
     }
 
-    /// Returns a request unchanged, unless the simulator has this replica act as an earlier release.
+    /// Returns a request unchanged, unless this replica simulates an earlier release.
     pub(super) fn downgrade(&self, mut request: Message) -> Message {
         if let Message::ContextRequest { instance, after: None, .. } = &mut request
             && Bug::SendsPlainContexts.is(self.bugs)

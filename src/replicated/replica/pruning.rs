@@ -19,7 +19,7 @@ use crate::view::Severity::{Info, Warning};
 
 /// The number of sweeps within the retention age, which gives one every ten minutes.
 const SWEEPS_PER_AGE: u32 = 144;
-/// The entries that one step of a sweep visits, about a millisecond of work, and the pause after it.
+/// The entries that one step of a sweep visits, as many as one of expiry, and the pause after it.
 const ENTRIES_PER_STEP: usize = 4_096;
 const STEP_INTERVAL: Duration = Duration::from_millis(20);
 /// Sweeps begin once the context has this fraction of the retained writers.

@@ -44,7 +44,7 @@ fn start_with_history(
     let block = [vec![1], RecordRanges::bytes(ranges)].concat();
     put_block(&mut bytes, &sim.node(peer).config().cluster.key_hasher(), &block).unwrap();
     fs::write(&path, [bytes, trailer].concat()).unwrap();
-    let peer = sim.start("historian");
+    let peer = sim.start(&format!("historian-{}", sim.hosts()));
     let replica = sim.replicated_from(peer, "carts", LIMIT, &path).unwrap();
     sim.run_until("the replica opens", 30 * SECOND, |_| replica.state().is_whole);
     replica
@@ -74,8 +74,16 @@ fn deleted_value_stays_deleted_after_16_400_writers() {
     save(&mut sim, peer, &carts, &path);
     write(&mut sim, peer, carts.delete("ann")).unwrap();
     // Neither a tombstone nor the log may reveal the deletion.
+    let users = sim.cache::<u8>(peer, "users");
+    for key in 0..5_000_u32 {
+        users.invalidate(key.to_le_bytes()).try_now().unwrap();
+    }
+    sim.wake(peer);
     sim.run_for(70 * SECOND);
-    let _historian = start_with_history(&mut sim, (peer, &carts), &past_writers(16_400));
+    for ranges in past_writers(16_400).chunks(8_200) {
+        let _historian = start_with_history(&mut sim, (peer, &carts), ranges);
+        sim.run_for(SECOND);
+    }
     sim.run_for(70 * SECOND);
 
     let returned = sim.start("b");
