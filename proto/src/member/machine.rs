@@ -18,6 +18,7 @@ use super::hello::{Hello, HelloKind};
 use super::identity::{Acquaintance, FocaIdentity, Identity, MemberState};
 use super::local_health::{LATE_THRESHOLD, LocalHealth};
 use super::outbox::{Notice, Outbox};
+use super::roll_call::{RollCalls, is_roll_call};
 use super::suspicion::{Suspicions, is_suspected};
 use super::timers::{TimerEvent, Timers};
 use super::transmit::{MemberBody, MemberTransmit, Target, Transmits};
@@ -83,6 +84,7 @@ impl Membership {
             timers,
             health: LocalHealth::default(),
             suspicions: Suspicions::default(),
+            roll_calls: RollCalls::default(),
             contacts: Contacts::default(),
             addresses: Addresses::default(),
             view: View::default(),
@@ -129,6 +131,10 @@ impl Membership {
         if self.defunct && packet.header.message == Message::TurnUndead {
             // A rejoin is already pending. If foca considers the sender down, it would reply with
             // the same message, and the two peers would loop forever.
+            return Ok(());
+        }
+        if is_roll_call(&packet, bytes.len()) {
+            self.handle_roll_call(packet.header);
             return Ok(());
         }
         self.ensure_capacity(now, packet.header.src.peer())?;
@@ -220,6 +226,7 @@ impl Membership {
                 }
                 TimerEvent::Rejoin => self.rejoin(now),
                 TimerEvent::Sweep => self.sweep(now),
+                TimerEvent::RollCall => self.end_round(now),
                 TimerEvent::CatchUp => self.catch_up(now),
                 TimerEvent::RepeatLeave(remaining) => self.send_leave(now, remaining),
                 TimerEvent::NotifySuspect(peer) => self.renotify_suspect(now, peer),

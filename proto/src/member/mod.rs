@@ -22,6 +22,7 @@ mod machine;
 mod name_conflict;
 mod outbox;
 mod own_identity;
+mod roll_call;
 mod suspicion;
 mod timers;
 mod transmit;
@@ -43,6 +44,7 @@ use self::contact::Contacts;
 use self::identity::FocaIdentity;
 use self::local_health::LocalHealth;
 use self::outbox::Outbox;
+use self::roll_call::RollCalls;
 use self::suspicion::Suspicions;
 use self::timers::Timers;
 use self::transmit::Transmits;
@@ -79,6 +81,7 @@ pub struct Membership {
     timers: Timers,
     health: LocalHealth,
     suspicions: Suspicions,
+    roll_calls: RollCalls,
     contacts: Contacts,
     addresses: Addresses,
     view: View,

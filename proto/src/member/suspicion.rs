@@ -178,9 +178,12 @@ impl Membership {
     /// packet.
     pub(super) fn observe_packet(&mut self, now: Instant, packet: &Packet) {
         let from = packet.header.src.peer();
-        self.health.on_packet(now);
-        if matches!(packet.header.message, Message::Ack(_) | Message::ForwardedAck { .. }) {
-            self.health.on_ack();
+        // A roll call sends so many pings that some are answered even over a bad link.
+        if !self.roll_calls.observe(&packet.header) {
+            self.health.on_packet(now);
+            if matches!(packet.header.message, Message::Ack(_) | Message::ForwardedAck { .. }) {
+                self.health.on_ack();
+            }
         }
         let others = self.view.live_len().saturating_sub(2);
         for member in packet.members.iter().filter(|member| member.state() == State::Suspect) {
@@ -223,6 +226,7 @@ impl Membership {
                         .set(now + NOTIFY_INTERVAL, TimerEvent::NotifySuspect(suspect.peer()));
                 }
                 self.notify_suspect(suspect, incarnation);
+                self.consider_roll_call(now);
                 timeout
             }
             Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } => {

@@ -25,6 +25,8 @@ pub(super) enum TimerEvent {
     Rejoin,
     /// Remove members that have been down or absent for a long time.
     Sweep,
+    /// End a round of the roll call.
+    RollCall,
     /// Request another member's member list.
     CatchUp,
     /// Repeat the leave notification. Contains the number of repeats that remain.

@@ -10,6 +10,8 @@ use rand::{RngExt, SeedableRng};
 
 use crate::id::{Boot, Label, PeerName};
 use crate::limits::SWIM_BYTES_MAX;
+use crate::member::codec::Packet;
+use crate::member::roll_call::is_roll_call;
 use crate::member::{Hello, Identity, MemberBody, MemberConfig, MemberEvent, Membership, Target};
 use crate::time::Instant;
 
@@ -34,6 +36,8 @@ pub(super) struct Peer {
     pub(super) events: Vec<(Instant, MemberEvent)>,
     pub(super) sent_packets: u64,
     pub(super) sent_bytes: u64,
+    /// Whether the peer passes the probes of roll calls to foca, as released peers do.
+    pub(super) is_released: bool,
     socket_buffer: Vec<InFlight>,
 }
 
@@ -46,16 +50,27 @@ struct InFlight {
     bytes: Vec<u8>,
 }
 
+impl InFlight {
+    fn is_roll_call(&self) -> bool {
+        !self.hello
+            && Packet::decode(&self.bytes).is_ok_and(|it| is_roll_call(&it, self.bytes.len()))
+    }
+}
+
 pub(super) struct Mesh {
     pub(super) now: Instant,
     pub(super) peers: Vec<Peer>,
     pub(super) loss_permille: u32,
     /// A peer with a lossy link, and its loss rate per thousand packets in both directions.
     pub(super) bad_link: Option<(usize, u32)>,
+    /// The number of packets sent to addresses without a running process.
+    pub(super) undeliverable: u64,
     pub(super) config: MemberConfig,
     in_flight: BTreeMap<(Instant, u64), InFlight>,
     sent: u64,
     rng: Xoshiro256PlusPlus,
+    /// Draws the fate of a roll call's probes, so that they do not change that of other packets.
+    roll_call_rng: Xoshiro256PlusPlus,
     transcript: DefaultHasher,
 }
 
@@ -81,10 +96,12 @@ impl Mesh {
             peers: Vec::new(),
             loss_permille: 0,
             bad_link: None,
+            undeliverable: 0,
             config: MemberConfig::lan(),
             in_flight: BTreeMap::new(),
             sent: 0,
             rng: Xoshiro256PlusPlus::seed_from_u64(seed),
+            roll_call_rng: Xoshiro256PlusPlus::seed_from_u64(!seed),
             transcript: DefaultHasher::new(),
         }
     }
@@ -117,6 +134,7 @@ impl Mesh {
             events: Vec::new(),
             sent_packets: 0,
             sent_bytes: 0,
+            is_released: false,
             socket_buffer: Vec::new(),
         });
         self.peers.len() - 1
@@ -159,13 +177,16 @@ impl Mesh {
             self.peers[peer].sent_bytes +=
                 OVERHEAD_BYTES + u64::try_from(bytes.len()).expect("length fits in u64");
             let multicast = transmit.to == Target::Multicast;
+            let mut has_receiver = false;
             for to in 0..self.peers.len() {
                 let addr = self.peers[to].machine.identity().addr;
                 let is_receiver = multicast || transmit.to == Target::Addr(addr);
                 if is_receiver && self.peers[to].state != ProcessState::Dead {
                     self.send(InFlight { to, from: peer, hello, multicast, bytes: bytes.clone() });
+                    has_receiver = true;
                 }
             }
+            self.undeliverable += u64::from(!has_receiver);
         }
         self.peers[peer].machine.check_invariants();
     }
@@ -174,11 +195,12 @@ impl Mesh {
         let is_partitioned = self.peers[packet.to].group != self.peers[packet.from].group;
         let bad = self.bad_link.filter(|(peer, _)| [packet.to, packet.from].contains(peer));
         let permille = bad.map_or(self.loss_permille, |(_, permille)| permille);
-        if is_partitioned || self.rng.random_range(0..1_000) < permille {
+        let rng = if packet.is_roll_call() { &mut self.roll_call_rng } else { &mut self.rng };
+        if is_partitioned || rng.random_range(0..1_000) < permille {
             return;
         }
         self.sent += 1;
-        let latency = Duration::from_micros(self.rng.random_range(200..1_500));
+        let latency = Duration::from_micros(rng.random_range(200..1_500));
         self.in_flight.insert((self.now + latency, self.sent), packet);
     }
 
@@ -196,6 +218,13 @@ impl Mesh {
                 let hello =
                     Hello::decode(&packet.bytes).expect("simulated peers send valid hellos");
                 self.with(to, |m, now| m.handle_hello(now, hello, from, packet.multicast));
+            }
+            ProcessState::Running if self.peers[to].is_released && packet.is_roll_call() => {
+                self.with(to, |machine, now| {
+                    let result = machine.foca.handle_data(&packet.bytes, &mut machine.outbox);
+                    result.expect("foca accepts the probe");
+                    machine.drain_outbox(now);
+                });
             }
             ProcessState::Running => {
                 // Rejections are expected, for example for duplicate names.

@@ -23,6 +23,7 @@ mod cluster;
 mod guarantees;
 mod history;
 mod injected_bugs;
+mod mass_failure;
 mod order;
 mod outages;
 mod races;
