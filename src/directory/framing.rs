@@ -10,8 +10,8 @@ const BLOCKS_MAX: usize = 256;
 
 const MAGIC: [u8; 2] = 45_139_u16.to_le_bytes();
 const VERSION: u8 = 0;
-const SYN: u8 = 0;
-const SYN_ACK: u8 = 1;
+pub(super) const SYN: u8 = 0;
+pub(super) const SYN_ACK: u8 = 1;
 const ACK: u8 = 2;
 const BAD_CLUSTER: u8 = 3;
 /// Size of a node's heartbeat, last garbage-collected version and maximum version.

@@ -2,7 +2,7 @@
 //!
 //! A node's entries are copied into a new snapshot only when their chitchat version has changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -84,6 +84,8 @@ pub(super) struct Snapshot {
     pub(super) nodes: BTreeMap<String, NodeMetadata>,
     /// The number of node states in chitchat, including older generations.
     pub(super) states: usize,
+    /// The states of processes that are no longer live members.
+    pub(super) departed: BTreeSet<ChitchatId>,
     /// Total size of the keys and values in the newest generations, including deleted entries.
     pub(super) bytes: usize,
 }

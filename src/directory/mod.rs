@@ -14,9 +14,13 @@
 //! runs in a supervised task, which is restarted with only this peer's metadata; restarts are
 //! counted. This relies on unwinding, so a build with `panic = "abort"` loses the protection.
 
+#[cfg(test)]
+mod churn_tests;
+mod digest;
 mod fragment;
 mod framing;
 mod metadata;
+mod roster;
 mod shared;
 mod socket;
 mod stats;
@@ -110,6 +114,7 @@ pub(crate) fn fuzz_sections() -> impl FnMut(&[u8]) {
         {
             // Decoding may fail but must not panic. Message handling is not fuzzed, because it runs
             // in the supervised task.
+            let message = digest::edit(&message, |_| ()).unwrap_or(message);
             let _ = ChitchatMessage::deserialize(&mut &message[..]);
         }
     }
@@ -191,7 +196,23 @@ impl Directory {
         .await
     }
 
-    /// Schedules gossip with a peer that has come up at `addr`.
+    /// Adds a live member, or changes its address. Gossip involves only live members.
+    pub(crate) fn add_member(&self, name: &str, addr: SocketAddr) {
+        self.shared.roster().insert(name, addr);
+        self.shared.state_changed.notify_one();
+    }
+
+    /// Removes a member that has left or is down.
+    pub(crate) fn remove_member(&self, name: &str) {
+        self.shared.roster().remove(name);
+        self.shared.commands_changed.notify_one();
+    }
+
+    pub(crate) fn has_member(&self, name: &str) -> bool {
+        self.shared.roster().contains(name)
+    }
+
+    /// Schedules gossip with the live member at `addr`.
     ///
     /// At most three peers are contacted per second. Each is retried a few times until its metadata
     /// arrives.

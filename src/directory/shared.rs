@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use arc_swap::ArcSwap;
@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use super::lock;
 use super::metadata::Snapshot;
+use super::roster::Roster;
 use super::stats::{Counters, DirectoryStats};
 
 /// Commands from the handle, which the supervisor applies when it next wakes.
@@ -37,6 +38,8 @@ pub(super) struct Shared {
     commands: Mutex<Commands>,
     pub(super) commands_changed: Notify,
     pub(super) message_id: AtomicU32,
+    roster: Mutex<Roster>,
+    heartbeat: AtomicU64,
 }
 
 impl Shared {
@@ -48,6 +51,8 @@ impl Shared {
             commands: Mutex::new(commands),
             commands_changed: Notify::new(),
             message_id: AtomicU32::new(0),
+            roster: Mutex::default(),
+            heartbeat: AtomicU64::new(1),
         }
     }
 
@@ -65,6 +70,16 @@ impl Shared {
     pub(super) fn next_message_id(&self) -> u32 {
         // Relaxed: IDs only need to be unique, which the atomic increment guarantees.
         self.message_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(super) fn roster(&self) -> MutexGuard<'_, Roster> {
+        lock(&self.roster)
+    }
+
+    /// Returns this peer's next heartbeat. Chitchat's own starts again after each compaction.
+    pub(super) fn next_heartbeat(&self) -> u64 {
+        // Relaxed: the value only needs to increase.
+        self.heartbeat.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(super) fn stats(&self) -> DirectoryStats {

@@ -11,11 +11,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
+use chitchat::{
+    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState,
+    spawn_chitchat,
+};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::digest::Digest;
 use super::fragment::{Reassembler, Reassembly};
+use super::metadata::Snapshot;
 use super::shared::Shared;
 use super::socket::{MeshSocket, MeshTransport};
 use super::{CONTACTS_MAX, DirectoryConfig, GRACE_PERIOD, RESTART_BACKOFF_MAX, Timing};
@@ -33,6 +38,9 @@ const MESSAGES_MAX: usize = 16;
 /// Maximum node states, including old generations. A larger digest would not fit in a message,
 /// which makes chitchat fail. Exceeding the limit restarts chitchat with empty state.
 const STATES_MAX: usize = 1100;
+/// The number of departed processes whose states trigger a compaction. Until then, or until
+/// chitchat expires them, their metadata stays readable.
+const DEPARTED_MAX: usize = 128;
 /// Maximum total metadata size: 64 KiB for each of 1,000 peers. Exceeding it restarts chitchat.
 const BYTES_MAX: usize = 64 << 20;
 /// Timeout for stopping chitchat. It normally stops after the current message, so this only matters
@@ -51,6 +59,8 @@ struct Contact {
 /// The reason that a chitchat instance exited.
 enum Exit {
     Stopped,
+    /// Chitchat cannot remove a state, so a new instance continues with only these.
+    Compacted(Vec<NodeState>),
     Failed(String),
 }
 
@@ -97,10 +107,13 @@ impl Supervisor {
         let mut backoff = self.timing.restart_backoff;
         let mut generation = self.config.boot;
         loop {
-            let started = Instant::now();
-            let reason = match self.run_instance(generation).await {
-                Exit::Stopped => return,
-                Exit::Failed(reason) => reason,
+            let (started, mut states) = (Instant::now(), Vec::new());
+            let reason = loop {
+                match self.run_instance(generation, states).await {
+                    Exit::Stopped => return,
+                    Exit::Compacted(kept) => states = kept,
+                    Exit::Failed(reason) => break reason,
+                }
             };
             if started.elapsed() >= BACKOFF_RESET_UPTIME {
                 backoff = self.timing.restart_backoff;
@@ -143,19 +156,24 @@ impl Supervisor {
     }
 
     /// Runs one chitchat instance until it fails or is stopped.
-    async fn run_instance(&mut self, generation: u64) -> Exit {
+    async fn run_instance(&mut self, generation: u64, states: Vec<NodeState>) -> Exit {
+        let config = self.chitchat_config(generation);
         let (messages, messages_rx) = mpsc::channel(MESSAGES_MAX);
         let transport = MeshTransport::new(MeshSocket {
             shared: Arc::clone(&self.shared),
             messages: messages_rx,
             outbox: self.outbox.clone(),
             wake: Arc::clone(&self.config.wake),
+            own: config.chitchat_id.clone(),
+            ignored: Digest::new(),
+            gossip_interval: config.gossip_interval,
+            redirect_at: Instant::now(),
         });
-        let chitchat =
-            match spawn_chitchat(self.chitchat_config(generation), vec![], &transport).await {
-                Ok(chitchat) => chitchat,
-                Err(error) => return Exit::Failed(error.to_string()),
-            };
+        let chitchat = match spawn_chitchat(config, vec![], &transport).await {
+            Ok(chitchat) => chitchat,
+            Err(error) => return Exit::Failed(error.to_string()),
+        };
+        restore(&mut *chitchat.chitchat().lock().await, states);
         let died = chitchat.termination_watcher();
         tokio::pin!(died);
         let mut snapshot_at = None;
@@ -185,8 +203,8 @@ impl Supervisor {
                 }
                 () = sleep_until_opt(snapshot_at) => {
                     snapshot_at = None;
-                    if let Err(reason) = self.publish_snapshot(&chitchat).await {
-                        break Exit::Failed(reason);
+                    if let Err(exit) = chitchat.with_chitchat(|it| self.publish_snapshot(it)).await {
+                        break exit;
                     }
                 }
                 () = sleep_until_opt(contact_at) => self.contact_next(&chitchat),
@@ -248,7 +266,9 @@ impl Supervisor {
             (commands.metadata.clone(), std::mem::take(&mut commands.contacts))
         };
         let now = Instant::now();
-        for addr in contacts {
+        let live = self.shared.roster().addrs();
+        self.contacts.retain(|addr, _| live.contains(addr));
+        for addr in contacts.into_iter().filter(|addr| live.contains(addr)) {
             if self.contacts.len() < CONTACTS_MAX || self.contacts.contains_key(&addr) {
                 self.contacts.insert(addr, Contact { due: now, attempts: 0 });
             } else {
@@ -257,7 +277,7 @@ impl Supervisor {
         }
         // A member that impersonates this peer can push our version to its maximum. Setting an
         // entry then panics, and it does so on this task rather than chitchat's.
-        let set = |chitchat: &mut chitchat::Chitchat| {
+        let set = |chitchat: &mut Chitchat| {
             catch_unwind(AssertUnwindSafe(|| {
                 let state = chitchat.self_node_state();
                 for (key, value) in &metadata {
@@ -271,21 +291,27 @@ impl Supervisor {
         Ok(())
     }
 
-    async fn publish_snapshot(&self, chitchat: &ChitchatHandle) -> Result<(), String> {
-        let previous = self.shared.snapshot.load_full();
-        let snapshot =
-            chitchat.with_chitchat(|chitchat| previous.updated(chitchat.node_states())).await;
+    fn publish_snapshot(&self, chitchat: &Chitchat) -> Result<(), Exit> {
+        let (previous, states) = (self.shared.snapshot.load_full(), chitchat.node_states());
+        let departed = self.shared.roster().departed(chitchat.self_chitchat_id(), states);
+        if departed.len() >= DEPARTED_MAX || states.len() > STATES_MAX && !departed.is_empty() {
+            let mut kept = states.clone();
+            kept.retain(|id, _| !departed.contains(id));
+            self.shared.snapshot.store(Arc::new(previous.updated(&kept)));
+            return Err(Exit::Compacted(kept.into_values().collect()));
+        }
+        let snapshot = Snapshot { departed, ..previous.updated(states) };
         if snapshot.states > STATES_MAX {
-            return Err(format!(
+            return Err(Exit::Failed(format!(
                 "{} node states exceed the limit of {STATES_MAX}",
                 snapshot.states
-            ));
+            )));
         }
         if snapshot.bytes > BYTES_MAX {
-            return Err(format!(
+            return Err(Exit::Failed(format!(
                 "{} bytes of metadata exceed the limit of {BYTES_MAX}",
                 snapshot.bytes
-            ));
+            )));
         }
         self.shared.snapshot.store(Arc::new(snapshot));
         Ok(())
@@ -316,6 +342,19 @@ impl Supervisor {
         if chitchat.gossip(addr).is_err() {
             log::debug!(%addr, "peer not contacted: metadata gossip is stopping");
         }
+    }
+}
+
+/// Copies the states that a compaction has kept into a new instance, with their versions.
+fn restore(chitchat: &mut Chitchat, states: Vec<NodeState>) {
+    for state in states {
+        let entries = state.key_values_including_deleted();
+        chitchat.reset_node_state_if_update(
+            state.chitchat_id(),
+            entries.map(|(key, value)| (key.to_owned(), value.clone())),
+            state.max_version(),
+            state.last_gc_version(),
+        );
     }
 }
 

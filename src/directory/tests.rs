@@ -39,6 +39,10 @@ struct Net {
 impl Net {
     fn new(nodes: Vec<Directory>, loss_percent: u64) -> Self {
         let nodes: Vec<_> = nodes.into_iter().map(Arc::new).collect();
+        for node in &nodes {
+            let others = nodes.iter().filter(|other| other.addr != node.addr);
+            others.for_each(|other| node.add_member(&other.node_id, other.addr));
+        }
         let count = Arc::new(AtomicU64::new(0));
         let forwarders = (0..nodes.len())
             .map(|n| {

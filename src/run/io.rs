@@ -42,8 +42,15 @@ impl Driver for Io {
 
     fn on_event(&mut self, _node: &Node, event: Event<'_>) {
         match event {
+            // A member that is down stays so when it is renamed.
+            Event::Member(MemberEvent::Renamed { new, .. })
+                if !self.directory.has_member(new.name.as_str()) => {}
             Event::Member(MemberEvent::Up(member) | MemberEvent::Renamed { new: member, .. }) => {
+                self.directory.add_member(member.name.as_str(), member.addr);
                 self.directory.contact(member.addr);
+            }
+            Event::Member(MemberEvent::Down(member) | MemberEvent::Left(member)) => {
+                self.directory.remove_member(member.name.as_str());
             }
             Event::Directory(from, bytes) => self.directory.handle(from, &bytes),
             _ => {}

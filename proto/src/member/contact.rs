@@ -46,6 +46,9 @@ const DOWN_DELAY_MAX: Duration = Duration::from_secs(30);
 const DOWN_DELAY_PER_MEMBER: Duration = Duration::from_millis(10);
 /// Limits requests to down members to ten per second.
 const DOWN_SPACING: Duration = Duration::from_millis(100);
+/// The same limit for members that have been down for long, which in most fleets never return. It
+/// applies gradually, and never delays a retry by more than half of the time since the failure.
+const LONG_DOWN_SPACING: Duration = Duration::from_secs(1);
 /// When one down member returns, a partition is probably healing. The others are retried within
 /// this time.
 const HEALING_SPREAD: Duration = Duration::from_millis(200);
@@ -337,6 +340,11 @@ impl Contacts {
                     .saturating_mul(down_count)
                     .max(DOWN_DELAY_PER_MEMBER.saturating_mul(members));
                 contact.delay = contact.delay.max(min_delay);
+                let long_delay = LONG_DOWN_SPACING.saturating_mul(down_count);
+                if !eager && long_delay > DOWN_DELAY_MAX {
+                    let age = now.saturating_since(contact.added);
+                    contact.delay = contact.delay.max(long_delay.min(age / 2));
+                }
                 contact.deadline = now + jitter(rng, contact.delay);
                 let max_delay = if eager { DOWN_DELAY_MIN } else { DOWN_DELAY_MAX };
                 contact.delay = back_off(contact.delay, max_delay.max(min_delay));

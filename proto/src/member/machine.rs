@@ -140,6 +140,11 @@ impl Membership {
         self.ensure_capacity(now, packet.header.src.peer())?;
         self.observe_packet(now, &packet);
         self.announce_to_stale_sender(now, &packet);
+        self.correct_suspicions(&packet);
+        // A roll call's verdicts fill the queue as well, but are still news.
+        if packet.header.message == Message::Announce && !self.roll_calls.is_recent(now) {
+            self.trim_gossip();
+        }
         let before = packet.members.len();
         let members = std::mem::take(&mut packet.members);
         packet.members =
@@ -152,6 +157,10 @@ impl Membership {
             self.foca.handle_data(&packet.encode(), &mut self.outbox)
         };
         self.drain_outbox(now);
+        if live_before == 0 && self.view.live_len() == 1 {
+            // Trimming needs a live member, so it was not possible above.
+            self.trim_gossip();
+        }
         // Count only members that foca accepted. It may correctly consider a member down that other
         // peers still list.
         if is_feed && self.view.live_len() > live_before {
@@ -260,6 +269,8 @@ impl Membership {
         let probe = matches!(timer, Timer::ProbeRandomMember(_)).then(|| timer.clone());
         // An error means that the process was paused during a probe, which foca recovers from.
         let result = self.foca.handle_timer(timer, &mut self.outbox);
+        // foca announces this peer to down members, and counts those that left among them.
+        self.outbox.sends.retain(|(to, _)| !to.leaving());
         self.drain_outbox(now);
         if let Some(probe) = probe
             && result.is_err()

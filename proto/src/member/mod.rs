@@ -15,6 +15,7 @@ mod address;
 mod codec;
 mod config;
 mod contact;
+mod departures;
 mod hello;
 mod identity;
 mod local_health;

@@ -74,6 +74,11 @@ struct Called {
 }
 
 impl RollCalls {
+    /// Returns `true` during a roll call and the pause after it.
+    pub(super) fn is_recent(&self, now: Instant) -> bool {
+        self.current.is_some() || now < self.paused_until
+    }
+
     /// Notes the members that a message proves alive. Returns `true` if it answers a roll call.
     pub(super) fn observe(&mut self, header: &Header<FocaIdentity>) -> bool {
         let Some(call) = &mut self.current else { return false };
@@ -157,9 +162,7 @@ impl Membership {
 
     /// Starts a roll call after a failed probe, if another member is suspected as well.
     pub(super) fn consider_roll_call(&mut self, now: Instant) {
-        let is_possible = self.roll_calls.current.is_none()
-            && self.roll_calls.paused_until <= now
-            && self.view.live_len() > SILENT_MIN;
+        let is_possible = !self.roll_calls.is_recent(now) && self.view.live_len() > SILENT_MIN;
         let suspects = || self.foca.iter_members().filter(|it| it.state() == State::Suspect);
         if is_possible && suspects().count() > 1 {
             self.begin_round(now, RollCall::default());
