@@ -132,10 +132,13 @@ use crate::types::{Figure, Rules};
 ///
 /// # Forking
 ///
-/// In a forked child process, the cache serves its existing entries until they expire. It receives
-/// no invalidations and therefore stores nothing new: every miss runs the loader, and writes fail
-/// with [`PublishError::Closed`](crate::PublishError::Closed). An invalidation in the child may
-/// also remove unrelated entries. A child that needs to cache values must start its own mesh.
+/// A forked child process receives no invalidations, so the cache is empty there and stores
+/// nothing: every read misses or runs the loader, and writes fail with
+/// [`PublishError::Closed`](crate::PublishError::Closed). A child that needs to cache values must
+/// start its own mesh.
+///
+/// Local caches and those of a standalone mesh serve their existing entries until they expire, but
+/// store nothing new. An invalidation in the child may also remove unrelated entries from them.
 pub struct Cache<V: Clone + Send + Sync + 'static> {
     pub(crate) shared: Arc<Shared<V>>,
     pub(super) handles: Arc<Handles<V>>,

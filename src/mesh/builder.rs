@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use weft_cache::sync::{after_fork, before_fork, forked};
 use weft_cache::{Horizon, TimeSource};
 use weft_proto::event::NodeConfig;
 use weft_proto::horizon::{HorizonConfig, Policy};
@@ -22,7 +21,7 @@ use super::strong::VoterSettings;
 use crate::broker::{Broker, DynBroker};
 use crate::cache::resume_from;
 use crate::inspect::Service;
-use crate::net::{self, AdvertiseError};
+use crate::net::AdvertiseError;
 use crate::registry::Registry;
 use crate::replicated::ReplicaTable;
 use crate::run::{self, Multicast, Settings, StartError, random_bytes};
@@ -610,7 +609,7 @@ impl MeshBuilder {
     /// reported as warnings in [`Mesh::status`].
     pub async fn start(self) -> Result<Mesh, StartError> {
         let cluster = ClusterName::new(&self.cluster)?;
-        net::register_fork_handlers(before_fork, after_fork, forked);
+        run::register_fork_handlers();
         self.health_rules.validate()?;
         let profile = self.profile()?;
         #[cfg(feature = "strong")]
@@ -633,7 +632,7 @@ impl MeshBuilder {
             let replicas = self.replicas(registry.with_time(self.time.clone().unwrap_or_default()));
             return Ok(Mesh::from_parts(None, replicas, cluster, profile, Readiness::default()));
         }
-        let plan = self.plan(cluster, profile, Registry::new(Horizon::unproven()))?;
+        let plan = self.plan(cluster, profile, Registry::networked())?;
         let diagnostics = Service::register(plan.replicas.registry());
         let (running, tasks) =
             run::start(plan.settings.clone(), Arc::clone(&plan.replicas)).await?;

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::{
     io,
     net::{SocketAddr, UdpSocket},
+    os::fd::AsFd,
     sync::atomic::AtomicBool,
 };
 
@@ -37,7 +38,7 @@ pub(super) struct Capabilities {
 /// only other sockets joined.
 #[derive(Debug)]
 pub(crate) struct UdpPort {
-    pub(super) socket: UdpSocket,
+    pub(super) socket: sys::Private<UdpSocket>,
     pub(super) backend: sys::Backend,
     /// Whether to use GSO. Cleared permanently if it turns out to be unsupported. Relaxed ordering
     /// suffices, because a stale value only causes one more failed attempt.
@@ -60,9 +61,10 @@ impl UdpPort {
         options: &PortOptions,
         shared: bool,
     ) -> Result<Self, BindError> {
+        let private = sys::PrivateSockets::lock();
         let (socket, buffers) = bind::open(addr, options, shared)?;
         let set_up = |socket: socket2::Socket| {
-            let socket: UdpSocket = socket.into();
+            let socket = private.add(UdpSocket::from(socket), AsFd::as_fd);
             let backend = sys::Backend::open(&socket, options.portable)?;
             let local = socket.local_addr()?;
             let gso_enabled = AtomicBool::new(backend.supports_gso());

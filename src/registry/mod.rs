@@ -15,6 +15,7 @@ mod any_cache;
 mod auditable;
 mod discovery;
 mod housekeeper;
+pub(crate) mod inherited;
 mod key_traces;
 mod namespace;
 mod resumption;
@@ -42,6 +43,7 @@ pub(crate) use self::auditable::{Auditable, AuditedValue};
 use self::discovery::Discovered;
 pub(crate) use self::discovery::Discovery;
 use self::housekeeper::Housekeeper;
+use self::inherited::InheritedCaches;
 pub(crate) use self::namespace::NamespaceRef;
 pub(crate) use self::resumption::{Resumption, State};
 use crate::key_trace::KeyTraces;
@@ -78,6 +80,8 @@ pub(crate) struct Registry {
     table: RwLock<Table>,
     /// Whether the peer has stopped receiving invalidations for good.
     stopped: AtomicBool,
+    /// Whether invalidations arrive through an event loop thread, which a forked child lacks.
+    is_networked: bool,
     horizon: Arc<Horizon>,
     complete_horizon: Horizon,
     mailbox: Arc<Mailbox>,
@@ -114,6 +118,7 @@ impl Registry {
         Self {
             table: RwLock::default(),
             stopped: AtomicBool::new(false),
+            is_networked: false,
             horizon: Arc::new(horizon),
             complete_horizon: Horizon::unproven(),
             rpc: Arc::new(Handlers::new(Arc::clone(&mailbox))),
@@ -133,6 +138,11 @@ impl Registry {
             #[cfg(feature = "sim")]
             pending_decodes: Mutex::default(),
         }
+    }
+
+    /// Creates the registry of a peer on a real network.
+    pub(crate) fn networked() -> Self {
+        Self { is_networked: true, ..Self::new(Horizon::unproven()) }
     }
 
     /// Replaces the system clock, for a standalone mesh.
@@ -374,6 +384,9 @@ impl Registry {
         }
         // Create the cache outside the lock: this is slow, and a failure drops its parts.
         let created = Arc::new(make(namespace.clone())?);
+        if self.is_networked && !namespace.is_local {
+            InheritedCaches::add(&created);
+        }
         let erased: Arc<dyn AnyCache> = Arc::<C>::clone(&created);
         let mut table = self.write();
         match table.get(name.as_str()).and_then(Entry::cache) {

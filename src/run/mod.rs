@@ -7,6 +7,7 @@
 mod broker_port;
 mod error;
 mod event_loop;
+mod fork;
 mod gathering;
 mod interfaces;
 mod io;
@@ -17,6 +18,7 @@ mod startup;
 mod transport;
 
 pub use self::error::StartError;
+pub(crate) use self::fork::register_fork_handlers;
 pub use self::settings::Multicast;
 pub(crate) use self::settings::Settings;
 pub(crate) use self::startup::start;

@@ -2,12 +2,16 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
+use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
+
+use crate::net::PrivateSockets;
 
 /// The limit on unsent data in the kernel, which high-priority frames cannot overtake.
 #[cfg(target_os = "linux")]
@@ -43,6 +47,7 @@ impl Streams for Tcp {
     fn listen(&self, addr: SocketAddr) -> BoxFuture<'_, io::Result<(Incoming, SocketAddr)>> {
         Box::pin(async move {
             let listener = TcpListener::bind(addr).await?;
+            let listener = PrivateSockets::lock().add(listener, AsFd::as_fd);
             let addr = listener.local_addr()?;
             let incoming = stream::poll_fn(move |context| {
                 listener
@@ -74,5 +79,7 @@ fn tune(stream: TcpStream) -> Stream {
     let _ = socket2::SockRef::from(&stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     let _ = stream.set_nodelay(true);
     let (reader, writer) = stream.into_split();
+    let reader = Pin::new(PrivateSockets::lock().add(reader, |half| half.as_ref().as_fd()));
+    let writer = Pin::new(PrivateSockets::lock().add(writer, |half| half.as_ref().as_fd()));
     Stream { reader: Box::new(reader), writer: Box::new(writer), idle_timeout: TCP_IDLE_TIMEOUT }
 }

@@ -11,6 +11,8 @@ use weft_cache::{EntryMeta, NoMemory, Settings, Store, Ticket, TimeSource};
 use weft_proto::id::{ClusterName, KeyHasher};
 use weft_strong::{CallId, LeaseEvent};
 
+use crate::registry::inherited::{Inherited, InheritedCaches};
+
 /// Results of reads in one namespace, which are valid while this peer has a read lease.
 pub(super) struct LeasedCache<T> {
     store: Store<T>,
@@ -48,7 +50,9 @@ impl<T: Clone + Send + Sync + 'static> LeasedCache<T> {
         let hasher = ClusterName::new("strong").expect("invariant: the name is valid").key_hasher();
         let time = settings.time.clone();
         let store = Store::new(settings)?;
-        Ok(Arc::new(Self { store, hasher, time, valid_until: AtomicU64::new(0) }))
+        let cache = Arc::new(Self { store, hasher, time, valid_until: AtomicU64::new(0) });
+        InheritedCaches::add(&cache);
+        Ok(cache)
     }
 
     pub(super) fn subscriber(self: &Arc<Self>) -> Subscriber {
@@ -98,6 +102,12 @@ impl<T: Send + Sync + 'static> AnyLeased for LeasedCache<T> {
 
     fn housekeep(&self) -> Duration {
         self.store.housekeep()
+    }
+}
+
+impl<T: Send + Sync + 'static> Inherited for LeasedCache<T> {
+    fn flush_in_child(&self) {
+        self.revoke();
     }
 }
 

@@ -18,12 +18,14 @@ use super::arena::RecvArena;
 #[cfg(target_os = "linux")]
 mod linux;
 mod portable;
+mod private;
 
 #[cfg(target_os = "linux")]
 use linux as system;
 #[cfg(not(target_os = "linux"))]
 use portable as system;
 
+pub(crate) use private::{Private, PrivateSockets};
 pub(super) use system::{
     BUFFER_OVERHEAD_FACTOR, disable_fragmentation, force_recv_buffer, force_send_buffer,
     kernel_drops, restrict_to_joined_groups, supports_multicast,

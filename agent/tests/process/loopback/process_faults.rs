@@ -1,6 +1,7 @@
 //! Behaviour under SIGSTOP, `fork` and a seccomp filter that is installed at run time.
 
 use std::io::BufRead;
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
@@ -120,11 +121,17 @@ fn first_failure<const N: usize>(checks: [bool; N]) -> i32 {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a process of its own"]
-async fn forked_child_expires_values_and_rejects_writes() {
+async fn forked_child_misses_inherited_entries_and_rejects_writes() {
     let mesh = start(peer("fork", "parent")).await;
-    let (expiring, kept) = (expiring_cache(&mesh), mesh.cache::<u32>("kept").unwrap());
+    let standalone = start(Mesh::standalone("fork")).await;
+    let (expiring, kept) = (expiring_cache(&standalone), mesh.cache::<u32>("kept").unwrap());
+    let local = mesh.cache_builder::<u32>("local").local().build().unwrap();
+    let unshared = [local, standalone.cache("kept").unwrap()];
+    assert!(unshared.iter().all(|cache| cache.reserve("key").fill(1)));
     let visits = mesh.replicated("visits", Raw).fold("sum", |old: u64, new| old + new);
     let visits = visits.open().await.expect("open the replica");
+    visits.set("key", &1).await.expect("write");
+    assert_eq!(visits.get("key").unwrap(), Some(1));
     write(&kept, b"key", 1).expect("write");
     write(&expiring, b"key", 1).expect("write");
     let written = Instant::now();
@@ -132,16 +139,55 @@ async fn forked_child_expires_values_and_rejects_writes() {
         while written.elapsed() < TTL {}
         first_failure([
             expiring.get("key").is_none(),
-            kept.get("key") == Some(1),
+            kept.get("key").is_none() && kept.get_many(["key"]) == [None],
             write(&kept, b"key", 2) == Err(PublishError::Closed),
             kept.invalidate("key").blocking() == Err(PublishError::Closed),
-            kept.get("key") == Some(1),
+            unshared.iter().all(|cache| cache.get("key") == Some(1)),
             matches!(block_on(visits.set("key", &1).into_future()), Err(ReplicatedError::Over)),
             matches!(visits.get("key"), Err(ReplicatedError::Over)),
         ])
     });
     assert_eq!(code, 0, "number of the failed check in the child");
+    assert_eq!(kept.get("key"), Some(1));
     write(&kept, b"key", 3).expect("write");
+}
+
+/// Returns the number of this process's descriptors that are bound to `addr`.
+fn sockets_at(addr: SocketAddr) -> usize {
+    let is_bound = |&fd: &i32| {
+        // SAFETY: all zeroes are a valid address, and the call writes at most `len` bytes to it.
+        unsafe {
+            let mut bound: libc::sockaddr_in = std::mem::zeroed();
+            let mut len = size_of_val(&bound) as libc::socklen_t;
+            libc::getsockname(fd, (&raw mut bound).cast(), &raw mut len) == 0
+                && u16::from_be(bound.sin_port) == addr.port()
+        }
+    };
+    (0..1_024).filter(is_bound).count()
+}
+
+#[test]
+#[ignore = "needs a process of its own"]
+fn forked_child_releases_the_parents_socket_and_joins_as_a_peer_of_its_own() {
+    let mesh = block_on(start(peer("fork", "parent")));
+    let (users, addr) = (mesh.cache::<u32>("users").unwrap(), mesh.status().addr);
+    block_on(mesh.ready());
+    assert!(users.reserve("ann").fill(1));
+    assert_eq!(sockets_at(addr), 1);
+    let code = run_in_fork(|| {
+        let inherited = sockets_at(addr);
+        let own = block_on(start(peer("fork", "child").seed(addr.to_string())));
+        block_on(own.ready());
+        let users = own.cache::<u32>("users").unwrap();
+        first_failure([
+            inherited == 0,
+            users.reserve("bob").fill(2) && users.get("bob") == Some(2),
+            run_in_fork(|| i32::from(users.get("bob").is_some())) == 0,
+            users.invalidate("ann").blocking().is_ok() && block_on(own.leave()).confirmed,
+        ])
+    });
+    assert_eq!(code, 0, "number of the failed check in the child");
+    wait_until("the parent drops the key", TIMEOUT, || users.get("ann").is_none());
 }
 
 const KEYS: u32 = 50;
