@@ -11,6 +11,7 @@ mod strong;
 #[cfg(test)]
 mod tests;
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard, OnceLock};
 use std::task::Waker;
 use std::time::Duration;
@@ -72,8 +73,10 @@ use crate::watch::{BatchWatch, Channel, Watch, WatchFilter};
 ///
 /// The peer stays in the mesh until [`leave`](Mesh::leave) is called or its last handle is dropped.
 /// Caches, replicated and strong namespaces, locks, watches and gateways all count as handles, so
-/// you can drop the `Mesh` and keep using them. Call `leave` before the process exits: after the
-/// last drop the peer leaves in the background, and an exit can cut that short.
+/// you can drop the `Mesh` and keep using them. After the last drop the peer leaves in the
+/// background, and a normal exit of the process waits for that, for up to about three seconds. Call
+/// `leave` to learn the outcome, or if a handle is never dropped, as in a `static` or with
+/// [`std::process::exit`].
 ///
 /// # Logging
 ///
@@ -145,6 +148,9 @@ pub struct LeaveReport {
     /// Whether a peer that was not itself leaving acknowledged every record that this peer
     /// published. Also `false` if there was no other peer.
     pub confirmed: bool,
+    /// Whether other peers may have missed records: some are unconfirmed, although this peer has a
+    /// seed or knows a member that has not left. The peer then also logs a warning.
+    pub undelivered: bool,
     /// The number of writes still in flight, whose invalidations will never reach other peers.
     /// `leave` waits only half a second for such writes, so finish them before leaving.
     pub writes_under_way: usize,
@@ -806,6 +812,17 @@ impl Mesh {
         };
         #[cfg(feature = "strong")]
         self.inner.strong.closed().await;
-        LeaveReport { confirmed, writes_under_way, waited: self.runtime().since(start) }
+        // Pairs with the Release store in `Station::stop`.
+        let undelivered = self
+            .inner
+            .running
+            .as_ref()
+            .is_some_and(|it| it.shared.undelivered.load(Ordering::Acquire));
+        LeaveReport {
+            confirmed,
+            undelivered,
+            writes_under_way,
+            waited: self.runtime().since(start),
+        }
     }
 }

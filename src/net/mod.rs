@@ -30,6 +30,8 @@ pub use multicast::MulticastError;
 pub(crate) use multicast::MulticastPort;
 pub(crate) use send::{SEND_TIMEOUT, SendReport};
 pub use sys::is_signal_ignored;
-pub(crate) use sys::{PrivateSockets, monotonic_nanos, register_fork_handlers};
+pub(crate) use sys::{
+    PrivateSockets, monotonic_nanos, register_exit_handler, register_fork_handlers,
+};
 pub(crate) use udp::UdpPort;
 pub(crate) use wait::Waker;

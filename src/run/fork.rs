@@ -1,9 +1,11 @@
 //! Fork handlers that separate a child from its parent's peers.
 
 use std::cell::Cell;
+use std::sync::MutexGuard;
 
 use weft_cache::sync;
 
+use super::exit;
 use crate::net::{self, PrivateSockets};
 use crate::registry::inherited::InheritedCaches;
 
@@ -11,6 +13,7 @@ use crate::registry::inherited::InheritedCaches;
 struct Locks {
     caches: InheritedCaches,
     sockets: PrivateSockets,
+    _exit: MutexGuard<'static, exit::Pending>,
 }
 
 thread_local! {
@@ -23,7 +26,11 @@ pub(crate) fn register_fork_handlers() {
 }
 
 extern "C" fn before_fork() {
-    let locks = Locks { caches: InheritedCaches::lock(), sockets: PrivateSockets::lock() };
+    let locks = Locks {
+        caches: InheritedCaches::lock(),
+        sockets: PrivateSockets::lock(),
+        _exit: exit::lock(),
+    };
     // If the thread is exiting and its thread-local is gone, the locks are released again.
     let _ = LOCKS.try_with(|slot| slot.set(Some(locks)));
     sync::before_fork();

@@ -7,6 +7,7 @@
 mod broker_port;
 mod error;
 mod event_loop;
+mod exit;
 mod fork;
 mod gathering;
 mod interfaces;

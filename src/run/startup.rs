@@ -13,6 +13,7 @@ use weft_proto::wire::seal::Suite;
 
 use super::broker_port::{ANNOUNCED_BUFFER_BYTES, BrokerPort, PULL_TIMEOUT_MIN};
 use super::event_loop::EventLoop;
+use super::exit::ExitGuard;
 use super::interfaces::Interfaces;
 use super::io::Io;
 use super::sockets::Sockets;
@@ -56,6 +57,7 @@ fn thread_main(
             return;
         }
     };
+    let _exit = ExitGuard::new(&running.shared);
     if started.send(Ok((running, tasks))).is_ok() {
         // If the task thread has already exited, there is nothing left to stop.
         let _ = stop.send(event_loop.run());

@@ -82,6 +82,10 @@ pub(crate) struct Shared {
     pub(crate) leave_requested: AtomicBool,
     /// Whether another peer confirmed this peer's head before the loop stopped.
     pub(crate) confirmed: AtomicBool,
+    /// Whether the loop stopped with unconfirmed records that other peers may need.
+    pub(crate) undelivered: AtomicBool,
+    /// Whether the last handle has been dropped.
+    pub(crate) dropped: AtomicBool,
     /// Whether the loop has stopped. The view is then final.
     pub(crate) stopped: AtomicBool,
     /// Whether the loop stopped without leaving the mesh.
@@ -110,6 +114,8 @@ impl Shared {
             commands_taken: Notify::new(),
             leave_requested: AtomicBool::new(false),
             confirmed: AtomicBool::new(false),
+            undelivered: AtomicBool::new(false),
+            dropped: AtomicBool::new(false),
             stopped: AtomicBool::new(false),
             failed: AtomicBool::new(false),
         }
@@ -178,6 +184,7 @@ impl Drop for Running {
         // The loop leaves the mesh when it finds the command channel closed, so close the channel
         // before waking it.
         self.commands = mpsc::channel(1).0;
+        self.shared.dropped.store(true, Ordering::Release);
         self.shared.waker.wake_by_ref();
     }
 }

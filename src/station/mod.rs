@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 use weft_proto::id::PeerName;
-use weft_proto::member::MemberEvent;
+use weft_proto::member::{MemberEvent, MemberState};
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
@@ -46,11 +46,14 @@ const VIEW_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between views that are not being read. Membership changes are published immediately.
 const UNREAD_VIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the peer keeps running after it announces its departure. The membership protocol
-/// repeats the announcement twice, the last time after 300 ms.
+/// repeats the announcement, the last time after 300 ms.
 const LEAVE_LINGER: Duration = Duration::from_millis(350);
+/// How long it keeps running once a member knows of the departure and the records are safe. Nearby
+/// members can fetch the last records in this time, and the others get them from a staying peer.
+const ACKNOWLEDGED_LINGER: Duration = Duration::from_millis(10);
 /// Time limit for leaving: the node's two seconds, plus time to drain the publish queue and
 /// announce the departure. Anything unsent by then is lost.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+pub(crate) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What a view reports about the transport and the metadata directory.
 pub(crate) trait Surroundings {
@@ -92,6 +95,8 @@ pub(crate) struct Station {
     /// Whether the peer has neither multicast nor a broker to find others.
     needs_seed: bool,
     seeds: Seeds,
+    /// The number of seeds other than this peer, including unresolved ones.
+    other_seeds: usize,
     /// Seeds that a handle has set, and that the driver has to resolve.
     pub(crate) new_seeds: Option<Vec<SeedSpec>>,
     pub(crate) startup_findings: Vec<Finding>,
@@ -123,6 +128,7 @@ impl Station {
             commands,
             needs_seed,
             seeds: Seeds::default(),
+            other_seeds: 0,
             new_seeds: None,
             startup_findings: Vec::new(),
             name_conflict: None,
@@ -167,6 +173,12 @@ impl Station {
             let linger_until = time.at + if alone { Duration::ZERO } else { LEAVE_LINGER };
             self.stop_at = Some(self.stop_at.map_or(linger_until, |at| at.min(linger_until)));
         }
+        if let Some(known_at) = self.peer.node.departure_known_at()
+            && self.confirmed
+            && self.peer.node.pending_handovers() == 0
+        {
+            self.stop_at = self.stop_at.map(|at| at.min(known_at + ACKNOWLEDGED_LINGER));
+        }
     }
 
     /// Returns the earliest timer deadline, other than that of the next view.
@@ -199,7 +211,26 @@ impl Station {
     /// Stops the caches and fails all calls. [`release`](Self::release) must follow.
     pub(crate) fn stop(&self) {
         self.shared.confirmed.store(self.confirmed, Ordering::Release);
+        if self.has_undelivered_records() {
+            self.shared.undelivered.store(true, Ordering::Release);
+            log::warn!(
+                "left, but no peer confirmed the last records; other caches may keep old values \
+                 until they expire"
+            );
+        }
         self.shared.shutdown();
+    }
+
+    /// Returns `true` if records are unconfirmed although this peer has a seed, or knows a member
+    /// that has not left.
+    fn has_undelivered_records(&self) -> bool {
+        let node = &self.peer.node;
+        let has_records = node.records_issued() > 0 || self.shared.queue.len() > 0;
+        let has_members = || {
+            node.members()
+                .any(|(it, state)| state != MemberState::Left && it.name != node.config().name)
+        };
+        !self.confirmed && has_records && (self.other_seeds > 0 || has_members())
     }
 
     /// Releases the callers that wait for the peer to stop.
@@ -217,6 +248,7 @@ impl Station {
     ) {
         self.diagnostics.set_seeds(&seeds.addrs, self.peer.node.config().addr);
         let others = seeds.addrs.iter().copied().filter(|seed| !is_own(seed));
+        self.other_seeds = others.clone().count() + seeds.unresolved.len();
         self.peer.note_seeds(others.collect(), seeds.unresolved.clone());
         self.peer.node.set_seeds(time, seeds.addrs.clone());
         (self.seeds, self.view_stale) = (seeds, true);

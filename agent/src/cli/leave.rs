@@ -18,8 +18,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Stop an agent gracefully and wait until it has left the mesh.
 ///
 /// The agent shuts down as on SIGTERM: it saves its snapshots, hands over its leaderships, delivers
-/// its last records and exits. Exits 4 if replicated values could not be saved. A peer that is
-/// embedded in a service refuses the request.
+/// its last records and exits. Exits 4 if replicated values could not be saved, or if its peers did
+/// not confirm those records. A peer that is embedded in a service refuses the request.
 ///
 /// A supervisor that restarts after a clean exit, such as Kubernetes or systemd with
 /// Restart=always, starts the agent again. Stop it through the supervisor instead.

@@ -39,7 +39,7 @@ pub(super) enum Stop {
 
 /// The result of a shutdown.
 pub(super) struct Outcome {
-    /// A success only if every snapshot file is up to date.
+    /// A success only if every snapshot file is up to date, and no peer may have missed a record.
     pub(super) result: Result<ExitCode, Failure>,
     departure: Departure,
 }
@@ -65,6 +65,8 @@ enum Departure {
     /// Another peer confirmed all of its records, or it had published none.
     Delivered,
     Unconfirmed,
+    /// Its last records are unconfirmed, although there are peers that may need them.
+    Undelivered,
     /// A signal cut the shutdown short.
     Interrupted,
 }
@@ -109,6 +111,13 @@ pub(super) async fn shut_down(
             "exiting with unsaved data in {unsaved}; changes since the last snapshot are lost \
              unless another replica has them"
         ));
+    }
+    if departure == Departure::Undelivered {
+        problems.push(
+            "exiting with records that no peer has confirmed; repeat the last writes and \
+             invalidations if other peers are running"
+                .to_owned(),
+        );
     }
     let code = if is_interrupted { INTERRUPTED } else { AGENT };
     let result = match (problems.is_empty(), is_interrupted) {
@@ -161,13 +170,15 @@ async fn save_and_leave(
 
 async fn leave(mesh: &Mesh) -> Departure {
     match timeout(LEAVE_TIMEOUT, mesh.leave()).await {
+        // The mesh has logged a warning.
+        Ok(report) if report.undelivered => Departure::Undelivered,
         Ok(report) if report.confirmed || mesh.metrics().records_issued == 0 => {
             info!(confirmed = report.confirmed, waited = ?report.waited, "left");
             Departure::Delivered
         }
-        _ => {
+        outcome => {
             warn!("left, but no peer confirmed the last records; undelivered ones are lost");
-            Departure::Unconfirmed
+            if outcome.is_ok() { Departure::Unconfirmed } else { Departure::Undelivered }
         }
     }
 }

@@ -99,6 +99,7 @@ impl Membership {
             fruitless_requests: 0,
             defunct: false,
             left: false,
+            departure_known_at: None,
             configured_size: 1,
         }
     }
@@ -115,6 +116,7 @@ impl Membership {
     /// Returns [`MemberError`] if the message was ignored.
     pub fn handle_packet(&mut self, now: Instant, bytes: &[u8]) -> Result<(), MemberError> {
         if self.left {
+            self.handle_after_leaving(now, bytes);
             return Ok(());
         }
         let max = SWIM_BYTES_MAX;
@@ -237,7 +239,7 @@ impl Membership {
                 TimerEvent::Sweep => self.sweep(now),
                 TimerEvent::RollCall => self.end_round(now),
                 TimerEvent::CatchUp => self.catch_up(now),
-                TimerEvent::RepeatLeave(remaining) => self.send_leave(now, remaining),
+                TimerEvent::RepeatLeave(repeats) => self.send_leave(now, repeats),
                 TimerEvent::NotifySuspect(peer) => self.renotify_suspect(now, peer),
                 TimerEvent::DelayedReply(transmit) => self.transmits.push(*transmit),
             }

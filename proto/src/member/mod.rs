@@ -103,6 +103,7 @@ pub struct Membership {
     /// Whether this peer was declared down and has not rejoined yet.
     defunct: bool,
     left: bool,
+    departure_known_at: Option<Instant>,
     /// The mesh size that foca's configuration was computed for.
     configured_size: usize,
 }

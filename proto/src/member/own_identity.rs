@@ -17,9 +17,10 @@ use crate::time::Instant;
 
 /// Maximum number of live members that a leaving peer notifies directly. They gossip to the rest.
 const LEAVE_FANOUT_MAX: usize = 32;
-/// Number of times that the leave notification is repeated, in case of packet loss.
-const LEAVE_REPEATS: u8 = 2;
-const LEAVE_INTERVAL: Duration = Duration::from_millis(150);
+/// The intervals after which the leave notification is repeated, in case of packet loss. Members
+/// respond only to a repeat, so the first one is early.
+const LEAVE_INTERVALS: [Duration; 3] =
+    [Duration::from_millis(5), Duration::from_millis(145), Duration::from_millis(150)];
 /// Bounds of the backoff for a peer that is declared down soon after rejoining. The cause is then a
 /// duplicate name or an outdated generation, which rejoining does not fix.
 const REJOIN_DELAY_MIN: Duration = Duration::from_secs(1);
@@ -67,7 +68,23 @@ impl Membership {
         self.id = FocaIdentity::new(self.identity().clone(), true);
         self.timers.clear();
         self.contacts.clear();
-        self.send_leave(now, LEAVE_REPEATS);
+        self.send_leave(now, 0);
+    }
+
+    /// Returns when a member first showed that it knows that this peer has left.
+    pub(crate) const fn departure_known_at(&self) -> Option<Instant> {
+        self.departure_known_at
+    }
+
+    /// Handles a message after leaving. A member that knows of the departure responds to further
+    /// notifications as it does to any sender that is down.
+    pub(super) fn handle_after_leaving(&mut self, now: Instant, bytes: &[u8]) {
+        if let Ok(Packet { header, .. }) = Packet::decode(bytes)
+            && header.message == Message::TurnUndead
+            && header.dst == self.id
+        {
+            self.departure_known_at.get_or_insert(now);
+        }
     }
 
     pub(super) fn send_leave(&mut self, now: Instant, repeats: u8) {
@@ -83,8 +100,8 @@ impl Membership {
             let packet = Packet { header, members: vec![Member::down(self.id.clone())] };
             self.send_swim(id, packet.encode());
         }
-        if repeats > 0 {
-            self.timers.set(now + LEAVE_INTERVAL, TimerEvent::RepeatLeave(repeats - 1));
+        if let Some(&interval) = LEAVE_INTERVALS.get(usize::from(repeats)) {
+            self.timers.set(now + interval, TimerEvent::RepeatLeave(repeats + 1));
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) enum TimerEvent {
     RollCall,
     /// Request another member's member list.
     CatchUp,
-    /// Repeat the leave notification. Contains the number of repeats that remain.
+    /// Repeat the leave notification. Contains the number of this repeat.
     RepeatLeave(u8),
     /// Repeat the notification to a suspect.
     NotifySuspect(PeerId),

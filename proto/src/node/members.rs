@@ -4,9 +4,16 @@ use super::Node;
 use crate::event::Output;
 use crate::limits::DIRECT_RECEIVERS_MAX;
 use crate::member::{Identity, MemberEvent};
-use crate::time::Now;
+use crate::time::{Instant, Now};
 
 impl Node {
+    /// Returns when a member first showed that it knows that this peer has left. That member tells
+    /// the others, so the driver need not wait for the remaining notifications.
+    #[must_use]
+    pub const fn departure_known_at(&self) -> Option<Instant> {
+        self.membership.departure_known_at()
+    }
+
     /// Queues the membership's outgoing messages and handles its events.
     pub(super) fn drain_members(&mut self, now: Now) {
         while let Some(transmit) = self.membership.poll_transmit() {

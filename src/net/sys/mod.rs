@@ -70,6 +70,17 @@ pub(crate) fn register_fork_handlers(
     });
 }
 
+/// Registers a handler with `atexit`. Only the first call in a process has an effect.
+pub(crate) fn register_exit_handler(handler: extern "C" fn()) {
+    static REGISTERED: std::sync::Once = std::sync::Once::new();
+    REGISTERED.call_once(|| {
+        // SAFETY: the handler takes no arguments and is valid for the life of the process.
+        //
+        // The call can only fail for lack of memory, in which case an exit does not wait.
+        unsafe { libc::atexit(handler) };
+    });
+}
+
 /// An outgoing message for one destination.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Message<'a> {

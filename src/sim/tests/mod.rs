@@ -12,6 +12,7 @@ mod failure_detectors;
 mod injected_bugs;
 mod key_trace;
 mod key_trace_routes;
+mod leaving;
 mod lifecycle;
 mod replicas;
 pub(super) mod replicated;

@@ -34,6 +34,7 @@ mod released;
 mod replicated;
 mod resp;
 mod settings;
+mod short_programs;
 mod shutdown;
 mod single_flight;
 mod snapshots;

@@ -1,0 +1,111 @@
+//! Processes that start a peer, invalidate a key and end.
+//!
+//! `--nocapture` prints how long they take. `WEFT_TEST_PROGRAMS` sets their number per test.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::process::Command;
+use std::time::Instant;
+
+use pollster::block_on;
+use weft_test_support::wait_until;
+
+use super::{peer, start};
+use crate::agents::Agent;
+use crate::support::{TIMEOUT, loopback_agent, publish};
+
+/// Passes the seed, the name and the ending to [`program`].
+const ARGUMENTS_VAR: &str = "WEFT_TEST_PROGRAM";
+const WARNING: &str = "no peer confirmed the last records";
+
+/// Entry point of the child processes. Does nothing when run directly.
+#[tokio::test]
+#[ignore = "run as a child process by another test"]
+async fn program() {
+    let Ok(arguments) = std::env::var(ARGUMENTS_VAR) else { return };
+    let [seed, name, ending] = arguments.split(' ').collect::<Vec<_>>()[..] else { return };
+    tracing::subscriber::set_global_default(tracing_subscriber::fmt().finish()).unwrap();
+    let mesh = start(peer("short", name).seed(seed)).await;
+    mesh.cache::<u32>("users").unwrap().invalidate(name).await.unwrap();
+    if ending == "leave" {
+        mesh.leave().await;
+    }
+}
+
+/// Runs [`program`], and returns its log.
+fn run_program(seed: SocketAddr, name: &str, ending: &str) -> String {
+    let output = Command::new(std::env::current_exe().expect("path of the test binary"))
+        .args(["--exact", "--ignored", "--nocapture", "loopback::short_programs::program"])
+        .env(ARGUMENTS_VAR, format!("{seed} {name} {ending}"))
+        .output()
+        .expect("run the program");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn assert_nothing_is_lost(ending: &str, concurrency: usize) {
+    let count = std::env::var("WEFT_TEST_PROGRAMS").map_or(8, |it| it.parse().expect("a number"));
+    // The first member of a mesh flushes the caches of its seed, which would hide a loss.
+    let [server, _other] = block_on(async {
+        let server = start(peer("short", "server")).await;
+        let other = start(peer("short", "other").seed(server.status().addr.to_string())).await;
+        server.wait_for(|status| status.joined).await.expect("the server runs");
+        [server, other]
+    });
+    let (users, seed) = (server.cache::<u32>("users").expect("a cache"), server.status().addr);
+    let run = |number: usize| {
+        let (name, started) = (format!("program-{number}"), Instant::now());
+        wait_until("the key is cached", TIMEOUT, || users.reserve(&name).fill(1));
+        let log = run_program(seed, &name, ending);
+        let time = started.elapsed();
+        assert!(!log.contains(WARNING), "{log}");
+        wait_until("the server drops the key", TIMEOUT, || users.get(&name).is_none());
+        time
+    };
+    let mut times: Vec<_> = std::thread::scope(|scope| {
+        let spawn = |first| {
+            scope.spawn(move || (first..count).step_by(concurrency).map(run).collect::<Vec<_>>())
+        };
+        let threads: Vec<_> = (0..concurrency).map(spawn).collect();
+        threads.into_iter().flat_map(|thread| thread.join().expect("no loss")).collect()
+    });
+    times.sort_unstable();
+    let (median, slowest) = (times[count / 2], times[count - 1]);
+    println!("{ending}, {concurrency} at a time: median {median:.0?}, maximum {slowest:.0?}");
+}
+
+#[test]
+fn programs_that_leave_lose_no_invalidation() {
+    assert_nothing_is_lost("leave", 1);
+    assert_nothing_is_lost("leave", 4);
+}
+
+#[test]
+fn programs_that_drop_their_mesh_lose_no_invalidation() {
+    assert_nothing_is_lost("drop", 1);
+    assert_nothing_is_lost("drop", 4);
+}
+
+#[test]
+fn program_whose_seed_is_silent_logs_the_loss() {
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    for ending in ["leave", "drop"] {
+        let log = run_program(silent.local_addr().unwrap(), "program", ending);
+        assert!(log.contains(WARNING), "{ending}: {log}");
+    }
+}
+
+#[test]
+fn agent_exits_with_an_error_only_if_a_peer_should_have_confirmed_its_records() {
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let seeded = || loopback_agent("a").with("--seed", silent.local_addr().unwrap());
+    for (spec, publishes, code) in
+        [(loopback_agent("a"), true, 0), (seeded(), false, 0), (seeded(), true, 4)]
+    {
+        let agent = Agent::start(spec);
+        if publishes {
+            publish(&agent, "key", 1);
+        }
+        agent.signal(libc::SIGTERM);
+        assert_eq!(agent.wait_for_exit(TIMEOUT).code(), Some(code));
+    }
+}

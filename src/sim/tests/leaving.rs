@@ -1,0 +1,56 @@
+//! How long a short-lived peer takes to leave, and what it reports.
+
+use std::time::Duration;
+
+use crate::LeaveReport;
+use crate::sim::{PeerAt, Sim};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+fn servers() -> (Sim, [PeerAt; 2]) {
+    let mut sim = Sim::new(1);
+    let servers = ["a", "b"].map(|name| sim.start(name));
+    sim.run_for(5 * SECOND);
+    (sim, servers)
+}
+
+fn invalidate_and_leave(sim: &mut Sim, peer: PeerAt) -> LeaveReport {
+    sim.cache::<u8>(peer, "users").invalidate("ann").try_now().unwrap();
+    let mesh = sim.mesh(peer);
+    sim.block_on(mesh.leave())
+}
+
+#[test]
+fn short_lived_peer_delivers_and_leaves_within_100_ms() {
+    let (mut sim, servers) = servers();
+    let caches = servers.map(|server| sim.cache::<u8>(server, "users"));
+    for number in 0..20 {
+        assert!(caches.iter().all(|cache| cache.reserve("ann").fill(1)));
+        let program = sim.start(&format!("program-{number}"));
+        let report = invalidate_and_leave(&mut sim, program);
+        assert!(
+            report.confirmed && !report.undelivered && report.waited < SECOND / 10,
+            "{report:?}"
+        );
+        sim.run_for(SECOND);
+        assert!(sim.agree() && caches.iter().all(|cache| cache.get("ann").is_none()));
+    }
+}
+
+#[test]
+fn leaver_that_gets_no_response_repeats_its_announcement() {
+    let (mut sim, [a, b]) = servers();
+    sim.cut(sim.host(b), sim.host(a), true);
+    sim.leave(b);
+    sim.run_for(SECOND / 5);
+    assert!(sim.is_alive(b));
+}
+
+#[test]
+fn leave_reports_records_that_a_crashed_member_cannot_confirm() {
+    let (mut sim, [a, b]) = servers();
+    sim.crash(b);
+    sim.run_for(10 * SECOND);
+    let report = invalidate_and_leave(&mut sim, a);
+    assert!(!report.confirmed && report.undelivered, "{report:?}");
+}
