@@ -18,6 +18,7 @@ use super::hello::{Hello, HelloKind};
 use super::identity::{Acquaintance, FocaIdentity, Identity, MemberState};
 use super::local_health::{LATE_THRESHOLD, LocalHealth};
 use super::outbox::{Notice, Outbox};
+use super::roll_call::{RollCalls, is_roll_call};
 use super::suspicion::{Suspicions, is_suspected};
 use super::timers::{TimerEvent, Timers};
 use super::transmit::{MemberBody, MemberTransmit, Target, Transmits};
@@ -83,6 +84,7 @@ impl Membership {
             timers,
             health: LocalHealth::default(),
             suspicions: Suspicions::default(),
+            roll_calls: RollCalls::default(),
             contacts: Contacts::default(),
             addresses: Addresses::default(),
             view: View::default(),
@@ -97,6 +99,7 @@ impl Membership {
             fruitless_requests: 0,
             defunct: false,
             left: false,
+            departure_known_at: None,
             configured_size: 1,
         }
     }
@@ -113,6 +116,7 @@ impl Membership {
     /// Returns [`MemberError`] if the message was ignored.
     pub fn handle_packet(&mut self, now: Instant, bytes: &[u8]) -> Result<(), MemberError> {
         if self.left {
+            self.handle_after_leaving(now, bytes);
             return Ok(());
         }
         let max = SWIM_BYTES_MAX;
@@ -131,9 +135,18 @@ impl Membership {
             // the same message, and the two peers would loop forever.
             return Ok(());
         }
+        if is_roll_call(&packet, bytes.len()) {
+            self.handle_roll_call(packet.header);
+            return Ok(());
+        }
         self.ensure_capacity(now, packet.header.src.peer())?;
         self.observe_packet(now, &packet);
         self.announce_to_stale_sender(now, &packet);
+        self.correct_suspicions(&packet);
+        // A roll call's verdicts fill the queue as well, but are still news.
+        if packet.header.message == Message::Announce && !self.roll_calls.is_recent(now) {
+            self.trim_gossip();
+        }
         let before = packet.members.len();
         let members = std::mem::take(&mut packet.members);
         packet.members =
@@ -146,6 +159,10 @@ impl Membership {
             self.foca.handle_data(&packet.encode(), &mut self.outbox)
         };
         self.drain_outbox(now);
+        if live_before == 0 && self.view.live_len() == 1 {
+            // Trimming needs a live member, so it was not possible above.
+            self.trim_gossip();
+        }
         // Count only members that foca accepted. It may correctly consider a member down that other
         // peers still list.
         if is_feed && self.view.live_len() > live_before {
@@ -220,8 +237,9 @@ impl Membership {
                 }
                 TimerEvent::Rejoin => self.rejoin(now),
                 TimerEvent::Sweep => self.sweep(now),
+                TimerEvent::RollCall => self.end_round(now),
                 TimerEvent::CatchUp => self.catch_up(now),
-                TimerEvent::RepeatLeave(remaining) => self.send_leave(now, remaining),
+                TimerEvent::RepeatLeave(repeats) => self.send_leave(now, repeats),
                 TimerEvent::NotifySuspect(peer) => self.renotify_suspect(now, peer),
                 TimerEvent::DelayedReply(transmit) => self.transmits.push(*transmit),
             }
@@ -253,6 +271,8 @@ impl Membership {
         let probe = matches!(timer, Timer::ProbeRandomMember(_)).then(|| timer.clone());
         // An error means that the process was paused during a probe, which foca recovers from.
         let result = self.foca.handle_timer(timer, &mut self.outbox);
+        // foca announces this peer to down members, and counts those that left among them.
+        self.outbox.sends.retain(|(to, _)| !to.leaving());
         self.drain_outbox(now);
         if let Some(probe) = probe
             && result.is_err()

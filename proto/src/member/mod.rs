@@ -15,6 +15,7 @@ mod address;
 mod codec;
 mod config;
 mod contact;
+mod departures;
 mod hello;
 mod identity;
 mod local_health;
@@ -22,6 +23,7 @@ mod machine;
 mod name_conflict;
 mod outbox;
 mod own_identity;
+mod roll_call;
 mod suspicion;
 mod timers;
 mod transmit;
@@ -43,6 +45,7 @@ use self::contact::Contacts;
 use self::identity::FocaIdentity;
 use self::local_health::LocalHealth;
 use self::outbox::Outbox;
+use self::roll_call::RollCalls;
 use self::suspicion::Suspicions;
 use self::timers::Timers;
 use self::transmit::Transmits;
@@ -79,6 +82,7 @@ pub struct Membership {
     timers: Timers,
     health: LocalHealth,
     suspicions: Suspicions,
+    roll_calls: RollCalls,
     contacts: Contacts,
     addresses: Addresses,
     view: View,
@@ -99,6 +103,7 @@ pub struct Membership {
     /// Whether this peer was declared down and has not rejoined yet.
     defunct: bool,
     left: bool,
+    departure_known_at: Option<Instant>,
     /// The mesh size that foca's configuration was computed for.
     configured_size: usize,
 }

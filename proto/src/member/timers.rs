@@ -25,9 +25,11 @@ pub(super) enum TimerEvent {
     Rejoin,
     /// Remove members that have been down or absent for a long time.
     Sweep,
+    /// End a round of the roll call.
+    RollCall,
     /// Request another member's member list.
     CatchUp,
-    /// Repeat the leave notification. Contains the number of repeats that remain.
+    /// Repeat the leave notification. Contains the number of this repeat.
     RepeatLeave(u8),
     /// Repeat the notification to a suspect.
     NotifySuspect(PeerId),

@@ -18,12 +18,14 @@ use super::arena::RecvArena;
 #[cfg(target_os = "linux")]
 mod linux;
 mod portable;
+mod private;
 
 #[cfg(target_os = "linux")]
 use linux as system;
 #[cfg(not(target_os = "linux"))]
 use portable as system;
 
+pub(crate) use private::{Private, PrivateSockets};
 pub(super) use system::{
     BUFFER_OVERHEAD_FACTOR, disable_fragmentation, force_recv_buffer, force_send_buffer,
     kernel_drops, restrict_to_joined_groups, supports_multicast,
@@ -65,6 +67,17 @@ pub(crate) fn register_fork_handlers(
         //
         // The call can only fail for lack of memory, in which case child processes get no warning.
         unsafe { libc::pthread_atfork(Some(before), Some(parent), Some(child)) };
+    });
+}
+
+/// Registers a handler with `atexit`. Only the first call in a process has an effect.
+pub(crate) fn register_exit_handler(handler: extern "C" fn()) {
+    static REGISTERED: std::sync::Once = std::sync::Once::new();
+    REGISTERED.call_once(|| {
+        // SAFETY: the handler takes no arguments and is valid for the life of the process.
+        //
+        // The call can only fail for lack of memory, in which case an exit does not wait.
+        unsafe { libc::atexit(handler) };
     });
 }
 
