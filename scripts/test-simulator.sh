@@ -35,11 +35,13 @@ causal --threads 1 --seeds 60 --from 1
 causal --threads 1 --regions --seeds 10 --from 1
 causal --threads 1 --regions --small --seeds 60 --from 1
 restarts --threads 1 --seeds 150 --from 1
+churn --small --lifetimes 500
 operations --threads 1 --seeds 30 --from 1
 strong --threads 1 --seeds 50 --from 1
 strong --threads 1 --seeds 50 --from 51
 scale --peers 5,50 --loaded 100
 RUNS
+  { "$simulator" churn --small --lifetimes 500 --plant never-retires || true; } | grep ' grew from '
   replays --seeds 60 --from 500 --output json
   replays strong --seeds 10 --from 101
 }

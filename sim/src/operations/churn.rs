@@ -27,7 +27,7 @@ const CRASHES_ONE_IN: usize = 10;
 /// The number of lifetimes between checks of the data. One permanent peer then restarts.
 const CHECK_EVERY: usize = 50;
 /// The number of carts that exist at a time, so that the data does not grow.
-const CARTS: u64 = 32;
+const CARTS: u64 = 16;
 const SAMPLES: usize = 10;
 /// The number of joins over which a sample takes the median.
 const JOINS: usize = 9;
@@ -118,6 +118,7 @@ impl Churn {
         if args.small {
             (limits.presumed_after, limits.unretired_max) = (90 * SECOND, 3);
             (limits.retirements_max, limits.markers_max) = (16, 48);
+            sim.set_writer_retention(60 * SECOND, 8);
         }
         sim.set_retirement(limits);
         let mut fleet = Fleet::start(sim, args.seed, None)?;
@@ -230,7 +231,10 @@ impl Churn {
         let idle = (sim.totals().bytes - before) / sim.live().count() as u64 / IDLE.as_secs();
         let entries = sim.live().map(|peer| {
             let node = sim.node(peer);
-            node.streams().count() + node.markers().count() + node.retirement_view().listed
+            node.streams().count()
+                + node.markers().count()
+                + node.retirement_view().listed
+                + sim.context_writers(peer)
         });
         let mut joins = Vec::from(self.join_bytes.clone());
         joins.sort_unstable();

@@ -1,6 +1,5 @@
 //! Records in the causal context how streams have ended, because the node soon forgets them.
 
-use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 use weft_proto::id::Origin;
@@ -31,10 +30,10 @@ impl Replica {
         if !self.shared.is_merged {
             return;
         }
-        let ended = BTreeSet::from_iter(self.ending.extract_if(.., |&it| !node.tracks(it)));
-        if !ended.is_empty() {
-            let markers = node.forgotten_streams().filter(|(origin, ..)| ended.contains(origin));
-            markers.for_each(|(origin, last, _)| self.context.close(origin, last.0));
+        for origin in self.ending.extract_if(.., |&it| !node.tracks(it)) {
+            if let Some(marker) = node.marker(origin).filter(|marker| !marker.is_presumed) {
+                self.context.close(origin, marker.last.0);
+            }
         }
         let has_restarted = |origin: &Origin| {
             let is_own = origin.peer == self.peer_id;
@@ -70,9 +69,8 @@ impl Replica {
             if !node.joined() || self.ending.range(generation..own).next().is_some() {
                 return false;
             }
-            let last = node.forgotten_streams().find(|(origin, ..)| *origin == generation);
-            let is_complete = match last {
-                Some((_, last, _)) => writer.seqs.last() >= Some(last.0),
+            let is_complete = match node.marker(generation) {
+                Some(marker) => writer.seqs.last() >= Some(marker.last.0),
                 // The stream was forgotten long ago. If a snapshot was involved, though, another
                 // snapshot may contain more of it.
                 None => !self.has_met_restored && !is_region,

@@ -130,7 +130,7 @@ fn writers_are_pruned_although_no_replica_outlives_the_retention() {
     let mut fleet = Fleet::new(1, None);
     // Only the shorter age for heavy churn passes, and no replica sweeps twice.
     fleet.sim.set_writer_retention(24 * AGE, WRITERS);
-    fleet.sim.start_with(StartOptions { log_age: Some(5 * SECOND), ..StartOptions::new("seed") });
+    fleet.sim.start("seed");
     let (mut previous, mut sizes) = (fleet.start(None), Vec::new());
     for step in 1..=60 {
         let next = fleet.start(None);
