@@ -25,7 +25,7 @@ use crate::http::types::{ForgetRequest, ForgetResponse, NotForgottenReason};
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct ForgetArgs {
-    /// Name of the peer
+    /// Name of the peer, or the ID that `weft status` shows in its place
     #[arg(value_name = "PEER")]
     peer: String,
     #[command(flatten)]
