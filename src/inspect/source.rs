@@ -101,9 +101,14 @@ impl Source {
         add("ignored_settings", Severity::Info, self.settings_warning.as_slice());
         // In a fork, the table's lock may be held forever.
         if self.publisher.is_here() {
-            findings.extend(self.replicas.findings().into_iter().map(|it| Finding {
-                peer: it.peer,
-                ..Finding::from_warning(it.code, it.severity, &it.text)
+            findings.extend(self.replicas.findings().into_iter().map(|it| {
+                let severity = match (it.code, &it.peer) {
+                    ("replica_writers", _) => Severity::Info,
+                    ("replica_context_full" | "replica_doubtful" | "replica_shares", _)
+                    | (_, Some(_)) => Severity::Warning,
+                    (_, None) => Severity::Critical,
+                };
+                Finding { peer: it.peer, ..Finding::from_warning(it.code, severity, &it.text) }
             }));
         }
         if self.shared.as_deref().is_some_and(Shared::has_failed) {

@@ -218,8 +218,13 @@ impl CausalContext {
 
     /// Replaces the writers that were drained up to `version` with the floor.
     pub(super) fn prune(&mut self, version: u64) {
-        let pruned = self.writers.extract_if(.., |_, it| (1..=version).contains(&it.drained_at));
-        pruned.for_each(|(origin, writer)| self.floor.raise(origin, writer.drained_at));
+        self.writers.retain(|&origin, writer| {
+            let is_pruned = (1..=version).contains(&writer.drained_at);
+            if is_pruned {
+                self.floor.raise(origin, writer.drained_at);
+            }
+            !is_pruned
+        });
     }
 
     pub(super) fn insert_dot(&mut self, dot: Dot) {

@@ -22,7 +22,6 @@ use super::restored_deadlines::RestoredDeadlines;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
-use crate::view::Severity;
 
 /// The synchronization state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +55,6 @@ pub(super) enum Hold {
 #[derive(Clone, Debug)]
 pub(crate) struct Problem {
     pub(crate) code: &'static str,
-    pub(crate) severity: Severity,
     /// The other peer that it concerns.
     pub(crate) peer: Option<String>,
     /// The message and the remedy, separated by a semicolon.
@@ -65,7 +63,7 @@ pub(crate) struct Problem {
 
 impl Problem {
     pub(super) const fn doubtful(text: String) -> Self {
-        Self { code: "replica_doubtful", severity: Severity::Warning, peer: None, text }
+        Self { code: "replica_doubtful", peer: None, text }
     }
 }
 
@@ -412,12 +410,8 @@ impl ReplicaTable {
         let (all, refusal) = (self.all(), self.registry.refusal.load_full());
         // Waiting for `min-members` is part of starting, and has its own readiness gate.
         let refusal = refusal.filter(|reason| reason.starts_with(SHUT_OUT) && !all.is_empty());
-        let refusal = refusal.map(|it| Problem {
-            code: "isolated",
-            severity: Severity::Critical,
-            peer: None,
-            text: it.to_string(),
-        });
+        let refusal =
+            refusal.map(|it| Problem { code: "isolated", peer: None, text: it.to_string() });
         all.into_iter().flat_map(findings).chain(refusal).collect()
     }
 

@@ -286,5 +286,5 @@ impl fmt::Debug for Runtime {
 /// Returns `true` if the calling thread is within a tokio runtime.
 #[cfg(feature = "sim")]
 pub(crate) fn is_within_tokio() -> bool {
-    tokio::runtime::Handle::try_current().is_ok()
+    Handle::try_current().is_ok()
 }

@@ -14,7 +14,6 @@ use crate::bugs::Bug;
 use crate::log;
 use crate::replicated::namespace::{Problem, SyncState};
 use crate::replicated::residency::Residency;
-use crate::view::Severity::{Critical, Warning};
 
 /// Another replica's schema, which differs from this one's.
 #[derive(Debug, PartialEq, Eq)]
@@ -130,7 +129,6 @@ impl Replica {
                     "open it with the same codec, merge function and regions on every peer";
                 Problem {
                     code: "schema_mismatch",
-                    severity: Warning,
                     peer: Some(peer.clone()),
                     text: format!("{message}; {remedy}"),
                 }
@@ -142,7 +140,7 @@ impl Replica {
             );
             let remedy = "give all replicas the same regions, and restart this peer";
             let text = format!("{message}; {remedy}");
-            Problem { code: "regions_mismatch", severity: Critical, peer: None, text }
+            Problem { code: "regions_mismatch", peer: None, text }
         });
         let higher = self.members.values().filter_map(|member| {
             let (peer, theirs, ours) =
@@ -152,12 +150,7 @@ impl Replica {
                  writes can overfill this replica"
             );
             let text = format!("{message}; give all replicas the same --replicated-limit");
-            Some(Problem {
-                code: "settings_mismatch",
-                severity: Warning,
-                peer: Some(peer.clone()),
-                text,
-            })
+            Some(Problem { code: "settings_mismatch", peer: Some(peer.clone()), text })
         });
         let doubtful = self.members.values().find_map(|member| member.doubt_warning.clone());
         let limits = self.pruning.findings(name.as_str()).chain(doubtful.map(Problem::doubtful));

@@ -30,11 +30,12 @@ impl Replica {
         if !self.shared.is_merged {
             return;
         }
-        for origin in self.ending.extract_if(.., |&it| !node.tracks(it)) {
+        for &origin in &self.ending {
             if let Some(marker) = node.marker(origin).filter(|marker| !marker.is_presumed) {
                 self.context.close(origin, marker.last.0);
             }
         }
+        self.ending.retain(|&origin| node.tracks(origin));
         let has_restarted = |origin: &Origin| {
             let is_own = origin.peer == self.peer_id;
             let current = node.member(origin.peer).map(|member| member.boot);

@@ -502,9 +502,9 @@ impl Replica {
         if down.any(|(member, _)| self.members.contains_key(&member.peer())) {
             self.on_lost_contact(now);
         }
-        let gone = self.members.extract_if(.., |peer, member| live.get(peer) != Some(&member.boot));
-        for member in Vec::from_iter(gone.map(|(peer, member)| Origin { peer, boot: member.boot }))
-        {
+        let members = self.members.iter().map(|(&peer, member)| Origin { peer, boot: member.boot });
+        for member in Vec::from_iter(members.filter(|it| live.get(&it.peer) != Some(&it.boot))) {
+            self.members.remove(&member.peer);
             self.on_member_gone(node, member);
         }
         self.close_ended_writers(node);

@@ -15,7 +15,6 @@ use crate::bugs::Bug;
 use crate::replicated::floor::{Floor, Retention};
 use crate::replicated::namespace::Problem;
 use crate::replicated::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
-use crate::view::Severity::{Info, Warning};
 
 /// The number of sweeps within the retention age, which gives one every ten minutes.
 const SWEEPS_PER_AGE: u32 = 144;
@@ -67,33 +66,32 @@ impl Pruning {
         let findings = [
             (
                 is_full,
-                ("replica_context_full", Warning),
+                "replica_context_full",
                 "is near the limit of its causal context, beyond which an outdated replica can \
                  bring deleted values back; check that anti-entropy completes, and start outdated \
                  replicas without their snapshots",
             ),
             (
                 has_excess,
-                ("replica_writers", Info),
+                "replica_writers",
                 "remembers more departed writers than it can prune yet, which slows down joining; \
                  write from fewer short-lived processes, and check the peers' wall clocks",
             ),
             (
                 is_pruned_early && !has_excess,
-                ("replica_writers", Info),
+                "replica_writers",
                 "has so many departed writers that a replica's values can become doubtful after \
                  an absence of less than a day; write from fewer short-lived processes",
             ),
             (
                 has_many_shares,
-                ("replica_shares", Warning),
+                "replica_shares",
                 "has a value with the separate contributions of 1,024 or more processes, which \
                  slows down its reads; give the peers stable names, and reset the value",
             ),
         ];
-        findings.into_iter().filter(|it| it.0).map(move |(_, (code, severity), text)| Problem {
+        findings.into_iter().filter(|it| it.0).map(move |(_, code, text)| Problem {
             code,
-            severity,
             peer: None,
             text: format!("namespace {name} {text}"),
         })

@@ -15,7 +15,7 @@ fn servers() -> (Sim, [PeerAt; 2]) {
 }
 
 fn invalidate_and_leave(sim: &mut Sim, peer: PeerAt) -> LeaveReport {
-    sim.cache::<u8>(peer, "users").invalidate("ann").try_now().unwrap();
+    sim.cache::<u8>(peer, "users").invalidate("ann").try_now().expect("the queue has room");
     let mesh = sim.mesh(peer);
     sim.block_on(mesh.leave())
 }

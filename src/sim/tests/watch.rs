@@ -296,7 +296,7 @@ fn busy_stream_does_not_starve_others_during_catch_up() {
 fn visit(sim: &mut Sim, at: PeerAt) -> u64 {
     let visitor = sim.start(&format!("visitor-{}", sim.hosts()));
     sim.run_for(2 * SECOND);
-    sim.publish(visitor, "news", "key", "").try_now().unwrap();
+    sim.publish(visitor, "news", "key", "").try_now().expect("the queue has room");
     let origin = sim.node(visitor).origin();
     sim.leave(visitor);
     sim.run_until("the visitor is retired", 20 * SECOND, |sim| {

@@ -5,16 +5,18 @@
 //! Each retirement also names the earlier ones, so a mesh normally advertises only its latest. A
 //! peer that was absent finds a gap there, which leads to everything that it missed.
 //!
-//! [`publish`] decides what to retire, [`apply`] handles retirements, and [`markers`] tells joining
+//! `publish` decides what to retire, `apply` handles retirements, and `markers` tells joining
 //! and outdated peers about streams that are gone.
 
 mod apply;
+mod bugs;
 mod markers;
 mod publish;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+pub use self::bugs::RetirementBug;
 use super::{Node, PacketSource};
 use crate::admit::Standing;
 use crate::error::DropReason;
@@ -39,18 +41,6 @@ pub struct RetirementConfig {
     pub markers_max: usize,
     /// An injected bug, which has an effect only with the feature `planted`.
     pub bug: Option<RetirementBug>,
-}
-
-/// A rule of retirement that a peer breaks on purpose, to show that the checkers notice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum RetirementBug {
-    /// The peer neither reads nor publishes retirements, like the releases up to `fc357ba`.
-    Unsupported,
-    /// A retirement counts as applied although the streams that it names are not.
-    SkipsRecords,
-    /// A joining peer restarts the timers of unreachable origins.
-    RestartsTimers,
 }
 
 /// The state of retirement on one peer.
@@ -106,7 +96,7 @@ impl Default for RetirementConfig {
 
 impl Retirements {
     fn has_bug(&self, bug: RetirementBug) -> bool {
-        cfg!(any(test, feature = "planted")) && self.config.bug == Some(bug)
+        bug.is(self.config.bug)
     }
 
     /// Returns `true` if this is a retirement whose entries have arrived, so that it needs no pull.

@@ -1,0 +1,20 @@
+//! Bugs that tests inject into retirement.
+
+/// A rule of retirement that a peer breaks on purpose, to show that the checkers notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RetirementBug {
+    /// The peer neither reads nor publishes retirements, like the releases up to `fc357ba`.
+    Unsupported,
+    /// A retirement counts as applied although the streams that it names are not.
+    SkipsRecords,
+    /// A joining peer restarts the timers of unreachable origins.
+    RestartsTimers,
+}
+
+impl RetirementBug {
+    /// Returns whether this is the injected bug, which is the constant `false` in ordinary builds.
+    pub(super) fn is(self, injected: Option<Self>) -> bool {
+        cfg!(any(test, feature = "planted")) && injected == Some(self)
+    }
+}
