@@ -170,15 +170,16 @@ async fn save_and_leave(
 
 async fn leave(mesh: &Mesh) -> Departure {
     match timeout(LEAVE_TIMEOUT, mesh.leave()).await {
-        // The mesh has logged a warning.
-        Ok(report) if report.undelivered => Departure::Undelivered,
-        Ok(report) if report.confirmed || mesh.metrics().records_issued == 0 => {
+        Ok(report)
+            if report.confirmed || !report.undelivered && mesh.metrics().records_issued == 0 =>
+        {
             info!(confirmed = report.confirmed, waited = ?report.waited, "left");
             Departure::Delivered
         }
         outcome => {
             warn!("left, but no peer confirmed the last records; undelivered ones are lost");
-            if outcome.is_ok() { Departure::Unconfirmed } else { Departure::Undelivered }
+            let is_alone = outcome.is_ok_and(|report| !report.undelivered);
+            if is_alone { Departure::Unconfirmed } else { Departure::Undelivered }
         }
     }
 }
