@@ -184,7 +184,7 @@ metrics! {
     repairs_open: u64, Gauge "weft_repairs_open";
     /// Full or partial cache flushes caused by records that could not be recovered.
     flushes: Labelled, Counter "weft_flushes_total" by "reason";
-    /// Streams of departed peers discarded after every member had applied them completely.
+    /// Streams of departed peers that were applied completely and then forgotten or retired.
     streams_forgotten: u64, Counter "weft_streams_forgotten_total" from streams_forgotten;
     /// Received timestamps that were too far in the future to advance this peer's logical clock.
     stamps_ahead: u64, Counter "weft_stamps_ahead_total" from stamps_ahead;
