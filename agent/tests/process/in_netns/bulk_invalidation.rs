@@ -28,8 +28,10 @@ const READERS_EACH: usize = 2;
 /// Number of tags, and of prefixes. There is one key for each combination.
 const GROUPS: usize = 8;
 const KEYS: usize = GROUPS * GROUPS;
-/// Pause between a writer's changes. At about 100 invalidations per key and second, a good share of
-/// the keys stays cached.
+/// The reads between a writer's changes. A good share of the keys then stays cached, however slow
+/// the readers are.
+const READS_PER_CHANGE: usize = KEYS;
+/// The least pause between a writer's changes.
 const PAUSE: Duration = Duration::from_millis(2);
 /// Latency of the source.
 const LOAD_LATENCY: Duration = Duration::from_micros(200);
@@ -66,6 +68,8 @@ struct Change {
 #[derive(Default)]
 struct Source {
     version: AtomicU64,
+    /// The number of keys that all readers have visited.
+    reads: AtomicUsize,
     /// Each writer's changes, in stream order.
     changes: [Mutex<Vec<Change>>; WRITERS],
 }
@@ -74,7 +78,13 @@ impl Source {
     /// Repeatedly changes the source and invalidates the affected keys, until `stop` is set.
     fn run_writer(&self, writer: usize, mesh: &Mesh, stop: &AtomicBool) {
         let mut rng = Rng::new(writer as u64);
+        let mut due = 0;
         while !stop.load(SeqCst) {
+            if self.reads.load(SeqCst) < due {
+                thread::sleep(PAUSE);
+                continue;
+            }
+            due = self.reads.load(SeqCst) + READS_PER_CHANGE;
             let (group, is_soft) = (rng.below(GROUPS), rng.below(2) == 0);
             let scope = match rng.below(32) {
                 0 => Scope::All,
@@ -114,7 +124,7 @@ struct MinVersions {
 
 /// Hit counts shared by all readers. They stop together, because a lone reader never finds a load
 /// in flight and so never gets a stale value.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Hits {
     current: AtomicUsize,
     /// Hits marked as stale.
@@ -178,6 +188,7 @@ impl<'a> Reader<'a> {
             if key % GROUPS == 0 {
                 self.update_min_versions();
             }
+            self.source.reads.fetch_add(1, SeqCst);
             let text = format!("{}/{}", key / GROUPS, key % GROUPS);
             if let Some(value) = self.cache.get(&text) {
                 self.check(&text, value, self.min_versions[key].current);
@@ -240,7 +251,7 @@ fn bulk_invalidations_hide_old_values_or_mark_them_stale() {
         let handles: Vec<_> = handles.map(|mesh| scope.spawn(|| read(mesh))).collect();
         let results: Vec<_> = handles.into_iter().map(ScopedJoinHandle::join).collect();
         stop.store(true, SeqCst);
-        assert!(results.iter().all(Result::is_ok), "a reader panicked");
+        assert!(results.iter().all(Result::is_ok), "a reader panicked after {hits:?}");
     });
     let published =
         source.changes.each_ref().map(|changes| changes.lock().expect("not poisoned").len());
