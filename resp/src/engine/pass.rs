@@ -277,8 +277,10 @@ impl Engine {
         }
         let inherited = wait_if(update.is_provisional, MINORITY_WAIT);
         // A lone starter has just copied the data of others, perhaps in another region.
-        self.agreement.is_inheriting |= inherited < self.keyspace.retention.inherited;
         let is_shared = self.election.members().next().is_some();
+        let only_copies = !is_shared && self.progress.submitted == 0 && !update.changes.is_empty();
+        self.agreement.is_inheriting |=
+            only_copies || inherited < self.keyspace.retention.inherited;
         self.keyspace.retention = Retention { all, inherited, is_shared };
     }
 
