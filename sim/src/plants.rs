@@ -36,12 +36,11 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("saved-is-trusted", 7),
     ("seen-not-shown", 5),
     ("seen-united", 5),
-    ("position-early", 8),
+    ("position-early", 21),
     ("missing-ignored", 11),
-    ("hasty", 13),
-    ("others-ignored", 76),
-    ("transit-refused", 131),
-    ("unasked", 183),
+    ("fresh-early", 166),
+    ("hasty", 258),
+    ("transit-refused", 79),
     ("ignores-receipts", 5),
     ("ignores-receipts (regions)", 8),
     ("shares-deadline (regions)", 21),
@@ -65,7 +64,8 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
     for bug in Plant::ALL.into_iter().filter(|bug| !bug.is_scripted()) {
         search(bug.name(), SEEDS, &|seed| campaign::play(seed, Some(bug)).findings.is_empty())?;
     }
-    for (name, bug) in regions::PLANTS {
+    // Random runs expose `unasked` too rarely, so `src/sim/regions/tests.rs` scripts it.
+    for (name, bug) in regions::PLANTS.into_iter().filter(|(_, bug)| !bug.unasked) {
         let passes = |seed| regions::play(seed, bug, regions::Size::Small).is_empty();
         search(name, REGION_SEEDS, &passes)?;
     }

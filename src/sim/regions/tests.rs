@@ -133,6 +133,28 @@ fn watermark_after_failover_depends_on_previous_gateways_records() {
 }
 
 #[test]
+fn reachable_peer_confirms_only_imported_records_that_it_has_applied() {
+    let is_misled = |planted| {
+        let mut world = World::scripted(planted);
+        world.regions[TO].sim.split(&[3], &[0, 1, 2], true);
+        world.invalidate((FROM, 3), "ann");
+        world.run_for(SECOND / 2);
+        assert!(world.is_stale(3) && !world.is_stale(0));
+
+        // A request now takes one delay, and a repair two.
+        let region = &mut world.regions[TO];
+        region.sim.split(&[3], &[0, 1, 2], false);
+        (0..3).for_each(|from| region.sim.delay(from, 3, SECOND / 20));
+        let (importer, peer) = (region.importer(PeerAt(0)), region.sim.node(PeerAt(3)).origin());
+        let laggards = importer.laggards(vec![peer.peer], Some(NAMESPACE));
+        let laggards = finish(&mut region.sim, PeerAt(0), laggards).expect("the gateway runs");
+        laggards.is_empty() && world.is_stale(3)
+    };
+    assert!(!is_misled(Planted::NONE));
+    assert!(is_misled(Planted { unasked: true, ..Planted::NONE }));
+}
+
+#[test]
 fn failover_ignores_cursor_whose_records_are_lost() {
     let is_stale = |planted| {
         let mut world = World::scripted(planted);

@@ -49,7 +49,8 @@ fn replicas_converge_at_40_percent_loss_including_a_late_joiner() {
     let entries = |carts: &Replicated<String>| -> Vec<(Vec<u8>, String)> {
         carts.scan("").map(|(key, value)| (key, value.expect("valid UTF-8"))).collect()
     };
-    wait_until("all replicas converge", TIMEOUT, || {
+    // At this loss, members are declared down and rejoin with backoff.
+    wait_until("all replicas converge", 3 * TIMEOUT, || {
         let first = entries(&replicas[0].1);
         let sum = Some((KEYS * (HOSTS - 1)) as u64);
         let agrees = |(_, carts, sums): &(Mesh, Replicated<String>, Replicated<u64>)| {
