@@ -43,7 +43,8 @@ use crate::view::{BrokerStatus, Finding, Metrics, SocketStatus};
 
 /// Interval between views while the state is changing and the view is being read.
 const VIEW_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval between views that are not being read. Membership changes are published immediately.
+/// Interval between views that are not being read, or of a peer without traffic. Membership changes
+/// are published immediately.
 const UNREAD_VIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the peer keeps running after it announces its departure. The membership protocol
 /// repeats the announcement, the last time after 300 ms.
@@ -364,8 +365,9 @@ impl Station {
     pub(crate) fn view_deadline(&self) -> Option<Instant> {
         // Relaxed: an outdated value only delays the next view.
         let read = self.shared.view_read.load(Ordering::Relaxed);
-        let interval = if read { VIEW_INTERVAL } else { UNREAD_VIEW_INTERVAL };
-        let stale = self.view_stale.then(|| self.view_published_at + interval);
+        let interval = if read && self.view_stale { VIEW_INTERVAL } else { UNREAD_VIEW_INTERVAL };
+        // Timers change the state too, which a reader must see although no packet arrives.
+        let stale = (read || self.view_stale).then(|| self.view_published_at + interval);
         stale.into_iter().chain(self.diagnostics.deadline(self.started_at)).min()
     }
 

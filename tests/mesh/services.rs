@@ -71,6 +71,17 @@ fn leaving_delivers_queued_records_and_ends_the_process() {
 }
 
 #[test]
+fn peer_that_is_left_alone_shows_a_stream_end_and_disappear() {
+    let mut sim = Sim::new(1);
+    let [(_, a), (_, b)] = ["a", "b"].map(|name| start(&mut sim, peer(name)));
+    sim.run_for(30 * SECOND);
+    b.invalidate("users", "ann").try_now().unwrap();
+    sim.block_on(b.leave());
+    sim.block_on(a.wait_for(|status| status.streams.iter().any(|it| it.ended))).unwrap();
+    sim.block_on(a.wait_for(|status| status.streams.len() == 1)).unwrap();
+}
+
+#[test]
 fn bounded_staleness_serves_old_entries_while_the_horizon_is_fresh() {
     let mut sim = Sim::new(1);
     let [(_, a), (_, b)] = ["a", "b"].map(|name| start(&mut sim, peer(name)));

@@ -66,7 +66,7 @@ impl Node {
             } else if origin.is_retirement() || departed.absence < ENDED_AFTER {
                 // The next retirement names the former, and the latter may still be in repair.
             } else if self.is_end_certain(&departed) {
-                eligible.push(entry(false));
+                eligible.extend(self.has_shown_ending(now, origin).then(|| entry(false)));
             } else {
                 waiting.push((departed.absence, entry(true)));
             }
@@ -88,6 +88,13 @@ impl Node {
         // An untracked stream is forgotten or empty.
         departed.closed.is_some()
             && (departed.has_farewell || state.is_none_or(|state| state == OriginState::Closed))
+    }
+
+    /// Returns `true` unless the stream of a departed origin has yet to show as ended for a round.
+    /// Applications wait for that in the status.
+    fn has_shown_ending(&self, now: Now, origin: Origin) -> bool {
+        self.streams.origin_state(origin).is_none_or(|state| state == OriginState::Open)
+            || self.streams.ending_of(origin, now.at - ENDINGS_EVERY).is_some()
     }
 
     /// Returns `true` if this peer has waited long enough for another to retire one of the streams.

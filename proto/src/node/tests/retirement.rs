@@ -133,6 +133,21 @@ fn joiner_replays_no_departed_stream_and_flushes_once() {
 }
 
 #[test]
+fn stream_shows_as_ended_before_it_is_retired() {
+    let mut fleet = Fleet::new(9, |_| {});
+    for _ in 0..4 {
+        let gone = fleet.visit(0, 1, &[]);
+        let has_ended =
+            |net: &Net| net.peer(0).node.streams().any(|it| it.origin == gone && it.ended);
+        fleet.net.wait_until("ended", 10 * SECOND, has_ended);
+        fleet.net.run_for(SECOND / 2);
+        assert!(has_ended(&fleet.net));
+        fleet.net.run_for(5 * SECOND + SECOND / 3);
+        assert_eq!(fleet.listed(0), 4, "three members and one retirement");
+    }
+}
+
+#[test]
 fn partitioned_peer_recovers_retired_streams() {
     for bug in [None, Some(RetirementBug::SkipsRecords)] {
         let mut fleet = Fleet::new(2, |limits| limits.bug = bug);
