@@ -64,6 +64,8 @@ struct Churn {
     started: usize,
     /// The bytes that the latest pods exchanged until they had their data and their horizon.
     join_bytes: VecDeque<u64>,
+    /// The first needless flush. The next sample reports it, together with any growth.
+    flush: Option<String>,
 }
 
 /// The values of [`MEASURES`] after some number of lifetimes.
@@ -92,10 +94,14 @@ fn play(args: &ChurnArgs, samples: &mut Vec<Sample>) -> Result<(), String> {
         output::write(&format!("{} lifetimes, {hours:.1} h: {text}\n", churn.started))
             .map_err(|error| error.to_string())?;
         samples.push((churn.started, values));
+        let mut failures = Vec::from_iter(churn.flush.take());
         for ((name, first), last) in MEASURES.iter().zip(samples[0].1).zip(values) {
             if last > first * GROWTH_MAX {
-                return Err(format!("the {name} grew from {first:.0} to {last:.0}"));
+                failures.push(format!("the {name} grew from {first:.0} to {last:.0}"));
             }
+        }
+        if !failures.is_empty() {
+            return Err(failures.join("; "));
         }
     }
     Ok(())
@@ -125,7 +131,8 @@ impl Churn {
         // Under loss, a crash may take records with it, and a flush is then correct.
         fleet.sim.mend();
         let pods_max = if args.small { 8 } else { 20 } - SLOTS;
-        Ok(Self { fleet, pods: VecDeque::new(), pods_max, started: 0, join_bytes: VecDeque::new() })
+        let (pods, join_bytes) = (VecDeque::new(), VecDeque::new());
+        Ok(Self { fleet, pods, pods_max, started: 0, join_bytes, flush: None })
     }
 
     fn replace_pod(&mut self) -> Result<(), String> {
@@ -184,7 +191,7 @@ impl Churn {
     fn end_pod(&mut self) -> Result<(), String> {
         let place = self.pods.pop_front().ok_or("no pod is running")?;
         let peer = self.fleet.processes[&place].peer;
-        self.check_flushes(peer)?;
+        self.check_flushes(peer);
         if self.started % CRASHES_ONE_IN == CRASHES_ONE_IN / 2 {
             self.fleet.sim.crash(peer);
         } else {
@@ -197,23 +204,22 @@ impl Churn {
         Ok(())
     }
 
-    fn check_flushes(&self, peer: PeerAt) -> Result<(), String> {
+    fn check_flushes(&mut self, peer: PeerAt) {
         let node = self.fleet.sim.node(peer);
         let flushes = node.stats().flushes;
         if flushes.iter().sum::<u64>() > flushes[FlushReason::Joined.slot()].min(1) {
-            return Err(format!(
-                "{} flushed more than on joining: {flushes:?}",
-                node.config().name
-            ));
+            let (name, lifetime) = (&node.config().name, self.started);
+            self.flush.get_or_insert_with(|| {
+                format!("{name} flushed more than on joining by lifetime {lifetime}: {flushes:?}")
+            });
         }
-        Ok(())
     }
 
     fn check(&mut self) -> Result<(), String> {
         self.fleet.settle()?;
         let expected = lock(&self.fleet.carts).values().flatten().count();
+        Vec::from_iter(self.fleet.sim.live()).into_iter().for_each(|it| self.check_flushes(it));
         for (place, process) in &self.fleet.processes {
-            self.check_flushes(process.peer)?;
             if process.services().is_some_and(|it| it.carts.len() != expected) {
                 return Err(format!("a deleted cart has returned on {}", place.name()));
             }
