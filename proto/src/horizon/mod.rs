@@ -50,6 +50,9 @@ const SUPERSEDED_QUIET_PERIOD: Duration = Duration::from_secs(3);
 /// How long a closed, empty stream is remembered, so that it is not repeatedly relearned from peers
 /// that still count it.
 const EMPTY_RETENTION: Duration = Duration::from_secs(60);
+/// How long outdated gossip can keep a departed member in the list: longer than failure detection
+/// takes with any profile.
+const REVIVAL_MAX: Duration = Duration::from_secs(120);
 /// Minimum interval between recomputations of the watermark.
 const RECOMPUTE_INTERVAL: Duration = Duration::from_millis(5);
 /// Relayed ages are increased by a quarter, because the fastest clock may measure five units while
@@ -256,6 +259,9 @@ impl Horizon {
         }
         self.learn(origin, now);
         if let Some(proofs) = self.tracked.get_mut(&origin) {
+            let retired = streams.marker(origin).filter(|it| it.is_retired && !it.is_presumed);
+            let last = proofs.closed.or(retired.map(|marker| marker.last));
+            proofs.revived = last.map(|last| (last, now)).or(proofs.revived);
             if proofs.closed.take().is_some() {
                 // The stream was closed prematurely. Exclude it until its newer records are
                 // applied.
@@ -280,6 +286,8 @@ impl Horizon {
     fn mark_down(&mut self, origin: Origin, now: Instant) {
         if let Some(proofs) = self.tracked.get_mut(&origin) {
             proofs.live = false;
+            let revived = proofs.revived.take().filter(|&(_, at)| now < at + REVIVAL_MAX);
+            proofs.closed = proofs.closed.max(revived.map(|(last, _)| last));
             (proofs.down_since, proofs.absent_before) = (now, Duration::ZERO);
         }
     }
@@ -467,6 +475,7 @@ impl Horizon {
         streams: &Streams,
         now: Instant,
     ) {
+        self.tracked.entry(from).and_modify(|proofs| proofs.revived = None);
         if let Some(query) = self.queries.on_reply(from.peer, reply) {
             self.accept(from, query, streams, now);
         }
@@ -570,6 +579,7 @@ impl Horizon {
         while let Some((&origin, proofs)) = others.next() {
             let (applied, head) = positions.get(origin);
             proofs.advance(applied);
+            proofs.revived.take_if(|(last, _)| head > *last);
             // A peer's generations are adjacent, with the newest last.
             let newer = others.peek().is_some_and(|(next, _)| next.peer == origin.peer);
             let older_self = origin.peer == own.peer && origin.boot < own.boot;

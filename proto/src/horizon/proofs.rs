@@ -25,6 +25,9 @@ pub(super) struct StreamProofs {
     pending: Vec<(Seq, Instant)>,
     /// The final sequence number, if the stream is closed.
     pub(super) closed: Option<Seq>,
+    /// Where the stream was closed before its origin reappeared as a member, and when that was. A
+    /// returning peer's gossip can do that, so it is closed again unless the origin responds.
+    pub(super) revived: Option<(Seq, Instant)>,
     /// Whether the watermark waits for this stream.
     pub(super) counted: bool,
     /// Whether this generation of the origin is a live member.
@@ -55,6 +58,7 @@ impl StreamProofs {
             proven,
             pending: Vec::new(),
             closed: None,
+            revived: None,
             counted,
             live: false,
             down_since: now,

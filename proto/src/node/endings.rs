@@ -41,10 +41,14 @@ impl Node {
         self.driven_at = now.at;
         let (own, live) = (self.streams.own().peer, self.spread.members());
         let (streams, members) = (&mut self.streams, &self.membership);
+        let mut closed = Vec::new();
         let round = self.repair.endings.turn(now.at, own, live, || {
+            let departed = self.horizon.departed(streams.own(), now.at);
+            closed.extend(departed.filter(|it| it.closed.is_some()).map(|it| it.origin));
             streams.review(now.at, |origin| origin_state(members, origin));
             streams.ended(now.at).collect()
         });
+        closed.into_iter().for_each(|origin| self.repair.on_closed(origin));
         for (collector, endings) in round.reports {
             if let Some(addr) = self.spread.addr_of(collector) {
                 self.control.endings(addr, false, &endings);

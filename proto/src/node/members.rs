@@ -72,8 +72,9 @@ impl Node {
     /// querying every member at once.
     fn on_member_up(&mut self, identity: &Identity, now: Now) {
         self.futile_hellos.forget(identity.peer());
-        self.streams.reopen(identity.origin(), now.at);
+        // The watermark reads the stream's marker, which reopening removes.
         self.track_member(identity.origin(), now);
+        self.streams.reopen(identity.origin(), now.at);
         let addr = self.route_to(identity);
         self.spread.add(identity.peer(), addr, now.at, &mut self.rng);
         if !self.streams.joined() {

@@ -6,7 +6,8 @@
 //!
 //! A range is unrecoverable once [`GONE_WITNESSES`] peers (or all, if fewer are live) report that
 //! they have evicted it, including the origin if it is live. The caches are then flushed in parts.
-//! If one of those peers has a summary of the range, the flush covers only the affected shards.
+//! If one of those peers has a summary of the range, the flush covers only the affected shards. A
+//! peer that is alone flushes once the stream has been silent for as long as a witness would need.
 
 mod digest;
 mod endings;
@@ -70,6 +71,8 @@ struct GapRepair {
     /// Whether the gap has been filled. The entry stays until it is due, because a response may
     /// still be in flight.
     is_filled: bool,
+    /// Whether the stream is known to be closed, whatever the member list says.
+    is_closed: bool,
 }
 
 impl GapRepair {
@@ -94,7 +97,7 @@ impl GapRepair {
         now: Instant,
     ) -> bool {
         let state = streams.origin_state(origin).unwrap_or_default();
-        let is_closed = state.is_over();
+        let is_closed = self.is_closed || state.is_over();
         // If another process has taken the origin's name, it counts as an ordinary witness.
         let is_live = state == OriginState::Open && live.contains(&origin.peer);
         let evicted = is_live && self.gone.contains_key(&origin.peer);
@@ -106,7 +109,8 @@ impl GapRepair {
         let witness = |peer: &&PeerId| {
             self.gone.contains_key(peer) || ((silent || evicted) && self.absent.contains_key(peer))
         };
-        live.iter().filter(witness).count() >= GONE_WITNESSES.min(live.len()).max(1)
+        live.iter().filter(witness).count() >= GONE_WITNESSES.min(live.len())
+            && (silent || !live.is_empty())
     }
 
     /// Returns the end of the range from `lowest` that all witnesses cover, and the shards to
@@ -195,6 +199,11 @@ impl Repair {
         }
     }
 
+    /// Records that a stream with a gap is closed, so that its origin will not supply the records.
+    pub(crate) fn on_closed(&mut self, origin: Origin) {
+        self.gaps.entry(origin).and_modify(|gap| gap.is_closed = true);
+    }
+
     fn reorder_window(&self, peer: PeerId) -> Duration {
         (self.round_trip(peer) * 2).clamp(REORDER_MIN, REORDER_MAX)
     }
@@ -277,6 +286,10 @@ impl Repair {
             }
             let Some(to) = select_peer(origin, gap, streams, live, &self.round_trips, rng) else {
                 gap.due = now + NO_PEERS_RETRY_DELAY;
+                if gap.is_unrecoverable(origin, streams, live, now) {
+                    let range = StreamRange { origin, lo: missing[0].0, hi: missing[0].1 };
+                    self.flushes.start(range, Touched::everything(), now, rng);
+                }
                 continue;
             };
             let nonce = self.next_nonce;

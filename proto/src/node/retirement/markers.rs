@@ -15,20 +15,25 @@ use crate::time::Now;
 use crate::wire::section::{Departure, Subject};
 
 impl Node {
-    /// Sends a joining peer the markers and absences that it would otherwise take for news.
+    /// Sends a joining peer the markers and absences that it would otherwise take for news, and
+    /// the closed streams, because this peer may leave before it is first queried.
     pub(in crate::node) fn send_departures(&mut self, now: Now, to: SocketAddr) {
         let recent = Vec::from_iter(self.streams.last_retired(MARKERS_COPIED_MAX));
         self.send_retired(to, &recent);
-        let (mut forgotten, mut absent) = (Vec::new(), Vec::new());
+        let (mut forgotten, mut absent, mut closed) = (Vec::new(), Vec::new(), Vec::new());
         for departed in self.horizon.departed(self.origin(), now.at).take(LISTED_MAX) {
             let entry = |number| Departure { origin: departed.origin, number, is_presumed: false };
             forgotten.extend(self.streams.forgotten(departed.origin).map(|last| entry(last.0)));
             if let (None, seconds @ 1..) = (departed.closed, departed.absence.as_secs()) {
                 absent.push(entry(seconds));
             }
+            if let Some(last) = departed.closed.filter(|_| !departed.origin.is_retirement()) {
+                closed.push(Departure { is_presumed: !departed.has_farewell, ..entry(last.0) });
+            }
         }
         self.control.departures(to, Subject::Forgotten, &forgotten);
         self.control.departures(to, Subject::Absent, &absent);
+        self.control.departures(to, Subject::Closed, &closed);
     }
 
     /// Sends the markers of those streams that are retired.
@@ -68,6 +73,21 @@ impl Node {
         for entry in entries.iter().filter(|entry| !self.streams.is_retired(entry.origin)) {
             let absence = Duration::from_secs(entry.number).min(LOST_MEMBER_AGE);
             self.horizon.learn_absence(entry.origin, absence, now.at);
+        }
+    }
+
+    pub(super) fn on_closures(&mut self, now: Now, entries: &[Departure]) {
+        for &Departure { origin, number, is_presumed } in entries {
+            let is_known = self.streams.is_retired(origin) || origin.peer == self.origin().peer;
+            if is_known || self.is_live_origin(origin) || self.streams.marks(origin).1.0 > number {
+                continue;
+            }
+            if is_presumed {
+                self.horizon.learn(origin, now.at);
+                self.horizon.close(origin, Seq(number));
+            } else {
+                self.horizon.farewell(origin, Seq(number), now.at);
+            }
         }
     }
 

@@ -165,6 +165,7 @@ impl Node {
         match subject {
             Subject::Retirement => return self.on_retirement(now, from, entries),
             Subject::Absent => self.on_absences(now, &entries),
+            Subject::Closed => self.on_closures(now, &entries),
             _ if !self.streams.pulls_from_start() => self.copy_markers(now, subject, &entries),
             Subject::Retired => self.on_retired(now, from, &entries)?,
             Subject::Forgotten => {}

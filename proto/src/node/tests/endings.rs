@@ -32,6 +32,29 @@ fn mesh_with_departed_writer(seed: u64, depart: impl Fn(&mut Net)) -> (Net, Orig
 type Departure<'a> = (OriginState, &'a dyn Fn(&mut Net));
 
 #[test]
+fn sole_survivor_flushes_a_lost_record_and_sooner_once_its_origin_is_forgotten() {
+    for (is_forgotten, seconds) in [(false, 125), (true, 35)] {
+        let mut net = joined_mesh(46, 2);
+        let (gone, name) = (origin(&net, 1), net.peer(1).node.config().name.clone());
+        // The beacon fits the link, but the record does not.
+        net.links.mtu = 300;
+        let key = Vec::from_iter((0..500_u64).map(|n| crate::rng::mix(n).to_le_bytes()[0]));
+        net.publish(1, 1, Some(&key));
+        net.wait_until("the gap is known", SECOND, |net| {
+            view(net, 0, gone).is_some_and(|stream| stream.missing > 0)
+        });
+        net.kill(1);
+        net.run_for(20 * SECOND);
+        let now = net.now();
+        assert!(!is_forgotten || net.node(0).forget_peer(now, &name) == 1);
+        assert_eq!(flushes(&net), 0, "the origin may only be partitioned");
+        net.run_for((seconds - 20) * SECOND);
+        assert!(net.peer(0).flushed.is_everything(), "{is_forgotten}");
+        assert_eq!(net.peer(0).node.applied_of(gone).0, 1);
+    }
+}
+
+#[test]
 fn stream_of_departed_peer_ends_and_is_forgotten() {
     let leave = |net: &mut Net| {
         let now = net.now();

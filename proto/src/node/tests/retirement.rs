@@ -219,6 +219,44 @@ fn strict_peer_awaits_a_presumed_origin_until_its_id_is_forgotten() {
 }
 
 #[test]
+fn joiner_learns_of_a_graceful_leave_although_its_seed_leaves_at_once() {
+    for records in [0, 3] {
+        let mut fleet = Fleet::new(10, |_| {});
+        fleet.visit(0, records, &[]);
+        fleet.leave(1);
+        fleet.leave(2);
+        let joiner = fleet.start(0, |config| config.horizon.policy = Policy::Strict);
+        fleet.net.wait_until("joined", SECOND, |net| net.peer(joiner).node.joined());
+        fleet.leave(0);
+        fleet.net.run_for(20 * SECOND);
+        let view = fleet.net.peer(joiner).node.horizon_view();
+        assert_eq!((view.held_by, fleet.listed(joiner)), (None, 2), "itself and a retirement");
+    }
+}
+
+#[test]
+fn outdated_gossip_does_not_turn_a_graceful_leave_into_a_failure() {
+    for wait in [1, 20] {
+        let mut fleet = Fleet::new(11, |_| {});
+        let visitor = fleet.join(0, |_| {});
+        publish(&mut fleet.net, visitor, 3);
+        let gone = origin(&fleet.net, visitor);
+        let members = fleet.net.peer(0).node.members().map(|(identity, _)| identity.clone());
+        let outdated = Vec::from_iter(members.filter(|it| it.origin() == gone));
+        fleet.leave(visitor);
+        fleet.net.run_for(wait * SECOND);
+        let joiner = fleet.join(0, |config| config.horizon.policy = Policy::Strict);
+        fleet.net.set_partition(&[joiner], &[0, 1, 2], true);
+        let now = fleet.net.now();
+        fleet.net.node(joiner).learn_members(now, outdated);
+        fleet.net.drive(joiner);
+        assert!(fleet.net.peer(joiner).node.may_publish(gone), "it counts as a member");
+        fleet.net.run_for(60 * SECOND);
+        assert!(!fleet.net.peer(joiner).node.may_publish(gone), "after {wait} s");
+    }
+}
+
+#[test]
 fn crashes_beyond_the_limit_are_retired_early_and_reported() {
     let mut fleet = Fleet::new(7, |limits| limits.unretired_max = 2);
     let crashed = [1, 2, 3].map(|records| {

@@ -21,6 +21,8 @@ pub(crate) enum Subject {
     Forgotten = 2,
     /// Streams whose origins are unreachable. The number is a duration in seconds.
     Absent = 3,
+    /// Closed streams that the sender still lists. Presumed unless their origins closed them.
+    Closed = 4,
 }
 
 /// A stream whose origin is gone.
@@ -62,7 +64,13 @@ impl Departures {
     /// Reads the section that [is next](Self::is_next). Returns `None` if its subject is unknown.
     pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Option<Self>, DropReason> {
         let (_, flags, word, body) = take_raw(reader)?;
-        let subjects = [Subject::Retirement, Subject::Retired, Subject::Forgotten, Subject::Absent];
+        let subjects = [
+            Subject::Retirement,
+            Subject::Retired,
+            Subject::Forgotten,
+            Subject::Absent,
+            Subject::Closed,
+        ];
         let Some(&subject) = subjects.get(usize::from(flags)) else { return Ok(None) };
         let (mut reader, mut entries) = (Reader::new(body), Vec::new());
         while !reader.is_empty() {
@@ -101,7 +109,7 @@ mod tests {
             (0, vec![1; 24 * (DEPARTURES_MAX + 1)], Err(DropReason::BadSection)),
             (0, vec![0xff; 24], Err(DropReason::BadSection)),
             (0, vec![1; 16], Err(DropReason::Truncated)),
-            (4, vec![1; 16], Ok(None)),
+            (5, vec![1; 16], Ok(None)),
         ] {
             let mut out = Vec::new();
             put_raw(&mut out, Departures::KIND, subject, 0, |out| out.extend(body));
