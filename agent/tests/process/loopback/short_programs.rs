@@ -4,9 +4,10 @@
 
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use pollster::block_on;
+use weft::{Mesh, Raw, Replicated};
 use weft_test_support::wait_until;
 
 use super::{peer, start};
@@ -42,18 +43,28 @@ fn run_program(seed: SocketAddr, name: &str, ending: &str) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-fn assert_nothing_is_lost(ending: &str, concurrency: usize) {
-    let count = std::env::var("WEFT_TEST_PROGRAMS").map_or(8, |it| it.parse().expect("a number"));
-    // The first member of a mesh flushes the caches of its seed, which would hide a loss.
-    let [server, _other] = block_on(async {
+/// Starts two peers: the first member of a mesh flushes its seed's caches, which would hide a loss.
+fn start_servers() -> [Mesh; 2] {
+    block_on(async {
         let server = start(peer("short", "server")).await;
         let other = start(peer("short", "other").seed(server.status().addr.to_string())).await;
         server.wait_for(|status| status.joined).await.expect("the server runs");
         [server, other]
-    });
+    })
+}
+
+fn assert_nothing_is_lost(ending: &str, concurrency: usize) {
+    let count = std::env::var("WEFT_TEST_PROGRAMS").map_or(8, |it| it.parse().expect("a number"));
+    let [server, _other] = start_servers();
+    run_programs(&server, count, ending, concurrency);
+}
+
+/// Runs programs, checks that `server` applies the invalidation of each, and prints their times.
+fn run_programs(server: &Mesh, count: usize, ending: &str, concurrency: usize) {
     let (users, seed) = (server.cache::<u32>("users").expect("a cache"), server.status().addr);
     let run = |number: usize| {
-        let (name, started) = (format!("program-{number}"), Instant::now());
+        let name = format!("{ending}-{concurrency}-{number}");
+        let started = Instant::now();
         wait_until("the key is cached", TIMEOUT, || users.reserve(&name).fill(1));
         let log = run_program(seed, &name, ending);
         let time = started.elapsed();
@@ -108,4 +119,47 @@ fn agent_exits_with_an_error_only_if_a_peer_should_have_confirmed_its_records() 
         agent.signal(libc::SIGTERM);
         assert_eq!(agent.wait_for_exit(TIMEOUT).code(), Some(code));
     }
+}
+
+fn open_replica(mesh: &Mesh) -> Replicated<u64> {
+    block_on(mesh.replicated("carts", Raw).open()).expect("open the replica")
+}
+
+/// Returns the bytes that a peer has sent and received.
+fn traffic(mesh: &Mesh) -> u64 {
+    block_on(mesh.refresh());
+    let bytes = mesh.metrics().packet_bytes;
+    bytes.sent + bytes.received
+}
+
+/// Prints and returns the bytes per second of an idle server, and the bytes that a join takes.
+fn measure_costs(label: &str, server: &Mesh) -> (u64, u64) {
+    const IDLE: Duration = Duration::from_secs(20);
+    let started = Instant::now();
+    let joiner = block_on(start(peer("short", label).seed(server.status().addr.to_string())));
+    block_on(joiner.wait_for(|status| status.horizon.age.is_some())).expect("the joiner runs");
+    let (time, join) = (started.elapsed(), traffic(&joiner));
+    block_on(joiner.leave());
+    // The first interval lets the joiner's departure pass.
+    let [before, after] = [(); 2].map(|()| {
+        std::thread::sleep(IDLE);
+        traffic(server)
+    });
+    let idle = (after - before) / IDLE.as_secs();
+    println!("{label}: a horizon after {time:.0?} and {join} bytes; {idle} bytes/s while idle");
+    (idle, join)
+}
+
+#[test]
+#[ignore = "benchmark; run it in a release build, with --nocapture"]
+fn churn_is_measured_after_5000_programs() {
+    let servers = start_servers();
+    let replicas = servers.each_ref().map(open_replica);
+    block_on(replicas[0].set("ann", &1).into_future()).unwrap();
+    let (fresh_idle, _) = measure_costs("fresh", &servers[0]);
+    for (ending, concurrency) in [("leave", 1), ("drop", 1), ("leave", 4), ("drop", 4)] {
+        run_programs(&servers[0], 1_250, ending, concurrency);
+    }
+    let (idle, join) = measure_costs("aged", &servers[0]);
+    assert!(join <= 200_000 && idle * 2 <= fresh_idle * 3, "the mesh has aged");
 }
