@@ -53,6 +53,8 @@ pub(crate) enum Bug {
     AcksCoverLastRecord,
     /// Gives a replica that starts alone ordinary versions.
     TrustsSilence,
+    /// Lets a lone starter replace a restored value that has expired only on its side.
+    ReplacesLapsed,
     /// Gives ordinary versions to a region that has not been compared with another.
     TrustsOwnRegion,
     /// Keeps the records of restored values in the causal context when those expire.

@@ -160,7 +160,7 @@ impl BatchWriter {
             _ => replica.next_version(now, false),
         };
         self.last_version = self.last_version.max(version);
-        ValueRecord::stamp(&mut self.batch.texts[self.batch.values[index].text.clone()], version);
+        replica.stamp(&mut self.batch.texts[self.batch.values[index].text.clone()], version, now);
     }
 
     /// Returns the lowest version that supersedes `point` and the extension's earlier writes.

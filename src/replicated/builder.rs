@@ -260,7 +260,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
     /// - [`ReplicatedError::Namespace`] if the name is invalid, a cache uses it, or it is already
     ///   open in this mesh with different settings.
     /// - [`ReplicatedError::NameLength`] if the codec or merge name is empty or too long.
-    /// - [`ReplicatedError::Terms`] if another replica uses a different codec or merge function.
+    /// - [`ReplicatedError::Terms`] if the other replicas use a different codec or merge function.
     /// - [`ReplicatedError::Limit`] if all other replicas have a higher size limit.
     /// - [`ReplicatedError::Snapshot`] if the snapshot cannot be restored.
     /// - [`ReplicatedError::Unavailable`] if the snapshot may belong to another namespace.

@@ -46,7 +46,7 @@ pub(super) fn mark_version(min_version: u64, keeps_deadline: bool) -> u64 {
     version.min(VERSION_MAX)
 }
 
-const fn is_deadline_kept(version: u64) -> bool {
+pub(super) const fn is_deadline_kept(version: u64) -> bool {
     version & KEEPS_DEADLINE == KEEPS_DEADLINE
 }
 

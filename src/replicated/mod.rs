@@ -92,6 +92,7 @@ mod fragments;
 mod group_marker;
 mod handle;
 mod history;
+mod lapsed;
 mod maps;
 mod merge;
 mod message;

@@ -16,6 +16,7 @@ use super::crdt::OwnShares;
 use super::doubtful::Doubtful;
 use super::error::ReplicatedError;
 use super::history::History;
+use super::lapsed::LapsedKeys;
 use super::remote_writers::RemoteWriters;
 use super::residency::Residency;
 use super::restored_deadlines::RestoredDeadlines;
@@ -31,7 +32,7 @@ pub(super) enum SyncState {
     /// As far as the replica knows, it has all values. It stays in this state, and runs
     /// anti-entropy if it may have missed a write.
     Synced,
-    /// Another replica uses a different codec or merge function.
+    /// The other replicas use a different codec or merge function.
     SchemaMismatch { peer: String, schema: String },
     /// Every synchronized replica has a higher size limit, so their values may not fit here.
     LimitTooLow { peer: String, limit: u64 },
@@ -72,6 +73,7 @@ impl Problem {
 pub(super) struct Restored {
     pub(super) state: CausalState,
     pub(super) deadlines: RestoredDeadlines,
+    pub(super) lapsed: LapsedKeys,
     pub(super) unverified_file: Option<UnverifiedFile>,
 }
 

@@ -389,7 +389,8 @@ impl ReplicaService {
         };
         for ((hash, range), &bytes) in change.batch.iter().zip(&growths) {
             replica.pending.insert(*hash, false, bytes);
-            ValueRecord::stamp(&mut texts[range.clone()], replica.next_version(now, false));
+            let version = replica.next_version(now, false);
+            replica.stamp(&mut texts[range.clone()], version, now);
         }
         let provisional_at = replica.is_provisional().then(|| now.wall.as_millis());
         Some(OpenBatch { record, change, growths, next: 0, provisional_at })
@@ -487,7 +488,8 @@ impl ReplicaService {
             *text = write.text()?.into();
         }
         replica.pending.insert(hash, is_clear, bytes);
-        ValueRecord::stamp(text, replica.next_version(now, change.keeps_deadline));
+        let version = replica.next_version(now, change.keeps_deadline);
+        replica.stamp(text, version, now);
         if replica.is_provisional()
             && let Some(tagged) = with_time_tag(text, now.wall.as_millis())
         {

@@ -35,6 +35,7 @@ use super::context_message::{put_writer_range, take_writer_ranges};
 use super::entry::Entry;
 use super::expiry::{NEVER, after};
 use super::floor::Floor;
+use super::lapsed::LapsedKeys;
 use super::message::{put_entry, take_entries};
 use super::namespace::{ReplicaGuard, Restored};
 use super::restored_deadlines::RestoredDeadlines;
@@ -294,10 +295,14 @@ pub(super) fn restore(
     }
     let (wall, now) = read_clocks(registry);
     let age = wall.saturating_sub(header.saved_at);
-    let (mut expiring, mut records) = (Vec::new(), BTreeSet::new());
+    let (mut expiring, mut versions, mut records) = (Vec::new(), Vec::new(), BTreeSet::new());
     let mut state = read_body(&mut blocks, &header, now, |entry| {
         if entry.deadline != NEVER {
             expiring.push((entry.hash, entry.dot(), entry.deadline));
+            // A share replaces only those that its writer has seen, whatever its version.
+            if !entry.is_tombstone && entry.content().share_id.is_empty() {
+                versions.push((entry.hash, entry.stamp.version));
+            }
         }
         if let Some(entry) = aged(entry, age, now) {
             records.extend((!is_verified).then(|| entry.dot()));
@@ -312,7 +317,7 @@ pub(super) fn restore(
     }
     deadlines.advance(storage, &mut state.context, now);
     let unverified_file = (!is_verified).then(|| UnverifiedFile::new(path.to_owned(), records));
-    Ok(Restored { state, deadlines, unverified_file })
+    Ok(Restored { state, deadlines, lapsed: LapsedKeys::new(versions), unverified_file })
 }
 
 /// Shortens an entry's time to live by `age`. Returns `None` if it has then expired.

@@ -444,7 +444,7 @@ impl Engine {
     fn step_election(&mut self) {
         let conditions = Conditions {
             own: self.extension.id(),
-            is_loaded: self.progress.is_loaded,
+            is_loaded: self.progress.is_serving(),
             is_idle: self.is_idle(),
             recovering_since: self.progress.recovering_since,
             is_discovering: self.progress.is_discovering,

@@ -311,6 +311,10 @@ impl Election {
     }
 
     fn take_rank(&mut self, now: Duration, conditions: Conditions) {
+        if self.rank.is_some() && !conditions.is_loaded && !Bug::RanksWhileLoading.is(self.bug) {
+            // It has begun to refuse service, and as the leader would stop all writes.
+            self.set_rank(None);
+        }
         if self.rank.is_some() || self.is_leaving {
             return;
         }

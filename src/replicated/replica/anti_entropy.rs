@@ -31,6 +31,7 @@ impl Replica {
         let is_candidate = |member: &MemberState| {
             let is_source = member.role == Role::Synced
                 || (member.role == Role::Syncing && is_lowest && !is_self_synced && !any_synced);
+            let is_source = is_source && (is_self_synced || member.mismatch.is_none());
             let is_due = member.reconciled_at.is_none() || is_periodic_due;
             is_source && is_due && now >= member.backoff_until
         };

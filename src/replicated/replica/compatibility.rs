@@ -1,13 +1,16 @@
 //! Compares the schema and size limit of this replica with those of the others.
 //!
-//! A replica that is still synchronizing fails these checks. Two that opened without meeting keep
-//! running and report the difference. If they disagree on the regions, they exchange no values.
+//! A replica that is still synchronizing fails these checks, unless others share its settings. One
+//! that opened alone stops serving if it then meets several that agree on another schema. Otherwise
+//! both sides keep running and report the difference. If they disagree on the regions, they
+//! exchange no values.
 
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::Relaxed;
 
 use weft_proto::id::{Label, PeerId};
 use weft_proto::node::Node;
+use weft_proto::time::Instant;
 
 use super::{Replica, Role};
 use crate::bugs::Bug;
@@ -44,11 +47,9 @@ impl Replica {
             is_limited,
         });
         let is_separate = is_limited && mismatch.is_some();
-        if let Some(Mismatch { peer, schema, .. }) = &mismatch {
-            self.fail(SyncState::SchemaMismatch { peer: peer.clone(), schema: schema.clone() });
-            if limits_regions && is_synced {
-                self.seal();
-            }
+        self.has_met_equal |= mismatch.is_none();
+        if mismatch.is_some() && limits_regions && is_synced {
+            self.seal();
         }
         let Some(member) = self.members.get_mut(&id) else { return false };
         if is_separate {
@@ -72,6 +73,45 @@ impl Replica {
             self.publish_findings();
         }
         !is_separate
+    }
+
+    /// Checks that this replica's schema is that of a synchronized replica, or of most that are
+    /// opening, so that one wrong peer does not keep the others from starting. Returns whether it
+    /// may open.
+    pub(super) fn check_schemas(&self) -> bool {
+        let others = || self.members.values().filter_map(|member| member.mismatch.as_ref());
+        let Some(other) = others().max_by_key(|it| it.is_synced) else { return true };
+        let count = |role| {
+            self.members.values().filter(|it| it.mismatch.is_none() && it.role == role).count()
+        };
+        let is_majority = !other.is_synced && count(Role::Syncing) >= others().count();
+        if count(Role::Synced) > 0 || is_majority {
+            return true;
+        }
+        if count(Role::Unknown) == 0 {
+            let (peer, schema) = (other.peer.clone(), other.schema.clone());
+            self.fail(SyncState::SchemaMismatch { peer, schema });
+        }
+        false
+    }
+
+    /// Stops serving if this replica has always been alone with its schema, and several others
+    /// agree on a different one.
+    pub(super) fn refuse_if_outvoted(&mut self, node: &mut Node, now: Instant) {
+        if self.has_met_equal || !self.shared.is_synced() {
+            return;
+        }
+        let others = self.members.values().filter_map(|member| member.mismatch.as_ref());
+        let mut others = others.filter(|it| it.is_synced && !it.is_limited);
+        let Some(Mismatch { peer, schema, .. }) = others.next() else { return };
+        if let Some(Mismatch { peer: second, .. }) = others.find(|it| it.schema == *schema) {
+            let (name, ours) = (&self.shared.name, &self.shared.schema);
+            let reason = format!(
+                "namespace {name} is {ours:?} here but {schema:?} on {peer} and {second}; restart \
+                 this peer with their codec and merge function"
+            );
+            self.refuse(node, reason, now);
+        }
     }
 
     /// Records the size limit that another replica has announced.

@@ -185,6 +185,7 @@ impl Replica {
         if it.wants_reply {
             self.announce(node, from, false, now);
         }
+        self.refuse_if_outvoted(node, now);
     }
 
     /// Records that a member is a replica, and decides whether a round with it is needed.

@@ -53,6 +53,7 @@ use super::contiguous::{Contiguous, Cursors};
 use super::doubtful::Doubtful;
 use super::expiry::mark_version;
 use super::fragments::Reassembler;
+use super::lapsed::LapsedKeys;
 use super::namespace::{ReplicaShared, Restored, SyncState};
 use super::restored_deadlines::RestoredDeadlines;
 use super::spares::Spares;
@@ -212,6 +213,8 @@ pub(super) struct Replica {
     /// When the peer started.
     started_at: Instant,
     restored_deadlines: RestoredDeadlines,
+    /// Empty once this replica is synchronized and not provisional.
+    lapsed: LapsedKeys,
     unverified_file: Option<UnverifiedFile>,
     /// Whether this replica restored a snapshot.
     is_restored: bool,
@@ -221,6 +224,8 @@ pub(super) struct Replica {
     has_met_restored: bool,
     /// Whether this replica has ever known of a synchronized replica.
     has_met_synced: bool,
+    /// Whether it has ever known of another replica with the same schema.
+    has_met_equal: bool,
     members: BTreeMap<PeerId, MemberState>,
     round: Option<Round>,
     /// The number of the latest round.
@@ -292,7 +297,7 @@ impl Replica {
         let origin = node.origin();
         // Truncation is fine: any number that was not used recently will do.
         let instance = mix(origin.peer.0 ^ origin.boot.0 ^ mix(now.as_nanos())) as u32 | 1;
-        let Restored { state, deadlines: restored_deadlines, unverified_file } =
+        let Restored { state, deadlines: restored_deadlines, lapsed, unverified_file } =
             take(&mut *shared.restored.lock().unwrap_or_else(PoisonError::into_inner));
         let CausalState { context, highest_version } = state;
         let mut replica = Self {
@@ -309,10 +314,12 @@ impl Replica {
             is_admitted: false,
             started_at,
             restored_deadlines,
+            lapsed,
             unverified_file,
             is_restored: highest_version > 0,
             has_met_restored: highest_version > 0,
             has_met_synced: false,
+            has_met_equal: false,
             members: BTreeMap::new(),
             round: None,
             round_number: instance,
@@ -560,7 +567,7 @@ impl Replica {
     /// Marks this replica as synchronized and announces it, unless it has already left `Syncing` or
     /// this peer may not serve.
     fn mark_synced(&mut self, node: &mut Node, now: Instant) {
-        let fits = self.check_limit(node);
+        let fits = self.check_schemas() && self.check_limit(node);
         let is_new = self.shared.sync_state.send_if_modified(|state| {
             let is_new = *state == SyncState::Syncing && self.is_admitted && fits;
             if is_new {
@@ -569,6 +576,9 @@ impl Replica {
             is_new
         });
         if is_new {
+            if !self.is_provisional() {
+                self.lapsed = LapsedKeys::default();
+            }
             // Writes in flight during the copy may have reached neither this replica nor its
             // source.
             self.next_round_at = now + FIRST_ROUND_DELAY;
@@ -635,6 +645,7 @@ impl Replica {
         }
         self.unverified.prune(now, |peer| self.members.contains_key(&peer));
         self.probe_members(node, now);
+        self.check_schemas();
         self.check_limit(node);
         if take(&mut self.must_announce) {
             self.replicas().for_each(|peer| self.announce(node, peer, false, now));

@@ -13,12 +13,14 @@ use std::time::Duration;
 
 use weft_proto::id::Origin;
 use weft_proto::time::{Instant, Now};
+use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::{MemberState, Replica, Role};
 use crate::bugs::Bug;
 use crate::log;
 use crate::replicated::entry::Entry;
-use crate::replicated::expiry::mark_version;
+use crate::replicated::expiry::{is_deadline_kept, mark_version};
+use crate::replicated::lapsed::LapsedKeys;
 use crate::replicated::namespace::Hold;
 use crate::replicated::write_time::{ORDINARY_VERSION_MIN, VERSION_SHIFT};
 
@@ -33,6 +35,8 @@ const IMPORT_WAIT_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct Provisional {
+    /// The version from which the counter starts without a snapshot.
+    lowest: u64,
     /// The counter's initial value, and the version of the latest write.
     versions: (u64, u64),
     /// Since when this replica has known of values that it may lack, and its own last version.
@@ -47,11 +51,9 @@ impl Provisional {
     /// values other replicas may still have.
     pub(super) fn new(highest_version: u64, now: Now) -> Self {
         let seconds_left = u64::from(u32::MAX).saturating_sub(now.wall.as_millis() / 1_000);
-        let first = match highest_version {
-            0 => seconds_left * VERSIONS_PER_SECOND,
-            restored => restored,
-        };
-        Self { versions: (first, first), held_since: None, has_written: false, replaced: 0 }
+        let lowest = seconds_left * VERSIONS_PER_SECOND;
+        let first = if highest_version == 0 { lowest } else { highest_version };
+        Self { lowest, versions: (first, first), held_since: None, has_written: false, replaced: 0 }
     }
 
     /// Counts `entry`, which another replica's write has replaced, if it was a value of `own`.
@@ -127,6 +129,27 @@ impl Replica {
         Some(version)
     }
 
+    /// Stamps a local write with `version`, or with a lower one if its key has
+    /// [lapsed](crate::replicated::lapsed).
+    #[inline]
+    pub(in crate::replicated) fn stamp(&mut self, text: &mut [u8], version: u64, now: Now) {
+        let lower = (!self.lapsed.is_empty()).then(|| self.lapsed_version(text, version, now.at));
+        ValueRecord::stamp(text, lower.flatten().unwrap_or(version));
+    }
+
+    fn lapsed_version(&mut self, text: &[u8], version: u64, now: Instant) -> Option<u64> {
+        let (lowest, record) = (self.provisional.as_ref()?.lowest, ValueRecord::read(text)?);
+        if record.change == ValueChange::Clear || Bug::ReplacesLapsed.is(self.bugs) {
+            self.lapsed = LapsedKeys::default();
+        }
+        let (hash, storage) = (self.hasher.hash(record.key).0, &self.shared.storage);
+        self.lapsed.version_below(hash, is_deadline_kept(version), || {
+            self.restored_deadlines.advance(storage, &mut self.context, now.as_nanos());
+            let least = lowest.max(storage.cleared_version());
+            storage.bucket(hash).iter().map(|entry| entry.stamp.version).fold(least, u64::max)
+        })
+    }
+
     /// Starts to hold writes, or ends the provisional state. Call it after every change.
     pub(in crate::replicated) fn review_provisional(&mut self, now: Instant) {
         let Some(counter) = self.provisional.as_ref().map(|it| it.versions.1) else { return };
@@ -169,6 +192,7 @@ impl Replica {
             return;
         };
         self.outdated_before = held_since.map(|(_, version)| (now, version));
+        self.lapsed = LapsedKeys::default();
         self.shared.set_hold(Hold::None);
         (self.must_announce, self.wake_at) = (true, now);
         if held_since.is_some() && has_written {

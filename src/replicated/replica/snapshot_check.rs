@@ -79,7 +79,7 @@ impl Replica {
     }
 
     /// Stops serving for good, and tells the other replicas not to wait for this one.
-    fn refuse(&mut self, node: &mut Node, reason: String, now: Instant) {
+    pub(super) fn refuse(&mut self, node: &mut Node, reason: String, now: Instant) {
         let namespace = self.shared.name.to_string();
         self.shared.sync_state.send_replace(SyncState::Refused(reason.as_str().into()));
         self.shared.is_refused.store(true, Relaxed);

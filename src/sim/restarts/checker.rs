@@ -24,6 +24,8 @@ pub(super) struct Checker {
     lone_writes: BTreeMap<u8, Option<Value>>,
     /// The writes that it restored, and so may replace.
     restored: BTreeSet<u32>,
+    /// The keys that it found absent before its first write to them, unless it has cleared all.
+    missed: BTreeSet<u8>,
     /// The writes of replicas that were alone. Two that restore one snapshot are not ordered.
     provisional: BTreeSet<u32>,
     has_restored: bool,
@@ -34,6 +36,18 @@ impl Checker {
     pub(super) fn on_start(&mut self, snapshot: Option<&Contents>) {
         self.restored = snapshot.into_iter().flat_map(Contents::values).copied().collect();
         self.has_restored = snapshot.is_some();
+        self.missed.clear();
+    }
+
+    /// Records that the replica that is alone has no value for a key.
+    pub(super) fn on_miss(&mut self, key: u8) {
+        self.missed.extend(Some(key).filter(|key| !self.lone_writes.contains_key(key)));
+    }
+
+    /// Records that it has cleared these keys, which removes all that it had restored.
+    pub(super) fn on_clear(&mut self, keys: impl Iterator<Item = u8>) {
+        keys.for_each(|key| self.on_write(key, None, true));
+        self.missed.clear();
     }
 
     /// Records an acknowledged write, or a deletion if `value` is `None`.
@@ -55,7 +69,7 @@ impl Checker {
             let (found, expected) = (contents.get(&key).copied(), self.values.get(&key).copied());
             let lone = self.lone_writes.get(&key).copied();
             let may_yield = |value: Value| {
-                self.restored.contains(&value.number)
+                self.restored.contains(&value.number) && !self.missed.contains(&key)
                     || self.has_restored && self.provisional.contains(&value.number)
                     || now + DEADLINE_TOLERANCE > value.deadline
             };

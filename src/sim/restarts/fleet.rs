@@ -220,10 +220,13 @@ impl Fleet {
     fn write(&mut self, host: usize, is_alone: bool) -> Result<(), String> {
         let (peer, replica) = (self.hosts[host].peer, self.hosts[host].replica.clone());
         if is_alone && self.rng.chance(0.03) {
-            (0..KEYS).for_each(|key| self.checker.on_write(key, None, true));
+            self.checker.on_clear(0..KEYS);
             return self.finish(peer, replica.clear().into_future());
         }
         let key = u8::try_from(self.rng.below(KEYS.into())).unwrap_or_default();
+        if is_alone && matches!(replica.get([key]), Ok(None)) {
+            self.checker.on_miss(key);
+        }
         if self.rng.chance(0.2) {
             self.checker.on_write(key, None, is_alone);
             return self.finish(peer, replica.delete([key]).into_future());

@@ -21,6 +21,8 @@ pub enum RestartBug {
     TrustsSilence,
     /// A restored value that expires early counts as deleted.
     TrustsClock,
+    /// A replica that is alone replaces a restored value that has expired only on its side.
+    ReplacesLapsed,
     /// A peer serves although it is shut out or has too few members.
     ServesUnjoined,
 }
@@ -29,6 +31,7 @@ pub enum RestartBug {
 pub const BUGS: &[(&str, RestartBug)] = &[
     ("trusts-silence", RestartBug::TrustsSilence),
     ("trusts-clock", RestartBug::TrustsClock),
+    ("replaces-lapsed", RestartBug::ReplacesLapsed),
     ("serves-unjoined", RestartBug::ServesUnjoined),
 ];
 
@@ -38,6 +41,7 @@ pub fn play(seed: u64, bug: Option<RestartBug>) -> Vec<String> {
     let bugs = Bugs::of(&[
         (Bug::TrustsSilence, bug == Some(RestartBug::TrustsSilence)),
         (Bug::TrustsRestoredDeadlines, bug == Some(RestartBug::TrustsClock)),
+        (Bug::ReplacesLapsed, bug == Some(RestartBug::ReplacesLapsed)),
         (Bug::ServesUnjoined, bug == Some(RestartBug::ServesUnjoined)),
     ]);
     let run = || {

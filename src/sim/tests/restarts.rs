@@ -131,6 +131,37 @@ fn lone_starter_neither_replaces_nor_deletes_unseen_values() {
 }
 
 #[test]
+fn lone_starter_does_not_replace_a_value_that_has_expired_only_on_its_side() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("carts");
+    let (mut sim, [(a, healthy), (b, old)]) = pair();
+    let keys = ["set", "deleted", "batched", "ended"];
+    for (key, minutes) in keys.into_iter().zip([30, 30, 30, 1]) {
+        write(&mut sim, a, healthy.set(key, &b"fleet".to_vec()).ttl(minutes * MINUTE)).unwrap();
+    }
+    sim.run_for(SECOND);
+    save(&mut sim, b, &old, &path);
+    stop(&mut sim, b);
+    sim.split(&[0], &[1], true);
+    let fast = StartOptions { calendar_wrong: (60 * MINUTE, false), ..options(1) };
+    let (b, lone) = open(&mut sim, fast, Some(&path));
+    assert_eq!(values(&lone, keys), [""; 4]);
+    for value in ["first", "lone"] {
+        keys.iter().for_each(|key| set(&mut sim, b, &lone, key, value));
+    }
+    write(&mut sim, b, lone.delete("deleted")).unwrap();
+    write(&mut sim, b, lone.set_many([("batched", b"batch".to_vec())])).unwrap();
+    sim.run_for(3 * MINUTE);
+    assert_eq!(values(&lone, keys), ["lone", "", "batch", "lone"]);
+    sim.mend();
+    sim.run_for(MINUTE);
+    for replica in [&healthy, &lone] {
+        assert_eq!(values(replica, keys)[..3], ["fleet"; 3]);
+    }
+    assert_eq!(values(&healthy, ["ended"]), values(&lone, ["ended"]));
+}
+
+#[test]
 fn lone_starter_loses_to_the_values_of_an_earlier_one() {
     let mut sim = Sim::new(1);
     let (a, first) = open(&mut sim, options(0), None);

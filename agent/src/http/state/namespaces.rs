@@ -157,7 +157,7 @@ impl Namespaces {
         }
         let replica = builder.open().await.map_err(|problem| {
             error!(namespace = name, %problem, "cannot open replicated namespace");
-            format!("cannot open replicated namespace {name}: {problem}")
+            format!("cannot open replicated namespace {name}: {problem}; then restart this agent")
         });
         if let Ok(replica) = &replica {
             let (entries, holders) = (replica.len(), replica.state().holders);

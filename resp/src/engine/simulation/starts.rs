@@ -155,6 +155,24 @@ fn lone_starter_removes_only_the_elements_that_it_has_seen() {
 }
 
 #[test]
+fn lone_starter_does_not_replace_keys_that_the_others_have_extended() {
+    let writes = ["SET k 0", "RPUSH l 0", "SADD s 0", "HSET h 0 0", "ZADD z 0 0"];
+    let expire = |seconds| ["k", "l", "s", "h", "z"].map(|key| format!("EXPIRE {key} {seconds}"));
+    let seen = [writes.map(str::to_owned), expire(30)].concat();
+    let extend = expire(900);
+    let (mut cluster, [founder, other]) =
+        restore_alone(&seen, &extend.each_ref().map(String::as_str), Config::default());
+    cluster.run_for(seconds(30));
+    assert_eq!(cluster.call(founder, "EXISTS k l s h z"), Integer(0));
+    let writes = ["SET k 1", "RPUSH l 1", "SADD s 1", "HSET h 1 1", "ZADD z 1 1"];
+    cluster.pipeline(founder, &[writes.map(str::to_owned), expire(600)].concat());
+    assert_eq!(cluster.pipeline(founder, &["GET k", "LINDEX l 0"]), ["1".into(), "1".into()]);
+    cluster.converge().expect("the agents converge");
+    let reads = ["GET k", "LINDEX l -1", "SRANDMEMBER s", "HGET h 0", "ZSCORE z 0"];
+    assert_eq!(cluster.pipeline(other, &reads), ["0"; 5].map(Into::into));
+}
+
+#[test]
 fn lone_starter_evicts_down_to_a_lower_limit_only_when_told() {
     let (mut cluster, [founder, _]) = restore_alone(&fill(), &["PING"], low_limit());
     assert_eq!(cluster.pipeline(founder, &["SET a 1", "DBSIZE"])[1], Integer(101));
