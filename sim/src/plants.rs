@@ -15,6 +15,8 @@ const SEEDS: u64 = 32;
 const REGION_SEEDS: u64 = 1_000;
 /// Number of seeds within which each of [`STRONG_BUGS`] must be detected.
 const STRONG_SEEDS: u64 = 200;
+/// Number of seeds for `replaces-lapsed`, which needs a snapshot, a partition and a fast clock.
+const LAPSED_SEEDS: u64 = 200;
 /// The bugs of strong mode that random runs expose. Scripted tests detect these and all others.
 const STRONG_BUGS: [Bug; 6] = [
     Bug::UnconfirmedReads,
@@ -40,10 +42,11 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("missing-ignored", 11),
     ("fresh-early", 166),
     ("hasty", 258),
-    ("transit-refused", 79),
+    ("transit-refused", 85),
     ("ignores-receipts", 5),
     ("ignores-receipts (regions)", 8),
     ("shares-deadline (regions)", 21),
+    ("replaces-lapsed", 126),
     ("unconfirmed-reads", 8),
     ("early-acknowledgement", 14),
     ("no-deduplication", 12),
@@ -76,7 +79,8 @@ pub(crate) fn run() -> anyhow::Result<ExitCode> {
         })?;
     }
     for &(name, bug) in restarts::BUGS {
-        search(name, SEEDS, &|seed| restarts::play(seed, Some(bug)).is_empty())?;
+        let count = if bug == restarts::RestartBug::ReplacesLapsed { LAPSED_SEEDS } else { SEEDS };
+        search(name, count, &|seed| restarts::play(seed, Some(bug)).is_empty())?;
     }
     for &(name, bug) in operations::BUGS {
         search(name, SEEDS, &|seed| operations::passes(seed, bug))?;
