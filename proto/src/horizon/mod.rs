@@ -260,7 +260,7 @@ impl Horizon {
         self.learn(origin, now);
         if let Some(proofs) = self.tracked.get_mut(&origin) {
             let retired = streams.marker(origin).filter(|it| it.is_retired && !it.is_presumed);
-            let last = proofs.closed.or(retired.map(|marker| marker.last));
+            let last = proofs.closed.or_else(|| retired.map(|marker| marker.last));
             proofs.revived = last.map(|last| (last, now)).or(proofs.revived);
             if proofs.closed.take().is_some() {
                 // The stream was closed prematurely. Exclude it until its newer records are
