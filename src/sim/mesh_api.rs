@@ -62,6 +62,13 @@ impl Sim {
         self.writer_retention = Retention { age, writers };
     }
 
+    /// Returns the values of [`set_writer_retention`](Self::set_writer_retention).
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn writer_retention(&self) -> (Duration, usize) {
+        (self.writer_retention.age, self.writer_retention.writers)
+    }
+
     /// Returns the total number of writers in the causal contexts of a peer's replicas.
     #[doc(hidden)]
     #[must_use]

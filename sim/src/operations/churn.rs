@@ -24,7 +24,8 @@ const SECOND: Duration = Duration::from_secs(1);
 /// The time between starts, at which 100,000 lifetimes take three days.
 const INTERVAL: Duration = Duration::from_millis(2_600);
 const CRASHES_ONE_IN: usize = 10;
-/// The number of lifetimes between checks of the data. One permanent peer then restarts.
+/// The number of lifetimes between checks of the data. One permanent peer then restarts, but never
+/// the first, whose tables and timers see the whole run.
 const CHECK_EVERY: usize = 50;
 /// The number of carts that exist at a time, so that the data does not grow.
 const CARTS: u64 = 16;
@@ -45,6 +46,10 @@ pub(crate) struct ChurnArgs {
     /// Run 8 peers with limits that 40 lifetimes reach
     #[arg(long)]
     small: bool,
+    /// Divide the limits of the tables of departed processes by this, which makes the run faster
+    #[arg(long, default_value_t = 1, conflicts_with = "small")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=64))]
+    shrink: u8,
     /// Seed of the run
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -125,6 +130,13 @@ impl Churn {
             (limits.presumed_after, limits.unretired_max) = (90 * SECOND, 3);
             (limits.retirements_max, limits.markers_max) = (16, 48);
             sim.set_writer_retention(60 * SECOND, 8);
+        } else {
+            let (divisor, (age, writers)) = (usize::from(args.shrink), sim.writer_retention());
+            limits.unretired_max /= divisor;
+            limits.retirements_max /= divisor;
+            limits.markers_max /= divisor;
+            // Writers are pruned only once they exceed both the count and the age.
+            sim.set_writer_retention(age / args.shrink.into(), writers / divisor);
         }
         sim.set_retirement(limits);
         let mut fleet = Fleet::start(sim, args.seed, None)?;
@@ -146,7 +158,7 @@ impl Churn {
         }
         if self.started.is_multiple_of(CHECK_EVERY) {
             self.check()?;
-            let place = Place { region: 0, slot: self.started / CHECK_EVERY % SLOTS };
+            let place = Place { region: 0, slot: 1 + self.started / CHECK_EVERY % (SLOTS - 1) };
             self.fleet.restart(place, "kept")?;
             self.fleet.ended.drain(..).for_each(|process| self.fleet.sim.recycle(process.peer));
         }
