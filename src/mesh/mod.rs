@@ -149,7 +149,8 @@ pub struct LeaveReport {
     /// published. Also `false` if there was no other peer.
     pub confirmed: bool,
     /// Whether other peers may have missed records: some are unconfirmed, although this peer has a
-    /// seed or knows a member that has not left. The peer then also logs a warning.
+    /// seed or knows a member that has not left. That includes the records of departed peers that
+    /// this one acknowledged and could not hand over. The peer then also logs a warning.
     pub undelivered: bool,
     /// The number of writes still in flight, whose invalidations will never reach other peers.
     /// `leave` waits only half a second for such writes, so finish them before leaving.
@@ -699,7 +700,7 @@ impl Mesh {
         self.inner.readiness.is_leaving()
     }
 
-    fn view(&self) -> Option<Arc<View>> {
+    pub(crate) fn view(&self) -> Option<Arc<View>> {
         self.inner.source.view()
     }
 

@@ -104,18 +104,17 @@ impl SharedState {
     pub(super) fn gateways(&self, mesh: &Mesh, region: &str) -> Vec<LiveGateway> {
         let hasher = mesh.parts().1.hasher();
         let mut gateways = Vec::new();
-        for member in mesh.members() {
-            let is_live = member.is_self || member.state == MemberState::Alive;
+        let view = mesh.view();
+        let members = view.iter().flat_map(|view| &view.members);
+        for member in members.filter(|it| it.is_self || it.state == MemberState::Alive) {
             let links = self.links(&member.name);
-            let Some(name) =
-                PeerName::new(&member.name).ok().filter(|_| is_live && links.has_any())
-            else {
+            let Some(name) = PeerName::new(&member.name).ok().filter(|_| links.has_any()) else {
                 continue;
             };
             let hashes = [region, &member.name].map(|name| hasher.hash(name.as_bytes()).0);
             let rank = (links.connected.contains(region), mix(hashes[0] ^ hashes[1]));
             let (peer, is_self) = (name.id(), member.is_self);
-            gateways.push((rank, LiveGateway { name: member.name, peer, is_self, links }));
+            gateways.push((rank, LiveGateway { name: member.name.clone(), peer, is_self, links }));
         }
         gateways.sort_unstable_by_key(|(rank, _)| Reverse(*rank));
         gateways.into_iter().map(|(_, gateway)| gateway).collect()

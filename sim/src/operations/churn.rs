@@ -1,6 +1,6 @@
 //! `weft-sim churn`: replaces the processes of a fleet many times, and checks that it does not age.
 //!
-//! The fleet is that of `weft-sim operations`, with pods that bring its first region to 20 peers.
+//! The fleet is that of `weft-sim operations`, with pods that bring it to 20 peers.
 //! Each pod has a new name, invalidates pages, and writes and deletes carts.
 
 use std::collections::VecDeque;
@@ -15,7 +15,7 @@ use weft_proto::event::FlushReason;
 use weft_proto::node::{RetirementBug, RetirementConfig};
 
 use super::fleet::Fleet;
-use super::process::{Place, SLOTS, lock};
+use super::process::{Place, REGIONS, SLOTS, lock};
 use crate::chart::{self, Line, Panel};
 use crate::named_bug;
 use crate::output::{self, EXIT_CHECK_FAILED};
@@ -25,7 +25,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_millis(2_600);
 const CRASHES_ONE_IN: usize = 10;
 /// The number of lifetimes between checks of the data. One permanent peer then restarts, but never
-/// the first, whose tables and timers see the whole run.
+/// the last, whose tables and timers see the whole run.
 const CHECK_EVERY: usize = 50;
 /// The number of carts that exist at a time, so that the data does not grow.
 const CARTS: u64 = 16;
@@ -43,7 +43,7 @@ pub(crate) struct ChurnArgs {
     /// Number of process lifetimes; costs must be steady after a tenth of them
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..))]
     lifetimes: u32,
-    /// Run 8 peers with limits that 40 lifetimes reach
+    /// Run 11 peers with limits that 40 lifetimes reach
     #[arg(long)]
     small: bool,
     /// Divide the limits of the tables of departed processes by this, which makes the run faster
@@ -136,13 +136,13 @@ impl Churn {
             limits.retirements_max /= divisor;
             limits.markers_max /= divisor;
             // Writers are pruned only once they exceed both the count and the age.
-            sim.set_writer_retention(age / args.shrink.into(), writers / divisor);
+            sim.set_writer_retention(age / u32::from(args.shrink), writers / divisor);
         }
         sim.set_retirement(limits);
         let mut fleet = Fleet::start(sim, args.seed, None)?;
         // Under loss, a crash may take records with it, and a flush is then correct.
         fleet.sim.mend();
-        let pods_max = if args.small { 8 } else { 20 } - SLOTS;
+        let pods_max = if args.small { 11 } else { 20 } - REGIONS.len() * SLOTS;
         let (pods, join_bytes) = (VecDeque::new(), VecDeque::new());
         Ok(Self { fleet, pods, pods_max, started: 0, join_bytes, flush: None })
     }
@@ -158,7 +158,7 @@ impl Churn {
         }
         if self.started.is_multiple_of(CHECK_EVERY) {
             self.check()?;
-            let place = Place { region: 0, slot: 1 + self.started / CHECK_EVERY % (SLOTS - 1) };
+            let place = Place { region: 0, slot: self.started / CHECK_EVERY % (SLOTS - 1) };
             self.fleet.restart(place, "kept")?;
             self.fleet.ended.drain(..).for_each(|process| self.fleet.sim.recycle(process.peer));
         }
