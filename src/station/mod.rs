@@ -232,6 +232,7 @@ impl Station {
                 .any(|(it, state)| state != MemberState::Left && it.name != node.config().name)
         };
         !self.confirmed && has_records && (self.other_seeds > 0 || has_members())
+            || node.has_stranded_records()
     }
 
     /// Releases the callers that wait for the peer to stop.

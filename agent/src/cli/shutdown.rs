@@ -171,7 +171,7 @@ async fn save_and_leave(
 async fn leave(mesh: &Mesh) -> Departure {
     match timeout(LEAVE_TIMEOUT, mesh.leave()).await {
         Ok(report)
-            if report.confirmed || !report.undelivered && mesh.metrics().records_issued == 0 =>
+            if !report.undelivered && (report.confirmed || mesh.metrics().records_issued == 0) =>
         {
             info!(confirmed = report.confirmed, waited = ?report.waited, "left");
             Departure::Delivered

@@ -34,6 +34,11 @@ impl Horizon {
         self.tracked.get(&origin).is_some_and(|proofs| !proofs.live && proofs.is_listed)
     }
 
+    /// Returns the latest time at which an origin is known to have been in contact with the mesh.
+    pub(crate) fn last_contact(&self, origin: Origin) -> Option<Instant> {
+        self.tracked.get(&origin)?.latest
+    }
+
     /// Closes a stream at the head that its leaving origin announced.
     pub(crate) fn farewell(&mut self, origin: Origin, head: Seq, now: Instant) {
         self.learn(origin, now);

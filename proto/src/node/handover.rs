@@ -11,6 +11,7 @@ use super::{Node, PacketSource};
 use crate::admit::Standing;
 use crate::id::{Origin, PeerId, Seq};
 use crate::limits::HEADS_MAX;
+use crate::member::MemberState;
 use crate::time::{Instant, Now};
 use crate::wire::section::{Head, Heads};
 
@@ -23,6 +24,9 @@ const RECIPIENTS_MAX: usize = 2;
 /// The number of streams in one request, in up to 64 sections. The others follow once these
 /// are accepted.
 const REQUESTED_MAX: usize = 64 * HEADS_MAX;
+/// A member that was in contact this long after a record counts as having it. That is two rounds
+/// of freshness queries, which reveal a missing record, in the largest mesh.
+const SPREAD_TIME: Duration = Duration::from_secs(2);
 
 /// The progress of a leaving peer's handover.
 #[derive(Debug, Default)]
@@ -33,6 +37,8 @@ pub(super) struct Handover {
     leavers: BTreeSet<PeerId>,
     next_request_at: Instant,
     interval: Duration,
+    /// See [`Node::has_stranded_records`].
+    has_stranded: bool,
 }
 
 impl Handover {
@@ -61,6 +67,32 @@ impl Node {
     #[must_use]
     pub fn pending_handovers(&self) -> usize {
         self.handover.pending.len()
+    }
+
+    /// Returns `true` if this peer has left with records of departed origins that no member
+    /// accepted, while a member that may lack them was out of reach.
+    #[must_use]
+    pub const fn has_stranded_records(&self) -> bool {
+        self.handover.has_stranded
+    }
+
+    /// Ends the handover. Without an heir, nothing remains pending.
+    pub(super) fn end_handover(&mut self, has_heir: bool) {
+        let orphans = self.handover.pending.keys().filter(|&&origin| !self.may_publish(origin));
+        let latest = orphans.map(|&origin| self.streams.moved_at(origin) + SPREAD_TIME).max();
+        let members = self.members().filter(|(_, state)| *state != MemberState::Left);
+        let has_stranded = members.map(|(it, _)| it.origin()).any(|member| {
+            member != self.origin()
+                && self.may_publish(member)
+                && !self.handover.leavers.contains(&member.peer)
+                // An earlier release pulls the records, but does not accept them.
+                && !self.retirements.is_unsupported_by(member)
+                && self.horizon.last_contact(member) < latest
+        });
+        self.handover.has_stranded = has_stranded;
+        if !has_heir {
+            self.handover.pending.clear();
+        }
     }
 
     pub(super) fn begin_handover(&mut self) {

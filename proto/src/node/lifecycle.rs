@@ -13,7 +13,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Node;
-use super::handover::Handover;
 use crate::event::{FlushReason, Output};
 use crate::id::PeerId;
 use crate::limits::{DIRECT_RECEIVERS_MAX, INTRODUCTION_PATIENCE};
@@ -269,9 +268,7 @@ impl Node {
             self.request_handover(now);
             return;
         }
-        if !has_heir {
-            self.handover = Handover::default();
-        }
+        self.end_handover(has_heir);
         // The peer that acknowledged the records may have left, and handed them back.
         let confirmed = confirmed && !self.handover.is_pending(self.streams.own());
         self.lifecycle = Lifecycle::Left;

@@ -54,3 +54,23 @@ fn leave_reports_records_that_a_crashed_member_cannot_confirm() {
     let report = invalidate_and_leave(&mut sim, a);
     assert!(!report.confirmed && report.undelivered, "{report:?}");
 }
+
+#[test]
+fn leave_reports_records_of_a_departed_program_that_a_member_cannot_reach() {
+    // The member is still live at first, then down, and finally the stream is retired.
+    for (pause, is_cut_first) in [(0, true), (7, true), (20, true), (0, false)] {
+        let (mut sim, [a, b]) = servers();
+        let program = sim.start("program");
+        sim.run_for(5 * SECOND);
+        let (near, far) = ([a, program].map(|peer| sim.host(peer)), [sim.host(b)]);
+        sim.split(&near, &far, is_cut_first);
+        assert!(invalidate_and_leave(&mut sim, program).confirmed);
+        if !is_cut_first {
+            sim.run_for(30 * SECOND);
+            sim.split(&near, &far, true);
+        }
+        sim.run_for(pause * SECOND);
+        let mesh = sim.mesh(a);
+        assert_eq!(sim.block_on(mesh.leave()).undelivered, is_cut_first, "after {pause} s");
+    }
+}
