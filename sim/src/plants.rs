@@ -18,13 +18,15 @@ const STRONG_SEEDS: u64 = 200;
 /// Number of seeds for `replaces-lapsed`, which needs a snapshot, a partition and a fast clock.
 const LAPSED_SEEDS: u64 = 200;
 /// The bugs of strong mode that random runs expose. Scripted tests detect these and all others.
-const STRONG_BUGS: [Bug; 6] = [
+const STRONG_BUGS: [Bug; 8] = [
     Bug::UnconfirmedReads,
     Bug::EarlyAcknowledgement,
     Bug::NoDeduplication,
     Bug::UnconditionalExpiry,
     Bug::LateLockDeadline,
     Bug::SkipsInvalidationWait,
+    Bug::IgnoresRivals,
+    Bug::IgnoresWitnesses,
 ];
 
 /// Seeds that exposed a bug late in its search, and are therefore tried first. A change to the

@@ -98,6 +98,9 @@ impl Source {
         add("gateway", Severity::Warning, &self.registry.gateway_warnings.load());
         add("process", Severity::Warning, &self.registry.warnings());
         add("process", Severity::Warning, log::warning().as_slice());
+        if let Some(problem) = self.registry.strong_problem.load().as_deref() {
+            add("strong", Severity::Critical, std::slice::from_ref(problem));
+        }
         add("ignored_settings", Severity::Info, self.settings_warning.as_slice());
         // In a fork, the table's lock may be held forever.
         if self.publisher.is_here() {

@@ -94,6 +94,8 @@ pub(crate) struct Registry {
     pub(crate) discovered: ArcSwap<Discovered>,
     /// The text of the finding `alone`, while this peer has it.
     pub(crate) isolation: ArcSwapOption<String>,
+    /// Why this peer refuses to use the voters that it reaches, if it does.
+    pub(crate) strong_problem: ArcSwapOption<String>,
     /// Why this peer does not serve replicated values, if it does not.
     pub(crate) refusal: ArcSwapOption<String>,
     /// The current warnings of this peer's gateway, if it runs one.
@@ -128,6 +130,7 @@ impl Registry {
             key_traces: KeyTraces::new(),
             discovered: ArcSwap::default(),
             isolation: ArcSwapOption::empty(),
+            strong_problem: ArcSwapOption::empty(),
             refusal: ArcSwapOption::empty(),
             gateway_warnings: ArcSwap::default(),
             region_traffic: Mutex::default(),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use weft_strong::{CallId, Error, Outage, Reply, Request, Status};
+use weft_strong::{BackupFile, CallId, Error, Outage, Reply, Request, Status};
 
 use super::inbox::{Inbox, Input};
 use super::slot::{Sender, Slot};
@@ -76,8 +76,21 @@ impl Client {
         &self,
         timeout: Duration,
     ) -> impl Future<Output = Result<Vec<u8>, Error>> + Send + use<> {
+        let file = self.backup_in_parts(timeout);
+        async move { Ok(file.await?.into_bytes()) }
+    }
+
+    /// Like [`backup`](Self::backup), but encodes the file as it is read, which halves the memory.
+    ///
+    /// # Errors
+    ///
+    /// Returns an [`Error`] if the copy is not complete within `timeout`.
+    pub fn backup_in_parts(
+        &self,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<BackupFile, Error>> + Send + use<> {
         let backup = self.submit(|sender| Input::Backup(timeout, sender));
-        async move { Ok(backup.await?.encode()) }
+        async move { Ok(backup.await?.into()) }
     }
 
     fn submit<T>(&self, input: impl FnOnce(Sender<T>) -> Input) -> Pending<T> {

@@ -96,7 +96,9 @@ impl Drop for Disk {
 ///
 /// The new group may lack acknowledged writes. It has no sessions or locks, and grants no lock for
 /// [`LOCK_TTL_MAX`](super::limits::LOCK_TTL_MAX), because earlier holders may still be running.
-/// Voters of the old group stop permanently when they meet it.
+/// It gives way if the mesh has a working group when it first starts. Otherwise voters of the old
+/// group stop when they meet it, and their directories can still be recovered. The state that a
+/// backup replaces is saved in `dir` as `replaced-GROUP.backup`.
 ///
 /// # Errors
 ///

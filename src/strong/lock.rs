@@ -106,7 +106,7 @@ impl Lock {
     }
 
     /// Sets how long joining the queue may take. Defaults to 5 seconds. The wait in the queue has
-    /// no limit; drop the future to end it.
+    /// no limit, and continues through outages; drop the future to end it.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
@@ -126,7 +126,8 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// Fails like [`acquire`](Self::acquire).
+    /// Fails like [`acquire`](Self::acquire), and with [`Error::Unavailable`] while a recovered
+    /// group grants no locks.
     pub async fn try_acquire(mut self) -> Result<Option<LockGuard>, Error> {
         self.spec.waits = false;
         self.request().await

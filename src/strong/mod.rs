@@ -55,8 +55,8 @@ mod txn;
 mod values;
 
 pub use weft_strong::{
-    DirectoryError, Error, Holder, Metrics, Outage, Recovered, Role, Status, Usage, VoterMetrics,
-    VoterStatus, check_voters, limits,
+    BackupFile, DirectoryError, Error, Holder, Metrics, Outage, Recovered, Role, Status, Usage,
+    VoterMetrics, VoterStatus, check_voters, limits,
 };
 
 pub use self::client::{Call, Client};

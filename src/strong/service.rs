@@ -103,9 +103,12 @@ impl Service {
         let update = self.extension.as_mut().map(Extension::poll).unwrap_or_default();
         // Times to live count from this reading, so it must follow the collection of the inputs.
         let now = self.inbox.now();
+        // Read first, so that a seed that answers during this pass ends only one of the two waits.
+        let awaits_seeds = self.awaits_seeds();
         self.discovering_until = self.discovery_end().filter(|&end| now < end);
         let is_discovering = update.is_discovering || self.discovering_until.is_some();
         self.node.begin(Now { at: now, wall_us }, is_discovering);
+        self.node.set_awaits_seeds(awaits_seeds);
         self.node.set_isolation(self.registry.isolation.load_full());
 
         if let Some(result) = self.written.take() {
@@ -171,6 +174,11 @@ impl Service {
         gossiped.map(|at| at + GOSSIP_WAIT).max(contacted)
     }
 
+    fn awaits_seeds(&self) -> bool {
+        let discovered = self.registry.discovered.load();
+        discovered.last_met_at.is_none() && !discovered.silent_seeds.is_empty()
+    }
+
     fn handle_event(&mut self, event: Event) {
         match event {
             Event::Up { member, .. } | Event::Reset(member) => self.node.handle_connected(member),
@@ -215,8 +223,12 @@ impl Service {
     /// Performs the node's outputs. Messages go last, so that no peer receives an acknowledgement
     /// before the local effect that it reports.
     fn perform_outputs(&mut self) {
+        let metrics = self.node.metrics();
+        if self.registry.strong_problem.load().as_deref() != metrics.problem.as_ref() {
+            self.registry.strong_problem.store(metrics.problem.clone().map(Arc::new));
+        }
         // A caller that has its reply finds it counted.
-        self.inbox.set_metrics(self.node.metrics());
+        self.inbox.set_metrics(metrics);
         while let Some(output) = self.node.poll_output() {
             match output {
                 Output::Send(to, message) => self.sends.push((to, message)),

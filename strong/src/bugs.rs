@@ -33,6 +33,12 @@ pub enum Bug {
     SkipsLeaseWait,
     /// The first voter creates a group without asking the others.
     BootstrapsAlone,
+    /// A group serves, and peers follow a recovered one, although another group is working.
+    IgnoresRivals,
+    /// A leader serves although it lacks a revision that a client has seen.
+    IgnoresWitnesses,
+    /// A voter that loads its state counts the times to live of values afresh.
+    RestartRenewsValues,
 }
 
 impl Bug {
@@ -53,6 +59,9 @@ impl Bug {
         Self::SkipsInvalidationWait,
         Self::SkipsLeaseWait,
         Self::BootstrapsAlone,
+        Self::IgnoresRivals,
+        Self::IgnoresWitnesses,
+        Self::RestartRenewsValues,
     ];
 
     /// Returns whether this is the injected bug.

@@ -7,18 +7,26 @@ use std::time::Duration;
 
 use crate::bugs::Bug;
 use crate::event::{Now, Output};
+use crate::group::Membership;
 use crate::message::{Announcement, Link, Message, ToClient, ToVoter};
+
+/// The most voters whose versions are remembered. Only former members add to the real ones.
+const VERSIONS_MAX: usize = 64;
 
 pub(crate) struct Context {
     pub(crate) now: Duration,
     pub(crate) wall_us: u64,
     pub(crate) is_discovering: bool,
+    /// Whether this peer has seeds, but has met no other peer.
+    pub(crate) awaits_seeds: bool,
     /// Why this peer cannot find any other, with the remedy.
     pub(crate) isolation: Option<Arc<String>>,
     pub(crate) rng: fastrand::Rng,
     pub(crate) bug: Option<Bug>,
     /// The last announcement of each connected peer that has a voter, including this peer.
     pub(crate) voters: BTreeMap<Link, Announcement>,
+    /// The last version that each voter has announced, which outlives its link.
+    versions: BTreeMap<u64, u32>,
     pub(crate) messages: Vec<(Link, Message)>,
     pub(crate) outputs: Vec<Output<Infallible>>,
 }
@@ -29,10 +37,12 @@ impl Context {
             now: now.at,
             wall_us: now.wall_us,
             is_discovering: true,
+            awaits_seeds: false,
             isolation: None,
             rng: fastrand::Rng::with_seed(seed),
             bug,
             voters: BTreeMap::new(),
+            versions: BTreeMap::new(),
             messages: Vec::new(),
             outputs: Vec::new(),
         }
@@ -45,6 +55,18 @@ impl Context {
     /// Returns a random ID, which is never zero.
     pub(crate) fn new_id(&mut self) -> u64 {
         self.rng.u64(1..)
+    }
+
+    pub(crate) fn note_announcement(&mut self, from: Link, announcement: Announcement) {
+        if self.versions.len() >= VERSIONS_MAX {
+            self.versions.retain(|&id, _| self.voters.values().any(|it| it.member.id == id));
+        }
+        self.versions.insert(announcement.member.id, announcement.version);
+        self.voters.insert(from, announcement);
+    }
+
+    pub(crate) fn all_have_version(&self, members: &Membership, version: u32) -> bool {
+        members.all().all(|member| self.versions.get(&member.id) >= Some(&version))
     }
 
     /// Iterates over the connected voters of a group, oldest link first.

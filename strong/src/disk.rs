@@ -15,7 +15,7 @@ pub struct Identity {
     pub member: Member,
     /// The group, once the voter has joined one.
     pub group: Option<Group>,
-    /// Whether the voter has met a group that was recovered from its own, and must never run again.
+    /// Whether the voter has given way to another group, and must not run again unless recovered.
     pub is_superseded: bool,
 }
 
@@ -79,7 +79,8 @@ pub struct Stored {
     pub identity: Option<Identity>,
     /// The term, vote and commit index.
     pub hard_state: HardState,
-    /// The state at the last checkpoint. It is empty until the voter has a log.
+    /// The state at the last checkpoint. It is empty until the voter has a log. A value under the
+    /// empty key is not part of the state, but holds the ages of the log's entries.
     pub rows: BTreeMap<RowKey, Row>,
     /// The entries after the last checkpoint.
     pub entries: Vec<LogEntry>,

@@ -57,6 +57,17 @@ impl Membership {
         self.voters.iter().chain(&self.outgoing).any(|member| member.id == id)
     }
 
+    /// Returns the problem of a voter that was started with `list`, if it could found a group alone.
+    pub(crate) fn check_list(&self, voter: &Member, list: &[String]) -> Option<String> {
+        (list.len() == 1 && self.voters.len() > 1 && self.is_voter(voter.id)).then(|| {
+            format!(
+                "voter {} lists only itself, so without its directory it could create a second \
+                 group; restart it with all voters in --voters",
+                voter.name
+            )
+        })
+    }
+
     pub(crate) fn voter_named(&self, name: &str) -> Option<&Member> {
         self.voters.iter().find(|member| member.name == name)
     }

@@ -10,7 +10,7 @@ use crate::disk::{DiskWrite, HardState, Identity, Stored};
 use crate::event::{Backup, Config, Now, Output, VoterConfig};
 use crate::group::{Group, Member};
 use crate::limits::{CALL_TIMEOUT, LOCK_TTL_MIN};
-use crate::message::{Announcement, Message, ToVoter, VERSION};
+use crate::message::{Announcement, Message, ToClient, ToVoter, VERSION};
 use crate::node::Node;
 use crate::request::{Command, LockSpec, Query, Request};
 use crate::row::Row;
@@ -103,6 +103,7 @@ impl Host {
             self.may_stop |= matches!(
                 postcard::from_bytes(message),
                 Ok(Message::Announce(_)
+                    | Message::ToClient(ToClient::RolledBack)
                     | Message::ToVoter(
                         _,
                         ToVoter::Raft(_) | ToVoter::Snapshot { .. } | ToVoter::Accept { .. }

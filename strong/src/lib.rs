@@ -21,9 +21,11 @@ pub mod limits;
 mod message;
 mod node;
 mod request;
+mod rivals;
 mod row;
 mod state;
 mod status;
+mod timeline;
 mod transfer;
 mod txn;
 mod voter;
@@ -31,7 +33,7 @@ mod voter;
 pub use bytes::Bytes;
 
 pub use crate::bugs::Bug;
-pub use crate::directory::{Directory, DirectoryError, Recovered, recover};
+pub use crate::directory::{BackupFile, Directory, DirectoryError, Recovered, recover};
 pub use crate::disk::{Checkpoint, DiskWrite, HardState, Identity, LogEntry, Stored};
 pub use crate::error::{Error, Outage};
 pub use crate::event::{

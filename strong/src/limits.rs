@@ -14,6 +14,9 @@ pub const TXN_OPS_MAX: usize = 128;
 pub const PREFIX_DELETIONS_MAX: usize = 10_000;
 /// The size of a group's state, which every voter keeps in memory.
 pub const STATE_BYTES_MAX: usize = 256 << 20;
+/// Lock requests may take this much beyond [`STATE_BYTES_MAX`], so that values cannot crowd them
+/// out. It holds [`LOCK_REQUESTS_MAX`] requests whose name and value have 128 bytes.
+pub const LOCK_RESERVE_BYTES: usize = 16 << 20;
 /// The bytes charged to the state for each value, result or lock request, besides its content.
 pub const ITEM_OVERHEAD_BYTES: usize = 128;
 /// The most open sessions. Each process that writes has one.

@@ -14,11 +14,12 @@ use crate::request::{Command, Position, Query, VoterChange};
 use crate::row::Row;
 use crate::state::Outcome;
 use crate::status::{Role, Usage};
+use crate::timeline::Ages;
 use crate::txn::Key;
 
 /// The newest kind of log entry that this release applies. A leader must not propose a newer kind
 /// until every member has announced its version.
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 2;
 
 /// A channel to a peer, from its opening until its next loss of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -51,7 +52,7 @@ pub(crate) struct Announcement {
     pub(crate) term: u64,
     pub(crate) membership: Membership,
     pub(crate) problem: Option<String>,
-    /// A change of the remaining fields does not cause an announcement.
+    /// A change of the remaining fields does not cause an announcement, except the group's first.
     pub(crate) applied: u64,
     pub(crate) usage: Usage,
 }
@@ -74,6 +75,8 @@ pub(crate) enum ToClient {
     Grant(LeaseTicket, (u64, u64)),
     /// The voter's monotonic clock. It precedes each announcement and each refusal for lateness.
     Clock(Duration),
+    /// The group lacks what the client has [seen](ToVoter::Seen).
+    RolledBack,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -110,6 +113,19 @@ pub(crate) enum ToVoter {
     EndLease,
     /// An attempt that must not start from this time on, by the voter's clock.
     AttemptUntil(u64, Duration, Attempt),
+    /// Precedes a client's first request to each leader.
+    Seen(Seen),
+    AskAges,
+    Ages(Ages),
+}
+
+/// The highest term and revision in the replies that a client has had from its group.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Seen {
+    pub(crate) term: u64,
+    pub(crate) revision: u64,
+    /// Whether a leader was found to lack them. Later writes can hide that.
+    pub(crate) is_lost: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -64,6 +64,12 @@ impl<P: Copy + Ord> Node<P> {
         self.cx.isolation = isolation;
     }
 
+    /// Reports whether this peer has seeds but has met no other peer. A voter creates no group
+    /// meanwhile, because the mesh may have one.
+    pub const fn set_awaits_seeds(&mut self, awaits_seeds: bool) {
+        self.cx.awaits_seeds = awaits_seeds;
+    }
+
     /// Reports that the channel to a peer has opened, or has restarted after a loss.
     pub fn handle_connected(&mut self, peer: P) {
         self.handle_disconnected(peer);
@@ -212,7 +218,7 @@ impl<P: Copy + Ord> Node<P> {
     fn dispatch(&mut self, from: Link, message: Message) {
         match message {
             Message::Announce(announcement) => {
-                self.cx.voters.insert(from, *announcement);
+                self.cx.note_announcement(from, *announcement);
                 self.client.handle_announcement(from, &mut self.cx);
             }
             Message::Probe => self.announce_to(from),

@@ -87,7 +87,12 @@ pub struct Status {
     /// Whether there is a leader, and a majority of the voters works.
     pub is_available: bool,
     /// Whether, in addition, every voter works and is up to date and no change of the voters is in
-    /// progress. Only then should another voter be restarted.
+    /// progress. The next change of the voters can then begin.
+    #[serde(default)]
+    pub is_settled: bool,
+    /// Whether, in addition, every kind of call works, the mesh has no other group, and any one
+    /// voter can stop, unless the group is meant to have only one. Only then should a voter be
+    /// restarted.
     pub is_healthy: bool,
     /// The members, and other peers with a voter directory, sorted by name.
     pub voters: Vec<VoterStatus>,
@@ -117,6 +122,8 @@ pub struct Metrics {
     pub has_leader: bool,
     /// How often this peer has learnt of a new leader.
     pub leader_changes: u64,
+    /// The reason why this peer refuses to use the voters that it reaches, with the remedy.
+    pub problem: Option<String>,
     /// The state of this peer's voter, if it has one.
     pub voter: Option<VoterMetrics>,
 }
@@ -139,6 +146,6 @@ pub struct VoterMetrics {
     pub disk_time: std::time::Duration,
     /// The number of snapshots that it has installed.
     pub snapshots_installed: u64,
-    /// The reason why it has stopped or cannot join, with the remedy.
+    /// The reason why it has stopped, cannot join or does not serve every call, with the remedy.
     pub problem: Option<String>,
 }

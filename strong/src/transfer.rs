@@ -1,5 +1,7 @@
 //! Sends and receives a state in chunks, for snapshots and backups.
 
+use std::iter::Peekable;
+
 use crate::limits::{ITEM_OVERHEAD_BYTES, STATE_BYTES_MAX};
 use crate::message::Chunk;
 use crate::row::Row;
@@ -7,15 +9,15 @@ use crate::row::Row;
 /// Small results are stored even in a full state, so a transfer can exceed the state's limit.
 const TRANSFER_BYTES_MAX: usize = 4 * STATE_BYTES_MAX;
 
-#[derive(Debug)]
 pub(crate) struct Sender {
-    rows: std::vec::IntoIter<Row>,
+    rows: Peekable<Box<dyn Iterator<Item = Row> + Send + Sync>>,
     number: u64,
 }
 
 impl Sender {
-    pub(crate) fn new(rows: Vec<Row>) -> Self {
-        Self { rows: rows.into_iter(), number: 0 }
+    pub(crate) fn new(rows: impl Iterator<Item = Row> + Send + Sync + 'static) -> Self {
+        let rows: Box<dyn Iterator<Item = Row> + Send + Sync> = Box::new(rows);
+        Self { rows: rows.peekable(), number: 0 }
     }
 
     /// Returns the next rows, which have about `bytes` bytes, unless all have been sent.
@@ -28,27 +30,32 @@ impl Sender {
             rows.push(row);
         }
         self.number += 1;
-        let is_last = self.rows.len() == 0;
+        let is_last = self.rows.peek().is_none();
         (!rows.is_empty()).then(|| Chunk { number: self.number - 1, rows, is_last })
     }
 }
 
+/// Collects the rows of a transfer in a `T`.
 #[derive(Debug, Default)]
-pub(crate) struct Receiver {
-    rows: Vec<Row>,
+pub(crate) struct Receiver<T> {
+    rows: T,
     bytes: usize,
     expected: u64,
 }
 
-pub(crate) enum Received {
+pub(crate) enum Received<T> {
     Part,
-    Complete(Vec<Row>),
+    Complete(T),
     /// A chunk is missing, or the state is too large.
     Broken,
 }
 
-impl Receiver {
-    pub(crate) fn receive(&mut self, chunk: Chunk) -> Received {
+impl<T: Default> Receiver<T> {
+    pub(crate) fn receive(
+        &mut self,
+        chunk: Chunk,
+        add: impl FnOnce(&mut T, Vec<Row>),
+    ) -> Received<T> {
         if chunk.number == 0 {
             *self = Self::default();
         }
@@ -59,7 +66,7 @@ impl Receiver {
             return Received::Broken;
         }
         self.expected += 1;
-        self.rows.extend(chunk.rows);
+        add(&mut self.rows, chunk.rows);
         if chunk.is_last { Received::Complete(std::mem::take(self).rows) } else { Received::Part }
     }
 }

@@ -10,7 +10,7 @@ use crate::limits::{KEY_BYTES_MAX, NAME_BYTES_MAX, TXN_BYTES_MAX, TXN_OPS_MAX};
 
 /// A key, or a key prefix, in a namespace. Keys of one namespace are ordered bytewise.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Key(Bytes);
+pub struct Key(pub(crate) Bytes);
 
 impl Key {
     /// Returns the key `key` of `namespace`.
@@ -38,10 +38,6 @@ impl Key {
     #[must_use]
     pub fn key(&self) -> &[u8] {
         self.split().1
-    }
-
-    pub(crate) fn starts_with(&self, prefix: &Self) -> bool {
-        self.0.starts_with(&prefix.0)
     }
 
     pub(crate) const fn size(&self) -> usize {

@@ -1,8 +1,9 @@
 //! Elections: their speed, their stability, and the replay of runs that contain them.
 
+use weft::sim::Sim;
 use weft::sim::strong::play;
 
-use crate::cluster::{BUG, Cluster, ms, secs};
+use crate::cluster::{BUG, Cluster, NAMES, ms, secs};
 
 #[test]
 fn writes_resume_within_three_seconds_of_killing_the_leader() {
@@ -48,4 +49,24 @@ pub(crate) fn random_run_replays_exactly() {
     for seed in 1..=5 {
         assert_eq!(play(seed, BUG.get()), play(seed, BUG.get()), "a run did not replay");
     }
+}
+
+#[test]
+fn peer_without_a_link_to_the_leader_keeps_its_lock_and_writes() {
+    let mut cluster = Cluster { sim: Sim::new(1), lists: vec![Vec::new(); 4] };
+    // Unlike those of `Cluster::start`, these peers relay.
+    for (host, name) in NAMES[..4].iter().enumerate() {
+        let peer = cluster.sim.start(name);
+        if host < 3 {
+            cluster.sim.start_voter(peer, &NAMES[..3]);
+        }
+    }
+    let mut cluster = cluster.formed();
+    let guard = cluster.acquire(3, secs(3));
+    cluster.sim.split(&[cluster.leader()], &[3], true);
+    for value in 0..30 {
+        cluster.put(3, value).unwrap();
+        cluster.run(secs(1));
+    }
+    assert!(guard.is_held());
 }

@@ -5,7 +5,7 @@ use std::panic::catch_unwind;
 use weft::sim::Bug;
 
 use crate::cluster::BUG;
-use crate::{durability, failover, locks, membership, reads, sessions};
+use crate::{durability, failover, locks, membership, reads, recovery, sessions};
 
 /// Returns a scenario, and a part of the message with which the bug makes it fail.
 fn detector(bug: Bug) -> (fn(), &'static str) {
@@ -43,6 +43,14 @@ fn detector(bug: Bug) -> (fn(), &'static str) {
         Bug::SkipsLeaseWait => {
             (reads::new_leader_waits_for_read_leases_of_its_predecessor, "is stale")
         }
+        Bug::IgnoresRivals => {
+            (recovery::restore_on_one_host_does_not_replace_the_working_group, "backup is served")
+        }
+        Bug::IgnoresWitnesses => (
+            recovery::directory_from_a_copy_is_refused_until_the_witness_restarts,
+            "copy is served",
+        ),
+        Bug::RestartRenewsValues => (recovery::rolling_restart_does_not_renew_a_value, "overdue"),
         Bug::BootstrapsAlone => {
             (membership::empty_voters_do_not_outvote_the_survivor, "second group")
         }

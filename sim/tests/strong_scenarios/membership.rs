@@ -3,7 +3,7 @@
 use weft::strong::raw::{Reply, Request, VoterChange};
 use weft::strong::{Error, Role};
 
-use crate::cluster::{Cluster, NAMES, ms, secs, voters_of};
+use crate::cluster::{BUG, Cluster, NAMES, ms, secs, voters_of};
 
 fn remove(host: usize) -> Request {
     Request::Change(VoterChange::Remove(NAMES[host].into()))
@@ -13,7 +13,10 @@ fn remove(host: usize) -> Request {
 pub(crate) fn empty_voters_do_not_outvote_the_survivor() {
     // With `a` among them, the empty voters include the one that may create a group.
     for (survivor, wiped) in [(2, [0, 1]), (0, [1, 2])] {
+        // Only the restarted voters get an injected bug, so that the first group forms properly.
+        let bug = BUG.take();
         let mut cluster = Cluster::new(3, 0);
+        BUG.set(bug);
         cluster.put(0, 1).unwrap();
         cluster.run(ms(200));
         cluster.isolate(survivor, true);

@@ -1,11 +1,11 @@
 //! Disaster recovery from a backup, through a real voter directory.
 
 use weft::sim::Stored;
-use weft::strong::Role;
 use weft::strong::limits::LOCK_TTL_MAX;
+use weft::strong::{Op, Role};
 use weft_strong::{Backup, Directory, recover};
 
-use crate::cluster::{Cluster, secs};
+use crate::cluster::{Cluster, KEY, secs};
 
 /// Returns the directory of voter `a` of a group that is recovered from `backup`, at the time that
 /// the simulated wall clocks show.
@@ -35,7 +35,7 @@ fn recovery_from_old_backup_does_not_lower_revisions_or_tokens() {
     let stored = recovered(&cluster, &backup);
     cluster.sim.disk_mut(0).restore(stored);
     cluster.start(0);
-    cluster.wait_until_healthy();
+    cluster.wait("the successor serves", |it| it.status(0).is_available);
     assert_eq!(cluster.get(1), Ok(Some(1)));
     assert!(cluster.put(1, 50).unwrap() > old.token());
     // The old holder cannot be reached, so it trusts its lock for as long as it may.
@@ -54,13 +54,13 @@ fn old_voters_stop_for_good_when_they_meet_recovered_group() {
     let stored = recovered(&cluster, &backup);
     cluster.sim.disk_mut(0).restore(stored);
     cluster.start(0);
-    cluster.wait_until_healthy();
+    cluster.wait("the successor serves", |it| it.status(0).is_available);
     cluster.put(3, 2).unwrap();
     // `b` and `c` are a majority of the old group. The second time, they do not even meet `a`.
     for is_cut in [false, true] {
         cluster.isolate(0, is_cut);
         [1, 2].into_iter().for_each(|host| cluster.start(host));
-        cluster.run(secs(4));
+        cluster.run(secs(6));
         for host in [1, 2] {
             let voter = cluster.voter(host);
             assert_eq!(voter.role, Role::Stopped);
@@ -69,4 +69,52 @@ fn old_voters_stop_for_good_when_they_meet_recovered_group() {
         }
         [1, 2].into_iter().for_each(|host| cluster.crash(host));
     }
+}
+
+#[test]
+pub(crate) fn restore_on_one_host_does_not_replace_the_working_group() {
+    let mut cluster = Cluster::new(3, 1);
+    let backup = backup(&mut cluster, 3);
+    cluster.put(3, 1).unwrap();
+    cluster.crash(0);
+    let stored = recovered(&cluster, &backup);
+    cluster.sim.disk_mut(0).restore(stored);
+    cluster.start(0);
+    cluster.run(secs(10));
+    assert!((0..4).all(|host| cluster.get(host) == Ok(Some(1))), "the backup is served");
+}
+
+#[test]
+pub(crate) fn directory_from_a_copy_is_refused_until_the_witness_restarts() {
+    let mut cluster = Cluster::new(1, 1);
+    let copy = cluster.sim.disk_mut(0).stored().clone();
+    cluster.put(1, 1).unwrap();
+    cluster.crash(0);
+    cluster.sim.disk_mut(0).restore(copy);
+    cluster.start(0);
+    cluster.run(secs(5));
+    assert!(cluster.get(1).is_err() && cluster.get(0).is_err(), "the copy is served");
+    cluster.crash(1);
+    cluster.start(1);
+    assert_eq!(cluster.get(1), Ok(None));
+}
+
+#[test]
+pub(crate) fn rolling_restart_does_not_renew_a_value() {
+    let mut cluster = Cluster::new(3, 1);
+    let (values, written_at) = (cluster.values(3), cluster.sim.now());
+    cluster
+        .sim
+        .block_on(values.txn().and_then([Op::put_with_ttl(KEY, &1, secs(30))]).commit())
+        .unwrap();
+    for host in 0..3 {
+        cluster.crash(host);
+        cluster.run(secs(5));
+        cluster.start(host);
+        cluster.wait_until_healthy();
+    }
+    cluster.sim.run_to(written_at + secs(29));
+    assert_eq!(cluster.get(3), Ok(Some(1)));
+    cluster.run(secs(3));
+    assert_eq!(cluster.get(3), Ok(None), "the value is overdue");
 }

@@ -1,6 +1,6 @@
 //! Starts and stops the processes of a run, with their clients.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -23,6 +23,8 @@ pub(super) struct Hosts {
     pub(super) voters: RefCell<Vec<Vec<String>>>,
     /// The problems in the latest status, which explain a run that does not end.
     pub(super) problems: RefCell<Vec<String>>,
+    /// Whether the operator may have created a second group.
+    pub(super) may_give_way: Cell<bool>,
     resource: Rc<RefCell<Resource>>,
 }
 
@@ -35,6 +37,7 @@ impl Hosts {
             run,
             voters: RefCell::new(voters),
             problems: RefCell::default(),
+            may_give_way: Cell::new(false),
             resource: Rc::default(),
         }
     }
@@ -117,18 +120,38 @@ impl Hosts {
         LockClient { run: Rc::clone(&self.run), host, client, resource: Rc::clone(&self.resource) }
     }
 
-    /// Checks that a voter has stopped for no other reason than an injected I/O error, and counts
-    /// its snapshots. Call this at the end of its process.
+    /// Reads and writes through each host, until that succeeds.
+    pub(super) async fn use_everywhere(&self) {
+        for host in self.all() {
+            let client = self.client(host).expect("every fault has ended");
+            let values =
+                ValueClient::new(Rc::clone(&self.run), client.clone(), CALL_TIMEOUT, false);
+            // This peer may still have to rejoin the mesh.
+            while !values.read_all_and_write().await {
+                self.problems.replace(client.status().await.unwrap_or_default().problems);
+                self.run.sleep_ms(256..512).await;
+            }
+        }
+    }
+
+    /// Checks a voter, and counts its snapshots. Call this at the end of its process.
     pub(super) fn inspect(&self, host: usize) {
+        self.run.outcome.borrow_mut().snapshots +=
+            self.voter(host).map_or(0, |voter| voter.snapshots_installed);
+        self.check_running(host);
+    }
+
+    /// Checks that a voter has stopped for no other reason than an injected I/O error or a mistake.
+    pub(super) fn check_running(&self, host: usize) {
         let Some(voter) = self.voter(host) else { return };
-        self.run.outcome.borrow_mut().snapshots += voter.snapshots_installed;
         let problem = voter.problem.unwrap_or_default();
-        if voter.role == Role::Stopped && !problem.contains("simulated disk") {
+        let has_given_way = self.may_give_way.get() && problem.contains("join the current group");
+        if voter.role == Role::Stopped && !problem.contains("simulated disk") && !has_given_way {
             self.run.report(format_args!("voter {} has stopped: {problem}", NAMES[host]));
         }
     }
 
-    fn voter(&self, host: usize) -> Option<VoterMetrics> {
+    pub(super) fn voter(&self, host: usize) -> Option<VoterMetrics> {
         let peer = self.peer(host)?;
         self.run.sim().strong_metrics(peer)?.voter
     }

@@ -7,6 +7,7 @@ mod executor;
 mod faults;
 mod hosts;
 mod locks;
+mod mistakes;
 mod operator;
 mod plan;
 mod run;
@@ -16,14 +17,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use weft_strong::Bug;
-use weft_strong::limits::CALL_TIMEOUT;
 
 use self::hosts::Hosts;
 pub use self::plan::Plan;
 use self::plan::WORKLOAD;
 pub use self::run::Outcome;
 use self::run::Run;
-use self::values::ValueClient;
 use super::findings::catch_panic;
 
 /// The virtual time after the last fault within which all checks must be complete.
@@ -46,7 +45,12 @@ fn run(plan: Plan, bug: Option<Bug>) -> Outcome {
         run.executor.spawn("fault", None, faults::inject(Rc::clone(&hosts), fault));
     }
     run.executor.spawn("operator", None, operate(Rc::clone(&hosts)));
-    let unfinished = run.executor.run(run.executor.now() + WORKLOAD + RECOVERY_TIMEOUT);
+    let mut unfinished = run.executor.run(run.executor.now() + WORKLOAD + RECOVERY_TIMEOUT);
+    if unfinished.is_empty() {
+        hosts.all().into_iter().for_each(|host| hosts.check_running(host));
+        run.executor.spawn("mistake", None, mistakes::commit(Rc::clone(&hosts)));
+        unfinished = run.executor.run(run.executor.now() + RECOVERY_TIMEOUT);
+    }
     if !unfinished.is_empty() {
         let problems = hosts.problems.borrow();
         run.report(format_args!("{unfinished:?} did not finish; the last status had {problems:?}"));
@@ -67,16 +71,8 @@ async fn operate(hosts: Rc<Hosts>) {
         operator::change_voters(&hosts).await;
     }
     run.executor.sleep(WORKLOAD.saturating_sub(run.now()) + Duration::from_millis(1)).await;
-    operator::wait_until_healthy(&hosts).await;
-    for host in hosts.all() {
-        let client = hosts.client(host).expect("every fault has ended");
-        let values = ValueClient::new(Rc::clone(run), client.clone(), CALL_TIMEOUT, false);
-        // This peer may still have to rejoin the mesh.
-        while !values.read_all_and_write().await {
-            hosts.problems.replace(client.status().await.unwrap_or_default().problems);
-            run.sleep_ms(256..512).await;
-        }
-    }
+    operator::wait_until_settled(&hosts).await;
+    hosts.use_everywhere().await;
     let locks = hosts.lock_client(0);
     while let Err(error) = locks.hold().await {
         hosts.problems.replace(vec![error.to_string()]);

@@ -11,12 +11,12 @@ use super::hosts::{Hosts, NAMES};
 const VOTERS_MAX: usize = 5;
 
 /// Changes the voters until the workload ends. As the runbook demands, each change waits until the
-/// group is healthy.
+/// previous one has settled.
 pub(super) async fn change_voters(hosts: &Hosts) {
     let run = &hosts.run;
     loop {
         run.sleep_ms(512..4_096).await;
-        let voters = voters_of(&wait_until_healthy(hosts).await);
+        let voters = voters_of(&wait_until_settled(hosts).await);
         if !run.is_working() {
             return;
         }
@@ -55,10 +55,10 @@ pub(super) async fn change_voters(hosts: &Hosts) {
     }
 }
 
-/// Asks random peers for the status until one reports a healthy group.
-pub(super) async fn wait_until_healthy(hosts: &Hosts) -> Status {
+/// Asks random peers for the status until one reports that all voters work and are up to date.
+pub(super) async fn wait_until_settled(hosts: &Hosts) -> Status {
     loop {
-        if let Some(status) = status(hosts).await.filter(|status| status.is_healthy) {
+        if let Some(status) = status(hosts).await.filter(|status| status.is_settled) {
             return status;
         }
         hosts.run.sleep_ms(256..512).await;
@@ -87,7 +87,7 @@ async fn complete(hosts: &Hosts, change: VoterChange, target: &BTreeSet<String>)
             }
         }
         hosts.run.sleep_ms(256..512).await;
-        if status(hosts).await.is_some_and(|it| it.is_healthy && voters_of(&it) == *target) {
+        if status(hosts).await.is_some_and(|it| it.is_settled && voters_of(&it) == *target) {
             return;
         }
     }

@@ -51,6 +51,28 @@ impl FaultKind {
     ];
 }
 
+/// What the operator does wrong after the faults have ended.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Mistake {
+    /// Recovers an older state on one host, without stopping the voters.
+    RestoresBesideGroup,
+    /// Starts a host that is cut off with an empty directory, and only itself as a voter.
+    WipesLoneFounder,
+    /// Replaces all directories with older copies.
+    RestoresCopies,
+    /// Recovers the directory of every voter.
+    RecoversEverywhere,
+}
+
+impl Mistake {
+    const ALL: [Self; 4] = [
+        Self::RestoresBesideGroup,
+        Self::WipesLoneFounder,
+        Self::RestoresCopies,
+        Self::RecoversEverywhere,
+    ];
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Fault {
     pub(super) kind: FaultKind,
@@ -71,6 +93,7 @@ pub struct Plan {
     /// Whether peers relay for each other. That hides most broken links from Raft, so it is rare.
     pub(super) has_relays: bool,
     pub(super) faults: Vec<Fault>,
+    pub(super) mistake: Mistake,
     /// The source of the run's remaining choices.
     pub(super) rng: Draw,
 }
@@ -104,6 +127,7 @@ impl Plan {
             changes_voters: rng.chance(0.5),
             has_relays: seed.is_multiple_of(5),
             faults,
+            mistake: *Draw::new(seed).pick(&Mistake::ALL),
             rng,
         }
     }
@@ -117,8 +141,8 @@ impl fmt::Display for Plan {
         writeln!(
             f,
             "leased reads: {has_leases}, slewed clocks: {has_slewed_clocks}, voter changes: \
-             {changes_voters}, relays: {}",
-            self.has_relays
+             {changes_voters}, relays: {}, mistake: {:?}",
+            self.has_relays, self.mistake
         )?;
         self.faults.iter().try_for_each(|Fault { kind, from, duration }| {
             let (from, to) = (from.as_secs_f64(), (*from + *duration).as_secs_f64());

@@ -73,7 +73,7 @@ struct Call {
     attempt: Option<u64>,
     /// Whether an earlier attempt has ended without an outcome.
     is_in_doubt: bool,
-    backup: Receiver,
+    backup: Receiver<Vec<Row>>,
 }
 
 #[derive(Debug, Default)]
@@ -224,7 +224,7 @@ impl Calls {
     pub(super) fn handle_chunk(&mut self, attempt: (Link, u64), chunk: Chunk, cx: &mut Context) {
         let group = self.target.map_or(0, |target| target.group);
         let Some((number, call)) = self.call_of(attempt) else { return };
-        match call.backup.receive(chunk) {
+        match call.backup.receive(chunk, Vec::extend) {
             Received::Part => cx.send_to_voter(attempt.0, group, ToVoter::NextChunk(attempt.1)),
             Received::Broken => self.handle_outcome(attempt, Outcome::Deferred, cx),
             Received::Complete(rows) => {

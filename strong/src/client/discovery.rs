@@ -8,7 +8,8 @@ use crate::error::{Error, Outage};
 use crate::event::Output;
 use crate::group::{Group, Membership};
 use crate::limits::CALL_TIMEOUT;
-use crate::message::{Announcement, Link, Message};
+use crate::message::{Announcement, Link, Message, Seen, ToVoter};
+use crate::request::{Holder, LockState, Reply};
 use crate::status::Role;
 
 /// A voter that has not answered a probe for this long counts as unreachable.
@@ -24,7 +25,7 @@ pub(super) struct Leader {
 
 pub(super) struct Discovery {
     started_at: Duration,
-    /// The first group that this peer met, or a group that was recovered from it.
+    /// The first group that this peer met, or one that has taken its place.
     pub(super) group: Option<Group>,
     /// Whether that group is known to have held an election. Until then its creator can lose it and
     /// create another, which takes its place once it has held one.
@@ -32,6 +33,9 @@ pub(super) struct Discovery {
     /// The newest membership that a voter of the group has announced, and the index that it had
     /// applied. It outlives the voters' links, so that errors can name them.
     membership: (u64, Membership),
+    seen: Seen,
+    /// Why this peer sends no requests, whatever the state of its group.
+    pub(super) refusal: Option<String>,
     leader: Option<Leader>,
     last_leader: Option<(u64, u64)>,
     pub(super) leader_changes: u64,
@@ -47,6 +51,8 @@ impl Discovery {
             group: None,
             is_established: false,
             membership: Default::default(),
+            seen: Seen::default(),
+            refusal: None,
             leader: None,
             last_leader: None,
             leader_changes: 0,
@@ -69,33 +75,27 @@ impl Discovery {
 
     /// Returns the leader, unless it is silent. A command that is not sent cannot be in doubt.
     pub(super) fn leader(&self, now: Duration) -> Option<Leader> {
-        self.leader.filter(|leader| !self.is_silent(leader.link, now))
+        self.leader.filter(|leader| self.refusal.is_none() && !self.is_silent(leader.link, now))
     }
 
     /// Accounts for a new announcement on a link, or for the link's end.
     pub(super) fn update(&mut self, link: Link, cx: &mut Context) {
         self.probed_at.remove(&link);
         self.heard_at.remove(&link);
-        if let Some(voter) = cx.voters.get(&link) {
-            self.heard_at.insert(link, cx.now);
-            let has_elected = voter.term > 1;
-            let is_successor = |new: &&Group| {
-                self.group.as_ref().is_none_or(|old| {
-                    let is_abandoned = !self.is_established && has_elected && new.id != old.id;
-                    new.ancestors.contains(&old.id) || is_abandoned && old.ancestors.is_empty()
-                })
-            };
-            if let Some(group) = voter.group.as_ref().filter(is_successor) {
-                let founders =
-                    Membership { voters: group.founders.clone(), ..Membership::default() };
-                (self.group, self.membership) = (Some(group.clone()), (0, founders));
-            }
-            self.is_established |= has_elected && voter.is_in(self.group_id());
-            if voter.is_in(self.group_id()) && voter.applied > self.membership.0 {
+        self.heard_at.extend(cx.voters.contains_key(&link).then_some((link, cx.now)));
+        if let Some(group) = self.next_group(cx) {
+            let founders = Membership { voters: group.founders.clone(), ..Membership::default() };
+            (self.group, self.membership) = (Some(group.clone()), (0, founders));
+            (self.seen, self.is_established) = Default::default();
+        }
+        let group = self.group_id();
+        for (_, voter) in cx.voters_of(group) {
+            self.is_established |= voter.term > 1;
+            if voter.applied > self.membership.0 {
                 self.membership = (voter.applied, voter.membership.clone());
             }
         }
-        let group = self.group_id();
+        let previous = self.leader;
         let leaders = cx.voters_of(group).filter(|(_, voter)| voter.role == Role::Leader);
         let newest = leaders.max_by_key(|(_, voter)| voter.term);
         self.leader = newest.map(|(link, voter)| Leader { link, group, term: voter.term });
@@ -106,6 +106,85 @@ impl Discovery {
             self.leader_changes += 1;
             let text = format!("voter {} leads the strong group in term {term}", member.name);
             cx.emit(Output::Info(text));
+        }
+        if let Some(leader) = self.leader.filter(|&it| Some(it) != previous && self.seen.term > 0) {
+            cx.send_to_voter(leader.link, group, ToVoter::Seen(self.seen));
+        }
+        self.update_refusal(cx);
+    }
+
+    /// Remembers the revision in a reply, which every later leader must have.
+    pub(super) fn note_reply(&mut self, from: Link, reply: &Reply, cx: &Context) {
+        let revision = match reply {
+            Reply::Txn(result) => result.revision,
+            Reply::LockState(LockState::Held(revision))
+            | Reply::Lock(Some(Holder { token: revision, .. }), _)
+            | Reply::Session(revision) => *revision,
+            _ => return,
+        };
+        if let Some(voter) = cx.voters.get(&from).filter(|voter| voter.is_in(self.group_id())) {
+            self.seen.term = self.seen.term.max(voter.term);
+            self.seen.revision = self.seen.revision.max(revision);
+        }
+    }
+
+    pub(super) fn handle_rollback(&mut self, from: Link, cx: &mut Context) {
+        self.seen.is_lost |= cx.voters.get(&from).is_some_and(|it| it.is_in(self.group_id()));
+        self.update_refusal(cx);
+    }
+
+    /// Returns the group to follow from now on, if that is another one.
+    fn next_group<'a>(&self, cx: &'a Context) -> Option<&'a Group> {
+        let Some(own) = &self.group else {
+            return cx.voters.values().find_map(|voter| voter.group.as_ref());
+        };
+        let has_given_way = self.seen.revision <= own.first_revision
+            && self.membership().voters.len() == 1
+            && cx.voters_of(own.id).any(|(_, voter)| voter.role == Role::Stopped);
+        let is_free = !self.is_established || has_given_way;
+        let elected = cx.rivals(own.id).filter(|(_, voter)| voter.term > 1).map(|(group, _)| group);
+        let eligible = elected.filter(|group| is_free || group.supersedes(own));
+        let next = eligible.max_by_key(|group| (cx.has_leader(group.id), group.first_revision));
+        next.filter(|_| !cx.is_working(own.id))
+    }
+
+    fn update_refusal(&mut self, cx: &mut Context) {
+        let own = self.group_id();
+        let rival = cx.rivals(own).find(|(_, voter)| voter.role == Role::Leader);
+        let refusal = if self.seen.is_lost {
+            Some(format!(
+                "this peer has seen revision {}, which the group has lost; if directories were \
+                 restored from copies, stop all voters and run `weft strong recover` on the newest \
+                 one, or restart this peer to accept the loss",
+                self.seen.revision
+            ))
+        } else if let Some((rival, _)) =
+            rival.filter(|_| !cx.has_leader(own) && !cx.is_working(own))
+        {
+            Some(format!(
+                "this peer has used the group {own:016x}, but the mesh now has another group, {}; \
+                 restart this peer to use that one, or stop its voters and start or recover the \
+                 earlier ones",
+                cx.describe(rival.id)
+            ))
+        } else {
+            cx.standoff(own)
+        };
+        if self.refusal != refusal {
+            cx.outputs.extend(refusal.clone().map(Output::Problem));
+            self.refusal = refusal;
+        }
+    }
+
+    /// Explains why this peer has no leader, although it reaches a majority.
+    pub(super) fn explain_missing_leader(&self, cx: &Context) -> &'static str {
+        let voters = cx.voters_of(self.group_id()).filter(|it| !self.is_silent(it.0, cx.now));
+        let roles = Vec::from_iter(voters.map(|(_, voter)| voter.role));
+        if roles.contains(&Role::Candidate) || roles.len() >= self.membership().voters.len() {
+            "the voters are electing a leader"
+        } else {
+            "this peer cannot reach the leader, and the other voters hold no election; if this \
+             lasts, check the network between this peer and the unreachable voters"
         }
     }
 
@@ -162,13 +241,23 @@ impl Discovery {
         expected.retain(|&(name, id)| !is_reachable(name, id));
         expected.sort_unstable();
         let remedy = |usual| cx.isolation.as_deref().map_or(usual, String::as_str);
-        let reason = if self.group.is_none() {
-            let remedy = remedy("start all its voters in one mesh, with the same list");
+        let problem_of = |link| cx.voters.get(&link)?.problem.as_deref();
+        let reason = if let Some(refusal) = &self.refusal {
+            expected.clear();
+            refusal.clone()
+        } else if let Some(problem) = self.leader(cx.now).and_then(|it| problem_of(it.link)) {
+            format!("the leader did not answer in time, and reports that {problem}")
+        } else if self.group.is_none() {
+            let remedy = remedy(if count == 1 {
+                "see `weft strong status`"
+            } else {
+                "start all its voters in one mesh, with the same list"
+            });
             format!("the strong group has not formed; {remedy}")
         } else if expected.len() * 2 >= count {
             format!("no majority of the voters is reachable; {}", remedy("start or reconnect them"))
         } else if self.leader(cx.now).is_none() {
-            "the voters have no leader; see `weft strong status`".to_owned()
+            self.explain_missing_leader(cx).to_owned()
         } else {
             "the leader did not answer in time".to_owned()
         };

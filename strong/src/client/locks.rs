@@ -26,8 +26,7 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(3_600);
 #[derive(Debug)]
 struct Hold {
     spec: LockSpec,
-    timeout: Duration,
-    /// When to give up joining the queue.
+    /// When to give up joining the queue. A waiter that has been in it never does.
     join_deadline: Duration,
     owner: Owner,
     /// The acquisition or renewal in progress, and when it was started.
@@ -61,7 +60,7 @@ impl Locks {
             let text = format!("this peer has {LOCK_REQUESTS_MAX} lock requests; release some");
             return cx.emit(Output::Lock(id, LockEvent::Failed(Error::Full(text))));
         }
-        self.join(id, (spec, timeout), cx.now.saturating_add(timeout), calls, cx);
+        self.join(id, spec, cx.now.saturating_add(timeout), calls, cx);
     }
 
     pub(super) fn release(&mut self, id: CallId, calls: &mut Calls, cx: &mut Context) {
@@ -137,6 +136,12 @@ impl Locks {
                     Error::Indeterminate(outage) => Error::Unavailable(outage),
                     error => error,
                 };
+                if hold.join_deadline == Duration::MAX
+                    && hold.spec.waits
+                    && matches!(error, Error::Unavailable(_))
+                {
+                    return self.join(id, hold.spec, Duration::MAX, calls, cx);
+                }
                 return cx.emit(Output::Lock(id, LockEvent::Failed(error)));
             }
             _ => {
@@ -197,19 +202,18 @@ impl Locks {
             return cx.emit(Output::Lock(id, LockEvent::Lost));
         }
         self.send_release(None, (hold.owner, None), calls, cx);
-        let deadline =
-            hold.until.map_or(hold.join_deadline, |_| cx.now.saturating_add(hold.timeout));
+        let deadline = hold.until.map_or(hold.join_deadline, |_| Duration::MAX);
         if deadline <= cx.now {
             let outage = Outage::new("the group answers too slowly for the lock's time to live");
             return cx.emit(Output::Lock(id, LockEvent::Failed(Error::Unavailable(outage))));
         }
-        self.join(id, (hold.spec, hold.timeout), deadline, calls, cx);
+        self.join(id, hold.spec, deadline, calls, cx);
     }
 
     fn join(
         &mut self,
         id: CallId,
-        (spec, timeout): (LockSpec, Duration),
+        spec: LockSpec,
         join_deadline: Duration,
         calls: &mut Calls,
         cx: &mut Context,
@@ -219,8 +223,7 @@ impl Locks {
         let command =
             Some((calls.start(Caller::Lock(id), work, join_deadline - cx.now, cx), cx.now));
         let (watch, until, token, wake_at) = (None, None, None, None);
-        let hold =
-            Hold { spec, timeout, join_deadline, owner, command, watch, until, token, wake_at };
+        let hold = Hold { spec, join_deadline, owner, command, watch, until, token, wake_at };
         self.put(id, hold);
     }
 

@@ -3,6 +3,7 @@
 mod calls;
 mod clocks;
 mod discovery;
+mod inquiry;
 mod lease;
 mod locks;
 mod report;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use self::calls::{Caller, Calls, Finished, Work};
 use self::discovery::Discovery;
+use self::inquiry::Inquiry;
 use self::lease::Lease;
 use self::locks::Locks;
 use crate::context::Context;
@@ -19,10 +21,8 @@ use crate::error::Error;
 use crate::event::{Backup, CallId, Output};
 use crate::message::{Link, ToClient};
 use crate::request::{LockSpec, Request};
+use crate::state::Outcome;
 use crate::status::Metrics;
-
-/// How long a status waits for the voters.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) struct Client {
     discovery: Discovery,
@@ -32,8 +32,8 @@ pub(crate) struct Client {
     locks: Locks,
     lease: Lease,
     lease_returned_to: Option<Link>,
-    /// The requests for the status, oldest first, with their times.
-    statuses: Vec<(CallId, Duration)>,
+    /// The requests for the status, oldest first.
+    statuses: Vec<(CallId, Inquiry)>,
     metrics: Metrics,
 }
 
@@ -63,8 +63,12 @@ impl Client {
     pub(crate) fn handle_message(&mut self, from: Link, message: ToClient, cx: &mut Context) {
         match message {
             ToClient::Outcome(attempt, outcome) => {
+                if let Outcome::Done(Ok(reply)) = &outcome {
+                    self.discovery.note_reply(from, reply, cx);
+                }
                 self.calls.handle_outcome((from, attempt), outcome, cx);
             }
+            ToClient::RolledBack => self.discovery.handle_rollback(from, cx),
             ToClient::Clock(reading) => self.calls.clocks.update(from, reading, cx.now),
             ToClient::Chunk(attempt, chunk) => self.calls.handle_chunk((from, attempt), chunk, cx),
             ToClient::Invalidate(index, keys) => {
@@ -100,7 +104,7 @@ impl Client {
 
     pub(crate) fn request_status(&mut self, id: CallId, cx: &mut Context) {
         self.discovery.probe(cx);
-        self.statuses.push((id, cx.now));
+        self.statuses.push((id, Inquiry::new(cx.now)));
     }
 
     pub(crate) fn acquire(
@@ -162,7 +166,7 @@ impl Client {
     }
 
     pub(crate) fn deadline(&self) -> Option<Duration> {
-        let status = self.statuses.first().map(|(_, asked_at)| *asked_at + STATUS_TIMEOUT);
+        let status = self.statuses.iter().map(|(_, inquiry)| inquiry.deadline()).min();
         let timers = [self.calls.deadline(), self.locks.deadline(), self.lease.deadline(), status];
         timers.into_iter().flatten().min()
     }
@@ -174,6 +178,7 @@ impl Client {
             locks_lost: self.locks.lost,
             has_leader: self.discovery.has_leader(),
             leader_changes: self.discovery.leader_changes,
+            problem: self.discovery.refusal.clone(),
             ..self.metrics.clone()
         }
     }
@@ -204,16 +209,9 @@ impl Client {
     }
 
     fn report_statuses(&mut self, is_stopping: bool, cx: &mut Context) {
-        let now = cx.now;
-        if self.statuses.is_empty() {
-            return;
-        }
-        let is_complete = is_stopping || self.discovery.has_all_answers(cx);
-        let is_due =
-            |(_, asked_at): &mut (_, Duration)| is_complete || now >= *asked_at + STATUS_TIMEOUT;
-        for (id, asked_at) in self.statuses.extract_if(.., is_due) {
-            let status = report::status(&self.discovery, asked_at, cx);
-            cx.emit(Output::Status(id, status));
-        }
+        self.statuses.retain_mut(|(id, inquiry)| {
+            let status = inquiry.poll(&mut self.discovery, is_stopping, cx);
+            status.map(|status| cx.emit(Output::Status(*id, status))).is_none()
+        });
     }
 }

@@ -5,14 +5,18 @@ use std::time::Duration;
 use super::discovery::Discovery;
 use crate::context::Context;
 use crate::error::Error;
+use crate::group::Membership;
+use crate::limits::{LOCK_REQUESTS_MAX, SESSIONS_MAX, STATE_BYTES_MAX, TXN_BYTES_MAX};
 use crate::message::Announcement;
 use crate::status::{Role, Status, VoterStatus};
 
-/// A voter that is more entries than this behind the leader is not up to date. Followers learn of a
-/// commit up to a tick later, and this is a few ticks of writes at full speed.
-const LAG_ENTRIES_MAX: u64 = 10_000;
-
-pub(super) fn status(discovery: &Discovery, asked_at: Duration, cx: &Context) -> Status {
+/// Reports on the answers since `asked_at`. Every voter must have applied the index `committed`.
+pub(super) fn status(
+    discovery: &Discovery,
+    asked_at: Duration,
+    committed: u64,
+    cx: &Context,
+) -> Status {
     let (group, membership) = (discovery.group_id(), discovery.membership());
     let fresh = cx.voters.iter().filter(|(link, _)| discovery.has_heard_since(**link, asked_at));
     let (answers, foreign): (Vec<&Announcement>, Vec<_>) =
@@ -33,10 +37,10 @@ pub(super) fn status(discovery: &Discovery, asked_at: Duration, cx: &Context) ->
 
     let mut problems: Vec<String> = answers
         .iter()
+        .chain(&foreign)
         .filter_map(|it| Some(format!("voter {}: {}", it.member.name, it.problem.as_ref()?)))
         .collect();
-    let applied = newest.map_or(0, |it| it.applied);
-    let faults: Vec<_> = voters.iter().filter_map(|it| fault(it, applied, &voters)).collect();
+    let faults: Vec<_> = voters.iter().filter_map(|it| fault(it, committed, &voters)).collect();
     let works =
         |it: &&VoterStatus| it.is_voter && !matches!(it.role, Role::Unreachable | Role::Stopped);
     let working = voters.iter().filter(works).count();
@@ -48,25 +52,12 @@ pub(super) fn status(discovery: &Discovery, asked_at: Duration, cx: &Context) ->
         || !membership.outgoing.is_empty()
         || answers.iter().filter(is_member).any(is_behind);
     let is_troubled = answers.iter().filter(is_member).any(|it| it.problem.is_some());
-    let is_available = has_majority && leader.is_some();
-    let is_healthy = is_available && faults.is_empty() && !is_changing && !is_troubled;
+    let is_available = has_majority && leader.is_some() && discovery.refusal.is_none();
+    let is_settled = is_available && faults.is_empty() && !is_changing && !is_troubled;
+    let hazards = hazards(&answers, &foreign, membership);
+    let is_healthy = is_settled && hazards.is_empty();
 
-    problems.extend(faults);
-    let is_outgrown = |it: &&&Announcement| it.voters.len() == 1 && membership.voters.len() > 1;
-    problems.extend(answers.iter().filter(is_member).filter(is_outgrown).map(|it| {
-        format!(
-            "voter {} lists only itself, so without its directory it could create a second \
-             group; restart it with all voters in --voters",
-            it.member.name
-        )
-    }));
-    problems.extend(foreign.iter().filter(|it| it.role != Role::Stopped).map(|it| {
-        format!(
-            "voter {} belongs to another group; a mesh must have one, so restart the voters of the \
-             unwanted group with empty directories",
-            it.member.name
-        )
-    }));
+    problems.extend(faults.into_iter().chain(hazards));
     let overall = match discovery.group {
         None if answers.is_empty() => Some(Error::NotConfigured.to_string()),
         None => None,
@@ -75,7 +66,7 @@ pub(super) fn status(discovery: &Discovery, asked_at: Duration, cx: &Context) ->
              directories are lost, run `weft strong recover`"
                 .into(),
         ),
-        Some(_) if leader.is_none() => Some("the voters are electing a leader".into()),
+        Some(_) if leader.is_none() => Some(discovery.explain_missing_leader(cx).into()),
         Some(_) => is_changing.then(|| "a change of the voters is in progress".into()),
     };
     // A voter that is forming the group has given the isolation as its own problem.
@@ -83,16 +74,55 @@ pub(super) fn status(discovery: &Discovery, asked_at: Duration, cx: &Context) ->
         problems.extend(cx.isolation.as_deref().cloned());
     }
     problems.extend(overall);
+    // The other remedies assume that the group is the right one.
+    if let Some(refusal) = &discovery.refusal {
+        problems = vec![refusal.clone()];
+    }
     Status {
         group: discovery.group.as_ref().map(|group| group.id),
         term: answers.iter().map(|it| it.term).max().unwrap_or(0),
         leader: leader.map(|it| it.member.name.clone()),
         is_available,
+        is_settled,
         is_healthy,
         voters,
         usage: newest.map(|it| it.usage).unwrap_or_default(),
         problems,
     }
+}
+
+/// Returns what keeps a settled group from serving every kind of call, or from losing any voter.
+fn hazards(own: &[&Announcement], foreign: &[&Announcement], members: &Membership) -> Vec<String> {
+    let mut hazards =
+        Vec::from_iter(own.iter().filter_map(|it| members.check_list(&it.member, &it.voters)));
+    hazards.extend(foreign.iter().filter(|it| it.problem.is_none()).map(|it| {
+        format!(
+            "voter {} belongs to another group; a mesh must have one, so stop the voters of the \
+             unwanted one, and keep their directories",
+            it.member.name
+        )
+    }));
+    let Some(leader) = own.iter().find(|it| it.role == Role::Leader) else { return hazards };
+    let (usage, count) = (leader.usage, members.voters.len());
+    let conditions = [
+        (count == 2, "the group has two voters, so neither can stop; run `weft strong add NAME`"),
+        (
+            count == 1 && leader.voters.len() > 1,
+            "only one of the listed voters votes; run `weft strong add NAME` for the others, or \
+             restart it with only itself in --voters",
+        ),
+        (
+            usage.bytes > (STATE_BYTES_MAX - TXN_BYTES_MAX) as u64,
+            "the state is full; delete values",
+        ),
+        (usage.sessions >= SESSIONS_MAX as u64, "no further session can open; reuse sessions"),
+        (
+            usage.lock_requests >= LOCK_REQUESTS_MAX as u64,
+            "no further lock can be requested; release some",
+        ),
+    ];
+    hazards.extend(conditions.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+    hazards
 }
 
 fn answered(voter: &Announcement, discovery: &Discovery) -> VoterStatus {
@@ -110,7 +140,7 @@ fn answered(voter: &Announcement, discovery: &Discovery) -> VoterStatus {
 }
 
 /// Returns the reason why a voter cannot be relied on, if there is one.
-fn fault(voter: &VoterStatus, newest: u64, all: &[VoterStatus]) -> Option<String> {
+fn fault(voter: &VoterStatus, committed: u64, all: &[VoterStatus]) -> Option<String> {
     let VoterStatus { name, id, .. } = voter;
     let has_namesake = all.iter().any(|other| other.name == *name && other.id != *id);
     match voter.applied {
@@ -119,10 +149,11 @@ fn fault(voter: &VoterStatus, newest: u64, all: &[VoterStatus]) -> Option<String
             "voter {name} has a new directory, which a majority must accept before it votes"
         )),
         None => Some(format!(
-            "voter {name} is unreachable; start it, or run `weft strong replace {name} NEW`"
+            "voter {name} is unreachable; start it or check the network, or if it is lost for good, \
+             run `weft strong replace {name} NEW`"
         )),
-        Some(applied) if newest - applied > LAG_ENTRIES_MAX => {
-            Some(format!("voter {name} is {} entries behind", newest - applied))
+        Some(applied) if applied < committed && voter.role != Role::Stopped => {
+            Some(format!("voter {name} is {} entries behind; let it catch up", committed - applied))
         }
         Some(_) => (voter.role == Role::Candidate).then(|| format!("voter {name} has no leader")),
     }

@@ -14,7 +14,8 @@ use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-use rapidhash::v3::rapidhash_v3;
+use postcard::ser_flavors::Size;
+use rapidhash::v3::{DEFAULT_RAPID_SECRETS, RapidStreamHasherV3, rapidhash_v3};
 
 use super::error::{Cause, DirectoryError};
 use crate::event::Backup;
@@ -23,12 +24,85 @@ use crate::row::Row;
 const MAGIC: &[u8] = b"weft backup\n";
 const VERSION: u32 = 1;
 const TRUNCATED: Cause = Cause::BadBackup("it is truncated");
+/// A part of a [`BackupFile`] ends with the row that brings it to this size.
+const PART_BYTES: usize = 64 << 10;
+
+/// The content of a backup file, as an iterator over its parts. Each is encoded when it is needed.
+pub struct BackupFile {
+    size: usize,
+    /// The beginning of the next part.
+    pending: Vec<u8>,
+    rows: std::vec::IntoIter<Row>,
+    /// `None` after the last part.
+    hasher: Option<RapidStreamHasherV3<'static>>,
+}
+
+impl BackupFile {
+    /// Returns the size of the whole file in bytes.
+    #[must_use]
+    pub const fn size(&self) -> usize {
+        self.size
+    }
+
+    /// Returns the whole content.
+    #[must_use]
+    pub fn into_bytes(self) -> Vec<u8> {
+        let mut bytes = Vec::with_capacity(self.size);
+        self.for_each(|part| bytes.extend(part));
+        bytes
+    }
+
+    /// Returns the ID of the group in a backup file, given at least its first 34 bytes.
+    #[must_use]
+    pub fn group_of(beginning: &[u8]) -> Option<u64> {
+        let rest = beginning.strip_prefix(MAGIC)?.strip_prefix(&VERSION.to_le_bytes())?;
+        postcard::from_bytes(rest.get(size_of::<u64>()..)?).ok()
+    }
+}
+
+impl From<Backup> for BackupFile {
+    fn from(Backup { group, rows }: Backup) -> Self {
+        let body_len = postcard::serialize_with_flavor(&(&group, &rows), Size::default())
+            .expect("invariant: all sequences have a known length");
+        let header = header(body_len);
+        Self {
+            size: header.len() + body_len + size_of::<u64>(),
+            pending: [header, crate::encode(&(group, rows.len()))].concat(),
+            rows: rows.into_iter(),
+            hasher: Some(RapidStreamHasherV3::new(&DEFAULT_RAPID_SECRETS)),
+        }
+    }
+}
+
+impl Iterator for BackupFile {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        let mut part = std::mem::take(&mut self.pending);
+        while part.len() < PART_BYTES
+            && let Some(row) = self.rows.next()
+        {
+            part.extend(crate::encode(&row));
+        }
+        self.hasher.as_mut()?.write(&part);
+        if self.rows.len() == 0 {
+            part.extend(self.hasher.take()?.finish().to_le_bytes());
+        }
+        Some(part)
+    }
+}
+
+impl std::fmt::Debug for BackupFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("BackupFile").field("size", &self.size).finish_non_exhaustive()
+    }
+}
 
 impl Backup {
     /// Returns the content of a backup file. It is not encrypted.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        frame(&crate::encode(&(&self.group, &self.rows)))
+        BackupFile::from(self.clone()).into_bytes()
     }
 
     /// Decodes the content of a backup file.
@@ -59,12 +133,13 @@ impl Backup {
     }
 }
 
+fn header(body_len: usize) -> Vec<u8> {
+    [MAGIC, &VERSION.to_le_bytes(), &(body_len as u64).to_le_bytes()].concat()
+}
+
 /// Adds the header and the checksum to a body.
 pub(crate) fn frame(body: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(MAGIC.len() + 4 + 8 + body.len() + 8);
-    for part in [MAGIC, &VERSION.to_le_bytes(), &(body.len() as u64).to_le_bytes(), body] {
-        bytes.extend_from_slice(part);
-    }
+    let mut bytes = [&header(body.len()), body].concat();
     bytes.extend_from_slice(&rapidhash_v3(&bytes).to_le_bytes());
     bytes
 }

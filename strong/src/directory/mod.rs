@@ -18,6 +18,7 @@ use std::path::{Path, PathBuf};
 
 use redb::backends::FileBackend;
 
+pub use self::backup::BackupFile;
 pub(crate) use self::backup::frame as frame_backup;
 use self::error::Cause;
 pub use self::error::DirectoryError;

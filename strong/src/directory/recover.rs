@@ -1,15 +1,19 @@
 //! Disaster recovery: turns a surviving directory or a backup into a new group with one voter.
 
+use std::fs::{self, File};
+use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
+use super::backup::BackupFile;
 use super::error::{Cause, DirectoryError};
-use super::{DATABASE_FILE, Directory};
+use super::{DATABASE_FILE, Directory, private_file};
 use crate::disk::{DiskWrite, HardState, Identity, Stored};
 use crate::event::Backup;
 use crate::group::{Group, Member, check_voters};
 use crate::row::{Meta, Row};
 use crate::state::State;
+use crate::timeline::Timeline;
 
 /// The group that [`recover`] has created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,7 +33,8 @@ pub struct Recovered {
 /// The successor has the values of `backup`, or else those of the directory, including the writes
 /// that were not known to be committed. It may lack acknowledged writes. It has no sessions or lock
 /// requests, and grants no lock for [`LOCK_TTL_MAX`](crate::limits::LOCK_TTL_MAX). If a backup
-/// replaces the content of a directory, the successor supersedes the groups of both.
+/// replaces the content of a directory, the successor supersedes the groups of both, and that content
+/// is first saved in the directory as `replaced-GROUP.backup`.
 ///
 /// `name` is the voter's name, by default the one in the directory. `seed` must be random, and
 /// `wall_us` is the wall clock in microseconds.
@@ -53,19 +58,38 @@ pub fn recover(
         }
         let (directory, stored) = Directory::open_any(path)?;
         let name = choose_name(name, stored.identity.as_ref())?;
-        if backup.is_none() && stored.identity.as_ref().is_some_and(|it| it.is_superseded) {
-            return Err(Cause::Unrecoverable(
-                "its group was already recovered on another voter; restart this voter with an empty \
-                 directory and add it to that group, or recover from a backup"
-                    .into(),
-            ));
-        }
-        let predecessors: Vec<_> = replay(stored)?.into_iter().chain(backup).collect();
+        let own = replay(stored)?;
+        let replaced = own.as_ref().filter(|_| backup.is_some());
+        replaced.map(|replaced| save_replaced(path, replaced)).transpose()?;
+        let predecessors = own.into_iter().chain(backup).collect();
         Ok((directory, successor(predecessors, name, seed, wall_us).ok_or_else(no_state)?))
     };
     let (mut directory, (write, recovered)) = prepare()
         .map_err(|cause: Cause| cause.during("recover the voter directory", Some(path)))?;
     directory.write(&write).map(|()| recovered)
+}
+
+impl Stored {
+    /// Does what [`recover`] does to a simulated directory. Returns `None` if there is no state.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn recovered(self, name: &str, seed: u64, wall_us: u64) -> Option<Self> {
+        let (write, _) = successor(vec![replay(self).ok()??], name.to_owned(), seed, wall_us)?;
+        let mut stored = Self::default();
+        stored.apply(write);
+        Some(stored)
+    }
+}
+
+/// Durably saves the state that a backup is about to replace, because it may be the newer one.
+fn save_replaced(directory: &Path, state: &Backup) -> io::Result<()> {
+    let path = directory.join(format!("replaced-{:016x}.backup", state.group.id));
+    let partial = path.with_extension("partial");
+    let mut file = private_file().create(true).truncate(true).open(&partial)?;
+    BackupFile::from(state.clone()).try_for_each(|part| file.write_all(&part))?;
+    file.sync_all()?;
+    fs::rename(partial, path)?;
+    File::open(directory)?.sync_all()
 }
 
 fn no_state() -> Cause {
@@ -86,9 +110,10 @@ fn choose_name(given: Option<&str>, identity: Option<&Identity>) -> Result<Strin
 
 /// Returns the state at the end of a directory's log, if it has one. Entries beyond the commit index
 /// count, because the lost voters may have committed and acknowledged them.
-fn replay(stored: Stored) -> Result<Option<Backup>, Cause> {
+fn replay(mut stored: Stored) -> Result<Option<Backup>, Cause> {
     let group = stored.identity.and_then(|identity| identity.group);
     let Some(group) = group.filter(|_| !stored.rows.is_empty()) else { return Ok(None) };
+    let timeline = Timeline::take_saved(&mut stored.rows, group.id, Duration::ZERO);
     let mut state = State::from_rows(stored.rows.into_values(), Duration::ZERO);
     for entry in &stored.entries {
         state.apply(entry, Duration::ZERO, None).map_err(|_| {
@@ -98,7 +123,8 @@ fn replay(stored: Stored) -> Result<Option<Backup>, Cause> {
             ))
         })?;
     }
-    Ok(Some(Backup { group, rows: state.rows() }))
+    let rows = state.snapshot().map(|row| timeline.deduct(row, Duration::ZERO));
+    Ok(Some(Backup { group, rows: rows.collect() }))
 }
 
 /// Creates a group that supersedes all `predecessors`, and has the values of the last one.

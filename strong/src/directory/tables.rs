@@ -3,6 +3,7 @@
 //! | Table | Key | Value, in postcard |
 //! | --- | --- | --- |
 //! | `header` | `version`, `writes`, `identity` or `hard_state` | `u32`, `u64`, `Identity`, `HardState` |
+//! | `header` | `timeline`, which is optional | The `Row` of a saved [`Timeline`](timeline::Timeline) |
 //! | `log` | The entry's index | `LogEntry` |
 //! | `rows` | `RowKey`, in postcard | `Row` |
 
@@ -11,14 +12,15 @@ use std::ops::Bound::Unbounded;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use redb::{
-    Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction,
+    Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend,
+    TableDefinition, WriteTransaction,
 };
 use serde::de::DeserializeOwned;
 
 use super::error::Cause;
 use crate::disk::{DiskWrite, LogEntry, Stored};
-use crate::encode;
 use crate::row::Row;
+use crate::{encode, timeline};
 
 /// The format version of a directory.
 pub(super) const VERSION: u32 = 1;
@@ -121,11 +123,16 @@ fn read_header<T: DeserializeOwned>(
 
 fn load(database: &Database) -> Result<Stored, redb::Error> {
     let txn = database.begin_read()?;
-    let (mut rows, mut entries) = (BTreeMap::new(), Vec::new());
-    for record in txn.open_table(ROWS)?.iter()? {
+    let (table, mut entries) = (txn.open_table(ROWS)?, Vec::new());
+    let mut rows = Vec::with_capacity(usize::try_from(table.len()?).unwrap_or(0) + 1);
+    rows.extend(read_header(database, "timeline")?.map(|row: Row| (row.key(), row)));
+    for record in table.iter()? {
         let row: Row = decode(record?.1.value())?;
-        rows.insert(row.key(), row);
+        rows.push((row.key(), row));
     }
+    // Inserting rows in order would leave the nodes half empty, and a stable sort needs a buffer.
+    rows.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+    let rows = BTreeMap::from_iter(rows);
     for record in txn.open_table(LOG)?.iter()? {
         entries.push(decode(record?.1.value())?);
     }
@@ -149,12 +156,13 @@ fn apply(txn: &WriteTransaction, write: &DiskWrite, number: u64) -> Result<(), r
         txn.delete_table(LOG)?;
         txn.open_table(LOG)?;
         txn.delete_table(ROWS)?;
-        insert_rows(&mut txn.open_table(ROWS)?, rows)?;
+        header.remove("timeline")?;
+        insert_rows(&mut header, &mut txn.open_table(ROWS)?, rows)?;
     }
     append(txn, entries)?;
     if let Some(checkpoint) = checkpoint {
         let mut rows = txn.open_table(ROWS)?;
-        insert_rows(&mut rows, &checkpoint.changed)?;
+        insert_rows(&mut header, &mut rows, &checkpoint.changed)?;
         for key in &checkpoint.removed {
             rows.remove(&encode(key)[..])?;
         }
@@ -176,11 +184,17 @@ fn append(txn: &WriteTransaction, entries: &[LogEntry]) -> Result<(), redb::Erro
 }
 
 fn insert_rows(
+    header: &mut redb::Table<'_, &'static str, &'static [u8]>,
     table: &mut redb::Table<'_, &'static [u8], &'static [u8]>,
     rows: &[Row],
 ) -> Result<(), redb::Error> {
     for row in rows {
-        table.insert(&encode(&row.key())[..], &encode(row)[..])?;
+        if matches!(row, Row::Value(key, _) if *key == timeline::KEY) {
+            // Among the rows, `fc357ba` would take it for a value.
+            header.insert("timeline", &encode(row)[..])?;
+        } else {
+            table.insert(&encode(&row.key())[..], &encode(row)[..])?;
+        }
     }
     Ok(())
 }

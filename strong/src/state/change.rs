@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::group::{Learner, Membership};
-use crate::request::{Command, Position, Reply};
+use crate::request::{Command, LockSpec, Owner, Position, Reply};
 use crate::row::RowKey;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +22,8 @@ pub(crate) enum Change {
     Expire(RowKey, u64),
     SetLeases(bool),
     Membership(MembershipChange),
+    /// A request for a lock that may use the reserve of a full state. Since version 2.
+    AcquireFromReserve(Position, Owner, LockSpec),
 }
 
 /// One step of a change of the members.

@@ -61,6 +61,7 @@ impl Locks {
         &mut self,
         owner: Owner,
         spec: LockSpec,
+        reserve: usize,
         tracker: &mut Tracker,
     ) -> Result<LockState, Error> {
         let LockSpec { name, ttl, value, waits } = spec;
@@ -89,7 +90,7 @@ impl Locks {
         let (queued_at, renewed_at) = (tracker.meta.index, tracker.meta.index);
         let request =
             LockRequest { name: name.clone(), value, ttl, queued_at, renewed_at, token: None };
-        tracker.admit(request.size())?;
+        tracker.admit(request.size(), reserve)?;
         tracker.bytes += request.size();
         tracker.changed.insert(RowKey::Lock(owner));
         self.load(owner, request, tracker);

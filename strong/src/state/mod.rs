@@ -4,6 +4,7 @@
 //! and affect the state solely through the expiries that a leader proposes.
 
 mod change;
+mod item;
 mod locks;
 mod sessions;
 #[cfg(test)]
@@ -15,6 +16,7 @@ mod values;
 use std::time::Duration;
 
 pub(crate) use self::change::{Change, MembershipChange, Outcome};
+use self::item::Item;
 use self::locks::Locks;
 use self::sessions::{Admission, Sessions};
 pub(crate) use self::tracker::Effects;
@@ -22,12 +24,13 @@ use self::tracker::Tracker;
 use self::values::Values;
 use crate::bugs::Bug;
 use crate::disk::{Checkpoint, LogEntry};
-use crate::error::Error;
+use crate::error::{Error, Outage};
 use crate::group::{Group, Membership};
-use crate::limits::LOCK_TTL_MAX;
+use crate::limits::{LOCK_RESERVE_BYTES, LOCK_TTL_MAX};
 use crate::request::{Command, LockState, Position, Query, Reply};
 use crate::row::{Meta, Row, RowKey};
 use crate::status::Usage;
+use crate::timeline::Timeline;
 
 #[derive(Debug, Default)]
 pub(crate) struct State {
@@ -49,30 +52,80 @@ impl State {
         }
     }
 
-    /// Loads a state. All times to live count from `now`.
+    /// Loads a state. All times to live count from `now`, until they are [aged](Self::age_values).
     pub(crate) fn from_rows(rows: impl IntoIterator<Item = Row>, now: Duration) -> Self {
         let mut state = Self::default();
-        let tracker = &mut state.tracker;
+        state.load(rows, now);
+        state
+    }
+
+    /// Adds further rows to a state that is being loaded.
+    pub(crate) fn load(&mut self, rows: impl IntoIterator<Item = Row>, now: Duration) {
+        let tracker = &mut self.tracker;
         tracker.now = now;
         for row in rows {
             tracker.bytes += row.size();
             match row {
-                Row::Meta(meta) => tracker.meta = meta,
-                Row::Value(key, value) => state.values.load(key, value, tracker),
-                Row::Session(id, session) => state.sessions.load(id, session, tracker),
-                Row::Lock(owner, request) => state.locks.load(owner, request, tracker),
+                Row::Meta(meta) => {
+                    tracker.timers.stop(&RowKey::Meta);
+                    if meta.blocks_grants {
+                        tracker.start_timer(RowKey::Meta, LOCK_TTL_MAX);
+                    }
+                    tracker.meta = meta;
+                }
+                Row::Value(key, value) => self.values.load(Item::new(&key, &value), tracker),
+                Row::Session(id, session) => self.sessions.load(id, session, tracker),
+                Row::Lock(owner, request) => self.locks.load(owner, request, tracker),
             }
         }
-        if tracker.meta.blocks_grants {
-            tracker.start_timer(RowKey::Meta, LOCK_TTL_MAX);
-        }
-        state
+    }
+
+    /// Returns the current rows, which later changes do not affect. It holds a pointer per value.
+    pub(crate) fn snapshot(&self) -> impl Iterator<Item = Row> + Send + Sync + use<> {
+        let values = self.values.items().into_iter().map(|item| item.row());
+        let rest = Vec::from_iter(self.sessions.rows().chain(self.locks.rows()));
+        [Row::Meta(self.meta().clone())].into_iter().chain(values).chain(rest)
     }
 
     pub(crate) fn rows(&self) -> Vec<Row> {
-        let meta = Row::Meta(self.meta().clone());
-        let rest = self.values.rows().chain(self.sessions.rows()).chain(self.locks.rows());
-        [meta].into_iter().chain(rest).collect()
+        self.snapshot().collect()
+    }
+
+    /// Shortens the timers of `count` values after the key `after` to what `timeline` leaves of
+    /// them. Returns the last key, unless there were no values.
+    pub(crate) fn age_values(
+        &mut self,
+        (after, count): (&[u8], usize),
+        timeline: &Timeline,
+        now: Duration,
+    ) -> Option<Vec<u8>> {
+        let mut last = None;
+        for item in self.values.after(after).take(count) {
+            last = Some(item);
+            let Some(ttl) = item.ttl() else { continue };
+            let at = now.saturating_add(Duration::from_millis(timeline.remaining_ms(ttl, now)));
+            if at < Duration::from_nanos(item.deadline_ns()) {
+                self.tracker.timers.stop_value(item);
+                self.tracker.timers.start_value(item, at);
+            }
+        }
+        last.map(|item| item.key_bytes().to_vec())
+    }
+
+    /// Returns when the next value expires.
+    pub(crate) fn next_value_expiry(&self) -> Option<Duration> {
+        self.tracker.timers.next_of_values()
+    }
+
+    /// Explains why no lock is granted, while that is so.
+    pub(crate) fn grant_block(&self, now: Duration) -> Option<String> {
+        let until = self.meta().blocks_grants.then(|| self.tracker.timers.get(&RowKey::Meta))??;
+        // Rounded, because each change of the text is announced.
+        let seconds = until.saturating_sub(now).as_secs().max(1).next_multiple_of(10);
+        Some(format!(
+            "the group was recovered, and grants no locks for another {seconds} s; wait until \
+             every earlier holder has given up"
+        ))
     }
 
     pub(crate) const fn meta(&self) -> &Meta {
@@ -141,7 +194,11 @@ impl State {
             }
             Some(Change::Command { position, cancels, command }) => {
                 let cancels = cancels.filter(|_| !Bug::IgnoresCancellation.is(bug));
-                return Ok(Some(self.apply_command(position, cancels, command, bug)));
+                return Ok(Some(self.apply_command(position, cancels, (command, 0), bug)));
+            }
+            Some(Change::AcquireFromReserve(position, owner, spec)) => {
+                let command = (Command::Acquire(owner, spec), LOCK_RESERVE_BYTES);
+                return Ok(Some(self.apply_command(position, None, command, bug)));
             }
             Some(Change::Expire(key, stamp)) => {
                 let is_current = self.stamp_of(&key) == Some(stamp);
@@ -175,7 +232,8 @@ impl State {
 
     /// Restarts all times to live, for [`Bug::ElectionRenewsLocks`].
     pub(crate) fn restart_timers(&mut self, now: Duration) {
-        self.tracker.timers = Self::from_rows(self.rows(), now).tracker.timers;
+        let Self { tracker, values, .. } = Self::from_rows(self.snapshot(), now);
+        (self.tracker.timers, self.values) = (tracker.timers, values);
     }
 
     /// Returns when the next time to live ends.
@@ -218,25 +276,34 @@ impl State {
         &mut self,
         position: Position,
         cancels: Option<u64>,
-        command: Command,
+        (command, reserve): (Command, usize),
         bug: Option<Bug>,
     ) -> Outcome {
+        let is_acquire = matches!(command, Command::Acquire(..));
+        let block = is_acquire.then(|| self.grant_block(self.tracker.now)).flatten();
+        // Only the reply says why the lock was not granted. The stored result is replicated.
+        let reply = |result| match (result, block) {
+            (Ok(Reply::LockState(LockState::Absent)), Some(block)) => {
+                Outcome::Done(Err(Error::Unavailable(Outage::new(block))))
+            }
+            (result, _) => Outcome::Done(result),
+        };
         let Self { tracker, values, sessions, locks } = self;
         match sessions.admit(position, cancels, tracker) {
             Admission::Repeat(_) if Bug::NoDeduplication.is(bug) => {}
-            Admission::Repeat(result) | Admission::Refuse(result) => return Outcome::Done(result),
+            Admission::Repeat(result) | Admission::Refuse(result) => return reply(result),
             Admission::Defer => return Outcome::Deferred,
             Admission::Execute => {}
         }
         let result = command.validate().and_then(|()| match command {
             Command::Txn(txn) => values.execute(txn, locks, tracker).map(Reply::Txn),
             Command::Acquire(owner, spec) => {
-                locks.acquire(owner, spec, tracker).map(Reply::LockState)
+                locks.acquire(owner, spec, reserve, tracker).map(Reply::LockState)
             }
             Command::Renew(owner) => Ok(Reply::LockState(locks.renew(owner, tracker))),
             Command::Release(owner) => Ok(Reply::LockState(locks.release(owner, tracker))),
         });
         sessions.record(position, result.clone(), tracker);
-        Outcome::Done(result)
+        reply(result)
     }
 }

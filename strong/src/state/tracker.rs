@@ -45,9 +45,9 @@ impl Tracker {
         self.changed.insert(key);
     }
 
-    /// Checks that the state can grow by `growth` bytes.
-    pub(super) fn admit(&self, growth: usize) -> Result<(), Error> {
-        if growth > 0 && self.bytes + growth > STATE_BYTES_MAX {
+    /// Checks that the state can grow by `growth` bytes, if it may exceed its limit by `reserve`.
+    pub(super) fn admit(&self, growth: usize, reserve: usize) -> Result<(), Error> {
+        if growth > 0 && self.bytes + growth > STATE_BYTES_MAX + reserve {
             return Err(Error::Full(format!(
                 "the strong state has reached its limit of {} MiB; delete values",
                 STATE_BYTES_MAX >> 20

@@ -1,11 +1,12 @@
 //! Values, and the transactions on them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::item::Item;
 use super::locks::Locks;
 use super::tracker::Tracker;
 use crate::error::Error;
@@ -14,37 +15,40 @@ use crate::row::{Row, RowKey, StoredValue};
 use crate::txn::{Compare, Expiry, Key, Op, OpResult, Txn, TxnResult, Value};
 
 #[derive(Debug, Default)]
-pub(super) struct Values(BTreeMap<Key, StoredValue>);
+pub(super) struct Values(BTreeSet<Item>);
 
 /// The value of each key before the current transaction first changed it.
-type Originals = BTreeMap<Key, Option<StoredValue>>;
+type Originals = BTreeMap<Key, Option<Item>>;
 
 impl Values {
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(super) fn load(&mut self, key: Key, stored: StoredValue, tracker: &mut Tracker) {
-        if let Some((ttl_ms, _)) = stored.ttl {
-            tracker.start_timer(RowKey::Value(key.clone()), Duration::from_millis(ttl_ms));
-        }
-        self.0.insert(key, stored);
+    pub(super) fn load(&mut self, item: Item, tracker: &mut Tracker) {
+        let old = self.0.replace(item.clone());
+        move_timer(old.as_ref(), Some(&item), tracker);
     }
 
-    pub(super) fn rows(&self) -> impl Iterator<Item = Row> {
-        self.0.iter().map(|(key, stored)| Row::Value(key.clone(), stored.clone()))
+    /// Iterates over the values whose keys follow `after`.
+    pub(super) fn after(&self, after: &[u8]) -> impl Iterator<Item = &Item> + use<'_> {
+        self.0.range::<[u8], _>((Excluded(after), Unbounded))
+    }
+
+    pub(super) fn items(&self) -> Vec<Item> {
+        self.0.iter().cloned().collect()
     }
 
     pub(super) fn row(&self, key: &Key) -> Option<Row> {
-        self.0.get(key).map(|stored| Row::Value(key.clone(), stored.clone()))
+        self.get(key).map(Item::row)
     }
 
     pub(super) fn stamp(&self, key: &Key) -> Option<u64> {
-        self.0.get(key)?.ttl.map(|(_, set_at)| set_at)
+        self.get(key)?.ttl().map(|(_, set_at)| set_at)
     }
 
     pub(super) fn expire(&mut self, key: &Key, tracker: &mut Tracker) {
-        if let Some(old) = self.0.remove(key) {
+        if let Some(old) = self.0.take(&key.0[..]) {
             self.commit(Originals::from([(key.clone(), Some(old))]), tracker);
         }
     }
@@ -70,11 +74,10 @@ impl Values {
         let ops = if succeeded { txn.then } else { txn.otherwise };
         let run = |op| self.write_op(op, (&mut originals, &mut budget), tracker);
         let results = ops.into_iter().map(run).collect::<Result<_, _>>().and_then(|results| {
-            let size = |key, stored: Option<&StoredValue>| stored.map_or(0, |it| it.size(key));
-            let before: usize = originals.iter().map(|(key, old)| size(key, old.as_ref())).sum();
-            let after: usize = originals.keys().map(|key| size(key, self.0.get(key))).sum();
+            let before: usize = originals.values().flatten().map(Item::size).sum();
+            let after: usize = originals.keys().filter_map(|it| self.get(it)).map(Item::size).sum();
             // The session stores the results, so they count too.
-            tracker.admit((after + TXN_BYTES_MAX - budget).saturating_sub(before))?;
+            tracker.admit((after + TXN_BYTES_MAX - budget).saturating_sub(before), 0)?;
             Ok(results)
         });
         if results.is_ok() {
@@ -82,24 +85,24 @@ impl Values {
         } else {
             for (key, old) in originals {
                 match old {
-                    Some(old) => self.0.insert(key, old),
-                    None => self.0.remove(&key),
+                    Some(old) => self.0.replace(old),
+                    None => self.0.take(&key.0[..]),
                 };
             }
         }
         Ok(TxnResult { succeeded, revision: tracker.meta.revision, results: results? })
     }
 
-    fn get(&self, key: &Key) -> Option<&Value> {
-        self.0.get(key).map(|stored| &stored.value)
+    fn get(&self, key: &Key) -> Option<&Item> {
+        self.0.get(&key.0[..])
     }
 
     fn check(&self, conditions: &[Compare], locks: &Locks) -> bool {
         conditions.iter().all(|condition| match condition {
             Compare::Revision(key, revision) => {
-                self.get(key).map_or(0, |value| value.revision) == *revision
+                self.get(key).map_or(0, Item::revision) == *revision
             }
-            Compare::Value(key, bytes) => self.get(key).is_some_and(|value| value.bytes == bytes),
+            Compare::Value(key, bytes) => self.get(key).is_some_and(|it| it.value_bytes() == bytes),
             Compare::Holds(name, token) => {
                 locks.holder(name).is_some_and(|holder| holder.token == *token)
             }
@@ -110,9 +113,10 @@ impl Values {
         &'a self,
         prefix: &'a Key,
         after: Option<&Key>,
-    ) -> impl Iterator<Item = (&'a Key, &'a StoredValue)> + use<'a> {
+    ) -> impl Iterator<Item = &'a Item> + use<'a> {
         let start = after.filter(|after| *after >= prefix).map_or(Included(prefix), Excluded);
-        self.0.range((start, Unbounded)).take_while(|(key, _)| key.starts_with(prefix))
+        let items = self.0.range::<[u8], _>((start.map(|key| &key.0[..]), Unbounded));
+        items.take_while(|item| item.key_bytes().starts_with(&prefix.0))
     }
 
     /// Runs a read, and deducts the size of its result from `budget`.
@@ -121,21 +125,22 @@ impl Values {
         match op {
             Op::Get(key) => {
                 let value = self.get(key);
-                if !spend(value.map_or(0, |value| value.bytes.len())) {
+                if !spend(value.map_or(0, |value| value.value_bytes().len())) {
                     return Err(Error::Invalid(format!(
                         "the results exceed {TXN_BYTES_MAX} bytes; read fewer keys at a time"
                     )));
                 }
-                Ok(OpResult::Value(value.cloned()))
+                Ok(OpResult::Value(value.map(Item::value)))
             }
             Op::Scan { prefix, after, limit, with_values } => {
                 let mut page = Vec::new();
-                for (key, StoredValue { value, .. }) in self.with_prefix(prefix, after.as_ref()) {
-                    let bytes = if *with_values { value.bytes.clone() } else { Bytes::new() };
+                for item in self.with_prefix(prefix, after.as_ref()) {
+                    let bytes = if *with_values { item.value().bytes } else { Bytes::new() };
+                    let key = item.key();
                     if page.len() >= *limit as usize || !spend(key.size() + bytes.len()) {
                         return Ok(OpResult::Page(page, true));
                     }
-                    page.push((key.clone(), Value { bytes, revision: value.revision }));
+                    page.push((key, Value { bytes, revision: item.revision() }));
                 }
                 Ok(OpResult::Page(page, false))
             }
@@ -155,21 +160,21 @@ impl Values {
                 let ttl = match expiry {
                     Expiry::Never => None,
                     Expiry::AfterMs(ttl_ms) => Some((ttl_ms, tracker.meta.index)),
-                    Expiry::Keep => self.0.get(&key).and_then(|old| old.ttl),
+                    Expiry::Keep => self.get(&key).and_then(Item::ttl),
                 };
                 let value = Value { bytes, revision: tracker.meta.revision + 1 };
-                let old = self.0.insert(key.clone(), StoredValue { value, ttl });
+                let old = self.0.replace(Item::new(&key, &StoredValue { value, ttl }));
                 originals.entry(key).or_insert(old);
                 return Ok(OpResult::Written);
             }
             Op::Delete(key) => vec![key],
             Op::DeletePrefix(prefix) => {
                 let limit = PREFIX_DELETIONS_MAX.saturating_sub(originals.len());
-                self.with_prefix(&prefix, None).take(limit).map(|(key, _)| key.clone()).collect()
+                self.with_prefix(&prefix, None).take(limit).map(Item::key).collect()
             }
         };
         let mut count = 0;
-        for (key, old) in keys.iter().filter_map(|key| self.0.remove_entry(key)) {
+        for (old, key) in keys.into_iter().filter_map(|key| Some((self.0.take(&key.0[..])?, key))) {
             originals.entry(key).or_insert(Some(old));
             count += 1;
         }
@@ -180,18 +185,24 @@ impl Values {
     fn commit(&self, originals: Originals, tracker: &mut Tracker) {
         tracker.meta.revision += u64::from(!originals.is_empty());
         for (key, old) in originals {
-            let (new, row) = (self.0.get(&key), RowKey::Value(key.clone()));
-            tracker.bytes += new.map_or(0, |new| new.size(&key));
-            tracker.bytes -= old.as_ref().map_or(0, |old| old.size(&key));
-            match new.and_then(|new| new.ttl) {
-                ttl if ttl == old.and_then(|old| old.ttl) => {}
-                Some((ttl_ms, _)) => {
-                    tracker.start_timer(row.clone(), Duration::from_millis(ttl_ms))
-                }
-                None => tracker.timers.stop(&row),
-            }
-            tracker.changed.insert(row);
+            let new = self.get(&key);
+            tracker.bytes += new.map_or(0, Item::size);
+            tracker.bytes -= old.as_ref().map_or(0, Item::size);
+            move_timer(old.as_ref(), new, tracker);
+            tracker.changed.insert(RowKey::Value(key.clone()));
             tracker.effects.keys.push(key);
         }
+    }
+}
+
+/// Updates the timer of a key whose item was replaced. An unchanged time to live keeps running.
+fn move_timer(old: Option<&Item>, new: Option<&Item>, tracker: &mut Tracker) {
+    let deadline = old.and_then(|old| tracker.timers.stop_value(old));
+    if let Some(new) = new
+        && let Some((ttl_ms, _)) = new.ttl()
+    {
+        let kept = deadline.filter(|_| old.and_then(Item::ttl) == new.ttl());
+        let fresh = tracker.now.saturating_add(Duration::from_millis(ttl_ms));
+        tracker.timers.start_value(new, kept.unwrap_or(fresh));
     }
 }

@@ -64,7 +64,8 @@ impl Bootstrap {
         if let Some(group) = existing.max_by_key(|group| group.ancestors.len()) {
             return Some(group.clone());
         }
-        let is_creator = voters.first() == Some(&own.name) && !cx.is_discovering;
+        let is_creator =
+            voters.first() == Some(&own.name) && !cx.is_discovering && !cx.awaits_seeds;
         self.accepted.insert(own.name.clone(), own.clone());
         if is_creator && (self.accepted.len() == voters.len() || cx.has_bug(Bug::BootstrapsAlone)) {
             let founders = self.accepted.values().cloned().collect();
@@ -125,6 +126,11 @@ fn obstacle(own: &Member, voters: &[String], cx: &Context) -> String {
     };
     let missing: Vec<_> =
         voters.iter().filter(|name| !is_present(name)).map(String::as_str).collect();
+    if missing.is_empty() && cx.awaits_seeds {
+        return "it creates no group until a seed answers, because the mesh may have one; start or \
+                connect a seed, or start the first voter of a new mesh without seeds"
+            .into();
+    }
     if missing.is_empty() {
         return "the group is forming".into();
     }

@@ -9,11 +9,16 @@ use crate::event::Output;
 
 /// A voter whose write takes this long stops taking part, so that the others replace it as leader.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
+/// A disk that is steadily slow gets twice its usual time, up to this. If all disks are like that,
+/// another leader would be no better.
+const STALLED_AFTER_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Default)]
 pub(super) struct DiskQueue {
     next: Option<DiskWrite>,
     started_at: Option<Duration>,
+    /// The durations of the last two writes.
+    recent: [Duration; 2],
     /// The number of completed writes, and their total duration.
     pub(super) completed: u64,
     pub(super) total_time: Duration,
@@ -42,7 +47,9 @@ impl DiskQueue {
     }
 
     pub(super) fn is_stalled(&self, now: Duration) -> bool {
-        self.started_at.is_some_and(|at| now >= at + STALLED_AFTER)
+        let limit =
+            (2 * self.recent[0].min(self.recent[1])).clamp(STALLED_AFTER, STALLED_AFTER_MAX);
+        self.started_at.is_some_and(|at| now >= at + limit)
     }
 
     /// Starts the next write, unless one is running.
@@ -58,7 +65,8 @@ impl DiskQueue {
     pub(super) fn complete(&mut self, now: Duration) {
         if let Some(started_at) = self.started_at.take() {
             self.completed += 1;
-            self.total_time += now.saturating_sub(started_at);
+            self.recent = [now.saturating_sub(started_at), self.recent[0]];
+            self.total_time += self.recent[0];
         }
     }
 }

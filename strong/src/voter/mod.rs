@@ -1,10 +1,12 @@
 //! A voter: its identity, and the phases from an empty directory to a running replica.
 
+mod ageing;
 mod bootstrap;
 mod consensus;
 mod disk_queue;
 mod leader;
 mod replica;
+mod succession;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +15,8 @@ use std::time::Duration;
 
 use self::bootstrap::Bootstrap;
 use self::disk_queue::DiskQueue;
-use self::replica::Replica;
+use self::replica::{Replica, contradiction};
+use self::succession::{REMEDY, RETIRED, working_rival};
 use crate::context::Context;
 use crate::disk::{DiskWrite, HardState, Identity, Stored};
 use crate::event::{Output, Tuning, VoterConfig};
@@ -23,11 +26,18 @@ use crate::row::Row;
 use crate::state::{Outcome, State};
 use crate::status::{Role, Usage, VoterMetrics};
 
-const SUPERSEDED: &str = "its group was replaced by a recovered one; restart it with an empty \
-                          directory, and add it to the new group";
+/// How long a recovered voter listens for a working group after it has met the mesh. Announcements
+/// take a round trip more than that, and this leaves time to repeat lost packets.
+const LISTEN_TIME: Duration = Duration::from_secs(1);
 
 enum Phase {
     Forming(Bootstrap),
+    /// A recovered group that has never served checks that no other group is working.
+    Recovered {
+        group: Group,
+        stored: Box<Stored>,
+        until: Option<Duration>,
+    },
     Running(Box<Replica>),
     Stopped(String),
 }
@@ -58,9 +68,13 @@ impl Voter {
         if is_new {
             voter.store_identity();
         } else if voter.identity.is_superseded {
-            voter.stop(SUPERSEDED.into(), cx);
+            voter.stop(format!("{RETIRED}; {REMEDY}"), cx);
         } else if let Some(group) = voter.identity.group.clone() {
-            voter.guard(cx, |voter, cx| voter.run(group, stored, cx));
+            if !group.ancestors.is_empty() && stored.hard_state.term == 1 {
+                voter.phase = Phase::Recovered { group, stored: Box::new(stored), until: None };
+            } else {
+                voter.guard(cx, |voter, cx| voter.run(group, stored, cx));
+            }
         }
         voter
     }
@@ -86,7 +100,7 @@ impl Voter {
         self.guard(cx, |voter, cx| {
             match (&mut voter.phase, message) {
                 (Phase::Running(replica), message) if is_own_group && is_visible => {
-                    replica.handle_message(from, message, &voter.disk, cx);
+                    replica.handle_message(from, message, &voter.disk, cx)?;
                 }
                 (_, ToVoter::Attempt(attempt, _)) => {
                     cx.send_to_client(from, ToClient::Outcome(attempt, Outcome::Deferred));
@@ -129,6 +143,7 @@ impl Voter {
         match &self.phase {
             _ if !self.is_visible() => None,
             Phase::Forming(bootstrap) => Some(bootstrap.deadline()),
+            Phase::Recovered { until, .. } => *until,
             Phase::Running(replica) => Some(replica.deadline()),
             Phase::Stopped(_) => None,
         }
@@ -149,7 +164,7 @@ impl Voter {
         self.is_visible().then(|| Announcement {
             version: VERSION,
             member: self.identity.member.clone(),
-            group: self.identity.group.clone(),
+            group: self.announced_group(),
             voters: self.voters.clone(),
             role: self.role(),
             term: self.replica().map_or(0, Replica::term),
@@ -164,10 +179,13 @@ impl Voter {
     pub(crate) fn announcement_unlike(&self, old: Option<&Announcement>) -> Option<Announcement> {
         let is_same = old.is_some_and(|old| {
             let is_current = |it: &Replica| {
-                it.term() == old.term && it.state().meta().membership == old.membership
+                let (meta, first) = (it.state().meta(), it.group.first_revision);
+                old.is_in(it.group.id)
+                    && it.term() == old.term
+                    && meta.membership == old.membership
+                    && (meta.revision > first) == (old.usage.revision > first)
             };
             old.role == self.role()
-                && old.group == self.identity.group
                 && old.problem.as_deref() == self.problem()
                 && self.replica().is_none_or(is_current)
         });
@@ -184,7 +202,9 @@ impl Voter {
             disk_writes: self.disk.completed,
             disk_time: self.disk.total_time,
             snapshots_installed: replica.map_or(0, |replica| replica.snapshots_installed),
-            problem: self.problem().map(str::to_owned),
+            problem: self.problem().map(str::to_owned).or_else(|| {
+                replica?.state().meta().membership.check_list(&self.identity.member, &self.voters)
+            }),
         }
     }
 
@@ -205,7 +225,7 @@ impl Voter {
 
     fn role(&self) -> Role {
         match &self.phase {
-            Phase::Forming(_) => Role::Forming,
+            Phase::Forming(_) | Phase::Recovered { .. } => Role::Forming,
             Phase::Running(replica) => replica.role(),
             Phase::Stopped(_) => Role::Stopped,
         }
@@ -214,30 +234,49 @@ impl Voter {
     fn problem(&self) -> Option<&str> {
         match &self.phase {
             Phase::Forming(bootstrap) => bootstrap.problem.as_deref(),
+            Phase::Recovered { .. } => {
+                Some("it was recovered, and checks that no group is working")
+            }
             Phase::Running(replica) => replica.problem(),
             Phase::Stopped(reason) => Some(reason),
         }
     }
 
     fn advance_phase(&mut self, cx: &mut Context) -> Result<(), String> {
-        if let (Phase::Running(_), Some(own)) = (&self.phase, &self.identity.group)
-            && cx
-                .voters
-                .values()
-                .filter_map(|it| it.group.as_ref())
-                .any(|it| it.ancestors.contains(&own.id))
-        {
-            self.identity.is_superseded = true;
-            self.store_identity();
-            return Err(SUPERSEDED.into());
-        }
-        match &mut self.phase {
+        let retirement = match &mut self.phase {
             Phase::Forming(bootstrap) => {
                 let group = bootstrap.advance(&self.identity.member, &self.voters, cx);
-                group.map_or(Ok(()), |group| self.join(group, cx))
+                return group.map_or(Ok(()), |group| self.join(group, cx));
             }
-            Phase::Running(replica) => replica.advance(&mut self.disk, cx),
-            Phase::Stopped(_) => Ok(()),
+            Phase::Recovered { group, stored, until } => {
+                let retirement = working_rival(group, |_| true, cx);
+                *until = (!cx.is_discovering).then(|| until.unwrap_or(cx.now + LISTEN_TIME));
+                if retirement.is_none() && until.is_some_and(|until| cx.now >= until) {
+                    let (group, stored) = (group.clone(), std::mem::take(&mut **stored));
+                    return self.run(group, stored, cx);
+                }
+                retirement
+            }
+            Phase::Running(replica) => {
+                replica.advance(&mut self.disk, cx)?;
+                replica.retirement()
+            }
+            Phase::Stopped(_) => None,
+        };
+        let Some(reason) = retirement else { return Ok(()) };
+        self.identity.is_superseded = true;
+        self.store_identity();
+        Err(reason)
+    }
+
+    /// Returns the group as other peers should see it. Releases up to `fc357ba` give up their own
+    /// group as soon as any voter names it as an ancestor.
+    fn announced_group(&self) -> Option<Group> {
+        let group = self.identity.group.clone()?;
+        match self.phase {
+            Phase::Recovered { .. } => None,
+            Phase::Stopped(_) => Some(Group { ancestors: Vec::new(), ..group }),
+            Phase::Forming(_) | Phase::Running(_) => Some(group),
         }
     }
 
@@ -278,10 +317,7 @@ impl Voter {
         let result = catch_unwind(AssertUnwindSafe(|| work(self, cx))).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic");
-            Err(format!(
-                "its log contradicts the group's ({text}); if its directory was restored from a \
-                 copy, restart it with an empty one, and the group replaces it"
-            ))
+            Err(contradiction(text))
         });
         if let Err(reason) = result {
             self.stop(reason, cx);

@@ -2,18 +2,22 @@
 
 use std::time::Duration;
 
+use super::ageing::Ageing;
 use super::bootstrap::have_all_joined;
 use super::consensus::{Consensus, Progress};
 use super::disk_queue::DiskQueue;
 use super::leader::Leader;
+use super::succession::{Succession, Verdict};
 use crate::bugs::Bug;
 use crate::context::Context;
 use crate::disk::{LogEntry, Stored};
 use crate::event::{Output, Tuning};
 use crate::group::Group;
 use crate::message::{Chunk, Link, ToClient, ToVoter};
+use crate::row::Row;
 use crate::state::{Change, Outcome, State};
 use crate::status::Role;
+use crate::timeline::Timeline;
 use crate::transfer::{Received, Receiver};
 
 const TICK: Duration = Duration::from_millis(100);
@@ -22,16 +26,21 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 const RETAINED_FACTOR_IN_TRANSFER: usize = 8;
 
 pub(super) struct Replica {
-    group: Group,
+    pub(super) group: Group,
     tuning: Tuning,
     consensus: Consensus,
     state: State,
+    ageing: Ageing,
+    succession: Succession,
+    verdict: Verdict,
+    /// Why the voter or its group cannot do all of its work, as of the last pass.
+    problem: Option<String>,
     leader: Option<Leader>,
     next_tick: Duration,
     /// The index of the last checkpoint, and when the next is due.
     checkpoint: (u64, Duration),
     /// The snapshot that is arriving.
-    incoming: (Link, Receiver),
+    incoming: (Link, Receiver<State>),
     /// A complete snapshot, until raft-rs accepts or ignores it.
     offered: Option<State>,
     /// The disk ticket of the last snapshot.
@@ -59,9 +68,14 @@ impl Replica {
         tuning: Tuning,
         cx: &Context,
     ) -> Result<Self, String> {
-        let Stored { hard_state, rows, entries, .. } = stored;
+        let Stored { hard_state, mut rows, entries, .. } = stored;
+        let timeline = Timeline::take_saved(&mut rows, group.id, cx.now);
         let state = State::from_rows(rows.into_values(), cx.now);
         Ok(Self {
+            ageing: Ageing::new(timeline, group.id, cx.now),
+            succession: Succession::default(),
+            verdict: Verdict::Serve,
+            problem: None,
             group,
             tuning,
             consensus: Consensus::new(id, state.meta(), (hard_state, entries), cx)?,
@@ -100,12 +114,13 @@ impl Replica {
         }
     }
 
-    pub(super) fn problem(&self) -> Option<&'static str> {
-        if self.is_stalled {
-            return Some("it waits for a slow disk write; check the disk if this lasts");
-        }
-        (self.role() == Role::Forming)
-            .then_some("the first election waits until all voters have joined")
+    pub(super) fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
+    }
+
+    /// Returns the reason why the voter must give way to another group, if it must.
+    pub(super) fn retirement(&self) -> Option<String> {
+        if let Verdict::Retire(reason) = &self.verdict { Some(reason.clone()) } else { None }
     }
 
     pub(super) const fn leave(&mut self) {
@@ -138,8 +153,11 @@ impl Replica {
         message: ToVoter,
         disk: &DiskQueue,
         cx: &mut Context,
-    ) {
+    ) -> Result<(), String> {
         self.check_disk(disk, cx);
+        self.check_history(&message)?;
+        let serves = matches!(self.verdict, Verdict::Serve)
+            && self.leader.as_ref().is_some_and(|leader| leader.admits(from));
         // raft-rs would append after a snapshot that this voter has not installed yet.
         let is_busy =
             self.is_stalled || self.offered.is_some() || self.install_ticket > disk.completed;
@@ -156,42 +174,87 @@ impl Replica {
             }
             // The next chunk could belong to a transfer that began with this one.
             (ToVoter::Snapshot { .. }, _) => self.incoming.1 = Receiver::default(),
-            (ToVoter::Attempt(attempt, _), leader) if leader.is_none() || is_busy => {
+            (ToVoter::AskAges, _) => {
+                let ages = self.ageing.timeline.ages(cx.now);
+                cx.send_to_voter(from, self.group.id, ToVoter::Ages(ages));
+            }
+            (ToVoter::Ages(ages), _) => self.ageing.learn(ages, &self.state, cx.now),
+            (ToVoter::Lease(..), _) if !serves => {}
+            (ToVoter::Attempt(attempt, _), _) if !serves || is_busy => {
                 cx.send_to_client(from, ToClient::Outcome(attempt, Outcome::Deferred));
             }
             (message, Some(leader)) => {
-                leader.handle_message(from, message, &mut self.consensus, cx)
+                leader.handle_message(from, message, (&mut self.consensus, &self.state), cx)
             }
             _ => {}
         }
+        Ok(())
     }
 
     pub(super) fn advance(&mut self, disk: &mut DiskQueue, cx: &mut Context) -> Result<(), String> {
         self.check_disk(disk, cx);
         self.is_active = self.is_active || self.term() > 1 || have_all_joined(&self.group, cx);
         self.work(disk, cx)?;
+        self.judge_rivals(cx);
         let is_running =
             self.is_active && !self.is_stalled && self.install_ticket <= disk.completed;
-        let may_campaign = is_running && self.leaving.is_none();
+        let may_campaign =
+            is_running && self.leaving.is_none() && !matches!(self.verdict, Verdict::Wait(_));
         let membership = &self.state.meta().membership;
         let is_alone = membership.outgoing.is_empty()
             && membership.voters.iter().map(|it| it.id).eq([self.consensus.id()]);
         let is_tick = cx.now >= self.next_tick;
         if is_tick {
             self.next_tick = cx.now + TICK;
+            self.ageing.tick(&mut self.state, cx);
         }
         if is_alone && self.leader.is_none() {
             if may_campaign {
                 self.consensus.elect_self();
             }
         } else if is_tick && (may_campaign || is_running && self.leader.is_some()) {
-            self.consensus.tick(cx);
+            self.consensus.tick(disk, cx);
         }
         self.update_role(cx);
         self.hand_over(cx.now);
         self.work(disk, cx)?;
         self.take_checkpoint(disk, cx.now);
+        self.problem = self.find_problem(disk, cx.now);
         Ok(())
+    }
+
+    fn judge_rivals(&mut self, cx: &Context) {
+        let meta = self.state.meta();
+        let complete = self.leader.as_ref().filter(|it| it.term == meta.term).map(|_| meta);
+        self.verdict = self.succession.judge(&self.group, complete, cx);
+    }
+
+    fn find_problem(&self, disk: &DiskQueue, now: Duration) -> Option<String> {
+        let text = match &self.verdict {
+            Verdict::Refuse(text) | Verdict::Wait(text) => text,
+            _ if self.install_ticket > disk.completed => "it is installing a snapshot; wait for it",
+            _ if self.is_stalled => "it waits for a slow disk write; check the disk if this lasts",
+            _ if self.role() == Role::Forming => {
+                "the first election waits until all voters have joined"
+            }
+            _ => return self.leader.as_ref()?.problem().or_else(|| self.state.grant_block(now)),
+        };
+        Some(text.to_owned())
+    }
+
+    /// Fails if a leader has a newer entry in the place of one that this voter has applied. raft-rs
+    /// would not compare them, and the voter may have the only copy of its writes.
+    fn check_history(&self, message: &ToVoter) -> Result<(), String> {
+        let own = self.state.meta();
+        let is_forked = |index, term| index <= own.index && term > own.term;
+        let is_forked = match message {
+            ToVoter::Raft(raft) => raft.entries.iter().any(|it| is_forked(it.index, it.term)),
+            ToVoter::Snapshot { chunk, .. } => {
+                matches!(chunk.rows.first(), Some(Row::Meta(it)) if is_forked(it.index, it.term))
+            }
+            _ => false,
+        };
+        if is_forked { Err(contradiction("the leader lacks writes that it has")) } else { Ok(()) }
     }
 
     fn check_disk(&mut self, disk: &DiskQueue, cx: &Context) {
@@ -202,7 +265,7 @@ impl Replica {
     fn work(&mut self, disk: &mut DiskQueue, cx: &mut Context) -> Result<(), String> {
         loop {
             if let Some(leader) = self.leader.as_mut().filter(|_| !self.is_stalled) {
-                leader.advance(&mut self.consensus, &mut self.state, cx);
+                leader.advance(&mut self.consensus, (&mut self.state, &self.ageing.timeline), cx);
                 if self.membership_ticket <= disk.completed {
                     leader.change_members(&mut self.consensus, &self.state, cx);
                 }
@@ -231,6 +294,7 @@ impl Replica {
             disk.next_mut().snapshot = Some(self.state.rows());
             (self.install_ticket, self.checkpoint.0) = (disk.ticket(), index);
             self.snapshots_installed += 1;
+            self.ageing.restart();
             cx.emit(Output::Info(format!("this voter is installing a snapshot at index {index}")));
         }
         progress.committed.iter().try_for_each(|entry| self.apply(entry, cx))?;
@@ -294,11 +358,10 @@ impl Replica {
         if self.incoming.0 != from {
             self.incoming = (from, Receiver::default());
         }
-        match self.incoming.1.receive(chunk) {
+        match self.incoming.1.receive(chunk, |state, rows| state.load(rows, cx.now)) {
             Received::Broken => return,
             Received::Part => {}
-            Received::Complete(rows) => {
-                let state = State::from_rows(rows, cx.now);
+            Received::Complete(state) => {
                 self.consensus.step_snapshot(id, term, state.meta());
                 self.offered = Some(state);
                 self.update_role(cx);
@@ -325,11 +388,24 @@ impl Replica {
     fn take_checkpoint(&mut self, disk: &mut DiskQueue, now: Duration) {
         let (index, (last, due_at)) = (self.state.meta().index, self.checkpoint);
         let is_due = now >= due_at || self.state.changed_rows() >= self.tuning.checkpoint_rows;
-        if index > last && is_due && !disk.is_writing() {
+        if !is_due || disk.is_writing() {
+            return;
+        }
+        let ages = self.ageing.poll_save(&self.state, now);
+        if index > last || ages.is_some() {
             self.checkpoint = (index, now + CHECKPOINT_INTERVAL);
             let write = disk.next_mut();
             write.hard_state = Some(self.consensus.hard_state());
-            write.checkpoint = Some(self.state.take_checkpoint());
+            write.checkpoint.insert(self.state.take_checkpoint()).changed.extend(ages);
         }
     }
+}
+
+/// Returns the problem of a voter whose log cannot belong to the same history as its leader's.
+pub(super) fn contradiction(detail: &str) -> String {
+    format!(
+        "its log contradicts the group's ({detail}); if its directory was restored from a copy, \
+         move that away and restart it, but if the others' were, stop all voters and run `weft \
+         strong recover` on this one"
+    )
 }

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use weft_strong::limits::CALL_TIMEOUT;
 use weft_strong::{
-    Command, Config, DiskWrite, Error, Expiry, Key, Node, Now, Op, OpResult, Output, Reply,
-    Request, Status, Stored, Tuning, Txn, VoterConfig,
+    Backup, Command, Config, Directory, DiskWrite, Error, Expiry, Key, Node, Now, Op, OpResult,
+    Output, Reply, Request, Status, Stored, Tuning, Txn, VoterConfig, VoterMetrics, recover,
 };
 
 const STEP: Duration = Duration::from_millis(5);
@@ -17,28 +17,36 @@ pub(crate) const CLIENT: char = 'z';
 struct Peer {
     node: Node<char>,
     inbox: Vec<(char, Vec<u8>)>,
-    write: Option<Box<DiskWrite>>,
+    write: Option<(Duration, Box<DiskWrite>)>,
 }
 
 #[derive(Default)]
 pub(crate) struct Cluster {
-    now: Duration,
+    pub(crate) now: Duration,
     last_id: u64,
     peers: BTreeMap<char, Peer>,
     pub(crate) disks: BTreeMap<char, Stored>,
     /// The voters whose writes do not complete.
     pub(crate) slow_disks: Vec<char>,
+    /// How long every write takes.
+    pub(crate) write_time: Duration,
+    /// The peers that are started in a partition of their own, until [`Cluster::heal`].
+    pub(crate) apart: Vec<char>,
+    /// The peers whose seeds have not answered.
+    pub(crate) unseeded: Vec<char>,
+    /// Whether peers may log problems.
+    pub(crate) has_mistakes: bool,
     /// The outputs that end or advance a call.
     pub(crate) outputs: Vec<Output<char>>,
 }
 
 impl Cluster {
-    /// Starts a client and one voter for each letter, and waits until they are healthy.
+    /// Starts a client and one voter for each letter, and waits until all of them work.
     pub(crate) fn new(voters: &str) -> Self {
         let mut cluster = Self::default();
         cluster.start(CLIENT, "");
         voters.chars().for_each(|name| cluster.start(name, voters));
-        cluster.wait_for(|status| status.is_healthy);
+        cluster.wait_for(|status| status.is_settled);
         cluster
     }
 
@@ -51,10 +59,48 @@ impl Cluster {
         });
         let mut node = Node::new(Config { seed: self.next_id(), voter, bug: None }, self.clock());
         for (&other, peer) in &mut self.peers {
-            peer.node.handle_connected(name);
-            node.handle_connected(other);
+            if self.apart.contains(&name) == self.apart.contains(&other) {
+                peer.node.handle_connected(name);
+                node.handle_connected(other);
+            }
         }
         self.peers.insert(name, Peer { node, inbox: Vec::new(), write: None });
+    }
+
+    pub(crate) fn heal(&mut self) {
+        let apart = std::mem::take(&mut self.apart);
+        for other in Vec::from_iter(self.peers.keys().copied().filter(|it| !apart.contains(it))) {
+            for &name in &apart {
+                self.node(name).handle_connected(other);
+                self.node(other).handle_connected(name);
+            }
+        }
+    }
+
+    /// Recovers a voter's disk through a real directory.
+    pub(crate) fn recover(&mut self, name: char, backup: Option<Backup>) {
+        let Stored { identity, hard_state, rows, entries } =
+            self.disks.remove(&name).unwrap_or_default();
+        let (hard_state, snapshot) = (Some(hard_state), Some(rows.into_values().collect()));
+        let content = DiskWrite { identity, hard_state, snapshot, entries, checkpoint: None };
+        let (directory, text) = (tempfile::tempdir().expect("a directory"), name.to_string());
+        let open = || Directory::open(directory.path(), &text).expect("a valid directory");
+        open().0.write(&content).expect("a working disk");
+        recover(directory.path(), Some(&text), backup, self.next_id(), self.clock().wall_us)
+            .expect("a recovery");
+        self.disks.insert(name, open().1);
+    }
+
+    pub(crate) fn backup(&mut self) -> Backup {
+        self.node(CLIENT).request_backup(0, CALL_TIMEOUT);
+        self.expect(|output| match output {
+            Output::Backup(0, result) => Some(result.clone().expect("a backup")),
+            _ => None,
+        })
+    }
+
+    pub(crate) fn voter(&mut self, name: char) -> VoterMetrics {
+        self.node(name).metrics().voter.expect("a voter")
     }
 
     pub(crate) fn kill(&mut self, name: char) {
@@ -90,8 +136,12 @@ impl Cluster {
     }
 
     pub(crate) fn call(&mut self, request: Request) -> Result<Reply, Error> {
+        self.call_on(CLIENT, request)
+    }
+
+    pub(crate) fn call_on(&mut self, peer: char, request: Request) -> Result<Reply, Error> {
         let id = self.next_id();
-        self.node(CLIENT).call(id, request, CALL_TIMEOUT);
+        self.node(peer).call(id, request, CALL_TIMEOUT);
         self.expect(|output| match output {
             Output::Reply(other, result) if *other == id => Some(result.clone()),
             _ => None,
@@ -138,12 +188,12 @@ impl Cluster {
         (0..time.as_millis() / STEP.as_millis()).for_each(|_| self.step());
     }
 
-    fn run(&mut self, op: Op) -> Result<Reply, Error> {
+    pub(crate) fn run(&mut self, op: Op) -> Result<Reply, Error> {
         self.call(Request::Command(Command::Txn(Txn { then: vec![op], ..Txn::default() })))
     }
 
     const fn clock(&self) -> Now {
-        Now { at: self.now, wall_us: 1_000_000 }
+        Now { at: self.now, wall_us: 1_000_000 + self.now.as_micros() as u64 }
     }
 
     fn step(&mut self) {
@@ -151,7 +201,10 @@ impl Cluster {
         let (now, mut sent) = (self.clock(), Vec::new());
         for (&name, Peer { node, inbox, write }) in &mut self.peers {
             node.begin(now, false);
-            if let Some(write) = write.take_if(|_| !self.slow_disks.contains(&name)) {
+            node.set_awaits_seeds(self.unseeded.contains(&name));
+            if let Some((_, write)) =
+                write.take_if(|it| it.0 <= now.at && !self.slow_disks.contains(&name))
+            {
                 self.disks.entry(name).or_default().apply(*write);
                 node.handle_written(Ok(()));
             }
@@ -161,9 +214,11 @@ impl Cluster {
             while let Some(output) = node.poll_output() {
                 match output {
                     Output::Send(to, bytes) => sent.push((name, to, bytes)),
-                    Output::Write(next) => assert!(write.replace(next).is_none()),
+                    Output::Write(next) => {
+                        assert!(write.replace((now.at + self.write_time, next)).is_none())
+                    }
                     Output::Info(_) => {}
-                    Output::Problem(problem) => panic!("{name}: {problem}"),
+                    Output::Problem(problem) => assert!(self.has_mistakes, "{name}: {problem}"),
                     output => self.outputs.push(output),
                 }
             }

@@ -1,13 +1,16 @@
 //! The life of a group on a perfect network. The simulator in `weft::sim` adds the faults.
 
 mod cluster;
+mod expiry;
+mod histories;
+mod service;
 
 use std::time::Duration;
 
 use weft_strong::limits::CALL_TIMEOUT;
 use weft_strong::{
-    Command, Directory, DiskWrite, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Op, Output,
-    Query, Reply, Request, Role, Row, Status, Stored, Txn, VoterChange, recover,
+    Command, Error, Expiry, LeaseEvent, LockEvent, LockSpec, Op, Output, Query, Reply, Request,
+    Role, Row, Status, Txn, VoterChange,
 };
 
 use self::cluster::{CLIENT, Cluster, key};
@@ -137,7 +140,7 @@ fn group_grows_is_replaced_and_shrinks() {
         (VoterChange::Replace("d".into(), "a".into()), "a"),
     ] {
         assert_eq!(cluster.call(Request::Change(change)), Ok(Reply::Done), "towards {expected}");
-        assert_eq!(voters(&cluster.wait_for(|status| status.is_healthy)), expected);
+        assert_eq!(voters(&cluster.wait_for(|status| status.is_settled)), expected);
         assert!(expected.contains(cluster.leader()) && cluster.has("39"));
     }
 }
@@ -234,11 +237,7 @@ fn write_invalidates_a_leased_reader_before_its_reply() {
 fn backup_has_all_values() {
     let mut cluster = Cluster::new("abc");
     fill(&mut cluster);
-    cluster.node(CLIENT).request_backup(0, CALL_TIMEOUT);
-    let backup = cluster.expect(|output| match output {
-        Output::Backup(0, result) => Some(result.clone().unwrap()),
-        _ => None,
-    });
+    let backup = cluster.backup();
     assert_eq!(backup.rows.iter().filter(|row| matches!(row, Row::Value(..))).count(), 40);
 }
 
@@ -251,7 +250,7 @@ fn finished_removal_survives_a_restart() {
     cluster.kill('a');
     cluster.kill('b');
     cluster.start(kept, "ab");
-    assert_eq!(voters(&cluster.wait_for(|status| status.is_healthy)), kept.to_string());
+    assert_eq!(voters(&cluster.wait_for(|status| status.is_settled)), kept.to_string());
 }
 
 #[test]
@@ -260,7 +259,8 @@ fn voter_that_lists_only_itself_in_a_larger_group_is_reported() {
     cluster.start('b', "ab");
     cluster.run_for(Duration::from_secs(1));
     cluster.call(Request::Change(VoterChange::Add("b".into()))).unwrap();
-    let status = cluster.wait_for(|status| status.is_healthy);
+    let status = cluster.wait_for(|status| status.is_settled);
+    assert!(!status.is_healthy && cluster.voter('a').problem.is_some());
     assert!(status.problems[0].starts_with("voter a lists only itself"), "{status:?}");
 }
 
@@ -282,21 +282,17 @@ fn client_follows_a_recovered_group_that_blocks_locks_and_grows() {
     fill(&mut cluster);
     let before = cluster.status();
     "abc".chars().for_each(|name| cluster.kill(name));
-    let Stored { identity, hard_state, rows, entries } = cluster.disks.remove(&'b').unwrap();
-    let (hard_state, snapshot) = (Some(hard_state), Some(rows.into_values().collect()));
-    let survivor = DiskWrite { identity, hard_state, snapshot, entries, checkpoint: None };
-    let directory = tempfile::tempdir().unwrap();
-    Directory::open(directory.path(), "b").unwrap().0.write(&survivor).unwrap();
-    let recovered = recover(directory.path(), None, None, 1_000, 0).unwrap();
-
-    cluster.disks = [('b', Directory::open(directory.path(), "b").unwrap().1)].into();
+    cluster.recover('b', None);
+    cluster.disks.retain(|&name, _| name == 'b');
     "abc".chars().for_each(|name| cluster.start(name, "abc"));
-    let status = cluster.wait_for(|status| status.is_healthy);
-    assert_eq!((status.group, &*voters(&status)), (Some(recovered.group), "b"));
+    let status = cluster.wait_for(|status| status.is_available);
+    assert!(status.group != before.group && voters(&status) == "b");
+    assert!(!status.is_healthy && status.problems.concat().contains("another 300 s"), "{status:?}");
     assert!(status.usage.revision > before.usage.revision);
     assert!(cluster.has("39") && cluster.put("new").is_ok());
     let attempt = acquire(&mut cluster, CLIENT, false);
-    assert_eq!(next_event(&mut cluster, attempt), LockEvent::Busy);
+    let event = next_event(&mut cluster, attempt);
+    assert!(matches!(event, LockEvent::Failed(Error::Unavailable(_))), "{event:?}");
     assert_eq!(cluster.call(Request::Change(VoterChange::Add("a".into()))), Ok(Reply::Done));
 }
 
@@ -309,7 +305,7 @@ fn group_is_not_healthy_until_every_voter_has_applied_a_change() {
     cluster.call(Request::Change(VoterChange::Remove(followers[1].into()))).unwrap();
     let status = cluster.status();
     assert!(status.is_available && !status.is_healthy, "{status:?}");
-    assert_eq!(status.problems, ["a change of the voters is in progress"]);
+    assert_eq!(status.problems.last().unwrap(), "a change of the voters is in progress");
 
     cluster.slow_disks.clear();
     cluster.wait_for(|status| status.is_healthy);

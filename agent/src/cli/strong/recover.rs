@@ -15,7 +15,8 @@ use crate::http::types::SCHEMA;
 /// Recover from the permanent loss of a majority of the voters.
 ///
 /// Turns the directory of a surviving voter, or a backup, into a new group with one voter. Stop all
-/// voters first, and run this once, as the agent's user. It does not contact any agent.
+/// voters first, and run this once, as the agent's user. It does not contact any agent, but the new
+/// voter refuses to serve if it finds a working group when it starts.
 ///
 /// This can lose acknowledged writes: those that the survivor had not received, or all since the
 /// backup. It also ends all locks. If a majority of the voters can be restarted, do that instead.
@@ -28,7 +29,8 @@ use crate::http::types::SCHEMA;
 {EXIT_CODES_HELP}"
 ))]
 pub(super) struct RecoverArgs {
-    /// Directory of the surviving voter, or with --from the directory to create or overwrite
+    /// Directory of the surviving voter, or with --from the directory to restore into; its
+    /// previous values are saved there as replaced-GROUP.backup
     #[arg(long, value_name = "DIR")]
     strong_dir: PathBuf,
     /// File from `weft strong backup` to take the values from
@@ -48,12 +50,12 @@ pub(super) struct RecoverArgs {
 pub(super) fn run(args: &RecoverArgs) -> Result<ExitCode, Failure> {
     if !args.yes {
         let loss = match args.from {
-            Some(_) => "overwrites the directory, loses every write since the backup",
+            Some(_) => "replaces the directory's values, loses every write since the backup",
             None => "loses the acknowledged writes that this voter had not received",
         };
         let message = format!(
-            "nothing was changed: recovery {loss}, ends all locks, and permanently retires the \
-             other voters' directories. If a majority of the voters can be restarted, do that \
+            "nothing was changed: recovery {loss}, ends all locks, and retires the \
+             other voters. If a majority of the voters can be restarted, do that \
              instead. Otherwise stop all voters and repeat this command with --yes"
         );
         return Err(Failure::new(USAGE, message));
@@ -79,10 +81,10 @@ pub(super) fn run(args: &RecoverArgs) -> Result<ExitCode, Failure> {
                 "recovered group {group} at revision {revision}; keys: {keys}
 
 Next steps:
-  1. Start the only voter, with its other settings as before:
+  1. Start the only voter, with its other settings as before, and any further ones in --voters:
        weft agent --name {name} --voters {voters} --strong-dir {directory}
-  2. Start each further voter with an empty directory, and run `weft strong add NAME`.
-  3. Check the result with `weft strong status`.
+  2. Move each further voter's directory away, start it, and run `weft strong add NAME`.
+  3. Wait for `weft check --strong`, and take a backup before you delete any directory.
 
 The group grants no locks for its first {blocked}, until every earlier holder has given up.
 "

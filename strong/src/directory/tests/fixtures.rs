@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::{content, fill, model, sample};
 use crate::directory::{DATABASE_FILE, MARKER_FILE};
-use crate::{Backup, DiskWrite, HardState};
+use crate::{Backup, BackupFile, DiskWrite, HardState};
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1").join(name)
@@ -32,4 +32,16 @@ fn version_1_directory_opens_and_accepts_writes() {
 #[test]
 fn version_1_backup_is_read() {
     assert_eq!(Backup::read(&fixture("backup")).unwrap(), sample::backup());
+}
+
+#[test]
+fn backup_in_parts_has_format_1() {
+    let file = fs::read(fixture("backup")).unwrap();
+    assert_eq!((BackupFile::group_of(&file[..34]), sample::backup().encode()), (Some(70), file));
+    let mut backup = sample::backup();
+    backup.rows.extend((0..9_000).map(|it| sample::value_row(&it.to_string(), "value", 1, None)));
+    let file = BackupFile::from(backup.clone());
+    let (size, parts) = (file.size(), Vec::from_iter(file));
+    assert!(parts.len() > 1 && parts.concat().len() == size);
+    assert_eq!(Backup::decode(&parts.concat()), Ok(backup));
 }

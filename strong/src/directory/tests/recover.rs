@@ -116,14 +116,26 @@ fn missing_state_or_name_is_refused_without_creating_a_directory() {
 }
 
 #[test]
-fn superseded_directory_needs_a_backup() {
+fn superseded_directory_is_recovered_with_its_writes() {
     let directory = tempdir().unwrap();
     let [first, second] = sample::writes();
     let identity = Some(Identity { is_superseded: true, ..sample::identity() });
     fill(directory.path(), &[first, DiskWrite { identity, ..second }]);
-    assert_fails(recover(directory.path(), None, None, 1, 0), &["already recovered"]);
-    recover(directory.path(), None, Some(sample::backup()), 1, 0).unwrap();
+    assert_eq!(recover(directory.path(), None, None, 1, 0).unwrap().revision, REVISION + 4);
     assert!(!content(directory.path(), "a").unwrap().identity.unwrap().is_superseded);
+}
+
+#[test]
+fn state_that_a_backup_replaces_can_be_restored_even_after_a_repetition() {
+    let directory = tempdir().unwrap();
+    fill(directory.path(), &sample::writes());
+    for seed in [1, 2] {
+        recover(directory.path(), None, Some(sample::backup()), seed, 0).unwrap();
+    }
+    let replaced = Backup::read(&directory.path().join("replaced-0000000000000046.backup"));
+    recover(directory.path(), None, Some(replaced.unwrap()), 3, 0).unwrap();
+    let late = value_row("late", "uncommitted", REVISION + 2, None);
+    assert!(values(&content(directory.path(), "a").unwrap()).contains(&late));
 }
 
 #[test]

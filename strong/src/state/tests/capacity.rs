@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Machine, TTL, assert_full, key, put, spec, value_row};
-use crate::limits::{ITEM_OVERHEAD_BYTES, LOCK_REQUESTS_MAX, STATE_BYTES_MAX};
+use crate::limits::{ITEM_OVERHEAD_BYTES, LOCK_REQUESTS_MAX, LOCK_RESERVE_BYTES, STATE_BYTES_MAX};
 use crate::{Command, LockRequest, LockState, Op, Row};
 
 #[test]
@@ -45,4 +45,15 @@ fn lock_requests_are_limited_until_one_ends() {
     assert_full(machine.run(Command::Acquire(2, spec())), "holders and waiters");
     assert_eq!((machine.acquire(1), machine.lock(Command::Release(1))), (held, held));
     assert!(matches!(machine.acquire(2), LockState::Held(_)));
+}
+
+#[test]
+fn version_2_entry_takes_a_lock_from_the_reserve_until_that_is_used() {
+    const ENTRY: &[u8] = b"\x05\x65\x01\x01\x07\x03job\x0a\x00\x07address\x01";
+    for (excess, is_granted) in [(0, true), (LOCK_RESERVE_BYTES, false)] {
+        let mut machine = Machine::new();
+        machine.state.tracker.bytes = STATE_BYTES_MAX + excess;
+        machine.apply(&postcard::from_bytes(ENTRY).unwrap());
+        assert_eq!(machine.state_of(7) != LockState::Absent, is_granted);
+    }
 }

@@ -154,7 +154,7 @@ fn recovered_group_grants_nothing_for_the_longest_time_to_live() {
         Machine::with_rows([Row::Meta(Meta { blocks_grants: true, ..Meta::default() })]);
     machine.wait(LOCK_TTL_MAX - SECOND);
     machine.session = machine.open().unwrap();
-    assert_eq!(machine.lock(try_acquire(1)), Absent);
+    assert!(machine.run(try_acquire(1)).is_err_and(|it| it.to_string().contains("another 10 s")));
     assert_eq!([2, 3, 4].map(|owner| machine.acquire(owner)), [Waiting; 3]);
     machine.lock(Command::Release(2));
     let query = Query::Lock { name: "job".into(), after: None };

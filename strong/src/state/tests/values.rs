@@ -79,11 +79,14 @@ fn oversized_results_roll_the_transaction_back() {
     machine.ops([put("changed", "old"), put("deleted", "old")]).unwrap();
     machine.ops(expiring("timed", Expiry::AfterMs(1_000))).unwrap();
     machine.state.take_effects();
-    let (before, revision) = (machine.state.values.rows().collect::<Vec<_>>(), machine.revision());
+    let (before, revision) = (
+        machine.state.values.after(b"").map(|it| it.row()).collect::<Vec<_>>(),
+        machine.revision(),
+    );
     let writes = [put("changed", "1"), put("changed", "2"), put("new", "1"), put("timed", "1")];
     let rest = [Op::Delete(key("deleted")), Op::Get(key("big")), Op::Get(key("big"))];
     assert_invalid(machine.ops([&writes[..], &rest].concat()), "read fewer keys");
-    assert_eq!(machine.state.values.rows().collect::<Vec<_>>(), before);
+    assert_eq!(machine.state.values.after(b"").map(|it| it.row()).collect::<Vec<_>>(), before);
     assert_eq!(machine.revision(), revision);
     assert_eq!(machine.state.take_effects().keys, []);
     assert_eq!(machine.state.next_expiry(), Some(SECOND));

@@ -28,6 +28,8 @@ use crate::status::Role;
 
 /// A follower campaigns after this many ticks without a leader, and at most twice as many.
 const ELECTION_TICKS: usize = 10;
+/// Each term that elects no leader lengthens the timeout by its first value, up to this factor.
+const BACKOFF_MAX: u64 = 5;
 /// The limits on appends to one follower: 16 MiB in flight.
 const APPEND_BYTES_MAX: u64 = 256 << 10;
 const APPENDS_MAX: usize = 64;
@@ -57,6 +59,9 @@ struct Unpersisted {
 pub(super) struct Consensus {
     node: RawNode<Log>,
     election_timeout: usize,
+    /// The last term in which this voter knew a leader.
+    led_term: u64,
+    ticks: u64,
     hard_state: HardState,
     /// The disk ticket of the current term and vote.
     term_ticket: u64,
@@ -101,6 +106,8 @@ impl Consensus {
         Ok(Self {
             node,
             election_timeout,
+            led_term: hard_state.term,
+            ticks: 0,
             hard_state,
             term_ticket: 0,
             unpersisted: VecDeque::new(),
@@ -137,7 +144,15 @@ impl Consensus {
         self.node.raft.prs().get(id).map_or(0, |progress| progress.matched)
     }
 
-    pub(super) fn tick(&mut self, cx: &mut Context) {
+    pub(super) fn tick(&mut self, disk: &DiskQueue, cx: &mut Context) {
+        self.ticks += 1;
+        let backoff = (self.term() - self.led_term).clamp(1, BACKOFF_MAX);
+        if self.knows_leader() {
+            self.led_term = self.term();
+        } else if self.term_ticket > disk.completed || !self.ticks.is_multiple_of(backoff) {
+            // A vote is sent once it is durable, and the answers wait for the other voters' disks.
+            return;
+        }
         if self.node.raft.election_elapsed == 0 {
             self.election_timeout =
                 cx.rng.u32(ELECTION_TICKS as u32..2 * ELECTION_TICKS as u32) as usize;

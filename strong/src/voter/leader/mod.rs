@@ -4,6 +4,7 @@ mod leases;
 mod members;
 mod parked;
 mod transfers;
+mod witnesses;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
@@ -13,13 +14,16 @@ use self::leases::Leases;
 use self::members::Members;
 use self::parked::Parked;
 use self::transfers::Transfers;
+use self::witnesses::Witnesses;
 use super::consensus::Consensus;
 use crate::bugs::Bug;
 use crate::context::Context;
 use crate::group::Membership;
+use crate::limits::STATE_BYTES_MAX;
 use crate::message::{Attempt, LeaseTicket, Link, ToClient, ToVoter};
-use crate::request::Query;
+use crate::request::{Command, Query};
 use crate::state::{Change, Effects, Outcome, State};
+use crate::timeline::Timeline;
 
 /// The most requests and replies that wait here. Further requests are deferred.
 const BACKLOG_MAX: usize = 1 << 18;
@@ -27,12 +31,18 @@ const BACKLOG_MAX: usize = 1 << 18;
 const EXPIRIES_MAX: usize = 256;
 /// When to propose an expiry again that has not been applied.
 const EXPIRY_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// From this size of the state on, lock requests may use the reserve. A smaller state writes only
+/// entries that `fc357ba` reads, so that voters can be rolled back.
+const RESERVE_FROM_BYTES: u64 = STATE_BYTES_MAX as u64 - (8 << 20);
+/// The version of a voter that applies [`Change::AcquireFromReserve`].
+const RESERVE_VERSION: u32 = 2;
 
 /// A request that is answered once the leadership is confirmed.
 enum Read {
     Query((Link, u64), Query),
     Backup((Link, u64)),
     Lease(Link, LeaseTicket, Vec<String>),
+    Witness(Link),
 }
 
 /// The reads that arrived before one exchange of heartbeats began.
@@ -58,6 +68,7 @@ pub(super) struct Leader {
     leases: Leases,
     members: Members,
     transfers: Transfers,
+    witnesses: Witnesses,
 }
 
 impl Leader {
@@ -74,7 +85,17 @@ impl Leader {
             leases: Leases::new(term, now),
             members: Members::new(group, now),
             transfers: Transfers::new(group, chunk_bytes),
+            witnesses: Witnesses::default(),
         }
+    }
+
+    /// Returns whether the requests of a client may be served.
+    pub(super) fn admits(&self, link: Link) -> bool {
+        self.witnesses.admits(link)
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.witnesses.problem()
     }
 
     pub(super) fn heard_from(&mut self, id: u64, now: Duration) {
@@ -102,7 +123,11 @@ impl Leader {
         state: &State,
         cx: &mut Context,
     ) {
-        self.transfers.start_snapshot(to, state.rows(), consensus, cx);
+        if self.problem().is_some() {
+            // The snapshot could replace the only copy of the writes that this leader lacks.
+            return consensus.report_snapshot(to, false);
+        }
+        self.transfers.start_snapshot(to, state, consensus, cx);
     }
 
     pub(super) fn handle_disconnected(&mut self, link: Link) {
@@ -110,6 +135,7 @@ impl Leader {
             reads.retain(|read| !matches!(read, Read::Query((from, _), _) if *from == link));
         }
         self.parked.remove_link(link);
+        self.witnesses.remove(link);
         self.members.cancel(|caller| caller.0 == link);
     }
 
@@ -117,11 +143,17 @@ impl Leader {
         &mut self,
         from: Link,
         message: ToVoter,
-        consensus: &mut Consensus,
+        (consensus, state): (&mut Consensus, &State),
         cx: &mut Context,
     ) {
         match message {
-            ToVoter::Attempt(number, attempt) => self.handle_attempt((from, number), attempt, cx),
+            ToVoter::Attempt(number, attempt) => {
+                self.handle_attempt((from, number), attempt, state, cx)
+            }
+            ToVoter::Seen(seen) if !cx.has_bug(Bug::IgnoresWitnesses) => {
+                let is_new = self.witnesses.add(from, seen, (self.term, state.meta()));
+                self.reads.extend(is_new.then_some(Read::Witness(from)));
+            }
             ToVoter::Cancel(number) => self.cancel((from, number)),
             ToVoter::NextChunk(number) => {
                 if let Some(chunk) = self.transfers.continue_backup((from, number), cx.now) {
@@ -152,6 +184,9 @@ impl Leader {
         cx: &Context,
     ) {
         let index = state.meta().index;
+        if state.meta().term == self.term {
+            self.witnesses.inherit(state.meta().revision);
+        }
         self.leases.invalidate(index, &effects.keys, cx.now);
         if let (Some(caller), Some(outcome)) = (self.proposed.remove(&index), outcome) {
             self.leases.reply(index, caller, outcome);
@@ -164,12 +199,12 @@ impl Leader {
     pub(super) fn advance(
         &mut self,
         consensus: &mut Consensus,
-        state: &mut State,
+        (state, timeline): (&mut State, &Timeline),
         cx: &mut Context,
     ) {
         // Until then, this leader may not know all committed entries.
         if state.meta().term == self.term {
-            self.serve_reads(consensus, state, cx);
+            self.serve_reads(consensus, (state, timeline), cx);
             if state.meta().index >= self.last_expiry {
                 let due = std::iter::from_fn(|| state.poll_expiry(cx.now, EXPIRY_RETRY_DELAY));
                 self.proposals.extend(due.take(EXPIRIES_MAX).map(|change| (None, change)));
@@ -205,7 +240,7 @@ impl Leader {
         let reads = self.rounds.into_iter().flat_map(|round| round.reads).chain(self.reads);
         let reads = reads.filter_map(|read| match read {
             Read::Query(caller, _) | Read::Backup(caller) => Some(caller),
-            Read::Lease(..) => None,
+            Read::Lease(..) | Read::Witness(_) => None,
         });
         let unproposed = self.proposals.into_iter().filter_map(|(caller, _)| caller);
         let deferred = unproposed
@@ -232,12 +267,29 @@ impl Leader {
         reads + commands + self.parked.len() + self.leases.held() + self.members.waiting()
     }
 
-    fn handle_attempt(&mut self, caller: (Link, u64), attempt: Attempt, cx: &mut Context) {
+    fn handle_attempt(
+        &mut self,
+        caller: (Link, u64),
+        attempt: Attempt,
+        state: &State,
+        cx: &mut Context,
+    ) {
         if self.backlog() >= BACKLOG_MAX {
             return cx.send_to_client(caller.0, ToClient::Outcome(caller.1, Outcome::Deferred));
         }
         match attempt {
             Attempt::OpenSession => self.proposals.push((Some(caller), Change::OpenSession)),
+            Attempt::Command {
+                position,
+                cancels: None,
+                command: Command::Acquire(owner, spec),
+            } if state.usage().bytes >= RESERVE_FROM_BYTES
+                && cx.all_have_version(&state.meta().membership, RESERVE_VERSION)
+                && spec.validate().is_ok() =>
+            {
+                self.proposals
+                    .push((Some(caller), Change::AcquireFromReserve(position, owner, spec)));
+            }
             Attempt::Command { position, cancels, command } => match command.validate() {
                 Ok(()) => self
                     .proposals
@@ -280,7 +332,12 @@ impl Leader {
     }
 
     /// Answers the confirmed reads, and starts a round for new ones unless one is in progress.
-    fn serve_reads(&mut self, consensus: &mut Consensus, state: &State, cx: &mut Context) {
+    fn serve_reads(
+        &mut self,
+        consensus: &mut Consensus,
+        (state, timeline): (&State, &Timeline),
+        cx: &mut Context,
+    ) {
         let applied = state.meta().index;
         if !self.reads.is_empty() && self.rounds.back().is_none_or(|last| last.index.is_some()) {
             self.last_round += 1;
@@ -295,7 +352,7 @@ impl Leader {
         while self.rounds.front().is_some_and(|first| first.index.is_some_and(|it| it <= applied))
             && let Some(round) = self.rounds.pop_front()
         {
-            round.reads.into_iter().for_each(|read| self.serve(read, state, cx));
+            round.reads.into_iter().for_each(|read| self.serve(read, state, timeline, cx));
             self.parked.end_round(round.number);
         }
         if self.rounds.is_empty() && self.reads.is_empty() {
@@ -303,17 +360,21 @@ impl Leader {
         }
     }
 
-    fn serve(&mut self, read: Read, state: &State, cx: &mut Context) {
+    fn serve(&mut self, read: Read, state: &State, timeline: &Timeline, cx: &mut Context) {
         let applied = state.meta().index;
         match read {
             Read::Query(caller, query) => match state.query(&query) {
                 Some(result) => self.leases.reply(applied, caller, Outcome::Done(result)),
                 None => self.parked.insert(caller, query),
             },
-            Read::Backup(caller) => match self.transfers.start_backup(caller, state, cx.now) {
+            Read::Backup(caller) => match self
+                .transfers
+                .start_backup(caller, state, timeline, cx.now)
+            {
                 Ok(chunk) => self.leases.send(applied, caller.0, ToClient::Chunk(caller.1, chunk)),
                 Err(error) => self.leases.reply(0, caller, Outcome::Done(Err(error))),
             },
+            Read::Witness(link) => self.witnesses.check(link, state.meta(), cx),
             Read::Lease(link, ticket, namespaces) => {
                 self.leases.grant((link, ticket), namespaces, state.meta(), cx)
             }

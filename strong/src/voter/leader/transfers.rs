@@ -6,8 +6,8 @@ use std::time::Duration;
 use crate::context::Context;
 use crate::error::Error;
 use crate::message::{Chunk, Link, ToClient, ToVoter};
-use crate::row::Row;
 use crate::state::{Outcome, State};
+use crate::timeline::Timeline;
 use crate::transfer::Sender;
 use crate::voter::consensus::Consensus;
 
@@ -41,14 +41,14 @@ impl Transfers {
     pub(super) fn start_snapshot(
         &mut self,
         to: u64,
-        rows: Vec<Row>,
+        state: &State,
         consensus: &mut Consensus,
         cx: &mut Context,
     ) {
         let Some(link) = cx.link_of(self.group, to) else {
             return consensus.report_snapshot(to, false);
         };
-        self.snapshots.insert(to, (link, Sender::new(rows), cx.now));
+        self.snapshots.insert(to, (link, Sender::new(state.snapshot()), cx.now));
         self.continue_snapshot(to, consensus, cx);
     }
 
@@ -74,6 +74,7 @@ impl Transfers {
         &mut self,
         caller: (Link, u64),
         state: &State,
+        timeline: &Timeline,
         now: Duration,
     ) -> Result<Chunk, Error> {
         if self.backups.len() >= BACKUPS_MAX {
@@ -81,7 +82,9 @@ impl Transfers {
                 "{BACKUPS_MAX} backups are in progress; try again later"
             )));
         }
-        self.backups.insert(caller, (Sender::new(state.rows()), now));
+        let timeline = timeline.clone();
+        let rows = state.snapshot().map(move |row| timeline.deduct(row, now));
+        self.backups.insert(caller, (Sender::new(rows), now));
         Ok(self.continue_backup(caller, now).expect("invariant: a state has at least one row"))
     }
 

@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use weft::strong::limits::CALL_TIMEOUT;
 use weft::strong::raw::{Reply, Request};
-use weft::strong::{Client, Error, Outage};
+use weft::strong::{BackupFile, Client, Error, Outage};
 
 use super::error::StrongError;
 use crate::http::guard::ExtraTime;
@@ -84,8 +84,8 @@ impl Caller {
         bounded(self.timeout, self.client.call(request, self.timeout)).await
     }
 
-    pub(super) async fn backup(&self) -> Result<Vec<u8>, Error> {
-        bounded(self.timeout, self.client.backup(self.timeout)).await
+    pub(super) async fn backup(&self) -> Result<BackupFile, Error> {
+        bounded(self.timeout, self.client.backup_in_parts(self.timeout)).await
     }
 
     /// Reserves a slot for a long poll.

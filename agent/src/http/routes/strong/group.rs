@@ -11,7 +11,7 @@ use axum::{Extension, Json};
 use serde::Deserialize;
 use tokio::sync::OwnedSemaphorePermit;
 use weft::strong::raw::{Request, VoterChange};
-use weft::strong::{Status, Usage, VoterStatus};
+use weft::strong::{BackupFile, Status, Usage, VoterStatus};
 use weft_proto::id::PeerName;
 
 use super::call::{Caller, Timeouts};
@@ -23,9 +23,6 @@ use crate::http::state::Admin;
 use crate::http::stream::{ChunkBody, ChunkSource};
 use crate::http::types::SCHEMA;
 use crate::http::types::strong::{GroupStatus, VoterRow, VotersRequest, VotersResponse};
-
-/// Small enough that copying a chunk does not delay other requests.
-const BACKUP_CHUNK_BYTES: usize = 256 << 10;
 
 /// Handles `GET /v1/strong/status`.
 pub(in crate::http) async fn status(
@@ -104,16 +101,15 @@ pub(in crate::http) async fn backup(
     let file = caller.backup().await?;
     let headers = [
         (CONTENT_TYPE, "application/octet-stream".to_owned()),
-        (CONTENT_LENGTH, file.len().to_string()),
+        (CONTENT_LENGTH, file.size().to_string()),
     ];
-    let download = Download { file, sent: 0, _slot: slot, _authenticated: authenticated };
+    let download = Download { file, _slot: slot, _authenticated: authenticated };
     Ok((headers, Body::new(ChunkBody::new(download))).into_response())
 }
 
 /// The body of a backup.
 struct Download {
-    file: Vec<u8>,
-    sent: usize,
+    file: BackupFile,
     _slot: OwnedSemaphorePermit,
     /// Protects the connection from eviction until the download ends.
     _authenticated: Arc<AuthenticatedRequest>,
@@ -121,8 +117,6 @@ struct Download {
 
 impl ChunkSource for Download {
     async fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        let chunk = self.file[self.sent..].chunks(BACKUP_CHUNK_BYTES).next()?;
-        self.sent += chunk.len();
-        Some(chunk.to_vec())
+        self.file.next()
     }
 }

@@ -21,6 +21,12 @@ pub(in crate::http) fn families(metrics: &Metrics) -> Vec<Family> {
             "1 if this peer knows a leader of the group, otherwise 0.",
             metrics.has_leader.into(),
         ),
+        gauge(
+            "weft_strong_has_problem",
+            "1 if this peer or its voter has a problem that `weft strong status` names, otherwise 0.",
+            (metrics.problem.is_some() || metrics.voter.iter().any(|it| it.problem.is_some()))
+                .into(),
+        ),
         counter(
             "weft_strong_leader_changes_total",
             "New leaders that this peer has learnt of.",
@@ -52,11 +58,6 @@ fn voter_families(voter: &VoterMetrics) -> Vec<Family> {
             "weft_strong_is_leader",
             "1 if this voter is the leader, otherwise 0.",
             (voter.role == Role::Leader).into(),
-        ),
-        gauge(
-            "weft_strong_has_problem",
-            "1 if this voter has stopped, waits for its disk or cannot join, otherwise 0.",
-            voter.problem.is_some().into(),
         ),
         gauge("weft_strong_term", "This voter's Raft term.", voter.term),
         gauge("weft_strong_applied_index", "Index of the last applied log entry.", voter.applied),

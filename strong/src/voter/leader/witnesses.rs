@@ -1,0 +1,67 @@
+//! Detects that the group has lost acknowledged writes, from what its clients have seen.
+//!
+//! Raft cannot notice that a majority of the directories was replaced with older copies.
+
+use std::collections::BTreeMap;
+
+use crate::context::Context;
+use crate::message::{Link, Seen, ToClient};
+use crate::row::Meta;
+
+#[derive(Default)]
+pub(super) struct Witnesses {
+    /// The revision that this leader inherited, once it has applied its first entry.
+    inherited: Option<u64>,
+    /// The clients that may have seen more than this leader has. Their requests are deferred.
+    unchecked: BTreeMap<Link, Seen>,
+    /// The connected clients that have, with their revisions. No request is served meanwhile.
+    ahead: BTreeMap<Link, u64>,
+}
+
+impl Witnesses {
+    pub(super) fn inherit(&mut self, revision: u64) {
+        self.inherited.get_or_insert(revision);
+    }
+
+    /// Returns whether the client is new, and must be [checked](Self::check).
+    pub(super) fn add(&mut self, link: Link, seen: Seen, (term, meta): (u64, &Meta)) -> bool {
+        // A confirmation that is in progress says nothing about what the client has seen since.
+        let is_new = !self.covers(seen, term, meta) && !self.unchecked.contains_key(&link);
+        self.unchecked.extend(is_new.then_some((link, seen)));
+        is_new
+    }
+
+    /// Call this once the leadership is confirmed, because a deposed leader is rightly behind.
+    pub(super) fn check(&mut self, link: Link, meta: &Meta, cx: &mut Context) {
+        let seen = self.unchecked.remove(&link);
+        if let Some(seen) = seen.filter(|&seen| !self.covers(seen, meta.term, meta)) {
+            self.ahead.insert(link, seen.revision);
+            cx.send_to_client(link, ToClient::RolledBack);
+        }
+    }
+
+    pub(super) fn remove(&mut self, link: Link) {
+        self.unchecked.remove(&link);
+        self.ahead.remove(&link);
+    }
+
+    pub(super) fn admits(&self, link: Link) -> bool {
+        self.ahead.is_empty() && !self.unchecked.contains_key(&link)
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.ahead.values().max().map(|revision| {
+            format!(
+                "the group serves nothing, because it has lost revision {revision}, which a running \
+                 peer has seen; if directories were restored from copies, stop all voters and run \
+                 `weft strong recover` on the newest one, or accept the loss by restarting the \
+                 peers that `weft doctor` lists under `strong`"
+            )
+        })
+    }
+
+    fn covers(&self, seen: Seen, term: u64, meta: &Meta) -> bool {
+        let inherited = self.inherited.filter(|_| seen.term < term);
+        !seen.is_lost && seen.term <= term && seen.revision <= inherited.unwrap_or(meta.revision)
+    }
+}
