@@ -19,15 +19,20 @@ use serde::{Deserialize, Serialize};
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-/// The longest message. Only the text of an operating system error has a variable size. Linux and
-/// macOS write this much completely or not at all.
+/// The longest message. Only an operating system error and a few process names vary in size. Linux
+/// and macOS write this much completely or not at all.
 const MESSAGE_BYTES_MAX: usize = 1024;
 
-/// A message to the supervisor. When the socket closes, the supervisor kills the command.
+/// A message to the supervisor. When the socket closes, the supervisor ends the command.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Order {
     /// Starts the command, unless the deadline has passed. The message carries the command's stdin.
-    Start { token: u64, deadline: Duration },
+    ///
+    /// The command gets SIGTERM at the deadline, and SIGKILL `grace` later. The processes that it
+    /// leaves behind may run for `linger`.
+    Start { token: u64, deadline: Duration, grace: Duration, linger: Duration },
+    /// Kills the command without a warning, because the lock may have passed on.
+    Kill,
     /// Moves the deadline, unless it has passed.
     Extend(Duration),
     /// Sends a signal to the command's process group.
@@ -41,11 +46,13 @@ pub(super) enum Report {
     Started(i32),
     /// The command was stopped by this signal.
     Stopped(i32),
+    /// The command has exited, and these processes that it left behind are being ended.
+    Leftovers(String),
     /// The command could not be started.
     NotStarted { code: u8, reason: String },
-    /// The command ended in time with this exit code, and its process group is gone.
+    /// The command ended in time with this exit code, and all its processes are gone.
     Exited(u8),
-    /// The lock was lost, and the command's process group is gone or was never started.
+    /// The lock was lost, and the command's processes are gone or were never started.
     Killed,
 }
 

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::mpsc;
 use weft::strong::limits::LOCK_TTL_MAX;
 use weft::strong::raw::LockSpec;
 
 use super::control::{Control, Order, Report};
+use super::descendants::Descendants;
 use super::group::{cause, usage};
 use super::keeper::{Event, Keeper, Terms};
-use super::signals::{self, Handlers, TERMINATING};
+use super::signals::{self, Handlers, NOTIFYING, TERMINATING};
 use super::system::Timer;
 use super::{clock, supervisor, terminal};
 use crate::cli::client::ConnectionArgs;
@@ -29,6 +30,8 @@ use crate::cli::output;
 const FOREGROUND_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for releasing a lost lock, which is about to expire anyway.
 const LOST_RELEASE_TIMEOUT: Duration = Duration::from_millis(250);
+/// A command that is about to lose its lock has a tenth of the time to live to end, up to this.
+const GRACE_MAX: Duration = Duration::from_secs(5);
 
 /// The flags that `weft lock` and `weft elect` share.
 #[derive(Debug, Args)]
@@ -42,6 +45,9 @@ pub(super) struct HoldArgs {
     /// Exit 1 if the lock is still taken after this long [default: wait indefinitely]
     #[arg(long, value_name = "DURATION", value_parser = crate::config::duration::parse)]
     wait: Option<Duration>,
+    /// Keep the lock this long for processes that the command leaves behind, and then end them
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = crate::config::duration::parse)]
+    linger: Duration,
     #[command(flatten)]
     pub(super) connection: ConnectionArgs,
 }
@@ -67,20 +73,22 @@ pub(super) fn run(
     let (name, value, ttl) = (name.to_owned(), value.map(str::to_owned), args.ttl);
     let wait = if args.no_wait { Some(Duration::ZERO) } else { args.wait };
     let timeout = args.connection.timeout.timeout;
+    let grace = if command.is_empty() { Duration::ZERO } else { GRACE_MAX.min(ttl / 10) };
     let client = args.connection.client()?;
 
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.context("cannot start the runtime")?;
     let _context = runtime.enter();
     let mut handlers = Handlers::default();
-    handlers.add(&TERMINATING).context("cannot handle signals")?;
+    handlers.add(&[&TERMINATING[..], &NOTIFYING].concat()).context("cannot handle signals")?;
     let timer = Timer::new().context("cannot create a timer")?;
     // The supervisor starts during the wait, so that it does not delay the handover.
     let mut supervised = Supervised::spawn(command).context("cannot start the supervisor")?;
-    let (keeper, events) = Keeper::start(client, Terms { name, value, ttl, wait, timeout })
+    let (keeper, events) = Keeper::start(client, Terms { name, value, ttl, grace, wait, timeout })
         .context("cannot start a thread")?;
 
-    let mut holder = Holder { keeper: &keeper, events, handlers, timer, problem: None };
+    let mut holder =
+        Holder { keeper: &keeper, events, handlers, timer, linger: args.linger, problem: None };
     let result = runtime.block_on(holder.run(supervised.as_mut(), on_grant));
     if result.as_ref().is_err_and(|failure| failure.code == LOCK_LOST) {
         drop(keeper.release(LOST_RELEASE_TIMEOUT));
@@ -97,6 +105,7 @@ struct Holder<'a> {
     events: mpsc::Receiver<Event>,
     handlers: Handlers,
     timer: Timer,
+    linger: Duration,
     /// The reason why the lock has not been renewed.
     problem: Option<String>,
 }
@@ -109,7 +118,7 @@ impl Holder<'_> {
     ) -> Result<u8, Failure> {
         let (token, deadline) = tokio::select! {
             biased;
-            signal = self.handlers.next() => return Ok(signals::exit_code(signal.as_raw())),
+            signal = self.handlers.next_of(&TERMINATING) => return Ok(signals::exit_code(signal.as_raw())),
             event = self.events.recv() => match event {
                 Some(Event::Granted { token, deadline }) => (token, deadline),
                 Some(Event::Failed(failure)) => return Err(failure),
@@ -124,7 +133,10 @@ impl Holder<'_> {
             return self.hold(deadline, None).await.unwrap_or_else(|| Err(self.lost("")));
         };
         self.handlers.add(&[Signal::TSTP]).context("cannot handle signals")?;
-        supervised.control.send(&Order::Start { token, deadline }, Some(io::stdin().as_fd()));
+        let (grace, linger) = (self.keeper.terms.grace, self.linger);
+        supervised
+            .control
+            .send(&Order::Start { token, deadline, grace, linger }, Some(io::stdin().as_fd()));
         let result = match self.hold(deadline, Some(supervised)).await {
             Some(result) => Some(result),
             None => supervised.kill().await,
@@ -148,6 +160,7 @@ impl Holder<'_> {
                 result = Supervised::end_of(supervised.as_deref_mut()) => return result,
                 signal = self.handlers.next() => match &supervised {
                     Some(supervised) => supervised.forward(signal),
+                    None if NOTIFYING.contains(&signal) => {}
                     None => return Some(Ok(0)),
                 },
                 Some(event) = self.events.recv() => match event {
@@ -161,6 +174,7 @@ impl Holder<'_> {
                     Event::RenewalFailed(cause) => _ = self.problem.get_or_insert(cause),
                     Event::Expired => {
                         self.problem = Some("the group has ended the request".to_owned());
+                        supervised.iter().for_each(|it| it.control.send(&Order::Kill, None));
                         return None;
                     }
                     _ => return None,
@@ -227,6 +241,10 @@ impl Supervised {
                     }
                 }
                 Some(Report::Stopped(signal)) => self.handle_stop(signal),
+                Some(Report::Leftovers(names)) => output::warn(&format!(
+                    "the command has left {names} running, which will be killed before the lock \
+                     is released; wait for them in the command, or raise --linger"
+                )),
                 Some(Report::Exited(code)) => break Some(Ok(code)),
                 Some(Report::Killed) => break None,
                 Some(Report::NotStarted { code, reason }) => {
@@ -239,8 +257,7 @@ impl Supervised {
                     break Some(Err(Failure::new(code, message)));
                 }
                 None => {
-                    // The group is gone already if this fails.
-                    _ = self.group.map(|group| kill_process_group(group, Signal::KILL));
+                    self.group.into_iter().for_each(|it| Descendants::new(it, None).kill(|| {}));
                     let message = "the supervisor process has died, so the command was killed";
                     break Some(Err(Failure::new(LOCK_LOST, message)));
                 }

@@ -18,7 +18,10 @@ use super::group::{ATTEMPT_MIN, Group, RETRY_INTERVAL, cause, millis, retry};
 use crate::cli::client::Client;
 use crate::cli::exit::{AGENT, Failure, NEGATIVE, OUTCOME_UNKNOWN};
 use crate::cli::output;
-use crate::http::types::strong::{AcquireRequest, LockState, LockStateResponse, OwnerRequest};
+use crate::cli::query::Target;
+use crate::http::types::strong::{
+    AcquireRequest, LockResponse, LockState, LockStateResponse, OwnerRequest,
+};
 
 /// Unread events. At the limit the thread stops renewing until the holder reads them.
 const EVENTS_MAX: usize = 16;
@@ -30,9 +33,11 @@ pub(super) struct Terms {
     pub(super) name: String,
     pub(super) value: Option<String>,
     pub(super) ttl: Duration,
+    /// How long the holder needs to stop. Deadlines are that much earlier.
+    pub(super) grace: Duration,
     /// The longest wait in the queue. Unlimited if `None`.
     pub(super) wait: Option<Duration>,
-    /// How long the group may be unavailable before the lock is granted.
+    /// How long the group may be unavailable before the request is queued.
     pub(super) timeout: Duration,
 }
 
@@ -108,7 +113,7 @@ impl Keeper {
             let (is_absent, token) = (response.state == LockState::Absent, response.token);
             match token {
                 // An older grant is renewed first, so that the command is not killed as it starts.
-                Some(token) if clock::now() < sent + *ttl / 2 => return Ok((token, sent)),
+                Some(token) if clock::now() < sent + *ttl * 2 / 5 => return Ok((token, sent)),
                 None if clock::now() >= give_up_at => return Err(self.taken()),
                 None if is_absent => {
                     output::warn("the request has expired in the queue; queueing again");
@@ -116,21 +121,43 @@ impl Keeper {
                 }
                 _ => {}
             }
-            let renewal = retry(*timeout, |timeout| {
+            (sent, response) = self.stay_queued(is_absent, give_up_at)?;
+        }
+    }
+
+    /// Renews a request, or repeats it if it `is_absent`. Keeps trying through an outage for as long
+    /// as the caller may wait, so that a standby outlasts whatever ends the holder.
+    fn stay_queued(
+        &self,
+        is_absent: bool,
+        give_up_at: Duration,
+    ) -> Result<(Duration, LockStateResponse), Failure> {
+        let (mut sent, mut has_warned) = (clock::now(), false);
+        loop {
+            let result = retry(self.terms.timeout, |timeout| {
                 sent = clock::now();
                 if is_absent { self.enqueue(timeout) } else { self.renew(timeout) }
             });
-            response = renewal.map_err(|error| self.not_acquired(error))?;
+            match result {
+                Ok(response) => return Ok((sent, response)),
+                Err(failure) if clock::now() >= give_up_at || self.owner().is_err() => {
+                    return Err(self.not_acquired(failure));
+                }
+                Err(failure) if !std::mem::replace(&mut has_warned, true) => {
+                    output::warn(&format!("still waiting, although {}", cause(&failure)));
+                }
+                Err(_) => thread::sleep(RETRY_INTERVAL),
+            }
         }
     }
 
     /// Renews a granted lock until it is released or lost.
     fn keep(&self, token: u64, mut acknowledged: Duration, emit: impl Fn(Event)) {
-        let Terms { ttl, timeout, .. } = self.terms;
-        let trusted = trusted_part(ttl);
+        let Terms { ttl, grace, timeout, .. } = self.terms;
+        let trusted = trusted_part(ttl) - grace;
         emit(Event::Granted { token, deadline: acknowledged + trusted });
         loop {
-            thread::sleep(clock::until(acknowledged + ttl / 3));
+            thread::sleep(clock::until(acknowledged + ttl / 3 - grace));
             let (sent, deadline) = (clock::now(), acknowledged + trusted);
             if sent >= deadline {
                 return;
@@ -189,9 +216,20 @@ impl Keeper {
         self.lock_owner().clone().ok_or_else(|| Failure::new(AGENT, "the lock was released"))
     }
 
+    fn read(&self) -> Result<LockResponse, Failure> {
+        let target = Target::new("/v1/strong/locks").param("name", &*self.terms.name);
+        Group::new(&self.client, self.terms.timeout, Duration::ZERO).read(target)?.read()
+    }
+
     fn taken(&self) -> Failure {
         let name = &self.terms.name;
         let message = match self.terms.wait.filter(|wait| !wait.is_zero()) {
+            // Only a recovered group lets a request wait for a lock that has no holder.
+            Some(_) if self.read().is_ok_and(|lock| !lock.held && lock.waiters > 0) => {
+                let cause =
+                    "the group was recovered, and grants no locks yet; see `weft strong status`";
+                return Failure::new(AGENT, format!("cannot acquire {name:?}: {cause}"));
+            }
             Some(wait) => format!("{name:?} is still taken after {}", duration::format(wait)),
             None => format!("{name:?} is taken"),
         };

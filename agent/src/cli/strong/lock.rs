@@ -11,17 +11,17 @@ use crate::cli::exit::{EXIT_CODES_HELP, Failure, USAGE};
 /// Run a command while holding a distributed lock.
 ///
 /// Waits for the lock in a fair queue, runs the command without a shell, and releases the lock when
-/// the command ends. The command inherits stdin, stdout and stderr, receives SIGINT, SIGTERM, SIGHUP
-/// and SIGQUIT, and determines the exit code. Processes that it leaves behind in its process group
-/// are killed before the release.
+/// the command ends. The command inherits stdin, stdout and stderr, receives SIGINT, SIGTERM,
+/// SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2 and SIGALRM, and determines the exit code. Processes that it
+/// leaves behind may finish within --linger, and are otherwise reported and killed.
 ///
-/// If the lock cannot be renewed, or this process is stopped or killed, the command's process group
-/// is killed with SIGKILL before the lock can pass on. A frozen host can still act late, so the
-/// command gets a fencing token in WEFT_FENCING_TOKEN. Tokens rise with each holder: the protected
-/// resource should reject one that is lower than the highest it has seen.
+/// If the lock cannot be renewed, or this process is stopped or killed, everything that the command
+/// started gets SIGTERM, and then SIGKILL before the lock can pass on. A frozen host can still act
+/// late, so the command gets a fencing token in WEFT_FENCING_TOKEN. Tokens rise with each holder:
+/// the protected resource should reject one that is lower than the highest it has seen.
 ///
 /// Needs voters in the mesh (see `weft agent --voters`). Without a majority of them, the command is
-/// not started, and `weft lock` fails after --timeout.
+/// not started, and `weft lock` fails after --timeout. Once queued, it waits through outages.
 #[derive(Debug, Args)]
 #[command(override_usage = "weft lock [OPTIONS] <NAME> -- <COMMAND>...", after_long_help = format!(
     "Examples:

@@ -9,6 +9,8 @@ use tokio::signal::unix::{self, SignalKind};
 
 /// The signals that ask a process to end.
 pub(super) const TERMINATING: [Signal; 4] = [Signal::INT, Signal::TERM, Signal::HUP, Signal::QUIT];
+/// The signals whose meaning only the command knows. They are ignored while none runs.
+pub(super) const NOTIFYING: [Signal; 3] = [Signal::USR1, Signal::USR2, Signal::ALARM];
 
 /// Handlers that replace the default actions of signals for the rest of the process's life.
 #[derive(Default)]
@@ -22,6 +24,16 @@ impl Handlers {
             self.0.push((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?));
         }
         Ok(())
+    }
+
+    /// Waits for one of `signals`, and discards any other. Cancel safe.
+    pub(super) async fn next_of(&mut self, signals: &[Signal]) -> Signal {
+        loop {
+            let signal = self.next().await;
+            if signals.contains(&signal) {
+                return signal;
+            }
+        }
     }
 
     /// Waits for the next signal. Cancel safe.

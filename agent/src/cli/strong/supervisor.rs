@@ -1,4 +1,4 @@
-//! The process that runs the command of `weft lock` or `weft elect`, and kills it at the deadline.
+//! The process that runs the command of `weft lock` or `weft elect`, and ends it at the deadline.
 //!
 //! The holder, the supervisor and the command each have their own process group. A signal that
 //! stops or kills the holder's job therefore leaves the supervisor running. The supervisor makes no
@@ -13,26 +13,24 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use clap::Args;
-use rustix::io::{Errno, retry_on_intr};
-use rustix::process::{
-    Pid, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, getpgid, getppid, kill_process,
-    kill_process_group, wait, waitid, waitpid,
-};
-use tokio::signal::unix::{SignalKind, signal};
+use rustix::process::{Signal, getpgid, getppid};
+use tokio::signal::unix::{self, SignalKind};
 
 use super::control::{Control, Order, Report};
-use super::signals::{self, Handlers, TERMINATING};
+use super::descendants::describe;
+use super::job::Job;
+use super::signals::{Handlers, NOTIFYING, TERMINATING};
 use super::system::{self, Timer};
 use super::{clock, terminal};
 use crate::cli::exit::Failure;
-use crate::cli::output;
 
 /// The hidden subcommand that runs the supervisor.
 pub(in crate::cli) const SUBCOMMAND: &str = "lock-supervisor";
 
-/// The exit codes that shells use for a command that they cannot start.
-const NOT_EXECUTABLE: u8 = 126;
-const NOT_FOUND: u8 = 127;
+/// The time between SIGTERM and SIGKILL for the processes that a command has left behind.
+const LEFTOVER_GRACE: Duration = Duration::from_secs(2);
+/// How often to look for the end of processes that are not children of this one.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SupervisorArgs {
@@ -58,19 +56,21 @@ pub(in crate::cli) fn run(args: &SupervisorArgs) -> Result<ExitCode, Failure> {
 
 async fn supervise(command: &[OsString]) -> io::Result<()> {
     // The holder decides when the command ends, even if a service manager signals every process.
-    Handlers::default().add(&[&TERMINATING[..], &[Signal::TSTP]].concat())?;
+    Handlers::default().add(&[&TERMINATING[..], &NOTIFYING, &[Signal::TSTP]].concat())?;
     system::adopt_orphans()?;
-    let holder_group = getpgid(getppid())?;
-    let mut child_events = signal(SignalKind::child())?;
+    let holder_group = terminal::exists().then(|| getpgid(getppid())).transpose()?;
+    let child_events = unix::signal(SignalKind::child())?;
     let timer = Timer::new()?;
     let mut control = Control::new(io::stdin().as_fd().try_clone_to_owned()?.into())?;
 
-    let Some((Order::Start { token, mut deadline }, Some(stdin))) = control.receive().await else {
+    let Some((Order::Start { token, deadline, grace, linger }, Some(stdin))) =
+        control.receive().await
+    else {
         return Ok(());
     };
     let mut builder = Command::new(&command[0]);
     builder.args(&command[1..]).env("WEFT_FENCING_TOKEN", token.to_string());
-    let mut job = match start(builder.stdin(stdin), deadline) {
+    let job = match Job::start(builder.stdin(stdin), deadline) {
         Ok(job) => job,
         Err(report) => {
             control.send(&report, None);
@@ -79,109 +79,100 @@ async fn supervise(command: &[OsString]) -> io::Result<()> {
     };
     control.send(&Report::Started(job.leader.as_raw_pid()), None);
 
-    let is_in_time = loop {
-        tokio::select! {
-            biased;
-            _ = timer.sleep_until(deadline) => break false,
-            _ = child_events.recv() => if job.has_exited(&control) {
-                break clock::now() < deadline;
-            },
-            order = control.receive() => match order {
-                Some((Order::Extend(later), _)) if clock::now() < deadline => deadline = later,
-                Some((Order::Signal(number), _)) => job.signal(number),
-                _ => break false,
-            },
-        }
-    };
-    job.kill();
-    terminal::give_back(job.leader, holder_group);
-    let code = job.reap().filter(|_| is_in_time);
-    control.send(&code.map_or(Report::Killed, Report::Exited), None);
+    let mut supervisor =
+        Supervisor { job, control, timer, child_events, deadline, grace, is_interrupted: false };
+    let has_exited = supervisor.wait_for_leader().await.is_ok();
+    holder_group.into_iter().for_each(|group| terminal::give_back(supervisor.job.leader, group));
+    let is_in_time = has_exited && supervisor.wait_for_leftovers(linger).await.is_ok();
+    if !is_in_time {
+        supervisor.warn_of_loss().await;
+    }
+    let code = supervisor.job.finish().filter(|_| is_in_time);
+    supervisor.control.send(&code.map_or(Report::Killed, Report::Exited), None);
     Ok(())
 }
 
-/// Starts the command in a new process group, unless the deadline has passed.
-fn start(command: &mut Command, deadline: Duration) -> Result<Job, Report> {
-    if clock::now() >= deadline {
-        return Err(Report::Killed);
-    }
-    match command.process_group(0).spawn() {
-        Ok(child) => Ok(Job { leader: Pid::from_child(&child), status: None }),
-        Err(error) => Err(Report::NotStarted {
-            code: if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE },
-            reason: error.to_string(),
-        }),
-    }
+struct Supervisor {
+    job: Job,
+    control: Control,
+    timer: Timer,
+    child_events: unix::Signal,
+    /// When the command gets SIGTERM. The lock is safe for `grace` longer.
+    deadline: Duration,
+    grace: Duration,
+    /// Whether the user has asked the command to end.
+    is_interrupted: bool,
 }
 
-/// The command's process group.
-struct Job {
-    /// The command's process, whose ID is also that of the group.
-    leader: Pid,
-    /// The leader's status, once it has been reaped.
-    status: Option<WaitStatus>,
-}
+/// The deadline has passed, or the holder has given up or died.
+struct Lost;
 
-impl Job {
-    fn is_running(&self) -> bool {
-        // An unreaped leader keeps the group in existence, which returning the terminal requires.
-        let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
-        // macOS can report a stopped process although only exits were requested.
-        waitid(WaitId::Pid(self.leader), peek)
-            .is_ok_and(|status| status.is_none_or(|status| status.stopped()))
+impl Supervisor {
+    async fn wait_for_leader(&mut self) -> Result<(), Lost> {
+        while !self.job.has_exited(&self.control) {
+            self.next_event(Duration::MAX).await?;
+        }
+        if clock::now() < self.deadline { Ok(()) } else { Err(Lost) }
     }
 
-    /// Returns whether the leader has ended. Otherwise reaps orphans and reports a stopped leader.
-    fn has_exited(&mut self, control: &Control) -> bool {
-        while self.is_running() {
-            match wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
-                Ok(Some((pid, status))) if pid == self.leader => match status.stopping_signal() {
-                    Some(signal) => control.send(&Report::Stopped(signal), None),
-                    None => self.status = Some(status),
-                },
-                Ok(Some(_)) => {}
-                _ => return false,
+    /// Lets the remaining processes finish, and then asks them to.
+    async fn wait_for_leftovers(&mut self, linger: Duration) -> Result<(), Lost> {
+        let (exited_at, mut warned_at) = (clock::now(), None);
+        while !self.job.is_gone() && warned_at.is_none_or(|at| clock::now() < at + LEFTOVER_GRACE) {
+            let is_hurried = self.is_interrupted || self.job.was_signalled();
+            let linger = if is_hurried { linger.min(LEFTOVER_GRACE) } else { linger };
+            if warned_at.is_none() && clock::now() - exited_at >= linger {
+                warned_at = Some(clock::now());
+                let leftovers = self.job.descendants.terminate();
+                if !leftovers.is_empty() {
+                    self.control.send(&Report::Leftovers(describe(&leftovers)), None);
+                }
+            }
+            self.next_event(clock::now() + POLL_INTERVAL).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends SIGTERM, and waits for as long as the lock is still safe.
+    async fn warn_of_loss(&mut self) {
+        let kill_at = self.deadline.min(clock::now()) + self.grace;
+        if clock::now() < kill_at {
+            self.job.descendants.terminate();
+        }
+        while clock::now() < kill_at && !self.job.is_gone() {
+            tokio::select! {
+                _ = self.timer.sleep_until(kill_at.min(clock::now() + POLL_INTERVAL)) => {}
+                _ = self.child_events.recv() => {}
             }
         }
-        true
     }
 
-    fn signal(&self, number: i32) {
-        if let Some(signal) = Signal::from_named_raw(number) {
-            // A command that cannot be signalled is reported when it has to be killed.
-            _ = kill_process_group(self.leader, signal);
+    /// Waits for a change of a child, an order or the time `until`.
+    async fn next_event(&mut self, until: Duration) -> Result<(), Lost> {
+        let order = tokio::select! {
+            biased;
+            slept = self.timer.sleep_until(until.min(self.deadline)) => {
+                return slept.ok().filter(|()| clock::now() < self.deadline).ok_or(Lost);
+            }
+            order = self.control.receive() => order.ok_or(Lost)?.0,
+            _ = self.child_events.recv() => return Ok(()),
+        };
+        match order {
+            Order::Extend(later) if clock::now() < self.deadline => self.deadline = later,
+            Order::Signal(number) => {
+                // SIGHUP often asks for a reload instead.
+                self.is_interrupted |= matches!(
+                    Signal::from_named_raw(number),
+                    Some(Signal::INT | Signal::TERM | Signal::QUIT)
+                );
+                self.job.signal(number);
+            }
+            Order::Kill => {
+                self.grace = Duration::ZERO;
+                return Err(Lost);
+            }
+            Order::Extend(_) | Order::Start { .. } => return Err(Lost),
         }
-    }
-
-    fn kill(&self) {
-        self.signal(Signal::KILL.as_raw());
-        // The leader may have moved to another group.
-        if self.is_running() && kill_process(self.leader, Signal::KILL) == Err(Errno::PERM) {
-            output::warn(
-                "the command runs as another user and cannot be killed, so it continues without \
-                 the lock; run `weft lock` as that user",
-            );
-        }
-    }
-
-    /// Waits for the end of every process in the group, and returns the leader's exit code.
-    fn reap(self) -> Option<u8> {
-        let options = WaitOptions::empty();
-        let status = self
-            .status
-            .or_else(|| Some(retry_on_intr(|| waitpid(Some(self.leader), options)).ok()??.1))?;
-        system::wait_for_killed_group(self.leader);
-        let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
-        code.or_else(|| status.terminating_signal().map(signals::exit_code))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn command_is_not_started_after_the_deadline() {
-        assert!(matches!(start(&mut Command::new("true"), clock::now()), Err(Report::Killed)));
+        Ok(())
     }
 }

@@ -8,11 +8,17 @@ use std::io::{self, IsTerminal as _};
 use rustix::process::{Pid, getpgrp, getpid, setpgid};
 use rustix::termios::{tcgetpgrp, tcsetpgrp};
 
+/// Returns whether there is a terminal with a foreground group. Without one, process groups need
+/// not be looked up, which fails for a group outside this PID namespace.
+pub(super) fn exists() -> bool {
+    File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal).is_ok())
+}
+
 /// Returns whether this process is a whole interactive job, so that no other process of its group
 /// needs the terminal. A script or a pipeline keeps it, and so receives Ctrl-C, until the command
 /// tries to use it.
 pub(super) fn is_sole_user() -> bool {
-    getpgrp() == getpid() && io::stdin().is_terminal() && io::stdout().is_terminal()
+    io::stdin().is_terminal() && io::stdout().is_terminal() && exists() && getpgrp() == getpid()
 }
 
 /// Moves the command to the foreground if this process is there. Returns whether the command is in

@@ -1,17 +1,17 @@
 //! Supervision with `timerfd`, a child subreaper and `/proc`.
 
-use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
+use std::{fs, io};
 
-use rustix::io::retry_on_intr;
-use rustix::process::{Pid, WaitOptions, getpid, set_child_subreaper, waitpgid};
+use rustix::process::{WaitId, WaitIdOptions, getpid, set_child_subreaper, waitid};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
     timerfd_settime,
 };
 use tokio::net::unix::pipe::Receiver;
 
+use super::process::Process;
 use crate::cli::strong::clock::now;
 
 /// A timer on the clock of [`now`]. Tokio's timers stand still while the host is suspended.
@@ -49,7 +49,44 @@ pub(crate) fn adopt_orphans() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
 
-/// Waits for the end of every process in a group whose leader has been reaped.
-pub(crate) fn wait_for_killed_group(group: Pid) {
-    while retry_on_intr(|| waitpgid(group, WaitOptions::empty())).is_ok() {}
+/// Returns whether a process that [adopts orphans](adopt_orphans) has any descendant.
+pub(crate) fn may_have_descendants() -> bool {
+    let peek = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
+    waitid(WaitId::All, peek).is_ok()
+}
+
+/// Lists the running processes, unless `/proc` is missing or shows another PID namespace.
+pub(crate) fn processes() -> Option<Vec<Process>> {
+    fs::read_link("/proc/self")
+        .ok()
+        .filter(|own| own.as_os_str() == &*std::process::id().to_string())?;
+    let entries = fs::read_dir("/proc").ok()?.flatten();
+    let numbered = entries.filter(|it| it.file_name().as_encoded_bytes()[0].is_ascii_digit());
+    let stats = numbered.filter_map(|entry| fs::read(entry.path().join("stat")).ok());
+    Some(stats.filter_map(|stat| parse_stat(&String::from_utf8_lossy(&stat))).collect())
+}
+
+fn parse_stat(stat: &str) -> Option<Process> {
+    let (pid, rest) = stat.split_once(" (")?;
+    let (name, rest) = rest.rsplit_once(") ")?;
+    let fields = Vec::from_iter(rest.split(' ').take(18));
+    let [state, parent, group, .., threads] = fields[..] else { return None };
+    // A process whose first thread has exited shows as a zombie while its other threads run.
+    let has_ended = matches!((state, threads), ("Z" | "X", "0" | "1"));
+    Process::parse([pid, parent, group], name).filter(|_| !has_ended)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn process_name_cannot_imitate_other_fields() {
+        let stat = |state, threads| {
+            format!("7 (a) Z 1 (1) {state} 5 6 0 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 9")
+        };
+        let process = parse_stat(&stat("S", 1)).unwrap();
+        assert_eq!((process.parent, process.group, &*process.name), (5, 6, "a) Z 1 (1"));
+        assert!(parse_stat(&stat("Z", 1)).is_none() && parse_stat(&stat("Z", 2)).is_some());
+    }
 }

@@ -5,8 +5,10 @@
 mod linux;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 mod portable;
+mod process;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
-pub(super) use linux::{Timer, adopt_orphans, own_executable, wait_for_killed_group};
+pub(super) use linux::{Timer, adopt_orphans, may_have_descendants, own_executable, processes};
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
-pub(super) use portable::{Timer, adopt_orphans, own_executable, wait_for_killed_group};
+pub(super) use portable::{Timer, adopt_orphans, may_have_descendants, own_executable, processes};
+pub(super) use process::Process;

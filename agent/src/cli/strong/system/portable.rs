@@ -1,20 +1,16 @@
 //! Supervision by polling, for systems other than Linux.
 
 use std::io;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
-
+use super::process::Process;
 use crate::cli::strong::clock::{now, until};
 
 pub(crate) use std::env::current_exe as own_executable;
 
 /// How late the timer can notice a deadline that passed while the host was suspended.
 const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Killed processes usually end within this time, and the next holder is waiting.
-const GROUP_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Bounds the wait for killed processes, which stay in their group if `init` does not reap them.
-const GROUP_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// A timer on the clock of [`now`]. Tokio's timers stand still while the host is suspended.
 pub(crate) struct Timer;
@@ -38,11 +34,23 @@ pub(crate) fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }
 
-/// Waits for the end of every process in a group whose leader has been reaped.
-pub(crate) fn wait_for_killed_group(group: Pid) {
-    let deadline = now() + GROUP_WAIT_MAX;
-    // Repeating the signal also reaches a child that was being forked when the first one arrived.
-    while kill_process_group(group, Signal::KILL).is_ok() && now() < deadline {
-        std::thread::sleep(GROUP_POLL_INTERVAL);
-    }
+/// Returns `true`, because only the process table shows orphans.
+pub(crate) const fn may_have_descendants() -> bool {
+    true
+}
+
+/// Lists the running processes, unless `ps` fails.
+pub(crate) fn processes() -> Option<Vec<Process>> {
+    let mut ps = Command::new("/bin/ps");
+    ps.args(["-A", "-opid=", "-oppid=", "-opgid=", "-ostate=", "-oucomm="]);
+    let ps = ps.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
+    let own = ps.id().to_string();
+    let output = ps.wait_with_output().ok().filter(|output| output.status.success())?;
+    let parse = |line: &str| match Vec::from_iter(line.split_whitespace())[..] {
+        [pid, parent, group, state, ref name @ ..] if pid != own && !state.starts_with('Z') => {
+            Process::parse([pid, parent, group], &name.join(" "))
+        }
+        _ => None,
+    };
+    Some(String::from_utf8_lossy(&output.stdout).lines().filter_map(parse).collect())
 }

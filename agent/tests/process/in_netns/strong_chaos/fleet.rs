@@ -7,16 +7,20 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tempfile::TempDir;
+use weft_test_support::servers::Server;
 
 use super::resource::Resource;
 use crate::agents::{Agent, AgentSpec, signal};
 use crate::in_netns::PORT;
-use crate::netns::Net;
+use crate::in_netns::measurement::env_number;
+use crate::netns::{Net, in_namespace};
 use crate::support::{WEFT, wait_for_agreement};
 
 pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// The first hosts are the voters.
 pub(super) const VOTERS: usize = 3;
+/// The host of the Redis server, if the agents use a broker.
+pub(super) const BROKER: usize = NAMES.len();
 /// A holder stops a fifth of this before its lock expires, which leaves a busy machine one second
 /// to schedule the kill.
 pub(super) const TTL: Duration = Duration::from_secs(5);
@@ -36,6 +40,7 @@ pub(super) struct Fleet {
     contenders: Vec<Child>,
     locks: [&'static str; NAMES.len()],
     binary: String,
+    _broker: Option<Server>,
     /// How often `weft lock` has ended with each status.
     pub(super) exits: BTreeMap<String, usize>,
     pub(super) net: Net,
@@ -47,14 +52,26 @@ impl Fleet {
     /// Starts the hosts. Each one competes for its element of `locks`.
     pub(super) fn start(locks: [&'static str; NAMES.len()]) -> Self {
         let binary = std::env::var("WEFT_BINARY").unwrap_or_else(|_| WEFT.to_owned());
-        let (net, dir) = (Net::new(NAMES.len()), tempfile::tempdir().expect("a directory"));
+        let (net, dir) = (Net::new(BROKER + 1), tempfile::tempdir().expect("a directory"));
+        let ip = net.hosts()[BROKER].addr(0).ip().to_string();
+        let broker = (env_number("WEFT_CHAOS_BROKER", 0) > 0).then(|| {
+            let arguments = ["--bind", "127.0.0.1", &ip, "--protected-mode", "no"];
+            in_namespace(net.hosts()[BROKER].namespace(), || Ok(Server::redis(&arguments)))
+                .expect("enter the namespace")
+        });
         let seeds: Vec<String> =
             net.hosts()[..VOTERS].iter().map(|host| host.addr(PORT).to_string()).collect();
         let spec = |(index, name): (usize, &str)| {
             let host = &net.hosts()[index];
             let spec = AgentSpec::new(&binary, ["--name", name, "--http", HTTP, "--insecure"]);
-            let spec =
-                spec.on(host).with("--bind", host.addr(PORT)).with("--seed", seeds.join(","));
+            let spec = match &broker {
+                Some(server) => {
+                    spec.on(host).with("--broker", format!("redis://{ip}:{}", server.addr().port()))
+                }
+                None => {
+                    spec.on(host).with("--bind", host.addr(PORT)).with("--seed", seeds.join(","))
+                }
+            };
             if index >= VOTERS {
                 return spec;
             }
@@ -70,6 +87,7 @@ impl Fleet {
             contenders: Vec::new(),
             locks,
             binary,
+            _broker: broker,
             exits: BTreeMap::new(),
             net,
             resource: Resource::new(),

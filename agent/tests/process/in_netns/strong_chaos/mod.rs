@@ -5,7 +5,8 @@
 //! a token that does not rise, and every host must get the lock again after healing.
 //!
 //! Three fixed rounds always run. `WEFT_CHAOS_SECONDS` adds random ones until that time has passed,
-//! `WEFT_CHAOS_SEED` seeds their choice, and `WEFT_BINARY` names another `weft` to test.
+//! `WEFT_CHAOS_SEED` seeds their choice, and `WEFT_BINARY` names another `weft` to test. With
+//! `WEFT_CHAOS_BROKER=1` the agents use a Redis server, which is on the larger side of partitions.
 
 mod fleet;
 mod resource;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use weft_proto::rng::Rng;
 
-use self::fleet::{Fleet, NAMES, TTL, VOTERS};
+use self::fleet::{BROKER, Fleet, NAMES, TTL, VOTERS};
 use super::measurement::env_number;
 use crate::netns::Direction;
 
@@ -51,7 +52,7 @@ impl Fault {
 
     fn inject(self, fleet: &mut Fleet, host: usize, rng: &mut Rng) {
         let separate = |side: &[usize], direction| {
-            let rest: Vec<usize> = (0..HOSTS).filter(|other| !side.contains(other)).collect();
+            let rest: Vec<usize> = (0..=BROKER).filter(|other| !side.contains(other)).collect();
             fleet.net.partition(side, &rest, direction);
         };
         match self {

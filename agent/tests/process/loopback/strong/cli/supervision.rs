@@ -10,6 +10,8 @@ use crate::support::{TIMEOUT, WEFT};
 
 /// Ignores SIGTERM, starts a child, and prints the IDs of both processes.
 const STUBBORN: &str = "trap '' TERM; sleep 100 & echo $$ $!; wait";
+/// Does the same, but puts the child in a process group of its own, as `timeout` does.
+const STUBBORN_STEP: &str = r#"bash -c 'set -m; trap "" TERM; sleep 100 & echo $$ $!; wait'; true"#;
 
 /// Queues a command that fails if any of the processes `pids` exists when it gets the lock.
 fn successor(agent: &Agent, pids: &str) -> Running {
@@ -53,7 +55,7 @@ fn signals_are_forwarded_unless_they_were_ignored() {
         running.line();
         running
     };
-    for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP] {
+    for signal in [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2] {
         let holder = start(&["--default-signal"]);
         holder.signal(signal);
         holder.finish().fails(128 + signal, "");
@@ -90,15 +92,53 @@ fn command_reads_the_terminal_and_returns_it() {
 fn leftover_children_are_killed_before_the_release() {
     let dir = tempfile::tempdir().unwrap();
     let agent = one_voter(dir.path());
-    let holder = start_script(&agent, "lock job", "sleep 100 & echo $!; exec cat");
+    let holder = start_script(&agent, "lock job --linger 100ms", "sleep 100 & echo $!; exec cat");
     let next = successor(&agent, &holder.line());
     next.reports("waiting");
-    holder.finish().succeeds();
+    holder.finish().fails(0, "running, which will be killed");
     next.finish().succeeds();
 }
 
 #[test]
-fn command_dies_at_once_with_the_holder_or_the_supervisor() {
+fn leftover_children_finish_their_work_under_the_lock() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let script = "exec 3<&0; (while kill -0 $$ 2> /dev/null; do :; done; echo orphaned; cat <&3) &";
+    let mut holder = start_script(&agent, "lock job --linger 5m", script);
+    assert_eq!(holder.line(), "orphaned");
+    run(&agent, "lock job --no-wait -- true").fails(1, "is taken");
+    holder.write("the rest\n");
+    assert_eq!(holder.finish().succeeds(), "the rest\n");
+}
+
+#[test]
+fn step_in_another_process_group_dies_before_the_next_holder_starts() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let holder = start_script(&agent, "lock job --ttl 6s", STUBBORN_STEP);
+    let next = successor(&agent, &holder.line());
+    holder.signal(libc::SIGSTOP);
+    next.finish().succeeds();
+}
+
+#[test]
+fn command_is_warned_of_an_outage_and_the_standby_takes_over() {
+    let dir = tempfile::tempdir().unwrap();
+    let agent = one_voter(dir.path());
+    let script = "trap 'echo warned; exit 0' TERM; sleep 100 & echo started; wait";
+    let holder = start_script(&agent, "lock job --ttl 15s", script);
+    holder.line();
+    let standby = start_script(&agent, "lock job --timeout 4s", "echo taken over");
+    standby.reports("waiting");
+    agent.pause();
+    assert_eq!(holder.finish().fails(6, "lost").stdout, "warned\n");
+    standby.reports("still waiting");
+    agent.resume();
+    assert_eq!(standby.finish().succeeds(), "taken over\n");
+}
+
+#[test]
+fn command_dies_with_the_holder_or_the_supervisor() {
     let dir = tempfile::tempdir().unwrap();
     let agent = one_voter(dir.path());
     let holder = start_script(&agent, "lock first --ttl 5m", STUBBORN);

@@ -7,7 +7,7 @@ use weft_test_support::wait_until;
 use super::super::{three_voters, voter};
 use super::{Finished, Running, command, json, one_voter, run};
 use crate::agents::Agent;
-use crate::support::{TIMEOUT, WEFT};
+use crate::support::{TIMEOUT, WEFT, loopback_agent};
 
 /// Runs a command that contacts no agent.
 fn offline(args: &str) -> Finished {
@@ -18,6 +18,11 @@ fn wait_for_check(agent: &Agent) {
     wait_until("`weft check --strong` passes", TIMEOUT, || {
         run(agent, "check --strong").code == Some(0)
     });
+}
+
+fn wait_for_problem(agent: &Agent, text: &str) {
+    wait_until(text, TIMEOUT, || run(agent, "strong status").stdout.contains(text));
+    run(agent, "check --strong").fails(1, "");
 }
 
 /// Returns the name and directory ID of each peer that votes.
@@ -95,11 +100,11 @@ fn voters_are_added_replaced_and_removed() {
     assert_eq!(run(&a, "strong add b").succeeds(), "added b\n");
     assert_eq!(voter_names(&a), "ab");
     assert_eq!(run(&a, "strong replace a c").succeeds(), "added c\nremoved a\n");
-    wait_for_check(&c);
-    assert_eq!(voter_names(&c), "bc");
+    wait_for_problem(&c, "neither can stop");
+    wait_until("c knows the voters", TIMEOUT, || voter_names(&c) == "bc");
     assert_eq!(json(&c, "strong remove b")["removed"], "b");
-    wait_for_check(&c);
-    assert_eq!(voter_names(&c), "c");
+    wait_for_problem(&c, "only one of the listed voters");
+    wait_until("c knows the voters", TIMEOUT, || voter_names(&c) == "c");
     assert_eq!(run(&a, "get --strong -n n k").succeeds(), "kept\n");
 }
 
@@ -131,7 +136,9 @@ fn recovery_keeps_the_values_and_raises_revisions() {
         assert_eq!(run(&agent, "get --strong -n n k").succeeds(), value);
         let previous = std::mem::replace(&mut revision, set(&agent, "new"));
         assert!(revision > previous);
-        run(&agent, "lock job --no-wait -- true").fails(1, "");
+        run(&agent, "lock job --no-wait -- true").fails(4, "no locks for another");
+        run(&agent, "lock job --wait 100ms -- true").fails(4, "no locks yet");
+        wait_for_problem(&agent, "no locks for another");
     }
 }
 
@@ -151,4 +158,42 @@ fn voter_without_a_seed_says_so_until_a_peer_joins() {
         let status = status();
         status.contains("start or connect c") && !status.contains(CAUSE)
     });
+}
+
+#[test]
+fn restore_drill_leaves_the_working_group_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, agents) = (dir.path().display(), three_voters(dir.path()));
+    run(&agents[0], &format!("strong backup {path}/backup")).succeeds();
+    run(&agents[0], "set --strong -n n k new").succeeds();
+    offline(&format!("strong recover --strong-dir {path}/d --from {path}/backup --name d --yes"))
+        .succeeds();
+    let drill = Agent::start(voter("d", "d", dir.path()).with("--seed", agents[0].mesh()));
+    wait_until("the drill gives way", TIMEOUT, || {
+        run(&agents[0], "strong status").stdout.contains("voter d: its directory is not used")
+    });
+    assert_eq!(run(&drill, "get --strong -n n k").succeeds(), "new\n");
+    wait_for_check(&agents[0]);
+}
+
+#[test]
+fn new_group_is_reported_by_running_peers_and_keeps_the_last_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let peer = Agent::start(loopback_agent("peer"));
+    let a = Agent::start(voter("a", "a", dir.path()).with("--seed", peer.mesh()));
+    wait_for_check(&peer);
+    run(&peer, "set --strong -n n k v").succeeds();
+    let file = format!("{}/backup", dir.path().display());
+    run(&a, &format!("strong backup {file}")).succeeds();
+    let (group, saved) =
+        (json(&a, "strong status")["group"].clone(), std::fs::read(&file).unwrap());
+    let spec = a.kill();
+    std::fs::remove_dir_all(dir.path().join("a")).unwrap();
+
+    let a = Agent::start(spec);
+    run(&a, &format!("strong backup {file}")).fails(0, "of another group");
+    assert_eq!(std::fs::read(format!("{file}.{}", group.as_str().unwrap())).unwrap(), saved);
+    wait_for_problem(&peer, "restart this peer");
+    assert!(peer.get("/metrics").unwrap().contains("weft_strong_has_problem 1"));
+    assert!(run(&peer, "doctor").stdout.contains("this peer has used the group"));
 }
