@@ -86,6 +86,17 @@ impl Streams {
         });
     }
 
+    /// Stops offering joining peers the streams that began before `wall_ms`. Call it after a review.
+    ///
+    /// Each peer that replays a stream logs it anew, so a chain of joiners would offer it forever,
+    /// and the next one would flush when the origin reports its first records as gone.
+    pub(crate) fn mark_history_before(&mut self, wall_ms: u64) {
+        for (&origin, stream) in self.streams.iter_mut().filter(|(_, it)| !it.is_history) {
+            let first = self.log.range(origin, 1, 1).next();
+            stream.is_history = first.is_some_and(|batch| batch.base.millis() < wall_ms);
+        }
+    }
+
     /// Returns the state of a stream's origin at the last review, or `None` if it is not tracked.
     #[must_use]
     pub fn origin_state(&self, origin: Origin) -> Option<OriginState> {

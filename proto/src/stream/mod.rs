@@ -92,7 +92,7 @@ struct Stream {
     /// The state of the origin, which last changed at `state_changed_at`.
     state: OriginState,
     state_changed_at: Instant,
-    /// Whether the stream had ended at the last review.
+    /// Whether the stream had ended, or was too old to replay, at the last review.
     is_history: bool,
 }
 
@@ -556,8 +556,8 @@ impl Streams {
     /// Returns the head of this peer's stream.
     #[must_use]
     pub fn own_head(&self) -> Head {
-        let head = self.streams.get(&self.own).map_or(0, |stream| stream.head);
-        Head { origin: self.own, head: Seq(head), floor: Seq(self.log.floor(self.own)) }
+        let empty = Head { origin: self.own, head: Seq(0), floor: Seq(1) };
+        self.streams.get(&self.own).map_or(empty, |stream| self.head_of(self.own, stream))
     }
 
     /// Returns the heads of the non-empty streams in the buckets that `wanted` selects.

@@ -1,7 +1,7 @@
 //! `weft-sim churn`: replaces the processes of a fleet many times, and checks that it does not age.
 //!
-//! The fleet is that of `weft-sim operations`, with pods that bring it to 20 peers.
-//! Each pod has a new name, invalidates pages, and writes and deletes carts.
+//! The fleet is that of `weft-sim operations`, with pods that bring each region to ten peers. Those
+//! of the first are replaced. Each has a new name, invalidates pages, and writes and deletes carts.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ use weft_proto::event::FlushReason;
 use weft_proto::node::{RetirementBug, RetirementConfig};
 
 use super::fleet::Fleet;
-use super::process::{Place, REGIONS, SLOTS, lock};
+use super::process::{Place, SLOTS, lock};
 use crate::chart::{self, Line, Panel};
 use crate::named_bug;
 use crate::output::{self, EXIT_CHECK_FAILED};
@@ -142,7 +142,9 @@ impl Churn {
         let mut fleet = Fleet::start(sim, args.seed, None)?;
         // Under loss, a crash may take records with it, and a flush is then correct.
         fleet.sim.mend();
-        let pods_max = if args.small { 11 } else { 20 } - REGIONS.len() * SLOTS;
+        let [first, second] = if args.small { [8, SLOTS] } else { [10, 10] };
+        (SLOTS..second).for_each(|slot| fleet.launch(Place { region: 1, slot }));
+        let pods_max = first - SLOTS;
         let (pods, join_bytes) = (VecDeque::new(), VecDeque::new());
         Ok(Self { fleet, pods, pods_max, started: 0, join_bytes, flush: None })
     }

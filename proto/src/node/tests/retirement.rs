@@ -329,3 +329,22 @@ fn watermark_never_passes_a_missed_retirement() {
     assert!(watermarks_hold(12, None, 32), "with proofs in four parts");
     assert!((0..12).any(|seed| !watermarks_hold(seed, Some(RetirementBug::SkipsRecords), 2)));
 }
+
+#[test]
+fn chain_of_joiners_does_not_offer_records_that_their_origin_has_evicted() {
+    let mut fleet = Fleet::new(1, |_| {});
+    let short_log = |config: &mut NodeConfig| config.log_age = 80 * SECOND;
+    let elder = fleet.join(0, short_log);
+    (0..3).for_each(|index| _ = fleet.leave(index));
+    publish(&mut fleet.net, elder, 3);
+    for round in 0..40 {
+        let joiner = fleet.join(elder + round, short_log);
+        fleet.net.run_for(3 * SECOND);
+        let peer = fleet.net.peer(joiner);
+        assert!(peer.flushes.len() <= 1, "{:?}", peer.flushes);
+        assert!(round < 20 || peer.applied.is_empty(), "joiner {round} has replayed old records");
+        if round >= 5 {
+            fleet.leave(joiner - 5);
+        }
+    }
+}
