@@ -141,6 +141,7 @@ impl Extension {
             is_discarded: take(&mut inbox.is_discarded),
             was_suspended: take(&mut inbox.was_suspended),
             unreachable: inbox.unreachable.clone(),
+            relayed: inbox.relayed.clone(),
             is_provisional,
             spans_regions,
             ..Update::default()

@@ -174,6 +174,8 @@ impl Instance {
         let was_suspended = take(&mut self.resumed.1);
         let unreachable = self.links.iter().filter(|(_, link)| link.is_unreachable);
         let unreachable: Vec<_> = unreachable.map(|(&origin, _)| MemberId(origin)).collect();
+        let relayed = self.links.iter().filter(|(_, link)| link.route.is_relayed(now));
+        let relayed = relayed.map(|(&origin, _)| MemberId(origin)).collect();
         let is_discovering = self.links.values().any(|link| link.is_discovering(now));
         let (standing, version) = Standing::of(&self.followed, replicas, node);
         let state = (node.origin(), self.followed.len(), is_discovering, standing);
@@ -187,7 +189,7 @@ impl Instance {
             || unreachable != inbox.unreachable
             || state != (inbox.origin, inbox.followed, inbox.is_discovering, inbox.standing);
         (inbox.origin, inbox.followed, inbox.is_discovering, inbox.standing) = state;
-        inbox.unreachable = unreachable;
+        (inbox.unreachable, inbox.relayed) = (unreachable, relayed);
         inbox.was_suspended |= was_suspended;
         inbox.is_discarded |= is_discarded;
         inbox.horizon = node.horizon().map(|proven| Duration::from_nanos(proven.as_nanos()));

@@ -16,6 +16,8 @@ const FROM_RELAY: u8 = 21;
 pub(super) const RELAY_HEADER_BYTES: usize = 1 + 16 + 1;
 /// Silence for this long suggests a broken path. Retransmissions overcome random loss far sooner.
 const RELAY_AFTER: Duration = Duration::from_millis(250);
+/// A member that is heard only through relays for this long has no direct path to this peer.
+const BROKEN_AFTER: Duration = Duration::from_secs(3);
 /// How long one request for relayed packets is honoured.
 const REQUEST_VALIDITY: Duration = Duration::from_secs(2);
 
@@ -73,6 +75,10 @@ impl Route {
         if wants_relay {
             self.requested_until = now + REQUEST_VALIDITY;
         }
+    }
+
+    pub(super) fn is_relayed(&self, now: Instant) -> bool {
+        self.is_deaf && now >= self.heard_directly_at + BROKEN_AFTER
     }
 
     /// Returns the relay for the next packets to `to`, if they need one, and whether to ask for

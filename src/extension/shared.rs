@@ -70,6 +70,7 @@ pub(super) struct Inbox {
     pub(super) was_suspended: bool,
     pub(super) is_discovering: bool,
     pub(super) unreachable: Vec<MemberId>,
+    pub(super) relayed: Vec<MemberId>,
     pub(super) standing: Standing,
     pub(super) horizon: Option<Duration>,
     /// The highest version that the followed replicas have seen.
@@ -131,6 +132,7 @@ impl ExtensionTable {
             was_suspended: false,
             is_discovering: true,
             unreachable: Vec::new(),
+            relayed: Vec::new(),
             standing: Standing::default(),
             horizon: None,
             version: 0,

@@ -112,6 +112,9 @@ pub struct Update {
     /// The members that are up, but have acknowledged no message for two seconds. A peer that has
     /// lost its broker declares no member down, so this is its only sign of isolation.
     pub unreachable: Vec<MemberId>,
+    /// The members whose messages have arrived only through other peers for three seconds. A change
+    /// does not wake the extension.
+    pub relayed: Vec<MemberId>,
     /// Whether the process was suspended for two seconds or more while it followed a namespace and
     /// a member was up. Other peers may have declared it down.
     pub was_suspended: bool,

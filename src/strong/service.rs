@@ -109,6 +109,7 @@ impl Service {
         let is_discovering = update.is_discovering || self.discovering_until.is_some();
         self.node.begin(Now { at: now, wall_us }, is_discovering);
         self.node.set_awaits_seeds(awaits_seeds);
+        self.node.set_relayed(&update.relayed);
         self.node.set_isolation(self.registry.isolation.load_full());
 
         if let Some(result) = self.written.take() {

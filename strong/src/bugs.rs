@@ -37,6 +37,8 @@ pub enum Bug {
     IgnoresRivals,
     /// A leader serves although it lacks a revision that a client has seen.
     IgnoresWitnesses,
+    /// A voter follows a leader that has applied other entries than it has.
+    IgnoresForks,
     /// A voter that loads its state counts the times to live of values afresh.
     RestartRenewsValues,
 }
@@ -61,6 +63,7 @@ impl Bug {
         Self::BootstrapsAlone,
         Self::IgnoresRivals,
         Self::IgnoresWitnesses,
+        Self::IgnoresForks,
         Self::RestartRenewsValues,
     ];
 

@@ -25,6 +25,8 @@ pub(crate) struct Context {
     pub(crate) bug: Option<Bug>,
     /// The last announcement of each connected peer that has a voter, including this peer.
     pub(crate) voters: BTreeMap<Link, Announcement>,
+    /// The links whose messages arrive only through a third peer.
+    pub(crate) relayed: Vec<Link>,
     /// The last version that each voter has announced, which outlives its link.
     versions: BTreeMap<u64, u32>,
     pub(crate) messages: Vec<(Link, Message)>,
@@ -42,6 +44,7 @@ impl Context {
             rng: fastrand::Rng::with_seed(seed),
             bug,
             voters: BTreeMap::new(),
+            relayed: Vec::new(),
             versions: BTreeMap::new(),
             messages: Vec::new(),
             outputs: Vec::new(),

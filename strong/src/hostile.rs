@@ -106,7 +106,10 @@ impl Host {
                     | Message::ToClient(ToClient::RolledBack)
                     | Message::ToVoter(
                         _,
-                        ToVoter::Raft(_) | ToVoter::Snapshot { .. } | ToVoter::Accept { .. }
+                        ToVoter::Raft(_)
+                            | ToVoter::Pulse(_)
+                            | ToVoter::Snapshot { .. }
+                            | ToVoter::Accept { .. }
                     ))
             );
             if len == 0 {

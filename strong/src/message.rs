@@ -20,6 +20,10 @@ use crate::txn::Key;
 /// The newest kind of log entry that this release applies. A leader must not propose a newer kind
 /// until every member has announced its version.
 pub(crate) const VERSION: u32 = 2;
+/// Begins the problem of a leader that refuses all requests. Announcements cannot gain a field.
+pub(crate) const HALTED: &str = "the group serves nothing";
+/// Begins the problem of a voter that has applied other entries than its leader.
+pub(crate) const FORKED: &str = "it has another history than the leader";
 
 /// A channel to a peer, from its opening until its next loss of messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -58,6 +62,11 @@ pub(crate) struct Announcement {
 }
 
 impl Announcement {
+    /// Returns whether the problem is [`HALTED`] or [`FORKED`], as given.
+    pub(crate) fn reports(&self, kind: &str) -> bool {
+        self.problem.as_ref().is_some_and(|problem| problem.starts_with(kind))
+    }
+
     pub(crate) fn is_in(&self, group: u64) -> bool {
         self.group.as_ref().is_some_and(|own| own.id == group)
     }
@@ -117,6 +126,17 @@ pub(crate) enum ToVoter {
     Seen(Seen),
     AskAges,
     Ages(Ages),
+    /// Sent every second to each other member. A follower's is empty, and only tests the link.
+    Pulse(Option<Digest>),
+}
+
+/// The position and the content of a leader's state.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Digest {
+    pub(crate) term: u64,
+    pub(crate) last_index: u64,
+    pub(crate) applied: u64,
+    pub(crate) hash: u64,
 }
 
 /// The highest term and revision in the replies that a client has had from its group.

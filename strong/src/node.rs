@@ -70,6 +70,11 @@ impl<P: Copy + Ord> Node<P> {
         self.cx.awaits_seeds = awaits_seeds;
     }
 
+    /// Reports the peers whose messages arrive only through a third one.
+    pub fn set_relayed(&mut self, peers: &[P]) {
+        self.cx.relayed = peers.iter().filter_map(|peer| self.links.get(peer).copied()).collect();
+    }
+
     /// Reports that the channel to a peer has opened, or has restarted after a loss.
     pub fn handle_connected(&mut self, peer: P) {
         self.handle_disconnected(peer);

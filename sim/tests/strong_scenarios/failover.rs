@@ -51,17 +51,34 @@ pub(crate) fn random_run_replays_exactly() {
     }
 }
 
-#[test]
-fn peer_without_a_link_to_the_leader_keeps_its_lock_and_writes() {
+/// Returns three voters and a client that relay for each other, unlike those of `Cluster::new`.
+fn relaying_cluster() -> Cluster {
     let mut cluster = Cluster { sim: Sim::new(1), lists: vec![Vec::new(); 4] };
-    // Unlike those of `Cluster::start`, these peers relay.
     for (host, name) in NAMES[..4].iter().enumerate() {
         let peer = cluster.sim.start(name);
         if host < 3 {
             cluster.sim.start_voter(peer, &NAMES[..3]);
         }
     }
-    let mut cluster = cluster.formed();
+    cluster.formed()
+}
+
+#[test]
+fn group_is_not_healthy_while_any_link_between_voters_is_broken() {
+    let mut cluster = relaying_cluster();
+    for (from, to) in [(0, 1), (1, 2), (2, 0)] {
+        cluster.sim.cut(from, to, true);
+        cluster.run(secs(6));
+        let status = cluster.status(3);
+        assert!(!status.is_healthy && status.problems[0].contains("only through"), "{status:?}");
+        cluster.sim.mend();
+        cluster.wait_until_healthy();
+    }
+}
+
+#[test]
+fn peer_without_a_link_to_the_leader_keeps_its_lock_and_writes() {
+    let mut cluster = relaying_cluster();
     let guard = cluster.acquire(3, secs(3));
     cluster.sim.split(&[cluster.leader()], &[3], true);
     for value in 0..30 {

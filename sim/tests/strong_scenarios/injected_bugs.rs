@@ -50,6 +50,9 @@ fn detector(bug: Bug) -> (fn(), &'static str) {
             recovery::directory_from_a_copy_is_refused_until_the_witness_restarts,
             "copy is served",
         ),
+        Bug::IgnoresForks => {
+            (recovery::voters_with_different_entries_of_one_term_do_not_serve, "two histories")
+        }
         Bug::RestartRenewsValues => (recovery::rolling_restart_does_not_renew_a_value, "overdue"),
         Bug::BootstrapsAlone => {
             (membership::empty_voters_do_not_outvote_the_survivor, "second group")

@@ -118,3 +118,19 @@ pub(crate) fn rolling_restart_does_not_renew_a_value() {
     cluster.run(secs(3));
     assert_eq!(cluster.get(3), Ok(None), "the value is overdue");
 }
+
+#[test]
+pub(crate) fn voters_with_different_entries_of_one_term_do_not_serve() {
+    let mut cluster = Cluster::new(3, 0);
+    let copies = [0, 1].map(|host| cluster.sim.disk_mut(host).stored().clone());
+    for (hosts, value) in [(0..3, 1), (0..2, 2)] {
+        (0..3).for_each(|host| cluster.crash(host));
+        (0..2).for_each(|host| cluster.sim.disk_mut(host).restore(copies[host].clone()));
+        hosts.for_each(|host| cluster.start(host));
+        cluster.put(0, value).unwrap();
+        cluster.run(secs(2));
+    }
+    cluster.start(2);
+    cluster.run(secs(5));
+    assert!(cluster.get(0).is_err(), "one of two histories is served");
+}

@@ -129,7 +129,11 @@ impl Discovery {
     }
 
     pub(super) fn handle_rollback(&mut self, from: Link, cx: &mut Context) {
-        self.seen.is_lost |= cx.voters.get(&from).is_some_and(|it| it.is_in(self.group_id()));
+        let Some(leader) = cx.voters.get(&from).filter(|it| it.is_in(self.group_id())) else {
+            return;
+        };
+        // A leader with outdated members is a stray copy, which says nothing about the others.
+        self.seen.is_lost |= leader.membership == *self.membership();
         self.update_refusal(cx);
     }
 

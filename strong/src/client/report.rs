@@ -7,7 +7,7 @@ use crate::context::Context;
 use crate::error::Error;
 use crate::group::Membership;
 use crate::limits::{LOCK_REQUESTS_MAX, SESSIONS_MAX, STATE_BYTES_MAX, TXN_BYTES_MAX};
-use crate::message::Announcement;
+use crate::message::{Announcement, HALTED};
 use crate::status::{Role, Status, VoterStatus};
 
 /// Reports on the answers since `asked_at`. Every voter must have applied the index `committed`.
@@ -52,7 +52,8 @@ pub(super) fn status(
         || !membership.outgoing.is_empty()
         || answers.iter().filter(is_member).any(is_behind);
     let is_troubled = answers.iter().filter(is_member).any(|it| it.problem.is_some());
-    let is_available = has_majority && leader.is_some() && discovery.refusal.is_none();
+    let is_available =
+        has_majority && leader.is_some_and(|it| !it.reports(HALTED)) && discovery.refusal.is_none();
     let is_settled = is_available && faults.is_empty() && !is_changing && !is_troubled;
     let hazards = hazards(&answers, &foreign, membership);
     let is_healthy = is_settled && hazards.is_empty();
@@ -149,8 +150,8 @@ fn fault(voter: &VoterStatus, committed: u64, all: &[VoterStatus]) -> Option<Str
             "voter {name} has a new directory, which a majority must accept before it votes"
         )),
         None => Some(format!(
-            "voter {name} is unreachable; start it or check the network, or if it is lost for good, \
-             run `weft strong replace {name} NEW`"
+            "voter {name} is unreachable; start it as a voter or check the network, or if it is \
+             lost for good and a majority works, run `weft strong replace {name} NEW`"
         )),
         Some(applied) if applied < committed && voter.role != Role::Stopped => {
             Some(format!("voter {name} is {} entries behind; let it catch up", committed - applied))

@@ -19,6 +19,7 @@ use rapidhash::v3::{DEFAULT_RAPID_SECRETS, RapidStreamHasherV3, rapidhash_v3};
 
 use super::error::{Cause, DirectoryError};
 use crate::event::Backup;
+use crate::group::Group;
 use crate::row::Row;
 
 const MAGIC: &[u8] = b"weft backup\n";
@@ -52,11 +53,14 @@ impl BackupFile {
         bytes
     }
 
-    /// Returns the ID of the group in a backup file, given at least its first 34 bytes.
+    /// Returns the group's ID and the revision of a backup, given its beginning up to its first row.
     #[must_use]
-    pub fn group_of(beginning: &[u8]) -> Option<u64> {
+    pub fn position_of(beginning: &[u8]) -> Option<(u64, u64)> {
         let rest = beginning.strip_prefix(MAGIC)?.strip_prefix(&VERSION.to_le_bytes())?;
-        postcard::from_bytes(rest.get(size_of::<u64>()..)?).ok()
+        match postcard::from_bytes::<(Group, usize, Row)>(rest.get(size_of::<u64>()..)?) {
+            Ok((group, _, Row::Meta(meta))) => Some((group.id, meta.revision)),
+            _ => None,
+        }
     }
 }
 

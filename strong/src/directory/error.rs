@@ -28,7 +28,7 @@ pub(super) enum Cause {
     #[error(
         "it is corrupt ({0}); move it away and restart the voter with an empty directory, and the \
          group replaces the voter; if the group has no majority, recover from another voter's \
-         directory or from a backup"
+         directory, or from a backup into an empty one"
     )]
     Corrupt(String),
     #[error("{1}; {remedy}", remedy = io_remedy(*.0))]

@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use rapidhash::v3::rapidhash_v3;
 use triomphe::ThinArc;
 
 use crate::limits::ITEM_OVERHEAD_BYTES;
@@ -75,6 +76,11 @@ impl Item {
     /// Returns the bytes that the item counts against the size limit.
     pub(super) fn size(&self) -> usize {
         ITEM_OVERHEAD_BYTES + self.0.slice.len()
+    }
+
+    /// Returns the item's term in the digest of a state, which voters of all releases must share.
+    pub(super) fn digest(&self) -> u64 {
+        rapidhash_v3(&self.0.slice).wrapping_mul(self.revision() << 1 | 1)
     }
 
     pub(super) fn deadline_ns(&self) -> u64 {

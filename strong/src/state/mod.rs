@@ -132,6 +132,11 @@ impl State {
         &self.tracker.meta
     }
 
+    /// Returns a hash of the values and the revision.
+    pub(crate) const fn digest(&self) -> u64 {
+        self.tracker.digest ^ self.meta().revision
+    }
+
     pub(crate) fn usage(&self) -> Usage {
         Usage {
             revision: self.meta().revision,

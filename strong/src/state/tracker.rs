@@ -25,6 +25,8 @@ pub(super) struct Tracker {
     pub(super) meta: Meta,
     /// The total size of all rows.
     pub(super) bytes: usize,
+    /// The exclusive or of the digests of all values.
+    pub(super) digest: u64,
     /// The rows that have changed since the last checkpoint.
     pub(super) changed: BTreeSet<RowKey>,
     pub(super) effects: Effects,

@@ -27,7 +27,7 @@ impl Values {
 
     pub(super) fn load(&mut self, item: Item, tracker: &mut Tracker) {
         let old = self.0.replace(item.clone());
-        move_timer(old.as_ref(), Some(&item), tracker);
+        track_replacement(old.as_ref(), Some(&item), tracker);
     }
 
     /// Iterates over the values whose keys follow `after`.
@@ -188,15 +188,16 @@ impl Values {
             let new = self.get(&key);
             tracker.bytes += new.map_or(0, Item::size);
             tracker.bytes -= old.as_ref().map_or(0, Item::size);
-            move_timer(old.as_ref(), new, tracker);
+            track_replacement(old.as_ref(), new, tracker);
             tracker.changed.insert(RowKey::Value(key.clone()));
             tracker.effects.keys.push(key);
         }
     }
 }
 
-/// Updates the timer of a key whose item was replaced. An unchanged time to live keeps running.
-fn move_timer(old: Option<&Item>, new: Option<&Item>, tracker: &mut Tracker) {
+/// Updates the digest and the timer for a replaced item. An unchanged time to live keeps running.
+fn track_replacement(old: Option<&Item>, new: Option<&Item>, tracker: &mut Tracker) {
+    tracker.digest ^= old.map_or(0, Item::digest) ^ new.map_or(0, Item::digest);
     let deadline = old.and_then(|old| tracker.timers.stop_value(old));
     if let Some(new) = new
         && let Some((ttl_ms, _)) = new.ttl()

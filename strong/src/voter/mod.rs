@@ -4,6 +4,7 @@ mod ageing;
 mod bootstrap;
 mod consensus;
 mod disk_queue;
+mod forks;
 mod leader;
 mod replica;
 mod succession;
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use self::bootstrap::Bootstrap;
 use self::disk_queue::DiskQueue;
-use self::replica::{Replica, contradiction};
+use self::replica::Replica;
 use self::succession::{REMEDY, RETIRED, working_rival};
 use crate::context::Context;
 use crate::disk::{DiskWrite, HardState, Identity, Stored};
@@ -258,7 +259,7 @@ impl Voter {
                 retirement
             }
             Phase::Running(replica) => {
-                replica.advance(&mut self.disk, cx)?;
+                replica.advance(self.voters.len() > 1 && cx.is_discovering, &mut self.disk, cx)?;
                 replica.retirement()
             }
             Phase::Stopped(_) => None,
@@ -317,7 +318,7 @@ impl Voter {
         let result = catch_unwind(AssertUnwindSafe(|| work(self, cx))).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic");
-            Err(contradiction(text))
+            Err(format!("its log contradicts the group's ({text}); {}", forks::REMEDY))
         });
         if let Err(reason) = result {
             self.stop(reason, cx);

@@ -6,6 +6,7 @@ use super::ageing::Ageing;
 use super::bootstrap::have_all_joined;
 use super::consensus::{Consensus, Progress};
 use super::disk_queue::DiskQueue;
+use super::forks::{self, Forks};
 use super::leader::Leader;
 use super::succession::{Succession, Verdict};
 use crate::bugs::Bug;
@@ -14,7 +15,6 @@ use crate::disk::{LogEntry, Stored};
 use crate::event::{Output, Tuning};
 use crate::group::Group;
 use crate::message::{Chunk, Link, ToClient, ToVoter};
-use crate::row::Row;
 use crate::state::{Change, Outcome, State};
 use crate::status::Role;
 use crate::timeline::Timeline;
@@ -31,6 +31,7 @@ pub(super) struct Replica {
     consensus: Consensus,
     state: State,
     ageing: Ageing,
+    forks: Forks,
     succession: Succession,
     verdict: Verdict,
     /// Why the voter or its group cannot do all of its work, as of the last pass.
@@ -73,6 +74,7 @@ impl Replica {
         let state = State::from_rows(rows.into_values(), cx.now);
         Ok(Self {
             ageing: Ageing::new(timeline, group.id, cx.now),
+            forks: Forks::default(),
             succession: Succession::default(),
             verdict: Verdict::Serve,
             problem: None,
@@ -155,7 +157,7 @@ impl Replica {
         cx: &mut Context,
     ) -> Result<(), String> {
         self.check_disk(disk, cx);
-        self.check_history(&message)?;
+        self.forks.check_message(&message, (&self.consensus, &self.state), cx)?;
         let serves = matches!(self.verdict, Verdict::Serve)
             && self.leader.as_ref().is_some_and(|leader| leader.admits(from));
         // raft-rs would append after a snapshot that this voter has not installed yet.
@@ -191,25 +193,29 @@ impl Replica {
         Ok(())
     }
 
-    pub(super) fn advance(&mut self, disk: &mut DiskQueue, cx: &mut Context) -> Result<(), String> {
+    /// `expects_others` says that the voter lists others, and may not have met them yet.
+    pub(super) fn advance(
+        &mut self,
+        expects_others: bool,
+        disk: &mut DiskQueue,
+        cx: &mut Context,
+    ) -> Result<(), String> {
         self.check_disk(disk, cx);
         self.is_active = self.is_active || self.term() > 1 || have_all_joined(&self.group, cx);
+        self.forks.pulse(self.group.id, (&self.consensus, &self.state), cx);
         self.work(disk, cx)?;
         self.judge_rivals(cx);
         let is_running =
             self.is_active && !self.is_stalled && self.install_ticket <= disk.completed;
         let may_campaign =
             is_running && self.leaving.is_none() && !matches!(self.verdict, Verdict::Wait(_));
-        let membership = &self.state.meta().membership;
-        let is_alone = membership.outgoing.is_empty()
-            && membership.voters.iter().map(|it| it.id).eq([self.consensus.id()]);
         let is_tick = cx.now >= self.next_tick;
         if is_tick {
             self.next_tick = cx.now + TICK;
             self.ageing.tick(&mut self.state, cx);
         }
-        if is_alone && self.leader.is_none() {
-            if may_campaign {
+        if self.is_alone() && self.leader.is_none() {
+            if may_campaign && !expects_others && !self.is_outdated_copy(cx) {
                 self.consensus.elect_self();
             }
         } else if is_tick && (may_campaign || is_running && self.leader.is_some()) {
@@ -219,42 +225,64 @@ impl Replica {
         self.hand_over(cx.now);
         self.work(disk, cx)?;
         self.take_checkpoint(disk, cx.now);
-        self.problem = self.find_problem(disk, cx.now);
+        self.problem = self.find_problem(disk, cx);
         Ok(())
+    }
+
+    fn is_alone(&self) -> bool {
+        let membership = &self.state.meta().membership;
+        membership.outgoing.is_empty()
+            && membership.voters.iter().map(|it| it.id).eq([self.consensus.id()])
+    }
+
+    /// Returns whether another peer has more of the log than the group's only voter.
+    fn is_outdated_copy(&self, cx: &Context) -> bool {
+        let last = self.consensus.last_index();
+        self.is_alone() && cx.voters_of(self.group.id).any(|(_, voter)| voter.applied > last)
     }
 
     fn judge_rivals(&mut self, cx: &Context) {
         let meta = self.state.meta();
         let complete = self.leader.as_ref().filter(|it| it.term == meta.term).map(|_| meta);
         self.verdict = self.succession.judge(&self.group, complete, cx);
+        if let (Verdict::Serve, Some(_)) = (&self.verdict, &self.leader) {
+            self.verdict = forks::halt(self.group.id, cx).map_or(Verdict::Serve, Verdict::Refuse);
+        }
     }
 
-    fn find_problem(&self, disk: &DiskQueue, now: Duration) -> Option<String> {
+    fn find_problem(&self, disk: &DiskQueue, cx: &Context) -> Option<String> {
         let text = match &self.verdict {
             Verdict::Refuse(text) | Verdict::Wait(text) => text,
             _ if self.install_ticket > disk.completed => "it is installing a snapshot; wait for it",
             _ if self.is_stalled => "it waits for a slow disk write; check the disk if this lasts",
+            _ if self.is_outdated_copy(cx) => {
+                "its directory is an outdated copy; start the other voters, or stop all and run \
+                 `weft strong recover` on the one with the highest applied index"
+            }
             _ if self.role() == Role::Forming => {
                 "the first election waits until all voters have joined"
             }
-            _ => return self.leader.as_ref()?.problem().or_else(|| self.state.grant_block(now)),
+            _ => {
+                let of_leader =
+                    |it: &Leader| it.problem().or_else(|| self.state.grant_block(cx.now));
+                return self
+                    .leader
+                    .as_ref()
+                    .and_then(of_leader)
+                    .or_else(|| self.find_relayed_link(cx));
+            }
         };
         Some(text.to_owned())
     }
 
-    /// Fails if a leader has a newer entry in the place of one that this voter has applied. raft-rs
-    /// would not compare them, and the voter may have the only copy of its writes.
-    fn check_history(&self, message: &ToVoter) -> Result<(), String> {
-        let own = self.state.meta();
-        let is_forked = |index, term| index <= own.index && term > own.term;
-        let is_forked = match message {
-            ToVoter::Raft(raft) => raft.entries.iter().any(|it| is_forked(it.index, it.term)),
-            ToVoter::Snapshot { chunk, .. } => {
-                matches!(chunk.rows.first(), Some(Row::Meta(it)) if is_forked(it.index, it.term))
-            }
-            _ => false,
-        };
-        if is_forked { Err(contradiction("the leader lacks writes that it has")) } else { Ok(()) }
+    /// Reports a link that would break if the peer that relays it were stopped.
+    fn find_relayed_link(&self, cx: &Context) -> Option<String> {
+        let is_voter = |id| self.state.meta().membership.is_voter(id);
+        let mut relayed = cx.relayed.iter().filter_map(|link| cx.voters.get(link));
+        let name = &relayed.find(|voter| is_voter(voter.member.id))?.member.name;
+        Some(format!(
+            "it hears voter {name} only through another peer; check the network between them"
+        ))
     }
 
     fn check_disk(&mut self, disk: &DiskQueue, cx: &Context) {
@@ -330,6 +358,7 @@ impl Replica {
             self.update_role(cx);
         }
         let outcome = self.state.apply(entry, cx.now, cx.bug).map_err(unknown)?;
+        self.forks.check_state(&self.state)?;
         let effects = self.state.take_effects();
         if let Some(leader) = &mut self.leader {
             leader.handle_applied((outcome, effects), &self.state, cx);
@@ -399,13 +428,4 @@ impl Replica {
             write.checkpoint.insert(self.state.take_checkpoint()).changed.extend(ages);
         }
     }
-}
-
-/// Returns the problem of a voter whose log cannot belong to the same history as its leader's.
-pub(super) fn contradiction(detail: &str) -> String {
-    format!(
-        "its log contradicts the group's ({detail}); if its directory was restored from a copy, \
-         move that away and restart it, but if the others' were, stop all voters and run `weft \
-         strong recover` on this one"
-    )
 }

@@ -69,7 +69,7 @@ pub(super) fn working_rival(
 ) -> Option<String> {
     let (rival, _) = cx.rivals(own.id).find(|(it, _)| counts(it) && cx.is_working(it.id))?;
     let name = cx.describe(rival.id);
-    Some(format!("its directory is not used, because the group {name} is working; {REMEDY}"))
+    Some(format!("its directory is not used, because the group {name} was working; {REMEDY}"))
 }
 
 /// Returns whether a group has one voter, and has changed nothing since its creation.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft_strong::{Backup, Error, Request, Role};
+use weft_strong::{Backup, Error, Output, Request, Role, VoterChange};
 
 use crate::cluster::{CLIENT, Cluster};
 
@@ -48,7 +48,7 @@ fn restored_backup_gives_way_to_a_working_group_for_good() {
         cluster.heal();
         cluster.run_for(SETTLE);
         assert!(cluster.has("new") && cluster.call_on('d', Request::OpenSession).is_ok());
-        assert!(cluster.status().problems[0].contains("(on a, b, c) is working"));
+        assert!(cluster.status().problems[0].contains("(on a, b, c) was working"));
 
         kill(&mut cluster, "abcd");
         start(&mut cluster, "d", "d");
@@ -165,12 +165,68 @@ fn rolled_back_majority_is_refused_and_does_not_overwrite_the_last_copy() {
         cluster.heal();
         assert_refused(&mut cluster, CLIENT, "which the group has lost");
         assert_refused(&mut cluster, 'b', "which a running peer has seen");
-        assert!(!cluster.status().is_available);
+        cluster.node('b').request_status(0);
+        cluster.expect(|it| matches!(it, Output::Status(0, it) if !it.is_available).then_some(()));
 
         start(&mut cluster, "a", "abc");
         kill(&mut cluster, "abc");
         cluster.recover('a', None);
         start(&mut cluster, "a", "abc");
         assert!(cluster.has("newest"));
+    }
+}
+
+#[test]
+fn intact_voter_halts_a_rolled_back_majority_that_has_reused_its_term() {
+    // The rolled-back log ends before, at and after the end of the intact one.
+    for writes in 0..3 {
+        let (mut cluster, _) = group_with_backup();
+        kill(&mut cluster, "abc");
+        let mut copies = cluster.disks.clone();
+        copies.remove(&'c');
+        start(&mut cluster, "abc", "abc");
+        cluster.put("newest").unwrap();
+        cluster.put("newest").unwrap();
+        cluster.run_for(SETTLE);
+        kill(&mut cluster, "abcz");
+        cluster.disks.extend(copies);
+        cluster.start(CLIENT, "");
+        start(&mut cluster, "ab", "abc");
+        (0..writes).for_each(|_| drop(cluster.put("other").unwrap()));
+        start(&mut cluster, "c", "abc");
+        assert_refused(&mut cluster, CLIENT, "voter c has another history");
+        assert!(!cluster.status().is_available);
+
+        cluster.kill('c');
+        let intact = cluster.disks.remove(&'c').unwrap();
+        start(&mut cluster, "c", "abc");
+        assert!(cluster.status().is_healthy && !cluster.has("newest"));
+        kill(&mut cluster, "abc");
+        cluster.disks.insert('c', intact);
+        cluster.recover('c', None);
+        start(&mut cluster, "c", "abc");
+        assert!(cluster.has("newest"));
+    }
+}
+
+#[test]
+fn copy_from_before_the_group_grew_does_not_lead_beside_it() {
+    for apart in [vec![], vec!['a']] {
+        let mut cluster = Cluster::new("a");
+        let copy = cluster.disks[&'a'].clone();
+        start(&mut cluster, "bc", "abc");
+        for name in ["b", "c"] {
+            cluster.call(Request::Change(VoterChange::Add(name.into()))).unwrap();
+        }
+        cluster.put("new").unwrap();
+        cluster.kill('a');
+        cluster.disks.insert('a', copy);
+        (cluster.apart, cluster.has_mistakes) = (apart, true);
+        start(&mut cluster, "a", "abc");
+        cluster.heal();
+        cluster.run_for(SETTLE);
+        assert!(cluster.voter('a').role != Role::Leader || cluster.voter('a').usage.keys == 1);
+        cluster.kill('a');
+        assert!(cluster.has("new"));
     }
 }

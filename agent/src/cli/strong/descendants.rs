@@ -22,16 +22,19 @@ pub(super) struct Descendants {
     supervisor: Option<Pid>,
     /// The command's process group and those that it has created, for as long as they have members.
     groups: BTreeSet<i32>,
+    /// Whether the process table could not be read.
+    is_blind: bool,
 }
 
 impl Descendants {
     pub(super) fn new(command: Pid, supervisor: Option<Pid>) -> Self {
-        Self { supervisor, groups: [command.as_raw_pid()].into() }
+        Self { supervisor, groups: [command.as_raw_pid()].into(), is_blind: false }
     }
 
     /// Returns the running processes. Without a process table, each group stands for its members.
     pub(super) fn list(&mut self) -> Vec<Process> {
         let Some(mut others) = system::processes() else {
+            self.is_blind = true;
             let groups = self.group_ids().filter(|&group| test_kill_process_group(group).is_ok());
             let row = |pid: Pid| Process {
                 pid,
@@ -81,6 +84,12 @@ impl Descendants {
             }
             std::thread::sleep(KILL_POLL_INTERVAL);
         };
+        if self.is_blind {
+            output::warn(
+                "cannot list processes, so any that left the command's process group continue \
+                 without the lock; make /proc available, or `ps` on macOS",
+            );
+        }
         if !survivors.is_empty() {
             output::warn(&format!(
                 "{} cannot be killed, and may continue without the lock; if that is another \

@@ -243,7 +243,7 @@ impl Supervised {
                 Some(Report::Stopped(signal)) => self.handle_stop(signal),
                 Some(Report::Leftovers(names)) => output::warn(&format!(
                     "the command has left {names} running, which will be killed before the lock \
-                     is released; wait for them in the command, or raise --linger"
+                     is released; wait for them in the command, or see --linger"
                 )),
                 Some(Report::Exited(code)) => break Some(Ok(code)),
                 Some(Report::Killed) => break None,

@@ -23,8 +23,8 @@ use crate::http::types::SCHEMA;
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
-  weft strong recover --strong-dir /var/lib/weft --yes
-  weft strong recover --strong-dir /var/lib/weft --from weft.backup --name a --yes
+  weft strong recover --strong-dir /var/lib/weft/strong --yes
+  weft strong recover --strong-dir /var/lib/weft/strong --from weft.backup --name a --yes
 
 {EXIT_CODES_HELP}"
 ))]

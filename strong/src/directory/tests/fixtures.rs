@@ -37,7 +37,8 @@ fn version_1_backup_is_read() {
 #[test]
 fn backup_in_parts_has_format_1() {
     let file = fs::read(fixture("backup")).unwrap();
-    assert_eq!((BackupFile::group_of(&file[..34]), sample::backup().encode()), (Some(70), file));
+    assert_eq!(BackupFile::position_of(&file[..file.len() / 2]), Some((70, sample::REVISION)));
+    assert_eq!(sample::backup().encode(), file);
     let mut backup = sample::backup();
     backup.rows.extend((0..9_000).map(|it| sample::value_row(&it.to_string(), "value", 1, None)));
     let file = BackupFile::from(backup.clone());

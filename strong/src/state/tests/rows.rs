@@ -61,6 +61,7 @@ fn state_restored_from_checkpoints_behaves_like_the_original() {
                 restored.state = State::from_rows(disk.rows.values().cloned(), Duration::ZERO);
             }
             assert_eq!(restored.state.rows(), original.state.rows(), "seed {seed}");
+            assert_eq!(restored.state.digest(), original.state.digest(), "seed {seed}");
             assert_eq!(restored.state.usage(), original.state.usage(), "seed {seed}");
         }
         assert!(original.state.usage().sessions < sessions.len() as u64, "no session expired");

@@ -122,6 +122,10 @@ impl Consensus {
         self.node.raft.term
     }
 
+    pub(super) fn last_index(&self) -> u64 {
+        self.node.raft.raft_log.last_index()
+    }
+
     pub(super) fn role(&self) -> Role {
         match self.node.raft.state {
             StateRole::Leader => Role::Leader,
@@ -198,7 +202,7 @@ impl Consensus {
 
     /// Appends changes to the leader's log. Returns the index of the first, unless all are refused.
     pub(super) fn propose<'a>(&mut self, changes: impl Iterator<Item = &'a Change>) -> Option<u64> {
-        let first = self.node.raft.raft_log.last_index() + 1;
+        let first = self.last_index() + 1;
         let entries =
             changes.map(|it| Entry { data: crate::encode(it).into(), ..Entry::default() });
         let (msg_type, entries) = (MessageType::MsgPropose, entries.collect());

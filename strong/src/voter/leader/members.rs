@@ -172,7 +172,7 @@ impl Members {
             }
             (Some(new), _) => {
                 let member = self.candidate(new, members, cx).ok_or_else(|| {
-                    format!("no running peer {new:?} has a voter directory; start it with --voters and --strong-dir")
+                    format!("no running peer {new:?} has a voter directory of this group; start it with --voters and an empty --strong-dir, or see `weft strong status`")
                 })?;
                 MembershipChange::AddLearner(Learner { member, replaces })
             }

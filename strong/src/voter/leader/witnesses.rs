@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use crate::context::Context;
-use crate::message::{Link, Seen, ToClient};
+use crate::message::{HALTED, Link, Seen, ToClient};
 use crate::row::Meta;
 
 #[derive(Default)]
@@ -52,10 +52,10 @@ impl Witnesses {
     pub(super) fn problem(&self) -> Option<String> {
         self.ahead.values().max().map(|revision| {
             format!(
-                "the group serves nothing, because it has lost revision {revision}, which a running \
-                 peer has seen; if directories were restored from copies, stop all voters and run \
+                "{HALTED}, because it has lost revision {revision}, which a running peer has \
+                 seen; if directories were restored from copies, stop all voters and run \
                  `weft strong recover` on the newest one, or accept the loss by restarting the \
-                 peers that `weft doctor` lists under `strong`"
+                 peers that report it in `weft doctor`"
             )
         })
     }

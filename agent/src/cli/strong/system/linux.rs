@@ -1,5 +1,6 @@
 //! Supervision with `timerfd`, a child subreaper and `/proc`.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
@@ -55,15 +56,37 @@ pub(crate) fn may_have_descendants() -> bool {
     waitid(WaitId::All, peek).is_ok()
 }
 
-/// Lists the running processes, unless `/proc` is missing or shows another PID namespace.
+/// Lists the running processes, unless `/proc` is missing.
 pub(crate) fn processes() -> Option<Vec<Process>> {
-    fs::read_link("/proc/self")
-        .ok()
-        .filter(|own| own.as_os_str() == &*std::process::id().to_string())?;
+    let own_id = fs::read_link("/proc/self").ok()?;
     let entries = fs::read_dir("/proc").ok()?.flatten();
     let numbered = entries.filter(|it| it.file_name().as_encoded_bytes()[0].is_ascii_digit());
     let stats = numbered.filter_map(|entry| fs::read(entry.path().join("stat")).ok());
-    Some(stats.filter_map(|stat| parse_stat(&String::from_utf8_lossy(&stat))).collect())
+    let all = stats.filter_map(|stat| parse_stat(&String::from_utf8_lossy(&stat)));
+    if own_id.as_os_str() == &*std::process::id().to_string() {
+        Some(all.collect())
+    } else {
+        translate(all)
+    }
+}
+
+/// Selects and renumbers the processes of this PID namespace, if `/proc` shows an outer one.
+fn translate(all: impl Iterator<Item = Process>) -> Option<Vec<Process>> {
+    let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
+    let mut ids = BTreeMap::new();
+    let inner = Vec::from_iter(all.filter_map(|outer| {
+        let pid = outer.pid.as_raw_pid();
+        fs::read_link(format!("/proc/{pid}/ns/pid")).ok().filter(|it| *it == namespace)?;
+        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
+        let status = String::from_utf8_lossy(&status);
+        let last = |field| status.lines().find(|it| it.starts_with(field))?.rsplit('\t').next();
+        let process =
+            Process::parse([last("NSpid:")?, last("PPid:")?, last("NSpgid:")?], &outer.name)?;
+        ids.insert(pid, process.pid.as_raw_pid());
+        Some(process)
+    }));
+    let with_parent = |it: Process| Process { parent: *ids.get(&it.parent).unwrap_or(&0), ..it };
+    Some(inner.into_iter().map(with_parent).collect())
 }
 
 fn parse_stat(stat: &str) -> Option<Process> {

@@ -189,3 +189,20 @@ fn command_dies_before_the_next_starts_when_its_agent_or_the_majority_fails() {
     holder.finish().fails(6, "unreachable voters: a, c");
     wait_until_dead(&pids);
 }
+
+#[test]
+#[ignore = "needs root"]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+fn daemon_is_found_from_a_pid_namespace_without_its_own_proc() {
+    let dir = tempfile::tempdir().unwrap();
+    let token = dir.path().join("token");
+    weft::replace_file(&token, |file| std::io::Write::write_all(file, &[b'7'; 32])).unwrap();
+    let spec = super::voter("a", "a", dir.path()).with("--http-token-file", token.display());
+    let agent = Agent::start(spec);
+    let mut unshare = command("unshare", agent.http());
+    unshare.args(["--pid", "--fork", WEFT, "lock", "job", "--linger", "0s", "--token-file"]);
+    let script = "setsid -f sh -c 'echo started; exec sleep 100' | head -n 1";
+    Running::start(unshare.arg(token).args(["--", "sh", "-c", script]))
+        .finish()
+        .fails(0, "will be killed");
+}

@@ -191,8 +191,11 @@ fn new_group_is_reported_by_running_peers_and_keeps_the_last_backup() {
     std::fs::remove_dir_all(dir.path().join("a")).unwrap();
 
     let a = Agent::start(spec);
-    run(&a, &format!("strong backup {file}")).fails(0, "of another group");
-    assert_eq!(std::fs::read(format!("{file}.{}", group.as_str().unwrap())).unwrap(), saved);
+    let warning =
+        run(&a, &format!("strong backup {file}")).fails(0, group.as_str().unwrap()).stderr;
+    assert_eq!(std::fs::read(warning.split('"').nth(1).unwrap()).unwrap(), saved);
+    run(&a, &format!("strong backup {}/a/voter.redb", dir.path().display()))
+        .fails(2, "voter's file");
     wait_for_problem(&peer, "restart this peer");
     assert!(peer.get("/metrics").unwrap().contains("weft_strong_has_problem 1"));
     assert!(run(&peer, "doctor").stdout.contains("this peer has used the group"));
