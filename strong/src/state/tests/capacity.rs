@@ -57,3 +57,21 @@ fn version_2_entry_takes_a_lock_from_the_reserve_until_that_is_used() {
         assert_eq!(machine.state_of(7) != LockState::Absent, is_granted);
     }
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn small_values_with_timers_and_a_snapshot_cost_about_what_they_are_charged() {
+    let resident_kib = || -> u64 {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        status.split("RssAnon:").nth(1).unwrap().split_whitespace().next().unwrap().parse().unwrap()
+    };
+    let before = resident_kib();
+    let machine = Machine::with_rows((0..100_000).map(|number| {
+        let value = crate::Value { bytes: vec![0; 8].into(), revision: 1 };
+        Row::Value(key(&format!("{number:016}")), crate::StoredValue { value, ttl: Some((9, 1)) })
+    }));
+    let _snapshot = machine.state.snapshot();
+    let (used, charged) =
+        (resident_kib().saturating_sub(before) << 10, machine.state.usage().bytes);
+    assert!(used < charged * 3 / 2, "{used} bytes for a charge of {charged}");
+}

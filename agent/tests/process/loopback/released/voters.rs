@@ -1,6 +1,7 @@
 //! The voter directories and the backup of `fc357ba` open with their full contents.
 
 use serde_json::{Value, json};
+use weft_test_support::wait_until;
 
 use super::redis_server::assert_released_keys;
 use super::{copy_of, in_released_mesh, recorded, run_in};
@@ -8,7 +9,7 @@ use crate::agents::{Agent, AgentSpec};
 use crate::loopback::causal::get;
 use crate::loopback::resp::{connect, run, wait_for_leader};
 use crate::loopback::strong::{group_status, voter, wait_until_healthy};
-use crate::support::WEFT;
+use crate::support::{TIMEOUT, WEFT};
 
 fn start(spec: AgentSpec) -> Agent {
     let spec = spec.with("--resp", "127.0.0.1:0").with("--resp-strong-databases", 1);
@@ -61,6 +62,6 @@ fn released_backup_is_recovered() {
     let recover = "strong recover --strong-dir d --from strong.backup --name d --yes";
     run_in(&copy, WEFT, &Vec::from_iter(recover.split(' ')));
     let agent = start(voter("d", "d", copy.path()));
-    wait_until_healthy(&agent);
+    wait_until("the successor serves", TIMEOUT, || group_status(&agent)["available"] == true);
     assert_released_values(&[agent]);
 }
