@@ -84,6 +84,11 @@ impl Sim {
             config.bug = options.bug;
         }
         let StrongOptions { voters, tuning, .. } = options;
+        if voters.len() == 1 && self.hosts() == 1 {
+            // It would wait for the default seeds, which are hosts that may never exist.
+            self.processes[peer.0].seeds.clear();
+            self.resolve_seeds(peer);
+        }
         let (host, node) = (self.host(peer), self.node(peer));
         let name = node.members().find(|(member, _)| member.origin() == node.origin());
         let name = name.expect("a peer is its own member").0.name.to_string();

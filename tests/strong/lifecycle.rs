@@ -163,6 +163,9 @@ async fn separate_regions_have_separate_groups() {
     let dir = temp_dir();
     let east = start("east", dir.path(), Vec::new()).await;
     let west = start("west", dir.path(), vec![east.status().addr.to_string()]).await;
+    // That seed never answers, so the voter waits for a peer of its own region.
+    let other = peer("b").region("west").separate_regions().seed(west.status().addr.to_string());
+    let _other = other.start().await.unwrap();
     numbers(&east).put("a", &1).await.unwrap();
     assert_eq!(read(&numbers(&west), "a").await, None);
     tokio::join!(east.leave(), west.leave());

@@ -41,9 +41,9 @@ fn lone_voter_creates_no_group_while_its_seeds_are_late() {
     let newcomer = sim.start("d");
     sim.start_voter(newcomer, &["d"]);
     sim.split(&[0, 1, 2], &[3], true);
-    sim.run_for(SECOND / 2);
+    sim.run_for(4 * SECOND);
     sim.mend();
-    sim.run_for(5 * SECOND);
+    sim.run_for(9 * SECOND);
     let numbers = numbers(&mut sim, newcomer);
     assert_eq!(sim.block_on(read(&numbers, "a")), Some(1));
     assert_eq!(sim.strong_metrics(newcomer).unwrap().voter.unwrap().role, Role::Standby);

@@ -24,6 +24,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// The most bytes of transactions in flight and of the results that they can have. More could
 /// overflow a channel, whose reset would cause all of them to be sent again.
 const TRAFFIC_BYTES_MAX: usize = 64 << 20;
+/// The pause between the chunks of a backup from this peer's own voter. Without it, one pass would
+/// copy the whole state, and the leader would send no heartbeat meanwhile.
+const LOCAL_CHUNK_DELAY: Duration = Duration::from_micros(200);
 /// How often the voters are probed while a call is slow.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 /// A query that waits for a change counts as slow only this close to its timeout, which leaves the
@@ -101,6 +104,8 @@ pub(super) struct Calls {
     deadlines: BTreeSet<(Duration, u64)>,
     retry_at: Option<Duration>,
     probe_at: Duration,
+    /// When to continue each backup from this peer's own voter, with its group and attempt.
+    local_chunks: Vec<(Duration, u64, u64)>,
     finished: VecDeque<Finished>,
     pub(super) retries: u64,
     pub(super) clocks: Clocks,
@@ -225,6 +230,9 @@ impl Calls {
         let group = self.target.map_or(0, |target| target.group);
         let Some((number, call)) = self.call_of(attempt) else { return };
         match call.backup.receive(chunk, Vec::extend) {
+            Received::Part if attempt.0 == Link::LOCAL => {
+                self.local_chunks.push((cx.now + LOCAL_CHUNK_DELAY, group, attempt.1));
+            }
             Received::Part => cx.send_to_voter(attempt.0, group, ToVoter::NextChunk(attempt.1)),
             Received::Broken => self.handle_outcome(attempt, Outcome::Deferred, cx),
             Received::Complete(rows) => {
@@ -237,6 +245,10 @@ impl Calls {
 
     /// Ends the calls that have timed out, and sends those that can be sent.
     pub(super) fn advance(&mut self, discovery: &mut Discovery, cx: &mut Context) {
+        let now = cx.now;
+        for (_, group, attempt) in self.local_chunks.extract_if(.., |(at, ..)| *at <= now) {
+            cx.send_to_voter(Link::LOCAL, group, ToVoter::NextChunk(attempt));
+        }
         let is_unconfigured = discovery.is_unconfigured(cx);
         while let Some(&(deadline, number)) = self.deadlines.first()
             && (deadline <= cx.now || is_unconfigured)
@@ -272,7 +284,8 @@ impl Calls {
 
     pub(super) fn deadline(&self) -> Option<Duration> {
         let &(timeout, _) = self.deadlines.first()?;
-        Some(timeout.min(self.probe_at).min(self.retry_at.unwrap_or(Duration::MAX)))
+        let chunks = self.local_chunks.iter().map(|&(at, ..)| at);
+        chunks.chain(self.retry_at).chain([timeout, self.probe_at]).min()
     }
 
     fn call_of(&mut self, (link, attempt): (Link, u64)) -> Option<(u64, &mut Call)> {

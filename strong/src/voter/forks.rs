@@ -64,8 +64,8 @@ impl Forks {
         let replaces_applied = |index, term| index <= own.index && term > own.term;
         let is_forked = match message {
             _ if cx.has_bug(Bug::IgnoresForks) => false,
-            ToVoter::Raft(raft) => {
-                raft.entries.iter().any(|it| replaces_applied(it.index, it.term))
+            ToVoter::Raft(append) => {
+                append.entries.iter().any(|it| replaces_applied(it.index, it.term))
             }
             ToVoter::Snapshot { chunk, .. } => {
                 matches!(chunk.rows.first(), Some(Row::Meta(it)) if replaces_applied(it.index, it.term))

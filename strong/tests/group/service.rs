@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use weft_strong::limits::STATE_BYTES_MAX;
-use weft_strong::{Bytes, Error, Expiry, LockEvent, Op, Row};
+use weft_strong::{Bytes, Error, Expiry, LockEvent, Op, Output, Row};
 
 use crate::cluster::{CLIENT, Cluster, key};
 use crate::{acquire, fill, next_event};
@@ -81,4 +81,14 @@ fn peer_that_cannot_reach_the_leader_does_not_report_an_election() {
     for text in [error, cluster.status().problems.concat()] {
         assert!(text.contains("cannot reach the leader") && !text.contains("electing"), "{text}");
     }
+}
+
+#[test]
+fn backup_through_the_leader_takes_many_passes() {
+    let mut cluster = Cluster::new("a");
+    fill(&mut cluster);
+    let started_at = cluster.now;
+    cluster.node('a').request_backup(0, Duration::from_secs(5));
+    cluster.expect(|output| matches!(output, Output::Backup(0, Ok(_))).then_some(()));
+    assert!(cluster.now - started_at > Duration::from_millis(40));
 }
