@@ -65,7 +65,7 @@ impl<P: Copy + Ord> Node<P> {
     }
 
     /// Reports whether this peer has seeds but has met no other peer. A voter creates no group
-    /// meanwhile, because the mesh may have one.
+    /// during that wait, because the mesh may already have one.
     pub const fn set_awaits_seeds(&mut self, awaits_seeds: bool) {
         self.cx.awaits_seeds = awaits_seeds;
     }

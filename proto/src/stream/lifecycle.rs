@@ -88,7 +88,7 @@ impl Streams {
 
     /// Stops offering joining peers the streams that began before `wall_ms`. Call it after a review.
     ///
-    /// Each peer that replays a stream logs it anew, so a chain of joiners would offer it forever,
+    /// Each peer that replays a stream logs it again, so a chain of joiners would offer it forever,
     /// and the next one would flush when the origin reports its first records as gone.
     pub(crate) fn mark_history_before(&mut self, wall_ms: u64) {
         for (&origin, stream) in self.streams.iter_mut().filter(|(_, it)| !it.is_history) {

@@ -1,4 +1,4 @@
-//! An operator who gets one procedure of the runbook wrong, and then follows the remedy.
+//! Simulated operator errors: runs one runbook procedure incorrectly, then applies its remedy.
 //!
 //! Every peer reads and writes during the mistake and after it. Those calls may fail at first, but
 //! they are part of the history, which must stay linearizable.

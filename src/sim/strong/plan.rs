@@ -51,7 +51,7 @@ impl FaultKind {
     ];
 }
 
-/// What the operator does wrong after the faults have ended.
+/// An operator error, injected after the faults have ended.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Mistake {
     /// Recovers an older state on one host, without stopping the voters.

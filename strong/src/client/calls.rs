@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// overflow a channel, whose reset would cause all of them to be sent again.
 const TRAFFIC_BYTES_MAX: usize = 64 << 20;
 /// The pause between the chunks of a backup from this peer's own voter. Without it, one pass would
-/// copy the whole state, and the leader would send no heartbeat meanwhile.
+/// copy the whole state, and the leader would send no heartbeat during the copy.
 const LOCAL_CHUNK_DELAY: Duration = Duration::from_micros(200);
 /// How often the voters are probed while a call is slow.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);

@@ -104,7 +104,7 @@ pub(super) fn halt(group: u64, cx: &Context) -> Option<String> {
     ))
 }
 
-/// What to do about a voter whose log does not match the group's.
+/// The remedy reported for a voter whose log does not match the group's.
 pub(super) const REMEDY: &str = "if its directory was restored from a copy, move that away and \
     restart it, but if the others' were, stop all voters and run `weft strong recover` on this one";
 

@@ -14,7 +14,8 @@ pub(super) struct Witnesses {
     inherited: Option<u64>,
     /// The clients that may have seen more than this leader has. Their requests are deferred.
     unchecked: BTreeMap<Link, Seen>,
-    /// The connected clients that have, with their revisions. No request is served meanwhile.
+    /// Connected clients that have seen a revision missing from the log, with that revision.
+    /// The leader serves no request while this map has entries.
     ahead: BTreeMap<Link, u64>,
 }
 

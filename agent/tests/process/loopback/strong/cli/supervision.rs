@@ -191,7 +191,7 @@ fn command_dies_before_the_next_starts_when_its_agent_or_the_majority_fails() {
 }
 
 #[test]
-#[ignore = "needs root"]
+#[ignore = "needs root to create a PID namespace"]
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 fn daemon_is_found_from_a_pid_namespace_without_its_own_proc() {
     let dir = tempfile::tempdir().unwrap();
