@@ -16,7 +16,7 @@ excluded='test(/is_measured|long_run_of|with_1000_peers|mixed_versions/)'
 options=()
 for arg in "$@"; do
   case $arg in
-    --no-root) options=(--no-root) excluded+=' or test(/netns/)' ;;
+    --no-root) options=(--no-root) excluded+=' or test(/netns|from_a_pid_namespace/)' ;;
     -h | --help) usage ;;
     *) die "unknown argument: $arg (see --help)" ;;
   esac
