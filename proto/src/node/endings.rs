@@ -48,7 +48,7 @@ impl Node {
             streams.review(now.at, |origin| origin_state(members, origin));
             // The margin covers the time of a join, and some difference between wall clocks.
             let age_ms = u64::try_from(self.config.log_age.as_millis()).unwrap_or(u64::MAX) / 8 * 7;
-            streams.mark_history_before(now.wall.as_millis().saturating_sub(age_ms));
+            streams.mark_history(now.wall.as_millis().saturating_sub(age_ms));
             streams.ended(now.at).collect()
         });
         closed.into_iter().for_each(|origin| self.repair.on_closed(origin));

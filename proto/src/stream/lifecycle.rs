@@ -14,6 +14,12 @@ use crate::limits::{ENDED_AFTER, FORGOTTEN_AGE};
 use crate::time::Instant;
 use crate::wire::section::StreamRange;
 
+/// The mean log space per record up to which a joining peer replays a stream. It covers a full key
+/// in a batch of its own. Larger records are mostly values, of which a replica needs only the last.
+const REPLAY_RECORD_BYTES: u64 = 512;
+/// A shorter stream gets the space of this many records, so that a few values cause no flush.
+const REPLAY_RECORDS_FREE: u64 = 128;
+
 /// The known state of the process that issues a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OriginState {
@@ -86,14 +92,18 @@ impl Streams {
         });
     }
 
-    /// Stops offering joining peers the streams that began before `wall_ms`. Call it after a review.
+    /// Stops offering joining peers the streams that began before `wall_ms`, and those of large
+    /// records. Call it after a review.
     ///
     /// Each peer that replays a stream logs it again, so a chain of joiners would offer it forever,
     /// and the next one would flush when the origin reports its first records as gone.
-    pub(crate) fn mark_history_before(&mut self, wall_ms: u64) {
+    pub(crate) fn mark_history(&mut self, wall_ms: u64) {
         for (&origin, stream) in self.streams.iter_mut().filter(|(_, it)| !it.is_history) {
             let first = self.log.range(origin, 1, 1).next();
-            stream.is_history = first.is_some_and(|batch| batch.base.millis() < wall_ms);
+            let bytes_max =
+                stream.head.max(REPLAY_RECORDS_FREE).saturating_mul(REPLAY_RECORD_BYTES);
+            stream.is_history = first.is_some_and(|batch| batch.base.millis() < wall_ms)
+                || self.log.bytes_of(origin) as u64 > bytes_max;
         }
     }
 

@@ -92,7 +92,7 @@ struct Stream {
     /// The state of the origin, which last changed at `state_changed_at`.
     state: OriginState,
     state_changed_at: Instant,
-    /// Whether the stream had ended, or was too old to replay, at the last review.
+    /// Whether the stream had ended, or was too old or large to replay, at the last review.
     is_history: bool,
 }
 

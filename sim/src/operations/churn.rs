@@ -1,7 +1,7 @@
 //! `weft-sim churn`: replaces the processes of a fleet many times, and checks that it does not age.
 //!
-//! The fleet is that of `weft-sim operations`, with pods that bring each region to ten peers. Those
-//! of the first are replaced. Each has a new name, invalidates pages, and writes and deletes carts.
+//! The fleet is that of `weft-sim operations`, with pods that bring each region to ten peers. Each
+//! pod has a new name, invalidates pages, and writes and deletes carts.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -11,11 +11,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use clap::Args;
 use weft::sim::{PeerAt, Sim};
+use weft::{Finding, Severity};
+use weft_broker::sink::SinkRunner;
 use weft_proto::event::FlushReason;
 use weft_proto::node::{RetirementBug, RetirementConfig};
 
 use super::fleet::Fleet;
-use super::process::{Place, SLOTS, lock};
+use super::process::{Place, REGIONS, SLOTS, lock};
 use crate::chart::{self, Line, Panel};
 use crate::named_bug;
 use crate::output::{self, EXIT_CHECK_FAILED};
@@ -25,13 +27,13 @@ const SECOND: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_millis(2_600);
 const CRASHES_ONE_IN: usize = 10;
 /// The number of lifetimes between checks of the data. One permanent peer then restarts, but never
-/// the last, whose tables and timers see the whole run.
+/// the last of a region, whose tables and timers see the whole run.
 const CHECK_EVERY: usize = 50;
 /// The number of carts that exist at a time, so that the data does not grow.
 const CARTS: u64 = 16;
 const SAMPLES: usize = 10;
-/// The number of joins over which a sample takes the median.
-const JOINS: usize = 9;
+/// A sample takes the median of a region's latest joins: a thousandth of the run, or this many.
+const JOINS_MIN: usize = 9;
 const GROWTH_MAX: f64 = 1.5;
 const MEASURES: [&str; 3] =
     ["table entries of a peer", "idle bytes per second of a peer", "bytes to join"];
@@ -43,7 +45,7 @@ pub(crate) struct ChurnArgs {
     /// Number of process lifetimes; costs must be steady after a tenth of them
     #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(100..))]
     lifetimes: u32,
-    /// Run 11 peers with limits that 40 lifetimes reach
+    /// Run 12 peers with limits that 40 lifetimes reach
     #[arg(long)]
     small: bool,
     /// Divide the limits of the tables of departed processes by this, which makes the run faster
@@ -68,9 +70,12 @@ struct Churn {
     pods_max: usize,
     started: usize,
     /// The bytes that the latest pods exchanged until they had their data and their horizon.
-    join_bytes: VecDeque<u64>,
+    join_bytes: [VecDeque<u64>; REGIONS.len()],
+    joins_max: usize,
     /// The first needless flush. The next sample reports it, together with any growth.
     flush: Option<String>,
+    /// The gaps that the running sinks reported when the regions first linked.
+    gaps: u64,
 }
 
 /// The values of [`MEASURES`] after some number of lifetimes.
@@ -142,11 +147,19 @@ impl Churn {
         let mut fleet = Fleet::start(sim, args.seed, None)?;
         // Under loss, a crash may take records with it, and a flush is then correct.
         fleet.sim.mend();
-        let [first, second] = if args.small { [8, SLOTS] } else { [10, 10] };
-        (SLOTS..second).for_each(|slot| fleet.launch(Place { region: 1, slot }));
-        let pods_max = first - SLOTS;
-        let (pods, join_bytes) = (VecDeque::new(), VecDeque::new());
-        Ok(Self { fleet, pods, pods_max, started: 0, join_bytes, flush: None })
+        let pods_max = if args.small { 12 } else { 20 } - REGIONS.len() * SLOTS;
+        let (pods, join_bytes) = Default::default();
+        let joins_max = JOINS_MIN.max(args.lifetimes as usize / 1_000);
+        Ok(Self {
+            gaps: fleet.gaps(),
+            fleet,
+            pods,
+            pods_max,
+            started: 0,
+            join_bytes,
+            joins_max,
+            flush: None,
+        })
     }
 
     fn replace_pod(&mut self) -> Result<(), String> {
@@ -160,16 +173,20 @@ impl Churn {
         }
         if self.started.is_multiple_of(CHECK_EVERY) {
             self.check()?;
-            let place = Place { region: 0, slot: self.started / CHECK_EVERY % (SLOTS - 1) };
+            let turn = self.started / CHECK_EVERY;
+            let place =
+                Place { region: turn % REGIONS.len(), slot: turn / REGIONS.len() % (SLOTS - 1) };
             self.fleet.restart(place, "kept")?;
+            let gaps = self.fleet.gaps();
             self.fleet.ended.drain(..).for_each(|process| self.fleet.sim.recycle(process.peer));
+            self.gaps = self.gaps.saturating_sub(gaps - self.fleet.gaps());
         }
         self.fleet.sim.run_to(next_at);
         Ok(())
     }
 
     fn start_pod(&mut self) -> Result<Place, String> {
-        let place = Place { region: 0, slot: SLOTS + self.started };
+        let place = Place { region: self.started % REGIONS.len(), slot: SLOTS + self.started };
         self.fleet.launch(place);
         self.pods.push_back(place);
         let (process, sim) = (&self.fleet.processes[&place], &mut self.fleet.sim);
@@ -181,8 +198,8 @@ impl Churn {
             }
             sim.run_for(SECOND / 50);
         }
-        self.join_bytes.truncate(JOINS - 1);
-        self.join_bytes.push_front(sim.bytes_of(host) - before);
+        self.join_bytes[place.region].truncate(self.joins_max - 1);
+        self.join_bytes[place.region].push_front(sim.bytes_of(host) - before);
         Ok(place)
     }
 
@@ -206,7 +223,7 @@ impl Churn {
         let place = self.pods.pop_front().ok_or("no pod is running")?;
         let peer = self.fleet.processes[&place].peer;
         self.check_flushes(peer);
-        if self.started % CRASHES_ONE_IN == CRASHES_ONE_IN / 2 {
+        if self.started / REGIONS.len() % CRASHES_ONE_IN == CRASHES_ONE_IN / 2 {
             self.fleet.sim.crash(peer);
         } else {
             self.fleet.write_page(place);
@@ -237,6 +254,12 @@ impl Churn {
             if process.services().is_some_and(|it| it.carts.len() != expected) {
                 return Err(format!("a deleted cart has returned on {}", place.name()));
             }
+            let sink = process.services().and_then(|it| it.sink.as_ref());
+            let mut findings = sink.into_iter().flat_map(SinkRunner::findings);
+            let is_new = |it: &Finding| it.code != "sink_gap" || self.fleet.gaps() > self.gaps;
+            if let Some(finding) = findings.find(|it| it.severity != Severity::Info && is_new(it)) {
+                return Err(format!("{} reports: {}", place.name(), finding.message));
+            }
         }
         Ok(())
     }
@@ -256,8 +279,11 @@ impl Churn {
                 + node.retirement_view().listed
                 + sim.context_writers(peer)
         });
-        let mut joins = Vec::from(self.join_bytes.clone());
-        joins.sort_unstable();
-        Ok([entries.max().unwrap_or(0) as f64, idle as f64, joins[joins.len() / 2] as f64])
+        let joins = self.join_bytes.iter().map(|joins| {
+            let mut joins = Vec::from(joins.clone());
+            joins.sort_unstable();
+            joins[joins.len() / 2]
+        });
+        Ok([entries.max().unwrap_or(0) as f64, idle as f64, joins.max().unwrap_or(0) as f64])
     }
 }

@@ -274,7 +274,7 @@ impl Net {
         true
     }
 
-    fn record_issue(&mut self, index: usize) {
+    pub(super) fn record_issue(&mut self, index: usize) {
         let origin = self.peer(index).node.origin();
         self.issued.entry(origin).or_default().push(self.now);
     }

@@ -7,10 +7,11 @@ use super::net::{Net, addr, config};
 use super::{SECOND, origin, publish, wait_until_joined};
 use crate::event::{FlushReason, NodeConfig};
 use crate::horizon::Policy;
-use crate::id::{Origin, PeerName, Seq};
+use crate::id::{KeyHash, Namespace, Origin, PeerName, Seq};
 use crate::node::{RetirementBug, RetirementConfig};
-use crate::rng::Rng;
+use crate::rng::{Rng, mix};
 use crate::time::Instant;
+use crate::wire::record::Record;
 
 const PRESUMED_AFTER: Duration = Duration::from_secs(100);
 
@@ -346,5 +347,29 @@ fn chain_of_joiners_does_not_offer_records_that_their_origin_has_evicted() {
         if round >= 5 {
             fleet.leave(joiner - 5);
         }
+    }
+}
+
+#[test]
+fn joiner_replays_a_live_stream_only_if_its_records_are_small() {
+    for (len, is_replayed) in [(100, true), (900, false)] {
+        let mut fleet = Fleet::new(1, |_| {});
+        let users = Namespace::new("users").unwrap();
+        for number in 0..200 {
+            // Random bytes do not compress.
+            let text = Vec::from_iter((0..len).map(|at| mix(number * len + at).to_le_bytes()[0]));
+            let record = Record { text: Some(&text), ..Record::key(&users, KeyHash(0)) };
+            let now = fleet.net.now_at(0);
+            fleet.net.node(0).publish(now, &record);
+            fleet.net.record_issue(0);
+            fleet.net.drive(0);
+            fleet.net.run_for(SECOND / 100);
+        }
+        fleet.net.run_for(5 * SECOND);
+        let joiner = fleet.join(0, |_| {});
+        fleet.net.run_for(3 * SECOND);
+        let peer = fleet.net.peer(joiner);
+        let expected = if is_replayed { (false, 0) } else { (true, 1) };
+        assert_eq!((peer.applied.is_empty(), peer.flushes.len()), expected, "{len} bytes");
     }
 }
