@@ -79,8 +79,8 @@ pub struct Stored {
     pub identity: Option<Identity>,
     /// The term, vote and commit index.
     pub hard_state: HardState,
-    /// The state at the last checkpoint. It is empty until the voter has a log. A value under the
-    /// empty key is not part of the state, but holds the ages of the log's entries.
+    /// The state at the last checkpoint. It is empty until the voter has a log. Values without a
+    /// namespace are not part of the state, but hold the ages and terms of the log's entries.
     pub rows: BTreeMap<RowKey, Row>,
     /// The entries after the last checkpoint.
     pub entries: Vec<LogEntry>,

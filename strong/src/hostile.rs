@@ -108,6 +108,7 @@ impl Host {
                         _,
                         ToVoter::Raft(_)
                             | ToVoter::Pulse(_)
+                            | ToVoter::Lineage(..)
                             | ToVoter::Snapshot { .. }
                             | ToVoter::Accept { .. }
                     ))

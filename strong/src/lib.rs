@@ -18,6 +18,7 @@ mod group;
 #[doc(hidden)]
 pub mod hostile;
 pub mod limits;
+mod lineage;
 mod message;
 mod node;
 mod request;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::disk::LogEntry;
 use crate::group::{Group, Member, Membership};
+use crate::lineage::Terms;
 use crate::request::{Command, Position, Query, VoterChange};
 use crate::row::Row;
 use crate::state::Outcome;
@@ -128,6 +129,8 @@ pub(crate) enum ToVoter {
     Ages(Ages),
     /// Sent every second to each other member. A follower's is empty, and only tests the link.
     Pulse(Option<Digest>),
+    /// The lineage of the leader of a term. It precedes that leader's entries and snapshots.
+    Lineage(u64, Terms),
 }
 
 /// The position and the content of a leader's state.

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -50,6 +51,24 @@ impl Row {
             Self::Session(id, _) => RowKey::Session(*id),
             Self::Lock(owner, _) => RowKey::Lock(*owner),
         }
+    }
+
+    /// Wraps data that a voter saves beside its state, tagged with a format version and a group.
+    pub(crate) fn local(key: Key, tag: (u32, u64), data: &impl Serialize) -> Self {
+        let bytes = crate::encode(&(tag, data)).into();
+        Self::Value(key, StoredValue { value: Value { bytes, revision: 0 }, ttl: None })
+    }
+
+    /// Removes a [local](Self::local) row, and returns its data if it has this tag. An earlier
+    /// release keeps such rows when it recovers a directory as another group.
+    pub(crate) fn take_local<T: DeserializeOwned>(
+        rows: &mut BTreeMap<RowKey, Self>,
+        key: Key,
+        tag: (u32, u64),
+    ) -> Option<T> {
+        let Self::Value(_, saved) = rows.remove(&RowKey::Value(key))? else { return None };
+        let (found, data): ((u32, u64), T) = postcard::from_bytes(&saved.value.bytes).ok()?;
+        (found == tag).then_some(data)
     }
 
     /// Returns the bytes that the row counts against the size limit.

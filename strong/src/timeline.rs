@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::row::{Row, RowKey, StoredValue};
-use crate::txn::{Key, Value};
+use crate::txn::Key;
 
 /// Marks are merged while that shortens no age by more than this fraction. A year of writes leaves
 /// about 2,000 marks, and no input leaves more than 9,000.
@@ -34,19 +34,12 @@ impl Timeline {
     /// Removes the saved timeline from the rows of a directory. The downtime is not counted.
     pub(crate) fn take_saved(rows: &mut BTreeMap<RowKey, Row>, group: u64, now: Duration) -> Self {
         let mut timeline = Self::default();
-        // An earlier release keeps the saved form when it recovers the directory.
-        if let Some(Row::Value(_, saved)) = rows.remove(&RowKey::Value(KEY))
-            && let Ok((VERSION, id, ages)) = postcard::from_bytes::<(_, u64, _)>(&saved.value.bytes)
-            && id == group
-        {
-            timeline.merge(ages, now);
-        }
+        timeline.merge(Row::take_local(rows, KEY, (VERSION, group)).unwrap_or_default(), now);
         timeline
     }
 
     pub(crate) fn to_saved(&self, group: u64, now: Duration) -> Row {
-        let bytes = crate::encode(&(VERSION, group, self.ages(now))).into();
-        Row::Value(KEY, StoredValue { value: Value { bytes, revision: 0 }, ttl: None })
+        Row::local(KEY, (VERSION, group), &self.ages(now))
     }
 
     pub(crate) fn ages(&self, now: Duration) -> Ages {
@@ -99,6 +92,7 @@ fn age_ms(at: i64, now: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::txn::Value;
 
     #[test]
     fn ages_stay_within_one_percent_however_often_they_are_saved() {

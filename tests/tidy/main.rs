@@ -178,8 +178,8 @@ fn resp_layers() -> Vec<Layer> {
 fn strong_layers() -> Vec<Layer> {
     /// The data types, and the state machine that applies the log to them.
     const DATA: &[&str] = &[
-        "limits", "bugs", "error", "group", "txn", "request", "status", "row", "timeline", "disk",
-        "state", "event",
+        "limits", "bugs", "error", "group", "txn", "request", "status", "row", "timeline",
+        "lineage", "disk", "state", "event",
     ];
     let mut order: Vec<_> = DATA.iter().copied().map(layer).collect();
     order.extend([

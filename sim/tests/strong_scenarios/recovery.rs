@@ -121,16 +121,21 @@ pub(crate) fn rolling_restart_does_not_renew_a_value() {
 
 #[test]
 pub(crate) fn voters_with_different_entries_of_one_term_do_not_serve() {
-    let mut cluster = Cluster::new(3, 0);
-    let copies = [0, 1].map(|host| cluster.sim.disk_mut(host).stored().clone());
-    for (hosts, value) in [(0..3, 1), (0..2, 2)] {
-        (0..3).for_each(|host| cluster.crash(host));
-        (0..2).for_each(|host| cluster.sim.disk_mut(host).restore(copies[host].clone()));
-        hosts.for_each(|host| cluster.start(host));
-        cluster.put(0, value).unwrap();
-        cluster.run(secs(2));
+    // After many writes, the intact voter is offered a snapshot.
+    for writes in [60, 1] {
+        let mut cluster = Cluster::new(3, 0);
+        let copies = [0, 1].map(|host| cluster.sim.disk_mut(host).stored().clone());
+        for (hosts, values) in [(0..3, 1..2), (0..2, 2..2 + writes)] {
+            (0..3).for_each(|host| cluster.crash(host));
+            (0..2).for_each(|host| cluster.sim.disk_mut(host).restore(copies[host].clone()));
+            hosts.for_each(|host| cluster.start(host));
+            for value in values {
+                cluster.put(0, value).unwrap();
+            }
+            cluster.run(secs(2));
+        }
+        cluster.start(2);
+        cluster.run(secs(5));
+        assert!(cluster.get(0).is_err(), "one of two histories is served");
     }
-    cluster.start(2);
-    cluster.run(secs(5));
-    assert!(cluster.get(0).is_err(), "one of two histories is served");
 }

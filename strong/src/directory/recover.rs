@@ -11,7 +11,8 @@ use super::{DATABASE_FILE, Directory, private_file};
 use crate::disk::{DiskWrite, HardState, Identity, Stored};
 use crate::event::Backup;
 use crate::group::{Group, Member, check_voters};
-use crate::row::{Meta, Row};
+use crate::lineage;
+use crate::row::{Meta, Row, RowKey};
 use crate::state::State;
 use crate::timeline::Timeline;
 
@@ -114,6 +115,7 @@ fn replay(mut stored: Stored) -> Result<Option<Backup>, Cause> {
     let group = stored.identity.and_then(|identity| identity.group);
     let Some(group) = group.filter(|_| !stored.rows.is_empty()) else { return Ok(None) };
     let timeline = Timeline::take_saved(&mut stored.rows, group.id, Duration::ZERO);
+    stored.rows.remove(&RowKey::Value(lineage::KEY));
     let mut state = State::from_rows(stored.rows.into_values(), Duration::ZERO);
     for entry in &stored.entries {
         state.apply(entry, Duration::ZERO, None).map_err(|_| {

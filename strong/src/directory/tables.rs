@@ -3,7 +3,7 @@
 //! | Table | Key | Value, in postcard |
 //! | --- | --- | --- |
 //! | `header` | `version`, `writes`, `identity` or `hard_state` | `u32`, `u64`, `Identity`, `HardState` |
-//! | `header` | `timeline`, which is optional | The `Row` of a saved [`Timeline`](timeline::Timeline) |
+//! | `header` | `timeline` or `lineage`, which are optional | A [local](Row::local) `Row` |
 //! | `log` | The entry's index | `LogEntry` |
 //! | `rows` | `RowKey`, in postcard | `Row` |
 
@@ -20,7 +20,8 @@ use serde::de::DeserializeOwned;
 use super::error::Cause;
 use crate::disk::{DiskWrite, LogEntry, Stored};
 use crate::row::Row;
-use crate::{encode, timeline};
+use crate::txn::Key;
+use crate::{encode, lineage, timeline};
 
 /// The format version of a directory.
 pub(super) const VERSION: u32 = 1;
@@ -31,6 +32,8 @@ const CACHE_BYTES: usize = 32 << 20;
 pub(super) const HEADER: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("header");
 const LOG: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("log");
 const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
+/// The header fields of the local rows. Among the others, `fc357ba` would take them for values.
+static LOCAL_ROWS: [(&str, Key); 2] = [("timeline", timeline::KEY), ("lineage", lineage::KEY)];
 
 #[derive(Debug)]
 pub(super) struct Tables {
@@ -124,8 +127,11 @@ fn read_header<T: DeserializeOwned>(
 fn load(database: &Database) -> Result<Stored, redb::Error> {
     let txn = database.begin_read()?;
     let (table, mut entries) = (txn.open_table(ROWS)?, Vec::new());
-    let mut rows = Vec::with_capacity(usize::try_from(table.len()?).unwrap_or(0) + 1);
-    rows.extend(read_header(database, "timeline")?.map(|row: Row| (row.key(), row)));
+    let mut rows =
+        Vec::with_capacity(usize::try_from(table.len()?).unwrap_or(0) + LOCAL_ROWS.len());
+    for (field, _) in &LOCAL_ROWS {
+        rows.extend(read_header(database, field)?.map(|row: Row| (row.key(), row)));
+    }
     for record in table.iter()? {
         let row: Row = decode(record?.1.value())?;
         rows.push((row.key(), row));
@@ -156,7 +162,9 @@ fn apply(txn: &WriteTransaction, write: &DiskWrite, number: u64) -> Result<(), r
         txn.delete_table(LOG)?;
         txn.open_table(LOG)?;
         txn.delete_table(ROWS)?;
-        header.remove("timeline")?;
+        for (field, _) in &LOCAL_ROWS {
+            header.remove(field)?;
+        }
         insert_rows(&mut header, &mut txn.open_table(ROWS)?, rows)?;
     }
     append(txn, entries)?;
@@ -189,9 +197,9 @@ fn insert_rows(
     rows: &[Row],
 ) -> Result<(), redb::Error> {
     for row in rows {
-        if matches!(row, Row::Value(key, _) if *key == timeline::KEY) {
-            // Among the rows, `fc357ba` would take it for a value.
-            header.insert("timeline", &encode(row)[..])?;
+        let local = LOCAL_ROWS.iter().find(|it| matches!(row, Row::Value(key, _) if *key == it.1));
+        if let Some((field, _)) = local {
+            header.insert(field, &encode(row)[..])?;
         } else {
             table.insert(&encode(&row.key())[..], &encode(row)[..])?;
         }

@@ -87,6 +87,7 @@ impl State {
         [Row::Meta(self.meta().clone())].into_iter().chain(values).chain(rest)
     }
 
+    #[cfg(test)]
     pub(crate) fn rows(&self) -> Vec<Row> {
         self.snapshot().collect()
     }

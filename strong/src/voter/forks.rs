@@ -4,12 +4,14 @@
 //! then takes different entries for equal. The voter stops before its writes are overwritten, and
 //! the leader serves nothing while it sees that voter.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use super::consensus::Consensus;
 use crate::bugs::Bug;
 use crate::context::Context;
+use crate::lineage::{self, Lineage, Start};
 use crate::message::{Digest, FORKED, HALTED, Link, ToVoter};
 use crate::row::Row;
 use crate::state::State;
@@ -19,6 +21,9 @@ const PULSE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Forks {
+    pub(super) lineage: Lineage,
+    /// The members that have this leader's lineage, with its own and applied terms at that time.
+    informed: BTreeMap<Link, (u64, u64)>,
     /// The members that have had a pulse in this interval, and whether it was a leader's.
     pulsed: BTreeSet<(Link, bool)>,
     interval_ends_at: Duration,
@@ -27,6 +32,10 @@ pub(super) struct Forks {
 }
 
 impl Forks {
+    pub(super) fn new(lineage: Lineage) -> Self {
+        Self { lineage, ..Self::default() }
+    }
+
     /// Sends the pulses that are due. A new link or leader does not wait for the next interval.
     pub(super) fn pulse(
         &mut self,
@@ -37,6 +46,7 @@ impl Forks {
         if cx.now >= self.interval_ends_at {
             self.interval_ends_at = cx.now + PULSE_INTERVAL;
             self.pulsed.clear();
+            self.informed.retain(|link, _| cx.voters.contains_key(link));
         }
         let digest = (consensus.role() == Role::Leader).then(|| Digest {
             term: consensus.term(),
@@ -44,10 +54,14 @@ impl Forks {
             applied: state.meta().index,
             hash: state.digest(),
         });
+        let terms = (consensus.term(), state.meta().term);
         for member in state.meta().membership.all().filter(|it| it.id != consensus.id()) {
-            if let Some(link) = cx.link_of(group, member.id)
-                && self.pulsed.insert((link, digest.is_some()))
-            {
+            let Some(link) = cx.link_of(group, member.id) else { continue };
+            if digest.is_some() && self.informed.insert(link, terms) != Some(terms) {
+                let lineage = ToVoter::Lineage(consensus.term(), self.lineage.terms().clone());
+                cx.send_to_voter(link, group, lineage);
+            }
+            if self.pulsed.insert((link, digest.is_some())) {
                 cx.send_to_voter(link, group, ToVoter::Pulse(digest));
             }
         }
@@ -77,13 +91,37 @@ impl Forks {
                     digest.term == consensus.term() && consensus.role() == Role::Leader;
                 shares_term || own.index > digest.last_index
             }
+            ToVoter::Lineage(term, terms) if *term >= consensus.term() => {
+                if self.lineage.contradicts(terms, own) {
+                    return Err(forked());
+                }
+                lineage::check_covered(terms, own)?;
+                self.lineage.learn(terms, own);
+                false
+            }
             _ => false,
         };
         if is_forked { Err(forked()) } else { self.check_state(state) }
     }
 
+    /// Checks the state after the entry that follows the index and term `after`.
+    pub(super) fn check_applied(
+        &mut self,
+        after: (u64, u64),
+        (consensus, state): (&Consensus, &State),
+        cx: &mut Context,
+    ) -> Result<(), String> {
+        let own = state.meta();
+        if own.term != after.1 {
+            let is_own = consensus.role() == Role::Leader && consensus.term() == own.term;
+            let nonce = is_own.then(|| cx.new_id()).and_then(NonZeroU64::new);
+            self.lineage.begin(Start { after, nonce }, own);
+        }
+        self.check_state(state)
+    }
+
     /// Fails if the state has reached the leader's digest, and differs from it.
-    pub(super) fn check_state(&mut self, state: &State) -> Result<(), String> {
+    fn check_state(&mut self, state: &State) -> Result<(), String> {
         let index = state.meta().index;
         match self.expected.take_if(|digest| digest.applied <= index) {
             Some(digest) if digest.applied == index && digest.hash != state.digest() => {

@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::disk::{LogEntry, Stored};
 use crate::event::{Output, Tuning};
 use crate::group::Group;
+use crate::lineage::Lineage;
 use crate::message::{Chunk, Link, ToClient, ToVoter};
 use crate::state::{Change, Outcome, State};
 use crate::status::Role;
@@ -71,10 +72,11 @@ impl Replica {
     ) -> Result<Self, String> {
         let Stored { hard_state, mut rows, entries, .. } = stored;
         let timeline = Timeline::take_saved(&mut rows, group.id, cx.now);
+        let forks = Forks::new(Lineage::take_saved(&mut rows, group.id));
         let state = State::from_rows(rows.into_values(), cx.now);
         Ok(Self {
             ageing: Ageing::new(timeline, group.id, cx.now),
-            forks: Forks::default(),
+            forks,
             succession: Succession::default(),
             verdict: Verdict::Serve,
             problem: None,
@@ -319,7 +321,9 @@ impl Replica {
         if let Some(index) = progress.installs {
             let offered = self.offered.take().filter(|state| state.meta().index == index);
             self.state = offered.ok_or("raft-rs has accepted a snapshot that was not offered")?;
-            disk.next_mut().snapshot = Some(self.state.rows());
+            self.forks.lineage.advance(self.state.meta());
+            let lineage = self.forks.lineage.poll_save(self.group.id);
+            disk.next_mut().snapshot = Some(self.state.snapshot().chain(lineage).collect());
             (self.install_ticket, self.checkpoint.0) = (disk.ticket(), index);
             self.snapshots_installed += 1;
             self.ageing.restart();
@@ -357,8 +361,9 @@ impl Replica {
             self.consensus.apply_membership(&change, &self.state.meta().membership, cx)?;
             self.update_role(cx);
         }
+        let after = (self.state.meta().index, self.state.meta().term);
         let outcome = self.state.apply(entry, cx.now, cx.bug).map_err(unknown)?;
-        self.forks.check_state(&self.state)?;
+        self.forks.check_applied(after, (&self.consensus, &self.state), cx)?;
         let effects = self.state.take_effects();
         if let Some(leader) = &mut self.leader {
             leader.handle_applied((outcome, effects), &self.state, cx);
@@ -421,11 +426,13 @@ impl Replica {
             return;
         }
         let ages = self.ageing.poll_save(&self.state, now);
-        if index > last || ages.is_some() {
+        let local =
+            Vec::from_iter(ages.into_iter().chain(self.forks.lineage.poll_save(self.group.id)));
+        if index > last || !local.is_empty() {
             self.checkpoint = (index, now + CHECKPOINT_INTERVAL);
             let write = disk.next_mut();
             write.hard_state = Some(self.consensus.hard_state());
-            write.checkpoint.insert(self.state.take_checkpoint()).changed.extend(ages);
+            write.checkpoint.insert(self.state.take_checkpoint()).changed.extend(local);
         }
     }
 }

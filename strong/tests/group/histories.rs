@@ -210,6 +210,41 @@ fn intact_voter_halts_a_rolled_back_majority_that_has_reused_its_term() {
 }
 
 #[test]
+fn rolled_back_majority_changes_nothing_on_the_intact_voter_however_much_it_has_written() {
+    // The rolled-back group has a lower, the same or a higher term, and sends entries or a snapshot.
+    for (lost_terms, new_terms) in [(0, 1), (1, 1), (1, 3), (3, 1)] {
+        for writes in [4, 60] {
+            let (mut cluster, _) = group_with_backup();
+            let mut copies = cluster.disks.clone();
+            copies.remove(&'c');
+            for _ in 0..lost_terms {
+                kill(&mut cluster, "abc");
+                start(&mut cluster, "abc", "abc");
+            }
+            cluster.put("newest").unwrap();
+            cluster.run_for(SETTLE);
+            kill(&mut cluster, "abcz");
+            cluster.disks.extend(copies);
+            cluster.start(CLIENT, "");
+            for _ in 0..new_terms {
+                kill(&mut cluster, "ab");
+                start(&mut cluster, "ab", "abc");
+                (0..writes).for_each(|_| drop(cluster.put("other").unwrap()));
+                cluster.run_for(SETTLE);
+            }
+            start(&mut cluster, "c", "abc");
+            let is_available = cluster.status().is_available;
+
+            kill(&mut cluster, "abc");
+            cluster.recover('c', None);
+            start(&mut cluster, "c", "abc");
+            let found = (is_available, cluster.has("newest"), cluster.has("other"));
+            assert_eq!(found, (false, true, false), "{lost_terms}, {new_terms}, {writes}");
+        }
+    }
+}
+
+#[test]
 fn copy_from_before_the_group_grew_does_not_lead_beside_it() {
     for apart in [vec![], vec!['a']] {
         let mut cluster = Cluster::new("a");
