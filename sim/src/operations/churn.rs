@@ -72,7 +72,7 @@ struct Churn {
     /// The bytes that the latest pods exchanged until they had their data and their horizon.
     join_bytes: [VecDeque<u64>; REGIONS.len()],
     joins_max: usize,
-    /// The first needless flush. The next sample reports it, together with any growth.
+    /// The first needless flush. The run continues, so that it also reports any growth.
     flush: Option<String>,
     /// The gaps that the running sinks reported when the regions first linked.
     gaps: u64,
@@ -104,17 +104,18 @@ fn play(args: &ChurnArgs, samples: &mut Vec<Sample>) -> Result<(), String> {
         output::write(&format!("{} lifetimes, {hours:.1} h: {text}\n", churn.started))
             .map_err(|error| error.to_string())?;
         samples.push((churn.started, values));
-        let mut failures = Vec::from_iter(churn.flush.take());
+        let mut failures = Vec::new();
         for ((name, first), last) in MEASURES.iter().zip(samples[0].1).zip(values) {
             if last > first * GROWTH_MAX {
                 failures.push(format!("the {name} grew from {first:.0} to {last:.0}"));
             }
         }
         if !failures.is_empty() {
+            failures.extend(churn.flush);
             return Err(failures.join("; "));
         }
     }
-    Ok(())
+    churn.flush.map_or(Ok(()), Err)
 }
 
 fn plot(samples: &[Sample]) -> String {
