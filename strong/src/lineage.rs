@@ -1,7 +1,7 @@
 //! The terms of a voter's committed log, which outlive its entries.
 //!
 //! A snapshot does not show whether it includes the state that it replaces. Voters that were rolled
-//! back must elect a leader, however, so every fork begins with a term that the other history lacks.
+//! back must elect a leader, so every fork begins with a term that the other history lacks.
 //! Only committed entries are described, so voters with one history never contradict each other.
 
 use std::collections::BTreeMap;

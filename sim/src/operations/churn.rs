@@ -32,7 +32,7 @@ const CHECK_EVERY: usize = 50;
 /// The number of carts that exist at a time, so that the data does not grow.
 const CARTS: u64 = 16;
 const SAMPLES: usize = 10;
-/// A sample takes the median of a region's latest joins: a thousandth of the run, or this many.
+/// The fewest joins per region in a sample's median. Long runs use one per 1,000 lifetimes.
 const JOINS_MIN: usize = 9;
 const GROWTH_MAX: f64 = 1.5;
 const MEASURES: [&str; 3] =

@@ -22,7 +22,7 @@ const PULSE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct Forks {
     pub(super) lineage: Lineage,
-    /// The members that have this leader's lineage, with its own and applied terms at that time.
+    /// This leader's current term and last applied term when it last sent each link its lineage.
     informed: BTreeMap<Link, (u64, u64)>,
     /// The members that have had a pulse in this interval, and whether it was a leader's.
     pulsed: BTreeSet<(Link, bool)>,

@@ -211,7 +211,7 @@ fn intact_voter_halts_a_rolled_back_majority_that_has_reused_its_term() {
 
 #[test]
 fn rolled_back_majority_changes_nothing_on_the_intact_voter_however_much_it_has_written() {
-    // The rolled-back group has a lower, the same or a higher term, and sends entries or a snapshot.
+    // The rolled-back group has a lower, equal or higher term, and sends entries or a snapshot.
     for (lost_terms, new_terms) in [(0, 1), (1, 1), (1, 3), (3, 1)] {
         for writes in [4, 60] {
             let (mut cluster, _) = group_with_backup();
