@@ -18,6 +18,7 @@ need() { has "$1" || missing+=("$2"); }
 need chromium chromium
 need curl curl
 need faketime faketime
+need firefox-esr firefox-esr
 need groupadd passwd
 need ip iproute2
 need iptables iptables
@@ -25,6 +26,7 @@ need jq jq
 need kcat kcat
 need mariadbd mariadb-server-core
 need my_print_defaults mariadb-client-core
+need nginx nginx
 need node nodejs
 need npm npm
 need openssl openssl
@@ -39,6 +41,8 @@ need systemd-analyze systemd
 need umoci umoci
 need vagrant vagrant
 need valgrind valgrind
+need varnishd varnish
+[ -e /usr/lib/nginx/modules/ngx_http_cache_purge_module.so ] || missing+=(libnginx-mod-http-cache-purge)
 python3 -c 'import ensurepip' 2> /dev/null || missing+=(python3-venv)
 # The libraries of memcached, which is extracted below.
 has memcached || missing+=(libevent-2.1-7 libsasl2-2)
@@ -46,6 +50,13 @@ compgen -G '/usr/lib/postgresql/*/bin/initdb' > /dev/null || need initdb postgre
 if ((${#missing[@]} > 0)); then
   if [ "$(id -u)" != 0 ] || ! has apt-get; then
     die "missing tools; install these Debian packages: ${missing[*]}"
+  fi
+  # The tests start their own servers. This policy stops the packages from starting them as services.
+  policy=/usr/sbin/policy-rc.d
+  if [ ! -e "$policy" ]; then
+    trap 'rm -f "$policy"' EXIT
+    printf '#!/bin/sh\nexit 101\n' > "$policy"
+    chmod +x "$policy"
   fi
   apt-get update -qq
   DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" > /dev/null
