@@ -13,16 +13,21 @@ const WEFT = process.env.WEFT ?? fileURLToPath(new URL("../../target/debug/weft"
 /** @typedef {{ text: string, version: string }} Note */
 
 export class Agent {
-  /** Stays on the server. */
+  /** @type {string} Stays on the server. */
   adminToken = randomBytes(24).toString("hex");
   url = "";
   meshAddress = "";
   #process;
 
-  /** @param {string} name @param {Agent} [seed] */
-  constructor(name, seed) {
+  /**
+   * @param {string} name @param {Agent} [seed]
+   * @param {Agent} [previous] A stopped agent, whose HTTP address and token this one takes.
+   */
+  constructor(name, seed, previous) {
     this.name = name;
-    const flags = ["--bind=127.0.0.1:0", "--http=127.0.0.1:0", `--replicated=${NAMESPACE}`];
+    this.adminToken = previous?.adminToken ?? this.adminToken;
+    const http = previous ? new URL(previous.url).host : "127.0.0.1:0";
+    const flags = ["--bind=127.0.0.1:0", `--http=${http}`, `--replicated=${NAMESPACE}`];
     const seeds = seed ? [`--seed=${seed.meshAddress}`] : [];
     this.#process = spawn(
       WEFT,
