@@ -6,7 +6,13 @@ import { brotliCompressSync } from "node:zlib";
 import { buildSync } from "esbuild";
 import { minify } from "terser";
 
-const BROTLI_BYTES_MAX = 5_000;
+const BROTLI_BYTES_MAX = 8_000;
+/** Properties that the build renames. None may be public, stored, broadcast or used on a built-in. */
+const INTERNAL = [
+  "changed|commit|count|end|entry|fallBack|fill|inOrder|isLive|lifetime|makeRoom|move|newWriteId",
+  "noteChange|onChange|onMove|post|prepare|quietUntil|receive|rejoin|share|start|state|sync",
+  "byKey|throwIfRecent|ticket",
+].join("|");
 
 for (const name of ["index", "events"]) {
   const file = `${name}.js`;
@@ -15,6 +21,7 @@ for (const name of ["index", "events"]) {
     outfile: `dist/${file}`,
     bundle: true,
     minify: true,
+    mangleProps: new RegExp(`^(${INTERNAL})$`),
     format: "esm",
     target: "es2022",
     sourcemap: "inline",
@@ -23,7 +30,7 @@ for (const name of ["index", "events"]) {
   // Terser saves another 4 %.
   const { code = "", map } = await minify(bundle?.text ?? "", {
     module: true,
-    compress: { ecma: 2020, passes: 3 },
+    compress: { ecma: 2020, passes: 3, sequences: false, unsafe_arrows: true, pure_getters: true },
     sourceMap: { content: "inline", includeSources: true, url: `${file}.map` },
   });
   writeFileSync(`dist/${file}`, code);

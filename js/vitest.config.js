@@ -9,5 +9,16 @@ export default defineConfig({
     restoreMocks: true,
     unstubGlobals: true,
     maxWorkers: 2,
+    projects: [
+      { extends: true, test: { name: "main" } },
+      {
+        extends: true,
+        test: {
+          name: "firefox",
+          include: ["tests/{example,faults}.test.ts"],
+          env: { WEFT_BROWSER: "firefox" },
+        },
+      },
+    ],
   },
 });

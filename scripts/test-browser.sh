@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Checks the `weft-browser` package in js/, and tests it in headless Chromium against real agents.
+# Checks the `weft-browser` package in js/, and tests it in Chromium and Firefox against real agents.
 #
 #   scripts/test-browser.sh           build, lint, test and bench; run `cargo build` first
 #   scripts/test-browser.sh install   installs the pinned packages under js/node_modules
 #   scripts/test-browser.sh build     builds js/dist, and checks its size
 #   scripts/test-browser.sh lint      runs Prettier, ESLint, tsc and publint
-#   scripts/test-browser.sh test      runs vitest: unit tests, the packed package and Chromium
-#   scripts/test-browser.sh bench     measures the delay of notifications and the cost of reads
+#   scripts/test-browser.sh test      runs vitest: unit tests, the package, the guide and browsers
+#   scripts/test-browser.sh bench     measures notifications, reads and an agent's restart
 #
 # The agents run from $WEFT, or else target/debug/weft.
 # Exit codes: 0 all passed, 1 a check failed, 2 a wrong argument or a missing tool.
@@ -32,7 +32,8 @@ cd js
 
 need_browser_and_agent() {
   CHROMIUM=$(command -v chromium) || die "chromium is missing; run scripts/install-tools.sh"
-  export CHROMIUM
+  FIREFOX=$(command -v firefox-esr) || die "firefox-esr is missing; run scripts/install-tools.sh"
+  export CHROMIUM FIREFOX
   [ -x "$WEFT" ] || die "$WEFT is missing; run cargo build"
 }
 
@@ -54,6 +55,7 @@ for step in "$@"; do
     bench)
       need_browser_and_agent
       node tests/bench.js
+      node tests/bench-restart.js
       ;;
   esac
 done

@@ -83,7 +83,7 @@ let shownSession;
 let subscriptions = [];
 
 function showStatus() {
-  const { session, live, pendingWrites, storageError } = store.status;
+  const { session, live, pendingWrites, storageError, loadError } = store.status;
   if (session !== shownSession) {
     shownSession = session;
     subscriptions.forEach((stop) => stop());
@@ -96,6 +96,7 @@ function showStatus() {
     peer && `peer ${peer}`,
     session && (live ? "live" : "not connected"),
     pendingWrites > 0 && `${pendingWrites} queued`,
+    loadError && `retrying (${loadError})`,
     storageError && `memory only (${storageError})`,
   ]
     .filter(Boolean)

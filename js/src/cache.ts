@@ -2,20 +2,17 @@
 //
 // Every change is one transaction, whose resulting state is broadcast. Tabs judge their entries by
 // the newest state that they have, so the order and loss of messages do not matter. After a storage
-// error, the tab continues with a state of its own and uses only its memory.
+// error, the tab continues with a state of its own and uses only its memory until it can rejoin.
 
-import { type Mode, STATE_KEY, result, transact } from "./database.js";
+import { isQuotaError, result, writeState } from "./database.js";
+import { type Effect, type Host, type Linked, OTHER_SCHEMA, createLink } from "./link.js";
 import type { Claim } from "./session.js";
-import { type Entry, type State, type Ticket } from "./state.js";
-import { aborted, childOf, listen } from "./util.js";
+import { type Entry, type State, type StateRow, type Ticket, nextState } from "./state.js";
 
 /** A full database is reduced to this fraction, because listing its entries is slow. */
 const EVICTION_TARGET = 0.9;
 /** While the stream is down, a subscriber that reloads every stale value would otherwise loop. */
 const RELOAD_INTERVAL_MS = 2_000;
-
-/** Replaces a key's entry, or removes it if there is none. */
-type Effect<V> = [key?: string | undefined, entry?: Entry<V> | undefined];
 
 export interface Limits {
   maxEntries: number;
@@ -23,21 +20,9 @@ export interface Limits {
   staleFor: number;
 }
 
-/** The cache's view of its store. */
-export interface Host<V> {
-  isLive(state: State<V>): boolean;
-  post(state: State<V>, key?: string): void;
-  /** Reports a change from `previous`, and the key whose entry was replaced. */
-  onChange(previous: State<V>, key?: string): void;
-}
-
-export interface Cache<V> {
-  state: State<V>;
-  storageError: string | undefined;
-  /** Aborted when the session ends or the store is closed. */
-  readonly lifetime: AbortSignal;
-  /** Also aborted when the tab falls back to memory. */
-  readonly sharing: AbortSignal;
+export interface Cache<V> extends Linked<V> {
+  /** Starts the work for this session. */
+  start(): void;
   /** Returns an entry from memory. */
   entry(key: string): Entry<V> | undefined;
   /** Copies an entry from the database into memory, unless it is already there. */
@@ -45,41 +30,33 @@ export interface Cache<V> {
   /**
    * Changes the state and an entry atomically. `edit` runs again after a storage error.
    *
-   * With the key of a queued write, `edit` also gets that key's stored entry, and the change must
-   * reach the disk or fail.
+   * With `key`, `edit` also gets that key's stored entry. With `isWrite`, the change must reach the
+   * disk or fail.
    */
   commit(
     edit: (state: State<V>, stored?: Entry<V>) => Effect<V> | void,
-    writeKey?: string,
+    key?: string,
+    isWrite?: boolean,
   ): Promise<void>;
-  /** Returns the effect of storing a value. */
+  /** Returns the effect of storing a value. With a `ttl` of 0, it cannot be read. */
   fill(state: State<V>, ticket: Ticket, value: V | undefined, ttl?: number): Effect<V>;
   /** Takes a state from another tab, whose change replaced the entry of `key`. */
-  receive(state: State<V>, key?: string): void;
-  /** Stops all work for this session. */
-  end(): void;
+  receive(row: StateRow, key?: string): void;
+  /** Reads the stored state. */
+  sync(): Promise<unknown>;
 }
 
 export function createCache<V>(
+  name: string,
   [state, , database, storageError]: Claim<V>,
   { maxEntries, ttl: defaultTtl, staleFor }: Limits,
   host: Host<V>,
 ): Cache<V> {
   const { session, schema } = state;
   const lifetime = new AbortController();
-  const sharing = childOf(lifetime.signal);
+  let nextSync: Promise<unknown> | undefined;
   /** In order of last use. */
   const memory = new Map<string, Entry<V>>();
-
-  // A frozen tab still receives broadcasts. A transaction that it started in response could not
-  // finish, and would block those of all other tabs.
-  let resumed: Promise<unknown> | undefined;
-  const onFreeze = (): void => {
-    const frozen = childOf(lifetime.signal);
-    listen("resume", () => frozen.abort(), frozen.signal);
-    resumed = aborted(frozen.signal);
-  };
-  listen("freeze", onFreeze, lifetime.signal);
 
   function keep(entry: Entry<V> | undefined): void {
     if (entry) {
@@ -97,7 +74,7 @@ export function createCache<V>(
         return cache.end();
       }
       if (next.schema !== schema) {
-        return fallBack("another tab uses another schema");
+        return fallBack(OTHER_SCHEMA);
       }
       cache.state = next;
     }
@@ -106,114 +83,121 @@ export function createCache<V>(
     host.onChange(previous, key);
   }
 
-  function fallBack(reason: unknown): void {
-    if (!sharing.signal.aborted) {
-      cache.storageError = String(reason);
-      sharing.abort();
-      database?.close();
-      host.onChange(cache.state);
-    }
-  }
+  const readStored = (key?: string): Promise<unknown> =>
+    share("readonly", async ([rows], stored) => [
+      stored,
+      [undefined, await storedEntry(rows, key)],
+    ]).catch(fallBack);
 
-  /** Runs a transaction. Returns `false` if this tab no longer shares the stored state. */
-  async function share(
-    mode: Mode,
-    body: (rows: IDBObjectStore, state: State<V>) => Promise<Effect<V>>,
-  ): Promise<boolean> {
-    await resumed;
-    try {
-      const [next, effect] = await transact<V, [State<V>, Effect<V>]>(
-        database!,
-        mode,
-        async (rows, state) => [
-          state!,
-          state!.session === session && state!.schema === schema ? await body(rows, state!) : [],
-        ],
+  const storedEntry = async (rows: IDBObjectStore, key?: string) =>
+    key === undefined ? key : result<Entry<V> | undefined>(rows.get(key));
+
+  async function commit(...[edit, readKey, isWrite]: Parameters<Cache<V>["commit"]>) {
+    const store = (skipsEntry?: boolean): Promise<boolean> =>
+      share(
+        isWrite ? "strict" : "relaxed",
+        async (tables, stored) => {
+          const [rows] = tables;
+          const state = nextState(stored);
+          const effect = edit(state, await storedEntry(rows, readKey)) ?? [];
+          const [key, entry] = effect;
+          if (state.purged === state.seq) {
+            rows.clear();
+          } else if (entry && !skipsEntry) {
+            rows.put(entry, key);
+            if (++state.size > maxEntries) {
+              const keys = await result<string[]>(rows.index("dropAt").getAllKeys());
+              state.size = keys.splice(-Math.ceil(maxEntries * EVICTION_TARGET)).length;
+              keys.forEach((key) => rows.delete(key));
+            }
+          } else if (entry) {
+            rows.delete(entry.key);
+          }
+          writeState(tables, state, stored);
+          return [state, effect];
+        },
+        skipsEntry,
       );
-      if (!sharing.signal.aborted) {
-        if (mode !== "readonly") {
-          host.post(next, effect[0]);
-        }
-        adopt(next, effect);
-      }
-    } catch (error) {
-      fallBack(error);
+    if (isWrite && isQuotaError(cache.storageError)) {
+      await rejoin();
     }
-    return !sharing.signal.aborted;
+    const ifFull = (retry: (error: unknown) => Promise<unknown>) => (error: unknown) =>
+      isQuotaError(error) ? retry(error) : fallBack(error);
+    const isShared = await store()
+      .catch(ifFull((error) => makeRoom(error, isWrite).then(() => store())))
+      // An entry that still does not fit stays in this tab's memory.
+      .catch(ifFull((error) => (isWrite ? refuse(error) : store(true).catch(fallBack))));
+    if (!isShared) {
+      lifetime.signal.throwIfAborted();
+      if (isWrite) {
+        refuse(cache.storageError);
+      }
+      const state = nextState(cache.state);
+      const effect = edit(state, memory.get(readKey!)) ?? [];
+      noteChange(effect[0], maxEntries);
+      adopt(state, effect);
+    }
   }
 
   const cache: Cache<V> = {
     state,
     storageError,
     lifetime: lifetime.signal,
-    sharing: sharing.signal,
+    start: () => move(database, storageError),
 
     entry(key) {
       const entry = memory.get(key);
       memory.delete(key);
-      if (entry && Date.now() < entry.dropAt && entry.seq >= cache.state.purged) {
-        memory.set(key, entry);
-      }
-      return memory.get(key);
+      keep(entry);
+      return entry && Date.now() < entry.dropAt && entry.seq >= cache.state.purged
+        ? entry
+        : undefined;
     },
 
-    read: async (key) =>
-      cache.entry(key) ??
-      share("readonly", async (rows) => [undefined, await result<Entry<V>>(rows.get(key))]),
+    read: async (key) => cache.entry(key) ?? inOrder(() => cache.entry(key) ?? readStored(key)),
 
-    async commit(edit, writeKey) {
-      const isWrite = writeKey !== undefined;
-      const apply = (state: State<V>, stored?: Entry<V>): Effect<V> => {
-        state.seq++;
-        return edit(state, stored) ?? [];
-      };
-      const isShared = await share(isWrite ? "strict" : "relaxed", async (rows, state) => {
-        const effect = apply(state, isWrite ? await result(rows.get(writeKey)) : undefined);
-        const [key, entry] = effect;
-        if (state.purged === state.seq) {
-          rows.clear();
-        } else if (entry) {
-          rows.put(entry, key);
-          if (++state.size > maxEntries) {
-            const keys = await result<string[]>(rows.index("dropAt").getAllKeys());
-            state.size = keys.splice(-Math.ceil(maxEntries * EVICTION_TARGET)).length;
-            keys.forEach((key) => rows.delete(key));
-          }
-        } else if (key !== undefined) {
-          rows.delete(key);
-        }
-        rows.put(state, STATE_KEY);
-        return effect;
-      });
-      if (!isShared) {
-        lifetime.signal.throwIfAborted();
-        if (isWrite) {
-          throw new Error(`weft: cannot store the write: ${cache.storageError}`);
-        }
-        const next = structuredClone(cache.state);
-        adopt(next, apply(next));
-      }
-    },
+    commit: (...change) => inOrder(() => commit(...change)),
 
     fill(state, ticket, value, ttl = defaultTtl) {
       const staleAt = Date.now() + ttl;
       const reloadAt = host.isLive(state) ? 0 : Date.now() + RELOAD_INTERVAL_MS;
-      return [ticket.key, { ...ticket, value, staleAt, dropAt: staleAt + staleFor, reloadAt }];
+      return [
+        ticket.key,
+        { ...ticket, value, staleAt, dropAt: ttl > 0 ? staleAt + staleFor : 0, reloadAt },
+      ];
     },
 
-    receive: (next, key) => void (sharing.signal.aborted || adopt(next, [key])),
+    receive(row, key) {
+      const { state } = cache;
+      if (!cache.storageError) {
+        // Broadcasts leave out the writes.
+        const hasQueue = row.queueSeq <= state.seq;
+        adopt(hasQueue ? { ...row, writes: state.writes } : state, [key]);
+        if (!hasQueue) {
+          void cache.sync();
+        }
+      }
+    },
+
+    sync: () => (nextSync ??= inOrder(() => ((nextSync = undefined), readStored()))),
 
     end() {
       lifetime.abort(new DOMException("weft: the session has ended", "AbortError"));
       memory.clear();
-      database?.close();
       host.onChange(cache.state);
     },
   };
-  if (database) {
-    database.onversionchange = database.onclose = () => fallBack("the database was deleted");
-  } else {
-    sharing.abort();
-  }
+  const { inOrder, move, fallBack, makeRoom, rejoin, share, noteChange } = createLink(
+    name,
+    database,
+    cache,
+    host,
+    adopt,
+  );
   return cache;
+}
+
+/** Rejects a call of `mutate`. */
+export function refuse(reason: unknown): never {
+  throw new Error(`weft: cannot store the write: ${String(reason)}`);
 }

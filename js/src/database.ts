@@ -1,20 +1,33 @@
 // Promise wrappers for IndexedDB, and the layout of a store's database.
 //
-// One object store holds the entries under their keys, and the state under the number 0.
+// The table `rows` holds the entries under their keys, and the state under the number 0. The table
+// `writes` holds each queued write under its position. Format 1 kept the writes in the state's row.
 
-import type { State } from "./state.js";
+import type { State, StateRow } from "./state.js";
+import type { Write } from "./types.js";
+import { withTimeout } from "./util.js";
 
 /** The version of the layout and of the rows in it. */
-const FORMAT = 1;
-const TABLE = "rows";
-export const STATE_KEY = 0;
-/** Some browsers never answer an `open` request. */
-const OPEN_TIMEOUT_MS = 10_000;
+const FORMAT = 2;
+export const TABLES = ["rows", "writes"];
+const SCRATCH = "weft-scratch";
+const STATE_KEY = 0;
+/** Some browsers never answer a request, and a frozen tab can block one. */
+const TIMEOUT_MS = 10_000;
 
 /**
  * `strict` waits for the disk. `relaxed` survives a crash of the browser, but not of the system.
  */
 export type Mode = "readonly" | "relaxed" | "strict";
+
+export type Tables = [rows: IDBObjectStore, writes: IDBObjectStore];
+
+export interface WriteRow<V> {
+  position: number;
+  /** The state's `seq` when this row last changed. */
+  seq: number;
+  write: Write<V>;
+}
 
 /** Waits for a request. */
 export function result<T>(request: IDBRequest): Promise<T> {
@@ -24,49 +37,120 @@ export function result<T>(request: IDBRequest): Promise<T> {
   });
 }
 
-/** Opens or creates a database. It closes when another tab deletes or upgrades it. */
+/** Opens, creates or upgrades a database. It closes when another tab deletes or upgrades it. */
 export function openDatabase(name: string): Promise<IDBDatabase> {
-  return new Promise((resolve, reject) => {
+  return withTimeout("IndexedDB", TIMEOUT_MS, async (signal) => {
     const request = indexedDB.open(name, FORMAT);
-    request.onupgradeneeded = () =>
-      request.result.createObjectStore(TABLE).createIndex("dropAt", "dropAt");
-    result<IDBDatabase>(request).then((database) => {
-      database.onversionchange = () => database.close();
-      resolve(database);
-    }, reject);
-    setTimeout(reject, OPEN_TIMEOUT_MS, new Error("IndexedDB timed out"));
+    // A full quota admits new tables but no rows, so `writeState` moves the writes of format 1.
+    request.onupgradeneeded = ({ oldVersion }) => {
+      if (!oldVersion) {
+        request.result.createObjectStore("rows").createIndex("dropAt", "dropAt");
+      }
+      request.result.createObjectStore("writes").createIndex("seq", "seq");
+    };
+    const database = await result<IDBDatabase>(request);
+    database.onversionchange = () => database.close();
+    if (signal.aborted) {
+      database.close();
+    }
+    return database;
+  });
+}
+
+/** Resolves also if the deletion fails. The next claim then finds the database again. */
+export function deleteDatabase(name: string): Promise<unknown> {
+  const request = () => result(indexedDB.deleteDatabase(name));
+  return withTimeout("IndexedDB", TIMEOUT_MS, request).catch(() => undefined);
+}
+
+/**
+ * Makes Chromium flush its log and remove obsolete files, which it does when any database is deleted.
+ * A deleted database frees all its space only with a flush before it, and some after it.
+ */
+export async function flush(): Promise<void> {
+  await openDatabase(SCRATCH).catch(() => undefined);
+  await deleteDatabase(SCRATCH);
+}
+
+/**
+ * Runs `body`, and resolves once the transaction has committed. `body` may await only requests of
+ * this transaction.
+ */
+export function transact<T>(
+  database: IDBDatabase,
+  mode: Mode,
+  body: (tables: Tables) => Promise<T>,
+): Promise<T> {
+  return withTimeout("IndexedDB", TIMEOUT_MS, async (signal) => {
+    const transaction =
+      mode === "readonly"
+        ? database.transaction(TABLES)
+        : database.transaction(TABLES, "readwrite", { durability: mode });
+    signal.onabort = () => {
+      try {
+        transaction.abort();
+      } catch {
+        // It has already ended.
+      }
+    };
+    const committed = new Promise((resolve, reject) => {
+      transaction.oncomplete = resolve;
+      transaction.onabort = () => reject(transaction.error!);
+    });
+    const tables = TABLES.map((name) => transaction.objectStore(name)) as Tables;
+    const [value] = await Promise.all([body(tables), committed]).catch((error: Error) => {
+      // Once one request has failed, the others report only that they were aborted.
+      throw transaction.error ?? error;
+    });
+    return value;
   });
 }
 
 /**
- * Runs `body` with the stored state, and resolves once the transaction has committed. `body` may
- * await only requests of this transaction.
+ * Returns the state, unless it is missing or corrupt. Reads only the writes that have changed since
+ * the earlier state `known`.
  */
-export function transact<V, T>(
-  database: IDBDatabase,
-  mode: Mode,
-  body: (rows: IDBObjectStore, state: State<V> | undefined) => T | Promise<T>,
-): Promise<T> {
-  return new Promise((resolve, reject) => {
-    const transaction =
-      mode === "readonly"
-        ? database.transaction(TABLE)
-        : database.transaction(TABLE, "readwrite", { durability: mode });
-    const rows = transaction.objectStore(TABLE);
-    const value = result<State<V> | undefined>(rows.get(STATE_KEY)).then((state) => {
-      if (state !== undefined && !(state.stamps instanceof Map && Array.isArray(state.writes))) {
-        throw new Error("the database is corrupt");
-      }
-      return body(rows, state);
-    });
-    transaction.oncomplete = () => resolve(value);
-    transaction.onabort = () => reject(transaction.error!);
-    value
-      .catch((error: Error) => {
-        reject(error);
-        // Throws if the transaction has already ended.
-        transaction.abort();
-      })
-      .catch(reject);
+export async function readState<V>(
+  [rows, table]: Tables,
+  known?: State<V>,
+): Promise<State<V> | undefined> {
+  const row = await result<StateRow | undefined>(rows.get(STATE_KEY));
+  if (!(row?.stamps instanceof Map && row.seq >= (known?.seq ?? 0))) {
+    return;
+  }
+  if (!row.queueSeq) {
+    // The row has format 1.
+    return { ...(row as State<V>), since: 0, head: 0 };
+  }
+  const writes = known?.writes.slice(row.head - known.head) ?? [];
+  if (row.queueSeq !== known?.queueSeq) {
+    const changed = table.index("seq").getAll(IDBKeyRange.lowerBound(known?.seq ?? 0, true));
+    for (const { position, write } of await result<WriteRow<V>[]>(changed)) {
+      writes[position - row.head] = write;
+    }
+  }
+  return { ...row, writes };
+}
+
+/** Stores the state, and the writes in which it differs from the stored state `before`. */
+export function writeState<V>([rows, table]: Tables, state: State<V>, before?: State<V>): void {
+  const { head, seq } = state;
+  // Format 1 has no rows of writes yet.
+  before = before?.queueSeq ? before : undefined;
+  if (head !== before?.head) {
+    table.delete(IDBKeyRange.upperBound(before ? head : Infinity, true));
+    state.queueSeq = seq;
+  }
+  state.writes.forEach((write, index) => {
+    const position = head + index;
+    if (write !== before?.writes[position - before.head]) {
+      table.put({ position, seq, write } satisfies WriteRow<V>, position);
+      state.queueSeq = seq;
+    }
   });
+  rows.put({ ...state, writes: undefined }, STATE_KEY);
+}
+
+export function isQuotaError(error: unknown): boolean {
+  return String(error).startsWith("QuotaExceededError");
 }

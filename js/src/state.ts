@@ -2,7 +2,7 @@
 //
 // Every change increments `seq`, and an invalidation stamps its keys and tags with it. A value has
 // the `seq` at which its load began, and is outdated if its key or a tag has a later stamp. The
-// same test rejects a load that was overtaken, inside the transaction that would store it.
+// same test keeps the result of an overtaken load stale.
 
 import type { Write } from "./types.js";
 
@@ -11,8 +11,17 @@ const STAMPS_MAX = 1_000;
 /** How long loads wait for a new stream, whose first events could overtake or spare them. */
 export const CONNECT_WAIT_MS = 1_000;
 
-export interface State<V> {
+/** The start of a session, or a logout. */
+export interface Login {
   session?: string | undefined;
+  /** The time, which orders the logins in the database, in `localStorage` and in tabs. */
+  since: number;
+}
+
+/** The part of the state that is stored in one row, and broadcast. */
+export interface StateRow extends Login {
+  /** Set if a tab stored its session after the site's data was cleared. It is not restored. */
+  isUnconfirmed?: boolean | undefined;
   schema: number;
   seq: number;
   /** The last change of each key and tag, oldest first. */
@@ -23,8 +32,11 @@ export interface State<V> {
   purged: number;
   /** An upper bound on the number of entries in the database. */
   size: number;
-  /** The queued writes, oldest first. */
-  writes: Write<V>[];
+  /** The position of the oldest queued write. It never decreases. */
+  head: number;
+  /** The `seq` at which the queue last changed. */
+  queueSeq: number;
+  sendError?: string | undefined;
   cursor?: string | undefined;
   token?: string | undefined;
   /** The time until which the stream counts as working, or 0. */
@@ -32,6 +44,11 @@ export interface State<V> {
   /** The time until which loads wait for a new stream to catch up, or 0. */
   waitUntil: number;
   streamError?: string | undefined;
+}
+
+export interface State<V> extends StateRow {
+  /** The queued writes, oldest first. Only a write that is replaced is stored again. */
+  writes: Write<V>[];
 }
 
 /** Identifies a value, or a load in flight, to the fence. */
@@ -49,25 +66,35 @@ export interface Entry<V> extends Ticket {
   reloadAt: number;
 }
 
-/** Returns the state of an empty cache. It keeps the writes of `previous` in the same session. */
+/** Returns the state of an empty cache that follows `previous`. It keeps the session's `writes`. */
 export function emptyState<V>(
-  session: string | undefined,
+  { session, since }: Login,
   schema: number,
-  previous?: State<V>,
+  previous: State<V> | undefined,
+  writes: Write<V>[],
 ): State<V> {
   const seq = (previous?.seq ?? 0) + 1;
+  const kept = writes.filter((write) => write.session === session);
   return {
     session,
+    since,
     schema,
     seq,
     stamps: new Map(),
     floor: seq,
     purged: seq,
     size: 0,
-    writes: previous && previous.session === session ? previous.writes : [],
+    head: (previous?.head ?? 0) + writes.length - kept.length,
+    queueSeq: seq,
+    writes: kept,
     liveUntil: 0,
     waitUntil: Date.now() + CONNECT_WAIT_MS,
   };
+}
+
+/** Returns a copy with the next `seq`, for a change to edit. */
+export function nextState<V>(state: State<V>): State<V> {
+  return { ...state, seq: state.seq + 1, stamps: new Map(state.stamps), writes: [...state.writes] };
 }
 
 /** Distinguishes keys from tags of the same name. */

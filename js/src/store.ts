@@ -1,27 +1,37 @@
 // The public store: checks arguments, switches sessions and notifies subscribers.
 
-import { type Cache, createCache } from "./cache.js";
+import { type Cache, createCache, refuse } from "./cache.js";
+import { createDiscards } from "./discards.js";
+import { type Failure, type Failures, createFailures } from "./failures.js";
+import { inOneTab } from "./leader.js";
 import { type Refresh, createLoads } from "./loads.js";
-import { RESTORE, claimSession } from "./session.js";
-import { CONNECT_WAIT_MS, type State, isOutdated, lastWrite, stamp } from "./state.js";
+import { isSuperseded, recordLogin } from "./login.js";
+import { claimSession } from "./session.js";
+import { CONNECT_WAIT_MS, type Login, type State, type StateRow } from "./state.js";
+import { isOutdated, lastWrite, stamp } from "./state.js";
 import { follow } from "./stream.js";
-import type { EntryOptions, Snapshot, Status, Store, StoreOptions } from "./types.js";
-import { aborted, backOff, childOf, inOneTab } from "./util.js";
-import { newId, sendWrite } from "./writes.js";
+import type { EntryOptions, Snapshot, Status, Store, StoreOptions, Write } from "./types.js";
+import { backOff, childOf, createSequence, openChannel, sleep, whileActive } from "./util.js";
+import { sendWrite } from "./writes.js";
+
+/** Selects the session that is already stored. */
+const RESTORE = 0;
+/** The leader also looks for writes, since a tab can close between its commit and its broadcast. */
+const QUEUE_CHECK_MS = 15_000;
 
 /**
  * A message to the other tabs: a new state and the key whose entry it replaced, or only the new
- * session, which also concerns tabs without storage.
+ * session, which also concerns tabs without storage. Tabs of format 1 omit `isCurrent`.
  */
-type Message<V> = [state: State<V> | undefined, keyOrSession?: string | undefined];
+type Message = [row: StateRow | undefined, keyOrSession: string | undefined, isCurrent?: true];
 
 /** Creates a store. Call `init` or `restoreSession` before using it. */
 export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   const { events, schema = 0, maxEntries = 5_000, maxWrites = 1_000 } = options;
-  const { ttl = 300_000, staleFor = 7 * 86_400_000 } = options;
+  const { ttl = 300_000, staleFor = 7 * 86_400_000, loadTimeout = 30_000 } = options;
   const name = "weft:" + options.name;
   // All limits must be positive, except that `staleFor` can be 0.
-  check(options.name, { ttl: Math.min(ttl, maxEntries, maxWrites, staleFor + 1) });
+  check(options.name, { ttl: Math.min(ttl, maxEntries, maxWrites, loadTimeout, staleFor + 1) });
 
   /**
    * Called after every change, with the previous state and the key whose entry was replaced. They
@@ -30,18 +40,51 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   const observers = new Set<(previous?: State<V>, key?: string) => unknown>();
   let cache: Cache<V> | undefined;
   let refresh: Refresh<V>;
-  let sendError: string | undefined;
+  let failures: Failures | undefined;
+  /** Aborted when the store opens another session, or closes. */
+  let opening: AbortController | undefined;
+  /** The number of subscribers of each key, and under `undefined` of all keys. */
+  const subscribers = new Map<string | undefined, number>();
+  const discards = createDiscards(options.onDiscard);
   let status: Status;
-  /** The last write or change of session. Calls wait for it, and so keep their order. */
-  let lastQueued: Promise<unknown> = Promise.resolve();
+  /** Calls wait for earlier writes and changes of session, and so keep their order. */
+  const enqueue = createSequence();
 
   const isLive = (state: State<V>): boolean => !events || Date.now() < state.liveUntil;
   const notify = (previous?: State<V>, key?: string): void =>
     observers.forEach((observer) => observer(previous, key));
 
-  function observe(observer: (previous?: State<V>, key?: string) => unknown): () => void {
+  function observe(observer: (previous?: State<V>, key?: string) => unknown): () => boolean {
     observers.add(observer);
     return () => observers.delete(observer);
+  }
+
+  const isSubscribed = (key: string): boolean =>
+    !!(subscribers.get(key) || subscribers.get(undefined));
+
+  function subscribe(key: string | undefined, observer: Parameters<typeof observe>[0]): () => void {
+    const count = (change: number): unknown => {
+      const total = (subscribers.get(key) ?? 0) + change;
+      return total ? subscribers.set(key, total) : subscribers.delete(key);
+    };
+    count(1);
+    const stop = observe(observer);
+    return () => {
+      if (stop()) {
+        count(-1);
+        if (failures?.byKey.size) {
+          notify(cache?.state);
+        }
+      }
+    };
+  }
+
+  /** Returns a key's failure, and forgets it once it no longer affects the page. */
+  function failureOf(key: string): Failure | undefined {
+    if (failures?.byKey.has(key) && (!cache || !isSubscribed(key) || isFresh(key, cache))) {
+      failures.byKey.delete(key);
+    }
+    return failures?.byKey.get(key);
   }
 
   /** With `isReload`, an entry that was just loaded counts as fresh although the stream is down. */
@@ -58,14 +101,15 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   function peek(key: string): Snapshot<V> | undefined {
     const write = cache && lastWrite(cache.state, key);
     const source = write ?? cache?.entry(key);
-    return (
-      source && { value: source.value, stale: !write && !isFresh(key, cache!), pending: !!write }
-    );
+    const stale = !!source && !write && !isFresh(key, cache!);
+    const failure = failureOf(key);
+    const problem = stale && failure && { error: failure.error };
+    return source && { value: source.value, stale, pending: !!write, ...problem };
   }
 
   /** Sends the queued writes in order, and retries failures, until `signal` is aborted. */
   async function sendWrites(own: Cache<V>, signal: AbortSignal): Promise<void> {
-    for (let failures = 0; !signal.aborted;) {
+    for (let attempts = 0; await own.sync(), !signal.aborted;) {
       const pause = childOf(signal);
       const [write] = own.state.writes;
       const wasLive = isLive(own.state);
@@ -75,88 +119,122 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
           (own.state.writes[0]?.id !== write?.id || isLive(own.state) > wasLive) && pause.abort(),
       );
       try {
-        await (write ? sendWrite(own, write, options, signal) : aborted(pause.signal));
-        failures = 0;
-        sendError = undefined;
+        await (write
+          ? sendWrite(own, write, options, discards, signal)
+          : sleep(QUEUE_CHECK_MS, pause.signal));
+        attempts = 0;
       } catch (error) {
-        sendError = String(error);
-        notify(own.state);
-        await backOff(failures++, pause.signal);
+        // Starts first, so that it sees the network return during the commit.
+        const wait = backOff(attempts++, pause.signal);
+        if (!pause.signal.aborted && own.state.sendError !== String(error)) {
+          await own.commit((state) => void (state.sendError = String(error)));
+        }
+        await wait;
+      } finally {
+        stop();
+        pause.abort();
       }
-      stop();
-      pause.abort();
     }
+  }
+
+  const discard = (writes: Write<V>[]): Promise<unknown> =>
+    Promise.all(writes.map(async (write) => (await discards.prepare(write, "logout"))()));
+
+  /** Repeats a logout until it has reached the database. */
+  async function finishLogout(login: Login, signal: AbortSignal): Promise<void> {
+    for (let attempts = 0; await backOff(attempts++, signal), !signal.aborted;) {
+      const [, discarded, database] = await claimSession<V>(name, schema, login, () =>
+        signal.throwIfAborted(),
+      );
+      void discard(discarded);
+      if (database) {
+        return database.close();
+      }
+    }
+  }
+
+  function end(): void {
+    opening?.abort();
+    cache?.end();
   }
 
   /** Ends the current session, and opens `wanted`. Returns the session that is open afterwards. */
   async function open(wanted: string | typeof RESTORE | undefined): Promise<string | undefined> {
     const previous = cache?.state;
-    if (previous && (wanted === previous.session || wanted === RESTORE)) {
+    const isSame = previous && (wanted === previous.session || wanted === RESTORE);
+    if (isSame && !isSuperseded(name, previous)) {
       return previous.session;
     }
-    cache?.end();
-    const claim = await claimSession<V>(name, schema, wanted);
-    const channel = new BroadcastChannel(name);
-    const [state, replaced = previous, database] = claim;
+    end();
+    opening = childOf();
+    const login = wanted === RESTORE ? undefined : recordLogin(name, wanted);
+    const claim = await claimSession<V>(name, schema, login);
+    const [state, discarded, database] = claim;
     const { session } = state;
-    const post = (...message: Message<V>): void => channel.postMessage(message);
-    if (wanted !== RESTORE) {
-      post(undefined, session);
-    }
-    if (replaced?.session !== session) {
-      replaced?.writes.forEach((write) =>
-        queueMicrotask(() => options.onDiscard?.(write, "logout")),
-      );
-    }
-    const own = (cache = createCache(
+    const own: Cache<V> = (cache = createCache(
+      name,
       claim,
       { maxEntries, ttl, staleFor },
       {
         isLive,
-        post,
+        post: (state, key) => post([{ ...state, writes: undefined } as StateRow, key, true]),
         onChange(previous, key) {
-          if (own.lifetime.aborted && cache === own) {
-            channel.close();
-            cache = undefined;
+          if (cache === own) {
+            cache = own.lifetime.aborted ? undefined : own;
+            notify(cache && previous, key);
           }
-          notify(cache && previous, key);
         },
+        // A tab that has fallen back to memory leads itself.
+        onMove: (period) =>
+          own.storageError ? whileActive(period, lead) : inOneTab(name, period, lead),
+        onDiscard: discard,
       },
     ));
-    channel.onmessage = ({ data: [next, keyOrSession] }: MessageEvent<Message<V>>) =>
-      next ? own.receive(next, keyOrSession) : keyOrSession !== session && own.end();
-    if (session === undefined) {
-      own.end();
-      return;
-    }
-    refresh = createLoads(own, (key) => !isFresh(key, own, true));
-    // The tab that holds the lock reads the stream and sends the writes for all tabs.
-    const lead = (signal: AbortSignal): Promise<unknown> => {
-      // Both fail only if the session ends.
-      void Promise.allSettled([
+    const post = openChannel<Message>(name, own.lifetime, ([row, keyOrSession, isCurrent]) => {
+      if (row && isCurrent) {
+        own.receive(row, keyOrSession);
+      } else if (!row && keyOrSession !== session) {
+        if (!isCurrent) {
+          // The sender cannot open this format, and so has stored nothing.
+          recordLogin(name, keyOrSession);
+        }
+        own.end();
+      }
+    });
+    // The leader reads the stream and sends the writes for all tabs. Both fail only if the session
+    // ends.
+    const lead = (signal: AbortSignal): unknown =>
+      Promise.allSettled([
         events && follow(own, events, { ...options, signal }),
         options.send && sendWrites(own, signal),
       ]);
-      return aborted(signal);
-    };
-    inOneTab(name, own.sharing, lead);
-    // A tab that has fallen back to memory leads itself.
-    void aborted(own.sharing).then(() => inOneTab(undefined, own.lifetime, lead));
-    if (database) {
-      post(state);
+    if (login) {
+      post([undefined, session, true]);
     }
-    notify();
-    return session;
+    // Another tab may have logged in while this one was waiting for the database.
+    if (session === undefined || (login && login.session !== session)) {
+      own.end();
+      if (login && !database && globalThis.indexedDB) {
+        void finishLogout(state, opening.signal);
+      }
+    } else {
+      failures = createFailures(
+        own,
+        maxEntries,
+        isSubscribed,
+        (key) => cache === own && notify(own.state, key),
+      );
+      refresh = createLoads(own, failures, loadTimeout, (key) => !isFresh(key, own, true));
+      own.start();
+      notify();
+    }
+    // If the database could not be read, this tab still knows the writes of its previous session.
+    const isUnread = !database && !discarded[0] && previous?.session !== session;
+    await discard(isUnread ? (previous?.writes ?? []) : discarded);
+    return cache?.state.session;
   }
 
-  /** Runs `change` after all earlier writes and changes of session. */
-  function enqueue<T>(change: () => T | Promise<T>): Promise<T> {
-    const done = lastQueued.then(change);
-    lastQueued = done.catch(() => undefined);
-    return done;
-  }
-
-  const current = (): Promise<Cache<V>> => lastQueued.then(opened);
+  const current = (): Promise<Cache<V>> => enqueue(opened);
 
   function opened(): Cache<V> {
     if (!cache) {
@@ -168,6 +246,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   const store: Store<V> = {
     get status() {
       const state = cache?.state;
+      const failure = [...(failures?.byKey.keys() ?? [])].map(failureOf).find(Boolean);
       const next: Status = {
         session: state?.session,
         storage: cache?.storageError ? "memory" : "indexeddb",
@@ -175,7 +254,8 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
         live: !!state && isLive(state),
         streamError: state?.streamError,
         pendingWrites: state?.writes.length ?? 0,
-        sendError: state?.writes[0] && sendError,
+        sendError: state?.writes[0] && state.sendError,
+        loadError: failure && String(failure.error),
       };
       return JSON.stringify(next) === JSON.stringify(status) ? status : (status = next);
     },
@@ -187,12 +267,11 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     async logout() {
       await enqueue(() => open(undefined));
     },
-    close: () => enqueue(() => cache?.end()),
+    close: () => enqueue(() => (end(), discards.close())),
     peek,
     async get(key) {
       check(key);
-      await lastQueued;
-      await cache?.read(key);
+      await (await enqueue(() => cache))?.read(key);
       return peek(key);
     },
     async load(key, loader, entryOptions) {
@@ -209,17 +288,14 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
         // A new stream may show that the entry is fresh. Without a cursor, it begins with a reset.
         const wait = Math.min(own.state.waitUntil - Date.now(), CONNECT_WAIT_MS);
         if (events && wait > 0 && (cached || !own.state.cursor)) {
-          let stop!: () => void;
-          await new Promise<void>((resume) => {
-            stop = observe(() => own.state.waitUntil || resume());
-            setTimeout(resume, wait);
-          });
+          const waiting = childOf();
+          const stop = observe(() => own.state.waitUntil || waiting.abort());
+          await sleep(wait, waiting.signal);
           stop();
         }
         const value = await ownRefresh(key, loader, checked);
         own.lifetime.throwIfAborted();
-        const stored = peek(key);
-        return stored && !stored.stale ? stored : { value, stale: true, pending: false };
+        return peek(key) ?? { value, stale: true, pending: false };
       })();
       refreshing.catch(() => undefined);
       return cached ? { ...cached, refreshing } : refreshing;
@@ -235,7 +311,12 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     },
     async delete(key) {
       check(key);
-      await (await current()).commit((state) => (stamp(state, [key]), [key]));
+      const own = await current();
+      await own.commit((state) => {
+        stamp(state, [key]);
+        // An expired entry keeps out the results of earlier loads.
+        return own.fill(state, { key, tags: [], seq: state.seq }, undefined, 0);
+      });
     },
     async purge() {
       await (await current()).commit((state) => void (state.purged = state.floor = state.seq));
@@ -248,32 +329,36 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
       await enqueue(async () => {
         const own = opened();
         let isFull;
-        await own.commit((state, stored) => {
-          // Memory may not have the result of the previous write yet.
-          const edited = lastWrite(state, key) ?? stored ?? own.entry(key);
-          const { session = "", writes } = state;
-          const { tags = edited?.tags ?? [] } = checked;
-          const write = { base: edited?.value, ...checked, key, tags, session, schema };
-          if (!(isFull = writes.length >= maxWrites)) {
-            writes.push({ ...write, id: newId(), merges: 0 });
-          }
-        }, key);
+        await own.commit(
+          (state, stored) => {
+            // Memory may not have the result of the previous write yet.
+            const edited = lastWrite(state, key) ?? stored ?? own.entry(key);
+            const { session = "", writes } = state;
+            const { tags = edited?.tags ?? [] } = checked;
+            const write = { base: edited?.value, ...checked, key, tags, session, schema };
+            if (!(isFull = writes.length >= maxWrites)) {
+              writes.push({ ...write, id: discards.newWriteId(), merges: 0 });
+            }
+          },
+          key,
+          true,
+        );
         if (isFull) {
-          throw new Error(`weft: cannot store the write: ${maxWrites} are queued`);
+          refuse(`${maxWrites} are queued`);
         }
       });
     },
     subscribe(key: string | (() => void), listener?: () => void) {
       if (typeof key === "function") {
-        return observe((previous) => {
-          if (!previous || previous !== cache?.state) {
+        return subscribe(undefined, (previous, replaced) => {
+          if (!previous || previous !== cache?.state || replaced !== undefined) {
             queueMicrotask(key);
           }
         });
       }
       check(key);
       let tags: readonly string[] = [];
-      return observe((previous, replaced) => {
+      return subscribe(key, (previous, replaced) => {
         const state = cache?.state;
         tags = cache?.entry(key)?.tags ?? tags;
         if (

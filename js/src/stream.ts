@@ -1,22 +1,28 @@
 // Applies the backend's invalidations to a cache.
 
 import type { Cache } from "./cache.js";
-import { SILENCE_MAX_MS, type WatchOptions, watchInvalidations } from "./events.js";
+import { SILENCE_MAX_MS, type WatchOptions, readStream } from "./reader.js";
 import { beginConnecting, stamp } from "./state.js";
+import { watchInvalidations } from "./watch.js";
 
 /** Follows `url` until `options.signal` is aborted. */
 export async function follow<V>(
   cache: Cache<V>,
   url: string | URL,
-  options: WatchOptions,
+  options: WatchOptions & { signal: AbortSignal },
 ): Promise<void> {
-  await cache.commit(beginConnecting);
-  const { cursor, token } = cache.state;
-  watchInvalidations(
+  await cache.commit((state) => void (options.signal.aborted || beginConnecting(state)));
+  const { cursor, token, session } = cache.state;
+  // Tabs that cannot share the database still share a connection.
+  void (cache.storageError ? watchInvalidations : readStream)(
     url,
     // The cursor is committed with the invalidations that it covers.
     (event) =>
       cache.commit((state) => {
+        if (options.signal.aborted) {
+          // Another stream continues from this state's cursor.
+          return;
+        }
         if (event.type === "lost") {
           state.liveUntil = state.waitUntil = 0;
           state.streamError = String(event.error);
@@ -34,6 +40,6 @@ export async function follow<V>(
           state.streamError = undefined;
         }
       }),
-    { ...options, cursor, token },
+    { ...options, cursor, token, session },
   );
 }

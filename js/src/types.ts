@@ -18,6 +18,8 @@ export interface StoreOptions<V> extends Pick<WatchOptions, "headers" | "credent
   ttl?: number;
   /** How long an entry can be read as stale after its `ttl`. Default: seven days. */
   staleFor?: number;
+  /** How long a loader may take before it is aborted and counts as failed. Default: 30 s. */
+  loadTimeout?: number;
   /**
    * Sends a queued write to the backend. Required for `mutate`. Throw to have it retried. It may be
    * called more than once for the same `write.id`.
@@ -29,7 +31,10 @@ export interface StoreOptions<V> extends Pick<WatchOptions, "headers" | "credent
    * retried.
    */
   onConflict?: (write: Write<V>, current: V | undefined) => V | undefined | Promise<V | undefined>;
-  /** Reports a queued write that will never be saved. It is called in one tab, rarely twice. */
+  /**
+   * Reports a queued write that will never be saved, in the tab that made it. If that tab is closed
+   * or does not respond, another one reports it.
+   */
   onDiscard?: (write: Write<V>, reason: "conflict" | "rejected" | "logout") => void;
 }
 
@@ -49,6 +54,8 @@ export interface Snapshot<V> {
   stale: boolean;
   /** Whether the value comes from a write that the server has not accepted yet. */
   pending: boolean;
+  /** Why the last reload of this stale value failed. Set only while the key has a subscriber. */
+  error?: unknown;
 }
 
 /** The result of `load`. */
@@ -99,7 +106,7 @@ export interface Status {
   session: string | undefined;
   /** Where entries are kept. */
   storage: "indexeddb" | "memory";
-  /** Why the store fell back to memory. */
+  /** Why the store uses only memory, until the database works again. */
   storageError: string | undefined;
   /** Whether invalidations are arriving. If not, all entries are stale. */
   live: boolean;
@@ -107,8 +114,10 @@ export interface Status {
   streamError: string | undefined;
   /** The number of queued writes. */
   pendingWrites: number;
-  /** Why the oldest queued write was not sent, in the tab that tried. */
+  /** Why the oldest queued write was not sent. */
   sendError: string | undefined;
+  /** Why a subscribed key failed to load in this tab, until it has loaded. */
+  loadError?: string | undefined;
 }
 
 /** A cache of one namespace. Values must support `structuredClone`. */
@@ -149,7 +158,10 @@ export interface Store<V> {
     value: V | undefined,
     options?: { base?: V | undefined; tags?: readonly string[] },
   ): Promise<void>;
-  /** Calls `listener` when a key may have changed, in any tab. Returns a function that stops it. */
+  /**
+   * Calls `listener` when a key may have changed in any tab, when its reload fails, and when a
+   * failed load is due for a retry. Returns a function that stops it.
+   */
   subscribe(key: string, listener: () => void): () => void;
   /** Calls `listener` when any key may have changed. */
   subscribe(listener: () => void): () => void;

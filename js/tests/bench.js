@@ -3,7 +3,7 @@
 // It fails if a memory hit uses IndexedDB. Times are only reported, since they depend on the load.
 
 import { startCluster } from "../example/cluster.js";
-import { TIMEOUT_MS, launch } from "./support/chromium.js";
+import { TIMEOUT_MS, launch } from "./support/browsers.js";
 
 /** @import { Page } from "playwright-core" */
 /** @typedef {typeof import("weft-browser")} Library */

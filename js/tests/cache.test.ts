@@ -3,7 +3,7 @@
 import { IDBDatabase } from "fake-indexeddb";
 import { expect, test, vi } from "vitest";
 
-import { createStore } from "../src/index.js";
+import { type Store, createStore } from "../src/index.js";
 import { Origin, deferred } from "./support/origin.js";
 
 const fresh = (value: unknown): unknown => ({ value, stale: false, pending: false });
@@ -91,7 +91,7 @@ test.each([
     "invalidate",
     { keys: ["k", ...Array(1_000).keys()].map(String) },
   ],
-])("load overtaken by %s is not stored, even before its tab hears of it", async (_, type, what) => {
+])("load overtaken by %s is stale, even before its tab hears of it", async (_, type, what) => {
   const origin = new Origin();
   const [owner, other] = [await origin.tab(), await origin.tab()];
   const replies = [deferred<string>(), deferred<string>()];
@@ -106,21 +106,25 @@ test.each([
   await origin.settle({ delivers: false });
   replies[0]!.resolve("old");
   await origin.settle({ delivers: false });
-  expect([await owner.get("k"), other.peek("k")]).toEqual([undefined, undefined]);
+  expect([await owner.get("k"), other.peek("k")]).toEqual([stale("old"), stale("old")]);
   replies[1]!.resolve("new");
   expect([await loading, tokens]).toEqual([fresh("new"), ["t0", "t1"]]);
 });
 
-test("load after an invalidation does not join an older one", async () => {
+test("load after an invalidation waits for an older one, and does not take its result", async () => {
   const origin = new Origin();
   const store = await origin.tab();
   const slow = deferred<string>();
-  const first = store.load("k", () => slow.promise);
+  const loader = returning("new").mockReturnValueOnce(slow.promise);
+  const first = store.load("k", loader);
   await origin.settle();
   await origin.invalidate({ keys: ["k"] });
-  expect(await store.load("k", returning("new"))).toEqual(fresh("new"));
+  const second = store.load("k", loader);
+  await origin.settle();
+  expect(loader).toHaveBeenCalledOnce();
   slow.resolve("old");
-  expect(await first).toEqual(fresh("new"));
+  expect([await first, await second]).toEqual([fresh("new"), fresh("new")]);
+  expect(loader).toHaveBeenCalledTimes(2);
 });
 
 test("key that keeps changing is returned as stale after three loads", async () => {
@@ -130,7 +134,7 @@ test("key that keeps changing is returned as stale after three loads", async () 
   const loader = (): Promise<string> =>
     origin.invalidate({ keys: ["k"] }).then(() => `load ${++calls}`);
   expect(await store.load("k", loader)).toEqual(stale("load 3"));
-  expect(await store.get("k")).toBeUndefined();
+  expect(await store.get("k")).toEqual(stale("load 3"));
 });
 
 test("set, delete and purge reach other tabs, and overtake their loads", async () => {
@@ -256,14 +260,14 @@ test("one tab reads the stream, and releases it when closed or frozen", async ()
   }
 });
 
-test("without locks every tab reads the stream, and without a URL none does", async () => {
+test("without locks one tab reads the stream, and without a URL none does", async () => {
   const origin = new Origin({ hasLocks: false });
   await origin.tab();
   await origin.tab();
   const plain = createStore({ name: "plain" });
   await plain.init("");
   expect(await plain.load("k", returning("one"))).toEqual(fresh("one"));
-  expect(origin.connections).toHaveLength(2);
+  expect(origin.connections).toHaveLength(1);
   await plain.close();
 });
 
@@ -293,4 +297,58 @@ test("frozen tab starts no transaction, which would block the other tabs", async
   expect(transaction).not.toHaveBeenCalled();
   origin.window.dispatchEvent(new Event("resume"));
   expect(await loading).toMatchObject({ value: "one" });
+});
+
+test.each([
+  ["delete", undefined, (store: Store<string>) => store.delete("k")],
+  ["purge", undefined, (store: Store<string>) => store.purge()],
+  ["write", stale("mine"), (store: Store<string>) => store.mutate("k", "mine")],
+])("overtaken load does not undo a %s", async (_, expected, change) => {
+  const origin = new Origin();
+  const store = await origin.tab({
+    send: ({ value }) => Promise.resolve({ status: "saved", value }),
+  });
+  const slow = deferred<string>();
+  const loader = returning("")
+    .mockRejectedValue(new Error("down"))
+    .mockReturnValueOnce(slow.promise);
+  const loading = store.load("k", loader);
+  await origin.settle();
+  await change(store);
+  await origin.settle();
+  slow.resolve("old");
+  await expect(loading).rejects.toThrow("down");
+  expect(await store.get("k")).toEqual(expected);
+});
+
+test.each(["hit", "miss"])("failing %s is retried with backoff while subscribed", async (kind) => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  await store.set(kind === "hit" ? "k" : "other", "old");
+  const error = new Error("down");
+  const loader = vi.fn(() => Promise.reject(error));
+  const stop = store.subscribe("k", () => void store.load("k", loader).catch(() => undefined));
+  const statuses: unknown[] = [];
+  store.onStatus(({ loadError }) => statuses.push(loadError));
+  await origin.invalidate({ keys: ["k"] });
+  expect(store.peek("k")?.error).toBe(kind === "hit" ? error : undefined);
+  for (const [index, delay] of [250, 500, 1_000, 2_000].entries()) {
+    await origin.advance(delay - 1);
+    expect(loader).toHaveBeenCalledTimes(index + 1);
+    await origin.advance(1);
+  }
+  stop();
+  await origin.advance(30_000);
+  expect([loader.mock.calls.length, statuses]).toEqual([5, ["Error: down", undefined]]);
+});
+
+test.each([true, false])("leader that answers keeps its stream (locks: %s)", async (hasLocks) => {
+  const origin = new Origin({ hasLocks });
+  await origin.tab();
+  await origin.tab();
+  const { stream } = origin;
+  for (let probe = 0; probe < 5; probe++) {
+    await origin.advance(5_000);
+  }
+  expect(origin.stream).toBe(stream);
 });

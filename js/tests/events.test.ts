@@ -2,7 +2,7 @@
 
 import { readFileSync } from "node:fs";
 
-import { expect, onTestFinished, test } from "vitest";
+import { expect, onTestFinished, test, vi } from "vitest";
 
 import { type InvalidationEvent, type WatchOptions, watchInvalidations } from "../src/index.js";
 import { Origin, deferred } from "./support/origin.js";
@@ -158,4 +158,51 @@ test("oversized event ends the connection, and a signal ends the watch", async (
   controller.abort();
   await origin.advance(60_000);
   expect([origin.connections, types(events)]).toEqual([[], ["lost"]]);
+});
+
+test("headers that never arrive count as a lost stream", async () => {
+  const origin = new Origin();
+  const events = await watch(origin, { headers: () => deferred<HeadersInit>().promise });
+  await origin.advance(45_000);
+  expect(types(events)).toEqual(["lost"]);
+});
+
+/** Watchers share a stream only where there is a `location`. */
+function browserOrigin(): Origin {
+  vi.stubGlobal("location", new URL("http://127.0.0.1/"));
+  return new Origin();
+}
+
+test("shared stream needs equal headers or sessions", async () => {
+  const origin = browserOrigin();
+  const counts = [];
+  for (const [user, session] of [["1"], ["1"], ["2"], ["3", "ann"], ["4", "ann"], ["4", "bob"]]) {
+    await watch(origin, { headers: { Authorization: user! }, session });
+    counts.push(origin.connections.length);
+  }
+  expect(counts).toEqual([1, 1, 2, 3, 3, 4]);
+});
+
+test("shared stream resets only the tabs at another cursor", async () => {
+  const origin = browserOrigin();
+  const tabs = [];
+  for (const cursor of ["4", "4", "3", undefined]) {
+    tabs.push(await watch(origin, { cursor }));
+  }
+  origin.stream.send("ping", 4);
+  await origin.settle();
+  expect(tabs.map(types)).toEqual([["ping"], ["ping"], ["reset", "ping"], ["reset", "ping"]]);
+});
+
+test("shared stream continues while the leader's listener fails, and bounds its backlog", async () => {
+  const origin = browserOrigin();
+  const leader = await watch(origin, {}, vi.fn().mockRejectedValueOnce(new Error("failed")));
+  const other = await watch(origin);
+  for (let position = 1; position <= 1_002; position++) {
+    origin.stream.send("invalidate", position, { keys: ["k"] });
+  }
+  await origin.settle();
+  expect(other.at(-1)).toMatchObject({ type: "invalidate", cursor: "1002" });
+  await origin.advance(250);
+  expect(types(leader)).toEqual(["invalidate", "lost", "invalidate", "reset", "invalidate"]);
 });

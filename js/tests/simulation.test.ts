@@ -18,7 +18,7 @@ vi.mock("../src/state.js", async (original) => {
       !(injected.bug === "fence" && !("value" in ticket)) && real.isOutdated(state, ticket),
     beginConnecting(state) {
       real.beginConnecting(state);
-      state.writes = injected.bug === "queue" ? state.writes.slice(1) : state.writes;
+      state.head += injected.bug === "queue" ? state.writes.splice(0, 1).length : 0;
     },
   };
   return { ...real, ...faulty };
@@ -28,10 +28,17 @@ test.each([...Array(SEEDS).keys()])("seed %i breaks no rule", async (seed) => {
   expect(await simulate(seed)).toEqual([]);
 });
 
+test.each([...Array(SEEDS).keys()])(
+  "seed %i breaks no rule despite storage errors",
+  async (seed) => {
+    expect(await simulate(seed, { breaksStorage: true })).toEqual([]);
+  },
+);
+
 test.each([
   ["tags", "an outdated value was fresh"],
   ["token", "an outdated value was fresh"],
-  ["fence", "an overtaken load was stored"],
+  ["fence", "an overtaken load replaced a later one"],
   ["queue", "queued writes were lost, repeated or reordered"],
 ])("injected bug in the %s is detected", async (bug, violation) => {
   injected.bug = bug;

@@ -1,10 +1,12 @@
 // Tests of sessions, schemas, the stored format and failing storage.
 
+import { IDBDatabase as FakeDatabase } from "fake-indexeddb";
 import { expect, test, vi } from "vitest";
 
 import { result } from "../src/database.js";
-import type { Store } from "../src/index.js";
+import type { Store, StoreOptions } from "../src/index.js";
 import { ROWS } from "./fixtures/database-1.js";
+import * as format2 from "./fixtures/database-2.js";
 import { Origin, deferred } from "./support/origin.js";
 
 const offline = { send: () => Promise.reject(new TypeError("offline")) };
@@ -22,7 +24,8 @@ async function dump(): Promise<string> {
     return "";
   }
   const database = await result<IDBDatabase>(indexedDB.open("weft:shop"));
-  const rows = await result(database.transaction("rows").objectStore("rows").getAll());
+  const read = (table: string) => result(database.transaction(table).objectStore(table).getAll());
+  const rows = await Promise.all([...database.objectStoreNames].map(read));
   database.close();
   return JSON.stringify(rows);
 }
@@ -38,12 +41,17 @@ async function expectCoherentMemory(origin: Origin, store: Store<string>, cause:
   expect(store.peek("k")?.value).toBe("one");
 }
 
-test("database of format 1 opens with its entries, position and writes", async () => {
+test.each([1, 2])("format %i opens with its entries, position and writes", async (format) => {
   const origin = new Origin();
-  await createDatabase(1, (database) => {
+  await createDatabase(format, (database) => {
     const rows = database.createObjectStore("rows");
     rows.createIndex("dropAt", "dropAt");
-    ROWS.forEach(([key, row]) => rows.put(row, key));
+    (format === 1 ? ROWS : format2.ROWS).forEach(([key, row]) => rows.put(row, key));
+    if (format === 2) {
+      const writes = database.createObjectStore("writes");
+      writes.createIndex("seq", "seq");
+      format2.WRITES.forEach((row) => writes.put(row, row.position));
+    }
   });
   const send = vi.fn(offline.send);
   const store = await origin.tab({ schema: 3, send });
@@ -72,10 +80,12 @@ test.each([
   await origin.settle();
   second.subscribe("k", notified);
 
-  await leave(first);
+  const leaving = leave(first);
+  await origin.settle({ delivers: false });
   slow.resolve("private");
   expect(await loading).toBe("AbortError");
   await origin.settle();
+  await leaving;
   expect([second.status.session, second.peek("k"), await first.get("k")]).toEqual(
     Array(3).fill(undefined),
   );
@@ -94,6 +104,7 @@ test("new schema drops entries and keeps writes, and old tabs stop sharing", asy
   await old.set("k", "old shape");
   await old.mutate("queued", "old shape");
   const updated = await origin.tab({ ...offline, schema: 2 });
+  await origin.advance(250);
   await old.set("later", "old shape");
   expect([await updated.get("k"), await updated.get("later")]).toEqual([undefined, undefined]);
   expect(updated.status).toMatchObject({ storage: "indexeddb", pendingWrites: 1, live: true });
@@ -110,13 +121,8 @@ test.each<[string, string, () => unknown]>([
         throw new DOMException("Access is denied.", "SecurityError");
       }),
   ],
-  ["from a later release", "VersionError", () => createDatabase(2, () => undefined)],
-  ["without its table", "NotFoundError", () => createDatabase(1, () => undefined)],
-  [
-    "corrupt",
-    "the database is corrupt",
-    () => createDatabase(1, (database) => database.createObjectStore("rows").put("junk", 0)),
-  ],
+  ["from a later release", "VersionError", () => createDatabase(3, () => undefined)],
+  ["without its table", "NotFoundError", () => createDatabase(2, () => undefined)],
 ])("storage that is %s falls back to memory", async (kind, cause, prepare) => {
   const origin = new Origin();
   await prepare();
@@ -145,7 +151,7 @@ test("full quota rejects the write that meets it, and keeps those before", async
   const store = await origin.tab(offline);
   await store.mutate("a", "kept");
   const free = origin.fillQuota();
-  await expect(store.mutate("b", "refused")).rejects.toThrow("QuotaExceededError");
+  await expect(origin.finish(store.mutate("b", "refused"))).rejects.toThrow("QuotaExceededError");
   await origin.settle();
   origin.stream.send("ping");
   await origin.settle();
@@ -176,10 +182,12 @@ test.each([
   const [first, second] = [await origin.tab(), await origin.tab()];
   await first.set("k", "private");
   origin.fillQuota();
-  await second.set("in memory", "private");
+  await origin.finish(second.set("in memory", "private"));
   await leave(first);
   await origin.settle();
-  expect([await dump(), second.peek("in memory")]).toEqual(["", undefined]);
+  // The database is missing, or has two empty tables.
+  expect(["", "[[],[]]"]).toContain(await dump());
+  expect(second.peek("in memory")).toBeUndefined();
 });
 
 test("deleting the database under an open tab falls back to memory", async () => {
@@ -195,6 +203,7 @@ test("deleting the database under an open tab falls back to memory", async () =>
 test("logout in a new tab reaches tabs that have no storage", async () => {
   const origin = new Origin();
   vi.stubGlobal("indexedDB", undefined);
+  vi.stubGlobal("localStorage", undefined);
   const [first] = [await origin.tab(), await origin.tab()];
   expect(await origin.store().restoreSession()).toBeUndefined();
   await origin.settle();
@@ -202,4 +211,117 @@ test("logout in a new tab reaches tabs that have no storage", async () => {
   await origin.store().logout();
   await origin.settle();
   expect(first.status.session).toBeUndefined();
+});
+
+const fail = (): never => {
+  throw new DOMException("Internal error.", "UnknownError");
+};
+
+test("corrupt state of format 1 is replaced", async () => {
+  const origin = new Origin();
+  await createDatabase(1, (database) => database.createObjectStore("rows").put("junk", 0));
+  expect((await origin.tab()).status).toMatchObject({ storage: "indexeddb", live: true });
+});
+
+test("corrupt state loses no queued write", async () => {
+  const origin = new Origin();
+  await (await origin.tab(offline)).mutate("k", "kept");
+  await origin.close();
+  const database = await result<IDBDatabase>(indexedDB.open("weft:shop"));
+  await result(database.transaction("rows", "readwrite").objectStore("rows").put("junk", 0));
+  await origin.tab(offline);
+  const store = await origin.tab(offline);
+  expect([store.status.storage, store.peek("k")?.value]).toEqual(["indexeddb", "kept"]);
+});
+
+test.each(["delete", "purge"] as const)("%s and sent writes outlast an outage", async (remove) => {
+  const origin = new Origin();
+  const send = vi.fn<NonNullable<StoreOptions<string>["send"]>>(offline.send);
+  const store = await origin.tab({ send });
+  await store.set("k", "removed");
+  await Promise.all([store.mutate("note", "one"), store.mutate("note", "two")]);
+  await origin.settle();
+  send.mockResolvedValueOnce({ status: "saved", value: "one!" });
+  vi.spyOn(FakeDatabase.prototype, "transaction").mockImplementationOnce(fail);
+  await store[remove]("k");
+  await origin.settle();
+  expect(store.status).toMatchObject({ storage: "memory", pendingWrites: 1 });
+  await origin.advance(250);
+  await origin.close();
+  expect(await (await origin.tab({ send })).get("k")).toBeUndefined();
+  expect(send.mock.lastCall?.[0]).toMatchObject({ value: "two", base: "one!" });
+});
+
+test.each(["bob", undefined])("change to session %s retries its deletion", async (next) => {
+  const origin = new Origin();
+  vi.stubGlobal("localStorage", undefined);
+  const store = await origin.tab();
+  await store.set("k", "private");
+  await origin.advance(1);
+  vi.spyOn(indexedDB, "open").mockImplementationOnce(fail);
+  vi.spyOn(indexedDB, "deleteDatabase").mockImplementation(fail);
+  await (next ? store.init(next) : store.logout());
+  expect(await dump()).toContain("private");
+  await origin.advance(250);
+  expect(await dump()).not.toMatch(/private|ann/);
+  expect(store.status.session).toBe(next);
+});
+
+test("login record of format 1 ends an earlier session before it sends again", async () => {
+  const origin = new Origin();
+  const send = vi.fn(offline.send);
+  const store = await origin.tab({ send });
+  await store.mutate("k", "hers");
+  await origin.settle();
+  localStorage.setItem("weft:shop", format2.LOGIN);
+  await origin.advance(250);
+  expect([store.status.session, await store.restoreSession()]).toEqual([undefined, "bob"]);
+  await origin.settle();
+  expect(send).toHaveBeenCalledOnce();
+});
+
+test("login that fits into neither storage does not restore the earlier user", async () => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  vi.spyOn(localStorage, "setItem").mockImplementationOnce(fail);
+  vi.spyOn(indexedDB, "open").mockImplementationOnce(fail);
+  await store.init("a longer name");
+  await origin.close();
+  expect(await origin.store().restoreSession()).toBeUndefined();
+});
+
+test("open tab does not make its session restorable after the site's data is cleared", async () => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  localStorage.clear();
+  await result(indexedDB.deleteDatabase("weft:shop"));
+  await origin.advance(250);
+  expect(store.status.storage).toBe("indexeddb");
+  expect(await origin.store().restoreSession()).toBeUndefined();
+});
+
+test.each([[new Date(0)], [[undefined]], [{ ratio: NaN }], [1n], [Uint8Array.of(1)]])(
+  "full database is not rebuilt while JSON would change a queued write: %o",
+  async (value) => {
+    const origin = new Origin();
+    const store = await origin.tab<unknown>(offline);
+    await store.mutate("k", value);
+    const free = origin.fillQuota();
+    await origin.finish(store.set("other", 1));
+    await origin.close();
+    free();
+    expect((await origin.tab<unknown>(offline)).peek("k")?.value).toStrictEqual(value);
+  },
+);
+
+test.each([
+  ["ann", 1],
+  ["bob", 0],
+])("interrupted rebuild leaves %s %i writes, and no backup", async (user, pendingWrites) => {
+  const origin = new Origin();
+  localStorage.setItem(...format2.BACKUP);
+  const store = origin.store(offline);
+  await store.init(user);
+  expect(store.status).toMatchObject({ storage: "indexeddb", pendingWrites });
+  expect(localStorage.getItem(format2.BACKUP[0])).toBe("[]");
 });

@@ -167,10 +167,12 @@ test("merge that is repeated after a reload has the same ID", async () => {
     write.merges ? Promise.reject(new Error("reply lost")) : server.send(write),
   );
   const options = { send, onConflict: () => "merged" };
-  await (await origin.tab(options)).mutate("k", "mine", { base: "older" });
+  const store = await origin.tab(options);
+  await store.mutate("k", "mine", { base: "older" });
   await origin.settle();
   const free = origin.fillQuota();
   await server.reconnect(origin);
+  await origin.finish(store.get("other"));
   expect(send.mock.lastCall?.[0].merges).toBe(1);
   await origin.close();
   free();
@@ -193,4 +195,30 @@ test("discarded write is reported even if its tab closes during the commit", asy
   }
   await origin.close();
   expect(onDiscard).toHaveBeenCalledOnce();
+});
+
+test.each(["rejected", "logout"])("only the editing tab reports a discard: %s", async (reason) => {
+  const [origin, server] = [new Origin(), new Server()];
+  const [inLeader, inEditor] = [vi.fn(), vi.fn()];
+  const leader = await origin.tab({ send: server.send, onDiscard: inLeader });
+  await (await origin.tab({ send: server.send, onDiscard: inEditor })).mutate("k", "invalid");
+  await Promise.all([
+    reason === "logout" ? leader.logout() : server.reconnect(origin),
+    origin.settle(),
+  ]);
+  await origin.advance(1_000);
+  expect(inEditor).toHaveBeenCalledExactlyOnceWith(expect.objectContaining({ key: "k" }), reason);
+  expect(inLeader).not.toHaveBeenCalled();
+});
+
+test("leader sends a write whose broadcast was lost", async () => {
+  const [origin, server] = [new Origin(), new Server()];
+  server.isReachable = true;
+  await origin.tab({ send: server.send });
+  const editor = await origin.tab({ send: server.send });
+  await editor.mutate("k", "1");
+  await editor.close();
+  origin.messages.length = 0;
+  await origin.advance(15_000);
+  expect(server.values.get("k")).toBe("1!");
 });

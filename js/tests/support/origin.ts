@@ -5,7 +5,7 @@
 import { setMaxListeners } from "node:events";
 import { setImmediate } from "node:timers/promises";
 
-import { IDBFactory, IDBObjectStore } from "fake-indexeddb";
+import { IDBFactory, IDBKeyRange, IDBObjectStore } from "fake-indexeddb";
 import { onTestFinished, vi } from "vitest";
 
 import { type Store, type StoreOptions, createStore } from "../../src/index.js";
@@ -86,10 +86,18 @@ export class Origin {
   readonly #stores: Pick<Store<unknown>, "close">[] = [];
 
   constructor({ hasLocks = true } = {}) {
+    setMaxListeners(0);
     setMaxListeners(0, this.window);
     vi.useFakeTimers({ toFake: ["Date", "setTimeout", "clearTimeout"], now: 1_800_000_000_000 });
     vi.spyOn(Math, "random").mockReturnValue(1);
     vi.stubGlobal("indexedDB", new IDBFactory());
+    vi.stubGlobal("IDBKeyRange", IDBKeyRange);
+    const items = new Map<string, string>();
+    vi.stubGlobal("localStorage", {
+      getItem: (key: string) => items.get(key) ?? null,
+      setItem: (key: string, value: string) => items.set(key, value),
+      clear: () => items.clear(),
+    });
     vi.stubGlobal("navigator", hasLocks ? { locks: new Locks() } : {});
     vi.stubGlobal("addEventListener", this.window.addEventListener.bind(this.window));
     vi.stubGlobal("BroadcastChannel", channelClass(this.messages));
@@ -164,6 +172,16 @@ export class Origin {
   async advance(milliseconds: number): Promise<void> {
     vi.advanceTimersByTime(milliseconds);
     await this.settle();
+  }
+
+  /** Advances the time until `work` has settled. */
+  async finish<T>(work: Promise<T>): Promise<T> {
+    let isSettled = false;
+    void Promise.allSettled([work]).then(() => (isSettled = true));
+    while (!isSettled) {
+      await this.advance(250);
+    }
+    return work;
   }
 
   /** Makes every write to the database fail, until the returned function is called. */

@@ -4,6 +4,9 @@
 
 import { setImmediate } from "node:timers/promises";
 
+import { IDBObjectStore } from "fake-indexeddb";
+import { vi } from "vitest";
+
 import type { SendResult, Store, Write } from "../../src/index.js";
 import { type Connection, Origin } from "./origin.js";
 
@@ -21,6 +24,8 @@ interface Value {
 export interface Faults {
   /** The backend does not wait for the consistency token. */
   ignoresToken?: boolean;
+  /** Some requests to the database fail. */
+  breaksStorage?: boolean;
 }
 
 /** Returns the rules that were broken. */
@@ -58,10 +63,18 @@ class Simulation {
   async run(): Promise<void> {
     this.#tabs = [await this.#openTab(), await this.#openTab(), await this.#openTab()];
     for (let step = 1; step <= STEPS; step++) {
+      const fault =
+        this.#faults.breaksStorage && this.#below(10) === 0
+          ? vi.spyOn(IDBObjectStore.prototype, this.#below(2) ? "put" : "get")
+          : undefined;
+      fault?.mockImplementationOnce(() => {
+        throw new Error("disk error");
+      });
       await this.#step();
       for (let turns = this.#below(4); turns > 0; turns--) {
         await setImmediate();
       }
+      fault?.mockRestore();
       if (step % STEPS_PER_CHECK === 0) {
         await this.#check();
       }
@@ -99,8 +112,10 @@ class Simulation {
       stream?.fail();
     } else if (roll < 98) {
       const position = this.#accepted.length;
-      await tab.mutate("queued", { position });
-      this.#accepted.push(position);
+      await tab.mutate("queued", { position }).then(
+        () => this.#accepted.push(position),
+        () => this.#faults.breaksStorage || this.violations.push("a write was refused"),
+      );
     } else {
       await tab.close();
       this.#tabs[index] = await this.#openTab();
@@ -173,11 +188,6 @@ class Simulation {
   async #check(): Promise<void> {
     const newTab = await this.#openTab();
     await this.#catchUp();
-    for (const [load, { key, sent }] of this.#loads) {
-      if (this.#log.includes(key, sent)) {
-        this.#overtaken.add(load);
-      }
-    }
     for (const tab of [...this.#tabs, newTab]) {
       if (!tab.status.live || tab.status.storageError) {
         this.violations.push("a tab did not recover");
@@ -187,9 +197,19 @@ class Simulation {
         if (value && !stale && this.#log.includes(key, value.position)) {
           this.violations.push("an outdated value was fresh");
         }
-        if (this.#overtaken.has(value?.load ?? 0)) {
-          this.violations.push("an overtaken load was stored");
+        // A tab without storage cannot know of the later load.
+        if (this.#overtaken.has(value?.load ?? 0) && !(stale && this.#faults.breaksStorage)) {
+          this.violations.push("an overtaken load replaced a later one");
         }
+      }
+    }
+    for (const [load, { key, sent }] of [...this.#loads]) {
+      if (this.#log.includes(key, sent)) {
+        this.#overtaken.add(load);
+        const later = () => Promise.resolve({ position: this.#log.length });
+        await (
+          await newTab.load(key, later, { tags: [TAG_OF[key]!] })
+        ).refreshing;
       }
     }
     await newTab.close();

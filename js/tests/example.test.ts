@@ -1,4 +1,4 @@
-// Drives the example in Chromium, against three agents and their backends.
+// Drives the example in Chromium and Firefox, against three agents and their backends.
 
 import { randomUUID } from "node:crypto";
 import { setMaxListeners } from "node:events";
@@ -9,7 +9,7 @@ import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest
 import { type Peer, startCluster } from "../example/cluster.js";
 import * as Weft from "../src/index.js";
 import { Balancer } from "./support/balancer.js";
-import { TIMEOUT_MS, launch } from "./support/chromium.js";
+import { TIMEOUT_MS, launch } from "./support/browsers.js";
 
 let browser: Browser;
 let cluster: Awaited<ReturnType<typeof startCluster>>;
@@ -190,40 +190,6 @@ test("logout empties every tab and the database, and users see only their keys",
   await page.click("text=Sign in as Bob");
   await note(page).toEqual(["", "saved"]);
   expect((await context.request.get(`${balancer.url}/api/note?key=ann:todo`)).status()).toBe(404);
-});
-
-test("full quota rejects a write, and the store continues in memory", async () => {
-  const page = await context.newPage();
-  const devTools = await context.newCDPSession(page);
-  await devTools.send("Storage.overrideQuotaForOrigin", { origin: balancer.url, quotaSize: 1e6 });
-  await page.goto(balancer.url);
-  await page.click("text=Sign in as Ann");
-  await status(page).toContain("live");
-  const library = await page.evaluateHandle<typeof Weft>("import('weft-browser')");
-  const store = await library.evaluateHandle(async ({ createStore }) => {
-    const send = (): Promise<never> => Promise.reject(new Error("offline"));
-    const store = createStore({ name: "large", events: "/weft/events", send });
-    await store.init("ann");
-    return store;
-  });
-  const error = await store.evaluate((store) => {
-    // Random bytes cannot be compressed.
-    const value = Array.from({ length: 64 }, () => crypto.getRandomValues(new Uint8Array(65_536)));
-    return store.mutate("ann:large", value).catch(String);
-  });
-  expect(error).toMatch(/cannot store the write: QuotaExceededError/);
-  await expect
-    .poll(() => store.evaluate((store) => store.status))
-    .toMatchObject({
-      storage: "memory",
-      live: true,
-      pendingWrites: 0,
-    });
-  const isStale = () => store.evaluate((store) => store.peek("ann:todo")?.stale);
-  await store.evaluate((store) => store.set("ann:todo", "cached"));
-  expect(await isStale()).toBe(false);
-  await write(b, "ann:todo", "changed");
-  await expect.poll(isStale).toBe(true);
 });
 
 test("one backend serves more browsers than its agent has streams", async () => {

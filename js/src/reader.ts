@@ -1,0 +1,163 @@
+// Reads a backend's stream of invalidations, and resumes it after interruptions.
+
+import { backOff, childOf, listen, unlessAborted } from "./util.js";
+
+/** The server sends a `ping` every 15 s. After three are missing, the stream counts as lost. */
+export const SILENCE_MAX_MS = 45_000;
+/** The maximum length of an event. A server's events stay well below it. */
+const EVENT_LENGTH_MAX = 1 << 20;
+/** A stream that ends sooner than this has failed, even if it was working. */
+const RENEWAL_MIN_MS = 10_000;
+
+/** Where a stream continues. Both fields are opaque. */
+export interface Position {
+  cursor: string;
+  /** Send this in the `Weft-Token` header of requests that must see all invalidations so far. */
+  token: string;
+}
+
+/**
+ * - `invalidate`: these keys, and entries with these tags, have changed.
+ * - `reset`: anything may have changed.
+ * - `ping`: all invalidations so far have been delivered.
+ * - `lost`: invalidations may be delayed until the next `ping`.
+ */
+export type InvalidationEvent =
+  | ({ type: "invalidate"; keys: string[]; tags: string[] } & Position)
+  | ({ type: "reset" | "ping" } & Position)
+  | { type: "lost"; error: unknown };
+
+/** Settings of `watchInvalidations`. */
+export interface WatchOptions {
+  /** The position of the last event that was handled. Without it, the first event is a `reset`. */
+  cursor?: string | undefined;
+  token?: string | undefined;
+  /** Extra request headers. A function is called for each connection. */
+  headers?: HeadersInit | (() => HeadersInit | Promise<HeadersInit>);
+  /** As for `fetch`. Use `include` for cookies on another origin. */
+  credentials?: RequestCredentials;
+  /**
+   * Identifies the user, so that tabs share a connection even if their `headers` differ. Without it,
+   * they share one if their headers were equal at the start.
+   */
+  session?: string | undefined;
+  /** Stops watching. */
+  signal?: AbortSignal;
+}
+
+/**
+ * Calls `listener` for each event from `url`, and reconnects until `options.signal` is aborted.
+ *
+ * The next event waits for the promise that `listener` returns. If `listener` fails, the stream
+ * reconnects and delivers the event's invalidations again.
+ */
+export async function readStream(
+  url: string | URL,
+  listener: (event: InvalidationEvent) => unknown,
+  options: WatchOptions & { signal: AbortSignal },
+): Promise<void> {
+  let { cursor = "", token = "" } = options;
+  let failures = 0;
+
+  async function connect(connection: AbortController): Promise<void> {
+    const { signal } = connection;
+    const startedAt = Date.now();
+    let isLive = false;
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const restartTimer = (): void => {
+      clearTimeout(timer);
+      timer = setTimeout(() => connection.abort(new Error("no ping for 45 s")), SILENCE_MAX_MS);
+    };
+    listen("offline", () => connection.abort(new Error("offline")), signal);
+    try {
+      restartTimer();
+      const headers = await unlessAborted(headersOf(options), signal);
+      const own = { Accept: "text/event-stream", "Last-Event-ID": cursor, "Weft-Token": token };
+      Object.entries(own).forEach(([name, value]) => value && headers.set(name, value));
+      const { credentials = "same-origin" } = options;
+      const response = await fetch(url, { headers, credentials, signal, cache: "no-store" });
+      const { status, body } = response;
+      const type = response.headers.get("Content-Type");
+      if (status === 400 || status === 431) {
+        // The cursor of a large mesh can exceed a proxy's limit on headers.
+        cursor = token = "";
+      }
+      if (!(response.ok && body && type?.startsWith(own.Accept))) {
+        throw new Error(`${url} returned ${status} (${type}) instead of an event stream`);
+      }
+      for await (const { id, data } of readEvents(body)) {
+        signal.throwIfAborted();
+        const event = parseEvent(id, data);
+        await listener(event);
+        ({ cursor, token } = event);
+        if (event.type === "ping") {
+          restartTimer();
+          isLive = true;
+          failures = 0;
+        }
+      }
+      // The server ends a working stream every few minutes, to authorise it again.
+      if (!isLive || Date.now() - startedAt < RENEWAL_MIN_MS) {
+        throw new Error("the server closed the stream");
+      }
+    } finally {
+      clearTimeout(timer);
+      connection.abort();
+    }
+  }
+
+  while (!options.signal.aborted) {
+    try {
+      await connect(childOf(options.signal));
+    } catch (error) {
+      if (!options.signal.aborted) {
+        // Starts first, so that it sees the network return while the listener runs.
+        const wait = backOff(failures++, options.signal);
+        await Promise.allSettled([wait, (async () => await listener({ type: "lost", error }))()]);
+      }
+    }
+  }
+}
+
+export async function headersOf({ headers }: WatchOptions): Promise<Headers> {
+  return new Headers(typeof headers === "function" ? await headers() : headers);
+}
+
+/** Treats anything that this version does not understand as a reset, which is always safe. */
+function parseEvent(cursor: string, data: string): InvalidationEvent & Position {
+  const { format, type, keys, tags, token } = JSON.parse(data) as Record<string, unknown>;
+  const position = { cursor, token: typeof token === "string" ? token : "" };
+  const isTextList = (list: unknown): list is string[] =>
+    Array.isArray(list) && list.every((item) => typeof item === "string");
+  return format === 1 && type === "invalidate" && isTextList(keys) && isTextList(tags)
+    ? { type, keys, tags, ...position }
+    : { type: format === 1 && type === "ping" ? type : "reset", ...position };
+}
+
+/** Parses server-sent events. `EventSource` cannot send headers or resume after a reload. */
+async function* readEvents(
+  body: ReadableStream<Uint8Array>,
+): AsyncGenerator<{ id: string; data: string }> {
+  const reader = body.getReader();
+  const decoder = new TextDecoder();
+  let [rest, id, data] = ["", "", ""];
+  for (let chunk; !(chunk = await reader.read()).done;) {
+    // A final CR may be half of a CRLF, so it waits for the next chunk.
+    const lines = (rest + decoder.decode(chunk.value, { stream: true })).split(/\r\n|\n|\r(?!$)/);
+    rest = lines.pop() ?? "";
+    for (const line of lines) {
+      const [, field, value = ""] = /^(id|data)(?:: ?(.*))?$/s.exec(line) ?? [];
+      if (field === "id") {
+        id = value;
+      } else if (field) {
+        data += value + "\n";
+      } else if (!line && data) {
+        yield { id, data };
+        data = "";
+      }
+    }
+    if (rest.length + data.length > EVENT_LENGTH_MAX) {
+      throw new Error("an event exceeds 1 MiB");
+    }
+  }
+}
