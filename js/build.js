@@ -7,7 +7,7 @@ import { buildSync } from "esbuild";
 import { minify } from "terser";
 
 const BROTLI_BYTES_MAX = 8_000;
-/** Properties that the build renames. None may be public, stored, broadcast or used on a built-in. */
+/** Properties to rename. None may be public, stored, broadcast or used on a built-in. */
 const INTERNAL = [
   "changed|commit|count|end|entry|fallBack|fill|inOrder|isLive|lifetime|makeRoom|move|newWriteId",
   "noteChange|onChange|onMove|post|prepare|quietUntil|receive|rejoin|share|start|state|sync",

@@ -28,7 +28,7 @@ const CLIENTS_MAX = 10_000;
 /** Leaves half of the agent's streams to others. */
 const CATCH_UPS_MAX = 16;
 /**
- * Once a browser has waited this long for a catch-up, all that wait share one reset. It is below the
+ * Once a browser has waited this long for a catch-up, all waiting share one reset. It is below the
  * 2 s for which an agent waits for a token, so unreachable tokens delay a browser only once.
  */
 const WAIT_MAX_MS = 1_000;

@@ -1,4 +1,4 @@
-// Keeps the queued writes in `localStorage`, which has its own quota, while the database is rebuilt.
+// Keeps the queued writes in `localStorage` while the database is rebuilt.
 //
 // The name of the item contains the version of its format.
 

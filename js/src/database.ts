@@ -39,7 +39,7 @@ export function result<T>(request: IDBRequest): Promise<T> {
 
 /** Opens, creates or upgrades a database. It closes when another tab deletes or upgrades it. */
 export function openDatabase(name: string): Promise<IDBDatabase> {
-  return withTimeout("IndexedDB", TIMEOUT_MS, async (signal) => {
+  return withTimeout("IndexedDB", TIMEOUT_MS, async () => {
     const request = indexedDB.open(name, FORMAT);
     // A full quota admits new tables but no rows, so `writeState` moves the writes of format 1.
     request.onupgradeneeded = ({ oldVersion }) => {
@@ -50,9 +50,6 @@ export function openDatabase(name: string): Promise<IDBDatabase> {
     };
     const database = await result<IDBDatabase>(request);
     database.onversionchange = () => database.close();
-    if (signal.aborted) {
-      database.close();
-    }
     return database;
   });
 }
@@ -64,7 +61,7 @@ export function deleteDatabase(name: string): Promise<unknown> {
 }
 
 /**
- * Makes Chromium flush its log and remove obsolete files, which it does when any database is deleted.
+ * Makes Chromium flush its log and remove obsolete files, as it does when any database is deleted.
  * A deleted database frees all its space only with a flush before it, and some after it.
  */
 export async function flush(): Promise<void> {
@@ -99,6 +96,10 @@ export function transact<T>(
     });
     const tables = TABLES.map((name) => transaction.objectStore(name)) as Tables;
     const [value] = await Promise.all([body(tables), committed]).catch((error: Error) => {
+      if (isQuotaError(error)) {
+        // Firefox uses the next transaction to reclaim space, and lets it store nothing.
+        database.transaction(TABLES, "readwrite");
+      }
       // Once one request has failed, the others report only that they were aborted.
       throw transaction.error ?? error;
     });

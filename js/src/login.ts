@@ -1,4 +1,4 @@
-// Records the latest login or logout in `localStorage`, where a failure of IndexedDB cannot hide it.
+// Records the latest login or logout in `localStorage`, where an IndexedDB failure cannot hide it.
 
 import type { Login } from "./state.js";
 

@@ -37,7 +37,7 @@ export interface WatchOptions {
   /** As for `fetch`. Use `include` for cookies on another origin. */
   credentials?: RequestCredentials;
   /**
-   * Identifies the user, so that tabs share a connection even if their `headers` differ. Without it,
+   * Identifies the user, so tabs share a connection even if their `headers` differ. Without it,
    * they share one if their headers were equal at the start.
    */
   session?: string | undefined;

@@ -32,7 +32,7 @@ export type Claim<V> = [
 /**
  * Stores a new login, or without one restores the latest.
  *
- * A tab that returns from memory passes its earlier `login` and `rejoin`, which can amend the state.
+ * A tab that returns from memory passes its earlier `login` and `rejoin`, which amends the state.
  * `isFull` rebuilds the database even if the state still fits.
  */
 export async function claimSession<V>(
@@ -91,6 +91,10 @@ export async function claimSession<V>(
       // Requested within this transaction, so that no other tab accepts a write after the backup.
       void deleteDatabase(name);
       throw new DOMException("", "QuotaExceededError");
+    }
+    if (isFull) {
+      // In Firefox, the backup counts towards the same quota, but deleting rows frees space.
+      tables[0].clear();
     }
     writeState(tables, state, stored);
     return [state, foreign(state), database];

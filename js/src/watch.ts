@@ -1,6 +1,6 @@
 // Shares one event stream between tabs, since HTTP/1.1 gives a site only six connections.
 //
-// The leader broadcasts each event with the cursor that preceded it. A tab that is at another cursor
+// The leader broadcasts each event with the cursor that preceded it. A tab at another cursor
 // may have missed something, and gives its listener a `reset` first.
 
 import { inOneTab } from "./leader.js";
@@ -88,7 +88,7 @@ async function share(
   });
 }
 
-/** Identifies a stream by a 61-bit polynomial hash, since any script can list the names of locks. */
+/** Identifies a stream by a 61-bit polynomial hash, since any script can list lock names. */
 async function streamName(url: string | URL, options: WatchOptions): Promise<string> {
   const user = options.session ?? [...(await headersOf(options))];
   let hash = 0n;

@@ -5,7 +5,7 @@ import { chromium, firefox } from "playwright-core";
 /** Only a failing test waits this long, so the limit allows for a very busy machine. */
 export const TIMEOUT_MS = 90_000;
 /** vitest.config.js runs the tests that need a browser once with each. */
-const IS_FIREFOX = process.env.WEFT_BROWSER === "firefox";
+export const IS_FIREFOX = process.env.WEFT_BROWSER === "firefox";
 
 function launchOptions() {
   const variable = IS_FIREFOX ? "FIREFOX" : "CHROMIUM";
@@ -26,5 +26,10 @@ const engine = IS_FIREFOX ? firefox : chromium;
 
 export const launch = () => engine.launch(launchOptions());
 
-/** Starts a browser with a temporary profile. Chromium's other contexts keep IndexedDB in memory. */
-export const launchOnDisk = () => engine.launchPersistentContext("", launchOptions());
+/**
+ * Starts a browser with a temporary profile. Chromium's other contexts keep IndexedDB in memory.
+ *
+ * @param {Record<string, number>} firefoxUserPrefs
+ */
+export const launchOnDisk = (firefoxUserPrefs = {}) =>
+  engine.launchPersistentContext("", { ...launchOptions(), firefoxUserPrefs });

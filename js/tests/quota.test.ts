@@ -1,0 +1,64 @@
+// A full quota, in Chromium and Firefox.
+
+import type { Page } from "playwright-core";
+import { expect, onTestFinished, test } from "vitest";
+
+import { IS_FIREFOX, launch, launchOnDisk } from "./support/browsers.js";
+import { Site, statusOf } from "./support/site.js";
+
+async function startWithQuota(quotaSize: number, place = "on disk"): Promise<Site> {
+  const preferences = { "dom.quotaManager.temporaryStorage.fixedLimit": quotaSize / 1_000 };
+  const browser = place === "on disk" ? undefined : await launch();
+  onTestFinished(() => browser?.close());
+  const site = await Site.start(browser ?? { newContext: () => launchOnDisk(preferences) });
+  if (!IS_FIREFOX) {
+    const devTools = await site.context.newCDPSession(await site.open());
+    await devTools.send("Storage.overrideQuotaForOrigin", { origin: site.url, quotaSize });
+  }
+  return site;
+}
+
+/** Loads 12 MB of random bytes, which cannot be compressed. */
+function overfill(page: Page): Promise<void> {
+  return page.evaluate(async () => {
+    const loader = () => Promise.resolve(crypto.getRandomValues(new Uint8Array(60_000)));
+    for (let key = 0; key < 200; key++) {
+      await store.load(String(key), loader);
+    }
+  });
+}
+
+test.each([
+  ["this version", "on disk", ""],
+  ["fc357ba", "on disk", "fc357ba"],
+  // Playwright opens no private windows in Firefox.
+  ...(IS_FIREFOX ? [] : [["fc357ba", "in a private window", "fc357ba"]]),
+])("quota that %s filled %s evicts entries, and keeps writes", async (_, place, commit) => {
+  const site = await startWithQuota(8e6, place);
+  const before = await site.tab(commit);
+  await before.evaluate(() => store.mutate("a", "kept"));
+  await overfill(before);
+  await statusOf(before).toMatchObject({ storage: commit ? "memory" : "indexeddb" });
+  await before.close();
+  const page = await site.tab();
+  await page.evaluate(() => store.mutate("b", crypto.getRandomValues(new Uint8Array(65_000))));
+  await statusOf(page).toMatchObject({ storage: "indexeddb", pendingWrites: 2 });
+});
+
+test("value above the quota is cached in memory or rejected, and the store continues", async () => {
+  const site = await startWithQuota(1e6);
+  const page = await site.tab();
+  const large = await page.evaluateHandle(() =>
+    Array.from({ length: 64 }, () => crypto.getRandomValues(new Uint8Array(65_536))),
+  );
+  expect(await large.evaluate((value) => store.mutate("k", value).catch(String))).toMatch(
+    /cannot store the write: QuotaExceededError/,
+  );
+  await statusOf(page).toMatchObject({ storage: "indexeddb", live: true, pendingWrites: 0 });
+  await large.evaluate((value) => store.set("k", value));
+  await page.evaluate(() => store.mutate("small", "fits"));
+  const isStale = () => page.evaluate(() => store.peek("k")?.stale);
+  await expect.poll(isStale).toBe(false);
+  site.change("k");
+  await expect.poll(isStale).toBe(true);
+});
