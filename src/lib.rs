@@ -166,12 +166,15 @@ pub use crate::region::{
     Regions, Stage, Wait,
 };
 pub use crate::region_traffic::RegionTraffic;
+pub use crate::registry::KeyRequest;
 pub use crate::replicated::{
     Pages, Past, RecordId, Replicated, ReplicatedBuilder, ReplicatedError, ReplicatedMaps,
     ReplicatedMeta, ReplicatedState, ReplicatedWrite, Sibling, Snapshot, check_join, resolvers,
 };
 #[doc(hidden)]
-pub use crate::snapshot::atomic_file::replace as replace_file;
+pub use crate::snapshot::atomic_file::{
+    remove_abandoned as remove_abandoned_files, replace as replace_file,
+};
 #[cfg(feature = "json")]
 pub use crate::types::Json;
 #[cfg(feature = "postcard")]

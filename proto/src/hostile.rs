@@ -23,8 +23,8 @@ use crate::wire::packet::{self, HEADER_BYTES, Header, SenderId, VERSION};
 use crate::wire::seal::{BodyBuffer, Suite};
 use crate::wire::section::{
     self, Ack, BatchHead, Challenge, Departures, Digest, Endings, Farewell, Fragment,
-    FreshnessQuery, FreshnessReply, Heads, Keys, Kind, Listing, Pull, Pulled, Response, Section,
-    Summary, WholeBatch,
+    FreshnessQuery, FreshnessReply, Heads, KeyRequestList, Keys, Kind, Listing, Pull, Pulled,
+    Response, Section, Summary, WholeBatch,
 };
 
 /// A decoder under test, with any state that it keeps between inputs.
@@ -53,7 +53,9 @@ pub const TARGETS: &[Target] = &[
 
 /// Returns the wire number of every section kind.
 pub fn section_kinds() -> impl Iterator<Item = u8> {
-    (0..=u8::MAX).filter(|&byte| Kind::from_wire(byte).is_some() || byte == Departures::KIND)
+    (0..=u8::MAX).filter(|&byte| {
+        Kind::from_wire(byte).is_some() || [Departures::KIND, KeyRequestList::KIND].contains(&byte)
+    })
 }
 
 /// The key of the fuzzed meshes. Captured packets in the corpus are encrypted with it.
@@ -81,6 +83,7 @@ fn sections(bytes: &[u8]) {
     let Ok(origin) = packet::decode_prelude(&mut reader) else { return };
     loop {
         while Departures::is_next(&reader) && Departures::take(&mut reader).is_ok() {}
+        while KeyRequestList::is_next(&reader) && KeyRequestList::take(&mut reader).is_ok() {}
         let Ok(Some(section)) = section::next(&mut reader) else { return };
         decode_section(origin, &section);
     }

@@ -225,6 +225,12 @@ pub const DIGEST_BUSY: Duration = Duration::from_millis(200);
 /// Interval between digest requests while the mesh is idle.
 pub const DIGEST_IDLE: Duration = Duration::from_secs(1);
 
+/// The lifetime of a request for full keys. At least half of it remains when its consumer stops,
+/// which is as long as the repair log keeps records for that consumer's return.
+pub const KEY_REQUEST_LIFETIME: Duration = Duration::from_secs(2 * 60 * 60);
+/// Maximum number of namespaces with a request for full keys. A joining peer copies all of them.
+pub const KEY_REQUESTS_MAX: usize = 256;
+
 /// Maximum number of parts into which streams are divided for freshness proofs. With 1,000 peers,
 /// listing one differing part takes four packets.
 pub const PROOF_PARTS_MAX: usize = 16;

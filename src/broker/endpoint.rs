@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::connection::Connector;
 use super::envelope::{self, BODY_BYTES_MAX, Content, Group, Mailbox, Received, Recipient};
 use super::state::{Outgoing, Shared, State};
-use super::{BrokerError, DynBroker};
+use super::{BrokerError, DynBroker, witness};
 use crate::view::BrokerStatus;
 
 /// The settings of an [`Endpoint`].
@@ -20,7 +20,9 @@ pub(crate) struct EndpointConfig {
     /// Endpoints reach each other if their groups have the same name.
     pub(crate) group: String,
     pub(crate) mailbox: Mailbox,
-    /// An outgoing message that has waited this long is dropped.
+    /// Whether the endpoint starts although the broker is unreachable.
+    pub(crate) starts_during_outage: bool,
+    /// An outgoing message is dropped when it has waited this long, plus twice the latency.
     pub(crate) age_max: Duration,
     /// Called on the connection thread after a message, a returned probe or a disconnection.
     pub(crate) wake: Box<dyn Fn() + Send + Sync>,
@@ -31,8 +33,8 @@ pub(crate) struct EndpointConfig {
 /// A thread keeps the connection open until the endpoint is dropped.
 pub(crate) struct Endpoint {
     shared: Arc<Shared>,
-    /// Dropping it stops the thread.
-    _owner: mpsc::SyncSender<()>,
+    /// Dropping them stops the threads.
+    _owners: [mpsc::SyncSender<()>; 2],
 }
 
 impl fmt::Debug for Endpoint {
@@ -47,7 +49,7 @@ impl Endpoint {
     pub(crate) fn start(
         config: EndpointConfig,
     ) -> io::Result<(Self, impl Future<Output = Result<(), BrokerError>> + Send + use<>)> {
-        let EndpointConfig { broker, group, mailbox, age_max, wake } = config;
+        let EndpointConfig { broker, group, mailbox, starts_during_outage, age_max, wake } = config;
         let group = Group::new(&group);
         let channels = [Recipient::All, Recipient::One(mailbox)].map(|to| group.channel(to));
         let (address, channel) = (broker.address.clone(), channels[0].clone());
@@ -63,15 +65,23 @@ impl Endpoint {
             wake,
         });
         let (started, result) = oneshot::channel();
-        let (sender, owner) = mpsc::sync_channel(0);
-        let connector =
-            Connector { broker, shared: Arc::clone(&shared), started: Some(started), owner };
+        let [(sender, owner), (witness_sender, witness_owner)] = [0; 2].map(mpsc::sync_channel);
+        let (adapter, endpoint) = (broker.clone(), Arc::clone(&shared));
+        let check = move || witness::run(&adapter, &endpoint, &witness_owner);
+        std::thread::Builder::new().name("weft-witness".to_owned()).spawn(check)?;
+        let connector = Connector {
+            starts_during_outage,
+            broker,
+            shared: Arc::clone(&shared),
+            started: Some(started),
+            owner,
+        };
         std::thread::Builder::new().name("weft-broker".to_owned()).spawn(|| connector.run())?;
         let connected = async {
             let stopped = |_| BrokerError::unavailable("the connection's thread stopped");
             result.await.map_err(stopped)?
         };
-        Ok((Self { shared, _owner: sender }, connected))
+        Ok((Self { shared, _owners: [sender, witness_sender] }, connected))
     }
 
     pub(crate) fn mailbox(&self) -> Mailbox {
@@ -106,6 +116,11 @@ impl Endpoint {
     pub(crate) fn echoes(&self) -> (u64, bool) {
         let state = self.shared.state();
         (state.echoes, state.status.connected)
+    }
+
+    /// Returns the shortest recent round trip through the broker.
+    pub(crate) fn latency(&self) -> Duration {
+        self.shared.state().latency()
     }
 
     /// Counts a received message whose body is malformed.

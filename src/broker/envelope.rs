@@ -32,6 +32,11 @@ impl Mailbox {
         SocketAddr::new(Ipv6Addr::from(u128::from(self.0) << 64 | 1).into(), 1)
     }
 
+    /// Returns the mailbox of the connections that check this one's server.
+    pub(super) fn of_witness(self) -> Self {
+        Self::new((!self.0).to_be_bytes())
+    }
+
     /// Inverts [`addr`](Self::addr).
     pub(crate) fn from_addr(addr: SocketAddr) -> Option<Self> {
         let IpAddr::V6(ip) = addr.ip() else { return None };

@@ -13,12 +13,13 @@ mod envelope;
 mod error;
 mod session;
 mod state;
+mod witness;
 
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 
-pub(crate) use self::connection::PROBE_VALIDITY;
+pub(crate) use self::connection::confirm_probe;
 pub(crate) use self::endpoint::{Endpoint, EndpointConfig};
 pub(crate) use self::envelope::{BODY_BYTES_MAX, Mailbox, Received, Recipient};
 pub use self::error::BrokerError;
@@ -84,6 +85,9 @@ pub trait Broker: Send + Sync + 'static {
     /// Weft calls this again after it returns or panics, and cancels it if the connection stalls.
     /// Each call runs on the thread `weft-broker`, in a new single-threaded Tokio runtime, so the
     /// tasks that it spawns end with it. Its `tracing` events do not reach the application's subscriber.
+    ///
+    /// Every ten seconds, a second thread makes a brief call with another session. It checks that a
+    /// new connection still reaches the same server, so each call should open its own.
     ///
     /// # Errors
     ///

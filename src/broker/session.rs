@@ -36,6 +36,8 @@ pub(super) struct Probes {
     next_at: Instant,
     /// When the latest probe that has returned was sent.
     pub(super) echoed: Option<Instant>,
+    /// Whether this session is a witness, and has heard a probe of its endpoint.
+    pub(super) has_overheard: bool,
 }
 
 /// One connection's access to the messages of a peer or gateway. See [`Broker::run`].
@@ -56,7 +58,8 @@ impl fmt::Debug for Session {
 impl Session {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
         let now = Instant::now();
-        let probes = watch::Sender::new(Probes { next_at: now, echoed: None });
+        let probes =
+            watch::Sender::new(Probes { next_at: now, echoed: None, has_overheard: false });
         Self { shared, started_at: now, probes }
     }
 
@@ -90,12 +93,13 @@ impl Session {
     fn take_outgoing(&self, now: Instant) -> Vec<Message> {
         let mut messages = Vec::from_iter(self.take_probe(now));
         let mut state = self.shared.state();
-        let mut bytes = 0;
+        // An adapter may take messages only once per round trip.
+        let (mut bytes, age_max) = (0, self.shared.age_max + 2 * state.latency());
         while bytes < BATCH_BYTES
             && messages.len() < BATCH_MESSAGES_MAX
             && let Some(message) = state.outgoing.pop()
         {
-            if now > message.queued_at + self.shared.age_max {
+            if now > message.queued_at + age_max {
                 state.status.dropped.sent += 1;
                 continue;
             }
@@ -111,7 +115,7 @@ impl Session {
     }
 
     fn take_probe(&self, now: Instant) -> Option<Message> {
-        let Probes { next_at, echoed } = *self.probes.borrow();
+        let Probes { next_at, echoed, .. } = *self.probes.borrow();
         if now < next_at {
             return None;
         }
@@ -150,6 +154,9 @@ impl Session {
             Some((from, Content::Probe(nanos))) if from == self.shared.mailbox => {
                 drop(state);
                 self.on_echo(Duration::from_nanos(nanos));
+            }
+            Some((from, Content::Probe(_))) if from.of_witness() == self.shared.mailbox => {
+                self.probes.send_if_modified(|it| !std::mem::replace(&mut it.has_overheard, true));
             }
             _ => state.status.foreign += 1,
         }

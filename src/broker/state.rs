@@ -14,6 +14,8 @@ use crate::view::BrokerStatus;
 pub(super) const QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Charged for each queued message in addition to its bytes, which bounds their number.
 const MESSAGE_OVERHEAD: usize = 64;
+/// Timeouts grow with the latency up to this value. Beyond it, handshakes expire anyway.
+const LATENCY_MAX: Duration = Duration::from_secs(2);
 
 /// A queue of messages that is bounded in bytes.
 #[derive(Debug)]
@@ -72,6 +74,19 @@ pub(super) struct State {
     pub(super) echoes: u64,
     /// The adapter's position in each channel, which outlives its connections.
     pub(super) positions: BTreeMap<String, String>,
+    /// When the latest probe that has returned was sent.
+    pub(super) echoed: Option<Instant>,
+    /// The round trips of this connection's latest probes.
+    pub(super) round_trips: VecDeque<Duration>,
+    /// The `reconnects` count of a connection whose server the address no longer leads to.
+    pub(super) abandoned: Option<u64>,
+}
+
+impl State {
+    /// Returns the shortest recent round trip, which leaves out the queueing of a burst.
+    pub(super) fn latency(&self) -> Duration {
+        self.round_trips.iter().copied().min().unwrap_or_default().min(LATENCY_MAX)
+    }
 }
 
 pub(super) struct Shared {

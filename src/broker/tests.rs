@@ -53,8 +53,14 @@ async fn echo_forever(session: &Session) -> Result<(), BrokerError> {
 
 fn connect(broker: impl Broker, age_max: Duration) -> Result<Endpoint, BrokerError> {
     let (broker, mailbox) = (DynBroker::new(broker), Mailbox::new([1; 8]));
-    let config =
-        EndpointConfig { broker, group: "g".to_owned(), mailbox, age_max, wake: Box::new(|| {}) };
+    let config = EndpointConfig {
+        broker,
+        group: "g".to_owned(),
+        mailbox,
+        starts_during_outage: false,
+        age_max,
+        wake: Box::new(|| {}),
+    };
     let (endpoint, connected) = Endpoint::start(config).expect("a thread");
     pollster::block_on(connected).map(|()| endpoint)
 }
@@ -123,6 +129,8 @@ fn message_that_waited_too_long_is_dropped() {
     });
     let endpoint = connect(broker, Duration::ZERO).unwrap();
     endpoint.send(Recipient::All, b"late");
+    let (queued_at, age_max) = (std::time::Instant::now(), 2 * endpoint.latency());
+    wait_until("the message is too old", TIMEOUT, || queued_at.elapsed() > age_max);
     gate.send_replace(true);
     wait_until("the message is dropped", TIMEOUT, || endpoint.status().dropped.sent == 1);
 }

@@ -317,7 +317,7 @@ impl<V: Clone + Send + Sync + 'static> CacheBuilder<V> {
     /// Sets whether invalidations carry the full key instead of its 64-bit hash. Defaults to
     /// `false`.
     ///
-    /// Enable this if [watchers](crate::Mesh::watch) need to see the keys. A full repair log keeps
+    /// Consumers can [request the keys](crate::Mesh::request_keys) instead. A full repair log keeps
     /// only the hashes of long keys, so a record that arrives by repair may still lack its key.
     pub const fn full_keys(mut self, full_keys: bool) -> Self {
         self.config.full_keys = Some(full_keys);

@@ -246,7 +246,7 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
             self.keys.iter().for_each(|(hash, _)| shared.count_write(admitted, *hash, None));
         }
         let Some(slot) = self.slot.take() else { return true };
-        let record = shared.namespace.group_record(&self.keys);
+        let record = shared.namespace.group_record(&self.keys, &shared.registry.key_requests);
         self.spans.publish =
             trace::publishing(&mut self.annotation, self.cache.namespace(), record.kind);
         let keys = self.keys.iter().map(|(_, key)| &key[..]);

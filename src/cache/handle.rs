@@ -404,6 +404,7 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
             plain_read_below: AtomicUsize::new(plain_read_below),
             rules,
             registered_at,
+            saved_files: Default::default(),
             shares_loads: AtomicBool::new(false),
             unqueued_changes: AtomicUsize::new(0),
             unshared_invalidation_at: CachePadded::default(),
@@ -515,6 +516,10 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
 
     fn end_leases(&self) {
         self.store.end_leases();
+    }
+
+    fn void_snapshots(&self) {
+        self.saved_files.void();
     }
 
     fn tags_of(&self, hash: KeyHash, key: &[u8]) -> Option<Vec<u32>> {

@@ -10,6 +10,7 @@ use weft_proto::id::KeyHash;
 use super::Shared;
 use super::answer::{Answer, FillMode, Load};
 use super::handle::Cache;
+use crate::registry::AnyCache as _;
 use crate::trace::LoadTrace;
 use crate::types::LoadError;
 
@@ -82,8 +83,26 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         if let Some(found) = shared.store.with(hash, key, |entry| entry.value().clone()) {
             return Ok(found);
         }
+        self.load_with_old_tags(hash, key, loader).await
+    }
+
+    /// Runs a loader that cannot set tags. Its value takes those of the stale entry, if there is one.
+    async fn load_with_old_tags<F, L, E>(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        loader: F,
+    ) -> Result<V, LoadError<E>>
+    where
+        F: FnOnce() -> L + Send + 'static,
+        L: Future<Output = Result<V, E>> + Send + 'static,
+        E: Send + Sync + 'static,
+    {
+        let tags = self.shared.tags_of(hash, key).filter(|tags| !tags.is_empty());
+        let mode = tags.map_or_else(FillMode::default, |tags| FillMode::Renewed(tags.into(), None));
+        let load = move || loader().map_ok(|value| Answer { value, mode }.into_load_result());
         let trace = LoadTrace::current(self.namespace());
-        Ok(flight::load(shared, hash, key, move || trace.run(loader)).await?)
+        Ok(flight::load(&self.shared, hash, key, move || trace.run(load)).await?)
     }
 }
 
@@ -174,7 +193,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// If the load fails, the first caller gets the error and the next caller retries. Only the
     /// first caller drives the load: if it stops polling its future, the others keep getting the
-    /// old value. The reloaded entry has no tags, even if the stale entry had some.
+    /// old value. The reloaded entry keeps the tags, dependencies and lease of the stale one.
     ///
     /// # Examples
     ///
@@ -219,8 +238,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             }
             return Ok(found);
         }
-        let trace = LoadTrace::current(self.namespace());
-        let value = flight::load(shared, hash, key, move || trace.run(loader)).await?;
+        let value = self.load_with_old_tags(hash, key, loader).await?;
         Ok(Loaded { value, stale: None })
     }
 }

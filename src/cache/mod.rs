@@ -19,6 +19,7 @@ mod read_your_writes;
 mod reads;
 mod refusals;
 mod reservation;
+mod saved_files;
 mod scan;
 mod state;
 mod strategy;
@@ -96,6 +97,7 @@ pub(crate) struct Shared<V: Clone + Send + Sync + 'static> {
     pub(crate) rules: Arc<Rules>,
     /// A time by which the cache was in the registry, in nanoseconds since system boot.
     registered_at: OnceLock<u64>,
+    saved_files: saved_files::SavedFiles,
     /// Whether the cache uses cluster-wide single-flight (`once_per_cluster`).
     pub(crate) shares_loads: AtomicBool,
     /// The number of changes that have been applied locally but not yet queued for publishing.

@@ -20,6 +20,7 @@ use weft_proto::wire::bytes::{Reader, Write as _};
 
 use super::Shared;
 use super::handle::Cache;
+use super::saved_files::SavedFiles;
 use crate::log;
 use crate::mailbox::Request;
 use crate::registry::{Resumption, State};
@@ -140,6 +141,9 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// It skips entries that are attached to a lease, have a [local](crate::Policy::local) policy,
     /// are larger than 8 MiB, or cannot be encoded by `codec`.
     ///
+    /// The next [local](crate::Invalidate::local) invalidation removes the file, because no peer
+    /// could replay it. If one overlaps this call, the result is 0 and there is no file.
+    ///
     /// # Errors
     ///
     /// - [`NotConnected`](io::ErrorKind::NotConnected) if this peer has not joined the mesh yet.
@@ -160,7 +164,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
         // The codec may differ: after a change of codec, the cache's previous file is useless.
         blocks::check_replaceable(path, &FORMAT, hasher, &self.shared.owner(), |_, _| Ok(()))?;
         atomic_file::remove_abandoned(path, FORMAT.magic);
-        atomic_file::replace(path, |file| {
+        let epoch = self.shared.saved_files.track(path);
+        let saved = atomic_file::replace(path, |file| {
             let saved = self.shared.save(file, codec, &positions)?;
             // Leaving empties the cache, so keep the previous snapshot if the two overlapped.
             if self.shared.is_stopped() {
@@ -168,7 +173,8 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             } else {
                 Ok(saved)
             }
-        })
+        })?;
+        Ok(if self.shared.saved_files.remove_if_outdated(path, epoch) { 0 } else { saved })
     }
 
     /// Restores the entries that an earlier process [saved](Self::save_to), except those that have
@@ -206,8 +212,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     ///
     /// Invalidations from a peer that is currently unreachable take effect only when it returns, as
     /// for any cache. With [`HorizonPolicy::Strict`](crate::HorizonPolicy::Strict), the restore
-    /// waits for them. Entries removed with [`Invalidate::local`](crate::Invalidate::local) after
-    /// the save are restored.
+    /// waits for them.
     ///
     /// # Errors
     ///
@@ -388,6 +393,9 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         let mut blocks = Blocks::open(path, &FORMAT, self.publisher.hasher())?;
         let header = Header::read(&mut blocks)?;
         self.owner().check(&blocks.trailer()?)?;
+        // The open file stays readable, and the fence keeps this process from restoring too much.
+        self.saved_files.track(path);
+        self.saved_files.remove_if_outdated(path, SavedFiles::INHERITED);
         if header.codec != codec.name().as_bytes() {
             let (saved_name, expected_name) =
                 (String::from_utf8_lossy(&header.codec), codec.name());

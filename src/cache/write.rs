@@ -395,7 +395,10 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         let kind = if self.cascade { RecordKind::Cascade } else { RecordKind::Key };
         let record = match push {
             Some(payload) => shared.namespace.push_record(*hash, payload),
-            None => Outgoing { kind, ..shared.namespace.record(*hash, key) },
+            None => Outgoing {
+                kind,
+                ..shared.namespace.record(*hash, key, &shared.registry.key_requests)
+            },
         };
         let namespace = shared.namespace.name.as_str();
         self.spans.publish = trace::publishing(&mut self.annotation, namespace, record.kind);

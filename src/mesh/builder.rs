@@ -74,6 +74,7 @@ pub struct MeshBuilder {
     min_members: usize,
     multicast: Option<Multicast>,
     broker: Option<DynBroker>,
+    starts_during_outage: bool,
     region: String,
     separate_regions: bool,
     scopes: Vec<Scope>,
@@ -123,6 +124,7 @@ impl MeshBuilder {
             min_members: 1,
             multicast: None,
             broker: None,
+            starts_during_outage: false,
             region: String::new(),
             separate_regions: false,
             scopes: Vec::new(),
@@ -245,6 +247,17 @@ impl MeshBuilder {
     #[must_use]
     pub fn broker(mut self, broker: impl Broker) -> Self {
         self.broker = Some(DynBroker::new(broker));
+        self
+    }
+
+    /// Lets [`start`](Self::start) succeed while the [broker](Self::broker) is unreachable. Disabled
+    /// by default. A rejected password or certificate is still an error.
+    ///
+    /// Until it has reached the broker, the peer is not [ready](Mesh::ready), serves no replicated
+    /// values, and reports the cause in its status.
+    #[must_use]
+    pub const fn start_during_outage(mut self, start: bool) -> Self {
+        self.starts_during_outage = start;
         self
     }
 
@@ -810,6 +823,7 @@ impl MeshBuilder {
             seeds: seeds?,
             multicast: self.multicast,
             broker: self.broker,
+            starts_during_outage: self.starts_during_outage,
             min_members: self.min_members,
             capacities: Capacities {
                 queue_records: check_range("queue_capacity", self.queue_capacity, 16, 1 << 24)?,

@@ -20,7 +20,7 @@ use weft_cache::sync::woken;
 use weft_proto::clock::vector::VectorClock;
 use weft_proto::event::NodeConfig;
 pub use weft_proto::id::InvalidName;
-use weft_proto::id::{Boot, ClusterName, KeyHasher, PeerName};
+use weft_proto::id::{Boot, ClusterName, KeyHasher, Namespace, PeerName};
 pub use weft_proto::key::{Key, KeyError, KeyId};
 pub use weft_proto::node::KeyRefusal;
 pub use weft_proto::wire::seal::Suite;
@@ -45,7 +45,7 @@ use crate::ops::{
     query_acks,
 };
 use crate::publish::{FeedQueue, Membership, Publisher};
-use crate::registry::Registry;
+use crate::registry::{KeyRequest, Registry};
 use crate::replicated::{ReplicaTable, ReplicatedBuilder, ReplicatedState};
 pub use crate::run::{Multicast, StartError};
 use crate::runtime::Runtime;
@@ -740,7 +740,26 @@ impl Mesh {
     #[doc(alias = "subscribe")]
     pub async fn watch(&self, filter: WatchFilter) -> Watch {
         let (channel, membership) = self.watchers();
-        Watch::start(channel, filter, &self.inner.hasher).await.with_membership(membership)
+        let request = filter.needs_keys_of().and_then(|name| self.request_keys(name).ok());
+        let watch = Watch::start(channel, filter, &self.inner.hasher).await;
+        watch.with_membership(Some(Arc::new((membership, request))))
+    }
+
+    /// Makes every writer of `namespace` publish its keys, which records otherwise carry only as
+    /// hashes. Sinks and watches with a [prefix](WatchFilter::prefix) or pattern do this themselves.
+    ///
+    /// The request applies to this peer at once, and to the other peers and linked regions when it
+    /// reaches them. It lasts for one to two hours after the result is dropped, so that a consumer
+    /// can restart. [`Status::requested_keys`] lists the requests that a peer knows.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if `namespace` is not a valid name.
+    #[doc(alias = "full_keys")]
+    pub fn request_keys(&self, namespace: &str) -> Result<KeyRequest, InvalidName> {
+        let request = self.inner.registry.key_requests.hold(Namespace::new(namespace)?);
+        self.inner.publisher.wake();
+        Ok(request)
     }
 
     /// Subscribes to all records from now on, as unfiltered batches in the order they are applied.

@@ -25,9 +25,7 @@ impl Plan {
     /// Returns the mesh of a peer that has been assembled from this plan.
     pub(crate) fn into_mesh(self, running: Running) -> Mesh {
         let Self { settings, replicas, cluster, profile, health_rules } = self;
-        let expects_peers =
-            !settings.seeds.is_empty() || settings.multicast.is_some() || settings.broker.is_some();
-        let readiness = Readiness::new(expects_peers, settings.min_members);
+        let readiness = Readiness::new(settings.expects_peers(), settings.min_members);
         let mesh = Mesh::from_parts(Some(running), replicas, cluster, profile, readiness);
         *mesh.inner.source.health_rules() = health_rules;
         mesh

@@ -180,7 +180,9 @@ impl Readiness {
         } else {
             "waiting to learn which records the other peers have".to_owned()
         };
-        let not_joined = status.shut_out.as_deref().unwrap_or("no other peer has responded yet");
+        let outage = status.broker.as_ref().and_then(|broker| broker.error.as_deref());
+        let not_joined =
+            outage.or(status.shut_out.as_deref()).unwrap_or("no other peer has responded yet");
         let mut gates = vec![
             Gate::new("joined", joined, not_joined),
             Gate::new("caught-up", caught_up, &not_caught_up),

@@ -88,6 +88,7 @@ fn apply_locally(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
             let hashes: Vec<u64> = std::iter::once(hash.0).chain(others).collect();
             cache.receive(&hashes, if soft { KeyRemoval::Soft } else { KeyRemoval::Atomic });
         }
+        RecordKind::Namespace => cache.apply_all(note.as_deref()),
         RecordKind::Cascade => cache.apply_as(soft, Invalidation::Cascade(*hash)),
         RecordKind::Value => {
             let value = text.as_deref().and_then(ValueRecord::read);

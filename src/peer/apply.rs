@@ -117,7 +117,7 @@ impl Peer {
                             keys.for_each(|hash| cache.apply_as(soft, Invalidation::Cascade(hash)));
                         }
                         (RecordKind::Namespace, _) | (_, Records::Hashes(_)) => {
-                            cache.apply_as(soft, Invalidation::ALL);
+                            cache.apply_all(note.as_ref());
                         }
                         (_, Records::Texts(texts)) => {
                             let texts = texts.iter();

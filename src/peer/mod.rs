@@ -31,7 +31,7 @@ use crate::bugs::{Bug, Bugs};
 use crate::extension::{ExtensionService, ExtensionTable};
 use crate::mailbox::KnownMember;
 use crate::publish::{PublishQueue, WRITE_DRAIN_TIMEOUT};
-use crate::registry::{Discovery, Registry};
+use crate::registry::{Discovery, KeyRequestExchange, Registry};
 use crate::replicated::{Published, ReplicaService, ReplicaTable};
 use crate::rpc::serve_tokens;
 
@@ -96,6 +96,7 @@ pub(crate) struct Peer {
     /// The number of keys taken from the publish queue in the last iteration.
     pub(crate) dequeued: usize,
     discovery: Discovery,
+    key_requests: KeyRequestExchange,
     pub(crate) traced_keys: TracedKeys,
     /// Whether the membership changed since the member list was last published to the mailbox.
     members_changed: bool,
@@ -126,6 +127,7 @@ impl Peer {
             is_gathering: false,
             dequeued: 0,
             discovery: Discovery::default(),
+            key_requests: KeyRequestExchange::default(),
             traced_keys: TracedKeys::default(),
             node,
             registry,
@@ -156,6 +158,7 @@ impl Peer {
         self.extensions.begin_iteration(&mut self.replicas, &self.node, now.at);
         self.traced_keys.begin_iteration(&mut self.node, &self.registry);
         self.receive(now, driver);
+        self.key_requests.update(&mut self.node, &self.registry.key_requests, now);
         if self.extensions.is_publishing(&self.replicas) {
             self.publish_with_extensions(now, driver);
         } else {

@@ -128,7 +128,16 @@ impl Frames {
 
     /// Encodes a frame and appends it to the buffer.
     pub(super) fn push(&mut self, frame: &Frame<'_>) -> io::Result<()> {
-        let bytes = postcard::to_allocvec(frame).map_err(io::Error::other)?;
+        self.push_with(frame, &())
+    }
+
+    /// Like [`push`](Self::push), with a trailer that earlier releases ignore.
+    pub(super) fn push_with(
+        &mut self,
+        frame: &Frame<'_>,
+        trailer: &impl Serialize,
+    ) -> io::Result<()> {
+        let bytes = postcard::to_allocvec(&(frame, trailer)).map_err(io::Error::other)?;
         codec().encode(Bytes::from(bytes), &mut self.0)
     }
 }

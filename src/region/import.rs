@@ -28,7 +28,7 @@ use super::{CarriedNamespaces, is_invalidation};
 use crate::bugs::{Bug, Bugs};
 use crate::ops::forward;
 use crate::publish::{Outgoing, Publisher};
-use crate::registry::Registry;
+use crate::registry::{REGION_FLUSH_REASON, Registry};
 use crate::replicated::{ReplicaTable, ReplicatedError, Residency, is_up_to_date};
 use crate::rpc::has_reached;
 use crate::types::{ConsistencyToken, PublishError};
@@ -44,8 +44,6 @@ const CONCURRENT_REQUESTS_MAX: usize = 128;
 /// The only target of records in transit, so that no peer of this region invalidates anything
 /// (W-10).
 const TRANSIT_TARGET: PeerId = PeerId(0);
-/// The reason attached to flushes that replace missing records.
-const FLUSH_REASON: &str = "records from a remote region are no longer available";
 
 fn outgoing(namespace: &Namespace, kind: RecordKind, note: &Arc<Note>) -> Outgoing {
     Outgoing {
@@ -180,7 +178,7 @@ impl RecordDecoder<'_> {
         let relayed =
             self.from.relayed.iter().map(|other| (other, Some([neighbour.clone()].into())));
         for (region, via) in relayed.chain([(neighbour, None)]) {
-            let note = Note { reason: Some(FLUSH_REASON.into()), ..self.note(region, via) };
+            let note = Note { reason: Some(REGION_FLUSH_REASON.into()), ..self.note(region, via) };
             let note = Arc::new(note);
             let carried = names.iter().filter(|name| self.carried.contains(name));
             let names = carried.filter_map(|name| Namespace::new(name).ok());

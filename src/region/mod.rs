@@ -41,6 +41,7 @@ pub(crate) mod gateway;
 mod immediate;
 mod import;
 mod key;
+mod key_requests;
 mod operation;
 mod pipe;
 mod port;

@@ -60,12 +60,17 @@ impl Slot {
 
 impl Port {
     /// Connects to the broker. The gateways of all regions of `cluster` share one group.
-    pub(super) async fn connect(broker: DynBroker, cluster: &str) -> Result<Self, BrokerError> {
+    pub(super) async fn connect(
+        broker: DynBroker,
+        cluster: &str,
+        starts_during_outage: bool,
+    ) -> Result<Self, BrokerError> {
         let has_incoming = Arc::new(Notify::new());
         let notify = Arc::clone(&has_incoming);
         let config = EndpointConfig {
             broker,
             group: format!("regions {cluster}"),
+            starts_during_outage,
             mailbox: Mailbox::new(
                 getrandom::u64().map_err(BrokerError::unavailable)?.to_be_bytes(),
             ),

@@ -8,9 +8,11 @@ use weft_cache::{CacheStats, KeyRemoval, LeaseRefused, Pattern};
 use weft_proto::id::KeyHash;
 use weft_proto::shards::ShardSet;
 use weft_proto::wire::lease::LeaseRecord;
+use weft_proto::wire::note::Note;
 use weft_proto::wire::push::PushRecord;
 use weft_proto::wire::record::RecordKind;
 
+use super::REGION_FLUSH_REASON;
 use super::auditable::Auditable;
 use crate::types::Figure;
 
@@ -64,6 +66,9 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     -> Result<Duration, LeaseRefused>;
     /// Ends all leases. See `Store::end_leases`.
     fn end_leases(&self);
+
+    /// Removes the snapshot files that a local invalidation has outdated.
+    fn void_snapshots(&self);
     /// Returns the tags of a key's entry, if it has one. This does not count as a read.
     fn tags_of(&self, hash: KeyHash, key: &[u8]) -> Option<Vec<u32>>;
     /// Returns `true` if single-key writes of `key` are published.
@@ -86,6 +91,17 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
 }
 
 impl dyn AnyCache {
+    /// Applies a record that invalidates the whole namespace.
+    pub(crate) fn apply_all(&self, note: Option<&Note>) {
+        // A gateway's flush stands for lost records, which may have revoked leases.
+        if note.is_some_and(|it| {
+            it.region.is_some() && it.reason.as_deref() == Some(REGION_FLUSH_REASON)
+        }) {
+            self.end_leases();
+        }
+        self.apply_as(note.is_some_and(|note| note.soft), Invalidation::ALL);
+    }
+
     /// Applies an invalidation, soft or hard.
     pub(crate) fn apply_as(&self, soft: bool, invalidation: Invalidation<'_>) {
         if soft {

@@ -16,6 +16,7 @@ mod auditable;
 mod discovery;
 mod housekeeper;
 pub(crate) mod inherited;
+mod key_requests;
 mod key_traces;
 mod namespace;
 mod resumption;
@@ -44,6 +45,8 @@ use self::discovery::Discovered;
 pub(crate) use self::discovery::Discovery;
 use self::housekeeper::Housekeeper;
 use self::inherited::InheritedCaches;
+pub use self::key_requests::KeyRequest;
+pub(crate) use self::key_requests::{KeyRequestExchange, KeyRequests};
 pub(crate) use self::namespace::NamespaceRef;
 pub(crate) use self::resumption::{Resumption, State};
 use crate::key_trace::KeyTraces;
@@ -53,6 +56,9 @@ use crate::rpc::Handlers;
 use crate::runtime::Runtime;
 use crate::types::{CacheError, Figure, MeshTiers, NAMESPACES_MAX, NamespaceError, Scopes};
 
+/// The reason of a flush that replaces lost records of another region. Peers recognise the flush by
+/// this text, so it must not change.
+pub(crate) const REGION_FLUSH_REASON: &str = "records from a remote region are no longer available";
 /// A housekeeping delay beyond this suggests that the thread has exited.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Delays beyond this raise a warning. The background threads' own work is always much shorter.
@@ -90,6 +96,7 @@ pub(crate) struct Registry {
     pub(crate) scopes: Scopes,
     pub(crate) tiers: MeshTiers,
     pub(crate) key_traces: KeyTraces,
+    pub(crate) key_requests: Arc<KeyRequests>,
     /// Whether the member list may be incomplete.
     pub(crate) discovered: ArcSwap<Discovered>,
     /// The text of the finding `alone`, while this peer has it.
@@ -128,6 +135,7 @@ impl Registry {
             scopes: Scopes::default(),
             tiers: MeshTiers::default(),
             key_traces: KeyTraces::new(),
+            key_requests: Arc::default(),
             discovered: ArcSwap::default(),
             isolation: ArcSwapOption::empty(),
             strong_problem: ArcSwapOption::empty(),

@@ -3,6 +3,7 @@
 use weft_proto::id::{KeyHash, Namespace};
 use weft_proto::wire::record::RecordKind;
 
+use super::KeyRequests;
 use crate::publish::Outgoing;
 use crate::types::{GroupKey, NamespaceError};
 
@@ -10,7 +11,7 @@ use crate::types::{GroupKey, NamespaceError};
 #[derive(Clone, Debug)]
 pub(crate) struct NamespaceRef {
     pub(crate) name: Namespace,
-    /// Whether its records carry keys, not just hashes.
+    /// Whether its records carry keys even if no consumer requests them.
     carries_keys: bool,
     /// Whether the namespace's cache is local to this process.
     pub(crate) is_local: bool,
@@ -27,25 +28,23 @@ impl NamespaceRef {
     }
 
     /// Returns the record that invalidates a key.
-    pub(crate) fn record(&self, hash: KeyHash, key: &[u8]) -> Outgoing {
-        let (kind, namespace, text) = (RecordKind::Key, self.name.clone(), self.text(key));
-        Outgoing { kind, namespace, hash, text, note: None, others: Box::default(), change: None }
+    pub(crate) fn record(&self, hash: KeyHash, key: &[u8], requests: &KeyRequests) -> Outgoing {
+        let text = (self.carries_keys || requests.covers(&self.name)).then_some(key);
+        Outgoing { hash, ..self.broad_record(RecordKind::Key, text) }
     }
 
     /// Returns the record that carries a key's new value.
     pub(crate) fn push_record(&self, hash: KeyHash, text: Vec<u8>) -> Outgoing {
-        Outgoing { kind: RecordKind::Push, text: Some(text.into()), ..self.record(hash, &[]) }
+        Outgoing { hash, text: Some(text.into()), ..self.broad_record(RecordKind::Push, None) }
     }
 
     /// Returns the record that invalidates a non-empty group of keys.
-    pub(crate) fn group_record(&self, keys: &[GroupKey]) -> Outgoing {
+    pub(crate) fn group_record(&self, keys: &[GroupKey], requests: &KeyRequests) -> Outgoing {
         let (first, others) = keys.split_first().expect("invariant: a group has keys");
-        let others = others.iter().map(|(hash, key)| (*hash, self.text(key))).collect();
-        Outgoing { others, ..self.record(first.0, &first.1) }
-    }
-
-    fn text(&self, key: &[u8]) -> Option<Box<[u8]>> {
-        self.carries_keys.then(|| key.into())
+        let first = self.record(first.0, &first.1, requests);
+        // A group is one run, so all of its records have keys or none has.
+        let text = |key: &[u8]| first.text.is_some().then(|| key.into());
+        Outgoing { others: others.iter().map(|(hash, key)| (*hash, text(key))).collect(), ..first }
     }
 
     /// Returns a record that applies to the entries that `text` selects, or to the whole namespace.

@@ -36,12 +36,24 @@ pub(crate) struct Admission {
     answered_since: Option<Instant>,
     /// Whether a peer with another key was already sending to this address at the start.
     is_expected: bool,
+    /// Whether this peer started during an outage of its broker that has not ended.
+    awaits_broker: bool,
 }
 
 impl Admission {
     /// Returns when the event loop first ran.
     pub(super) fn started_at(&mut self, now: Instant) -> Instant {
         *self.started_at.get_or_insert(now)
+    }
+
+    /// Sets whether the broker has yet to be reached. Returns `true` if it has been out of reach
+    /// until `now`, which then counts as the start.
+    pub(crate) fn set_awaits_broker(&mut self, awaits: bool, now: Instant) -> bool {
+        let was_cut_off = std::mem::replace(&mut self.awaits_broker, awaits) || awaits;
+        if was_cut_off {
+            self.started_at = Some(now);
+        }
+        was_cut_off
     }
 
     /// Returns why this peer must not serve, with the remedy.
@@ -71,6 +83,9 @@ impl Admission {
 
     /// Returns the evidence that other peers exist but do not admit this one.
     fn exclusion(&mut self, node: &Node, now: Now) -> Option<String> {
+        if self.awaits_broker {
+            return Some("it has not reached its broker; see this peer's status".to_owned());
+        }
         let is_seed = |from: &SocketAddr| self.seeds.contains(from);
         let other_key = node.refused_key(now).map(|(from, _)| from);
         if let Some(from) = other_key.filter(|from| self.is_expected || is_seed(from)) {

@@ -128,12 +128,12 @@ impl BatchWriter {
         }
         let mut count = self.next_value - first;
         while self.next_value == self.batch.values.len()
-            && let Some(slot) = self.batch.messages.get(self.next_message)
+            && let Some((kind, slot)) = self.batch.messages.get(self.next_message)
             && can_continue(node, count)
         {
             let (name, text) =
                 (namespaces[slot.namespace].name(), &self.batch.texts[slot.text.clone()]);
-            node.publish_more(now, &record(RecordKind::Message, name, text));
+            node.publish_more(now, &record(*kind, name, text));
             self.next_message += 1;
             count += 1;
         }

@@ -17,12 +17,6 @@ pub(crate) const ENTRY_BYTES: usize = 120;
 /// The size of the writer ID, which follows the field in a share ID.
 pub(super) const WRITER_BYTES: usize = size_of::<u64>();
 
-/// The tag of entries that only an [extension](crate::extension) can interpret.
-///
-/// [`Replicated::get`](crate::Replicated::get) fails for such an entry, and
-/// [`Replicated::scan`](crate::Replicated::scan) skips it.
-pub const HIDDEN_TAG: &[u8] = b"\0hidden";
-
 /// Allocators round sizes up to a multiple of this, so padding an entry to one costs no memory.
 pub(super) const SIZE_STEP: usize = 16;
 /// The size of the reference count, the header and the length that precede an entry's content.

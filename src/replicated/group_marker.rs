@@ -4,7 +4,7 @@
 
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
-const KEY_PREFIX: &[u8] = b"\0weft.group";
+use crate::types::GROUP_MARKER_PREFIX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GroupMarker {
@@ -19,8 +19,8 @@ impl GroupMarker {
     /// Returns the key to delete.
     pub(super) fn key(self) -> Vec<u8> {
         match self {
-            Self::Begin => KEY_PREFIX.to_vec(),
-            Self::End { count } => [KEY_PREFIX, &count.to_le_bytes()].concat(),
+            Self::Begin => GROUP_MARKER_PREFIX.to_vec(),
+            Self::End { count } => [GROUP_MARKER_PREFIX, &count.to_le_bytes()].concat(),
         }
     }
 
@@ -30,7 +30,7 @@ impl GroupMarker {
         if !matches!(record.change, ValueChange::Delete) || record.of.is_some() {
             return None;
         }
-        match record.key.strip_prefix(KEY_PREFIX)? {
+        match record.key.strip_prefix(GROUP_MARKER_PREFIX)? {
             [] => Some(Self::Begin),
             count => Some(Self::End { count: u64::from_le_bytes(count.try_into().ok()?) }),
         }

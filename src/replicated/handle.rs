@@ -12,7 +12,7 @@ use futures_util::future::try_join_all;
 use super::batch::Batch;
 use super::causal::{CausalWrite, siblings_of};
 use super::causal_write::CausalChange;
-use super::entry::{Entry, HIDDEN_TAG, writer_of};
+use super::entry::{Entry, writer_of};
 use super::error::ReplicatedError;
 use super::expiry::NEVER;
 use super::history::Past;
@@ -30,6 +30,7 @@ use crate::snapshot::Owner;
 use crate::types::Codec;
 #[cfg(feature = "regions")]
 use crate::types::Figure;
+use crate::types::HIDDEN_TAG;
 
 /// The state that all clones of a handle share.
 pub(super) struct Inner<V: Clone + Send + Sync + 'static> {

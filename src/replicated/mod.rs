@@ -127,7 +127,6 @@ pub(crate) use self::cross_region::{
     may_export_to, residency, respond, with_remaining_ttl,
 };
 pub(crate) use self::entry::ENTRY_BYTES;
-pub use self::entry::HIDDEN_TAG;
 pub use self::error::ReplicatedError;
 pub use self::feed::{Change, ChangeKind, Entry};
 pub(crate) use self::feed::{Changes, Feed};

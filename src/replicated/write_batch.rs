@@ -9,6 +9,7 @@ use std::time::Duration;
 use weft_cache::TAGS_MAX;
 use weft_proto::limits;
 use weft_proto::wire::bytes::Write as _;
+use weft_proto::wire::record::RecordKind;
 use weft_proto::wire::value::{
     Tags, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX, ValueChange, ValueRecord,
 };
@@ -16,7 +17,7 @@ use weft_proto::wire::value::{
 use super::error::ReplicatedError;
 use super::group_marker::GroupMarker;
 use super::write::ttl_millis;
-use crate::types::{PublishError, check_tag};
+use crate::types::{PublishError, check_key, check_tag};
 
 /// The maximum combined size of the key and the message in [`WriteBatch::publish`].
 pub const PUBLISH_BYTES_MAX: usize = limits::KEY_BYTES_MAX - size_of::<u16>();
@@ -54,7 +55,8 @@ pub struct WriteBatch {
     /// The texts of all records.
     pub(super) texts: Vec<u8>,
     pub(super) values: Vec<Slot>,
-    pub(super) messages: Vec<Slot>,
+    /// The messages and invalidations, which follow the values.
+    pub(super) messages: Vec<(RecordKind, Slot)>,
     pub(super) has_kept_versions: bool,
     pub(super) read_point: Option<ReadPoint>,
     pub(super) is_discardable: bool,
@@ -159,7 +161,27 @@ impl WriteBatch {
         self.texts.put_u16(key_len.ok_or(PublishError::MessageTooLong { len, max })?);
         self.texts.extend_from_slice(key);
         self.texts.extend_from_slice(message);
-        self.messages.push(Slot::new(namespace, start..self.texts.len()));
+        self.messages.push((RecordKind::Message, Slot::new(namespace, start..self.texts.len())));
+        Ok(())
+    }
+
+    /// Tells watchers and sinks that `key` has changed, after all writes of the batch. Replicas keep
+    /// their values.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the key is too long.
+    pub fn invalidate(&mut self, namespace: usize, key: &[u8]) -> Result<(), PublishError> {
+        check_key(key)?;
+        let is_repeat = self.messages.last().is_some_and(|(kind, last)| {
+            (*kind, last.namespace) == (RecordKind::Key, namespace)
+                && self.texts[last.text.clone()] == *key
+        });
+        if !is_repeat {
+            let start = self.texts.len();
+            self.texts.extend_from_slice(key);
+            self.messages.push((RecordKind::Key, Slot::new(namespace, start..self.texts.len())));
+        }
         Ok(())
     }
 
@@ -208,7 +230,7 @@ impl WriteBatch {
     /// Returns `true` if the batch has no writes and no messages.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.texts.is_empty()
+        self.values.is_empty() && self.messages.is_empty()
     }
 
     /// Returns the encoded size of the writes and messages.
@@ -258,7 +280,10 @@ impl WriteBatch {
 
     /// Returns whether all namespace numbers are below `count`.
     pub(crate) fn is_within(&self, count: usize) -> bool {
-        self.values.iter().chain(&self.messages).all(|slot| slot.namespace < count)
+        self.values
+            .iter()
+            .chain(self.messages.iter().map(|(_, slot)| slot))
+            .all(|slot| slot.namespace < count)
     }
 }
 

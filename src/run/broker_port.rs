@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use weft_proto::event::Via;
-use weft_proto::id::ClusterName;
 use weft_proto::node::{Destination, Node};
+use weft_proto::time::Instant;
 
-use super::{StartError, now, random_bytes};
+use super::{Settings, StartError, now, random_bytes};
 use crate::broker::{
-    BODY_BYTES_MAX, DynBroker, Endpoint, EndpointConfig, Mailbox, PROBE_VALIDITY, Received,
-    Recipient,
+    BODY_BYTES_MAX, DynBroker, Endpoint, EndpointConfig, Mailbox, Received, Recipient,
+    confirm_probe,
 };
 use crate::net::Waker;
 use crate::view::{BrokerStatus, Metrics, Traffic};
@@ -46,20 +46,23 @@ pub(super) struct BrokerPort {
     has_more: bool,
     echoes: u64,
     is_connected: bool,
+    /// When a packet last arrived from another peer.
+    pub(super) heard_at: Option<Instant>,
     packets: Traffic,
 }
 
 impl BrokerPort {
-    /// Blocks until the broker is connected.
+    /// Blocks until the first connection has succeeded or failed.
     pub(super) fn connect(
         broker: DynBroker,
-        cluster: &ClusterName,
+        settings: &Settings,
         waker: Arc<Waker>,
     ) -> Result<Self, StartError> {
         let (address, is_local) = (broker.address.clone(), broker.is_local);
         let config = EndpointConfig {
             broker,
-            group: format!("mesh {cluster}"),
+            group: format!("mesh {}", settings.node.cluster),
+            starts_during_outage: settings.starts_during_outage,
             mailbox: Mailbox::new(random_bytes()?),
             age_max: AGE_MAX,
             wake: Box::new(move || waker.wake()),
@@ -74,6 +77,7 @@ impl BrokerPort {
             has_more: false,
             echoes: 0,
             is_connected: true,
+            heard_at: None,
             packets: Traffic::default(),
         })
     }
@@ -84,6 +88,11 @@ impl BrokerPort {
 
     pub(super) const fn is_connected(&self) -> bool {
         self.is_connected
+    }
+
+    /// Returns `false` for a peer that started during an outage, until that ends.
+    pub(super) const fn has_connected(&self) -> bool {
+        self.echoes > 0
     }
 
     /// Blocks until a message arrives, `waker` is woken or `timeout` expires.
@@ -111,7 +120,10 @@ impl BrokerPort {
         let (echoes, is_connected) = self.endpoint.echoes();
         let has_echo = std::mem::replace(&mut self.echoes, echoes) != echoes;
         if has_echo {
-            node.confirm_network(now(), PROBE_VALIDITY);
+            confirm_probe(node, now(), self.endpoint.latency());
+        }
+        if !self.unread.is_empty() {
+            self.heard_at = Some(now().at);
         }
         has_echo | (std::mem::replace(&mut self.is_connected, is_connected) != is_connected)
     }

@@ -107,6 +107,7 @@ impl EventLoop {
         if let Transport::Broker(port) = &mut self.io.transport {
             let was_connected = port.is_connected();
             self.station.view_stale |= port.poll(&mut self.station.peer.node);
+            self.station.set_awaits_broker(!port.has_connected(), now().at);
             if was_connected != port.is_connected() {
                 self.station.expedite_view();
             }

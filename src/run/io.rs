@@ -61,7 +61,9 @@ impl Driver for Io {
 impl Surroundings for Io {
     fn attachment(&self) -> Attachment {
         match self.transport.broker() {
-            Some(port) => Attachment::Broker { is_connected: port.is_connected() },
+            Some(port) => {
+                Attachment::Broker { is_connected: port.is_connected(), heard_at: port.heard_at }
+            }
             None => Attachment::Udp {
                 bound: self.transport.local_addr(),
                 has_local_multicast: self

@@ -39,6 +39,7 @@ pub(crate) struct Settings {
     pub(crate) multicast: Option<Multicast>,
     /// Replaces the sockets. `advertise`, `seeds` and `multicast` are then unset.
     pub(crate) broker: Option<DynBroker>,
+    pub(crate) starts_during_outage: bool,
     pub(crate) min_members: usize,
     pub(crate) capacities: Capacities,
     pub(crate) socket_buffer: usize,
@@ -47,6 +48,11 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Returns whether seeds, a multicast group or a broker are configured.
+    pub(crate) const fn expects_peers(&self) -> bool {
+        !self.seeds.is_empty() || self.multicast.is_some() || self.broker.is_some()
+    }
+
     /// Assembles a peer with these settings. `waker` makes its driver run an iteration.
     pub(crate) fn assemble(
         &self,
@@ -56,6 +62,9 @@ impl Settings {
         now: Now,
     ) -> (Station, Running) {
         let needs_seed = self.broker.is_none() && self.multicast.is_none();
+        if self.expects_peers() {
+            replicas.registry().key_requests.await_join();
+        }
         let shared = Shared::new(replicas, self.capacities, waker);
         let (mut station, running) = Station::new(node, shared, needs_seed, now);
         station.peer.replicas.admission.min_members = self.min_members;

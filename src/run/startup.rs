@@ -194,7 +194,7 @@ impl EventLoop {
         let mut findings = Vec::new();
         let (transport, addr, socket_buffer) = match settings.broker.clone() {
             Some(broker) => {
-                let port = BrokerPort::connect(broker, &settings.node.cluster, Arc::clone(&waker))?;
+                let port = BrokerPort::connect(broker, &settings, Arc::clone(&waker))?;
                 let addr = port.addr();
                 (Transport::Broker(Box::new(port)), addr, ANNOUNCED_BUFFER_BYTES)
             }

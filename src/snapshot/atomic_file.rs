@@ -75,7 +75,7 @@ fn sync_directory(directory: &Path) -> io::Result<()> {
 ///
 /// Those of other paths are removed only if they start with `magic`, which identifies them as
 /// Weft's.
-pub(crate) fn remove_abandoned(path: &Path, magic: &[u8]) {
+pub fn remove_abandoned(path: &Path, magic: &[u8]) {
     // If the directory is unusable, the caller's next step reports it.
     let Ok(entries) = fs::read_dir(directory_of(path)) else { return };
     for entry in entries.flatten() {

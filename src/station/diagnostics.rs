@@ -33,6 +33,8 @@ pub(crate) enum Attachment {
     },
     Broker {
         is_connected: bool,
+        /// When a packet last arrived from another peer.
+        heard_at: Option<Instant>,
     },
 }
 
@@ -44,6 +46,8 @@ pub(super) struct Diagnostics {
     findings: Vec<Finding>,
     shut_out: Option<String>,
     is_first: bool,
+    /// Since when this peer has heard others through its broker without ever joining them.
+    hearing_since: Option<Instant>,
     updated_at: Instant,
     logged_at: Option<Instant>,
 }
@@ -72,8 +76,15 @@ impl Diagnostics {
         self.updated_at = now.at;
         let timed_out = now.at >= started_at + SEED_TIMEOUT;
         let is_alone = node.live_members() == 0;
-        let has_response = node.answered(now).is_some();
         let rejections = rejections(node, now);
+        // Only peers of this cluster use its channels, and each sends a hello every few seconds.
+        let is_recent = |at| now.at < at + SEED_TIMEOUT / 2;
+        let hears_others = !node.joined()
+            && matches!(attachment, Attachment::Broker { heard_at: Some(at), .. } if is_recent(at));
+        self.hearing_since = hears_others.then(|| self.hearing_since.unwrap_or(now.at));
+        let is_unadmitted = self.hearing_since.is_some_and(|at| now.at >= at + SEED_TIMEOUT);
+        let has_response =
+            node.answered(now).is_some() || hears_others && !self.is_first && rejections.is_empty();
         // Arbitrary senders may use any key, but seeds are expected to belong to this mesh. If a
         // seed's packets are rejected, this peer is not the first member.
         self.shut_out = if !is_alone {
@@ -84,12 +95,12 @@ impl Diagnostics {
             let by_seed = rejections.iter().find(|(from, _)| self.seeds.contains(from));
             by_seed.map(|(_, finding)| finding.to_string())
         };
-        let is_cut_off = matches!(attachment, Attachment::Broker { is_connected: false });
+        let is_cut_off = matches!(attachment, Attachment::Broker { is_connected: false, .. });
         // A peer without its broker cannot become the first, but stays ready if it was.
         let can_tell = !is_cut_off || self.is_first;
         self.is_first = is_alone && timed_out && self.shut_out.is_none() && can_tell;
         let mut findings = Vec::new();
-        if is_alone && timed_out && (has_response || !self.seeds.is_empty()) {
+        if is_alone && timed_out && (has_response || is_unadmitted || !self.seeds.is_empty()) {
             let severity = if self.is_first { Severity::Warning } else { Severity::Critical };
             let warning = explain_isolation(node, now, attachment);
             findings.push(Finding::from_warning("isolated", severity, &warning));
@@ -140,8 +151,8 @@ impl Diagnostics {
 /// Explains why this peer has no live members.
 fn explain_isolation(node: &Node, now: Now, attachment: Attachment) -> String {
     let Attachment::Udp { bound, is_local_ip, .. } = attachment else {
-        return "another peer responds through the broker but does not admit this one; see its \
-                warnings"
+        return "other peers use the broker but have not admitted this one; check that all have the \
+                same key, and that a round trip through the broker takes under a second"
             .to_owned();
     };
     let own = node.config().addr;
@@ -231,6 +242,26 @@ mod tests {
     use weft_proto::time::Wall;
 
     use super::*;
+
+    #[test]
+    fn peer_that_hears_others_through_its_broker_is_not_the_first() {
+        let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
+        let now = |seconds| Now { at: at(seconds), wall: Wall::from_micros(1) };
+        let (cluster, name) = (ClusterName::new("test").unwrap(), PeerName::new("a").unwrap());
+        let config = NodeConfig::new(cluster, name, ([127, 0, 0, 1], 1).into(), Boot(1));
+        let (node, mut diagnostics) = (Node::new(config, now(1)), Diagnostics::default());
+        for (time, heard_at, expected) in [
+            (12, 11, (false, Some(Severity::Critical))),
+            (20, 11, (true, None)),
+            (30, 30, (true, None)),
+            (40, 39, (true, Some(Severity::Warning))),
+        ] {
+            let broker = Attachment::Broker { is_connected: true, heard_at: Some(at(heard_at)) };
+            diagnostics.update(&node, now(time), at(1), broker);
+            let severity = diagnostics.findings().next().map(|finding| finding.severity);
+            assert_eq!((diagnostics.is_first(), severity), expected, "at {time} s");
+        }
+    }
 
     #[test]
     fn seed_that_loops_back_to_this_peer_is_reported() {

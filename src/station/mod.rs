@@ -105,6 +105,8 @@ pub(crate) struct Station {
     name_conflict: Option<(String, Instant)>,
     diagnostics: Diagnostics,
     started_at: Instant,
+    /// Since when this peer has been able to look for others.
+    searching_since: Instant,
     confirmed: bool,
     /// The deadline for stopping. Set once the peer starts to leave.
     stop_at: Option<Instant>,
@@ -135,6 +137,7 @@ impl Station {
             name_conflict: None,
             diagnostics: Diagnostics::default(),
             started_at: now.at,
+            searching_since: now.at,
             confirmed: false,
             stop_at: None,
             key_changes: KeyChanges::default(),
@@ -239,6 +242,13 @@ impl Station {
     pub(crate) fn release(&mut self) {
         self.commands = mpsc::channel(1).1;
         (self.key_changes, self.refresh_waiters) = Default::default();
+    }
+
+    /// Sets whether the broker has yet to be reached. The search for other peers begins only then.
+    pub(crate) fn set_awaits_broker(&mut self, awaits: bool, now: Instant) {
+        if self.peer.replicas.admission.set_awaits_broker(awaits, now) {
+            self.searching_since = now;
+        }
     }
 
     /// Replaces the resolved seeds. `is_own` recognises the addresses of this peer.
@@ -369,7 +379,7 @@ impl Station {
         let interval = if read && self.view_stale { VIEW_INTERVAL } else { UNREAD_VIEW_INTERVAL };
         // Timers change the state too, which a reader must see although no packet arrives.
         let stale = (read || self.view_stale).then(|| self.view_published_at + interval);
-        stale.into_iter().chain(self.diagnostics.deadline(self.started_at)).min()
+        stale.into_iter().chain(self.diagnostics.deadline(self.searching_since)).min()
     }
 
     pub(crate) fn is_view_due(&self, now: Instant) -> bool {
@@ -377,7 +387,12 @@ impl Station {
     }
 
     pub(crate) fn publish_view(&mut self, time: Now, surroundings: &dyn Surroundings) {
-        self.diagnostics.update(&self.peer.node, time, self.started_at, surroundings.attachment());
+        self.diagnostics.update(
+            &self.peer.node,
+            time,
+            self.searching_since,
+            surroundings.attachment(),
+        );
         let isolation = self.alone_finding(surroundings).map(|it| Arc::new(it.to_string()));
         self.shared.registry.isolation.store(isolation);
         let view = self.build_view(time, surroundings);

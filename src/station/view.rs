@@ -118,6 +118,14 @@ impl Station {
                 ..surroundings.socket_status()
             },
             unheard: blocked,
+            requested_keys: self
+                .peer
+                .node
+                .key_requests()
+                .0
+                .keys()
+                .map(ToString::to_string)
+                .collect(),
             findings: self.findings(now, members, surroundings),
             // `Mesh::status` sets `running` and `warnings`.
             ..Status::default()

@@ -253,6 +253,8 @@ pub struct Status {
     /// Live members whose records cannot reach this peer directly, because the path drops packets
     /// large enough to carry a record. Other peers may still forward those records.
     pub unheard: Vec<String>,
+    /// The namespaces for which some peer has [requested](crate::Mesh::request_keys) full keys.
+    pub requested_keys: Vec<String>,
     /// Human-readable descriptions of conditions that need an operator's attention.
     pub warnings: Vec<String>,
     /// The same conditions as `warnings`, each with a code, a severity and a remedy.
@@ -288,6 +290,7 @@ impl Default for Status {
             flushes: Flushes::default(),
             socket: SocketStatus::default(),
             unheard: Vec::new(),
+            requested_keys: Vec::new(),
             warnings: Vec::new(),
             findings: Vec::new(),
         }

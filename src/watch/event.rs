@@ -78,7 +78,7 @@ pub struct AppliedBatch {
     /// The payload of each record, or `None` if no record in the batch has one.
     ///
     /// A payload is the encoded tag, prefix, pattern, lease, message or value. A key invalidation
-    /// has one only if it was published with [`full_keys`](crate::CacheBuilder::full_keys).
+    /// has one only if the keys were [requested](crate::Mesh::request_keys) or sent unasked.
     pub keys: Option<Vec<Option<Vec<u8>>>>,
     /// The region of this peer.
     pub(super) local_region: Label,
@@ -183,8 +183,8 @@ pub struct Applied {
     pub hash: u64,
     /// The subject of the record, which depends on its kind:
     ///
-    /// - For a key invalidation, the key if it was published with
-    ///   [`full_keys`](crate::CacheBuilder::full_keys), and otherwise `None`.
+    /// - For a key invalidation, the key if it was [requested](crate::Mesh::request_keys) or
+    ///   published with [`full_keys`](crate::CacheBuilder::full_keys), and otherwise `None`.
     /// - For a tag, prefix or pattern invalidation, the tag, prefix or pattern.
     /// - For a message, a replicated value or a pushed value, the key.
     /// - For a lease, its time to live in milliseconds (0 if it has ended), a space and its name.

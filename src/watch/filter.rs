@@ -9,6 +9,7 @@ use weft_proto::wire::value::{ValueChange, ValueRecord};
 
 use super::cursor::Cursor;
 use super::event::{Applied, AppliedBatch, RecordKind};
+use super::internal::InternalRecords;
 use super::topic::{InvalidTopic, Topic};
 
 /// The namespace of the records that test delivery. Only a filter that names it matches them.
@@ -62,10 +63,9 @@ impl WatchFilter {
 
     /// Restricts the filter to records that may affect a key that starts with `prefix`.
     ///
-    /// By default, a key invalidation carries only the key's hash. Such records cannot be compared
-    /// with the prefix, so all of them are delivered. Enable
-    /// [`full_keys`](crate::CacheBuilder::full_keys) on the publishers to filter them, or omit
-    /// them with [`named_only`](Self::named_only).
+    /// A watch of one [namespace](Self::namespace) then [requests](crate::Mesh::request_keys) its
+    /// keys from the writers. Records that still carry only a hash, such as earlier ones, cannot be
+    /// compared with the prefix. They are delivered unless [`named_only`](Self::named_only) is set.
     #[must_use]
     pub fn prefix(self, prefix: impl AsRef<[u8]>) -> Self {
         Self { keys: Keys::Prefix(prefix.as_ref().to_vec()), ..self }
@@ -88,7 +88,7 @@ impl WatchFilter {
     ///
     /// A [`prefix`](Self::prefix) or [`pattern`](Self::pattern) watcher then receives no event for
     /// a key outside its filter. In exchange, it misses changes of matching keys that were published
-    /// without [`full_keys`](crate::CacheBuilder::full_keys), or whose key a full repair log has
+    /// without a [request](crate::Mesh::request_keys) for keys, or whose key a full repair log has
     /// discarded. Records that can affect many keys, such as tag invalidations, are still delivered.
     ///
     /// This has no effect on a [`key`](Self::key) filter, which recognises the hash of its key.
@@ -120,6 +120,12 @@ impl WatchFilter {
     pub fn after(self, cursor: Cursor) -> Self {
         Self { after: Some(cursor), ..self }
     }
+
+    /// Returns the namespace, if this filter has one and cannot be applied to hashes.
+    pub(crate) fn needs_keys_of(&self) -> Option<&str> {
+        let needs_keys = matches!(self.keys, Keys::Prefix(_) | Keys::Pattern(_));
+        self.namespace.as_deref().filter(|_| needs_keys)
+    }
 }
 
 fn is_clear(text: &[u8]) -> bool {
@@ -146,6 +152,7 @@ pub(super) struct Matcher {
     /// The hash of the key for [`Keys::One`], and otherwise 0.
     hash: u64,
     omits_unnamed: bool,
+    internal: InternalRecords,
     /// The number of hash-only records omitted so far.
     pub(super) unnamed: u64,
 }
@@ -156,7 +163,8 @@ impl Matcher {
         let WatchFilter { namespace, keys, topic, is_named_only, after } = filter;
         let hash = if let Keys::One(key) = &keys { hasher.hash(key).0 } else { 0 };
         let omits_unnamed = is_named_only && !matches!(keys, Keys::One(_));
-        (Self { namespace, keys, topic, hash, omits_unnamed, unnamed: 0 }, after)
+        let internal = InternalRecords::default();
+        (Self { namespace, keys, topic, hash, omits_unnamed, internal, unnamed: 0 }, after)
     }
 
     fn selects(&self, namespace: &str) -> bool {
@@ -208,7 +216,9 @@ impl Matcher {
                     self.unnamed += 1;
                     continue;
                 }
-                if !self.may_match(run.kind, batch.hashes[index], payload) {
+                let is_internal = run.kind == RecordKind::Value
+                    && payload.is_some_and(|text| self.internal.includes(&run.namespace, text));
+                if is_internal || !self.may_match(run.kind, batch.hashes[index], payload) {
                     continue;
                 }
                 let (key, message) = match payload {

@@ -10,6 +10,7 @@ mod cursor;
 mod event;
 mod filter;
 mod flushes;
+mod internal;
 mod notifier;
 mod page;
 mod retired;

@@ -76,10 +76,10 @@ pub use cache::{
 };
 #[cfg(feature = "file")]
 pub use file::FileStore;
-#[cfg(feature = "postgres")]
-pub use follow::follow_postgres;
 #[cfg(feature = "redis")]
 pub use follow::follow_redis;
+#[cfg(feature = "postgres")]
+pub use follow::{follow_postgres, follow_postgres_tables};
 pub use memory::MemoryStore;
 #[cfg(feature = "redis")]
 pub use redis::{RedisConnection, RedisStore};

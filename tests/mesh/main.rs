@@ -4,6 +4,7 @@
 
 mod acks;
 mod api;
+mod delivery;
 mod invalidation_options;
 mod mistakes;
 mod regions;

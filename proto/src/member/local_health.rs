@@ -19,6 +19,8 @@ pub(super) const LATE_THRESHOLD: Duration = Duration::from_millis(50);
 #[derive(Debug, Default)]
 pub(super) struct LocalHealth {
     score: u32,
+    /// The whole probe periods that a round trip can take on this peer's network.
+    pub(super) latency: u32,
     last_received: Instant,
     /// The incarnation of this peer that was last suspected. Gossip repeats each suspicion, which
     /// must count only once.
@@ -28,7 +30,7 @@ pub(super) struct LocalHealth {
 impl LocalHealth {
     /// Returns the multiplier for probe intervals and timeouts, which is 1 when healthy.
     pub(super) const fn multiplier(&self) -> u32 {
-        self.score + 1
+        self.score + self.latency + 1
     }
 
     fn degrade(&mut self) {

@@ -196,13 +196,14 @@ impl Membership {
 
     /// Returns the duration of a round, which exceeds the timeout of a direct probe.
     fn round_period(&self) -> Duration {
-        (self.config.probe_period / 2).max(self.config.probe_rtt)
+        (self.config.probe_period / 2).max(self.config.probe_rtt) * (self.health.latency + 1)
     }
 
     fn declare_silent_down(&mut self, now: Instant, call: &mut RollCall) {
         // As long as an ordinary probe and its suspicion take.
         let suspicion = self.config.for_size(self.configured_size).suspect_to_down_after;
-        let (timeout, period) = (self.config.probe_period + suspicion, self.round_period());
+        let timeout = (self.config.probe_period + suspicion) * (self.health.latency + 1);
+        let period = self.round_period();
         let mut down = Vec::new();
         call.called.retain(|_, called| {
             let is_down = called.missed > SILENT_ROUNDS && period * called.missed >= timeout;

@@ -199,6 +199,12 @@ impl Membership {
         }
     }
 
+    /// Lengthens probes and suspicions for a network on which a response can take `round_trip`.
+    pub(crate) fn allow_round_trip(&mut self, round_trip: Duration) {
+        let periods = round_trip.as_nanos() / self.config.probe_period.as_nanos().max(1);
+        self.health.latency = u8::try_from(periods).unwrap_or(u8::MAX).into();
+    }
+
     /// Schedules one of foca's timers, scaled by the local health multiplier.
     pub(super) fn schedule_swim_timer(
         &mut self,

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-use crate::id::{Origin, Seq};
+use crate::id::{Namespace, Origin, Seq};
 use crate::key::KeyId;
 use crate::limits::{
     CONTROL_QUEUE_MAX, DEPARTURES_MAX, DIRECTORY_BYTES_MAX, ENDINGS_MAX, HEADS_MAX,
@@ -14,7 +14,7 @@ use crate::stream::Streams;
 use crate::wire::packet::{HEADER_BYTES, PRELUDE_BYTES};
 use crate::wire::section::{
     self, Ack, Departure, Departures, Digest, Endings, Farewell, FreshnessQuery, FreshnessReply,
-    Head, Heads, Keys, Kind, Listing, Pull, Pulled, SECTION_HEADER_BYTES, Subject,
+    Head, Heads, KeyRequestList, Keys, Kind, Listing, Pull, Pulled, SECTION_HEADER_BYTES, Subject,
 };
 
 /// Initial buffer capacity for a section. Most sections fit without reallocation.
@@ -38,6 +38,8 @@ pub(super) struct ControlQueue {
     dropped: u64,
     /// Whether this peer poses as a release without retirement, which only tests ask for.
     pub(super) hides_support: bool,
+    /// The fingerprint of the key requests, which every digest carries.
+    pub(super) key_fingerprint: u32,
 }
 
 impl ControlQueue {
@@ -117,8 +119,14 @@ impl ControlQueue {
     }
 
     pub(super) fn digest(&mut self, to: SocketAddr, digest: &Digest) {
-        let flags = self.support_flag();
-        self.push_unicast(to, |out| digest.put_with(flags, out));
+        let (flags, word) = (self.support_flag(), self.key_fingerprint);
+        self.push_unicast(to, |out| digest.put_with(flags, word, out));
+    }
+
+    pub(super) fn key_requests(&mut self, to: SocketAddr, entries: &[(Namespace, u16)]) {
+        for entries in entries.chunks(KeyRequestList::ENTRIES_MAX) {
+            self.push_unicast(to, |out| KeyRequestList::put(entries, out));
+        }
     }
 
     const fn support_flag(&self) -> u8 {

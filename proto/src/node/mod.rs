@@ -30,6 +30,7 @@ mod generations;
 mod handover;
 mod history;
 mod horizon;
+mod key_requests;
 mod keys;
 mod lifecycle;
 mod members;
@@ -74,6 +75,7 @@ use self::addresses::Routes;
 use self::control::ControlQueue;
 use self::generations::PreviousStreams;
 use self::handover::Handover;
+use self::key_requests::KeyRequests;
 use self::keys::PeerKeys;
 use self::lifecycle::Lifecycle;
 use self::misbehaviour::Trust;
@@ -110,6 +112,7 @@ pub struct Node {
     spread: Spread,
     repair: Repair,
     retirements: Retirements,
+    key_requests: KeyRequests,
     horizon: Horizon,
     clock: HybridClock,
     gate: Gate,
@@ -192,6 +195,7 @@ impl Node {
             spread: Spread::new(config.log_bytes, config.packet_bytes_max),
             repair: Repair::default(),
             retirements: Retirements::default(),
+            key_requests: KeyRequests::default(),
             horizon,
             clock: HybridClock::default(),
             gate,
@@ -564,6 +568,7 @@ impl Node {
         self.streams.expire(now.at);
         self.review_endings(now);
         self.drive_retirement(now);
+        self.review_key_requests(now);
         self.flush_lost(now);
         self.send_due_acks(now);
         let (live, rng) = (self.spread.members(), &mut self.rng);

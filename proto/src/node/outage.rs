@@ -61,6 +61,12 @@ impl Node {
         self.set_expired(now.at, false);
     }
 
+    /// Reports that a response from another peer can take `round_trip`. If that exceeds the probe
+    /// period, failure detection slows down in proportion.
+    pub fn allow_round_trip(&mut self, round_trip: Duration) {
+        self.membership.allow_round_trip(round_trip);
+    }
+
     /// Runs the membership timers that are due, unless the network is down.
     pub(super) fn run_membership_timers(&mut self, now: Instant) {
         let has_expired = self.confirmations.valid_until.is_some_and(|at| at <= now);

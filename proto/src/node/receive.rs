@@ -22,8 +22,8 @@ use crate::wire::bytes::Reader;
 use crate::wire::packet::{self, HEADER_BYTES, Header};
 use crate::wire::seal::BodyBuffer;
 use crate::wire::section::{
-    self, Ack, BatchHead, Departures, Digest, Endings, Fragment, Head, Heads, Kind, Pull, Pulled,
-    Section, Summary, WholeBatch,
+    self, Ack, BatchHead, Departures, Digest, Endings, Fragment, Head, Heads, KeyRequestList, Kind,
+    Pull, Pulled, Section, Summary, WholeBatch,
 };
 
 /// Number of hello periods for which a multicast confirmation is valid, so that it survives two
@@ -125,8 +125,12 @@ impl Node {
         }
         let (mut skipped_section, mut response_wanted) = (false, false);
         loop {
-            while Departures::is_next(&reader) {
-                let read = self.read_departures(now, sender, &mut reader);
+            while Departures::is_next(&reader) || KeyRequestList::is_next(&reader) {
+                let read = if Departures::is_next(&reader) {
+                    self.read_departures(now, sender, &mut reader)
+                } else {
+                    self.read_key_requests(now, sender, &mut reader)
+                };
                 read.inspect_err(|&reason| self.record_violation(now, &sender, reason))?;
             }
             let read = section::next(&mut reader).and_then(|section| {
@@ -203,7 +207,12 @@ impl Node {
             Kind::Endings => self.on_endings(now, from, &Endings::take(section)?),
             Kind::Digest => {
                 let digest = Digest::take(section)?;
-                self.retirements.note_support(from.origin, section.flags & Heads::RETIRES != 0);
+                let is_current = section.flags & Heads::RETIRES != 0;
+                self.retirements.note_support(from.origin, is_current);
+                if is_current && section.word != self.control.key_fingerprint {
+                    self.trust.limits.check_heads(now.at, from.addr)?;
+                    self.send_key_requests(now, from.addr);
+                }
                 self.on_digest(now, from, &digest)
             }
             Kind::Swim => self.on_swim(now, section),
@@ -397,6 +406,7 @@ impl Node {
             let start = self.control.len();
             if flags & Heads::RETIRES != 0 {
                 self.send_departures(now, from.addr);
+                self.send_key_requests(now, from.addr);
             }
             let extra_flags = if self.streams.joined() { 0 } else { Heads::FROM_JOINER };
             self.control.all_heads(from.addr, &self.streams, extra_flags, start);

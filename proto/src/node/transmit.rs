@@ -12,14 +12,16 @@ use crate::event::Purpose;
 use crate::key::KeyId;
 use crate::limits::{
     DEPARTURES_MAX, DIRECTORY_BYTES_MAX, ENDINGS_MAX, HEADS_MAX, HOLDING_BYTES_LEAST,
-    LISTING_ENTRIES_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE, PULL_RANGES_MAX,
-    SUMMARY_WIRE_BYTES_LEAST, SUMMARY_WIRE_BYTES_MAX, SWIM_BYTES_MAX,
+    LISTING_ENTRIES_MAX, NAMESPACE_BYTES_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE,
+    PULL_RANGES_MAX, SUMMARY_WIRE_BYTES_LEAST, SUMMARY_WIRE_BYTES_MAX, SWIM_BYTES_MAX,
 };
 use crate::spread::{Destination, Job};
 use crate::time::{Instant, Now};
 use crate::wire::packet::{self, HEADER_BYTES, Header, PRELUDE_BYTES};
 use crate::wire::seal::TAG_BYTES;
-use crate::wire::section::{Fragment, Heads, Kind, Part, SECTION_HEADER_BYTES, mark_repair};
+use crate::wire::section::{
+    Fragment, Heads, KeyRequestList, Kind, Part, SECTION_HEADER_BYTES, mark_repair,
+};
 
 /// Minimum interval between piggybacked heads. Repair needs them within milliseconds, but not in
 /// every packet.
@@ -40,6 +42,7 @@ const _: () = assert!(
     8 + PULL_RANGES_MAX * 32 <= CONTENT_BYTES_MIN
         && HEADS_MAX * 32 <= CONTENT_BYTES_MIN
         && DEPARTURES_MAX * 24 + SECTION_HEADER_BYTES + 40 <= CONTENT_BYTES_MIN
+        && KeyRequestList::ENTRIES_MAX * (3 + NAMESPACE_BYTES_MAX) <= CONTENT_BYTES_MIN
         && ENDINGS_MAX * 24 <= CONTENT_BYTES_MIN
         && 8 + LISTING_ENTRIES_MAX * 24 <= CONTENT_BYTES_MIN
         && DIRECTORY_BYTES_MAX <= CONTENT_BYTES_MIN

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use weft::extension::{SetOptions, TTL_MAX, WriteBatch};
+use weft::extension::{ELEMENT_PREFIX, SetOptions, TTL_MAX, WriteBatch};
 
 use super::collection::AnyCollection;
 use super::layout::{Kind, Metadata, element_key};
@@ -32,10 +32,24 @@ impl Journal {
             self.batch.set(db, record.key(), record.value(), options)
         });
         written.expect(CHECKED);
+        self.announce_if_ambiguous(db, record.key());
     }
 
     pub(super) fn delete(&mut self, db: usize, key: &[u8]) {
         self.batch.delete(db, key).expect(CHECKED);
+        self.announce_if_ambiguous(db, key);
+    }
+
+    /// Tells watchers and sinks that `key` has changed. They do not see the writes of elements.
+    pub(super) fn announce(&mut self, db: usize, key: &[u8]) {
+        self.batch.invalidate(db, key).expect(CHECKED);
+    }
+
+    /// Announces a client's key that a watcher could take for that of an element.
+    fn announce_if_ambiguous(&mut self, db: usize, key: &[u8]) {
+        if key.starts_with(ELEMENT_PREFIX) {
+            self.announce(db, key);
+        }
     }
 
     /// Sets or deletes one element of a collection.
@@ -47,7 +61,7 @@ impl Journal {
         value: Option<&[u8]>,
     ) {
         let key = element_key(id, name);
-        let Some(value) = value else { return self.delete(db, &key) };
+        let Some(value) = value else { return self.batch.delete(db, &key).expect(CHECKED) };
         let written = Metadata::element(kind).with_tags(|tags| {
             self.batch.set(db, &key, value, SetOptions { tags, ..SetOptions::default() })
         });
@@ -61,7 +75,7 @@ impl Journal {
     }
 
     pub(super) fn delete_elements(&mut self, db: usize, id: u64, collection: &AnyCollection) {
-        let mut delete = |name: &[u8], _: &[u8]| self.delete(db, &element_key(id, name));
+        let mut delete = |name: &[u8], _: &[u8]| self.edit(db, (collection.kind(), id), name, None);
         collection.elements().for_each_element(&mut delete);
     }
 

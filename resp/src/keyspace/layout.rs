@@ -13,7 +13,7 @@
 //! the header, and a recreated key never inherits the elements of its predecessor.
 
 use smallvec::SmallVec;
-use weft::extension::{ENTRY_BYTES_MAX, Entry, HIDDEN_TAG};
+use weft::extension::{ELEMENT_PREFIX, ENTRY_BYTES_MAX, Entry, HIDDEN_TAG};
 
 /// The longest Redis key.
 pub(crate) const KEY_BYTES_MAX: usize = weft::extension::KEY_BYTES_MAX;
@@ -22,7 +22,6 @@ pub(crate) const MEMBER_BYTES_MAX: usize = KEY_BYTES_MAX - ELEMENT_PREFIX.len() 
 /// The longest string, list item or value of a field. It fits in an entry with any key.
 pub(crate) const VALUE_BYTES_MAX: usize = ENTRY_BYTES_MAX - KEY_BYTES_MAX;
 
-const ELEMENT_PREFIX: &[u8] = b"\0e";
 /// The last byte is the format version.
 const TAG_PREFIX: &[u8] = b"\0r\x01";
 const ELEMENT: u8 = 0x80;

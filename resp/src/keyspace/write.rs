@@ -189,6 +189,9 @@ impl Keyspace {
             if has_edits {
                 self.touched.key(db, &key);
             }
+            if has_edits && !is_new {
+                self.journal.announce(db, &key);
+            }
             log.drain(|name, value| self.journal.edit(db, (kind, id), name, value));
             database.settle(id);
             let header = database.table.get(&key);

@@ -290,6 +290,9 @@ impl<'a, K: AsRef<[u8]>> Invalidate<'a, K> {
 
     /// Invalidates on this peer only, and publishes nothing.
     ///
+    /// This also deletes the cache's [snapshot](crate::Cache::save_to), if it has saved or restored
+    /// one since its last local invalidation.
+    ///
     /// # Errors
     ///
     /// See [`Invalidate`].

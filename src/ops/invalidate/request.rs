@@ -144,6 +144,7 @@ impl<'a> Request<'a> {
                     cache.apply_text(options.is_soft(), *kind, text);
                 }
             }
+            cache.into_iter().for_each(AnyCache::void_snapshots);
             Ok(())
         })
     }
@@ -276,7 +277,8 @@ impl Options {
     ) -> Outgoing {
         let kind = self.key_kind();
         let note = self.scoped_note(target, namespace.name.as_str(), Some(key));
-        let mut record = Outgoing { kind, note, ..namespace.record(hash, key) };
+        let mut record =
+            Outgoing { kind, note, ..namespace.record(hash, key, &target.registry.key_requests) };
         if self.full_keys {
             record.text.get_or_insert_with(|| key.into());
         }

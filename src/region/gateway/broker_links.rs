@@ -40,13 +40,13 @@ pub(super) struct BrokerLinks {
 
 impl BrokerLinks {
     pub(super) async fn connect(
-        broker: DynBroker,
+        (broker, starts_during_outage): (DynBroker, bool),
         cluster: &str,
         regions: Vec<String>,
         listens: bool,
     ) -> Result<Arc<Self>, GatewayError> {
         let address = broker.address.clone();
-        let port = Port::connect(broker, cluster).await;
+        let port = Port::connect(broker, cluster, starts_during_outage).await;
         let port = Arc::new(port.map_err(|error| GatewayError::Broker { address, error })?);
         let announced_at = Mutex::new(regions.into_iter().map(|region| (region, None)).collect());
         Ok(Arc::new(Self { port, announced_at, listens }))

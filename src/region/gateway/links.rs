@@ -21,6 +21,7 @@ use crate::region::channel::{Receiver, Sender, accept, dial};
 use crate::region::delayed::{DelayReceiver, DelaySender, delay_queue};
 use crate::region::export::{CATCH_UP_INTERVAL, Exporter};
 use crate::region::frame::{Frame, Frames};
+use crate::region::key_requests::{KeyRequestAdvertiser, import_key_requests};
 use crate::region::progress::QUERY_BYTES_MAX;
 use crate::region::routes::PATHS_MAX;
 use crate::runtime::streams::Incoming;
@@ -206,7 +207,8 @@ impl Inner {
             };
             let (inner, task_connection) = (Arc::clone(&self), Arc::clone(connection));
             let has_capacity = tasks.len() < BARRIERS_MAX;
-            match postcard::from_bytes(&frame).map_err(io::Error::other)? {
+            let (decoded, trailer) = postcard::take_from_bytes(&frame).map_err(io::Error::other)?;
+            match decoded {
                 // The subscription was overtaken by its own cancellation.
                 Frame::Subscribe { .. } if connection.is_unsubscribed.load(Relaxed) => {}
                 Frame::Subscribe { after, relayed } => {
@@ -232,7 +234,10 @@ impl Inner {
                     connection.is_unsubscribed.store(true, Relaxed);
                     connection.is_exporting.store(false, Relaxed);
                 }
-                Frame::Heartbeat(echo_ns) => self.respond_to_heartbeat(connection, echo_ns).await?,
+                Frame::Heartbeat(echo_ns) => {
+                    import_key_requests(trailer, &self.importer.registry, &self.carried);
+                    self.respond_to_heartbeat(connection, echo_ns).await?;
+                }
                 Frame::TokenRequest { id, token } if has_capacity => {
                     let Ok(token) = token.parse() else { continue };
                     tasks.spawn(async move {
@@ -291,11 +296,17 @@ impl Inner {
         connection: Arc<Connection>,
     ) -> io::Result<()> {
         let mut advertiser = PathAdvertiser::new(region);
+        let (registry, mut key_requests) =
+            (&self.importer.registry, KeyRequestAdvertiser::default());
         loop {
             let pause = self.runtime.sleep(HEARTBEAT_INTERVAL);
             let mut frames = Frames::default();
             advertiser.advertise(&self, &mut frames)?;
-            frames.push(&Frame::Heartbeat(self.importer.registry.time().now().as_nanos()))?;
+            let heartbeat = Frame::Heartbeat(registry.time().now().as_nanos());
+            match key_requests.poll(registry, &self.carried) {
+                Some(requests) => frames.push_with(&heartbeat, requests)?,
+                None => frames.push(&heartbeat)?,
+            }
             connection.send(&frames).await?;
             pause.await;
         }

@@ -98,6 +98,7 @@ pub struct GatewayBuilder {
     carries: BTreeSet<String>,
     listen: Option<SocketAddr>,
     broker: Option<DynBroker>,
+    starts_during_outage: bool,
     keys: BTreeMap<String, Key>,
     dials: BTreeMap<String, Vec<String>>,
     source_lag: Duration,
@@ -248,6 +249,13 @@ impl GatewayBuilder {
         self
     }
 
+    /// Lets [`start`](Self::start) succeed while the [broker](Self::broker) is unreachable. Disabled
+    /// by default. The links then report the cause until it returns.
+    pub const fn start_during_outage(mut self, start: bool) -> Self {
+        self.starts_during_outage = start;
+        self
+    }
+
     /// Sets the maximum replication lag of this region's databases. Zero by default.
     ///
     /// An invalidation can arrive from another region before a local database replica has the
@@ -323,6 +331,7 @@ impl GatewayBuilder {
             Some(broker) => {
                 let regions = keys.keys().filter(|region| !dials.contains_key(*region));
                 let (regions, cluster) = (regions.cloned().collect(), mesh.common_name());
+                let broker = (broker, self.starts_during_outage);
                 Some(BrokerLinks::connect(broker, cluster, regions, listen.is_some()).await?)
             }
         };
@@ -427,6 +436,7 @@ impl Gateway {
             carries: BTreeSet::new(),
             listen: None,
             broker: None,
+            starts_during_outage: false,
             keys: BTreeMap::new(),
             dials: BTreeMap::new(),
             source_lag: Duration::ZERO,

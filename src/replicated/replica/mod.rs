@@ -483,6 +483,10 @@ impl Replica {
     pub(super) fn set_admitted(&mut self, is_admitted: bool, now: Instant) {
         // Readers must not be served from the cache of decoded values either.
         self.was_cleared |= self.is_admitted && !is_admitted;
+        if is_admitted && !self.is_admitted {
+            // Other replicas may have been out of reach, so the wait for them starts now.
+            self.member_joined_at = now;
+        }
         (self.is_admitted, self.wake_at) = (is_admitted, now);
     }
 

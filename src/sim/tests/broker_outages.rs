@@ -9,7 +9,7 @@ use weft_proto::event::FlushReason;
 use weft_proto::limits::AWAY_MAX;
 use weft_proto::member::MemberEvent;
 
-use crate::broker::PROBE_VALIDITY;
+use crate::broker::confirm_probe;
 use crate::cache::Cache;
 use crate::sim::rng::Draw;
 use crate::sim::{Note, PeerAt, Sim, StartOptions};
@@ -34,6 +34,9 @@ struct Model {
     ticks: u32,
     /// Injected bug, if `false`: the peers treat the broker like a UDP network.
     confirms: bool,
+    ticks_per_probe: u32,
+    /// The latency that the peers are told of.
+    latency: Duration,
     hits: usize,
     stale_hits: usize,
 }
@@ -63,6 +66,8 @@ impl Model {
             writes: vec![Vec::new(); KEYS as usize],
             ticks: 0,
             confirms,
+            ticks_per_probe: TICKS_PER_PROBE,
+            latency: Duration::ZERO,
             hits: 0,
             stale_hits: 0,
         };
@@ -85,9 +90,15 @@ impl Model {
         while self.sim.now() < until {
             self.ticks += 1;
             for peer in self.sim.live().collect::<Vec<_>>() {
-                let has_echo = (self.ticks + peer.0 as u32).is_multiple_of(TICKS_PER_PROBE);
+                let has_echo = (self.ticks + peer.0 as u32).is_multiple_of(self.ticks_per_probe);
                 if has_echo && self.confirms && self.is_connected[peer.0] {
-                    self.sim.confirm_broker(peer, PROBE_VALIDITY);
+                    let process = &mut self.sim.processes[peer.0];
+                    confirm_probe(
+                        &mut process.station.peer.node,
+                        process.clock.now(),
+                        self.latency,
+                    );
+                    self.sim.wake(peer);
                 }
                 (0..KEYS as usize).for_each(|key| self.read(peer.0, key));
             }
@@ -146,7 +157,6 @@ fn play_outages(seed: u64, confirms: bool) -> (usize, usize) {
         assert!(!confirms || model.sim.live().all(|peer| model.is_fresh(peer)), "seed {seed}");
     }
     assert!(model.hits > 1_000);
-    let is_down = |note: &Note| matches!(note, Note::Member(_, MemberEvent::Down(_)));
     (model.stale_hits, model.count(is_down))
 }
 
@@ -219,4 +229,36 @@ fn outage_of_half_a_day_ends_with_a_flush() {
     assert_eq!(model.count(is_away), 0);
     model.run_for(SECOND);
     assert!(model.count(is_away) > 0);
+}
+
+const fn is_down(note: &Note) -> bool {
+    matches!(note, Note::Member(_, MemberEvent::Down(_)))
+}
+
+/// Slows the broker down, interrupts it, and crashes a peer. Returns the stale hits, the wrong
+/// verdicts and whether the crash was detected. Ignoring the latency is the injected bug.
+fn play_slow_broker(seed: u64, ignores_latency: bool) -> (usize, usize, bool) {
+    let (mut model, ticks) = (Model::new(seed, true), 18);
+    model.latency = if ignores_latency { Duration::ZERO } else { TICK * ticks };
+    model.run_for(SECOND);
+    model.ticks_per_probe = ticks;
+    for (from, to) in (0..PEERS * PEERS).map(|pair| (pair / PEERS, pair % PEERS)) {
+        model.sim.delay(from, to, 2 * TICK * ticks);
+    }
+    model.run_for(20 * SECOND);
+    model.outage(20 * SECOND);
+    model.run_for(20 * SECOND);
+    let verdicts = model.count(is_down);
+    model.writers.clear();
+    model.sim.crash(PeerAt(0));
+    model.run_for(90 * SECOND);
+    (model.stale_hits, verdicts, model.sim.agree())
+}
+
+#[test]
+fn slow_broker_causes_no_wrong_verdict_and_hides_no_crash() {
+    for seed in 0..4 {
+        assert_eq!(play_slow_broker(seed, false), (0, 0, true), "seed {seed}");
+    }
+    assert_ne!(play_slow_broker(0, true), (0, 0, true));
 }

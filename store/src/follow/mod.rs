@@ -29,7 +29,7 @@ use weft::Mesh;
 use self::feed::Feed;
 use self::health::Health;
 #[cfg(feature = "postgres")]
-pub use self::postgres::follow_postgres;
+pub use self::postgres::{follow_postgres, follow_postgres_tables};
 use self::publish::Publisher;
 #[cfg(feature = "redis")]
 pub use self::redis::follow_redis;

@@ -1,5 +1,6 @@
 //! Change data capture with PostgreSQL `LISTEN` and `NOTIFY`.
 
+use std::collections::BTreeMap;
 use std::io::ErrorKind;
 
 use sqlx::postgres::{PgListener, PgPoolOptions};
@@ -11,6 +12,15 @@ use super::{ChannelName, follow};
 
 /// The SQLSTATE of a server that is starting up or shutting down.
 const CANNOT_CONNECT_NOW: &str = "57P03";
+/// Returns a version of the triggers of table `$1` that notify channel `$2`, or no row unless they
+/// cover `INSERT`, `DELETE` and `UPDATE`, which are the bits 4, 8 and 16 of `tgtype`.
+const TRIGGERS: &str = "
+    SELECT string_agg(t.xmin::text, ' ' ORDER BY t.oid)
+    FROM pg_trigger t JOIN pg_proc p ON p.oid = t.tgfoid
+    WHERE t.tgrelid = to_regclass($1) AND t.tgenabled IN ('O', 'A') AND p.prosrc ~* 'notify'
+      AND (strpos(p.prosrc, $2) > 0 OR p.prosrc ~* 'tg_table_name'
+           OR position(convert_to($2, 'UTF8') IN t.tgargs) > 0)
+    HAVING bit_or(t.tgtype::int) & 28 = 28";
 
 /// Invalidates keys on all peers when PostgreSQL sends their names on a `NOTIFY` channel.
 ///
@@ -63,19 +73,41 @@ const CANNOT_CONNECT_NOW: &str = "57P03";
 /// connections of its own, without the pool's callbacks, and briefly a third every 30 seconds to
 /// detect that the address leads to another server. Connect to the primary, directly or through a
 /// pooler in session mode. PostgreSQL delivers a notification when its transaction commits, and
-/// limits the payload to 8,000 bytes. The follower cannot detect a missing or disabled trigger.
+/// limits the payload to 8,000 bytes. Use [`follow_postgres_tables`] to verify the triggers too.
 #[doc(alias("cdc", "listen"))]
 pub async fn follow_postgres(mesh: &Mesh, namespace: &str, pool: &PgPool, channel: &str) {
+    follow_postgres_tables(mesh, namespace, pool, channel, &[]).await;
+}
+
+/// Like [`follow_postgres`], but also checks every second that `tables` have their triggers.
+///
+/// Each table needs enabled triggers for `INSERT`, `UPDATE` and `DELETE`. A trigger counts if the
+/// source of its function contains `notify`, and the channel appears in that source or in the
+/// trigger's arguments, or the source uses `TG_TABLE_NAME`. A name can include a schema.
+///
+/// While a table or trigger is missing, the follower logs a warning and soft-invalidates the
+/// namespace every five seconds.
+pub async fn follow_postgres_tables(
+    mesh: &Mesh,
+    namespace: &str,
+    pool: &PgPool,
+    channel: &str,
+    tables: &[&str],
+) {
+    let tables = tables.iter().map(ToString::to_string).collect();
     let heartbeats = ChannelName::new(mesh, namespace, channel.as_bytes()).finish();
-    let feed = Notifications { pool: pool.clone(), channel: channel.to_owned(), heartbeats };
+    let feed =
+        Notifications { pool: pool.clone(), channel: channel.to_owned(), heartbeats, tables };
     follow(feed, mesh, namespace, false).await;
 }
 
+#[derive(Clone)]
 struct Notifications {
     /// The application's pool. Its options are read for every connection, because they can change.
     pool: PgPool,
     channel: String,
     heartbeats: String,
+    tables: Vec<String>,
 }
 
 impl Feed for Notifications {
@@ -90,7 +122,7 @@ impl Feed for Notifications {
     async fn connect(&self) -> Result<Sender, Fault> {
         let mut connection = PgConnection::connect_with(&self.pool.connect_options()).await?;
         let server = identify(&mut connection).await?;
-        Ok(Sender { connection, server, heartbeats: self.heartbeats.clone() })
+        Ok(Sender { connection, server, feed: self.clone(), versions: BTreeMap::new() })
     }
 
     async fn subscribe(&self, _: &mut Sender) -> Result<Receiver, Fault> {
@@ -108,7 +140,9 @@ impl Feed for Notifications {
 struct Sender {
     connection: PgConnection,
     server: String,
-    heartbeats: String,
+    feed: Notifications,
+    /// The version of each table's triggers at the last check.
+    versions: BTreeMap<String, Option<String>>,
 }
 
 impl Control for Sender {
@@ -117,7 +151,7 @@ impl Control for Sender {
     }
 
     async fn send(&mut self, text: &str) -> Result<(), Fault> {
-        let notify = sqlx::query("SELECT pg_notify($1, $2)").bind(&self.heartbeats).bind(text);
+        let notify = sqlx::query("SELECT pg_notify($1, $2)").bind(&self.feed.heartbeats).bind(text);
         notify.execute(&mut self.connection).await?;
         Ok(())
     }
@@ -126,7 +160,21 @@ impl Control for Sender {
         if identify(&mut self.connection).await? != self.server {
             return Err(Fault::connection("the server or its read-only mode has changed"));
         }
-        Ok(Check::default())
+        let (mut check, channel) = (Check::default(), &self.feed.channel);
+        for table in &self.feed.tables {
+            let query = sqlx::query_scalar(TRIGGERS).bind(table).bind(channel);
+            let version: Option<String> = query.fetch_optional(&mut self.connection).await?;
+            if version.is_none() {
+                check.unverified = Some(format!(
+                    "the table {table:?} lacks an enabled trigger that notifies {channel:?} of \
+                     INSERT, UPDATE and DELETE; create or enable it, or correct the names"
+                ));
+            }
+            // A bulk load can disable a trigger and enable it again between two checks.
+            let previous = self.versions.insert(table.clone(), version.clone());
+            check.was_replaced |= previous.is_some_and(|previous| previous != version);
+        }
+        Ok(check)
     }
 }
 

@@ -181,3 +181,34 @@ async fn follow_postgres_loses_nothing_through_a_small_publish_queue() {
     sqlx::query(notify).execute(&pool).await.expect("the server runs");
     wait_until_invalidated(&peers, 1..=2_000).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follow_postgres_notices_a_missing_or_disabled_trigger() {
+    let database = Server::start(Kind::Postgres).await;
+    let (peers, pool) = (peers(1).await, lazy_pool(&database.url()));
+    let run = async |sql: &'static str| sqlx::raw_sql(sql).execute(&pool).await.expect(sql);
+    run("CREATE TABLE people (id int); \
+         CREATE FUNCTION tell() RETURNS trigger LANGUAGE plpgsql AS \
+         $$ BEGIN PERFORM pg_notify('users', coalesce(NEW.id, OLD.id)::text); RETURN NULL; END $$; \
+         CREATE TRIGGER added AFTER INSERT ON people FOR EACH ROW EXECUTE FUNCTION tell()")
+    .await;
+    let (mesh, options) = (peers[0].mesh.clone(), pool.clone());
+    let follower = Follower::spawn(async move {
+        weft_store::follow_postgres_tables(&mesh, "users", &options, "users", &["public.people"])
+            .await;
+    });
+    follower.wait_until_logged("lacks an enabled trigger").await;
+    fill(&peers, 1..=1);
+    wait_until_invalidated(&peers, 1..=1).await;
+
+    run(
+        "CREATE TRIGGER rest AFTER UPDATE OR DELETE ON people FOR EACH ROW EXECUTE FUNCTION tell()",
+    )
+    .await;
+    settle(&peers, async |key| notify(&pool, key).await).await;
+    fill(&peers, 2..=2);
+    run("ALTER TABLE people DISABLE TRIGGER added; INSERT INTO people VALUES (2); \
+         ALTER TABLE people ENABLE TRIGGER added")
+    .await;
+    wait_until_invalidated(&peers, 2..=2).await;
+}

@@ -47,7 +47,7 @@ pub(crate) struct Follower {
 }
 
 impl Follower {
-    fn spawn(follow: impl Future<Output = ()> + Send + 'static) -> Self {
+    pub(crate) fn spawn(follow: impl Future<Output = ()> + Send + 'static) -> Self {
         let log = Log::default();
         Self { task: tokio::spawn(follow.with_subscriber(log.clone())), log }
     }

@@ -72,6 +72,13 @@ async fn records_evicted_from_the_log_during_an_outage_cause_a_flush() {
     eventually("the link is down", || us_gateway.status().regions[0].connections == 0).await;
 
     let before = us_gateway.status().cleared;
+    let on_gateway = us.meshes[0].cache::<u64>("users").unwrap();
+    us.users.lease("login").grant(Duration::from_secs(3_600)).await.unwrap();
+    let leased = weft::EntryOptions::new().lease("login");
+    let has_lease =
+        || [&us.users, &on_gateway].map(|it| it.reserve("s").fill_with_options(1, &leased));
+    eventually("the lease is granted", || has_lease() == [true; 2]).await;
+    eu.users.lease("login").revoke().await.unwrap();
     assert!(us.users.reserve("ann").fill(1));
     eu.users.invalidate("ann").await.expect("published");
     // Many times the log's capacity.
@@ -82,6 +89,7 @@ async fn records_evicted_from_the_log_during_an_outage_cause_a_flush() {
     let _eu_gateway = dialing_gateway(&eu.meshes[1], "us", std::slice::from_ref(&us_gateway)).await;
     eventually("the key is flushed", || us.users.get("ann").is_none()).await;
     assert!(us_gateway.status().cleared > before);
+    assert_eq!(has_lease(), [false; 2], "the lost records included a revocation");
 }
 
 /// Starts two linked regions with three peers and one gateway each.

@@ -7,6 +7,7 @@ mod duplicate_names;
 mod encryption;
 mod endings;
 mod horizon;
+mod key_requests;
 mod leave;
 mod mtu;
 mod net;

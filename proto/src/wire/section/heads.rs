@@ -167,12 +167,12 @@ pub struct Digest {
 impl Digest {
     /// Appends the fingerprint.
     pub fn put(&self, out: &mut Vec<u8>) {
-        self.put_with(0, out);
+        self.put_with(0, 0, out);
     }
 
-    /// Like [`put`](Self::put), with further flags.
-    pub(crate) fn put_with(&self, flags: u8, out: &mut Vec<u8>) {
-        put(out, Kind::Digest, u8::from(self.ask) | flags, 0, |out| {
+    /// Like [`put`](Self::put), with further flags and the fingerprint of the key requests.
+    pub(crate) fn put_with(&self, flags: u8, word: u32, out: &mut Vec<u8>) {
+        put(out, Kind::Digest, u8::from(self.ask) | flags, word, |out| {
             out.put_u64(self.nonce);
             for bucket in self.buckets {
                 out.put_u64(bucket);

@@ -14,6 +14,7 @@ mod departures;
 mod endings;
 mod freshness;
 mod heads;
+mod key_requests;
 mod pulls;
 mod summary;
 
@@ -30,6 +31,7 @@ pub use self::freshness::{
     AGE_UNKNOWN, Class, Farewell, FreshnessQuery, FreshnessReply, Listed, Listing, PartReply,
 };
 pub use self::heads::{Ack, Digest, Head, Heads};
+pub(crate) use self::key_requests::KeyRequestList;
 pub use self::pulls::{Pull, Pulled, StreamRange};
 pub use self::summary::Summary;
 

@@ -242,3 +242,30 @@ fn request_succeeds_despite_an_old_reading_of_the_leaders_clock() {
     cluster.run_until("the agent has joined", |cluster| cluster.is_settled());
     assert_eq!(cluster.call(follower, "INCR counter"), Integer(1));
 }
+
+#[test]
+fn watchers_see_the_keys_of_collections_and_no_internal_entry() {
+    let (mut cluster, [leader, ..]) = three_agents(Settings::default());
+    let peer = cluster.sim.start("embedded");
+    cluster.run_for(seconds(3));
+    let mesh = cluster.sim.mesh(peer);
+    let mut watch = cluster.sim.block_on(mesh.watch(weft::WatchFilter::namespace("redis0")));
+    let large =
+        format!("SADD large {}", Vec::from_iter((0..3_000).map(|n| n.to_string())).join(" "));
+    let commands = "HSET product price 1 stock 5, HSET product price 2, HDEL product stock, \
+        HDEL product price, RPUSH list a b, LSET list 0 c, LPOP list, ZADD ranks 1 a, \
+        ZADD ranks 2 a, DEL ranks, SET \0e12345678 text, DEL \0e12345678";
+    for command in commands.split(", ").chain([&*large, "SREM large 7", "DEL large"]) {
+        cluster.call(leader, command);
+        cluster.run_for(seconds(1) / 5);
+        cluster.sim.block_on(mesh.invalidate_tag("redis0", "end")).unwrap();
+        let mut keys = Vec::new();
+        while let Some(weft::WatchEvent::Applied(record)) = cluster.sim.block_on(watch.next())
+            && !record.local
+        {
+            keys.extend(record.key);
+        }
+        keys.dedup();
+        assert_eq!(keys, [command.split(' ').nth(1).unwrap().as_bytes()], "{command:.30}");
+    }
+}

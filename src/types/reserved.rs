@@ -1,0 +1,13 @@
+//! The tags and key prefixes that mark internal entries of a replicated namespace.
+
+/// The tag of entries that only an [extension](crate::extension) can interpret.
+///
+/// [`Replicated::get`](crate::Replicated::get) fails for such an entry, and
+/// [`Replicated::scan`](crate::Replicated::scan) skips it.
+pub const HIDDEN_TAG: &[u8] = b"\0hidden";
+/// The start of the keys of hidden entries that are parts of another key's value.
+///
+/// Watchers do not see them, so [invalidate](crate::extension::WriteBatch::invalidate) that key too.
+pub const ELEMENT_PREFIX: &[u8] = b"\0e";
+/// The start of the keys that mark a group of writes.
+pub(crate) const GROUP_MARKER_PREFIX: &[u8] = b"\0weft.group";
