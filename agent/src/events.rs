@@ -11,7 +11,6 @@ use axum::http::request::Parts;
 use axum::routing::get;
 use tokio::sync::Semaphore;
 use weft::{InvalidName, Mesh};
-use weft_proto::id::Namespace;
 
 pub use crate::http::Subject;
 use crate::http::{EventStream, refusal};
@@ -28,8 +27,7 @@ pub const STREAMS_MAX: usize = 10_000;
 /// from the request's extensions. A stream ends after five minutes, and the browser's next request
 /// is authorised again.
 ///
-/// Publishers should enable [`full_keys`](weft::CacheBuilder::full_keys) for the namespace. An
-/// invalidation that carries only a hash makes every browser revalidate everything.
+/// The router [requests](Mesh::request_keys) the namespace's keys from all writers while it exists.
 ///
 /// Streams end when the peer leaves, so call [`Mesh::leave`] before waiting for the server's
 /// graceful shutdown.
@@ -63,7 +61,7 @@ where
     A: Fn(&Parts) -> Option<F> + Send + Sync + 'static,
     F: Fn(Subject<'_>) -> bool + Send + 'static,
 {
-    Namespace::new(namespace)?;
+    let key_request = Arc::new(mesh.request_keys(namespace)?);
     let (mesh, namespace, authorize) = (mesh.clone(), namespace.to_owned(), Arc::new(authorize));
     let streams = Arc::new(Semaphore::new(STREAMS_MAX));
     let handler = move |request: Parts| async move {
@@ -74,7 +72,8 @@ where
             let message = "too many event streams are open; try again later";
             return refusal(StatusCode::SERVICE_UNAVAILABLE, message);
         };
-        let stream = EventStream { mesh, namespace, allows, _permit: Box::new(permit) };
+        let stream =
+            EventStream { mesh, namespace, allows, _permit: Box::new((permit, key_request)) };
         stream.respond(&request.headers).await
     };
     Ok(Router::new().route("/events", get(handler)))
@@ -109,7 +108,7 @@ mod tests {
     async fn each_user_gets_a_filtered_stream_and_others_are_refused() {
         let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         let mesh = Mesh::builder("shop").bind(any_port).start().await.unwrap();
-        let notes = mesh.cache_builder::<u8>("notes").full_keys(true).build().unwrap();
+        let notes = mesh.cache::<u8>("notes").unwrap();
         let authorize = |request: &Parts| {
             let prefix = format!("{}:", request.headers.get("user")?.to_str().ok()?);
             Some(move |subject: Subject<'_>| subject.as_str().starts_with(&prefix))

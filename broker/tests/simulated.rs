@@ -1,4 +1,4 @@
-//! Two regions, their gateways and a sink, in virtual time and through the public API.
+//! Sinks, also behind the gateways of two regions, in virtual time and through the public API.
 
 #![expect(clippy::unwrap_used, reason = "helpers of a test")]
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 use weft::sim::{PeerAt, Sim, Totals};
 use weft::{Gateway, Key, Mesh, Stage};
 use weft_broker::BrokerError;
-use weft_broker::sink::{Accepts, Batch, Receipt, Sink, SinkInfo, SinkRunner};
+use weft_broker::sink::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo, SinkRunner};
 
 const SECOND: Duration = Duration::from_secs(1);
 const KEYS: usize = 100;
@@ -65,7 +65,7 @@ fn kill_the_importer(seed: u64) -> (Totals, Vec<Vec<u8>>) {
     assert!(keys.iter().chain([&b"other".to_vec()]).all(|key| pages.reserve(key).fill(1)));
     sim.links_mut().loss = 0.02;
     for (index, key) in keys.iter().enumerate() {
-        eu.invalidate("pages", key).full_keys().try_now().unwrap();
+        eu.invalidate("pages", key).try_now().unwrap();
         if index == KEYS / 2 {
             sim.crash(importing[0].0);
         }
@@ -85,4 +85,79 @@ fn sink_gets_every_key_across_a_gateway_failover_and_the_seed_replays() {
     let first = kill_the_importer(1);
     assert_eq!(kill_the_importer(1), first);
     assert_ne!(kill_the_importer(2).0, first.0);
+}
+
+/// A target that is down until told otherwise, and never finishes a prefix.
+#[derive(Clone, Default)]
+struct Troubled {
+    cdn: Cdn,
+    is_up: Arc<Mutex<bool>>,
+}
+
+impl Sink for Troubled {
+    fn info(&self) -> SinkInfo {
+        SinkInfo::new("cdn", Accepts::KeysAndPrefixes)
+    }
+
+    fn duplicate(&self) -> Option<DynSink> {
+        Some(DynSink::new(self.clone()))
+    }
+
+    async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
+        let is_up = *self.is_up.lock().unwrap();
+        match batch {
+            Batch::Prefix(_) => std::future::pending().await,
+            _ if is_up => self.cdn.deliver(batch, receipt).await,
+            _ => Err(BrokerError::unavailable("connection refused")),
+        }
+    }
+}
+
+fn has_finding(sink: &SinkRunner, code: &str) -> bool {
+    sink.findings().iter().any(|finding| finding.code == code)
+}
+
+fn start_candidate(sim: &mut Sim, name: &str, target: &Troubled) -> (PeerAt, SinkRunner) {
+    let peer = sim.start_mesh(Mesh::builder("shop").name(name).seed("a:7946").log_bytes(1 << 20));
+    let (mesh, builder) = (sim.mesh(peer), SinkRunner::builder("cdn", "pages", target.clone()));
+    let sink = sim.block_on(builder.start(&mesh)).unwrap();
+    sim.run_until("the candidate starts", 60 * SECOND, |_| sink.status().elected.is_some());
+    (peer, sink)
+}
+
+#[test]
+fn backlog_is_visible_and_outlasts_the_log_and_a_slow_prefix() {
+    let (mut sim, target) = (Sim::new(1), Troubled::default());
+    let (peer, sink) = start_candidate(&mut sim, "a", &target);
+    let (mesh, mut rng) = (sim.mesh(peer), fastrand::Rng::with_seed(1));
+    mesh.invalidate_prefix("pages", "slow").try_now().unwrap();
+    for _ in 0..3_000 {
+        let mut key = [0; 1_000];
+        rng.fill(&mut key);
+        mesh.invalidate("pages", key).try_now().unwrap();
+        sim.run_for(SECOND / 50);
+    }
+    let status = sink.status();
+    assert_eq!((status.pending, (status.lag_ms + 500) / 1_000), (3_001, 60));
+    assert!(has_finding(&sink, "sink_lagging"));
+    *target.is_up.lock().unwrap() = true;
+    sim.run_until("the keys arrive", 6 * SECOND, |_| sink.status().delivered == 3_000);
+    sim.block_on(sink.stop());
+    assert_eq!((sink.status().gaps, sink.status().abandoned), (0, 1));
+}
+
+#[test]
+fn gap_and_lag_survive_the_candidate_that_saw_them() {
+    let (mut sim, target) = (Sim::new(1), Troubled::default());
+    let [(first, _sink), (_, successor)] =
+        ["a", "b"].map(|name| start_candidate(&mut sim, name, &target));
+    sim.mesh(first).invalidate_tag("pages", "news").try_now().unwrap();
+    sim.run_for(5 * SECOND);
+    sim.mesh(first).invalidate("pages", "home").try_now().unwrap();
+    sim.run_for(100 * SECOND);
+    sim.crash(first);
+    sim.run_until("the successor reads", 60 * SECOND, |_| successor.status().pending == 1);
+    let status = successor.status();
+    assert!(status.incomplete && status.gaps == 0 && status.lag_ms > 100_000, "{status:?}");
+    assert!(has_finding(&successor, "sink_gap"));
 }

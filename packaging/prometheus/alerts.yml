@@ -204,10 +204,29 @@ groups:
           summary: "No agent in {{ $labels.job }} delivers to the sink {{ $labels.sink }}"
           runbook_url: docs/operations/runbook.md#weftsinkinactive
 
+      - alert: WeftSinkLagging
+        expr: weft_sink_lag_seconds > 60
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The sink {{ $labels.sink }} on {{ $labels.instance }} is over a minute behind"
+          runbook_url: docs/operations/runbook.md#weftsinklagging
+
+      - alert: WeftSinkKeysSetAside
+        expr: max by (job, sink) (weft_sink_set_aside) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The sink {{ $labels.sink }} in {{ $labels.job }} cannot deliver some keys"
+          runbook_url: docs/operations/runbook.md#weftsinkkeyssetaside
+
       - alert: WeftSinkGap
         expr: |
           increase(weft_sink_gaps_total[10m]) > 0
             or increase(weft_sink_refused_total[10m]) > 0
+            or (weft_sink_incomplete == 1 and weft_sink_active == 1)
         labels:
           severity: warning
         annotations:

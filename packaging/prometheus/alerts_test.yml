@@ -405,6 +405,53 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: 'weft_sink_lag_seconds{job="weft-eu", instance="a", sink="cdn"}'
+        values: 60x9 61x9 0x9
+    alert_rule_test:
+      - {alertname: WeftSinkLagging, eval_time: 11m, exp_alerts: []}
+      - alertname: WeftSinkLagging
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, instance: a, sink: cdn}
+            exp_annotations:
+              summary: "The sink cdn on a is over a minute behind"
+              runbook_url: docs/operations/runbook.md#weftsinklagging
+      - {alertname: WeftSinkLagging, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_sink_set_aside{job="weft-eu", instance="a", sink="cdn"}'
+        values: 0x9 1x9 0x9
+    alert_rule_test:
+      - {alertname: WeftSinkKeysSetAside, eval_time: 14m, exp_alerts: []}
+      - alertname: WeftSinkKeysSetAside
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, sink: cdn}
+            exp_annotations:
+              summary: "The sink cdn in weft-eu cannot deliver some keys"
+              runbook_url: docs/operations/runbook.md#weftsinkkeyssetaside
+      - {alertname: WeftSinkKeysSetAside, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
+      - series: 'weft_sink_incomplete{job="weft-eu", instance="a", sink="cdn"}'
+        values: 0x9 1x9 0x9
+      - series: 'weft_sink_active{job="weft-eu", instance="a", sink="cdn"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: WeftSinkGap, eval_time: 9m, exp_alerts: []}
+      - alertname: WeftSinkGap
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: weft-eu, instance: a, sink: cdn}
+            exp_annotations:
+              summary: "The sink cdn on a could not forward a change"
+              runbook_url: docs/operations/runbook.md#weftsinkgap
+      - {alertname: WeftSinkGap, eval_time: 20m, exp_alerts: []}
+
+  - interval: 1m
+    input_series:
       - series: 'weft_snapshot_failures_total{job="weft-eu", instance="a", namespace="carts"}'
         values: 3x9 4x80
     alert_rule_test:

@@ -210,9 +210,14 @@ const SIMULATED_SERVICES: &[&str] = &[
     "src/loading",
     "src/mesh",
     "src/region",
+    "broker/src/sink/backlog",
     "broker/src/sink/driver",
     "broker/src/sink/election",
+    "broker/src/sink/feed",
+    "broker/src/sink/keeper",
+    "broker/src/sink/shared",
     "broker/src/sink/status",
+    "broker/src/sink/workers",
 ];
 /// These need the thread of a broker, which is not simulated.
 const BROKER_LINKS: &[&str] = &["src/region/port", "src/region/gateway/broker_links"];

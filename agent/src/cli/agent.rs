@@ -48,8 +48,8 @@ const SCOPE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 ///
 /// On SIGTERM or SIGINT it leaves gracefully: it hands over the leadership of strong mode, and
 /// waits up to two seconds for another peer to confirm its last records. A second signal skips that
-/// wait. The exit code is not 0 if replicated values could not be saved to --replicated-dir.
-/// SIGHUP reloads the configuration, like `weft reload`.
+/// wait. The exit code is not 0 if replicated values could not be saved to --replicated-dir, or if
+/// a sink's backlog is lost. SIGHUP reloads the configuration, like `weft reload`.
 ///
 /// Each option is also an environment variable (--log-format is WEFT_LOG_FORMAT) and a key in the
 /// configuration file. Flags override the environment, which overrides the file. Repeatable options
@@ -135,10 +135,10 @@ async fn run_peer(
     }
     #[cfg(feature = "brokers")]
     let sinks = super::sinks::Sinks::start(secrets.sinks, &mut admin).await?;
-    let stop_sinks = async {
-        #[cfg(feature = "brokers")]
-        sinks.stop().await;
-    };
+    #[cfg(feature = "brokers")]
+    let stop_sinks = sinks.stop();
+    #[cfg(not(feature = "brokers"))]
+    let stop_sinks = async { Vec::new() };
     let reloader = Reloader::new(baseline, admin.clone(), log_filter.clone());
     let control = Arc::new(AgentControl::new(reloader, log_filter));
     admin.set_control(Arc::<AgentControl>::clone(&control));

@@ -79,9 +79,7 @@ pub(super) struct InvalidateArgs {
     /// Mark entries stale, so that caches configured for it can serve them while reloading
     #[arg(long)]
     soft: bool,
-    /// Send the keys along with their hashes, for sinks and watchers
-    ///
-    /// An agent always does so for a namespace for which it has a sink.
+    /// Send the keys, even if no sink or watcher has requested them
     #[arg(long)]
     full_keys: bool,
     /// Send priority; high goes ahead of queued records

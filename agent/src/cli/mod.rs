@@ -41,6 +41,7 @@ mod reloader;
 mod resolver;
 mod rtt;
 mod secrets;
+mod set_aside;
 mod shutdown;
 mod siblings;
 mod sidecar;
@@ -121,6 +122,7 @@ enum Command {
     Link(regions::LinkArgs),
     Op(op::OpArgs),
     Why(regions::WhyArgs),
+    Sink(set_aside::SinkArgs),
     Forget(forget::ForgetArgs),
     Leave(leave::LeaveArgs),
     Reload(reload::ReloadArgs),
@@ -248,6 +250,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Link(args) => regions::link(&args),
         Command::Op(args) => op::run(&args),
         Command::Why(args) => regions::why(&args),
+        Command::Sink(args) => set_aside::run(&args),
         Command::Forget(args) => forget::run(&args),
         Command::Leave(args) => leave::run(&args),
         Command::Reload(args) => reload::run(&args),

@@ -76,7 +76,7 @@ pub(super) async fn shut_down(
     stop: Stop,
     mesh: &Mesh,
     server: Option<&Server>,
-    stop_sinks: impl Future<Output = ()>,
+    stop_sinks: impl Future<Output = Vec<String>>,
     namespaces: &Namespaces,
     signals: &mut Signals,
 ) -> Outcome {
@@ -96,8 +96,9 @@ pub(super) async fn shut_down(
             warn!("the Redis-protocol server did not stop in time; its latest writes may be lost");
         }
     };
-    if let ((), Err(_)) = tokio::join!(stop_server, timeout(HANDOVER_TIMEOUT, stop_sinks)) {
-        warn!("a sink did not stop in time; its successor repeats the latest deliveries");
+    match tokio::join!(stop_server, timeout(HANDOVER_TIMEOUT, stop_sinks)).1 {
+        Ok(abandoned) => problems.extend(abandoned),
+        Err(_) => warn!("a sink did not stop in time; its successor repeats the latest deliveries"),
     }
     let departure = if mesh.is_running() {
         save_and_leave(mesh, namespaces, signals, started_at).await

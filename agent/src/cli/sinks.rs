@@ -3,11 +3,11 @@
 use futures_util::future::join_all;
 use tracing::info;
 use weft::inspect::{Annotation, RoleSummary};
-use weft_broker::sink::{SinkBuilder, SinkRunner};
+use weft_broker::sink::{FailingKey, SinkBuilder, SinkRunner};
 
 use super::exit::{AGENT, Failure};
-use crate::http::Admin;
-use crate::http::types::SinkStatus;
+use crate::http::types::{SetAsideKey, SinkStatus};
+use crate::http::{Admin, RunningSink};
 
 /// The running sinks of an agent.
 pub(super) struct Sinks {
@@ -29,8 +29,8 @@ impl Sinks {
             info!(sink = name, namespace, to = target, "sink started");
             runners.push(runner);
         }
-        let (for_status, for_summary) = (runners.clone(), runners.clone());
-        admin.set_sinks(move || for_status.iter().map(status).collect());
+        admin.sinks = runners.iter().map(|runner| Box::new(runner.clone()) as _).collect();
+        let for_summary = runners.clone();
         let _annotation = admin.mesh().inspector().annotate(move |summary| {
             for runner in &for_summary {
                 summary.findings.extend(runner.findings());
@@ -41,8 +41,42 @@ impl Sinks {
     }
 
     /// Delivers the pending changes, saves the cursors and hands over to the other candidates.
-    pub(super) async fn stop(&self) {
+    ///
+    /// Returns a problem for each sink whose backlog is lost.
+    pub(super) async fn stop(&self) -> Vec<String> {
         join_all(self.runners.iter().map(SinkRunner::stop)).await;
+        let statuses = self.runners.iter().map(SinkRunner::status).filter(|it| it.abandoned > 0);
+        Vec::from_iter(statuses.map(|status| {
+            format!(
+                "exiting with {} changes that the sink {} has not delivered; clear its target, and \
+             use a writable --replicated-dir to keep a backlog",
+                status.abandoned, status.name
+            )
+        }))
+    }
+}
+
+impl RunningSink for SinkRunner {
+    fn status(&self) -> SinkStatus {
+        status(self)
+    }
+
+    fn set_aside(&self) -> Vec<SetAsideKey> {
+        let describe = |FailingKey { key, is_prefix, reason, .. }| SetAsideKey {
+            kind: if is_prefix { "prefix" } else { "key" }.to_owned(),
+            key: String::from_utf8_lossy(&key).into_owned(),
+            key_hex: hex::encode(key),
+            reason,
+        };
+        Self::set_aside(self).into_iter().map(describe).collect()
+    }
+
+    fn retry(&self) {
+        Self::retry(self);
+    }
+
+    fn skip(&self, key: &[u8]) -> bool {
+        Self::skip(self, key)
     }
 }
 
@@ -57,6 +91,9 @@ fn status(runner: &SinkRunner) -> SinkStatus {
         failing: status.failing,
         delivered: status.delivered,
         pending: status.pending,
+        lag_ms: status.lag_ms,
+        set_aside: status.set_aside,
+        incomplete: status.incomplete,
         failures: status.failures,
         refused: status.refused,
         gaps: status.gaps,

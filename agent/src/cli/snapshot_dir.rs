@@ -20,7 +20,7 @@ pub(super) fn claim(config: &AgentConfig) -> Result<Option<File>, Failure> {
     let directory = prepare(dir).map_err(|error| {
         Failure::new(CONFIG, format!("{origin}: cannot write snapshots to {shown}: {error}"))
     })?;
-    if config.namespaces().is_empty() {
+    if config.namespaces().is_empty() && config.sinks.is_empty() {
         return Ok(None);
     }
     // Any other error means that the file system does not support locks, which must not prevent

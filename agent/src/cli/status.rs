@@ -113,6 +113,9 @@ fn write_status(out: &mut String, status: &StatusDocument) -> std::fmt::Result {
     for sink in &status.sinks {
         line("sink", describe_sink(sink))?;
     }
+    if !status.requested_keys.is_empty() {
+        line("full keys", status.requested_keys.join(", "))?;
+    }
     line("published", format!("{} records", status.head))?;
     line("queue", format!("{} of {} records", status.queue.records, status.queue.capacity))?;
     let buffers = format!(
@@ -148,8 +151,10 @@ fn describe_sink(sink: &SinkStatus) -> String {
     };
     format!(
         "{name}: {namespace} to {target}, {}{detail}; {delivered} delivered, {pending} pending, \
-         {refused} refused, {gaps} gaps",
-        sink.state()
+         {refused} refused, {gaps} gaps, {} set aside, {} s behind",
+        sink.state(),
+        sink.set_aside,
+        sink.lag_ms / 1_000
     )
 }
 

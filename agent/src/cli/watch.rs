@@ -23,8 +23,8 @@ use crate::http::types::{SCHEMA, WatchLine};
 /// keepalive or end. Pass the last `cursor` to --after to resume, at any agent of the mesh. Only
 /// the last record of a batch has a cursor, so --count may stop before one is printed.
 ///
-/// Key invalidations normally carry only a hash of the key. --prefix and --pattern cannot filter
-/// those, and show all of them unless --named-only is given.
+/// Key invalidations normally carry only a hash of the key. With --namespace, --prefix and
+/// --pattern make the writers send keys. Remaining hashes are shown unless --named-only is given.
 #[derive(Debug, Args)]
 #[command(after_long_help = format!(
     "Examples:
@@ -128,11 +128,10 @@ impl WatchArgs {
     fn warnings(&self) -> impl Iterator<Item = String> {
         let flag = self.prefix.as_ref().map(|_| "--prefix");
         let flag = flag.or_else(|| self.pattern.as_ref().map(|_| "--pattern"));
-        let hashes = flag.filter(|_| !self.named_only).map(|flag| {
+        let hashes = flag.filter(|_| !self.named_only && self.namespace.is_none()).map(|flag| {
             format!(
                 "{flag} cannot filter invalidations that carry only a key hash, so all of those \
-                 are shown; use --key or --named-only, or enable `full_keys` on the caches that \
-                 publish them"
+                 are shown; add --namespace, which requests its keys, or use --key or --named-only"
             )
         });
         let key = hints::wildcard("--key", &self.key, hints::USE_PATTERN);

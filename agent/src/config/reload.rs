@@ -48,20 +48,13 @@ impl ConfigSources {
 /// Digests of the secret files that only a restart reads. They reveal an edit without keeping the
 /// secrets in memory.
 #[derive(Debug)]
-pub(crate) struct SecretDigests([(&'static str, Option<u64>); 3]);
+pub(crate) struct SecretDigests([(&'static str, Option<u64>); 2]);
 
 impl SecretDigests {
     /// Reads the files. Only digests from the same `hasher` are comparable.
     pub(crate) fn read(config: &AgentConfig, hasher: &RandomState) -> Result<Self, ConfigError> {
         let digest = |text: &str| Ok(hasher.hash_one(text));
-        let mut headers = 0_u64;
-        for sink in &config.sinks {
-            for (name, value) in sink.read_headers()? {
-                headers ^= hasher.hash_one((&sink.value.name, name, value.text()));
-            }
-        }
         Ok(Self([
-            (SINK, Some(headers)),
             (LINK_KEY_FILE.key, config.link_key.read(digest)?),
             (USERS.key, config.resp.users.read(digest)?),
         ]))

@@ -44,7 +44,7 @@ settings! {
     #[derive(Clone, Debug, PartialEq)]
     struct AgentConfig(resolver) {
         pub(crate) resp: RespConfig = RespConfig::resolve(resolver)?,
-        pub(super) sinks: Vec<Sourced<SinkConfig>> = resolver.sinks(),
+        pub(crate) sinks: Vec<Sourced<SinkConfig>> = resolver.sinks(),
         /// The earlier names that any source used.
         aliases: Vec<Setting> = ALIASES.into_iter().filter(|&name| resolver.is_set(name)).collect(),
         /// Likely mistakes that do not prevent the agent from starting.
@@ -169,7 +169,8 @@ settings! {
     /// Directory for snapshots of replicated values [default: none]
     ///
     /// Snapshots let values survive a restart of all replicas. They are written once a minute and
-    /// at shutdown, and restored at startup. Use one directory per agent.
+    /// at shutdown, and restored at startup. Sinks keep their backlogs there too. Use one directory
+    /// per agent.
     REPLICATED_DIR = flag("replicated-dir", Text, "DIR"),
     replicated_dir: Option<PathBuf> = renamed(HELD_DIR, |name| {
         let kind = PathKind::SnapshotDirectory;
@@ -384,7 +385,7 @@ impl AgentConfig {
     pub(crate) fn mesh_builder(&self, keys: Vec<Key>, broker: Option<DynBroker>) -> MeshBuilder {
         let builder = Mesh::builder(self.cluster.value.as_str());
         let builder = match broker {
-            Some(broker) => builder.broker(broker),
+            Some(broker) => builder.broker(broker).start_during_outage(true),
             None => builder.bind(self.bind.value),
         };
         let mut builder = builder
@@ -464,7 +465,7 @@ impl AgentConfig {
             gateway = gateway.listen(addr);
         }
         if let Some(broker) = broker {
-            gateway = gateway.broker(broker);
+            gateway = gateway.broker(broker).start_during_outage(true);
         }
         gateway
     }

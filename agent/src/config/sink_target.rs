@@ -4,8 +4,9 @@ use weft_broker::BrokerError;
 use weft_broker::sink::{DynSink, HttpSink, SinkBuilder, SinkRunner, from_url};
 
 use super::error::ConfigError;
+use super::path::expand_home;
 use super::schema::Sourced;
-use super::secret::Secret;
+use super::secret::{Secret, SecretConfig};
 use super::settings::AgentConfig;
 use super::sink::{HttpOptions, SinkConfig};
 
@@ -20,7 +21,9 @@ pub(crate) fn open_sinks(config: &AgentConfig) -> Result<Vec<SinkBuilder>, Confi
                 .replace("`second_delete`", "`second-delete`"),
         })
     };
-    config.sinks.iter().map(open).collect()
+    let with_directory =
+        |sink| config.replicated_dir.value.iter().fold(sink, SinkBuilder::directory);
+    config.sinks.iter().map(|sink| open(sink).map(with_directory)).collect()
 }
 
 fn builder(config: &SinkConfig, headers: &[(&str, Secret)]) -> Result<SinkBuilder, BrokerError> {
@@ -45,7 +48,12 @@ fn http(config: &SinkConfig, headers: &[(&str, Secret)]) -> Result<DynSink, Brok
         sink = sink.concurrency(requests)?;
     }
     for (name, value) in headers {
-        sink = sink.header(name, value.text())?;
+        sink = match &config.http.headers[*name] {
+            SecretConfig::File(path) => {
+                sink.header_file(name, expand_home(path).unwrap_or_else(|_| path.clone()))?
+            }
+            _ => sink.header(name, value.text())?,
+        };
     }
     Ok(DynSink::new(sink))
 }

@@ -56,5 +56,7 @@ pub(crate) use self::replicas::announce_replicas;
 pub(crate) use self::routes::records::{LeaseRequest, MessageRequest};
 pub(crate) use self::routes::{mountable_router, router};
 pub(crate) use self::serve::serve;
+#[cfg(feature = "brokers")]
+pub(crate) use self::state::RunningSink;
 pub(crate) use self::state::{Admin, Conflicts, Control, NamespaceSpec, Namespaces, ReloadError};
 pub(crate) use self::token::BearerToken;

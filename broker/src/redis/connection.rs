@@ -12,7 +12,7 @@ use redis::{Cmd, Pipeline, RedisFuture, Value, cmd};
 
 use super::errors::classify;
 use super::node::{self, CONNECT_TIMEOUT, Node};
-use super::target::{Target, Topology, tcp_settings};
+use super::target::{Address, Target, Topology, tcp_settings};
 use crate::{BrokerError, ServerUrl};
 
 /// Time limit for a command or pipeline.
@@ -22,7 +22,7 @@ const CLUSTER_RETRIES: u32 = 2;
 
 /// A connection for commands. Clones share it.
 ///
-/// It does not reconnect or follow a failover: after an error, drop it and [`connect`] again.
+/// It does not reconnect or follow a failover: after an error, drop it and connect again.
 ///
 /// On a cluster, each command goes to the owner of its key, and all keys of a pipeline must be in
 /// one slot. The client retries there to follow redirections, so a command can run twice.
@@ -37,10 +37,61 @@ enum Route {
 
 /// Connects within the current runtime. This ignores `+streams` and unknown options; see
 /// [`check_url`](super::check_url).
+#[cfg(feature = "locks")]
 pub(crate) async fn connect(url: &ServerUrl) -> Result<Connection, BrokerError> {
     let target = Target::new(url.clone())?;
-    // The cluster client reduces its errors to text, so a cluster also starts with one node.
-    let node = node::find(&target).await?;
+    open(node::find(&target).await?, target).await
+}
+
+/// Connects, and also returns what [`identify`] would for the server.
+pub(crate) async fn connect_and_identify(
+    url: &ServerUrl,
+) -> Result<(Connection, String), BrokerError> {
+    let target = Target::new(url.clone())?;
+    let mut node = node::find(&target).await?;
+    let identity = identity(&mut node, &target).await?;
+    Ok((open(node, target).await?, identity))
+}
+
+/// Returns a text that changes when `url` leads to another primary.
+pub(crate) async fn identify(url: &ServerUrl) -> Result<String, BrokerError> {
+    let target = Target::new(url.clone())?;
+    identity(&mut node::find(&target).await?, &target).await
+}
+
+async fn identity(node: &mut Node, target: &Target) -> Result<String, BrokerError> {
+    if target.topology == Topology::Cluster {
+        return Ok(format!("{:?}", cluster_primaries(node).await?));
+    }
+    node.connection.set_response_timeout(RESPONSE_TIMEOUT);
+    let info: String = match cmd("INFO").arg("server").query_async(&mut node.connection).await {
+        // The address still reveals a failover by Sentinel.
+        Err(error) if matches!(error.code(), Some("NOPERM" | "ERR")) => String::new(),
+        reply => reply.map_err(classify)?,
+    };
+    let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:"));
+    Ok(run_id.map_or_else(|| format!("{:?}", node.address), str::to_owned))
+}
+
+async fn cluster_primaries(seed: &mut Node) -> Result<BTreeSet<Address>, BrokerError> {
+    seed.connection.set_response_timeout(RESPONSE_TIMEOUT);
+    let ranges: Vec<Value> =
+        cmd("CLUSTER").arg("SLOTS").query_async(&mut seed.connection).await.map_err(classify)?;
+    let addresses = ranges.iter().map(|range| {
+        let [host, Value::Int(port), ..] = range.as_sequence()?.get(2)?.as_sequence()? else {
+            return None;
+        };
+        let host: Option<String> = redis::from_redis_value_ref(host).ok()?;
+        Some(seed.resolve(&host.unwrap_or_default(), u16::try_from(*port).ok()?))
+    });
+    let addresses: Option<BTreeSet<_>> = addresses.collect();
+    let addresses = addresses.filter(|addresses| !addresses.is_empty());
+    addresses
+        .ok_or_else(|| BrokerError::unavailable("the Redis Cluster did not list its primaries"))
+}
+
+/// The cluster client reduces its errors to text, so a cluster also starts with one node.
+async fn open(node: Node, target: Target) -> Result<Connection, BrokerError> {
     if target.topology != Topology::Cluster {
         return Ok(Connection::single(node));
     }
@@ -67,24 +118,7 @@ impl Connection {
     /// Returns a connection to each primary, for commands without a key such as `SCAN`.
     pub(crate) async fn primaries(&self) -> Result<Vec<Self>, BrokerError> {
         let Route::Cluster(_, target) = &self.0 else { return Ok(vec![self.clone()]) };
-        let mut seed = node::find(target).await?;
-        seed.connection.set_response_timeout(RESPONSE_TIMEOUT);
-        let ranges: Vec<Value> = cmd("CLUSTER")
-            .arg("SLOTS")
-            .query_async(&mut seed.connection)
-            .await
-            .map_err(classify)?;
-        let addresses = ranges.iter().map(|range| {
-            let [host, Value::Int(port), ..] = range.as_sequence()?.get(2)?.as_sequence()? else {
-                return None;
-            };
-            let host: Option<String> = redis::from_redis_value_ref(host).ok()?;
-            Some(seed.resolve(&host.unwrap_or_default(), u16::try_from(*port).ok()?))
-        });
-        let addresses: Option<BTreeSet<_>> = addresses.collect();
-        let Some(addresses) = addresses.filter(|addresses| !addresses.is_empty()) else {
-            return Err(BrokerError::unavailable("the Redis Cluster did not list its primaries"));
-        };
+        let addresses = cluster_primaries(&mut node::find(target).await?).await?;
         let mut primaries = Vec::new();
         for address in addresses {
             primaries.push(Self::single(node::open(target, address).await?));

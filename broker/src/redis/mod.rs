@@ -9,7 +9,9 @@ mod target;
 
 use weft::broker::{Broker, BrokerError, Session};
 
-pub(crate) use self::connection::{Connection, connect};
+#[cfg(feature = "locks")]
+pub(crate) use self::connection::connect;
+pub(crate) use self::connection::{Connection, connect_and_identify, identify};
 pub(crate) use self::errors::classify;
 #[cfg(feature = "presets")]
 pub(crate) use self::node::find_primary;

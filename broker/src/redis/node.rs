@@ -17,6 +17,7 @@ use crate::BrokerError;
 /// Time limit for connecting to one server. It is below the 5 s after which a mesh abandons a
 /// connection, so that the error reported is the more specific one from here.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+const ROLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A server and one connection to it. Commands on the connection have no time limit.
 pub(super) struct Node {
@@ -31,6 +32,25 @@ pub(super) struct Node {
 struct Hello(HashMap<String, Value>);
 
 impl Hello {
+    async fn query(connection: &mut MultiplexedConnection) -> RedisResult<Self> {
+        match cmd("HELLO").arg(2).query_async(connection).await {
+            Err(error) if error.detail().is_some_and(|text| text.contains("unknown command")) => {
+                Ok(Self::default())
+            }
+            reply => reply.map(Self),
+        }
+    }
+
+    /// Fails for a replica outside a cluster, because its messages reach no other server.
+    fn check_role(&self) -> Result<(), BrokerError> {
+        if self.get("role") == Some(b"replica") && self.get("mode") != Some(b"cluster") {
+            return Err(BrokerError::unavailable(
+                "the server is a replica; connect to its primary",
+            ));
+        }
+        Ok(())
+    }
+
     fn get(&self, field: &str) -> Option<&[u8]> {
         match self.0.get(field)? {
             Value::BulkString(value) => Some(value),
@@ -76,15 +96,17 @@ pub(super) async fn open(target: &Target, address: Address) -> Result<Node, Brok
         Some(b"sentinel") => "the server is a Sentinel; use redis+sentinel://HOST/NAME",
         Some(b"cluster") if !is_cluster => "the server is in a Redis Cluster; use redis+cluster://",
         Some(b"standalone") if is_cluster => "the server is not in a cluster; remove +cluster",
-        // Messages published on a replica reach no other server. A failover can cause this too.
-        _ if !is_cluster && hello.get("role") == Some(b"replica") => {
-            return Err(BrokerError::unavailable(
-                "the server is a replica; connect to its primary",
-            ));
-        }
-        _ => return Ok(node),
+        _ => return hello.check_role().map(|()| node),
     };
     Err(BrokerError::misconfigured(problem))
+}
+
+/// Fails when the server becomes a replica. `FAILOVER` does that without closing connections.
+pub(super) async fn watch_role(mut connection: MultiplexedConnection) -> Result<(), BrokerError> {
+    loop {
+        tokio::time::sleep(ROLE_INTERVAL).await;
+        Hello::query(&mut connection).await.map_err(classify)?.check_role()?;
+    }
 }
 
 async fn ask_sentinel(target: &Target, seed: Address, name: &str) -> Result<Address, BrokerError> {
@@ -126,13 +148,7 @@ async fn greet(
     let client = target.client(address.clone(), login)?;
     let greeting = async {
         let mut connection = open_connection(&client).await?;
-        match cmd("HELLO").arg(2).query_async(&mut connection).await {
-            Ok(fields) => Ok((connection, Hello(fields))),
-            Err(error) if error.detail().is_some_and(|text| text.contains("unknown command")) => {
-                Ok((connection, Hello::default()))
-            }
-            Err(error) => Err(error),
-        }
+        Hello::query(&mut connection).await.map(|hello| (connection, hello))
     };
     let (cause, is_refused) = match tokio::time::timeout(CONNECT_TIMEOUT, greeting).await {
         Ok(Ok((connection, hello))) => {

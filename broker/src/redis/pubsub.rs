@@ -9,7 +9,7 @@ use tokio::task::coop::unconstrained;
 use weft::broker::{BrokerError, Message, Session};
 
 use super::errors::classify;
-use super::node::Node;
+use super::node::{Node, watch_role};
 
 const PUBLISH: &str = "PUBLISH";
 
@@ -17,6 +17,7 @@ pub(super) async fn run(node: Node, session: &Session) -> Result<(), BrokerError
     let mut subscriber = node.client.get_async_pubsub().await.map_err(classify)?;
     subscriber.subscribe(session.channels()).await.map_err(classify)?;
     tokio::select! {
+        result = watch_role(node.connection.clone()) => result,
         result = publish(node.connection, session) => result,
         // The client's task fills an unbounded queue. Tokio's budget would let this take only 128
         // messages for each turn of that task, which can add thousands.

@@ -6,6 +6,14 @@ pub(super) enum Bug {
     StartsAtHeadWithoutCursor,
     IgnoresFailures,
     OmitsSecondDelete,
+    /// No item passes a failing one.
+    BlocksOnFailure,
+    /// The cursor passes an item that is set aside, but the item is not saved.
+    ForgetsSetAside,
+    /// A candidate starts without its saved backlog.
+    IgnoresFile,
+    /// Deliveries are not repeated after a failover of the target.
+    TrustsOldServer,
     /// The election counts registered peers that are down.
     ElectsDeadCandidate,
     /// The election counts no other candidate.

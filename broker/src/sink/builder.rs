@@ -1,6 +1,7 @@
 //! [`SinkRunner`] and its builder.
 
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +10,10 @@ use tokio::sync::watch;
 use weft::{Finding, Mesh};
 
 use super::driver::Driver;
-use super::election::STATE_NAMESPACE;
-use super::machine::{OnGap, Rules};
+use super::item::Item;
+use super::rules::{OnGap, Rules};
+use super::set_aside::FailingKey;
+use super::shared::STATE_NAMESPACE;
 use super::status::{Monitor, SinkStatus};
 use super::target::{Accepts, DynSink, Sink};
 use crate::BrokerError;
@@ -23,7 +26,8 @@ const SECOND_DELETE_MAX: Duration = Duration::from_secs(600);
 ///
 /// Peers that start a runner with the same name and namespace are its candidates. The oldest live
 /// one delivers, and saves its position in the replicated namespace `weft.sinks`. When it stops or
-/// dies, the next one continues from there. Writers never wait for a sink.
+/// dies, the next one continues from there. Writers never wait for a sink, and need no setting
+/// for it: the runner [requests](Mesh::request_keys) their keys.
 ///
 /// Start candidates with [`fetch_log`](weft::MeshBuilder::fetch_log), so that they can deliver the
 /// records of a time when none was running.
@@ -67,7 +71,14 @@ impl SinkRunner {
         sink: impl Sink,
     ) -> SinkBuilder {
         let (namespace, on_gap) = (namespace.into(), OnGap::default());
-        let rules = Rules { namespace, sink: sink.info(), on_gap, second_delete: None, bug: None };
+        let rules = Rules {
+            namespace,
+            sink: sink.info(),
+            on_gap,
+            second_delete: None,
+            directory: None,
+            bug: None,
+        };
         SinkBuilder { name: name.into(), sink: DynSink::new(sink), rules }
     }
 
@@ -83,8 +94,33 @@ impl SinkRunner {
         self.monitor.findings()
     }
 
-    /// Keeps delivering for up to two seconds, saves the cursor and hands over to the next
-    /// candidate. Call this before [`Mesh::leave`].
+    /// Returns the keys and prefixes that keep failing while the target accepts others. They are
+    /// retried separately, and every candidate knows them. There are at most 10,000.
+    #[must_use]
+    pub fn set_aside(&self) -> Vec<FailingKey> {
+        let describe = |(item, reason): (&Item, &str)| FailingKey {
+            key: item.name().to_vec(),
+            is_prefix: item.is_prefix(),
+            reason: reason.to_owned(),
+        };
+        self.monitor.backlog.with(|machine, _| machine.set_aside.failing().map(describe).collect())
+    }
+
+    /// Makes this candidate try everything that is [set aside](Self::set_aside) now, without
+    /// waiting for the results.
+    pub fn retry(&self) {
+        self.monitor.backlog.update(|machine, _| machine.set_aside.retry());
+    }
+
+    /// Gives up a key or prefix that is set aside or pending, so the target may keep its entry. A
+    /// later invalidation of it is delivered as usual. Returns `false` if it was not waiting.
+    pub fn skip(&self, key: impl AsRef<[u8]>) -> bool {
+        let key = key.as_ref();
+        self.monitor.backlog.update(|machine, _| machine.skip(key)) > 0
+    }
+
+    /// Keeps delivering for up to two seconds, saves its state and hands over to the next candidate.
+    /// Call this before [`Mesh::leave`], and check [`SinkStatus::abandoned`] afterwards.
     pub async fn stop(&self) {
         self.stop.send_replace(true);
         self.stop.closed().await;
@@ -108,6 +144,16 @@ impl SinkBuilder {
     /// deletion. Choose a delay longer than such a load.
     pub fn second_delete(mut self, delay: Duration) -> Self {
         self.rules.second_delete = Some(delay).filter(|delay| !delay.is_zero());
+        self
+    }
+
+    /// Keeps the backlog in the file `NAME.sink` in `directory`, which no other candidate may use.
+    /// None by default.
+    ///
+    /// After a restart of all candidates, the runner then delivers what was waiting and reports a
+    /// gap. Without a directory, it cannot tell that from its first start.
+    pub fn directory(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.rules.directory = Some(directory.into());
         self
     }
 
@@ -154,16 +200,14 @@ impl SinkBuilder {
         if mesh.members().is_empty() || !mesh.is_running() {
             return Err(self.error("the mesh is standalone or has stopped; use a running peer"));
         }
-        // This validates the namespace's name, and has no effect.
-        let checked = mesh.invalidate_keys::<&str>(&self.rules.namespace, []).local();
-        checked.map_err(|error| self.error(&error.to_string()))?;
+        let key_request = mesh.request_keys(&self.rules.namespace);
+        let key_request = key_request.map_err(|error| self.error(&error.to_string()))?;
 
         let Self { name, sink, rules } = self;
-        let (namespace, target) = (rules.namespace.clone(), rules.sink.target.clone());
-        let monitor = Arc::new(Monitor::new(name, namespace, target, mesh.runtime().clone()));
+        let monitor = Arc::new(Monitor::new(name, rules, mesh.runtime().clone()));
         let (sender, stop) = watch::channel(false);
         let runner = SinkRunner { monitor: Arc::clone(&monitor), stop: sender };
-        let driver = Driver { mesh: mesh.clone(), sink, rules, monitor, stop };
+        let driver = Driver { mesh: mesh.clone(), sink, monitor, key_request, stop };
         if mesh.runtime().is_simulated() {
             mesh.runtime().spawn(run(driver));
         } else {
@@ -200,8 +244,8 @@ async fn run(driver: Driver) {
     if let Some(cause) =
         result.map_or_else(panicked, |result| result.err().map(|it| it.to_string()))
     {
-        monitor.set_active(false);
         monitor.record_failure(&cause);
     }
+    monitor.set_active(false);
     monitor.set_elected(None);
 }

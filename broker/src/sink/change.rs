@@ -5,14 +5,13 @@ use std::fmt;
 use weft::{Applied, FlushCause, RecordKind, WatchEvent};
 
 use super::event::Event;
+use super::item::Item;
 use super::target::Accepts;
 
-/// One input of the runner. Keys and prefixes lack the sink's own prefix.
+/// One input of the runner.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
-    Key(Vec<u8>),
-    Prefix(Vec<u8>),
-    Event(Event),
+    Item(Item),
     Gap(Gap),
 }
 
@@ -22,6 +21,10 @@ pub(super) enum Gap {
     /// No cursor was saved: this is the first start, or no candidate ran for a long time.
     NoCursor,
     InvalidCursor,
+    /// This candidate's file shows that the sink ran before, but the shared state was lost.
+    Interrupted,
+    /// The target has another server, and its last deliveries cannot all be repeated.
+    ServerChanged,
     /// A key invalidation carries only a hash.
     Unnamed,
     /// A record of this kind does not list its keys.
@@ -34,13 +37,17 @@ impl Gap {
     pub(super) const fn remedy(&self) -> &'static str {
         match self {
             Self::Unnamed => {
-                "clear the target, and enable `full_keys` on every writer; if it is enabled, the \
-                 sink fell so far behind that the log dropped the keys"
+                "clear the target; if this recurs, upgrade the writers or enable `full_keys` on them, \
+                 or raise `log_bytes` if the sink was far behind"
             }
             Self::Broad(_) => "clear the target, and invalidate by key or set `on_gap` to `clear`",
             Self::InvalidCursor => "clear the target, and run one release on all candidates",
             Self::NoCursor => {
-                "unless the sink is new, clear the target, and keep a second candidate running"
+                "unless the sink is new, clear the target, and give the candidates a directory"
+            }
+            Self::ServerChanged => "clear the target if it must not be stale",
+            Self::Interrupted => {
+                "clear the target if any writer ran in that time, and restart candidates one at a time"
             }
             Self::Missed(_) => {
                 "clear the target if it must not be stale, and keep a second candidate running"
@@ -54,6 +61,8 @@ impl fmt::Display for Gap {
         match self {
             Self::NoCursor => f.write_str("started without a saved cursor"),
             Self::InvalidCursor => f.write_str("the saved cursor is invalid"),
+            Self::Interrupted => f.write_str("every candidate was down, so changes may be missing"),
+            Self::ServerChanged => f.write_str("the target's new server may lack recent changes"),
             Self::Unnamed => f.write_str("an invalidation has only the hash of its key"),
             Self::Broad(kind) => write!(f, "a {} invalidation cannot be forwarded", kind.label()),
             Self::Missed(reason) => f.write_str(reason),
@@ -66,7 +75,7 @@ pub(super) fn changes(event: WatchEvent, namespace: &str, accepts: Accepts) -> V
     let missed = |reason| vec![Change::Gap(Gap::Missed(reason))];
     match event {
         WatchEvent::Applied(record) if accepts == Accepts::Events => {
-            vec![Change::Event(Event::from_record(record))]
+            vec![Change::Item(Item::Event(Event::from_record(record).into()))]
         }
         WatchEvent::Applied(record) => deletions(record),
         WatchEvent::Flushed(flush) => match &flush.namespaces {
@@ -90,14 +99,14 @@ fn deletions(record: Applied) -> Vec<Change> {
         // Only a time to live of 0 ends a lease.
         (RecordKind::Lease, Some(text)) if !text.starts_with(b"0 ") => Vec::new(),
         // An empty key stands for all values of a replicated namespace.
-        (RecordKind::Value, Some(key)) if key.is_empty() => vec![broad],
+        (RecordKind::Value | RecordKind::Prefix, Some(key)) if key.is_empty() => vec![broad],
         (RecordKind::Key | RecordKind::Value | RecordKind::Push, Some(key)) => {
-            vec![Change::Key(key)]
+            vec![Change::Item(Item::Key(key.into()))]
         }
         (RecordKind::Key, None) => vec![Change::Gap(Gap::Unnamed)],
-        (RecordKind::Prefix, Some(prefix)) => vec![Change::Prefix(prefix)],
+        (RecordKind::Prefix, Some(prefix)) => vec![Change::Item(Item::Prefix(prefix.into()))],
         // Only the caches know which entries depend on the key.
-        (RecordKind::Cascade, Some(key)) => vec![Change::Key(key), broad],
+        (RecordKind::Cascade, Some(key)) => vec![Change::Item(Item::Key(key.into())), broad],
         _ => vec![broad],
     }
 }

@@ -9,7 +9,7 @@ use weft::{Applied, RecordKind};
 const VERSION: u8 = 1;
 
 /// A record or a gap, as an event sink appends it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Event {
     id: String,
     kind: &'static str,
@@ -59,6 +59,17 @@ impl Event {
         let message = record.message.filter(|_| record.kind == RecordKind::Message);
         fields.extend(message.map(|message| bytes_field("message", &message)));
         Self::new(id, &record.namespace, record.kind.label(), record.key, fields)
+    }
+
+    /// Inverts [`json`](Self::json).
+    pub(super) fn parse(json: String) -> Option<Self> {
+        let fields: Value = serde_json::from_str(&json).ok()?;
+        let mut kinds = RecordKind::ALL.map(RecordKind::label).into_iter().chain(["gap"]);
+        let kind = kinds.find(|kind| fields["kind"] == *kind)?;
+        let is_valid = |id: &&str| id.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
+        let id = fields["id"].as_str().filter(is_valid)?.to_owned();
+        let hex = || hex::decode(fields["key_hex"].as_str()?).ok();
+        Some(Self { id, kind, key: fields["key"].as_str().map(Vec::from).or_else(hex), json })
     }
 
     /// Creates the event for missed records. `number` must be unique.

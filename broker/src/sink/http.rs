@@ -1,16 +1,18 @@
 //! [`HttpSink`]: purges an HTTP cache with one request for each key.
 
+use std::path::PathBuf;
 use std::time::Duration;
 use std::{fmt, io};
 
 use tokio::task::JoinSet;
 use ureq::Agent;
-use ureq::http::header::{CONTENT_LENGTH, RETRY_AFTER, TRANSFER_ENCODING};
-use ureq::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
+use ureq::http::header::RETRY_AFTER;
+use ureq::http::{HeaderMap, Method, Request, StatusCode, Uri};
 
 use super::http_client::{REQUEST_TIMEOUT, agent, classify};
+use super::http_headers::Headers;
 use super::http_template::Template;
-use super::target::{Accepts, Batch, Receipt, Sink, SinkInfo};
+use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
 use crate::BrokerError;
 
 const CONCURRENCY_DEFAULT: usize = 8;
@@ -29,7 +31,8 @@ const BODY_BYTES_MAX: u64 = 64 * 1024;
 /// | 2xx, 404, 410 | The key is purged. |
 /// | 412 to 414, 422 | The key is refused. |
 /// | 400 | The key is refused if the server has accepted another. Otherwise it is retried. |
-/// | Any other, or none | The request is retried, after `Retry-After` if that is in seconds. |
+/// | 403 | The key is set aside. |
+/// | Any other, or none | The key is retried, and set aside if others succeed. |
 ///
 /// Redirects are not followed. Errors and `Debug` output show only the scheme and the host.
 ///
@@ -45,7 +48,7 @@ pub struct HttpSink {
     keys: Endpoint,
     prefixes: Option<Endpoint>,
     method: Method,
-    headers: HeaderMap,
+    headers: Headers,
     prefix: String,
     concurrency: usize,
 }
@@ -53,8 +56,9 @@ pub struct HttpSink {
 #[derive(Clone)]
 struct Endpoint {
     template: Template,
-    /// `None` before the first request, and after one that got no response.
-    agent: Option<Agent>,
+    /// The connections and the current headers. `None` before the first request, and after a batch
+    /// in which nothing worked.
+    client: Option<(Agent, HeaderMap)>,
     /// Whether the server has accepted a request.
     has_accepted: bool,
 }
@@ -64,12 +68,15 @@ impl Endpoint {
         let template = Template::parse(url, placeholder)?;
         // Reports unusable certificate files now.
         agent(&template.server, 1)?;
-        Ok(Self { template, agent: None, has_accepted: false })
+        Ok(Self { template, client: None, has_accepted: false })
     }
 }
 
 impl HttpSink {
     /// Creates a sink that sends `DELETE` to `url`, with the percent-encoded key in place of `{key}`.
+    ///
+    /// For keys that are paths, write `{+key}` in a URL without a query. It keeps `/`, `?`, `%` and
+    /// the other characters that browsers send as they are.
     ///
     /// The query parameters `ca_file`, `cert_file` and `key_file` configure TLS as in a
     /// [`ServerUrl`](crate::ServerUrl), and are not sent. Keys are refused if they are empty, make
@@ -84,7 +91,7 @@ impl HttpSink {
             keys: Endpoint::new(url, "{key}")?,
             prefixes: None,
             method: Method::DELETE,
-            headers: HeaderMap::new(),
+            headers: Headers::default(),
             prefix: String::new(),
             concurrency: CONCURRENCY_DEFAULT,
         })
@@ -108,18 +115,21 @@ impl HttpSink {
     ///
     /// Returns an error if the name or the value is invalid, or if the header describes a body.
     pub fn header(mut self, name: &str, value: &str) -> Result<Self, BrokerError> {
-        let invalid = |problem| BrokerError::misconfigured(format!("invalid header: {problem}"));
-        // The name is not quoted either, because it may be a whole header line.
-        let name: HeaderName =
-            name.parse().map_err(|_| invalid("the name is malformed; use one such as X-Token"))?;
-        if name == CONTENT_LENGTH || name == TRANSFER_ENCODING {
-            return Err(invalid("requests have no body; remove its length and encoding"));
-        }
-        let mut value = HeaderValue::from_str(value.trim_start_matches('\u{feff}').trim())
-            .map_err(|_| invalid("the value has control characters; give one line of text"))?;
-        value.set_sensitive(true);
-        self.headers.try_append(name, value).map_err(|_| invalid("there are too many"))?;
-        Ok(self)
+        self.headers.add(name, value).map(|()| self)
+    }
+
+    /// Adds a header whose value is in a file. The sink reads the file again when its requests fail,
+    /// and every ten seconds, so a token can be replaced without a restart.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`header`](Self::header), and an error if the file cannot be read.
+    pub fn header_file(
+        mut self,
+        name: &str,
+        path: impl Into<PathBuf>,
+    ) -> Result<Self, BrokerError> {
+        self.headers.add_file(name, path.into()).map(|()| self)
     }
 
     /// Sets the text to put before every key. It is percent-encoded with the key.
@@ -138,7 +148,8 @@ impl HttpSink {
         Ok(Self { prefixes: Some(Endpoint::new(url, "{prefix}")?), ..self })
     }
 
-    /// Sets the maximum number of requests in flight. Defaults to 8.
+    /// Sets the maximum number of requests in flight for new keys. Defaults to 8. Retries of keys
+    /// that are set aside can add as many.
     ///
     /// # Errors
     ///
@@ -161,44 +172,66 @@ impl Sink for HttpSink {
             .batch_items_max(self.concurrency * ROUNDS_PER_BATCH)
     }
 
+    fn duplicate(&self) -> Option<DynSink> {
+        let mut sink = self.clone();
+        sink.prefixes.iter_mut().chain([&mut sink.keys]).for_each(|it| it.client = None);
+        Some(DynSink::new(sink))
+    }
+
     async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
         let (endpoint, keys) = match (batch, &mut self.prefixes) {
             (Batch::Keys(keys), _) => (&mut self.keys, keys.as_slice()),
             (Batch::Prefix(prefix), Some(endpoint)) => (endpoint, std::slice::from_ref(prefix)),
             _ => return Err(BrokerError::misconfigured("the HTTP sink cannot apply this batch")),
         };
-        let agent = match &mut endpoint.agent {
-            Some(agent) => agent.clone(),
-            none => none.insert(agent(&endpoint.template.server, self.concurrency)?).clone(),
+        let (agent, headers) = match endpoint.client.take() {
+            Some(client) => client,
+            None => (agent(&endpoint.template.server, self.concurrency)?, self.headers.read()?),
         };
         let (mut keys, mut requests, mut result) =
             (keys.iter().enumerate(), JoinSet::new(), Ok(()));
+        let (mut failures_in_a_row, mut has_worked) = (0, false);
         loop {
-            // After a failure, only the requests in flight finish.
-            while result.is_ok()
-                && requests.len() < self.concurrency
+            // A target that is down gets one round of requests.
+            while (result.is_ok() || receipt.retry_after.is_none())
+                && requests.len() + failures_in_a_row < self.concurrency
                 && let Some((index, key)) = keys.next()
             {
                 match endpoint.template.expand(key) {
                     Ok(url) => {
                         let (agent, method, headers) =
-                            (agent.clone(), self.method.clone(), self.headers.clone());
+                            (agent.clone(), self.method.clone(), headers.clone());
                         requests
                             .spawn_blocking(move || (index, send(&agent, method, url, headers)));
                     }
                     Err(reason) => receipt.refuse(index, reason),
                 }
             }
-            let Some(joined) = requests.join_next().await else { return result };
+            let Some(joined) = requests.join_next().await else { break };
             let (index, response) = joined.map_err(BrokerError::unavailable)?;
-            let settled = response.inspect_err(|_| endpoint.agent = None).and_then(
-                |(status, retry_after)| {
-                    retry_after.into_iter().for_each(|delay| receipt.retry_after(delay));
-                    settle(receipt, index, status, &mut endpoint.has_accepted)
-                },
-            );
+            let status = response.as_ref().ok().map(|(status, _)| *status);
+            let settled = response.and_then(|(status, retry_after)| {
+                let throttled = (status == StatusCode::TOO_MANY_REQUESTS).then_some(Duration::ZERO);
+                settle(receipt, index, status, &mut endpoint.has_accepted).inspect_err(|_| {
+                    retry_after
+                        .or(throttled)
+                        .into_iter()
+                        .for_each(|delay| receipt.retry_after(delay));
+                })
+            });
+            match &settled {
+                Ok(()) => has_worked = true,
+                // Access rules often concern single paths. Other errors may concern all of them.
+                Err(error) if status == Some(StatusCode::FORBIDDEN) => {
+                    receipt.fail(index, error.clone())
+                }
+                Err(error) => receipt.fail(index, BrokerError::unavailable(error)),
+            }
+            failures_in_a_row = if settled.is_ok() { 0 } else { failures_in_a_row + 1 };
             result = result.and(settled);
         }
+        endpoint.client = has_worked.then_some((agent, headers));
+        result
     }
 }
 
@@ -239,7 +272,8 @@ fn settle(
         412..=414 | 422 => receipt.refuse(index, &problem),
         408 | 409 | 423 | 425 | 429 | 500.. => return Err(BrokerError::unavailable(&problem)),
         300..=399 => return misconfigured("redirects are not followed, so use the final URL"),
-        401 | 403 | 407 => return misconfigured("check the credentials in the sink's headers"),
+        403 => return misconfigured("check its access rules, and the sink's credentials"),
+        401 | 407 => return misconfigured("check the credentials in the sink's headers"),
         _ => return misconfigured("check the sink's method, URL and headers"),
     }
     Ok(())

@@ -1,12 +1,15 @@
-//! URL templates of the HTTP sink, in which a key cannot change the host, the path or the query.
+//! URL templates of the HTTP sink, in which a key cannot change the host or leave its directory.
 
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use ureq::http::Uri;
 
 use crate::{BrokerError, ServerUrl};
 
 /// Everything but the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// What `{+key}` escapes besides the bytes beyond ASCII: the characters that browsers escape.
+const ESCAPED_IN_PATH: &AsciiSet =
+    &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>').add(b'`').add(b'\\');
 /// Common servers reject or drop request lines beyond 8 KiB.
 const URL_BYTES_MAX: usize = 8_000;
 /// Query parameters that configure the client and are not sent.
@@ -19,6 +22,8 @@ pub(super) struct Template {
     pub(super) server: ServerUrl,
     before: String,
     after: String,
+    /// Whether the placeholder has a `+`, so that a key is a path with an optional query.
+    is_path: bool,
 }
 
 fn invalid(problem: &str) -> BrokerError {
@@ -48,6 +53,14 @@ impl Template {
         let (path, mark) =
             (if path.is_empty() { "/" } else { path }, if query.is_empty() { "" } else { "?" });
         let target = format!("{path}{mark}{query}");
+        let as_path = placeholder.replace('{', "{+");
+        let is_path = target.contains(&as_path);
+        if is_path && !query.is_empty() {
+            return Err(invalid(&format!(
+                "{as_path} could change the query; use {placeholder}, or put the parameters in headers"
+            )));
+        }
+        let placeholder = if is_path { &as_path } else { placeholder };
         let Some((before, after)) = target.split_once(placeholder) else {
             return Err(invalid(&format!("it lacks {placeholder}; put that in the path or query")));
         };
@@ -57,7 +70,7 @@ impl Template {
         let sample = format!("{before}x{after}");
         // A key must not complete an escape that the template begins.
         let has_open_escape = before.bytes().rev().take(2).any(|byte| byte == b'%');
-        let template = Self { server, before, after };
+        let template = Self { server, before, after, is_path };
         if template.server.hosts().count() > 1 {
             return Err(invalid("it has several hosts; use one sink for each"));
         }
@@ -80,11 +93,17 @@ impl Template {
         if key.is_empty() {
             return Err("an empty key would address the whole collection");
         }
-        let key = percent_encode(key, ESCAPED).to_string();
+        let has_own_slash = self.is_path && before.ends_with('/');
+        let key = key.strip_prefix(b"/").filter(|_| has_own_slash).unwrap_or(key);
+        let key =
+            percent_encode(key, if self.is_path { ESCAPED_IN_PATH } else { ESCAPED }).to_string();
         if !before.contains('?') {
             let head = before.rsplit('/').next().unwrap_or_default();
             let tail = after.split(['/', '?']).next().unwrap_or_default();
-            if leaves_segment(&format!("{head}{key}{tail}")) {
+            let segment = format!("{head}{key}{tail}");
+            // Only a key that is a path can be empty here. It then names the directory's own page.
+            let segment = segment.split('?').next().unwrap_or_default();
+            if !segment.is_empty() && leaves_segment(segment) {
                 return Err("the key would address another path");
             }
         }

@@ -13,7 +13,7 @@ use async_nats::jetstream::{self, Context, ErrorCode};
 
 use super::event::Event;
 use super::stream_options::StreamOptions;
-use super::target::{Accepts, Batch, Receipt, Sink, SinkInfo};
+use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
 use crate::nats::{Connection, check_url};
 use crate::{BrokerError, ServerUrl};
 
@@ -145,6 +145,11 @@ impl Sink for JetStreamSink {
     fn info(&self) -> SinkInfo {
         SinkInfo::new(self.stream.address(&self.url), Accepts::Events)
             .batch_items_max(IN_FLIGHT_MAX)
+    }
+
+    fn duplicate(&self) -> Option<DynSink> {
+        let (url, stream, subject) = (self.url.clone(), self.stream.clone(), self.subject.clone());
+        Some(DynSink::new(Self { url, stream, subject, connection: None }))
     }
 
     async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {

@@ -14,14 +14,17 @@ use tokio::io::{
     AsyncWriteExt as _, BufReader,
 };
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 
-use super::target::{Accepts, Batch, Receipt, Sink, SinkInfo};
+use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
 use crate::{BrokerError, ServerUrl, tls};
 
 const DEFAULT_PORT: u16 = 11211;
 /// Time limit for one batch on one server, including the connection.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between attempts to reach a server that is down.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The protocol's limit. It also applies to the base64 form of a key.
 const KEY_BYTES_MAX: usize = 250;
 /// Maximum length of a reply. Those of memcached are far shorter.
@@ -49,7 +52,14 @@ pub struct MemcachedSink {
     url: ServerUrl,
     prefix: String,
     /// One for each host of the URL.
-    connections: Vec<Option<Connection>>,
+    servers: Vec<Server>,
+}
+
+#[derive(Default)]
+struct Server {
+    connection: Option<Connection>,
+    /// The error of a server that is left out until a task has reached it again.
+    outage: Option<watch::Receiver<Result<(), BrokerError>>>,
 }
 
 trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -87,14 +97,20 @@ impl MemcachedSink {
         if let Err(reason) = Commands::default().push_delete(format!("{prefix}k").as_bytes()) {
             return Err(BrokerError::misconfigured(format_args!("{reason}; shorten the prefix")));
         }
-        let connections = url.hosts().map(|_| None).collect();
-        Ok(Self { url, prefix, connections })
+        let servers = url.hosts().map(|_| Server::default()).collect();
+        Ok(Self { url, prefix, servers })
     }
 }
 
 impl Sink for MemcachedSink {
     fn info(&self) -> SinkInfo {
         SinkInfo::new(&self.url, Accepts::Keys).prefix(&self.prefix)
+    }
+
+    fn duplicate(&self) -> Option<DynSink> {
+        let fresh = |server: &Server| Server { connection: None, outage: server.outage.clone() };
+        let (url, prefix) = (self.url.clone(), self.prefix.clone());
+        Some(DynSink::new(Self { url, prefix, servers: self.servers.iter().map(fresh).collect() }))
     }
 
     async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
@@ -106,25 +122,60 @@ impl Sink for MemcachedSink {
             }
         }
         let (url, commands) = (&self.url, &commands);
-        let servers = url.hosts().zip(&mut self.connections);
+        let is_pool = self.servers.len() > 1;
+        let servers = url.hosts().zip(&mut self.servers);
         // Every server gets the batch, even if another one fails.
-        let results = join_all(servers.map(|((host, port), slot)| async move {
+        let results = join_all(servers.map(|((host, port), server)| async move {
             let port = port.unwrap_or(DEFAULT_PORT);
-            let attempt = tokio::time::timeout(TIMEOUT, delete(url, (host, port), slot, commands));
-            let result = attempt.await.unwrap_or_else(|_| {
-                Err(BrokerError::unavailable(format_args!("no response within {TIMEOUT:?}")))
+            server.outage.iter().try_for_each(|outage| outage.borrow().clone())?;
+            let result = attempt(url, (host, port), &mut server.connection, commands).await;
+            server.outage = (is_pool && result.is_err()).then(|| {
+                let (sender, outage) = watch::channel(result.clone());
+                tokio::spawn(probe(url.clone(), (host.to_owned(), port), sender));
+                outage
             });
-            result.map_err(|error| {
-                let message = format!("memcached at {host} port {port}: {error}");
-                if error.is_transient() {
-                    BrokerError::unavailable(message)
-                } else {
-                    BrokerError::misconfigured(message)
-                }
-            })
+            result
         }));
-        results.await.into_iter().collect()
+        let results = results.await;
+        receipt.is_partial =
+            results.iter().any(Result::is_ok) && results.iter().any(Result::is_err);
+        results.into_iter().collect()
     }
+}
+
+/// Tries a server until it responds, so that its timeouts do not delay the other servers.
+async fn probe(
+    url: ServerUrl,
+    (host, port): (String, u16),
+    outage: watch::Sender<Result<(), BrokerError>>,
+) {
+    let commands = Commands { bytes: b"delete weft:probe\r\n".to_vec(), count: 1 };
+    while outage.send(attempt(&url, (&host, port), &mut None, &commands).await).is_ok()
+        && outage.borrow().is_err()
+    {
+        tokio::time::sleep(PROBE_INTERVAL).await;
+    }
+}
+
+/// Like [`delete`], with a time limit and an error that names the server.
+async fn attempt(
+    url: &ServerUrl,
+    (host, port): (&str, u16),
+    slot: &mut Option<Connection>,
+    commands: &Commands,
+) -> Result<(), BrokerError> {
+    let attempt = tokio::time::timeout(TIMEOUT, delete(url, (host, port), slot, commands));
+    let result = attempt.await.unwrap_or_else(|_| {
+        Err(BrokerError::unavailable(format_args!("no response within {TIMEOUT:?}")))
+    });
+    result.map_err(|error| {
+        let message = format!("memcached at {host} port {port}: {error}");
+        if error.is_transient() {
+            BrokerError::unavailable(message)
+        } else {
+            BrokerError::misconfigured(message)
+        }
+    })
 }
 
 impl fmt::Debug for MemcachedSink {

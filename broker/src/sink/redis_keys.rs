@@ -1,14 +1,14 @@
 //! [`RedisSink`]: deletes invalidated keys from Redis.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use redis::cluster_routing::Slot;
-use redis::cmd;
+use redis::{RedisError, RedisResult, cmd};
 
-use super::target::{Accepts, Batch, Receipt, Sink, SinkInfo};
-use crate::redis::{Connection, check_url, classify, connect};
+use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
+use crate::redis::{Connection, check_url, classify, connect_and_identify, identify};
 use crate::{BrokerError, ServerUrl};
 
 /// The number of keys that one `SCAN` examines, which blocks the server for about a millisecond.
@@ -17,7 +17,7 @@ const SCAN_COUNT: usize = 1_000;
 /// A sink that deletes keys from Redis with `UNLINK`.
 ///
 /// It takes the standalone, Cluster and Sentinel URLs of a [`RedisBroker`](crate::RedisBroker).
-/// Deleting a prefix scans the whole database on every primary.
+/// Deleting a prefix scans the whole database on every primary, once for all that are waiting.
 ///
 /// # Examples
 ///
@@ -30,7 +30,8 @@ const SCAN_COUNT: usize = 1_000;
 pub struct RedisSink {
     url: ServerUrl,
     prefix: String,
-    connection: Option<Connection>,
+    /// A connection, and the identity of its server.
+    connection: Option<(Connection, String)>,
 }
 
 impl RedisSink {
@@ -58,23 +59,38 @@ impl RedisSink {
 
 impl Sink for RedisSink {
     fn info(&self) -> SinkInfo {
-        SinkInfo::new(&self.url, Accepts::KeysAndPrefixes).prefix(&self.prefix)
+        SinkInfo::new(&self.url, Accepts::KeysAndPrefixes).prefix(&self.prefix).batches_prefixes()
     }
 
-    async fn deliver(&mut self, batch: &Batch, _: &mut Receipt) -> Result<(), BrokerError> {
-        // The connection is put back only after a success, so cancellation also drops it.
-        let connection = match self.connection.take() {
+    fn duplicate(&self) -> Option<DynSink> {
+        let (url, prefix) = (self.url.clone(), self.prefix.clone());
+        Some(DynSink::new(Self { url, prefix, connection: None }))
+    }
+
+    async fn current_server(&mut self) -> Result<Option<String>, BrokerError> {
+        identify(&self.url).await.map(Some)
+    }
+
+    async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
+        // The connection is put back only if it works, so cancellation also drops it.
+        let (connection, server) = match self.connection.take() {
             Some(connection) => connection,
-            None => connect(&self.url).await?,
+            None => connect_and_identify(&self.url).await?,
         };
+        receipt.server(&server);
         let is_cluster = self.url.variants().any(|variant| variant == "cluster");
-        match batch {
-            Batch::Keys(keys) => unlink(&connection, is_cluster, keys).await?,
-            Batch::Prefix(prefix) => unlink_prefix(&connection, is_cluster, prefix).await?,
+        let result = match batch {
+            Batch::Keys(keys) => match unlink(&connection, is_cluster, keys).await {
+                Err(error) if is_denied_key(&error) => {
+                    unlink_each(&connection, keys, receipt).await
+                }
+                result => Ok(result.map_err(classify)?),
+            },
             Batch::Events(_) => return Err(batch.unsupported()),
-        }
-        self.connection = Some(connection);
-        Ok(())
+            _ => Ok(unlink_prefixes(&connection, is_cluster, batch.prefixes()).await?),
+        };
+        self.connection = Some((connection, server));
+        result
     }
 }
 
@@ -86,11 +102,7 @@ impl fmt::Debug for RedisSink {
 
 /// Sends one command for each slot of a cluster. The client can split a command itself, but then
 /// skips the primaries to which it has no connection, and reports success.
-async fn unlink(
-    connection: &Connection,
-    is_cluster: bool,
-    keys: &[Vec<u8>],
-) -> Result<(), BrokerError> {
+async fn unlink(connection: &Connection, is_cluster: bool, keys: &[Vec<u8>]) -> RedisResult<()> {
     let mut commands = HashMap::new();
     for key in keys {
         let slot = is_cluster.then(|| Slot::for_key(key));
@@ -100,23 +112,55 @@ async fn unlink(
         let mut connection = connection.clone();
         async move { command.exec_async(&mut connection).await }
     });
-    try_join_all(requests).await.map(drop).map_err(classify)
+    try_join_all(requests).await.map(drop)
 }
 
-async fn unlink_prefix(
+/// Returns `true` if the user's ACL rule excludes one of a command's keys.
+fn is_denied_key(error: &RedisError) -> bool {
+    error.code() == Some("NOPERM") && error.detail().is_some_and(|text| text.contains("to access"))
+}
+
+/// Sends one command for each key, to find out which ones fail.
+async fn unlink_each(
+    connection: &Connection,
+    keys: &[Vec<u8>],
+    receipt: &mut Receipt,
+) -> Result<(), BrokerError> {
+    let requests = Vec::from_iter(keys.chunks(1).map(|key| unlink(connection, false, key)));
+    let mut outcome = Ok(());
+    for (index, result) in join_all(requests).await.into_iter().enumerate() {
+        let result =
+            result.map_err(classify).inspect_err(|error| receipt.fail(index, error.clone()));
+        let recorded = result.map(|()| receipt.accept(index));
+        outcome = outcome.and(recorded);
+    }
+    outcome
+}
+
+async fn unlink_prefixes(
     connection: &Connection,
     is_cluster: bool,
-    prefix: &[u8],
+    prefixes: &[Vec<u8>],
 ) -> Result<(), BrokerError> {
-    let pattern = pattern_for(prefix);
+    // Without the prefixes that another covers, only the nearest one before a key can match it.
+    let mut prefixes = Vec::from_iter(BTreeSet::from_iter(prefixes));
+    prefixes.dedup_by(|next, kept| next.starts_with(kept));
+    let (Some(first), Some(last)) = (prefixes.first(), prefixes.last()) else { return Ok(()) };
+    let pattern =
+        pattern_for(&first[..first.iter().zip(*last).take_while(|(a, b)| a == b).count()]);
+    let is_covered = |key: &Vec<u8>| {
+        let before = &prefixes[..prefixes.partition_point(|prefix| *prefix <= key)];
+        before.last().is_some_and(|prefix| key.starts_with(prefix))
+    };
     for mut primary in connection.primaries().await? {
         let mut cursor = 0_u64;
         loop {
             let mut scan = cmd("SCAN");
             scan.arg(cursor).arg("MATCH").arg(&pattern).arg("COUNT").arg(SCAN_COUNT);
-            let keys: Vec<Vec<u8>>;
+            let mut keys: Vec<Vec<u8>>;
             (cursor, keys) = scan.query_async(&mut primary).await.map_err(classify)?;
-            unlink(connection, is_cluster, &keys).await?;
+            keys.retain(is_covered);
+            unlink(connection, is_cluster, &keys).await.map_err(classify)?;
             if cursor == 0 {
                 break;
             }

@@ -3,8 +3,8 @@
 use std::fmt;
 
 use super::stream_options::StreamOptions;
-use super::target::{Accepts, Batch, Receipt, Sink, SinkInfo};
-use crate::redis::{Connection, check_url, classify, connect};
+use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
+use crate::redis::{Connection, check_url, classify, connect_and_identify, identify};
 use crate::{BrokerError, ServerUrl};
 
 /// A sink that appends each [`Event`](super::Event) to a Redis stream.
@@ -31,7 +31,8 @@ use crate::{BrokerError, ServerUrl};
 pub struct RedisStreamSink {
     url: ServerUrl,
     stream: StreamOptions,
-    connection: Option<Connection>,
+    /// A connection, and the identity of its server.
+    connection: Option<(Connection, String)>,
 }
 
 impl RedisStreamSink {
@@ -52,13 +53,23 @@ impl Sink for RedisStreamSink {
         SinkInfo::new(self.stream.address(&self.url), Accepts::Events)
     }
 
-    async fn deliver(&mut self, batch: &Batch, _: &mut Receipt) -> Result<(), BrokerError> {
+    fn duplicate(&self) -> Option<DynSink> {
+        let (url, stream) = (self.url.clone(), self.stream.clone());
+        Some(DynSink::new(Self { url, stream, connection: None }))
+    }
+
+    async fn current_server(&mut self) -> Result<Option<String>, BrokerError> {
+        identify(&self.url).await.map(Some)
+    }
+
+    async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
         let Batch::Events(events) = batch else { return Err(batch.unsupported()) };
         // The connection is put back only after a success, so cancellation also drops it.
-        let mut connection = match self.connection.take() {
+        let (mut connection, server) = match self.connection.take() {
             Some(connection) => connection,
-            None => connect(&self.url).await?,
+            None => connect_and_identify(&self.url).await?,
         };
+        receipt.server(&server);
         // Not a transaction: the client's task panics if the server rejects `MULTI`.
         let mut pipeline = redis::pipe();
         for event in events {
@@ -66,7 +77,7 @@ impl Sink for RedisStreamSink {
             pipeline.arg("*").arg("id").arg(event.id()).arg("event").arg(event.json());
         }
         pipeline.exec_async(&mut connection).await.map_err(classify)?;
-        self.connection = Some(connection);
+        self.connection = Some((connection, server));
         Ok(())
     }
 }

@@ -8,19 +8,28 @@ use serde::{Deserialize, Serialize};
 use weft::runtime::Runtime;
 use weft::{Finding, Severity};
 
-use super::change::Gap;
-use super::machine::{OnGap, Outcome};
-use crate::BrokerError;
+use super::backlog::Backlog;
+use super::change::{Change, Gap};
+use super::machine::Outcome;
+use super::rules::{OnGap, Rules};
 
 /// How long a finding about a past event stays. This is long enough for an alert to fire.
 const FINDING_RETENTION: Duration = Duration::from_secs(3_600);
 /// The minimum interval between two log events with one code.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The length to which keys are cut in messages.
-const SHOWN_KEY_BYTES_MAX: usize = 64;
+/// The same for a condition that lasts.
+const CONDITION_LOG_INTERVAL: Duration = Duration::from_secs(60);
+/// A lag beyond this is a finding. A failover with its failure detection takes less.
+const LAG_MAX: Duration = Duration::from_secs(30);
+/// Copies of a finding count as equal if they expire within this time of each other.
+const EXPIRY_TOLERANCE: Duration = Duration::from_secs(5);
 
-const FAILING: &str = "sink_failing";
+const GAP: &str = "sink_gap";
+const REFUSED: &str = "sink_refused";
+/// The findings about changes that will never be delivered. All candidates share them.
+pub(super) const LOSSES: [&str; 2] = [GAP, REFUSED];
 const NOT_SAVED: &str = "sink_state_not_saved";
+const FILE_NOT_SAVED: &str = "sink_backlog_not_saved";
 const STOPPED: &str = "sink_stopped";
 
 /// The state of a sink on one peer. The counters cover this [`SinkRunner`](super::SinkRunner) only.
@@ -38,12 +47,20 @@ pub struct SinkStatus {
     pub active: bool,
     /// The candidate that this peer considers elected, once it has become a candidate itself.
     pub elected: Option<String>,
-    /// Whether this peer is active and its last attempt failed.
+    /// Whether the target accepted nothing in this peer's last attempt.
     pub failing: bool,
     /// The keys, prefixes and events that the target has applied, not counting second deletes.
     pub delivered: u64,
-    /// The items that were read from the watch and await a first or second delivery.
+    /// The items that await a first or second delivery, apart from those that are set aside.
     pub pending: u64,
+    /// How long the oldest of them has been due, in milliseconds.
+    pub lag_ms: u64,
+    /// The keys and prefixes that are [set aside](super::SinkRunner::set_aside), by any candidate.
+    pub set_aside: u64,
+    /// Whether any candidate has reported a gap or a refusal in the last hour.
+    pub incomplete: bool,
+    /// After the runner has stopped, the items that it left to neither a file nor another candidate.
+    pub abandoned: u64,
     /// The attempts that failed and were retried.
     pub failures: u64,
     /// The items that the target permanently refused.
@@ -62,82 +79,167 @@ pub struct SinkStatus {
 
 /// Collects the reports of the runner's thread for the handles.
 #[derive(Debug)]
-pub(super) struct Monitor(Mutex<State>, Runtime);
+pub(super) struct Monitor {
+    pub(super) name: String,
+    pub(super) rules: Rules,
+    pub(super) backlog: Backlog,
+    pub(super) runtime: Runtime,
+    state: Mutex<State>,
+}
 
 #[derive(Debug, Default)]
 struct State {
     status: SinkStatus,
     /// The findings by code, each with the time at which it expires.
     findings: BTreeMap<&'static str, (Finding, Option<Instant>)>,
-    logged_at: BTreeMap<&'static str, Instant>,
+    logged_at: BTreeMap<String, Instant>,
     #[cfg(test)]
     gaps: Vec<String>,
 }
 
 impl Monitor {
-    pub(super) fn new(name: String, namespace: String, target: String, runtime: Runtime) -> Self {
-        let status = SinkStatus { name, namespace, target, ..SinkStatus::default() };
-        Self(Mutex::new(State { status, ..State::default() }), runtime)
+    pub(super) fn new(name: String, rules: Rules, runtime: Runtime) -> Self {
+        let (namespace, target) = (rules.namespace.clone(), rules.sink.target.clone());
+        let status = SinkStatus { name: name.clone(), namespace, target, ..SinkStatus::default() };
+        let backlog = Backlog::new(rules.clone(), runtime.clone());
+        Self {
+            name,
+            rules,
+            backlog,
+            runtime,
+            state: Mutex::new(State { status, ..State::default() }),
+        }
     }
 
     pub(super) fn status(&self) -> SinkStatus {
-        self.state().status.clone()
+        let status = self.state().status.clone();
+        let incomplete = self.reports().iter().any(|finding| LOSSES.contains(&&*finding.code));
+        self.backlog.with(|machine, now| SinkStatus {
+            failing: machine.failure().is_some(),
+            pending: machine.pending() as u64,
+            lag_ms: u64::try_from(machine.lag(now).as_millis()).unwrap_or(u64::MAX),
+            set_aside: machine.set_aside.failing().count() as u64,
+            incomplete,
+            ..status
+        })
     }
 
     pub(super) fn findings(&self) -> Vec<Finding> {
-        let (state, now) = (self.state(), self.1.now());
+        [self.conditions(), self.reports()].concat()
+    }
+
+    /// Returns the findings about past events.
+    fn reports(&self) -> Vec<Finding> {
+        let (state, now) = (self.state(), self.runtime.now());
         let current = state.findings.values().filter(|(_, end)| end.is_none_or(|end| now < end));
         current.map(|(finding, _)| finding.clone()).collect()
+    }
+
+    /// Returns the findings about the backlog.
+    fn conditions(&self) -> Vec<Finding> {
+        let (name, mut findings) = (&self.name, Vec::new());
+        let mut warn = |code, problem: String, remedy: &str| {
+            findings.push(Finding::new(
+                code,
+                Severity::Warning,
+                format!("sink {name}: {problem}"),
+                remedy,
+            ));
+        };
+        self.backlog.with(|machine, now| {
+            if let Some((error, item)) = machine.failure() {
+                let (error, item) = (error.to_string(), item.as_ref().map(|it| format!(" {it}")));
+                let fallback = (&*error, "check that the target is running and reachable");
+                let (cause, remedy) = error.split_once("; ").unwrap_or(fallback);
+                warn(
+                    "sink_failing",
+                    format!("cannot deliver{}: {cause}", item.unwrap_or_default()),
+                    remedy,
+                );
+            }
+            let (lag, count) = (machine.lag(now), machine.pending());
+            if lag > LAG_MAX || !machine.has_capacity() {
+                let rest = if machine.has_capacity() { "" } else { ", and the backlog is full" };
+                let problem = format!("{} s behind with {count} pending{rest}", lag.as_secs());
+                warn("sink_lagging", problem, "restore the target, or let it take more requests");
+            }
+            if let Some((item, reason)) = machine.set_aside.failing().next() {
+                let count = machine.set_aside.failing().count();
+                let cause = reason.split("; ").next().unwrap_or_default();
+                let remedy =
+                    format!("run `weft sink list {name}`, and fix the target or skip the keys");
+                warn(
+                    "sink_set_aside",
+                    format!("{count} set aside, such as {item}: {cause}"),
+                    &remedy,
+                );
+            }
+        });
+        findings
+    }
+
+    pub(super) fn log_conditions(&self) {
+        for Finding { code, severity, message, remedy, .. } in self.conditions() {
+            self.log(&code, severity, &format!("{message}; {remedy}"), CONDITION_LOG_INTERVAL);
+        }
     }
 
     pub(super) fn set_elected(&self, elected: Option<String>) {
         self.state().status.elected = elected;
     }
 
-    pub(super) fn set_pending(&self, items: usize) {
-        self.state().status.pending = items as u64;
-    }
-
     pub(super) fn set_active(&self, active: bool) {
-        let mut state = self.state();
-        state.findings.remove(FAILING);
-        let status = &mut state.status;
-        (status.active, status.failing, status.pending) = (active, false, 0);
-        let sink = status.name.clone();
-        drop(state);
-        tracing::info!(sink, "{} delivering", if active { "started" } else { "stopped" });
+        self.backlog.update(|machine, _| {
+            machine.set_aside.set_active(active);
+            machine.progress.abandon();
+        });
+        if std::mem::replace(&mut self.state().status.active, active) != active {
+            tracing::info!(
+                sink = self.name,
+                "{} delivering",
+                if active { "started" } else { "stopped" }
+            );
+        }
     }
 
-    pub(super) fn record_attempt(&self, outcome: &Outcome, error: Option<&BrokerError>) {
-        let refusal = outcome.refused.first().map(|(item, reason)| {
-            let shown = &item.name()[..item.name().len().min(SHOWN_KEY_BYTES_MAX)];
-            format!("\"{}\": {reason}", shown.escape_ascii())
-        });
-        let mut state = self.state();
-        let status = &mut state.status;
-        status.delivered += outcome.delivered;
-        status.refused += outcome.refused.len() as u64;
-        status.last_refusal = refusal.clone().or_else(|| status.last_refusal.take());
-        status.failing = error.is_some();
-        match error {
-            Some(error) => {
-                status.failures += 1;
-                status.last_error = Some(error.to_string());
-            }
-            None => drop(state.findings.remove(FAILING)),
-        }
-        drop(state);
-        if let Some(refusal) = refusal {
+    /// Adds a change of this age to the backlog, and reports it if it is a gap.
+    pub(super) fn add(&self, age: Duration, change: Change) {
+        let gap = self.backlog.update(|it, now| it.handle_change(now.saturating_sub(age), change));
+        gap.iter().for_each(|gap| self.record_gap(gap));
+    }
+
+    pub(super) fn record_attempt(&self, outcome: &Outcome) {
+        let refusal = outcome.refused.first().map(|(item, reason)| format!("{item}: {reason}"));
+        if let Some(refusal) = &refusal {
             let remedy = "remove the entry by hand, and use keys that the target accepts";
             let problem = format!("the target refused {refusal}");
-            self.report("sink_refused", Severity::Warning, &problem, remedy, true);
+            self.report(REFUSED, Severity::Warning, &problem, remedy, true);
         }
-        if let Some(error) = error.map(BrokerError::to_string) {
-            let fallback = (&*error, "check that the target is running and reachable");
-            let (cause, remedy) = error.split_once("; ").unwrap_or(fallback);
-            let problem = format!("cannot deliver: {cause}");
-            self.report(FAILING, Severity::Warning, &problem, remedy, false);
+        let status = &mut self.state().status;
+        status.delivered += outcome.delivered;
+        status.refused += outcome.refused.len() as u64;
+        status.last_refusal = refusal.or_else(|| status.last_refusal.take());
+        if let Some((error, _)) = &outcome.error {
+            (status.failures, status.last_error) = (status.failures + 1, Some(error.to_string()));
         }
+    }
+
+    /// Compares one of the [`LOSSES`] with its `saved` copy, each with the time that it has left.
+    /// Adopts a newer copy, and returns the local finding if that must be saved.
+    pub(super) fn merge_loss(
+        &self,
+        code: &'static str,
+        saved: Option<(Finding, Duration)>,
+    ) -> Option<(Finding, Duration)> {
+        let (mut state, now) = (self.state(), self.runtime.now());
+        let local = state.findings.get(code).cloned();
+        let local =
+            local.and_then(|(finding, end)| Some((finding, end?.checked_duration_since(now)?)));
+        let [own, other] = [&local, &saved].map(|it| it.as_ref().map_or(Duration::ZERO, |it| it.1));
+        if let Some((finding, _)) = saved.filter(|_| other > own + EXPIRY_TOLERANCE) {
+            state.findings.insert(code, (finding, Some(now + other)));
+        }
+        local.filter(|_| own > other + EXPIRY_TOLERANCE)
     }
 
     /// Returns the gaps that were recorded since the last call.
@@ -146,7 +248,7 @@ impl Monitor {
         std::mem::take(&mut self.state().gaps)
     }
 
-    pub(super) fn record_gap(&self, gap: &Gap, on_gap: OnGap) {
+    fn record_gap(&self, gap: &Gap) {
         #[cfg(test)]
         self.state().gaps.push(gap.to_string());
         let (code, severity) = if *gap == Gap::NoCursor {
@@ -154,24 +256,51 @@ impl Monitor {
         } else {
             let status = &mut self.state().status;
             (status.gaps, status.last_gap) = (status.gaps + 1, Some(gap.to_string()));
-            ("sink_gap", Severity::Warning)
+            (GAP, Severity::Warning)
         };
-        match on_gap {
+        match self.rules.on_gap {
             OnGap::Alert => self.report(code, severity, &gap.to_string(), gap.remedy(), true),
-            OnGap::Clear => self.log(code, severity, &format!("clearing the prefix: {gap}")),
+            OnGap::Clear => {
+                self.log(code, severity, &format!("clearing the prefix: {gap}"), LOG_INTERVAL)
+            }
         }
     }
 
     /// Records the result of a write to the shared state.
-    pub(super) fn record_write(&self, result: Result<(), String>, is_cursor: bool) {
-        let Err(error) = result else {
-            let mut state = self.state();
-            state.status.checkpoints += u64::from(is_cursor);
-            state.findings.remove(NOT_SAVED);
-            return;
-        };
+    pub(super) fn record_write(&self, result: &Result<(), String>) {
+        let Err(error) = result else { return drop(self.state().findings.remove(NOT_SAVED)) };
         let problem = format!("cannot save its state: {error}");
         self.report(NOT_SAVED, Severity::Warning, &problem, "check this peer's status", false);
+    }
+
+    pub(super) fn record_checkpoint(&self) {
+        self.state().status.checkpoints += 1;
+    }
+
+    /// Records the result of writing the backlog to its file.
+    pub(super) fn record_file(&self, result: Result<(), String>) {
+        let Err(error) = result else { return drop(self.state().findings.remove(FILE_NOT_SAVED)) };
+        let (problem, remedy) =
+            (format!("cannot write {error}"), "check the disk and the directory's permissions");
+        self.report(FILE_NOT_SAVED, Severity::Warning, &problem, remedy, false);
+    }
+
+    /// Reports the work that a stopping runner leaves undone.
+    pub(super) fn record_exit(&self, is_in_file: bool, has_successor: bool) {
+        let (queued, set_aside) =
+            self.backlog.with(|it, _| (it.queued(), it.set_aside.failing().count()));
+        let (severity, fate, remedy) = match (has_successor, is_in_file) {
+            _ if queued + set_aside == 0 => return,
+            (true, _) => (Severity::Info, "another candidate takes over", "keep it running"),
+            (_, true) => (Severity::Warning, "are saved", "start this peer again to deliver them"),
+            _ => {
+                self.state().status.abandoned = (queued + set_aside) as u64;
+                (Severity::Warning, "are lost", "clear the target, and give the sink a directory")
+            }
+        };
+        let problem =
+            format!("stopped with {} undelivered changes, which {fate}", queued + set_aside);
+        self.report("sink_undelivered", severity, &problem, remedy, false);
     }
 
     /// Records that the runner has ended without being asked to.
@@ -191,18 +320,18 @@ impl Monitor {
     ) {
         let mut state = self.state();
         let message = format!("sink {}: {problem}", state.status.name);
-        let end = expires.then(|| self.1.now() + FINDING_RETENTION);
+        let end = expires.then(|| self.runtime.now() + FINDING_RETENTION);
         state.findings.insert(code, (Finding::new(code, severity, message, remedy), end));
         drop(state);
-        self.log(code, severity, &format!("{problem}; {remedy}"));
+        self.log(code, severity, &format!("{problem}; {remedy}"), LOG_INTERVAL);
     }
 
-    fn log(&self, code: &'static str, severity: Severity, text: &str) {
+    fn log(&self, code: &str, severity: Severity, text: &str, interval: Duration) {
         let mut state = self.state();
-        if state.logged_at.get(code).is_some_and(|at| self.1.since(*at) < LOG_INTERVAL) {
+        if state.logged_at.get(code).is_some_and(|at| self.runtime.since(*at) < interval) {
             return;
         }
-        state.logged_at.insert(code, self.1.now());
+        state.logged_at.insert(code.to_owned(), self.runtime.now());
         let sink = state.status.name.clone();
         drop(state);
         match severity {
@@ -212,6 +341,6 @@ impl Monitor {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

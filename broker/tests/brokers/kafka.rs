@@ -67,6 +67,13 @@ async fn reading_returns_to_the_tail_when_out_of_range() {
 }
 
 #[tokio::test]
+async fn peers_meet_over_slow_kafka() {
+    let delay = Some(std::time::Duration::from_millis(300));
+    let server = MockKafka::with_rules(Rules { delay, ..Rules::default() });
+    crate::switchover::assert_peers_meet(&server.broker()).await;
+}
+
+#[tokio::test]
 async fn hung_bootstrap_host_is_skipped() {
     let (hung, live) = (MockKafka::start(), MockKafka::start());
     hung.pause();

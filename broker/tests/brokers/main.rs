@@ -10,3 +10,4 @@ mod presets;
 mod redis;
 mod regions;
 mod suite;
+mod switchover;

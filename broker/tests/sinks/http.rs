@@ -224,6 +224,40 @@ async fn no_key_changes_the_structure_of_the_url() {
     }
 }
 
+#[tokio::test]
+async fn no_path_leaves_its_directory() {
+    let cache = Cache::listen(None);
+    let mut runner = proptest::test_runner::TestRunner::deterministic();
+    let strategy = "([./\\\\;?#@a \n]|%2e|%2F|\\.\\.){0,6}".prop_map(String::into_bytes);
+    let mut sink = HttpSink::new(&format!("http://{}/site/{{+key}}", cache.addr)).unwrap();
+    let keys = (0..500).map(|_| strategy.new_tree(&mut runner).unwrap().current());
+    for key in keys.chain(hostile_keys()) {
+        purge(&mut sink, &key).await.unwrap();
+    }
+    assert!(cache.heads().len() > 100);
+    for head in cache.heads() {
+        let [_, target, "HTTP/1.1"] = Vec::from_iter(head.lines().next().unwrap().split(' '))[..]
+        else {
+            panic!("{head}")
+        };
+        let path = Vec::from_iter(percent_decode_str(target.split('?').next().unwrap()));
+        assert!(path.starts_with(b"/site/") && Cache::supports(&path), "{target}");
+    }
+}
+
+#[tokio::test]
+async fn header_file_is_read_again_after_a_rejection() {
+    let (cache, file) = (Cache::listen(None), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, "old").unwrap();
+    let mut sink = cache.http_sink().header_file("Authorization", file.path()).unwrap();
+    purge(&mut sink, b"a").await.unwrap();
+    std::fs::write(&file, "\u{feff}new \r\n").unwrap();
+    cache.respond_with(&["401 Unauthorized"]);
+    purge(&mut sink, b"a").await.unwrap_err();
+    purge(&mut sink, b"a").await.unwrap();
+    assert!(cache.heads()[2].contains("authorization: new\r\n"), "{:?}", cache.heads());
+}
+
 #[test]
 fn invalid_settings_name_the_cause_and_hide_the_secret() {
     let check = |result: Result<HttpSink, BrokerError>, cause: &str| {
@@ -241,6 +275,7 @@ fn invalid_settings_name_the_cause_and_hide_the_secret() {
         ("http://127.0.0.1{key}/hunter2/{key}", "host"),
         ("http://127.0.0.1,127.0.0.2/hunter2/{key}", "several hosts"),
         ("http://127.0.0.1/hunter2/{key}/{key}", "malformed"),
+        ("http://127.0.0.1/{+key}?hunter2", "could change the query"),
         ("http://127.0.0.1/hunter2#{key}", "malformed"),
         ("http://127.0.0.1/hunter2 /{key}", "malformed"),
         ("http://127.0.0.1/hunter2/%2{key}", "malformed"),
@@ -305,7 +340,7 @@ async fn requests_in_flight_are_limited() {
     tokio::join!(sink.deliver(&batch, &mut receipt), resume).0.unwrap();
     assert_eq!((cache.heads().len(), cache.shared.state().in_flight_max), (30, 3));
 
-    // No request follows a failure, so this counts those that were sent at once.
+    // Each failure takes a slot until a request succeeds, so this counts those that were sent at once.
     cache.respond_with(&["503 Unavailable"; 30]);
     sink.deliver(&batch, &mut receipt).await.unwrap_err();
     assert_eq!(cache.heads().len(), 33);
@@ -320,7 +355,7 @@ async fn runner_obeys_retry_after_and_repeats_only_unfinished_keys() {
     let runner = SinkRunner::builder("cdn", NAMESPACE, sink).start(&mesh).await.unwrap();
     wait_until_async("the keys are purged", TIMEOUT, async || runner.status().delivered == 3).await;
     let keys = cache.heads().into_iter().map(|head| head["DELETE /keys/".len()..][..2].to_owned());
-    assert_eq!(Vec::from_iter(keys), ["k0", "k1", "k2", "k2", "k3"]);
+    assert_eq!(Vec::from_iter(keys), ["k0", "k1", "k2", "k3", "k2"]);
     // A lower bound holds under any load.
     let requests = cache.shared.state().requests.clone();
     assert!((requests[3].0 - requests[2].0).as_secs() >= 1);

@@ -4,6 +4,7 @@ mod direct;
 mod http;
 mod jetstream;
 mod memcached;
+mod recipes;
 mod redis;
 mod runner;
 mod s3;

@@ -6,16 +6,16 @@ use std::net::TcpStream;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use weft_broker::sink::DynSink;
+use weft_broker::sink::{DynSink, SinkRunner};
 use weft_test_support::certificates::Certificates;
-use weft_test_support::ports;
 use weft_test_support::servers::Server;
+use weft_test_support::{ports, wait_until_async};
 
 use crate::direct::{
     HOSTILE_KEYS, PASSWORD, apply, assert_fails, assert_unavailable, deliver, keys, open,
     tls_options,
 };
-use crate::suite::{Fixture, numbered, suite};
+use crate::suite::{Fixture, NAMESPACE, TIMEOUT, invalidate, numbered, start_peer, suite, writer};
 
 /// A plain connection, independent of the sink's.
 struct Client(BufReader<TcpStream>);
@@ -168,4 +168,28 @@ async fn credentials_are_not_stored_in_a_server_without_authentication() {
     let url = format!("memcached://weft:{PASSWORD}@{}", server.addr());
     assert_fails(&url, &keys(&["a"]), "has no authentication").await;
     assert!(!Client::new(&server).has("weft"));
+}
+
+#[tokio::test]
+async fn hung_server_blocks_no_other_and_catches_up() {
+    let (pool, keys) = (Pool::start().await, numbered("key-", 3_000));
+    pool.put(&keys).await;
+    pool.0[0].pause();
+    let mesh = start_peer("only", None).await;
+    let runner = SinkRunner::builder("pool", NAMESPACE, pool.sink("")).start(&mesh).await.unwrap();
+    let is_purged = async |server| {
+        let mut client = Client::new(server);
+        !keys.iter().rev().any(|key| client.has(key))
+    };
+    // The second round repeats keys that still wait for the hung server.
+    for _ in 0..2 {
+        Client::new(&pool.0[1]).put(&keys);
+        invalidate(&writer(&mesh), &keys).await;
+        wait_until_async("one server is purged", TIMEOUT, async || is_purged(&pool.0[1]).await)
+            .await;
+    }
+    let status = runner.status();
+    assert!(status.failing && status.delivered == 0 && status.pending >= 3_000, "{status:?}");
+    pool.0[0].resume();
+    wait_until_async("the other catches up", TIMEOUT, async || is_purged(&pool.0[0]).await).await;
 }

@@ -4,20 +4,24 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use redis::{Client, FromRedisValue, cmd};
-use weft_broker::sink::{Batch, DynSink, Event};
+use weft_broker::sink::{Batch, DynSink, Event, SinkRunner};
 use weft_test_support::certificates::Certificates;
+use weft_test_support::proxy::Proxy;
 use weft_test_support::servers::Server;
-use weft_test_support::{ports, wait_until};
+use weft_test_support::{ports, wait_until, wait_until_async};
 
 use crate::direct::{
     HOSTILE_KEYS, PASSWORD, apply, assert_fails, assert_unavailable, events, keys, open,
     tls_options,
 };
-use crate::suite::{EventFixture, Fixture, TIMEOUT, event_suite, numbered, suite};
+use crate::suite::{
+    EventFixture, Fixture, NAMESPACE, TIMEOUT, event_suite, invalidate, numbered, start_peer,
+    suite, writer,
+};
 
 /// The ACL rules that docs/guide/sinks.md documents, with those for a cluster.
-const KEYS_RULE: &str = "~* +unlink +scan";
-const STREAM_RULE: &str = "~changes +xadd";
+const KEYS_RULE: &str = "~* +unlink +scan +info";
+const STREAM_RULE: &str = "~changes +xadd +info";
 const CLUSTER_RULE: &str = "+cluster|slots +ping";
 
 /// One server, or the three primaries of a cluster.
@@ -296,4 +300,87 @@ async fn sinks_explain_wrong_credentials_certificates_and_types() {
     assert_eq!(redis.keys(), set(&["changes"]));
     redis.put(&["changes"]);
     assert_fails(&redis.stream_url(), &append, "another type").await;
+}
+
+async fn run_sink(url: &str, mesh: &weft::Mesh) -> SinkRunner {
+    SinkRunner::builder("test", NAMESPACE, open(url, "")).start(mesh).await.expect("valid settings")
+}
+
+async fn wait_for_deliveries(runner: &SinkRunner, count: u64) {
+    let is_done = async || runner.status().delivered >= count;
+    wait_until_async("the items are delivered", TIMEOUT, is_done).await;
+}
+
+#[tokio::test]
+async fn waiting_prefixes_share_a_scan() {
+    let (redis, mesh) = (Redis::standalone(), start_peer("only", None).await);
+    redis.put(&["user:1/a", "user:10/a", "user:99/", "user:100/a", "user:1", "other"]);
+    for number in 0..100 {
+        mesh.invalidate_prefix(NAMESPACE, format!("user:{number}/")).await.unwrap();
+    }
+    mesh.invalidate_prefix(NAMESPACE, "user:1/0").await.unwrap();
+    mesh.token().await.unwrap();
+    wait_for_deliveries(&run_sink(&redis.keys_url(), &mesh).await, 101).await;
+    assert_eq!(redis.keys(), set(&["user:100/a", "user:1", "other"]));
+    let statistics = admin(&redis.0[0], "INFO commandstats");
+    assert!(statistics.contains("cmdstat_scan:calls=1,"), "{statistics}");
+}
+
+#[tokio::test]
+async fn key_outside_the_acl_rule_blocks_no_other() {
+    let (redis, mesh) = (Redis::standalone(), start_peer("only", None).await);
+    admin(&redis.0[0], "ACL SETUSER keys resetkeys ~page*");
+    let keys = [vec![b"admin".to_vec()], numbered("page", 50)].concat();
+    redis.put(&keys);
+    invalidate(&writer(&mesh), &keys).await;
+    wait_for_deliveries(&run_sink(&redis.keys_url(), &mesh).await, 50).await;
+    assert_eq!(redis.keys(), set(&["admin"]));
+}
+
+#[tokio::test]
+async fn deletions_follow_a_sentinel_failover() {
+    let (old, keys) = (start_node("", "--repl-diskless-sync-delay 0"), numbered("page", 60));
+    let (port, config) = (old.addr().port(), old.directory().join("sentinel.conf"));
+    let new = Redis(vec![start_node("", &format!("--replicaof 127.0.0.1 {port}"))]);
+    let old = Redis(vec![old]);
+    old.put(&keys);
+    let is_copied = || run(&new.0[0], &cmd("DBSIZE")).ok() == Some(keys.len());
+    wait_until("the replica has the keys", TIMEOUT, is_copied);
+    let timeout = "sentinel down-after-milliseconds main 600000";
+    fs::write(&config, format!("sentinel monitor main 127.0.0.1 {port} 1\n{timeout}\n")).unwrap();
+    let arguments = format!("{} --sentinel --bind 127.0.0.1 --port {{port}}", config.display());
+    let sentinel = Server::start("redis-server", &Vec::from_iter(arguments.split(' ')));
+    let mesh = start_peer("only", None).await;
+    let url = format!("redis+sentinel://keys:{PASSWORD}@{}/main", sentinel.addr());
+    let runner = run_sink(&url, &mesh).await;
+    invalidate(&writer(&mesh), &keys[..1]).await;
+    wait_for_deliveries(&runner, 1).await;
+
+    wait_until("the Sentinel promotes the replica", TIMEOUT, || {
+        let role = run::<String>(&new.0[0], cmd("INFO").arg("replication"));
+        let is_promoted = role.is_ok_and(|text| text.contains("role:master"));
+        if !is_promoted {
+            // It refuses until it has news of the replica, and during the failover.
+            let _ = run::<()>(&sentinel, cmd("SENTINEL").arg(&["FAILOVER", "main"]));
+        }
+        is_promoted
+    });
+    invalidate(&writer(&mesh), &keys[1..]).await;
+    let is_empty = || run(&new.0[0], &cmd("DBSIZE")).ok() == Some(0);
+    wait_until("the keys are gone from the new primary", TIMEOUT, is_empty);
+    assert_eq!(runner.status().gaps, 0);
+}
+
+#[tokio::test]
+async fn events_are_repeated_when_the_address_moves_to_another_server() {
+    let (old, new, mesh) = (Redis::standalone(), Redis::standalone(), start_peer("a", None).await);
+    let address = Proxy::start(old.0[0].addr().port()).await;
+    let port = address.port();
+    let url = format!("redis+streams://stream:{PASSWORD}@127.0.0.1:{port}?stream=changes");
+    let runner = run_sink(&url, &mesh).await;
+    wait_for_deliveries(&runner, 1).await;
+    address.redirect(new.0[0].addr().port());
+    writer(&mesh).invalidate("home").await.unwrap();
+    let has_event = async || new.events().await.iter().any(|json| json.contains("home"));
+    wait_until_async("the new server has the event", TIMEOUT, has_event).await;
 }

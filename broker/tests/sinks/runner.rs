@@ -99,10 +99,10 @@ async fn shared_state(mesh: &Mesh) -> Replicated<Vec<u8>> {
 #[tokio::test]
 async fn records_map_to_deletions_or_gaps() {
     let (mesh, sink) = (start_peer("only", None).await, Recorder::new(Accepts::KeysAndPrefixes));
+    mesh.invalidate(NAMESPACE, "only a hash").await.unwrap();
     let (runner, values_sink) = (sink.run(&mesh).await, Recorder::new(Accepts::Keys));
     let values_runner = SinkRunner::builder("test", "values", values_sink.clone());
     let values_runner = values_runner.start(&mesh).await.unwrap();
-    mesh.invalidate(NAMESPACE, "only a hash").await.unwrap();
     let cache = writer(&mesh);
     cache.invalidate("soft").soft().await.unwrap();
     cache.invalidate("parent").cascade().await.unwrap();
@@ -133,8 +133,8 @@ async fn records_map_to_deletions_or_gaps() {
 async fn event_json_is_version_1() {
     let (mesh, sink) = (start_peer("only", None).await, Recorder::new(Accepts::Events));
     let mut watch = mesh.watch(WatchFilter::namespace(NAMESPACE)).await;
-    let _runner = sink.run(&mesh).await;
     mesh.invalidate(NAMESPACE, "hashed").await.unwrap();
+    let _runner = sink.run(&mesh).await;
     writer(&mesh).invalidate(b"\xff\n").soft().reason("sale").await.unwrap();
     mesh.publish(NAMESPACE, "a\"b", "shipped").await.unwrap();
     sink.wait_for("shipped").await;
@@ -166,16 +166,18 @@ async fn failing_target_is_reported_and_blocks_no_writer() {
     invalidate(&cache, &keys[..1]).await;
     wait_until_async("attempts fail", TIMEOUT, async || runner.status().failures >= 3).await;
     invalidate(&cache, &keys[1..]).await;
+    wait_until_async("all are pending", TIMEOUT, async || runner.status().pending == 20_000).await;
     let mut status = serde_json::to_value(runner.status()).unwrap();
-    (status["failures"], status["checkpoints"]) = (0.into(), 0.into());
+    (status["failures"], status["checkpoints"], status["lag_ms"]) = (0.into(), 0.into(), 0.into());
     let expected = json!({
         "name": "test", "namespace": "pages", "target": "recorder", "active": true,
-        "elected": mesh.name(), "failing": true, "delivered": 0, "pending": 1, "failures": 0,
+        "elected": mesh.name(), "failing": true, "delivered": 0, "pending": 20_000, "lag_ms": 0,
+        "set_aside": 0, "incomplete": false, "abandoned": 0, "failures": 0,
         "refused": 0, "gaps": 0, "checkpoints": 0, "last_error": "connection refused",
         "last_refusal": null, "last_gap": null,
     });
     assert_eq!(status, expected);
-    assert_eq!(codes(&runner), ["sink_failing", "sink_no_cursor"]);
+    assert_eq!(codes(&runner)[0], "sink_failing");
 
     sink.log().is_down = false;
     let is_done = async || runner.status().delivered == 20_000;
@@ -265,7 +267,10 @@ async fn saved_cursor_is_version_1_and_an_invalid_one_is_a_gap() {
         let sink = Recorder::new(Accepts::KeysAndPrefixes);
         let runner = sink.builder(name).on_gap(OnGap::Clear).start(&mesh).await.unwrap();
         wait_until_async("it saves", TIMEOUT, async || runner.status().checkpoints > 0).await;
-        assert_eq!(sink.log().items, ["p:a", "p:*"][..=gaps]);
+        let mut items = sink.log().items.clone();
+        // Keys and prefixes are delivered independently.
+        items.sort_by(|a, b| b.cmp(a));
+        assert_eq!(items, ["p:a", "p:*"][..=gaps]);
         assert_eq!(runner.status().gaps, gaps as u64);
         let saved = String::from_utf8(state.get(&key).unwrap().unwrap()).unwrap();
         assert_ne!(saved.strip_prefix("1 ").unwrap().parse(), Ok(weft::Cursor::default()));

@@ -67,7 +67,7 @@ pub(crate) async fn start_peer(name: &str, seed: Option<&Mesh>) -> Mesh {
     mesh
 }
 
-/// Returns a cache whose invalidations carry their keys.
+/// Returns a cache whose invalidations carry their keys even before a sink requests them.
 pub(crate) fn writer(mesh: &Mesh) -> Cache<u8> {
     mesh.cache_builder(NAMESPACE).full_keys(true).build().expect("a new cache")
 }

@@ -92,7 +92,7 @@ impl Process {
         let builder = Mesh::builder("shop").region(REGIONS[place.region]).separate_regions();
         let peer = sim.start_mesh(builder.name(place.name()).seeds(seeds));
         let (mesh, services) = (sim.mesh(peer), Arc::<OnceLock<_>>::default());
-        let pages = mesh.cache_builder(PAGES).full_keys(true).build().expect("a valid namespace");
+        let pages = mesh.cache(PAGES).expect("a valid namespace");
         let (own, path, slot) = (mesh.clone(), snapshot.clone(), Arc::clone(&services));
         mesh.runtime().spawn(async move {
             // A process that fails to start is reported as never becoming ready.

@@ -103,7 +103,7 @@ impl<F: Fn(Subject<'_>) -> bool + Send + 'static> Events<F> {
             cursor = None;
         }
         let must_reset = cursor.is_none();
-        // Any key filter omits lease renewals, which invalidate nothing.
+        // A prefix filter requests the writers' keys, and omits lease renewals.
         let filter = WatchFilter::namespace(&stream.namespace).prefix("");
         let watch = mesh.watch(cursor.into_iter().fold(filter, WatchFilter::after)).await;
         watch.cursor()?;

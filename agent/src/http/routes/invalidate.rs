@@ -67,8 +67,7 @@ pub(super) async fn invalidate(
         .collect::<Result<_, _>>()?;
     let keys = keys.iter().map(String::as_bytes).chain(bytes.iter().map(Vec::as_slice));
     let keys = keys.map(|key| mesh.invalidate(namespace, key));
-    let sends_keys = request.full_keys || admin.has_sink(namespace);
-    let keys = keys.map(|key| if sends_keys { key.full_keys() } else { key });
+    let keys = keys.map(|key| if request.full_keys { key.full_keys() } else { key });
     let tags = tags.iter().map(|tag| mesh.invalidate_tag(namespace, tag.as_bytes()));
     let prefixes =
         prefixes.iter().map(|prefix| mesh.invalidate_prefix(namespace, prefix.as_bytes()));

@@ -103,14 +103,32 @@ fn sink_families(sinks: &[SinkStatus]) -> Vec<Family> {
         family(
             "weft_sink_failing",
             MetricKind::Gauge,
-            "1 if this agent delivers and its last attempt failed, otherwise 0.",
+            "1 if the target accepted nothing in this agent's last attempt, otherwise 0.",
             |sink| sink.failing.into(),
         ),
         family(
             "weft_sink_pending",
             MetricKind::Gauge,
-            "Keys, prefixes and events that were read and await delivery.",
+            "Keys, prefixes and events that await delivery.",
             |sink| sink.pending,
+        ),
+        family(
+            "weft_sink_lag_seconds",
+            MetricKind::Gauge,
+            "How long the oldest pending change has waited.",
+            |sink| sink.lag_ms / 1_000,
+        ),
+        family(
+            "weft_sink_set_aside",
+            MetricKind::Gauge,
+            "Keys and prefixes that keep failing and are retried separately.",
+            |sink| sink.set_aside,
+        ),
+        family(
+            "weft_sink_incomplete",
+            MetricKind::Gauge,
+            "1 if any candidate reported a gap or a refusal in the last hour, otherwise 0.",
+            |sink| sink.incomplete.into(),
         ),
         family(
             "weft_sink_delivered_total",

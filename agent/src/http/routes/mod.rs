@@ -15,6 +15,7 @@ pub(super) mod operations;
 pub(super) mod records;
 mod regions;
 mod sessions;
+mod sinks;
 mod status;
 #[cfg(feature = "strong")]
 mod strong;
@@ -62,6 +63,9 @@ fn routes() -> Vec<(&'static str, Access, MethodRouter<Admin>)> {
         ("/v1/regions", Authenticated, get(regions::list)),
         ("/v1/regions/pause", Authenticated, post(regions::pause)),
         ("/v1/regions/resync", Authenticated, post(regions::resync)),
+        ("/v1/sinks/list", Authenticated, post(sinks::list)),
+        ("/v1/sinks/retry", Authenticated, post(sinks::retry)),
+        ("/v1/sinks/skip", Authenticated, post(sinks::skip)),
         ("/v1/operations", Authenticated, get(operations::stats).post(operations::progress)),
         ("/v1/why", Authenticated, get(regions::why)),
         ("/v1/lease", Authenticated, post(records::lease)),

@@ -3,6 +3,7 @@
 mod audits;
 mod control;
 mod namespaces;
+mod sinks;
 mod snapshots;
 
 use std::net::SocketAddr;
@@ -16,6 +17,7 @@ use weft::{Gateway, GatewayStatus, Mesh, Regions, ReplicatedError};
 pub(super) use self::audits::{Audit, Audits};
 pub(crate) use self::control::{Control, ReloadError};
 pub(crate) use self::namespaces::{Conflicts, NamespaceSpec, Namespaces};
+pub(crate) use self::sinks::RunningSink;
 use super::doctor::Doctor;
 use super::error::ApiError;
 use super::fleet::Fleet;
@@ -51,8 +53,7 @@ pub(crate) struct Admin {
     pub(super) control: Option<Arc<dyn Control>>,
     /// Reports the state of the Redis-protocol server, if there is one.
     resp: Option<Arc<dyn Fn() -> RespStatus + Send + Sync>>,
-    /// Reports the state of the agent's sinks.
-    sinks: Arc<dyn Fn() -> Vec<SinkStatus> + Send + Sync>,
+    pub(crate) sinks: Arc<[Box<dyn RunningSink>]>,
     /// Add the agent's own state to the peer's summary.
     annotations: Vec<Arc<Annotation>>,
 }
@@ -87,7 +88,7 @@ impl Admin {
             guard,
             control: None,
             resp: None,
-            sinks: Arc::new(Vec::new),
+            sinks: Arc::default(),
         }
     }
 
@@ -131,21 +132,8 @@ impl Admin {
         self.annotations.push(Arc::new(annotation));
     }
 
-    /// Includes sinks in the status and metrics, and sends full keys in their namespaces.
-    #[cfg(feature = "brokers")]
-    pub(crate) fn set_sinks(
-        &mut self,
-        sinks: impl Fn() -> Vec<SinkStatus> + Send + Sync + 'static,
-    ) {
-        self.sinks = Arc::new(sinks);
-    }
-
     pub(super) fn sinks(&self) -> Vec<SinkStatus> {
-        (self.sinks)()
-    }
-
-    pub(super) fn has_sink(&self, namespace: &str) -> bool {
-        self.sinks().iter().any(|sink| sink.namespace == namespace)
+        self.sinks.iter().map(|sink| sink.status()).collect()
     }
 
     /// Enables the routes that control the agent process.

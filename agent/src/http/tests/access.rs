@@ -23,12 +23,15 @@ impl Server {
 }
 
 const JSON: &str = "Content-Type: application/json\r\n";
-const WRITE_REQUESTS: [(&str, &str); 13] = [
+const WRITE_REQUESTS: [(&str, &str); 16] = [
     ("/v1/invalidate", r#"{"namespace": "users", "keys": ["1"]}"#),
     ("/v1/forget", r#"{"peer": "a"}"#),
     ("/v1/regions/pause", r#"{"region": "us", "paused": true}"#),
     ("/v1/regions/resync", r#"{"region": "us"}"#),
     ("/v1/operations", "{}"),
+    ("/v1/sinks/list", r#"{"sink": "cdn"}"#),
+    ("/v1/sinks/retry", r#"{"sink": "cdn"}"#),
+    ("/v1/sinks/skip", r#"{"sink": "cdn", "all": true}"#),
     ("/v1/leave", "{}"),
     ("/v1/reload", "{}"),
     ("/v1/log-level", r#"{"filter": "debug"}"#),

@@ -179,8 +179,9 @@ fn browser_events_carry_a_token_that_reads_accept() {
     server.invalidate(&json!({"namespace": "users", "keys": ["1"], "full_keys": true}));
     let event = next();
     assert_eq!(event["keys"], json!(["1"]));
-    // Without `full_keys`, the record has only a hash.
     server.invalidate_users(&["2"]);
+    assert_eq!(next()["keys"], json!(["2"]), "the stream has requested the keys");
+    server.invalidate(&json!({"namespace": "users", "prefixes": ["3"]}));
     assert_eq!(next()["type"], "reset");
 
     let unreachable = format!("w1-{}", "1".repeat(48));

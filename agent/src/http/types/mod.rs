@@ -53,7 +53,9 @@ pub(crate) use self::regions::{
 pub(crate) use self::resp::RespStatus;
 pub(crate) use self::schema::{ErrorBody, SCHEMA};
 pub(crate) use self::session::{CodeResponse, SessionRequest, SessionResponse};
-pub(crate) use self::sink::SinkStatus;
+pub(crate) use self::sink::{
+    SetAsideDocument, SetAsideKey, SinkRequest, SinkResponse, SinkStatus, SkipRequest,
+};
 pub(crate) use self::status::{Link, SnapshotStatus, StatusDocument, Stream, multicast_summary};
 pub(crate) use self::values::{
     DeleteRequest, SetRequest, SiblingRow, SiblingsResponse, ValueLine, ValueResponse,

@@ -1,4 +1,4 @@
-//! JSON type of a sink in `GET /v1/status`.
+//! JSON types of a sink in `GET /v1/status`, and of `/v1/sinks/*`.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,10 +14,14 @@ pub(crate) struct SinkStatus {
     pub(crate) active: bool,
     /// The candidate that this agent considers elected.
     pub(crate) elected: Option<String>,
-    /// Whether this agent is active and its last attempt failed.
+    /// Whether the target accepted nothing in this agent's last attempt.
     pub(crate) failing: bool,
     pub(crate) delivered: u64,
     pub(crate) pending: u64,
+    pub(crate) lag_ms: u64,
+    pub(crate) set_aside: u64,
+    /// Whether any candidate has reported a gap or a refusal in the last hour.
+    pub(crate) incomplete: bool,
     pub(crate) failures: u64,
     pub(crate) refused: u64,
     pub(crate) gaps: u64,
@@ -36,4 +40,45 @@ impl SinkStatus {
             (false, _, None) => "inactive",
         }
     }
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SinkRequest {
+    pub(crate) sink: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SkipRequest {
+    pub(crate) sink: String,
+    #[serde(default)]
+    pub(crate) keys: Vec<String>,
+    #[serde(default)]
+    pub(crate) keys_hex: Vec<String>,
+    #[serde(default)]
+    pub(crate) all: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SinkResponse {
+    pub(crate) schema: u32,
+    /// The number of keys and prefixes that are being retried, or were skipped.
+    pub(crate) count: usize,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SetAsideDocument {
+    pub(crate) schema: u32,
+    pub(crate) keys: Vec<SetAsideKey>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SetAsideKey {
+    /// `key` or `prefix`.
+    pub(crate) kind: String,
+    /// The key as text, with invalid UTF-8 replaced.
+    pub(crate) key: String,
+    pub(crate) key_hex: String,
+    pub(crate) reason: String,
 }

@@ -73,6 +73,9 @@ pub(crate) struct StatusDocument {
     pub(crate) resp: Option<RespStatus>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) sinks: Vec<SinkStatus>,
+    /// The namespaces in which writers send full keys, because some peer has requested them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) requested_keys: Vec<String>,
     pub(crate) warnings: Vec<String>,
     /// The warnings with codes and remedies, and further conditions such as disconnected links.
     #[serde(default)]
@@ -267,6 +270,7 @@ impl StatusDocument {
             snapshots: Vec::new(),
             resp: None,
             sinks: Vec::new(),
+            requested_keys: status.requested_keys,
             warnings: status.warnings,
             findings: status.findings,
         }

@@ -163,3 +163,27 @@ async fn warm_restart_is_measured() {
         hits(&users)
     );
 }
+
+#[tokio::test]
+async fn local_invalidation_voids_the_snapshot() {
+    let (meshes, caches) = three_peers(["a", "b", "c"]).await;
+    let dir = tempfile::tempdir().unwrap();
+    let (file, seed) = (dir.path().join("users"), meshes[0].status().addr.to_string());
+    let restart = async |name| {
+        let mesh = start(peer("restarts", name).seed(&seed).resume(&file)).await;
+        let users = mesh.cache::<u64>("users").unwrap();
+        drop(users.restore_from(&file, Raw).await);
+        users
+    };
+    assert!(caches[2].reserve("ann").fill(1) && caches[2].reserve("bob").fill(2));
+    caches[2].save_to(&file, &Raw).unwrap();
+    caches[2].invalidate("ann").local().unwrap();
+    assert_eq!(restart("d").await.get("ann"), None);
+
+    // The same holds for a file that the process has only restored.
+    caches[2].save_to(&file, &Raw).unwrap();
+    let restored = restart("e").await;
+    assert_eq!(restored.get("bob"), Some(2));
+    restored.invalidate_prefix("b").local().unwrap();
+    assert_eq!(restart("f").await.get("bob"), None);
+}

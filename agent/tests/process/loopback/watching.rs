@@ -54,7 +54,8 @@ async fn keys_up_to_64_kib_reach_watchers_and_longer_ones_are_rejected() {
 async fn named_only_delivers_no_key_outside_the_prefix_and_counts_hashes() {
     let meshes = start_cluster([peer("named", "hashing"), peer("named", "naming")]).await;
     let named = meshes[1].cache_builder::<u32>("users").full_keys(true).build().unwrap();
-    let filter = WatchFilter::namespace("users").named_only();
+    // A prefix watch of one namespace would request its keys.
+    let filter = WatchFilter::all().topic("*.*.users").unwrap().named_only();
     let mut by_prefix = meshes[1].watch(filter.clone().prefix("eu/")).await;
     let mut by_key = meshes[1].watch(filter.key("eu/1")).await;
 

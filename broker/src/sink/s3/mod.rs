@@ -7,7 +7,7 @@ use std::fmt;
 
 use self::client::{Client, explain_code};
 use self::settings::Settings;
-use super::target::{Accepts, Batch, Receipt, Sink, SinkInfo};
+use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
 use crate::{BrokerError, ServerUrl};
 
 /// S3's limit for one `DeleteObjects` request.
@@ -70,13 +70,18 @@ impl Sink for S3Sink {
         info.prefix(&self.prefix).batch_items_max(REQUEST_KEYS_MAX)
     }
 
+    fn duplicate(&self) -> Option<DynSink> {
+        let (settings, prefix) = (self.settings.clone(), self.prefix.clone());
+        Some(DynSink::new(Self { settings, prefix, client: None }))
+    }
+
     async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
         // After an error, a new client reads the credentials and certificates again.
         let client = self.client.take().map_or_else(|| Client::new(&self.settings), Ok)?;
         match batch {
             Batch::Keys(keys) => delete_keys(&client, keys, receipt).await?,
             Batch::Prefix(prefix) => delete_prefix(&client, prefix, receipt).await?,
-            Batch::Events(_) => return Err(batch.unsupported()),
+            Batch::Events(_) | Batch::Prefixes(_) => return Err(batch.unsupported()),
         }
         self.client = Some(client);
         Ok(())
@@ -130,6 +135,7 @@ async fn delete_keys(
             Err(reason) => receipt.refuse(index, reason),
         }
     }
+    let mut outcome = Ok(());
     for objects in batched.chunks(REQUEST_KEYS_MAX) {
         let failures = client.delete_objects(objects.iter().map(|(_, name)| *name)).await?;
         // A failure that names none of the keys could belong to any of them.
@@ -137,19 +143,19 @@ async fn delete_keys(
         if let Some(failure) = failures.iter().find(|failure| !is_known(&failure.key)) {
             return Err(explain_code(&failure.code));
         }
-        let mut outcome = Ok(());
         for &(index, name) in objects {
             let failure = failures.iter().find(|failure| failure.key == name);
             let code = failure.map(|failure| failure.code.as_str());
             let recorded = record(receipt, index, code);
             outcome = outcome.and(recorded);
         }
-        outcome?;
     }
     for (index, name) in single {
-        record(receipt, index, client.delete_object(name).await?.as_deref())?;
+        let code = client.delete_object(name).await?;
+        let recorded = record(receipt, index, code.as_deref());
+        outcome = outcome.and(recorded);
     }
-    Ok(())
+    outcome
 }
 
 /// Records the outcome of one deletion, given its error code. An error leaves the item for a retry.
@@ -159,7 +165,10 @@ fn record(receipt: &mut Receipt, index: usize, code: Option<&str>) -> Result<(),
         Some(code) if INVALID_KEY_CODES.contains(&code) => {
             receipt.refuse(index, format_args!("S3 rejected the key with {code}"));
         }
-        Some(code) => return Err(explain_code(code)),
+        Some(code) => {
+            receipt.fail(index, explain_code(code));
+            return Err(explain_code(code));
+        }
     }
     Ok(())
 }
@@ -182,13 +191,14 @@ async fn delete_prefix(
         receipt.refuse(0, reason);
         return Ok(());
     }
-    let (mut token, mut refusal) = (None, None);
+    let (mut token, mut refusal, mut outcome) = (None, None, Ok(()));
     loop {
         let page = client.list_objects(text, token.as_deref()).await?;
         let keys = page.contents.into_iter().map(|object| object.key.into_bytes());
         let keys: Vec<_> = keys.filter(|key| key.starts_with(prefix)).collect();
         let mut page_receipt = Receipt::default();
-        delete_keys(client, &keys, &mut page_receipt).await?;
+        // An object that fails must not shield those on later pages.
+        outcome = outcome.and(delete_keys(client, &keys, &mut page_receipt).await);
         refusal = refusal.or_else(|| Some(page_receipt.refused().next()?.1.to_owned()));
         match page.next_continuation_token {
             None => break,
@@ -200,6 +210,7 @@ async fn delete_prefix(
             next => token = next,
         }
     }
+    outcome?;
     if let Some(reason) = refusal {
         receipt.refuse(0, format_args!("some objects under the prefix remain: {reason}"));
     }

@@ -1,6 +1,6 @@
 //! The invariant checker. It sees only the records, the target's operations and the alerts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use weft::{Applied, Cursor, RecordKind};
@@ -17,6 +17,8 @@ struct Record {
     applied: Option<(Duration, Duration)>,
     /// Whether it was refused or reported as a gap.
     is_excused: bool,
+    /// Whether the shared state has listed it as set aside, so that a cursor may pass it.
+    is_set_aside: bool,
 }
 
 #[derive(Debug, Default)]
@@ -24,6 +26,10 @@ pub(super) struct Checker {
     streams: BTreeMap<Stream, Vec<Record>>,
     /// The time that must separate the first and the last deletion of a record.
     second_delete: Duration,
+    /// The entries of the shared state that were passed to [`set_aside`](Self::set_aside).
+    entries: BTreeSet<Vec<u8>>,
+    /// Whether records that are set aside count as undelivered.
+    pub(super) is_final: bool,
 }
 
 impl Checker {
@@ -33,7 +39,7 @@ impl Checker {
 
     pub(super) fn published(&mut self, record: Applied) {
         let stream = self.streams.entry((record.peer, record.boot)).or_default();
-        stream.push(Record { record, applied: None, is_excused: false });
+        stream.push(Record { record, applied: None, is_excused: false, is_set_aside: false });
     }
 
     /// Notes that the target deleted `name`, or refused to.
@@ -47,7 +53,7 @@ impl Checker {
         let name =
             name.strip_prefix(PREFIX.as_bytes()).ok_or("a deletion left the sink's prefix")?;
         let mut was_requested = is_prefix && name.is_empty();
-        for Record { record, applied, is_excused } in self.streams.values_mut().flatten() {
+        for Record { record, applied, is_excused, .. } in self.streams.values_mut().flatten() {
             let (is_exact, is_within) = match (record.kind, &record.key) {
                 (RecordKind::Key, Some(key)) => (!is_prefix && key == name, key.starts_with(name)),
                 (RecordKind::Prefix, Some(key)) => {
@@ -87,6 +93,20 @@ impl Checker {
         Err(format!("record {id} was never published"))
     }
 
+    /// Notes an entry of the shared state that lists an item. It stands only for the records that
+    /// were published before it appeared.
+    pub(super) fn set_aside(&mut self, entry: &[u8], value: &[u8]) {
+        if !self.entries.insert(entry.to_vec()) {
+            return;
+        }
+        let saved: serde_json::Value = serde_json::from_slice(&value["1 ".len()..]).unwrap();
+        for Record { record, is_set_aside, .. } in self.streams.values_mut().flatten() {
+            let listed = saved["item"][record.kind.label()].as_str().map(str::as_bytes);
+            *is_set_aside |= saved["item"]["prefix"] == ""
+                || (listed.is_some() && listed == record.key.as_deref());
+        }
+    }
+
     /// Excuses the records so far that an alert with this text tells an operator about.
     pub(super) fn alerted(&mut self, text: &str) {
         let lacked = text.strip_prefix("this peer's log lacks records ").and_then(|range| {
@@ -101,7 +121,7 @@ impl Checker {
                     let is_origin = [record.origin.clone(), format!("{:016x}", record.peer)];
                     seqs.contains(&record.seq) && is_origin.iter().any(|it| it == origin)
                 }
-                None if text.starts_with("this peer ") => true,
+                None if text.starts_with("this peer ") || text.contains("new server") => true,
                 None => {
                     text == format!("a {} invalidation cannot be forwarded", record.kind.label())
                 }
@@ -119,7 +139,8 @@ impl Checker {
         let is_complete = |(first, last)| last >= first + self.second_delete;
         for (&stream, records) in &self.streams {
             let position = end(stream);
-            let mut covered = records.iter().take_while(|it| it.record.seq <= position);
+            let covered = records.iter().take_while(|it| it.record.seq <= position);
+            let mut covered = covered.filter(|it| self.is_final || !it.is_set_aside);
             if let Some(lost) =
                 covered.find(|it| !it.is_excused && !it.applied.is_some_and(is_complete))
             {

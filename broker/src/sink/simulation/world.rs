@@ -4,21 +4,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use fastrand::Rng;
-use serde_json::Value;
-use weft::runtime::Runtime;
+use tempfile::TempDir;
 use weft::sim::{PeerAt, Sim};
 use weft::{Mesh, Raw, Replicated, WatchEvent, WatchFilter};
 
 use super::checker::{Checker, PREFIX};
-use crate::BrokerError;
+use super::target::{BAD_KEY, Client, STEP, Target};
 use crate::sink::bugs::Bug;
-use crate::sink::election::STATE_NAMESPACE;
-use crate::sink::work::Item;
-use crate::sink::{Accepts, Batch, OnGap, Receipt, Sink, SinkInfo, SinkRunner};
+use crate::sink::shared::STATE_NAMESPACE;
+use crate::sink::{Accepts, OnGap, SinkInfo, SinkRunner};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 const NAMESPACE: &str = "pages";
-const STEP: Duration = Duration::from_millis(50);
 const STEPS_WITH_FAULTS: usize = 600;
 /// Covers the longest backoff and the replay of every record, in batches of one.
 const SETTLE_TIME_MAX: Duration = Duration::from_secs(120);
@@ -26,7 +23,6 @@ const SETTLE_TIME_MAX: Duration = Duration::from_secs(120);
 const REJOIN_TIME: Duration = Duration::from_secs(11);
 /// The time for a failover, once the failure has been detected.
 const FAILOVER_TIME: Duration = Duration::from_secs(1);
-const REFUSED_KEY: &[u8] = b"p:13";
 
 /// How often the situations of interest occurred.
 #[derive(Debug, Default)]
@@ -37,72 +33,7 @@ pub(super) struct Coverage {
     pub(super) restarts_without_cursor: u64,
     pub(super) missed: u64,
     pub(super) refusals: u64,
-}
-
-/// The external system that all runners deliver to.
-struct Target {
-    rng: Rng,
-    info: SinkInfo,
-    /// The probability that it fails on an item.
-    failure_rate: f64,
-    checker: Checker,
-    violation: Option<String>,
-    /// For each peer, whether it has a batch in flight.
-    in_flight: [bool; NAMES.len()],
-    refusals: u64,
-}
-
-/// One peer's connection to the target.
-struct Client(Arc<Mutex<Target>>, Runtime, usize);
-
-impl Sink for Client {
-    fn info(&self) -> SinkInfo {
-        self.0.lock().unwrap().info.clone()
-    }
-
-    async fn deliver(&mut self, batch: &Batch, receipt: &mut Receipt) -> Result<(), BrokerError> {
-        let Self(target, runtime, index) = self;
-        target.lock().unwrap().in_flight[*index] = true;
-        // A crash can fall before or after the target's work.
-        runtime.sleep(STEP).await;
-        let is_ok = target.lock().unwrap().apply(runtime.wall(), batch, receipt);
-        runtime.sleep(STEP).await;
-        target.lock().unwrap().in_flight[*index] = false;
-        if is_ok { Ok(()) } else { Err(BrokerError::unavailable("the target has failed")) }
-    }
-}
-
-impl Target {
-    /// Applies a batch, which can fail before or after any item.
-    fn apply(&mut self, now: Duration, batch: &Batch, receipt: &mut Receipt) -> bool {
-        let items = Item::all(batch.clone());
-        assert!((1..=self.info.batch_items_max).contains(&items.len()), "{items:?}");
-        let has_receipts = self.rng.bool();
-        for (index, item) in items.iter().enumerate() {
-            if self.rng.f64() < self.failure_rate {
-                return false;
-            }
-            let is_refused = item.name() == REFUSED_KEY;
-            let result = match item {
-                Item::Key(key) => self.checker.deleted(now, key, false, is_refused),
-                Item::Prefix(prefix) => self.checker.deleted(now, prefix, true, false),
-                Item::Event(event) if event.kind() == "gap" => {
-                    let json: Value = serde_json::from_str(event.json()).unwrap();
-                    self.checker.alerted(json["reason"].as_str().unwrap());
-                    Ok(())
-                }
-                Item::Event(event) => self.checker.appended(now, event.id()),
-            };
-            self.violation = self.violation.take().or_else(|| result.err());
-            if is_refused {
-                self.refusals += 1;
-                receipt.refuse(index, "too long");
-            } else if has_receipts {
-                receipt.accept(index);
-            }
-        }
-        self.rng.f64() >= self.failure_rate
-    }
+    pub(super) crashes_with_set_aside: u64,
 }
 
 struct Process {
@@ -123,6 +54,8 @@ pub(super) struct World<'a> {
     processes: [Option<Process>; NAMES.len()],
     sides: [bool; NAMES.len()],
     target: Arc<Mutex<Target>>,
+    /// Contains the directory of each peer, in half of the seeds.
+    directory: Option<TempDir>,
     coverage: &'a mut Coverage,
 }
 
@@ -138,36 +71,46 @@ impl<'a> World<'a> {
         let info = SinkInfo::new("model", accepts).prefix(PREFIX).batch_items_max(rng.usize(1..9));
         let second_delete =
             (accepts != Accepts::Events && rng.bool()).then(|| STEP * rng.u32(1..99));
-        let target = Arc::new(Mutex::new(Target {
-            rng: rng.fork(),
-            info,
-            failure_rate: 0.0,
-            checker: Checker::new(second_delete),
-            violation: None,
-            in_flight: [false; _],
-            refusals: 0,
-        }));
+        let target =
+            Arc::new(Mutex::new(Target::new(rng.fork(), info, Checker::new(second_delete))));
+        let directory = (seed % 8 < 4).then(|| TempDir::new().unwrap());
         let (sim, (processes, sides)) = (Sim::new(seed), Default::default());
-        let mut world =
-            Self { sim, rng, on_gap, second_delete, bug, processes, sides, target, coverage };
+        let mut world = Self {
+            sim,
+            rng,
+            on_gap,
+            second_delete,
+            bug,
+            processes,
+            sides,
+            target,
+            directory,
+            coverage,
+        };
         (0..NAMES.len()).for_each(|index| world.restart(index));
         world
     }
 
     /// Runs with random faults, and then without.
     pub(super) fn run(mut self) -> Result<(), String> {
+        self.target.lock().unwrap().reject_bad_key();
         for _ in 0..STEPS_WITH_FAULTS {
             self.publish();
             self.inject_fault();
             self.advance(STEP)?;
         }
-        self.target.lock().unwrap().failure_rate = 0.0;
+        self.target.lock().unwrap().recover();
         self.sim.mend();
         (0..NAMES.len()).for_each(|index| self.restart(index));
         let active = self.check_election(REJOIN_TIME)?;
         self.crash(active);
         self.check_election(FAILOVER_TIME)?;
-        self.settle()
+        self.settle()?;
+        let cursors =
+            Vec::from_iter(self.processes.iter().flatten().flat_map(|it| it.cursor.clone()));
+        self.await_check(false, |checker| {
+            cursors.iter().try_for_each(|it| checker.check_covered(it))
+        })
     }
 
     /// Runs briefly without faults, and crashes the active peer at step `crash_at`.
@@ -201,7 +144,71 @@ impl<'a> World<'a> {
         self.target.lock().unwrap().failure_rate = 0.0;
         (0..NAMES.len()).for_each(|index| self.restart(index));
         self.check_election(REJOIN_TIME)?;
-        self.target.lock().unwrap().checker.check_settled(|_| u64::MAX)
+        if !self.processes.iter().flatten().any(|it| it.runner.status().gaps > 0) {
+            return Err("no gap was reported".to_owned());
+        }
+        self.await_deliveries(false)
+    }
+
+    /// Rejects one key, and replaces every process and its directory before accepting it.
+    pub(super) fn run_with_bad_key(mut self) -> Result<(), String> {
+        self.directory = None;
+        self.check_election(3 * FAILOVER_TIME)?;
+        self.target.lock().unwrap().reject_bad_key();
+        self.invalidate([BAD_KEY, "40", "41", "42"]);
+        self.await_deliveries(true)?;
+        for index in 0..NAMES.len() {
+            self.settle()?;
+            self.crash(index);
+            self.restart(index);
+            self.check_election(REJOIN_TIME)?;
+        }
+        self.target.lock().unwrap().recover();
+        self.await_deliveries(false)
+    }
+
+    /// Replaces the target's server, whose predecessor keeps accepting deliveries. If the runner
+    /// `crashes` before it notices, its successor must report a gap.
+    pub(super) fn run_with_new_server(mut self, crashes: bool) -> Result<(), String> {
+        let active = self.check_election(3 * FAILOVER_TIME)?;
+        self.invalidate(["40"]);
+        self.settle()?;
+        self.target.lock().unwrap().depose();
+        self.invalidate(["41", "42"]);
+        // The cursor passes these deliveries, so it is not checked until they were repeated.
+        self.sim.run_for(10 * FAILOVER_TIME);
+        if crashes {
+            self.crash(active);
+        }
+        self.target.lock().unwrap().promote();
+        self.sim.run_for(30 * FAILOVER_TIME);
+        self.await_deliveries(false)
+    }
+
+    fn invalidate<const N: usize>(&self, keys: [&str; N]) {
+        let mesh = &self.processes.iter().flatten().last().unwrap().mesh;
+        mesh.invalidate_keys(NAMESPACE, keys).try_now().unwrap();
+    }
+
+    fn await_deliveries(&mut self, allows_set_aside: bool) -> Result<(), String> {
+        self.advance(STEP)?;
+        self.await_check(allows_set_aside, |checker| checker.check_settled(|_| u64::MAX))
+    }
+
+    fn await_check(
+        &mut self,
+        allows_set_aside: bool,
+        check: impl Fn(&Checker) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let result = |world: &Self| {
+            let checker = &mut world.target.lock().unwrap().checker;
+            checker.is_final = !allows_set_aside;
+            let result = check(checker);
+            checker.is_final = false;
+            result
+        };
+        let waited = self.advance_until("timed out", |world| result(world).is_ok());
+        waited.map_err(|error| format!("{:?}, {error}", result(self)))
     }
 
     /// Checks that exactly one runner is active `time` after the members agree, and returns it.
@@ -240,8 +247,9 @@ impl<'a> World<'a> {
         let published = match self.rng.u8(..20) {
             0 => mesh.invalidate_tag(NAMESPACE, short).try_now(),
             1 => mesh.invalidate_prefix(NAMESPACE, short).try_now(),
-            2..6 => mesh.invalidate("other", "99").full_keys().try_now(),
-            _ => mesh.invalidate(NAMESPACE, key).full_keys().try_now(),
+            2 => mesh.invalidate(NAMESPACE, BAD_KEY).try_now(),
+            3..7 => mesh.invalidate("other", "99").try_now(),
+            _ => mesh.invalidate(NAMESPACE, key).try_now(),
         };
         published.unwrap();
     }
@@ -267,8 +275,9 @@ impl<'a> World<'a> {
 
     fn crash(&mut self, index: usize) {
         let Some(process) = self.processes[index].take() else { return };
+        self.coverage.crashes_with_set_aside += process.runner.status().set_aside.min(1);
         self.sim.crash(process.peer);
-        let is_in_flight = std::mem::take(&mut self.target.lock().unwrap().in_flight[index]);
+        let is_in_flight = self.target.lock().unwrap().in_flight.remove(&index);
         self.coverage.crashes_in_flight += u64::from(is_in_flight);
     }
 
@@ -292,10 +301,11 @@ impl<'a> World<'a> {
                 }
             }
         });
-        let client = Client(Arc::clone(&self.target), mesh.runtime().clone(), index);
+        let client = Client::new(Arc::clone(&self.target), mesh.runtime().clone(), index);
         let builder = SinkRunner::builder("cdn", NAMESPACE, client).on_gap(self.on_gap);
         let mut builder = builder.second_delete(self.second_delete.unwrap_or_default());
         builder.rules.bug = self.bug;
+        builder.rules.directory = self.directory.as_ref().map(|it| it.path().join(NAMES[index]));
         let runner = self.sim.block_on(builder.start(&mesh)).unwrap();
         let state = Arc::<Mutex<_>>::default();
         let (own, opened) = (mesh.clone(), Arc::clone(&state));
@@ -338,6 +348,13 @@ impl<'a> World<'a> {
                 self.coverage.restarts_without_cursor +=
                     u64::from(is_restart && gap.contains("without a saved"));
                 alerts.then(|| target.checker.alerted(&gap));
+            }
+            for process in self.processes.iter().flatten() {
+                for (entry, value) in
+                    process.state.lock().unwrap().iter().flat_map(|it| it.scan("aside "))
+                {
+                    value.iter().for_each(|value| target.checker.set_aside(&entry, value));
+                }
             }
             for process in self.processes.iter_mut().flatten() {
                 let state = process.state.lock().unwrap();

@@ -26,6 +26,8 @@ pub(super) struct Rules {
     pub(super) topic_error: Option<(&'static str, i16)>,
     /// Makes the first offset that each connection asks for lie beyond the end of the partition.
     pub(super) misplaces_tail: bool,
+    /// The time that each request takes.
+    pub(super) delay: Option<std::time::Duration>,
 }
 
 /// Stops listening when dropped.
@@ -91,6 +93,9 @@ async fn relay(
         let request = read_frame(&mut client).await?;
         let (api, id) = (i16::from_be_bytes([request[0], request[1]]), &request[4..8]);
         let code = |is_ok: bool, error: i16| if is_ok { 0 } else { error }.to_be_bytes();
+        if let Some(delay) = rules.delay {
+            tokio::time::sleep(delay).await;
+        }
         let response = match (api, rules.sasl) {
             (SASL_HANDSHAKE, Some((mechanism, _))) => {
                 let code = code(request.ends_with(&string(mechanism)), UNSUPPORTED_SASL_MECHANISM);

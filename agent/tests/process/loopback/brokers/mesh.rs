@@ -89,17 +89,34 @@ fn mesh_over_nats_survives_a_broker_kill() {
 
 #[test]
 #[ignore = "needs redis-server and nats-server"]
-fn wrong_password_and_absent_broker_have_distinct_exit_codes() {
+fn wrong_password_is_a_configuration_error() {
     let redis = Server::redis(&["--requirepass", "right"]);
     let nats = Server::nats(&["--user", "ann", "--pass", "right"]);
-    for (mut server, start) in [(redis, "redis://"), (nats, "nats://ann")] {
+    for (server, start) in [(redis, "redis://"), (nats, "nats://ann")] {
         let spec = broker_agent("a", &format!("{start}:{SECRET}@{}", server.addr()));
         let spec = spec.with("--log", "trace");
         let (code, text) = run(&mut spec.command());
         assert!(code == 78 && text.contains("password"), "{code}: {text}");
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server and nats-server"]
+fn agents_start_unready_during_an_outage() {
+    for (mut server, scheme) in [(Server::redis(&[]), "redis"), (Server::nats(&[]), "nats")] {
+        let url = format!("{scheme}://{}", server.addr());
         server.kill();
-        let (code, text) = run(&mut spec.command());
-        assert!(code == 4 && text.contains(&server.addr().to_string()), "{code}: {text}");
+        let agents = ["a", "b"].map(|name| Agent::start(broker_agent(name, &url)));
+        for agent in &agents {
+            wait_until("the outage is reported", TIMEOUT, || {
+                has_finding(agent, "broker_disconnected")
+            });
+            assert!(agent.get("/livez").is_ok() && agent.get("/readyz").is_err());
+            assert!(agent.log().contains(&url), "{}", agent.log());
+        }
+        server.restart();
+        wait_for_agreement(&agents);
+        wait_until("both are ready", TIMEOUT, || agents.iter().all(|it| it.get("/readyz").is_ok()));
     }
 }
 

@@ -122,7 +122,8 @@ fn failures_and_gaps_appear_in_every_diagnostic() {
     wait_for_agreement(&agents);
     let [agent, writer] = &agents;
     wait_until("the sink starts", TIMEOUT, || sink(agent)["active"] == true);
-    assert_eq!(client(writer, &["invalidate", "-n", NAMESPACE, "--full-keys", "k"]).0, 0);
+    wait_until("keys are requested", TIMEOUT, || status(writer)["requested_keys"][0] == NAMESPACE);
+    assert_eq!(client(writer, &["invalidate", "-n", NAMESPACE, "k"]).0, 0);
     wait_until("the sink fails", TIMEOUT, || has_finding(agent, "sink_failing"));
     assert_eq!(agent.metric("weft_sink_failing").expect("metrics") as u64, 1);
     let line = format!("sink          app: {NAMESPACE} to redis://{}, failing", server.addr());
@@ -136,10 +137,72 @@ fn failures_and_gaps_appear_in_every_diagnostic() {
     redis::cmd("CONFIG").arg(&["SET", "requirepass", SECRET]).exec(&mut redis).unwrap();
     wait_until("the sink recovers", TIMEOUT, || sink(agent)["delivered"] == 1);
     assert!(!has_finding(agent, "sink_failing") && sink(agent)["gaps"] == 0);
-    assert_eq!(client(writer, &["invalidate", "-n", NAMESPACE, "k"]).0, 0);
-    wait_until("a key without its text is a gap", TIMEOUT, || has_finding(agent, "sink_gap"));
+    assert_eq!(client(writer, &["invalidate", "-n", NAMESPACE, "--tag", "t"]).0, 0);
+    wait_until("a tag is a gap", TIMEOUT, || has_finding(agent, "sink_gap"));
     assert_eq!(agent.metric("weft_sink_gaps_total").expect("metrics") as u64, 1);
     assert!(!agent.log().contains(SECRET), "{}", agent.log());
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn backlog_survives_a_restart_of_every_agent_or_fails_the_exit() {
+    let server = Server::redis(&["--requirepass", SECRET, "--user", "sink", "off", "nopass"]);
+    let mut redis = connect(&server);
+    redis.mset::<_, _, ()>(&Vec::from_iter((0..500).map(|n| (format!("key-{n}"), n)))).unwrap();
+    let app = table("app", &format!("redis://sink:any@{}", server.addr()), "");
+    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [a, b] =
+        directories.each_ref().map(|it| file(&format!("replicated-dir = {:?}\n{app}", it.path())));
+    let leave_with_backlog = |agent: Agent| {
+        publish(&agent, "key", 500);
+        wait_until("the keys wait", TIMEOUT, || sink(&agent)["pending"] == 500);
+        let (_, message) = client(&agent, &["leave"]);
+        (agent.wait_for_exit(TIMEOUT).success(), message)
+    };
+    let (is_success, message) = leave_with_backlog(start("a", &file(&app), None));
+    assert!(!is_success && message.contains("500 changes that the sink app"), "{message}");
+    assert!(leave_with_backlog(start("a", &a, None)).0);
+
+    // The agent with the backlog is not the one that is elected.
+    redis::cmd("ACL").arg(&["SETUSER", "sink", "on", "~*", "+unlink"]).exec(&mut redis).unwrap();
+    let elected = start("b", &b, None);
+    wait_until("the sink starts", TIMEOUT, || sink(&elected)["active"] == true);
+    let _standby = start("a", &a, Some(&elected));
+    wait_until("the backlog is delivered", TIMEOUT, || keys(&mut redis, "key-*") == 0);
+    wait_until("the downtime is a gap", TIMEOUT, || has_finding(&elected, "sink_gap"));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn any_candidate_lists_skips_and_retries_what_is_set_aside() {
+    let rule = format!("--requirepass {SECRET} --user sink on nopass ~page* +unlink");
+    let server = Server::redis(&Vec::from_iter(rule.split(' ')));
+    let (mut redis, names) = (connect(&server), ["skipped", "retried\x1b[2J", "page"]);
+    redis.mset::<_, _, ()>(&names.map(|name| (name, 1))).unwrap();
+    let config = file(&table("app", &format!("redis://sink:any@{}", server.addr()), ""));
+    let first = start("a", &config, None);
+    let standby = start("b", &config, Some(&first));
+    wait_until("b stands by", TIMEOUT, || sink(&standby)["elected"] == "a");
+    first.invalidate(NAMESPACE, &names).unwrap();
+    let wait_for = |count: u64| {
+        wait_until("both agree", TIMEOUT, || {
+            [&first, &standby].iter().all(|agent| sink(agent)["set_aside"] == count)
+        })
+    };
+    wait_for(2);
+    let (_, list) = client(&standby, &["sink", "list", "app"]);
+    assert!(
+        list.contains("retried") && list.contains("NOPERM") && !list.contains('\x1b'),
+        "{list}"
+    );
+    assert!(client(&standby, &["sink", "list", "cdn"]).1.contains("has no sink"));
+    assert_eq!(client(&standby, &["sink", "skip", "app", "unknown"]).0, 1);
+    assert_eq!(client(&standby, &["sink", "skip", "app", "skipped"]).0, 0);
+    wait_for(1);
+    redis::cmd("ACL").arg(&["SETUSER", "sink", "~retried*"]).exec(&mut redis).unwrap();
+    assert_eq!(client(&standby, &["sink", "retry", "app"]).0, 0);
+    wait_for(0);
+    assert_eq!(redis.keys::<_, Vec<String>>("*").unwrap(), ["skipped"]);
 }
 
 #[test]
@@ -183,7 +246,7 @@ fn http_sink_sends_its_headers_and_reload_reports_changes() {
     }
     fs::write(&config, &text).unwrap();
     fs::write(&header, "Bearer another").unwrap();
-    assert!(needs_restart());
+    assert!(!needs_restart());
     fs::write(&config, text.replace("PURGE", "two words")).unwrap();
     assert_eq!(client(&agent, &["reload"]).0, 78);
     assert!(!(client(&agent, &["status", "-o", "json"]).1 + &agent.log()).contains(SECRET));
