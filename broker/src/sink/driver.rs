@@ -81,6 +81,10 @@ impl Driver {
         if mesh.is_running() {
             let _ = runtime.timeout(HANDOVER_TIMEOUT, keeper.save_shared()).await;
             candidacy.withdraw().await;
+            if monitor.backlog.with(|machine, _| machine.items().next().is_some()) {
+                // The successor may be stopping too, with its withdrawal on the way.
+                runtime.sleep(ELECTION_INTERVAL).await;
+            }
         }
         monitor.record_exit(is_in_file, candidacy.has_successor());
         Ok(())

@@ -53,6 +53,14 @@ fn backlog_survives_stopping_every_runner() {
 }
 
 #[test]
+fn runners_that_stop_together_do_not_rely_on_each_other() {
+    for (seed, has_directory) in [(0, true), (4, false), (5, false)] {
+        let abandoned = World::new(seed, None, &mut Coverage::default()).run_with_abandoned_key();
+        assert_eq!(abandoned.unwrap() == 0, has_directory, "seed {seed}");
+    }
+}
+
+#[test]
 fn bad_key_blocks_no_other_and_outlives_every_candidate() {
     let bugs = [Bug::BlocksOnFailure, Bug::ForgetsSetAside].map(|bug| (bug, "undelivered record"));
     check(&[0, 1, 4, 5], &bugs, |world| world.run_with_bad_key());

@@ -132,15 +132,7 @@ impl<'a> World<'a> {
         self.target.lock().unwrap().failure_rate = 1.0;
         (0..20).for_each(|_| self.publish());
         self.advance(FAILOVER_TIME)?;
-        for Process { mesh, runner, .. } in
-            std::mem::take(&mut self.processes).into_iter().flatten()
-        {
-            mesh.runtime().clone().spawn(async move {
-                runner.stop().await;
-                mesh.leave().await
-            });
-        }
-        self.advance_until("a peer never exits", |world| world.sim.live().count() == 0)?;
+        self.stop_all()?;
         self.target.lock().unwrap().failure_rate = 0.0;
         (0..NAMES.len()).for_each(|index| self.restart(index));
         self.check_election(REJOIN_TIME)?;
@@ -148,6 +140,17 @@ impl<'a> World<'a> {
             return Err("no gap was reported".to_owned());
         }
         self.await_deliveries(false)
+    }
+
+    /// Stops all runners at once while a key is set aside. Returns the losses that they report.
+    pub(super) fn run_with_abandoned_key(mut self) -> Result<u64, String> {
+        self.check_election(3 * FAILOVER_TIME)?;
+        self.target.lock().unwrap().reject_bad_key();
+        self.invalidate([BAD_KEY, "40"]);
+        self.advance(REJOIN_TIME)?;
+        let runners = Vec::from_iter(self.processes.iter().flatten().map(|it| it.runner.clone()));
+        self.stop_all()?;
+        Ok(runners.iter().map(|runner| runner.status().abandoned).sum())
     }
 
     /// Rejects one key, and replaces every process and its directory before accepting it.
@@ -183,6 +186,18 @@ impl<'a> World<'a> {
         self.target.lock().unwrap().promote();
         self.sim.run_for(30 * FAILOVER_TIME);
         self.await_deliveries(false)
+    }
+
+    fn stop_all(&mut self) -> Result<(), String> {
+        for Process { mesh, runner, .. } in
+            std::mem::take(&mut self.processes).into_iter().flatten()
+        {
+            mesh.runtime().clone().spawn(async move {
+                runner.stop().await;
+                mesh.leave().await
+            });
+        }
+        self.advance_until("a peer never exits", |world| world.sim.live().count() == 0)
     }
 
     fn invalidate<const N: usize>(&self, keys: [&str; N]) {
