@@ -149,8 +149,9 @@ pub struct LeaveReport {
     /// published. Also `false` if there was no other peer.
     pub confirmed: bool,
     /// Whether other peers may have missed records: some are unconfirmed, although this peer has a
-    /// seed or knows a member that has not left. That includes the records of departed peers that
-    /// this one acknowledged and could not hand over. The peer then also logs a warning.
+    /// seed, lacks its broker or knows a member that has not left. That includes the records of
+    /// departed peers that this one acknowledged and could not hand over. The peer then also logs a
+    /// warning.
     pub undelivered: bool,
     /// The number of writes still in flight, whose invalidations will never reach other peers.
     /// `leave` waits only half a second for such writes, so finish them before leaving.

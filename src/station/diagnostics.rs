@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use weft_proto::key::KeyId;
-use weft_proto::member::{Answered, Unreached};
+use weft_proto::member::{Answered, MemberState, Unreached};
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
@@ -46,6 +46,8 @@ pub(super) struct Diagnostics {
     findings: Vec<Finding>,
     shut_out: Option<String>,
     is_first: bool,
+    /// Whether the broker may have peers that this one has not met.
+    pub(super) may_have_strangers: bool,
     /// Since when this peer has heard others through its broker without ever joining them.
     hearing_since: Option<Instant>,
     updated_at: Instant,
@@ -83,8 +85,8 @@ impl Diagnostics {
             && matches!(attachment, Attachment::Broker { heard_at: Some(at), .. } if is_recent(at));
         self.hearing_since = hears_others.then(|| self.hearing_since.unwrap_or(now.at));
         let is_unadmitted = self.hearing_since.is_some_and(|at| now.at >= at + SEED_TIMEOUT);
-        let has_response =
-            node.answered(now).is_some() || hears_others && !self.is_first && rejections.is_empty();
+        let has_response = last_response(node, now).is_some()
+            || hears_others && !self.is_first && rejections.is_empty();
         // Arbitrary senders may use any key, but seeds are expected to belong to this mesh. If a
         // seed's packets are rejected, this peer is not the first member.
         self.shut_out = if !is_alone {
@@ -96,6 +98,7 @@ impl Diagnostics {
             by_seed.map(|(_, finding)| finding.to_string())
         };
         let is_cut_off = matches!(attachment, Attachment::Broker { is_connected: false, .. });
+        self.may_have_strangers = is_cut_off || hears_others;
         // A peer without its broker cannot become the first, but stays ready if it was.
         let can_tell = !is_cut_off || self.is_first;
         self.is_first = is_alone && timed_out && self.shut_out.is_none() && can_tell;
@@ -162,7 +165,7 @@ fn explain_isolation(node: &Node, now: Now, attachment: Attachment) -> String {
              set `bind` to 0.0.0.0 or [::] if the host's addresses can change"
         );
     }
-    let Some(Answered { by, from, to, .. }) = node.answered(now) else {
+    let Some(Answered { by, from, to, .. }) = last_response(node, now) else {
         // A shared list of seeds has this host's own name, which often resolves to loopback.
         let is_own = |from: &SocketAddr| from.ip().is_loopback() && from.port() == bound.port();
         let echoed = node.echoed(now).filter(|from| !is_own(from));
@@ -233,6 +236,14 @@ fn describe_key_mismatch(key: Option<KeyId>, has_keys: bool) -> (String, &'stati
             "give it that key",
         ),
     }
+}
+
+/// Returns the latest response to a hello, unless it admitted this peer and its sender has left.
+fn last_response(node: &Node, now: Now) -> Option<&Answered> {
+    node.answered(now).filter(|Answered { by, .. }| {
+        let mut left = node.members().filter(|(_, state)| *state == MemberState::Left);
+        !node.joined() || !left.any(|(it, _)| (&it.name, it.boot) == (&by.name, by.boot))
+    })
 }
 
 #[cfg(test)]

@@ -225,8 +225,8 @@ impl Station {
         self.shared.shutdown();
     }
 
-    /// Returns `true` if records are unconfirmed although this peer has a seed, or knows a member
-    /// that has not left.
+    /// Returns `true` if records are unconfirmed although this peer has a seed, lacks its broker,
+    /// or knows a member that has not left.
     fn has_undelivered_records(&self) -> bool {
         let node = &self.peer.node;
         let has_records = node.records_issued() > 0 || self.shared.queue.len() > 0;
@@ -234,7 +234,8 @@ impl Station {
             node.members()
                 .any(|(it, state)| state != MemberState::Left && it.name != node.config().name)
         };
-        !self.confirmed && has_records && (self.other_seeds > 0 || has_members())
+        let expects_others = self.other_seeds > 0 || self.diagnostics.may_have_strangers;
+        !self.confirmed && has_records && (expects_others || has_members())
             || node.has_stranded_records()
     }
 

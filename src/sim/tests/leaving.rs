@@ -74,3 +74,11 @@ fn leave_reports_records_of_a_departed_program_that_a_member_cannot_reach() {
         assert_eq!(sim.block_on(mesh.leave()).undelivered, is_cut_first, "after {pause} s");
     }
 }
+
+#[test]
+fn member_that_has_left_is_not_blamed_for_isolation() {
+    let (mut sim, [a, b]) = servers();
+    sim.leave(a);
+    sim.run_for(20 * SECOND);
+    assert_eq!(sim.mesh(b).status().shut_out, None);
+}

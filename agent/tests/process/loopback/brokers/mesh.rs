@@ -121,6 +121,14 @@ fn agents_start_unready_during_an_outage() {
 }
 
 #[test]
+fn agent_that_never_reached_its_broker_reports_its_records_at_exit() {
+    let url = format!("redis://{}", weft_test_support::ports::reserve());
+    let agent = Agent::start(broker_agent("a", &url));
+    agent.invalidate("users", &["ann"]).unwrap();
+    assert_eq!(agent.terminate(TIMEOUT).code(), Some(4));
+}
+
+#[test]
 #[ignore = "needs redis-server"]
 fn agents_on_one_host_get_stable_names_from_their_admin_ports() {
     let server = Server::redis(&[]);
