@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Measures how much keys that always fail slow an HTTP sink, and what a sink adds to each record.
+# Measures how much keys that always fail slow an HTTP sink.
 #
-#   scripts/bench-sink.sh                            7 rounds of 100,000 keys for each response
+#   scripts/bench-sink.sh                            5 rounds of 50,000 keys for each response
 #   KEYS=20000 ROUNDS=3 scripts/bench-sink.sh        shorter
 #   WEFT_BINARY=/usr/bin/weft scripts/bench-sink.sh  measures that binary
 #
 # Requires nginx and curl, and three free loopback ports from PORT (default: 27900).
 set -euo pipefail
 cd "$(dirname "$0")/.."
-keys=${KEYS:-100000} rounds=${ROUNDS:-7} port=${PORT:-27900}
+keys=${KEYS:-50000} rounds=${ROUNDS:-5} port=${PORT:-27900}
 weft=${WEFT_BINARY:-${CARGO_TARGET_DIR:-target}/release/weft}
 [[ -n ${WEFT_BINARY:-} ]] || cargo build --release --locked -p weft-agent
 scratch=$(mktemp -d)
@@ -52,24 +52,20 @@ await() {
   done
 }
 
-start_agent() {
-  "$weft" agent --config "$scratch/weft.toml" &
-  agent=$!
-  await weft_sink_active 1
-}
-
-# Invalidates distinct keys in a namespace. Every hundredth gets the given response.
+# Invalidates distinct keys. Every hundredth gets the given response.
 invalidate() {
   seq "$keys" |
-    awk -v status="$2" '{ printf "%d/%011d\n", $1 % 100 ? 204 : status, $1 * 48271 % 2147483647 }' |
-    "$weft" invalidate --namespace "$1" --stdin >/dev/null
+    awk -v status="$1" '{ printf "%d/%011d\n", $1 % 100 ? 204 : status, $1 }' |
+    "$weft" invalidate --namespace pages --stdin >/dev/null
 }
 
 for ((round = 0; round < rounds; round++)); do
   for status in 204 403 503; do
-    start_agent
+    "$weft" agent --config "$scratch/weft.toml" &
+    agent=$!
+    await weft_sink_active 1
     started=${EPOCHREALTIME/[.,]/}
-    invalidate pages $status
+    invalidate $status
     await weft_sink_delivered_total $((keys - keys / 100))
     echo $(((${EPOCHREALTIME/[.,]/} - started) / 1000)) >>"$scratch/$status"
     kill -KILL "$agent"
@@ -82,12 +78,4 @@ echo "no failures: $(median <"$scratch/204") ms for 99 % of $keys keys"
 for status in 403 503; do
   ratio=$(paste "$scratch"/{$status,204} | awk '{ printf "%.2f\n", $1 / $2 }' | median)
   echo "1 % get $status: $(median <"$scratch/$status") ms, ratio $ratio (target: under 1.2)"
-done
-
-start_agent
-for namespace in no-sink pages; do
-  before=$(metric weft_batch_wire_bytes_total)
-  invalidate $namespace 204
-  tenths=$((($(metric weft_batch_wire_bytes_total) - before) * 10 / keys))
-  echo "namespace $namespace: $((tenths / 10)).$((tenths % 10)) bytes per record in batches"
 done

@@ -85,7 +85,7 @@ pub(super) fn run(args: &SinkArgs) -> Result<ExitCode, Failure> {
             let missing = keys.len().saturating_sub(response.read::<SinkResponse>()?.count);
             response.print(format, |body: &SinkResponse| match missing {
                 0 => format!("{} skipped\n", body.count),
-                _ => format!("{} skipped, {missing} not waiting\n", body.count),
+                _ => format!("{} skipped, {missing} not waiting at this agent\n", body.count),
             })?;
             Ok(if missing == 0 { ExitCode::SUCCESS } else { code(NEGATIVE) })
         }

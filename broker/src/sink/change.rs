@@ -25,6 +25,8 @@ pub(super) enum Gap {
     Interrupted,
     /// The target has another server, and its last deliveries cannot all be repeated.
     ServerChanged,
+    /// The saved cursor covers deliveries to this other target.
+    OtherTarget(String),
     /// A key invalidation carries only a hash.
     Unnamed,
     /// A record of this kind does not list its keys.
@@ -37,13 +39,15 @@ impl Gap {
     pub(super) const fn remedy(&self) -> &'static str {
         match self {
             Self::Unnamed => {
-                "clear the target; if this recurs, upgrade the writers or enable `full_keys` on them, \
-                 or raise `log_bytes` if the sink was far behind"
+                "clear the target; if the sink was not far behind, upgrade the writers"
             }
-            Self::Broad(_) => "clear the target, and invalidate by key or set `on_gap` to `clear`",
+            Self::Broad(_) => "clear the target, and invalidate by key or let gaps clear it",
             Self::InvalidCursor => "clear the target, and run one release on all candidates",
             Self::NoCursor => {
-                "unless the sink is new, clear the target, and give the candidates a directory"
+                "unless the sink is new, clear the target, and give the candidates lasting directories"
+            }
+            Self::OtherTarget(_) => {
+                "clear the targets that are in use, and give each its own sink name"
             }
             Self::ServerChanged => "clear the target if it must not be stale",
             Self::Interrupted => {
@@ -63,6 +67,7 @@ impl fmt::Display for Gap {
             Self::InvalidCursor => f.write_str("the saved cursor is invalid"),
             Self::Interrupted => f.write_str("every candidate was down, so changes may be missing"),
             Self::ServerChanged => f.write_str("the target's new server may lack recent changes"),
+            Self::OtherTarget(other) => write!(f, "earlier changes went to {other}"),
             Self::Unnamed => f.write_str("an invalidation has only the hash of its key"),
             Self::Broad(kind) => write!(f, "a {} invalidation cannot be forwarded", kind.label()),
             Self::Missed(reason) => f.write_str(reason),

@@ -1,16 +1,18 @@
 //! [`HttpSink`]: purges an HTTP cache with one request for each key.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use std::{fmt, io};
 
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
+use tokio::time::timeout;
 use ureq::Agent;
 use ureq::http::header::RETRY_AFTER;
 use ureq::http::{HeaderMap, Method, Request, StatusCode, Uri};
 
 use super::http_client::{REQUEST_TIMEOUT, agent, classify};
 use super::http_headers::Headers;
+use super::http_patience::Patience;
 use super::http_template::Template;
 use super::target::{Accepts, Batch, DynSink, Receipt, Sink, SinkInfo};
 use crate::BrokerError;
@@ -56,9 +58,9 @@ pub struct HttpSink {
 #[derive(Clone)]
 struct Endpoint {
     template: Template,
-    /// The connections and the current headers. `None` before the first request, and after a batch
-    /// in which nothing worked.
-    client: Option<(Agent, HeaderMap)>,
+    /// `None` before the first request, and after a batch in which nothing worked.
+    client: Option<Agent>,
+    patience: Patience,
     /// Whether the server has accepted a request.
     has_accepted: bool,
 }
@@ -68,7 +70,7 @@ impl Endpoint {
         let template = Template::parse(url, placeholder)?;
         // Reports unusable certificate files now.
         agent(&template.server, 1)?;
-        Ok(Self { template, client: None, has_accepted: false })
+        Ok(Self { template, client: None, patience: Patience::default(), has_accepted: false })
     }
 }
 
@@ -76,7 +78,8 @@ impl HttpSink {
     /// Creates a sink that sends `DELETE` to `url`, with the percent-encoded key in place of `{key}`.
     ///
     /// For keys that are paths, write `{+key}` in a URL without a query. It keeps `/`, `?`, `%` and
-    /// the other characters that browsers send as they are.
+    /// the other characters that browsers send as they are. Where clients differ, it purges each
+    /// spelling.
     ///
     /// The query parameters `ca_file`, `cert_file` and `key_file` configure TLS as in a
     /// [`ServerUrl`](crate::ServerUrl), and are not sent. Keys are refused if they are empty, make
@@ -118,8 +121,8 @@ impl HttpSink {
         self.headers.add(name, value).map(|()| self)
     }
 
-    /// Adds a header whose value is in a file. The sink reads the file again when its requests fail,
-    /// and every ten seconds, so a token can be replaced without a restart.
+    /// Adds a header whose value is in a file. The sink reads the file for each batch, so a token can
+    /// be replaced without a restart.
     ///
     /// # Errors
     ///
@@ -184,9 +187,10 @@ impl Sink for HttpSink {
             (Batch::Prefix(prefix), Some(endpoint)) => (endpoint, std::slice::from_ref(prefix)),
             _ => return Err(BrokerError::misconfigured("the HTTP sink cannot apply this batch")),
         };
-        let (agent, headers) = match endpoint.client.take() {
+        let headers = self.headers.read()?;
+        let agent = match endpoint.client.take() {
             Some(client) => client,
-            None => (agent(&endpoint.template.server, self.concurrency)?, self.headers.read()?),
+            None => agent(&endpoint.template.server, self.concurrency)?,
         };
         let (mut keys, mut requests, mut result) =
             (keys.iter().enumerate(), JoinSet::new(), Ok(()));
@@ -198,11 +202,12 @@ impl Sink for HttpSink {
                 && let Some((index, key)) = keys.next()
             {
                 match endpoint.template.expand(key) {
-                    Ok(url) => {
+                    Ok(urls) => {
                         let (agent, method, headers) =
                             (agent.clone(), self.method.clone(), headers.clone());
-                        requests
-                            .spawn_blocking(move || (index, send(&agent, method, url, headers)));
+                        let send = move |url| send(&agent, method.clone(), url, headers.clone());
+                        let purging = purge(urls, endpoint.patience.clone(), send);
+                        requests.spawn(async move { (index, purging.await) });
                     }
                     Err(reason) => receipt.refuse(index, reason),
                 }
@@ -230,18 +235,42 @@ impl Sink for HttpSink {
             failures_in_a_row = if settled.is_ok() { 0 } else { failures_in_a_row + 1 };
             result = result.and(settled);
         }
-        endpoint.client = has_worked.then_some((agent, headers));
+        endpoint.client = has_worked.then_some(agent);
         result
     }
 }
 
-/// Sends one request, and returns the status and any `Retry-After` delay.
-fn send(
-    agent: &Agent,
-    method: Method,
-    url: Uri,
-    headers: HeaderMap,
-) -> Result<(StatusCode, Option<Duration>), BrokerError> {
+/// The status of a response, and any `Retry-After` delay.
+type Response = Result<(StatusCode, Option<Duration>), BrokerError>;
+
+const fn is_purged(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 200..=299 | 404 | 410)
+}
+
+/// Requests the URLs of one key, until one fails. A request that is abandoned continues until its
+/// own timeout.
+async fn purge(
+    urls: Vec<Uri>,
+    patience: Patience,
+    send: impl Fn(Uri) -> Response + Send + 'static,
+) -> Response {
+    let (limit, started_at) = (patience.limit(), Instant::now());
+    let sending = spawn_blocking(move || {
+        for url in urls {
+            let response = send(url)?;
+            if !is_purged(response.0) {
+                return Ok(response);
+            }
+        }
+        patience.record(started_at, Instant::now());
+        Ok((StatusCode::OK, None))
+    });
+    let late =
+        |_| BrokerError::unavailable(format_args!("no response within {} s", limit.as_secs()));
+    timeout(limit, sending).await.map_err(late)?.map_err(BrokerError::unavailable)?
+}
+
+fn send(agent: &Agent, method: Method, url: Uri, headers: HeaderMap) -> Response {
     // Servers can require `Content-Length: 0` with these methods.
     let has_body = [Method::POST, Method::PUT, Method::PATCH].contains(&method);
     let mut request = Request::new(());
@@ -264,7 +293,7 @@ fn settle(
     let problem = format!("the server responded with {status}");
     let misconfigured = |remedy| Err(BrokerError::misconfigured(format!("{problem}; {remedy}")));
     match status.as_u16() {
-        200..=299 | 404 | 410 => {
+        _ if is_purged(status) => {
             *has_accepted = true;
             receipt.accept(index);
         }

@@ -7,9 +7,18 @@ use crate::{BrokerError, ServerUrl};
 
 /// Everything but the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-/// What `{+key}` escapes besides the bytes beyond ASCII: the characters that browsers escape.
-const ESCAPED_IN_PATH: &AsciiSet =
-    &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>').add(b'`').add(b'\\');
+/// What `{+key}` always escapes besides the bytes beyond ASCII.
+const IN_QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>');
+const IN_PATH: &AsciiSet = &IN_QUERY.add(b'`').add(b'\\');
+const IN_STANDARD_QUERY: &AsciiSet = &IN_QUERY.add(b'\'');
+const IN_STANDARD_PATH: &AsciiSet = &IN_PATH.add(b'{').add(b'}').add(b'^');
+/// What Chromium, the URL Standard and plain clients escape in a path and in a query. A cache that
+/// compares raw URLs has an entry for each.
+const SPELLINGS: [[&AsciiSet; 2]; 3] = [
+    [&IN_STANDARD_PATH.add(b'|'), IN_STANDARD_QUERY],
+    [IN_STANDARD_PATH, IN_STANDARD_QUERY],
+    [IN_PATH, IN_QUERY],
+];
 /// Common servers reject or drop request lines beyond 8 KiB.
 const URL_BYTES_MAX: usize = 8_000;
 /// Query parameters that configure the client and are not sent.
@@ -87,16 +96,27 @@ impl Template {
         Ok(template)
     }
 
-    /// Returns the URL for `key`, or the reason why there is no safe one.
-    pub(super) fn expand(&self, key: &[u8]) -> Result<Uri, &'static str> {
-        let Self { before, after, .. } = self;
+    /// Returns the URLs for `key`, or the reason why there is no safe one.
+    pub(super) fn expand(&self, key: &[u8]) -> Result<Vec<Uri>, &'static str> {
         if key.is_empty() {
             return Err("an empty key would address the whole collection");
         }
-        let has_own_slash = self.is_path && before.ends_with('/');
-        let key = key.strip_prefix(b"/").filter(|_| has_own_slash).unwrap_or(key);
-        let key =
-            percent_encode(key, if self.is_path { ESCAPED_IN_PATH } else { ESCAPED }).to_string();
+        if !self.is_path {
+            return Ok(vec![self.url(&percent_encode(key, ESCAPED).to_string())?]);
+        }
+        let key = key.strip_prefix(b"/").filter(|_| self.before.ends_with('/')).unwrap_or(key);
+        let (path, query) =
+            key.split_at(key.iter().position(|it| *it == b'?').unwrap_or(key.len()));
+        let mut spellings = Vec::from(SPELLINGS.map(|[in_path, in_query]| {
+            String::from_iter(percent_encode(path, in_path).chain(percent_encode(query, in_query)))
+        }));
+        spellings.dedup();
+        spellings.iter().map(|key| self.url(key)).collect()
+    }
+
+    /// Puts an encoded key in place of the placeholder.
+    fn url(&self, key: &str) -> Result<Uri, &'static str> {
+        let Self { before, after, .. } = self;
         if !before.contains('?') {
             let head = before.rsplit('/').next().unwrap_or_default();
             let tail = after.split(['/', '?']).next().unwrap_or_default();

@@ -114,6 +114,7 @@ impl<'a> Keeper<'a> {
     /// Updates the shared state. The cursor follows everything that accounts for what it covers.
     pub(super) async fn save_shared(&mut self) -> Result<(), WriteFailed> {
         let (backlog, shared) = (&self.monitor.backlog, self.shared);
+        self.compare_targets().await?;
         self.save_set_aside().await?;
         let (cursor, server) =
             backlog.with(|it, _| (it.progress.take_safe(), it.recent.server().cloned()));
@@ -138,6 +139,26 @@ impl<'a> Keeper<'a> {
         }
         let Some(cursor) = cursor else { return Ok(()) };
         shared.save_cursor(&cursor).await
+    }
+
+    /// Only one candidate delivers, so any other's target misses the changes.
+    async fn compare_targets(&self) -> Result<(), WriteFailed> {
+        let (monitor, sink) = (self.monitor, &self.monitor.rules.sink);
+        let own = format!(
+            "{} with the prefix \"{}\"",
+            sink.target,
+            sink.prefix.as_bytes().escape_ascii()
+        );
+        let saved = self.shared.get::<String>("target");
+        let mut other = saved.clone().filter(|saved| *saved != own);
+        if saved.as_ref() != Some(&own) && monitor.status().active {
+            if let Some(other) = other.take() {
+                monitor.add(Duration::ZERO, Change::Gap(Gap::OtherTarget(other)));
+            }
+            self.shared.set("target", &own, None).await?;
+        }
+        monitor.record_other_target(other);
+        Ok(())
     }
 
     async fn save_set_aside(&self) -> Result<(), WriteFailed> {

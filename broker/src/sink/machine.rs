@@ -371,6 +371,9 @@ impl Machine {
                 None => {}
             }
         }
+        if set_aside.owes_retry {
+            set_aside.retry();
+        }
     }
 
     /// Handles the finding that a connection opened `at` that time reached `server`. Repeats the

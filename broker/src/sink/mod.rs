@@ -19,6 +19,8 @@ mod http_client;
 #[cfg(feature = "http")]
 mod http_headers;
 #[cfg(feature = "http")]
+mod http_patience;
+#[cfg(feature = "http")]
 mod http_template;
 mod item;
 #[cfg(feature = "nats")]

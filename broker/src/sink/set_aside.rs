@@ -71,6 +71,8 @@ pub(super) struct SetAside {
     is_active: bool,
     in_flight: Vec<Item>,
     started_at: Duration,
+    /// Whether a retry was requested during the attempt in flight, and so must follow it.
+    pub(super) owes_retry: bool,
     /// Whether a batch has failed without naming an item, so that each is tried alone.
     pub(super) tries_singly: bool,
     /// No item is due before this time.
@@ -155,6 +157,7 @@ impl SetAside {
 
     /// Makes every failing item due, also on a candidate that stands by.
     pub(super) fn retry(&mut self) {
+        self.owes_retry = !self.in_flight.is_empty();
         for entry in self.entries.values_mut().filter(|entry| entry.failures > 0) {
             (entry.due, entry.is_requested) = (Duration::ZERO, true);
         }

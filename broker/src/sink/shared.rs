@@ -6,6 +6,7 @@
 //! | `cursor SINK NAMESPACE` | The cursor |
 //! | `aside SINK NAMESPACE ID` | An item that is set aside, with the reason |
 //! | `sink_gap SINK NAMESPACE`, `sink_refused SINK NAMESPACE` | That finding, until it expires |
+//! | `target SINK NAMESPACE` | The address and prefix to which the last elected candidate delivered |
 //! | `server SINK NAMESPACE` | The server that received the last minute's deliveries |
 //! | `history SINK NAMESPACE` | A random ID, which shows a candidate that this state has survived |
 //!

@@ -30,6 +30,7 @@ const REFUSED: &str = "sink_refused";
 pub(super) const LOSSES: [&str; 2] = [GAP, REFUSED];
 const NOT_SAVED: &str = "sink_state_not_saved";
 const FILE_NOT_SAVED: &str = "sink_backlog_not_saved";
+const TARGETS_DIFFER: &str = "sink_targets_differ";
 const STOPPED: &str = "sink_stopped";
 
 /// The state of a sink on one peer. The counters cover this [`SinkRunner`](super::SinkRunner) only.
@@ -271,6 +272,15 @@ impl Monitor {
         let Err(error) = result else { return drop(self.state().findings.remove(NOT_SAVED)) };
         let problem = format!("cannot save its state: {error}");
         self.report(NOT_SAVED, Severity::Warning, &problem, "check this peer's status", false);
+    }
+
+    /// Records the elected candidate's target, if it is not this one's.
+    pub(super) fn record_other_target(&self, other: Option<String>) {
+        let Some(other) = other else { return drop(self.state().findings.remove(TARGETS_DIFFER)) };
+        let problem = format!("changes go to {other}, and not to this candidate's target");
+        let remedy =
+            "give the candidates the same URL and prefix, or each target its own sink name";
+        self.report(TARGETS_DIFFER, Severity::Warning, &problem, remedy, false);
     }
 
     pub(super) fn record_checkpoint(&self) {

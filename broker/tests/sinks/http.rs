@@ -246,16 +246,24 @@ async fn no_path_leaves_its_directory() {
 }
 
 #[tokio::test]
-async fn header_file_is_read_again_after_a_rejection() {
+async fn header_file_is_read_for_each_batch() {
     let (cache, file) = (Cache::listen(None), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(&file, "old").unwrap();
     let mut sink = cache.http_sink().header_file("Authorization", file.path()).unwrap();
     purge(&mut sink, b"a").await.unwrap();
     std::fs::write(&file, "\u{feff}new \r\n").unwrap();
-    cache.respond_with(&["401 Unauthorized"]);
-    purge(&mut sink, b"a").await.unwrap_err();
     purge(&mut sink, b"a").await.unwrap();
-    assert!(cache.heads()[2].contains("authorization: new\r\n"), "{:?}", cache.heads());
+    assert!(cache.heads()[1].contains("authorization: new\r\n"), "{:?}", cache.heads());
+}
+
+#[tokio::test]
+async fn request_that_hangs_is_abandoned_early_once_others_were_fast() {
+    let cache = Cache::listen(None);
+    let mut sink = cache.http_sink();
+    purge(&mut sink, b"a").await.unwrap();
+    cache.shared.state().is_paused = true;
+    let error = purge(&mut sink, b"b").await.unwrap_err().to_string();
+    assert!(error.contains("no response within"), "{error}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::suite::{NAMESPACE, TIMEOUT, invalidate, numbered, start_peer, writer}
 
 const GUIDE: &str = include_str!("../../../docs/guide/sinks.md");
 /// Keys, with the paths that a browser requests.
-const PAGES: [(&str, &str); 8] = [
+const PAGES: [(&str, &str); 12] = [
     ("products/42", "/products/42"),
     ("/products/43", "/products/43"),
     ("/", "/"),
@@ -24,6 +24,10 @@ const PAGES: [(&str, &str); 8] = [
     ("@ann", "/@ann"),
     ("café au lait", "/caf%C3%A9%20au%20lait"),
     ("a%2Fb", "/a%2Fb"),
+    ("o'neil?x='a'&y=`b`", "/o'neil?x=%27a%27&y=`b`"),
+    ("chromium|{a}?|", "/chromium%7C%7Ba%7D?|"),
+    ("standard|^", "/standard|%5E"),
+    ("curl|^?'", "/curl|^?'"),
 ];
 const OTHER_PAGES: [&str; 3] = ["/products/4", "/list", "/user"];
 

@@ -137,3 +137,24 @@ fn change_of_server_is_a_gap_if_too_much_was_delivered_to_repeat() {
     assert_eq!(machine.handle_server(now, "new"), Some(Gap::ServerChanged));
     assert!((1_000..1_200).contains(&machine.pending()));
 }
+
+#[test]
+fn retry_that_is_requested_during_an_attempt_follows_it() {
+    let (mut machine, mut now) = (machine(None), ZERO);
+    machine.set_aside.set_active(true);
+    add(&mut machine, 0, 0);
+    attempt(&mut machine, &mut now, |_, receipt| {
+        receipt.fail(0, BrokerError::misconfigured("403"));
+        false
+    });
+    now += Duration::from_secs(1);
+    for is_requested in [true, false] {
+        let batch = machine.poll_batch(now, Lane::Retries).unwrap();
+        if is_requested {
+            machine.set_aside.retry();
+        }
+        let error = Some(BrokerError::unavailable("timeout"));
+        machine.handle_attempt(now, Lane::Retries, &batch, Receipt::default(), error);
+    }
+    assert_eq!(machine.poll_batch(now, Lane::Retries), None);
+}

@@ -61,6 +61,11 @@ fn runners_that_stop_together_do_not_rely_on_each_other() {
 }
 
 #[test]
+fn candidate_with_another_target_warns_and_its_takeover_is_a_gap() {
+    check(&[0, 5], &[], |world| world.run_with_other_target());
+}
+
+#[test]
 fn bad_key_blocks_no_other_and_outlives_every_candidate() {
     let bugs = [Bug::BlocksOnFailure, Bug::ForgetsSetAside].map(|bug| (bug, "undelivered record"));
     check(&[0, 1, 4, 5], &bugs, |world| world.run_with_bad_key());

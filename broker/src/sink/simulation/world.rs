@@ -153,6 +153,26 @@ impl<'a> World<'a> {
         Ok(runners.iter().map(|runner| runner.status().abandoned).sum())
     }
 
+    /// Gives the standbys another target, and crashes the active peer.
+    pub(super) fn run_with_other_target(mut self) -> Result<(), String> {
+        let active = self.check_election(3 * FAILOVER_TIME)?;
+        self.target.lock().unwrap().info.target = "other".to_owned();
+        for index in (0..NAMES.len()).filter(|&index| index != active) {
+            self.crash(index);
+            self.restart(index);
+        }
+        let count = |world: &Self, code| {
+            let findings = world.processes.iter().flatten().flat_map(|it| it.runner.findings());
+            findings.filter(|it| it.code == code && it.message.contains("model")).count()
+        };
+        self.advance_until("no warning", |world| count(world, "sink_targets_differ") == 2)?;
+        self.advance(REJOIN_TIME)?;
+        self.crash(active);
+        self.advance_until("no gap", |world| {
+            (count(world, "sink_targets_differ"), count(world, "sink_gap")) == (0, 2)
+        })
+    }
+
     /// Rejects one key, and replaces every process and its directory before accepting it.
     pub(super) fn run_with_bad_key(mut self) -> Result<(), String> {
         self.directory = None;
