@@ -51,7 +51,7 @@ impl<V: Send + Sync + 'static> FreeLists<V> {
         let Ok(mut list) = self.0[thread % LISTS].try_lock() else { return };
         let node = list.pop(garbage);
         drop(list);
-        drop(node);
+        node.into_iter().for_each(|node| garbage.free(node));
     }
 
     /// Frees all nodes that no reader can access.
@@ -60,11 +60,11 @@ impl<V: Send + Sync + 'static> FreeLists<V> {
             let mut list = list.lock().unwrap_or_else(PoisonError::into_inner);
             let taken = mem::replace(&mut *list, FreeList::EMPTY);
             drop(list);
-            drop(taken);
+            taken.nodes.into_iter().for_each(|node| garbage.free(node));
         }
         let mut list = FreeList::EMPTY;
         while let Some(node) = list.pop(garbage) {
-            drop(node);
+            garbage.free(node);
         }
     }
 }

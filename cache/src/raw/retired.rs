@@ -79,6 +79,8 @@ struct GarbageInner<V> {
     /// The number and the total weight of values waiting for the drop thread.
     backlog: AtomicU64,
     backlog_weight: AtomicU64,
+    /// The weight of the flushed nodes that are neither freed nor waiting for the drop thread.
+    retired_weight: AtomicU64,
 }
 
 /// An application object that, like a value, is dropped on the drop thread.
@@ -146,6 +148,7 @@ impl<V: Send + Sync + 'static> Garbage<V> {
             batches: SegQueue::new(),
             backlog: AtomicU64::new(0),
             backlog_weight: AtomicU64::new(0),
+            retired_weight: AtomicU64::new(0),
         }))
     }
 
@@ -175,6 +178,21 @@ impl<V: Send + Sync + 'static> Garbage<V> {
         self.0.batches.pop()
     }
 
+    /// Frees a node from [`pop`](Self::pop).
+    #[inline]
+    pub(super) fn free(&self, node: OwnedNode<V>) {
+        let weight = node.as_ref().weight();
+        drop(node);
+        if weight > 0 {
+            self.0.retired_weight.fetch_sub(weight.into(), Relaxed);
+        }
+    }
+
+    /// Returns the weight of the values that await dropping, apart from the shards' partial batches.
+    pub(crate) fn unfreed_weight(&self) -> u64 {
+        self.0.retired_weight.load(Relaxed) + self.0.backlog_weight.load(Relaxed)
+    }
+
     /// Returns the number and the total weight of values waiting for the drop thread.
     pub(crate) fn backlog(&self) -> (u64, u64) {
         (self.0.backlog.load(Relaxed), self.0.backlog_weight.load(Relaxed))
@@ -198,6 +216,9 @@ impl<V: Send + Sync + 'static> Garbage<V> {
         weight: u64,
     ) {
         let values = batch.len() as u64;
+        if self.0.is_foreign && weight > 0 {
+            self.0.retired_weight.fetch_sub(weight, Relaxed);
+        }
         if self.has_listener() {
             let notifications =
                 Notifications { nodes: batch.collect(), inner: Arc::clone(&self.0) };
@@ -255,6 +276,9 @@ impl<V: Send + Sync + 'static> RetiredNodes<V> {
         let batch = std::mem::replace(&mut self.retired, Vec::with_capacity(BATCH));
         self.prefetch();
         let weight = std::mem::take(&mut self.weight);
+        if weight > 0 {
+            garbage.0.retired_weight.fetch_add(weight, Relaxed);
+        }
         let garbage = garbage.clone();
         guard.defer_without_collecting(move || {
             let nodes = batch.into_iter();

@@ -3,7 +3,8 @@
 //! This module has the single-key write path. The submodules add lock-free reads (`lookup`),
 //! batches of invalidations (`batch`), multi-key operations (`group`), soft invalidation (`stale`),
 //! pushed values (`push`), warm restart (`restore`), background maintenance (`sweep`), deferred
-//! drops (`ownership`), cache prefetching (`prefetch`) and the slow path of hits (`observe`).
+//! drops (`ownership`), the limit on removed values (`reclaim`), cache prefetching (`prefetch`) and
+//! the slow path of hits (`observe`).
 //!
 //! A writer locks the key's shard once. Application code never runs under that lock, and the
 //! weigher is the only application code that this module calls (see `ownership`, and `Garbage` in
@@ -18,6 +19,7 @@ mod ownership;
 mod prefetch;
 mod push;
 mod received;
+mod reclaim;
 mod restore;
 mod stale;
 mod sweep;
@@ -48,6 +50,7 @@ use crate::sync::{Guard, Home, INTERLEAVED, Mutex, MutexGuard, PoisonError, pin}
 use group::GroupSeqLock;
 use ownership::Incoming;
 use received::CoherenceCounters;
+use reclaim::Allowance;
 use sweep::SweepState;
 
 pub use group::{Change, Condition, NotCommitted};
@@ -87,6 +90,7 @@ pub struct Store<V> {
     shard_capacity: usize,
     garbage: Garbage<V>,
     free_lists: FreeLists<V>,
+    allowance: CachePadded<Option<Allowance>>,
     counters: LookupCounters,
     groups: CachePadded<GroupSeqLock>,
     /// Padded, because the event loop writes it for every batch that it receives.
@@ -139,6 +143,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             shard_capacity,
             garbage,
             free_lists: FreeLists::new(),
+            allowance: CachePadded::new(Allowance::new(capacity, weight_max)),
             counters: LookupCounters::new(),
             groups: CachePadded::default(),
             coherence: CachePadded::default(),
@@ -516,6 +521,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let policy = key_policy.number;
         let header =
             Header { hash: hash.0, fence_seq, filled_at, expires, expires_max, weight, policy };
+        self.charge(weight);
         OwnedNode::new(self.mark_for_observation(header), meta.tags, key, value)
     }
 
@@ -613,6 +619,7 @@ impl<V: Send + Sync + 'static> Store<V> {
             self.free_lists.free_one(thread, &self.garbage);
         }
         self.enforce_weight(self.shard_of(hash));
+        self.reclaim_if_due();
     }
 
     /// Evicts entries until the total weight is within the limit.

@@ -96,6 +96,7 @@ impl<V: Send + Sync + 'static> Store<V> {
         let fence_seq = ticket.seq;
         let header =
             Header { hash: hash.0, fence_seq, filled_at, expires, expires_max, weight, policy };
+        self.charge(weight);
         let node = OwnedNode::new(self.mark_for_observation(header), &[], key, incoming.take());
         let stored = self.with_shard_of(hash, |shard, context, home| {
             // A value that was loaded or written in the meantime is at least as new.

@@ -21,6 +21,7 @@ mod model;
 mod patterns;
 mod policy;
 mod push;
+mod reclaim;
 mod removal;
 mod stale;
 
