@@ -52,21 +52,22 @@ impl Ghost {
         slots[if older { first } else { second }] = fingerprint(hash) | u32::from(now);
     }
 
-    /// Removes a hash, and returns `true` if it was evicted within the window.
+    /// Removes a hash, and returns how many evictions have followed its own, if that is within the
+    /// window.
     #[inline]
-    pub(super) fn take(&mut self, hash: u64) -> bool {
+    pub(super) fn take(&mut self, hash: u64) -> Option<u64> {
         let (now, wanted) = (self.now(), fingerprint(hash));
         let (first, second) = self.candidate_slots(hash);
-        let Some(slots) = &mut self.slots else { return false };
+        let Some(slots) = &mut self.slots else { return None };
         for slot in [first, second] {
             let stored = slots[slot];
             // The lower 16 bits are the timestamp.
             if stored & !0xffff == wanted && now.wrapping_sub(stored as u16) <= self.window {
                 slots[slot] = 0;
-                return true;
+                return Some(u64::from(now.wrapping_sub(stored as u16)) * self.step);
             }
         }
-        false
+        None
     }
 
     /// Prefetches the hash's candidate slots, which share a cache line.

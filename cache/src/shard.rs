@@ -7,7 +7,8 @@
 //! and are promoted directly if they return. The main set uses CLOCK in hash order instead of
 //! S3-FIFO's second queue: the hand evicts entries that were not hit since its last pass. While the
 //! shard has free capacity, all entries go to the main set, so a cyclic scan larger than the cache
-//! still gets some hits.
+//! still gets some hits. Probation also promotes every entry while many keys return just after it,
+//! which makes the policy follow recency when the working set drifts.
 //!
 //! The queue identifies slots by their contents and skips those that have changed, so removing an
 //! entry does not touch the queue.
@@ -48,6 +49,11 @@ const GHOST_RATE_SCALE: u32 = 1 << 16;
 const GHOST_RATE_THRASHING: u32 = GHOST_RATE_SCALE / 4 * 3;
 /// Number of insertions over which `ghost_hit_rate` is smoothed.
 const GHOST_RATE_WINDOW: u32 = 64;
+/// The `near_miss_rate` above which probation evicts nothing. The rate then falls, so that just
+/// enough entries are evicted to measure it.
+const NEAR_MISS_RATE_MAX: u32 = GHOST_RATE_SCALE / 16;
+/// Near misses are rarer than ghost hits, and need a longer window.
+const NEAR_MISS_WINDOW: u32 = 256;
 
 /// Per-shard statistics, updated under the shard's lock.
 #[derive(Clone, Copy, Default)]
@@ -113,6 +119,8 @@ pub(super) struct Shard<V> {
     ghost: Ghost,
     /// Moving average of the fraction of insertions that were ghost hits.
     ghost_hit_rate: u32,
+    /// The same for the ghost hits that a probationary queue of twice the length would have avoided.
+    near_miss_rate: u32,
     hand: Position,
     /// Whether `skip_referenced` aged the last entry that it skipped.
     aged_last: bool,
@@ -145,6 +153,7 @@ impl<V: Send + Sync + 'static> Shard<V> {
             probation_max,
             ghost: Ghost::new(capacity),
             ghost_hit_rate: 0,
+            near_miss_rate: 0,
             hand: Position { bucket: 0, slot: 0 },
             aged_last: false,
             live: 0,
@@ -394,11 +403,12 @@ impl<V: Send + Sync + 'static> Shard<V> {
     /// them all would only make them evict each other. An entry is then promoted only if the hand
     /// finds an unreferenced entry to replace.
     fn should_readmit(&mut self, context: &WriteContext<'_, V>, hash: u64) -> bool {
-        let is_ghost_hit = self.ghost.take(hash);
+        let age = self.ghost.take(hash);
+        let (is_ghost_hit, is_near_miss) =
+            (age.is_some(), age.is_some_and(|age| age < self.probation_max as u64));
         self.counts.ghost_hits += u64::from(is_ghost_hit);
-        let sample = if is_ghost_hit { GHOST_RATE_SCALE } else { 0 };
-        self.ghost_hit_rate = self.ghost_hit_rate - self.ghost_hit_rate / GHOST_RATE_WINDOW
-            + sample / GHOST_RATE_WINDOW;
+        self.ghost_hit_rate = smoothed(self.ghost_hit_rate, is_ghost_hit, GHOST_RATE_WINDOW);
+        self.near_miss_rate = smoothed(self.near_miss_rate, is_near_miss, NEAR_MISS_WINDOW);
         let is_thrashing = self.ghost_hit_rate > GHOST_RATE_THRASHING && self.live > self.capacity;
         is_ghost_hit && !(is_thrashing && self.main_len > 0 && self.skip_referenced(context))
     }
@@ -444,7 +454,9 @@ impl<V: Send + Sync + 'static> Shard<V> {
             return false;
         };
         let Some((bucket, slot)) = self.pop_probation(context) else { return false };
-        if bucket.mark(slot) >= PROMOTION_HITS_MIN {
+        let is_drifting =
+            self.near_miss_rate > NEAR_MISS_RATE_MAX && self.ghost_hit_rate <= GHOST_RATE_THRASHING;
+        if is_drifting || bucket.mark(slot) >= PROMOTION_HITS_MIN {
             self.promote(bucket, slot);
             return false;
         }
@@ -535,6 +547,11 @@ impl<V: Send + Sync + 'static> Shard<V> {
         assert!(!context.is_weighted || weight == self.weight);
         assert!(self.live <= self.capacity && self.probation.len() <= self.probation_max);
     }
+}
+
+/// Adds a sample to a moving average of how often something happens.
+const fn smoothed(rate: u32, has_happened: bool, window: u32) -> u32 {
+    rate - rate / window + if has_happened { GHOST_RATE_SCALE / window } else { 0 }
 }
 
 /// Iterates over a primary bucket and its overflow buckets.

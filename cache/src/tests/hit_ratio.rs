@@ -63,7 +63,7 @@ fn model(counts_hits: bool) -> impl FnMut(u64) -> bool {
 }
 
 #[test]
-fn hit_ratio_on_a_mixed_trace_beats_lfu_and_beats_lru_unless_keys_drift() {
+fn hit_ratio_on_a_mixed_trace_beats_lfu_and_lru() {
     let store = store(CAPACITY);
     let weft = replay(|key| {
         let is_hit = store.get(hash_of(key), b"k").is_some();
@@ -79,9 +79,7 @@ fn hit_ratio_on_a_mixed_trace_beats_lfu_and_beats_lru_unless_keys_drift() {
     assert!(overall(weft) > overall(lfu), "{table}");
     assert!([0, 1, 3].iter().all(|&phase| weft[phase] > lfu[phase]), "{table}");
     assert!([0, 2, 3].iter().all(|&phase| weft[phase] > lru[phase]), "{table}");
-    // Eviction does not match the better policy in every phase. A drifting key misses again after
-    // probation, so LRU wins that phase and, narrowly, the whole trace. These floors keep the known
-    // gaps from widening.
-    assert!(weft[1] > 0.8 * lru[1] && weft[2] > 0.75 * lfu[2], "{table}");
-    assert!(overall(weft) > 0.97 * overall(lru), "{table}");
+    assert!(overall(weft) > overall(lru), "{table}");
+    // Eviction does not match the better policy in every phase. These floors bound the gaps.
+    assert!(weft[1] > 0.9 * lru[1] && weft[2] > 0.75 * lfu[2], "{table}");
 }
