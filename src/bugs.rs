@@ -73,6 +73,8 @@ pub(crate) enum Bug {
     AdoptsUnclosed,
     /// Exchanges causal contexts without fingerprints or a floor, like releases up to `fc357ba`.
     SendsPlainContexts,
+    /// Takes the twigs of a leaf that differs to be equal.
+    TrustsTwigs,
 
     // In gateways.
     /// Values pass through regions that they do not name, as invalidations do.

@@ -5,7 +5,7 @@
 
 use weft_proto::error::DropReason;
 use weft_proto::id::{Boot, Origin, PeerId};
-use weft_proto::limits::NAMESPACE_BYTES_MAX;
+use weft_proto::limits::{HOLDING_BYTES_LEAST, NAMESPACE_BYTES_MAX};
 use weft_proto::wire::bytes::{Reader, Write as _};
 use weft_proto::wire::value::{RecordRanges, Tags, VERSION_MAX};
 
@@ -14,10 +14,16 @@ use super::context_message::{ContextPage, SpanContent, SpanQuery, put_dot, take_
 use super::entry::{Content, Entry, Stamp};
 use super::expiry::{NEVER, deadline};
 use super::floor::Floor;
+use super::storage::LEAVES;
 
 /// The number of fingerprints per message. This is also the number of groups, and of leaves per
 /// group.
 pub(super) const FINGERPRINTS_PER_MESSAGE: usize = 64;
+/// The parts of a leaf. Their fingerprints fill the smallest packet.
+pub(super) const TWIGS_PER_LEAF: usize = 96;
+const _: () = assert!(NAMESPACE_BYTES_MAX + 8 + 4 * TWIGS_PER_LEAF <= HOLDING_BYTES_LEAST);
+/// The most leaves in one twig request, which makes both event loops read all their entries.
+pub(super) const TWIG_LEAVES_MAX: usize = 16;
 /// The size limit of a schema, which consists of a codec name, a merge kind and a merge name.
 pub(super) const SCHEMA_BYTES_MAX: usize = 80;
 /// The most hash ranges in one entries request.
@@ -88,6 +94,10 @@ pub(super) enum Message {
     FingerprintRequest { round: u32, instance: u32, groups: u64 },
     /// Kind 5: the leaf fingerprints of `group`, or the group fingerprints if it is `None`.
     FingerprintResponse { round: u32, group: Option<u8>, fingerprints: Vec<u32> },
+    /// Kind 24: requests the twig fingerprints of some leaves.
+    TwigRequest { round: u32, instance: u32, leaves: Vec<u16> },
+    /// Kind 25: the twig fingerprints of one leaf.
+    TwigResponse { round: u32, leaf: u16, fingerprints: Vec<u32> },
     /// Kind 6: requests the entries in some hash ranges.
     EntriesRequest {
         round: u32,
@@ -256,6 +266,7 @@ impl Message {
                 | Self::ContextRequest { .. }
                 | Self::SpanRequest { .. }
                 | Self::FingerprintRequest { .. }
+                | Self::TwigRequest { .. }
                 | Self::EntriesRequest { .. }
                 | Self::AckRequest { .. }
         )
@@ -303,6 +314,18 @@ impl Message {
                 out.put_u8(5);
                 out.put_u32(*round);
                 out.put_u8(group.unwrap_or(u8::MAX));
+                fingerprints.iter().for_each(|&fingerprint| out.put_u32(fingerprint));
+            }
+            Self::TwigRequest { round, instance, leaves } => {
+                out.put_u8(24);
+                out.put_u32(*round);
+                out.put_u32(*instance);
+                leaves.iter().for_each(|&leaf| out.put_u16(leaf));
+            }
+            Self::TwigResponse { round, leaf, fingerprints } => {
+                out.put_u8(25);
+                out.put_u32(*round);
+                out.put_u16(*leaf);
                 fingerprints.iter().for_each(|&fingerprint| out.put_u32(fingerprint));
             }
             Self::EntriesRequest { round, instance, request_id, small_packets, offset, hashes } => {
@@ -447,9 +470,27 @@ impl Message {
                 Self::Ack { boot, lo, hi }
             }
             22 => Self::decode_span_request(&mut reader)?,
+            kind @ (24 | 25) => Self::decode_twigs(kind, &mut reader)?,
             _ => return Err(malformed),
         };
         Ok((name, message))
+    }
+
+    fn decode_twigs(kind: u8, reader: &mut Reader<'_>) -> Result<Self, DropReason> {
+        let check =
+            |leaf: u16| (usize::from(leaf) < LEAVES).then_some(leaf).ok_or(DropReason::BadSection);
+        let round = reader.u32()?;
+        if kind == 25 {
+            let leaf = check(reader.u16()?)?;
+            let fingerprints =
+                (0..TWIGS_PER_LEAF).map(|_| reader.u32()).collect::<Result<_, _>>()?;
+            return Ok(Self::TwigResponse { round, leaf, fingerprints });
+        }
+        let (instance, mut leaves) = (reader.u32()?, Vec::new());
+        while !reader.is_empty() && leaves.len() < TWIG_LEAVES_MAX {
+            leaves.push(check(reader.u16()?)?);
+        }
+        Ok(Self::TwigRequest { round, instance, leaves })
     }
 
     fn decode_span_request(reader: &mut Reader<'_>) -> Result<Self, DropReason> {

@@ -3,3 +3,4 @@
 pub(super) mod round;
 pub(super) mod serve;
 pub(super) mod spans;
+pub(super) mod twigs;

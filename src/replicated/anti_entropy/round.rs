@@ -15,6 +15,7 @@ use weft_proto::rng::mix;
 use weft_proto::time::Instant;
 
 use super::spans::SpanFetch;
+use super::twigs::TwigFetch;
 use crate::replicated::causal_context::{CausalContext, Dot};
 use crate::replicated::context_message::{ContextPage, READS_SPANS};
 use crate::replicated::doubtful::Doubtful;
@@ -32,6 +33,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(1);
 /// The number of consecutive unanswered requests after which the round is abandoned, so that
 /// another replica can be tried.
 const ATTEMPTS_MAX: u32 = 12;
+/// After this many, a round fetches whole leaves, in case the responder has no twigs.
+const TWIG_ATTEMPTS_MAX: u32 = 8;
 /// The memory limit for fragment reassembly is the larger of this and the namespace's size limit.
 /// Beyond it, the buffers with the highest hashes are dropped and fetched again later.
 const REASSEMBLY_BYTES_MIN: usize = 8 << 20;
@@ -48,6 +51,8 @@ enum Stage {
     /// Fetching the group fingerprints (`None`), and then the leaf fingerprints of the groups that
     /// differ (a bitmap of those still outstanding).
     Fingerprints(Option<u64>),
+    /// Fetching the twig fingerprints of the leaves that differ.
+    Twigs(TwigFetch),
     /// Fetching the entries in the lowest hash ranges that are not yet covered.
     Entries,
 }
@@ -85,6 +90,8 @@ pub(in crate::replicated) struct Round {
     scope: Option<RangeSet>,
     /// The leaves that are fetched even if their fingerprints match, to check a snapshot.
     pub(in crate::replicated) checked_leaves: BTreeSet<usize>,
+    /// Whether leaves that differ are narrowed down to twigs.
+    pub(in crate::replicated) compares_twigs: bool,
     /// Fingerprint comparisons that may still be repeated.
     rechecks_left: u32,
     /// How many leaves were covered when the current comparison began, unless it is the first.
@@ -144,6 +151,7 @@ impl Round {
             covered: RangeSet::new(),
             scope: None,
             checked_leaves: BTreeSet::new(),
+            compares_twigs: false,
             rechecks_left: 0,
             covered_before: None,
             send_times: VecDeque::new(),
@@ -217,12 +225,16 @@ impl Round {
         self.attempts += 1;
         self.last_sent_at = now;
         let (round, instance) = (self.number, self.instance.unwrap_or_default());
-        if matches!(self.stage, Stage::Fingerprints(groups) if groups == Some(0) || is_empty)
+        if self.compares_twigs && matches!(self.stage, Stage::Fingerprints(Some(0))) {
+            self.stage = Stage::Twigs(TwigFetch::new(&self.covered, &self.checked_leaves));
+        }
+        if matches!(&self.stage, Stage::Twigs(twigs) if twigs.is_done() || self.attempts > TWIG_ATTEMPTS_MAX)
+            || matches!(self.stage, Stage::Fingerprints(groups) if groups == Some(0) || is_empty)
             || matches!(self.stage, Stage::Fingerprints(_)) && self.scope.is_some()
         {
             self.stage = Stage::Entries;
         }
-        match &self.stage {
+        match &mut self.stage {
             Stage::Context(None) => Ok(match self.spans.query(self.attempts > 1) {
                 Some(query) => Message::SpanRequest { round, instance, query },
                 None => Message::ContextRequest { round, instance: READS_SPANS, after: None },
@@ -233,6 +245,9 @@ impl Round {
                 instance,
                 groups: groups.unwrap_or_default(),
             }),
+            Stage::Twigs(twigs) => {
+                Ok(Message::TwigRequest { round, instance, leaves: twigs.request() })
+            }
             Stage::Entries => {
                 let hashes: Vec<_> = match &self.scope {
                     None => self.covered.gaps(0, u64::MAX).take(HASH_RANGES_MAX).collect(),
@@ -284,6 +299,8 @@ impl Round {
         let Stage::Context(after) = &mut self.stage else { return false };
         let is_complete = match page {
             ContextPage::Plain { is_last, ranges } => {
+                // A release without spans has no twigs either.
+                self.compares_twigs = false;
                 let last = ranges.last().map(|&(origin, lo, _)| Dot { origin, seq: lo });
                 ranges.into_iter().for_each(|range| self.remote_context.insert(range));
                 let is_new = is_last || last > *after;
@@ -353,6 +370,20 @@ impl Round {
             self.recheck();
         }
         group.is_none() || is_complete
+    }
+
+    /// Handles both replicas' twig fingerprints of a leaf. Returns whether to send the next request.
+    pub(in crate::replicated) fn handle_twigs(
+        &mut self,
+        leaf: u16,
+        fingerprints: [&[u32]; 2],
+    ) -> bool {
+        let Stage::Twigs(twigs) = &mut self.stage else { return false };
+        let Some(is_last) = twigs.handle(leaf, fingerprints, &mut self.covered) else {
+            return false;
+        };
+        self.attempts = 0;
+        is_last
     }
 
     /// Starts another comparison of the leaves that differ, while that reduces their number.

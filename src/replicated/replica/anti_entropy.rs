@@ -10,6 +10,7 @@ use super::verify::LATE_AFTER;
 use super::{MemberState, ROUND_BACKOFF, ROUND_INTERVAL, Replica, Role};
 use crate::bugs::Bug;
 use crate::replicated::anti_entropy::round::Round;
+use crate::replicated::anti_entropy::twigs;
 use crate::replicated::causal_context::{CausalContext, Dot};
 use crate::replicated::context_message::ContextPage;
 use crate::replicated::entry::{Entry, field_of};
@@ -44,6 +45,7 @@ impl Replica {
         let (round, verifying) = if let Some((&peer, member)) = next {
             self.next_round_at = now + ROUND_INTERVAL;
             let mut round = round_with(Origin { peer, boot: member.boot });
+            round.compares_twigs = self.shared.storage.bytes() >= twigs::REPLICA_BYTES_MIN;
             match member.reconciled_at {
                 Some(_) => round = round.with_rechecks(),
                 None => round.checked_leaves = self.leaves_to_check(),
@@ -141,6 +143,12 @@ impl Replica {
                 // A recheck waits for the retry timer, by when writes in flight have arrived.
                 round.handle_fingerprints(group, &fingerprints, &self.shared.storage)
                     && !round.is_rechecking()
+            }
+            Message::TwigResponse { leaf, fingerprints, .. } => {
+                let local =
+                    twigs::fingerprints(&self.shared.storage, round.number, leaf, now.as_nanos());
+                let remote = if Bug::TrustsTwigs.is(self.bugs) { &local } else { &fingerprints };
+                round.handle_twigs(leaf, [&local, remote])
             }
             Message::EntriesResponse { header, hashes, mut entries, .. }
                 if round.accepts_entries() =>

@@ -9,6 +9,7 @@ use super::{Replica, Role};
 use crate::bugs::Bug;
 use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::anti_entropy::serve::{self, RESPONSE_BYTES_MAX};
+use crate::replicated::anti_entropy::twigs;
 use crate::replicated::context_message::READS_SPANS;
 use crate::replicated::message::{Announcement, Message};
 
@@ -72,6 +73,7 @@ impl Replica {
             Message::ContextRequest { round, instance, after: Some(_) }
             | Message::SpanRequest { round, instance, .. }
             | Message::FingerprintRequest { round, instance, .. }
+            | Message::TwigRequest { round, instance, .. }
             | Message::EntriesRequest { round, instance, .. }
                 if instance != self.instance =>
             {
@@ -102,6 +104,18 @@ impl Replica {
                     self.send(node, from.peer, &message, now);
                 }
             }
+            Message::TwigRequest { round, leaves, .. } => {
+                for leaf in leaves {
+                    let fingerprints =
+                        twigs::fingerprints(&self.shared.storage, round, leaf, now.as_nanos());
+                    self.send(
+                        node,
+                        from.peer,
+                        &Message::TwigResponse { round, leaf, fingerprints },
+                        now,
+                    );
+                }
+            }
             Message::EntriesRequest {
                 round, request_id, small_packets, offset, hashes, ..
             } => {
@@ -125,6 +139,7 @@ impl Replica {
             Message::Reopened { round }
             | Message::ContextResponse { round, .. }
             | Message::FingerprintResponse { round, .. }
+            | Message::TwigResponse { round, .. }
             | Message::EntriesResponse { round, .. }
             | Message::EntriesFragment { round, .. } => {
                 let is_current =

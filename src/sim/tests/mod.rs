@@ -6,6 +6,7 @@ mod audit;
 mod backpressure;
 mod batches;
 mod broker_outages;
+mod catching_up;
 mod causal_losses;
 mod deadlines;
 mod departed_writers;
