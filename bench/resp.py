@@ -1,16 +1,18 @@
 """Compares the Redis-protocol sidecar with redis-server. Run it through scripts/bench-resp.sh.
 
-Throughput is measured by redis-benchmark with 50 clients, 256-byte values and 100,000 keys. It
-sends the same value in every request, so Weft's replication traffic compresses well. All servers
-and clients share this machine's cores. Agents encrypt their traffic; Redis replicas do not.
+Throughput is measured with 50 clients, 256-byte random values and 100,000 keys. Reads and small
+unpipelined writes need a faster client than this one, and use redis-benchmark, which repeats one
+value. All processes share this machine's cores. Agents encrypt their traffic; Redis does not.
 """
 
 import argparse
 import contextlib
 import csv
+import itertools
 import json
 import os
 import random
+import selectors
 import shutil
 import signal
 import socket
@@ -34,6 +36,8 @@ CLIENTS = 50
 PIPELINE = 50
 VALUE_BYTES = 256
 KEYS = 100_000
+# Large values get fewer keys, so that the data set stays within this size.
+DATA_BYTES_MAX = 100_000_000
 REPLICAS = 4
 # This many random values exceed the 64 MiB of Weft's repair log.
 LOG_FILLING_KEYS = 400_000
@@ -126,6 +130,16 @@ def key_name(index: int) -> str:
     return f"key:{index:012}"
 
 
+def encode(commands: Sequence[Command]) -> bytes:
+    parts = []
+    for command in commands:
+        parts.append(b"*%d\r\n" % len(command))
+        for arg in command:
+            data = arg.encode() if isinstance(arg, str) else arg
+            parts.append(b"$%d\r\n%b\r\n" % (len(data), data))
+    return b"".join(parts)
+
+
 class Server:
     """A server process, and a RESP2 connection to it. Both end when `stack` is closed."""
 
@@ -151,13 +165,7 @@ class Server:
         self.input = stack.enter_context(self.socket.makefile("rb"))
 
     def pipeline(self, commands: Sequence[Command]) -> list[Any]:
-        parts = []
-        for command in commands:
-            parts.append(b"*%d\r\n" % len(command))
-            for arg in command:
-                data = arg.encode() if isinstance(arg, str) else arg
-                parts.append(b"$%d\r\n%b\r\n" % (len(data), data))
-        self.socket.sendall(b"".join(parts))
+        self.socket.sendall(encode(commands))
         return [self._read_reply() for _ in commands]
 
     def call(self, *command: bytes | str) -> Any:
@@ -195,10 +203,10 @@ class Server:
 Group = list[Server]
 
 
-def start_redis(stack: contextlib.ExitStack, count: int) -> Group:
+def start_redis(program: str, stack: contextlib.ExitStack, count: int) -> Group:
     ports, group = free_ports(count), []
     for port in ports:
-        command = ["redis-server", "--bind", HOST, "--port", str(port), "--save", ""]
+        command = [program, "--bind", HOST, "--port", str(port), "--save", ""]
         # By default, Redis disconnects a replica that lags, and waits before the first transfer.
         command += ["--client-output-buffer-limit", "replica 0 0 0"]
         command += ["--repl-diskless-sync-delay", "0"]
@@ -266,6 +274,44 @@ def benchmark_seconds(server: Server, test: str, requests: int, pipeline: int, k
     return requests / float(row["rps"])
 
 
+def random_writes_seconds(
+    server: Server, requests: int, pipeline: int, keys: int, size: int
+) -> float:
+    """Writes the keys in a shuffled cycle, each with its own random value."""
+    rng = random.Random(size)
+    commands = [("SET", key_name(i), rng.randbytes(size)) for i in rng.sample(range(keys), keys)]
+    encoded = [encode(commands[start : start + pipeline]) for start in range(0, keys, pipeline)]
+    batches = itertools.islice(itertools.cycle(encoded), requests // pipeline)
+    expected = b"+OK\r\n" * pipeline
+    with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
+        for _ in range(CLIENTS):
+            connection = stack.enter_context(socket.create_connection((HOST, server.port)))
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            selector.register(connection, selectors.EVENT_READ, (connection, bytearray()))
+
+        def send_next(connection: socket.socket) -> None:
+            if batch := next(batches, None):
+                connection.sendall(batch)
+            else:
+                selector.unregister(connection)
+
+        start = time.perf_counter()
+        for key in list(selector.get_map().values()):
+            send_next(key.data[0])
+        while selector.get_map():
+            if not (events := selector.select(TIMEOUT_S)):
+                raise BenchmarkError(f"port {server.port} has not replied for {TIMEOUT_S} s")
+            for key, _ in events:
+                connection, replies = key.data
+                replies += (data := connection.recv(4096))
+                if not data or not expected.startswith(replies):
+                    raise BenchmarkError(f"port {server.port} replied {data!r}")
+                if replies == expected:
+                    replies.clear()
+                    send_next(connection)
+        return time.perf_counter() - start
+
+
 # A measurement takes a group and the divisor of its workload, and returns one value for each row.
 Measurement = Callable[[Group, int], list[float]]
 
@@ -277,16 +323,25 @@ def reads(group: Group, divisor: int, *, requests: int, pipeline: int) -> list[f
 
 
 def writes(
-    group: Group, divisor: int, *, requests: int, pipeline: int, is_forwarded: bool = False
+    group: Group,
+    divisor: int,
+    *,
+    requests: int,
+    pipeline: int,
+    size: int = VALUE_BYTES,
+    is_forwarded: bool = False,
 ) -> list[float]:
     """Starts with no keys, and includes the time that the replicas take to catch up."""
-    requests, keys = requests // divisor, KEYS // divisor
+    requests, keys = requests // divisor, min(KEYS, DATA_BYTES_MAX // size) // divisor
     group[0].call("FLUSHALL")
     wait_for_replicas(group)
     # Redis replicas refuse writes, so its clients always write to the primary.
     is_follower = group[-1].info().get("weft_is_leader") == "0"
     server = group[-1] if is_forwarded and is_follower else group[0]
-    seconds = benchmark_seconds(server, "set", requests, pipeline, keys)
+    if (pipeline, size) == (1, VALUE_BYTES):
+        seconds = benchmark_seconds(server, "set", requests, pipeline, keys)
+    else:
+        seconds = random_writes_seconds(server, requests, pipeline, keys, size)
     finished_at = time.perf_counter()
     wait_for_replicas(group)
     seconds += time.perf_counter() - finished_at
@@ -346,13 +401,23 @@ SCENARIOS = {
         ["GET/s, pipelined"], partial(reads, requests=1_000_000, pipeline=PIPELINE), at_least=2
     ),
     "set": Scenario(
-        ["SET/s, pipelined"], partial(writes, requests=1_000_000, pipeline=PIPELINE), at_least=0.7
+        ["SET/s, pipelined"], partial(writes, requests=1_000_000, pipeline=PIPELINE), at_least=1
     ),
     "set-replicated": Scenario(
         ["SET/s, pipelined, four replicas"],
         partial(writes, requests=500_000, pipeline=PIPELINE),
         REPLICAS,
         at_least=1.3,
+    ),
+    "set-10kb": Scenario(
+        ["SET/s of 10 kB, unpipelined, one replica"],
+        partial(writes, requests=20_000, pipeline=1, size=10_000),
+        replicas=1,
+    ),
+    "set-1mb": Scenario(
+        ["SET/s of 1 MB, unpipelined, one replica"],
+        partial(writes, requests=300, pipeline=1, size=1_000_000),
+        replicas=1,
     ),
     "get-unpipelined": Scenario(
         ["GET/s, unpipelined"], partial(reads, requests=150_000, pipeline=1), at_least=0.95
@@ -364,6 +429,7 @@ SCENARIOS = {
         ["SET/s through a follower, pipelined, one replica"],
         partial(writes, requests=300_000, pipeline=PIPELINE, is_forwarded=True),
         replicas=1,
+        at_least=0.8,
     ),
     "forwarded-unpipelined": Scenario(
         ["SET/s through a follower, unpipelined, one replica"],
@@ -412,7 +478,7 @@ def summarize(scenario: Scenario, label: str, weft: Sequence[float], redis: Sequ
     return Row(label, *medians, ratio, target, is_met, weft, redis)
 
 
-def run(scenario: Scenario, binary: Path, rounds: int, divisor: int) -> Iterator[Row]:
+def run(scenario: Scenario, binary: Path, server: str, rounds: int, divisor: int) -> Iterator[Row]:
     results: list[list[list[float]]] = [[], []]
     with contextlib.ExitStack() as stack:
         groups: list[Group] = []
@@ -420,7 +486,7 @@ def run(scenario: Scenario, binary: Path, rounds: int, divisor: int) -> Iterator
             if not groups or scenario.restarts:
                 stack.close()
                 count = 1 + scenario.replicas
-                groups = [start_weft(binary, stack, count), start_redis(stack, count)]
+                groups = [start_weft(binary, stack, count), start_redis(server, stack, count)]
             # The systems take turns to go first, so that drift favours neither.
             for system in (number % 2, 1 - number % 2):
                 results[system].append(scenario.measure(groups[system], divisor))
@@ -448,7 +514,7 @@ def is_installed(name: str) -> bool:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="scripts/bench-resp.sh", description=__doc__)
     parser.add_argument("--quick", action="store_true", help="run one round with fewer requests")
-    parser.add_argument("--rounds", type=int, help="number of rounds (default: 3)")
+    parser.add_argument("--rounds", type=int, help="number of rounds (default: 5)")
     parser.add_argument(
         "--only",
         type=lambda names: names.split(","),
@@ -456,10 +522,17 @@ def parse_arguments() -> argparse.Namespace:
         metavar="NAMES",
         help=f"comma-separated measurements to run, of: {', '.join(SCENARIOS)}",
     )
+    parser.add_argument(
+        "--server",
+        default="redis-server",
+        type=lambda name: str(Path(shutil.which(name) or name).absolute()),
+        metavar="PROGRAM",
+        help="the server to compare with, such as valkey-server (default: redis-server)",
+    )
     parser.add_argument("--output", choices=["table", "json"], default="table")
     options = parser.parse_args()
     if options.rounds is None:
-        options.rounds = 1 if options.quick else 3
+        options.rounds = 1 if options.quick else 5
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
     if unknown := [name for name in options.only if name not in SCENARIOS]:
@@ -468,10 +541,12 @@ def parse_arguments() -> argparse.Namespace:
 
 
 def print_table(rows: list[Row]) -> None:
-    print(f"{'':<52}{'Weft':>11}{'Redis':>11}{'Ratio':>7}  Target")
+    print(f"{'':<52}{'Weft':>11}{'Redis':>11}{'Ratio':>7}{'Rounds':>14}  Target")
     for row in rows:
         verdict = {True: "met", False: "NOT MET", None: ""}[row.is_met]
         figures = f"{row.weft:>11,.0f}{row.redis:>11,.0f}{row.ratio:>7.2f}"
+        ratios = [a / b for a, b in zip(row.weft_rounds, row.redis_rounds, strict=True)]
+        figures += f"{min(ratios):>6.2f} to {max(ratios):.2f}"
         print(f"{row.label:<52}{figures}  {row.target:<8}{verdict}".rstrip())
 
 
@@ -491,7 +566,7 @@ def main() -> int:
                 continue
             say(f"measuring {name}")
             divisor = QUICK_DIVISOR if options.quick else 1
-            rows += run(SCENARIOS[name], binary, options.rounds, divisor)
+            rows += run(SCENARIOS[name], binary, options.server, options.rounds, divisor)
     except (BenchmarkError, OSError, subprocess.SubprocessError) as error:
         say(str(error))
         status = 1 if isinstance(error, MissingDataError) else 4

@@ -4,9 +4,10 @@
 # Builds the agent in release mode and runs bench/resp.py, which describes each measurement. Reports
 # the median of the rounds, the ratio of Weft to Redis, and whether the ratio meets its target.
 #
-#   scripts/bench-resp.sh                          full run, as a table (about four minutes)
+#   scripts/bench-resp.sh                          full run, as a table (about five minutes)
 #   scripts/bench-resp.sh --quick                  one round, fewer requests
 #   scripts/bench-resp.sh --only get,set --rounds 7
+#   scripts/bench-resp.sh --server valkey-server   compares with Valkey
 #   scripts/bench-resp.sh --output json
 #   WEFT_BINARY=/usr/bin/weft scripts/bench-resp.sh    measures that agent instead of building one
 #
