@@ -83,6 +83,7 @@ pub(crate) struct Request {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     /// The concatenated replies.
+    #[serde(with = "serde_bytes")]
     pub(crate) replies: Vec<u8>,
     /// The length of each reply.
     pub(crate) lengths: Vec<usize>,
@@ -100,6 +101,7 @@ pub(crate) struct Outcome {
 /// A list of commands in three allocations.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Commands {
+    #[serde(with = "serde_bytes")]
     text: Vec<u8>,
     /// The length of each argument.
     lengths: Vec<usize>,
