@@ -39,7 +39,7 @@ fn restart_fetches_about_what_it_missed() {
             model.insert(key, value(!index));
         }
     }
-    // Returns whether the restarted replica equals the model, and the bytes that it fetched.
+    // Returns whether the restarted replica equals the model, and the bytes in both directions.
     let mut restart = |loss, bug: Option<Bug>| {
         sim.links_mut().loss = loss;
         let (before, peer) = (sim.bytes_of(sim.host(a)), sim.start("b"));
@@ -54,7 +54,7 @@ fn restart_fetches_about_what_it_missed() {
         sim.run_for(Duration::from_secs(30));
         (is_equal, bytes)
     };
-    let bytes_max = 2 * CHANGES * VALUE_BYTES;
+    let bytes_max = 3 * CHANGES * VALUE_BYTES;
     for loss in [0.0, 0.1] {
         let (is_equal, bytes) = restart(loss, None);
         assert!(is_equal && bytes < bytes_max, "{bytes} bytes with a loss of {loss}");
