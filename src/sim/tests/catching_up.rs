@@ -1,7 +1,5 @@
 //! What a large replica fetches after a restart from its snapshot.
 
-#![expect(clippy::unwrap_used, reason = "test helpers")]
-
 use std::collections::BTreeMap;
 use std::time::Duration;
 

@@ -258,10 +258,12 @@ fn watchers_see_the_keys_of_collections_and_no_internal_entry() {
     for command in commands.split(", ").chain([&*large, "SREM large 7", "DEL large"]) {
         cluster.call(leader, command);
         cluster.run_for(seconds(1) / 5);
-        cluster.sim.block_on(mesh.invalidate_tag("redis0", "end")).unwrap();
+        // A watch that falls behind keeps only the order of each origin.
+        let origin = cluster.sim.mesh(leader);
+        cluster.sim.block_on(origin.invalidate_tag("redis0", "end")).unwrap();
         let mut keys = Vec::new();
         while let Some(weft::WatchEvent::Applied(record)) = cluster.sim.block_on(watch.next())
-            && !record.local
+            && record.kind != weft::RecordKind::Tag
         {
             keys.extend(record.key);
         }
