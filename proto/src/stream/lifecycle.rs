@@ -14,11 +14,9 @@ use crate::limits::{ENDED_AFTER, FORGOTTEN_AGE};
 use crate::time::Instant;
 use crate::wire::section::StreamRange;
 
-/// The mean log space per record up to which a joining peer replays a stream. It covers a full key
-/// in a batch of its own. Larger records are mostly values, of which a replica needs only the last.
-const REPLAY_RECORD_BYTES: u64 = 512;
-/// A shorter stream gets the space of this many records, so that a few values cause no flush.
-const REPLAY_RECORDS_FREE: u64 = 128;
+/// The bytes of bulky batches up to which a joining peer replays a stream, so that a few values
+/// cause no flush.
+const REPLAY_BULKY_BYTES_MAX: usize = 64 << 10;
 
 /// The known state of the process that issues a stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -100,10 +98,8 @@ impl Streams {
     pub(crate) fn mark_history(&mut self, wall_ms: u64) {
         for (&origin, stream) in self.streams.iter_mut().filter(|(_, it)| !it.is_history) {
             let first = self.log.range(origin, 1, 1).next();
-            let bytes_max =
-                stream.head.max(REPLAY_RECORDS_FREE).saturating_mul(REPLAY_RECORD_BYTES);
             stream.is_history = first.is_some_and(|batch| batch.base.millis() < wall_ms)
-                || self.log.bytes_of(origin) as u64 > bytes_max;
+                || self.log.bulky_bytes_of(origin) > REPLAY_BULKY_BYTES_MAX;
         }
     }
 

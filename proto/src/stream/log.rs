@@ -56,6 +56,10 @@ const BATCH_OVERHEAD_BYTES: usize = 128;
 /// this many bytes.
 const LONG_KEYS_BYTES_MIN: usize = 256;
 
+/// A batch is bulky above this cost per record, which covers a full key in a batch of its own.
+/// Larger records are mostly values, of which a replica needs only the last.
+const BULKY_RECORD_BYTES: usize = 512;
+
 fn has_long_keys(batch: &Batch) -> bool {
     batch.wire.len() >= LONG_KEYS_BYTES_MIN + 16 * batch.count as usize
 }
@@ -67,6 +71,8 @@ struct StreamLog {
     runs: BTreeMap<u64, VecDeque<Batch>>,
     floor: u64,
     bytes: usize,
+    /// The cost of the bulky batches so far, including evicted ones.
+    bulky_bytes: usize,
     /// Whether the stream is forgotten. If so, this entry is removed with its last batch.
     forgotten: bool,
 }
@@ -152,6 +158,9 @@ impl Log {
         let stream = self.streams.entry(origin).or_default();
         stream.bytes += cost(&batch);
         self.bytes += cost(&batch);
+        if cost(&batch) > BULKY_RECORD_BYTES * batch.count as usize {
+            stream.bulky_bytes = stream.bulky_bytes.saturating_add(cost(&batch));
+        }
         if has_long_keys(&batch) {
             self.long_keys.push_back((origin, batch.first.0));
         }
@@ -293,6 +302,10 @@ impl Log {
 
     pub(super) fn bytes_of(&self, origin: Origin) -> usize {
         self.streams.get(&origin).map_or(0, |stream| stream.bytes)
+    }
+
+    pub(super) fn bulky_bytes_of(&self, origin: Origin) -> usize {
+        self.streams.get(&origin).map_or(0, |stream| stream.bulky_bytes)
     }
 
     pub(super) const fn bytes(&self) -> (usize, usize) {
