@@ -8,7 +8,8 @@
 //! lists.
 
 use std::ptr::NonNull;
-use std::sync::Arc;
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
 use crate::sync::atomic::AtomicU64;
 use crate::sync::atomic::Ordering::Relaxed;
@@ -81,6 +82,8 @@ struct GarbageInner<V> {
     backlog_weight: AtomicU64,
     /// The weight of the flushed nodes that are neither freed nor waiting for the drop thread.
     retired_weight: AtomicU64,
+    /// Signals that `backlog_weight` has fallen.
+    dropped: (Mutex<()>, Condvar),
 }
 
 /// An application object that, like a value, is dropped on the drop thread.
@@ -126,6 +129,9 @@ impl<V, T> Drop for QueuedDrop<V, T> {
         quietly(|| self.item = None);
         self.inner.backlog.fetch_sub(self.values, Relaxed);
         self.inner.backlog_weight.fetch_sub(self.weight, Relaxed);
+        if self.weight > 0 {
+            self.inner.dropped.1.notify_all();
+        }
     }
 }
 
@@ -149,6 +155,7 @@ impl<V: Send + Sync + 'static> Garbage<V> {
             backlog: AtomicU64::new(0),
             backlog_weight: AtomicU64::new(0),
             retired_weight: AtomicU64::new(0),
+            dropped: Default::default(),
         }))
     }
 
@@ -191,6 +198,17 @@ impl<V: Send + Sync + 'static> Garbage<V> {
     /// Returns the weight of the values that await dropping, apart from the shards' partial batches.
     pub(crate) fn unfreed_weight(&self) -> u64 {
         self.0.retired_weight.load(Relaxed) + self.0.backlog_weight.load(Relaxed)
+    }
+
+    /// Waits until the drop thread has brought the [unfreed weight](Self::unfreed_weight) down to
+    /// `weight`, or for `timeout`.
+    pub(crate) fn await_drops(&self, weight: u64, timeout: Duration) {
+        // A forked child has no drop thread, and may have inherited the lock.
+        if self.0.home.is_here() {
+            let (lock, dropped) = &self.0.dropped;
+            let guard = lock.lock().unwrap_or_else(PoisonError::into_inner);
+            drop(dropped.wait_timeout_while(guard, timeout, |()| self.unfreed_weight() > weight));
+        }
     }
 
     /// Returns the number and the total weight of values waiting for the drop thread.

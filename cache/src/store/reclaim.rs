@@ -3,7 +3,6 @@
 //! Ordinary reclamation lags by a few thousand removals, which is too much if values are few or
 //! heavy. Only insertions add memory, so they free everything after each quarter of a limit.
 
-use std::thread;
 use std::time::Duration;
 
 use super::Store;
@@ -15,6 +14,7 @@ use crate::sync::atomic::{AtomicBool, AtomicU64};
 const LARGE_CAPACITY: usize = 1 << 14;
 /// Writers wait for about 50 ms, which covers a reader or the drop thread being descheduled.
 const WAITS_MAX: u32 = 320;
+/// Short, because readers do not signal when they finish.
 const WAIT: Duration = Duration::from_micros(100);
 
 /// What may be inserted between two complete reclamations. The counts need not be exact.
@@ -71,7 +71,7 @@ impl<V: Send + Sync + 'static> Store<V> {
                 break is_behind;
             }
             waits += 1;
-            thread::sleep(WAIT);
+            self.garbage.await_drops(2 * allowance.total, WAIT);
         };
         allowance.is_stalled.store(is_behind, Relaxed);
         // Until now, other writers have waited here too.
