@@ -108,6 +108,7 @@ mod region;
 mod region_traffic;
 mod registry;
 mod replicated;
+mod reserved;
 mod rpc;
 mod run;
 pub mod runtime;

@@ -59,7 +59,7 @@ pub use self::update::{After, Event, ExtensionError, MemberId, Update};
 pub use crate::replicated::{
     BatchMark, Change, ChangeKind, Entry, PUBLISH_BYTES_MAX, ReadPoint, SetOptions, WriteBatch,
 };
-pub use crate::types::{ELEMENT_PREFIX, HIDDEN_TAG};
+pub use crate::reserved::{ELEMENT_PREFIX, HIDDEN_TAG};
 
 /// The maximum size of a key.
 pub const KEY_BYTES_MAX: usize = VALUE_KEY_BYTES_MAX;

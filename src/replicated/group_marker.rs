@@ -4,7 +4,7 @@
 
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
-use crate::types::GROUP_MARKER_PREFIX;
+use crate::reserved::GROUP_MARKER_PREFIX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum GroupMarker {

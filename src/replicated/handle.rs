@@ -21,16 +21,16 @@ use super::meta::ReplicatedMeta;
 use super::namespace::{ReplicaShared, ReplicatedState, SyncState};
 use super::resolvers::Sibling;
 use super::snapshot::Snapshot;
-use super::storage::{LEAVES, leaf_range};
+use super::storage::{LEAVES, leaf_of, leaf_range};
 use super::write::{LocalReplica, Operation, ReplicatedWrite, ShareWrite};
 use super::write_time::{time_of, version_at};
 use crate::cache::Cache;
 use crate::publish::{EntryOptions, Expected};
+use crate::reserved::HIDDEN_TAG;
 use crate::snapshot::Owner;
 use crate::types::Codec;
 #[cfg(feature = "regions")]
 use crate::types::Figure;
-use crate::types::HIDDEN_TAG;
 
 /// The state that all clones of a handle share.
 pub(super) struct Inner<V: Clone + Send + Sync + 'static> {
@@ -485,7 +485,12 @@ impl<V: Clone + Send + Sync + 'static> Iterator for Pages<V> {
         let mut found = Vec::new();
         while found.is_empty() {
             let storage = inner.replica.storage().ok().filter(|_| *leaf < LEAVES)?;
-            storage.walk(leaf_range(*leaf), inner.replica.now(), |_, entries| {
+            // One walk passes over empty leaves, and takes the first that has entries.
+            let (from, mut taken) = (leaf_range(*leaf).0, None);
+            storage.walk((from, u64::MAX), inner.replica.now(), |hash, entries| {
+                if *taken.get_or_insert(leaf_of(hash)) != leaf_of(hash) {
+                    return false;
+                }
                 let by_key = entries.chunk_by(|entry, next| entry.key() == next.key());
                 let matching = by_key.filter(|entries| {
                     entries[0].key().starts_with(prefix) && !entries[0].has_tag(HIDDEN_TAG)
@@ -493,7 +498,7 @@ impl<V: Clone + Send + Sync + 'static> Iterator for Pages<V> {
                 found.extend(matching.map(<[Entry]>::to_vec));
                 true
             });
-            *leaf += 1;
+            *leaf = taken.map_or(LEAVES, |taken| taken + 1);
         }
         let decode = |entries: Vec<Entry>| {
             let value = inner.check_running().and_then(|()| inner.decode(&entries)).transpose()?;

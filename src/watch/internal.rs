@@ -9,7 +9,7 @@ use std::sync::Arc;
 use weft_proto::wire::record::split_message;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
-use crate::types::{ELEMENT_PREFIX, GROUP_MARKER_PREFIX, HIDDEN_TAG};
+use crate::reserved::{ELEMENT_PREFIX, GROUP_MARKER_PREFIX, HIDDEN_TAG};
 
 /// Far more than the 16 databases of a Redis server.
 const DATABASES_MAX: usize = 256;

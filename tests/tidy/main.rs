@@ -44,6 +44,7 @@ fn library_layers() -> Vec<Layer> {
 
     let mut order = vec![
         layer("bugs"),
+        layer("reserved").only(&[]),
         layer("text"),
         layer("file"),
         layer("log").only(&[]),
@@ -53,7 +54,7 @@ fn library_layers() -> Vec<Layer> {
         layer("region_traffic").only(&[]),
         layer("view").only(&["region_traffic"]),
         layer("broker").only(&["log", "view"]),
-        layer("watch").only(&["bugs"]),
+        layer("watch").only(&["bugs", "reserved"]),
         layer("seeds").only(&["text", "file", "log"]),
         layer("runtime").only(&["net"]),
     ];

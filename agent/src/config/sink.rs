@@ -200,6 +200,7 @@ impl Table<'_> {
     }
 }
 
+#[cfg(feature = "brokers")]
 impl Sourced<SinkConfig> {
     /// Returns the name and value of each header, reading those that are in files.
     pub(super) fn read_headers(&self) -> Result<Vec<(&str, Secret)>, ConfigError> {
