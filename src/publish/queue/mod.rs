@@ -28,7 +28,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use crossbeam::queue::ArrayQueue;
+use crossbeam::queue::SegQueue;
 use crossbeam::utils::CachePadded;
 use thiserror::Error;
 use tokio::sync::Notify;
@@ -179,7 +179,8 @@ struct Lane {
     permits: CachePadded<AtomicU64>,
     /// Whether the event loop is asleep, or about to be, and would accept a record from this lane.
     sleeping: CachePadded<AtomicBool>,
-    records: ArrayQueue<Outgoing>,
+    /// Bounded by the permits. An array would take megabytes while it is empty.
+    records: SegQueue<Outgoing>,
     /// The permits available to callers that can wait.
     capacity: usize,
     /// Waiting publishers are woken when the permits in use fall to this.
@@ -187,12 +188,12 @@ struct Lane {
 }
 
 impl Lane {
-    fn new(capacity: usize, reserve: usize) -> Self {
+    fn new(capacity: usize) -> Self {
         Self {
             capacity,
             permits: CachePadded::new(AtomicU64::new(0)),
             sleeping: CachePadded::new(AtomicBool::new(false)),
-            records: ArrayQueue::new(capacity + reserve),
+            records: SegQueue::new(),
             low_water: capacity - (capacity / WAKE_DIVISOR).max(1),
         }
     }
@@ -240,10 +241,8 @@ impl PublishQueue {
     pub(crate) fn new(capacity: usize, waker: Box<dyn Fn() + Send + Sync>) -> Self {
         let capacity = capacity.clamp(1, QUEUE_RECORDS_MAX);
         let dropped_max = capacity.min(DROPPED_RECORDS_MAX);
-        // One more for the flush that the loop has unlisted but whose permit it still holds.
-        let reserve = dropped_max + FLUSHES_MAX + 1;
         Self {
-            lanes: [Lane::new(capacity, reserve), Lane::new(capacity.min(HIGH_RECORDS_MAX), 0)],
+            lanes: [Lane::new(capacity), Lane::new(capacity.min(HIGH_RECORDS_MAX))],
             dropped_max,
             #[cfg(feature = "sim")]
             reserve_used: AtomicBool::new(false),
@@ -485,7 +484,7 @@ impl PublishQueue {
         if bytes > 0 {
             self.text_bytes.fetch_add(bytes, SeqCst);
         }
-        lane.records.push(record).expect("invariant: every queued record holds a permit");
+        lane.records.push(record);
         self.wake_loop(lane);
     }
 
