@@ -75,6 +75,8 @@ pub(crate) enum Bug {
     SendsPlainContexts,
     /// Takes the twigs of a leaf that differs to be equal.
     TrustsTwigs,
+    /// Applies a patch to the current value, whichever write has set it.
+    PatchesAnyBase,
 
     // In gateways.
     /// Values pass through regions that they do not name, as invalidations do.

@@ -4,6 +4,7 @@
 
 use weft_proto::clock::vector::VectorClock;
 pub use weft_proto::hostile::{Decoder, Target, section_kinds};
+use weft_proto::wire::patch::Patch;
 
 use crate::types::ConsistencyToken;
 
@@ -27,6 +28,14 @@ fn clock(bytes: &[u8]) {
     }
 }
 
+/// Applies a patch to its own text, which stands for any base.
+fn patch(bytes: &[u8]) {
+    let Some(patch) = Patch::read(bytes) else { return };
+    let text = patch.text(b"key", 1).expect("patch should encode");
+    assert_eq!(Patch::read(&text), Some(patch), "patch should round-trip");
+    assert!(patch.apply(b"key", bytes).is_none_or(|value| value.len() <= 2 * bytes.len()));
+}
+
 fn rpc_message(bytes: &[u8]) {
     crate::rpc::fuzz_message(bytes, crate::loading::fuzz_load_messages);
 }
@@ -43,6 +52,7 @@ pub fn targets() -> impl Iterator<Item = Target> {
         Target { name: "question", make: || Box::new(rpc_message) },
         Target { name: "channel", make: || Box::new(crate::channel::fuzz_packets) },
         Target { name: "relay", make: || Box::new(crate::extension::fuzz_relayed) },
+        Target { name: "patch", make: || Box::new(patch) },
         Target { name: "clock", make: || Box::new(clock) },
         #[cfg(feature = "strong")]
         Target { name: "strong-voter", make: || Box::new(weft_strong::hostile::voter_messages) },

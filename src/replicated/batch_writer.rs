@@ -15,6 +15,7 @@ use weft_proto::wire::record::{Record, RecordKind, split_message};
 use weft_proto::wire::value::ValueRecord;
 
 use super::followed::Followed;
+use super::group_marker::GroupMarker;
 use super::replica::Replica;
 use super::service::ReplicaService;
 use super::write_batch::{ReadPoint, Slot, WriteBatch};
@@ -24,6 +25,9 @@ const RECORDS_PER_PASS: usize = 4_096;
 /// A write that is published this long after its read point is late. Other peers need longer to
 /// declare this one down and take over its work.
 const LATE_AFTER: Duration = Duration::from_secs(1);
+/// A write of this size waits for the next pass if it could then be a patch. A pass costs about as
+/// much as sending this many bytes.
+const DEFERRED_BYTES_MIN: usize = 8 << 10;
 
 /// A batch, and how much of it has been published.
 pub(crate) struct BatchWriter {
@@ -32,6 +36,8 @@ pub(crate) struct BatchWriter {
     next_message: usize,
     /// The progress of the next value, if it needs fragments and the first has been published.
     fragments: Option<Fragments>,
+    /// The fragments that patches have replaced since the last marker, by namespace.
+    saved_records: BTreeMap<usize, u64>,
     /// The highest version of the extension's writes, including those of earlier batches.
     pub(crate) last_version: u64,
     /// Whether a late write has lost against a deletion. The change feed cannot express that.
@@ -46,12 +52,18 @@ struct Fragments {
 }
 
 /// The effects of the current pass's records, which are not in storage yet. They are tracked
-/// only if some write of the batch keeps its version.
+/// only if some write of the batch reads storage.
 #[derive(Default)]
 struct Unapplied {
     /// The highest version by namespace and key hash.
     versions: BTreeMap<(usize, u64), u64>,
     has_clear: bool,
+}
+
+impl Unapplied {
+    fn affects(&self, replica: &Replica, namespace: usize, key: &[u8]) -> bool {
+        self.has_clear || self.versions.contains_key(&(namespace, replica.hasher.hash(key).0))
+    }
 }
 
 impl BatchWriter {
@@ -62,6 +74,7 @@ impl BatchWriter {
             next_value: 0,
             next_message: 0,
             fragments: None,
+            saved_records: BTreeMap::new(),
             last_version,
             is_overruled: false,
             is_discarded: false,
@@ -99,12 +112,16 @@ impl BatchWriter {
     ) -> usize {
         let (first, mut unapplied) = (self.next_value, Unapplied::default());
         let can_continue = |node: &Node, count| count < RECORDS_PER_PASS && node.has_room();
-        while let Some(slot) = self.batch.values.get(self.next_value)
+        'pass: while let Some(slot) = self.batch.values.get(self.next_value)
             && can_continue(node, self.next_value - first)
             && self.is_ready(service, namespaces)
         {
             let (namespace, name) = (slot.namespace, namespaces[slot.namespace].name());
-            if slot.is_large() {
+            let Some(replica) = service.replica_mut(name) else { break };
+            if slot.is_large() && self.fragments.is_none() {
+                self.patch(self.next_value, (replica, &unapplied), node, now);
+            }
+            if self.batch.values[self.next_value].is_large() {
                 // A fragmented write is applied after the other records of its wire batch, so it
                 // gets a pass of its own.
                 if self.next_value > first {
@@ -112,13 +129,19 @@ impl BatchWriter {
                 }
                 return self.publish_fragments(service, name, node, now);
             }
-            let Some(replica) = service.replica_mut(name) else { break };
             let is_next = |slot: &Slot| slot.namespace == namespace && !slot.is_large();
             while self.batch.values.get(self.next_value).is_some_and(is_next)
                 && can_continue(node, self.next_value - first)
             {
                 let unit = self.next_unit();
-                unit.clone().for_each(|index| self.stamp(index, replica, &mut unapplied, now));
+                if self.awaits_base(unit.start, replica, &unapplied) {
+                    break 'pass;
+                }
+                for index in unit.clone() {
+                    self.patch(index, (replica, &unapplied), node, now);
+                    self.correct_marker(index);
+                    self.stamp(index, replica, &mut unapplied, now);
+                }
                 self.next_value = unit.end;
                 let WriteBatch { texts, values, .. } = &self.batch;
                 let to_record =
@@ -147,6 +170,48 @@ impl BatchWriter {
         self.next_value..self.next_value + groups.next().map_or(0, <[Slot]>::len)
     }
 
+    fn awaits_base(&self, index: usize, replica: &Replica, unapplied: &Unapplied) -> bool {
+        let slot = &self.batch.values[index];
+        let is_pending = |source| unapplied.affects(replica, slot.namespace, source);
+        slot.text.len() >= DEFERRED_BYTES_MIN && self.batch.source_of(slot).is_some_and(is_pending)
+    }
+
+    /// Replaces a value with a patch, if possible.
+    fn patch(
+        &mut self,
+        index: usize,
+        (replica, unapplied): (&Replica, &Unapplied),
+        node: &Node,
+        now: Now,
+    ) {
+        let slot = &self.batch.values[index];
+        if slot.may_patch()
+            && let Some(source) = self.batch.source_of(slot)
+            && !unapplied.affects(replica, slot.namespace, source)
+            && let text = &self.batch.texts[slot.text.clone()]
+            && let Some(patch) = replica.to_patch((text, source), node, now.at)
+        {
+            *self.saved_records.entry(slot.namespace).or_default() += slot.records() - 1;
+            let announced = self.batch.invalidate(slot.namespace, split_message(&patch).0);
+            announced.expect("invariant: the key of a value can be invalidated");
+            self.batch.shorten(index, &patch);
+        }
+    }
+
+    /// Makes the marker at the end of a group count each patch as one record.
+    fn correct_marker(&mut self, index: usize) {
+        let slot = &self.batch.values[index];
+        if let Some(saved) = self.saved_records.get_mut(&slot.namespace)
+            && let Some(record) = ValueRecord::read(&self.batch.texts[slot.text.clone()])
+            && let Some(marker) = GroupMarker::of(&record)
+            && let (saved, GroupMarker::End { count }) = (std::mem::take(saved), marker)
+            && let key = (GroupMarker::End { count: count.saturating_sub(saved) }).key()
+            && let Some(text) = (ValueRecord { key: &key, ..record }).text()
+        {
+            self.batch.shorten(index, &text);
+        }
+    }
+
     /// Gives a value its version.
     fn stamp(&mut self, index: usize, replica: &mut Replica, unapplied: &mut Unapplied, now: Now) {
         let is_late =
@@ -156,9 +221,17 @@ impl BatchWriter {
         let version = match (outdated, self.batch.read_point.filter(is_late)) {
             (Some(version), _) => version,
             (None, Some(point)) => self.late_version(index, replica, point),
-            _ if self.batch.has_kept_versions => self.kept_version(index, replica, unapplied, now),
-            _ => replica.next_version(now, false),
+            _ => match self.kept_version(index, replica, unapplied) {
+                Some(current) => replica.version_after(current),
+                None => replica.next_version(now, false),
+            },
         };
+        if self.batch.reads_storage {
+            let slot = &self.batch.values[index];
+            let hash = replica.hasher.hash(split_message(&self.batch.texts[slot.text.clone()]).0).0;
+            unapplied.versions.insert((slot.namespace, hash), version);
+            unapplied.has_clear |= slot.is_clear;
+        }
         self.last_version = self.last_version.max(version);
         replica.stamp(&mut self.batch.texts[self.batch.values[index].text.clone()], version, now);
     }
@@ -173,30 +246,17 @@ impl BatchWriter {
         version
     }
 
-    /// Returns the version of a value in a batch of which some writes keep their versions.
-    fn kept_version(
-        &self,
-        index: usize,
-        replica: &mut Replica,
-        unapplied: &mut Unapplied,
-        now: Now,
-    ) -> u64 {
-        let slot = &self.batch.values[index];
-        let (key, _) = split_message(&self.batch.texts[slot.text.clone()]);
-        let hash = replica.hasher.hash(key).0;
-        let pending = unapplied.versions.entry((slot.namespace, hash)).or_default();
-        let current = (slot.keeps_version && !unapplied.has_clear).then(|| {
-            let bucket = replica.shared.storage.bucket(hash);
-            let stored = bucket.iter().filter(|entry| entry.key() == key);
-            stored.map(|entry| entry.stamp.version).fold(*pending, u64::max)
-        });
-        let version = match current {
-            Some(current @ 1..) => replica.version_after(current),
-            _ => replica.next_version(now, false),
+    /// Returns the version that a write must just exceed, if it keeps its version.
+    fn kept_version(&self, index: usize, replica: &Replica, unapplied: &Unapplied) -> Option<u64> {
+        let slot = Some(&self.batch.values[index])
+            .filter(|it| it.keeps_version && !unapplied.has_clear)?;
+        let version_of = |key: &[u8]| {
+            let pending = unapplied.versions.get(&(slot.namespace, replica.hasher.hash(key).0));
+            replica.stored(key).map(|entry| entry.stamp.version).max(pending.copied())
         };
-        *pending = version;
-        unapplied.has_clear |= slot.is_clear;
-        version
+        let (key, _) = split_message(&self.batch.texts[slot.text.clone()]);
+        let source = self.batch.source_of(slot).filter(|&source| source != key);
+        version_of(key).max(source.and_then(version_of))
     }
 
     /// Publishes further fragments of the next value, and returns their number.

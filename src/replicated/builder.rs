@@ -349,7 +349,8 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             .build()?;
         let is_standalone = !publisher.has_queue();
         let random = || table.registry().runtime.random();
-        let storage = if merge.is_causal() { Storage::causal() } else { Storage::new(history) };
+        let mut storage = if merge.is_causal() { Storage::causal() } else { Storage::new(history) };
+        storage.budget = Arc::clone(&table.budget);
         let mut restored = Restored::default();
         if let Some(path) = restore_path {
             let owner = Owner::new(&name, registry.mailbox().region());
@@ -389,7 +390,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             imported_states: Mutex::default(),
             remote_writers: RemoteWriters::default(),
             state_requests: Mutex::default(),
-            snapshot_lock: Mutex::default(),
+            snapshot_file: Mutex::default(),
         };
         let guard = table.open(decoded.name(), create);
         if guard.shared.schema != schema {

@@ -7,11 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use weft_cache::sync::drop_later;
+use weft_proto::id::{Boot, Origin, PeerId};
 use weft_proto::wire::record::split_message;
 use weft_proto::wire::value::Tags;
 
-use super::entry::{self, Content, EntryData};
+use super::entry::{self, Content, EntryData, Stamp};
 use super::expiry::NEVER;
 use super::write_time::time_tag_len;
 
@@ -34,6 +36,21 @@ pub struct Entry(EntryData);
 const _: () = assert!(size_of::<Option<Entry>>() == size_of::<usize>());
 
 impl Entry {
+    /// Returns an entry that no replica has, which can stand for a write until its change arrives.
+    /// Returns `None` if the key or the tags exceed 65,535 bytes.
+    #[must_use]
+    pub fn new(key: &[u8], value: &[u8], tags: &[&[u8]]) -> Option<Self> {
+        let mut encoded = SmallVec::<[u8; 32]>::new();
+        for tag in tags {
+            encoded.extend_from_slice(&u16::try_from(tag.len()).ok()?.to_le_bytes());
+            encoded.extend_from_slice(tag);
+        }
+        u16::try_from(key.len().max(encoded.len())).ok()?;
+        let stamp = Stamp { version: 0, origin: Origin { peer: PeerId(0), boot: Boot(0) } };
+        let content = Content { key, share_id: &[], tags: &encoded, value };
+        Some(Self(entry::Entry::new(0, stamp, 0, content, NEVER).into_data()))
+    }
+
     /// Returns an entry and its deadline.
     pub(super) fn with_deadline(entry: &entry::Entry) -> (Self, Option<Duration>) {
         let deadline = (entry.deadline != NEVER).then(|| Duration::from_nanos(entry.deadline));

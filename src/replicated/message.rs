@@ -74,6 +74,8 @@ pub(super) enum Message {
     IsReplica(Announcement),
     /// Kind 1: the sender is not a replica of the namespace.
     NotReplica,
+    /// Kind 26: whether the receiver may publish patches.
+    Patches { accepts: bool },
     /// Kind 9: the sender has reopened the namespace since it reported its causal context.
     Reopened { round: u32 },
     /// Kind 2: requests the receiver's causal context, continuing after the given record.
@@ -280,6 +282,7 @@ impl Message {
         match self {
             Self::IsReplica(announcement) => announcement.encode(&mut out),
             Self::NotReplica => out.put_u8(1),
+            Self::Patches { accepts } => out.extend([26, u8::from(*accepts)]),
             Self::Reopened { round } => {
                 out.put_u8(9);
                 out.put_u32(*round);
@@ -411,6 +414,7 @@ impl Message {
                 })
             }
             1 => Self::NotReplica,
+            26 => Self::Patches { accepts: reader.u8()? != 0 },
             2 => {
                 let (round, instance) = (reader.u32()?, reader.u32()?);
                 let after = if reader.is_empty() { None } else { Some(take_dot(&mut reader)?) };

@@ -70,6 +70,7 @@ mod anti_entropy;
 mod audit;
 mod batch;
 mod batch_writer;
+mod budget;
 mod builder;
 mod capacity;
 mod causal;

@@ -11,6 +11,7 @@ use weft_proto::id::{Namespace, Origin};
 
 use super::additions::Additions;
 use super::admission::SHUT_OUT;
+use super::budget::Budget;
 use super::causal_context::CausalState;
 use super::crdt::OwnShares;
 use super::doubtful::Doubtful;
@@ -23,6 +24,7 @@ use super::restored_deadlines::RestoredDeadlines;
 use super::storage::Storage;
 use super::unverified_file::UnverifiedFile;
 use crate::registry::Registry;
+use crate::snapshot::SavedFile;
 
 /// The synchronization state of a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -168,8 +170,8 @@ pub(super) struct ReplicaShared {
     pub(super) standalone_origin: Origin,
     /// The version of the last write in a standalone mesh, which is also its sequence number.
     pub(super) standalone_version: Mutex<u64>,
-    /// Locked while a snapshot is written.
-    pub(super) snapshot_lock: Mutex<()>,
+    /// The file of the last snapshot, if that was saved. Locked while one is written.
+    pub(super) snapshot_file: Mutex<Option<SavedFile>>,
     pub(super) restored: Mutex<Restored>,
     pub(super) hold: watch::Sender<Hold>,
     /// Whether the state is [`SyncState::Refused`], which spares readers its lock. Relaxed: they take
@@ -319,11 +321,13 @@ pub(crate) struct ReplicaTable {
     /// Incremented when a replica is opened, closed or touched, so that the event loop can detect
     /// changes without locking.
     change_count: AtomicU64,
+    pub(super) budget: Arc<Budget>,
 }
 
 impl ReplicaTable {
     pub(crate) fn new(registry: Arc<Registry>) -> Arc<Self> {
-        Arc::new(Self { registry, state: Mutex::default(), change_count: AtomicU64::new(0) })
+        let (state, change_count, budget) = Default::default();
+        Arc::new(Self { registry, state, change_count, budget })
     }
 
     /// Returns the registry that holds these namespaces' caches of decoded values.

@@ -16,6 +16,11 @@ use super::storage::{Storage, leaf_of};
 /// How long before its deadline a value leaves the causal context. Another replica reads the
 /// context when a round begins, and the value can expire during that round.
 const MARGIN: Duration = Duration::from_secs(60);
+/// All values have aged by the same clock, so among more than this many, a sample tests it.
+const UNSAMPLED_MAX: usize = 4_096;
+const SAMPLES: usize = 16;
+/// Deadlines that differ by less are equal but for the time in transit.
+const TOLERANCE: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Doubt {
@@ -35,6 +40,9 @@ pub(super) struct RestoredDeadlines {
     /// How many of the first values have left the context, and how many have expired.
     excluded: usize,
     expired: usize,
+    /// While a sample may suffice, how many deadlines another replica has confirmed.
+    sampled: Option<usize>,
+    has_wrong_deadline: bool,
 }
 
 impl RestoredDeadlines {
@@ -43,7 +51,8 @@ impl RestoredDeadlines {
         let to_doubt = |(hash, dot, latest)| Doubt { latest, hash, dot };
         let mut doubts: Vec<_> = values.into_iter().map(to_doubt).collect();
         doubts.sort_unstable();
-        Self { doubts: doubts.into(), age: after(0, age), excluded: 0, expired: 0 }
+        let sampled = (doubts.len() > UNSAMPLED_MAX).then_some(0);
+        Self { doubts: doubts.into(), age: after(0, age), sampled, ..Self::default() }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -52,7 +61,14 @@ impl RestoredDeadlines {
 
     /// Returns the leaves whose entries a round must fetch to confirm the deadlines.
     pub(super) fn leaves(&self) -> BTreeSet<usize> {
-        self.doubts.iter().map(|doubt| leaf_of(doubt.hash)).collect()
+        let step = self.sampled.map_or(1, |_| self.doubts.len() / SAMPLES + 1);
+        self.doubts.iter().rev().step_by(step).map(|doubt| leaf_of(doubt.hash)).collect()
+    }
+
+    /// Returns whether a round has fetched only a sample, which did not prove the clock right. The
+    /// next round then fetches all values.
+    pub(super) fn reject_sample(&mut self) -> bool {
+        self.sampled.take_if(|confirmed| *confirmed == 0 || self.has_wrong_deadline).is_some()
     }
 
     /// Updates the context, and removes the values that have expired. They leave no tombstone, which
@@ -84,12 +100,22 @@ impl RestoredDeadlines {
     ///
     /// If that replica `is_restored` too, its clock may be the wrong one. Its earlier deadlines are
     /// then raised in `remote`, so that the merge does not apply them.
-    pub(super) fn adopt(storage: &Storage, remote: &mut [Entry], is_restored: bool) {
+    pub(super) fn adopt(&mut self, storage: &Storage, remote: &mut [Entry], is_restored: bool) {
         for entry in remote {
             let dot = entry.dot();
             storage.edit(entry.hash, |bucket| {
                 let is_same = |local: &&mut Entry| local.dot() == dot && !local.is_tombstone;
                 for local in bucket.iter_mut().filter(is_same) {
+                    // A value that has arrived since the restore says nothing about the clock.
+                    let latest = local.deadline.saturating_add(self.age);
+                    let doubt = Doubt { latest, hash: local.hash, dot };
+                    if let Some(confirmed) = &mut self.sampled
+                        && self.doubts.binary_search(&doubt).is_ok()
+                    {
+                        *confirmed += 1;
+                        self.has_wrong_deadline |=
+                            local.deadline.abs_diff(entry.deadline) > after(0, TOLERANCE);
+                    }
                     local.deadline = local.deadline.max(entry.deadline);
                     if is_restored {
                         entry.deadline = local.deadline;

@@ -183,6 +183,7 @@ impl ReplicaService {
             return;
         }
         self.last_change_count = change_count;
+        self.table.budget.set_log_bytes(node.log_bytes().1);
         let open: BTreeMap<_, _> =
             self.table.all().into_iter().map(|shared| (shared.name.clone(), shared)).collect();
         self.replicas.retain(|name, replica| {

@@ -21,6 +21,7 @@ use crate::types::{PublishError, check_key, check_tag};
 
 /// The maximum combined size of the key and the message in [`WriteBatch::publish`].
 pub const PUBLISH_BYTES_MAX: usize = limits::KEY_BYTES_MAX - size_of::<u16>();
+const PATCHED_BYTES_MIN: usize = 512;
 
 /// Options for [`WriteBatch::set`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,7 +58,8 @@ pub struct WriteBatch {
     pub(super) values: Vec<Slot>,
     /// The messages and invalidations, which follow the values.
     pub(super) messages: Vec<(RecordKind, Slot)>,
-    pub(super) has_kept_versions: bool,
+    /// Whether some write takes its version or its value from a stored entry.
+    pub(super) reads_storage: bool,
     pub(super) read_point: Option<ReadPoint>,
     pub(super) is_discardable: bool,
     /// A buffer for encoding tags.
@@ -80,11 +82,31 @@ pub(super) struct Slot {
     pub(super) is_clear: bool,
     pub(super) keeps_version: bool,
     pub(super) ends_group: bool,
+    /// The length of the key from which the value [derives](WriteBatch::derive_from). That key
+    /// follows the text.
+    pub(super) source_len: Option<u16>,
 }
 
 impl Slot {
     const fn new(namespace: usize, text: Range<usize>) -> Self {
-        Self { namespace, text, is_clear: false, keeps_version: false, ends_group: false }
+        Self {
+            namespace,
+            text,
+            is_clear: false,
+            keeps_version: false,
+            ends_group: false,
+            source_len: None,
+        }
+    }
+
+    /// Returns whether a patch could save more than it and its invalidation cost.
+    pub(super) fn may_patch(&self) -> bool {
+        self.source_len.is_some() && self.text.len() >= PATCHED_BYTES_MIN
+    }
+
+    /// Returns the number of records that the write takes.
+    pub(super) fn records(&self) -> u64 {
+        if self.is_large() { ValueRecord::pieces(self.text.len()) as u64 } else { 1 }
     }
 
     /// Returns whether the record needs fragments.
@@ -122,8 +144,33 @@ impl WriteBatch {
         let tags = Tags::read(&self.tags).expect("invariant: the tags were just encoded");
         let text = encode(&mut self.texts, key, ValueChange::Set { lives_ms, tags, value })?;
         self.values.push(Slot { keeps_version, ..Slot::new(namespace, text) });
-        self.has_kept_versions |= keeps_version;
+        self.reads_storage |= keeps_version;
         Ok(())
+    }
+
+    /// Declares that the value which was just [set](Self::set) derives from the previous value of
+    /// `key`, which may be the same key.
+    ///
+    /// Replicas may then receive only the difference, and watchers an invalidation. With
+    /// [`keeps_version`](SetOptions::keeps_version), the write also supersedes the entry of `key`.
+    pub fn derive_from(&mut self, key: &[u8]) {
+        if let Some(last) = self.values.last_mut().filter(|it| it.text.end == self.texts.len()) {
+            last.source_len = u16::try_from(key.len()).ok();
+            self.texts.extend_from_slice(key);
+            self.reads_storage |= last.may_patch();
+        }
+    }
+
+    /// Returns the key from which a value derives.
+    pub(super) fn source_of(&self, slot: &Slot) -> Option<&[u8]> {
+        self.texts[slot.text.end..].get(..slot.source_len?.into())
+    }
+
+    /// Replaces the text of a value with one that is no longer.
+    pub(super) fn shorten(&mut self, index: usize, text: &[u8]) {
+        let range = &mut self.values[index].text;
+        range.start = range.end - text.len();
+        self.texts[range.clone()].copy_from_slice(text);
     }
 
     /// Deletes `key`. Deleting a missing key is not an error.
@@ -261,9 +308,7 @@ impl WriteBatch {
             // Writes after the last `end_group` are not a group.
             let mut counts = BTreeMap::<usize, u64>::new();
             for slot in group.iter().filter(|_| group[group.len() - 1].ends_group) {
-                let records =
-                    if slot.is_large() { ValueRecord::pieces(slot.text.len()) } else { 1 };
-                *counts.entry(slot.namespace).or_default() += records as u64;
+                *counts.entry(slot.namespace).or_default() += slot.records();
             }
             counts.keys().for_each(|&namespace| self.add_marker(namespace, GroupMarker::Begin));
             self.values.extend(group.iter().map(|slot| Slot { ends_group: true, ..slot.clone() }));

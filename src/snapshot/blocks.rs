@@ -19,6 +19,8 @@ use weft_proto::wire::bytes::{Reader, Write as _};
 /// A block is closed once it has this many bytes. Its last entry may take it beyond that.
 pub(crate) const BLOCK_BYTES: usize = 1 << 20;
 const BLOCK_BYTES_MAX: usize = 16 << 20;
+/// Nothing is appended to a smaller file, because rewriting it costs about as little.
+pub(super) const APPENDABLE_BYTES_MIN: u64 = 64 << 10;
 /// The length and checksum in front of each block.
 const FRAME_BYTES: u64 = 4 + 8;
 
@@ -68,10 +70,15 @@ impl Owner {
     }
 }
 
-/// The last block of a file.
+/// The last complete trailer of a file.
+#[derive(Default)]
 pub(crate) struct Trailer {
     /// `None` in a legacy file.
     pub(crate) owner: Option<Owner>,
+    /// The offset of each section up to this one. A section ends with a trailer.
+    pub(crate) sections: Vec<u64>,
+    /// Whether a section follows whose writer was interrupted.
+    pub(crate) has_torn_section: bool,
 }
 
 impl Trailer {
@@ -87,12 +94,9 @@ impl Trailer {
     }
 
     fn decode(format: &Format, block: &[u8]) -> io::Result<Self> {
-        let mut reader = Reader::new(block);
-        if reader.u8().map_err(corrupt)? != format.trailer {
-            return Err(truncated());
-        }
+        let mut reader = Reader::new(&block[1..]);
         let _entries = reader.u64().map_err(corrupt)?;
-        let Ok(version) = reader.u8() else { return Ok(Self { owner: None }) };
+        let Ok(version) = reader.u8() else { return Ok(Self::default()) };
         if !(format.oldest_version..=format.version).contains(&version) {
             let problem = format!("the file has format version {version}; use a newer release");
             return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
@@ -101,7 +105,7 @@ impl Trailer {
             let len = reader.u8().map_err(corrupt)?;
             String::from_utf8(reader.take(len.into()).map_err(corrupt)?.to_vec()).map_err(corrupt)
         };
-        Ok(Self { owner: Some(Owner { namespace: name()?, region: name()? }) })
+        Ok(Self { owner: Some(Owner { namespace: name()?, region: name()? }), ..Self::default() })
     }
 }
 
@@ -117,6 +121,10 @@ pub(crate) fn corrupt<E>(_: E) -> io::Error {
 
 fn truncated() -> io::Error {
     io::Error::new(io::ErrorKind::UnexpectedEof, "the file is truncated")
+}
+
+fn is_damage(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
 }
 
 pub(crate) fn put_block(
@@ -143,7 +151,6 @@ pub(crate) fn check_replaceable(
     check: impl FnOnce(&[u8], &Trailer) -> io::Result<()>,
 ) -> io::Result<()> {
     use io::ErrorKind::{AlreadyExists, InvalidData, NotFound, UnexpectedEof};
-    let is_damage = |error: &io::Error| matches!(error.kind(), InvalidData | UnexpectedEof);
     let checked = Blocks::open(path, format, hasher).and_then(|mut blocks| {
         match (blocks.next(), blocks.trailer()) {
             (header, Ok(trailer)) => {
@@ -230,20 +237,57 @@ impl<'a, F: Read + Seek> Blocks<'a, F> {
         result
     }
 
-    /// Reads the trailer, skipping the other blocks. The position does not change.
+    /// Continues with the block at an offset.
+    pub(crate) fn seek(&mut self, offset: u64) -> io::Result<()> {
+        self.file.seek(SeekFrom::Start(offset)).map(drop)
+    }
+
+    /// Reads the last trailer, skipping the other blocks. The position does not change.
     pub(crate) fn trailer(&mut self) -> io::Result<Trailer> {
         self.peek(|blocks| {
-            let end = blocks.file.seek(SeekFrom::End(0))?;
-            let mut start = blocks.format.magic.len() as u64;
-            loop {
-                blocks.file.seek(SeekFrom::Start(start))?;
-                let next = start + FRAME_BYTES + blocks.block_len()? as u64;
-                if next >= end {
-                    blocks.file.seek(SeekFrom::Start(start))?;
-                    return Trailer::decode(blocks.format, &blocks.next()?);
+            let (end, first) =
+                (blocks.file.seek(SeekFrom::End(0))?, blocks.format.magic.len() as u64);
+            let (mut last, mut start) = blocks.end_of_section(first, end)?;
+            let mut sections = vec![first];
+            while start < end {
+                match blocks.end_of_section(start, end) {
+                    Ok((trailer, next)) => {
+                        sections.push(start);
+                        (last, start) = (trailer, next);
+                    }
+                    Err(error) => {
+                        // A trailer is written once all else is on disk, and all have one length.
+                        blocks.seek(end - FRAME_BYTES - last.len() as u64)?;
+                        let was_completed = blocks.next().is_ok_and(|it| it[0] == last[0]);
+                        if was_completed || start < APPENDABLE_BYTES_MIN || !is_damage(&error) {
+                            return Err(error);
+                        }
+                        break;
+                    }
                 }
-                start = next;
             }
+            Ok(Trailer {
+                sections,
+                has_torn_section: start < end,
+                ..Trailer::decode(blocks.format, &last)?
+            })
         })
+    }
+
+    /// Returns the trailer of the section at `start` and the offset after it, in a file of `len` bytes.
+    fn end_of_section(&mut self, mut start: u64, len: u64) -> io::Result<(Vec<u8>, u64)> {
+        loop {
+            self.seek(start)?;
+            let (next, mut checksum_and_type) =
+                (start + FRAME_BYTES + self.block_len()? as u64, [0; 9]);
+            self.fill(&mut checksum_and_type)?;
+            let is_trailer = checksum_and_type[8] == self.format.trailer;
+            if is_trailer || next >= len {
+                self.seek(start)?;
+                let block = self.next()?;
+                return if is_trailer { Ok((block, next)) } else { Err(truncated()) };
+            }
+            start = next;
+        }
     }
 }

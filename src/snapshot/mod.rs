@@ -2,7 +2,9 @@
 
 pub(crate) mod atomic_file;
 pub(crate) mod blocks;
+mod saved_file;
 
 pub(crate) use self::blocks::{
     BLOCK_BYTES, Blocks, Format, Owner, Trailer, corrupt, invalid, put_block,
 };
+pub(crate) use self::saved_file::SavedFile;

@@ -1,11 +1,12 @@
-//! Recognises the value records that implement a write but name no key of the application.
+//! Recognises the value records that implement a write but mean nothing to an application.
 //!
-//! These are the markers around a group of writes, and the elements of Redis collections. The
-//! writer of an element also publishes an invalidation of the collection's key.
+//! These are the markers around a group of writes, patches, and the elements of Redis collections.
+//! The writer of a patch or an element also publishes an invalidation of the application's key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use weft_proto::wire::patch::Patch;
 use weft_proto::wire::record::split_message;
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
@@ -28,7 +29,7 @@ impl InternalRecords {
     pub(super) fn includes(&mut self, namespace: &Arc<str>, text: &[u8]) -> bool {
         let (key, _) = split_message(text);
         if !key.starts_with(ELEMENT_PREFIX) {
-            return key.starts_with(GROUP_MARKER_PREFIX);
+            return key.starts_with(GROUP_MARKER_PREFIX) || Patch::read(text).is_some();
         }
         let change = ValueRecord::read(text).map(|record| record.change);
         let Some(ValueChange::Set { tags, .. }) = change else {

@@ -8,6 +8,7 @@ pub mod bytes;
 pub mod lease;
 pub mod note;
 pub mod packet;
+pub mod patch;
 pub mod push;
 pub mod record;
 pub mod seal;

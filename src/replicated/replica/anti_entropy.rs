@@ -90,7 +90,7 @@ impl Replica {
             self.on_lost_contact(now);
         } else if let Some(verifying) = self.verifying.take() {
             self.unverified.complete(verifying);
-        } else {
+        } else if round.checked_leaves.is_empty() || !self.restored_deadlines.reject_sample() {
             member.reconciled_at = (!round.is_outdated).then_some(now);
             let is_source = member.role == Role::Synced && !round.is_outdated;
             self.finish_snapshot_check(node, &round, now);

@@ -65,7 +65,7 @@ impl Replica {
                 Some(_) if is_own => {}
                 Some(marker) => self.apply_marker(dot, marker, delivery),
                 None if self.hold_in_group(dot, text, delivery)
-                    || !self.apply_write(dot, &record, (delivery, accepts_values)) =>
+                    || !self.apply_write(dot, (&record, text), (delivery, accepts_values)) =>
                 {
                     unseen.insert(seq);
                 }
@@ -102,7 +102,7 @@ impl Replica {
     pub(super) fn apply_write(
         &mut self,
         dot: Dot,
-        record: &ValueRecord<'_>,
+        (record, text): (&ValueRecord<'_>, &[u8]),
         (delivery, accepts_values): (Delivery, bool),
     ) -> bool {
         match record.change {
@@ -116,8 +116,10 @@ impl Replica {
                 index + 1 < count
             }
             ValueChange::Cut if accepts_values && !self.context.contains(dot) => {
-                self.schedule_rounds(delivery.now);
-                false
+                self.apply_patch(dot, text, delivery).unwrap_or_else(|| {
+                    self.schedule_rounds(delivery.now);
+                    false
+                })
             }
             _ if accepts_values || !record.change.adds() => {
                 self.apply_record(dot, record, delivery)
@@ -165,7 +167,12 @@ impl Replica {
 
     /// Applies a record under the identity of its original writer. Returns `false` if its effect is
     /// left to anti-entropy.
-    fn apply_record(&mut self, dot: Dot, record: &ValueRecord<'_>, delivery: Delivery) -> bool {
+    pub(super) fn apply_record(
+        &mut self,
+        dot: Dot,
+        record: &ValueRecord<'_>,
+        delivery: Delivery,
+    ) -> bool {
         let dot = record.of.map_or(dot, |(origin, _, seq)| Dot { origin, seq });
         // The other replicas may have skipped this record while none was synchronized. A gateway
         // that took it from the log would then find nothing missing in its region.

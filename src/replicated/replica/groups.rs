@@ -73,7 +73,8 @@ impl Replica {
         let accepts_values = self.accepts_values();
         for (seq, delivery, text) in &group.records {
             let dot = Dot { origin: delivery.origin, seq: *seq };
-            let apply = |record| self.apply_write(dot, &record, (*delivery, accepts_values));
+            let apply =
+                |record| self.apply_write(dot, (&record, text), (*delivery, accepts_values));
             if ValueRecord::read(text).is_some_and(apply) && accepts_values {
                 self.context.insert_dot(dot);
             }

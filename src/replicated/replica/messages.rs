@@ -26,6 +26,7 @@ impl Replica {
             &Message::IsReplica(Announcement { wants_reply, ..self.announcement() }),
             now,
         );
+        self.announce_patches(node, to, now);
     }
 
     pub(super) fn announcement(&self) -> Announcement {
@@ -82,6 +83,7 @@ impl Replica {
             Message::IsReplica(announced) => {
                 self.handle_announcement(node, from.peer, announced, now)
             }
+            Message::Patches { accepts } => member.accepts_patches = accepts,
             Message::NotReplica => {
                 (member.role, member.mismatch) = (Role::NotReplica, None);
                 (member.limit, member.name_if_larger, member.ignores_floor) = (0, None, false);
@@ -96,6 +98,7 @@ impl Replica {
             Message::ContextRequest { instance, .. } => {
                 (member.pinned, member.ignores_floor) = (None, instance != READS_SPANS);
                 self.serve_context(node, from.peer, message, now);
+                self.announce_patches(node, from.peer, now);
             }
             Message::SpanRequest { .. } => self.serve_context(node, from.peer, message, now),
             Message::FingerprintRequest { round, groups, .. } => {
@@ -183,7 +186,10 @@ impl Replica {
         it: Announcement,
         now: Instant,
     ) {
-        self.is_ordered |= it.is_ordered;
+        if it.is_ordered && !self.is_ordered {
+            self.is_ordered = true;
+            self.replicas().for_each(|peer| self.announce_patches(node, peer, now));
+        }
         self.has_met_linked |= it.awaits_region;
         let mut has_copied = false;
         if let Some(member) = self.members.get_mut(&from) {

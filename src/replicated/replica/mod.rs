@@ -16,6 +16,7 @@ mod generations;
 mod groups;
 mod merged;
 mod messages;
+mod patches;
 mod provisional;
 mod pruning;
 mod snapshot_check;
@@ -128,6 +129,7 @@ struct MemberState {
     last_write: Option<LastWrite>,
     /// Whether the member runs a release that knows nothing of pruned writers.
     ignores_floor: bool,
+    accepts_patches: bool,
     /// What the last round with the member found, and the text of the finding for it.
     doubtful: Doubtful,
     doubt_warning: Option<String>,
@@ -284,6 +286,7 @@ pub(super) struct Replica {
     reassembler: Reassembler,
     acks: Acks,
     spares: Spares,
+    refuses_patches_until: Instant,
     bugs: Bugs,
 }
 
@@ -301,6 +304,7 @@ impl Replica {
             take(&mut *shared.restored.lock().unwrap_or_else(PoisonError::into_inner));
         let CausalState { context, highest_version } = state;
         let mut replica = Self {
+            spares: Spares::new(Arc::clone(&shared.storage.budget)),
             shared,
             hasher: node.config().cluster.key_hasher(),
             context,
@@ -352,7 +356,7 @@ impl Replica {
             pending: PendingWrites::default(),
             reassembler: Reassembler::default(),
             acks: Acks::default(),
-            spares: Spares::default(),
+            refuses_patches_until: Instant::ZERO,
             bugs: Bugs::default(),
         };
         replica.reset_own_shares(origin);
@@ -539,6 +543,7 @@ impl Replica {
                     mismatch: None,
                     last_write: None,
                     ignores_floor: false,
+                    accepts_patches: false,
                     doubtful: Doubtful::default(),
                     doubt_warning: None,
                 }

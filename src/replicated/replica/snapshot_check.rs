@@ -18,7 +18,6 @@ use crate::replicated::anti_entropy::round::Round;
 use crate::replicated::entry::Entry;
 use crate::replicated::message::Message;
 use crate::replicated::namespace::SyncState;
-use crate::replicated::restored_deadlines::RestoredDeadlines;
 use crate::replicated::storage::LEAVES;
 
 impl Replica {
@@ -50,7 +49,7 @@ impl Replica {
         let Some(responder) = round.map(|round| round.responder.peer) else { return };
         let is_restored = self.members.get(&responder).is_some_and(|member| member.copies_first);
         self.restored_deadlines.advance(&self.shared.storage, &mut self.context, now.as_nanos());
-        RestoredDeadlines::adopt(&self.shared.storage, remote, is_restored);
+        self.restored_deadlines.adopt(&self.shared.storage, remote, is_restored);
         self.unverified_file.iter_mut().for_each(|file| file.compare(remote));
     }
 

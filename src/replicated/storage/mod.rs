@@ -7,24 +7,24 @@
 //! A deleted or expired value leaves a tombstone for one minute, so that older writes that arrive
 //! late lose against it. Correctness depends on the causal context, not on tombstones.
 //!
-//! The cost of a write or an expiry is logarithmic in the number of entries. No application code
-//! runs under the locks.
+//! The cost of a write is logarithmic in the number of entries. Expiry has no index: each chunk and
+//! shard knows a time before which none of its entries is due. No application code runs under the
+//! locks.
 
 mod join;
 mod shard;
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry::Occupied;
 use std::mem;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use smallvec::SmallVec;
 use weft_cache::sync::drop_later;
 
 pub(super) use self::join::JoinChange;
 use self::shard::{Position, Shard};
+use super::budget::Budget;
 use super::causal::conflicts_in;
 use super::causal_context::Dot;
 use super::entry::{Bucket, Entry, Stamp};
@@ -45,18 +45,18 @@ const SHARD_HASH_MASK: u64 = u64::MAX / SHARDS as u64;
 pub(super) const PREFETCH_GROUP: usize = 32;
 /// A smaller replica stays in the processor's cache.
 const PREFETCH_ENTRIES_MIN: usize = 1_024;
-/// The memory limit for tombstones. Above it, no new ones are kept.
-const TOMBSTONE_BYTES_MAX: usize = 16 << 20;
-
-/// The number of entries for each pair of deadline and hash, except those that never expire.
-type Deadlines = BTreeMap<(u64, u64), u32>;
+/// The tombstones that a namespace may keep even if others have used up the [`Budget`].
+const OWN_TOMBSTONE_BYTES: usize = 64 << 10;
 
 /// The entries of one replica.
 #[derive(Debug)]
 pub(crate) struct Storage {
     shards: Box<[RwLock<Shard>]>,
-    /// Locked after a shard, never before.
-    deadlines: Mutex<Deadlines>,
+    /// No entry expires before this time, and none in a shard before the shard's, which changes
+    /// under its lock. Sequentially consistent, so that recomputing the first misses no write.
+    due: AtomicU64,
+    shard_dues: [AtomicU64; SHARDS],
+    pub(super) budget: Arc<Budget>,
     /// Entries with this version or a lower one are deleted.
     cleared_version: AtomicU64,
     count: AtomicUsize,
@@ -90,7 +90,9 @@ impl Storage {
     pub(super) fn new(history: Option<History>) -> Self {
         Self {
             shards: (0..SHARDS).map(|_| RwLock::default()).collect(),
-            deadlines: Mutex::default(),
+            due: NEVER.into(),
+            shard_dues: [const { AtomicU64::new(NEVER) }; SHARDS],
+            budget: Arc::default(),
             cleared_version: AtomicU64::new(0),
             count: AtomicUsize::new(0),
             bytes: AtomicUsize::new(0),
@@ -213,7 +215,6 @@ impl Storage {
             }
             for entry in before {
                 fingerprint_delta ^= self.untrack(entry);
-                self.unschedule(entry);
             }
             shard.replace(hash, position, after, fingerprint_delta);
         }
@@ -262,7 +263,6 @@ impl Storage {
                 self.bytes.fetch_add(entry.size().wrapping_sub(stored.size()), Relaxed);
             }
             self.schedule(&entry);
-            self.unschedule(stored);
             let fingerprint_delta = entry.fingerprint() ^ stored.fingerprint();
             return Ok(Some(shard.swap(&position, entry, fingerprint_delta)));
         }
@@ -301,8 +301,11 @@ impl Storage {
         }
         self.history.iter().for_each(|history| history.record_clear(version));
         self.followers.cleared();
+        if self.clear_wholly(version) {
+            return;
+        }
         // Few entries survive, so rebuilding is cheaper than removing the others one by one.
-        let (deadlines, mut removed) = (mem::take(&mut *self.deadlines()), Vec::new());
+        let mut removed = Vec::new();
         for index in 0..SHARDS {
             let mut shard = self.write(index);
             let entries = mem::take(&mut *shard).into_entries();
@@ -322,7 +325,29 @@ impl Storage {
             removed.push(entries);
         }
         // Freeing a million values would stall the event loop.
-        drop_later((deadlines, removed));
+        drop_later(removed);
+    }
+
+    /// Deletes all entries without visiting them. Returns `false` if some may be newer than `version`.
+    fn clear_wholly(&self, version: u64) -> bool {
+        if (0..SHARDS).any(|index| self.read(index).highest_version > version) {
+            return false;
+        }
+        self.count.store(0, Relaxed);
+        self.bytes.store(0, Relaxed);
+        self.release_tombstones();
+        drop_later(Vec::from_iter((0..SHARDS).map(|index| mem::take(&mut *self.write(index)))));
+        true
+    }
+
+    /// Returns the sorted hashes whose values have changed since the last call. Returns `None` at the
+    /// first call, after a `clear`, and if they are too many to list.
+    pub(super) fn take_changed(&self) -> Option<Vec<u64>> {
+        let lists = Vec::from_iter((0..SHARDS).map(|index| self.write(index).take_changed()));
+        let mut hashes = lists.into_iter().collect::<Option<Vec<_>>>()?.concat();
+        hashes.sort_unstable();
+        hashes.dedup();
+        Some(hashes)
     }
 
     pub(super) fn keep_tombstones(&self, keeps: bool) {
@@ -330,22 +355,29 @@ impl Storage {
     }
 
     pub(super) fn can_keep_tombstones(&self) -> bool {
-        self.tombstone_bytes.load(Relaxed) < TOMBSTONE_BYTES_MAX / 2
+        self.are_tombstones_below(2)
     }
 
-    /// Returns the earliest time at which [`expire`](Self::expire) has work to do.
+    /// Returns the earliest time at which [`expire`](Self::expire) may have work to do.
     pub(super) fn next_deadline(&self) -> Option<u64> {
-        self.deadlines().first_key_value().map(|(&(deadline, _), _)| deadline)
+        Some(self.due.load(SeqCst)).filter(|&due| due != NEVER)
     }
 
     /// Turns expired values into tombstones and discards old tombstones, for at most `limit`
-    /// hashes. Passes the record of each discarded entry to `on_discard`. Returns whether more are
-    /// due.
+    /// hashes. Passes the record of each discarded entry to `on_discard`. Returns whether more may
+    /// be due.
     pub(super) fn expire(&self, now: u64, limit: usize, mut on_discard: impl FnMut(Dot)) -> bool {
-        let next = || {
-            let first = self.deadlines().first_key_value().map(|(&first, _)| first);
-            first.filter(|&(deadline, _)| deadline <= now).map(|(_, hash)| hash)
-        };
+        if self.due.load(SeqCst) > now {
+            return false;
+        }
+        let (mut found, mut allowance) = (Vec::new(), limit);
+        for (index, due) in self.shard_dues.iter().enumerate() {
+            if allowance > 0 && due.load(SeqCst) <= now {
+                let mut shard = self.write(index);
+                due.store(shard.take_due(now, &mut allowance, &mut found), SeqCst);
+            }
+        }
+        found.sort_unstable();
         let mut should_keep = |entry: &mut Entry| {
             if entry.deadline > now {
                 return true;
@@ -365,10 +397,13 @@ impl Storage {
             *entry = entry.to_tombstone(discard_at);
             true
         };
-        for hash in std::iter::from_fn(next).take(limit) {
+        for (_, hash) in found {
             self.edit(hash, |bucket| bucket.retain(&mut should_keep));
         }
-        next().is_some()
+        self.due.store(NEVER, SeqCst);
+        let due = self.shard_dues.iter().fold(NEVER, |least, due| least.min(due.load(SeqCst)));
+        self.due.fetch_min(due, SeqCst);
+        due <= now
     }
 
     /// Returns the fingerprint of a leaf.
@@ -419,15 +454,12 @@ impl Storage {
         self.shards[shard].write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn deadlines(&self) -> MutexGuard<'_, Deadlines> {
-        self.deadlines.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Adds an entry to the totals and the deadline index. Returns its part of the fingerprint.
+    /// Adds an entry to the totals and the due times. Returns its part of the fingerprint.
     fn track(&self, entry: &Entry) -> u64 {
         self.schedule(entry);
         if entry.is_tombstone {
             self.tombstone_bytes.fetch_add(entry.size(), Relaxed);
+            self.budget.tombstone_bytes.fetch_add(entry.size(), Relaxed);
             return 0;
         }
         self.count.fetch_add(1, Relaxed);
@@ -439,6 +471,7 @@ impl Storage {
     fn untrack(&self, entry: &Entry) -> u64 {
         if entry.is_tombstone {
             self.tombstone_bytes.fetch_sub(entry.size(), Relaxed);
+            self.budget.tombstone_bytes.fetch_sub(entry.size(), Relaxed);
             return 0;
         }
         self.count.fetch_sub(1, Relaxed);
@@ -446,22 +479,12 @@ impl Storage {
         entry.fingerprint()
     }
 
-    /// Adds an entry to the deadline index.
+    /// Lowers the due times to the deadline of an entry, whose shard must be locked.
     fn schedule(&self, entry: &Entry) {
-        if entry.deadline != NEVER {
-            *self.deadlines().entry((entry.deadline, entry.hash)).or_default() += 1;
-        }
-    }
-
-    /// Removes an entry from the deadline index.
-    fn unschedule(&self, entry: &Entry) {
-        if entry.deadline != NEVER
-            && let Occupied(mut count) = self.deadlines().entry((entry.deadline, entry.hash))
-        {
-            *count.get_mut() -= 1;
-            if *count.get() == 0 {
-                count.remove();
-            }
+        let due = &self.shard_dues[shard_of(entry.hash)];
+        if entry.deadline < due.load(SeqCst) {
+            due.store(entry.deadline, SeqCst);
+            self.due.fetch_min(entry.deadline, SeqCst);
         }
     }
 
@@ -470,20 +493,33 @@ impl Storage {
     }
 
     fn can_add_tombstone(&self) -> bool {
-        self.tombstone_bytes.load(Relaxed) < TOMBSTONE_BYTES_MAX
+        self.are_tombstones_below(1)
+    }
+
+    /// Returns whether tombstones take less than their limit, divided by `divisor`.
+    fn are_tombstones_below(&self, divisor: usize) -> bool {
+        self.tombstone_bytes.load(Relaxed) < OWN_TOMBSTONE_BYTES / divisor
+            || self.budget.tombstone_bytes.load(Relaxed)
+                < self.budget.tombstone_bytes_max() / divisor
+    }
+
+    fn release_tombstones(&self) {
+        self.budget.tombstone_bytes.fetch_sub(self.tombstone_bytes.swap(0, Relaxed), Relaxed);
     }
 }
 
 impl Drop for Storage {
     fn drop(&mut self) {
         // The event loop may hold the last reference.
-        let deadlines = mem::take(&mut *self.deadlines());
-        drop_later((mem::take(&mut self.shards), deadlines));
+        drop_later(mem::take(&mut self.shards));
+        self.release_tombstones();
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
     use weft_proto::id::{Boot, Origin, PeerId};
     use weft_proto::rng::mix;
@@ -522,7 +558,7 @@ mod tests {
                     storage.put(entry.clone()).unwrap();
                     model.insert((entry.hash, key), entry);
                 }
-                prop_assert!(!storage.expire(now, usize::MAX, drop));
+                while storage.expire(now, 1, drop) {}
                 if step % 100 != 1 {
                     continue;
                 }

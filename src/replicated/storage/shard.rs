@@ -7,6 +7,7 @@ use std::ops::Range;
 
 use super::{Bucket, LEAVES_PER_SHARD, SHARD_HASH_MASK, leaf_of};
 use crate::replicated::entry::{self, CACHE_LINE_BYTES, Entry};
+use crate::replicated::expiry::NEVER;
 
 /// A chunk is split when it reaches this many entries: 1.5 KiB to search and move at most.
 const CHUNK_ENTRIES_MAX: usize = 64;
@@ -15,6 +16,8 @@ const CHUNK_ENTRIES_MAX: usize = 64;
 const ESTIMATE_MARGIN: usize = 4;
 /// The length of a typical key, which a write compares with the stored one.
 const PREFETCHED_KEY_BYTES: usize = 32;
+/// The changed hashes that are listed per chunk: about a third of its entries, at 8 bytes each.
+const CHANGED_PER_CHUNK_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct Shard {
@@ -23,6 +26,12 @@ pub(super) struct Shard {
     firsts: Vec<u64>,
     /// Entries with one hash share a chunk.
     chunks: Vec<Vec<Entry>>,
+    /// For each chunk, a time before which none of its entries expires.
+    dues: Vec<u64>,
+    /// No entry has a higher version.
+    pub(super) highest_version: u64,
+    /// The hashes whose values have changed since the last snapshot, if they are all known.
+    changed: Option<Vec<u64>>,
     /// The fingerprint of each leaf, over all entries except tombstones.
     fingerprints: Option<Box<[u64; LEAVES_PER_SHARD]>>,
 }
@@ -121,9 +130,14 @@ impl Shard {
         self.update_fingerprint(hash, fingerprint_delta);
         if self.chunks.is_empty() {
             self.firsts.push(0);
+            self.dues.push(NEVER);
             self.chunks.push(Vec::new());
         }
+        if self.bucket(&position).iter().chain(&bucket).any(|entry| !entry.is_tombstone) {
+            self.note_change(hash);
+        }
         let Position { chunk: index, entries: old } = position;
+        bucket.iter().for_each(|entry| self.extend_bounds(index, entry));
         let entries = &mut self.chunks[index];
         if old.len() == bucket.len() {
             entries[old].swap_with_slice(&mut bucket);
@@ -143,14 +157,16 @@ impl Shard {
                 let mut upper = Vec::with_capacity(CHUNK_ENTRIES_MAX);
                 upper.extend(entries.drain(split..));
                 self.firsts.insert(index + 1, first);
+                self.dues.insert(index + 1, self.dues[index]);
                 self.chunks.insert(index + 1, upper);
             }
         } else if entries.is_empty() {
             self.chunks.remove(index);
+            self.dues.remove(index);
             // The previous chunk takes over the range, or the next one if there is none.
             self.firsts.remove(index.max(1).min(self.firsts.len() - 1));
-        } else if entries.len() * 8 <= entries.capacity() {
-            entries.shrink_to_fit();
+        } else if entries.len() * 4 <= entries.capacity() {
+            entries.shrink_to(entries.capacity() / 2);
         }
     }
 
@@ -162,7 +178,57 @@ impl Shard {
         fingerprint_delta: u64,
     ) -> Entry {
         self.update_fingerprint(entry.hash, fingerprint_delta);
+        self.note_change(entry.hash);
+        self.extend_bounds(position.chunk, &entry);
         std::mem::replace(&mut self.chunks[position.chunk][position.entries.start], entry)
+    }
+
+    /// Adds the deadlines and hashes of due entries to `found`, and returns when the next may be due.
+    /// Each takes one of `allowance`, and so does a chunk that turns out to have none.
+    pub(super) fn take_due(
+        &mut self,
+        now: u64,
+        allowance: &mut usize,
+        found: &mut Vec<(u64, u64)>,
+    ) -> u64 {
+        for (due, chunk) in self.dues.iter_mut().zip(&self.chunks).filter(|(due, _)| **due <= now) {
+            let Some(most_left) = allowance.checked_sub(1) else { return now };
+            *due = NEVER;
+            for entry in chunk {
+                if entry.deadline <= now && *allowance > 0 {
+                    found.push((entry.deadline, entry.hash));
+                    *allowance -= 1;
+                } else {
+                    *due = entry.deadline.min(*due);
+                }
+            }
+            *allowance = most_left.min(*allowance);
+        }
+        self.dues.iter().copied().min().unwrap_or(NEVER)
+    }
+
+    /// Returns the changed hashes if they are known, and starts a new list.
+    pub(super) const fn take_changed(&mut self) -> Option<Vec<u64>> {
+        self.changed.replace(Vec::new())
+    }
+
+    fn note_change(&mut self, hash: u64) {
+        let Some(changed) = &mut self.changed else { return };
+        changed.push(hash);
+        let len_max = (self.chunks.len() + 1) * CHANGED_PER_CHUNK_MAX;
+        if changed.len() >= len_max {
+            changed.sort_unstable();
+            changed.dedup();
+            // A list that stays nearly full would be sorted again and again.
+            self.changed.take_if(|changed| changed.len() > len_max * 3 / 4);
+        }
+    }
+
+    fn extend_bounds(&mut self, chunk: usize, entry: &Entry) {
+        self.highest_version = self.highest_version.max(entry.stamp.version);
+        if entry.deadline != NEVER {
+            self.dues[chunk] = self.dues[chunk].min(entry.deadline);
+        }
     }
 
     fn update_fingerprint(&mut self, hash: u64, delta: u64) {

@@ -7,6 +7,7 @@ use weft_proto::rng::mix;
 
 use super::replicated::{finish, replicated_mesh, write};
 use crate::bugs::Bug;
+use crate::sim::StartOptions;
 
 const KEYS: u64 = 24_000;
 const CHANGES: u64 = 150;
@@ -60,4 +61,29 @@ fn restart_fetches_about_what_it_missed() {
     let (is_equal, bytes) = restart(0.0, Some(Bug::SendsPlainContexts));
     assert!(is_equal && bytes > 2 * bytes_max, "an earlier release fetches leaves: {bytes} bytes");
     assert!(!restart(0.0, Some(Bug::TrustsTwigs)).0);
+}
+
+#[test]
+fn restart_fetches_expiring_values_only_if_its_clock_is_wrong() {
+    const TTL: Duration = Duration::from_secs(9_000);
+    let dir = tempfile::tempdir().unwrap();
+    let (path, keys) = (dir.path().join("carts"), 5_000);
+    let (mut sim, [a], [carts]) = replicated_mesh(["a"]);
+    for chunk in Vec::from_iter((0..keys).map(|key| (key.to_string(), value(key)))).chunks(500) {
+        finish(&mut sim, a, carts.set_many(chunk.to_vec()).ttl(TTL).into_future()).unwrap();
+    }
+    finish(&mut sim, a, carts.snapshot()).unwrap().write_to(&path).unwrap();
+    for error in [Duration::ZERO, TTL / 2, TTL * 2] {
+        let mut options = StartOptions::new(&format!("b{}", error.as_secs()));
+        options.calendar_wrong = (error, false);
+        let (before, peer) = (sim.bytes_of(sim.host(a)), sim.start_with(options));
+        let copy = sim.replicated_from(peer, "carts", 64 << 20, &path).unwrap();
+        sim.run_until("the replica opens", Duration::from_secs(60), |_| copy.state().is_whole);
+        let bytes = sim.bytes_of(sim.host(a)) - before;
+        assert_eq!(bytes < keys * VALUE_BYTES / 10, error.is_zero(), "{bytes} bytes");
+        let left = |key: u64| copy.meta(key.to_string()).unwrap().unwrap().ends_in.unwrap();
+        assert!((0..keys).all(|key| left(key) > TTL * 9 / 10));
+        sim.crash(peer);
+        sim.run_for(Duration::from_secs(30));
+    }
 }

@@ -2,6 +2,7 @@
 //! bugs are detected.
 
 mod ack_events;
+mod appended_snapshots;
 mod audit;
 mod backpressure;
 mod batches;
@@ -16,6 +17,7 @@ mod key_trace;
 mod key_trace_routes;
 mod leaving;
 mod lifecycle;
+mod patches;
 mod pruning;
 mod replicas;
 pub(super) mod replicated;
