@@ -1,4 +1,4 @@
-//! Fuzz targets for the request parser, glob patterns and the users file.
+//! Fuzz targets for the request parser, glob patterns, packed collections and the users file.
 //!
 //! Not part of the public API. [`weft::hostile`] describes the properties that every target has.
 
@@ -13,6 +13,7 @@ use crate::protocol::{
 pub const TARGETS: &[Target] = &[
     Target { name: "resp", make: || Box::new(requests) },
     Target { name: "resp-glob", make: || Box::new(glob) },
+    Target { name: "resp-packed", make: || Box::new(crate::keyspace::fuzz_packed) },
     Target { name: "resp-users", make: || Box::new(users_file) },
 ];
 

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft::text::{excerpt, trim};
+use weft_proto::limits::LOG_BYTES_DEFAULT;
 use weft_resp::{Config, DATABASES, Events, Eviction, Listen, Users};
 
 use super::duration::parse_millis;
@@ -184,6 +185,13 @@ impl RespConfig {
     /// Returns the addresses to listen on.
     pub(crate) fn addrs(&self) -> impl Iterator<Item = Listen> {
         self.listen.value.iter().map(|text| text.parse().expect("invariant: validated on load"))
+    }
+
+    /// Returns the size of the repair log that keeps the process within 1.3 times the memory limit
+    /// plus 40 MiB, if the server is enabled.
+    pub(super) fn log_bytes(&self, replicated_limit: u64) -> Option<usize> {
+        let share = saturate(self.max_memory.value.unwrap_or(replicated_limit) / 10);
+        (!self.listen.value.is_empty()).then(|| share.clamp(4 << 20, LOG_BYTES_DEFAULT))
     }
 
     fn is_strong(&self, index: usize) -> bool {

@@ -397,6 +397,9 @@ impl AgentConfig {
             .horizon_policy(self.horizon.value)
             .failure_detector(self.failure_detector.value)
             .health_rules(self.health_rules());
+        if let Some(bytes) = self.resp.log_bytes(self.replicated_limit.value) {
+            builder = builder.log_bytes(bytes);
+        }
         if let Some(interval) = self.probe_interval.value {
             builder = builder.probe_interval(interval);
         }

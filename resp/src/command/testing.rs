@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Context, Effects, Error, execute, find};
 use crate::acl::Permissions;
 use crate::config::Config;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Packing};
 use crate::protocol::{Parser, Protocol, Reply};
 
 /// The Unix time at which every session starts.
@@ -33,6 +33,7 @@ impl Session {
             rng: fastrand::Rng::with_seed(1),
             elapsed_ms: 0,
         };
+        session.keys.packing = Packing::Always;
         session.advance_ms(0);
         session
     }

@@ -6,7 +6,8 @@
 //!   cannot evict the data of the others. An agent that is alone keeps the limit that it last shared
 //!   for an hour, and does not shrink data that it has restored or copied for a day.
 //!
-//! Agents of release `fc357ba` announce no settings, and are left out.
+//! Agents of release `fc357ba` announce no settings, and are left out. While one is present or
+//! missing, no collection is packed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use weft::{Finding, Severity};
 use super::{Engine, admin};
 use crate::bugs::Bug;
 use crate::config::{Config, DATABASES, DatabaseSet, Eviction};
+use crate::keyspace::Packing;
 use crate::leader::{MAJORITY_WAIT, MINORITY_WAIT, Message};
 
 #[derive(Debug, Default)]
@@ -27,6 +29,8 @@ pub(super) struct Agreement {
     others: BTreeMap<String, Announced>,
     /// The agents whose databases are not all this agent's, with those that differ.
     foreign: BTreeMap<MemberId, DatabaseSet>,
+    /// The agents of release `fc357ba`, including missing ones, by name.
+    released: BTreeMap<String, MemberId>,
     pub(super) findings: Vec<Finding>,
     /// The least memory limit while no other agent confirms a lower one, and until when.
     floor: Option<(usize, Duration)>,
@@ -76,8 +80,45 @@ impl Engine {
         self.compare_settings();
     }
 
+    /// Notes the release of an agent that has sent its status. Later ones send their clock first.
+    pub(super) fn note_release(&mut self, member: MemberId) {
+        let Some(name) = self.election.name_of(member) else { return };
+        if self.requests.clocks.contains_key(&member) {
+            self.agreement.released.remove(name);
+        } else {
+            self.agreement.released.insert(name.to_owned(), member);
+        }
+    }
+
+    pub(super) fn choose_packing(&mut self, spans_regions: bool) {
+        // Another region has its own leader, and may run any release.
+        self.keyspace.packing = if spans_regions || !self.agreement.released.is_empty() {
+            Packing::Never
+        } else if self.election.uncertainty().is_zero() && self.progress.recovering_since.is_none()
+        {
+            Packing::Always
+        } else {
+            Packing::New
+        };
+    }
+
+    /// Reports an agent that cannot read all keys.
+    pub(super) fn format_finding(&self) -> Option<Finding> {
+        let name = self.agreement.released.keys().next().filter(|_| self.keyspace.has_packed())?;
+        let message =
+            format!("{name} runs an earlier release, which does not see packed Redis collections");
+        let remedy = format!("wait until an upgraded leader has unpacked them, or upgrade {name}");
+        Some(
+            Finding::new("settings_mismatch", Severity::Warning, message, remedy)
+                .about(name.clone()),
+        )
+    }
+
     /// Forgets the settings of agents that are neither present nor missing.
     pub(super) fn prune_settings(&mut self) {
+        self.agreement.released.retain(|name, member| {
+            self.election.name_of(*member).is_some() || self.election.is_missing(name)
+        });
         let count = self.agreement.others.len();
         self.agreement.others.retain(|name, other| {
             self.election.name_of(other.member).is_some() || self.election.is_missing(name)

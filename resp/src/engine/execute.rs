@@ -89,7 +89,9 @@ impl Served {
 impl Engine {
     /// Lets an agent express the deadlines of its requests on this agent's clock.
     pub(super) fn send_clock(&mut self, to: MemberId) {
-        self.send(to, &Message::Clock { now: self.now }, After::Nothing);
+        if !Bug::PosesAsReleased.is(self.election.bug) {
+            self.send(to, &Message::Clock { now: self.now }, After::Nothing);
+        }
     }
 
     pub(super) fn on_request(

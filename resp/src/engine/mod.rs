@@ -253,7 +253,13 @@ impl Engine {
             evicted: counters.evicted,
             tracked_keys: self.tracked.len(),
             is_stale: self.progress.is_stale,
-            findings: self.agreement.findings.clone(),
+            findings: self
+                .agreement
+                .findings
+                .iter()
+                .cloned()
+                .chain(self.format_finding())
+                .collect(),
             ..self.counters.clone()
         }
     }

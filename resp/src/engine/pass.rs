@@ -125,6 +125,7 @@ impl Engine {
         update.events.into_iter().for_each(|event| self.handle_event(event));
         self.election.set_unreachable(&update.unreachable, now);
         self.step_election();
+        self.choose_packing(update.spans_regions);
         if now >= self.progress.next_tick {
             self.tick();
         }
@@ -137,6 +138,9 @@ impl Engine {
 
     pub(crate) fn end_pass(&mut self) {
         self.run_waiting();
+        if !self.extension.is_writing() && self.can_execute() {
+            self.keyspace.continue_work();
+        }
         if !self.extension.is_writing() && self.keyspace.journal_bytes() > 0 {
             self.progress.submitted += 1;
             self.extension.write(take(self.keyspace.journal()));
@@ -425,7 +429,10 @@ impl Engine {
                     Message::Sync { number } => self.syncs.on_sync(from, number),
                     Message::Synced { number } => self.syncs.on_synced(from, number),
                     Message::Modes { strong } => self.on_modes(from, Some(strong)),
-                    Message::Status { .. } => self.on_modes(from, None),
+                    Message::Status { .. } => {
+                        self.note_release(from);
+                        self.on_modes(from, None);
+                    }
                     _ => {}
                 }
             }

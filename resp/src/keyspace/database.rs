@@ -1,27 +1,34 @@
 //! The index of one database: its keys, and the elements of its collections.
 //!
 //! A header and its elements are separate entries, which can arrive in any order. Elements are
-//! therefore kept by collection ID, whether or not a header refers to them yet.
+//! therefore kept by collection ID, whether or not a header refers to them yet. A collection that is
+//! wholly packed in its header has such a body only while a command changes it.
 
 use std::collections::BTreeSet;
 
 use indexmap::IndexMap;
+use rapidhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use super::collection::AnyCollection;
+use super::contents::Contents;
 use super::layout::Kind;
 use super::record::{NEVER, Record};
-use super::table::Table;
+use super::table::{Table, leads_to};
 
 #[derive(Debug)]
 pub(super) struct Database {
     /// Change it only through [`insert`](Self::insert) and [`remove`](Self::remove), or in ways
     /// that keep a record's content.
     pub(super) table: Table,
-    pub(super) bodies: IndexMap<u64, Body>,
+    pub(super) bodies: IndexMap<u64, Body, RandomState>,
     /// The [`orphaned_at`](Body::orphaned_at) and the ID of each body that has one.
     pub(super) orphans: BTreeSet<(u64, u64)>,
-    /// The memory that the entries take in a replica.
+    /// The IDs of large collections whose keys are gone, and whose elements are being deleted.
+    pub(super) doomed: BTreeSet<u64>,
+    /// The number of headers with a base.
+    pub(super) packed: usize,
+    /// The [memory](super::memory) that the keys take.
     pub(super) stored_bytes: usize,
     /// The number of keys that have a deadline.
     pub(super) expiring: usize,
@@ -39,7 +46,7 @@ struct KeyCounts {
 /// The elements of a collection.
 #[derive(Debug)]
 pub(super) struct Body {
-    pub(super) collection: AnyCollection,
+    pub(super) contents: Contents,
     /// The keys whose headers refer to it. There are several while a rename has partly arrived, or
     /// if two leaders have renamed it.
     pub(super) owners: SmallVec<[Box<[u8]>; 1]>,
@@ -55,7 +62,7 @@ pub(super) struct Body {
 
 impl Body {
     pub(super) fn is_empty(&self) -> bool {
-        self.collection.elements().len() == 0
+        self.contents.len() == 0
     }
 
     /// Returns whether it lacks either a header or elements, so that no command sees it.
@@ -69,11 +76,20 @@ impl Database {
         let (table, hollow) = (Table::new(secret), KeyCounts::default());
         Self {
             table,
-            bodies: IndexMap::new(),
+            bodies: IndexMap::default(),
             orphans: BTreeSet::new(),
+            doomed: BTreeSet::new(),
+            packed: 0,
             stored_bytes: 0,
             expiring: 0,
             hollow,
+        }
+    }
+
+    /// Drops the database, on another thread if that takes long.
+    pub(super) fn discard(self) {
+        if self.stored_bytes > 1 << 20 {
+            weft_cache::sync::drop_later(self);
         }
     }
 
@@ -86,9 +102,9 @@ impl Database {
     /// Returns whether commands see `record`: it has not expired and is not an empty collection.
     pub(super) fn is_live(&self, record: &Record, now: u64) -> bool {
         now < record.deadline
-            && record.collection().is_none_or(|(kind, id)| {
-                let body = self.bodies.get(&id);
-                body.is_some_and(|body| body.collection.kind() == kind && !body.is_empty())
+            && record.collection().is_none_or(|(kind, id)| match self.bodies.get(&id) {
+                Some(body) => body.contents.collection.kind() == kind && !body.is_empty(),
+                None => !record.base().is_empty(),
             })
     }
 
@@ -101,18 +117,24 @@ impl Database {
         record.mark_accessed(now);
         self.stored_bytes += record.stored_bytes();
         self.expiring += usize::from(record.deadline != NEVER);
-        let collection = record.collection();
-        if let Some((kind, id)) = collection
+        let Some((kind, id)) = record.collection() else {
+            return self.table.insert(record).inspect(|old| self.release(old));
+        };
+        self.packed += usize::from(!record.base().is_empty());
+        if self.table.header_of((kind, id)).is_some_and(Record::is_inherited) {
+            record.mark_inherited();
+        }
+        let is_whole = !record.base().is_empty() && leads_to(id, record.key());
+        if (!is_whole || self.bodies.contains_key(&id))
             && let Some(body) = self.body(kind, id)
         {
             body.owners.push(record.key().into());
+            body.is_inherited |= record.is_inherited();
             let orphaned_at = body.orphaned_at.take();
             self.unmark_orphan(id, orphaned_at);
         }
         let old = self.table.insert(record).inspect(|old| self.release(old));
-        if let Some((_, id)) = collection {
-            self.settle(id);
-        }
+        self.settle_owners(id);
         old
     }
 
@@ -125,10 +147,22 @@ impl Database {
         self.stored_bytes -= record.stored_bytes();
         self.expiring -= usize::from(record.deadline != NEVER);
         let Some((_, id)) = record.collection() else { return };
+        self.packed -= usize::from(!record.base().is_empty());
         if let Some(Body { owners, .. }) = self.bodies.get_mut(&id)
             && let Some(index) = owners.iter().position(|owner| **owner == *record.key())
         {
             owners.remove(index);
+        }
+        self.settle_owners(id);
+    }
+
+    /// Gives a body the base of its first owner, on which all agents agree, and settles it.
+    fn settle_owners(&mut self, id: u64) {
+        let Some(Body { owners, contents, .. }) = self.bodies.get_mut(&id) else { return };
+        if let Some(header) = owners.iter().min().and_then(|owner| self.table.get(owner))
+            && header.metadata().kind == contents.collection.kind()
+        {
+            contents.set_base(header.base());
         }
         self.settle(id);
     }
@@ -137,13 +171,15 @@ impl Database {
     /// changing its elements.
     pub(super) fn body(&mut self, kind: Kind, id: u64) -> Option<&mut Body> {
         if !self.bodies.contains_key(&id) {
-            let (collection, owners) = (AnyCollection::new(kind)?, SmallVec::new());
+            let mut contents = Contents::new(AnyCollection::new(kind)?);
+            let header = self.table.header_of((kind, id));
+            contents.set_base(header.map_or(&[], Record::base));
             let (counted_bytes, counted_hollow) = (0, KeyCounts::default());
             let body = Body {
-                collection,
-                owners,
+                contents,
+                owners: header.iter().map(|header| header.key().into()).collect(),
                 orphaned_at: None,
-                is_inherited: false,
+                is_inherited: header.is_some_and(Record::is_inherited),
                 counted_bytes,
                 counted_hollow,
             };
@@ -152,18 +188,29 @@ impl Database {
         self.bodies.get_mut(&id)
     }
 
-    /// Sets the elements of a collection that has none.
-    pub(super) fn put_body(&mut self, id: u64, collection: AnyCollection) {
-        if let Some(body) = self.body(collection.kind(), id) {
-            body.collection = collection;
+    /// Sets the contents of a collection that has no entries.
+    pub(super) fn put_body(&mut self, id: u64, contents: Contents) {
+        if let Some(body) = self.body(contents.collection.kind(), id) {
+            body.contents = contents;
         }
         self.settle(id);
     }
 
-    /// Accounts for a body's current size, and drops it if it has neither elements nor an owner.
+    /// Accounts for a body's current size. Drops it if it has no entries, and either no owner or
+    /// one that holds all of it.
     pub(super) fn settle(&mut self, id: u64) {
         let Some(body) = self.bodies.get_mut(&id) else { return };
-        let bytes = body.collection.elements().log().stored_bytes();
+        let is_needless = !body.contents.has_entries()
+            && match &body.owners[..] {
+                [] => true,
+                [owner] => !body.contents.base().is_empty() && leads_to(id, owner),
+                _ => false,
+            };
+        if is_needless {
+            return drop(self.take_body(id));
+        }
+        let bytes =
+            body.contents.memory_bytes() + body.owners.iter().map(|it| it.len()).sum::<usize>();
         self.stored_bytes = self.stored_bytes + bytes - body.counted_bytes;
         body.counted_bytes = bytes;
         let (is_empty, mut hollow) = (body.is_empty(), KeyCounts::default());
@@ -176,10 +223,7 @@ impl Database {
         let old = std::mem::replace(&mut body.counted_hollow, hollow);
         self.hollow.keys = self.hollow.keys + hollow.keys - old.keys;
         self.hollow.expiring = self.hollow.expiring + hollow.expiring - old.expiring;
-        if body.owners.is_empty() && is_empty && !body.collection.elements().log().has_edits() {
-            let orphaned_at = self.bodies.swap_remove(&id).and_then(|body| body.orphaned_at);
-            self.unmark_orphan(id, orphaned_at);
-        } else if !body.is_unused() {
+        if !body.is_unused() {
             let orphaned_at = body.orphaned_at.take();
             self.unmark_orphan(id, orphaned_at);
         }
@@ -187,7 +231,8 @@ impl Database {
 
     /// Returns whether `old`, which has just been removed, was a header without elements.
     pub(super) fn was_hollow(&self, old: &Record) -> bool {
-        old.collection().is_some_and(|(_, id)| self.bodies.get(&id).is_none_or(Body::is_empty))
+        let is_empty = |id: u64| self.bodies.get(&id).map_or(old.base().is_empty(), Body::is_empty);
+        old.collection().is_some_and(|(_, id)| is_empty(id))
     }
 
     /// Makes a body count as garbage from the time `at`, unless it is in use or has a time already.
@@ -206,11 +251,21 @@ impl Database {
     }
 
     /// Removes a body that has no owner.
-    pub(super) fn take_orphan(&mut self, id: u64) -> Option<AnyCollection> {
+    pub(super) fn take_orphan(&mut self, id: u64) -> Option<Contents> {
         self.bodies.get(&id).filter(|body| body.owners.is_empty())?;
+        self.take_body(id)
+    }
+
+    /// Removes a body. Its header, if any, must hold the collection or be replaced next.
+    pub(super) fn take_body(&mut self, id: u64) -> Option<Contents> {
         let body = self.bodies.swap_remove(&id)?;
+        if self.bodies.len() + 16 < self.bodies.capacity() / 4 {
+            self.bodies.shrink_to_fit();
+        }
         self.stored_bytes -= body.counted_bytes;
+        self.hollow.keys -= body.counted_hollow.keys;
+        self.hollow.expiring -= body.counted_hollow.expiring;
         self.unmark_orphan(id, body.orphaned_at);
-        Some(body.collection)
+        Some(body.contents)
     }
 }

@@ -10,7 +10,7 @@ use super::undo::Step;
 
 impl Keyspace {
     /// Returns whether a lone starter has restored this collection, perhaps from an old snapshot.
-    fn is_restored(&self, db: usize, id: u64) -> bool {
+    pub(super) fn is_restored(&self, db: usize, id: u64) -> bool {
         !self.retention.inherited.is_zero()
             && self.databases[db].bodies.get(&id).is_some_and(|body| body.is_inherited)
     }
@@ -24,7 +24,7 @@ impl Keyspace {
     pub(super) fn own_collection(&self, db: usize, key: &[u8]) -> Option<(Kind, u64)> {
         let database = &self.databases[db];
         let header = database.table.get(key).filter(|header| self.now < header.deadline)?;
-        let is_own = |id: u64| database.bodies.get(&id).is_some_and(|body| body.owners.len() == 1);
+        let is_own = |id: u64| database.bodies.get(&id).is_none_or(|body| body.owners.len() == 1);
         header.collection().filter(|&(_, id)| is_own(id))
     }
 
@@ -34,14 +34,19 @@ impl Keyspace {
         if self.retention.inherited.is_zero() {
             return false;
         }
-        let restored = self.own_collection(db, key).filter(|&(_, id)| self.is_restored(db, id));
+        let is_inherited = self.databases[db].table.get(key).is_some_and(Record::is_inherited);
+        let restored = self.own_collection(db, key);
+        let restored = restored.filter(|&(_, id)| is_inherited || self.is_restored(db, id));
         let Some((_, id)) = restored else { return false };
         let Some(old) = self.databases[db].remove(key) else { return false };
-        let header = Record::owned(key, old.value(), old.metadata(), old.deadline);
+        let header = Record::owned(key, &id.to_be_bytes(), old.metadata(), old.deadline);
+        if !old.base().is_empty() {
+            self.journal.write(db, &header, true, self.now);
+        }
         if !self.databases[db].was_hollow(&old) {
             self.touched.key(db, key);
         }
-        self.delete_orphan(db, id);
+        self.delete_orphan_now(db, id);
         self.undo.record(db, || Step::RemovedKey(old));
         let database = &mut self.databases[db];
         database.insert(header, self.now);

@@ -41,7 +41,7 @@ impl Keyspace {
             database.insert(Record::owned(key, content, metadata, deadline), self.now);
             return Ok(());
         };
-        let elements = body.collection.elements_mut();
+        let elements = body.contents.collection.elements_mut();
         while !content.is_empty() {
             let name = take_field(&mut content).filter(|name| name.len() <= MEMBER_BYTES_MAX);
             let (name, value) = name.zip(take_field(&mut content)).ok_or(Malformed)?;
@@ -67,11 +67,11 @@ impl Keyspace {
         };
         let mut image = vec![VERSION, kind as u8];
         image.extend(expires_at.unwrap_or(0).to_be_bytes());
-        let Some((_, id)) = record.collection() else {
+        let Some(collection) = self.collection_of(record) else {
             image.extend_from_slice(record.value());
             return Some((image, expiry));
         };
-        self.database().bodies[&id].collection.elements().for_each_element(&mut |name, value| {
+        collection.elements().for_each_element(&mut |name, value| {
             for field in [name, value] {
                 let len = u32::try_from(field.len()).expect("invariant: commands limit elements");
                 image.extend(len.to_be_bytes());

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use weft::extension::{ELEMENT_PREFIX, SetOptions, TTL_MAX, WriteBatch};
 
-use super::collection::AnyCollection;
-use super::layout::{Kind, Metadata, element_key};
+use super::contents::Contents;
+use super::layout::{Element, Kind, Metadata, element_key};
 use super::record::{NEVER, Record};
 
 const CHECKED: &str = "invariant: commands limit the sizes of keys, members and values";
@@ -58,25 +58,51 @@ impl Journal {
         db: usize,
         (kind, id): (Kind, u64),
         name: &[u8],
-        value: Option<&[u8]>,
+        element: Element<'_>,
     ) {
-        let key = element_key(id, name);
-        let Some(value) = value else { return self.batch.delete(db, &key).expect(CHECKED) };
-        let written = Metadata::element(kind).with_tags(|tags| {
-            self.batch.set(db, &key, value, SetOptions { tags, ..SetOptions::default() })
+        let (key, metadata) = (element_key(id, name), Metadata::element(kind));
+        match element {
+            Element::Value(value) => self.set_element(db, (&key, value), metadata, false),
+            Element::Removal => {
+                self.set_element(db, (&key, &[]), Metadata { is_packed: true, ..metadata }, false)
+            }
+            Element::Absent => self.batch.delete(db, &key).expect(CHECKED),
+        }
+    }
+
+    /// Gives an element of a header's base its own entry, which loses against any edit of it.
+    pub(super) fn unpack(
+        &mut self,
+        db: usize,
+        ((kind, id), header): ((Kind, u64), &[u8]),
+        name: &[u8],
+        value: &[u8],
+    ) {
+        self.set_element(db, (&element_key(id, name), value), Metadata::element(kind), true);
+        self.batch.derive_from(header);
+    }
+
+    fn set_element(
+        &mut self,
+        db: usize,
+        (key, value): (&[u8], &[u8]),
+        metadata: Metadata,
+        keeps_version: bool,
+    ) {
+        let written = metadata.with_tags(|tags| {
+            self.batch.set(db, key, value, SetOptions { ttl: None, tags, keeps_version })
         });
         written.expect(CHECKED);
     }
 
-    pub(super) fn write_elements(&mut self, db: usize, id: u64, collection: &AnyCollection) {
-        let target = (collection.kind(), id);
-        let mut write = |name: &[u8], value: &[u8]| self.edit(db, target, name, Some(value));
-        collection.elements().for_each_element(&mut write);
+    pub(super) fn write_elements(&mut self, db: usize, id: u64, contents: &Contents) {
+        let target = (contents.collection.kind(), id);
+        contents.for_each_entry(|name, element| self.edit(db, target, name, element));
     }
 
-    pub(super) fn delete_elements(&mut self, db: usize, id: u64, collection: &AnyCollection) {
-        let mut delete = |name: &[u8], _: &[u8]| self.edit(db, (collection.kind(), id), name, None);
-        collection.elements().for_each_element(&mut delete);
+    pub(super) fn delete_elements(&mut self, db: usize, id: u64, contents: &Contents) {
+        let target = (contents.collection.kind(), id);
+        contents.for_each_entry(|name, _| self.edit(db, target, name, Element::Absent));
     }
 
     /// Returns `false` if the channel and the message are too long.

@@ -1,16 +1,20 @@
-//! How Redis keys are stored as the entries of a replicated namespace. This is format version 1.
+//! How Redis keys are stored as the entries of a replicated namespace.
 //!
 //! | Entry | Key | Value | Tags |
 //! | --- | --- | --- | --- |
 //! | String | The Redis key | The string | The metadata tag, only if it expires |
 //! | Header of a collection | The Redis key | The collection ID | Hidden, metadata |
 //! | Element | [`ELEMENT_PREFIX`], the collection ID, the name | The value | Hidden, metadata |
+//! | Header with a base | The Redis key | The ID, then [packed](super::packed) elements | Hidden, metadata |
+//! | Removal from the base | As for an element | Empty | Hidden, metadata |
 //!
-//! The metadata tag is [`TAG_PREFIX`], a role byte, and for a key that expires its deadline in Unix
-//! milliseconds. The role is the [`Kind`], plus [`ELEMENT`] for an element. Integers are big-endian.
+//! The metadata tag is [`TAG_PREFIX`], the format version, a role byte, and for a key that expires
+//! its deadline in Unix milliseconds. The version is 2 in the last two rows, and otherwise 1. The
+//! role is the [`Kind`], plus [`ELEMENT`] for an element or a removal. Integers are big-endian.
 //!
-//! A collection ID is a random `u64`. Elements do not name their key, so a rename need move only
-//! the header, and a recreated key never inherits the elements of its predecessor.
+//! A collection ID is a `u64`, unique with high probability. Elements do not name their key, so a
+//! rename need move only the header, and a recreated key never inherits the elements of its
+//! predecessor.
 
 use smallvec::SmallVec;
 use weft::extension::{ELEMENT_PREFIX, ENTRY_BYTES_MAX, Entry, HIDDEN_TAG};
@@ -22,8 +26,7 @@ pub(crate) const MEMBER_BYTES_MAX: usize = KEY_BYTES_MAX - ELEMENT_PREFIX.len() 
 /// The longest string, list item or value of a field. It fits in an entry with any key.
 pub(crate) const VALUE_BYTES_MAX: usize = ENTRY_BYTES_MAX - KEY_BYTES_MAX;
 
-/// The last byte is the format version.
-const TAG_PREFIX: &[u8] = b"\0r\x01";
+const TAG_PREFIX: &[u8] = b"\0r";
 const ELEMENT: u8 = 0x80;
 
 /// The type of a key. The discriminants are stored.
@@ -55,11 +58,22 @@ impl Kind {
     }
 }
 
+/// The state of the entry for one name in a collection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Element<'a> {
+    Value(&'a [u8]),
+    /// Hides the element in the base.
+    Removal,
+    Absent,
+}
+
 /// The content of a metadata tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Metadata {
     pub(super) kind: Kind,
     pub(super) is_element: bool,
+    /// Whether the entry has version 2: it is a header with a base, or a removal.
+    pub(super) is_packed: bool,
     pub(super) expires_at: Option<i64>,
 }
 
@@ -68,25 +82,32 @@ impl Metadata {
     pub(super) const PLAIN: Self = Self::key(Kind::String, None);
 
     pub(super) const fn key(kind: Kind, expires_at: Option<i64>) -> Self {
-        Self { kind, is_element: false, expires_at }
+        Self { kind, is_element: false, is_packed: false, expires_at }
     }
 
     pub(super) const fn element(kind: Kind) -> Self {
-        Self { kind, is_element: true, expires_at: None }
+        Self { kind, is_element: true, is_packed: false, expires_at: None }
     }
 
     /// Returns `None` for a hidden entry of another format, which must not appear as a string.
+    #[inline]
     pub(super) fn of(entry: &Entry) -> Option<Self> {
         let mut is_hidden = false;
         for tag in entry.tags() {
-            if let Some([role, deadline @ ..]) = tag.strip_prefix(TAG_PREFIX) {
+            if let Some([version @ (1 | 2), role, deadline @ ..]) = tag.strip_prefix(TAG_PREFIX) {
                 let expires_at = deadline.first_chunk().copied().map(i64::from_be_bytes);
                 let kind = Kind::from_byte(role & !ELEMENT)?;
-                return Some(Self { kind, is_element: role & ELEMENT != 0, expires_at });
+                let (is_element, is_packed) = (role & ELEMENT != 0, *version == 2);
+                return Some(Self { kind, is_element, is_packed, expires_at });
             }
             is_hidden |= tag == HIDDEN_TAG;
         }
         (!is_hidden).then_some(Self::PLAIN)
+    }
+
+    /// Returns the size of the tags in an entry, where each follows its length.
+    pub(super) fn tags_len(self) -> usize {
+        self.with_tags(|tags| tags.iter().map(|tag| size_of::<u16>() + tag.len()).sum())
     }
 
     /// Calls `write` with the tags of an entry that has this metadata.
@@ -95,10 +116,15 @@ impl Metadata {
             return write(&[]);
         }
         let mut tag = SmallVec::<[u8; 16]>::from_slice(TAG_PREFIX);
+        tag.push(1 + u8::from(self.is_packed));
         tag.push(self.kind as u8 | if self.is_element { ELEMENT } else { 0 });
         tag.extend(self.expires_at.into_iter().flat_map(i64::to_be_bytes));
         if self.kind == Kind::String { write(&[&tag]) } else { write(&[HIDDEN_TAG, &tag]) }
     }
+}
+
+pub(super) fn header_value(id: u64, base: &[u8]) -> Vec<u8> {
+    [&id.to_be_bytes(), base].concat()
 }
 
 /// Returns the key of an element's entry.

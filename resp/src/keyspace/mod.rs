@@ -6,12 +6,15 @@
 //! state and the reads.
 
 mod collection;
+mod commit;
+mod contents;
 mod database;
 mod hollow;
 #[cfg(feature = "strong")]
 mod image;
 mod journal;
 mod layout;
+mod memory;
 mod reclaim;
 mod record;
 mod replay;
@@ -26,10 +29,12 @@ mod write;
 use std::cell::Cell;
 use std::time::Duration;
 
+use elsa::FrozenBTreeMap;
 use smallvec::SmallVec;
 use weft::extension::WriteBatch;
 
 pub(crate) use self::collection::*;
+pub(crate) use self::commit::Packing;
 use self::database::Database;
 use self::journal::Journal;
 pub(crate) use self::journal::{CHANNEL_DATABASE, SHARD_CHANNEL_DATABASE, Touched};
@@ -82,6 +87,13 @@ pub(crate) struct Keyspace {
     undo: UndoLog,
     /// The database, ID and key of each collection that the current command may have changed.
     open: Vec<OpenCollection>,
+    /// Copies of the packed collections that the current command has read, by database and ID.
+    unpacked: FrozenBTreeMap<(usize, u64), Box<AnyCollection>>,
+    pub(crate) packing: Packing,
+    /// The shard whose collections are unpacked next, if none may be packed.
+    next_unpacked: usize,
+    /// When the index was built.
+    loaded_at: u64,
     /// The number of sweeps so far, which selects the part that the next one visits.
     sweeps: usize,
     /// The memory limit and the eviction policy on which the agents agree, once they have compared.
@@ -108,6 +120,8 @@ struct OpenCollection {
     key: Box<[u8]>,
     /// Whether its header has not been journalled yet.
     is_new: bool,
+    /// Whether any of its elements was stored outside its header.
+    had_entries: bool,
 }
 
 impl Keyspace {
@@ -123,6 +137,10 @@ impl Keyspace {
             touched: Touched::default(),
             undo: UndoLog::default(),
             open: Vec::new(),
+            unpacked: FrozenBTreeMap::new(),
+            packing: Packing::default(),
+            next_unpacked: 0,
+            loaded_at: 0,
             sweeps: 0,
             agreed_limit: None,
             retention: Retention::default(),
@@ -175,7 +193,7 @@ impl Keyspace {
         self.databases[db].counts()
     }
 
-    /// Returns the memory that the entries of all databases take in a replica.
+    /// Returns the memory that the keys of all databases take.
     pub(crate) fn used_bytes(&self) -> usize {
         self.databases.iter().map(|database| database.stored_bytes).sum()
     }
@@ -192,8 +210,7 @@ impl Keyspace {
     }
 
     pub(crate) fn get<C: Collection>(&self, key: &[u8]) -> Result<Option<&C>, WrongType> {
-        let body = self.collection_id::<C>(key)?.and_then(|id| self.database().bodies.get(&id));
-        Ok(body.and_then(|body| C::downcast(&body.collection)))
+        Ok(self.header::<C>(key)?.and_then(|header| C::downcast(self.collection_of(header)?)))
     }
 
     /// Returns when a key expires, in Unix milliseconds, or `None` if it is missing or persistent.
@@ -297,11 +314,28 @@ impl Keyspace {
     }
 
     fn collection_id<C: Collection>(&self, key: &[u8]) -> Result<Option<u64>, WrongType> {
-        match self.access(key).map(Record::collection) {
-            None => Ok(None),
-            Some(Some((kind, id))) if kind == C::KIND => Ok(Some(id)),
-            Some(_) => Err(WrongType),
+        Ok(self.header::<C>(key)?.and_then(Record::collection).map(|(_, id)| id))
+    }
+
+    fn header<C: Collection>(&self, key: &[u8]) -> Result<Option<&Record>, WrongType> {
+        match self.access(key) {
+            Some(record) if record.metadata().kind != C::KIND => Err(WrongType),
+            header => Ok(header),
         }
+    }
+
+    fn collection_of(&self, header: &Record) -> Option<&AnyCollection> {
+        let (kind, id) = header.collection()?;
+        let in_body = self.database().bodies.get(&id).map(|body| &body.contents.collection);
+        in_body.or_else(|| self.unpacked.get(&(self.selected, id))).or_else(|| {
+            let mut collection = AnyCollection::new(kind)?;
+            collection.elements_mut().load(header.base());
+            Some(self.unpacked.insert((self.selected, id), Box::new(collection)))
+        })
+    }
+
+    fn forget_unpacked(&mut self) {
+        while self.unpacked.as_mut().pop_last().is_some() {}
     }
 
     /// Converts a time in Unix milliseconds to a deadline on the monotonic clock.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::record::NEVER;
 use super::table::SHARDS;
+use super::undo::Step;
 use super::{Keyspace, millis};
 use crate::config::{DATABASES, Events, Eviction};
 
@@ -18,6 +19,8 @@ const HOLLOW_GRACE_MS: u64 = 5_000;
 const GARBAGE_PER_SWEEP: usize = 8_192;
 /// The number of collections per database that one sweep visits.
 const BODIES_PER_SWEEP: usize = 256;
+/// The number of elements of a deleted collection that one batch removes, in about a millisecond.
+const ELEMENTS_PER_STEP: usize = 1_024;
 
 /// How long what has expired here stays in the replica, because another agent may have extended it.
 /// Deleting it would destroy it on that agent too.
@@ -35,6 +38,9 @@ impl Keyspace {
     /// is not possible.
     pub(crate) fn make_room(&mut self, max_bytes: usize, policy: Eviction) -> bool {
         while self.used_bytes() > max_bytes {
+            if self.delete_some() {
+                continue;
+            }
             let orphans = self.databases.iter().enumerate();
             let oldest = orphans.filter_map(|(db, it)| Some((*it.orphans.first()?, db))).min();
             if let Some(((_, id), db)) = oldest.filter(|&((at, _), _)| at <= self.now) {
@@ -47,6 +53,52 @@ impl Keyspace {
                 self.counters.evicted += 1;
                 self.notify_in(db, Events::EVICTED, "evicted", &key);
             }
+        }
+        true
+    }
+
+    /// Journals the next part of the work that is too large for one batch.
+    pub(crate) fn continue_work(&mut self) {
+        self.unpack_some();
+        self.delete_some();
+    }
+
+    /// Deletes the elements of a collection, unless a key refers to it. Those of a large one go in
+    /// steps.
+    pub(super) fn delete_orphan(&mut self, db: usize, id: u64) {
+        let database = &mut self.databases[db];
+        match database.bodies.get(&id).filter(|body| body.owners.is_empty()) {
+            Some(body) if body.contents.len() > ELEMENTS_PER_STEP => _ = database.doomed.insert(id),
+            Some(_) => self.delete_orphan_now(db, id),
+            None => {}
+        }
+    }
+
+    pub(super) fn delete_orphan_now(&mut self, db: usize, id: u64) {
+        // Elements that the current command has removed are still in the replica.
+        self.write_edits(db, id);
+        let Some(contents) = self.databases[db].take_orphan(id) else { return };
+        self.journal.delete_elements(db, id, &contents);
+        self.undo.record(db, || Step::RemovedBody(id, contents));
+    }
+
+    /// Takes one such step. Returns `false` if none is left.
+    fn delete_some(&mut self) -> bool {
+        let mut databases = self.databases.iter_mut().enumerate();
+        let Some((db, id)) = databases.find_map(|(db, it)| Some((db, it.doomed.pop_first()?)))
+        else {
+            return false;
+        };
+        if let Some(body) = self.databases[db].bodies.get_mut(&id).filter(|it| it.owners.is_empty())
+        {
+            let elements = body.contents.collection.elements_mut();
+            if self.undo.covers(db) {
+                elements.log_mut().keep_reversals();
+            }
+            (0..ELEMENTS_PER_STEP.min(elements.len())).for_each(|_| elements.remove_last());
+            self.write_edits(db, id);
+            self.databases[db].settle(id);
+            self.delete_orphan(db, id);
         }
         true
     }

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use weft::extension::{Change, ChangeKind, Entry};
 
-use super::layout::{Metadata, split_element_key};
+use super::collection::packed;
+use super::layout::{Element, Metadata, split_element_key};
 use super::record::Record;
 use super::{Keyspace, WARMED_MAX, millis};
 
@@ -60,6 +61,8 @@ impl Keyspace {
             self.touched.drain(|_, _| {});
         });
         self.databases[db].bodies.values_mut().for_each(|body| body.is_inherited = true);
+        self.databases[db].table.iter().for_each(Record::mark_inherited);
+        self.loaded_at = self.now;
         self.touched.database(db);
     }
 
@@ -78,17 +81,23 @@ impl Keyspace {
     fn load(&mut self, db: usize, entry: Entry, deadline: Option<Duration>) {
         let Some(metadata) = Metadata::of(&entry) else { return };
         if metadata.is_element {
-            return self.edit_element(db, &entry, metadata, Some(entry.value()));
+            let element =
+                if metadata.is_packed { Element::Removal } else { Element::Value(entry.value()) };
+            return self.edit_element(db, &entry, metadata, element);
         }
         let deadline = deadline.map_or_else(|| self.deadline_of(metadata.expires_at), millis);
         self.touched.key(db, entry.key());
-        self.databases[db].insert(Record::shared(entry, deadline), self.now);
+        let record = Record::shared(entry, deadline);
+        if metadata.is_packed && !packed::is_valid(metadata.kind, record.base()) {
+            return drop(self.databases[db].remove(record.key()));
+        }
+        self.databases[db].insert(record, self.now);
     }
 
     fn unload(&mut self, db: usize, entry: &Entry, is_leader: bool) {
         let Some(metadata) = Metadata::of(entry) else { return };
         if metadata.is_element {
-            return self.edit_element(db, entry, metadata, None);
+            return self.edit_element(db, entry, metadata, Element::Absent);
         }
         let Some(old) = self.databases[db].remove(entry.key()) else { return };
         self.touched.key(db, entry.key());
@@ -106,12 +115,10 @@ impl Keyspace {
         }
     }
 
-    fn edit_element(&mut self, db: usize, entry: &Entry, metadata: Metadata, value: Option<&[u8]>) {
+    fn edit_element(&mut self, db: usize, entry: &Entry, metadata: Metadata, element: Element<'_>) {
         let Some((id, name)) = split_element_key(entry.key()) else { return };
         let Some(body) = self.databases[db].body(metadata.kind, id) else { return };
-        let elements = body.collection.elements_mut();
-        elements.apply(name, value);
-        elements.log_mut().drain(|_, _| {});
+        body.contents.apply(name, element);
         body.owners.iter().for_each(|owner| self.touched.key(db, owner));
         self.databases[db].settle(id);
     }

@@ -9,6 +9,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry::{Occupied, Vacant};
 use rapidhash::v3::rapidhash_v3;
 
+use super::layout::Kind;
 use super::record::Record;
 
 const SHARD_BITS: u32 = 10;
@@ -49,13 +50,28 @@ impl Table {
         self.shards.get_mut(shard)?.find_mut(widen(hash), matches(hash, key))
     }
 
+    /// Returns the header of a collection whose ID [leads to](leads_to) its key.
+    pub(super) fn header_of(&self, collection: (Kind, u64)) -> Option<&Record> {
+        let (shard, hash) = self.locate_hash(collection.1);
+        let is_header = |it: &Record| it.hash == hash && it.collection() == Some(collection);
+        self.shards.get(shard)?.find(widen(hash), is_header)
+    }
+
     /// Returns the record that this one replaces.
     pub(super) fn insert(&mut self, mut record: Record) -> Option<Record> {
         let (shard, hash) = self.locate(record.key());
         record.hash = hash;
         self.shards.resize_with(SHARDS, HashTable::new);
         let rehash = |record: &Record| widen(record.hash);
-        match self.shards[shard].entry(widen(hash), matches(hash, record.key()), rehash) {
+        let shard = &mut self.shards[shard];
+        // Removals use up capacity too, and would make a half-full shard double its size.
+        if shard.len() == shard.capacity() {
+            let roomy = HashTable::with_capacity(shard.len() + shard.len() / 8 + 1);
+            for record in std::mem::replace(shard, roomy) {
+                shard.insert_unique(rehash(&record), record, rehash);
+            }
+        }
+        match shard.entry(widen(hash), matches(hash, record.key()), rehash) {
             Occupied(mut old) => Some(std::mem::replace(old.get_mut(), record)),
             Vacant(slot) => {
                 slot.insert(record);
@@ -70,7 +86,7 @@ impl Table {
         let shard = self.shards.get_mut(shard)?;
         let (record, _) = shard.find_entry(widen(hash), matches(hash, key)).ok()?.remove();
         self.len -= 1;
-        if shard.len() * 8 < shard.capacity() {
+        if shard.len() * 4 < shard.capacity() {
             shard.shrink_to_fit(|record| widen(record.hash));
         }
         Some(record)
@@ -122,10 +138,25 @@ impl Table {
     }
 
     pub(super) fn locate(&self, key: &[u8]) -> Location {
-        let hash = rapidhash_v3(key);
-        let shard = (hash >> (u64::BITS - SHARD_BITS)) as usize;
-        (shard, (hash.wrapping_mul(self.multiplier) >> u32::BITS) as u32)
+        self.locate_hash(rapidhash_v3(key))
     }
+
+    /// Uses only the upper half of a hash, which a collection's ID repeats.
+    const fn locate_hash(&self, hash: u64) -> Location {
+        let shard = (hash >> (u64::BITS - SHARD_BITS)) as usize;
+        (shard, ((hash >> u32::BITS).wrapping_mul(self.multiplier) >> u32::BITS) as u32)
+    }
+}
+
+/// Returns an ID for a new collection at `key`.
+pub(super) fn new_id(key: &[u8], rng: &mut fastrand::Rng) -> u64 {
+    rapidhash_v3(key) ^ u64::from(rng.u32(..))
+}
+
+/// Returns whether the table can find `key` from the ID alone. A packed collection then needs no
+/// further index for the entries that may arrive under its ID.
+pub(super) fn leads_to(id: u64, key: &[u8]) -> bool {
+    (rapidhash_v3(key) ^ id) >> u32::BITS == 0
 }
 
 fn matches(hash: u32, key: &[u8]) -> impl Fn(&Record) -> bool {

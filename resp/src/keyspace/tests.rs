@@ -33,6 +33,7 @@ fn sweep_removes_keys_whose_deadline_is_beyond_the_meshs_limit() {
 #[test]
 fn sweep_removes_orphaned_elements_after_a_minute() {
     let mut session = Session::new();
+    session.keys.packing = super::Packing::Never;
     session.run("SADD orphan a b");
     session.run("SADD kept a b");
     let both = session.keys.used_bytes();

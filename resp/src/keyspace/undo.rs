@@ -6,7 +6,8 @@
 use weft::extension::BatchMark;
 
 use super::Keyspace;
-use super::collection::{AnyCollection, Reversal};
+use super::collection::Reversal;
+use super::contents::{Contents, Overlay};
 use super::database::Database;
 use super::journal::TouchedMark;
 use super::layout::Kind;
@@ -31,8 +32,10 @@ pub(super) enum Step {
     AddedKey(Box<[u8]>),
     RemovedKey(Record),
     AddedBody(u64),
-    RemovedBody(u64, AnyCollection),
+    RemovedBody(u64, Contents),
     Edited(Kind, u64, Vec<Reversal>),
+    /// The overlay before the previous step.
+    Overlaid(Kind, u64, Option<Box<Overlay>>),
     Flushed(Box<Database>),
     SwappedWith(usize),
 }
@@ -67,14 +70,20 @@ impl UndoLog {
     }
 
     /// Records the edits of a collection since it was borrowed.
-    pub(super) fn record_edits(&mut self, db: usize, id: u64, collection: &mut AnyCollection) {
+    pub(super) fn record_edits(&mut self, db: usize, id: u64, contents: &mut Contents) {
+        let Contents { collection, overlay } = contents;
         if let Some(reversals) = collection.elements_mut().log_mut().take_reversals() {
             self.steps.push((db, Step::Edited(collection.kind(), id, reversals)));
+            self.steps.push((db, Step::Overlaid(collection.kind(), id, overlay.clone())));
         }
     }
 
     pub(super) fn record_flush(&mut self, db: usize, old: Database) {
-        self.record(db, || Step::Flushed(Box::new(old)));
+        if self.covers(db) {
+            self.steps.push((db, Step::Flushed(Box::new(old))));
+        } else {
+            old.discard();
+        }
         self.savepoint.iter_mut().for_each(|savepoint| savepoint.is_flushed[db] = true);
     }
 
@@ -112,7 +121,11 @@ impl Keyspace {
     /// Closes the savepoint, and keeps the changes since.
     pub(crate) fn release_savepoint(&mut self) {
         self.undo.savepoint = None;
-        self.undo.steps.clear();
+        for (_, step) in self.undo.steps.drain(..) {
+            if let Step::Flushed(old) = step {
+                old.discard();
+            }
+        }
         self.undo.steps.shrink_to(RETAINED_STEPS_MAX);
     }
 
@@ -139,17 +152,21 @@ impl Keyspace {
             Step::AddedKey(key) => drop(database.remove(&key)),
             Step::RemovedKey(record) => drop(database.insert(record, self.now)),
             Step::AddedBody(id) => drop(database.take_orphan(id)),
-            Step::RemovedBody(id, collection) => {
-                database.put_body(id, collection);
+            Step::RemovedBody(id, contents) => {
+                database.put_body(id, contents);
                 // It may have been, and this only delays the deletion of its header.
                 database.bodies.entry(id).and_modify(|body| body.is_inherited = true);
             }
             Step::Edited(kind, id, reversals) => {
                 let Some(body) = database.body(kind, id) else { return };
-                let elements = body.collection.elements_mut();
+                let elements = body.contents.collection.elements_mut();
                 reversals.into_iter().rev().for_each(|reversal| reversal.apply_to(elements));
                 elements.log_mut().drain(|_, _| {});
                 database.settle(id);
+            }
+            Step::Overlaid(kind, id, overlay) => {
+                let Some(body) = database.body(kind, id) else { return };
+                body.contents.overlay = overlay;
             }
             Step::Flushed(old) => *database = *old,
             Step::SwappedWith(other) => self.databases.swap(db, other),

@@ -1,6 +1,6 @@
 //! A rollback after random commands restores everything that clients and replicas can observe.
 
-use super::Keyspace;
+use super::{Keyspace, Packing};
 use crate::command::testing::Session;
 
 /// `$` is a random key, `#` a random digit, and `@` a random database.
@@ -15,6 +15,8 @@ const RARE_TEMPLATES: [&str; 3] = ["FLUSHDB", "FLUSHALL", "SWAPDB @ @"];
 fn run_random(session: &mut Session, rng: &mut fastrand::Rng, count: usize, rare: &[&str]) {
     let templates: Vec<_> = TEMPLATES.split(';').chain(rare.iter().copied()).collect();
     for _ in 0..count {
+        session.keys.packing =
+            [Packing::Never, Packing::New, Packing::Always, Packing::Always][rng.usize(..4)];
         let template = templates[rng.usize(..templates.len())];
         let fill = |symbol| match symbol {
             '$' => rng.char('a'..='h'),
@@ -40,7 +42,8 @@ fn describe(keys: &Keyspace) -> Vec<String> {
             owners.sort();
             let mut line = format!("{db} {id} {owners:?}");
             let mut add = |name: &[u8], value: &[u8]| line += &format!("{name:?}{value:?}");
-            body.collection.elements().for_each_element(&mut add);
+            body.contents.collection.elements().for_each_element(&mut add);
+            line += &format!("{:?}", body.contents.overlay);
             lines.push(line);
         }
     }
@@ -62,6 +65,10 @@ fn rollback_restores_the_state_after_random_commands() {
             session.run(&format!("SADD b {number}"));
             session.run(&format!("ZADD c 1 {number}"));
         }
+        // These cross the limit for packing.
+        (10..136).for_each(|number| drop(session.run(&format!("ZADD e 1 {number}"))));
+        (10..136).for_each(|number| drop(session.run(&format!("HSET f {number} 1"))));
+        (10..40).for_each(|number| drop(session.run(&format!("RPUSH g {number}"))));
         let header = session.keys.databases[0].table.get(b"b").expect("a set");
         let shared = super::Record::owned(b"d", header.value(), header.metadata(), header.deadline);
         session.keys.databases[0].insert(shared, 0);

@@ -2,18 +2,20 @@
 
 use std::mem;
 
-use super::collection::{AnyCollection, Collection};
+use super::collection::{AnyCollection, Collection, packed};
+use super::contents::Contents;
 use super::database::Database;
-use super::layout::{Kind, Metadata};
+use super::layout::{Kind, Metadata, header_value};
 use super::record::{NEVER, Record};
+use super::table::new_id;
 use super::undo::Step;
-use super::{Keyspace, OpenCollection, Ttl, WrongType};
+use super::{Keyspace, OpenCollection, Packing, Ttl, WrongType};
 use crate::bugs::Bug;
 use crate::config::Events;
 
-/// A rename gives a collection a new ID if its entries take at most this much of a replica: about a
+/// A rename gives a collection a new ID if its entries take at most this much memory: about a
 /// hundred short elements, whose writes and deletions still travel as one unit.
-const RENAME_COPY_BYTES_MAX: usize = 15 << 10;
+const RENAME_COPY_BYTES_MAX: usize = 18 << 10;
 /// The same limit while another leader may exist. The copy then stops writes for up to a second.
 const RENAME_COPY_APART_BYTES_MAX: usize = 64 << 20;
 
@@ -32,7 +34,7 @@ impl Keyspace {
             Ttl::None => (None, NEVER),
         };
         let record = Record::owned(key, value, Metadata::key(Kind::String, expires_at), deadline);
-        self.put(self.selected, key, record);
+        self.put(self.selected, key, record, (ttl == Ttl::Keep).then_some(key));
     }
 
     /// Borrows a collection to change it. [`commit`](Self::commit) journals the changes.
@@ -55,11 +57,12 @@ impl Keyspace {
         }
         // A header without elements keeps its ID, under which other agents may have some.
         let hollow = self.own_collection(self.selected, key).filter(|&(kind, _)| kind == C::KIND);
-        let id = hollow.map_or_else(|| self.rng.u64(..), |(_, id)| id);
+        let id = hollow.map_or_else(|| new_id(key, &mut self.rng), |(_, id)| id);
         if hollow.is_none() {
             self.delete_entries(self.selected, key);
         }
-        let header = Record::owned(key, &id.to_be_bytes(), Metadata::key(C::KIND, None), NEVER);
+        let value = header_value(id, self.database().table.get(key).map_or(&[], Record::base));
+        let header = Record::owned(key, &value, Metadata::key(C::KIND, None), NEVER);
         if hollow.is_some() {
             self.journal.write(self.selected, &header, false, self.now);
         }
@@ -95,6 +98,7 @@ impl Keyspace {
         // With a fresh version, extending a session on one side of a partition would undo a logout
         // on the other.
         self.journal.write(self.selected, &record, true, self.now);
+        self.journal.batch.derive_from(key);
         let old = self.databases[self.selected].insert(record, self.now);
         self.undo.record_insertion(self.selected, key, old);
         self.touched.key(self.selected, key);
@@ -104,8 +108,10 @@ impl Keyspace {
     pub(crate) fn rename(&mut self, from: &[u8], to: &[u8]) {
         let Some(current) = self.live(from).filter(|_| from != to) else { return };
         // Under its old ID, the collection receives what another leader does to the old key.
-        let body = current.collection().map(|(_, id)| &self.database().bodies[&id]);
-        let bytes = body.map(|body| body.collection.elements().log().stored_bytes());
+        let body = current.collection().map(|(_, id)| self.database().bodies.get(&id));
+        let bytes = body.map(|body| {
+            body.map_or(0, |it| it.contents.collection.elements().log().stored_bytes())
+        });
         let keeps_id = Bug::RenamesInPlace.is(self.bug) || Bug::SharesCollections.is(self.bug);
         let is_apart = !self.retention.all.is_zero() && !keeps_id;
         let bytes_max = if is_apart { RENAME_COPY_APART_BYTES_MAX } else { RENAME_COPY_BYTES_MAX };
@@ -115,7 +121,7 @@ impl Keyspace {
             let record = Record::owned(to, current.value(), current.metadata(), current.deadline);
             // Redis reports the target as new even if it existed.
             self.remove(to);
-            self.put(self.selected, to, record);
+            self.put(self.selected, to, record, Some(from));
         }
         self.remove(from);
     }
@@ -124,12 +130,11 @@ impl Keyspace {
     pub(crate) fn copy(&mut self, from: &[u8], to_db: usize, to: &[u8]) {
         let Some(current) = self.live(from) else { return };
         let (metadata, deadline) = (current.metadata(), current.deadline);
-        let Some((_, id)) = current.collection() else {
+        let Some(copy) = self.collection_of(current).map(AnyCollection::duplicate) else {
             let record = Record::owned(to, current.value(), metadata, deadline);
             self.remove_from(to_db, to);
-            return self.put(to_db, to, record);
+            return self.put(to_db, to, record, (to_db == self.selected).then_some(from));
         };
-        let copy = self.database().bodies[&id].collection.duplicate();
         self.remove_from(to_db, to);
         self.put_collection(to_db, to, copy, (metadata.expires_at, deadline));
     }
@@ -153,7 +158,7 @@ impl Keyspace {
             let Database { table, bodies, .. } = &self.databases[db];
             table.iter().for_each(|record| self.journal.write(db, record, false, self.now));
             for (&id, body) in bodies {
-                self.journal.write_elements(db, id, &body.collection);
+                self.journal.write_elements(db, id, &body.contents);
             }
         }
     }
@@ -171,50 +176,6 @@ impl Keyspace {
     /// Aborts the transactions that watch `key`, although its value may be unchanged.
     pub(crate) fn mark_modified(&mut self, key: &[u8]) {
         self.touched.key(self.selected, key);
-    }
-
-    /// Journals the changes to the collections that the current command has borrowed, and removes
-    /// those that it has emptied.
-    pub(crate) fn commit(&mut self) {
-        if self.open.is_empty() {
-            return;
-        }
-        for OpenCollection { db, id, key, is_new } in mem::take(&mut self.open) {
-            let database = &mut self.databases[db];
-            let Some(body) = database.bodies.get_mut(&id) else { continue };
-            let (kind, is_empty) = (body.collection.kind(), body.is_empty());
-            self.undo.record_edits(db, id, &mut body.collection);
-            let log = body.collection.elements_mut().log_mut();
-            let has_edits = log.has_edits();
-            if has_edits {
-                self.touched.key(db, &key);
-            }
-            if has_edits && !is_new {
-                self.journal.announce(db, &key);
-            }
-            log.drain(|name, value| self.journal.edit(db, (kind, id), name, value));
-            database.settle(id);
-            let header = database.table.get(&key);
-            let Some(header) = header.filter(|header| header.collection() == Some((kind, id)))
-            else {
-                continue;
-            };
-            match (is_new, is_empty) {
-                (true, true) => drop(database.remove(&key)),
-                (true, false) => self.journal.write(db, header, false, self.now),
-                (false, true) => {
-                    if self.keeps_header(db, id) {
-                        self.databases[db].mark_orphan(id, self.now);
-                    } else {
-                        self.delete_entries(db, &key);
-                    }
-                    if has_edits {
-                        self.notify_in(db, Events::GENERIC, "del", &key);
-                    }
-                }
-                (false, false) => {}
-            }
-        }
     }
 
     pub(super) fn notify_in(&mut self, db: usize, class: Events, event: &str, key: &[u8]) {
@@ -281,20 +242,10 @@ impl Keyspace {
         self.notify_in(db, Events::EXPIRED, "expired", old.key());
     }
 
-    /// Deletes the elements of a collection, unless a key refers to it.
-    pub(super) fn delete_orphan(&mut self, db: usize, id: u64) {
-        let Some(mut collection) = self.databases[db].take_orphan(id) else { return };
-        self.undo.record_edits(db, id, &mut collection);
-        // Elements that the current command has removed are still in the replica.
-        let target = (collection.kind(), id);
-        let log = collection.elements_mut().log_mut();
-        log.drain(|name, _| self.journal.edit(db, target, name, None));
-        self.journal.delete_elements(db, id, &collection);
-        self.undo.record(db, || Step::RemovedBody(id, collection));
-    }
-
-    fn put(&mut self, db: usize, key: &[u8], record: Record) {
+    /// Stores a record, whose value may be much like that of the key `source`.
+    fn put(&mut self, db: usize, key: &[u8], record: Record, source: Option<&[u8]>) {
         self.journal.write(db, &record, false, self.now);
+        source.into_iter().for_each(|source| self.journal.batch.derive_from(source));
         self.touched.key(db, key);
         let old = self.databases[db].insert(record, self.now);
         let was_hidden =
@@ -315,33 +266,39 @@ impl Keyspace {
         (expires_at, deadline): (Option<i64>, u64),
     ) {
         let metadata = Metadata::key(collection.kind(), expires_at);
-        let id = self.add_body(db, collection);
-        self.put(db, key, Record::owned(key, &id.to_be_bytes(), metadata, deadline));
+        let limits = (packed::len_max(collection.kind()), packed::BYTES_MAX);
+        let value =
+            match (self.packing != Packing::Never).then(|| collection.pack(limits)).flatten() {
+                Some(base) => header_value(new_id(key, &mut self.rng), &base),
+                None => header_value(self.add_body(db, key, collection), &[]),
+            };
+        self.put(db, key, Record::owned(key, &value, metadata, deadline), None);
     }
 
     /// Stores elements under a new ID, and returns it. The header must follow them, so that
     /// replicas show the collection complete.
-    fn add_body(&mut self, db: usize, mut collection: AnyCollection) -> u64 {
-        let id = self.rng.u64(..);
-        collection.elements_mut().log_mut().drain(|_, _| {});
-        self.journal.write_elements(db, id, &collection);
-        self.databases[db].put_body(id, collection);
+    fn add_body(&mut self, db: usize, key: &[u8], collection: AnyCollection) -> u64 {
+        let (id, mut contents) = (new_id(key, &mut self.rng), Contents::new(collection));
+        contents.drain_edits(|_, _| {});
+        self.journal.write_elements(db, id, &contents);
+        self.databases[db].put_body(id, contents);
         self.undo.record(db, || Step::AddedBody(id));
         id
     }
 
     fn open<C: Collection>(&mut self, key: &[u8], id: u64, is_new: bool) -> Option<&mut C> {
         let db = self.selected;
-        let (index, _, body) = self.databases[db].bodies.get_full(&id)?;
+        let body = self.databases[db].body(C::KIND, id)?;
         let is_shared = body.owners.len() > 1 && !Bug::SharesCollections.is(self.bug);
         if is_shared {
             let id = self.unshare(key, id)?;
             return self.open(key, id, is_new);
         }
         if !self.open.iter().any(|open| (open.db, open.id) == (db, id)) {
-            self.open.push(OpenCollection { db, id, key: key.into(), is_new });
+            let had_entries = body.contents.has_entries();
+            self.open.push(OpenCollection { db, id, key: key.into(), is_new, had_entries });
         }
-        let collection = C::downcast_mut(&mut self.databases[db].bodies[index].collection)?;
+        let collection = C::downcast_mut(&mut self.databases[db].bodies[&id].contents.collection)?;
         if self.undo.covers(db) {
             collection.log_mut().keep_reversals();
         }
@@ -353,7 +310,8 @@ impl Keyspace {
     fn unshare(&mut self, key: &[u8], id: u64) -> Option<u64> {
         let (db, header) = (self.selected, self.database().table.get(key)?);
         let (metadata, deadline) = (header.metadata(), header.deadline);
-        let id = self.add_body(db, self.database().bodies[&id].collection.duplicate());
+        let id =
+            self.add_body(db, key, self.database().bodies[&id].contents.collection.duplicate());
         let header = Record::owned(key, &id.to_be_bytes(), metadata, deadline);
         // A concurrent deletion of the key wins, as it does against any change of its elements.
         self.journal.write(db, &header, true, self.now);

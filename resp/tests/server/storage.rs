@@ -93,13 +93,13 @@ fn full_memory_refuses_growth_or_evicts_by_policy() {
     let (mut admin, mut client) = (leader.client(), follower.client());
     let mut set = |key: &str, options| client.run(&format!("SET {key} {:0800} {options}", 0));
     let accepted = (0..100).take_while(|key| set(&format!("kept{key}"), "") == "+OK").count();
-    assert_eq!(accepted, 22);
+    assert_eq!(accepted, 21);
 
     assert_eq!(admin.run("CONFIG SET maxmemory-policy volatile-lru"), "+OK");
     assert!(set("more", "").starts_with("-OOM"), "no key has a deadline");
     assert_eq!(admin.run("DEL kept0 kept1 kept2 kept3 kept4"), ":5");
     assert!((0..100).all(|key| set(&format!("volatile{key}"), "EX 1000") == "+OK"));
-    assert!(admin.run("KEYS kept*").starts_with("*17 "));
+    assert!(admin.run("KEYS kept*").starts_with("*16 "));
 
     assert_eq!(admin.run("CONFIG SET maxmemory-policy allkeys-lru"), "+OK");
     assert!((0..100).all(|key| set(&format!("any{key}"), "") == "+OK"));

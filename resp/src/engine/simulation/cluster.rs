@@ -257,6 +257,11 @@ impl Cluster {
         self.agents[&peer].engine.extension.is_writing()
     }
 
+    /// Returns the number of entries in an agent's replica of database 0.
+    pub(super) fn entries(&self, peer: PeerAt) -> usize {
+        self.agents[&peer].replicas[0].len()
+    }
+
     pub(super) fn now(&self) -> Duration {
         self.sim.now()
     }

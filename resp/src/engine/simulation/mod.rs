@@ -12,6 +12,7 @@
 //! | `outages`, `starts` | One agent or link is in trouble, starts alone or has other settings |
 //! | `order` | Followers show the leader's writes in order, and each transaction whole |
 //! | `atomic` | Atomicity at the limits of the server, and valid databases after a partition |
+//! | `storage` | Packed collections, and the cost of commands on large keys |
 //! | `strong` | Strong databases: their commands, limits and behaviour under faults |
 //!
 //! A failure names its seed. To repeat it, or to run more seeds than usual, set `WEFT_RESP_SEEDS`
@@ -30,6 +31,7 @@ mod races;
 mod run;
 mod scenarios;
 mod starts;
+mod storage;
 #[cfg(feature = "strong")]
 mod strong;
 mod value;

@@ -20,6 +20,9 @@ fn for_sessions(cluster: &mut Cluster, agent: PeerAt, command: &str) -> i64 {
 
 fn create_sessions(cluster: &mut Cluster, agent: PeerAt) {
     for_sessions(cluster, agent, "HSET $ user ann cart 3");
+    // These are too large to be packed.
+    let large = (0..SESSIONS / 2).map(|n| format!("HSET s{n} cart {}", "3".repeat(5_000)));
+    cluster.pipeline(agent, &Vec::from_iter(large));
     for_sessions(cluster, agent, "EXPIRE $ 15");
     cluster.run_for(millis(100));
 }
@@ -71,12 +74,12 @@ fn elements_of_expired_collections_are_deleted_after_the_heal() {
 #[test]
 fn elements_of_expired_collections_make_room_while_an_agent_is_missing() {
     let mut settings = Settings::default();
-    settings.config.max_memory = Some(10_000);
+    settings.config.max_memory = Some(130_000);
     let (mut cluster, [leader, follower, _]) = three_agents(settings);
     create_sessions(&mut cluster, leader);
     cluster.crash(follower);
     cluster.run_for(seconds(16));
-    let fill = format!("SET filler {}", "x".repeat(8_000));
+    let fill = format!("SET filler {}", "x".repeat(100_000));
     assert_eq!(cluster.pipeline(leader, &[&fill, "SET next 1"]), ["OK".into(), "OK".into()]);
 }
 

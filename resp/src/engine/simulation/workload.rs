@@ -158,7 +158,9 @@ impl Client {
                 let key = format!("session:{token}");
                 self.session = Some((key.clone(), now + SESSION_TTL * 2 / 3));
                 let ttl = SESSION_TTL.as_secs();
-                let commands = format!("MULTI; HSET {key} a 1 b 2; EXPIRE {key} {ttl}; EXEC");
+                // Half of the sessions are too large to be packed.
+                let value = "2".repeat(if self.rng.chance(0.5) { 1 } else { 5_000 });
+                let commands = format!("MULTI; HSET {key} a 1 b {value}; EXPIRE {key} {ttl}; EXEC");
                 (Action::StartSession { key }, commands)
             }
             _ => (Action::Other, [self.churn(), self.churn(), self.churn()].join("; ")),

@@ -1,9 +1,7 @@
 //! Records the mutations of one collection until the keyspace journals them.
 
-use weft::extension::ENTRY_OVERHEAD_BYTES;
-
-/// The approximate size of the key prefix and the tags in an element's entry.
-const FRAMING_BYTES: usize = 32;
+use super::packed;
+use crate::keyspace::memory::element_bytes;
 
 /// The unjournalled edits of a collection, and the size of its replicated entries.
 #[derive(Debug, Default)]
@@ -31,13 +29,20 @@ pub(in crate::keyspace) struct Reversal {
 }
 
 impl EditLog {
+    /// Counts the elements that an empty collection has loaded.
+    pub(super) fn count(&mut self, loaded: &[u8]) {
+        let sizes =
+            packed::elements(loaded).map(|(name, value)| element_bytes(name.len(), value.len()));
+        self.stored_bytes = sizes.sum();
+    }
+
     /// Records a new element, or a new value for one whose value was `old`.
     pub(crate) fn set(&mut self, name: &[u8], value: &[u8], old: Option<&[u8]>) {
         self.text.extend_from_slice(name);
         self.text.extend_from_slice(value);
         self.lengths.push((name.len(), Some(value.len())));
-        self.stored_bytes += entry_bytes(name, value.len());
-        self.stored_bytes -= old.map_or(0, |old| entry_bytes(name, old.len()));
+        self.stored_bytes += element_bytes(name.len(), value.len());
+        self.stored_bytes -= old.map_or(0, |old| element_bytes(name.len(), old.len()));
         if let Some(reversals) = &mut self.reversals {
             reversals.0.push(Reversal {
                 name: name.into(),
@@ -51,7 +56,7 @@ impl EditLog {
     pub(crate) fn remove(&mut self, name: &[u8], old: &[u8], index: Option<usize>) {
         self.text.extend_from_slice(name);
         self.lengths.push((name.len(), None));
-        self.stored_bytes -= entry_bytes(name, old.len());
+        self.stored_bytes -= element_bytes(name.len(), old.len());
         if let Some(reversals) = &mut self.reversals {
             reversals.0.push(Reversal { name: name.into(), value: Some(old.into()), index });
         }
@@ -66,7 +71,7 @@ impl EditLog {
         self.reversals.take().map(|reversals| reversals.0)
     }
 
-    /// Returns the memory that the collection's entries take in a replica.
+    /// Returns the memory that the elements take as separate entries.
     pub(in crate::keyspace) const fn stored_bytes(&self) -> usize {
         self.stored_bytes
     }
@@ -86,8 +91,4 @@ impl EditLog {
             visit(name, value_len.map(|_| value));
         }
     }
-}
-
-const fn entry_bytes(name: &[u8], value_len: usize) -> usize {
-    ENTRY_OVERHEAD_BYTES + FRAMING_BYTES + name.len() + value_len
 }

@@ -14,6 +14,14 @@ pub(crate) trait Elements {
     /// Returns the number of elements.
     fn len(&self) -> usize;
 
+    fn has(&self, name: &[u8]) -> bool;
+
+    /// Fills an empty collection with valid [packed](super::packed) elements. These are not edits.
+    fn load(&mut self, packed: &[u8]);
+
+    /// Removes the element that is cheapest to remove. The collection must not be empty.
+    fn remove_last(&mut self);
+
     fn log(&self) -> &EditLog;
 
     fn log_mut(&mut self) -> &mut EditLog;

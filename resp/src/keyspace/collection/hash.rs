@@ -1,9 +1,9 @@
 //! The hash type: a map from fields to values, in insertion order while it is small.
 
-use indexmap::IndexMap;
-
 use super::edit_log::EditLog;
 use super::elements::Elements;
+use super::fields::Fields;
+use super::packed::Packed;
 
 /// The largest hash that keeps its order on removal and is scanned in one step. Applications rely
 /// on both because Redis stores a hash of up to this size as a flat array.
@@ -12,7 +12,7 @@ const SMALL_LEN_MAX: usize = 512;
 /// A Redis hash. Each field is replicated as one element.
 #[derive(Debug, Default)]
 pub(crate) struct Hash {
-    fields: IndexMap<Box<[u8]>, Box<[u8]>>,
+    fields: Fields<SMALL_LEN_MAX>,
     log: EditLog,
 }
 
@@ -22,14 +22,12 @@ impl Hash {
     }
 
     pub(crate) fn get(&self, field: &[u8]) -> Option<&[u8]> {
-        self.fields.get(field).map(|value| &**value)
+        self.fields.position(field).map(|index| self.at(index).1)
     }
 
     /// Returns the field and value at `index`, which must be below [`Self::len`].
     pub(crate) fn at(&self, index: usize) -> (&[u8], &[u8]) {
-        let entry = self.fields.get_index(index);
-        let (field, value) = entry.expect("the index is below the length");
-        (field, value)
+        self.fields.at(index)
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &[u8])> {
@@ -38,26 +36,21 @@ impl Hash {
 
     /// Sets a field and returns whether it is new.
     pub(crate) fn insert(&mut self, field: &[u8], value: &[u8]) -> bool {
-        if let Some(old) = self.fields.get_mut(field) {
-            self.log.set(field, value, Some(old));
-            *old = value.into();
-            return false;
-        }
-        self.log.set(field, value, None);
-        self.fields.insert(field.into(), value.into());
-        true
+        let position = self.fields.position(field);
+        self.log.set(field, value, position.map(|index| self.fields.at(index).1));
+        self.fields.set(position, field, value);
+        position.is_none()
     }
 
     /// Removes a field and returns whether it existed.
     pub(crate) fn remove(&mut self, field: &[u8]) -> bool {
-        let removed = if self.len() <= SMALL_LEN_MAX {
-            self.fields.shift_remove_full(field)
-        } else {
-            self.fields.swap_remove_full(field)
-        };
-        let Some((index, _, value)) = removed else { return false };
-        self.log.remove(field, &value, Some(index));
-        true
+        self.fields.position(field).map(|index| self.remove_at(index)).is_some()
+    }
+
+    fn remove_at(&mut self, index: usize) {
+        let (field, value) = self.fields.at(index);
+        self.log.remove(field, value, Some(index));
+        self.fields.remove(index);
     }
 
     /// Returns the indexes that one step of a scan visits. Their start is the next cursor.
@@ -86,6 +79,19 @@ impl Elements for Hash {
         self.fields.len()
     }
 
+    fn has(&self, name: &[u8]) -> bool {
+        self.get(name).is_some()
+    }
+
+    fn load(&mut self, packed: &[u8]) {
+        self.fields = Fields::Small(Packed::new(packed));
+        self.log.count(packed);
+    }
+
+    fn remove_last(&mut self) {
+        self.remove_at(self.len() - 1);
+    }
+
     fn log(&self) -> &EditLog {
         &self.log
     }
@@ -106,10 +112,6 @@ impl Elements for Hash {
     }
 
     fn move_last_to(&mut self, index: usize) {
-        if self.len() <= SMALL_LEN_MAX {
-            self.fields.move_index(self.len() - 1, index);
-        } else {
-            self.fields.swap_indices(self.len() - 1, index);
-        }
+        self.fields.move_last_to(index);
     }
 }

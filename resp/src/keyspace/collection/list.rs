@@ -9,6 +9,7 @@ use std::ops::{Bound, Range};
 
 use super::edit_log::EditLog;
 use super::elements::Elements;
+use super::packed;
 
 /// The position of a list's first item, with equal space on both sides.
 const ORIGIN: u64 = 1 << 63;
@@ -183,6 +184,22 @@ impl List {
 impl Elements for List {
     fn len(&self) -> usize {
         self.items.len()
+    }
+
+    fn has(&self, name: &[u8]) -> bool {
+        name.try_into().is_ok_and(|name| self.items.contains_key(&u64::from_be_bytes(name)))
+    }
+
+    fn load(&mut self, packed: &[u8]) {
+        let item = |(name, item): (&[u8], &[u8])| {
+            Some((u64::from_be_bytes(*name.first_chunk()?), item.into()))
+        };
+        self.items.extend(packed::elements(packed).filter_map(item));
+        self.log.count(packed);
+    }
+
+    fn remove_last(&mut self) {
+        self.pop(End::Right);
     }
 
     fn log(&self) -> &EditLog {

@@ -2,8 +2,10 @@
 
 mod edit_log;
 mod elements;
+mod fields;
 mod hash;
 mod list;
+pub(super) mod packed;
 #[cfg(test)]
 mod replay_tests;
 mod set;
@@ -83,11 +85,42 @@ macro_rules! collections {
 collections!(Hash, Set, List, SortedSet);
 
 impl AnyCollection {
+    /// Returns the [packed] elements, unless they exceed a number or a size.
+    pub(super) fn pack(&self, (len_max, bytes_max): (usize, usize)) -> Option<Vec<u8>> {
+        let elements = Some(self.elements()).filter(|elements| elements.len() <= len_max)?;
+        let (mut bytes, mut fits) = (Vec::with_capacity(256), true);
+        elements.for_each_element(&mut |name, value| {
+            fits &= bytes.len() + name.len() + value.len() <= bytes_max;
+            if fits {
+                packed::put_element(&mut bytes, name, value);
+            }
+        });
+        (fits && bytes.len() <= bytes_max).then_some(bytes)
+    }
+
     /// Returns a collection with the same elements.
     pub(super) fn duplicate(&self) -> Self {
         let mut copy = Self::new(self.kind()).expect("invariant: it is a collection type");
         let mut add = |name: &[u8], value: &[u8]| copy.elements_mut().apply(name, Some(value));
         self.elements().for_each_element(&mut add);
         copy
+    }
+}
+
+/// Loads the bytes as packed elements of each type for which they are valid, and edits them.
+pub(crate) fn fuzz_packed(bytes: &[u8]) {
+    let kinds = [Kind::Hash, Kind::Set, Kind::List, Kind::SortedSet].into_iter();
+    for mut collection in
+        kinds.filter(|&it| packed::is_valid(it, bytes)).filter_map(AnyCollection::new)
+    {
+        collection.elements_mut().load(bytes);
+        let again =
+            collection.pack((packed::LEN_MAX, packed::BYTES_MAX)).expect("it has not grown");
+        assert!(packed::elements(&again).eq(packed::elements(bytes)), "elements should round-trip");
+        let elements = collection.elements_mut();
+        packed::elements(bytes).for_each(|(name, value)| elements.apply(value, Some(name)));
+        while elements.len() > 0 {
+            elements.remove_last();
+        }
     }
 }

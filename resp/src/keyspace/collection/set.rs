@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use indexmap::IndexSet;
-
 use super::edit_log::EditLog;
 use super::elements::Elements;
+use super::fields::Fields;
 use super::hash::scan_step;
+use super::packed::Packed;
 use crate::protocol::parse_i64;
 
 /// The largest set that keeps its order on removal, as in Redis 7.2.
@@ -18,7 +18,7 @@ const NUMERIC_LEN_MAX: usize = 512;
 /// A Redis set. Each member is replicated as one element with an empty value.
 #[derive(Debug, Default)]
 pub(crate) struct Set {
-    members: IndexSet<Box<[u8]>>,
+    members: Fields<ORDERED_LEN_MAX>,
     log: EditLog,
 }
 
@@ -28,16 +28,16 @@ impl Set {
     }
 
     pub(crate) fn contains(&self, member: &[u8]) -> bool {
-        self.members.contains(member)
+        self.members.position(member).is_some()
     }
 
     /// Returns the member at `index`, which must be below [`Self::len`].
     pub(crate) fn at(&self, index: usize) -> &[u8] {
-        &self.members[index]
+        self.members.at(index).0
     }
 
     pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.members.iter().map(|member| &**member)
+        (0..self.len()).map(|index| self.at(index))
     }
 
     /// Returns the members in the order in which replies list them.
@@ -59,24 +59,21 @@ impl Set {
         let is_new = !self.contains(member);
         if is_new {
             self.log.set(member, &[], None);
-            self.members.insert(member.into());
+            self.members.set(None, member, &[]);
         }
         is_new
     }
 
     /// Removes a member and returns whether it existed.
     pub(crate) fn remove(&mut self, member: &[u8]) -> bool {
-        let index = self.members.get_index_of(member);
+        let index = self.members.position(member);
         index.and_then(|index| self.remove_at(index)).is_some()
     }
 
     /// Removes and returns the member at `index`.
     pub(crate) fn remove_at(&mut self, index: usize) -> Option<Box<[u8]>> {
-        let member = if self.len() <= ORDERED_LEN_MAX {
-            self.members.shift_remove_index(index)
-        } else {
-            self.members.swap_remove_index(index)
-        }?;
+        let member: Box<[u8]> = (index < self.len()).then(|| self.at(index).into())?;
+        self.members.remove(index);
         self.log.remove(&member, &[], Some(index));
         Some(member)
     }
@@ -90,6 +87,19 @@ impl Set {
 impl Elements for Set {
     fn len(&self) -> usize {
         self.members.len()
+    }
+
+    fn has(&self, name: &[u8]) -> bool {
+        self.contains(name)
+    }
+
+    fn load(&mut self, packed: &[u8]) {
+        self.members = Fields::Small(Packed::new(packed));
+        self.log.count(packed);
+    }
+
+    fn remove_last(&mut self) {
+        self.remove_at(self.len() - 1);
     }
 
     fn log(&self) -> &EditLog {
@@ -112,10 +122,6 @@ impl Elements for Set {
     }
 
     fn move_last_to(&mut self, index: usize) {
-        if self.len() <= ORDERED_LEN_MAX {
-            self.members.move_index(self.len() - 1, index);
-        } else {
-            self.members.swap_indices(self.len() - 1, index);
-        }
+        self.members.move_last_to(index);
     }
 }

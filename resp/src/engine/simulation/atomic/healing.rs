@@ -11,7 +11,7 @@ use super::super::value::Value::{self, Integer};
 pub(super) const TYPES: [(&str, &str); 4] =
     [("SADD $ #", "SCARD"), ("HSET $ # 1", "HLEN"), ("RPUSH $ #", "LLEN"), ("ZADD $ 1 #", "ZCARD")];
 /// More elements than `RENAME` copies.
-pub(super) const LARGE: i64 = 120;
+pub(super) const LARGE: i64 = 130;
 
 fn add(kind: usize, key: &str, element: impl ToString) -> String {
     TYPES[kind].0.replace('$', key).replace('#', &element.to_string())

@@ -1,0 +1,195 @@
+//! Journals the collections that a command has changed, and chooses how each is stored.
+//!
+//! Rewriting a header replaces all the elements that are packed in it. Only a leader that knows of
+//! no rival does that, and any other writes its edits as entries, which merge.
+
+use std::mem;
+
+use super::collection::packed;
+use super::layout::{Element, Metadata, header_value};
+use super::record::Record;
+use super::table::{SHARDS, leads_to};
+use super::undo::Step;
+use super::{Keyspace, OpenCollection, millis};
+use crate::bugs::Bug;
+use crate::config::{DATABASES, Events};
+
+/// The size of the journal at which a step of unpacking ends: a few milliseconds of work.
+const UNPACKED_BYTES_PER_STEP: usize = 128 << 10;
+
+/// Which collections a leader packs into their headers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Packing {
+    /// None, because some agent may be unable to read them.
+    #[default]
+    Never,
+    /// Only those that it creates, because another leader may exist.
+    New,
+    Always,
+}
+
+impl Keyspace {
+    /// Journals the changes to the collections that the current command has borrowed, and removes
+    /// those that it has emptied.
+    pub(crate) fn commit(&mut self) {
+        self.forget_unpacked();
+        if !self.open.is_empty() {
+            mem::take(&mut self.open).iter().for_each(|open| self.commit_collection(open));
+        }
+    }
+
+    /// Returns whether an agent of release `fc357ba` would miss some collections.
+    pub(crate) fn has_packed(&self) -> bool {
+        self.databases.iter().any(|database| database.packed > 0)
+    }
+
+    /// Unpacks the next few collections, if none may be packed.
+    pub(super) fn unpack_some(&mut self) {
+        for _ in 0..SHARDS {
+            if self.packing != Packing::Never || !self.has_packed() {
+                return;
+            }
+            for db in 0..DATABASES {
+                let headers = self.databases[db].table.shard(self.next_unpacked);
+                let packed = headers.filter(|it| !it.base().is_empty());
+                for (kind, id) in Vec::from_iter(packed.filter_map(Record::collection)) {
+                    self.databases[db].body(kind, id);
+                    self.unpack(db, id, true);
+                    self.journal.batch.end_group();
+                }
+            }
+            self.next_unpacked = (self.next_unpacked + 1) % SHARDS;
+            if self.journal_bytes() >= UNPACKED_BYTES_PER_STEP {
+                return;
+            }
+        }
+    }
+
+    /// Journals the edits of a collection as entries.
+    pub(super) fn write_edits(&mut self, db: usize, id: u64) {
+        let Some(body) = self.databases[db].bodies.get_mut(&id) else { return };
+        self.undo.record_edits(db, id, &mut body.contents);
+        let kind = body.contents.collection.kind();
+        body.contents.drain_edits(|name, element| self.journal.edit(db, (kind, id), name, element));
+    }
+
+    fn commit_collection(&mut self, open: &OpenCollection) {
+        let &OpenCollection { db, id, ref key, is_new, had_entries } = open;
+        let Some(body) = self.databases[db].bodies.get(&id) else { return };
+        let (is_empty, has_edits) = (body.is_empty(), body.contents.has_edits());
+        let (is_named, has_base) = (body.owners.contains(key), !body.contents.base().is_empty());
+        let may_rewrite = is_named && has_edits && self.may_rewrite(open);
+        // Without the margin, a collection at the limit would be packed and unpacked in turn.
+        let divisor = if had_entries && !has_base { 2 } else { 1 };
+        let collection = &body.contents.collection;
+        let limits = (packed::len_max(collection.kind()) / divisor, packed::BYTES_MAX / divisor);
+        let base = (may_rewrite && (has_base || !is_empty)).then(|| collection.pack(limits));
+        if has_edits {
+            self.touched.key(db, key);
+        }
+        if let Some(base) = base.flatten() {
+            self.pack(open, &base);
+        } else {
+            if has_edits && !is_new {
+                self.journal.announce(db, key);
+            }
+            self.write_edits(db, id);
+            if may_rewrite && has_base {
+                self.unpack(db, id, false);
+            }
+            self.databases[db].settle(id);
+            if is_new
+                && is_named
+                && !is_empty
+                && let Some(header) = self.databases[db].table.get(key)
+            {
+                self.journal.write(db, header, false, self.now);
+            }
+        }
+        if is_named && is_empty {
+            self.remove_emptied(open, has_edits);
+        }
+    }
+
+    fn remove_emptied(&mut self, open: &OpenCollection, has_edits: bool) {
+        let &OpenCollection { db, id, ref key, .. } = open;
+        if open.is_new {
+            return drop(self.databases[db].remove(key));
+        }
+        if self.keeps_header(db, id) {
+            self.databases[db].mark_orphan(id, self.now);
+        } else {
+            self.delete_entries(db, key);
+        }
+        if has_edits {
+            self.notify_in(db, Events::GENERIC, "del", key);
+        }
+    }
+
+    fn may_rewrite(&self, open: &OpenCollection) -> bool {
+        // The fleet of a lone starter may have changed what it has restored.
+        let is_doubtful = self.now < self.loaded_at + millis(self.retention.inherited)
+            && self.is_restored(open.db, open.id);
+        let is_allowed = match self.packing {
+            Packing::Never => false,
+            Packing::New => open.is_new || Bug::PacksWhileApart.is(self.bug),
+            Packing::Always => !is_doubtful,
+        };
+        is_allowed && leads_to(open.id, &open.key)
+    }
+
+    /// Replaces the base of a collection with all its elements, and deletes their entries.
+    fn pack(&mut self, open: &OpenCollection, base: &[u8]) {
+        let &OpenCollection { db, id, ref key, had_entries, .. } = open;
+        if had_entries {
+            self.write_edits(db, id);
+        }
+        let contents = self.databases[db].take_body(id).filter(|_| had_entries);
+        let old = self.rewrite_header(db, key, base, false);
+        if let Some(contents) = contents {
+            self.journal.delete_elements(db, id, &contents);
+            self.undo.record(db, || Step::RemovedBody(id, contents));
+        }
+        self.undo.record_insertion(db, key, old);
+    }
+
+    /// Moves the elements of a body's base to entries.
+    fn unpack(&mut self, db: usize, id: u64, keeps_version: bool) {
+        let Some(body) = self.databases[db].bodies.get_mut(&id) else { return };
+        let (owners, target) = (body.owners.clone(), (body.contents.collection.kind(), id));
+        let Some(header) = owners.iter().min() else { return };
+        for (name, value) in body.contents.packed_elements() {
+            self.journal.unpack(db, (target, header), name, value);
+        }
+        let removals: Vec<Box<[u8]>> = body.contents.removals().map(Box::from).collect();
+        let overlay = body.contents.overlay.take();
+        // The first owner provides the base, so it must lose it before the others change.
+        for key in std::iter::once(header).chain(owners.iter().filter(|&key| key != header)) {
+            let old = self.rewrite_header(db, key, &[], keeps_version);
+            self.undo.record_insertion(db, key, old);
+        }
+        self.undo.record(db, || Step::Overlaid(target.0, id, overlay));
+        removals.iter().for_each(|name| self.journal.edit(db, target, name, Element::Absent));
+    }
+
+    /// Gives a header another base, and returns the old header.
+    pub(super) fn rewrite_header(
+        &mut self,
+        db: usize,
+        key: &[u8],
+        base: &[u8],
+        keeps_version: bool,
+    ) -> Option<Record> {
+        let old = self.databases[db].table.get(key)?;
+        let ((kind, id), expires_at) = (old.collection()?, old.metadata().expires_at);
+        let header = Record::owned(
+            key,
+            &header_value(id, base),
+            Metadata::key(kind, expires_at),
+            old.deadline,
+        );
+        self.journal.write(db, &header, keeps_version, self.now);
+        self.journal.batch.derive_from(key);
+        self.databases[db].insert(header, self.now)
+    }
+}
