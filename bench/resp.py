@@ -144,7 +144,7 @@ class Server:
     """A server process, and a RESP2 connection to it. Both end when `stack` is closed."""
 
     def __init__(self, stack: contextlib.ExitStack, command: list[str], port: int) -> None:
-        self.port = port
+        self.command, self.port = command, port
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         env = {name: value for name, value in os.environ.items() if not name.startswith("WEFT_")}
         with (directory / "log").open("w") as log:
@@ -220,7 +220,9 @@ def start_redis(program: str, stack: contextlib.ExitStack, count: int) -> Group:
     return group
 
 
-def start_weft(binary: Path, stack: contextlib.ExitStack, count: int) -> Group:
+def start_weft(
+    binary: Path, stack: contextlib.ExitStack, count: int, flags: Sequence[str] = ()
+) -> Group:
     ports, group = free_ports(2 * count), []
     key_file = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "key"
     key_file.touch(0o600)
@@ -228,7 +230,7 @@ def start_weft(binary: Path, stack: contextlib.ExitStack, count: int) -> Group:
     for index, (port, mesh_port) in enumerate(zip(ports[:count], ports[count:], strict=True)):
         command = [str(binary), "agent", "--name", f"bench-{index}", "--http", "off"]
         command += ["--bind", f"{HOST}:{mesh_port}", "--key-file", str(key_file)]
-        command += ["--resp", f"{HOST}:{port}", "--replicated-limit", "1GiB"]
+        command += ["--resp", f"{HOST}:{port}", "--replicated-limit", "1GiB", *flags]
         if index > 0:
             command += ["--seed", f"{HOST}:{ports[count]}"]
         group.append(Server(stack, command, port))

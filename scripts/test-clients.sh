@@ -67,7 +67,7 @@ copy_javascript() {
 lint() {
   ruff check --no-cache
   ruff format --no-cache --check
-  mypy --strict --cache-dir "$installed/mypy" examples/python bench/resp.py tests/compat/generate_api.py
+  mypy --strict --cache-dir "$installed/mypy" examples/python bench/*.py tests/compat/generate_api.py
   (
     cd "$installed/node"
     node_modules/.bin/eslint --max-warnings 0
