@@ -66,7 +66,12 @@ impl LookupCounters {
             let count = count_of(&self.0[thread]);
             count.store(count.load(Relaxed) + 1, Release);
         } else {
-            count_of(&self.0[EXCLUSIVE_STRIPES + thread % SHARED_STRIPES]).fetch_add(1, Release);
+            increment_shared(count_of(&self.0[EXCLUSIVE_STRIPES + thread % SHARED_STRIPES]));
         }
     }
+}
+
+#[cold]
+fn increment_shared(count: &AtomicU64) {
+    count.fetch_add(1, Release);
 }

@@ -7,7 +7,7 @@ use std::borrow::Borrow;
 use std::fmt;
 use std::sync::Arc;
 
-use rapidhash::v3::{RapidSecrets, rapidhash_v3_seeded};
+use rapidhash::v3::{RapidSecrets, rapidhash_v3_nano_inline, rapidhash_v3_seeded};
 use thiserror::Error;
 
 use crate::limits::{
@@ -258,6 +258,24 @@ impl KeyHasher {
     #[must_use]
     #[inline]
     pub fn hash(&self, key: &[u8]) -> KeyHash {
-        KeyHash(rapidhash_v3_seeded(key, &self.secrets))
+        // The two agree up to this length, but the second leaves its inlined part at 16 bytes.
+        KeyHash(match key.len() {
+            ..=48 => rapidhash_v3_nano_inline::<true, false>(key, &self.secrets),
+            _ => rapidhash_v3_seeded(key, &self.secrets),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn key_hash_is_rapidhash_v3_at_every_length() {
+        let (hasher, bytes) =
+            (ClusterName::new("shop").unwrap().key_hasher(), Vec::from_iter(1..200));
+        for key in (0..bytes.len()).map(|len| &bytes[..len]) {
+            assert_eq!(hasher.hash(key).0, rapidhash_v3_seeded(key, &hasher.secrets));
+        }
     }
 }

@@ -27,6 +27,22 @@ pub(crate) struct MemoryUsage {
     pub(crate) resident: usize,
 }
 
+/// Returns the resident size of the mappings that reserve no swap and refuse huge pages. Weft maps its
+/// tables like that, bypassing the allocator.
+fn mapped_bytes() -> anyhow::Result<f64> {
+    let (mut total_kib, mut kib) = (0.0, 0.0);
+    for line in std::fs::read_to_string("/proc/self/smaps")?.lines() {
+        match Vec::from_iter(line.split_whitespace())[..] {
+            ["Rss:", size, _] => kib = size.parse()?,
+            ["VmFlags:", ref flags @ ..] if flags.contains(&"nr") && flags.contains(&"nh") => {
+                total_kib += kib
+            }
+            _ => {}
+        }
+    }
+    Ok(total_kib * 1024.0)
+}
+
 /// Fills each contender and measures its overhead.
 pub(crate) fn measure(
     seed: u64,
@@ -43,6 +59,7 @@ pub(crate) fn measure(
             bail!("interrupted");
         }
         step(spec.name);
+        let mapped_before = mapped_bytes()?;
         let counter = AllocationCounter::start();
         let capacity = Capacity { entries: entries + entries / 20, single_shard: false };
         let mut cache = (spec.build)(capacity)?;
@@ -51,6 +68,12 @@ pub(crate) fn measure(
         let resident = cache.resident(&keys);
         let bytes = counter.bytes() as f64;
         drop(counter);
+        let bytes = bytes
+            + if spec.kind == Kind::Weft {
+                (mapped_bytes()? - mapped_before).max(0.0)
+            } else {
+                0.0
+            };
         ensure!(resident > 0, "{} has no entries after being filled", spec.name);
         ensure!(
             spec.kind != Kind::Weft || resident * 10 >= entries * 9,

@@ -117,7 +117,7 @@ fn hot_borrow(rows: &Rows<'_>) -> Vec<Target> {
         Some(Target::at_least(format!("hot_borrow: weft / {name}"), threshold, measured))
     };
     let scaling = scaling(Scenario::HotBorrow, rows);
-    [ratio_to(0.65, PLAIN), ratio_to(3.0, "quick_cache"), ratio_to(10.0, "moka"), scaling]
+    [ratio_to(0.8, PLAIN), ratio_to(3.0, "quick_cache"), ratio_to(10.0, "moka"), scaling]
         .into_iter()
         .flatten()
         .collect()
@@ -177,7 +177,7 @@ fn mixed(scenario: Scenario, rows: &Rows<'_>) -> Vec<Target> {
 fn storm(rows: &Rows<'_>) -> Vec<Target> {
     let scc = rows
         .ratio_to("scc::HashCache", 1)
-        .map(|ratio| Target::at_least("storm: weft's reader / scc::HashCache's", 0.9, ratio));
+        .map(|ratio| Target::at_least("storm: weft's reader / scc::HashCache's", 0.95, ratio));
     let speed = rows
         .ratio_to_best(1, |_| true)
         .map(|ratio| Target::at_least("storm: weft's reader / fastest competitor's", 0.85, ratio));

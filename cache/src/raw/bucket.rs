@@ -81,8 +81,8 @@ impl<V> Bucket<V> {
 
     /// Returns `true` if the slot has this fingerprint.
     #[inline]
-    pub(crate) fn matches(&self, slot: usize, fingerprint: Fingerprint) -> bool {
-        // Relaxed: the value is only compared. A reader reloads it before dereferencing.
+    fn matches(&self, slot: usize, fingerprint: Fingerprint) -> bool {
+        // Relaxed: the value is only compared.
         self.slots[slot].load(Relaxed).addr() >> FINGERPRINT_SHIFT == fingerprint.0
     }
 

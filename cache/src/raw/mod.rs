@@ -7,7 +7,7 @@
 //!
 //! | Module | Responsibility |
 //! | --- | --- |
-//! | `node` | One entry in one allocation: header, value, tags and key |
+//! | `node` | One entry in one allocation: header, value, key and tags |
 //! | `bucket` | One cache line: seven slots, access marks and an overflow link |
 //! | `zeroed` | Lazily committed memory for tables |
 //! | `retired` | Deferred reclamation of unlinked nodes |

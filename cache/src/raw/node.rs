@@ -1,9 +1,10 @@
-//! A cache entry in a single allocation: header, value, tags and key.
+//! A cache entry in a single allocation: header, value, key and tags.
 //!
 //! A node is initialised before it is published, and only its expiry changes afterwards. It is
 //! freed once, by the [`OwnedNode`] that owns it.
 //!
-//! Layout: [`Node`], then the tags (`u32` each), then the bytes of the key.
+//! Layout: [`Node`], then the bytes of the key, then the tags (`u32` each). The key is at a fixed
+//! offset, so a lookup can load it without waiting for the header.
 
 use std::alloc::{self, Layout};
 use std::marker::PhantomData;
@@ -59,11 +60,9 @@ pub(super) struct Node<V> {
 impl<V> Node<V> {
     /// Returns the offset of the tags and the layout of the entire allocation.
     fn layout(tags: usize, key: usize) -> (usize, Layout) {
-        let message = "invariant: keys are at most 64 KiB and tags are few";
-        let tail = Layout::array::<u32>(tags).expect(message);
-        let (layout, offset) = Layout::new::<Self>().extend(tail).expect(message);
-        let (layout, _) = layout.extend(Layout::array::<u8>(key).expect(message)).expect(message);
-        (offset, layout)
+        let offset = size_of::<Self>() + key.next_multiple_of(align_of::<u32>());
+        let layout = Layout::from_size_align(offset + tags * size_of::<u32>(), align_of::<Self>());
+        (offset, layout.expect("invariant: keys are at most 64 KiB and tags are few"))
     }
 
     const fn key_len(lengths: u32) -> usize {
@@ -113,14 +112,14 @@ impl<V> OwnedNode<V> {
         let head =
             Node { hash, expires_max, weight, fence_seq, filled_at, lengths, expires, value };
         // SAFETY: The allocation is exclusively owned. Its layout has space for a `Node`, for
-        // `tags.len()` aligned `u32`s at `offset`, and for `key.len()` bytes after them. The
+        // `key.len()` bytes after it, and for `tags.len()` aligned `u32`s at `offset`. The
         // sources are live borrows, so they cannot overlap the new allocation.
         unsafe {
             node.as_ptr().write(head);
-            let tail = memory.add(offset);
-            ptr::copy_nonoverlapping(tags.as_ptr(), tail.cast::<u32>(), tags.len());
-            let key_ptr = tail.add(size_of_val(tags));
-            ptr::copy_nonoverlapping(key.as_ptr(), key_ptr, key.len());
+            ptr::copy_nonoverlapping(key.as_ptr(), memory.add(size_of::<Node<V>>()), key.len());
+            if !tags.is_empty() {
+                ptr::copy_nonoverlapping(tags.as_ptr(), memory.add(offset).cast(), tags.len());
+            }
         }
         Self { node, owns: PhantomData }
     }
@@ -136,7 +135,7 @@ impl<V> OwnedNode<V> {
     /// Prefetches the allocator's header after the node, which freeing the node reads. The start of
     /// the node should already be in the CPU cache.
     pub(super) fn prefetch_end(&self) {
-        prefetch(self.as_ref().key().as_ptr_range().end.wrapping_add(2 * size_of::<usize>()));
+        prefetch(self.as_ref().tags().as_ptr_range().end.wrapping_byte_add(2 * size_of::<usize>()));
     }
 
     pub(crate) fn as_ref(&self) -> NodeRef<'_, V> {
@@ -269,24 +268,23 @@ impl<'g, V> NodeRef<'g, V> {
     #[inline]
     pub(crate) fn tags(self) -> &'g [u32] {
         let count = Node::<V>::tag_count(self.node().lengths);
+        let offset = self.key().len().next_multiple_of(align_of::<u32>());
         // SAFETY: `OwnedNode::new` wrote `count` aligned `u32`s at this address, within the node's
         // allocation. They live as long as the node and are never modified. The pointer is derived
         // from the allocation, not from a reference to the header, so it may access them.
-        unsafe { slice::from_raw_parts(self.tail().cast::<u32>(), count) }
+        unsafe { slice::from_raw_parts(self.tail().add(offset).cast::<u32>(), count) }
     }
 
     #[inline]
     pub(crate) fn key(self) -> &'g [u8] {
-        let lengths = self.node().lengths;
-        let (tags, len) = (Node::<V>::tag_count(lengths), Node::<V>::key_len(lengths));
-        // SAFETY: The same argument as in `tags` applies. The key's bytes follow the tags.
-        unsafe { slice::from_raw_parts(self.tail().add(size_of::<u32>() * tags), len) }
+        // SAFETY: The same argument as in `tags` applies.
+        unsafe { slice::from_raw_parts(self.tail(), Node::<V>::key_len(self.node().lengths)) }
     }
 
     #[inline]
     fn tail(self) -> *const u8 {
         // A type's size is a multiple of its alignment, and a node's alignment is at least 8. The
-        // tags therefore need no padding, and this is the offset that `layout` computes.
+        // tags are therefore aligned at the offset that `layout` computes.
         const { assert!(align_of::<Node<V>>() >= align_of::<u32>()) };
         // SAFETY: The end of the `Node` is within the allocation, or one past its end if there are
         // no tags and the key is empty.

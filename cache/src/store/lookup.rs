@@ -24,7 +24,7 @@ impl<V: Send + Sync + 'static> Store<V> {
     /// Looks up a key and calls `read` with its entry. Returns `None` on a miss.
     ///
     /// Keep `read` short, because it delays memory reclamation.
-    #[inline]
+    #[inline(always)]
     pub fn with<R>(
         &self,
         hash: KeyHash,
@@ -80,9 +80,22 @@ impl<V: Send + Sync + 'static> Store<V> {
         key: &[u8],
         guard: &'g Guard,
     ) -> Option<NodeRef<'g, V>> {
-        let Some((max_nanos, horizon)) = &self.settings.max_staleness else {
-            return self.find_any::<IS_COUNTED>(hash, key, guard);
-        };
+        match self.settings.max_staleness {
+            None => self.find_any::<IS_COUNTED>(hash, key, guard),
+            Some(_) => self.find_bounded::<IS_COUNTED>(hash, key, guard),
+        }
+    }
+
+    /// Not inlined, like [`is_unexpired`](Self::is_unexpired). Both read a clock, which costs more
+    /// than the call, and without them a plain hit is small enough to be inlined.
+    #[inline(never)]
+    fn find_bounded<'g, const IS_COUNTED: bool>(
+        &'g self,
+        hash: KeyHash,
+        key: &[u8],
+        guard: &'g Guard,
+    ) -> Option<NodeRef<'g, V>> {
+        let (max_nanos, horizon) = self.settings.max_staleness.as_ref()?;
         // Measure staleness at the start of the call, so that the CPU can overlap the clock read
         // with the lookup.
         let now = self.clock.nanos();
@@ -137,27 +150,20 @@ impl<V: Send + Sync + 'static> Store<V> {
         let fingerprint = Fingerprint::from_hash(hash.0);
         let base = self.shard_of(hash) * self.stride;
         let mut bucket = &self.buckets[base + self.home_bucket(hash)];
-        let mut slot = 0;
         loop {
-            while slot < SLOTS && !bucket.matches(slot, fingerprint) {
-                slot += 1;
+            for slot in 0..SLOTS {
+                if let Some(node) = bucket.node_matching(slot, fingerprint, guard)
+                    && keys_equal(node.key(), key)
+                {
+                    return Some((bucket, slot, node));
+                }
             }
-            if slot == SLOTS {
-                bucket = &self.buckets[base + bucket.next()?];
-                slot = 0;
-                continue;
-            }
-            if let Some(node) = bucket.node_matching(slot, fingerprint, guard)
-                && keys_equal(node.key(), key)
-            {
-                return Some((bucket, slot, node));
-            }
-            slot += 1;
+            bucket = &self.buckets[base + bucket.next()?];
         }
     }
 
     /// Returns the entry and records a hit on it, unless it is dead.
-    #[inline]
+    #[inline(always)]
     fn access<'g, const IS_COUNTED: bool>(
         &self,
         bucket: &Bucket<V>,
@@ -165,24 +171,30 @@ impl<V: Send + Sync + 'static> Store<V> {
         node: NodeRef<'g, V>,
     ) -> Option<NodeRef<'g, V>> {
         let expires = node.expires();
-        if expires != Tick::NEVER {
-            let now = self.clock.now_for(expires);
-            if expires <= now || !self.leases.are_active(node, &self.clock) {
-                return None;
-            }
-            if self.policies.act_on_hit() {
-                if self.policies.are_hits_observed() {
-                    self.observe_lookup(node, expires, now, IS_COUNTED);
-                } else {
-                    self.extend_expiry(node, expires, now);
-                }
-            }
-        }
-        if self.fence.is_dead(node) {
+        if expires != Tick::NEVER && !self.is_unexpired(node, expires, IS_COUNTED)
+            || self.fence.is_dead(node)
+        {
             return None;
         }
         bucket.record_hit(slot);
         Some(node)
+    }
+
+    /// Checks the expiry and the leases of an entry, and applies a hit to its expiry.
+    #[inline(never)]
+    fn is_unexpired(&self, node: NodeRef<'_, V>, expires: Tick, is_counted: bool) -> bool {
+        let now = self.clock.now_for(expires);
+        if expires <= now || !self.leases.are_active(node, &self.clock) {
+            return false;
+        }
+        if self.policies.act_on_hit() {
+            if self.policies.are_hits_observed() {
+                self.observe_lookup(node, expires, now, is_counted);
+            } else {
+                self.extend_expiry(node, expires, now);
+            }
+        }
+        true
     }
 
     /// Extends the expiry of an entry with a time to idle or a growth factor after a hit.
@@ -298,9 +310,10 @@ fn keys_equal(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
         return false;
     }
-    let (a_words, a_rest) = a.as_chunks::<8>();
-    let (b_words, b_rest) = b.as_chunks::<8>();
+    let (Some(a_last), Some(b_last)) = (a.last_chunk(), b.last_chunk()) else {
+        return a.iter().zip(b).all(|(a, b)| a == b);
+    };
     let word = |bytes: &[u8; 8]| u64::from_ne_bytes(*bytes);
-    let mut words = a_words.iter().zip(b_words);
-    words.all(|(a, b)| word(a) == word(b)) && a_rest.iter().zip(b_rest).all(|(a, b)| a == b)
+    let mut words = a.as_chunks().0.iter().zip(b.as_chunks().0);
+    word(a_last) == word(b_last) && words.all(|(a, b)| word(a) == word(b))
 }

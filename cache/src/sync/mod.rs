@@ -125,8 +125,13 @@ fn fence_own() {
     // keeps the announcement before the check of `UNFENCED`. See `FENCE_SWITCH_DELAY`.
     atomic::compiler_fence(SeqCst);
     if !UNFENCED.load(Relaxed) {
-        atomic::fence(SeqCst);
+        fence_reader();
     }
+}
+
+#[cfg_attr(target_os = "linux", cold)]
+fn fence_reader() {
+    atomic::fence(SeqCst);
 }
 
 /// Issues a barrier on all threads of the process, or only on this thread if readers issue their

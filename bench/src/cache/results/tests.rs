@@ -170,7 +170,7 @@ fn overwrite_and_storm_targets_compare_with_the_named_competitor() {
         assert_eq!(check(": weft / quick_cache"), (1.0, 1.25, true));
     }
     let check = |what| verdict(Scenario::Storm, &rows, what);
-    assert_eq!(check("storm: weft's reader / scc::HashCache's"), (0.9, 2.0, true));
+    assert_eq!(check("storm: weft's reader / scc::HashCache's"), (0.95, 2.0, true));
     assert_eq!(check("storm: weft's p99.9 / best competitor's p99.9"), (1.0, 2.0, false));
 }
 
