@@ -27,7 +27,7 @@ use crate::rng::Rng;
 use crate::time::Instant;
 use crate::wire::batch::{Batch, BatchBuilder};
 use crate::wire::packet::{HEADER_BYTES, PRELUDE_BYTES};
-use crate::wire::record::Record;
+use crate::wire::record::{Record, RecordKind};
 use crate::wire::section::{
     BATCH_HEADER_BYTES_MAX, BatchHead, Interval, SECTION_HEADER_BYTES, WholeBatch,
 };
@@ -37,6 +37,10 @@ pub use self::mtu::{MtuProbe, PathFault};
 use self::mtu::{PathIndex, PathMtu};
 pub use self::send_window::SendWindow;
 use self::tree::{ROOT_INTERVAL, RelayTree};
+
+/// The packets that a batch of replicated writes may fill. Only a few values fit in one, and every
+/// replica would pay the fixed cost of a batch for those.
+const VALUE_BATCH_PACKETS: usize = 8;
 
 /// Maximum bytes of a packet outside the archive, including a 16-byte tag and 8 bytes of padding.
 pub const PACKET_OVERHEAD_MAX: usize =
@@ -324,19 +328,21 @@ impl Spread {
     ///
     /// Returns `false` if they do not fit. Call [`Spread::close_batch`] and try again.
     pub fn push(&mut self, records: &[Record<'_>]) -> bool {
-        // Batches of text records may exceed a packet before compression, by the last compression
-        // ratio.
-        let has_text = records.first().is_some_and(|record| record.text.is_some());
-        let scale = if has_text { self.compression_ratio } else { 1 };
+        let scale = match records.first() {
+            Some(Record { kind: RecordKind::Value, .. }) => VALUE_BATCH_PACKETS,
+            // Texts may exceed a packet before compression, by the last compression ratio.
+            Some(Record { text: Some(_), .. }) => self.compression_ratio,
+            _ => 1,
+        };
         self.builder.push_group(records, self.archive_bytes() * scale)
     }
 
-    /// Returns `true` if `count` records with `bytes` bytes of text fit in the current batch.
+    /// Returns `true` if `count` values with `bytes` bytes of text fit in the current batch.
     pub(crate) fn has_space(&self, count: usize, bytes: usize) -> bool {
         // Each text also has a prefix length and a suffix length.
         self.builder.len() as usize + count <= BATCH_RECORDS_MAX
             && self.builder.bytes() + bytes + 5 * count
-                <= self.archive_bytes() * self.compression_ratio
+                <= self.archive_bytes() * VALUE_BATCH_PACKETS
     }
 
     /// Adds a record to the last run of the current batch, even if the batch outgrows a packet.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::summary::{Summaries, add_affected_shards};
 use crate::id::{KeyHasher, Origin};
-use crate::limits::{LOG_AGE_DEFAULT, LOG_BYTES_DEFAULT, SUMMARY_BYTES_MAX};
+use crate::limits::{LOG_AGE_DEFAULT, LOG_BYTES_DEFAULT, SUMMARY_BYTES_MAX, WINDOW_BYTES_MAX};
 use crate::shards::Touched;
 use crate::time::Instant;
 use crate::wire::batch::{Batch, Scratch};
@@ -93,8 +93,11 @@ pub(super) struct Log {
     /// The run and arrival time of every batch, in arrival order. The next batch to evict is
     /// therefore always the first of its run.
     order: VecDeque<(Origin, u64, Instant)>,
-    /// The first sequence numbers of batches that may have long keys, in arrival order.
-    long_keys: VecDeque<(Origin, u64)>,
+    /// The first sequence numbers of batches that may have long keys, in arrival order, each with the
+    /// value of `pushed_bytes` after it.
+    long_keys: VecDeque<(Origin, u64, u64)>,
+    /// The original cost of all batches so far.
+    pushed_bytes: u64,
     bytes: usize,
     config: LogConfig,
     summaries: Summaries,
@@ -115,6 +118,7 @@ impl Log {
             streams: BTreeMap::new(),
             order: VecDeque::new(),
             long_keys: VecDeque::new(),
+            pushed_bytes: 0,
             bytes: 0,
             config,
             summaries,
@@ -149,7 +153,7 @@ impl Log {
         {
             self.bytes -= stream.bytes;
             self.order.retain(|&(entry_origin, ..)| entry_origin != origin);
-            self.long_keys.retain(|&(entry_origin, _)| entry_origin != origin);
+            self.long_keys.retain(|&(entry_origin, ..)| entry_origin != origin);
         }
         self.streams.entry(origin).or_default().floor = floor;
     }
@@ -161,8 +165,9 @@ impl Log {
         if cost(&batch) > BULKY_RECORD_BYTES * batch.count as usize {
             stream.bulky_bytes = stream.bulky_bytes.saturating_add(cost(&batch));
         }
+        self.pushed_bytes += cost(&batch) as u64;
         if has_long_keys(&batch) {
-            self.long_keys.push_back((origin, batch.first.0));
+            self.long_keys.push_back((origin, batch.first.0, self.pushed_bytes));
         }
         let run = stream.run_key_for(batch.first.0);
         stream.runs.entry(run).or_default().push_back(batch);
@@ -193,7 +198,11 @@ impl Log {
     /// Examines one batch per call, so that many batches with long tags or prefixes, which cannot
     /// be hashed, do not cause a stall.
     fn hash_long_keys(&mut self) -> bool {
-        let Some((origin, first)) = self.long_keys.pop_front() else { return false };
+        // The newest batches stay whole, because they repair lost packets.
+        let whole_bytes = WINDOW_BYTES_MAX.min(self.config.bytes_max / 4) as u64;
+        let oldest = self.long_keys.front().filter(|it| it.2 + whole_bytes <= self.pushed_bytes);
+        let Some(&(origin, first, _)) = oldest else { return false };
+        self.long_keys.pop_front();
         let Some(stream) = self.streams.get_mut(&origin) else { return false };
         let Some((_, run)) = stream.runs.range_mut(..=first).next_back() else { return false };
         let index = run.partition_point(|batch| batch.first.0 < first);
@@ -220,7 +229,7 @@ impl Log {
             run.shrink_to(run.capacity() / 2);
         }
         let (first, last) = (batch.first.0, batch.last().0);
-        if self.long_keys.front() == Some(&(origin, first)) {
+        if self.long_keys.front().is_some_and(|it| (it.0, it.1) == (origin, first)) {
             self.long_keys.pop_front();
         }
         stream.floor = stream.floor.max(last + 1);
@@ -325,7 +334,7 @@ impl Log {
         );
         let bytes: usize = batches().map(cost).sum();
         assert_eq!(bytes, self.bytes, "byte count out of sync");
-        let is_logged = |&(origin, first): &(Origin, u64)| {
+        let is_logged = |&(origin, first, _): &(Origin, u64, u64)| {
             self.range(origin, first, first).next().is_some_and(|batch| batch.first.0 == first)
         };
         assert!(self.long_keys.iter().all(is_logged), "long-key queue refers to an evicted batch");

@@ -282,3 +282,17 @@ fn saved_positions_never_regress_after_resume() {
     assert_eq!(after.applied.get(&silent), Some(&Seq(5)));
     assert_eq!(after.applied.get(&ended), None);
 }
+
+#[test]
+fn log_that_is_full_of_hashes_keeps_the_newest_keys() {
+    let (mut streams, users) = (joined(200_000), Namespace::new("users").unwrap());
+    let key = Vec::from_iter((0..2_000).map(|at| mix(at).to_le_bytes()[0]));
+    for seq in 1..=3_000 {
+        let mut builder = BatchBuilder::default();
+        builder.push(&Record { text: Some(&key), ..Record::key(&users, KeyHash(0)) }, 0);
+        streams.issue(builder.finish(Seq(seq), Hlc(0)), NOW);
+    }
+    streams.check_invariants();
+    let logged = streams.logged(origin(0), Seq(1), Seq(3_000));
+    assert!(logged.filter(|batch| batch.wire.len() > key.len()).count() >= 20);
+}

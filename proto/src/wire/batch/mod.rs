@@ -57,6 +57,10 @@ struct Columns {
 
 /// Minimum archive size for which compression is attempted, in bytes.
 const COMPRESS_BYTES_MIN: usize = 128;
+/// After an archive of this size has failed to compress, the next few of that size are not tried.
+/// Only a busy peer has them, and the attempts would take a fifth of its event loop's time.
+const BULK_BYTES_MIN: usize = 4 << 10;
+const BULK_SKIPS: u8 = 7;
 /// Size of an archive beyond its columns, in bytes: the root, and padding between columns.
 const ARCHIVE_OVERHEAD: usize = 72;
 const RUN_BYTES: usize = 8;
@@ -71,6 +75,8 @@ pub struct BatchBuilder {
     notes: Vec<u8>,
     /// The note of the last run.
     note: Option<Note>,
+    /// How many more large archives stay uncompressed.
+    skips: u8,
     records: u32,
     bytes: usize,
 }
@@ -195,7 +201,13 @@ impl BatchBuilder {
             .expect("invariant: serializing plain columns to memory cannot fail");
         let has_texts = !self.columns.text.is_empty();
         let raw_len = u32::try_from(archive.len()).expect("invariant: a batch is far below 4 GiB");
-        let (mut wire, lz4) = match has_texts.then(|| compress(&archive)).flatten() {
+        let is_bulk = archive.len() >= BULK_BYTES_MIN;
+        let is_tried = has_texts && !(is_bulk && self.skips > 0);
+        let compressed = is_tried.then(|| compress(&archive)).flatten();
+        if is_bulk && compressed.is_none() {
+            self.skips = self.skips.checked_sub(1).unwrap_or(BULK_SKIPS);
+        }
+        let (mut wire, lz4) = match compressed {
             Some(compressed) => (compressed, true),
             None => (archive, false),
         };
