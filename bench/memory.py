@@ -78,7 +78,7 @@ def received_bytes(port: int) -> float:
     with opener.open(f"http://{HOST}:{port}/metrics") as response:
         lines = response.read().decode().splitlines()
     counters = (line for line in lines if line.startswith("weft_packet_bytes_total"))
-    return next(float(line.split()[-1]) for line in counters if "received" in line)
+    return next(float(line.split()[-1]) for line in counters if '"in"' in line)
 
 
 def idle(binary: Path) -> Iterator[Row]:

@@ -105,7 +105,7 @@ impl Extension {
     }
 
     /// Sets whether the followed replicas remember deletions for longer than the usual minute, in up
-    /// to 8 MiB each.
+    /// to a quarter of the size of the repair log.
     ///
     /// A write with [`keeps_version`](super::SetOptions::keeps_version) loses only against a deletion
     /// that is still remembered, so set this while a peer that makes such writes is out of contact.

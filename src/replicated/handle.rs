@@ -488,7 +488,7 @@ impl<V: Clone + Send + Sync + 'static> Iterator for Pages<V> {
             // One walk passes over empty leaves, and takes the first that has entries.
             let (from, mut taken) = (leaf_range(*leaf).0, None);
             storage.walk((from, u64::MAX), inner.replica.now(), |hash, entries| {
-                if *taken.get_or_insert(leaf_of(hash)) != leaf_of(hash) {
+                if *taken.get_or_insert_with(|| leaf_of(hash)) != leaf_of(hash) {
                     return false;
                 }
                 let by_key = entries.chunk_by(|entry, next| entry.key() == next.key());

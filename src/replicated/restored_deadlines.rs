@@ -18,7 +18,7 @@ use super::storage::{Storage, leaf_of};
 const MARGIN: Duration = Duration::from_secs(60);
 /// All values have aged by the same clock, so among more than this many, a sample tests it.
 const UNSAMPLED_MAX: usize = 4_096;
-const SAMPLES: usize = 16;
+const SAMPLES: usize = 6;
 /// Deadlines that differ by less are equal but for the time in transit.
 const TOLERANCE: Duration = Duration::from_millis(250);
 

@@ -77,6 +77,9 @@ pub(super) struct AgentArgs {
 }
 
 pub(super) fn run(args: &AgentArgs) -> Result<ExitCode, Failure> {
+    // Huge pages keep tens of megabytes of unused memory resident. A refusal only costs that.
+    #[cfg(target_os = "linux")]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let sources = sources(&args.settings)?;
     let config = load_sources(&sources)?;
     // Read all files before installing signal handlers. File I/O can block indefinitely, and until

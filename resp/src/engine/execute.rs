@@ -14,6 +14,7 @@ use crate::bugs::Bug;
 use crate::command::args::is;
 use crate::command::{self, Context, Effects, Error};
 use crate::config::DATABASES;
+use crate::keyspace::WARMED_MAX;
 use crate::leader::{Message, Outcome, Request};
 use crate::protocol::Reply;
 
@@ -214,7 +215,14 @@ impl Engine {
         let mut reply = Reply::new(request.protocol);
         self.keyspace.select(request.db);
         let is_atomic = request.transaction.is_some() && self.keyspace.open_savepoint();
-        for args in request.commands.iter() {
+        let mut ahead = request.commands.iter();
+        for (index, args) in request.commands.iter().enumerate() {
+            if index % WARMED_MAX == 0 && request.commands.len() > 1 {
+                self.keyspace.warm(request.db, |add| {
+                    let keys = ahead.by_ref().take(WARMED_MAX).filter_map(|it| it.get(1).copied());
+                    keys.for_each(|key| add(key, false));
+                });
+            }
             let start = reply.bytes.len();
             let result = if is(args[0], "watch") {
                 self.watches.add(watcher, &args[1..], &self.keyspace).map(|()| reply.ok())

@@ -231,7 +231,8 @@ impl Database {
 
     /// Returns whether `old`, which has just been removed, was a header without elements.
     pub(super) fn was_hollow(&self, old: &Record) -> bool {
-        let is_empty = |id: u64| self.bodies.get(&id).map_or(old.base().is_empty(), Body::is_empty);
+        let is_empty =
+            |id: u64| self.bodies.get(&id).map_or_else(|| old.base().is_empty(), Body::is_empty);
         old.collection().is_some_and(|(_, id)| is_empty(id))
     }
 

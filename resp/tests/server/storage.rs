@@ -17,7 +17,17 @@ fn replica(node: &Node) -> Replicated<Vec<u8>> {
 
 #[test]
 fn snapshot_of_format_1_opens_with_every_type() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/redis0-v1.held");
+    check_fixture("redis0-v1.held");
+}
+
+#[test]
+fn snapshot_of_format_2_opens_with_every_type() {
+    check_fixture("redis0-v2.held");
+}
+
+#[expect(clippy::unwrap_used, reason = "a test")]
+fn check_fixture(name: &str) {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name);
     // A snapshot opens only in the cluster that wrote it.
     let mesh = Mesh::builder("test").bind(([127, 0, 0, 1], 0).into());
     let node = Node::start(mesh, Config::default(), &[]);
@@ -35,6 +45,7 @@ fn snapshot_of_format_1_opens_with_every_type() {
             ("GET string", "$5 plain"),
             ("EXPIRETIME expiring", ":32503680000"),
             ("HMGET hash a b", "*2 $1 1 $1 2"),
+            ("HLEN hash", ":2"),
             ("SMISMEMBER set a b c", "*3 :1 :1 :0"),
             ("LRANGE list 0 -1", "*3 $1 a $1 b $1 c"),
             ("EXPIRETIME list", ":32503680000"),

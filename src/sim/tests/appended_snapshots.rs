@@ -1,5 +1,7 @@
 //! Snapshots that append their changes to the previous file.
 
+#![expect(clippy::unwrap_used, reason = "tests")]
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -74,7 +74,7 @@ fn restart_fetches_expiring_values_only_if_its_clock_is_wrong() {
     }
     finish(&mut sim, a, carts.snapshot()).unwrap().write_to(&path).unwrap();
     for error in [Duration::ZERO, TTL / 2, TTL * 2] {
-        let mut options = StartOptions::new(&format!("b{}", error.as_secs()));
+        let mut options = StartOptions::new(format!("b{}", error.as_secs()));
         options.calendar_wrong = (error, false);
         let (before, peer) = (sim.bytes_of(sim.host(a)), sim.start_with(options));
         let copy = sim.replicated_from(peer, "carts", 64 << 20, &path).unwrap();

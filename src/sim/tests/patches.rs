@@ -1,5 +1,7 @@
 //! Writes that travel as their difference from a stored value.
 
+#![expect(clippy::unwrap_used, reason = "tests")]
+
 use std::task::Waker;
 use std::time::Duration;
 

@@ -138,19 +138,28 @@ fn low_limit() -> Config {
 
 #[test]
 fn lone_starter_removes_only_the_elements_that_it_has_seen() {
-    let seen = ["RPUSH l 0", "SADD s 0", "HSET h 0 0", "ZADD z 0 0"];
+    let seen = ["RPUSH l $", "SADD s $", "HSET h 0 $", "ZADD z 0 $"];
     let unseen = ["RPUSH l 1 2", "SADD s 1 2", "HSET h 1 1 2 2", "ZADD z 1 1 2 2"];
     let lengths = ["LLEN l", "SCARD s", "HLEN h", "ZCARD z"];
     for (commands, added) in [
-        (&["LPOP l", "SREM s 0", "HDEL h 0", "ZPOPMIN z"][..], 0),
+        (&["LPOP l", "SREM s $", "HDEL h 0", "ZPOPMIN z"][..], 0),
         (&["DEL l", "DEL l", "RENAME s t", "EXPIRE h 0", "MOVE z 1"], 0),
         (&["DEL l s h z", "RPUSH l x", "SADD s x", "HSET h x x", "ZADD z 9 x"], 1),
     ] {
-        let (mut cluster, [founder, other]) = restore_alone(&seen, &unseen, Config::default());
-        cluster.pipeline(founder, commands);
-        assert_eq!(cluster.call(founder, "EXISTS l s h z"), Integer(4 * added));
-        cluster.converge().expect("the agents converge");
-        assert_eq!(cluster.pipeline(other, &lengths), [2 + added; 4].map(Integer), "{commands:?}");
+        // The longer element is too large to be packed.
+        for element in ["0".to_owned(), "0".repeat(5_000)] {
+            let fill = |command: &&str| command.replace('$', &element);
+            let (mut cluster, [founder, other]) =
+                restore_alone(&seen.each_ref().map(fill), &unseen, Config::default());
+            cluster.pipeline(founder, &Vec::from_iter(commands.iter().map(fill)));
+            assert_eq!(cluster.call(founder, "EXISTS l s h z"), Integer(4 * added));
+            cluster.converge().expect("the agents converge");
+            assert_eq!(
+                cluster.pipeline(other, &lengths),
+                [2 + added; 4].map(Integer),
+                "{commands:?}"
+            );
+        }
     }
 }
 
