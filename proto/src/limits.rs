@@ -55,9 +55,9 @@ pub const BATCH_NAMESPACES_MAX: usize = 16;
 /// Minimum size of a batch fragment other than the last, in bytes. Fits on any path, and prevents a
 /// sender from splitting a batch into thousands of fragments.
 pub const FRAGMENT_BYTES_MIN: usize = 256;
-/// Memory for partly received batches, in bytes. Holds 16 maximum-size batches, or the batches in
-/// flight on a small-MTU path. When it is full, the oldest batch is evicted and pulled again.
-pub const REASSEMBLY_BYTES_MAX: usize = 16 * BATCH_BYTES_MAX;
+/// Memory for partly received batches, in bytes. Holds a send window whose packets arrive in any
+/// order. When it is full, the oldest batch is evicted and pulled again.
+pub const REASSEMBLY_BYTES_MAX: usize = WINDOW_BYTES_MAX + WINDOW_BYTES_MAX / 8;
 
 /// Maximum number of tracked streams. Allows 1,000 peers to restart 16 times each.
 ///

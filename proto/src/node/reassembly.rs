@@ -85,7 +85,10 @@ impl Reassembly {
     fn remove(&mut self, key: (Origin, Seq)) -> Option<Partial> {
         let partial = self.partials.remove(&key)?;
         self.cost -= partial.cost();
-        self.order.retain(|other| *other != key);
+        // The batch that completes is usually the newest.
+        if let Some(index) = self.order.iter().rposition(|other| *other == key) {
+            self.order.remove(index);
+        }
         Some(partial)
     }
 
