@@ -11,8 +11,15 @@ use super::storage::PREFETCH_GROUP;
 
 /// The number of expired values that are removed at a time to free capacity.
 const EXPIRED_PER_STEP: usize = 64;
+/// With this much room, a write counts as new without a lookup. That overestimates the pending
+/// bytes, but refuses nothing: less than this is accepted before the write is stored.
+const AMPLE_BYTES: usize = 64 << 20;
 
-/// Returns how many bytes a write adds to the namespace, or `None` if it does not fit.
+fn has_ample_room(shared: &ReplicaShared, pending_bytes: usize) -> bool {
+    shared.storage.bytes() + pending_bytes + AMPLE_BYTES <= shared.limit
+}
+
+/// Returns at most how many bytes a write adds to the namespace, or `None` if it does not fit.
 ///
 /// Only live data counts. A write that is no larger than the entries it replaces always fits, and
 /// expired values are removed before a write is rejected. `pending_bytes` is the growth from
@@ -31,6 +38,10 @@ pub(super) fn admit(
         }
         _ => return Some(0),
     };
+    let size = ENTRY_BYTES + record.key.len() + content_len;
+    if has_ample_room(shared, pending_bytes) {
+        return Some(size);
+    }
     let is_replaced = |entry: &&Entry| {
         let Dot { origin, seq } = entry.dot();
         superseded.is_none_or(|superseded| {
@@ -41,7 +52,7 @@ pub(super) fn admit(
     };
     let current = shared.storage.live_entries((hash, hash), record.key, now);
     let freed: usize = current.iter().filter(is_replaced).map(Entry::size).sum();
-    let growth = (ENTRY_BYTES + record.key.len() + content_len).saturating_sub(freed);
+    let growth = size.saturating_sub(freed);
     let fits = || growth == 0 || shared.storage.bytes() + pending_bytes + growth <= shared.limit;
     while !fits() && shared.storage.expire(now, EXPIRED_PER_STEP, &mut on_discard) {}
     fits().then_some(growth)
@@ -56,7 +67,9 @@ pub(super) fn admit_batch(
 ) -> Option<Vec<usize>> {
     let mut growths = Vec::with_capacity(records.len());
     for group in records.chunks(PREFETCH_GROUP) {
-        shared.storage.prefetch(group.iter().map(|&(hash, _)| hash));
+        if !has_ample_room(shared, pending_bytes) {
+            shared.storage.prefetch(group.iter().map(|&(hash, _)| hash));
+        }
         for (hash, range) in group {
             let record = ValueRecord::read(&texts[range.clone()])?;
             let growth = admit(shared, (*hash, &record), (pending_bytes, now), &mut on_discard)?;

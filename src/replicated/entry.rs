@@ -22,6 +22,8 @@ pub(super) const SIZE_STEP: usize = 16;
 /// The size of the reference count, the header and the length that precede an entry's content.
 const PREFIX_BYTES: usize = size_of::<(usize, EntryHeader, usize)>();
 pub(super) const CACHE_LINE_BYTES: usize = 64;
+/// The length of a typical key, which a write compares with the stored one.
+pub(super) const PREFETCHED_KEY_BYTES: usize = 32;
 
 /// The immutable header of an entry, followed by the bytes of its [`Content`].
 pub(super) type EntryData = ThinArc<EntryHeader, u8>;
@@ -232,6 +234,7 @@ impl Entry {
 }
 
 /// Starts loading the header of an entry and the first `len` bytes of its content.
+#[inline]
 pub(super) fn prefetch(data: &EntryData, len: usize) {
     let (start, last) = (data.heap_ptr().cast::<u8>(), PREFIX_BYTES + len - 1);
     for offset in (0..last).step_by(CACHE_LINE_BYTES) {

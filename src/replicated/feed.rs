@@ -13,7 +13,7 @@ use weft_proto::id::{Boot, Origin, PeerId};
 use weft_proto::wire::record::split_message;
 use weft_proto::wire::value::Tags;
 
-use super::entry::{self, Content, EntryData, Stamp};
+use super::entry::{self, Content, EntryData, PREFETCHED_KEY_BYTES, Stamp};
 use super::expiry::NEVER;
 use super::write_time::time_tag_len;
 
@@ -55,6 +55,12 @@ impl Entry {
     pub(super) fn with_deadline(entry: &entry::Entry) -> (Self, Option<Duration>) {
         let deadline = (entry.deadline != NEVER).then(|| Duration::from_nanos(entry.deadline));
         (Self(entry.data().clone()), deadline)
+    }
+
+    /// Starts loading a short key into the processor's cache, without waiting for it.
+    #[inline]
+    pub fn prefetch(&self) {
+        entry::prefetch(&self.0, PREFETCHED_KEY_BYTES);
     }
 
     /// Returns the key.

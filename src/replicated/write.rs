@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{TryFutureExt as _, try_join_all};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use weft_cache::TAGS_MAX;
@@ -599,7 +599,7 @@ impl<'a> IntoFuture for ReplicatedWrite<'a> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send + 'a>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.run().await.map(drop) })
+        Box::pin(self.run().map_ok(drop))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::mem::take;
+use std::mem::{replace, take};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ use crate::types::{PublishError, check_key, check_tag};
 /// The maximum combined size of the key and the message in [`WriteBatch::publish`].
 pub const PUBLISH_BYTES_MAX: usize = limits::KEY_BYTES_MAX - size_of::<u16>();
 const PATCHED_BYTES_MIN: usize = 512;
+const RESERVED_BYTES_MAX: usize = 512 << 10;
 
 /// Options for [`WriteBatch::set`].
 #[derive(Clone, Copy, Debug, Default)]
@@ -116,6 +117,14 @@ impl Slot {
 }
 
 impl WriteBatch {
+    /// Returns this batch, and leaves an empty one with capacity for a similar batch.
+    #[must_use]
+    pub fn take(&mut self) -> Self {
+        let texts = Vec::with_capacity((2 * self.texts.len()).min(RESERVED_BYTES_MAX));
+        let slots = (2 * self.values.len()).min(RESERVED_BYTES_MAX / size_of::<Slot>());
+        replace(self, Self { texts, values: Vec::with_capacity(slots), ..Self::default() })
+    }
+
     /// Sets the value of `key`.
     ///
     /// # Errors

@@ -143,7 +143,7 @@ impl Engine {
         }
         if !self.extension.is_writing() && self.keyspace.journal_bytes() > 0 {
             self.progress.submitted += 1;
-            self.extension.write(take(self.keyspace.journal()));
+            self.extension.write(self.keyspace.journal().take());
         }
         self.step_election();
         self.step_leaving();

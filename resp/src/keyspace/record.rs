@@ -44,6 +44,10 @@ impl Record {
         }
     }
 
+    pub(super) fn prefetch(&self) {
+        self.entry.prefetch();
+    }
+
     #[inline]
     pub(super) fn key(&self) -> &[u8] {
         self.entry.key()

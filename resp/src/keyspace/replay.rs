@@ -5,7 +5,6 @@
 //! write is in flight, when the replica is the truth.
 
 use std::collections::HashMap;
-use std::hint::black_box;
 use std::time::Duration;
 
 use weft::extension::{Change, ChangeKind, Entry};
@@ -70,9 +69,9 @@ impl Keyspace {
     fn warm_for(&self, changes: &[Change]) {
         let [first, _, ..] = changes else { return };
         self.warm(first.namespace, |add| {
-            let entries = changes.iter().take(WARMED_MAX).filter_map(name);
             // Another thread wrote these entries, so they are not in this core's cache either.
-            black_box(entries.clone().filter_map(|(_, key)| key.last()).fold(0, |a, b| a ^ b));
+            changes.iter().take(2 * WARMED_MAX).filter_map(entry_of).for_each(Entry::prefetch);
+            let entries = changes.iter().take(WARMED_MAX).filter_map(name);
             // An echo is compared with the stored value.
             entries.for_each(|(_, key)| add(key, first.is_own));
         });
@@ -154,10 +153,12 @@ fn effective(changes: &[Change]) -> Vec<bool> {
 /// Returns the database and key of the entry that a change concerns.
 #[inline]
 fn name(change: &Change) -> Option<(usize, &[u8])> {
+    Some((change.namespace, entry_of(change)?.key()))
+}
+
+const fn entry_of(change: &Change) -> Option<&Entry> {
     match &change.kind {
-        ChangeKind::Set(entry, _) | ChangeKind::Removed(entry) => {
-            Some((change.namespace, entry.key()))
-        }
+        ChangeKind::Set(entry, _) | ChangeKind::Removed(entry) => Some(entry),
         _ => None,
     }
 }

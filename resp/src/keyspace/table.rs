@@ -3,8 +3,6 @@
 //! A `SCAN` cursor is a shard number, so it needs no state and is valid on any agent. Shards also
 //! keep the pause short when a large table grows.
 
-use std::hint::black_box;
-
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry::{Occupied, Vacant};
 use rapidhash::v3::rapidhash_v3;
@@ -102,13 +100,11 @@ impl Table {
         };
         let mut records = [None; WARMED_MAX];
         locations.iter().zip(&mut records).for_each(|(location, found)| *found = find(location));
-        for record in records.iter().flatten() {
-            black_box(record.key().last().copied());
-        }
+        records.iter().flatten().for_each(|record| record.prefetch());
         for (record, _) in records.iter().zip(locations).filter(|(_, location)| location.1) {
             let Some(record) = record else { continue };
             let lines = record.value().iter().step_by(CACHE_LINE_BYTES).take(WARMED_LINES_MAX);
-            black_box(lines.chain(record.value().last()).fold(0, |sum, byte| sum ^ byte));
+            lines.chain(record.value().last()).for_each(|byte| weft_cache::prefetch(byte));
         }
     }
 

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use smallvec::SmallVec;
+use smallvec::{SmallVec, smallvec};
 use weft_cache::sync::drop_later;
 
 pub(super) use self::join::JoinChange;
@@ -265,6 +265,19 @@ impl Storage {
             self.schedule(&entry);
             let fingerprint_delta = entry.fingerprint() ^ stored.fingerprint();
             return Ok(Some(shard.swap(&position, entry, fingerprint_delta)));
+        }
+        // Neither does a new key.
+        if shard.bucket(&position).is_empty()
+            && !entry.is_tombstone
+            && entry.stamp.version > self.cleared_version()
+        {
+            self.record_history(&entry);
+            if self.followers.any() {
+                self.followers.set(&entry);
+            }
+            let fingerprint = self.track(&entry);
+            shard.replace(entry.hash, position, smallvec![entry], fingerprint);
+            return Ok(None);
         }
         self.edit_at(&mut shard, (entry.hash, position), |bucket| self.put_into(bucket, entry))
     }

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use super::{Bucket, LEAVES_PER_SHARD, SHARD_HASH_MASK, leaf_of};
-use crate::replicated::entry::{self, CACHE_LINE_BYTES, Entry};
+use crate::replicated::entry::{self, CACHE_LINE_BYTES, Entry, PREFETCHED_KEY_BYTES};
 use crate::replicated::expiry::NEVER;
 
 /// A chunk is split when it reaches this many entries: 1.5 KiB to search and move at most.
@@ -14,8 +14,6 @@ const CHUNK_ENTRIES_MAX: usize = 64;
 /// The entries on either side of an estimated position that are prefetched. In a chunk of average
 /// size, the estimate is off by about three.
 const ESTIMATE_MARGIN: usize = 4;
-/// The length of a typical key, which a write compares with the stored one.
-const PREFETCHED_KEY_BYTES: usize = 32;
 /// The changed hashes that are listed per chunk: about a third of its entries, at 8 bytes each.
 const CHANGED_PER_CHUNK_MAX: usize = 16;
 
