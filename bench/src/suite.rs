@@ -244,6 +244,10 @@ fn build_report(
         }),
         weft: measurements(System::Weft),
         peers_compared,
+        runs: rounds
+            .iter()
+            .map(|(system, all)| (system.name(), all.measurements.clone()))
+            .collect(),
         floor: Baseline::median(baselines),
         network: None,
         ratios: Vec::new(),

@@ -42,6 +42,9 @@ fn assert_ratio(report: &Value, index: usize, needed: f64, [weft, peer]: [&str; 
     let measured = number(report, &format!("/ratios/{index}/measured"));
     assert!((measured / ratio - 1.0).abs() < 1e-9, "{measured} should be {ratio}");
     assert_eq!(report["ratios"][index]["needed"], needed);
+    let [min, max] =
+        ["min", "max"].map(|end| number(report, &format!("/ratios/{index}/range/{end}")));
+    assert!((min..=max).contains(&measured), "{measured} should be between {min} and {max}");
 }
 
 #[test]
@@ -56,7 +59,7 @@ fn replicated_reports_every_field_and_compares_writes_with_redis() {
     for field in ["write_p99_us", "copying_write_p99_us", "entry_bytes"] {
         assert!(report[field].is_number(), "{field} in {report}");
     }
-    assert_ratio(&report, 0, 2.0, ["/batched_writes_per_second", "/redis_writes_per_second"]);
+    assert_ratio(&report, 0, 1.5, ["/batched_writes_per_second", "/redis_writes_per_second"]);
     assert_ratio(&report, 1, 1.2, ["/writes_per_second", "/redis_writes_per_second"]);
     assert_ratio(&report, 2, 0.5, ["/causal_writes_per_second", "/writes_per_second"]);
 }

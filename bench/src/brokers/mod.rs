@@ -22,6 +22,7 @@ use self::service::Broker;
 use crate::cluster::{self, RunSpec};
 use crate::progress::Progress;
 use crate::report::{self, Measurements};
+use crate::target::RatioRange;
 use crate::task::System;
 use crate::{Output, summary};
 
@@ -137,8 +138,10 @@ impl Options {
             }
         }
         let ratio = report::throughput_ratio(&runs[0], &runs[1]);
+        let range = RatioRange::of(&runs[0], &runs[1], |run| run.records_per_second);
         let [weft, plain] = runs.map(|runs| Measurements::median(&runs).unwrap_or_default());
-        Ok(Outcome::Throughput(Box::new(Throughput { rounds: self.rounds, weft, plain, ratio })))
+        let result = Throughput { rounds: self.rounds, weft, plain, ratio, range };
+        Ok(Outcome::Throughput(Box::new(result)))
     }
 }
 

@@ -8,7 +8,7 @@ use super::service::Broker;
 use crate::report::Measurements;
 use crate::stats::to_f64;
 use crate::summary::Summary;
-use crate::target::Target;
+use crate::target::{RatioRange, Target};
 
 const CATCH_UP_SECONDS_MAX: f64 = 3.0;
 /// Minimum throughput relative to plain Pub/Sub.
@@ -51,6 +51,8 @@ pub(super) struct Throughput {
     pub(super) plain: Measurements,
     /// The median over rounds of Weft's throughput divided by the baseline's.
     pub(super) ratio: Option<f64>,
+    #[serde(skip)]
+    pub(super) range: Option<RatioRange>,
 }
 
 impl Outcome {
@@ -156,7 +158,8 @@ impl Summary for Results {
                         "records/s: weft / plain Pub/Sub",
                         THROUGHPUT_RATIO_MIN,
                         ratio,
-                    ),
+                    )
+                    .with_range(result.range),
                     Target::at_most("bytes per record and receiver", BYTES_PER_RECORD_MAX, bytes),
                 ]
             }

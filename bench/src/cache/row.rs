@@ -36,6 +36,9 @@ pub(crate) struct Row {
     pub(crate) kind: RowKind,
     /// Millions of operations per second, by thread count.
     pub(crate) mops: BTreeMap<String, f64>,
+    /// The samples behind `mops`, one per round.
+    #[serde(skip)]
+    pub(crate) round_mops: BTreeMap<usize, Vec<f64>>,
     /// CPU nanoseconds per operation, by thread count. Hardly affected by other load on the
     /// machine, or by time that the contender spends blocked on its own locks.
     pub(crate) cpu_ns: BTreeMap<String, f64>,
@@ -67,6 +70,12 @@ impl Row {
     #[must_use]
     pub(crate) fn mops(&self, threads: usize) -> Option<f64> {
         self.mops.get(&threads.to_string()).copied()
+    }
+
+    /// Returns each round's throughput with `threads` threads.
+    #[must_use]
+    pub(crate) fn rounds(&self, threads: usize) -> &[f64] {
+        self.round_mops.get(&threads).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns whether the contender stayed within its capacity, allowing 0.5 % for a temporary

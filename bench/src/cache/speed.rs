@@ -260,6 +260,7 @@ impl<K: Key, V: Value> Subject<K, V> {
         Row {
             kind: self.kind.into(),
             mops: medians(&self.mops),
+            round_mops: self.mops,
             cpu_ns: medians(&self.cpu),
             p50_ns: nanos(&self.nanos[0]),
             p99_ns: nanos(&self.nanos[1]),

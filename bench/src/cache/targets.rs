@@ -8,7 +8,7 @@ use super::hit_ratio::{self, ReplayResult};
 use super::results::Results;
 use super::row::{Row, RowKind};
 use super::scenario::Scenario;
-use crate::target::Target;
+use crate::target::{RatioRange, Target};
 
 /// Maximum amount by which Weft's hit ratio may be below moka's.
 const BELOW_MOKA_MAX: f64 = 0.003;
@@ -93,9 +93,12 @@ impl<'a> Rows<'a> {
         self.all.iter().map(|(_, row)| row).filter(|row| row.kind == RowKind::Peer)
     }
 
-    /// Returns Weft's throughput divided by that of the named contender.
-    fn ratio_to(&self, name: &str, threads: usize) -> Option<f64> {
-        Some(self.weft.mops(threads)? / self.row(name)?.mops(threads)?)
+    /// Returns a target for Weft's throughput divided by that of the named contender.
+    fn against(&self, name: &str, threads: usize, what: &str, min: f64) -> Option<Target> {
+        let other = self.row(name)?;
+        let ratio = self.weft.mops(threads)? / other.mops(threads)?;
+        let range = RatioRange::of(self.weft.rounds(threads), other.rounds(threads), f64::clone);
+        Some(Target::at_least(what, min, ratio).with_range(range))
     }
 
     /// Returns Weft's throughput divided by that of the fastest eligible competitor.
@@ -113,8 +116,7 @@ fn find_row<'a>(rows: &'a [(&'static str, Row)], name: &str) -> Option<&'a Row> 
 
 fn hot_borrow(rows: &Rows<'_>) -> Vec<Target> {
     let ratio_to = |threshold, name: &str| {
-        let measured = rows.ratio_to(name, 2)?;
-        Some(Target::at_least(format!("hot_borrow: weft / {name}"), threshold, measured))
+        rows.against(name, 2, &format!("hot_borrow: weft / {name}"), threshold)
     };
     let scaling = scaling(Scenario::HotBorrow, rows);
     [ratio_to(0.8, PLAIN), ratio_to(3.0, "quick_cache"), ratio_to(10.0, "moka"), scaling]
@@ -125,7 +127,9 @@ fn hot_borrow(rows: &Rows<'_>) -> Vec<Target> {
 
 fn scaling(scenario: Scenario, rows: &Rows<'_>) -> Option<Target> {
     let description = format!("{}: weft, 2 threads / 1 thread", scenario.name());
-    Some(Target::at_least(description, SCALING_MIN, rows.weft.mops(2)? / rows.weft.mops(1)?))
+    let ratio = rows.weft.mops(2)? / rows.weft.mops(1)?;
+    let range = RatioRange::of(rows.weft.rounds(2), rows.weft.rounds(1), f64::clone);
+    Some(Target::at_least(description, SCALING_MIN, ratio).with_range(range))
 }
 
 fn hot_clone(rows: &Rows<'_>) -> Option<Target> {
@@ -134,9 +138,7 @@ fn hot_clone(rows: &Rows<'_>) -> Option<Target> {
 }
 
 fn zipf(rows: &Rows<'_>) -> Vec<Target> {
-    let plain = rows.ratio_to(PLAIN, 1).map(|measured| {
-        Target::at_least(format!("zipf_resident, 1 thread: weft / {PLAIN}"), 0.7, measured)
-    });
+    let plain = rows.against(PLAIN, 1, &format!("zipf_resident, 1 thread: weft / {PLAIN}"), 0.7);
     let best = rows.ratio_to_best(1, |_| true).map(|measured| {
         Target::at_least("zipf_resident, 1 thread: weft / fastest competitor", 1.0, measured)
     });
@@ -151,12 +153,9 @@ fn mixed(scenario: Scenario, rows: &Rows<'_>) -> Vec<Target> {
         let hit_ratios = row.hit_ratio.zip(rows.weft.hit_ratio);
         row.is_within_capacity() && hit_ratios.is_none_or(|(competitor, weft)| competitor >= weft)
     };
-    let quick_one_thread = rows
-        .ratio_to("quick_cache", 1)
-        .map(|ratio| Target::at_least(format!("{name}, 1 thread: weft / quick_cache"), 1.0, ratio));
-    let quick = rows
-        .ratio_to("quick_cache", 2)
-        .map(|ratio| Target::at_least(format!("{name}: weft / quick_cache"), 1.0, ratio));
+    let quick_one_thread =
+        rows.against("quick_cache", 1, &format!("{name}, 1 thread: weft / quick_cache"), 1.0);
+    let quick = rows.against("quick_cache", 2, &format!("{name}: weft / quick_cache"), 1.0);
     let best = rows.ratio_to_best(2, is_eligible).map(|ratio| {
         Target::at_least(
             format!("{name}: weft / fastest competitor within its capacity"),
@@ -175,9 +174,7 @@ fn mixed(scenario: Scenario, rows: &Rows<'_>) -> Vec<Target> {
 }
 
 fn storm(rows: &Rows<'_>) -> Vec<Target> {
-    let scc = rows
-        .ratio_to("scc::HashCache", 1)
-        .map(|ratio| Target::at_least("storm: weft's reader / scc::HashCache's", 0.95, ratio));
+    let scc = rows.against("scc::HashCache", 1, "storm: weft's reader / scc::HashCache's", 0.95);
     let speed = rows
         .ratio_to_best(1, |_| true)
         .map(|ratio| Target::at_least("storm: weft's reader / fastest competitor's", 0.85, ratio));

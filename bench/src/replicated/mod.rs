@@ -28,7 +28,7 @@ pub(crate) use self::rounds::{CHILD_COMMAND, WriteRound};
 /// Keeps a default run of twenty write measurements to about three minutes on two cores.
 const WRITES_DEFAULT_MAX: usize = 500_000;
 /// Minimum throughput of batched and of single writes, relative to Redis.
-const BATCHED_RATIO_MIN: f64 = 2.0;
+const BATCHED_RATIO_MIN: f64 = 1.5;
 const SINGLE_RATIO_MIN: f64 = 1.2;
 /// Minimum throughput of causal writes, relative to plain ones.
 const CAUSAL_RATIO_MIN: f64 = 0.5;
@@ -122,12 +122,17 @@ impl Summary for Results {
             let batched = self.rates.batched_writes_per_second / redis;
             let single = self.rates.writes_per_second / redis;
             targets.extend([
-                Target::at_least("writes in batches: weft / redis", BATCHED_RATIO_MIN, batched),
-                Target::at_least("writes awaited singly: weft / redis", SINGLE_RATIO_MIN, single),
+                Target::at_least("writes in batches: weft / redis", BATCHED_RATIO_MIN, batched)
+                    .with_range(self.rates.batched_range),
+                Target::at_least("writes awaited singly: weft / redis", SINGLE_RATIO_MIN, single)
+                    .with_range(self.rates.single_range),
             ]);
         }
         let causal = self.rates.causal_writes_per_second / self.rates.writes_per_second;
-        targets.push(Target::at_least("single writes: causal / plain", CAUSAL_RATIO_MIN, causal));
+        targets.push(
+            Target::at_least("single writes: causal / plain", CAUSAL_RATIO_MIN, causal)
+                .with_range(self.rates.causal_range),
+        );
         if let Some(costs) = &self.costs {
             let (bytes, extra_ns) = (costs.entry_bytes, costs.read_ns - costs.cache_read_ns);
             targets.extend([

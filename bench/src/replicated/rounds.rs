@@ -13,6 +13,7 @@ use super::redis;
 use super::replicas::{Mode, Replicas};
 use crate::progress::Progress;
 use crate::stats::median;
+use crate::target::RatioRange;
 use crate::{redis_client, summary, sys, values};
 
 /// Hidden subcommand that runs one measurement of Weft.
@@ -29,6 +30,15 @@ pub(super) struct WriteRates {
     pub(super) causal_writes_per_second: f64,
     /// Redis, with pipelines of the same length as Weft's batches. `None` if it is not installed.
     pub(super) redis_writes_per_second: Option<f64>,
+    /// Batched writes relative to Redis.
+    #[serde(skip)]
+    pub(super) batched_range: Option<RatioRange>,
+    /// Single writes relative to Redis.
+    #[serde(skip)]
+    pub(super) single_range: Option<RatioRange>,
+    /// Causal writes relative to single ones.
+    #[serde(skip)]
+    pub(super) causal_range: Option<RatioRange>,
 }
 
 /// The arguments of one measurement of Weft.
@@ -67,6 +77,9 @@ pub(super) fn measure(rounds: usize, writes: usize, bytes: u16) -> anyhow::Resul
         }
     }
     Ok(WriteRates {
+        batched_range: RatioRange::of(&batched, &redis, f64::clone),
+        single_range: RatioRange::of(&single, &redis, f64::clone),
+        causal_range: RatioRange::of(&causal, &single, f64::clone),
         writes_per_second: median(single).context("no write round ran")?,
         batched_writes_per_second: median(batched).context("no write round ran")?,
         causal_writes_per_second: median(causal).context("no write round ran")?,

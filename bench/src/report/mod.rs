@@ -13,7 +13,7 @@ use crate::baseline::Baseline;
 use crate::machine::Machine;
 use crate::network;
 use crate::stats::{Latency, NANOS_PER_MICRO, median, rounded, to_f64};
-use crate::target::{self, Target};
+use crate::target::{self, RatioRange, Target};
 use crate::task::{Quantiles, System, Traffic};
 
 /// Minimum full-speed throughput of encrypted Weft, relative to NATS.
@@ -203,6 +203,9 @@ pub(crate) struct Report {
     pub(crate) weft: Option<Measurements>,
     /// The results of the other systems, by name.
     pub(crate) peers_compared: BTreeMap<&'static str, Compared>,
+    /// Each system's results per round, by name.
+    #[serde(skip)]
+    pub(crate) runs: BTreeMap<&'static str, Vec<Measurements>>,
     /// Median over rounds of encrypted throughput divided by unencrypted throughput. `None` unless
     /// both were measured.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -252,11 +255,16 @@ impl Report {
     fn throughput_target(&self) -> Option<Target> {
         let (weft, nats) = (self.complete(System::WeftSealed)?, self.complete(System::Nats)?);
         let receivers = weft.peers - weft.publishers;
-        Some(Target::at_least(
-            format!("records/s at full speed, {receivers} receivers: weft-sealed / nats"),
-            THROUGHPUT_RATIO_MIN,
-            weft.records_per_second / nats.records_per_second,
-        ))
+        let what = format!("records/s at full speed, {receivers} receivers: weft-sealed / nats");
+        let ratio = weft.records_per_second / nats.records_per_second;
+        let range = self.range(System::Nats.name(), |run| run.records_per_second);
+        Some(Target::at_least(what, THROUGHPUT_RATIO_MIN, ratio).with_range(range))
+    }
+
+    /// Returns the range over rounds of encrypted Weft's `value` relative to `base`'s.
+    fn range(&self, base: &str, value: fn(&Measurements) -> f64) -> Option<RatioRange> {
+        let (weft, base) = (self.runs.get(System::WeftSealed.name())?, self.runs.get(base)?);
+        RatioRange::of(weft, base, value)
     }
 
     /// Returns the broker with the lowest p50, and encrypted Weft's p50 relative to it.
@@ -270,11 +278,10 @@ impl Report {
 
     fn latency_target(&self, delay: Duration) -> Option<Target> {
         let (micros, (broker, ratio)) = (delay.as_micros(), self.latency_ratio()?);
-        Some(Target::at_most(
-            format!("p50 with {micros} us one-way delay: weft-sealed / best broker ({broker})"),
-            LATENCY_RATIO_MAX,
-            ratio,
-        ))
+        let what =
+            format!("p50 with {micros} us one-way delay: weft-sealed / best broker ({broker})");
+        let range = self.range(broker, |run| run.latency_us.p50);
+        Some(Target::at_most(what, LATENCY_RATIO_MAX, ratio).with_range(range))
     }
 
     /// Returns the results of a compared system if it ran and delivered every record.

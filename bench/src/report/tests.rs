@@ -28,6 +28,7 @@ fn report(weft: Option<Measurements>) -> Report {
             ("nats", Compared::Measured(Box::new(measurements(2.0)))),
             ("redis", skipped),
         ]),
+        runs: BTreeMap::new(),
         sealed_share: None,
         acked_share: None,
         floor: Baseline::default(),

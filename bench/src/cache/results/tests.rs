@@ -9,6 +9,7 @@ fn row(kind: RowKind, one: f64, two: f64) -> Row {
     Row {
         kind,
         mops: BTreeMap::from([("1".to_owned(), one), ("2".to_owned(), two)]),
+        round_mops: BTreeMap::from([(1, vec![one]), (2, vec![two])]),
         cpu_ns: BTreeMap::from([("1".to_owned(), 14.0)]),
         p50_ns: Some(40),
         p99_ns: Some(60),
@@ -22,7 +23,7 @@ fn row(kind: RowKind, one: f64, two: f64) -> Row {
 }
 
 fn results(weft: Row) -> Results {
-    let bound = row(RowKind::Bound, 90.0, 180.0);
+    let bound = row(RowKind::Bound, 80.0, 160.0);
     let competitors = || {
         let oversized = Row { resident: Some(200), ..row(RowKind::Peer, 30.0, 50.0) };
         vec![
@@ -97,6 +98,7 @@ fn json_field_names_are_stable() {
     assert_eq!(object["hit_ratio"]["OLTP@1%"]["optimum"], 0.6);
     assert_eq!(object["hit_ratio_detail"]["OLTP@1%"]["resident"]["moka"], 11);
     assert_eq!(object["setting"]["timer_ns"], 30);
+    assert_eq!(object["ratios"][0]["range"], json!({"min": 0.8125, "max": 0.8125}));
 }
 
 #[test]
