@@ -13,6 +13,7 @@
 #   scripts/bench-cache.sh --output json --plot DIR
 #
 # Flags are passed to weft-bench; see --help. Results go to stdout, everything else to stderr.
+# WEFT_BENCH_BINARY selects a prebuilt weft-bench instead of building one.
 # Exit codes: 0 success, 2 invalid arguments, 4 the benchmark failed to run.
 set -euo pipefail
 
@@ -20,9 +21,10 @@ if [[ "$(uname -s)" != Linux ]]; then
   printf 'bench-cache: this benchmark needs Linux\n' >&2
   exit 4
 fi
-if ! command -v cargo >/dev/null; then
+if [[ -z ${WEFT_BENCH_BINARY:-} ]] && ! command -v cargo >/dev/null; then
   printf 'bench-cache: cargo is not installed (https://rustup.rs)\n' >&2
   exit 4
 fi
 root="$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)"
+[[ -z ${WEFT_BENCH_BINARY:-} ]] || exec "$WEFT_BENCH_BINARY" cache "$@"
 exec cargo run --release --manifest-path "$root/Cargo.toml" --package weft-bench -- cache "$@"

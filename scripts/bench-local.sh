@@ -33,6 +33,7 @@
 # in its own network namespace instead, and packets between them are delayed.
 # The broker benchmarks include Kafka if kcat is installed, whose mock cluster they use.
 # Requires Linux and cargo. Installs nothing.
+# WEFT_BENCH_BINARY selects a prebuilt weft-bench instead of building one.
 # Exit codes: 0 success, 1 records were lost, 2 invalid arguments, 4 the benchmark failed to run.
 set -euo pipefail
 
@@ -42,7 +43,7 @@ if [[ "$(uname -s)" != Linux ]]; then
   say "this benchmark needs Linux"
   exit 4
 fi
-if ! command -v cargo >/dev/null; then
+if [[ -z ${WEFT_BENCH_BINARY:-} ]] && ! command -v cargo >/dev/null; then
   say "cargo is not installed (https://rustup.rs)"
   exit 4
 fi
@@ -57,4 +58,5 @@ case "${1-}" in
   cluster | brokers | replicated | held | reads | regions | scaling | dashboard | idle | help) ;;
   *) set -- cluster "$@" ;;
 esac
+[[ -z ${WEFT_BENCH_BINARY:-} ]] || exec "$WEFT_BENCH_BINARY" "$@"
 exec cargo run --release --manifest-path "$root/Cargo.toml" --package weft-bench -- "$@"

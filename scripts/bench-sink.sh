@@ -76,6 +76,7 @@ done
 median() { sort -n | sed -n "$((rounds / 2 + 1))p"; }
 echo "no failures: $(median <"$scratch/204") ms for 99 % of $keys keys"
 for status in 403 503; do
-  ratio=$(paste "$scratch"/{$status,204} | awk '{ printf "%.2f\n", $1 / $2 }' | median)
+  ratios=$(paste "$scratch"/{$status,204} | awk '{ printf "%.2f\n", $1 / $2 }' | sort -n)
+  ratio="$(median <<<"$ratios"), $(head -n 1 <<<"$ratios") to $(tail -n 1 <<<"$ratios") over rounds"
   echo "1 % get $status: $(median <"$scratch/$status") ms, ratio $ratio (target: under 1.2)"
 done

@@ -28,6 +28,7 @@ check_files() {
   rustfmt --edition 2024 --check strong/codegen/lib.rs
   shellcheck --external-sources scripts/*.sh scripts/lib/*.sh packaging/*.sh packaging/debian/p* .ci/run
   actionlint
+  python3 -B bench/test_docs.py --quiet
   VAGRANT_HOME=target/vagrant VAGRANT_DOTFILE_PATH=target/vagrant/state VAGRANT_CHECKPOINT_DISABLE=1 \
     vagrant validate --ignore-provider
   # Advisories change while the code does not, so they are checked before a release instead.
