@@ -7,7 +7,8 @@
 //!   for an hour, and does not shrink data that it has restored or copied for a day.
 //!
 //! Agents of release `fc357ba` announce no settings, and are left out. While one is present or
-//! missing, no collection is packed.
+//! missing, no collection is packed. They count less memory for the same data, so what one of them
+//! has admitted as the leader is kept for a day too.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,6 +21,9 @@ use crate::bugs::Bug;
 use crate::config::{Config, DATABASES, DatabaseSet, Eviction};
 use crate::keyspace::Packing;
 use crate::leader::{MAJORITY_WAIT, MINORITY_WAIT, Message};
+
+/// More than one write adds to the memory of an agent that is at its limit.
+const OVERSHOOT_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
@@ -34,6 +38,8 @@ pub(super) struct Agreement {
     pub(super) findings: Vec<Finding>,
     /// The least memory limit while no other agent confirms a lower one, and until when.
     floor: Option<(usize, Duration)>,
+    /// Whether the floor is for data of release `fc357ba`, which equal limits do not confirm.
+    is_upgrading: bool,
     /// Whether the index is taking in data that this agent did not admit under its own limit.
     pub(super) is_inheriting: bool,
 }
@@ -94,11 +100,12 @@ impl Engine {
         // Another region has its own leader, and may run any release.
         self.keyspace.packing = if spans_regions || !self.agreement.released.is_empty() {
             Packing::Never
-        } else if self.election.uncertainty().is_zero() && self.progress.recovering_since.is_none()
-        {
-            Packing::Always
         } else {
-            Packing::New
+            match (self.progress.recovering_since, self.election.uncertainty()) {
+                (None, Duration::ZERO) => Packing::Always,
+                (None, MAJORITY_WAIT) => Packing::Majority,
+                _ => Packing::New,
+            }
         };
     }
 
@@ -107,11 +114,13 @@ impl Engine {
         let name = self.agreement.released.keys().next().filter(|_| self.keyspace.has_packed())?;
         let message =
             format!("{name} runs an earlier release, which does not see packed Redis collections");
-        let remedy = format!("wait until an upgraded leader has unpacked them, or upgrade {name}");
-        Some(
-            Finding::new("settings_mismatch", Severity::Warning, message, remedy)
-                .about(name.clone()),
-        )
+        let (severity, remedy) = if self.keyspace.has_room_to_unpack() {
+            (Severity::Warning, "wait until an upgraded leader has unpacked them")
+        } else {
+            (Severity::Critical, "make room to unpack them with `CONFIG SET maxmemory`")
+        };
+        let remedy = format!("{remedy}, or upgrade {name}");
+        Some(Finding::new("settings_mismatch", severity, message, remedy).about(name.clone()))
     }
 
     /// Forgets the settings of agents that are neither present nor missing.
@@ -124,6 +133,10 @@ impl Engine {
             self.election.name_of(other.member).is_some() || self.election.is_missing(name)
         });
         let has_expired = self.agreement.floor.take_if(|(_, until)| self.now >= *until).is_some();
+        self.agreement.is_upgrading &= self.agreement.floor.is_some();
+        if self.follows_release() {
+            self.inherit_data();
+        }
         if count > 0 && self.agreement.others.is_empty() {
             // The last other agent may only be restarting.
             let until = self.now + MAJORITY_WAIT;
@@ -138,10 +151,15 @@ impl Engine {
     /// can. Agents with a higher limit may have it too.
     pub(super) fn inherit_data(&mut self) {
         let used = self.keyspace.used_bytes();
-        if self.config.max_memory.is_some_and(|max| used - used / 5 > max) {
+        if self.config.max_memory.is_some_and(|max| used - OVERSHOOT_BYTES.min(used / 5) > max) {
+            self.agreement.is_upgrading |= !self.agreement.released.is_empty();
             self.agreement.floor = Some((used, self.now + MINORITY_WAIT));
             self.compare_settings();
         }
+    }
+
+    fn follows_release(&self) -> bool {
+        self.agreement.released.values().any(|&member| self.election.followed() == Some(member))
     }
 
     /// Returns whether most agents agree on other namespaces than this one's. As their leader, it
@@ -159,14 +177,15 @@ impl Engine {
 
     /// Draws the consequences of all agents' settings. Call it when any of them has changed.
     pub(super) fn compare_settings(&mut self) {
-        let Agreement { namespaces, others, foreign, floor, .. } = &mut self.agreement;
+        let Agreement { namespaces, others, foreign, floor, is_upgrading, .. } =
+            &mut self.agreement;
         let configs = || others.values().map(|other| &other.config).chain([&self.config]);
         let max_bytes = upper_median(configs().map(|it| it.max_memory.unwrap_or(usize::MAX)));
         let policies = [Eviction::AllKeysLru, Eviction::VolatileLru, Eviction::NoEviction];
         let caution = |config: &Config| policies.iter().position(|&it| it == config.eviction);
         let policy = policies[upper_median(configs().filter_map(caution))];
-        let evicts_alone = others.is_empty() && policy != Eviction::NoEviction;
-        let floor = floor.map(|(bytes, _)| bytes).filter(|&it| evicts_alone && it > max_bytes);
+        let applies = *is_upgrading || others.is_empty() && policy != Eviction::NoEviction;
+        let floor = floor.map(|(bytes, _)| bytes).filter(|&it| applies && it > max_bytes);
         let unconfirmed = floor.map(|_| unconfirmed_limit(&self.name, max_bytes));
         let max_bytes = floor.unwrap_or(max_bytes);
         self.keyspace.agreed_limit =
@@ -207,7 +226,7 @@ impl Engine {
 fn unconfirmed_limit(name: &str, max_bytes: usize) -> Finding {
     let message = format!(
         "resp-maxmemory is {max_bytes} on {name}, which does not evict down to that yet, because \
-         its data was stored under a higher limit"
+         its data was stored under a higher limit or by an earlier release"
     );
     let remedy =
         format!("raise --resp-maxmemory, or confirm it with `CONFIG SET maxmemory {max_bytes}`");

@@ -285,7 +285,8 @@ impl Engine {
         let only_copies = !is_shared && self.progress.submitted == 0 && !update.changes.is_empty();
         self.agreement.is_inheriting |=
             only_copies || inherited < self.keyspace.retention.inherited;
-        self.keyspace.retention = Retention { all, inherited, is_shared };
+        let awaits_entries = update.is_recovering || update.spans_regions;
+        self.keyspace.retention = Retention { all, inherited, is_shared, awaits_entries };
     }
 
     /// Withdraws all writes that a suspension has kept from the mesh. Another agent may have led

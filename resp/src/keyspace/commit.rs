@@ -25,6 +25,8 @@ pub(crate) enum Packing {
     Never,
     /// Only those that it creates, because another leader may exist.
     New,
+    /// Also those that it has edited since, if memory is short. No other leader does the same.
+    Majority,
     Always,
 }
 
@@ -43,10 +45,40 @@ impl Keyspace {
         self.databases.iter().any(|database| database.packed > 0)
     }
 
+    /// Returns whether unpacking leaves an eighth of the memory limit for writes.
+    pub(crate) fn has_room_to_unpack(&self) -> bool {
+        self.agreed_limit.is_none_or(|(max_bytes, _)| self.used_bytes() < max_bytes - max_bytes / 8)
+    }
+
+    /// Tries to pack a collection that has entries. Returns `false` if no candidate is left.
+    pub(super) fn pack_next(&mut self) -> bool {
+        let is_allowed = |&(has_base, _): &(bool, u64)| {
+            self.packing == Packing::Always || self.packing == Packing::Majority && has_base
+        };
+        let db = self.databases.iter().position(|it| it.loose.last().is_some_and(is_allowed));
+        let db = db.filter(|_| !self.has_savepoint() && !self.doubts_restored());
+        let Some(db) = db else { return false };
+        let database = &mut self.databases[db];
+        if let Some((has_base, id)) = database.loose.pop_last()
+            && let Some(body) = database.bodies.get(&id)
+            && has_base != body.contents.base().is_empty()
+            && let [key] = &body.owners[..]
+            && leads_to(id, key)
+            && database.live(key, self.now).is_some()
+            && let collection = &body.contents.collection
+            && let Some(base) =
+                collection.pack((packed::len_max(collection.kind()), packed::BYTES_MAX))
+        {
+            let key = key.clone();
+            self.pack(&OpenCollection { db, id, key, is_new: false, had_entries: true }, &base);
+        }
+        true
+    }
+
     /// Unpacks the next few collections, if none may be packed.
     pub(super) fn unpack_some(&mut self) {
         for _ in 0..SHARDS {
-            if self.packing != Packing::Never || !self.has_packed() {
+            if self.packing != Packing::Never || !self.has_packed() || !self.has_room_to_unpack() {
                 return;
             }
             for db in 0..DATABASES {
@@ -126,13 +158,16 @@ impl Keyspace {
         }
     }
 
+    /// The fleet of a lone starter may have changed what it has restored.
+    const fn doubts_restored(&self) -> bool {
+        self.now < self.loaded_at + millis(self.retention.inherited)
+    }
+
     fn may_rewrite(&self, open: &OpenCollection) -> bool {
-        // The fleet of a lone starter may have changed what it has restored.
-        let is_doubtful = self.now < self.loaded_at + millis(self.retention.inherited)
-            && self.is_restored(open.db, open.id);
+        let is_doubtful = self.doubts_restored() && self.is_restored(open.db, open.id);
         let is_allowed = match self.packing {
             Packing::Never => false,
-            Packing::New => open.is_new || Bug::PacksWhileApart.is(self.bug),
+            Packing::New | Packing::Majority => open.is_new || Bug::PacksWhileApart.is(self.bug),
             Packing::Always => !is_doubtful,
         };
         is_allowed && leads_to(open.id, &open.key)

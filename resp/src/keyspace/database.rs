@@ -10,7 +10,7 @@ use indexmap::IndexMap;
 use rapidhash::fast::RandomState;
 use smallvec::SmallVec;
 
-use super::collection::AnyCollection;
+use super::collection::{AnyCollection, packed};
 use super::contents::Contents;
 use super::layout::Kind;
 use super::record::{NEVER, Record};
@@ -26,6 +26,9 @@ pub(super) struct Database {
     pub(super) orphans: BTreeSet<(u64, u64)>,
     /// The IDs of large collections whose keys are gone, and whose elements are being deleted.
     pub(super) doomed: BTreeSet<u64>,
+    /// The IDs of collections that have entries but may be small enough to pack, each after whether
+    /// it has a base.
+    pub(super) loose: BTreeSet<(bool, u64)>,
     /// The number of headers with a base.
     pub(super) packed: usize,
     /// The [memory](super::memory) that the keys take.
@@ -79,6 +82,7 @@ impl Database {
             bodies: IndexMap::default(),
             orphans: BTreeSet::new(),
             doomed: BTreeSet::new(),
+            loose: BTreeSet::new(),
             packed: 0,
             stored_bytes: 0,
             expiring: 0,
@@ -213,6 +217,9 @@ impl Database {
             body.contents.memory_bytes() + body.owners.iter().map(|it| it.len()).sum::<usize>();
         self.stored_bytes = self.stored_bytes + bytes - body.counted_bytes;
         body.counted_bytes = bytes;
+        if body.contents.len() <= packed::len_max(body.contents.collection.kind()) {
+            self.loose.insert((!body.contents.base().is_empty(), id));
+        }
         let (is_empty, mut hollow) = (body.is_empty(), KeyCounts::default());
         if is_empty {
             for header in body.owners.iter().filter_map(|owner| self.table.get(owner)) {
@@ -263,6 +270,8 @@ impl Database {
         if self.bodies.len() + 16 < self.bodies.capacity() / 4 {
             self.bodies.shrink_to_fit();
         }
+        self.loose.remove(&(false, id));
+        self.loose.remove(&(true, id));
         self.stored_bytes -= body.counted_bytes;
         self.hollow.keys -= body.counted_hollow.keys;
         self.hollow.expiring -= body.counted_hollow.expiring;

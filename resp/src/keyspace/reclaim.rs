@@ -31,11 +31,13 @@ pub(crate) struct Retention {
     pub(crate) inherited: Duration,
     /// Whether there are other agents. They may have replaced this leader without its knowledge.
     pub(crate) is_shared: bool,
+    /// Whether entries can arrive apart from their groups, by anti-entropy or from another region.
+    pub(crate) awaits_entries: bool,
 }
 
 impl Keyspace {
-    /// Deletes garbage and evicts keys until at most `max_bytes` are used. Returns `false` if that
-    /// is not possible.
+    /// Deletes garbage, packs collections and then evicts keys until at most `max_bytes` are used.
+    /// Returns `false` if that is not possible.
     pub(crate) fn make_room(&mut self, max_bytes: usize, policy: Eviction) -> bool {
         while self.used_bytes() > max_bytes {
             if self.delete_some() {
@@ -43,8 +45,14 @@ impl Keyspace {
             }
             let orphans = self.databases.iter().enumerate();
             let oldest = orphans.filter_map(|(db, it)| Some((*it.orphans.first()?, db))).min();
-            if let Some(((_, id), db)) = oldest.filter(|&((at, _), _)| at <= self.now) {
+            let is_due = |&((at, _), _): &((u64, u64), usize)| {
+                at <= self.now || !self.retention.awaits_entries
+            };
+            if let Some(((_, id), db)) = oldest.filter(is_due) {
                 self.delete_garbage(db, id);
+                continue;
+            }
+            if self.pack_next() {
                 continue;
             }
             let Some((db, key)) = self.eviction_candidate(policy) else { return false };

@@ -82,3 +82,17 @@ fn header_of_an_emptied_collection_is_invisible_and_swept() {
     }
     assert!(session.events().is_empty());
 }
+
+#[test]
+fn write_at_the_limit_first_deletes_orphans_and_packs_collections() {
+    let mut session = Session::new();
+    session.keys.packing = super::Packing::Never;
+    session.check(&[("SADD orphan a b", ":2"), ("SADD kept a b", ":2")]);
+    session.keys.databases[0].remove(b"orphan");
+    session.keys.sweep();
+    (session.keys.packing, session.config.max_memory) = (super::Packing::Always, Some(500));
+    session.keys.retention.awaits_entries = true;
+    assert!(session.run("SET k v").starts_with("-OOM"));
+    session.keys.retention.awaits_entries = false;
+    session.check(&[("SET k v", "+OK"), ("SCARD kept", ":2")]);
+}

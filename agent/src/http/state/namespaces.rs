@@ -157,7 +157,9 @@ impl Namespaces {
         }
         let replica = builder.open().await.map_err(|problem| {
             error!(namespace = name, %problem, "cannot open replicated namespace");
-            format!("cannot open replicated namespace {name}: {problem}; then restart this agent")
+            let is_file = matches!(problem, weft::ReplicatedError::Snapshot { .. });
+            let remedy = if is_file { "; replace the file or move it away" } else { "" };
+            format!("cannot open replicated namespace {name}: {problem}{remedy}; then restart this agent")
         });
         if let Ok(replica) = &replica {
             let (entries, holders) = (replica.len(), replica.state().holders);

@@ -9,6 +9,7 @@ use super::guarantees::{partition, three_agents, write_everywhere};
 use super::value::Value::{self, Integer};
 use super::{millis, seconds};
 use crate::bugs::Bug;
+use crate::config::Eviction;
 
 /// `$` is one of a few keys, `#` a number, and `*` up to 160 numbers.
 const TEMPLATES: &str = "HSET h$ *;HSET h$ # #;HDEL h$ *;HINCRBY h$ # 1;SADD s$ *;SADD s$ #;\
@@ -152,4 +153,57 @@ fn large_collection_is_deleted_in_steps_between_other_writes() {
     assert!(cluster.entries(agents[0]) > 15_000);
     cluster.run_for(millis(500));
     assert_eq!(agents.map(|agent| cluster.entries(agent)), [1; 3]);
+}
+
+/// Returns commands that create 100 sets, which take about 25 kB if packed and 300 kB otherwise.
+fn small_sets() -> Vec<String> {
+    (0..100).map(|key| format!("SADD {key} a b c d e f g h i j")).collect()
+}
+
+fn limited(eviction: Eviction) -> Settings {
+    let mut settings = Settings::default();
+    (settings.config.max_memory, settings.config.eviction) = (Some(100_000), eviction);
+    settings
+}
+
+#[test]
+fn edits_while_an_agent_is_missing_neither_evict_nor_fail() {
+    for eviction in [Eviction::NoEviction, Eviction::AllKeysLru] {
+        let (mut cluster, [leader, _, missing]) = three_agents(limited(eviction));
+        cluster.pipeline(leader, &small_sets());
+        cluster.run_for(seconds(2));
+        partition(&mut cluster, missing);
+        let edits = Vec::from_iter((0..100).map(|key| format!("SADD {key} here")));
+        cluster.pipeline(missing, &["SADD 7 there", "SREM 7 a b"]);
+        assert_eq!(cluster.pipeline(leader, &edits), vec![Integer(1); 100]);
+        let dump = cluster.converge().unwrap();
+        assert_eq!((dump.len(), dump["7"].1.len(), dump["8"].1.len()), (100, 10, 11));
+    }
+}
+
+#[test]
+fn unpacking_for_a_released_agent_waits_for_room() {
+    let (mut cluster, [leader, ..]) = three_agents(limited(Eviction::AllKeysLru));
+    cluster.pipeline(leader, &small_sets());
+    start_released(&mut cluster);
+    cluster.converge().unwrap();
+    assert_eq!(cluster.pipeline(leader, &["SET k v", "DBSIZE"]), ["OK".into(), Integer(101)]);
+    cluster.call(leader, "CONFIG SET maxmemory 1000000");
+    cluster.run_for(seconds(2));
+    assert_eq!(cluster.entries(leader), 1_101);
+}
+
+#[test]
+fn data_that_a_released_leader_has_admitted_is_not_evicted() {
+    let settings = Settings { bug: Some(Bug::PosesAsReleased), ..Settings::default() };
+    let mut cluster = Cluster::new(1, 1, settings);
+    let released = cluster.agents()[0];
+    let value = "x".repeat(2_000);
+    cluster.pipeline(released, &Vec::from_iter((0..100).map(|key| format!("SET {key} {value}"))));
+    cluster.settings = limited(Eviction::AllKeysLru);
+    let [upgraded, _] = [1, 2].map(|host| cluster.start(host));
+    cluster.converge().unwrap();
+    cluster.leave(released);
+    cluster.run_for(seconds(5));
+    assert_eq!(cluster.pipeline(upgraded, &["SET k v", "DBSIZE"]), ["OK".into(), Integer(101)]);
 }
