@@ -38,6 +38,10 @@ impl SavedFile {
         })
     }
 
+    pub(crate) fn has_appended(&self) -> bool {
+        self.metadata.len() > self.first_len
+    }
+
     /// Opens the file for appending, unless it should be rewritten.
     pub(crate) fn reopen(&self, path: &Path, live_bytes: u64) -> Option<File> {
         let lengths = APPENDABLE_BYTES_MIN..GROWTH_MAX * self.first_len.min(live_bytes);

@@ -119,6 +119,19 @@ impl Snapshot {
         Ok(count)
     }
 
+    /// Rewrites `path` if this replica's last save appended changes, which earlier releases cannot
+    /// read.
+    ///
+    /// # Errors
+    ///
+    /// As for [`write_to`](Self::write_to).
+    pub fn compact(&self, path: impl AsRef<Path>) -> io::Result<()> {
+        let saved = &self.guard.shared.snapshot_file;
+        let appended =
+            saved.lock().unwrap_or_else(PoisonError::into_inner).take_if(|it| it.has_appended());
+        appended.map_or(Ok(()), |_| self.write_to(path).map(drop))
+    }
+
     /// Keeps a copy of the restored file if some of its values were dropped as doubtful.
     fn back_up_if_doubtful(&self, path: &Path) -> io::Result<()> {
         let shared = &self.guard.shared;

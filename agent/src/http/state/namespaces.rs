@@ -218,6 +218,13 @@ impl Namespaces {
         self.write_snapshots().await;
     }
 
+    /// After the last [`save`](Self::save), leaves files that an earlier release can restore.
+    pub(crate) async fn compact(&self) {
+        for file in self.files() {
+            file.compact().await;
+        }
+    }
+
     /// Returns the state of each snapshot file.
     pub(in crate::http) fn snapshots(&self) -> Vec<SnapshotStatus> {
         self.files().map(SnapshotFile::status).collect()
