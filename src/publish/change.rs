@@ -79,6 +79,10 @@ impl Change {
         )
     }
 
+    pub(crate) fn adding(self, addition: Option<Box<Addition>>) -> Self {
+        Self { addition, ..self }
+    }
+
     /// Returns `true` if the writer is still waiting for the outcome.
     pub(crate) fn is_awaited(&self) -> bool {
         let reply = self.reply.lock().unwrap_or_else(PoisonError::into_inner);

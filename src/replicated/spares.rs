@@ -5,7 +5,6 @@
 //! spares a follower of the change feed from freeing memory that the event loop allocated.
 
 use std::collections::VecDeque;
-use std::hint::black_box;
 use std::mem::take;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -20,22 +19,18 @@ use super::entry::{self, ENTRY_BYTES, Entry, EntryData, SIZE_STEP};
 const CONTENT_BYTES_MAX: usize = 1 << 10;
 /// How many writes before its reuse an entry is prefetched.
 const LOOKAHEAD: usize = 4;
-/// Just below the size from which glibc maps a block separately.
-const HEAP_STEP_BYTES: usize = 120 << 10;
 
 pub(super) struct Spares {
     /// One queue for each size, oldest first. Followers release entries in the same order.
     queues: Vec<VecDeque<EntryData>>,
     bytes: usize,
     is_used: bool,
-    /// The size of the entries that the pool could not provide since the heap was last extended.
-    missed_bytes: usize,
     budget: Arc<Budget>,
 }
 
 impl Spares {
     pub(super) const fn new(budget: Arc<Budget>) -> Self {
-        Self { queues: Vec::new(), bytes: 0, is_used: false, missed_bytes: 0, budget }
+        Self { queues: Vec::new(), bytes: 0, is_used: false, budget }
     }
 
     /// Keeps a replaced entry, unless it is too large or the pool is full.
@@ -54,24 +49,6 @@ impl Spares {
 
     /// Returns an entry with `len` bytes of padded content, if there is one.
     pub(super) fn take(&mut self, len: usize) -> Option<EntryData> {
-        let spare = self.pop(len);
-        if spare.is_none() && len <= CONTENT_BYTES_MAX {
-            self.extend_heap(ENTRY_BYTES + len);
-        }
-        spare
-    }
-
-    /// glibc extends a thread's heap by one page per system call, unless a request is larger. The
-    /// space of this unused block serves the next entries and their copies in the log.
-    fn extend_heap(&mut self, bytes: usize) {
-        self.missed_bytes += bytes;
-        if self.missed_bytes >= HEAP_STEP_BYTES / 2 {
-            self.missed_bytes = 0;
-            drop(black_box(Vec::<u8>::with_capacity(HEAP_STEP_BYTES)));
-        }
-    }
-
-    fn pop(&mut self, len: usize) -> Option<EntryData> {
         let queue = self.queues.get(len / SIZE_STEP)?;
         entry::prefetch(queue.get(LOOKAHEAD)?, len);
         // A full pool gives up a shared entry, which could otherwise block its queue forever.

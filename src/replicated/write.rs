@@ -1,15 +1,17 @@
 //! Writes to a replicated namespace: options, validation and publishing.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
+use std::task::Context;
 use std::time::Duration;
 
 use futures_util::future::{TryFutureExt as _, try_join_all};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use weft_cache::TAGS_MAX;
-use weft_cache::sync::woken;
+use weft_cache::sync::{contained, woken};
 use weft_proto::clock::vector::VectorClock;
 use weft_proto::id::KeyHash;
 use weft_proto::wire::note::Priority;
@@ -116,56 +118,48 @@ impl LocalReplica {
     }
 
     /// Like [`write`](Self::write), and logs what a folded share adds.
-    async fn write_adding(
-        &self,
+    ///
+    /// This and the functions below prepare what they can before their futures exist. Every write
+    /// allocates and copies those, so they must be small.
+    fn write_adding<'a>(
+        &'a self,
         hash: u64,
-        key: &[u8],
+        key: &'a [u8],
         (change, addition): (ValueChange<'_>, Option<Box<Addition>>),
         (expects, acks): ((Option<Expected>, bool), (usize, Duration)),
-    ) -> Result<bool, ReplicatedError> {
-        let (shared, publisher) = (self.shared(), &self.publisher);
-        let (field, value) = match change {
-            ValueChange::Share { field, value, .. } => (field, value),
-            ValueChange::Remove { field: Some(field), .. } => (field, &[][..]),
-            ValueChange::Set { value, .. } => (&[][..], value),
-            _ => (&[][..], &[][..]),
-        };
-        let (len, max) = (key.len().max(field.len()), VALUE_KEY_BYTES_MAX);
-        if len > max {
-            return Err(ReplicatedError::KeyLength { len, max });
-        }
-        let Some(mut text) = (ValueRecord { version: 1, key, of: None, change }).text() else {
-            return Err(ReplicatedError::TooLong {
-                len: key.len() + value.len(),
-                max: VALUE_BYTES_MAX,
-            });
-        };
-        let outcome = if publisher.has_queue() {
-            let (mut change, receiver) = Change::new(expects, acks);
-            change.addition = addition;
-            self.publish(hash, text, (change, receiver)).await?
-        } else if acks.0 > 0 {
-            WriteOutcome::TooFewReplicas(0)
-        } else {
-            let outcome = apply_standalone(
-                shared,
-                publisher.hasher(),
-                (hash, &mut text),
-                expects,
-                (self.now(), self.registry.runtime.wall()),
-            );
-            let (is_clear, keys) = (change == ValueChange::Clear, [publisher.hash(key).0]);
-            self.invalidate_cache(if is_clear {
-                Invalidation::ALL
+    ) -> impl Future<Output = Result<bool, ReplicatedError>> + use<'a> {
+        let (text, is_clear) = (encode(key, change), change == ValueChange::Clear);
+        async move {
+            let text = text?;
+            let outcome = if self.publisher.has_queue() {
+                let (change, receiver) = Change::new(expects, acks);
+                self.publish(hash, text, (change.adding(addition), receiver)).await?
+            } else if acks.0 > 0 {
+                WriteOutcome::TooFewReplicas(0)
             } else {
-                Invalidation::Keys(&keys)
-            });
-            if matches!(outcome, WriteOutcome::Done) && publisher.takes_records() {
-                self.enqueue(hash, text, None).await?;
-            }
-            outcome
-        };
-        self.result_of(outcome, acks.0)
+                self.write_standalone((hash, text), (!is_clear).then_some(key), expects).await?
+            };
+            self.result_of(outcome, acks.0)
+        }
+    }
+
+    /// Applies a write of `key`, or of all keys, without an event loop.
+    async fn write_standalone(
+        &self,
+        (hash, mut text): (u64, Vec<u8>),
+        key: Option<&[u8]>,
+        expects: (Option<Expected>, bool),
+    ) -> Result<WriteOutcome, PublishError> {
+        let (hasher, times) = (self.publisher.hasher(), (self.now(), self.registry.runtime.wall()));
+        let outcome = apply_standalone(self.shared(), hasher, (hash, &mut text), expects, times);
+        match key {
+            Some(key) => self.invalidate_cache(Invalidation::Keys(&[self.publisher.hash(key).0])),
+            None => self.invalidate_cache(Invalidation::ALL),
+        }
+        if matches!(outcome, WriteOutcome::Done) && self.publisher.takes_records() {
+            Box::pin(self.enqueue(hash, text, None)).await?;
+        }
+        Ok(outcome)
     }
 
     /// Publishes a batch, and waits until all of it is visible locally.
@@ -225,24 +219,33 @@ impl LocalReplica {
     }
 
     /// Queues a write for the event loop, and waits for its outcome.
-    async fn publish(
+    fn publish(
         &self,
         hash: u64,
         text: Vec<u8>,
-        (change, receiver): (Change, oneshot::Receiver<WriteOutcome>),
-    ) -> Result<WriteOutcome, ReplicatedError> {
-        self.guard.wait_writable().await?;
-        self.enqueue(hash, text, Some(change)).await?;
-        woken(receiver).await.map_err(|_| ReplicatedError::Over)
+        (change, mut receiver): (Change, oneshot::Receiver<WriteOutcome>),
+    ) -> impl Future<Output = Result<WriteOutcome, ReplicatedError>> {
+        let change = Arc::new(change);
+        async move {
+            self.guard.wait_writable().await?;
+            self.enqueue(hash, text, Some(change)).await?;
+            // Wrapping the waker allocates, which the poll that finds the outcome can skip.
+            let outcome = poll_fn(|context| {
+                let waker = receiver.is_empty().then(|| contained(context.waker()));
+                let waker = waker.as_ref().unwrap_or_else(|| context.waker());
+                Pin::new(&mut receiver).poll(&mut Context::from_waker(waker))
+            });
+            outcome.await.map_err(|_| ReplicatedError::Over)
+        }
     }
 
     /// Queues a record. Without `change`, it is a write that has already been applied.
-    async fn enqueue(
+    fn enqueue(
         &self,
         hash: u64,
         text: Vec<u8>,
-        change: Option<Change>,
-    ) -> Result<(), PublishError> {
+        change: Option<Arc<Change>>,
+    ) -> impl Future<Output = Result<(), PublishError>> {
         let record = Outgoing {
             kind: RecordKind::Value,
             namespace: self.shared().name.clone(),
@@ -250,9 +253,9 @@ impl LocalReplica {
             text: Some(text.into()),
             note: self.shared().residency.as_ref().map(|regions| Arc::new(regions.note())),
             others: Box::default(),
-            change: change.map(Arc::new),
+            change,
         };
-        Publishing::new(Enqueue { publisher: &self.publisher, record: Some(record) }).await
+        Publishing::new(Enqueue { publisher: &self.publisher, record: Some(record) })
     }
 
     fn result_of(&self, outcome: WriteOutcome, wanted: usize) -> Result<bool, ReplicatedError> {
@@ -567,6 +570,22 @@ impl ShareUpdate {
         };
         Ok((remaining.or(overrides.0).map_or(Ok(0), ttl_millis)?, remaining.is_some(), tags?))
     }
+}
+
+/// Returns the text of a record, whose version the event loop fills in.
+fn encode(key: &[u8], change: ValueChange<'_>) -> Result<Vec<u8>, ReplicatedError> {
+    let (field, value) = match change {
+        ValueChange::Share { field, value, .. } => (field, value),
+        ValueChange::Remove { field: Some(field), .. } => (field, &[][..]),
+        ValueChange::Set { value, .. } => (&[][..], value),
+        _ => (&[][..], &[][..]),
+    };
+    let (len, max) = (key.len().max(field.len()), VALUE_KEY_BYTES_MAX);
+    if len > max {
+        return Err(ReplicatedError::KeyLength { len, max });
+    }
+    let text = ValueRecord { version: 1, key, of: None, change }.text();
+    text.ok_or(ReplicatedError::TooLong { len: key.len() + value.len(), max: VALUE_BYTES_MAX })
 }
 
 fn as_tags(bytes: &[u8]) -> Tags<'_> {

@@ -162,8 +162,14 @@ impl Storage {
         // Waiting for a lock while holding others could deadlock with a writer.
         let lock = |hash| Some((hash, self.shards[shard_of(hash)].try_read().ok()?, (0, 0)));
         let mut targets: SmallVec<[_; PREFETCH_GROUP]> = hashes.filter_map(lock).collect();
+        for (hash, shard, _) in &targets {
+            shard.prefetch_firsts(*hash);
+        }
+        for (hash, shard, (chunk, _)) in &mut targets {
+            *chunk = shard.prefetch_chunk(*hash);
+        }
         for (hash, shard, estimate) in &mut targets {
-            *estimate = shard.estimate(*hash);
+            *estimate = shard.estimate(estimate.0, *hash);
             shard.prefetch_position(*estimate, *hash);
         }
         for (hash, shard, estimate) in &targets {

@@ -14,6 +14,8 @@ const CHUNK_ENTRIES_MAX: usize = 64;
 /// The entries on either side of an estimated position that are prefetched. In a chunk of average
 /// size, the estimate is off by about three.
 const ESTIMATE_MARGIN: usize = 4;
+/// The same for the chunks of a shard.
+const NEAR_CHUNKS: usize = 8;
 /// The changed hashes that are listed per chunk: about a third of its entries, at 8 bytes each.
 const CHANGED_PER_CHUNK_MAX: usize = 16;
 
@@ -43,13 +45,12 @@ pub(super) struct Position {
 
 impl Shard {
     pub(super) fn locate(&self, hash: u64) -> Position {
-        self.locate_from(self.estimate(hash), hash)
+        self.locate_from(self.estimate(self.chunk_of(hash), hash), hash)
     }
 
     /// Returns the chunk of a hash and its likely index there. Hashes are uniform, so the index is
     /// roughly proportional.
-    pub(super) fn estimate(&self, hash: u64) -> (usize, usize) {
-        let chunk = self.chunk_of(hash);
+    pub(super) fn estimate(&self, chunk: usize, hash: u64) -> (usize, usize) {
         let Some(&first) = self.firsts.get(chunk) else { return (0, 0) };
         let first = first.max(hash & !SHARD_HASH_MASK);
         let last = self.firsts.get(chunk + 1).copied().unwrap_or(hash | SHARD_HASH_MASK);
@@ -67,6 +68,21 @@ impl Shard {
             + after.iter().take_while(|entry| entry.hash < hash).count();
         let len = entries[from..].iter().take_while(|entry| entry.hash == hash).count();
         Position { chunk, entries: from..from + len }
+    }
+
+    /// Returns the chunk of a hash, and starts loading its address and length.
+    pub(super) fn prefetch_chunk(&self, hash: u64) -> usize {
+        let chunk = self.chunk_of(hash);
+        weft_cache::prefetch(self.chunks.as_ptr().wrapping_add(chunk));
+        chunk
+    }
+
+    /// Starts loading the boundaries near the likely chunk of a hash.
+    pub(super) fn prefetch_firsts(&self, hash: u64) {
+        let near = self.near(hash);
+        for index in near.clone().step_by(CACHE_LINE_BYTES / size_of::<u64>()).chain([near.end]) {
+            weft_cache::prefetch(self.firsts.as_ptr().wrapping_add(index));
+        }
     }
 
     /// Starts loading the memory that a search from an [estimate](Self::estimate) will need.
@@ -247,7 +263,18 @@ impl Shard {
         self.chunks.get(index).map_or(&[], Vec::as_slice)
     }
 
+    /// Returns the chunks that probably include that of a hash.
+    fn near(&self, hash: u64) -> Range<usize> {
+        let (len, offset) = (self.firsts.len(), u128::from(hash & SHARD_HASH_MASK));
+        let likely = ((offset * len as u128) >> SHARD_HASH_MASK.count_ones()) as usize;
+        likely.saturating_sub(NEAR_CHUNKS)..len.min(likely + NEAR_CHUNKS)
+    }
+
     fn chunk_of(&self, hash: u64) -> usize {
-        self.firsts.partition_point(|&first| first <= hash).saturating_sub(1)
+        let (near, has_begun) = (self.near(hash), |first: &u64| *first <= hash);
+        let is_near = self.firsts.get(near.start).is_some_and(has_begun)
+            && !self.firsts.get(near.end).is_some_and(has_begun);
+        let range = if is_near { near } else { 0..self.firsts.len() };
+        (range.start + self.firsts[range].partition_point(has_begun)).saturating_sub(1)
     }
 }
