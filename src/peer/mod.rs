@@ -288,8 +288,10 @@ impl Peer {
             self.dequeued += keys;
             if record.kind == RecordKind::Value {
                 match self.replicas.publish(&mut self.node, now, record) {
-                    Published::Rejected => self.requests.on_dequeued(priority, 0),
-                    Published::Record => self.requests.on_dequeued(priority, 1),
+                    Published::Records(count) => {
+                        self.dequeued += count.saturating_sub(1);
+                        self.requests.on_dequeued(priority, count);
+                    }
                     Published::Fragments => self.requests.on_dequeued_fragmented(priority),
                     Published::Batch => self.publish_batch(now),
                 }

@@ -1,11 +1,13 @@
 //! A write queued for the event loop: its precondition and the channel that reports its outcome.
 
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use weft_proto::id::Origin;
+
+use super::riders::Riders;
 
 /// The precondition of a conditional write: the fingerprint of the entries with these hashes.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +56,7 @@ pub(crate) struct Change {
     /// a single write.
     pub(crate) batch: Vec<(u64, Range<usize>)>,
     pub(crate) addition: Option<Box<Addition>>,
+    pub(crate) riders: Option<Arc<Riders>>,
     /// Dropped if the event loop ends before the write completes.
     reply: Mutex<Option<oneshot::Sender<WriteOutcome>>>,
 }
@@ -73,14 +76,11 @@ impl Change {
                 timeout,
                 batch: Vec::new(),
                 addition: None,
+                riders: None,
                 reply,
             },
             outcome,
         )
-    }
-
-    pub(crate) fn adding(self, addition: Option<Box<Addition>>) -> Self {
-        Self { addition, ..self }
     }
 
     /// Returns `true` if the writer is still waiting for the outcome.
@@ -94,6 +94,15 @@ impl Change {
         if let Some(reply) = reply {
             let _ = reply.send(outcome); // the writer may have stopped waiting
         }
+        if outcome == WriteOutcome::Done {
+            self.riders.iter().for_each(|riders| riders.finish(true));
+        }
+    }
+}
+
+impl Drop for Change {
+    fn drop(&mut self) {
+        self.riders.iter().for_each(|riders| riders.finish(false));
     }
 }
 

@@ -6,6 +6,7 @@ mod change;
 mod entry_options;
 mod publisher;
 mod queue;
+mod riders;
 
 pub use self::backpressure::Publishing;
 pub(crate) use self::backpressure::{Call, Portion};
@@ -15,3 +16,4 @@ pub(crate) use self::publisher::{FeedQueue, Membership, Publisher};
 pub(crate) use self::queue::{
     CapacityWait, Outgoing, PublishQueue, Slots, WRITE_DRAIN_TIMEOUT, WriteSlot,
 };
+pub(crate) use self::riders::{RIDER_BYTES_MAX, Riders};

@@ -8,6 +8,7 @@ use weft_proto::id::{KeyHash, KeyHasher};
 use weft_proto::wire::note::Priority;
 
 use super::queue::{CapacityWait, Outgoing, PublishQueue, Slots, WriteSlot};
+use super::riders::Riders;
 use crate::types::PublishError;
 
 /// Keeps the peer in the mesh. The peer leaves in the background when the last clone is dropped.
@@ -95,6 +96,11 @@ impl Publisher {
     /// Returns `true` if records are published to other peers.
     pub(crate) const fn has_queue(&self) -> bool {
         self.queue.is_some()
+    }
+
+    /// See [`PublishQueue::riders`].
+    pub(crate) fn riders(&self) -> Option<Arc<Riders>> {
+        self.queue.as_ref()?.riders()
     }
 
     /// See [`PublishQueue::drop_changes`].

@@ -4,14 +4,14 @@ use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
-use std::task::Context;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::{TryFutureExt as _, try_join_all};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use weft_cache::TAGS_MAX;
-use weft_cache::sync::{contained, woken};
+use weft_cache::sync::woken;
 use weft_proto::clock::vector::VectorClock;
 use weft_proto::id::KeyHash;
 use weft_proto::wire::note::Priority;
@@ -33,7 +33,7 @@ use super::standalone::{apply_batch_standalone, apply_standalone};
 use super::storage::Storage;
 use crate::publish::{
     Addition, Call, CapacityWait, Change, Expected, Outgoing, Portion, Publisher, Publishing,
-    WriteOutcome,
+    RIDER_BYTES_MAX, Riders, WriteOutcome,
 };
 use crate::registry::{Invalidation, Registry};
 use crate::types::{PublishError, check_tag};
@@ -119,8 +119,7 @@ impl LocalReplica {
 
     /// Like [`write`](Self::write), and logs what a folded share adds.
     ///
-    /// This and the functions below prepare what they can before their futures exist. Every write
-    /// allocates and copies those, so they must be small.
+    /// Every write allocates and copies this future, so its rarer parts are boxed.
     fn write_adding<'a>(
         &'a self,
         hash: u64,
@@ -129,15 +128,38 @@ impl LocalReplica {
         (expects, acks): ((Option<Expected>, bool), (usize, Duration)),
     ) -> impl Future<Output = Result<bool, ReplicatedError>> + use<'a> {
         let (text, is_clear) = (encode(key, change), change == ValueChange::Clear);
+        let is_plain = matches!(change, ValueChange::Set { .. } | ValueChange::Delete)
+            && matches!((expects, acks.0), ((None, false), 0));
         async move {
             let text = text?;
             let outcome = if self.publisher.has_queue() {
-                let (change, receiver) = Change::new(expects, acks);
-                self.publish(hash, text, (change.adding(addition), receiver)).await?
+                self.guard.wait_writable().await?;
+                let can_ride = is_plain && text.len() <= RIDER_BYTES_MAX;
+                let join = |context: &mut Context<'_>| {
+                    self.publisher.riders()?.join(
+                        &self.shared().name,
+                        (hash, &text),
+                        context.waker(),
+                    )
+                };
+                if can_ride && let Some(ride) = poll_fn(|context| Poll::Ready(join(context))).await
+                {
+                    drop(text);
+                    return self.result_of(ride.await.ok_or(ReplicatedError::Over)?, 0);
+                }
+                let publishing = {
+                    let (mut change, receiver) = Change::new(expects, acks);
+                    change.addition = addition;
+                    change.riders =
+                        can_ride.then(|| Riders::new(self.shared().name.clone()).into());
+                    Box::pin(self.publish(hash, text, (change, receiver)))
+                };
+                publishing.await?
             } else if acks.0 > 0 {
                 WriteOutcome::TooFewReplicas(0)
             } else {
-                self.write_standalone((hash, text), (!is_clear).then_some(key), expects).await?
+                Box::pin(self.write_standalone((hash, text), (!is_clear).then_some(key), expects))
+                    .await?
             };
             self.result_of(outcome, acks.0)
         }
@@ -157,7 +179,7 @@ impl LocalReplica {
             None => self.invalidate_cache(Invalidation::ALL),
         }
         if matches!(outcome, WriteOutcome::Done) && self.publisher.takes_records() {
-            Box::pin(self.enqueue(hash, text, None)).await?;
+            self.enqueue(hash, text, None).await?;
         }
         Ok(outcome)
     }
@@ -171,6 +193,7 @@ impl LocalReplica {
         let outcome = if records.is_empty() {
             WriteOutcome::Done
         } else if self.publisher.has_queue() {
+            self.guard.wait_writable().await?;
             let (mut change, receiver) = Change::new((None, false), acks);
             change.batch = records;
             self.publish(0, texts, (change, receiver)).await?
@@ -219,24 +242,14 @@ impl LocalReplica {
     }
 
     /// Queues a write for the event loop, and waits for its outcome.
-    fn publish(
+    async fn publish(
         &self,
         hash: u64,
         text: Vec<u8>,
-        (change, mut receiver): (Change, oneshot::Receiver<WriteOutcome>),
-    ) -> impl Future<Output = Result<WriteOutcome, ReplicatedError>> {
-        let change = Arc::new(change);
-        async move {
-            self.guard.wait_writable().await?;
-            self.enqueue(hash, text, Some(change)).await?;
-            // Wrapping the waker allocates, which the poll that finds the outcome can skip.
-            let outcome = poll_fn(|context| {
-                let waker = receiver.is_empty().then(|| contained(context.waker()));
-                let waker = waker.as_ref().unwrap_or_else(|| context.waker());
-                Pin::new(&mut receiver).poll(&mut Context::from_waker(waker))
-            });
-            outcome.await.map_err(|_| ReplicatedError::Over)
-        }
+        (change, receiver): (Change, oneshot::Receiver<WriteOutcome>),
+    ) -> Result<WriteOutcome, ReplicatedError> {
+        self.enqueue(hash, text, Some(Arc::new(change))).await?;
+        woken(receiver).await.map_err(|_| ReplicatedError::Over)
     }
 
     /// Queues a record. Without `change`, it is a write that has already been applied.

@@ -28,6 +28,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwapOption;
 use crossbeam::queue::SegQueue;
 use crossbeam::utils::CachePadded;
 use thiserror::Error;
@@ -40,6 +41,7 @@ use weft_proto::wire::note::{Note, Priority};
 use weft_proto::wire::record::{Record, RecordKind};
 
 use super::change::Change;
+use super::riders::Riders;
 use crate::types::PublishError;
 
 /// The maximum capacity: about a gigabyte of records, excluding their keys.
@@ -64,6 +66,8 @@ const WAKE_DIVISOR: usize = 16;
 /// In-flight writes may hold this fraction of the slots, so that writes that never finish (a leaked
 /// future, a hung transaction) leave capacity for other calls.
 const WRITES_DIVISOR: usize = 2;
+/// Writes ride only in a queue of at most this many records, which limits their texts to 2 MiB.
+const RIDDEN_RECORDS_MAX: usize = 64;
 
 /// How long a leaving peer waits for in-flight writes. With the two seconds that the protocol then
 /// needs, leaving stays within its limit of three seconds.
@@ -223,6 +227,9 @@ pub(crate) struct PublishQueue {
     reserve_used: AtomicBool,
     /// Namespaces whose flush from [`push_flush`](Self::push_flush) is still queued.
     flushes: Mutex<BTreeSet<Namespace>>,
+    /// The latest group, and its address for as long as no record has been queued behind it.
+    riders: ArcSwapOption<Riders>,
+    last_riders: AtomicUsize,
     capacity_freed: Arc<Notify>,
     /// Each waiter holds a clone, so the reference count gives the number of waiters.
     waiters: Arc<()>,
@@ -251,6 +258,8 @@ impl PublishQueue {
             wake_batch: (capacity / WAKE_DIVISOR).max(1),
             popped: AtomicUsize::new(0),
             writes_max: (capacity / WRITES_DIVISOR).max(1),
+            riders: ArcSwapOption::empty(),
+            last_riders: AtomicUsize::new(0),
             capacity_freed: Arc::default(),
             waiters: Arc::default(),
             wait_times: Arc::default(),
@@ -484,8 +493,25 @@ impl PublishQueue {
         if bytes > 0 {
             self.text_bytes.fetch_add(bytes, SeqCst);
         }
+        let riders = record.change.as_ref().and_then(|change| change.riders.as_ref());
+        let address = riders.map_or(0, |riders| Arc::as_ptr(riders).addr());
+        // SeqCst: the address is set before its record is queued, so every later push clears it.
+        if riders.is_some() && lane.records.len() < RIDDEN_RECORDS_MAX {
+            self.riders.store(riders.cloned());
+            self.last_riders.store(address, SeqCst);
+        }
         lane.records.push(record);
+        if ![0, address].contains(&self.last_riders.load(SeqCst)) {
+            self.last_riders.store(0, SeqCst);
+        }
         self.wake_loop(lane);
+    }
+
+    /// Returns the group that a write can join without overtaking a queued record.
+    pub(crate) fn riders(&self) -> Option<Arc<Riders>> {
+        let is_open = self.home.is_here() && self.writes_lane().permits.load(SeqCst) & CLOSED == 0;
+        let riders = is_open.then(|| self.riders.load_full()).flatten();
+        riders.filter(|riders| Arc::as_ptr(riders).addr() == self.last_riders.load(SeqCst))
     }
 
     #[inline]

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use weft_proto::rng::mix;
 
 use super::replicated::{finish, get, replicated_mesh, write};
 use crate::bugs::Bug;
 use crate::mesh::Mesh;
-use crate::replicated::{Replicated, ReplicatedError};
+use crate::replicated::{Replicated, ReplicatedError, ReplicatedWrite};
 use crate::sim::Sim;
 use crate::types::Raw;
 
@@ -157,4 +157,48 @@ async fn standalone_batch_is_admitted_whole_and_invalid_batches_are_rejected() {
         mesh.replicated::<Vec<u8>>("maxima", Raw).join("max", Ord::max).open().await.unwrap();
     let error = merged.set_many(entries(0, 1, 8)).await.unwrap_err();
     assert!(matches!(error, ReplicatedError::BatchMerged));
+}
+
+/// Polls a write once, which queues it.
+fn queued(write: ReplicatedWrite<'_>) -> impl Future<Output = Result<(), ReplicatedError>> {
+    let mut future = write.into_future();
+    assert!((&mut future).now_or_never().is_none());
+    future
+}
+
+#[test]
+fn concurrent_writes_keep_their_order_around_a_batch() {
+    let (mut sim, [a, _], replicas) = replicated_mesh(["a", "b"]);
+    let set = |(key, value): (String, Vec<u8>)| queued(replicas[0].set(key, &value));
+    let mut writes = Vec::from_iter(entries(0, 1_000, 96).map(set));
+    writes.push(queued(replicas[0].set_many(entries(0, 1_000, 8))));
+    writes.extend(entries(0, 500, 16).map(set));
+    assert!(finish(&mut sim, a, join_all(writes)).iter().all(Result::is_ok));
+    let expected = || entries(0, 500, 16).chain(entries(0, 1_000, 8).skip(500));
+    assert!(has_all(&replicas[0], expected()));
+    sim.run_for(SECOND);
+    assert!(has_all(&replicas[1], expected()));
+}
+
+#[test]
+fn concurrent_writes_are_withdrawn_and_refused_separately() {
+    // Each of three writes either fits, is too large, or is dropped.
+    for fates in (0..27).map(|case| [case % 3, case / 3 % 3, case / 9]) {
+        let mut sim = Sim::new(1);
+        let a = sim.start("a");
+        let replica = sim.replicated(a, "carts", 1_000);
+        sim.run_until("replica synchronises", 30 * SECOND, |_| replica.state().is_whole);
+        let set = |(key, fate): (u8, usize)| {
+            (fate, queued(replica.set([key], &vec![0; fate % 2 * 1_000])))
+        };
+        let mut writes = Vec::from_iter((0..).zip(fates).map(set));
+        writes.retain(|&(fate, _)| fate < 2);
+        for (fate, write) in writes {
+            let outcome = (fate, finish(&mut sim, a, write));
+            assert!(matches!(outcome, (0, Ok(())) | (1, Err(ReplicatedError::Full { .. }))));
+        }
+        sim.run_for(SECOND);
+        let stored = [0, 1, 2].map(|key| replica.get([key]).unwrap().is_some());
+        assert_eq!(stored, fates.map(|fate| fate == 0));
+    }
 }
