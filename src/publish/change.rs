@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use weft_proto::id::Origin;
 
+use super::outcome::WriteOutcome;
 use super::riders::Riders;
 
 /// The precondition of a conditional write: the fingerprint of the entries with these hashes.
@@ -14,21 +15,6 @@ use super::riders::Riders;
 pub(crate) struct Expected {
     pub(crate) hashes: (u64, u64),
     pub(crate) fingerprint: u64,
-}
-
-/// The outcome of a replicated write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WriteOutcome {
-    /// The write was applied locally and is being replicated.
-    Done,
-    /// The key does not have the expected value. Nothing was changed.
-    Conflict,
-    /// The replica is full. Nothing was changed.
-    Full,
-    /// The write was applied locally, but only this many other replicas confirmed it in time.
-    UnderReplicated(usize),
-    /// Only this many other peers replicate the namespace. Nothing was changed.
-    TooFewReplicas(usize),
 }
 
 /// How a new share of a folded value was computed.

@@ -4,14 +4,16 @@
 mod backpressure;
 mod change;
 mod entry_options;
+mod outcome;
 mod publisher;
 mod queue;
 mod riders;
 
 pub use self::backpressure::Publishing;
 pub(crate) use self::backpressure::{Call, Portion};
-pub(crate) use self::change::{Addition, Change, Expected, WriteOutcome};
+pub(crate) use self::change::{Addition, Change, Expected};
 pub use self::entry_options::EntryOptions;
+pub(crate) use self::outcome::WriteOutcome;
 pub(crate) use self::publisher::{FeedQueue, Membership, Publisher};
 pub(crate) use self::queue::{
     CapacityWait, Outgoing, PublishQueue, Slots, WRITE_DRAIN_TIMEOUT, WriteSlot,

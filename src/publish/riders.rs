@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Waker};
 use weft_cache::sync::contain;
 use weft_proto::id::Namespace;
 
-use super::change::WriteOutcome;
+use super::outcome::WriteOutcome;
 
 /// A longer text gains little from riding.
 pub(crate) const RIDER_BYTES_MAX: usize = 2 << 10;
