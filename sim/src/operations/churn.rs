@@ -38,7 +38,7 @@ const GROWTH_MAX: f64 = 1.5;
 const MEASURES: [&str; 3] =
     ["table entries of a peer", "idle bytes per second of a peer", "bytes to join"];
 
-const BUGS: &[(&str, RetirementBug)] = &[("never-retires", RetirementBug::Unsupported)];
+const BUGS: &[(&str, RetirementBug)] = &[("never-retires", RetirementBug::NeverPublishes)];
 
 #[derive(Debug, Args)]
 pub(crate) struct ChurnArgs {
@@ -72,8 +72,8 @@ struct Churn {
     /// The bytes that the latest pods exchanged until they had their data and their horizon.
     join_bytes: [VecDeque<u64>; REGIONS.len()],
     joins_max: usize,
-    /// The first needless flush or finding. The run continues, so that it also reports any growth.
-    fault: Option<String>,
+    /// The first needless flush. The run continues, so that it also reports any growth.
+    flush: Option<String>,
     /// The gaps that the running sinks reported when the regions first linked.
     gaps: u64,
 }
@@ -111,11 +111,11 @@ fn play(args: &ChurnArgs, samples: &mut Vec<Sample>) -> Result<(), String> {
             }
         }
         if !failures.is_empty() {
-            failures.extend(churn.fault);
+            failures.extend(churn.flush);
             return Err(failures.join("; "));
         }
     }
-    churn.fault.map_or(Ok(()), Err)
+    churn.flush.map_or(Ok(()), Err)
 }
 
 fn plot(samples: &[Sample]) -> String {
@@ -159,7 +159,7 @@ impl Churn {
             started: 0,
             join_bytes,
             joins_max,
-            fault: None,
+            flush: None,
         })
     }
 
@@ -241,7 +241,7 @@ impl Churn {
         let flushes = node.stats().flushes;
         if flushes.iter().sum::<u64>() > flushes[FlushReason::Joined.slot()].min(1) {
             let (name, lifetime) = (&node.config().name, self.started);
-            self.fault.get_or_insert_with(|| {
+            self.flush.get_or_insert_with(|| {
                 format!("{name} flushed more than on joining by lifetime {lifetime}: {flushes:?}")
             });
         }
@@ -259,9 +259,7 @@ impl Churn {
             let mut findings = sink.into_iter().flat_map(SinkRunner::findings);
             let is_new = |it: &Finding| it.code != "sink_gap" || self.fleet.gaps() > self.gaps;
             if let Some(finding) = findings.find(|it| it.severity != Severity::Info && is_new(it)) {
-                self.fault.get_or_insert_with(|| {
-                    format!("{} reports: {}", place.name(), finding.message)
-                });
+                return Err(format!("{} reports: {}", place.name(), finding.message));
             }
         }
         Ok(())

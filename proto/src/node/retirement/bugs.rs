@@ -6,6 +6,8 @@
 pub enum RetirementBug {
     /// The peer neither reads nor publishes retirements, like the releases up to `fc357ba`.
     Unsupported,
+    /// The peer publishes no retirements, but otherwise acts like a current release.
+    NeverPublishes,
     /// A retirement counts as applied although the streams that it names are not.
     SkipsRecords,
     /// A joining peer restarts the timers of unreachable origins.

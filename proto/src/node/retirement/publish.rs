@@ -126,7 +126,10 @@ impl Node {
     /// Returns `true` if every live member reads retirements, and asks those that have not said.
     fn all_support_retirement(&mut self, now: Now) -> bool {
         let support = &self.retirements.support;
-        if support.values().any(|it| !it) || self.retirements.has_bug(RetirementBug::Unsupported) {
+        if support.values().any(|it| !it)
+            || self.retirements.has_bug(RetirementBug::Unsupported)
+            || self.retirements.has_bug(RetirementBug::NeverPublishes)
+        {
             return false;
         }
         let unknown = self.live_origins().filter(|origin| !support.contains_key(origin));
