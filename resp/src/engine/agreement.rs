@@ -42,6 +42,8 @@ pub(super) struct Agreement {
     is_upgrading: bool,
     /// Whether the index is taking in data that this agent did not admit under its own limit.
     pub(super) is_inheriting: bool,
+    /// Whether an agent of release `fc357ba` lacks collections that there is no room to unpack.
+    cannot_unpack: bool,
 }
 
 #[derive(Debug)]
@@ -107,6 +109,12 @@ impl Engine {
                 _ => Packing::New,
             }
         };
+        // A rollback that goes on now loses data, and takes the finding with it.
+        let stuck = self.format_finding().filter(|it| it.severity == Severity::Critical);
+        let was_stuck = std::mem::replace(&mut self.agreement.cannot_unpack, stuck.is_some());
+        if let Some(finding) = stuck.filter(|_| !was_stuck) {
+            tracing::error!("{finding}");
+        }
     }
 
     /// Reports an agent that cannot read all keys.
