@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 
 import resp
-from resp import HOST, BenchmarkError, Command, Server, key_name
+from resp import BenchmarkError, Command, Server, key_name
 
 MIB = 1 << 20
 LIMIT_MIB = 64
@@ -73,9 +73,9 @@ def peak_mib(server: Server) -> float:
     return int(status.split("VmHWM:")[1].split()[0]) / 1024
 
 
-def received_bytes(port: int) -> float:
+def received_bytes(address: str) -> float:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(f"http://{HOST}:{port}/metrics") as response:
+    with opener.open(f"http://{address}/metrics") as response:
         lines = response.read().decode().splitlines()
     counters = (line for line in lines if line.startswith("weft_packet_bytes_total"))
     return next(float(line.split()[-1]) for line in counters if '"in"' in line)
@@ -114,10 +114,10 @@ def changes(binary: Path) -> Iterator[Row]:
     """Restarts a follower that has 2,000,000 expiring keys, and then changes large keys."""
     keys, missed, workload = 2_000_000, 5_000, partial(strings, 100)
     with contextlib.ExitStack() as stack:
-        directory, (http,) = stack.enter_context(tempfile.TemporaryDirectory()), resp.free_ports(1)
+        directory = stack.enter_context(tempfile.TemporaryDirectory())
         leader, first = resp.start_weft(binary, stack, 2)
-        command = [word if word != "off" else f"{HOST}:{http}" for word in first.command]
-        command += ["--replicated-dir", directory]
+        http = first.command[first.command.index("--http") + 1]
+        command = [*first.command, "--replicated-dir", directory]
         command += ["--seed", leader.command[leader.command.index("--bind") + 1]]
 
         def restart(follower: Server, numbers: range) -> Server:

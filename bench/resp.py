@@ -21,7 +21,9 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
@@ -223,12 +225,20 @@ def start_redis(program: str, stack: contextlib.ExitStack, count: int) -> Group:
 def start_weft(
     binary: Path, stack: contextlib.ExitStack, count: int, flags: Sequence[str] = ()
 ) -> Group:
-    ports, group = free_ports(2 * count), []
+    ports, group = free_ports(3 * count), []
     key_file = Path(stack.enter_context(tempfile.TemporaryDirectory())) / "key"
     key_file.touch(0o600)
     key_file.write_text(os.urandom(32).hex())
-    for index, (port, mesh_port) in enumerate(zip(ports[:count], ports[count:], strict=True)):
-        command = [str(binary), "agent", "--name", f"bench-{index}", "--http", "off"]
+    for index in range(count):
+        port, mesh_port, http_port = ports[index::count]
+        command = [
+            str(binary),
+            "agent",
+            "--name",
+            f"bench-{index}",
+            "--http",
+            f"{HOST}:{http_port}",
+        ]
         command += ["--bind", f"{HOST}:{mesh_port}", "--key-file", str(key_file)]
         command += ["--resp", f"{HOST}:{port}", "--replicated-limit", "1GiB", *flags]
         if index > 0:
@@ -260,11 +270,12 @@ def wait_for_replicas(group: Group) -> None:
 
 
 def check_replicas(group: Group, keys: int) -> None:
-    reads = [("GET", key_name(index)) for index in range(0, keys, max(1, keys // SAMPLED_KEYS))]
-    expected = group[0].pipeline(reads)
+    sample = [key_name(index) for index in range(0, keys, max(1, keys // SAMPLED_KEYS))]
+    # A pipeline of large values would exceed the output limit.
+    expected, *copies = ([server.call("GET", key) for key in sample] for server in group)
     if not any(expected):
         raise MissingDataError("the leader has none of the written keys")
-    if any(replica.pipeline(reads) != expected for replica in group[1:]):
+    if any(copy != expected for copy in copies):
         raise MissingDataError("a replica's values differ from the leader's")
 
 
@@ -283,10 +294,16 @@ def random_writes_seconds(
     rng = random.Random(size)
     commands = [("SET", key_name(i), rng.randbytes(size)) for i in rng.sample(range(keys), keys)]
     encoded = [encode(commands[start : start + pipeline]) for start in range(0, keys, pipeline)]
-    batches = itertools.islice(itertools.cycle(encoded), requests // pipeline)
-    expected = b"+OK\r\n" * pipeline
+    return batches_seconds(server, encoded, requests // pipeline, pipeline)
+
+
+def batches_seconds(
+    server: Server, encoded: list[bytes], count: int, reply_lines: int, clients: int = CLIENTS
+) -> float:
+    """Sends `count` batches, cycling through `encoded`. No reply may be an error."""
+    batches = itertools.islice(itertools.cycle(encoded), count)
     with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
-        for _ in range(CLIENTS):
+        for _ in range(clients):
             connection = stack.enter_context(socket.create_connection((HOST, server.port)))
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             selector.register(connection, selectors.EVENT_READ, (connection, bytearray()))
@@ -306,9 +323,9 @@ def random_writes_seconds(
             for key, _ in events:
                 connection, replies = key.data
                 replies += (data := connection.recv(4096))
-                if not data or not expected.startswith(replies):
+                if not data or replies.startswith(b"-") or b"\n-" in replies:
                     raise BenchmarkError(f"port {server.port} replied {data!r}")
-                if replies == expected:
+                if replies.count(b"\n") == reply_lines:
                     replies.clear()
                     send_next(connection)
         return time.perf_counter() - start
@@ -349,6 +366,55 @@ def writes(
     seconds += time.perf_counter() - finished_at
     check_replicas(group, keys)
     return [requests / seconds]
+
+
+def stream_writes(group: Group, divisor: int) -> list[float]:
+    """Adds random entries, in pipelines that each name one of 50 streams."""
+    requests, rng = 500_000 // divisor, random.Random(1)
+    group[0].call("FLUSHALL")
+    batches = [
+        encode([("XADD", name, "*", "field", rng.randbytes(VALUE_BYTES)) for _ in range(PIPELINE)])
+        for name in [key_name(index) for index in range(CLIENTS)] * 10
+    ]
+    seconds = batches_seconds(group[0], batches, requests // PIPELINE, 2 * PIPELINE)
+    if sum(int(group[0].call("XLEN", key_name(index))) for index in range(CLIENTS)) != requests:
+        raise MissingDataError("the streams have not kept every entry")
+    return [requests / seconds]
+
+
+def watch_for_suspects(group: Group, is_done: Callable[[], bool]) -> None:
+    """Fails unless every agent sees all as alive, which it checks ten times a second."""
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    commands = [server.command for server in group if "--http" in server.command]
+    while not is_done():
+        for address in (command[command.index("--http") + 1] for command in commands):
+            with opener.open(f"http://{address}/v1/members", timeout=TIMEOUT_S) as response:
+                if any(member["state"] != "alive" for member in json.load(response)["members"]):
+                    raise BenchmarkError("a peer was suspected")
+        time.sleep(0.1)
+
+
+def reads_beside_large_writes(group: Group, divisor: int) -> list[float]:
+    """Reads every millisecond, from each server in turn. A read that starts late counts as slow."""
+    values = [random.randbytes(8 << 20) for _ in range(3)]
+    batches = [encode([("SET", "large", value)]) for value in values]
+    count, delays_us = max(2, 60 // divisor), []
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(batches_seconds, group[0], batches, count, 1, clients=1)
+        watcher = pool.submit(watch_for_suspects, group, writer.done)
+        due = time.perf_counter()
+        for server in itertools.cycle(group):
+            time.sleep(max(0, due - time.perf_counter()))
+            server.call("GET", "marker")
+            delays_us.append((time.perf_counter() - due) * 1e6)
+            due += 0.001
+            if writer.done() and len(delays_us) > 1:
+                break
+    wait_for_replicas(group)
+    if group[-1].call("GET", "large") != values[(count - 1) % len(values)]:
+        raise MissingDataError("a replica lacks the last large value")
+    watcher.result()
+    return [count / writer.result(), statistics.quantiles(delays_us, n=100, method="inclusive")[98]]
 
 
 def delay(group: Group, divisor: int) -> list[float]:
@@ -421,6 +487,12 @@ SCENARIOS = {
         partial(writes, requests=300, pipeline=1, size=1_000_000),
         replicas=1,
     ),
+    "set-8mib": Scenario(
+        ["SET/s of 8 MiB, one client, one replica", "µs for other clients' reads meanwhile, p99"],
+        reads_beside_large_writes,
+        replicas=1,
+    ),
+    "xadd": Scenario(["XADD/s, pipelined"], stream_writes, at_least=0.7),
     "get-unpipelined": Scenario(
         ["GET/s, unpipelined"], partial(reads, requests=150_000, pipeline=1), at_least=0.95
     ),

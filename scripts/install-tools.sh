@@ -80,6 +80,7 @@ extract() {
 extract memcached memcached
 extract nats-server nats-server
 extract prometheus prometheus promtool
+extract prometheus-redis-exporter prometheus-redis-exporter
 
 # conda DIRECTORY PACKAGE=VERSION: installs a package that Debian lacks from conda-forge.
 conda() {

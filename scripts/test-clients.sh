@@ -30,7 +30,7 @@ for arg in "$@"; do
 done
 ((${#steps[@]} > 0)) || steps=(lint test)
 
-export PATH="$installed/venv/bin:$PWD/target/tools/node/bin:$PATH:/usr/sbin:/sbin"
+export PATH="$installed/venv/bin:$PWD/target/tools/node/bin:$PATH:/usr/sbin:/sbin:$PWD/target/tools/bin"
 export PYTHONPYCACHEPREFIX=$installed/pycache
 for tool in python3 node npm redis-cli redis-benchmark; do
   command -v "$tool" > /dev/null || die "$tool is missing; run scripts/install-tools.sh"

@@ -11,6 +11,9 @@ pub const HIDDEN_TAG: &[u8] = b"\0hidden";
 pub const ELEMENT_PREFIX: &[u8] = b"\0e";
 /// The start of the keys that mark a group of writes.
 pub(crate) const GROUP_MARKER_PREFIX: &[u8] = b"\0weft.group";
-/// The start of a tag of Redis entries that release `fc357ba` would pass over in silence. A snapshot
-/// that has one gets a format version that it refuses.
-pub(crate) const PACKED_TAG_PREFIX: &[u8] = b"\0r\x02";
+
+/// Returns whether a tag marks a Redis entry that release `fc357ba` would pass over in silence. A
+/// snapshot that has one gets a format version that it refuses.
+pub(crate) const fn is_later_redis_tag(tag: &[u8]) -> bool {
+    matches!(tag, [0, b'r', 2 | 3, ..])
+}

@@ -57,6 +57,16 @@ pub(crate) enum Bug {
     PacksWhileApart,
     /// Sends no clock, by which the others recognise an agent of release `fc357ba`.
     PosesAsReleased,
+    /// Shows a large element although some of its parts are missing.
+    ShowsIncompleteValues,
+    /// Publishes no events for the keys that expired while no agent led.
+    ForgetsExpiries,
+    /// Does not tell the leader which keys its clients read.
+    HidesReads,
+    /// Confirms a subscription before the other agents count it.
+    ConfirmsSubscriptionsEarly,
+    /// Does not pass the effect of `CONFIG SET` on to an agent that joins.
+    WithholdsOverrides,
 }
 
 impl Bug {

@@ -12,6 +12,7 @@ use crate::acl::Users;
 pub const DATABASES: usize = 16;
 
 const MIB: usize = 1024 * 1024;
+pub(crate) const REQUEST_BYTES_DEFAULT: usize = 32 * MIB;
 
 /// Settings of a server. Start from [`Config::default`] and change fields.
 #[derive(Clone, Debug)]
@@ -21,8 +22,8 @@ pub struct Config {
     pub users: Users,
     /// The maximum number of connections; further ones get an error. Defaults to 10,000.
     pub max_clients: usize,
-    /// The maximum size of one request. A larger one gets a protocol error, which closes its
-    /// connection. Defaults to 32 MiB.
+    /// The maximum size of one request, and so of a value. A larger request gets a protocol error,
+    /// which closes its connection. Defaults to 32 MiB.
     pub max_request_bytes: usize,
     /// The maximum size of one client's unsent replies and messages. Defaults to 64 MiB.
     pub max_output_bytes: usize,
@@ -55,6 +56,10 @@ pub struct Config {
     /// in a partition. This needs the feature `strong`, and the same setting on every server. The
     /// settings for memory, staleness, replicas and keyspace events do not apply to it.
     pub strong_databases: [bool; DATABASES],
+    /// The execution time from which `SLOWLOG` records a command. Defaults to 10 ms.
+    pub slow_log_threshold: Option<Duration>,
+    /// The number of commands that `SLOWLOG` keeps. Defaults to 128.
+    pub slow_log_len: usize,
 }
 
 impl Config {
@@ -69,7 +74,7 @@ impl Default for Config {
         Self {
             users: Users::default(),
             max_clients: 10_000,
-            max_request_bytes: 32 * MIB,
+            max_request_bytes: REQUEST_BYTES_DEFAULT,
             max_output_bytes: 64 * MIB,
             max_buffer_bytes: 512 * MIB,
             max_tracked_keys: 1_000_000,
@@ -81,6 +86,8 @@ impl Default for Config {
             script_timeout: Duration::from_secs(1),
             script_memory_bytes: 64 * MIB,
             strong_databases: [false; DATABASES],
+            slow_log_threshold: Some(Duration::from_millis(10)),
+            slow_log_len: 128,
         }
     }
 }
@@ -151,8 +158,8 @@ impl fmt::Display for Eviction {
 /// A set of keyspace event classes and channels. Parses from, and displays as, a value of Redis'
 /// `notify-keyspace-events`, such as `KEA`.
 ///
-/// The classes `t` (streams) and `d` (modules) are accepted, and have no events. The class `m` (key
-/// misses) is refused, because only the leader publishes events and reads do not reach it.
+/// The class `d` (modules) is accepted, and has no events. The class `m` (key misses) is refused,
+/// because only the leader publishes events and reads do not reach it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Events(u16);
 
@@ -177,7 +184,8 @@ impl Events {
     pub const EXPIRED: Self = Self(1 << 8);
     /// `e`: evicted keys.
     pub const EVICTED: Self = Self(1 << 9);
-    const STREAM: Self = Self(1 << 10);
+    /// `t`: stream commands.
+    pub const STREAM: Self = Self(1 << 10);
     const MODULE: Self = Self(1 << 11);
     /// `n`: new keys. `A` does not include this class.
     pub const NEW: Self = Self(1 << 12);

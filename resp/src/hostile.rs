@@ -1,4 +1,4 @@
-//! Fuzz targets for the request parser, glob patterns, packed collections and the users file.
+//! Fuzz targets for requests, glob patterns, stored collections, RDB payloads and the users file.
 //!
 //! Not part of the public API. [`weft::hostile`] describes the properties that every target has.
 
@@ -14,6 +14,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "resp", make: || Box::new(requests) },
     Target { name: "resp-glob", make: || Box::new(glob) },
     Target { name: "resp-packed", make: || Box::new(crate::keyspace::fuzz_packed) },
+    Target { name: "resp-rdb", make: || Box::new(crate::rdb::fuzz) },
+    Target { name: "resp-stream", make: || Box::new(crate::keyspace::fuzz_stream) },
     Target { name: "resp-users", make: || Box::new(users_file) },
 ];
 

@@ -56,6 +56,7 @@ pub mod hostile;
 mod keyspace;
 mod leader;
 mod protocol;
+mod rdb;
 mod script;
 mod server;
 

@@ -19,6 +19,7 @@ use super::group_marker::GroupMarker;
 use super::replica::Replica;
 use super::service::ReplicaService;
 use super::write_batch::{ReadPoint, Slot, WriteBatch};
+use crate::reserved::ELEMENT_PREFIX;
 
 /// The most records in one pass, which is a few milliseconds of work.
 const RECORDS_PER_PASS: usize = 4_096;
@@ -192,8 +193,11 @@ impl BatchWriter {
             && let Some(patch) = replica.to_patch((text, source), node, now.at)
         {
             *self.saved_records.entry(slot.namespace).or_default() += slot.records() - 1;
-            let announced = self.batch.invalidate(slot.namespace, split_message(&patch).0);
-            announced.expect("invariant: the key of a value can be invalidated");
+            let (key, _) = split_message(&patch);
+            if !key.starts_with(ELEMENT_PREFIX) {
+                let announced = self.batch.invalidate(slot.namespace, key);
+                announced.expect("invariant: the key of a value can be invalidated");
+            }
             self.batch.shorten(index, &patch);
         }
     }

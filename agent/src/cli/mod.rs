@@ -35,6 +35,7 @@ mod op;
 mod output;
 mod publish;
 mod query;
+mod redis;
 mod regions;
 mod reload;
 mod reloader;
@@ -110,6 +111,7 @@ enum Command {
     Set(values::SetArgs),
     Delete(values::DeleteArgs),
     Dump(values::DumpArgs),
+    Redis(redis::RedisArgs),
     #[cfg(feature = "strong")]
     Lock(strong::lock::LockArgs),
     #[cfg(feature = "strong")]
@@ -236,6 +238,7 @@ fn run(command: Command) -> Result<ExitCode, Failure> {
         Command::Set(args) => values::set(&args),
         Command::Delete(args) => values::delete(&args),
         Command::Dump(args) => values::dump(&args),
+        Command::Redis(args) => redis::run(&args),
         #[cfg(feature = "strong")]
         Command::Lock(args) => strong::lock::run(&args),
         #[cfg(feature = "strong")]

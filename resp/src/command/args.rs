@@ -1,11 +1,12 @@
 //! Parses and validates the arguments that several command families share.
 
+use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 
 use super::error::Error;
 use crate::config::DATABASES;
-use crate::keyspace::{MEMBER_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::keyspace::{Keyspace, MEMBER_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::protocol::{glob_matches, parse_f64, parse_i64};
 
 /// The most elements that a negative count of `SRANDMEMBER` and similar commands may request.
@@ -61,24 +62,51 @@ pub(crate) fn check_flush_mode(args: &[&[u8]]) -> Result<(), Error> {
 }
 
 /// Checks the length of a field or member that is about to be stored.
-pub(crate) fn check_member(member: &[u8]) -> Result<(), Error> {
-    check_len("field or member", member.len(), MEMBER_BYTES_MAX)
+pub(crate) fn check_member(keys: &Keyspace, member: &[u8]) -> Result<(), Error> {
+    check_size(keys, "field or member", member.len(), MEMBER_BYTES_MAX)
 }
 
 /// Checks the length of a value that is about to be stored.
-pub(crate) fn check_value_len(len: usize) -> Result<(), Error> {
-    check_len("value", len, VALUE_BYTES_MAX)
+pub(crate) fn check_value_len(keys: &Keyspace, len: usize) -> Result<(), Error> {
+    check_size(keys, "value", len, VALUE_BYTES_MAX)
+}
+
+/// Checks a length for which release `fc357ba` has a lower limit.
+pub(super) fn check_size(
+    keys: &Keyspace,
+    what: &str,
+    len: usize,
+    released_max: usize,
+) -> Result<(), Error> {
+    if len <= released_max {
+        return Ok(());
+    }
+    check_len(what, len, keys.limits.value_bytes.max(released_max))?;
+    check_upgraded(
+        keys,
+        format_args!(
+            "{what} of {len} bytes exceeds the maximum allowed size of {released_max} bytes"
+        ),
+    )
+}
+
+/// Refuses something that release `fc357ba` cannot represent, if an agent runs it.
+pub(crate) fn check_upgraded(keys: &Keyspace, problem: fmt::Arguments<'_>) -> Result<(), Error> {
+    keys.limits.released.as_ref().map_or(Ok(()), |name| {
+        Err(Error::limit(format!(
+            "ERR {problem} while the agent {name} runs an earlier release; upgrade it"
+        )))
+    })
 }
 
 pub(super) fn check_len(what: &str, len: usize, max: usize) -> Result<(), Error> {
+    if len > REDIS_STRING_BYTES_MAX {
+        return Err(Error::fixed("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+    }
     if len > max {
-        let text =
-            format!("ERR {what} of {len} bytes exceeds the maximum allowed size of {max} bytes");
-        return Err(if len > REDIS_STRING_BYTES_MAX {
-            Error::new(text)
-        } else {
-            Error::limit(text)
-        });
+        return Err(Error::limit(format!(
+            "ERR {what} of {len} bytes exceeds the maximum allowed size of {max} bytes"
+        )));
     }
     Ok(())
 }
@@ -106,7 +134,7 @@ pub(crate) fn random_count(arg: &[u8]) -> Result<i64, Error> {
     }
 }
 
-fn out_of_range<T: std::fmt::Display>(min: T, max: T) -> Error {
+fn out_of_range<T: fmt::Display>(min: T, max: T) -> Error {
     Error::new(format!("ERR value is out of range, value must between {min} and {max}"))
 }
 

@@ -6,10 +6,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::error::Error;
+use super::usage::Usages;
 use super::work_clock::WorkClock;
 use crate::acl::Permissions;
 use crate::config::{Config, DatabaseSet};
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, StreamId};
 use crate::protocol::Reply;
 
 pub(crate) struct Context<'a> {
@@ -18,9 +19,10 @@ pub(crate) struct Context<'a> {
     pub(crate) rng: &'a mut fastrand::Rng,
     pub(crate) permissions: &'a Permissions,
     pub(crate) config: &'a Config,
-    /// Counts the matching subscriptions on the client's agent, given a channel and whether it is a
-    /// shard channel.
+    /// Counts the matching subscriptions, given a channel and whether it is a shard channel.
     pub(crate) subscribers: &'a dyn Fn(&[u8], bool) -> usize,
+    /// Reads the monotonic clock, which unlike that of `keys` runs during a command.
+    pub(crate) clock: &'a dyn Fn() -> Duration,
     pub(crate) effects: &'a mut Effects,
 }
 
@@ -28,6 +30,11 @@ pub(crate) struct Context<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) block: Option<Block>,
+    /// The IDs after which a blocked `XREAD` must read when it runs again.
+    pub(crate) stream_ids: Vec<StreamId>,
+    pub(crate) is_in_script: bool,
+    /// The commands that scripts have called.
+    pub(crate) script_calls: Usages,
     /// Set by the engine if commands that need the leader must fail, to their error.
     pub(crate) write_refusal: Option<Error>,
     /// Set by the engine to the databases on which the client's agent and the leader disagree.
@@ -74,6 +81,7 @@ impl Context<'_> {
             permissions: self.permissions,
             config: self.config,
             subscribers: self.subscribers,
+            clock: self.clock,
             effects: self.effects,
         }
     }

@@ -1,6 +1,6 @@
 //! Runs a data command, after the checks that all of them share.
 
-use super::args::{check_len, check_value_len};
+use super::args::{check_len, check_value_len, is};
 use super::context::Context;
 use super::error::Error;
 use super::isolation::check_namespaces;
@@ -26,6 +26,14 @@ pub(crate) fn admit<H: Copy>(
 ) -> Result<(), Error> {
     if !spec.accepts_arity(args.len()) {
         return Err(Error::arity(spec.name));
+    }
+    if !spec.subcommands.is_empty() {
+        let mut all = spec.subcommands.iter().chain(&[("help", 2, "")]);
+        let &(name, arity, _) =
+            all.find(|it| is(args[1], it.0)).ok_or_else(|| Error::unknown_subcommand(args))?;
+        if !Spec::with_handler(name, arity, Categories::NONE, ()).accepts_arity(args.len()) {
+            return Err(Error::arity(&format!("{}|{name}", spec.name)));
+        }
     }
     if permissions.is_unrestricted() {
         return Ok(());
@@ -58,6 +66,14 @@ pub(crate) fn admit<H: Copy>(
 /// Runs a command. After an error, the reply is unchanged.
 pub(crate) fn execute(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
     admit(spec, args, cx.permissions)?;
+    if !spec.subcommands.is_empty() && is(args[1], "help") {
+        cx.reply.array(spec.subcommands.len());
+        for (name, _, syntax) in spec.subcommands {
+            let words = format!("{} {name}", spec.name).to_uppercase();
+            cx.reply.status(format!("{words} {syntax}").trim_end());
+        }
+        return Ok(());
+    }
     check_namespaces(cx.effects.foreign_databases, cx.keys.selected(), spec, args)?;
     if needs_leader(spec) {
         admit_write(cx, spec, args)?;
@@ -87,15 +103,19 @@ fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), 
     }
     if args.iter().any(|arg| arg.len() > KEY_BYTES_MAX) {
         spec.keys_in(args).try_for_each(|key| check_len("key", key.len(), KEY_BYTES_MAX))?;
-        args.iter().try_for_each(|arg| check_value_len(arg.len()))?;
+        args.iter().try_for_each(|arg| check_value_len(cx.keys, arg.len()))?;
     }
     if cx.keys.journal_bytes() > JOURNAL_BYTES_MAX {
         return Err(Error::limit(format!(
             "OOM the script or transaction has written more than {JOURNAL_BYTES_MAX} bytes; split it"
         )));
     }
-    if spec.is_growing() && !cx.effects.has_room && !cx.config.strong_databases[cx.keys.selected()]
-    {
+    if spec.is_growing() { admit_growth(cx) } else { Ok(()) }
+}
+
+/// Applies the memory limit to a command that adds data.
+pub(super) fn admit_growth(cx: &mut Context<'_>) -> Result<(), Error> {
+    if !cx.effects.has_room && !cx.config.strong_databases[cx.keys.selected()] {
         return make_room(cx.keys, cx.config);
     }
     Ok(())

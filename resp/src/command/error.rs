@@ -61,6 +61,14 @@ impl Error {
         Self::new(format!("ERR unknown subcommand '{subcommand}'. Try {name} HELP."))
     }
 
+    /// Returns the error for a subcommand whose optional arguments are wrong.
+    pub(crate) fn subcommand_syntax(args: &[&[u8]]) -> Self {
+        let (name, word) = (excerpt(args[0]).to_uppercase(), excerpt(args[1]));
+        Self::new(format!(
+            "ERR unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP."
+        ))
+    }
+
     pub(crate) fn text(&self) -> &str {
         &self.text
     }

@@ -60,7 +60,7 @@ fn set_fields(cx: &mut Context<'_>, name: &str, args: &[&[u8]]) -> Result<usize,
         return Err(Error::arity(name));
     };
     for [field, _] in pairs {
-        args::check_member(field)?;
+        args::check_member(cx.keys, field)?;
     }
     let hash = cx.keys.get_or_create::<Hash>(args[1])?;
     let added = pairs.iter().filter(|[f, v]| hash.insert(f, v)).count();
@@ -104,7 +104,7 @@ fn hincrbyfloat(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 fn store_sum(cx: &mut Context<'_>, args: &[&[u8]], sum: &str, event: &str) -> Result<(), Error> {
-    args::check_member(args[2])?;
+    args::check_member(cx.keys, args[2])?;
     let hash = cx.keys.get_or_create::<Hash>(args[1])?;
     hash.insert(args[2], sum.as_bytes());
     cx.keys.notify(Events::HASH, event, args[1]);
@@ -307,6 +307,7 @@ mod tests {
     #[test]
     fn oversized_field_rejects_the_whole_command() {
         let mut session = Session::new();
+        session.keys.limits.released = Some("old".to_owned());
         let field = "f".repeat(crate::keyspace::MEMBER_BYTES_MAX + 1);
         assert!(session.run(&format!("HSET h a 1 {field} 2")).starts_with("-ERR"));
         assert_eq!(session.run("HLEN h"), ":0");

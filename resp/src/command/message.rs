@@ -2,7 +2,7 @@
 
 use weft::extension::PUBLISH_BYTES_MAX;
 
-use super::args::is;
+use super::args::{check_size, is};
 use super::context::Context;
 use super::error::Error;
 use super::spec::Spec;
@@ -27,13 +27,8 @@ fn ping(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
 fn publish(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (channel, message) = (args[1], args[2]);
     let is_shard = is(args[0], "spublish");
-    if !cx.keys.publish(channel, is_shard, message) {
-        let len = channel.len() + message.len();
-        return Err(Error::limit(format!(
-            "ERR channel and message of {len} bytes exceed the maximum allowed size of \
-             {PUBLISH_BYTES_MAX} bytes; store the data in a key and publish its name"
-        )));
-    }
+    check_size(cx.keys, "channel and message", channel.len() + message.len(), PUBLISH_BYTES_MAX)?;
+    cx.keys.publish(channel, is_shard, message);
     cx.reply.integer((cx.subscribers)(channel, is_shard));
     Ok(())
 }

@@ -15,6 +15,7 @@ mod spec;
 mod table;
 #[cfg(test)]
 pub(crate) mod testing;
+mod usage;
 mod work_clock;
 
 mod bitmap;
@@ -27,6 +28,7 @@ mod message;
 mod set;
 mod sort;
 mod sorted_set;
+mod stream;
 mod string;
 
 use std::sync::LazyLock;
@@ -38,7 +40,9 @@ pub(crate) use self::error::{Error, excerpt};
 pub(crate) use self::isolation::covers_database;
 pub(crate) use self::isolation::{STRONG_KEYS_MAX, check_isolation, check_nested_isolation};
 pub(crate) use self::spec::{Handler, KeyPositions, Spec, numkeys_at};
+pub(crate) use self::stream::StreamRead;
 pub(crate) use self::table::CommandTable;
+pub(crate) use self::usage::{Usage, Usages};
 pub(crate) use self::work_clock::WorkClock;
 
 const FAMILIES: &[&[Spec]] = &[
@@ -55,6 +59,7 @@ const FAMILIES: &[&[Spec]] = &[
     set::COMMANDS,
     sorted_set::COMMANDS,
     sort::COMMANDS,
+    stream::COMMANDS,
 ];
 
 /// Returns all data commands.

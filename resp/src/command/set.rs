@@ -58,7 +58,7 @@ fn srem(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 fn add(keys: &mut Keyspace, key: &[u8], members: &[&[u8]]) -> Result<usize, Error> {
-    members.iter().try_for_each(|m| args::check_member(m))?;
+    members.iter().try_for_each(|m| args::check_member(keys, m))?;
     let set = keys.get_or_create::<Set>(key)?;
     let added = members.iter().filter(|member| set.insert(member)).count();
     if added > 0 {

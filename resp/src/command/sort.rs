@@ -99,12 +99,12 @@ fn sort(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let Some(destination) = options.destination else {
         return reply_sorted(cx, args[1], &options);
     };
-    let source = Source { keys: cx.keys, permissions: cx.permissions };
+    let source = Source { keys: cx.keys, permissions: cx.permissions, orders_sets: true };
     let (mut list, mut bytes) = (List::default(), 0);
     for element in source.sorted(args[1], &options)? {
         for pattern in &options.gets {
             let item = source.look_up(pattern, element, "GET")?.unwrap_or_default();
-            check_value_len(item.len())?;
+            check_value_len(cx.keys, item.len())?;
             bytes += item.len() + ITEM_OVERHEAD_BYTES;
             if bytes > STORED_BYTES_MAX {
                 return Err(Error::limit(format!(
@@ -125,7 +125,8 @@ fn sort(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 fn reply_sorted(cx: &mut Context<'_>, key: &[u8], options: &Options<'_>) -> Result<(), Error> {
-    let source = Source { keys: cx.keys, permissions: cx.permissions };
+    let source =
+        Source { keys: cx.keys, permissions: cx.permissions, orders_sets: cx.effects.is_in_script };
     let elements = source.sorted(key, options)?;
     cx.reply.array(elements.len() * options.gets.len());
     for element in elements {
@@ -143,6 +144,8 @@ fn reply_sorted(cx: &mut Context<'_>, key: &[u8], options: &Options<'_>) -> Resu
 struct Source<'a> {
     keys: &'a Keyspace,
     permissions: &'a Permissions,
+    /// Whether the members of a set are ordered even without sorting, as Redis does for repeatability.
+    orders_sets: bool,
 }
 
 impl<'a> Source<'a> {
@@ -158,12 +161,12 @@ impl<'a> Source<'a> {
             _ => self.keys.get(key)?.into_iter().flat_map(List::iter).collect(),
         };
         let is_unordered = options.keeps_order && kind == Some(Kind::Set);
-        if is_unordered && options.destination.is_some() {
+        if is_unordered && self.orders_sets {
             elements.sort_unstable();
         }
         if !options.keeps_order {
             elements = self.sort_by_weight(elements, options)?;
-        } else if options.is_descending && (!is_unordered || options.destination.is_some()) {
+        } else if options.is_descending && (!is_unordered || self.orders_sets) {
             elements.reverse();
         }
         Ok(elements[options.limit(elements.len())].to_vec())

@@ -13,6 +13,8 @@ pub(crate) type Handler = fn(&mut Context<'_>, &[&[u8]]) -> Result<(), Error>;
 
 /// The positions of the arguments that are keys.
 pub(crate) type KeyPositions = SmallVec<[usize; 4]>;
+/// The name, arity and syntax of each subcommand other than `HELP`.
+pub(crate) type Subcommands = &'static [(&'static str, i32, &'static str)];
 type KeyFinder = fn(&[&[u8]]) -> KeyPositions;
 
 /// A command. The engine describes its own commands with another type of handler.
@@ -26,6 +28,7 @@ pub(crate) struct Spec<H = Handler> {
     /// The first key, the last key (negative from the end) and the step. All are zero without keys.
     pub(crate) key_range: (usize, isize, usize),
     key_finder: Option<KeyFinder>,
+    pub(super) subcommands: Subcommands,
     categories: Categories,
     grows: bool,
     allows_scripts: bool,
@@ -50,7 +53,18 @@ impl<H: Copy> Spec<H> {
         handler: H,
     ) -> Self {
         let (key_range, key_finder, grows, allows_scripts) = ((0, 0, 0), None, false, true);
-        Self { name, arity, handler, key_range, key_finder, categories, grows, allows_scripts }
+        let subcommands = &[];
+        Self {
+            name,
+            arity,
+            handler,
+            key_range,
+            key_finder,
+            subcommands,
+            categories,
+            grows,
+            allows_scripts,
+        }
     }
 
     /// Marks a command that only reads data.
@@ -93,6 +107,11 @@ impl<H: Copy> Spec<H> {
         Self { key_finder: Some(finder), ..self }
     }
 
+    /// Lets the dispatcher check the subcommand and answer `HELP`.
+    pub(super) const fn subcommands(self, subcommands: Subcommands) -> Self {
+        Self { subcommands, ..self }
+    }
+
     const fn category(self, category: Categories) -> Self {
         Self { categories: self.categories.and(category), ..self }
     }
@@ -101,7 +120,17 @@ impl<H: Copy> Spec<H> {
     pub(crate) const fn describe(&self) -> Spec<()> {
         let Self { name, arity, key_range, key_finder, categories, grows, allows_scripts, .. } =
             *self;
-        Spec { name, arity, handler: (), key_range, key_finder, categories, grows, allows_scripts }
+        Spec {
+            name,
+            arity,
+            handler: (),
+            key_range,
+            key_finder,
+            subcommands: self.subcommands,
+            categories,
+            grows,
+            allows_scripts,
+        }
     }
 
     pub(crate) fn categories(&self) -> Categories {

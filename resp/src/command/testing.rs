@@ -90,6 +90,7 @@ impl Session {
             permissions: &self.permissions,
             config: &self.config,
             subscribers: &|_, _| 0,
+            clock: &Duration::default,
             effects: &mut self.effects,
         });
         if let Err(error) = result {

@@ -42,7 +42,7 @@ pub(super) struct Agreement {
     is_upgrading: bool,
     /// Whether the index is taking in data that this agent did not admit under its own limit.
     pub(super) is_inheriting: bool,
-    /// Whether an agent of release `fc357ba` lacks collections that there is no room to unpack.
+    /// Whether an agent of release `fc357ba` lacks keys that cannot be converted for it.
     cannot_unpack: bool,
 }
 
@@ -84,6 +84,7 @@ impl Engine {
         let Some(name) = self.election.name_of(member) else { return };
         let mut config = Config::default();
         admin::apply_shared(&mut config, settings);
+        admin::apply_shared(&mut config, &self.overridden_settings());
         self.agreement.others.insert(name.to_owned(), Announced { member, namespaces, config });
         self.compare_settings();
     }
@@ -99,6 +100,7 @@ impl Engine {
     }
 
     pub(super) fn choose_packing(&mut self, spans_regions: bool) {
+        self.keyspace.limits.released = self.agreement.released.keys().next().cloned();
         // Another region has its own leader, and may run any release.
         self.keyspace.packing = if spans_regions || !self.agreement.released.is_empty() {
             Packing::Never
@@ -119,7 +121,18 @@ impl Engine {
 
     /// Reports an agent that cannot read all keys.
     pub(super) fn format_finding(&self) -> Option<Finding> {
-        let name = self.agreement.released.keys().next().filter(|_| self.keyspace.has_packed())?;
+        let name = self.agreement.released.keys().next()?;
+        if self.keyspace.has_streams_or_large() {
+            let message = format!(
+                "{name} runs an earlier release, which does not see Redis streams and large values"
+            );
+            let remedy = format!("upgrade {name}, or export and delete those keys");
+            return Some(
+                Finding::new("settings_mismatch", Severity::Critical, message, remedy)
+                    .about(name.clone()),
+            );
+        }
+        self.keyspace.has_packed().then_some(())?;
         let message =
             format!("{name} runs an earlier release, which does not see packed Redis collections");
         let (severity, remedy) = if self.keyspace.has_room_to_unpack() {
@@ -166,7 +179,7 @@ impl Engine {
         }
     }
 
-    fn follows_release(&self) -> bool {
+    pub(super) fn follows_release(&self) -> bool {
         self.agreement.released.values().any(|&member| self.election.followed() == Some(member))
     }
 

@@ -1,16 +1,18 @@
 //! Clients that wait in a blocking command.
 //!
 //! A client waits on its own agent. When one of its keys has items, the command runs on the leader
-//! again, and the client keeps its place if another agent's client was faster.
+//! again, and the client keeps its place if another agent's client was faster. `XREAD` takes
+//! nothing, so it runs locally, for all of its clients at once.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem::take;
 
 use super::Engine;
 use super::client::{Activity, ClientId, Ending, Pending};
-use crate::command::{Block, Error};
+use crate::command::{Block, Error, StreamRead};
 use crate::config::DATABASES;
-use crate::keyspace::Kind;
+use crate::keyspace::{Kind, StreamId};
+use crate::leader::Commands;
 
 #[derive(Debug, Default)]
 pub(super) struct BlockedClients {
@@ -39,7 +41,23 @@ impl BlockedClients {
 
 impl Engine {
     /// Makes a client wait, after its blocking command found nothing.
-    pub(super) fn park(&mut self, id: ClientId, pending: Box<Pending>, block: Block) {
+    pub(super) fn park(
+        &mut self,
+        id: ClientId,
+        mut pending: Box<Pending>,
+        block: Block,
+        ids: &[StreamId],
+    ) {
+        if !ids.is_empty() {
+            // `$` would skip the entry that ends the wait.
+            let (ids, old) = (
+                Vec::from_iter(ids.iter().map(StreamId::to_string)),
+                take(&mut pending.request.commands),
+            );
+            let mut args = old.iter().next().unwrap_or_default();
+            args.iter_mut().rev().zip(ids.iter().rev()).for_each(|(arg, id)| *arg = id.as_bytes());
+            pending.request.commands = Commands::one(&args);
+        }
         let client = &mut self.clients[id];
         // An item may have arrived here since the leader looked.
         self.blocked.changed.extend(block.keys.iter().map(|key| (client.db, key.clone())));
@@ -54,21 +72,39 @@ impl Engine {
         self.mark_ready(id);
     }
 
-    /// Runs the command of the oldest client again, for each key that has items.
+    /// Runs the commands again that the changed keys may satisfy.
     pub(super) fn wake_blocked(&mut self) {
         while let Some((db, key)) = self.blocked.changed.pop_first() {
-            if self.config.strong_databases[db]
-                || !matches!(self.keyspace.kind_in(db, &key), Some(Kind::List | Kind::SortedSet))
-            {
-                continue;
+            if !self.config.strong_databases[db] {
+                // If a command is in flight, its outcome marks the key as changed again.
+                self.next_in_line(db, &key).into_iter().for_each(|id| self.retry_parked(id));
             }
-            let mut waiting = self.blocked.by_key[db].get(&key).into_iter().flatten().copied();
-            let Some(id) = waiting.find(|&id| self.clients[id].ending == Ending::Open) else {
+        }
+    }
+
+    /// Returns the clients that a key can serve now, but only the oldest of those that compete.
+    fn next_in_line(&self, db: usize, key: &[u8]) -> Vec<ClientId> {
+        let has_items =
+            matches!(self.keyspace.kind_in(db, key), Some(Kind::List | Kind::SortedSet));
+        let (stream, mut groups, mut next) =
+            (self.keyspace.stream_in(db, key), BTreeSet::new(), Vec::new());
+        for &id in self.blocked.by_key[db].get(key).into_iter().flatten() {
+            let client = &self.clients[id];
+            let (Ending::Open, Activity::Parked(pending) | Activity::Requesting(pending)) =
+                (client.ending, &client.activity)
+            else {
                 continue;
             };
-            // If its command is in flight, the outcome marks the key as changed again.
-            self.retry_parked(id);
+            let args = pending.request.commands.iter().next().unwrap_or_default();
+            if let Some(read) = StreamRead::of(&args) {
+                let is_first = read.group.is_none_or(|group| groups.insert(group.to_vec()));
+                next.extend((is_first && read.is_ready(key, stream)).then_some(id));
+            } else if has_items {
+                next.push(id);
+                break;
+            }
         }
+        next
     }
 
     /// Runs a parked client's command again if its database is strong, and so reports no changes.
@@ -103,6 +139,7 @@ impl Engine {
             return false;
         }
         client.activity = Activity::Idle;
+        self.monitor.usages.entry(client.last_command.1).or_default().calls += 1;
         match error {
             _ if client.is_muted => {}
             Some(error) => self.reply_error(id, error),

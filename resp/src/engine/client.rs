@@ -45,6 +45,8 @@ pub(super) struct Client {
     /// The settings of `CLIENT NO-EVICT` and `CLIENT NO-TOUCH`.
     pub(super) is_no_evict: bool,
     pub(super) is_no_touch: bool,
+    /// The setting of `REPLCONF rdb-only`.
+    pub(super) wants_only_file: bool,
 
     pub(super) input: Vec<u8>,
     pub(super) parser: Parser,
@@ -56,6 +58,9 @@ pub(super) struct Client {
     pub(super) is_muted: bool,
     pub(super) activity: Activity,
     pub(super) ending: Ending,
+    /// After a protocol error, until when its input is discarded. Closing the socket while it sends
+    /// would hide the error from it.
+    pub(super) lingers_until: Option<Duration>,
     /// Whether it is in the engine's list of ready clients.
     pub(super) is_ready: bool,
     /// Its share of the engine's total of buffered bytes.
@@ -71,6 +76,8 @@ pub(super) struct Client {
     /// Its channels, patterns and shard channels.
     pub(super) subscriptions: [BTreeSet<Rc<[u8]>>; 3],
     pub(super) subscription_bytes: usize,
+    /// Whether its output waits for other agents to count its subscriptions.
+    pub(super) awaits_census: bool,
     pub(super) tracking: Option<Box<Tracking>>,
 }
 
@@ -96,6 +103,8 @@ pub(super) enum Activity {
     Parked(Box<Pending>),
     /// `WAIT` waits for other agents to confirm a `Sync`, whose number is set once it is sent.
     Syncing { wanted: usize, number: Option<u64>, deadline: Option<Duration> },
+    /// It is reading an RDB file.
+    BackingUp,
 }
 
 /// A request whose outcome a client waits for.
@@ -108,6 +117,8 @@ pub(super) struct Pending {
     pub(super) is_strong: bool,
     /// For `EXEC`, all queued commands, including those that the connection's own agent runs.
     pub(super) queued: Option<Commands>,
+    /// For `EVALSHA`, the name and the digest, which the request has replaced.
+    pub(super) by_digest: Option<Commands>,
     /// The agent that it was sent to, and its ID there.
     pub(super) sent: Option<(MemberId, u64)>,
     /// When its latest attempt can no longer start, once it has been sent.
@@ -144,7 +155,7 @@ pub(super) struct Tracking {
     pub(super) prefixes: Vec<Rc<[u8]>>,
     /// Whether `CLIENT CACHING` inverts the mode for the current command or transaction.
     pub(super) is_inverted: bool,
-    /// With `NOLOOP`, invalidations that may be the effect of this client's request in flight.
+    /// Invalidations that may be the effect of this client's request in flight.
     pub(super) undecided: Vec<Vec<u8>>,
 }
 
@@ -160,6 +171,11 @@ pub(super) enum TrackingMode {
 impl Client {
     pub(super) fn subscription_count(&self) -> usize {
         self.subscriptions.iter().map(BTreeSet::len).sum()
+    }
+
+    /// Returns whether it would read a push.
+    pub(super) fn is_listening(&self) -> bool {
+        self.ending < Ending::AfterReply && !matches!(self.activity, Activity::BackingUp)
     }
 
     /// Returns whether the keys that the current command reads must be tracked.
@@ -222,6 +238,7 @@ impl Clients {
             db: 0,
             is_no_evict: false,
             is_no_touch: false,
+            wants_only_file: false,
             input: Vec::new(),
             parser: Parser::default(),
             postponed: None,
@@ -230,6 +247,7 @@ impl Clients {
             is_muted: false,
             activity: Activity::Idle,
             ending: Ending::Open,
+            lingers_until: None,
             is_ready: false,
             counted_bytes: 0,
             transaction: None,
@@ -238,6 +256,7 @@ impl Clients {
             blocked: None,
             subscriptions: Default::default(),
             subscription_bytes: 0,
+            awaits_census: false,
             tracking: None,
         }));
         id

@@ -40,6 +40,7 @@ impl Engine {
     /// Adds to a client's input, and runs the commands that are complete.
     pub(crate) fn receive(&mut self, id: ClientId, bytes: &[u8]) {
         self.check_for_pause();
+        self.monitor.input_bytes += bytes.len() as u64;
         let client = &mut self.clients[id];
         if client.ending == Ending::Open {
             self.buffers.lend(&mut client.input);
@@ -50,6 +51,7 @@ impl Engine {
 
     /// Closes a connection once the commands that it has sent are done.
     pub(crate) fn end_input(&mut self, id: ClientId) {
+        self.clients[id].lingers_until = None;
         self.close(id, Ending::AfterInput);
     }
 
@@ -62,7 +64,8 @@ impl Engine {
             Activity::Parked(_) => self.config.max_request_bytes,
             _ => WAITING_INPUT_BYTES_MAX,
         };
-        client.ending == Ending::Open && client.input.len() < bytes_max
+        client.ending == Ending::Open && client.input.len() < bytes_max && !client.awaits_census
+            || client.lingers_until.is_some()
     }
 
     /// Returns the clients that may have output, want input again or should be closed.
@@ -75,11 +78,13 @@ impl Engine {
     }
 
     pub(crate) fn output(&self, id: ClientId) -> &[u8] {
-        self.clients[id].output.sendable()
+        let client = &self.clients[id];
+        if client.awaits_census { &[] } else { client.output.sendable() }
     }
 
     /// Discards output that has been sent.
     pub(crate) fn advance_output(&mut self, id: ClientId, written: usize) {
+        self.monitor.output_bytes += written as u64;
         self.clients[id].output.advance(written, &mut self.buffers);
         self.count_buffers(id);
     }
@@ -96,6 +101,14 @@ impl Engine {
             Ending::AfterInput | Ending::AfterReply => is_done && client.output.len() == 0,
             Ending::Now => true,
         }
+    }
+
+    /// Returns whether to close only the sending half of a connection, for now.
+    pub(crate) fn should_linger(&self, id: ClientId) -> bool {
+        let client = &self.clients[id];
+        client.lingers_until.is_some_and(|end| self.now < end)
+            && client.ending < Ending::Now
+            && !self.progress.is_leaving()
     }
 
     pub(super) fn close(&mut self, id: ClientId, ending: Ending) {

@@ -5,11 +5,12 @@
 
 use std::mem::take;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::client::{Activity, ClientId, Ending, ReplyMode};
-use super::{Command, Engine, admin, modes};
+use super::{Command, Engine, SessionSpec, admin, modes};
 use crate::acl::Categories;
-use crate::command::args::is;
+use crate::command::args::{check_upgraded, is};
 use crate::command::{self, Context, Effects, Error, Spec};
 use crate::keyspace::WARMED_MAX;
 use crate::leader::Commands;
@@ -22,6 +23,8 @@ const GATHERED_BYTES_MAX: usize = 256 << 10;
 const ANONYMOUS_REQUEST_BYTES_MAX: usize = 16 << 10;
 /// The largest request that is parsed ahead of its turn.
 const WARMED_REQUEST_BYTES_MAX: usize = 16 << 10;
+/// How long a client may go on sending a request that has been refused.
+const LINGER_MAX: Duration = Duration::from_secs(10);
 
 impl Engine {
     /// Runs a client's commands until its input ends or it has to wait.
@@ -60,11 +63,14 @@ impl Engine {
                     self.send_gathered(id);
                 }
                 Err(error) => {
+                    client.lingers_until =
+                        client.permissions.is_some().then_some(self.now + LINGER_MAX);
                     self.reply_error(id, &Error::new(error.to_string()));
                     self.close(id, Ending::AfterReply);
                 }
             }
         }
+        self.stop_timing();
         self.send_gathered(id);
         let client = &mut self.clients[id];
         if client.ending < Ending::AfterReply {
@@ -121,6 +127,9 @@ impl Engine {
         }
         client.is_muted = is_skipped || client.reply_mode == ReplyMode::Off;
         let fails_transaction = admitted.is_err() || !is_transaction_control(args[0]);
+        if admitted.is_err() {
+            self.count_rejection(args[0]);
+        }
         let admitted = admitted.map_err(|error| self.abort_rejected_exec(id, args[0], error));
         if let Err(error) = admitted.and_then(|command| self.run_command(id, command, args)) {
             let client = &mut self.clients[id];
@@ -165,8 +174,15 @@ impl Engine {
             )));
         }
         // The reply to `EXEC` needs an element for every command.
-        if client.transaction.is_some() && spec.name == "client|reply" {
+        if client.transaction.is_some() && matches!(spec.name, "client|reply" | "sync") {
             return Err(Error::fixed("ERR Command not allowed inside a transaction"));
+        }
+        // Such a leader would run the other commands of a transaction.
+        if self.keyspace.limits.released.is_some()
+            && (spec.is(Categories::STREAM) && spec.is_write() || spec.name == "restore")
+            && self.follows_release()
+        {
+            check_upgraded(&self.keyspace, format_args!("'{}' is not available", spec.name))?;
         }
         if !self.progress.is_serving() && needs_data(command, self.is_strong(id)) {
             let reason = self.progress.refusal.as_deref();
@@ -183,7 +199,7 @@ impl Engine {
             return self.queue_command(id, command, args);
         }
         let spec = match command {
-            Command::Session(spec) => return (spec.handler)(self, id, args),
+            Command::Session(spec) => return self.run_session_command(id, spec, args),
             Command::Data(spec) => spec,
         };
         if self.has_strong_databases() && self.divert_strong(id, spec, args)? {
@@ -194,6 +210,10 @@ impl Engine {
             self.clients[id].output.reply.bulks([b"pong", message].into_iter());
         } else if !command::needs_leader(spec) {
             self.check_freshness(spec)?;
+            if spec.is(Categories::BLOCKING) {
+                self.request(id, Commands::one(args), true);
+                return Ok(());
+            }
             if !(self.forwards_reads() && spec.is(Categories::READ)) {
                 return self.run_data_command(id, spec, args);
             }
@@ -212,8 +232,21 @@ impl Engine {
         Ok(())
     }
 
+    pub(super) fn run_session_command(
+        &mut self,
+        id: ClientId,
+        spec: &'static SessionSpec,
+        args: &[&[u8]],
+    ) -> Result<(), Error> {
+        self.start_timing(admin::describe(Command::Session(spec), args)?.name);
+        let result = (spec.handler)(self, id, args);
+        self.count_call(id, args, false, result.is_err());
+        result
+    }
+
     /// Runs a command on this agent's index, straight into the client's output.
     fn run_data_command(&mut self, id: ClientId, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
+        self.start_timing(spec.name);
         let write_refusal = if spec.is_write() { self.write_refusal() } else { None };
         let client = &mut self.clients[id];
         let read_keys = client.tracks_reads().then(Vec::new);
@@ -221,6 +254,7 @@ impl Engine {
         let mut effects =
             Effects { write_refusal, foreign_databases, read_keys, ..Effects::default() };
         let permissions = client.permissions.as_ref().map(Rc::as_ref);
+        let start = client.output.reply.bytes.len();
         self.keyspace.select(client.db);
         let mut cx = Context {
             keys: &mut self.keyspace,
@@ -229,13 +263,16 @@ impl Engine {
             permissions: permissions.expect("invariant: only authenticated clients are admitted"),
             config: &self.config,
             subscribers: &|channel, is_shard| self.subscribers.count(channel, is_shard),
+            clock: &|| self.extension.now(),
             effects: &mut effects,
         };
         cx.keys.marks_access = !client.is_no_touch || spec.name == "touch";
         let result = command::execute(&mut cx, spec, args);
         self.keyspace.marks_access = true;
-        result?;
         client.db = self.keyspace.selected();
+        let reply_len = client.output.reply.bytes.len() - start;
+        self.count_call(id, args, self.is_brief(args, reply_len), result.is_err());
+        result?;
         effects.read_keys.into_iter().flatten().for_each(|key| self.track(id, key));
         Ok(())
     }
@@ -278,7 +315,7 @@ impl Engine {
     }
 
     pub(super) fn reply_error(&mut self, id: ClientId, error: &Error) {
-        self.counters.errors += 1;
+        self.count_error(error.text().as_bytes());
         self.clients[id].output.reply.error(error.text());
     }
 
@@ -312,7 +349,7 @@ fn needs_data(command: Command, is_strong: bool) -> bool {
         Command::Session(spec) if is_strong => spec.name == "wait",
         Command::Data(spec) => !matches!(spec.name, "select" | "echo" | "time"),
         Command::Session(spec) => {
-            spec.name.starts_with("eval") || matches!(spec.name, "wait" | "watch")
+            spec.name.starts_with("eval") || matches!(spec.name, "sync" | "wait" | "watch")
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Executes requests, and on the leader serves those of the other agents.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::mem::{replace, take};
 use std::time::Duration;
 
 use weft::extension::{After, MESSAGE_BYTES_MAX, MemberId};
@@ -216,7 +217,9 @@ impl Engine {
         self.keyspace.select(request.db);
         let is_atomic = request.transaction.is_some() && self.keyspace.open_savepoint();
         let mut ahead = request.commands.iter();
-        for (index, args) in request.commands.iter().enumerate() {
+        let (mut commands, mut timed_until) =
+            (request.commands.iter().enumerate().peekable(), self.extension.now());
+        while let Some((index, args)) = commands.next() {
             if index % WARMED_MAX == 0 && request.commands.len() > 1 {
                 self.keyspace.warm(request.db, |add| {
                     let keys = ahead.by_ref().take(WARMED_MAX).filter_map(|it| it.get(1).copied());
@@ -242,13 +245,26 @@ impl Engine {
                 reply.error(error.text());
             }
             outcome.lengths.push(reply.bytes.len() - start);
+            let is_in_run = self.is_brief(&args, reply.bytes.len() - start)
+                && commands
+                    .peek()
+                    .is_some_and(|(next, its)| next % WARMED_MAX != 0 && its[0] == args[0]);
+            let now = (!is_in_run).then(|| self.extension.now());
+            outcome
+                .details
+                .times
+                .push(now.map(|now| now.saturating_sub(replace(&mut timed_until, now))));
             if request.transaction.is_none() {
                 self.keyspace.journal().end_group();
             }
             // Only a blocking command on its own waits.
-            let is_alone = request.transaction.is_none() && command::find(args[0]).is_some();
-            outcome.block = effects.block.take().filter(|_| is_alone);
+            let is_alone = || request.transaction.is_none() && command::find(args[0]).is_some();
+            outcome.block = effects.block.take().filter(|_| is_alone());
         }
+        let script_calls = take(&mut effects.script_calls).into_iter();
+        outcome.details.script_calls =
+            script_calls.map(|(name, it)| (name.to_owned(), it)).collect();
+        outcome.details.stream_ids = take(&mut effects.stream_ids);
         self.keyspace.release_savepoint();
         self.keyspace.journal().end_group();
         self.progress.is_overdue |= self.extension.now() > self.now + PASS_TIME_MAX;
@@ -278,6 +294,7 @@ impl Engine {
             permissions: request.permissions.as_ref().unwrap_or(&unrestricted),
             config: &self.config,
             subscribers: &subscribers,
+            clock: &|| self.extension.now(),
             effects,
         };
         if let Some(spec) = command::find(args[0]) {

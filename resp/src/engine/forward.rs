@@ -17,6 +17,7 @@ use crate::bugs::Bug;
 use crate::command::Error;
 use crate::command::args::is;
 use crate::leader::{Commands, Message, Outcome, RemoteClock, Request};
+use crate::protocol::Reply;
 
 /// How long a command waits for the leader. It covers the detection of a crash and an election.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -94,12 +95,15 @@ impl Engine {
             lapses_at: None,
             is_strong: false,
             queued: None,
+            by_digest: None,
             sent: None,
             deadline,
         })
     }
 
     pub(super) fn submit(&mut self, id: ClientId, mut pending: Box<Pending>) {
+        // The request is counted when its outcome arrives.
+        self.stop_timing();
         (pending.sent, pending.lapses_at) = (None, None);
         pending.deadline = self.now + REQUEST_TIMEOUT;
         pending.is_strong = self.is_strong_request(&pending.request);
@@ -192,7 +196,10 @@ impl Engine {
             return;
         }
         let Some(mut pending) = self.abandon_request(id) else { return };
-        if let Some(outcome) = outcome {
+        if let Some(mut outcome) = outcome {
+            if !self.requests.clocks.contains_key(&from) {
+                name_released_leader(&mut outcome, self.election.name_of(from).unwrap_or_default());
+            }
             self.progress.is_behind |= self.progress.recovering_since.is_some();
             self.complete(id, pending, outcome);
             self.runnable.push(id);
@@ -268,20 +275,19 @@ impl Engine {
     /// Delivers the outcome of a request to its client, which becomes idle or parked.
     pub(super) fn complete(&mut self, id: ClientId, pending: Box<Pending>, mut outcome: Outcome) {
         if let Some(block) = outcome.block.take() {
-            return self.park(id, pending, block);
+            return self.park(id, pending, block, &outcome.details.stream_ids);
         }
         self.stop_blocking(id);
+        self.count_request(id, &pending, &outcome);
         let client = &mut self.clients[id];
         if client.ending == Ending::Now {
             return self.announce_changes(None);
         }
         let start = client.output.reply.bytes.len();
         client.db = outcome.db.min(crate::config::DATABASES - 1);
-        self.counters.errors +=
-            replies(&outcome).filter(|reply| reply.starts_with(b"-")).count() as u64;
         match &pending.queued {
             Some(queued) => {
-                self.finish_transaction(id, queued, outcome.is_aborted, replies(&outcome))
+                self.finish_transaction(id, queued, outcome.is_aborted, outcome.replies())
             }
             None => client.output.reply.raw(&outcome.replies),
         }
@@ -301,8 +307,21 @@ impl Engine {
     }
 }
 
-/// Iterates over the reply to each command.
-fn replies(outcome: &Outcome) -> impl Iterator<Item = &[u8]> {
-    let mut rest = &outcome.replies[..];
-    outcome.lengths.iter().map_while(move |&len| rest.split_off(..len))
+/// Adds the remedy to the errors for what a leader of release `fc357ba` cannot do.
+fn name_released_leader(outcome: &mut Outcome, name: &str) {
+    const CAUSES: [&str; 3] = ["unknown command", "Unknown Redis command", "maximum allowed size"];
+    let (mut all, mut lengths) = (Reply::default(), Vec::new());
+    for reply in outcome.replies() {
+        let (start, error) =
+            (all.bytes.len(), reply.strip_prefix(b"-").map(String::from_utf8_lossy));
+        match error.filter(|error| CAUSES.iter().any(|cause| error.contains(cause))) {
+            Some(error) => all.error(&format!(
+                "{}; the agent {name} runs an earlier release; upgrade it",
+                error.trim_end()
+            )),
+            None => all.raw(reply),
+        }
+        lengths.push(all.bytes.len() - start);
+    }
+    (outcome.replies, outcome.lengths) = (all.bytes, lengths);
 }

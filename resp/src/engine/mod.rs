@@ -7,6 +7,7 @@
 //! | Module | Contents |
 //! | --- | --- |
 //! | `pass` | The steps of a pass, timers and the handover at shutdown |
+//! | `events` | Handles what other agents send |
 //! | `connection`, `client`, `output` | Connections and their buffers |
 //! | `dispatch` | Decides where and when each command runs |
 //! | `forward` | A client's requests, until their outcomes arrive |
@@ -14,19 +15,25 @@
 //! | `transaction`, `watch` | `MULTI`, `EXEC` and `WATCH` |
 //! | `scripting`, `blocking`, `pubsub`, `tracking`, `replicas` | The commands of those names |
 //! | `modes`, `strong` | Finds the requests to strong databases, and runs them |
-//! | `agreement` | The settings that must be equal on all agents |
+//! | `agreement`, `overrides` | The settings that must be equal on all agents, and their changes |
+//! | `monitor` | The time and number of calls of each command |
+//! | `backup` | Writes an RDB file to a client |
 //! | `admin` | Connection and introspection commands |
 
 mod admin;
 mod agreement;
+mod backup;
 mod blocking;
 mod client;
 mod connection;
 mod dispatch;
+mod events;
 mod execute;
 mod forward;
 mod modes;
+mod monitor;
 mod output;
+mod overrides;
 mod pass;
 mod pubsub;
 mod replicas;
@@ -46,14 +53,14 @@ mod watch;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use weft::extension::Extension;
+use weft::extension::{Extension, MESSAGE_BYTES_MAX};
 
 pub(crate) use self::client::ClientId;
 use self::client::Clients;
 use self::output::BufferPool;
 use crate::command::{self, CommandTable, Error, Spec};
 use crate::config::Config;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Fragments, Keyspace};
 use crate::leader::Election;
 use crate::script::Scripts;
 
@@ -116,6 +123,7 @@ type SessionSpec = Spec<SessionHandler>;
 
 const SESSION_FAMILIES: &[&[SessionSpec]] = &[
     admin::COMMANDS,
+    backup::COMMANDS,
     pubsub::COMMANDS,
     replicas::COMMANDS,
     scripting::COMMANDS,
@@ -187,6 +195,11 @@ pub(crate) struct Engine {
     syncs: replicas::Syncs,
     modes: modes::Modes,
     agreement: agreement::Agreement,
+    overrides: overrides::Overrides,
+    monitor: monitor::Monitor,
+    fragments: Fragments,
+    /// At most one for each client.
+    backups: Vec<backup::Backup>,
     #[cfg(feature = "strong")]
     strong: strong::Strong,
 }
@@ -203,8 +216,10 @@ impl Engine {
     ) -> Self {
         admin::warn_of_unknown_commands(&config.users);
         let (mut rng, now) = (fastrand::Rng::with_seed(seed), extension.now());
+        let mut keyspace = Keyspace::new(rng.u64(..));
+        keyspace.limits.value_bytes = config.max_request_bytes.min(MESSAGE_BYTES_MAX);
         Self {
-            keyspace: Keyspace::new(rng.u64(..)),
+            keyspace,
             scripts: Scripts::new(config.script_timeout, config.script_memory_bytes),
             election: Election::new(),
             modes: modes::Modes::new(config.strong_databases),
@@ -234,6 +249,10 @@ impl Engine {
             tracked: tracking::TrackedKeys::default(),
             syncs: replicas::Syncs::default(),
             agreement: agreement::Agreement::default(),
+            overrides: overrides::Overrides::new(),
+            monitor: monitor::Monitor::default(),
+            fragments: Fragments::default(),
+            backups: Vec::new(),
         }
     }
 

@@ -6,14 +6,14 @@ use std::mem::take;
 use std::time::Duration;
 
 use weft::Replicated;
-use weft::extension::{After, Change, ChangeKind, Event, MemberId, Update};
+use weft::extension::{After, Change, ChangeKind, MemberId, Update};
 
 use super::Engine;
 use super::client::{ClientId, Ending};
 use crate::bugs::Bug;
-use crate::config::DATABASES;
+use crate::config::{DATABASES, Eviction};
 use crate::keyspace::{Keyspace, Retention};
-use crate::leader::{Conditions, MAJORITY_WAIT, MINORITY_WAIT, Message, RemoteClock};
+use crate::leader::{Conditions, MAJORITY_WAIT, MINORITY_WAIT, Message};
 
 /// The interval of the timers for requests, blocked clients and the election.
 const TICK: Duration = Duration::from_millis(100);
@@ -109,7 +109,7 @@ impl Engine {
             self.keyspace.journal().set_read_point(update.read_point);
             self.keyspace.journal().discard_if_suspended();
             if Bug::VersionsLateWrites.is(self.election.bug) {
-                take(self.keyspace.journal());
+                self.keyspace.take_journal();
             }
         }
 
@@ -143,15 +143,22 @@ impl Engine {
         }
         if !self.extension.is_writing() && self.keyspace.journal_bytes() > 0 {
             self.progress.submitted += 1;
-            self.extension.write(self.keyspace.journal().take());
+            self.extension.write(self.keyspace.take_journal());
         }
         self.step_election();
         self.step_leaving();
+        self.step_census();
+        self.send_broadcasts();
+        self.continue_backups();
+        self.report_reads();
     }
 
     /// Returns how long the next pass can wait if nothing happens.
     pub(crate) fn timeout(&self) -> Duration {
-        if self.progress.is_overdue || !self.runnable.is_empty() {
+        if self.progress.is_overdue
+            || !self.runnable.is_empty()
+            || self.backups.iter().any(|it| self.can_continue_backup(it))
+        {
             return Duration::ZERO;
         }
         let stale_at = self.stale_at().filter(|_| !self.progress.is_stale);
@@ -254,7 +261,21 @@ impl Engine {
                 None => self.invalidate_all(),
             }
         });
+        for (db, key) in take(&mut touched.streams) {
+            self.blocked.touch(db, Some(&key));
+            self.invalidate_key(&key, writer);
+        }
         *self.keyspace.touched() = touched;
+    }
+
+    fn report_reads(&mut self) {
+        let evicts = self.keyspace.agreed_limit.is_some_and(|it| it.1 != Eviction::NoEviction);
+        let leader =
+            self.election.followed().filter(|&it| evicts && self.election.is_reachable(it));
+        self.keyspace.reports_reads = leader.is_some() && !Bug::HidesReads.is(self.election.bug);
+        if let Some((reads, leader)) = self.keyspace.take_reads().zip(leader) {
+            self.send(leader, &Message::Reads(reads), After::Nothing);
+        }
     }
 
     /// Takes in how this agent's replicas stand relative to the others.
@@ -292,7 +313,7 @@ impl Engine {
     /// Withdraws all writes that a suspension has kept from the mesh. Another agent may have led
     /// since, and the requests behind them may have timed out.
     fn abandon_writes(&mut self) {
-        take(self.keyspace.journal());
+        self.keyspace.take_journal();
         self.served.refuse_after(self.progress.completed);
         // Their replies are already encoded. Repeating the commands is safe.
         for id in take(&mut self.held) {
@@ -324,8 +345,13 @@ impl Engine {
             !(self.watches.is_empty() && self.blocked.is_empty() && self.tracked.is_empty());
         self.keyspace.replay(changes, self.election.is_leader(), is_observed);
         self.announce_changes(None);
-        for Change { namespace, kind, .. } in messages {
-            if let ChangeKind::Published { key, message } = kind {
+        for Change { namespace, kind, is_own } in messages {
+            if let ChangeKind::Published { key, message } = kind
+                && let Some((key, message)) = self.fragments.add((key, message), self.now)
+            {
+                if !is_own {
+                    self.keyspace.note_event(&key, &message);
+                }
                 self.deliver(namespace, &key, &message);
             }
         }
@@ -382,73 +408,6 @@ impl Engine {
         Some(self.progress.fresh_at?.saturating_add(bound - bound / 10))
     }
 
-    fn handle_event(&mut self, event: Event) {
-        match event {
-            Event::Up { member, name } => {
-                self.send_clock(member);
-                self.add_agent_modes(member, name.clone());
-                self.announce_settings(member);
-                self.election.on_up(member, name, self.now);
-            }
-            Event::Reset(member) => {
-                self.forget_agent(member);
-                self.send_clock(member);
-                self.announce_modes(member);
-                self.announce_settings(member);
-                self.election.on_reset(member, self.now);
-            }
-            Event::Down(member) => {
-                self.forget_agent(member);
-                self.requests.clocks.remove(&member);
-                self.election.on_down(member, self.now);
-                self.remove_agent_modes(member);
-            }
-            Event::Message { from, message } => {
-                // A later release may send messages that this one does not know.
-                let Some(message) = Message::decode(&message) else { return };
-                self.election.on_message(from, &message, self.now);
-                match message {
-                    Message::Request { id, request } => {
-                        self.on_request(from, id, request, (Duration::MAX, i64::MAX))
-                    }
-                    Message::RequestUntil { id, deadline, request, unix_ms } => {
-                        self.on_request(from, id, request, (deadline, unix_ms))
-                    }
-                    Message::Clock { now: reading } => {
-                        let clock = RemoteClock { reading, received_at: self.now };
-                        self.requests.clocks.insert(from, clock);
-                    }
-                    Message::Response { id, outcome } => self.on_response(from, id, outcome),
-                    Message::Unwatch { client } => {
-                        self.served.forget(from, Some(client));
-                        self.watches.remove_agent(from, Some(client));
-                    }
-                    Message::Configure { settings } => self.on_configure(&settings),
-                    Message::Settings { namespaces, settings } => {
-                        self.on_settings(from, namespaces, &settings)
-                    }
-                    Message::Sync { number } => self.syncs.on_sync(from, number),
-                    Message::Synced { number } => self.syncs.on_synced(from, number),
-                    Message::Modes { strong } => self.on_modes(from, Some(strong)),
-                    Message::Status { .. } => {
-                        self.note_release(from);
-                        self.on_modes(from, None);
-                    }
-                    _ => {}
-                }
-            }
-        }
-    }
-
-    /// Drops all state that depends on messages from or to an agent.
-    fn forget_agent(&mut self, member: MemberId) {
-        self.fail_requests_to(member);
-        self.served.forget(member, None);
-        self.served.caught_up.remove(&member);
-        self.watches.remove_agent(member, None);
-        self.syncs.forget(member);
-    }
-
     fn step_election(&mut self) {
         let conditions = Conditions {
             own: self.extension.id(),
@@ -498,6 +457,11 @@ impl Engine {
             self.poll_parked(id);
             self.release_undecided(id);
         }
+        for id in self.clients.select(|client| client.lingers_until.is_some()) {
+            self.mark_ready(id);
+        }
+        self.monitor.sample(self.now, self.counters.commands, self.keyspace.used_bytes());
+        self.fragments.prune(self.now);
         self.prune_settings();
         if self.election.is_chosen() && self.is_outvoted() {
             self.election.step_back();
@@ -509,8 +473,15 @@ impl Engine {
             agents.collect::<Vec<_>>().into_iter().for_each(|id| self.send_clock(id));
         }
         if self.can_execute() {
+            if self.is_idle() && self.progress.recovering_since.is_none() {
+                self.keyspace.delete_incomplete();
+            }
+            self.keyspace.publish_missed_expiries();
             self.keyspace.sweep();
             self.announce_changes(None);
+        }
+        if self.can_execute() || self.election.followed_name().is_some() {
+            self.keyspace.prune_expiries();
         }
     }
 

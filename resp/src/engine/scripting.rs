@@ -27,22 +27,30 @@ fn keys(args: &[&[u8]]) -> KeyPositions {
 
 fn eval(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
     engine.scripts.load(args[1])?;
-    run(engine, id, args)
+    run(engine, id, args, None)
 }
 
 fn eval_sha(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
     let (name, source) = engine.resolve_sha(args).ok_or(Engine::NO_SCRIPT)?;
+    let by_digest = Commands::one(&args[..2]);
     let mut args = Args::from_slice(args);
     (args[0], args[1]) = (name.as_bytes(), &source);
-    run(engine, id, &args)
+    run(engine, id, &args, Some(by_digest))
 }
 
-fn run(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
+fn run(
+    engine: &mut Engine,
+    id: ClientId,
+    args: &[&[u8]],
+    by_digest: Option<Commands>,
+) -> Result<(), Error> {
     let is_local = is(args[0], "eval_ro");
     if is_local && !engine.is_strong(id) {
         engine.check_freshness(&COMMANDS[1])?;
     }
-    engine.request(id, Commands::one(args), is_local);
+    let mut pending = engine.new_request(id, Commands::one(args), is_local);
+    pending.by_digest = by_digest;
+    engine.submit(id, pending);
     Ok(())
 }
 

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use weft::extension::ENTRY_BYTES_MAX;
+use weft::extension::{ENTRY_BYTES_MAX, Entry};
 
 use super::testing::{Connection, Fleet};
 use crate::config::{Config, Eviction};
-use crate::keyspace::Ttl;
 
 const INVALIDATION: &str = ">2 $10 invalidate *1 $1 k";
 
@@ -29,15 +28,22 @@ fn transaction_reply_is_bounded_even_for_writes() {
 }
 
 #[test]
-fn value_that_only_a_rust_peer_can_store_is_not_copied() {
+fn largest_value_of_a_rust_peer_can_take_a_longer_key() {
     let mut fleet = Fleet::single();
     let client = fleet.connect();
-    fleet.engines[0].keyspace.set_string(b"a", &vec![1; ENTRY_BYTES_MAX - 1], Ttl::None);
-    fleet.run(client, "RPUSH list a");
-    for command in ["RENAME a bb", "COPY a bb", "BITOP NOT bb a", "SORT list BY no GET * STORE bb"]
-    {
-        fleet.check(client, &[(command, "-ERR value of 1048575 bytes exceeds")]);
-    }
+    let entry = Entry::new(b"a", &vec![1; ENTRY_BYTES_MAX - 1], &[]).unwrap();
+    fleet.engines[0].keyspace.reload(0, |load| load(entry, None));
+    fleet.check(
+        client,
+        &[
+            ("RPUSH list a", ":1"),
+            ("COPY a bb", ":1"),
+            ("BITOP NOT bb a", ":1048575"),
+            ("SORT list BY no GET * STORE bb", ":1"),
+            ("RENAME a bb", "+OK"),
+            ("STRLEN bb", ":1048575"),
+        ],
+    );
 }
 
 #[test]

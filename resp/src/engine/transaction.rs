@@ -201,14 +201,14 @@ impl Engine {
     fn run_queued_session_command(
         &mut self,
         id: ClientId,
-        spec: &SessionSpec,
+        spec: &'static SessionSpec,
         args: &[&[u8]],
     ) -> Result<(), Error> {
         if spec.name.starts_with("evalsha") {
             // Had the script been known, the command would have been queued with its source.
             return Err(Self::NO_SCRIPT);
         }
-        (spec.handler)(self, id, args)?;
+        self.run_session_command(id, spec, args)?;
         // `WAIT` cannot wait within a transaction.
         let client = &mut self.clients[id];
         if matches!(take(&mut client.activity), Activity::Syncing { .. }) {

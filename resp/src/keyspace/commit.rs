@@ -36,8 +36,16 @@ impl Keyspace {
     pub(crate) fn commit(&mut self) {
         self.forget_unpacked();
         if !self.open.is_empty() {
-            mem::take(&mut self.open).iter().for_each(|open| self.commit_collection(open));
+            let mut open = mem::take(&mut self.open);
+            open.drain(..).for_each(|open| self.commit_collection(&open));
+            self.open = open;
         }
+        self.spares_watches = false;
+    }
+
+    /// Returns whether there are keys that cannot be converted for release `fc357ba`.
+    pub(crate) fn has_streams_or_large(&self) -> bool {
+        self.databases.iter().any(|it| it.streams > 0) || self.parts.iter().any(|it| !it.is_empty())
     }
 
     /// Returns whether an agent of release `fc357ba` would miss some collections.
@@ -116,7 +124,9 @@ impl Keyspace {
         let collection = &body.contents.collection;
         let limits = (packed::len_max(collection.kind()) / divisor, packed::BYTES_MAX / divisor);
         let base = (may_rewrite && (has_base || !is_empty)).then(|| collection.pack(limits));
-        if has_edits {
+        if has_edits && self.spares_watches && !is_new {
+            self.touched.streams.push((db, key.clone()));
+        } else if has_edits {
             self.touched.key(db, key);
         }
         if let Some(base) = base.flatten() {

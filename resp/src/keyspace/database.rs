@@ -31,6 +31,7 @@ pub(super) struct Database {
     pub(super) loose: BTreeSet<(bool, u64)>,
     /// The number of headers with a base.
     pub(super) packed: usize,
+    pub(super) streams: usize,
     /// The [memory](super::memory) that the keys take.
     pub(super) stored_bytes: usize,
     /// The number of keys that have a deadline.
@@ -58,7 +59,7 @@ pub(super) struct Body {
     /// Whether it was already in the replica when the index was built.
     pub(super) is_inherited: bool,
     /// Its share of [`Database::stored_bytes`].
-    counted_bytes: usize,
+    pub(super) counted_bytes: usize,
     /// Its share of [`Database::hollow`].
     counted_hollow: KeyCounts,
 }
@@ -84,6 +85,7 @@ impl Database {
             doomed: BTreeSet::new(),
             loose: BTreeSet::new(),
             packed: 0,
+            streams: 0,
             stored_bytes: 0,
             expiring: 0,
             hollow,
@@ -124,6 +126,7 @@ impl Database {
         let Some((kind, id)) = record.collection() else {
             return self.table.insert(record).inspect(|old| self.release(old));
         };
+        self.streams += usize::from(kind == Kind::Stream);
         self.packed += usize::from(!record.base().is_empty());
         if self.table.header_of((kind, id)).is_some_and(Record::is_inherited) {
             record.mark_inherited();
@@ -150,7 +153,8 @@ impl Database {
     fn release(&mut self, record: &Record) {
         self.stored_bytes -= record.stored_bytes();
         self.expiring -= usize::from(record.deadline != NEVER);
-        let Some((_, id)) = record.collection() else { return };
+        let Some((kind, id)) = record.collection() else { return };
+        self.streams -= usize::from(kind == Kind::Stream);
         self.packed -= usize::from(!record.base().is_empty());
         if let Some(Body { owners, .. }) = self.bodies.get_mut(&id)
             && let Some(index) = owners.iter().position(|owner| **owner == *record.key())

@@ -14,7 +14,7 @@
 use weft::strong::raw::Expiry;
 
 use super::Keyspace;
-use super::layout::{Kind, MEMBER_BYTES_MAX, Metadata};
+use super::layout::{Kind, Metadata};
 use super::record::{NEVER, Record};
 
 const VERSION: u8 = 1;
@@ -43,7 +43,7 @@ impl Keyspace {
         };
         let elements = body.contents.collection.elements_mut();
         while !content.is_empty() {
-            let name = take_field(&mut content).filter(|name| name.len() <= MEMBER_BYTES_MAX);
+            let name = take_field(&mut content);
             let (name, value) = name.zip(take_field(&mut content)).ok_or(Malformed)?;
             elements.apply(name, Some(value));
         }
@@ -145,13 +145,11 @@ mod tests {
     #[test]
     fn malformed_values_are_refused() {
         let header = |version: u8, kind: u8| [&[version, kind][..], &[0; 8]].concat();
-        let long_name = [&40_000_u32.to_be_bytes()[..], &[0; 40_004]].concat();
         for image in [
             b"text".to_vec(),
             header(2, 0),
             header(1, 9),
             [header(1, 1), vec![0, 0, 0, 1, b'f']].concat(),
-            [header(1, 1), long_name].concat(),
         ] {
             assert_eq!(keyspace_at(0).import(b"k", &image), Err(Malformed));
         }

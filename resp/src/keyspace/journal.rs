@@ -2,25 +2,45 @@
 
 use std::time::Duration;
 
-use weft::extension::{ELEMENT_PREFIX, SetOptions, TTL_MAX, WriteBatch};
+use smallvec::SmallVec;
+use weft::extension::{BatchMark, ELEMENT_PREFIX, HIDDEN_TAG, SetOptions, TTL_MAX, WriteBatch};
 
 use super::contents::Contents;
-use super::layout::{Element, Kind, Metadata, element_key};
+use super::layout::{Element, Kind, MEMBER_BYTES_MAX, Metadata, VALUE_BYTES_MAX, element_key};
+use super::messages;
+use super::parts::{PART_BYTES, PART_TAG, Stub, part_key};
 use super::record::{NEVER, Record};
 
-const CHECKED: &str = "invariant: commands limit the sizes of keys, members and values";
+const CHECKED: &str = "invariant: commands limit keys, and large elements are split";
 /// Channels belong to no database. Their messages travel in the namespace of this one.
 pub(crate) const CHANNEL_DATABASE: usize = 0;
 /// The same for shard channels, whose names are separate.
 pub(crate) const SHARD_CHANNEL_DATABASE: usize = 1;
 
 /// The writes that have not been submitted to the mesh yet.
-#[derive(Default)]
 pub(super) struct Journal {
     pub(super) batch: WriteBatch,
+    /// The last serial number of a large element or a message. The first is random.
+    serial: u64,
+    /// The ID of the large string from which the next one derives.
+    pub(super) source: Option<u64>,
+    /// Reset it when the batch is replaced, marked or truncated.
+    pub(super) last_element: Option<LastElement>,
+}
+
+/// The latest write of an element. If the same element follows at once, only that write is sent.
+pub(super) struct LastElement {
+    db: usize,
+    key: SmallVec<[u8; 64]>,
+    start: BatchMark,
+    end: usize,
 }
 
 impl Journal {
+    pub(super) fn new(serial: u64) -> Self {
+        Self { batch: WriteBatch::default(), serial, source: None, last_element: None }
+    }
+
     /// Writes a string or a header. With `keeps_version`, any concurrent write wins against it.
     pub(super) fn write(&mut self, db: usize, record: &Record, keeps_version: bool, now: u64) {
         // Computed from the fixed deadline, so that rewriting a key does not move it. Beyond the
@@ -62,12 +82,63 @@ impl Journal {
     ) {
         let (key, metadata) = (element_key(id, name), Metadata::element(kind));
         match element {
-            Element::Value(value) => self.set_element(db, (&key, value), metadata, false),
+            Element::Value(value)
+                if name.len() > MEMBER_BYTES_MAX || value.len() > VALUE_BYTES_MAX =>
+            {
+                let long_name = if name.len() > MEMBER_BYTES_MAX { name } else { &[] };
+                self.set_large(db, (kind, id), &key, (long_name, value));
+            }
+            Element::Value(value) => {
+                if let Some(last) = &self.last_element
+                    && (last.end, last.db, &last.key) == (self.batch.bytes(), db, &key)
+                {
+                    self.batch.truncate(last.start);
+                }
+                let start = self.batch.mark();
+                self.set_element(db, (&key, value), metadata, false);
+                self.last_element = Some(LastElement { db, key, start, end: self.batch.bytes() });
+            }
             Element::Removal => {
                 self.set_element(db, (&key, &[]), Metadata { is_packed: true, ..metadata }, false)
             }
             Element::Absent => self.batch.delete(db, &key).expect(CHECKED),
         }
+    }
+
+    /// Writes the parts of an element, and then its stub.
+    fn set_large(
+        &mut self,
+        db: usize,
+        collection: (Kind, u64),
+        key: &[u8],
+        (name, value): (&[u8], &[u8]),
+    ) {
+        // A large string is written once, and its successor must be able to name its parts.
+        let serial =
+            if collection.0 == Kind::LargeString { !collection.1 } else { self.next_serial() };
+        let (source, mut count) = (self.source.take(), 0);
+        for part in name.chunks(PART_BYTES).chain(value.chunks(PART_BYTES)) {
+            self.set_hidden(db, (&part_key(serial, count), part), &PART_TAG);
+            source.into_iter().for_each(|id| self.batch.derive_from(&part_key(!id, count)));
+            count += 1;
+        }
+        let stub = Stub { collection, serial, count: count.into(), name_len: name.len() as u64 };
+        self.set_hidden(db, (key, &stub.value()), &stub.tag());
+    }
+
+    fn set_hidden(&mut self, db: usize, (key, value): (&[u8], &[u8]), tag: &[u8]) {
+        let options = SetOptions { tags: &[HIDDEN_TAG, tag], ..SetOptions::default() };
+        self.batch.set(db, key, value, options).expect(CHECKED);
+    }
+
+    pub(super) fn delete_hidden(&mut self, db: usize, key: &[u8]) {
+        self.batch.delete(db, key).expect(CHECKED);
+        self.batch.end_group();
+    }
+
+    const fn next_serial(&mut self) -> u64 {
+        self.serial = self.serial.wrapping_add(1);
+        self.serial
     }
 
     /// Gives an element of a header's base its own entry, which loses against any edit of it.
@@ -105,10 +176,10 @@ impl Journal {
         contents.for_each_entry(|name, _| self.edit(db, target, name, Element::Absent));
     }
 
-    /// Returns `false` if the channel and the message are too long.
-    pub(super) fn publish(&mut self, channel: &[u8], is_shard: bool, message: &[u8]) -> bool {
+    pub(super) fn publish(&mut self, channel: &[u8], is_shard: bool, message: &[u8]) {
         let db = if is_shard { SHARD_CHANNEL_DATABASE } else { CHANNEL_DATABASE };
-        self.batch.publish(db, channel, message).is_ok()
+        let serial = self.next_serial();
+        messages::publish(&mut self.batch, (db, serial), channel, message);
     }
 }
 
@@ -121,6 +192,8 @@ pub(crate) struct Touched {
     /// The database and the length of each key, or `None` for the whole database.
     entries: Vec<(usize, Option<usize>)>,
     pub(super) has_evictions: bool,
+    /// The streams whose groups or history have changed. As in Redis, that breaks no watch.
+    pub(crate) streams: Vec<(usize, Box<[u8]>)>,
 }
 
 /// The length of a [`Touched`] at some time.
@@ -128,6 +201,7 @@ pub(crate) struct Touched {
 pub(super) struct TouchedMark {
     keys: usize,
     entries: usize,
+    streams: usize,
 }
 
 impl Touched {
@@ -144,12 +218,17 @@ impl Touched {
     }
 
     pub(super) const fn mark(&self) -> TouchedMark {
-        TouchedMark { keys: self.keys.len(), entries: self.entries.len() }
+        TouchedMark {
+            keys: self.keys.len(),
+            entries: self.entries.len(),
+            streams: self.streams.len(),
+        }
     }
 
     pub(super) fn truncate(&mut self, mark: TouchedMark) {
         self.keys.truncate(mark.keys);
         self.entries.truncate(mark.entries);
+        self.streams.truncate(mark.streams);
     }
 
     /// Iterates over the changed keys of one database.
@@ -166,7 +245,7 @@ impl Touched {
     }
 
     pub(crate) const fn is_empty(&self) -> bool {
-        self.entries.is_empty()
+        self.entries.is_empty() && self.streams.is_empty()
     }
 
     /// Passes each key to `visit` with its database. `None` stands for all keys of a database.

@@ -9,24 +9,26 @@
 //! | Removal from the base | As for an element | Empty | Hidden, metadata |
 //!
 //! The metadata tag is [`TAG_PREFIX`], the format version, a role byte, and for a key that expires
-//! its deadline in Unix milliseconds. The version is 2 in the last two rows, and otherwise 1. The
-//! role is the [`Kind`], plus [`ELEMENT`] for an element or a removal. Integers are big-endian.
+//! its deadline in Unix milliseconds. The version is 2 in the last two rows, 3 for streams, large
+//! strings and [parts](super::parts), and otherwise 1. The role is the [`Kind`], plus [`ELEMENT`] for
+//! an element or a removal. Integers are big-endian.
 //!
 //! A collection ID is a `u64`, unique with high probability. Elements do not name their key, so a
 //! rename need move only the header, and a recreated key never inherits the elements of its
 //! predecessor.
 
+use sha2::{Digest as _, Sha256};
 use smallvec::SmallVec;
 use weft::extension::{ELEMENT_PREFIX, ENTRY_BYTES_MAX, Entry, HIDDEN_TAG};
 
 /// The longest Redis key.
 pub(crate) const KEY_BYTES_MAX: usize = weft::extension::KEY_BYTES_MAX;
-/// The longest field of a hash, or member of a set or sorted set.
+/// The longest name of an element that fits in the key of an entry.
 pub(crate) const MEMBER_BYTES_MAX: usize = KEY_BYTES_MAX - ELEMENT_PREFIX.len() - size_of::<u64>();
-/// The longest string, list item or value of a field. It fits in an entry with any key.
+/// The longest value that fits in an entry with any key.
 pub(crate) const VALUE_BYTES_MAX: usize = ENTRY_BYTES_MAX - KEY_BYTES_MAX;
 
-const TAG_PREFIX: &[u8] = b"\0r";
+pub(super) const TAG_PREFIX: &[u8] = b"\0r";
 const ELEMENT: u8 = 0x80;
 
 /// The type of a key. The discriminants are stored.
@@ -37,13 +39,17 @@ pub(crate) enum Kind {
     Set = 2,
     List = 3,
     SortedSet = 4,
+    Stream = 5,
+    /// Commands see it as a string.
+    LargeString = 6,
 }
 
 impl Kind {
     /// Returns the name that `TYPE` reports.
     pub(crate) const fn name(self) -> &'static str {
         match self {
-            Self::String => "string",
+            Self::String | Self::LargeString => "string",
+            Self::Stream => "stream",
             Self::Hash => "hash",
             Self::Set => "set",
             Self::List => "list",
@@ -52,9 +58,17 @@ impl Kind {
     }
 
     pub(super) fn from_byte(byte: u8) -> Option<Self> {
-        [Self::String, Self::Hash, Self::Set, Self::List, Self::SortedSet]
-            .get(usize::from(byte))
-            .copied()
+        [
+            Self::String,
+            Self::Hash,
+            Self::Set,
+            Self::List,
+            Self::SortedSet,
+            Self::Stream,
+            Self::LargeString,
+        ]
+        .get(usize::from(byte))
+        .copied()
     }
 }
 
@@ -94,7 +108,7 @@ impl Metadata {
     pub(super) fn of(entry: &Entry) -> Option<Self> {
         let mut is_hidden = false;
         for tag in entry.tags() {
-            if let Some([version @ (1 | 2), role, deadline @ ..]) = tag.strip_prefix(TAG_PREFIX) {
+            if let Some([version @ 1..=3, role, deadline @ ..]) = tag.strip_prefix(TAG_PREFIX) {
                 let expires_at = deadline.first_chunk().copied().map(i64::from_be_bytes);
                 let kind = Kind::from_byte(role & !ELEMENT)?;
                 let (is_element, is_packed) = (role & ELEMENT != 0, *version == 2);
@@ -116,7 +130,8 @@ impl Metadata {
             return write(&[]);
         }
         let mut tag = SmallVec::<[u8; 16]>::from_slice(TAG_PREFIX);
-        tag.push(1 + u8::from(self.is_packed));
+        let is_latest = matches!(self.kind, Kind::Stream | Kind::LargeString);
+        tag.push(if is_latest { 3 } else { 1 + u8::from(self.is_packed) });
         tag.push(self.kind as u8 | if self.is_element { ELEMENT } else { 0 });
         tag.extend(self.expires_at.into_iter().flat_map(i64::to_be_bytes));
         if self.kind == Kind::String { write(&[&tag]) } else { write(&[HIDDEN_TAG, &tag]) }
@@ -127,8 +142,12 @@ pub(super) fn header_value(id: u64, base: &[u8]) -> Vec<u8> {
     [&id.to_be_bytes(), base].concat()
 }
 
-/// Returns the key of an element's entry.
+/// Returns the key of an element's entry. A long name is replaced by its SHA-256 digest, and the ID
+/// then by its complement, so that no short name has the same key.
 pub(super) fn element_key(id: u64, name: &[u8]) -> SmallVec<[u8; 64]> {
+    if name.len() > MEMBER_BYTES_MAX {
+        return element_key(!id, &Sha256::digest(name));
+    }
     let mut key = SmallVec::from_slice(ELEMENT_PREFIX);
     key.extend_from_slice(&id.to_be_bytes());
     key.extend_from_slice(name);

@@ -31,13 +31,18 @@ pub(super) const fn body_bytes(kind: Kind, len: usize) -> usize {
     let slot_bytes = match kind {
         Kind::Hash | Kind::Set => 88,
         Kind::SortedSet => 136,
-        Kind::List | Kind::String => 40,
+        Kind::Stream => 104,
+        Kind::List | Kind::String | Kind::LargeString => 40,
     };
     BODY_BYTES + len * slot_bytes
 }
 
-/// Rounds a length up as allocators do: to one of four sizes per power of two.
+/// Rounds a length up as allocators do: to one of four sizes per power of two. A large length
+/// stands for [parts](super::parts), or for whole pages.
 const fn allocated(len: usize) -> usize {
+    if len > 1 << 20 {
+        return len + len / 32;
+    }
     let step = 1 << ((len | 64).ilog2() - 2);
     (len + step - 1) & !(step - 1)
 }

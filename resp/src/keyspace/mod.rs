@@ -9,12 +9,16 @@ mod collection;
 mod commit;
 mod contents;
 mod database;
+mod expiries;
 mod hollow;
 #[cfg(feature = "strong")]
 mod image;
 mod journal;
 mod layout;
 mod memory;
+mod messages;
+mod parts;
+mod reads;
 mod reclaim;
 mod record;
 mod replay;
@@ -26,7 +30,7 @@ mod undo;
 mod undo_tests;
 mod write;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use elsa::FrozenBTreeMap;
@@ -36,16 +40,20 @@ use weft::extension::WriteBatch;
 pub(crate) use self::collection::*;
 pub(crate) use self::commit::Packing;
 use self::database::Database;
+use self::expiries::Expiries;
 use self::journal::Journal;
 pub(crate) use self::journal::{CHANNEL_DATABASE, SHARD_CHANNEL_DATABASE, Touched};
 pub(crate) use self::layout::{KEY_BYTES_MAX, Kind, MEMBER_BYTES_MAX, VALUE_BYTES_MAX};
+pub(crate) use self::messages::Fragments;
+use self::parts::Parts;
+pub(crate) use self::reads::Read;
 pub(crate) use self::reclaim::Retention;
 use self::record::{NEVER, Record};
 use self::table::SHARDS;
 pub(crate) use self::table::WARMED_MAX;
 use self::undo::UndoLog;
 use crate::bugs::Bug;
-use crate::config::{DATABASES, Events, Eviction};
+use crate::config::{DATABASES, Events, Eviction, REQUEST_BYTES_DEFAULT};
 
 /// The most that a writer's Unix deadline may differ from the local one and still be reported.
 /// Beyond it the wall clocks disagree, and only the remaining time is meaningful.
@@ -63,6 +71,21 @@ pub(crate) enum Ttl {
     Keep,
     /// A time in Unix milliseconds. One in the past deletes the key.
     At(i64),
+}
+
+/// What commands may store.
+#[derive(Clone, Debug)]
+pub(crate) struct Limits {
+    pub(crate) value_bytes: usize,
+    /// The name of an agent of release `fc357ba`, which has neither streams nor large elements.
+    pub(crate) released: Option<String>,
+}
+
+/// The content of a key.
+#[derive(Clone, Copy)]
+pub(crate) enum Value<'a> {
+    String(&'a [u8]),
+    Collection(&'a AnyCollection),
 }
 
 /// Counts of events since the start.
@@ -83,6 +106,15 @@ pub(crate) struct Keyspace {
     unix_ms: i64,
     rng: fastrand::Rng,
     journal: Journal,
+    parts: [Parts; DATABASES],
+    expiries: Expiries,
+    /// The reads that the leader does not know of yet, and when it was last told.
+    reads: RefCell<Vec<Read>>,
+    reads_taken_at: u64,
+    pub(crate) reports_reads: bool,
+    pub(crate) limits: Limits,
+    /// Whether the current command changes only the groups or the history of streams.
+    pub(crate) spares_watches: bool,
     touched: Touched,
     undo: UndoLog,
     /// The database, ID and key of each collection that the current command may have changed.
@@ -133,7 +165,14 @@ impl Keyspace {
             now: 0,
             unix_ms: 0,
             rng,
-            journal: Journal::default(),
+            journal: Journal::new(fastrand::Rng::with_seed(!seed).u64(..)),
+            parts: Default::default(),
+            expiries: Expiries::default(),
+            reads: RefCell::default(),
+            reads_taken_at: 0,
+            reports_reads: false,
+            limits: Limits { value_bytes: REQUEST_BYTES_DEFAULT, released: None },
+            spares_watches: false,
             touched: Touched::default(),
             undo: UndoLog::default(),
             open: Vec::new(),
@@ -204,9 +243,40 @@ impl Keyspace {
 
     pub(crate) fn string(&self, key: &[u8]) -> Result<Option<&[u8]>, WrongType> {
         match self.access(key) {
-            Some(record) if record.metadata().kind != Kind::String => Err(WrongType),
+            Some(record) if record.metadata().kind != Kind::String => {
+                let header = Some(record).filter(|it| it.metadata().kind == Kind::LargeString);
+                let string = header.and_then(|it| LargeString::downcast(self.collection_of(it)?));
+                string.map(LargeString::value).ok_or(WrongType)
+            }
             record => Ok(record.map(Record::value)),
         }
+    }
+
+    /// Returns the content of a key, which does not count as a use of it.
+    pub(crate) fn value(&self, key: &[u8]) -> Option<Value<'_>> {
+        let record = self.live(key)?;
+        Some(
+            self.collection_of(record)
+                .map_or_else(|| Value::String(record.value()), Value::Collection),
+        )
+    }
+
+    /// Returns a key's share of [`used_bytes`](Self::used_bytes).
+    pub(crate) fn memory_usage(&self, key: &[u8]) -> Option<usize> {
+        let record = self.live(key)?;
+        let body = record.collection().and_then(|(_, id)| self.database().bodies.get(&id));
+        Some(record.stored_bytes() + body.map_or(0, |body| body.counted_bytes))
+    }
+
+    /// Returns a stream of any database, which does not count as a use of it.
+    pub(crate) fn stream_in(&self, db: usize, key: &[u8]) -> Option<&Stream> {
+        let (_, id) = self.databases[db].live(key, self.now)?.collection()?;
+        Stream::downcast(&self.databases[db].bodies.get(&id)?.contents.collection)
+    }
+
+    pub(crate) fn set_idle_ms(&self, key: &[u8], idle_ms: u64) {
+        let at = self.now.wrapping_sub(idle_ms.min(record::IDLE_MAX_MS / 2));
+        self.live(key).inspect(|record| record.mark_accessed(at));
     }
 
     pub(crate) fn get<C: Collection>(&self, key: &[u8]) -> Result<Option<&C>, WrongType> {
@@ -238,7 +308,7 @@ impl Keyspace {
                 return shard as u64;
             }
             for record in records.filter(|record| database.is_live(record, self.now)) {
-                visit(record.key(), record.metadata().kind);
+                visit(record.key(), record.visible_kind());
                 found += 1;
             }
         }
@@ -283,7 +353,7 @@ impl Keyspace {
 
     /// Like [`kind`](Self::kind), for any database.
     pub(crate) fn kind_in(&self, db: usize, key: &[u8]) -> Option<Kind> {
-        self.databases[db].live(key, self.now).map(|record| record.metadata().kind)
+        self.databases[db].live(key, self.now).map(Record::visible_kind)
     }
 
     /// Returns the size of the writes that have not been submitted to the mesh yet.
@@ -294,6 +364,11 @@ impl Keyspace {
     /// Returns the writes that have not been submitted to the mesh yet.
     pub(crate) const fn journal(&mut self) -> &mut WriteBatch {
         &mut self.journal.batch
+    }
+
+    pub(crate) fn take_journal(&mut self) -> WriteBatch {
+        self.journal.last_element = None;
+        self.journal.batch.take()
     }
 
     fn database(&self) -> &Database {
@@ -307,7 +382,7 @@ impl Keyspace {
     /// Like [`live`](Self::live), but counts as a use of the key.
     fn access(&self, key: &[u8]) -> Option<&Record> {
         let record = self.live(key);
-        record.filter(|_| self.marks_access).inspect(|record| record.mark_accessed(self.now));
+        record.filter(|_| self.marks_access).inspect(|record| self.note_access(record));
         let counter = if record.is_some() { &self.counters.hits } else { &self.counters.misses };
         counter.set(counter.get() + u64::from(self.counts_lookups));
         record

@@ -69,6 +69,22 @@ impl Keyspace {
     pub(crate) fn continue_work(&mut self) {
         self.unpack_some();
         self.delete_some();
+        for (db, parts) in self.parts.iter_mut().enumerate() {
+            while let Some(dead) = parts.take_dead() {
+                dead.for_each(|part| self.journal.delete_hidden(db, part.key()));
+            }
+        }
+    }
+
+    /// Deletes what a failure or a conflict has left of large elements. The index must equal the
+    /// replica, which must lack no values.
+    pub(crate) fn delete_incomplete(&mut self) {
+        let grace = ORPHAN_GRACE_MS + millis(self.retention.all.max(self.retention.inherited));
+        for (db, parts) in self.parts.iter_mut().enumerate() {
+            for entry in parts.take_incomplete(self.now.saturating_sub(grace)) {
+                self.journal.delete_hidden(db, entry.key());
+            }
+        }
     }
 
     /// Deletes the elements of a collection, unless a key refers to it. Those of a large one go in

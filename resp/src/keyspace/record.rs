@@ -10,6 +10,7 @@ use super::memory;
 /// The deadline of a key that does not expire.
 pub(super) const NEVER: u64 = u64::MAX;
 const INHERITED: u32 = 1 << 31;
+pub(super) const IDLE_MAX_MS: u64 = !INHERITED as u64;
 
 #[derive(Debug)]
 pub(super) struct Record {
@@ -61,6 +62,11 @@ impl Record {
     #[inline]
     pub(super) fn metadata(&self) -> Metadata {
         Metadata::of(&self.entry).unwrap_or(Metadata::PLAIN)
+    }
+
+    /// Returns the type that commands see.
+    pub(super) fn visible_kind(&self) -> Kind {
+        Some(self.metadata().kind).filter(|&kind| kind != Kind::LargeString).unwrap_or(Kind::String)
     }
 
     /// Returns the type and ID of the collection that this record is the header of.

@@ -7,12 +7,14 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use weft::extension::{Change, ChangeKind, Entry};
+use weft::extension::{Change, ChangeKind, ELEMENT_PREFIX, Entry};
 
 use super::collection::packed;
-use super::layout::{Element, Metadata, split_element_key};
+use super::layout::{Element, Kind, Metadata, split_element_key};
+use super::parts::{self, Edit, Parts};
 use super::record::Record;
 use super::{Keyspace, WARMED_MAX, millis};
+use crate::bugs::Bug;
 
 impl Keyspace {
     /// Returns whether `changes` can be applied while the journal has writes.
@@ -34,6 +36,12 @@ impl Keyspace {
             }
             let Some(change) = changes.next() else { break };
             let db = change.namespace;
+            match &change.kind {
+                ChangeKind::Set(entry, _) => self.observe(db, (entry, true), is_effective),
+                ChangeKind::Removed(entry) => self.observe(db, (entry, false), is_effective),
+                ChangeKind::Cleared => self.parts[db] = Parts::default(),
+                ChangeKind::Published { .. } => {}
+            }
             match change.kind {
                 ChangeKind::Set(entry, deadline) if is_effective => self.load(db, entry, deadline),
                 ChangeKind::Set(entry, _) => {
@@ -55,7 +63,9 @@ impl Keyspace {
         scan: impl FnOnce(&mut dyn FnMut(Entry, Option<Duration>)),
     ) {
         self.reset(db);
+        self.parts[db] = Parts::default();
         scan(&mut |entry, deadline| {
+            self.observe(db, (&entry, true), true);
             self.load(db, entry, deadline);
             self.touched.drain(|_, _| {});
         });
@@ -75,6 +85,21 @@ impl Keyspace {
             // An echo is compared with the stored value.
             entries.for_each(|(_, key)| add(key, first.is_own));
         });
+    }
+
+    /// Follows the entries of large elements.
+    #[inline]
+    fn observe(&mut self, db: usize, change: (&Entry, bool), is_effective: bool) {
+        if !change.0.key().starts_with(ELEMENT_PREFIX) {
+            return;
+        }
+        self.parts[db].ignores_gaps = Bug::ShowsIncompleteValues.is(self.bug);
+        if let Some(Edit { collection, name, value }) =
+            self.parts[db].observe(change, is_effective, self.now)
+        {
+            let element = value.as_deref().map_or(Element::Absent, Element::Value);
+            self.apply_element(db, collection, &name, element);
+        }
     }
 
     fn load(&mut self, db: usize, entry: Entry, deadline: Option<Duration>) {
@@ -103,9 +128,7 @@ impl Keyspace {
         if old.deadline > self.now {
             return;
         }
-        if is_leader {
-            self.report_expiry(db, &old);
-        }
+        self.on_expiry(db, &old, is_leader);
         if let Some((_, id)) = old.collection() {
             self.databases[db].mark_orphan(id, self.now);
             if is_leader {
@@ -116,7 +139,17 @@ impl Keyspace {
 
     fn edit_element(&mut self, db: usize, entry: &Entry, metadata: Metadata, element: Element<'_>) {
         let Some((id, name)) = split_element_key(entry.key()) else { return };
-        let Some(body) = self.databases[db].body(metadata.kind, id) else { return };
+        self.apply_element(db, (metadata.kind, id), name, element);
+    }
+
+    fn apply_element(
+        &mut self,
+        db: usize,
+        (kind, id): (Kind, u64),
+        name: &[u8],
+        element: Element<'_>,
+    ) {
+        let Some(body) = self.databases[db].body(kind, id) else { return };
         body.contents.apply(name, element);
         body.owners.iter().for_each(|owner| self.touched.key(db, owner));
         self.databases[db].settle(id);
@@ -133,8 +166,14 @@ const fn is_foreign(change: &Change) -> bool {
 /// such an entry only the last change counts, so that the index never goes back in time.
 fn effective(changes: &[Change]) -> Vec<bool> {
     let has_foreign = changes.iter().any(is_foreign);
-    let is_clear = |change: &Change| matches!(change.kind, ChangeKind::Cleared);
-    if !has_foreign || !changes.iter().any(|change| change.is_own) || changes.iter().any(is_clear) {
+    let affects_others = |change: &Change| {
+        matches!(change.kind, ChangeKind::Cleared)
+            || entry_of(change).and_then(parts::role).is_some()
+    };
+    if !has_foreign
+        || !changes.iter().any(|change| change.is_own)
+        || changes.iter().any(affects_others)
+    {
         return vec![has_foreign; changes.len()];
     }
     let mut last = HashMap::new();

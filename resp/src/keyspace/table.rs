@@ -55,6 +55,13 @@ impl Table {
         self.shards.get(shard)?.find(widen(hash), is_header)
     }
 
+    /// Iterates over the records whose keys may have a [`short_hash`].
+    pub(super) fn with_hash(&self, short_hash: u32) -> impl Iterator<Item = &Record> {
+        let (shard, hash) = self.locate_hash(widen(short_hash));
+        let records = self.shards.get(shard).map(|shard| shard.iter_hash(widen(hash)));
+        records.into_iter().flatten().filter(move |record| record.hash == hash)
+    }
+
     /// Returns the record that this one replaces.
     pub(super) fn insert(&mut self, mut record: Record) -> Option<Record> {
         let (shard, hash) = self.locate(record.key());
@@ -142,6 +149,11 @@ impl Table {
         let shard = (hash >> (u64::BITS - SHARD_BITS)) as usize;
         (shard, ((hash >> u32::BITS).wrapping_mul(self.multiplier) >> u32::BITS) as u32)
     }
+}
+
+/// Returns the part of a key's hash that locates it on any agent.
+pub(super) fn short_hash(key: &[u8]) -> u32 {
+    (rapidhash_v3(key) >> u32::BITS) as u32
 }
 
 /// Returns an ID for a new collection at `key`.

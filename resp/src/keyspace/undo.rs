@@ -102,6 +102,7 @@ impl Keyspace {
         if self.has_savepoint() {
             return false;
         }
+        self.journal.last_element = None;
         self.undo.savepoint = Some(Savepoint {
             journal: self.journal.batch.mark(),
             touched: self.touched.mark(),
@@ -139,6 +140,7 @@ impl Keyspace {
             self.reverse(db, step);
         }
         self.journal.batch.truncate(savepoint.journal);
+        self.journal.last_element = None;
         self.touched.truncate(savepoint.touched);
         (self.selected, self.counters.expired) = (savepoint.selected, savepoint.expired);
         #[cfg(test)]

@@ -2,10 +2,10 @@
 
 use std::mem;
 
-use super::collection::{AnyCollection, Collection, packed};
+use super::collection::{AnyCollection, Collection, LargeString, packed};
 use super::contents::Contents;
 use super::database::Database;
-use super::layout::{Kind, Metadata, header_value};
+use super::layout::{Kind, Metadata, VALUE_BYTES_MAX, header_value};
 use super::record::{NEVER, Record};
 use super::table::new_id;
 use super::undo::Step;
@@ -33,8 +33,29 @@ impl Keyspace {
                 .map_or((None, NEVER), |current| (current.metadata().expires_at, current.deadline)),
             Ttl::None => (None, NEVER),
         };
+        let source = (ttl == Ttl::Keep).then_some(key);
+        if value.len() > VALUE_BYTES_MAX {
+            self.journal.source = source.and_then(|key| self.large_string_id(key));
+            let string = LargeString::new(value).wrap();
+            return self.put_collection(self.selected, key, string, (expires_at, deadline));
+        }
         let record = Record::owned(key, value, Metadata::key(Kind::String, expires_at), deadline);
-        self.put(self.selected, key, record, (ttl == Ttl::Keep).then_some(key));
+        self.put(self.selected, key, record, source);
+    }
+
+    /// Sets a key to a collection that has elements, with a deadline in the future or none.
+    pub(crate) fn restore(
+        &mut self,
+        key: &[u8],
+        collection: AnyCollection,
+        expires_at: Option<i64>,
+    ) {
+        self.put_collection(
+            self.selected,
+            key,
+            collection,
+            (expires_at, self.deadline_of(expires_at)),
+        );
     }
 
     /// Borrows a collection to change it. [`commit`](Self::commit) journals the changes.
@@ -115,7 +136,8 @@ impl Keyspace {
         let keeps_id = Bug::RenamesInPlace.is(self.bug) || Bug::SharesCollections.is(self.bug);
         let is_apart = !self.retention.all.is_zero() && !keeps_id;
         let bytes_max = if is_apart { RENAME_COPY_APART_BYTES_MAX } else { RENAME_COPY_BYTES_MAX };
-        if bytes.is_some_and(|bytes| bytes <= bytes_max) {
+        if bytes.is_some_and(|bytes| bytes <= bytes_max) || current.value().len() > VALUE_BYTES_MAX
+        {
             self.copy(from, self.selected, to);
         } else {
             let record = Record::owned(to, current.value(), current.metadata(), current.deadline);
@@ -130,12 +152,16 @@ impl Keyspace {
     pub(crate) fn copy(&mut self, from: &[u8], to_db: usize, to: &[u8]) {
         let Some(current) = self.live(from) else { return };
         let (metadata, deadline) = (current.metadata(), current.deadline);
-        let Some(copy) = self.collection_of(current).map(AnyCollection::duplicate) else {
+        // A string that a Rust peer has written may not fit in one entry with a longer key.
+        let large = Some(current.value()).filter(|it| it.len() > VALUE_BYTES_MAX && from != to);
+        let copy = self.collection_of(current).map(AnyCollection::duplicate);
+        let Some(copy) = copy.or_else(|| Some(LargeString::new(large?).wrap())) else {
             let record = Record::owned(to, current.value(), metadata, deadline);
             self.remove_from(to_db, to);
             return self.put(to_db, to, record, (to_db == self.selected).then_some(from));
         };
         self.remove_from(to_db, to);
+        self.journal.source = self.large_string_id(from).filter(|_| to_db == self.selected);
         self.put_collection(to_db, to, copy, (metadata.expires_at, deadline));
     }
 
@@ -163,9 +189,9 @@ impl Keyspace {
         }
     }
 
-    /// Publishes a message to the subscribers on all agents. Returns `false` if it is too long.
-    pub(crate) fn publish(&mut self, channel: &[u8], is_shard: bool, message: &[u8]) -> bool {
-        self.journal.publish(channel, is_shard, message)
+    /// Publishes a message to the subscribers on all agents.
+    pub(crate) fn publish(&mut self, channel: &[u8], is_shard: bool, message: &[u8]) {
+        self.journal.publish(channel, is_shard, message);
     }
 
     /// Publishes a keyspace event, if its class is enabled.
@@ -186,7 +212,6 @@ impl Keyspace {
         if !self.events.contains(class) {
             return;
         }
-        // Both fit, because a key is far shorter than the longest message.
         if self.events.contains(Events::KEYSPACE) {
             let channel = [format!("__keyspace@{db}__:").as_bytes(), key].concat();
             self.journal.publish(&channel, false, event.as_bytes());
@@ -227,19 +252,15 @@ impl Keyspace {
     /// the elements of its collection.
     fn retire(&mut self, db: usize, old: &Record) {
         if old.deadline <= self.now {
-            self.report_expiry(db, old);
+            self.on_expiry(db, old, true);
         }
         if let Some((_, id)) = old.collection() {
             self.delete_orphan(db, id);
         }
     }
 
-    pub(super) fn report_expiry(&mut self, db: usize, old: &Record) {
-        if self.databases[db].was_hollow(old) {
-            return;
-        }
-        self.counters.expired += 1;
-        self.notify_in(db, Events::EXPIRED, "expired", old.key());
+    fn large_string_id(&self, key: &[u8]) -> Option<u64> {
+        self.live(key)?.collection().filter(|it| it.0 == Kind::LargeString).map(|(_, id)| id)
     }
 
     /// Stores a record, whose value may be much like that of the key `source`.

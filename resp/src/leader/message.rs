@@ -8,8 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::acl::Permissions;
-use crate::command::Block;
+use crate::command::{Block, Usage};
 use crate::config::DATABASES;
+use crate::keyspace::{Read, StreamId};
 use crate::protocol::{Args, Protocol};
 
 const VERSION: u8 = 1;
@@ -49,15 +50,40 @@ pub(crate) enum Message {
     /// The namespace of each database on the sender, and its shared `CONFIG` parameters with their
     /// values. Precedes a status that has a rank.
     Settings { namespaces: Vec<String>, settings: Vec<(String, String)> },
+    /// The version and value of each parameter that `CONFIG SET` has changed. Replaces `Configure`
+    /// once the receiver has sent its clock.
+    Overrides(BTreeMap<String, (i64, String)>),
+    /// Keys that the clients of a follower have read.
+    Reads(Vec<Read>),
+    /// Counts of the sender's subscribers. If it `replaces` the earlier ones, those are now zero.
+    Subscribers { replaces: bool, counts: Vec<SubscriberCount> },
+    /// Acknowledges `Subscribers`.
+    SubscribersCounted,
 }
+
+/// A sort of subscription, a channel or pattern, and the number of its subscribers.
+pub(crate) type SubscriberCount = (usize, Vec<u8>, u32);
 
 impl Message {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![VERSION]).expect("invariant: a vector accepts any message")
+        let bytes = postcard::to_extend(self, vec![VERSION]).and_then(|bytes| match self {
+            Self::Response { outcome: Some(Outcome { details, .. }), .. }
+                if *details != Details::default() =>
+            {
+                postcard::to_extend(details, bytes)
+            }
+            _ => Ok(bytes),
+        });
+        bytes.expect("invariant: a vector accepts any message")
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes.strip_prefix(&[VERSION])?).ok()
+        let (mut message, rest) =
+            postcard::take_from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
+        if let (Self::Response { outcome: Some(outcome), .. }, [_, ..]) = (&mut message, rest) {
+            outcome.details = postcard::from_bytes(rest).ok()?;
+        }
+        Some(message)
     }
 }
 
@@ -72,8 +98,8 @@ pub(crate) struct Request {
     pub(crate) transaction: Option<u32>,
     /// The user's permissions, which also apply to scripts. `None` if they are unrestricted.
     pub(crate) permissions: Option<Permissions>,
-    /// The number of subscriptions on the client's agent, by whether the channel is a shard channel
-    /// and its name.
+    /// The number of subscriptions that the client's agent knows of, by whether the channel is a
+    /// shard channel and its name.
     pub(crate) subscribers: BTreeMap<(bool, Vec<u8>), usize>,
     pub(crate) wants_read_keys: bool,
     pub(crate) wants_digests: bool,
@@ -96,6 +122,26 @@ pub(crate) struct Outcome {
     pub(crate) read_keys: Vec<Box<[u8]>>,
     /// The digest of each changed key's new value.
     pub(crate) digests: BTreeMap<Vec<u8>, u64>,
+    /// Follows the message unless it is empty, because release `fc357ba` sends none.
+    #[serde(skip)]
+    pub(crate) details: Details,
+}
+
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Details {
+    /// The execution time of each command, or `None` if that of the next one includes it.
+    pub(crate) times: Vec<Option<Duration>>,
+    pub(crate) script_calls: Vec<(String, Usage)>,
+    /// The last arguments with which to repeat a blocked `XREAD`.
+    pub(crate) stream_ids: Vec<StreamId>,
+}
+
+impl Outcome {
+    /// Iterates over the reply to each command.
+    pub(crate) fn replies(&self) -> impl Iterator<Item = &[u8]> {
+        let mut rest = &self.replies[..];
+        self.lengths.iter().map_while(move |&len| rest.split_off(..len))
+    }
 }
 
 /// A list of commands in three allocations.
@@ -158,6 +204,8 @@ mod tests {
         let (now, deadline) = (Duration::new(7, 8), Duration::new(7, 9));
         let until = Message::RequestUntil { id: 9, deadline, request: request.clone(), unix_ms: 1 };
         let (namespaces, settings) = (vec!["n".to_owned()], vec![("k".to_owned(), "v".to_owned())]);
+        let details = Details { times: vec![None, Some(now)], ..Details::default() };
+        let timed = Some(Outcome { details, ..Outcome::default() });
         let vectors = [
             (Message::Status { rank: Some(3) }, "01000103"),
             (Message::Prepare { epoch: 4 }, "010104"),
@@ -173,6 +221,14 @@ mod tests {
             (Message::Clock { now }, "010c0708"),
             (until, "010d090709050200044745546b020301010201010000000002"),
             (Message::Settings { namespaces, settings }, "010e01016e01016b0176"),
+            (Message::Response { id: 9, outcome: timed }, "010609010000000000000002000107080000"),
+            (Message::Overrides([("k".into(), (1, "v".into()))].into()), "010f01016b020176"),
+            (Message::Reads(vec![(2, 3)]), "0110010203"),
+            (
+                Message::Subscribers { replaces: true, counts: vec![(2, vec![7], 3)] },
+                "0111010102010703",
+            ),
+            (Message::SubscribersCounted, "0112"),
         ];
         for (message, expected) in vectors {
             let bytes = message.encode();

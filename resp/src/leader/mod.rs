@@ -10,5 +10,5 @@ mod missing;
 
 pub(crate) use self::clock::RemoteClock;
 pub(crate) use self::election::{Conditions, Election};
-pub(crate) use self::message::{Commands, Message, Outcome, Request};
+pub(crate) use self::message::{Commands, Message, Outcome, Request, SubscriberCount};
 pub(crate) use self::missing::{MAJORITY_WAIT, MINORITY_WAIT};

@@ -8,6 +8,8 @@ pub(crate) enum ProtocolError {
     ArrayLength,
     #[error("ERR Protocol error: invalid bulk length")]
     BulkLength,
+    #[error("ERR Protocol error: invalid bulk length; a request has at most {0} bytes")]
+    TooLarge(usize),
     #[error("ERR Protocol error: expected '$', got '{}'", printable(*.0))]
     ExpectedBulk(u8),
     #[error("ERR Protocol error: invalid CRLF in request")]

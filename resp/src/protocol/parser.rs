@@ -115,11 +115,11 @@ fn bulk(
     let Some((len, start)) = length(input, at + 1, ProtocolError::BulkLength)? else {
         return Ok(None);
     };
-    let end = usize::try_from(len)
-        .ok()
-        .and_then(|len| len.checked_add(start + 2))
-        .filter(|&end| end <= bytes_max)
-        .ok_or(ProtocolError::BulkLength)?;
+    let len = usize::try_from(len).map_err(|_| ProtocolError::BulkLength)?;
+    let end = len.saturating_add(start + 2);
+    if end > bytes_max {
+        return Err(ProtocolError::TooLarge(bytes_max));
+    }
     match input.get(start..end) {
         None => Ok(None),
         Some([arg @ .., b'\r', b'\n']) => Ok(Some((arg, end))),

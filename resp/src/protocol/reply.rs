@@ -64,6 +64,19 @@ impl Reply {
         }
     }
 
+    pub(crate) fn integer_or_null(&mut self, value: Option<impl TryInto<i64>>) {
+        match value {
+            Some(value) => self.integer(value),
+            None => self.null(),
+        }
+    }
+
+    /// Writes a key of a map. Its value must follow.
+    pub(crate) fn field(&mut self, name: &str) -> &mut Self {
+        self.bulk(name.as_bytes());
+        self
+    }
+
     /// Writes an array of bulk strings.
     pub(crate) fn bulks(&mut self, values: impl ExactSizeIterator<Item = impl AsRef<[u8]>>) {
         self.array(values.len());

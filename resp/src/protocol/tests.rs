@@ -124,7 +124,7 @@ fn parser_reports_malformed_requests() {
         ("*99999999999999999999", "invalid multibulk length"),
         ("*1\r\n$-1\r\n", "invalid bulk length"),
         ("*1\r\n$+1\r\n", "invalid bulk length"),
-        ("*1\r\n$2000000000\r\n", "invalid bulk length"),
+        ("*1\r\n$2000000000\r\n", "invalid bulk length; a request has at most 33554432 bytes"),
         ("*1\r\nPING\r\n", "expected '$', got 'P'"),
         ("*1\r\n\r\n", "expected '$', got ' '"),
         ("*1\r\n$3\r\nPING\r\n", "invalid CRLF in request"),
@@ -143,7 +143,7 @@ fn parser_limits_the_whole_request_before_it_arrives() {
     let input = b"*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n";
     assert_eq!(parse_reads([&input[..]], input.len()).consumed, input.len());
     let headers = &input[..input.len() - b"key\r\n".len()];
-    assert_eq!(parse_reads([headers], input.len() - 1).error, Some(ProtocolError::BulkLength));
+    assert_eq!(parse_reads([headers], input.len() - 1).error, Some(ProtocolError::TooLarge(21)));
     assert_eq!(parse_reads([&b"PING\r\n"[..]], 6).consumed, 6);
     assert_eq!(parse_reads([&b"PING\r\n"[..]], 5).error, Some(ProtocolError::InlineLength));
 }

@@ -65,6 +65,7 @@ impl Interpreter {
             line.set(native::current_line(lua));
             Ok(())
         })?;
+        host.table.set("arguments_max", redis::SEPARATE_ARGUMENTS_MAX)?;
         let sandbox = lua.load(include_str!("sandbox.lua")).set_name("=sandbox");
         let (globals, environment, protected_call) = sandbox.call(())?;
         let compiled = lua.create_table()?;
@@ -160,7 +161,8 @@ impl Interpreter {
             self.redis.raw_set("call", call)?;
             self.redis.raw_set("pcall", pcall)?;
             self.redis.raw_set("acl_check_cmd", is_allowed)?;
-            self.protected_call.call(function)
+            let unpacks = String::from_utf8_lossy(script.body).contains("unpack");
+            self.protected_call.call((function, unpacks))
         })
     }
 

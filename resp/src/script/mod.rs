@@ -81,7 +81,9 @@ impl Scripts {
         let (database, reply_len) = (cx.keys.selected(), cx.reply.bytes.len());
         // In a transaction, the error of a limit makes the engine roll back all of it.
         let is_outermost = cx.keys.open_savepoint();
+        cx.effects.is_in_script = true;
         let result = self.with_interpreter(|interpreter| interpreter.run(cx, &invocation));
+        cx.effects.is_in_script = false;
         if is_outermost && result.as_ref().is_err_and(Error::is_limit) {
             cx.keys.roll_back();
         } else if is_outermost {

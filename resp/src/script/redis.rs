@@ -9,7 +9,7 @@ use super::budget::Budget;
 use super::convert::{self, tagged};
 use super::native::{self, ErrorReply, Library, Settings};
 use super::number::{as_number, format_general};
-use crate::command::{self, Context, STRONG_KEYS_MAX};
+use crate::command::{self, Context, STRONG_KEYS_MAX, Usage};
 use crate::keyspace::KEY_BYTES_MAX;
 use crate::protocol::{Protocol, Reply};
 
@@ -29,11 +29,14 @@ const NUMBERS: [(&str, i32); 10] = [
 ];
 
 /// The commands that scripts can call in Redis but not here.
-const UNSUPPORTED_COMMANDS: &str = "cluster command dump geoadd geodist geohash geopos georadius \
+const UNSUPPORTED_COMMANDS: &str = "cluster command geoadd geodist geohash geopos georadius \
     georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat \
-    hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl info lastsave lolwut memory \
-    migrate pubsub restore slowlog wait xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending \
-    xrange xread xreadgroup xrevrange xsetid xtrim";
+    hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl info lastsave lolwut \
+    migrate pubsub slowlog wait";
+
+/// The sandbox passes more arguments than this as their number and a table, because `mlua` cannot
+/// take as many separate values as `unpack` can return.
+pub(super) const SEPARATE_ARGUMENTS_MAX: i64 = 4_000;
 
 /// One run of a script logs no more than this, so that a loop cannot flood the log.
 const LOG_LINES_MAX: usize = 100;
@@ -76,8 +79,11 @@ impl Caller<'_, '_> {
                 }
             }
         }
+        let started_at = (cx.clock)();
         let result = command::check_nested_isolation(cx.config, cx.keys.selected(), spec, &args)
             .and_then(|()| command::execute(&mut cx.with_reply(&mut reply), spec, &args));
+        let usage = Usage::call((cx.clock)().saturating_sub(started_at), result.is_err());
+        cx.effects.script_calls.entry(spec.name).or_default().add(usage);
         match result {
             Ok(()) => convert::read_reply(lua, self.budget, &mut reply.bytes.as_slice()),
             Err(error) if error.is_limit() => Err(self.budget.abort(error.text())),
@@ -112,7 +118,7 @@ impl Caller<'_, '_> {
             return ErrorReply::raise(text);
         }
         let mut total_len = 0;
-        let convert = |value: Value| {
+        let mut convert = |value: Value| {
             let bytes = match (&value, as_number(&value)) {
                 (Value::String(string), _) => string.as_bytes().to_vec(),
                 (_, Some(number)) => format_general(number, 17).into_bytes(),
@@ -125,6 +131,12 @@ impl Caller<'_, '_> {
             total_len += bytes.len();
             self.budget.check_len(total_len).map(|()| bytes)
         };
+        if let (Some(&Value::Integer(count)), Some(Value::Table(table))) =
+            (values.front(), values.get(1))
+            && count > SEPARATE_ARGUMENTS_MAX
+        {
+            return (1..=count).map(|index| convert(table.raw_get(index)?)).collect();
+        }
         values.into_iter().map(convert).collect()
     }
 }

@@ -142,6 +142,8 @@ function globals.unpack(t, first, last)
   last = last == nil and #t or expect(tonumber(last), "number", 3, "unpack")
   if first > last then return end
   if not (first >= -INDEX_MAX and last <= INDEX_MAX) then error("too many results to unpack", 2) end
+  -- Each argument takes the place of one result.
+  if first == 1 and last == #t then return unpack(t) end
   return unpack(t, first, last)
 end
 
@@ -284,7 +286,19 @@ local function locate(problem)
   return problem
 end
 
-return globals, globals._G, function(script)
+local function with_many_arguments(call)
+  return function(...)
+    local count = select("#", ...)
+    if count > host.arguments_max then return (call(count, { ... })) end
+    return (call(...))
+  end
+end
+
+return globals, globals._G, function(script, unpacks)
+  -- Only where it is needed, because a tail call of a Lua function hides the line from errors.
+  if unpacks then
+    redis.call, redis.pcall = with_many_arguments(redis.call), with_many_arguments(redis.pcall)
+  end
   local ok, result = xpcall(script, locate)
   return ok, result
 end

@@ -155,7 +155,9 @@ impl Connections {
             if connection.id != id {
                 continue;
             }
-            if connection.write(engine, registry).is_err() || engine.should_close(id) {
+            if connection.write(engine, registry).is_err()
+                || engine.should_close(id) && !connection.linger(engine)
+            {
                 self.close(id.slot());
             } else if connection.input == Input::Paused && engine.wants_input(id) {
                 connection.input = Input::Queued;
@@ -200,6 +202,13 @@ impl Connection {
         }
         engine.receive(self.id, &buffer[..len]);
         Ok(len)
+    }
+
+    /// Ends the output, if the engine wants the socket to stay open. Returns whether it does.
+    fn linger(&self, engine: &Engine) -> bool {
+        engine.should_linger(self.id)
+            && self.input != Input::Ended
+            && self.stream.end_output().is_ok()
     }
 
     /// Writes once, and polls for writability only while the socket is full.

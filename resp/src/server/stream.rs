@@ -1,6 +1,7 @@
 //! A client's socket, over TCP or a Unix socket.
 
 use std::io::{self, Read as _, Write as _};
+use std::net::Shutdown;
 
 use mio::event::Source;
 use mio::net::{TcpStream, UnixStream};
@@ -25,6 +26,13 @@ impl Stream {
             Self::Tcp(stream) => stream.write(bytes),
             Self::Unix(stream) => stream.write(bytes),
         })
+    }
+
+    pub(super) fn end_output(&self) -> io::Result<()> {
+        match self {
+            Self::Tcp(stream) => stream.shutdown(Shutdown::Write),
+            Self::Unix(stream) => stream.shutdown(Shutdown::Write),
+        }
     }
 
     pub(super) fn source(&mut self) -> &mut dyn Source {

@@ -23,9 +23,9 @@ PORTS = range(24_000, 32_000)
 _port_locks = []
 
 
-def eventually(read, expected=True):
+def eventually(read, expected=True, timeout_s=TIMEOUT_S):
     """Calls `read` until it returns `expected`."""
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = time.monotonic() + timeout_s
     while (actual := read()) != expected:
         assert time.monotonic() < deadline, f"expected {expected!r}, but last saw {actual!r}"
         time.sleep(POLL_INTERVAL_S)
@@ -78,6 +78,7 @@ class Agent:
 
     def __init__(self, name, directory, prefix=()):
         self.name = name
+        self.process = None
         # Runs a command on the agent's host, if that is a network namespace.
         self.prefix = list(prefix)
         self.port = reserve_port()
@@ -97,8 +98,15 @@ class Agent:
         with running(command, env=env) as process, self.control:
             eventually(lambda: process.poll() is not None or self._is_listening())
             assert process.poll() is None, f"agent {self.name} did not start"
+            self.process = process
             yield
-            assert process.poll() is None, f"agent {self.name} exited during the tests"
+            assert not self.process or process.poll() is None, f"agent {self.name} exited"
+
+    def shut_down(self):
+        """Stops the agent as a deployment does."""
+        self.process.terminate()
+        assert self.process.wait(TIMEOUT_S) == 0
+        self.process = None
 
     def _is_listening(self):
         with socket.socket(socket.AF_UNIX) as probe:

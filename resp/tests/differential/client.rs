@@ -77,6 +77,11 @@ impl Client {
         self.receive()
     }
 
+    pub(crate) fn call_binary(&mut self, args: &[&[u8]]) -> io::Result<Value> {
+        self.0.get_mut().write_all(&redis::Cmd::new().arg(args).get_packed_command())?;
+        self.receive()
+    }
+
     pub(crate) fn receive(&mut self) -> io::Result<Value> {
         let mut line = String::new();
         self.0.read_line(&mut line)?;

@@ -64,9 +64,39 @@ fn normalize(name: &str, mut reply: Value) -> Value {
         ("RANDOMKEY" | "SPOP" | "SRANDMEMBER" | "HRANDFIELD" | "ZRANDMEMBER", all) => {
             keep_shape(all);
         }
+        // The test `serialized` compares what the payloads mean.
+        ("DUMP", all) => keep_shape(all),
+        ("MEMORY", size) if size.integer() > Some(0) => erase(size),
+        ("XINFO" | "XPENDING", all) => erase_times_and_nodes(all),
         _ => {}
     }
     reply
+}
+
+/// Erases the figures about a stream that depend on the clock or on its representation.
+fn erase_times_and_nodes(value: &mut Value) {
+    const FIELDS: [&str; 4] = ["radix-tree-keys", "radix-tree-nodes", "idle", "seen-time"];
+    let Value::Aggregate(_, items) = value else { return };
+    if let [Value::Bulk(_), .., time, count] = &mut items[..]
+        && time.integer().and(count.integer()).is_some()
+    {
+        erase(time);
+    }
+    let mut follows_field = false;
+    for item in items {
+        if follows_field {
+            erase(item)
+        } else {
+            erase_times_and_nodes(item)
+        }
+        follows_field = matches!(item, Value::Bulk(_)) && FIELDS.contains(&&*item.text());
+    }
+}
+
+fn erase(integer: &mut Value) {
+    if let Value::Line(line) = integer {
+        line.truncate(1);
+    }
 }
 
 /// Sorts an aggregate whose items belong together in groups of `width`.

@@ -11,6 +11,7 @@ mod client;
 pub mod common;
 mod compare;
 mod generate;
+mod serialized;
 mod servers;
 #[cfg(feature = "strong")]
 mod strong;
@@ -26,7 +27,7 @@ use compare::Comparer;
 use generate::{Command, DATABASES};
 use servers::Servers;
 
-const DEFAULT_SEEDS: Range<u64> = 0..100;
+const DEFAULT_SEEDS: Range<u64> = 0..120;
 
 /// The test stops after this many failed seeds.
 const FAILURES_MAX: usize = 20;
@@ -107,6 +108,7 @@ fn compare_contents(pair: &mut Pair, databases: &[&str]) -> Outcome {
                 "+set" => Command::new(&["SMEMBERS", key]),
                 "+list" => Command::new(&["LRANGE", key, "0", "-1"]),
                 "+zset" => Command::new(&["ZRANGE", key, "0", "-1", "WITHSCORES"]),
+                "+stream" => Command::new(&["XINFO", "STREAM", key, "FULL", "COUNT", "0"]),
                 _ => Command::new(&["GET", key]),
             });
         }

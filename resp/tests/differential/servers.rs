@@ -52,7 +52,14 @@ impl Servers {
     fn beside(nodes: Vec<Node>, voter_directory: Option<TempDir>) -> Self {
         let leader = wait_for_leader(&nodes);
         // Blocking commands time out on the next tick, which `--hz` brings forward.
-        let server = Server::redis(&["--notify-keyspace-events", EVENTS, "--hz", "500"]);
+        let server = Server::redis(&[
+            "--notify-keyspace-events",
+            EVENTS,
+            "--hz",
+            "500",
+            "--sanitize-dump-payload",
+            "yes",
+        ]);
         let redis = server.addr();
         let info = Client::connect(redis).and_then(|mut client| client.call(&["INFO", "server"]));
         let info = info.expect("a reply to INFO").text();

@@ -21,6 +21,8 @@ pub(crate) const FAMILIES: &[&[&str]] = &[
     DATABASES,
     SCRIPTS,
     LARGE,
+    STREAMS,
+    STREAM_GROUPS,
 ];
 
 /// Commands that give a sequence some data to start with.
@@ -33,6 +35,8 @@ pub(crate) const POPULATE: &[&str] = &[
     "=ZADD lex 0,$member+ 0,$member+",
     "=RPUSH sort:list $count+ ; SADD sort:set $count+ ; ZADD sort:zset $score,$count+",
     "=MSET w:0 $float w:1 $index w:3 $value ; HSET o:1|o:2|o:3 f $index",
+    "=XADD x1 1-* a 1 ; XADD x1 1-* b 2 ; XADD $stream $new_id $member,$value+",
+    "=XGROUP CREATE $stream $group 0 MKSTREAM ; XREADGROUP GROUP g1 $consumer COUNT 1 STREAMS x1 >",
 ];
 
 const STRINGS: &[&str] = &[
@@ -71,7 +75,9 @@ const BITMAPS: &[&str] = &[
 
 const KEYS: &[&str] = &[
     "DEL|UNLINK|EXISTS|TOUCH $key+",
-    "TYPE $key",
+    "TYPE|DUMP $key",
+    "MEMORY USAGE $key SAMPLES,$index?",
+    "RESTORE $key 0|$millis $value REPLACE? ABSTTL? IDLETIME,$index|FREQ,$integer?",
     "RENAME|RENAMENX $key $key",
     "COPY $key $key DB,$db? REPLACE?",
     "KEYS $pattern",
@@ -172,6 +178,36 @@ const SORT: &[&str] = &[
     "=SORT|SORT_RO sort:list|sort:zset BY nosort LIMIT,$index,$index? $get? DESC? STORE,$list?",
 ];
 
+/// IDs are explicit and idle times long, so that no reply depends on the clock.
+const STREAMS: &[&str] = &[
+    "XADD $stream $new_id $member,$value+",
+    "XADD $stream NOMKSTREAM? MAXLEN,$count|MAXLEN,=,$count|MINID,$id|LIMIT,$count $new_id a $value",
+    "XTRIM $stream MAXLEN,$count|MINID,=,$id|MAXLEN,~,$count|LIMIT,0 MINID,1|LIMIT,100?",
+    "XDEL $stream $id+",
+    "XLEN $stream",
+    "XRANGE|XREVRANGE $stream $id_bound $id_bound COUNT,$index?",
+    "XSETID $stream $id ENTRIESADDED,$bit? MAXDELETEDID,$id?",
+    "XREAD COUNT,$index|COUNT,1|NOACK|GROUP,g,c? STREAMS $stream,$after|$stream,$stream,$after,$id",
+    "=XREAD BLOCK 2|2|-1|x STREAMS $stream $after",
+    "XINFO STREAM $stream FULL? COUNT,$index?",
+];
+
+const STREAM_GROUPS: &[&str] = &[
+    "=XADD $stream 5-* $member $value ; XADD x1 5-* a b ; XDEL $stream $id",
+    "XGROUP CREATE|SETID $stream $group $after MKSTREAM? ENTRIESREAD,$index?",
+    "XGROUP CREATECONSUMER|DELCONSUMER $stream $group $consumer",
+    "XGROUP DESTROY $stream $group|g3|g3",
+    "XREADGROUP GROUP $group $consumer COUNT,$count? NOACK? STREAMS $stream >|>|$after",
+    "=XREADGROUP BLOCK 2 GROUP $group $consumer STREAMS $stream $stream > >|0",
+    "XACK $stream $group $id+",
+    "XPENDING $stream $group",
+    "=XPENDING $stream $group IDLE,$idle? $id_bound $id_bound $index $consumer?",
+    "=XCLAIM $stream $group $consumer $idle $id+ IDLE,9000000|TIME,5|IDLE|RETRYCOUNT,$index? FORCE?",
+    "=XCLAIM $stream $group $consumer 0 $id+ JUSTID|LASTID,$id|x",
+    "=XAUTOCLAIM $stream $group $consumer $idle $id_bound COUNT,$count|COUNT? JUSTID?",
+    "XINFO GROUPS,$stream|CONSUMERS,$stream,$group",
+];
+
 /// Both servers treat collections differently beyond 128 elements.
 const LARGE: &[&str] = &[
     "=RPUSH big:list $many ; LREM big:list $index $count ; LINSERT big:list AFTER $bit x",
@@ -206,6 +242,10 @@ pub(crate) const READ_ONLY_LUA: &[&str] = &[
     "return redis.pcall('ZRANGE', KEYS[1], 0, -1, 'WITHSCORES')",
     "redis.setresp(3) return redis.pcall('ZSCORE', KEYS[1], ARGV[1])",
     "return redis.pcall('HMGET', KEYS[1], ARGV[1], 'a')",
+    "return redis.pcall('SORT_RO', 'sort:set', 'BY', 'nosort')",
+    "return redis.pcall('XRANGE', KEYS[1], '-', '+')",
+    "return {cjson.encode_keep_buffer(true)}",
+    "local t = {} for i = 1, 7999 do t[i] = KEYS[1] end return redis.call('EXISTS', unpack(t))",
     "return redis.sha1hex(ARGV[2])",
 ];
 

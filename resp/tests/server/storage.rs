@@ -87,12 +87,12 @@ fn elements_are_removed_with_their_key() {
 fn largest_value_replicates_and_a_larger_one_is_refused() {
     both_ways(|here, there| {
         let mut client = here.client();
-        write(&mut client, "SETRANGE k 1016575 x");
+        write(&mut client, "SETRANGE k 33554431 x");
         write(&mut client, "EXPIRE k 100");
-        assert!(client.run("APPEND k x").contains("exceeds the maximum allowed size of 1016576"));
+        assert!(client.run("APPEND k x").contains("exceeds the maximum allowed size of 33554432"));
         let long_key = format!("SET {} v", "k".repeat(32_001));
         assert!(client.run(&long_key).starts_with("-ERR key of 32001 bytes exceeds"));
-        expect(&mut there.client(), &[("STRLEN k", ":1016576"), ("PERSIST k", ":1")]);
+        expect(&mut there.client(), &[("STRLEN k", ":33554432"), ("PERSIST k", ":1")]);
     });
 }
 

@@ -37,7 +37,7 @@ use super::message::put_entry;
 use super::namespace::ReplicaGuard;
 use super::storage::LEAVES;
 use crate::log;
-use crate::reserved::PACKED_TAG_PREFIX;
+use crate::reserved::is_later_redis_tag;
 use crate::snapshot::{
     BLOCK_BYTES, Blocks, Format, Owner, SavedFile, Trailer, atomic_file, blocks, put_block,
 };
@@ -222,7 +222,7 @@ impl Snapshot {
     }
 
     /// Writes the entries in ascending hash ranges. Returns their number, and whether any has the
-    /// [tag](PACKED_TAG_PREFIX) that needs the latest format.
+    /// [tag](is_later_redis_tag) that needs the latest format.
     fn write_entries(
         &self,
         file: &mut impl io::Write,
@@ -248,7 +248,7 @@ impl Snapshot {
                     }
                     put_entry(&mut block, &entry, now);
                     let tags = Tags::read(entry.content().tags).unwrap_or_default();
-                    has_packed |= tags.iter().any(|tag| tag.starts_with(PACKED_TAG_PREFIX));
+                    has_packed |= tags.iter().any(is_later_redis_tag);
                     count += 1;
                 }
             }

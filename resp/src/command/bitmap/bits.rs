@@ -35,7 +35,7 @@ pub(super) fn edit_bits(
 ) -> Result<(), Error> {
     let old = keys.string(key)?.unwrap_or_default();
     let len = old.len().max(last_bit / 8 + 1);
-    check_value_len(len)?;
+    check_value_len(keys, len)?;
     let mut value = old.to_vec();
     value.resize(len, 0);
     let notifies = edit(&mut value, len > old.len());

@@ -47,7 +47,7 @@ pub(super) fn bitop(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
             pairs.for_each(|(byte, other)| *byte ^= other);
         }
     }
-    check_value_len(result.len())?;
+    check_value_len(cx.keys, result.len())?;
     if !result.is_empty() {
         cx.keys.set_string(destination, &result, Ttl::None);
         cx.keys.notify(Events::STRING, "set", destination);

@@ -1,8 +1,9 @@
 //! Commands that describe keys without returning their values.
 
-use crate::command::args::is;
+use crate::command::args::{integer, is};
 use crate::command::context::Context;
 use crate::command::error::Error;
+use crate::config::DATABASES;
 use crate::keyspace::{Keyspace, Kind};
 use crate::protocol::parse_i64;
 
@@ -63,10 +64,30 @@ pub(super) fn object(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> 
     Ok(())
 }
 
+pub(super) fn memory(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let [_, _, key, options @ ..] = args else {
+        let (keys, bytes) =
+            ((0..DATABASES).map(|db| cx.keys.counts(db).0).sum(), cx.keys.used_bytes());
+        cx.reply.map(3);
+        cx.reply.field("keys.count").integer(keys);
+        cx.reply.field("keys.bytes-per-key").integer(bytes.checked_div(keys).unwrap_or(0));
+        cx.reply.field("dataset.bytes").integer(bytes);
+        return Ok(());
+    };
+    for option in options.chunks(2) {
+        // The figure is exact, so no samples are taken.
+        if !matches!(*option, [name, count] if is(name, "samples") && integer(count)? >= 0) {
+            return Err(Error::SYNTAX);
+        }
+    }
+    cx.reply.integer_or_null(cx.keys.memory_usage(key));
+    Ok(())
+}
+
 /// Collections have one representation at every size, so they report Redis' general encodings.
 fn encoding(keys: &Keyspace, key: &[u8], kind: Kind) -> Result<&'static str, Error> {
     Ok(match kind {
-        Kind::String => match keys.string(key)?.unwrap_or_default() {
+        Kind::String | Kind::LargeString => match keys.string(key)?.unwrap_or_default() {
             value if parse_i64(value).is_some() => "int",
             value if value.len() <= EMBEDDED_BYTES_MAX => "embstr",
             _ => "raw",
@@ -74,6 +95,7 @@ fn encoding(keys: &Keyspace, key: &[u8], kind: Kind) -> Result<&'static str, Err
         Kind::Hash | Kind::Set => "hashtable",
         Kind::List => "quicklist",
         Kind::SortedSet => "skiplist",
+        Kind::Stream => "stream",
     })
 }
 

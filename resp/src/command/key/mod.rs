@@ -3,13 +3,15 @@
 mod database;
 mod inspect;
 mod modify;
+mod serialized;
 
 use super::context::Context;
 use super::error::Error;
-use super::spec::Spec;
+use super::spec::{Spec, Subcommands};
 use crate::acl::Categories;
 
 const KEYSPACE: Categories = Categories::KEYSPACE;
+const MEMORY: Subcommands = &[("usage", -3, "<key> [SAMPLES <count>]"), ("stats", 2, "")];
 
 pub(super) const COMMANDS: &[Spec] = &[
     Spec::new("del", -2, KEYSPACE, modify::del).write().keys(1, -1, 1),
@@ -22,6 +24,12 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec::new("touch", -2, KEYSPACE, inspect::touch).read().fast().keys(1, -1, 1),
     Spec::new("type", 2, KEYSPACE, inspect::kind).read().fast().keys(1, 1, 1),
     Spec::new("object", -2, KEYSPACE, inspect::object).read().keys(2, 2, 1),
+    Spec::new("memory", -2, Categories::NONE, inspect::memory)
+        .read()
+        .keys(2, 2, 1)
+        .subcommands(MEMORY),
+    Spec::new("dump", 2, KEYSPACE, serialized::dump).read().keys(1, 1, 1),
+    Spec::new("restore", -4, KEYSPACE, serialized::restore).grows().dangerous().keys(1, 1, 1),
     Spec::new("keys", 2, KEYSPACE, database::keys).read().dangerous(),
     Spec::new("scan", -2, KEYSPACE, database::scan).read(),
     Spec::new("randomkey", 1, KEYSPACE, database::randomkey).read(),

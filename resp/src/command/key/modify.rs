@@ -89,9 +89,9 @@ fn rename_key(keys: &mut Keyspace, from: &[u8], to: &[u8], replaces: bool) -> Re
     Ok(true)
 }
 
-/// Checks that a key's value fits under any name. One that a Rust peer wrote may not.
+/// Checks that a key's value can be stored under any name.
 fn check_movable(keys: &Keyspace, key: &[u8]) -> Result<(), Error> {
-    check_value_len(keys.string(key).ok().flatten().map_or(0, <[u8]>::len))
+    check_value_len(keys, keys.string(key).ok().flatten().map_or(0, <[u8]>::len))
 }
 
 fn in_database<T>(keys: &mut Keyspace, db: usize, action: impl FnOnce(&mut Keyspace) -> T) -> T {

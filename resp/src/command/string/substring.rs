@@ -13,7 +13,7 @@ pub(super) fn strlen(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> 
 
 pub(super) fn append(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let old = cx.keys.string(args[1])?.unwrap_or_default();
-    check_value_len(old.len() + args[2].len())?;
+    check_value_len(cx.keys, old.len() + args[2].len())?;
     let value = [old, args[2]].concat();
     cx.keys.set_string(args[1], &value, Ttl::Keep);
     cx.keys.notify(Events::STRING, "append", args[1]);
@@ -40,7 +40,7 @@ pub(super) fn setrange(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error
         return Ok(());
     }
     let end = start.saturating_add(patch.len());
-    check_value_len(end)?;
+    check_value_len(cx.keys, end)?;
     let mut value = old.to_vec();
     value.resize(old.len().max(end), 0);
     value[start..end].copy_from_slice(patch);
@@ -74,6 +74,7 @@ mod tests {
     #[test]
     fn strings_cannot_outgrow_the_value_limit() {
         let mut session = Session::new();
+        session.keys.limits.value_bytes = VALUE_BYTES_MAX;
         let full = format!(":{VALUE_BYTES_MAX}");
         assert_eq!(session.run(&format!("SETRANGE k {} x", VALUE_BYTES_MAX - 1)), full);
         assert!(session.run("APPEND k x").starts_with("-ERR"));

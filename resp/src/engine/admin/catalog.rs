@@ -243,6 +243,7 @@ fn group(spec: &Spec<()>) -> &'static str {
         (Categories::LIST, "list"),
         (Categories::SET, "set"),
         (Categories::SORTEDSET, "sorted-set"),
+        (Categories::STREAM, "stream"),
         (Categories::PUBSUB, "pubsub"),
         (Categories::TRANSACTION, "transactions"),
         (Categories::SCRIPTING, "scripting"),

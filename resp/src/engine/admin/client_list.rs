@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::time::Duration;
 
-use super::container::too_many_arguments;
 use crate::command::args::{integer, is};
 use crate::command::{Error, excerpt};
 use crate::engine::Engine;
@@ -104,7 +103,7 @@ pub(super) fn unblock(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Resu
             Some(Error::fixed("UNBLOCKED client unblocked via CLIENT UNBLOCK"))
         }
         [_] => return Err(Error::fixed("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
-        _ => return Err(too_many_arguments(args)),
+        _ => return Err(Error::subcommand_syntax(args)),
     };
     let target = Filter::Ids([integer(args[2])?.cast_unsigned()].into());
     let was_blocked = select(engine, &[target]).first().is_some_and(|&target| {

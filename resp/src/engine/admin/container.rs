@@ -86,12 +86,3 @@ impl Container {
         found.ok_or_else(|| Error::unknown_subcommand(args))
     }
 }
-
-/// Returns the error for a subcommand that has too many optional arguments.
-pub(super) fn too_many_arguments(args: &[&[u8]]) -> Error {
-    let (name, word) =
-        (String::from_utf8_lossy(args[0]).to_uppercase(), String::from_utf8_lossy(args[1]));
-    Error::new(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{word}'. Try {name} HELP."
-    ))
-}

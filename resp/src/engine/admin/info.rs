@@ -2,10 +2,12 @@
 
 use std::fmt::Display;
 
+use weft::extension::MemberId;
+
 use super::client_list::is_blocked;
 use super::{REDIS_VERSION, WEFT_VERSION};
-use crate::command::Error;
 use crate::command::args::is;
+use crate::command::{Error, Usage};
 use crate::config::DATABASES;
 use crate::engine::client::{Client, ClientId};
 use crate::engine::{Engine, Stats};
@@ -20,13 +22,18 @@ struct Report<'a> {
 
 type Section = (&'static str, fn(&mut Report<'_>));
 
-const SECTIONS: [Section; 8] = [
+/// The only section that is left out by default.
+const COMMANDS: &str = "Commandstats";
+
+const SECTIONS: [Section; 10] = [
     ("Server", server),
     ("Clients", clients),
     ("Memory", memory),
     ("Persistence", |report| report.field("loading", u8::from(report.stats.is_loading))),
     ("Stats", statistics),
     ("Replication", replication),
+    (COMMANDS, commands),
+    ("Errorstats", errors),
     ("Cluster", |report| report.field("cluster_enabled", 0)),
     ("Keyspace", keyspace),
 ];
@@ -55,10 +62,13 @@ impl Report<'_> {
 
 pub(super) fn info(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
     let is_named = |name: &str| args[1..].iter().any(|arg| is(arg, name));
-    let wants_all = args.len() == 1 || ["default", "all", "everything"].into_iter().any(is_named);
+    let wants_default = args.len() == 1 || is_named("default");
+    let is_wanted = |name| {
+        wants_default && name != COMMANDS || [name, "all", "everything"].into_iter().any(is_named)
+    };
     let mut report =
         Report { engine, caller: &engine.clients[id], stats: engine.stats(), text: String::new() };
-    for (name, write) in SECTIONS.into_iter().filter(|(name, _)| wants_all || is_named(name)) {
+    for (name, write) in SECTIONS.into_iter().filter(|(name, _)| is_wanted(name)) {
         let separator = if report.text.is_empty() { "" } else { "\r\n" };
         report.text += &format!("{separator}# {name}\r\n");
         write(&mut report);
@@ -90,10 +100,13 @@ fn server(report: &mut Report<'_>) {
     report.field("os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
     report.field("arch_bits", usize::BITS);
     report.field("process_id", std::process::id());
+    report.field("run_id", digest_of(engine.extension.id()));
     report.field("tcp_port", port);
     report.field("server_time_usec", engine.keyspace.now_ms().saturating_mul(1_000));
     report.field("uptime_in_seconds", uptime);
     report.field("uptime_in_days", uptime / 86_400);
+    report
+        .field("weft_config_overrides", Vec::from_iter(engine.overrides.keys().cloned()).join(" "));
 }
 
 fn clients(report: &mut Report<'_>) {
@@ -111,6 +124,11 @@ fn clients(report: &mut Report<'_>) {
 fn memory(report: &mut Report<'_>) {
     let engine = report.engine;
     report.size("used_memory", report.stats.used_bytes);
+    if let Some(process) = memory_stats::memory_stats() {
+        report.size("used_memory_rss", process.physical_mem);
+    }
+    report.size("used_memory_peak", engine.monitor.peak_bytes.max(report.stats.used_bytes));
+    report.field("used_memory_dataset", report.stats.used_bytes);
     report.field("number_of_cached_scripts", engine.scripts.len());
     report.size("maxmemory", engine.config.max_memory.unwrap_or(0));
     report.field("maxmemory_policy", engine.config.eviction);
@@ -121,6 +139,9 @@ fn statistics(report: &mut Report<'_>) {
     let (channels, patterns) = report.engine.subscribers.totals();
     report.counter("total_connections_received", |stats| stats.connections_total);
     report.counter("total_commands_processed", |stats| stats.commands);
+    report.field("instantaneous_ops_per_sec", report.engine.monitor.commands_per_second);
+    report.field("total_net_input_bytes", report.engine.monitor.input_bytes);
+    report.field("total_net_output_bytes", report.engine.monitor.output_bytes);
     report.counter("rejected_connections", |stats| stats.connections_rejected);
     report.counter("expired_keys", |stats| stats.expired);
     report.counter("evicted_keys", |stats| stats.evicted);
@@ -138,11 +159,34 @@ fn replication(report: &mut Report<'_>) {
     report.field("role", "master");
     // The most confirmations that `WAIT` can return.
     report.field("connected_slaves", engine.election.ranked().count());
+    let leader = engine.election.followed().unwrap_or_else(|| engine.extension.id());
+    report.field("master_replid", digest_of(leader));
     report.field("weft_leader", engine.leader_name().unwrap_or_default());
     report.field("weft_is_leader", u8::from(report.stats.is_leader));
     report.field("weft_agents", report.stats.agents);
     report.counter("weft_leader_changes", |stats| stats.leader_changes);
     report.field("weft_is_stale", u8::from(report.stats.is_stale));
+}
+
+fn commands(report: &mut Report<'_>) {
+    for (name, &Usage { calls, time, failed, rejected }) in &report.engine.monitor.usages {
+        let (micros, mean) = (time.as_micros(), time.as_secs_f64() * 1e6 / calls.max(1) as f64);
+        let times = format!("usec={micros},usec_per_call={mean:.2}");
+        let value =
+            format!("calls={calls},{times},rejected_calls={rejected},failed_calls={failed}");
+        report.field(&format!("cmdstat_{name}"), value);
+    }
+}
+
+fn errors(report: &mut Report<'_>) {
+    for (code, count) in &report.engine.monitor.errors {
+        report.field(&format!("errorstat_{code}"), format_args!("count={count}"));
+    }
+}
+
+/// Returns 40 hexadecimal digits that identify a process, as in Redis.
+fn digest_of(member: MemberId) -> impl Display {
+    sha1_smol::Sha1::from(member.to_string()).digest()
 }
 
 fn keyspace(report: &mut Report<'_>) {

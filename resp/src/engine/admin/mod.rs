@@ -7,6 +7,7 @@
 //! | `catalog` | `COMMAND` |
 //! | `settings` | `CONFIG` |
 //! | `info` | `INFO` and `ROLE` |
+//! | `slow_log` | `SLOWLOG` |
 //! | `users` | `ACL` |
 //! | `container` | Dispatch and `HELP` for commands that have subcommands |
 
@@ -17,12 +18,13 @@ mod container;
 mod handshake;
 mod info;
 mod settings;
+mod slow_log;
 #[cfg(test)]
 mod tests;
 mod users;
 
 use self::container::Container;
-pub(super) use self::settings::{apply_shared, differences, shared_settings};
+pub(super) use self::settings::{apply_shared, differences, shared_name, shared_settings};
 pub(super) use self::users::warn_of_unknown_commands;
 use super::client::ClientId;
 use super::{Command, Engine, SessionSpec};
@@ -47,6 +49,7 @@ pub(super) const COMMANDS: &[SessionSpec] = &[
     SessionSpec::with_handler("command", -1, CONNECTION, catalog::command),
     SessionSpec::with_handler("config", -2, Categories::NONE, run_subcommand),
     SessionSpec::with_handler("acl", -2, Categories::NONE, run_subcommand),
+    SessionSpec::with_handler("slowlog", -2, Categories::NONE, run_subcommand),
     SessionSpec::with_handler("info", -1, Categories::DANGEROUS, info::info),
     SessionSpec::with_handler("role", 1, ADMIN, info::role).fast(),
     SessionSpec::with_handler("cluster", -2, Categories::NONE, no_cluster),
@@ -55,8 +58,8 @@ pub(super) const COMMANDS: &[SessionSpec] = &[
     SessionSpec::with_handler("weft.invalidate", -3, ADMIN, invalidate),
 ];
 
-static CONTAINERS: [&Container; 4] =
-    [&client::CLIENT, &catalog::COMMAND, &settings::CONFIG, &users::ACL];
+static CONTAINERS: [&Container; 5] =
+    [&client::CLIENT, &catalog::COMMAND, &settings::CONFIG, &slow_log::SLOWLOG, &users::ACL];
 
 /// Describes the command in `args`, or its subcommand, which has its own arity and categories.
 #[inline]

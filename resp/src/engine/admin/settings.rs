@@ -1,10 +1,9 @@
 //! `CONFIG`: the settings under their Redis names.
 //!
 //! The leader's settings govern writes, and a client does not know which agent leads. `CONFIG SET`
-//! therefore sends those settings to every agent. An agent that starts later uses its own
-//! configuration, as Redis does after a restart.
+//! therefore [overrides](crate::engine::overrides) those settings on every agent.
 
-use weft::extension::After;
+use std::time::Duration;
 
 use super::ADMIN;
 use super::container::{Container, Subcommand};
@@ -14,7 +13,6 @@ use crate::command::{Error, Spec, excerpt};
 use crate::config::{Config, DATABASES, ParseSettingError};
 use crate::engine::Engine;
 use crate::engine::client::ClientId;
-use crate::leader::Message;
 use crate::protocol::{glob_matches, parse_i64};
 
 pub(super) static CONFIG: Container = Container {
@@ -25,7 +23,7 @@ pub(super) static CONFIG: Container = Container {
             .help("<pattern> ...", "Return this agent's matching parameters."),
         Subcommand::new("config|set", -4, ADMIN, set).help(
             "<parameter> <value> ...",
-            "Change parameters on all running agents; maxclients only on this one.",
+            "Change parameters on all agents; maxclients and slowlog-* only on this one.",
         ),
         Subcommand::new("config|resetstat", 2, ADMIN, reset_statistics)
             .help("", "Restart the counters of INFO from zero."),
@@ -33,6 +31,8 @@ pub(super) static CONFIG: Container = Container {
             .help("", "Fail, because there is no Redis configuration file."),
     ],
 };
+
+const NOT_INTEGER: &str = "argument couldn't be parsed into an integer";
 
 /// Parses a value and stores it, or returns the reason why it is invalid.
 type Setter = fn(&mut Config, &str) -> Result<(), String>;
@@ -99,6 +99,20 @@ static PARAMETERS: &[Parameter] = &[
         set: Some(|config, value| parse_count(value, 1).map(|count| config.max_clients = count)),
         ..Parameter::fixed("maxclients", |config| config.max_clients.to_string())
     },
+    Parameter {
+        set: Some(|config, value| {
+            let micros = parse_i64(value.as_bytes()).ok_or(NOT_INTEGER)?;
+            config.slow_log_threshold = micros.try_into().ok().map(Duration::from_micros);
+            Ok(())
+        }),
+        ..Parameter::fixed("slowlog-log-slower-than", |config| {
+            config.slow_log_threshold.map_or(-1, |time| time.as_micros().cast_signed()).to_string()
+        })
+    },
+    Parameter {
+        set: Some(|config, value| parse_count(value, 0).map(|len| config.slow_log_len = len)),
+        ..Parameter::fixed("slowlog-max-len", |config| config.slow_log_len.to_string())
+    },
     Parameter::fixed("databases", |_| DATABASES.to_string()),
     Parameter::fixed("save", |_| String::new()),
     Parameter::fixed("appendonly", |_| "no".to_owned()),
@@ -143,14 +157,10 @@ pub(in crate::engine) fn apply_shared(config: &mut Config, settings: &[(String, 
     }
 }
 
-impl Engine {
-    /// Applies a `CONFIG SET` of shared parameters.
-    pub(in crate::engine) fn on_configure(&mut self, settings: &[(String, String)]) {
-        apply_shared(&mut self.config, settings);
-        self.keyspace.events = self.config.keyspace_events;
-        self.agreement.configure(settings);
-        self.compare_settings();
-    }
+/// Returns the main name of a shared parameter.
+pub(in crate::engine) fn shared_name(name: &str) -> Option<&'static str> {
+    let setting = Parameter::find(name.as_bytes())?.shared_as;
+    Some(shared().find(|parameter| parameter.shared_as == setting)?.name)
 }
 
 fn get(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
@@ -197,12 +207,8 @@ fn set(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
         shared.map(|parameter| (parameter.name.to_owned(), (parameter.get)(&config))).collect();
     engine.config = config;
     if !settings.is_empty() {
-        engine.on_configure(&settings);
-        // The channel is ordered, so the leader has the settings before this agent's next write.
-        let message = Message::Configure { settings };
-        for agent in engine.election.members().collect::<Vec<_>>() {
-            engine.send(agent, &message, After::Nothing);
-        }
+        engine.override_settings(settings.clone());
+        engine.announce_overrides(settings);
     }
     engine.clients[id].output.reply.ok();
     Ok(())
@@ -211,6 +217,7 @@ fn set(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), Error> {
 /// Affects only `INFO`: the exported metrics must never decrease.
 fn reset_statistics(engine: &mut Engine, id: ClientId, _: &[&[u8]]) -> Result<(), Error> {
     engine.stats_at_reset = engine.stats();
+    engine.monitor.reset_counters();
     engine.clients[id].output.reply.ok();
     Ok(())
 }
@@ -224,8 +231,7 @@ fn parse<T: std::str::FromStr<Err = ParseSettingError>>(value: &str) -> Result<T
 }
 
 fn parse_count(value: &str, min: u32) -> Result<usize, String> {
-    let number =
-        parse_i64(value.as_bytes()).ok_or("argument couldn't be parsed into an integer")?;
+    let number = parse_i64(value.as_bytes()).ok_or(NOT_INTEGER)?;
     let count =
         u32::try_from(number).ok().filter(|&count| count >= min).map(|count| count as usize);
     count.ok_or_else(|| format!("argument must be between {min} and {} inclusive", u32::MAX))

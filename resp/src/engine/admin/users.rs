@@ -1,6 +1,6 @@
 //! `ACL`. It only reports: users are defined in the users file.
 
-use super::container::{Container, Subcommand, too_many_arguments};
+use super::container::{Container, Subcommand};
 use super::{ADMIN, all_specs, container_named};
 use crate::acl::{Categories, Users};
 use crate::command::{Error, Spec, excerpt};
@@ -65,7 +65,7 @@ fn categories(engine: &mut Engine, id: ClientId, args: &[&[u8]]) -> Result<(), E
                 .map(|spec| spec.name)
                 .collect()
         }
-        _ => return Err(too_many_arguments(args)),
+        _ => return Err(Error::subcommand_syntax(args)),
     };
     engine.clients[id].output.reply.bulks(names.into_iter());
     Ok(())

@@ -31,6 +31,8 @@ pub(super) struct Settings {
     pub(super) bug: Option<Bug>,
     /// Whether a run also has a client whose transfers reach the server's limits.
     pub(super) has_transfers: bool,
+    /// Whether values and members must fit in one entry, so that small ones reach the limit.
+    pub(super) has_low_value_limit: bool,
     pub(super) has_strict_horizon: bool,
     pub(super) log_age: Option<Duration>,
     /// The wall clock of every other host is ahead by this much.
@@ -161,6 +163,9 @@ impl Cluster {
         let (config, seed) = (settings.config.clone(), self.rng.bits());
         let mut engine = Engine::new(config, name, extension, Box::new(NoCaches), seed);
         (engine.election.bug, engine.keyspace.bug) = (settings.bug, settings.bug);
+        if settings.has_low_value_limit {
+            engine.keyspace.limits.value_bytes = 0;
+        }
         #[cfg(feature = "strong")]
         let engine = engine.with_group(self.join_group(peer, Arc::clone(&woken).into()));
         let (due, stalled_until, clients) = (self.now(), Duration::ZERO, Vec::new());
@@ -426,6 +431,9 @@ impl Cluster {
             (key, Value::Text(kind)) if kind == "set" => format!("SMEMBERS {key}"),
             (key, Value::Text(kind)) if kind == "list" => format!("LRANGE {key} 0 -1"),
             (key, Value::Text(kind)) if kind == "zset" => format!("ZRANGE {key} 0 -1 WITHSCORES"),
+            (key, Value::Text(kind)) if kind == "stream" => {
+                format!("XINFO STREAM {key} FULL COUNT 0")
+            }
             (key, _) => format!("MGET {key}"),
         };
         let queries: Vec<_> = keys.iter().zip(&kinds).map(read).collect();

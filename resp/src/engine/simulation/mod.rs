@@ -13,6 +13,8 @@
 //! | `order` | Followers show the leader's writes in order, and each transaction whole |
 //! | `atomic` | Atomicity at the limits of the server, and valid databases after a partition |
 //! | `storage` | Packed collections, and the cost of commands on large keys |
+//! | `large`, `streams` | Values that take several entries, and streams across agents |
+//! | `one_server` | Subscribers, reads, events, settings and statistics on any agent |
 //! | `strong` | Strong databases: their commands, limits and behaviour under faults |
 //!
 //! A failure names its seed. To repeat it, or to run more seeds than usual, set `WEFT_RESP_SEEDS`
@@ -24,7 +26,9 @@ mod cluster;
 mod guarantees;
 mod history;
 mod injected_bugs;
+mod large;
 mod mass_failure;
+mod one_server;
 mod order;
 mod outages;
 mod races;
@@ -32,6 +36,7 @@ mod run;
 mod scenarios;
 mod starts;
 mod storage;
+mod streams;
 #[cfg(feature = "strong")]
 mod strong;
 mod value;

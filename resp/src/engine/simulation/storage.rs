@@ -33,12 +33,12 @@ fn random_commands(rng: &mut fastrand::Rng, count: usize) -> Vec<String> {
 }
 
 /// Returns text that compresses little.
-fn random_text(len: usize) -> String {
+pub(super) fn random_text(len: usize) -> String {
     let mut rng = fastrand::Rng::with_seed(len as u64);
     (0..len).map(|_| rng.alphanumeric()).collect()
 }
 
-fn start_released(cluster: &mut Cluster) -> PeerAt {
+pub(super) fn start_released(cluster: &mut Cluster) -> PeerAt {
     cluster.settings.bug = Some(Bug::PosesAsReleased);
     let peer = cluster.start(cluster.sim.hosts());
     cluster.settings.bug = None;

@@ -12,7 +12,7 @@ use crate::command::args::is;
 use crate::command::{Effects, Error, excerpt};
 use crate::engine::Engine;
 use crate::engine::client::Activity;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Limits, VALUE_BYTES_MAX};
 use crate::leader::{Outcome, Request};
 use crate::protocol::Reply;
 
@@ -75,6 +75,8 @@ impl Engine {
         let mut scratch = Keyspace::new(self.rng.u64(..));
         scratch.set_time(self.now, self.keyspace.now_ms());
         scratch.select(db);
+        // The group would refuse a large string in any case.
+        scratch.limits = Limits { value_bytes: VALUE_BYTES_MAX, ..self.keyspace.limits.clone() };
         for (key, value) in snapshot {
             let Some(value) = value else { continue };
             scratch.import(key.key(), &value.bytes).map_err(|_| {
@@ -108,7 +110,7 @@ impl Engine {
         });
         self.clients[job.id].activity = Activity::Requesting(pending);
 
-        let mut touched = BTreeSet::new();
+        let mut touched = BTreeSet::from_iter(scratch.touched().streams.drain(..).map(|it| it.1));
         scratch.touched().drain(|_, key| touched.extend(key.map(Box::<[u8]>::from)));
         effects
             .script_keys

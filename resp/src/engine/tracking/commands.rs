@@ -164,7 +164,9 @@ fn tracking_info(engine: &mut Engine, id: ClientId) {
             (TrackingMode::OptOut, true) => &["optout", "caching-no"],
         });
         flags.extend(tracking.is_noloop.then_some("noloop"));
-        let is_broken = tracking.redirect.is_some_and(|id| engine.clients.get(id).is_none());
+        let is_broken = tracking
+            .redirect
+            .is_some_and(|id| engine.clients.get(id).is_none_or(|it| !it.is_listening()));
         flags.extend(is_broken.then_some("broken_redirect"));
     }
     let client = &mut engine.clients[id];

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 pub(super) use self::commands::client_subcommand;
 use super::Engine;
-use super::client::{Activity, ClientId};
+use super::client::{Activity, ClientId, TrackingMode};
 use crate::keyspace::KEY_BYTES_MAX;
 use crate::leader::Outcome;
 use crate::protocol::Protocol;
@@ -24,6 +24,8 @@ use crate::protocol::Protocol;
 const KEY_BYTES_PER_UNIT: usize = 256;
 /// The most invalidations that wait for the outcome of a client's request.
 const UNDECIDED_MAX: usize = 1_024;
+/// Broadcasts are sent early when their keys reach this size.
+const BROADCAST_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct TrackedKeys {
@@ -35,6 +37,9 @@ pub(super) struct TrackedKeys {
     prefixes: BTreeMap<Rc<[u8]>, BTreeSet<ClientId>>,
     /// All clients that have tracking on.
     clients: BTreeSet<ClientId>,
+    /// The keys to invalidate at the end of this pass, by client and prefix.
+    broadcasts: BTreeMap<(ClientId, usize), BTreeSet<Box<[u8]>>>,
+    broadcast_bytes: usize,
 }
 
 impl TrackedKeys {
@@ -91,7 +96,9 @@ impl Engine {
             let Some(tracking) = &mut client.tracking else { continue };
             let is_forwarding =
                 matches!(&client.activity, Activity::Requesting(pending) if pending.sent.is_some());
-            if tracking.is_noloop && is_forwarding && tracking.undecided.len() < UNDECIDED_MAX {
+            // As in Redis, the reply to a write precedes its invalidation.
+            let waits = is_forwarding && (tracking.is_noloop || tracking.redirect.is_none());
+            if waits && tracking.undecided.len() < UNDECIDED_MAX {
                 tracking.undecided.push(key.to_vec());
             } else if !(tracking.is_noloop && writer == Some(id)) {
                 self.send_invalidation(id, Some(key));
@@ -146,11 +153,38 @@ impl Engine {
 
     /// Invalidates one key, or all keys, for a tracking client.
     fn send_invalidation(&mut self, id: ClientId, key: Option<&[u8]>) {
+        let tracking = self.clients.get(id).and_then(|client| client.tracking.as_ref());
+        let Some((tracking, key)) =
+            tracking.filter(|it| it.mode == TrackingMode::Broadcast).zip(key)
+        else {
+            return self.push_invalidation(id, key.map(std::iter::once));
+        };
+        let prefix = tracking.prefixes.iter().position(|prefix| key.starts_with(prefix));
+        self.tracked.broadcasts.entry((id, prefix.unwrap_or(0))).or_default().insert(key.into());
+        self.tracked.broadcast_bytes += key.len();
+        if self.tracked.broadcast_bytes >= BROADCAST_BYTES_MAX {
+            self.send_broadcasts();
+        }
+    }
+
+    /// Sends each client in broadcast mode one invalidation for each prefix that has changed.
+    pub(super) fn send_broadcasts(&mut self) {
+        self.tracked.broadcast_bytes = 0;
+        for ((id, _), keys) in take(&mut self.tracked.broadcasts) {
+            self.push_invalidation(id, Some(keys.into_iter()));
+        }
+    }
+
+    fn push_invalidation(
+        &mut self,
+        id: ClientId,
+        keys: Option<impl ExactSizeIterator<Item = impl AsRef<[u8]>>>,
+    ) {
         let Some(client) = self.clients.get(id) else { return };
         let Some(tracking) = &client.tracking else { return };
         let target = tracking.redirect.unwrap_or(id);
-        let Some(receiver) = self.clients.get(target) else {
-            if client.output.reply.protocol == Protocol::Resp3 {
+        let Some(receiver) = self.clients.get(target).filter(|it| it.is_listening()) else {
+            if client.output.reply.protocol == Protocol::Resp3 && target != id {
                 self.push(id, |reply| {
                     reply.push(2);
                     reply.bulk(b"tracking-redir-broken");
@@ -172,8 +206,8 @@ impl Engine {
                 reply.bulk(b"message");
                 reply.bulk(b"__redis__:invalidate");
             }
-            match key {
-                Some(key) => reply.bulks([key].into_iter()),
+            match keys {
+                Some(keys) => reply.bulks(keys),
                 None => reply.null(),
             }
         });

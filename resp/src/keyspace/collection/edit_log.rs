@@ -31,13 +31,17 @@ pub(in crate::keyspace) struct Reversal {
 impl EditLog {
     /// Counts the elements that an empty collection has loaded.
     pub(super) fn count(&mut self, loaded: &[u8]) {
-        let sizes =
-            packed::elements(loaded).map(|(name, value)| element_bytes(name.len(), value.len()));
+        self.count_elements(packed::elements(loaded));
+    }
+
+    pub(super) fn count_elements<'a>(&mut self, all: impl Iterator<Item = (&'a [u8], &'a [u8])>) {
+        let sizes = all.map(|(name, value)| element_bytes(name.len(), value.len()));
         self.stored_bytes = sizes.sum();
     }
 
     /// Records a new element, or a new value for one whose value was `old`.
     pub(crate) fn set(&mut self, name: &[u8], value: &[u8], old: Option<&[u8]>) {
+        self.text.reserve(name.len() + value.len());
         self.text.extend_from_slice(name);
         self.text.extend_from_slice(value);
         self.lengths.push((name.len(), Some(value.len())));

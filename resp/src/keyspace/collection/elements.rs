@@ -10,14 +10,19 @@ use super::edit_log::{EditLog, Reversal};
 /// | Set | The member | Empty |
 /// | Sorted set | The member | The score, as a big-endian `f64` |
 /// | List | The position, as a big-endian `u64` | The item |
+///
+/// Streams and large strings describe their own elements. They are never packed.
 pub(crate) trait Elements {
     /// Returns the number of elements.
     fn len(&self) -> usize;
 
-    fn has(&self, name: &[u8]) -> bool;
+    /// Returns whether an element takes precedence over a packed one with this name.
+    fn has(&self, _name: &[u8]) -> bool {
+        false
+    }
 
     /// Fills an empty collection with valid [packed](super::packed) elements. These are not edits.
-    fn load(&mut self, packed: &[u8]);
+    fn load(&mut self, _packed: &[u8]) {}
 
     /// Removes the element that is cheapest to remove. The collection must not be empty.
     fn remove_last(&mut self);

@@ -8,6 +8,8 @@ use super::packed::Packed;
 /// The largest hash that keeps its order on removal and is scanned in one step. Applications rely
 /// on both because Redis stores a hash of up to this size as a flat array.
 const SMALL_LEN_MAX: usize = 512;
+/// A larger collection is scanned in steps, because it may not fit in one reply.
+const SMALL_BYTES_MAX: usize = 1 << 20;
 
 /// A Redis hash. Each field is replicated as one element.
 #[derive(Debug, Default)]
@@ -55,16 +57,17 @@ impl Hash {
 
     /// Returns the indexes that one step of a scan visits. Their start is the next cursor.
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> std::ops::Range<usize> {
-        scan_step(self.len(), cursor, count)
+        scan_step(self, cursor, count)
     }
 }
 
-/// Returns the indexes that one step of a scan visits in an index map of `len` elements.
+/// Returns the indexes that one step of a scan visits in an index map.
 ///
 /// A scan moves from the end to the start. Removal only ever moves elements toward the start, so
 /// an element that stays may be visited twice but is never missed.
-pub(super) fn scan_step(len: usize, cursor: u64, count: usize) -> std::ops::Range<usize> {
-    if len <= SMALL_LEN_MAX {
+pub(super) fn scan_step(all: &dyn Elements, cursor: u64, count: usize) -> std::ops::Range<usize> {
+    let len = all.len();
+    if len <= SMALL_LEN_MAX && all.log().stored_bytes() <= SMALL_BYTES_MAX {
         return 0..len;
     }
     let end = match usize::try_from(cursor) {

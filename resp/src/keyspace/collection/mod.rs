@@ -1,25 +1,29 @@
-//! Hashes, sets, lists and sorted sets, in the form in which commands use them.
+//! The types that consist of elements, in the form in which commands use them.
 
 mod edit_log;
 mod elements;
 mod fields;
 mod hash;
+mod large_string;
 mod list;
 pub(super) mod packed;
 #[cfg(test)]
 mod replay_tests;
 mod set;
 mod sorted_set;
+mod stream;
 
 pub(super) use self::edit_log::Reversal;
 pub(crate) use self::elements::Elements;
 pub(crate) use self::hash::*;
+pub(super) use self::large_string::LargeString;
 pub(crate) use self::list::*;
 pub(crate) use self::set::*;
 pub(crate) use self::sorted_set::*;
+pub(crate) use self::stream::*;
 use super::layout::Kind;
 
-/// One of the four collection types.
+/// One of the collection types.
 pub(crate) trait Collection: Elements + Default {
     const KIND: Kind;
 
@@ -51,7 +55,7 @@ macro_rules! collections {
                 }
             }
 
-            pub(super) fn elements(&self) -> &dyn Elements {
+            pub(crate) fn elements(&self) -> &dyn Elements {
                 match self {
                     $(Self::$name(collection) => &**collection),*
                 }
@@ -82,7 +86,7 @@ macro_rules! collections {
     };
 }
 
-collections!(Hash, Set, List, SortedSet);
+collections!(Hash, Set, List, SortedSet, Stream, LargeString);
 
 impl AnyCollection {
     /// Returns the [packed] elements, unless they exceed a number or a size.
@@ -123,4 +127,19 @@ pub(crate) fn fuzz_packed(bytes: &[u8]) {
             elements.remove_last();
         }
     }
+}
+
+/// Applies the bytes, as packed names and values, to a stream. An empty value is a removal.
+pub(crate) fn fuzz_stream(bytes: &[u8]) {
+    let mut stream = Stream::default();
+    for (name, value) in packed::elements(bytes) {
+        stream.apply(name, Some(value).filter(|value| !value.is_empty()));
+    }
+    if let Some(id) = stream.history().last_id.next() {
+        stream.push(id, &[b"field", b"value"]);
+    }
+    assert_eq!(stream.iter().count(), stream.length());
+    assert!(stream.iter().is_sorted_by(|a, b| a.id < b.id), "IDs should rise");
+    (0..stream.len()).for_each(|_| stream.remove_last());
+    assert_eq!((stream.len(), stream.length(), stream.log().stored_bytes()), (0, 0, 0));
 }

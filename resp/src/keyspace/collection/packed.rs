@@ -75,7 +75,11 @@ impl Packed {
 }
 
 pub(in crate::keyspace) const fn len_max(kind: Kind) -> usize {
-    if matches!(kind, Kind::List) { LIST_LEN_MAX } else { LEN_MAX }
+    match kind {
+        Kind::Hash | Kind::Set | Kind::SortedSet => LEN_MAX,
+        Kind::List => LIST_LEN_MAX,
+        Kind::String | Kind::Stream | Kind::LargeString => 0,
+    }
 }
 
 /// Iterates over the names and values.
@@ -90,7 +94,7 @@ pub(in crate::keyspace) fn is_valid(kind: Kind, bytes: &[u8]) -> bool {
     for _ in 0..LEN_MAX {
         let Some((name, value)) = take_element(&mut rest) else { break };
         let is_valid = match kind {
-            Kind::String => false,
+            Kind::String | Kind::Stream | Kind::LargeString => false,
             Kind::Hash => true,
             Kind::Set => value.is_empty(),
             Kind::List => name.len() == size_of::<u64>() && previous.is_none_or(|it| it.0 < name),

@@ -80,7 +80,7 @@ impl Set {
 
     /// Returns the indexes that one step of a scan visits. Their start is the next cursor.
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> Range<usize> {
-        scan_step(self.len(), cursor, count)
+        scan_step(self, cursor, count)
     }
 }
 

@@ -151,7 +151,7 @@ impl SortedSet {
 
     /// Returns the next cursor and the members of one step of a scan.
     pub(crate) fn scan(&self, cursor: u64, count: usize) -> (usize, Vec<(&[u8], f64)>) {
-        let slots = scan_step(self.len(), cursor, count);
+        let slots = scan_step(self, cursor, count);
         if slots.len() == self.len() {
             // Redis lists a small set in order, and applications come to depend on that.
             return (0, self.iter().collect());

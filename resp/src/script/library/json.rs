@@ -48,6 +48,8 @@ pub(super) fn install(cjson: &Library<'_>) -> Result<()> {
         }
         Ok(Settings::of(lua).json_digits)
     })?;
+    // In Redis, this setting affects only memory use.
+    cjson.define("encode_keep_buffer", |_, _, keeps: Option<bool>| Ok(keeps.unwrap_or(true)))?;
     cjson.define("encode_sparse_array", |lua, _, converts: Option<bool>| {
         let mut settings = Settings::of(lua);
         settings.json_converts_sparse = converts.unwrap_or(settings.json_converts_sparse);

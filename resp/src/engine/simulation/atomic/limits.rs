@@ -17,6 +17,8 @@ const SETUP: &[&str] = &[
     "ZADD zset 1 a 2 b",
     "SETRANGE large 30000 x",
     "COPY large large DB 1",
+    "XADD stream 1-1 a 1",
+    "XGROUP CREATE stream group 0",
     "WAIT 2 0",
 ];
 const WRITES: &[&str] = &[
@@ -25,6 +27,8 @@ const WRITES: &[&str] = &[
     "SMOVE set other a",
     "LMOVE list queue LEFT LEFT",
     "ZINCRBY zset 5 a",
+    "XADD stream MAXLEN 1 1-2 b 2",
+    "XREADGROUP GROUP group ann STREAMS stream >",
     "PUBLISH news moved",
 ];
 
@@ -40,7 +44,7 @@ fn eval(cluster: &mut Cluster, id: ConnectionId, source: &str) -> Value {
 /// Runs `attempt` through the leader and a follower. It must change no key, publish nothing and
 /// break no watch.
 fn assert_no_effect(attempt: impl Fn(&mut Cluster, ConnectionId)) {
-    let mut settings = Settings::default();
+    let mut settings = Settings { has_low_value_limit: true, ..Settings::default() };
     (settings.config.script_memory_bytes, settings.config.max_output_bytes) = (4 << 20, 100_000);
     let (mut cluster, agents) = three_agents(settings);
     cluster.call(agents[0], "CONFIG SET notify-keyspace-events KEA");
@@ -82,7 +86,7 @@ fn script_that_reaches_a_limit_has_no_effect() {
         ("return ('x'):rep(2e5)", "output limit"),
         ("cjson.decode(('['):rep(200) .. (']'):rep(200))", "too many nested"),
         ("loadstring('return 1')", "nonexistent global"),
-        ("redis.call('XADD', 'stream', '*', 'a', 1)", "Unknown Redis command"),
+        ("redis.call('GEOADD', 'places', 1, 1, 'a')", "Unknown Redis command"),
         ("return redis.pcall('INFO')", "Unknown Redis command"),
     ];
     assert_no_effect(|cluster, id| {

@@ -24,15 +24,15 @@ const ACCOUNTS: [[&str; 3]; 5] = [
 ];
 /// Commands that Redis runs, and that exceed a limit here.
 const EXCESSES: [&str; 4] = [
-    "SETRANGE padding 2000000 x",
-    "SETBIT padding 99999999 1",
+    "SETRANGE padding 40000000 x",
+    "SETBIT padding 999999999 1",
     "SRANDMEMBER padding -99999999",
     "EVAL return(string.rep('x',1e9)) 0",
 ];
 const SCRIPT_EXCESSES: [&str; 4] = [
     "string.rep('x', 1e9)",
-    "redis.pcall('SADD', 'padding', ('m'):rep(32000))",
-    "redis.call('PUBLISH', 'news', ('m'):rep(70000))",
+    "redis.pcall('SADD', ('k'):rep(32001), 'm')",
+    "redis.call('SETRANGE', 'padding', 4e7, 'x')",
     "redis.call('SET', ('k'):rep(40000), 1)",
 ];
 

@@ -1,0 +1,52 @@
+//! A string that is too large for one entry, stored as a collection with one nameless element.
+//!
+//! Its expiry and its name are thus in a header, and change without the value being sent again.
+
+use super::edit_log::EditLog;
+use super::elements::Elements;
+
+#[derive(Debug, Default)]
+pub(crate) struct LargeString {
+    value: Option<Box<[u8]>>,
+    log: EditLog,
+}
+
+impl LargeString {
+    pub(in crate::keyspace) fn new(value: &[u8]) -> Self {
+        let mut string = Self::default();
+        string.apply(&[], Some(value));
+        string
+    }
+
+    pub(in crate::keyspace) fn value(&self) -> Option<&[u8]> {
+        self.value.as_deref()
+    }
+}
+
+impl Elements for LargeString {
+    fn len(&self) -> usize {
+        self.value.iter().len()
+    }
+
+    fn remove_last(&mut self) {
+        self.apply(&[], None);
+    }
+
+    fn log(&self) -> &EditLog {
+        &self.log
+    }
+
+    fn log_mut(&mut self) -> &mut EditLog {
+        &mut self.log
+    }
+
+    /// Records no edit, because commands replace the whole collection.
+    fn apply(&mut self, _: &[u8], value: Option<&[u8]>) {
+        self.value = value.map(Box::from);
+        self.log.count_elements(value.into_iter().map(|value| (&[][..], value)));
+    }
+
+    fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {
+        self.value.iter().for_each(|value| visit(&[], value));
+    }
+}

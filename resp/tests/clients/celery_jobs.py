@@ -1,0 +1,25 @@
+"""The Celery side of test_queues.py. As a script, it takes the numbers of the jobs to add."""
+
+import os
+import sys
+import zlib
+
+from celery import Celery
+
+app = Celery(broker=os.environ["QUEUE_URL"], backend=os.environ["QUEUE_URL"])
+app.conf.update(task_acks_late=True, result_backend_always_retry=True)
+# A message whose consumer lost its connection returns after this many seconds.
+app.conf.broker_transport_options = {"visibility_timeout": 5}
+
+
+@app.task(name="work", bind=True)
+def work(self, number, payload):
+    if number % 10 == 0 and self.request.retries == 0:
+        raise self.retry(countdown=0)
+    print("done", number, zlib.crc32(payload.encode()), file=sys.__stdout__, flush=True)
+    return payload
+
+
+if __name__ == "__main__":
+    for number in range(int(sys.argv[1]), int(sys.argv[2])):
+        work.delay(number, f"{number:04}" * (500_000 if number % 100 == 0 else 1))
