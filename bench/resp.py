@@ -394,27 +394,33 @@ def watch_for_suspects(group: Group, is_done: Callable[[], bool]) -> None:
         time.sleep(0.1)
 
 
+def paced_reads_us(server: Server, is_done: Callable[[], bool]) -> list[float]:
+    """Reads every 2 ms. Each delay counts from when the read was due, so a stall hides none."""
+    delays_us: list[float] = []
+    due = time.perf_counter()
+    while not is_done() or len(delays_us) < 2:
+        time.sleep(max(0, due - time.perf_counter()))
+        server.call("GET", "marker")
+        delays_us.append((time.perf_counter() - due) * 1e6)
+        due += 0.002
+    return delays_us
+
+
 def reads_beside_large_writes(group: Group, divisor: int) -> list[float]:
-    """Reads every millisecond, from each server in turn. A read that starts late counts as slow."""
+    """Reports the p99 of the server on which it is highest."""
     values = [random.randbytes(8 << 20) for _ in range(3)]
     batches = [encode([("SET", "large", value)]) for value in values]
-    count, delays_us = max(2, 60 // divisor), []
+    count = max(2, 60 // divisor)
     with ThreadPoolExecutor() as pool:
         writer = pool.submit(batches_seconds, group[0], batches, count, 1, clients=1)
         watcher = pool.submit(watch_for_suspects, group, writer.done)
-        due = time.perf_counter()
-        for server in itertools.cycle(group):
-            time.sleep(max(0, due - time.perf_counter()))
-            server.call("GET", "marker")
-            delays_us.append((time.perf_counter() - due) * 1e6)
-            due += 0.001
-            if writer.done() and len(delays_us) > 1:
-                break
+        delays = list(pool.map(partial(paced_reads_us, is_done=writer.done), group))
     wait_for_replicas(group)
     if group[-1].call("GET", "large") != values[(count - 1) % len(values)]:
         raise MissingDataError("a replica lacks the last large value")
     watcher.result()
-    return [count / writer.result(), statistics.quantiles(delays_us, n=100, method="inclusive")[98]]
+    p99 = max(statistics.quantiles(each, n=100, method="inclusive")[98] for each in delays)
+    return [count / writer.result(), p99]
 
 
 def delay(group: Group, divisor: int) -> list[float]:

@@ -125,6 +125,11 @@ impl WriteBatch {
         replace(self, Self { texts, values: Vec::with_capacity(slots), ..Self::default() })
     }
 
+    /// Makes room for this many further [bytes](Self::bytes), so that adding them moves no data.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.texts.reserve(bytes);
+    }
+
     /// Sets the value of `key`.
     ///
     /// # Errors

@@ -170,8 +170,8 @@ fn broker_layers() -> Vec<Layer> {
 
 fn resp_layers() -> Vec<Layer> {
     let order = [
-        "bugs", "protocol", "acl", "config", "keyspace", "command", "script", "leader", "engine",
-        "server", "hostile",
+        "bugs", "protocol", "acl", "config", "keyspace", "rdb", "command", "script", "leader",
+        "engine", "server", "hostile",
     ];
     order.map(layer).into()
 }

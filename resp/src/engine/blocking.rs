@@ -90,6 +90,9 @@ impl Engine {
             (self.keyspace.stream_in(db, key), BTreeSet::new(), Vec::new());
         for &id in self.blocked.by_key[db].get(key).into_iter().flatten() {
             let client = &self.clients[id];
+            if !has_items && !client.last_command.1.starts_with("xread") {
+                continue;
+            }
             let (Ending::Open, Activity::Parked(pending) | Activity::Requesting(pending)) =
                 (client.ending, &client.activity)
             else {

@@ -122,6 +122,7 @@ impl Engine {
     pub(super) fn is_brief(&self, args: &[&[u8]], reply_len: usize) -> bool {
         ["get", "set", "incr", "xadd"].iter().any(|name| is(args[0], name))
             && args.len() <= 5
+            && !self.keyspace.has_just_evicted()
             && reply_len + args.iter().map(|arg| arg.len()).sum::<usize>() <= BRIEF_BYTES_MAX
             && self.config.slow_log_threshold.is_none_or(|threshold| threshold >= RUN_TIME_MAX)
     }

@@ -19,17 +19,19 @@ const LAG_MAX_MS: u64 = 1_000;
 const BYTES_MAX: usize = 16 << 20;
 const OVERHEAD_BYTES: usize = 64;
 
+/// A key's deadline, and whether the leader has reported it.
+type State = (u64, bool);
+
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
-    /// By database and key: the deadline, and whether the leader has reported it.
-    keys: [BTreeMap<Box<[u8]>, (u64, bool)>; DATABASES],
+    keys: [BTreeMap<Box<[u8]>, State>; DATABASES],
     bytes: usize,
     /// The number of keys that did not fit since a leader was last heard.
     dropped: usize,
 }
 
 impl Expiries {
-    fn insert(&mut self, db: usize, key: &[u8], state: (u64, bool)) {
+    fn insert(&mut self, db: usize, key: &[u8], state: State) {
         if self.bytes >= BYTES_MAX {
             self.dropped += usize::from(!state.1);
         } else if self.keys[db].insert(key.into(), state).is_none() {
@@ -37,7 +39,7 @@ impl Expiries {
         }
     }
 
-    fn remove(&mut self, db: usize, key: &[u8]) -> Option<(u64, bool)> {
+    fn remove(&mut self, db: usize, key: &[u8]) -> Option<State> {
         self.keys[db].remove(key).inspect(|_| self.bytes -= OVERHEAD_BYTES + key.len())
     }
 }
@@ -91,10 +93,7 @@ impl Keyspace {
     }
 
     /// Removes some keys, and returns each after its deadline and database, oldest first.
-    fn take_expiries(
-        &mut self,
-        is_taken: fn(u64, (u64, bool)) -> bool,
-    ) -> Vec<(u64, usize, Box<[u8]>)> {
+    fn take_expiries(&mut self, is_taken: fn(u64, State) -> bool) -> Vec<(u64, usize, Box<[u8]>)> {
         let (Expiries { keys, bytes, .. }, mut taken) = (&mut self.expiries, Vec::new());
         for (db, keys) in keys.iter_mut().enumerate() {
             keys.retain(|key, state| {

@@ -117,6 +117,8 @@ impl Journal {
         let serial =
             if collection.0 == Kind::LargeString { !collection.1 } else { self.next_serial() };
         let (source, mut count) = (self.source.take(), 0);
+        // With a margin for the keys, and for the writes that follow.
+        self.batch.reserve((name.len() + value.len()) / 16 * 17);
         for part in name.chunks(PART_BYTES).chain(value.chunks(PART_BYTES)) {
             self.set_hidden(db, (&part_key(serial, count), part), &PART_TAG);
             source.into_iter().for_each(|id| self.batch.derive_from(&part_key(!id, count)));

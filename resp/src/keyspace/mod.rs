@@ -351,6 +351,10 @@ impl Keyspace {
         &mut self.touched
     }
 
+    pub(crate) const fn has_just_evicted(&self) -> bool {
+        self.touched.has_evictions
+    }
+
     /// Like [`kind`](Self::kind), for any database.
     pub(crate) fn kind_in(&self, db: usize, key: &[u8]) -> Option<Kind> {
         self.databases[db].live(key, self.now).map(Record::visible_kind)

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use weft::extension::{Change, ChangeKind, ELEMENT_PREFIX, Entry};
 
-use super::collection::packed;
+use super::collection::{AnyCollection, packed};
+use super::contents::Contents;
 use super::layout::{Element, Kind, Metadata, split_element_key};
 use super::parts::{self, Edit, Parts};
 use super::record::Record;
@@ -97,8 +98,12 @@ impl Keyspace {
         if let Some(Edit { collection, name, value }) =
             self.parts[db].observe(change, is_effective, self.now)
         {
-            let element = value.as_deref().map_or(Element::Absent, Element::Value);
-            self.apply_element(db, collection, &name, element);
+            self.edit_body(db, collection, |contents| match &mut contents.collection {
+                AnyCollection::LargeString(string) => string.set(value.map(Vec::into_boxed_slice)),
+                _ => {
+                    contents.apply(&name, value.as_deref().map_or(Element::Absent, Element::Value))
+                }
+            });
         }
     }
 
@@ -139,18 +144,12 @@ impl Keyspace {
 
     fn edit_element(&mut self, db: usize, entry: &Entry, metadata: Metadata, element: Element<'_>) {
         let Some((id, name)) = split_element_key(entry.key()) else { return };
-        self.apply_element(db, (metadata.kind, id), name, element);
+        self.edit_body(db, (metadata.kind, id), |contents| contents.apply(name, element));
     }
 
-    fn apply_element(
-        &mut self,
-        db: usize,
-        (kind, id): (Kind, u64),
-        name: &[u8],
-        element: Element<'_>,
-    ) {
+    fn edit_body(&mut self, db: usize, (kind, id): (Kind, u64), edit: impl FnOnce(&mut Contents)) {
         let Some(body) = self.databases[db].body(kind, id) else { return };
-        body.contents.apply(name, element);
+        edit(&mut body.contents);
         body.owners.iter().for_each(|owner| self.touched.key(db, owner));
         self.databases[db].settle(id);
     }

@@ -68,8 +68,8 @@ fn load_node(
         let id = StreamId { ms: base.ms.wrapping_add(ms), seq: base.seq.wrapping_add(seq) };
         let (shares, mut content) = (flags & SHARES_FIELDS != 0, Vec::new());
         for index in 0..if shares { shared.len() } else { items.number()? as usize } {
-            let pair =
-                [if shares { shared[index].clone() } else { items.string()? }, items.string()?];
+            let field = shared.get(index).filter(|_| shares).cloned();
+            let pair = [field.map_or_else(|| items.string(), Ok)?, items.string()?];
             budget.charge(pair[0].len() + pair[1].len())?;
             content.extend(pair);
         }

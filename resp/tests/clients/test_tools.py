@@ -40,3 +40,9 @@ def test_benchmark_runs_its_default_suite(agents):
     finished = {row["test"] for row in csv.DictReader(output.splitlines())}
     assert finished >= {"PING_INLINE", "SET", "GET", "INCR", "LPOP", "SPOP", "HSET", "ZPOPMIN"}
     eventually(lambda: reader.control.get("counter:__rand_int__"), "200")
+
+
+def test_cli_reads_the_refusal_of_a_request_above_the_limit(agents):
+    command = ["redis-cli", "-u", agents[0].url, "-x", "SET", "huge"]
+    assert "a request has at most 33554432 bytes" in output_of(command, input="x" * (40 << 20))
+    assert not agents[0].control.exists("huge")

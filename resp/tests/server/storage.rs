@@ -1,6 +1,6 @@
 //! How the databases are stored: the format, size limits, eviction and the removal of elements.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use futures_util::future::join_all;
 use pollster::block_on;
@@ -17,31 +17,58 @@ fn replica(node: &Node) -> Replicated<Vec<u8>> {
 
 #[test]
 fn snapshot_of_format_1_opens_with_every_type() {
-    check_fixture("redis0-v1.held");
+    check_fixture(&fixture("redis0-v1.held"), &[("DBSIZE", ":6")]);
 }
 
 #[test]
 fn snapshot_of_format_2_opens_with_every_type() {
-    check_fixture("redis0-v2.held");
+    check_fixture(&fixture("redis0-v2.held"), &[("DBSIZE", ":6")]);
+}
+
+#[test]
+fn snapshot_of_format_3_opens_with_streams_and_large_values() {
+    let (packed, file) = (
+        std::fs::File::open(fixture("redis0-v3.held.zst")).unwrap(),
+        tempfile::NamedTempFile::new().unwrap(),
+    );
+    zstd::stream::copy_decode(packed, &file).unwrap();
+    check_fixture(
+        file.path(),
+        &[
+            ("DBSIZE", ":9"),
+            ("XRANGE stream - +", "*2 *2 $3 1-1 *2 $1 a $1 1 *2 $3 1-2 *2 $1 b $1 2"),
+            ("XPENDING stream g", "*4 :1 $3 1-1 $3 1-1 *1 *2 $3 ann $1 1"),
+            (
+                "XREADGROUP GROUP g bob STREAMS stream >",
+                "*1 *2 $6 stream *1 *2 $3 1-2 *2 $1 b $1 2",
+            ),
+            ("XADD stream 2-* d 4", "$3 2-1"),
+            ("GETRANGE large 1016576 -1", "$1 x"),
+            (&format!("HGET long {}", "m".repeat(32_000)), "$1 v"),
+        ],
+    );
+}
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name)
 }
 
 #[expect(clippy::unwrap_used, reason = "a test")]
-fn check_fixture(name: &str) {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(name);
+fn check_fixture(fixture: &Path, further_cases: &[(&str, &str)]) {
     // A snapshot opens only in the cluster that wrote it.
     let mesh = Mesh::builder("test").bind(([127, 0, 0, 1], 0).into());
     let node = Node::start(mesh, Config::default(), &[]);
     let open = async |index| {
         let builder = node.mesh.replicated(&format!("redis{index}"), Raw);
-        if index == 0 { builder.restore(&fixture) } else { builder }.open().await.unwrap()
+        if index == 0 { builder.restore(fixture) } else { builder }.open().await.unwrap()
     };
     let databases = block_on(join_all((0..DATABASES).map(open)));
     assert!(block_on(node.server.open(databases.try_into().unwrap())));
     wait_for_leader(std::slice::from_ref(&node));
+    expect(&mut node.client(), further_cases);
     expect(
         &mut node.client(),
         &[
-            ("DBSIZE", ":6"),
             ("GET string", "$5 plain"),
             ("EXPIRETIME expiring", ":32503680000"),
             ("HMGET hash a b", "*2 $1 1 $1 2"),

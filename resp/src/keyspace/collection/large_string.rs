@@ -18,6 +18,12 @@ impl LargeString {
         string
     }
 
+    /// Records no edit, because commands replace the whole collection.
+    pub(in crate::keyspace) fn set(&mut self, value: Option<Box<[u8]>>) {
+        self.log.count_elements(value.iter().map(|value| (&[][..], &**value)));
+        self.value = value;
+    }
+
     pub(in crate::keyspace) fn value(&self) -> Option<&[u8]> {
         self.value.as_deref()
     }
@@ -40,10 +46,8 @@ impl Elements for LargeString {
         &mut self.log
     }
 
-    /// Records no edit, because commands replace the whole collection.
     fn apply(&mut self, _: &[u8], value: Option<&[u8]>) {
-        self.value = value.map(Box::from);
-        self.log.count_elements(value.into_iter().map(|value| (&[][..], value)));
+        self.set(value.map(Box::from));
     }
 
     fn for_each_element(&self, visit: &mut dyn FnMut(&[u8], &[u8])) {

@@ -89,7 +89,7 @@ impl Entries {
                 let old = last.insert(extend(last.get()));
                 log(*last.key(), last.get(), Some(&old));
             }
-            _ => log(id, self.blocks.entry(id).or_insert(extend(&[])), None),
+            _ => log(id, self.blocks.entry(id).or_insert_with(|| extend(&[])), None),
         }
         (self.len, self.last) = (self.len + 1, Some(id));
     }
