@@ -33,6 +33,7 @@ pub(crate) struct Effects {
     /// The IDs after which a blocked `XREAD` must read when it runs again.
     pub(crate) stream_ids: Vec<StreamId>,
     pub(crate) is_in_script: bool,
+    pub(crate) is_forwarded: bool,
     /// The commands that scripts have called.
     pub(crate) script_calls: Usages,
     /// Set by the engine if commands that need the leader must fail, to their error.
@@ -47,6 +48,18 @@ pub(crate) struct Effects {
     pub(crate) read_keys: Option<Vec<Box<[u8]>>>,
     /// In a strong database, the keys that the commands of scripts have named.
     pub(crate) script_keys: Option<BTreeSet<Box<[u8]>>>,
+}
+
+impl Effects {
+    /// Returns the limit of the replies. Those for another agent must fit in one message.
+    pub(crate) fn output_bytes_max(&self, config: &Config) -> usize {
+        const FORWARDED_BYTES_MAX: usize = weft::extension::MESSAGE_BYTES_MAX - (1 << 20);
+        config.max_output_bytes.min(if self.is_forwarded {
+            FORWARDED_BYTES_MAX
+        } else {
+            usize::MAX
+        })
+    }
 }
 
 /// The wait of a blocking command that found nothing.
@@ -68,8 +81,8 @@ impl Context<'_> {
 
     /// Returns whether the reply has outgrown a client's output buffer. A handler whose reply can
     /// exceed the stored data must then stop, and the dispatcher replaces the reply with an error.
-    pub(crate) const fn reply_is_full(&self) -> bool {
-        self.reply.bytes.len() > self.config.max_output_bytes
+    pub(crate) fn reply_is_full(&self) -> bool {
+        self.reply.bytes.len() > self.effects.output_bytes_max(self.config)
     }
 
     /// Returns a context that writes to another reply.

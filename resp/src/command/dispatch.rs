@@ -80,14 +80,21 @@ pub(crate) fn execute(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Resu
     }
     let (start, is_read) = (cx.reply.bytes.len(), spec.is(Categories::READ));
     cx.keys.counts_lookups = is_read;
+    let is_guarded = may_lose_data(cx, spec, args) && cx.keys.open_savepoint();
     let mut result = (spec.handler)(cx, args);
     cx.keys.commit();
     // An error would hide that a write took effect. Its client is disconnected instead.
-    if result.is_ok() && !spec.is_write() && cx.reply_is_full() {
-        let max = cx.config.max_output_bytes;
+    if result.is_ok() && (is_guarded || !spec.is_write()) && cx.reply_is_full() {
+        if is_guarded {
+            cx.keys.roll_back();
+        }
+        let max = cx.effects.output_bytes_max(cx.config);
         result = Err(Error::limit(format!(
             "ERR the reply exceeds the output limit of {max} bytes; request less at a time"
         )));
+    }
+    if is_guarded {
+        cx.keys.release_savepoint();
     }
     if result.is_err() {
         cx.reply.bytes.truncate(start);
@@ -95,6 +102,20 @@ pub(crate) fn execute(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Resu
         read_keys.extend(spec.keys_in(args).map(Box::from));
     }
     result
+}
+
+/// Returns whether a command may remove more than its reply can deliver.
+fn may_lose_data(cx: &Context<'_>, spec: &Spec, args: &[&[u8]]) -> bool {
+    let returns_old = || {
+        spec.name == "getset" || spec.name == "set" && args[3..].iter().any(|arg| is(arg, "get"))
+    };
+    // The entries that a stream delivers stay in it.
+    if !spec.is_write() || spec.is(Categories::STREAM) || spec.is_growing() && !returns_old() {
+        return false;
+    }
+    // The elements of a packed collection are larger in a reply than in memory.
+    let bytes = 4 * spec.keys_in(args).filter_map(|key| cx.keys.memory_usage(key)).sum::<usize>();
+    cx.reply.bytes.len() + bytes > cx.effects.output_bytes_max(cx.config)
 }
 
 fn admit_write(cx: &mut Context<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {

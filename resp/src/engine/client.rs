@@ -53,6 +53,8 @@ pub(super) struct Client {
     /// A parsed command that waits for the reply to earlier ones.
     pub(super) postponed: Option<Commands>,
     pub(super) output: Output,
+    /// Whether its commands wait for it to read earlier replies.
+    pub(super) is_paused: bool,
     pub(super) reply_mode: ReplyMode,
     /// Whether the reply to the current command is discarded.
     pub(super) is_muted: bool,
@@ -243,6 +245,7 @@ impl Clients {
             parser: Parser::default(),
             postponed: None,
             output: Output::default(),
+            is_paused: false,
             reply_mode: ReplyMode::On,
             is_muted: false,
             activity: Activity::Idle,

@@ -86,6 +86,9 @@ impl Engine {
     pub(crate) fn advance_output(&mut self, id: ClientId, written: usize) {
         self.monitor.output_bytes += written as u64;
         self.clients[id].output.advance(written, &mut self.buffers);
+        if self.clients[id].is_paused && !self.has_output_backlog(id) {
+            self.runnable.push(id);
+        }
         self.count_buffers(id);
     }
 
@@ -98,7 +101,9 @@ impl Engine {
         );
         match client.ending {
             Ending::Open => false,
-            Ending::AfterInput | Ending::AfterReply => is_done && client.output.len() == 0,
+            Ending::AfterInput | Ending::AfterReply => {
+                is_done && !client.is_paused && client.output.len() == 0
+            }
             Ending::Now => true,
         }
     }
@@ -139,7 +144,8 @@ impl Engine {
         self.mark_ready(id);
         self.count_buffers(id);
         let client = &self.clients[id];
-        if client.output.len() > self.config.max_output_bytes {
+        let unrun = if client.is_paused { client.input.len() } else { 0 };
+        if client.output.len().max(unrun) > self.config.max_output_bytes {
             tracing::warn!(client = client.addr, "closing a client that does not read its replies");
             self.close(id, Ending::Now);
         }

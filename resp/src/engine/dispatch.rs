@@ -72,7 +72,9 @@ impl Engine {
         }
         self.stop_timing();
         self.send_gathered(id);
+        let has_backlog = self.has_output_backlog(id);
         let client = &mut self.clients[id];
+        client.is_paused = has_backlog && (consumed < input.len() || client.postponed.is_some());
         if client.ending < Ending::AfterReply {
             input.drain(..consumed);
             self.buffers.reclaim(&mut input);
@@ -103,7 +105,12 @@ impl Engine {
         let client = &self.clients[id];
         matches!(client.activity, Activity::Idle | Activity::Gathering(_))
             && client.ending < Ending::AfterReply
-            && client.output.len() <= self.config.max_output_bytes
+            && !self.has_output_backlog(id)
+    }
+
+    /// Returns whether a pipeline must pause, so that its next reply fits within the limit.
+    pub(super) fn has_output_backlog(&self, id: ClientId) -> bool {
+        self.clients[id].output.len() > self.config.max_output_bytes / 8
     }
 
     fn dispatch(&mut self, id: ClientId, args: &[&[u8]]) {

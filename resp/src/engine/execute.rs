@@ -131,7 +131,7 @@ impl Engine {
             // With the earlier of two clocks, an absolute deadline never ends a key too soon.
             let own_ms = self.keyspace.now_ms();
             if (0..own_ms - CLOCK_LEAD_MAX_MS).contains(&incoming.unix_ms) {
-                self.keyspace.set_time(self.now, incoming.unix_ms);
+                self.keyspace.borrow_time(incoming.unix_ms);
             }
             let outcome = (!is_refused).then(|| self.execute(Some(from), request, false));
             self.keyspace.set_time(self.now, own_ms);
@@ -214,6 +214,7 @@ impl Engine {
         let watcher = Watcher { agent: from, client: request.client };
         let mut outcome = Outcome::default();
         let mut reply = Reply::new(request.protocol);
+        effects.is_forwarded = from.is_some();
         self.keyspace.select(request.db);
         let is_atomic = request.transaction.is_some() && self.keyspace.open_savepoint();
         let mut ahead = request.commands.iter();
@@ -232,7 +233,7 @@ impl Engine {
             } else {
                 self.run_in_request(request, &args, (&mut reply, effects))
             };
-            let max = self.config.max_output_bytes;
+            let max = effects.output_bytes_max(&self.config);
             let too_large = if is_atomic { replies_too_large } else { reply_too_large };
             let fits = |()| if reply.bytes.len() > max { Err(too_large(max)) } else { Ok(()) };
             if let Err(error) = result.and_then(fits) {

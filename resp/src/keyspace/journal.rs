@@ -135,7 +135,6 @@ impl Journal {
 
     pub(super) fn delete_hidden(&mut self, db: usize, key: &[u8]) {
         self.batch.delete(db, key).expect(CHECKED);
-        self.batch.end_group();
     }
 
     const fn next_serial(&mut self) -> u64 {

@@ -10,6 +10,7 @@ mod commit;
 mod contents;
 mod database;
 mod expiries;
+mod fallback;
 mod hollow;
 #[cfg(feature = "strong")]
 mod image;
@@ -31,6 +32,7 @@ mod undo_tests;
 mod write;
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use elsa::FrozenBTreeMap;
@@ -104,9 +106,11 @@ pub(crate) struct Keyspace {
     /// Milliseconds on the mesh's monotonic clock. Time stands still during a command.
     now: u64,
     unix_ms: i64,
+    own_unix_ms: i64,
     rng: fastrand::Rng,
     journal: Journal,
     parts: [Parts; DATABASES],
+    postponed: [BTreeMap<Box<[u8]>, fallback::Postponed>; DATABASES],
     expiries: Expiries,
     /// The reads that the leader does not know of yet, and when it was last told.
     reads: RefCell<Vec<Read>>,
@@ -164,9 +168,11 @@ impl Keyspace {
             selected: 0,
             now: 0,
             unix_ms: 0,
+            own_unix_ms: 0,
             rng,
             journal: Journal::new(fastrand::Rng::with_seed(!seed).u64(..)),
             parts: Default::default(),
+            postponed: Default::default(),
             expiries: Expiries::default(),
             reads: RefCell::default(),
             reads_taken_at: 0,
@@ -195,7 +201,17 @@ impl Keyspace {
 
     /// Sets the time on the mesh's monotonic clock and on the wall clock.
     pub(crate) const fn set_time(&mut self, now: Duration, unix_ms: i64) {
-        (self.now, self.unix_ms) = (millis(now), unix_ms);
+        (self.now, self.unix_ms, self.own_unix_ms) = (millis(now), unix_ms, unix_ms);
+    }
+
+    /// Runs the next commands with the wall clock of their client's agent.
+    pub(crate) const fn borrow_time(&mut self, unix_ms: i64) {
+        self.unix_ms = unix_ms;
+    }
+
+    /// Returns the time on this agent's own wall clock, so that one clock measures all idle times.
+    pub(crate) const fn own_now_ms(&self) -> i64 {
+        self.own_unix_ms
     }
 
     /// Returns the time in Unix milliseconds.

@@ -6,7 +6,7 @@
 //! | Stub | As for any [element](super::layout::element_key) | The collection ID, the serial number, the number of parts and the length of a long name or zero, each a `u64` | [`STUB`] plus the kind |
 //!
 //! Each write takes a new serial number, so the parts of concurrent writes never mix, and the stub
-//! alone decides which wins. The element exists only while its stub and all its parts do. The leader
+//! alone decides which wins. The element changes once its stub and all its parts are there. The leader
 //! deletes parts once it has seen their stub go.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,7 @@ pub(super) struct Stub {
 }
 
 /// A change of a large element.
+#[derive(Debug)]
 pub(super) struct Edit {
     pub(super) collection: (Kind, u64),
     pub(super) name: Vec<u8>,
@@ -47,6 +48,9 @@ pub(super) struct Parts {
     incomplete: BTreeMap<u64, u64>,
     /// Those whose stub was deleted or replaced.
     dead: BTreeSet<u64>,
+    /// The elements of which the index may have a [previous value](super::fallback), by the stub's
+    /// key: the edit that removes it, and since when.
+    pub(super) stale: BTreeMap<Box<[u8]>, (Edit, u64)>,
     /// Whether a stub is enough for an element, which is an injected bug.
     pub(super) ignores_gaps: bool,
 }
@@ -114,31 +118,42 @@ impl Parts {
             let index = u32::from_be_bytes(rest.try_into().ok()?);
             let whole = self.by_serial.entry(serial).or_default();
             whole.parts.insert(index, entry.clone());
-            let edit = (is_wanted && whole.is_complete()).then(|| whole.edit(is_set));
+            let mut edit = None;
+            if let Some((_, stub)) =
+                whole.stub.as_ref().filter(|_| is_wanted && whole.is_complete())
+            {
+                self.stale.remove(stub.key());
+                edit = whole.edit(is_set);
+                self.stale
+                    .extend(edit.take_if(|_| !is_set).map(|it| (stub.key().into(), (it, now))));
+            }
             if !is_set {
                 whole.parts.remove(&index);
             }
             self.settle(serial, now);
-            return edit.flatten();
+            return edit;
         }
-        let mut edit = None;
+        // An ordinary element simply takes the place of a large one.
+        let is_wanted = is_wanted && role.is_some();
+        let mut removal = self.stale.remove(entry.key()).map(|(removal, _)| removal);
         if let Some(serial) = self.stubs.remove(entry.key()) {
             let whole = self.by_serial.entry(serial).or_default();
-            // An ordinary element simply takes the place of this one.
-            edit = (is_wanted && role.is_some()).then(|| whole.edit(false)).flatten();
+            removal = removal.or_else(|| is_wanted.then(|| whole.edit(false))?);
             whole.stub = None;
             self.dead.insert(serial);
             self.settle(serial, now);
         }
-        if let Some(stub) = role.filter(|_| is_set).and_then(|_| Stub::of(entry)) {
-            self.stubs.insert(entry.key().into(), stub.serial);
-            self.dead.remove(&stub.serial);
-            let whole = self.by_serial.entry(stub.serial).or_default();
-            whole.stub = Some((stub, entry.clone()));
-            let sets = whole.is_complete() || self.ignores_gaps;
-            edit = is_wanted.then(|| whole.edit(sets)).flatten().or(edit);
-            self.settle(stub.serial, now);
-        }
+        let Some(stub) = role.filter(|_| is_set).and_then(|_| Stub::of(entry)) else {
+            return removal.filter(|_| is_wanted);
+        };
+        self.stubs.insert(entry.key().into(), stub.serial);
+        self.dead.remove(&stub.serial);
+        let whole = self.by_serial.entry(stub.serial).or_default();
+        whole.stub = Some((stub, entry.clone()));
+        let sets = whole.is_complete() || self.ignores_gaps;
+        let mut edit = is_wanted.then(|| whole.edit(sets).or(removal)).flatten();
+        self.stale.extend(edit.take_if(|_| !sets).map(|it| (entry.key().into(), (it, now))));
+        self.settle(stub.serial, now);
         edit
     }
 

@@ -80,11 +80,14 @@ impl Keyspace {
     /// replica, which must lack no values.
     pub(crate) fn delete_incomplete(&mut self) {
         let grace = ORPHAN_GRACE_MS + millis(self.retention.all.max(self.retention.inherited));
-        for (db, parts) in self.parts.iter_mut().enumerate() {
-            for entry in parts.take_incomplete(self.now.saturating_sub(grace)) {
+        let before = self.now.saturating_sub(grace);
+        for db in 0..DATABASES {
+            for entry in self.parts[db].take_incomplete(before) {
                 self.journal.delete_hidden(db, entry.key());
             }
+            self.restore_fallbacks(db, before);
         }
+        self.journal.batch.end_group();
     }
 
     /// Deletes the elements of a collection, unless a key refers to it. Those of a large one go in

@@ -7,15 +7,15 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use weft::extension::{Change, ChangeKind, ELEMENT_PREFIX, Entry};
+use weft::extension::{Change, ChangeKind, Entry};
 
-use super::collection::{AnyCollection, packed};
+use super::collection::packed;
 use super::contents::Contents;
 use super::layout::{Element, Kind, Metadata, split_element_key};
-use super::parts::{self, Edit, Parts};
+use super::parts;
 use super::record::Record;
 use super::{Keyspace, WARMED_MAX, millis};
-use crate::bugs::Bug;
+use crate::config::DATABASES;
 
 impl Keyspace {
     /// Returns whether `changes` can be applied while the journal has writes.
@@ -40,7 +40,7 @@ impl Keyspace {
             match &change.kind {
                 ChangeKind::Set(entry, _) => self.observe(db, (entry, true), is_effective),
                 ChangeKind::Removed(entry) => self.observe(db, (entry, false), is_effective),
-                ChangeKind::Cleared => self.parts[db] = Parts::default(),
+                ChangeKind::Cleared => (self.parts[db], self.postponed[db]) = Default::default(),
                 ChangeKind::Published { .. } => {}
             }
             match change.kind {
@@ -55,6 +55,7 @@ impl Keyspace {
                 _ => {}
             }
         }
+        (0..DATABASES).for_each(|db| self.settle_fallbacks(db));
     }
 
     /// Replaces a database with the entries that `scan` passes to its argument.
@@ -64,7 +65,7 @@ impl Keyspace {
         scan: impl FnOnce(&mut dyn FnMut(Entry, Option<Duration>)),
     ) {
         self.reset(db);
-        self.parts[db] = Parts::default();
+        (self.parts[db], self.postponed[db]) = Default::default();
         scan(&mut |entry, deadline| {
             self.observe(db, (&entry, true), true);
             self.load(db, entry, deadline);
@@ -88,31 +89,15 @@ impl Keyspace {
         });
     }
 
-    /// Follows the entries of large elements.
-    #[inline]
-    fn observe(&mut self, db: usize, change: (&Entry, bool), is_effective: bool) {
-        if !change.0.key().starts_with(ELEMENT_PREFIX) {
-            return;
-        }
-        self.parts[db].ignores_gaps = Bug::ShowsIncompleteValues.is(self.bug);
-        if let Some(Edit { collection, name, value }) =
-            self.parts[db].observe(change, is_effective, self.now)
-        {
-            self.edit_body(db, collection, |contents| match &mut contents.collection {
-                AnyCollection::LargeString(string) => string.set(value.map(Vec::into_boxed_slice)),
-                _ => {
-                    contents.apply(&name, value.as_deref().map_or(Element::Absent, Element::Value))
-                }
-            });
-        }
-    }
-
-    fn load(&mut self, db: usize, entry: Entry, deadline: Option<Duration>) {
+    pub(super) fn load(&mut self, db: usize, entry: Entry, deadline: Option<Duration>) {
         let Some(metadata) = Metadata::of(&entry) else { return };
         if metadata.is_element {
             let element =
                 if metadata.is_packed { Element::Removal } else { Element::Value(entry.value()) };
             return self.edit_element(db, &entry, metadata, element);
+        }
+        if metadata.kind == Kind::LargeString && self.postpone(db, &entry, deadline) {
+            return;
         }
         let deadline = deadline.map_or_else(|| self.deadline_of(metadata.expires_at), millis);
         self.touched.key(db, entry.key());
@@ -147,7 +132,12 @@ impl Keyspace {
         self.edit_body(db, (metadata.kind, id), |contents| contents.apply(name, element));
     }
 
-    fn edit_body(&mut self, db: usize, (kind, id): (Kind, u64), edit: impl FnOnce(&mut Contents)) {
+    pub(super) fn edit_body(
+        &mut self,
+        db: usize,
+        (kind, id): (Kind, u64),
+        edit: impl FnOnce(&mut Contents),
+    ) {
         let Some(body) = self.databases[db].body(kind, id) else { return };
         edit(&mut body.contents);
         body.owners.iter().for_each(|owner| self.touched.key(db, owner));

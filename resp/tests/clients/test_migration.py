@@ -108,7 +108,7 @@ def test_import_names_each_key_that_it_cannot_copy(empty_mesh, source):
     redis.from_url(source, db=17).set("far\x1b", "x")
     leader.control.set("huge", "old")
     code, summary, errors = copy("import", source, leader)
-    assert (code, summary["verified"], summary["failed"]) == (1, 613, 2)
+    assert (code, summary["copied"], summary["verified"], summary["failed"]) == (1, 613, 613, 2)
     assert 'database 0, key "huge"' in errors
     assert 'database 17, key "far\\u{1b}"' in errors
     assert (leader.control.get("huge"), leader.control.keys("weft-copy*")) == ("old", [])
@@ -118,6 +118,7 @@ def test_copy_refuses_wrong_addresses_and_hides_passwords(empty_mesh):
     leader, follower = empty_mesh
     for url, expected in [
         (follower.url, 2),
+        (f"redis://127.0.0.1:{reserve_port()}?db=2", 2),
         ("http://ann:secret@127.0.0.1:1", 2),
         (f"redis://ann:secret@127.0.0.1:{reserve_port()}", 3),
     ]:

@@ -87,7 +87,7 @@ fn subscribers_get_messages_and_keyspace_events_from_any_server() {
         subscriber.run("SUBSCRIBE news");
         subscriber.run("PSUBSCRIBE __keyevent@0__:expired*");
         assert!(subscriber.run("GET k").starts_with("-ERR Can't execute 'get'"));
-        assert_eq!(publisher.run("PUBLISH news one"), ":0", "counts only local subscribers");
+        assert_eq!(publisher.run("PUBLISH news one"), ":1");
         write(&mut publisher, "SPUBLISH news shard");
         assert_eq!(unread(&mut subscriber), ["*3 $7 message $4 news $3 one"]);
         assert_eq!(here.client().run("PUBLISH news two"), ":1");

@@ -7,7 +7,7 @@ use redis::{RedisResult, cmd};
 
 use super::content::Content;
 use super::progress::Progress;
-use super::server::{Server, is_transient};
+use super::server::{Server, describe, is_transient};
 use super::stream::{Bytes, PAGE_LEN};
 use super::{read, write};
 use crate::cli::exit::{Failure, UNREACHABLE, USAGE};
@@ -38,6 +38,8 @@ struct Transfer {
     db: i64,
     /// The databases and keys that have been reported.
     failed: BTreeSet<(i64, Bytes)>,
+    /// The keys of the current batch that have been sent and not reported.
+    written: BTreeSet<Bytes>,
     summary: Summary,
 }
 
@@ -49,7 +51,8 @@ pub(super) fn run(source: Server, target: Server) -> Result<Summary, Failure> {
         ));
     }
     let (phase, failed, summary) = (Phase::Copying, BTreeSet::new(), Summary::default());
-    let mut transfer = Transfer { source, target, phase, db: 0, failed, summary };
+    let mut transfer =
+        Transfer { source, target, phase, db: 0, failed, written: BTreeSet::new(), summary };
     for phase in [Phase::Copying, Phase::Comparing] {
         let databases = match transfer.source.named_db.or(transfer.target.named_db) {
             Some(db) => BTreeSet::from([db]),
@@ -88,6 +91,7 @@ impl Transfer {
             })?;
             for batch in batches {
                 self.visit(&batch)?;
+                self.summary.copied += std::mem::take(&mut self.written).len();
                 progress.advance(batch.len());
             }
         }
@@ -108,7 +112,10 @@ impl Transfer {
                 self.target.recover()?;
             }
             match keys {
-                [key] if attempt == ATTEMPTS => self.report(key, error),
+                [key] if attempt == ATTEMPTS && error.is_io_error() && !error.is_timeout() => {
+                    self.report(key, "the connection was closed, as it is for an element above --resp-max-request");
+                }
+                [key] if attempt == ATTEMPTS => self.report(key, describe(&error)),
                 [_] => {}
                 _ => return keys.chunks(1).try_for_each(|key| self.visit(key)),
             }
@@ -135,12 +142,12 @@ impl Transfer {
                 _ => {}
             }
         }
-        write::records(&mut self.target, &differing)?;
-        self.summary.copied += differing.len();
-        Ok(())
+        self.written.extend(differing.iter().map(|(key, _)| key.to_vec()));
+        write::records(&mut self.target, &differing)
     }
 
     fn report(&mut self, key: &[u8], reason: impl Display) {
+        self.written.remove(key);
         if self.failed.insert((self.db, key.to_vec())) {
             let name = str::from_utf8(key)
                 .map_or_else(|_| format!("\"{}\"", key.escape_ascii()), |it| format!("{it:?}"));

@@ -71,6 +71,12 @@ pub(super) fn run(args: &RedisArgs) -> Result<ExitCode, Failure> {
             "--resp does not lead to an agent; give the address of `weft agent --resp`",
         ));
     }
+    if agent.named_db.is_some() && redis.named_db.is_none() {
+        return Err(Failure::new(
+            USAGE,
+            "only --resp names a database; name one in URL too, or in neither to copy all",
+        ));
+    }
     let summary = match args.direction {
         Direction::Import(_) => copy::run(redis, agent)?,
         Direction::Export(_) => copy::run(agent, redis)?,

@@ -29,6 +29,12 @@ pub(super) struct Server {
 impl Server {
     pub(super) fn connect(text: &str, role: &str, argument: &str) -> Result<Self, Failure> {
         let url = to_url(text.trim());
+        if !url.contains("unix://") && (url.contains("?db=") || url.contains("&db=")) {
+            return Err(Failure::new(
+                USAGE,
+                format!("give the database of {argument} as in redis://HOST:PORT/2"),
+            ));
+        }
         let client = Client::open(url.as_str()).map_err(|error| {
             let form = "redis://[USER:PASSWORD@]HOST:PORT[/DB], rediss://... or unix:PATH";
             Failure::new(USAGE, format!("invalid {argument}: {error}; use {form}"))
@@ -43,7 +49,10 @@ impl Server {
             let code = if error.is_io_error() { UNREACHABLE } else { AGENT };
             Failure::new(
                 code,
-                format!("cannot use {name}: {error}; check {argument} and the password in it"),
+                format!(
+                    "cannot use {name}: {}; check the scheme, address and password of {argument}",
+                    describe(&error)
+                ),
             )
         };
         let mut connection = open(&client).map_err(fail)?;
@@ -172,7 +181,7 @@ impl Server {
                     let remedy = "the copy is incomplete, so run the command again once it is back";
                     return Err(Failure::new(
                         UNREACHABLE,
-                        format!("cannot use {}: {error}; {remedy}", self.name),
+                        format!("cannot use {}: {}; {remedy}", self.name, describe(&error)),
                     ));
                 }
             }
@@ -185,6 +194,16 @@ impl Server {
             self.query::<()>(cmd("SELECT").arg(self.db))?;
         }
         self.query(&cmd("DBSIZE"))
+    }
+}
+
+pub(super) fn describe(error: &RedisError) -> String {
+    match error.to_string() {
+        _ if error.is_timeout() => "the server does not answer".to_owned(),
+        text if text.contains("certificate") => {
+            format!("{text} (SSL_CERT_FILE names the trusted ones)")
+        }
+        text => text,
     }
 }
 

@@ -72,7 +72,7 @@ impl<'a> Claim<'a> {
 }
 
 pub(super) fn xclaim(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let now_ms = cx.keys.now_ms();
+    let now_ms = cx.keys.own_now_ms();
     let (stream, mut claim) = (stream_with_group(cx.keys, args)?, Claim::new(args, now_ms)?);
     let ids = Vec::from_iter(args[5..].iter().map_while(|arg| parse_id(arg).ok()));
     let (mut options, mut last_id) = (args[5 + ids.len()..].iter(), StreamId::MIN);
@@ -100,7 +100,7 @@ pub(super) fn xclaim(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> 
 }
 
 pub(super) fn xautoclaim(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let (mut claim, start) = (Claim::new(args, cx.keys.now_ms())?, parse_start(args[5])?);
+    let (mut claim, start) = (Claim::new(args, cx.keys.own_now_ms())?, parse_start(args[5])?);
     let (mut options, mut count) = (args[6..].iter(), DEFAULT_COUNT);
     while let Some(name) = options.next() {
         if is(name, "justid") {
@@ -116,7 +116,7 @@ pub(super) fn xautoclaim(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Err
         stream.group(args[2])?.pending.range(start?..).next().map(|(&id, _)| id)
     };
     let mut next = pending_from(stream, Some(start));
-    let mut budget = ReplyBudget::new(cx.config.max_output_bytes);
+    let mut budget = ReplyBudget::new(cx.effects.output_bytes_max(cx.config));
     for _ in 0..count * ATTEMPTS_PER_ENTRY {
         let Some(id) = next.filter(|_| claim.claimed.len() + claim.deleted.len() < count) else {
             break;

@@ -25,7 +25,7 @@ pub(super) fn see_consumer(
     group: &[u8],
     name: &[u8],
 ) -> Result<(), Error> {
-    let now_ms = keys.now_ms();
+    let now_ms = keys.own_now_ms();
     let stream = keys.get_mut::<Stream>(key)?.ok_or(NO_KEY)?;
     let is_new = stream.group(group).and_then(|it| it.consumers.get(name)?.seen_at).is_none();
     stream.set_seen(group, name, Some(now_ms));
@@ -131,7 +131,7 @@ pub(super) fn xpending(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error
     };
     let [start, end, count, consumer @ ..] = rest else { return Err(Error::SYNTAX) };
     let (count, start, end) = (parse_count(count)?, parse_start(start)?, parse_end(end)?);
-    let (group, now_ms) = (group()?, cx.keys.now_ms());
+    let (group, now_ms) = (group()?, cx.keys.own_now_ms());
     let ids: &mut dyn Iterator<Item = &StreamId> = match consumer.first() {
         Some(&name) => {
             &mut group.consumers.get(name).into_iter().flat_map(|it| it.pending.range(start..))

@@ -17,7 +17,7 @@ pub(super) fn xinfo(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
     match args[3..] {
         [name] if is(args[1], "consumers") => {
             let group = stream.group(name).ok_or_else(|| no_group(args[2], name))?;
-            write_consumers(reply, group, cx.keys.now_ms());
+            write_consumers(reply, group, cx.keys.own_now_ms());
         }
         [] if is(args[1], "groups") => write_groups(reply, stream),
         [] => write_summary(reply, stream),

@@ -143,8 +143,8 @@ pub(super) fn xread(cx: &mut Context<'_>, args: &[&[u8]]) -> Result<(), Error> {
         read: &read,
         reply: Reply::new(cx.reply.protocol),
         streams: 0,
-        budget: ReplyBudget::new(cx.config.max_output_bytes),
-        now_ms: cx.keys.now_ms(),
+        budget: ReplyBudget::new(cx.effects.output_bytes_max(cx.config)),
+        now_ms: cx.keys.own_now_ms(),
     };
     for (&key, &after) in read.keys.iter().zip(&positions) {
         let Some(group) = read.group else {

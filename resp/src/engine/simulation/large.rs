@@ -62,7 +62,7 @@ fn reads_are_whole(bug: Option<Bug>) -> bool {
     cluster.run_until("the later writes have won", |cluster| {
         let replies = cluster
             .pipeline(alone, &["STRLEN string", "HSTRLEN hash short", "GETRANGE string 0 0"]);
-        is_whole &= replies[..2].iter().all(|len| matches!(len, Integer(0 | 1_100_000)));
+        is_whole &= replies[..2].iter().all(|len| matches!(len, Integer(1_100_000)));
         cluster.run_for(millis(1));
         replies == [Integer(1_100_000), Integer(1_100_000), "b".into()]
     });
@@ -124,4 +124,40 @@ fn refusals_name_the_agent_of_an_earlier_release() {
     cluster.leave(released);
     cluster.run_for(seconds(5));
     assert!(!cluster.pipeline(leader, &commands).iter().any(|reply| reply.is_error("")));
+}
+
+#[test]
+fn previous_values_stay_if_the_source_of_their_successors_dies() {
+    let settings = Settings { log_age: Some(seconds(2)), ..Settings::default() };
+    let mut cluster = Cluster::new(1, 2, settings);
+    let [leader, survivor] = cluster.by_role().try_into().unwrap();
+    cluster.pipeline(survivor, &writes('a')[..2]);
+    partition(&mut cluster, survivor);
+    cluster.pipeline(leader, &writes('b')[..2]);
+    cluster.run_for(seconds(20));
+    cluster.heal();
+    let before = cluster.sim.totals().bytes;
+    cluster.run_until("half is copied", |cluster| cluster.sim.totals().bytes > before + 1_400_000);
+    cluster.crash(leader);
+    let lengths = ["STRLEN string", "HSTRLEN hash short"];
+    cluster.run_for(seconds(10));
+    assert_eq!(cluster.pipeline(survivor, &lengths), [1_100_000; 2].map(Integer));
+    let successor = cluster.start(cluster.sim.host(leader));
+    cluster.converge().unwrap();
+    assert_eq!(cluster.pipeline(successor, &lengths), [1_100_000; 2].map(Integer));
+}
+
+#[test]
+fn output_limit_pauses_a_pipeline_and_undoes_a_pop() {
+    let mut settings = Settings::default();
+    settings.config.max_output_bytes = 100_000;
+    let (mut cluster, agents) = three_agents(settings);
+    let item = "x".repeat(30_000);
+    cluster.pipeline(agents[1], &vec![format!("RPUSH list {item}"); 5]);
+    for agent in &agents[..2] {
+        assert!(cluster.call(*agent, "LPOP list 9").is_error("ERR the reply exceeds"));
+        assert!(
+            cluster.pipeline(*agent, &["LINDEX list 4"; 20]).iter().all(|it| it.text() == item)
+        );
+    }
 }

@@ -77,3 +77,22 @@ fn entries_of_both_sides_of_a_partition_merge_unless_their_ids_collide() {
     assert_eq!(cluster.pipeline(alone, &["XLEN s", "XTRIM s MAXLEN 1"]), [4, 3].map(Integer));
     cluster.converge().unwrap();
 }
+
+#[test]
+fn wrong_clock_does_not_make_a_fresh_delivery_idle() {
+    let settings = Settings { clock_skew: seconds(3_600), ..Settings::default() };
+    let mut cluster = Cluster::new(1, 1, settings);
+    let (first, ahead) = (cluster.agents()[0], cluster.start(1));
+    cluster.converge().unwrap();
+    cluster.leave(first);
+    let behind = cluster.start(2);
+    cluster.converge().unwrap();
+    cluster.pipeline(
+        behind,
+        &["XADD s * n 1", "XGROUP CREATE s g 0", "XREADGROUP GROUP g a STREAMS s >"],
+    );
+    assert_eq!(
+        cluster.call(ahead, "XAUTOCLAIM s g b 60000 0").items()[1],
+        Value::Array(Vec::new())
+    );
+}
