@@ -494,7 +494,7 @@ SCENARIOS = {
         replicas=1,
     ),
     "set-8mib": Scenario(
-        ["SET/s of 8 MiB, one client, one replica", "µs for other clients' reads meanwhile, p99"],
+        ["SET/s of 8 MiB, one client, one replica", "µs per read during 8 MiB writes, p99"],
         reads_beside_large_writes,
         replicas=1,
     ),

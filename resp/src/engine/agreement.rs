@@ -111,7 +111,7 @@ impl Engine {
                 _ => Packing::New,
             }
         };
-        // A rollback that goes on now loses data, and takes the finding with it.
+        // Logged too, because no agent reports the finding once a rollback is complete.
         let stuck = self.format_finding().filter(|it| it.severity == Severity::Critical);
         let was_stuck = std::mem::replace(&mut self.agreement.cannot_unpack, stuck.is_some());
         if let Some(finding) = stuck.filter(|_| !was_stuck) {

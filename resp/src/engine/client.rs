@@ -55,6 +55,8 @@ pub(super) struct Client {
     pub(super) output: Output,
     /// Whether its commands wait for it to read earlier replies.
     pub(super) is_paused: bool,
+    /// Whether it sends a whole pipeline before it reads, so that pausing only buffers more input.
+    pub(super) reads_late: bool,
     pub(super) reply_mode: ReplyMode,
     /// Whether the reply to the current command is discarded.
     pub(super) is_muted: bool,
@@ -246,6 +248,7 @@ impl Clients {
             postponed: None,
             output: Output::default(),
             is_paused: false,
+            reads_late: false,
             reply_mode: ReplyMode::On,
             is_muted: false,
             activity: Activity::Idle,

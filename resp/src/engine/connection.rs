@@ -45,6 +45,8 @@ impl Engine {
         if client.ending == Ending::Open {
             self.buffers.lend(&mut client.input);
             client.input.extend_from_slice(bytes);
+            client.reads_late |=
+                client.is_paused && client.input.len() > self.config.max_output_bytes;
             self.run_client(id);
         }
     }
@@ -86,6 +88,7 @@ impl Engine {
     pub(crate) fn advance_output(&mut self, id: ClientId, written: usize) {
         self.monitor.output_bytes += written as u64;
         self.clients[id].output.advance(written, &mut self.buffers);
+        self.clients[id].reads_late &= self.clients[id].output.len() > 0;
         if self.clients[id].is_paused && !self.has_output_backlog(id) {
             self.runnable.push(id);
         }
@@ -144,8 +147,7 @@ impl Engine {
         self.mark_ready(id);
         self.count_buffers(id);
         let client = &self.clients[id];
-        let unrun = if client.is_paused { client.input.len() } else { 0 };
-        if client.output.len().max(unrun) > self.config.max_output_bytes {
+        if client.output.len() > self.config.max_output_bytes {
             tracing::warn!(client = client.addr, "closing a client that does not read its replies");
             self.close(id, Ending::Now);
         }

@@ -110,7 +110,8 @@ impl Engine {
 
     /// Returns whether a pipeline must pause, so that its next reply fits within the limit.
     pub(super) fn has_output_backlog(&self, id: ClientId) -> bool {
-        self.clients[id].output.len() > self.config.max_output_bytes / 8
+        let (client, max) = (&self.clients[id], self.config.max_output_bytes);
+        client.output.len() > if client.reads_late { max } else { max / 8 }
     }
 
     fn dispatch(&mut self, id: ClientId, args: &[&[u8]]) {

@@ -120,3 +120,22 @@ fn parked_client_is_read_so_that_its_disconnection_shows() {
     fleet.send(client, &format!("BLPOP jobs 0{}", ";PING".repeat(20_000)));
     assert!(fleet.engines[agent].wants_input(id));
 }
+
+#[test]
+fn pipeline_that_is_sent_before_any_reply_is_read_may_exceed_the_output_limit() {
+    let mut fleet = Fleet::new(1, &Config { max_output_bytes: 100_000, ..Config::default() });
+    let client = fleet.connect();
+    (0..10).for_each(|_| fleet.send(client, &["EXISTS a-long-missing-key"; 1_000].join(";")));
+    assert!(!fleet.is_closed(client));
+    assert_eq!(fleet.read(client), [":0"; 10_000].join(" "));
+}
+
+#[test]
+fn redirection_is_broken_as_soon_as_its_target_has_quit() {
+    let mut fleet = Fleet::single();
+    let [target, reader, writer] = [(); 3].map(|()| fleet.connect());
+    fleet.run(reader, "HELLO 3;CLIENT TRACKING ON REDIRECT 1;GET k");
+    fleet.run(target, "QUIT");
+    fleet.run(writer, "SET k v");
+    assert_eq!(fleet.read(reader), ">2 $21 tracking-redir-broken :1");
+}

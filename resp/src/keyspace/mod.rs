@@ -75,7 +75,7 @@ pub(crate) enum Ttl {
     At(i64),
 }
 
-/// What commands may store.
+/// The limits on the sizes and types that commands may store.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
     pub(crate) value_bytes: usize,

@@ -10,7 +10,7 @@ use crate::cli::exit::{AGENT, Failure, UNREACHABLE, USAGE};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const IO_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a server may take to restart or to load its data, and how often it is tried meanwhile.
+/// The timeout for a server that restarts or loads its data, and the interval between attempts.
 const RECOVERY_TIME: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 

@@ -1,4 +1,4 @@
-//! What the differential test cannot compare: times, approximate trimming and Weft's limits.
+//! Tests of times, approximate trimming and limits, which the differential test cannot compare.
 
 use crate::command::testing::{START_MS, Session};
 

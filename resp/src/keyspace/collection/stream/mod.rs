@@ -30,7 +30,7 @@ pub(crate) struct Stream {
     log: EditLog,
 }
 
-/// What the remaining entries do not show. It also keeps an empty stream in existence.
+/// The IDs and the count of removed entries. As an element, it also keeps an empty stream stored.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct History {
     pub(crate) last_id: StreamId,
