@@ -16,7 +16,8 @@ app.conf.broker_transport_options = {"visibility_timeout": 5}
 def work(self, number, payload):
     if number % 10 == 0 and self.request.retries == 0:
         raise self.retry(countdown=0)
-    print("done", number, zlib.crc32(payload.encode()), file=sys.__stdout__, flush=True)
+    # One system call, because several workers append to the same file.
+    os.write(sys.__stdout__.fileno(), f"done {number} {zlib.crc32(payload.encode())}\n".encode())
     return payload
 
 
