@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { setMaxListeners } from "node:events";
 
 import type { Browser, BrowserContext, Page } from "playwright-core";
-import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from "vitest";
+import { afterAll, afterEach, beforeAll, beforeEach, expect, test, vi } from "vitest";
 
 import { type Peer, startCluster } from "../example/cluster.js";
 import * as Weft from "../src/index.js";
@@ -126,6 +126,8 @@ test("crash of the serving peer makes notes stale, and an expired cursor reloads
   await status(page).toContain("not connected");
   await note(page).toEqual(["first", "stale"]);
   await write(b, "ann:todo", "missed", [b]);
+  // The page may have reconnected to the old relay, where it would wait 45 s for the agent.
+  balancer.disconnect();
   balancer.received = "";
   // This cursor is older than every peer.
   balancer.rewrite = (headers) => ({ ...headers, "last-event-id": "1" });
@@ -183,9 +185,12 @@ test("logout empties every tab and the database, and users see only their keys",
   await page.click("#sign-out");
   await status(other).toContain("Signed out");
   await expect.poll(() => balancer.streams.size).toBe(0);
-  const stored = JSON.stringify((await context.storageState({ indexedDB: true })).origins);
-  expect(stored).toContain("weft:notes");
-  expect(stored).not.toMatch(/private|milk|ann/);
+  // Both tabs can show the logout, from `localStorage`, before its transaction has begun.
+  await vi.waitFor(async () => {
+    const stored = JSON.stringify((await context.storageState({ indexedDB: true })).origins);
+    expect(stored).toContain("weft:notes");
+    expect(stored).not.toMatch(/private|milk|ann/);
+  }, TIMEOUT_MS);
   expect((await context.request.get(`${balancer.url}/weft/events`)).status()).toBe(401);
   await page.click("text=Sign in as Bob");
   await note(page).toEqual(["", "saved"]);
