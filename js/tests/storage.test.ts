@@ -200,6 +200,29 @@ test("deleting the database under an open tab falls back to memory", async () =>
   await expectCoherentMemory(origin, store, "deleted");
 });
 
+test("logout rejects loads whose loader never returns, in every tab", async () => {
+  const origin = new Origin();
+  const [first, second] = [await origin.tab(), await origin.tab()];
+  await first.set("stale", "old");
+  await origin.invalidate({ keys: ["stale"] });
+  const signals: AbortSignal[] = [];
+  const errors: string[] = [];
+  for (const store of [first, second]) {
+    for (const key of ["missing", "stale"]) {
+      store
+        .load(key, ({ signal }) => new Promise(() => signals.push(signal)))
+        .then(({ refreshing }) => refreshing)
+        .catch((error) => errors.push(String(error)));
+    }
+  }
+  await origin.settle();
+  expect([signals.length, errors]).toEqual([4, []]);
+  await first.logout();
+  await origin.settle();
+  expect(errors).toEqual(Array(4).fill("AbortError: weft: the session has ended"));
+  expect(signals.filter((signal) => !signal.aborted)).toEqual([]);
+});
+
 test("logout in a new tab reaches tabs that have no storage", async () => {
   const origin = new Origin();
   vi.stubGlobal("indexedDB", undefined);
