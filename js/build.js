@@ -11,7 +11,7 @@ const BROTLI_BYTES_MAX = 8_000;
 const INTERNAL = [
   "changed|commit|count|end|entry|fallBack|fill|inOrder|isLive|lifetime|makeRoom|move|newWriteId",
   "noteChange|onChange|onMove|post|prepare|quietUntil|receive|rejoin|share|start|state|sync",
-  "byKey|throwIfRecent|ticket",
+  "byKey|expiredEarly|throwIfRecent|ticket",
 ].join("|");
 
 for (const name of ["index", "events"]) {
@@ -30,7 +30,8 @@ for (const name of ["index", "events"]) {
   // Terser saves another 4 %.
   const { code = "", map } = await minify(bundle?.text ?? "", {
     module: true,
-    compress: { ecma: 2020, passes: 3, sequences: false, unsafe_arrows: true, pure_getters: true },
+    ecma: 2020,
+    compress: { passes: 3, sequences: false, unsafe_arrows: true, pure_getters: true },
     sourceMap: { content: "inline", includeSources: true, url: `${file}.map` },
   });
   writeFileSync(`dist/${file}`, code);

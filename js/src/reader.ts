@@ -140,11 +140,13 @@ async function* readEvents(
 ): AsyncGenerator<{ id: string; data: string }> {
   const reader = body.getReader();
   const decoder = new TextDecoder();
-  let [rest, id, data] = ["", "", ""];
+  let rest = "";
+  let id = "";
+  let data = "";
   for (let chunk; !(chunk = await reader.read()).done;) {
     // A final CR may be half of a CRLF, so it waits for the next chunk.
     const lines = (rest + decoder.decode(chunk.value, { stream: true })).split(/\r\n|\n|\r(?!$)/);
-    rest = lines.pop() ?? "";
+    rest = lines.pop()!;
     for (const line of lines) {
       const [, field, value = ""] = /^(id|data)(?:: ?(.*))?$/s.exec(line) ?? [];
       if (field === "id") {

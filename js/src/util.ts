@@ -2,8 +2,8 @@
 
 const BACKOFF_MIN_MS = 250;
 export const BACKOFF_MAX_MS = 30_000;
-/** A longer timer would fire at once. */
-const TIMER_MAX_MS = 2 ** 31 - 1;
+/** About 23 days. A timer of 2^31 ms or more would fire at once. */
+const TIMER_MAX_MS = 2e9;
 
 /** Listens for a page event, also in workers. Does nothing in Node.js. */
 export function listen(type: string, listener: () => void, signal: AbortSignal): void {
@@ -36,7 +36,7 @@ export function aborted(signal: AbortSignal): Promise<unknown> {
 
 /** Stops waiting for `work` when `signal` is aborted, and rejects with its reason. */
 export function unlessAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
-  return Promise.race([work, aborted(signal).then(() => Promise.reject(signal.reason as Error))]);
+  return Promise.race([work, aborted(signal).then(() => signal.throwIfAborted() as never)]);
 }
 
 /**
@@ -49,7 +49,8 @@ export async function withTimeout<T>(
   task: (signal: AbortSignal) => Promise<T>,
   parent?: AbortSignal,
 ): Promise<T> {
-  const [wait, call] = [childOf(parent), childOf()];
+  const wait = childOf(parent);
+  const call = childOf();
   const expire = (): void =>
     wait.abort(new DOMException(`weft: ${what} timed out`, "TimeoutError"));
   const timer = setTimeout(expire, Math.min(milliseconds, TIMER_MAX_MS));
