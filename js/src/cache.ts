@@ -7,24 +7,32 @@
 import { isQuotaError, result, writeState } from "./database.js";
 import { type Effect, type Host, type Linked, OTHER_SCHEMA, createLink } from "./link.js";
 import type { Claim } from "./session.js";
-import { type Entry, type State, type StateRow, type Ticket, nextState } from "./state.js";
+import {
+  type Entry,
+  type State,
+  type StateRow,
+  type Ticket,
+  isOutdated,
+  nextState,
+} from "./state.js";
+import { childOf } from "./util.js";
 
 /** A full database is reduced to this fraction, because listing its entries is slow. */
 const EVICTION_TARGET = 0.9;
 /** While the stream is down, a subscriber that reloads every stale value would otherwise loop. */
 const RELOAD_INTERVAL_MS = 2_000;
+/** Far longer than it takes to store a loaded value and call its subscribers in every tab. */
+const JUST_LOADED_MS = 1_000;
 
-export interface Limits {
-  maxEntries: number;
-  ttl: number;
-  staleFor: number;
-}
+export type Limits = [maxEntries: number, ttl: number, staleFor: number];
 
 export interface Cache<V> extends Linked<V> {
   /** Starts the work for this session. */
   start(): void;
   /** Returns an entry from memory. */
   entry(key: string): Entry<V> | undefined;
+  /** Returns an entry that has expired although it was only just loaded, even past `staleFor`. */
+  expiredEarly(key: string): Entry<V> | undefined;
   /** Copies an entry from the database into memory, unless it is already there. */
   read(key: string): Promise<unknown>;
   /**
@@ -49,11 +57,11 @@ export interface Cache<V> extends Linked<V> {
 export function createCache<V>(
   name: string,
   [state, , database, storageError]: Claim<V>,
-  { maxEntries, ttl: defaultTtl, staleFor }: Limits,
+  [maxEntries, defaultTtl, staleFor]: Limits,
   host: Host<V>,
 ): Cache<V> {
   const { session, schema } = state;
-  const lifetime = new AbortController();
+  const lifetime = childOf();
   let nextSync: Promise<unknown> | undefined;
   /** In order of last use. */
   const memory = new Map<string, Entry<V>>();
@@ -92,7 +100,7 @@ export function createCache<V>(
   const storedEntry = async (rows: IDBObjectStore, key?: string) =>
     key === undefined ? key : result<Entry<V> | undefined>(rows.get(key));
 
-  async function commit(...[edit, readKey, isWrite]: Parameters<Cache<V>["commit"]>) {
+  const commit: Cache<V>["commit"] = async (edit, readKey, isWrite) => {
     const store = (skipsEntry?: boolean): Promise<boolean> =>
       share(
         isWrite ? "strict" : "relaxed",
@@ -111,7 +119,7 @@ export function createCache<V>(
               keys.forEach((key) => rows.delete(key));
             }
           } else if (entry) {
-            rows.delete(entry.key);
+            rows.delete(key!);
           }
           writeState(tables, state, stored);
           return [state, effect];
@@ -137,7 +145,7 @@ export function createCache<V>(
       noteChange(effect[0], maxEntries);
       adopt(state, effect);
     }
-  }
+  };
 
   const cache: Cache<V> = {
     state,
@@ -150,6 +158,16 @@ export function createCache<V>(
       memory.delete(key);
       keep(entry);
       return entry && Date.now() < entry.dropAt && entry.seq >= cache.state.purged
+        ? entry
+        : undefined;
+    },
+
+    expiredEarly(key) {
+      const entry = memory.get(key);
+      return entry?.loadedAt &&
+        Date.now() >= entry.staleAt &&
+        Date.now() < entry.loadedAt + JUST_LOADED_MS &&
+        !isOutdated(cache.state, entry)
         ? entry
         : undefined;
     },

@@ -45,7 +45,7 @@ export function createLoads<V>(
       (state, stored) =>
         isOutdated(state, ticket) && ticket.seq < Math.max(state.purged, stored?.seq ?? 0)
           ? []
-          : cache.fill(state, ticket, value, ttl),
+          : cache.fill(state, { ...ticket, loadedAt: Date.now() }, value, ttl),
       ticket.key,
     );
     return value;

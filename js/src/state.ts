@@ -56,6 +56,8 @@ export interface Ticket {
   key: string;
   tags: readonly string[];
   seq: number;
+  /** When a loader returned the value. Absent in other entries, and in those of older releases. */
+  loadedAt?: number;
 }
 
 export interface Entry<V> extends Ticket {

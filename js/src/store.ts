@@ -81,7 +81,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
 
   /** Returns a key's failure, and forgets it once it no longer affects the page. */
   function failureOf(key: string): Failure | undefined {
-    if (failures?.byKey.has(key) && (!cache || !isSubscribed(key) || isFresh(key, cache))) {
+    if (failures?.byKey.get(key) && (!cache || !isSubscribed(key) || isFresh(key, cache))) {
       failures.byKey.delete(key);
     }
     return failures?.byKey.get(key);
@@ -171,25 +171,20 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
     const claim = await claimSession<V>(name, schema, login);
     const [state, discarded, database] = claim;
     const { session } = state;
-    const own: Cache<V> = (cache = createCache(
-      name,
-      claim,
-      { maxEntries, ttl, staleFor },
-      {
-        isLive,
-        post: (state, key) => post([{ ...state, writes: undefined } as StateRow, key, true]),
-        onChange(previous, key) {
-          if (cache === own) {
-            cache = own.lifetime.aborted ? undefined : own;
-            notify(cache && previous, key);
-          }
-        },
-        // A tab that has fallen back to memory leads itself.
-        onMove: (period) =>
-          own.storageError ? whileActive(period, lead) : inOneTab(name, period, lead),
-        onDiscard: discard,
+    const own: Cache<V> = (cache = createCache(name, claim, [maxEntries, ttl, staleFor], {
+      isLive,
+      post: (state, key) => post([{ ...state, writes: undefined } as StateRow, key, true]),
+      onChange(previous, key) {
+        if (cache === own) {
+          cache = own.lifetime.aborted ? undefined : own;
+          notify(cache && previous, key);
+        }
       },
-    ));
+      // A tab that has fallen back to memory leads itself.
+      onMove: (period) =>
+        own.storageError ? whileActive(period, lead) : inOneTab(name, period, lead),
+      onDiscard: discard,
+    }));
     const post = openChannel<Message>(name, own.lifetime, ([row, keyOrSession, isCurrent]) => {
       if (row && isCurrent) {
         own.receive(row, keyOrSession);
@@ -246,7 +241,7 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
   const store: Store<V> = {
     get status() {
       const state = cache?.state;
-      const failure = [...(failures?.byKey.keys() ?? [])].map(failureOf).find(Boolean);
+      const failure = [...(failures?.byKey.keys() ?? [])].map(failureOf).find((found) => found);
       const next: Status = {
         session: state?.session,
         storage: cache?.storageError ? "memory" : "indexeddb",
@@ -293,7 +288,9 @@ export function createStore<V = unknown>(options: StoreOptions<V>): Store<V> {
           await sleep(wait, waiting.signal);
           stop();
         }
-        const value = await ownRefresh(key, loader, checked);
+        // Each load calls the subscribers, which would loop if its result had already expired.
+        const recent = isSubscribed(key) && own.expiredEarly(key);
+        const value = recent ? recent.value : await ownRefresh(key, loader, checked);
         own.lifetime.throwIfAborted();
         return peek(key) ?? { value, stale: true, pending: false };
       })();

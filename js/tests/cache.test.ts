@@ -221,6 +221,56 @@ test("subscriber that reloads does not loop while the stream is down", async () 
   expect([loader.mock.calls.length, store.peek("k")]).toEqual([1, stale("one")]);
 });
 
+test.each([60_000, 0])(
+  "short ttl does not make subscribers loop (staleFor: %i)",
+  async (staleFor) => {
+    const origin = new Origin();
+    const tabs = [await origin.tab({ ttl: 1, staleFor }), await origin.tab({ ttl: 1, staleFor })];
+    const loader = returning("one");
+    const shown: unknown[] = [];
+    for (const [index, store] of tabs.entries()) {
+      store.subscribe("k", () => {
+        // The entry expires before its subscriber runs.
+        vi.advanceTimersByTime(1);
+        store.load("k", loader).then(
+          (result) => (shown[index] = result),
+          () => undefined,
+        );
+      });
+    }
+    await tabs[0]!.load("k", loader);
+    await origin.settle();
+    await origin.advance(5_000);
+    expect(loader).toHaveBeenCalledOnce();
+    expect(shown).toMatchObject([stale("one"), stale("one")]);
+    expect(tabs[0]!.peek("k")).toEqual(staleFor ? stale("one") : undefined);
+  },
+);
+
+test("short ttl throttles only the expiry of a loaded, subscribed key, for a second", async () => {
+  const origin = new Origin();
+  const store = await origin.tab();
+  let calls = 0;
+  async function loadAfter(milliseconds: number): Promise<unknown> {
+    await origin.advance(milliseconds);
+    const result = await store.load("k", () => Promise.resolve(`load ${++calls}`), { ttl: 10 });
+    return result.refreshing ?? result;
+  }
+  expect([await loadAfter(0), await loadAfter(10)]).toEqual([fresh("load 1"), fresh("load 2")]);
+  store.subscribe(() => undefined);
+  expect([await loadAfter(999), await loadAfter(1)]).toEqual([stale("load 2"), fresh("load 3")]);
+  for (const change of [
+    () => origin.invalidate({ keys: ["k"] }),
+    () => store.set("k", "placeholder", { ttl: 10 }),
+    () => store.delete("k"),
+    () => store.purge(),
+  ]) {
+    const next = fresh(`load ${calls + 1}`);
+    await change();
+    expect(await loadAfter(10)).toEqual(next);
+  }
+});
+
 test("reloaded page serves stored entries, and loads only those that changed", async () => {
   const origin = new Origin();
   const before = await origin.tab();
