@@ -3,7 +3,7 @@
 # Also works with Bash 3.2, which macOS has.
 
 scratch=$(mktemp -d)
-touch "$scratch/steps"
+touch "$scratch/steps" "$scratch/failed"
 cleanup() {
   local file
   for file in "$scratch"/*.pid; do
@@ -26,10 +26,10 @@ step() {
   times=$(mktemp "$scratch/times.XXXXXX")
   # Bash ignores `set -e` inside a condition, so the status is read afterwards.
   set +e
-  (time { (set -e; "$@") 2>&1; }) 2> "$times"
+  (time { (set -e; "$@") > >(tee "$times.log") 2>&1; }) 2> "$times"
   status=$?
   set -e
-  ((status == 0)) || result=FAILED
+  ((status == 0)) || { result=FAILED; echo "${times##*/}.log $name" >> "$scratch/failed"; }
   read -r real user system <<< "$(tail -n 1 "$times")"
   printf '%5d s  %5d s of CPU  %-6s  %s\n' "$real" $((user + system)) "$result" "$name" \
     | tee -a "$scratch/steps"
@@ -59,6 +59,12 @@ finish() {
 
 # Prints the result of every step, and exits with 1 if one has failed.
 summary() {
+  local log name
+  # A log viewer may keep only the end of the output.
+  while read -r log name; do
+    printf '\n== last lines of: %s\n' "$name"
+    tail -n 60 "$scratch/$log"
+  done < "$scratch/failed"
   printf '\n== summary\n'
   cat "$scratch/steps"
   printf '%5d s in total; some steps overlap\n' "$SECONDS"
