@@ -102,6 +102,12 @@ pub(crate) enum Bug {
     OthersIgnored,
     ScopesIgnored,
     TransitRefused,
+    /// Sends the text of scoped records to neighbours that are on no route to their regions.
+    TellsBystanders,
+    /// Takes a cursor's wall-clock time as proof that it was issued after this gateway started.
+    TrustsCursorTime,
+    /// Ignores the gateway's file.
+    GatewayForgets,
     SeenEarly,
     Unasked,
     OwnHead,

@@ -137,7 +137,7 @@ pub use crate::cache::{
     Answer, BeginGroupWrite, BeginWrite, Cache, CacheBuilder, CoherenceState, Description,
     Explanation, GroupWrite, Load, Loaded, Plan, ReplicationStrategy, Reservation, Reservations,
     RestoreError, Restored, Scan, Stale, Transaction, TransactionError, Unconfirmed, Versioned,
-    Write, WriteError, WriteFacts, Written,
+    WeakCache, Write, WriteError, WriteFacts, Written,
 };
 #[doc(hidden)]
 #[expect(deprecated, reason = "re-exports the deprecated names")]
@@ -145,7 +145,7 @@ pub use crate::compat::{
     BootTime, Held, HeldBuilder, HeldError, HeldFigures, HeldMaps, HeldMeta, HeldState, HeldWrite,
     Keep, Token,
 };
-pub use crate::loading::{FetchError, Loader, LoadingBuilder, LoadingCache};
+pub use crate::loading::{FetchError, Loader, LoadingBuilder, LoadingCache, WeakLoadingCache};
 pub use crate::mailbox::{AckEvent, AckEvents};
 pub use crate::mesh::{
     AdvertiseError, BindError, BrokerStatus, DEFAULT_PORT, Family, Finding, Flushes, Gate, Health,

@@ -20,6 +20,9 @@ use crate::file::read_text;
 use crate::log;
 use crate::text::{self, list};
 
+/// The UDP port of a peer, and of a seed that names none.
+pub(crate) const DEFAULT_PORT: u16 = 7946;
+const PORT_MISSING: &str = "the port is missing, and only a name with a dot can omit it here";
 /// Interval between DNS lookups and file reads. It matches the usual TTL of a headless service's
 /// DNS records.
 pub(crate) const RESOLVE_INTERVAL: Duration = Duration::from_secs(30);
@@ -100,7 +103,9 @@ impl FromStr for SeedSpec {
         if text.contains("://") {
             return Err(invalid("a seed is not a URL, so remove the scheme"));
         }
-        if let Ok(addr) = text.parse::<SocketAddr>() {
+        // A name is resolved, even `localhost`, because it can have addresses of both families.
+        let is_numeric = text.starts_with(|c: char| c.is_ascii_digit() || c == '[');
+        if let Some(addr) = text::address::parse(text, Some(DEFAULT_PORT)).filter(|_| is_numeric) {
             return if addr.port() == 0 {
                 Err(invalid("port 0 cannot be contacted"))
             } else if addr.ip().is_unspecified() {
@@ -109,19 +114,25 @@ impl FromStr for SeedSpec {
                 Ok(Self::Addr(addr))
             };
         }
-        if let Ok(ip) = text.parse::<IpAddr>() {
-            return Err(invalid(match ip {
-                IpAddr::V4(_) => "the port is missing",
-                IpAddr::V6(_) => "the port or the brackets around the address are missing",
-            }));
+        if text.parse::<IpAddr>().is_ok() {
+            return Err(invalid("the brackets around the address are missing"));
         }
-        let (host, port) = text.rsplit_once(':').ok_or_else(|| invalid("the port is missing"))?;
-        let port = match port.parse::<u16>() {
+        if text.trim().contains(char::is_whitespace) {
+            return Err(invalid("it contains a space, but seeds are separated by commas"));
+        }
+        let (host, port) = text
+            .rsplit_once(':')
+            .map_or((text, Ok(DEFAULT_PORT)), |(host, port)| (host, port.parse()));
+        let port = match port {
             Ok(0) => return Err(invalid("port 0 cannot be contacted")),
             Ok(port) => port,
             Err(_) => return Err(invalid("the port is not a number from 1 to 65535")),
         };
         check_host(host).map_err(invalid)?;
+        // A lookup would send a key or token to the name server.
+        if text::may_be_secret(text) {
+            return Err(invalid(PORT_MISSING));
+        }
         Ok(Self::Host { host: host.to_owned(), port })
     }
 }
@@ -366,6 +377,10 @@ fn parse_lines(path: &Path, text: &str, warnings: &mut Vec<String>) -> Vec<SeedS
     for (line, seed) in seeds {
         let problem = match seed.parse::<SeedSpec>() {
             Ok(SeedSpec::File(_)) => "a seed file cannot name another file".to_owned(),
+            // The file may hold a password instead of seeds.
+            Ok(SeedSpec::Host { host, .. }) if host == seed && !host.contains('.') => {
+                InvalidSeed { value: host, problem: PORT_MISSING }.to_string()
+            }
             Ok(spec) => {
                 specs.push(spec);
                 continue;
@@ -471,10 +486,10 @@ mod tests {
     #[test]
     fn invalid_seed_error_names_problem_and_valid_forms() {
         for (text, problem) in [
-            ("", "the port is missing"),
+            ("", "the host is missing"),
             ("file:", "the path is missing"),
-            ("host", "the port is missing"),
-            ("10.0.0.1", "the port is missing"),
+            ("10.0.0", "neither"),
+            ("0123456789abcdef0123456789abcdef", "the port is missing"),
             ("2001:db8::1", "brackets"),
             ("10.0.0.1:0", "port 0"),
             ("0.0.0.0:7946", "unspecified"),
@@ -482,7 +497,8 @@ mod tests {
             ("host:65536", "not a number"),
             ("host:port", "not a number"),
             (":7946", "the host is missing"),
-            ("a b:7946", "characters"),
+            ("a b:7946", "commas"),
+            ("a!b:7946", "characters"),
             ("http://host:7946", "remove the scheme"),
             ("10.0.0.300:7946", "neither"),
         ] {

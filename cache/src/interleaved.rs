@@ -141,6 +141,11 @@ pub fn drop_store_later(value: impl Send + 'static) {
     drop_later(value);
 }
 
+/// Drops the value in place, because no modelled destructor blocks.
+pub fn drop_rejected(value: impl Send + 'static) {
+    drop(value);
+}
+
 /// Does nothing, because thread creation never fails here.
 pub const fn ask_again_for_threads() {}
 

@@ -58,7 +58,7 @@ pub(super) fn confirmation(
     regions: Option<Confirmation>,
 ) -> Confirmation {
     let quorum = plan.quorum;
-    let acked: Acked<'static> = Acked::new(registry, quorum).timeout(timeout);
+    let acked: Acked<'static> = Acked::new(registry, quorum).total_timeout(timeout);
     let peers = async move {
         match acked.await {
             Ok(_) => Ok(()),

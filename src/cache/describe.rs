@@ -9,7 +9,7 @@ use super::Shared;
 use super::handle::Cache;
 use super::state::CoherenceState;
 use super::strategy::{Plan, WriteFacts};
-use crate::types::{Scope, Tier};
+use crate::types::{Scope, Tier, check_key};
 
 /// A snapshot of one key in one cache, returned by [`Cache::describe`].
 ///
@@ -30,6 +30,9 @@ pub struct Description {
     pub version: Option<Version>,
     /// The value's [version at the source](crate::Versioned), in a cache that pushes values.
     pub source_version: Option<u64>,
+    /// The region that wrote that version, if [regions are separate](crate::MeshBuilder::separate_regions)
+    /// and the write was made or pushed here. It is remembered for up to 65,536 keys.
+    pub writer_region: Option<String>,
     /// The other regions that receive this peer's changes of the key, or `None` for all.
     pub regions: Option<Vec<String>>,
     /// The configured tier. [`Cache::explain`] shows the tier that the next write would use.
@@ -104,6 +107,7 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             expires_in: None,
             version: None,
             source_version: None,
+            writer_region: None,
             regions: if is_local { Some(Vec::new()) } else { scope },
             tier: shared.configured_tier(key).0,
         };
@@ -115,7 +119,20 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
             description.source_version =
                 shared.pushes.as_ref().map(|pushes| pushes.version(entry.value()));
         });
+        if let Some((pushes, version)) = shared.pushes.as_ref().zip(description.source_version) {
+            description.writer_region = pushes.writers.region(hash, version);
+        }
         description
+    }
+
+    /// Returns whether a write of `key` would be admitted now: the peer is running, the tier is
+    /// allowed, and the [write guard](crate::CacheBuilder::write_guard) agrees.
+    #[must_use]
+    pub fn can_write(&self, key: impl AsRef<[u8]>) -> bool {
+        let (shared, key) = (&self.shared, key.as_ref());
+        check_key(key).is_ok()
+            && !shared.is_stopped()
+            && shared.admit(key, shared.pushes.is_some()).is_ok()
     }
 
     /// Returns the plan that a write of `key` would use now, with its reason and inputs.

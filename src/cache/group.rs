@@ -170,6 +170,15 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
 
     /// Like [`insert`](Self::insert), with a time to live, tags or leases for all values.
     pub fn insert_with_options(
+        self,
+        values: impl IntoIterator<Item = Option<V>>,
+        options: &EntryOptions,
+    ) -> Written {
+        self.cache.shared.warn_if_immediate(self.admitted.as_deref());
+        self.finish(values, options)
+    }
+
+    fn finish(
         mut self,
         values: impl IntoIterator<Item = Option<V>>,
         options: &EntryOptions,
@@ -220,7 +229,7 @@ impl<V: Clone + Send + Sync + 'static> GroupWrite<V> {
             self.cache.shared.confirmation(&write.plan, Some(&keys))
         });
         let span = self.spans.write();
-        confirmed(self.insert_with_options(values, options), confirmation, span)
+        confirmed(self.finish(values, options), confirmation, span)
     }
 
     /// Ends the write without invalidating anything.

@@ -127,8 +127,8 @@ use crate::types::{Figure, Rules};
 ///
 /// If the drop backlog exceeds both 65,536 values and the cache's capacity, the cache temporarily
 /// stops storing values. A cache with a maximum weight also stops if more than 4,096 queued values
-/// weigh too much in total. The calling thread then drops the rejected value at the end of the
-/// call, and a write only invalidates.
+/// weigh too much in total. A write then only invalidates, and at the end of the call the caller
+/// waits for another thread to drop the rejected value, unless that `Drop` blocks for a second.
 ///
 /// # Forking
 ///
@@ -148,6 +148,14 @@ impl<V: Clone + Send + Sync + 'static> Cache<V> {
     /// Creates a handle. The caller must already have counted it in `Shared::handles`.
     pub(crate) fn new(shared: Arc<Shared<V>>) -> Self {
         Self { handles: Arc::new(Handles::new(Arc::clone(&shared))), shared }
+    }
+
+    /// Returns a function that counts a [refusal](crate::inspect::Inspector::refused), and keeps
+    /// nothing running.
+    #[doc(hidden)]
+    pub fn refusal_counter(&self, subject: String, error: &'static str) -> impl Fn() + use<V> {
+        let registry = Arc::downgrade(&self.shared.registry);
+        move || registry.upgrade().iter().for_each(|it| it.note_refusal(&subject, &error))
     }
 
     /// Returns a clone of the cached value for `key`, or `None` on a miss.
@@ -479,8 +487,8 @@ impl<V: Clone + Send + Sync + 'static> AnyCache for Shared<V> {
         }
     }
 
-    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>, is_from_other_region: bool) {
-        self.apply_push(hash, push, is_from_other_region);
+    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>, other_region: Option<&str>) {
+        self.apply_push(hash, push, other_region);
     }
 
     fn begin_change(&self) -> bool {

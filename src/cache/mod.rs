@@ -29,7 +29,9 @@ mod tiering;
 mod transaction;
 mod usage;
 mod warm_restart;
+mod weak;
 mod write;
+mod writers;
 
 pub(crate) use self::answer::FillMode;
 pub use self::answer::{Answer, Load};
@@ -51,6 +53,7 @@ pub use self::strategy::{Plan, ReplicationStrategy, WriteFacts};
 pub use self::transaction::{Transaction, TransactionError};
 pub(crate) use self::warm_restart::resume_from;
 pub use self::warm_restart::{RestoreError, Restored};
+pub use self::weak::WeakCache;
 pub use self::write::{BeginWrite, Write, WriteError, Written};
 
 use std::any::Any;

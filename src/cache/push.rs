@@ -12,6 +12,7 @@ use weft_proto::id::KeyHash;
 use weft_proto::wire::push::PushRecord;
 
 use super::Shared;
+use super::writers::Writers;
 use crate::types::Codec;
 
 /// The maximum size of the values waiting to be decoded, including overhead. Further values are not
@@ -81,12 +82,18 @@ pub(super) struct PushState<V> {
     /// The codec's name, cached so that the event loop can compare it without calling the codec.
     name: Box<str>,
     backlog_bytes: AtomicUsize,
+    pub(super) writers: Writers,
 }
 
 impl<V> PushState<V> {
     pub(super) fn new(codec: impl PushCodec<V> + 'static) -> Self {
         let name = codec.name().into();
-        Self { codec: Box::new(codec), name, backlog_bytes: AtomicUsize::new(0) }
+        Self {
+            codec: Box::new(codec),
+            name,
+            backlog_bytes: AtomicUsize::new(0),
+            writers: Writers::default(),
+        }
     }
 
     pub(super) fn version(&self, value: &V) -> u64 {
@@ -116,6 +123,16 @@ impl<V> PushState<V> {
 }
 
 impl<V: Clone + Send + Sync + 'static> Shared<V> {
+    /// Records the writer of a version, which is this region unless another is given.
+    pub(super) fn record_writer(&self, hash: KeyHash, version: u64, other_region: Option<&str>) {
+        if let Some(pushes) = &self.pushes
+            && let Some(region) = other_region.or_else(|| self.registry.mailbox().region())
+            && self.store.is_here()
+        {
+            pushes.writers.record(hash, version, region);
+        }
+    }
+
     /// Applies a value pushed by another peer.
     ///
     /// An older cached value is removed before this returns. The new one is decoded and stored
@@ -124,12 +141,13 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         self: Arc<Self>,
         hash: KeyHash,
         push: &PushRecord<'_>,
-        is_from_other_region: bool,
+        other_region: Option<&str>,
     ) {
         let &PushRecord { key, version, codec, value } = push;
+        self.record_writer(hash, version, other_region);
         let Some(replacement) = self.store.outdate(hash, key, version) else { return };
         let replacement =
-            if is_from_other_region { replacement.for_other_region() } else { replacement };
+            if other_region.is_some() { replacement.for_other_region() } else { replacement };
         let bytes = key.len() + value.len() + BACKLOG_OVERHEAD_BYTES;
         let accepts = |pushes: &PushState<V>| *pushes.name == *codec && pushes.try_reserve(bytes);
         if !self.pushes.as_ref().is_some_and(accepts) {

@@ -17,8 +17,8 @@
 /// | `Degraded` | | | | yes | |
 /// | `Syncing` | | | | yes | yes |
 ///
-/// There is no `can_write`, because any peer may write in any state. To forbid writes in some
-/// states, use a [write guard](crate::CacheBuilder::write_guard).
+/// Any peer may write in any state, unless a [write guard](crate::CacheBuilder::write_guard) forbids
+/// it. [`Cache::can_write`](crate::Cache::can_write) asks that guard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CoherenceState {

@@ -183,6 +183,22 @@ impl<V: Clone + Send + Sync + 'static> Shared<V> {
         Ok(group)
     }
 
+    /// Warns, once in a process, of a write that ends without the wait that its tier promises.
+    #[inline]
+    pub(super) fn warn_if_immediate(&self, write: Option<&Admitted>) {
+        // Relaxed: it publishes no other data.
+        static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+        if write.is_some_and(|it| it.plan.tier == Tier::Immediate)
+            && !HAS_WARNED.swap(true, Relaxed)
+        {
+            let namespace = self.namespace.name.to_string();
+            crate::log::warn!(
+                namespace,
+                "`insert` does not wait for the other peers of an immediate write; await `commit`"
+            );
+        }
+    }
+
     /// Records a write that has ended, for later plans.
     pub(super) fn count_write(&self, write: &Admitted, hash: KeyHash, value_bytes: Option<usize>) {
         if let Some(usage) = self.tiering.usage.get().filter(|_| write.is_counted) {

@@ -280,6 +280,9 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     ///
     /// Call this after the source has committed the change. If the write was
     /// [overtaken](Written::Overtaken), the key is removed locally instead.
+    ///
+    /// This never waits. For a key in the [immediate](Tier::Immediate) tier it logs a warning, because
+    /// only [`commit`](Self::commit) waits for the other peers.
     #[inline]
     pub fn insert(self, value: V) -> Written {
         self.insert_with_options(value, &EntryOptions::new())
@@ -288,7 +291,13 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
     /// Like [`insert`](Self::insert), with a time to live, tags or leases for the entry.
     ///
     /// The write is also overtaken if one of its tags was invalidated after it began.
-    pub fn insert_with_options(mut self, value: V, options: &EntryOptions) -> Written {
+    pub fn insert_with_options(self, value: V, options: &EntryOptions) -> Written {
+        self.fenced.shared.warn_if_immediate(self.admitted.as_deref());
+        self.finish(value, options)
+    }
+
+    #[inline]
+    fn finish(mut self, value: V, options: &EntryOptions) -> Written {
         let change_guard = OwnedChangeGuard::begin(&self.fenced.shared);
         let FencedKey { shared, key, hash, ticket } = &self.fenced;
         if shared.rejects_values() {
@@ -300,6 +309,9 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
             drop(change_guard);
             drop(self);
             return if published { Written::Clogged } else { Written::Unpublished };
+        }
+        if let Some(pushes) = &shared.pushes {
+            shared.record_writer(*hash, pushes.version(&value), None);
         }
         let has_capacity = self.slot.as_ref().is_some_and(WriteSlot::accepts_text);
         let admitted = self.admitted.as_deref();
@@ -348,7 +360,7 @@ impl<V: Clone + Send + Sync + 'static> Write<V> {
         let keys = (!self.cascade).then_some(&keys[..]);
         let confirmation = admitted.and_then(|write| shared.confirmation(&write.plan, keys));
         let span = self.spans.write();
-        confirmed(self.insert_with_options(value, options), confirmation, span)
+        confirmed(self.finish(value, options), confirmation, span)
     }
 
     /// Also invalidates the entries that depend on this key, on all peers, when the write ends.

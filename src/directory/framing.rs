@@ -1,8 +1,8 @@
-//! Rejects decompression bombs before they reach chitchat.
+//! Rejects decompression bombs and [invalid deltas](super::delta) before they reach chitchat.
 //!
 //! Chitchat limits each compressed block to 64 KiB but does not limit the number of blocks, and a
 //! block of zeros compresses to a dozen bytes. This check walks the framing (a node digest, then
-//! length-prefixed blocks) without decompressing. Chitchat validates the contents.
+//! length-prefixed blocks), and decompresses a limited number of blocks.
 
 /// Maximum blocks per message. Chitchat's sender fills blocks of 16 KiB, so 256 blocks allow 4 MiB
 /// of metadata in one 64 KiB message. A malicious message decompresses to at most 16 MiB.
@@ -34,9 +34,9 @@ fn check_framing(message: &[u8]) -> Option<()> {
         }
         SYN_ACK => {
             skip_digest(&mut rest)?;
-            skip_blocks(&mut rest)?;
+            check_blocks(&mut rest)?;
         }
-        ACK => skip_blocks(&mut rest)?,
+        ACK => check_blocks(&mut rest)?,
         BAD_CLUSTER => {}
         _ => return None,
     }
@@ -67,7 +67,9 @@ fn skip_string(rest: &mut &[u8]) -> Option<()> {
 
 fn skip_digest(rest: &mut &[u8]) -> Option<()> {
     for _ in 0..read_len(rest)? {
-        skip_string(rest)?; // node name
+        // Chitchat panics when it sends a node whose name nearly fills a block.
+        let name_len = read_len(rest).filter(|&len| len <= usize::from(u8::MAX))?;
+        skip(rest, name_len)?;
         skip(rest, 8)?; // generation
         let address_len = match read_u8(rest)? {
             4 => 4,
@@ -80,11 +82,18 @@ fn skip_digest(rest: &mut &[u8]) -> Option<()> {
     Some(())
 }
 
-fn skip_blocks(rest: &mut &[u8]) -> Option<()> {
+fn check_blocks(rest: &mut &[u8]) -> Option<()> {
+    let mut operations = Vec::new();
     for _ in 0..=BLOCKS_MAX {
-        match read_u8(rest)? {
-            0 => return Some(()),
-            1 | 2 => skip_string(rest)?,
+        let kind = read_u8(rest)?;
+        if kind == 0 {
+            return super::delta::is_valid(&operations).then_some(());
+        }
+        let len = read_len(rest)?;
+        let block = rest.split_off(..len)?;
+        match kind {
+            1 => operations.extend(zstd::bulk::decompress(block, u16::MAX.into()).ok()?),
+            2 => operations.extend(block),
             _ => return None,
         }
     }
@@ -100,7 +109,7 @@ mod tests {
     fn ack_with_blocks(blocks: usize) -> Vec<u8> {
         let mut message = vec![MAGIC[0], MAGIC[1], VERSION, ACK];
         for _ in 0..blocks {
-            message.extend_from_slice(&[1, 1, 0, 99]);
+            message.extend_from_slice(&[2, 0, 0]);
         }
         message.push(0);
         message
@@ -127,7 +136,7 @@ mod tests {
         fn arbitrary_bytes_do_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut message = vec![MAGIC[0], MAGIC[1], VERSION];
             message.extend(bytes);
-            let _ = is_valid(&message);
+            let _ = (is_valid(&message), crate::directory::delta::is_valid(&message[3..]));
         }
     }
 }

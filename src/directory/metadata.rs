@@ -12,6 +12,8 @@ use thiserror::Error;
 /// Maximum metadata entries per peer. A few dozen are in use, and 256 entries of the maximum size
 /// still propagate within minutes.
 pub(crate) const FACTS_MAX: usize = 256;
+/// The entry that names a peer's failure-detector profile. It does not count towards the maximum.
+pub(crate) const DETECTOR_KEY: &str = "weft.detector";
 /// Maximum key length. Keys must be ASCII, because chitchat treats the first byte of a key as its
 /// first character.
 pub(crate) const FACT_KEY_BYTES_MAX: usize = 64;
@@ -70,7 +72,9 @@ pub(super) fn insert(
     if value.len() > FACT_VALUE_BYTES_MAX {
         return Err(InvalidFact::ValueTooLong { key: key.to_owned(), len: value.len() });
     }
-    if entries.len() >= FACTS_MAX && !entries.contains_key(key) {
+    if entries.len() >= FACTS_MAX + usize::from(entries.contains_key(DETECTOR_KEY))
+        && !entries.contains_key(key)
+    {
         return Err(InvalidFact::TooMany { key: key.to_owned() });
     }
     entries.insert(key.to_owned(), value.to_owned());

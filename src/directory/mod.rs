@@ -10,12 +10,13 @@
 //! directory is independent of the mesh's protocol and socket. It supports about 1,000 peers,
 //! because chitchat sends a digest of all peers in one message of at most 64 KiB.
 //!
-//! Chitchat panics on some messages that only a faulty or malicious member would send. It therefore
-//! runs in a supervised task, which is restarted with only this peer's metadata; restarts are
-//! counted. This relies on unwinding, so a build with `panic = "abort"` loses the protection.
+//! Chitchat panics on some messages that only a faulty or malicious member would send, so those are
+//! dropped first. In case there are others, it runs in a supervised task, which is restarted with
+//! only this peer's metadata; restarts are counted.
 
 #[cfg(test)]
 mod churn_tests;
+mod delta;
 mod digest;
 mod fragment;
 mod framing;
@@ -39,8 +40,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use self::fragment::SECTION_BYTES_MAX;
-pub(crate) use self::metadata::FACT_VALUE_BYTES_MAX;
 pub use self::metadata::InvalidFact;
+pub(crate) use self::metadata::{DETECTOR_KEY, FACT_VALUE_BYTES_MAX};
 use self::shared::{Commands, Shared};
 pub(crate) use self::stats::DirectoryStats;
 use self::supervisor::Supervisor;

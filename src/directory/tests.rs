@@ -155,20 +155,27 @@ async fn malformed_input_is_counted_and_ignored() {
 }
 
 #[tokio::test]
-async fn chitchat_restarts_after_panic_on_message() {
-    let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[("role", "b")])], 0);
+async fn chitchat_restarts_after_a_panic() {
+    use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+    static MUST_PANIC: AtomicBool = AtomicBool::new(false);
+    let config = DirectoryConfig {
+        node_id: "node-0".to_owned(),
+        boot: 1,
+        addr: addr(0),
+        cluster: "test".to_owned(),
+        metadata: vec![],
+        // Chitchat's task calls this when it sends.
+        wake: Arc::new(|| assert!(!MUST_PANIC.swap(false, SeqCst), "an injected panic")),
+    };
+    let net = Net::new(
+        vec![Directory::start_with_timing(config, FAST).unwrap(), start(1, &[("role", "b")])],
+        0,
+    );
     net.nodes[0].contact(addr(1));
     let known = || net.nodes[0].metadata("node-1").contains_key("role");
     wait_for("metadata arrives", known).await;
 
-    // Chitchat slices a key after its first byte, which panics on a multi-byte character.
-    let poison = ack(&[
-        Op::Node { name: "node-0", generation: 1, addr: addr(0) },
-        Op::KeyValue { key: "\u{e9}", value: "x", version: 900 },
-    ]);
-    for section in fragment::split(1, &poison).unwrap() {
-        net.nodes[0].handle(addr(9), &section);
-    }
+    MUST_PANIC.store(true, SeqCst);
     wait_for("the restart is counted", || net.nodes[0].stats().restarts == 1).await;
     net.nodes[0].set("role", "again").unwrap();
     wait_for("gossip resumes in both directions", || {
@@ -180,30 +187,27 @@ async fn chitchat_restarts_after_panic_on_message() {
 }
 
 #[tokio::test]
-async fn chitchat_restarts_after_version_overflow() {
+async fn messages_that_would_panic_do_not_reach_chitchat() {
     let net = Net::new(vec![start(0, &[("role", "a")]), start(1, &[])], 0);
     net.nodes[0].contact(addr(1));
     wait_for("metadata arrives", || net.nodes[1].metadata("node-0").contains_key("role")).await;
-    let forged = ack(&[
-        Op::Node { name: "node-0", generation: 1, addr: addr(0) },
-        Op::KeyValue { key: "role", value: "forged", version: u64::MAX },
-    ]);
-    for section in fragment::split(1, &forged).unwrap() {
+    let node = || Op::Node { name: "node-0", generation: 1, addr: addr(0) };
+    let entry = |key, version| Op::KeyValue { key, value: "forged", version };
+    let lower_max_version = Op::Raw([&[2][..], &800_u64.to_le_bytes()].concat());
+    let forged = [
+        // Chitchat slices a key after its first byte.
+        ack(&[node(), entry("\u{e9}", 900)]),
+        ack(&[node(), entry("role", u64::MAX)]),
+        ack(&[node(), entry("role", 900), lower_max_version]),
+    ];
+    for section in forged.iter().flat_map(|message| fragment::split(1, message).unwrap()) {
         net.nodes[0].handle(addr(9), &section);
     }
-    let before = net.nodes[0].stats().messages_in;
-    wait_for("the forged message is processed", || net.nodes[0].stats().messages_in > before).await;
-    // The next update panics inside chitchat, on the supervisor's task.
-    let mut value = 0;
-    wait_for("chitchat restarts", || {
-        value += 1;
-        net.nodes[0].set("count", &value.to_string()).unwrap();
-        net.nodes[0].stats().restarts == 1
-    })
-    .await;
-    wait_for("gossip resumes", || net.nodes[1].metadata("node-0").contains_key("count")).await;
-    assert_eq!(net.nodes[0].metadata("node-0")["role"], "a");
+    wait_for("all are counted", || net.nodes[0].stats().messages_malformed == 3).await;
+    net.nodes[0].set("count", "1").unwrap();
+    wait_for("gossip continues", || net.nodes[1].metadata("node-0").contains_key("count")).await;
     assert_eq!(net.nodes[1].metadata("node-0")["role"], "a");
+    assert_eq!(net.nodes[0].stats().restarts, 0);
     net.shutdown().await;
 }
 

@@ -84,12 +84,24 @@ impl Extension {
     /// Panics if the namespace belongs to another mesh, merges values instead of resolving
     /// conflicts by last-writer-wins, or names [regions](crate::ReplicatedBuilder::regions).
     pub fn follow(&mut self, replicated: &Replicated<Vec<u8>>) -> usize {
+        self.try_follow(replicated).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    /// Like [`follow`](Self::follow), for a namespace that the caller does not control.
+    ///
+    /// # Errors
+    ///
+    /// Returns [`ExtensionError::Unfollowable`] where `follow` panics.
+    pub fn try_follow(
+        &mut self,
+        replicated: &Replicated<Vec<u8>>,
+    ) -> Result<usize, ExtensionError> {
         let followed = Followed::new(replicated, &self.registry)
-            .expect("an extension can follow only last-writer-wins namespaces of its own mesh that name no regions");
+            .ok_or_else(|| ExtensionError::Unfollowable(replicated.namespace().to_owned()))?;
         self.shared.outbox().followed.push(followed.clone());
         self.followed.push((followed, replicated.clone()));
         self.wake_loop();
-        self.followed.len() - 1
+        Ok(self.followed.len() - 1)
     }
 
     /// Passes every live entry of a namespace and its deadline to `visit`, in no particular order.

@@ -146,4 +146,10 @@ pub enum ExtensionError {
     /// The mesh has stopped, or runs in another process.
     #[error("cannot open the extension: this peer has left the mesh")]
     Stopped,
+    /// The namespace of this name belongs to another mesh, merges values or names regions.
+    #[error(
+        "cannot follow {0:?}: an extension can follow only last-writer-wins namespaces of its own \
+         mesh that name no regions"
+    )]
+    Unfollowable(String),
 }

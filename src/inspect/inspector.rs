@@ -143,6 +143,15 @@ impl Inspector {
         Annotation { _annotate: annotate }
     }
 
+    /// Counts a valid request that a service on this peer had to refuse.
+    ///
+    /// While the refusals of one `subject` keep recurring, the finding `requests_refused` says that
+    /// they "keep failing", so name the requests in the plural. `error` has the form `cause; remedy`.
+    /// Other peers can read both, so they must contain no keys, values or secrets.
+    pub fn refused(&self, subject: &str, error: &dyn fmt::Display) {
+        self.source.registry.note_refusal(subject, error);
+    }
+
     /// Sends a request and decodes its response. A standalone mesh answers on the calling task.
     pub(super) async fn ask<T: DeserializeOwned>(
         &self,

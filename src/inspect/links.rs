@@ -33,6 +33,8 @@ pub struct Links {
     /// Members whose join requests keep arriving from their advertised address, but that never
     /// react to the replies. The peer's packets probably do not reach them.
     pub not_receiving: Vec<String>,
+    /// The codes of its findings about refused packets, if those were stray or have stopped.
+    pub ceased: Vec<String>,
     /// The size of its socket's receive buffer, in bytes.
     pub recv_buffer_bytes: u64,
     /// The number of datagrams that the kernel has dropped at a full receive buffer.
@@ -111,11 +113,19 @@ async fn build(source: &Source, request: &Request) -> Links {
     let view = source.view().unwrap_or_default();
     let age = |at: u64| Duration::from_nanos(source.runtime().monotonic_nanos().saturating_sub(at));
     let wall = source.runtime().wall();
+    let is_reported = |code: &str| summary.findings.iter().any(|finding| finding.code == code);
     Links {
         version: summary.version,
         wall_us: u64::try_from(wall.as_micros()).unwrap_or(u64::MAX),
         links: links(&view, age(view.built_at), request.only.as_ref()),
         not_receiving: view.paths.not_receiving.clone(),
+        ceased: view
+            .paths
+            .ceased
+            .iter()
+            .filter(|code| is_reported(code))
+            .map(ToString::to_string)
+            .collect(),
         recv_buffer_bytes: view.status.socket.recv_buffer_granted,
         kernel_drops: view.metrics.kernel_drops,
         kernel_drops_age_ms: view.paths.dropped_at.map(|at| millis(age(at))),

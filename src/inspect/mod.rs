@@ -45,4 +45,7 @@ pub use self::report::{
 };
 pub(crate) use self::service::Service;
 pub(crate) use self::source::Source;
+#[cfg(feature = "regions")]
+pub(crate) use self::summary::broker_role;
 pub use crate::key_trace::{TraceEvent, TraceLane, TracePosition, TraceRequest, TracedRecord};
+pub use crate::view::LASTING;

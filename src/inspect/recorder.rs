@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::report::{Counters, Event, HistorySample};
-use crate::view::{Member, MemberState, OperationStats};
+use crate::view::{Finding, HealthRules, LASTING, Member, MemberState, OperationStats};
 
-pub(super) const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+pub(super) const SAMPLE_INTERVAL: Duration = LASTING;
 /// Five minutes, including both ends.
 const SAMPLES_MAX: usize = 61;
 /// The two kinds of event are kept apart, so that steady repairs do not displace the rarer
 /// membership changes.
 const MEMBER_EVENTS_MAX: usize = 48;
 const RECOVERY_EVENTS_MAX: usize = 16;
+/// Fewer failed or slow waits than this say more about their callers than about the links.
+const BAD_WAITS_MIN: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Recorder {
@@ -24,6 +26,8 @@ pub(super) struct Recorder {
     samples: VecDeque<(Instant, HistorySample)>,
     /// The totals of waits for other regions at the time of each sample.
     operations: VecDeque<OperationStats>,
+    /// The codes of the refusals in the latest sample, and whether the one before had them too.
+    refusals: BTreeMap<String, bool>,
 }
 
 impl Recorder {
@@ -80,11 +84,38 @@ impl Recorder {
         push(&mut self.operations, SAMPLES_MAX, totals);
     }
 
-    /// Returns the part of `totals` that falls into the last five minutes.
-    pub(super) fn recent_operations(&self, totals: &OperationStats) -> OperationStats {
-        // Until the ring is full the peer is younger than that, and every wait counts.
-        let oldest = self.operations.front().filter(|_| self.operations.len() == SAMPLES_MAX);
-        oldest.map_or(*totals, |oldest| totals.since(oldest))
+    /// Returns the rules that the waits of the last five minutes violate, unless too few waits were
+    /// bad, or those of the last five to ten seconds show that the trouble is over.
+    pub(super) fn operation_problems(
+        &self,
+        totals: &OperationStats,
+        rules: &HealthRules,
+    ) -> Vec<String> {
+        let since = |samples: usize| {
+            self.operations.iter().nth_back(samples - 1).map_or(*totals, |then| totals.since(then))
+        };
+        let (recent, latest, mut rules) = (since(SAMPLES_MAX), since(2), *rules);
+        if recent.timed_out + recent.failed < BAD_WAITS_MIN
+            || latest.success_rate() >= rules.success_rate
+        {
+            rules.success_rate = 0.0;
+        }
+        if recent.met < BAD_WAITS_MIN || latest.mean_latency() <= rules.latency {
+            rules.latency = Duration::MAX;
+        }
+        recent.problems(&rules)
+    }
+
+    /// Records the present refusals. Call it with each [`sample`](Self::sample).
+    pub(super) fn sample_refusals(&mut self, present: Vec<Finding>) {
+        let entry = |it: Finding| (it.code.clone(), self.refusals.contains_key(&it.code));
+        self.refusals = present.into_iter().map(entry).collect();
+    }
+
+    /// Keeps those of the `present` refusals that the last two samples had too.
+    pub(super) fn lasting(&self, mut present: Vec<Finding>) -> Vec<Finding> {
+        present.retain(|finding| self.refusals.get(&finding.code) == Some(&true));
+        present
     }
 
     /// Returns the events that are at most `age_max` old, oldest first.
@@ -125,17 +156,26 @@ pub(super) fn millis(time: Duration) -> u64 {
 mod tests {
     use super::*;
 
+    /// Takes the successful and failed waits of each interval, and judges them in the last one.
+    fn is_failing(intervals: &[(u64, u64)]) -> bool {
+        let (mut recorder, mut totals) = (Recorder::default(), OperationStats::default());
+        for (met, timed_out) in intervals {
+            recorder.sample_operations(totals);
+            (totals.met, totals.timed_out) = (totals.met + met, totals.timed_out + timed_out);
+        }
+        !recorder.operation_problems(&totals, &HealthRules::default()).is_empty()
+    }
+
+    #[test]
+    fn failed_waits_count_only_while_they_are_many_and_continue() {
+        assert!(!is_failing(&[(10, 1)]) && !is_failing(&[(0, 9)]) && !is_failing(&[(500, 10)]));
+        assert!(is_failing(&[(0, 10)]) && is_failing(&[(0, 1); 10]));
+        assert!(is_failing(&[(0, 50), (1, 0)]) && !is_failing(&[(0, 50), (1, 0), (0, 0)]));
+    }
+
     #[test]
     fn failed_wait_is_recent_for_five_minutes() {
-        let (mut recorder, mut totals) = (Recorder::default(), OperationStats::default());
-        recorder.sample_operations(totals);
-        (totals.timed_out, totals.pending) = (1, 7);
-        for _ in 0..300 / SAMPLE_INTERVAL.as_secs() {
-            recorder.sample_operations(totals);
-            assert_eq!(recorder.recent_operations(&totals), totals);
-        }
-        recorder.sample_operations(totals);
-        let recent = recorder.recent_operations(&totals);
-        assert_eq!((recent.timed_out, recent.pending), (0, 7));
+        let apart = |intervals| [vec![(0, 9)], vec![(0, 0); intervals], vec![(0, 1)]].concat();
+        assert!(is_failing(&apart(59)) && !is_failing(&apart(60)));
     }
 }

@@ -98,12 +98,14 @@ impl Source {
         add("gateway", Severity::Warning, &self.registry.gateway_warnings.load());
         add("process", Severity::Warning, &self.registry.warnings());
         add("process", Severity::Warning, log::warning().as_slice());
-        if let Some(problem) = self.registry.strong_problem.load().as_deref() {
-            add("strong", Severity::Critical, std::slice::from_ref(problem));
-        }
         add("ignored_settings", Severity::Info, self.settings_warning.as_slice());
-        // In a fork, the table's lock may be held forever.
-        if self.publisher.is_here() {
+        let (strong, now) = (self.registry.strong_findings.load(), self.runtime().now());
+        findings.extend(strong.iter().filter(|(due, _)| now >= *due).map(|(_, it)| it.clone()));
+        // In a fork, the locks may be held forever.
+        if self.publisher.is_here() && self.registry.mailbox().is_here() {
+            findings.extend(self.registry.refusals.findings(now));
+            let passing = self.passing_refusals();
+            findings.extend(self.recorder().lasting(passing));
             findings.extend(self.replicas.findings().into_iter().map(|it| {
                 let severity = match (it.code, &it.peer) {
                     ("replica_writers", _) => Severity::Info,
@@ -120,6 +122,20 @@ impl Source {
         findings
     }
 
+    /// Returns the present refusals that are normal for a moment, and faults if they last.
+    fn passing_refusals(&self) -> Vec<Finding> {
+        let writes = self.shared.as_ref().and_then(|shared| shared.queue.write_refusal());
+        let writes = writes.map(|it| ("writes_exhausted", Severity::Critical, it.to_string()));
+        let acks = self.registry.mailbox().reserve_ack_slot().is_none().then(|| {
+            let text = "too many calls are waiting for acknowledgements; restore the peers that do \
+                        not answer, or use shorter timeouts";
+            ("acks_exhausted", Severity::Warning, text.to_owned())
+        });
+        let copying = self.replicas.copying().map(|it| ("replica_copying", Severity::Warning, it));
+        let all = [writes, acks, copying].into_iter().flatten();
+        all.map(|(code, severity, text)| Finding::from_warning(code, severity, &text)).collect()
+    }
+
     /// Locks the statistics of waits for other regions.
     pub(crate) fn operations(&self) -> MutexGuard<'_, OperationStats> {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner)
@@ -134,7 +150,7 @@ impl Source {
         // A standalone mesh has no other regions, and takes no samples.
         self.shared.as_ref()?;
         let (totals, rules) = (*self.operations(), *self.health_rules());
-        let problems = self.recorder().recent_operations(&totals).problems(&rules);
+        let problems = self.recorder().operation_problems(&totals, &rules);
         (!problems.is_empty()).then(|| {
             let message = format!(
                 "waits for other regions violate the health rules: {}",
@@ -169,6 +185,8 @@ impl Source {
                 self.recorder().sample(now, view.metrics.members_live, staleness, counters);
                 let operations = *self.operations();
                 self.recorder().sample_operations(operations);
+                let passing = self.passing_refusals();
+                self.recorder().sample_refusals(passing);
             }
             drop(view);
             // Either a new view or the deadline ends the wait.

@@ -10,9 +10,11 @@ use weft_cache::CacheStats;
 use weft_proto::time::Times;
 
 use super::recorder::millis;
-use super::report::{CacheSummary, Summary};
+use super::report::{CacheSummary, RoleSummary, Summary};
 use super::source::{Source, counters, is_internal};
-use crate::view::{Finding, HorizonPolicy, HorizonStatus, MemberState, Severity, View};
+use crate::view::{
+    BrokerStatus, Finding, HorizonPolicy, HorizonStatus, MemberState, Severity, View,
+};
 
 /// Limits that keep a summary within a few dozen packets.
 const CACHES_MAX: usize = 100;
@@ -70,6 +72,7 @@ pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
         queue_records: view.metrics.queue_records,
         queue_capacity: view.metrics.queue_records_max,
         caches: caches(source, &stats),
+        roles: view.status.broker.iter().map(|it| broker_role("broker", it)).collect(),
         findings: source.with_process_findings(view.status.findings.clone()),
         ..Summary::default()
     };
@@ -94,6 +97,16 @@ pub(super) fn build(source: &Source, Request { history }: Request) -> Summary {
     summary.findings.sort_by_key(|finding| Reverse(finding.severity));
     summary.findings.truncate(FINDINGS_MAX);
     summary
+}
+
+/// Describes a connection to a broker as the service `name`.
+pub(crate) fn broker_role(name: &str, broker: &BrokerStatus) -> RoleSummary {
+    let mut figures = vec![
+        ("reconnects", broker.reconnects),
+        ("dropped", broker.dropped.sent + broker.dropped.received),
+    ];
+    figures.extend(broker.connected.then_some(("round_trip_us", broker.round_trip_us)));
+    RoleSummary::new(name, if broker.connected { "connected" } else { "disconnected" }, &figures)
 }
 
 fn missing(view: &View) -> BTreeMap<String, u64> {

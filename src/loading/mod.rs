@@ -19,12 +19,14 @@ mod remote;
 #[cfg(test)]
 mod tests;
 mod waiting;
+mod weak;
 
 pub use self::builder::LoadingBuilder;
 pub use self::loader::Loader;
 #[cfg(feature = "planted")]
 pub(crate) use self::remote::RemoteLoader;
 pub(crate) use self::remote::fuzz_load_messages;
+pub use self::weak::WeakLoadingCache;
 
 use std::error::Error;
 use std::fmt;

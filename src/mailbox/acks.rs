@@ -32,6 +32,8 @@ pub(crate) struct AckRequest {
     pub(crate) priority: Priority,
     /// Measured from when the record gets its sequence number.
     pub(crate) timeout: Duration,
+    /// Replaces `timeout`, and also ends the wait while its records are still queued.
+    pub(crate) deadline: Option<weft_proto::time::Instant>,
     /// Whether the record itself requests acknowledgements.
     pub(crate) is_urgent: bool,
     /// Dropped if the wait is interrupted.

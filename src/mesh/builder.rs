@@ -32,7 +32,7 @@ use crate::types::{FailureDetector, MeshTiers, Scope, Scopes, Tier};
 use crate::view::{HealthRules, HorizonPolicy};
 
 /// The default UDP port for mesh traffic.
-pub const DEFAULT_PORT: u16 = 7946;
+pub const DEFAULT_PORT: u16 = crate::seeds::DEFAULT_PORT;
 /// The default for [`MeshBuilder::queue_capacity`], in records.
 ///
 /// At 32 bytes per record, a full queue takes 2 MiB.
@@ -797,7 +797,10 @@ impl MeshBuilder {
             check_range("probe_interval in ms", millis(interval), millis(min), millis(max))?;
         }
         let version = env!("CARGO_PKG_VERSION").to_owned();
-        let mut metadata = vec![("version".to_owned(), version)];
+        let mut metadata = vec![
+            ("version".to_owned(), version),
+            (crate::directory::DETECTOR_KEY.to_owned(), self.failure_detector.to_string()),
+        ];
         metadata.extend(self.metadata);
         let name = PeerName::new(&profile.name)?;
         // The address and generation are placeholders, which are replaced at startup.

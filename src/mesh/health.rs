@@ -17,8 +17,9 @@ impl Mesh {
     /// Returns the health of this peer and of the mesh as this peer sees it.
     ///
     /// The peer is degraded while, for example, a member is suspect or down, or a link to another
-    /// region is disconnected. It is unhealthy once it has stopped, and while its waits for other
-    /// regions in the last five minutes violate the [rules](super::MeshBuilder::health_rules).
+    /// region is disconnected. It is unhealthy while it refuses requests for a lasting reason, such
+    /// as a full replica or a strong group without a majority, and while its waits for other regions
+    /// keep violating the [rules](super::MeshBuilder::health_rules).
     ///
     /// Use this for alerts. Route traffic by [`gates`](Self::gates) instead, because one fault can
     /// affect the health of every peer. Like the [status](Self::status), the result can be up to a

@@ -113,7 +113,8 @@ struct Inner {
     feed_queue: FeedQueue,
     source: Arc<Source>,
     profile: Profile,
-    readiness: Readiness,
+    readiness: Arc<Readiness>,
+    _readiness_annotation: crate::inspect::Annotation,
     #[cfg(feature = "strong")]
     strong: Host,
     /// Adds the state of this peer's voter to its summary.
@@ -207,7 +208,9 @@ impl Mesh {
         let (name, warning) = (profile.name.clone(), profile.warning.clone());
         let source = Source::new(name, warning, Arc::clone(&replicas), publisher, shared);
         let publisher = source.publisher.clone().with_membership(membership);
+        let readiness = Arc::new(readiness);
         let inner = Inner {
+            _readiness_annotation: Arc::clone(&readiness).annotate(&source),
             #[cfg(feature = "strong")]
             strong: Host::new(profile.name.clone(), Arc::clone(replicas.registry()), network),
             #[cfg(feature = "strong")]

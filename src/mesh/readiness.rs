@@ -7,11 +7,17 @@
 //! others. `staying` fails once the peer starts to leave or its event loop fails. `members`
 //! exists only if a minimum is configured, and latches once that many members are live.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::{Mesh, Status};
+use crate::inspect::{Annotation, Inspector, Source};
 use crate::replicated::FIRST_PEER_LATCH;
+use crate::view::{Finding, Severity};
+
+/// A peer that is not ready by this uptime has a finding. The first peer of a mesh takes ten seconds.
+const STARTUP_MAX: Duration = Duration::from_secs(12);
 
 /// The horizon age at which `reached` fails if a live member's records cannot arrive directly. This
 /// is about ten times as long as repair through other peers takes on a bad path.
@@ -111,6 +117,28 @@ impl Mesh {
 impl Readiness {
     pub(super) fn new(expects_peers: bool, min_members: usize) -> Self {
         Self { expects_peers: expects_peers.into(), min_members, ..Self::default() }
+    }
+
+    /// Reports the first check that still fails after the start.
+    pub(super) fn annotate(self: Arc<Self>, source: &Arc<Source>) -> Annotation {
+        let source = Arc::clone(source);
+        Inspector::new(Arc::clone(&source)).annotate(move |summary| {
+            let view = source.view().filter(|_| source.uptime() >= STARTUP_MAX);
+            let gates = view.iter().flat_map(|view| self.gates(&view.status));
+            let mut failing = gates
+                .filter(|gate| gate.name != "staying")
+                .filter_map(|gate| Some((gate.name, gate.reason?)));
+            summary.findings.extend(failing.next().map(|(name, reason)| {
+                // A peer that is catching up needs nothing but time.
+                let severity =
+                    if name == "caught-up" { Severity::Warning } else { Severity::Critical };
+                Finding::from_warning(
+                    "not_ready",
+                    severity,
+                    &format!("this peer is not ready: {reason}"),
+                )
+            }));
+        })
     }
 
     /// Records that the peer has been given seeds.

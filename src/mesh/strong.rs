@@ -66,8 +66,16 @@ impl Mesh {
         let metrics = self.inner.strong.metrics_reader();
         let annotation = self.inspector().annotate(move |summary| {
             let Some(voter) = metrics().and_then(|metrics| metrics.voter) else { return };
-            let figures = [("term", voter.term), ("applied", voter.applied)];
-            summary.roles.push(RoleSummary::new("raft", voter.role.label(), &figures));
+            let figures = [
+                ("term", voter.term),
+                ("applied", voter.applied),
+                ("keys", voter.usage.keys),
+                ("used_bytes", voter.usage.bytes),
+                ("lock_requests", voter.usage.lock_requests),
+            ];
+            // A voter that has stopped no longer knows its state.
+            let figures = if voter.role == weft_strong::Role::Stopped { &[] } else { &figures[..] };
+            summary.roles.push(RoleSummary::new("raft", voter.role.label(), figures));
             summary.findings.extend(voter.problem.map(|problem| {
                 let warning = format!("this peer's voter: {problem}");
                 Finding::from_warning("voter", Severity::Warning, &warning)

@@ -77,6 +77,9 @@ pub struct Acked<'a> {
     targets: Option<Arc<Targets>>,
     priority: Priority,
     timeout: Duration,
+    /// Whether the timeout includes the time for which earlier records stay queued.
+    includes_queue: bool,
+    publishes_regardless: bool,
 }
 
 impl<'a> Acked<'a> {
@@ -91,6 +94,8 @@ impl<'a> Acked<'a> {
             targets: None,
             priority: Priority::Normal,
             timeout: TIMEOUT_DEFAULT,
+            includes_queue: false,
+            publishes_regardless: false,
         }
     }
 
@@ -129,6 +134,21 @@ impl<'a> Acked<'a> {
         self
     }
 
+    /// Like [`timeout`](Self::timeout), but counts from the start of the wait.
+    pub(crate) const fn total_timeout(mut self, timeout: Duration) -> Self {
+        self.includes_queue = true;
+        self.timeout(timeout)
+    }
+
+    /// Publishes the invalidation even if the wait is refused. Use it once the source has changed.
+    ///
+    /// Awaiting still fails with [`AckError::TooFewPeers`], [`AckError::TooFewZones`] or
+    /// [`AckError::TooMany`], but only after the invalidation was applied here and queued.
+    pub const fn publish_regardless(mut self) -> Self {
+        self.publishes_regardless = true;
+        self
+    }
+
     /// Checks that the live members can meet the requirement, without publishing anything.
     ///
     /// Awaiting performs the same check first. If this method returns an error, dropping the
@@ -138,7 +158,8 @@ impl<'a> Acked<'a> {
     ///
     /// Returns [`AckError::TooFewPeers`], [`AckError::TooFewZones`] or [`AckError::ZeroTimeout`].
     pub fn check(&self) -> Result<(), AckError> {
-        self.refusal.set_if_err(self.check_quorum())
+        let result = self.check_quorum();
+        if self.publishes_regardless { result } else { self.refusal.set_if_err(result) }
     }
 
     fn check_quorum(&self) -> Result<(), AckError> {
@@ -160,11 +181,12 @@ impl<'a> Acked<'a> {
 
     async fn run(self) -> Result<Acks, AckError> {
         let slot = self.check().and_then(|()| reserve_slot(&self.mailbox));
-        let slot = slot.inspect_err(|_| {
+        let slot = slot.inspect_err(|_| self.mailbox.ack_log().count(AckResult::Refused));
+        if let (Err(error), false) = (&slot, self.publishes_regardless) {
             self.refusal.set();
-            self.mailbox.ack_log().count(AckResult::Refused);
-        })?;
-        let Self { publish, refusal, mailbox, time, quorum, targets, priority, timeout } = self;
+            return Err(error.clone());
+        }
+        let Self { publish, refusal, mailbox, time, quorum, targets, priority, timeout, .. } = self;
         let timeout = timeout.min(TIMEOUT_MAX);
         let is_urgent = publish.is_some();
         if let Some(mut publish) = publish {
@@ -177,13 +199,26 @@ impl<'a> Acked<'a> {
                 },
             }
         }
+        let slot = slot?;
         if !mailbox.has_loop() {
             return Ok(Acks::default()); // a standalone mesh has no other peers
         }
         let (reply, report) = oneshot::channel();
         let record = None;
-        let request =
-            AckRequest { quorum, targets, record, priority, timeout, is_urgent, reply, slot };
+        let deadline = self
+            .includes_queue
+            .then(|| weft_proto::time::Instant::from_nanos(time.now().as_nanos()) + timeout);
+        let request = AckRequest {
+            quorum,
+            targets,
+            record,
+            priority,
+            timeout,
+            deadline,
+            is_urgent,
+            reply,
+            slot,
+        };
         if !mailbox.send(Request::Ack(request)) {
             return Err(AckError::Interrupted);
         }
@@ -209,8 +244,9 @@ pub(crate) async fn query_acks(
     let quorum = Quorum { peers: Some(usize::MAX), zones: 0 };
     let (record, timeout) = (Some((boot, Seq(seq))), Duration::ZERO);
     // High priority, so that the query does not wait for queued normal records.
-    let (targets, priority, is_urgent) = (None, Priority::High, false);
-    let request = AckRequest { quorum, targets, record, priority, timeout, is_urgent, reply, slot };
+    let (targets, priority, deadline, is_urgent) = (None, Priority::High, None, false);
+    let request =
+        AckRequest { quorum, targets, record, priority, timeout, deadline, is_urgent, reply, slot };
     if !mailbox.send(Request::Ack(request)) {
         return Err(AckError::Interrupted);
     }
@@ -296,7 +332,7 @@ pub struct Missing {
 /// An error returned when waiting for acknowledgements.
 ///
 /// Only [`Unconfirmed`](Self::Unconfirmed), [`Interrupted`](Self::Interrupted) and
-/// [`PublishError::Incomplete`] occur after publishing.
+/// [`PublishError::Incomplete`] occur after publishing, unless [`Acked::publish_regardless`] is set.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum AckError {

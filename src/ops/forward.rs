@@ -78,7 +78,7 @@ impl Call for Forward<'_> {
 fn apply_locally(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
     let Outgoing { kind, hash, text, note, others, .. } = record;
     let soft = note.as_ref().is_some_and(|note| note.soft);
-    let is_from_other_region = note.as_ref().is_some_and(|note| note.region.is_some());
+    let other_region = note.as_ref().and_then(|note| Some(note.region.as_ref()?.as_str()));
     match kind {
         RecordKind::Key if others.is_empty() => {
             cache.receive(&[hash.0], if soft { KeyRemoval::Soft } else { KeyRemoval::Separate });
@@ -97,7 +97,7 @@ fn apply_locally(cache: &Arc<dyn AnyCache>, record: &Outgoing) {
             cache.apply(if is_single_key { Invalidation::Keys(&keys) } else { Invalidation::ALL });
         }
         RecordKind::Push => match text.as_deref().and_then(PushRecord::read) {
-            Some(push) => Arc::clone(cache).push(*hash, &push, is_from_other_region),
+            Some(push) => Arc::clone(cache).push(*hash, &push, other_region),
             None => cache.apply(Invalidation::ALL),
         },
         kind => cache.apply_text(soft, *kind, text.as_deref().unwrap_or_default()),

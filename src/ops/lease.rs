@@ -242,6 +242,10 @@ impl Call for LeaseCall<'_> {
         let publisher = self.target.publisher;
         let result = self.publish(|| publisher.try_reserve(1, Priority::Normal));
         self.is_finished |= result != Err(PublishError::Backpressure);
+        if let Err(error @ PublishError::TooManyLeases { .. }) = &result {
+            let error = format_args!("{error}; revoke leases, or shorten their lifetimes");
+            self.target.registry.note_refusal("lease grants", &error);
+        }
         result
     }
 

@@ -127,7 +127,7 @@ impl AckWaits {
             targets,
             is_query: record.is_some(),
             started_at: now.at,
-            deadline: now.at + timeout,
+            deadline: request.deadline.unwrap_or(now.at + timeout),
             outstanding: if quorum.peers.is_none() {
                 live.iter().copied().collect()
             } else {

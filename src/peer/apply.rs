@@ -185,8 +185,8 @@ fn apply_pushes(
             *latest = push;
         }
     }
-    let is_from_other_region = note.is_some_and(|note| note.region.is_some());
+    let other_region = note.and_then(|note| Some(note.region.as_ref()?.as_str()));
     for push in newest.into_values() {
-        Arc::clone(cache).push(hasher.hash(push.key), &push, is_from_other_region);
+        Arc::clone(cache).push(hasher.hash(push.key), &push, other_region);
     }
 }

@@ -89,6 +89,12 @@ enum Deferred {
     Acks(AckRequest),
 }
 
+impl Deferred {
+    const fn deadline(&self) -> Option<Instant> {
+        if let Self::Acks(request) = self { request.deadline } else { None }
+    }
+}
+
 impl Requests {
     /// Accounts for a dequeued record that uses `seq_count` sequence numbers.
     pub(crate) fn on_dequeued(&mut self, priority: Priority, seq_count: usize) {
@@ -234,6 +240,15 @@ impl Requests {
                 }
             }
         }
+        let is_overdue = |(_, it): &mut (_, Deferred)| it.deadline().is_some_and(|at| at <= now.at);
+        for queue in &mut self.deferred {
+            for (_, request) in queue.entries.extract_if(.., is_overdue) {
+                if let Deferred::Acks(request) = request {
+                    // No peer can have acknowledged the next record, so the report lists all.
+                    self.acks.begin(node, now, node.applied_of(node.origin()).next(), request);
+                }
+            }
+        }
         for reply in self.position_requests.drain(..) {
             // The caller may have given up.
             let _ = reply.send(node.marks_to_resume());
@@ -260,7 +275,8 @@ impl Requests {
     pub(crate) fn deadline(&self) -> Option<Instant> {
         let sleeper = self.sleepers.keys().next().map(|(at, _)| Instant::from_nanos(at.as_nanos()));
         let due = [self.token_waits.deadline(), sleeper, self.acks.deadline(), self.rpc.deadline()];
-        due.into_iter().flatten().min()
+        let queued = self.deferred.iter().flat_map(|queue| &queue.entries);
+        due.into_iter().chain(queued.map(|(_, request)| request.deadline())).flatten().min()
     }
 }
 
@@ -270,6 +286,15 @@ fn issue_token(node: &Node, now: Now) -> ConsistencyToken {
     let since = now.at - RECENT_STREAM_WINDOW;
     let mut recent: Vec<_> =
         node.moved_lately(since).filter(|(_, position)| position.0 != own).collect();
+    if recent.len() >= TOKEN_POSITIONS_MAX {
+        static REPORTED: std::sync::Once = std::sync::Once::new();
+        REPORTED.call_once(|| {
+            crate::log::warn!(
+                "more peers are writing than a consistency token can name; a token that must \
+                 cover other peers' writes needs ConsistencyToken::exhaustive"
+            );
+        });
+    }
     // Most recent first: older records have had more time to reach every peer.
     recent.sort_by_key(|&(at, _)| std::cmp::Reverse(at));
     let recent = recent.into_iter().map(|(_, position)| position);

@@ -9,7 +9,7 @@ use weft_proto::stream::Advanced;
 use weft_proto::time::{Instant, Now};
 
 use crate::mailbox::OnReached;
-use crate::types::ConsistencyToken;
+use crate::types::{ConsistencyToken, OVERFLOW};
 
 /// The maximum number of waiters. Further callers fail with `Behind`.
 const WAITING_MAX: usize = 16_384;
@@ -19,6 +19,7 @@ type WaiterKey = (Origin, Seq, u64);
 
 struct Waiter {
     token: ConsistencyToken,
+    started_at: Option<Instant>,
     deadline: BootTime,
     on_reached: OnReached,
 }
@@ -46,7 +47,7 @@ impl TokenWaits {
         on_reached: OnReached,
     ) {
         if self.waiting.len() + self.unchecked.len() < WAITING_MAX {
-            self.unchecked.push(Waiter { token, deadline, on_reached });
+            self.unchecked.push(Waiter { token, started_at: None, deadline, on_reached });
         }
     }
 
@@ -63,12 +64,7 @@ impl TokenWaits {
         match node.take_advanced() {
             Advanced::Some(origins) => {
                 for origin in origins {
-                    let applied = node.applied_of(origin);
-                    let reached_keys = (origin, Seq(0), 0)..=(origin, applied, u64::MAX);
-                    while let Some((&key, _)) = self.waiting.range(reached_keys.clone()).next() {
-                        let waiter = self.remove(key);
-                        self.unchecked.extend(waiter);
-                    }
+                    self.recheck(origin, node.applied_of(origin));
                 }
             }
             Advanced::All => {
@@ -76,8 +72,9 @@ impl TokenWaits {
                 self.unchecked.extend(std::mem::take(&mut self.waiting).into_values());
             }
         }
+        self.recheck(OVERFLOW.0, horizon_position(node));
         for waiter in std::mem::take(&mut self.unchecked) {
-            self.check(node, waiter);
+            self.check(node, waiter, now);
         }
         let boot_time = BootTime::from_nanos(now.at.as_nanos());
         while let Some(&(deadline, key)) = self.deadlines.first()
@@ -87,12 +84,26 @@ impl TokenWaits {
         }
     }
 
+    fn recheck(&mut self, origin: Origin, applied: Seq) {
+        let reached_keys = (origin, Seq(0), 0)..=(origin, applied, u64::MAX);
+        while let Some((&key, _)) = self.waiting.range(reached_keys.clone()).next() {
+            let waiter = self.remove(key);
+            self.unchecked.extend(waiter);
+        }
+    }
+
     /// Wakes the waiter if its token is reached, and otherwise indexes it by a missing position.
-    fn check(&mut self, node: &Node, waiter: Waiter) {
+    fn check(&mut self, node: &Node, mut waiter: Waiter, now: Now) {
         self.checks += 1;
-        let mut positions = waiter.token.positions().iter();
-        match positions.find(|&&(origin, seq)| node.applied_of(origin) < seq) {
-            Some(&(origin, seq)) => {
+        let start = Seq(waiter.started_at.get_or_insert(now.at).as_nanos());
+        let missing = waiter.token.positions().iter().find_map(|&position| match position {
+            OVERFLOW => (horizon_position(node) < start).then_some((OVERFLOW.0, start)),
+            // A forged position must not pass for a time, or it would be checked in every iteration.
+            (origin, _) if origin == OVERFLOW.0 => Some(OVERFLOW),
+            (origin, seq) => (node.applied_of(origin) < seq).then_some(position),
+        });
+        match missing {
+            Some((origin, seq)) => {
                 let key = (origin, seq, self.checks);
                 self.deadlines.insert((waiter.deadline, key));
                 self.waiting.insert(key, waiter);
@@ -106,6 +117,11 @@ impl TokenWaits {
         self.deadlines.remove(&(waiter.deadline, key));
         Some(waiter)
     }
+}
+
+/// Returns the horizon as a position, so that its waiters are indexed like those of a stream.
+fn horizon_position(node: &Node) -> Seq {
+    Seq(node.horizon().map_or(0, Instant::as_nanos))
 }
 
 #[cfg(test)]

@@ -182,6 +182,8 @@ pub(crate) struct Exporter {
     destination: Label,
     /// Other regions whose records the destination imports through this one.
     relayed: BTreeSet<String>,
+    /// The regions that do not get records through the destination.
+    pub(super) bypassed: BTreeSet<String>,
     values: ValueExporter,
     /// This gateway's replicas, which know when each value expires.
     replicas: Arc<ReplicaTable>,
@@ -214,6 +216,7 @@ impl Exporter {
             barriers: VecDeque::new(),
             destination,
             relayed,
+            bypassed: BTreeSet::new(),
             values: ValueExporter::default(),
             replicas,
             missing_values: BTreeSet::new(),
@@ -350,11 +353,7 @@ impl Exporter {
     /// Returns `true` if the records of `run` are exported to the destination. Records never return
     /// to a region that they have passed through.
     fn should_export(&self, carried: &CarriedNamespaces, run: &AppliedRun) -> bool {
-        let has_visited = |region: &Label| {
-            *region == carried.local_region
-                || run.region.as_deref() == Some(region.as_str())
-                || run.via.as_ref().is_some_and(|via| via.contains(region))
-        };
+        let has_visited = |region: &Label| has_visited(carried, run, region);
         // Any neighbour may be on the route to a destination region, now or after a link fails.
         let has_destinations_left =
             run.regions.as_ref().is_none_or(|regions| !regions.iter().all(has_visited))
@@ -371,6 +370,16 @@ impl Exporter {
             && is_wanted
             && !has_visited(&self.destination)
             && carried.contains(&run.namespace)
+    }
+
+    /// Returns whether the destination is outside the scope of `run`, and on no route to it.
+    fn is_bystander(&self, carried: &CarriedNamespaces, run: &AppliedRun) -> bool {
+        let is_elsewhere = |region: &Label| {
+            has_visited(carried, run, region) || self.bypassed.contains(region.as_str())
+        };
+        run.kind != RecordKind::Value
+            && run.regions.as_ref().is_some_and(|regions| regions.iter().all(is_elsewhere))
+            && !Bug::TellsBystanders.is(self.bugs)
     }
 
     fn is_destination(&self, run: &AppliedRun) -> bool {
@@ -394,7 +403,7 @@ impl Exporter {
             .runs
             .iter()
             .filter(is_high_priority)
-            .filter(|run| self.should_export(carried, run))
+            .filter(|run| self.should_export(carried, run) && !self.is_bystander(carried, run))
         {
             let mut builder = FrameBuilder::default();
             for index in run.records.clone() {
@@ -449,8 +458,12 @@ impl Exporter {
             // A pushed value goes only to its destination regions, and only while it is recent.
             // Otherwise its key is invalidated.
             let is_withheld = is_old || !self.is_destination(run);
-            let as_invalidation = (run.kind == RecordKind::Push && is_withheld)
-                .then(|| AppliedRun { kind: RecordKind::Key, ..run.clone() });
+            let as_invalidation = if self.is_bystander(carried, run) {
+                Some(super::bypass::substitute(run))
+            } else {
+                (run.kind == RecordKind::Push && is_withheld)
+                    .then(|| AppliedRun { kind: RecordKind::Key, ..run.clone() })
+            };
             for index in first..run.records.end {
                 let text = batch.keys.as_ref().and_then(|keys| keys[index].as_ref());
                 let exported = text.filter(|_| run.kind == RecordKind::Value).map(|text| {
@@ -477,10 +490,11 @@ impl Exporter {
                     }
                 };
                 let (run, hash, text) = match (&as_invalidation, text) {
-                    (Some(key), Some(push)) => {
+                    (Some(key), Some(push)) if run.kind == RecordKind::Push => {
                         (key, carried.hasher.hash(split_message(push).0).0, None)
                     }
-                    _ => (run, batch.hashes[index], text),
+                    (Some(substitute), _) => (substitute, batch.hashes[index], None),
+                    (None, _) => (run, batch.hashes[index], text),
                 };
                 let continues_group = run.is_group && index > first;
                 if !continues_group && !builder.fits(run, text) {
@@ -498,4 +512,10 @@ impl Exporter {
         self.records_exported += records;
         Ok(())
     }
+}
+
+fn has_visited(carried: &CarriedNamespaces, run: &AppliedRun, region: &Label) -> bool {
+    *region == carried.local_region
+        || run.region.as_deref() == Some(region.as_str())
+        || run.via.as_ref().is_some_and(|via| via.contains(region))
 }

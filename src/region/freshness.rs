@@ -62,7 +62,10 @@ pub(crate) fn covers_region(registry: &Registry, min_members: usize) -> bool {
         .checked_sub(2)
         .is_none_or(|index| discovered.live_since.get(index).is_some_and(|&since| proven > since));
     let awaits_seeds = discovered.is_strict && !discovered.silent_seeds.is_empty();
-    has_members && !awaits_seeds && proven > discovered.last_met_at.unwrap_or(BootTime::NEVER)
+    has_members
+        && !awaits_seeds
+        && registry.unmet_members().is_empty()
+        && proven > discovered.last_met_at.unwrap_or(BootTime::NEVER)
 }
 
 /// Returns an age such that everything this region published that long ago is applied here, or

@@ -30,6 +30,7 @@
 //! | `simulated` | Entry points for the simulator |
 
 mod anti_entropy;
+mod bypass;
 mod channel;
 mod client;
 mod delayed;

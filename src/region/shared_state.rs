@@ -130,16 +130,18 @@ impl SharedState {
         }
     }
 
+    pub(super) fn paths(&self, neighbour: &str) -> Vec<Path> {
+        let parse_path = |row: &str| row.split(' ').map(ToOwned::to_owned).collect();
+        self.get_text(paths_key(neighbour)).lines().map(parse_path).collect()
+    }
+
     /// Returns this region's route to each reachable region.
     pub(super) fn routes(&self, mesh: &Mesh) -> BTreeMap<String, Path> {
         let gateways = self.gateways(mesh, "").into_iter();
         let connected: BTreeSet<String> =
             gateways.flat_map(|gateway| gateway.links.connected).collect();
-        let advertised = connected.iter().map(|neighbour| {
-            let paths = self.get_text(paths_key(neighbour));
-            let parse_path = |row: &str| row.split(' ').map(ToOwned::to_owned).collect();
-            (neighbour.clone(), paths.lines().map(parse_path).collect())
-        });
+        let advertised =
+            connected.iter().map(|neighbour| (neighbour.clone(), self.paths(neighbour)));
         let local_region = mesh.parts().0.mailbox().region().unwrap_or_default();
         routes(local_region, &connected, &advertised.collect())
     }

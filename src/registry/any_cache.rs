@@ -51,7 +51,7 @@ pub(crate) trait AnyCache: Any + Auditable + Send + Sync {
     /// Applies and counts key invalidations from another peer.
     fn receive(&self, hashes: &[u64], removal: KeyRemoval);
     /// Applies a remote write that carries the key's new value.
-    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>, is_from_other_region: bool);
+    fn push(self: Arc<Self>, hash: KeyHash, push: &PushRecord<'_>, other_region: Option<&str>);
     /// Records that the next invalidation may not be applied on other peers.
     fn mark_local_invalidation(&self);
     /// Records that the next invalidation stands in for records that other peers may apply later.

@@ -55,6 +55,7 @@ use crate::region_traffic::RegionTraffic;
 use crate::rpc::Handlers;
 use crate::runtime::Runtime;
 use crate::types::{CacheError, Figure, MeshTiers, NAMESPACES_MAX, NamespaceError, Scopes};
+use crate::view::{Finding, Refusals};
 
 /// The reason of a flush that replaces lost records of another region. Peers recognise the flush by
 /// this text, so it must not change.
@@ -99,10 +100,12 @@ pub(crate) struct Registry {
     pub(crate) key_requests: Arc<KeyRequests>,
     /// Whether the member list may be incomplete.
     pub(crate) discovered: ArcSwap<Discovered>,
+    unmet_members: Mutex<BTreeMap<String, u64>>,
     /// The text of the finding `alone`, while this peer has it.
     pub(crate) isolation: ArcSwapOption<String>,
-    /// Why this peer refuses to use the voters that it reaches, if it does.
-    pub(crate) strong_problem: ArcSwapOption<String>,
+    /// The findings of strong mode, each with the time from which it is reported.
+    pub(crate) strong_findings: ArcSwap<Vec<(std::time::Instant, Finding)>>,
+    pub(crate) refusals: Refusals,
     /// Why this peer does not serve replicated values, if it does not.
     pub(crate) refusal: ArcSwapOption<String>,
     /// The current warnings of this peer's gateway, if it runs one.
@@ -138,7 +141,9 @@ impl Registry {
             key_requests: Arc::default(),
             discovered: ArcSwap::default(),
             isolation: ArcSwapOption::empty(),
-            strong_problem: ArcSwapOption::empty(),
+            strong_findings: ArcSwap::default(),
+            refusals: Refusals::default(),
+            unmet_members: Mutex::default(),
             refusal: ArcSwapOption::empty(),
             gateway_warnings: ArcSwap::default(),
             region_traffic: Mutex::default(),
@@ -280,6 +285,13 @@ impl Registry {
                     .to_owned(),
             );
         }
+        if drops.stranded > 0 {
+            warnings.push(format!(
+                "{} rejected values wait for a Drop that blocks, and each further one adds to them; \
+                 release the lock that it waits for",
+                drops.stranded
+            ));
+        }
         if drops.busy >= WARN_DELAY {
             warnings.push(format!(
                 "dropping removed values has taken {} s: a value's Drop blocks, and caches stop \
@@ -288,6 +300,20 @@ impl Registry {
             ));
         }
         warnings
+    }
+
+    /// Locks the names and generations of the members that this peer's gateway knew before its restart,
+    /// and still waits for.
+    pub(crate) fn unmet_members(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.unmet_members.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Counts a refused request. See [`Inspector::refused`](crate::inspect::Inspector::refused).
+    pub(crate) fn note_refusal(&self, subject: &str, error: &dyn fmt::Display) {
+        // In a fork, the lock may be held forever.
+        if self.mailbox.is_here() {
+            self.refusals.note(self.runtime.now(), subject, error.to_string());
+        }
     }
 
     /// Runs housekeeping once on every cache. Returns the delay until the next run, or `None` if
@@ -408,7 +434,9 @@ impl Registry {
             other => {
                 if table.len() >= NAMESPACES_MAX && !table.contains_key(name.as_str()) {
                     drop(table);
-                    return Err(NamespaceError::TooMany { max: NAMESPACES_MAX }.into());
+                    let error = NamespaceError::TooMany { max: NAMESPACES_MAX };
+                    self.note_refusal("attempts to open a cache", &error);
+                    return Err(error.into());
                 }
                 let entry = Entry { namespace, cache: Arc::downgrade(&erased) };
                 let replaced = table.insert(name.as_str().into(), entry);

@@ -87,13 +87,13 @@ impl AuditedReplica {
         found.iter().map(Entry::fingerprint).reduce(|writes, write| mix(writes) ^ write)
     }
 
-    /// Changes the bytes of a value but not its version, which anti-entropy cannot detect.
+    /// Changes the bytes of a value and its key but not its version, which anti-entropy cannot detect.
     #[cfg(all(test, feature = "planted"))]
-    pub(crate) fn corrupt(&self, hash: KeyHash) {
+    pub(crate) fn corrupt(&self, hash: KeyHash, key: &[u8]) {
         let storage = &self.0.storage;
         let entries = storage.edit(hash.0, std::mem::take);
         let corrupt = |entry: &Entry| {
-            let content = super::entry::Content { value: b"corrupt", ..entry.content() };
+            let content = super::entry::Content { key, value: b"corrupt", ..entry.content() };
             Entry::new(entry.hash, entry.stamp, entry.seq, content, entry.deadline)
         };
         storage.edit(hash.0, |bucket| bucket.extend(entries.iter().map(corrupt)));

@@ -376,6 +376,7 @@ impl<V: Clone + Send + Sync + 'static> ReplicatedBuilder<V> {
             additions: Mutex::default(),
             findings: Mutex::default(),
             is_sealed: false.into(),
+            lacked_bytes: 0.into(),
             is_linked: false.into(),
             incompatible_regions: Mutex::default(),
             doubtful_by_region: Mutex::default(),

@@ -1,6 +1,7 @@
 //! Checks a local write against the size limit of its namespace.
 
 use std::ops::Range;
+use std::sync::atomic::Ordering::Relaxed;
 
 use weft_proto::wire::value::{ValueChange, ValueRecord};
 
@@ -55,7 +56,26 @@ pub(super) fn admit(
     let growth = size.saturating_sub(freed);
     let fits = || growth == 0 || shared.storage.bytes() + pending_bytes + growth <= shared.limit;
     while !fits() && shared.storage.expire(now, EXPIRED_PER_STEP, &mut on_discard) {}
-    fits().then_some(growth)
+    if fits() {
+        if growth > 0 && shared.lacked_bytes.load(Relaxed) > 0 {
+            shared.lacked_bytes.store(0, Relaxed);
+        }
+        return Some(growth);
+    }
+    // One write that is huge for the namespace does not make it full.
+    shared.lacked_bytes.store((pending_bytes + growth).min(shared.limit / 8), Relaxed);
+    None
+}
+
+/// Returns whether the latest write that needed room was refused, and there is still none.
+pub(super) fn is_full(shared: &ReplicaShared) -> bool {
+    let lacked = shared.lacked_bytes.load(Relaxed);
+    let is_full = lacked > 0 && shared.storage.bytes() + lacked > shared.limit;
+    if !is_full {
+        // A failure means that another write was refused just now.
+        let _ = shared.lacked_bytes.compare_exchange(lacked, 0, Relaxed, Relaxed);
+    }
+    is_full
 }
 
 /// Checks a whole batch, and returns how many bytes each of its records adds.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use tokio::sync::{oneshot, watch};
@@ -126,6 +126,9 @@ pub(super) struct ReplicaShared {
     /// The size limit in bytes, which counts keys, values and the overhead per entry. Local writes
     /// that would exceed it are rejected.
     pub(super) limit: usize,
+    /// The room that the last write which did not fit needed, or zero once that much was free.
+    /// Relaxed: it publishes no other data.
+    pub(super) lacked_bytes: AtomicUsize,
     pub(super) storage: Storage,
     pub(super) sync_state: watch::Sender<SyncState>,
     /// The number of other live replicas.
@@ -411,6 +414,18 @@ impl ReplicaTable {
                 let other = format!("the gateway of region {region}");
                 all.extend(found.warning(shared.name.as_str(), &other).map(Problem::doubtful));
             }
+            let (name, limit) = (&shared.name, shared.limit);
+            all.extend(shared.refusal().map(|reason| {
+                let text = format!("namespace {name} is unavailable: {reason}");
+                Problem { code: "replica_unavailable", peer: None, text }
+            }));
+            all.extend(super::capacity::is_full(&shared).then(|| {
+                let text = format!(
+                    "namespace {name} is full at {limit} bytes, and refuses writes; delete values, \
+                     or raise the limit (--replicated-limit) on every replica"
+                );
+                Problem { code: "replica_full", peer: None, text }
+            }));
             all
         };
         let (all, refusal) = (self.all(), self.registry.refusal.load_full());
@@ -419,6 +434,25 @@ impl ReplicaTable {
         let refusal =
             refusal.map(|it| Problem { code: "isolated", peer: None, text: it.to_string() });
         all.into_iter().flat_map(findings).chain(refusal).collect()
+    }
+
+    /// Describes the replicas that refuse calls until they have copied the values of the others.
+    pub(crate) fn copying(&self) -> Option<String> {
+        let is_copying = |shared: &Arc<ReplicaShared>| {
+            let is_syncing = *shared.sync_state.borrow() == SyncState::Syncing;
+            is_syncing || *shared.hold.borrow() == Hold::Refuse
+        };
+        let mut copying = self.all().into_iter().filter(is_copying);
+        let first = copying.next().filter(|_| self.registry.refusal.load().is_none())?;
+        let others = match copying.count() {
+            0 => String::new(),
+            count => format!(", like {count} more"),
+        };
+        Some(format!(
+            "namespace {} refuses calls until it is synchronised{others}; wait for the copy, and \
+             if its size does not grow, run `weft doctor`",
+            first.name
+        ))
     }
 
     /// Returns the name and state of each open replica.

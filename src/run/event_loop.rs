@@ -42,6 +42,13 @@ pub(crate) struct EventLoop {
     next_thread_check: Instant,
 }
 
+/// Returns whether either clock has jumped between two iterations, as it does when a memory snapshot
+/// is restored. An idle loop runs at least every 1.1 seconds.
+fn may_be_restored(before: Now, after: Now) -> bool {
+    after.at.saturating_since(before.at).as_secs() >= 2
+        || after.wall.as_millis().abs_diff(before.wall.as_millis()) >= 2_000
+}
+
 impl EventLoop {
     pub(super) fn new(
         settings: Settings,
@@ -72,8 +79,17 @@ impl EventLoop {
     pub(super) fn run(mut self) -> (Directory, Resolver) {
         let registry = Arc::clone(&self.station.shared.registry);
         registry.resumption().wait_for_caches(|| self.station.is_asked_to_leave());
+        let mut previous = now();
         loop {
             let time = now();
+            if may_be_restored(std::mem::replace(&mut previous, time), time) {
+                // The clock also tells copies apart if their kernels have not been reseeded.
+                let random = super::random_bytes().map_or(0, u64::from_le_bytes);
+                self.station
+                    .peer
+                    .node
+                    .skip_counters(random ^ weft_proto::rng::mix(time.wall.as_micros()));
+            }
             self.poll_interfaces(time);
             // This cannot fail, because the resolver lives as long as the loop.
             if self.seeds.has_changed().unwrap_or(false) {

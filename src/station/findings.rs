@@ -3,13 +3,14 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use weft_proto::id::PeerId;
+use weft_proto::id::{PeerId, PeerName};
 use weft_proto::limits::{LISTED_MAX, PACKET_BYTES_LEAST, PACKET_BYTES_SAFE};
-use weft_proto::member::MemberState;
+use weft_proto::member::{Identity, MemberState};
 use weft_proto::spread::PathFault;
 use weft_proto::time::Now;
 
 use super::{Station, Surroundings};
+use crate::directory::DETECTOR_KEY;
 use crate::seeds::Seeds;
 use crate::text::shell_word;
 use crate::view::Severity::{Critical, Info, Warning};
@@ -21,8 +22,15 @@ const NAME_CONFLICT_TTL: Duration = Duration::from_secs(150);
 /// The number of suspect and down members that are reported, which bounds the size of a status.
 const UNREACHABLE_MAX: usize = 32;
 
-/// How long an early retirement is reported: as long as a down member is.
-const OVERFLOW_TTL: Duration = Duration::from_secs(60 * 60);
+/// The number of peers that one informational code is reported for.
+const LISTED_PEERS_MAX: usize = 4;
+
+/// A little less than the hour for which the member list has a down peer. A stream of a peer that is
+/// absent for less, and not listed, may have arrived before the news of its origin.
+const LONG_ABSENCE: Duration = Duration::from_secs(55 * 60);
+
+/// How long an early retirement or a reused name is reported.
+const EVENT_TTL: Duration = Duration::from_secs(60 * 60);
 
 const CHECK_MTU: &str = "check the path MTU";
 
@@ -70,7 +78,18 @@ impl Station {
             );
             Finding::new("path_mtu", Info, message, CHECK_MTU).about(name)
         }));
-        findings.extend(self.unreachable_members().take(UNREACHABLE_MAX));
+        findings.extend(node.lossy_members(now).take(LISTED_PEERS_MAX).map(|peer| {
+            let name = self.name_of(peer);
+            let message =
+                format!("packet loss: about a tenth or more of the queries to {name} get no reply");
+            let remedy =
+                "check the network between the two peers, and whether either is overloaded";
+            Finding::new("packet_loss", Info, message, remedy).about(name)
+        }));
+        findings
+            .extend(self.unreachable_members().chain(self.long_absent(now)).take(UNREACHABLE_MAX));
+        findings.extend(self.reused_names(now));
+        findings.extend(other_detector(members));
         findings.extend(self.retirement_finding(now));
         findings.extend(self.alone_finding(surroundings));
         findings
@@ -120,7 +139,7 @@ impl Station {
             let remedy = "upgrade every peer";
             return Some(Finding::new("retirement_blocked", Warning, message, remedy).about(name));
         }
-        view.overflowed_at.filter(|&at| now.at < at + OVERFLOW_TTL)?;
+        view.overflowed_at.filter(|&at| now.at < at + EVENT_TTL)?;
         Some(Finding::new(
             "departed_limit",
             Warning,
@@ -135,23 +154,50 @@ impl Station {
         let node = &self.peer.node;
         node.members().filter_map(|(identity, state)| {
             let name = identity.name.as_str();
-            let finding = match state {
+            match state {
                 MemberState::Suspect => {
-                    let remedy = "check its load and the network to it";
-                    Finding::new("member_suspect", Warning, format!("{name} is suspect"), remedy)
+                    let (message, remedy) =
+                        (format!("{name} is suspect"), "check its load and the network to it");
+                    Some(Finding::new("member_suspect", Warning, message, remedy).about(name))
                 }
-                MemberState::Down if node.may_publish(identity.origin()) => {
-                    let separator = if name.starts_with('-') { "-- " } else { "" };
-                    let remedy = format!(
-                        "restart it or restore the network; if it is gone for good, run \
-                         `weft forget {separator}{}`",
-                        shell_word(name)
-                    );
-                    Finding::new("member_down", Warning, format!("{name} is down"), remedy)
-                }
-                _ => return None,
-            };
-            Some(finding.about(name))
+                MemberState::Down if node.may_publish(identity.origin()) => Some(member_down(name)),
+                _ => None,
+            }
+        })
+    }
+
+    /// Reports the peers that the horizon still misses after they have left the member list. Their
+    /// names survive only in the previous findings.
+    fn long_absent(&self, now: Now) -> impl Iterator<Item = Finding> {
+        let previous = self.shared.view.load_full();
+        let absent = self.peer.node.absent_strangers(now);
+        absent.filter(|&(_, absence)| absence >= LONG_ABSENCE).map(move |(peer, _)| {
+            let mut names = previous.status.findings.iter().filter_map(|it| it.peer.as_deref());
+            let name = names.find(|name| PeerName::new(name).is_ok_and(|name| name.id() == peer));
+            member_down(name.unwrap_or(&peer.to_string()))
+        })
+    }
+
+    /// Remembers a process that has not left, if its successor has another address. One with the
+    /// same address proves that it has ended.
+    pub(super) fn note_successor(&mut self, old: Identity, new: &Identity, now: Now) {
+        if old.boot != new.boot && old.addr != new.addr && self.peer.node.may_publish(old.origin())
+        {
+            self.displaced.retain(|(other, _)| other.name != old.name);
+            self.displaced.insert(0, (old, now.at));
+            self.displaced.truncate(LISTED_PEERS_MAX);
+        }
+    }
+
+    fn reused_names(&self, now: Now) -> impl Iterator<Item = Finding> {
+        let recent = self.displaced.iter().filter(move |(_, at)| now.at < *at + EVENT_TTL);
+        recent.map(|(Identity { name, addr, .. }, _)| {
+            let message = format!(
+                "the staleness bound excludes the earlier {name} at {addr}, which had not left when \
+                 another process took its name"
+            );
+            let remedy = "make sure that the earlier process has stopped";
+            Finding::new("name_reused", Info, message, remedy).about(name.as_str())
         })
     }
 
@@ -196,6 +242,29 @@ impl Station {
         };
         Finding::new("path_mtu", severity, message, CHECK_MTU).about(name)
     }
+}
+
+fn member_down(name: &str) -> Finding {
+    let separator = if name.starts_with('-') { "-- " } else { "" };
+    let remedy = format!(
+        "restart it or restore the network; if it is gone for good, run `weft forget {separator}{}`",
+        shell_word(name)
+    );
+    Finding::new("member_down", Warning, format!("{name} is down"), remedy).about(name)
+}
+
+/// Reports one live member whose failure-detector profile differs. The mesh works with the fastest.
+fn other_detector(members: &[Member]) -> Option<Finding> {
+    let own = members.iter().find(|member| member.is_self)?.facts.get(DETECTOR_KEY)?;
+    members.iter().filter(|member| member.state.is_live()).find_map(
+        |Member { name, facts, .. }| {
+            let other = facts.get(DETECTOR_KEY).filter(|other| *other != own)?;
+            let message = format!("failure-detector is {own} here but {other} on {name}");
+            let remedy =
+                "give all peers the same --failure-detector, because the fastest one decides";
+            Some(Finding::new("settings_mismatch", Info, message, remedy).about(name))
+        },
+    )
 }
 
 /// Returns the finding of a peer whose event loop has panicked.

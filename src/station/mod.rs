@@ -23,7 +23,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{mpsc, oneshot};
 use weft_proto::id::PeerName;
-use weft_proto::member::{MemberEvent, MemberState};
+use weft_proto::member::{Identity, MemberEvent, MemberState};
 use weft_proto::node::Node;
 use weft_proto::time::{Instant, Now};
 
@@ -103,6 +103,8 @@ pub(crate) struct Station {
     pub(crate) startup_findings: Vec<Finding>,
     /// The warning about another peer with this peer's name, and when it was last raised.
     name_conflict: Option<(String, Instant)>,
+    /// The latest processes whose names were taken over although they may be running, and when.
+    displaced: Vec<(Identity, Instant)>,
     diagnostics: Diagnostics,
     started_at: Instant,
     /// Since when this peer has been able to look for others.
@@ -135,6 +137,7 @@ impl Station {
             new_seeds: None,
             startup_findings: Vec::new(),
             name_conflict: None,
+            displaced: Vec::new(),
             diagnostics: Diagnostics::default(),
             started_at: now.at,
             searching_since: now.at,
@@ -309,7 +312,9 @@ impl Station {
             #[cfg(feature = "sim")]
             Command::Panic => panic!("panic injected by a test"),
             Command::Forget(peer, reply) => {
-                let forgotten = self.peer.node.forget_peer(time, &peer);
+                let was_unmet =
+                    self.shared.registry.unmet_members().remove(peer.as_str()).is_some();
+                let forgotten = self.peer.node.forget_peer(time, &peer).max(was_unmet.into());
                 if forgotten > 0 {
                     log::warn!(%peer, forgotten, "peer forgotten by an operator");
                     self.view_stale = true;
@@ -333,6 +338,7 @@ impl Station {
             MemberEvent::Renamed { old, new } => {
                 let message =
                     if old.boot == new.boot { "member moved" } else { "member restarted" };
+                self.note_successor(old, &new, time);
                 log::info!(peer = %new.name, addr = %new.addr, "{message}");
             }
             MemberEvent::Moved { addr } => {

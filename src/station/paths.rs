@@ -27,7 +27,11 @@ impl Station {
         };
         let previous = self.shared.view.load_full();
         let has_new_drops = kernel_drops > previous.metrics.kernel_drops;
+        let rejections = ["key_mismatch", "cluster_mismatch", "protocol_mismatch"]
+            .into_iter()
+            .zip(node.rejections_continue(now));
         Paths {
+            ceased: rejections.filter(|(_, continues)| !continues).map(|(code, _)| code).collect(),
             members: node.members().map(member).collect(),
             not_receiving: node.not_receiving(now).map(|peer| self.name_of(peer)).collect(),
             dropped_at: has_new_drops.then_some(built_at).or(previous.paths.dropped_at),

@@ -43,6 +43,7 @@
 mod client;
 mod disk;
 mod election;
+mod findings;
 mod host;
 mod inbox;
 mod keeper;
@@ -75,6 +76,8 @@ pub use self::values::{Strong, StrongBuilder, Versioned};
 
 /// The untyped requests and replies of [`Client::call`], for servers that forward them.
 pub mod raw {
+    #[doc(hidden)]
+    pub use weft_strong::lifetimes;
     pub use weft_strong::{
         Bytes, Command, Compare, Expiry, Key, LockSpec, LockState, Op, OpResult, Owner, Position,
         Query, Reply, Request, Txn, TxnResult, Value, VoterChange,

@@ -8,10 +8,12 @@ use std::task::Waker;
 use std::time::Duration;
 
 use weft_strong::{
-    Backup, CallId, Config, DiskWrite, Error, LockEvent, Node, Now, Outage, Output, Reply, Status,
+    Backup, CallId, Config, DiskWrite, Error, Fault, LockEvent, Node, Now, Outage, Output, Reply,
+    Status,
 };
 
 use super::client::Client;
+use super::findings;
 use super::inbox::{Inbox, Input};
 use super::lease::Leases;
 use super::progress::Reporter;
@@ -44,6 +46,8 @@ pub(crate) struct Service {
     backups: BTreeMap<CallId, Sender<Backup>>,
     locks: BTreeMap<CallId, Reporter>,
     leases: Leases,
+    /// The faults that have been published.
+    faults: Vec<Fault>,
     write: Option<Box<DiskWrite>>,
     written: Option<Result<(), String>>,
     started_at: Duration,
@@ -80,6 +84,7 @@ impl Service {
             backups: BTreeMap::new(),
             locks: BTreeMap::new(),
             leases: Leases::default(),
+            faults: Vec::new(),
             write: None,
             written: None,
             started_at,
@@ -224,13 +229,27 @@ impl Service {
     /// Performs the node's outputs. Messages go last, so that no peer receives an acknowledgement
     /// before the local effect that it reports.
     fn perform_outputs(&mut self) {
-        let metrics = self.node.metrics();
-        if self.registry.strong_problem.load().as_deref() != metrics.problem.as_ref() {
-            self.registry.strong_problem.store(metrics.problem.clone().map(Arc::new));
+        let faults = if self.is_leaving { Vec::new() } else { self.node.faults() };
+        if faults != self.faults {
+            findings::publish(&faults, &self.registry);
+            self.faults = faults;
         }
         // A caller that has its reply finds it counted.
-        self.inbox.set_metrics(metrics);
+        self.inbox.set_metrics(self.node.metrics());
         while let Some(output) = self.node.poll_output() {
+            if let Output::Reply(_, Err(error)) | Output::Lock(_, LockEvent::Failed(error)) =
+                &output
+                && matches!(
+                    error,
+                    Error::NotConfigured
+                        | Error::Unavailable(_)
+                        | Error::Indeterminate(_)
+                        | Error::Full(_)
+                )
+                && self.faults.iter().all(|fault| matches!(fault, Fault::VoterMissing(_)))
+            {
+                self.registry.note_refusal("strong calls", error);
+            }
             match output {
                 Output::Send(to, message) => self.sends.push((to, message)),
                 Output::Write(write) => self.write = Some(write),
@@ -270,6 +289,7 @@ impl Drop for Service {
         let failure = Outage::new(FAILED);
         if std::thread::panicking() {
             log::error!("{FAILED}");
+            findings::publish(&[Fault::Refusal(FAILED.to_owned())], &self.registry);
             self.inbox.close(Error::Unavailable(failure.clone()));
         } else {
             self.inbox.close(Error::Stopped);

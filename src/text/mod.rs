@@ -5,6 +5,7 @@
 //! endings. UTF-16 without a BOM is refused. [`list`] parses comma-separated values, and
 //! [`duration`] parses durations. [`is_invisible`] and [`shell_word`] help to show input safely.
 
+pub mod address;
 pub mod duration;
 mod escape;
 pub mod list;

@@ -28,8 +28,8 @@ pub(crate) use self::scope::Scopes;
 pub use self::scope::{InvalidScope, Scope};
 pub(crate) use self::tier::MeshTiers;
 pub use self::tier::Tier;
-pub(crate) use self::token::TOKEN_POSITIONS_MAX;
 pub use self::token::{Behind, ConsistencyToken, InvalidToken};
+pub(crate) use self::token::{OVERFLOW, TOKEN_POSITIONS_MAX};
 
 /// A custom metric, as `(name, value, description)`.
 /// See [`Cache::show_figures`](crate::Cache::show_figures).

@@ -17,6 +17,10 @@ use weft_proto::id::{Boot, Label, Origin, PeerId, Seq};
 /// The maximum number of positions in a token: the writer's own, and those of the most recently
 /// active streams. This keeps its text well below HTTP header limits.
 pub(crate) const TOKEN_POSITIONS_MAX: usize = 16;
+/// A position that stands for omitted ones, and is reached when the reader's horizon passes the start
+/// of its wait. Releases up to `fc357ba` never reach it, and so report [`Behind`].
+pub(crate) const OVERFLOW: (Origin, Seq) =
+    (Origin { peer: PeerId(0), boot: Boot(0) }, Seq(u64::MAX));
 /// The prefix of a token's text. The digit is the format version.
 const PREFIX: &str = "w1-";
 /// The hexadecimal digits per position: peer, generation and sequence number.
@@ -80,7 +84,7 @@ impl ConsistencyToken {
     /// [`Applied`](crate::Applied).
     ///
     /// A token has positions for the peer that issued it and 15 other origins. If this adds
-    /// another, the token stops covering the one that was included least recently.
+    /// another, the token becomes [exhaustive](Self::exhaustive).
     pub fn include(&mut self, peer: u64, boot: u64, seq: u64) {
         let (origin, seq) = (Origin { peer: PeerId(peer), boot: Boot(boot) }, Seq(seq));
         let index = self.marks.iter().position(|(other, _)| *other == origin);
@@ -88,7 +92,23 @@ impl ConsistencyToken {
         // The first position belongs to the peer that issued the token, and stays first.
         let is_first = index == Some(0) || self.marks.is_empty();
         self.marks.insert(usize::from(!is_first), (origin, seq));
-        self.marks.truncate(TOKEN_POSITIONS_MAX);
+        if self.marks.len() > TOKEN_POSITIONS_MAX {
+            *self = std::mem::take(self).exhaustive();
+        }
+    }
+
+    /// Makes the token cover the recent writes of all peers that its issuer had seen, even if there
+    /// were more than 15.
+    ///
+    /// In that case a reader waits for its next [horizon](crate::Mesh::horizon), which usually takes
+    /// under a second, so give it a longer timeout.
+    #[must_use]
+    pub fn exhaustive(mut self) -> Self {
+        if self.marks.len() >= TOKEN_POSITIONS_MAX {
+            self.marks.truncate(TOKEN_POSITIONS_MAX - 1);
+            self.marks.push(OVERFLOW);
+        }
+        self
     }
 
     /// Marks the token as issued in `region`.
@@ -170,15 +190,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn included_positions_never_decrease_and_replace_the_oldest() {
+    fn included_positions_never_decrease_and_overflow_is_marked() {
         let origin = |peer| Origin { peer: PeerId(peer), boot: Boot(1) };
         let mut token = ConsistencyToken::new((0..16).map(|peer| (origin(peer), Seq(5))));
         for (peer, seq) in [(15, 3), (0, 9), (99, 1)] {
             token.include(peer, 1, seq);
         }
-        let expected = [(0, 9), (99, 1), (15, 5)].into_iter().chain((1..14).map(|peer| (peer, 5)));
-        let expected: Vec<_> = expected.map(|(peer, seq)| (origin(peer), Seq(seq))).collect();
+        let expected = [(0, 9), (99, 1), (15, 5)].into_iter().chain((1..13).map(|peer| (peer, 5)));
+        let expected: Vec<_> =
+            expected.map(|(peer, seq)| (origin(peer), Seq(seq))).chain([OVERFLOW]).collect();
         assert_eq!(token.positions(), expected);
+        assert!(token.to_string().ends_with("00000000000000000000000000000000ffffffffffffffff"));
     }
 
     proptest! {

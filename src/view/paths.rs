@@ -10,6 +10,8 @@ pub(crate) struct Paths {
     /// Members whose join requests keep arriving from their advertised address, but that never
     /// react to the replies.
     pub(crate) not_receiving: Vec<String>,
+    /// The codes of the kinds of refused packet that do not keep arriving.
+    pub(crate) ceased: Vec<&'static str>,
     /// The `built_at` of the latest view in which the count of kernel drops rose.
     pub(crate) dropped_at: Option<u64>,
 }

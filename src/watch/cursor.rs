@@ -48,6 +48,19 @@ pub struct Cursor {
 }
 
 impl Cursor {
+    /// Dates the cursor no later than the start of the process `name`, unless it covers a record of
+    /// that process. Nothing else proves that the process has seen everything since.
+    #[cfg(feature = "regions")]
+    pub(crate) fn dated_without_clocks(mut self, name: &str, boot: u64) -> Self {
+        let origin = weft_proto::id::PeerName::new(name)
+            .map(|name| Origin { peer: name.id(), boot: Boot(boot) });
+        let position = origin.ok().and_then(|it| self.positions.get(&StreamId::from_origin(it)));
+        if position.is_none_or(|&position| position == 0) {
+            self.timestamp_ms = self.timestamp_ms.min(boot / 1_000);
+        }
+        self
+    }
+
     /// Returns this cursor with the position of one stream set to `seq`.
     ///
     /// A watch that resumes from it delivers that stream's records after `seq`, even if they were

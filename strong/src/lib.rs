@@ -17,6 +17,8 @@ mod event;
 mod group;
 #[doc(hidden)]
 pub mod hostile;
+#[doc(hidden)]
+pub mod lifetimes;
 pub mod limits;
 mod lineage;
 mod message;
@@ -46,7 +48,7 @@ pub use crate::request::{
     Command, Holder, LockSpec, LockState, Owner, Position, Query, Reply, Request, VoterChange,
 };
 pub use crate::row::{LockRequest, Meta, Row, RowKey, Session, StoredValue};
-pub use crate::status::{Metrics, Role, Status, Usage, VoterMetrics, VoterStatus};
+pub use crate::status::{Fault, Metrics, Role, Status, Usage, VoterMetrics, VoterStatus};
 pub use crate::txn::{Compare, Expiry, Key, Op, OpResult, Txn, TxnResult, Value};
 
 /// Encodes a message, an entry or a row.

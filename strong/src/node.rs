@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::event::{CallId, Config, Now, Output};
 use crate::message::{Announcement, Link, Message, ToClient};
 use crate::request::{LockSpec, Request};
-use crate::status::Metrics;
+use crate::status::{Fault, Metrics};
 use crate::voter::Voter;
 
 /// The state machine of one peer. `P` identifies another peer's process.
@@ -208,6 +208,16 @@ impl<P: Copy + Ord> Node<P> {
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         Metrics { voter: self.voter.as_ref().map(Voter::metrics), ..self.client.metrics() }
+    }
+
+    /// Returns the faults that this peer knows of without asking any other.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn faults(&self) -> Vec<Fault> {
+        let mut faults = self.client.faults(&self.cx);
+        let limits = self.voter.iter().flat_map(|voter| voter.usage().reached_limits());
+        faults.extend(limits.map(|text| Fault::Full(format!("in the strong group, {text}"))));
+        faults
     }
 
     fn announce_to(&mut self, link: Link) {

@@ -2,6 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::Outage;
+use crate::limits::{LOCK_REQUESTS_MAX, SESSIONS_MAX, STATE_BYTES_MAX, TXN_BYTES_MAX};
+
 /// The size and the revision of a group's state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -16,6 +19,36 @@ pub struct Usage {
     pub sessions: u64,
     /// The number of holders and waiters of all locks.
     pub lock_requests: u64,
+}
+
+impl Usage {
+    /// Returns each limit that has been reached, with its remedy.
+    pub(crate) fn reached_limits(self) -> impl Iterator<Item = &'static str> {
+        let limits = [
+            (self.bytes, STATE_BYTES_MAX - TXN_BYTES_MAX + 1, "the state is full; delete values"),
+            (self.sessions, SESSIONS_MAX, "no further session can open; reuse sessions"),
+            (
+                self.lock_requests,
+                LOCK_REQUESTS_MAX,
+                "no further lock can be requested; release some",
+            ),
+        ];
+        limits.into_iter().filter(|&(used, max, _)| used >= max as u64).map(|(.., text)| text)
+    }
+}
+
+/// A present condition that fails calls or endangers the group. Each text includes the remedy.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fault {
+    /// This peer does not use the voters that it reaches.
+    Refusal(String),
+    /// A call would time out with this error. Every election causes that briefly.
+    Outage(Outage),
+    /// The group has reached a limit.
+    Full(String),
+    /// The group works without the voter of this name.
+    VoterMissing(String),
 }
 
 /// The part that a peer with a voter directory plays.

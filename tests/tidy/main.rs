@@ -179,8 +179,20 @@ fn resp_layers() -> Vec<Layer> {
 fn strong_layers() -> Vec<Layer> {
     /// The data types, and the state machine that applies the log to them.
     const DATA: &[&str] = &[
-        "limits", "bugs", "error", "group", "txn", "request", "status", "row", "timeline",
-        "lineage", "disk", "state", "event",
+        "limits",
+        "bugs",
+        "error",
+        "group",
+        "txn",
+        "lifetimes",
+        "request",
+        "status",
+        "row",
+        "timeline",
+        "lineage",
+        "disk",
+        "state",
+        "event",
     ];
     let mut order: Vec<_> = DATA.iter().copied().map(layer).collect();
     order.extend([
@@ -446,6 +458,30 @@ fn crate_root_is_not_glob_imported() {
 #[test]
 fn bugs_are_injected_without_conditional_code() {
     assert_none(SOURCES.iter().flat_map(conventions::check_injected_bugs));
+}
+
+/// A lasting refusal needs a variant of `Refusal`, for which the compiler demands a finding.
+#[test]
+fn redis_refusals_are_declared_in_one_place() {
+    let codes = [
+        "OOM command",
+        "LOADING ",
+        "NOREPLICAS ",
+        "STALE ",
+        "TRYAGAIN ",
+        "MISCONF ",
+        "MASTERDOWN ",
+        "CLUSTERDOWN ",
+        "READONLY ",
+        "BUSY ",
+    ];
+    let is_exempt =
+        |path: &str| ["/refusal.rs", "test", "simulation"].iter().any(|it| path.contains(it));
+    let sources = SOURCES.iter().filter(|it| it.is_under("resp/src") && !is_exempt(&it.path));
+    assert_none(sources.filter_map(|source| {
+        let code = codes.iter().find(|code| source.text.contains(&format!("\"{code}")))?;
+        Some(format!("{}: declare the error {code}in `Refusal`", source.path))
+    }));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! a value therefore wraps it first, so that it is dropped on the drop thread however the call
 //! ends, including by a panic.
 //!
-//! When the drop thread's backlog is full, nothing is stored and the caller drops the value itself.
+//! When the drop thread's backlog is full, nothing is stored and the caller waits for the drop.
 //! [`Held`] makes that the last step of the call, after all other work is complete.
 
 use std::mem;
@@ -13,7 +13,7 @@ use super::{Shards, Store, lock};
 use crate::error::NotStored;
 use crate::raw::{Bucket, Garbage, OwnedNode, STORE_BACKLOG_MAX, Zeroed};
 use crate::settings::Weigher;
-use crate::sync::{ask_again_for_threads, drop_store_later, quietly, stores_leaving};
+use crate::sync::{ask_again_for_threads, drop_rejected, drop_store_later, stores_leaving};
 
 /// Maximum number of entries that are freed inline when a cache is dropped, if that runs no
 /// application code. Takes about 0.1 ms, which matters because the caller may be the event loop.
@@ -53,7 +53,7 @@ impl<V: Send + Sync + 'static> Drop for Incoming<'_, V> {
 
 /// Owns a loaded or rejected value that is not being stored.
 ///
-/// Dropping it sends the value to the drop thread, or drops the value in place if that thread's
+/// Dropping it sends the value to the drop thread, or waits for another to drop it if that thread's
 /// backlog is full. It should therefore be the last thing that a call drops.
 pub struct Held<V: Send + Sync + 'static> {
     value: Option<V>,
@@ -77,7 +77,7 @@ impl<V: Send + Sync + 'static> Drop for Held<V> {
         let Some(value) = self.value.take() else { return };
         if self.garbage.is_clogged() {
             ask_again_for_threads();
-            quietly(|| drop(value));
+            drop_rejected(value);
         } else {
             self.garbage.discard(value, 1, 0);
         }

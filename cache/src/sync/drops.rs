@@ -5,9 +5,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use super::executor::{DROPS, contain};
+use super::executor::{DROPS, REJECTS, contain};
+
+/// A destructor that runs for this long may be waiting for a lock of a caller that waits for it.
+const BLOCKED_AFTER: Duration = Duration::from_secs(1);
 
 static PANICS: AtomicU64 = AtomicU64::new(0);
 /// Number of stores waiting to be dropped.
@@ -22,6 +26,8 @@ pub struct DropsState {
     pub busy: Duration,
     /// Whether the operating system refused to start the thread. Starting it is retried.
     pub refused: bool,
+    /// The number of rejected values that wait behind a blocked destructor.
+    pub stranded: usize,
 }
 
 /// Queues a value for the drop thread, in no particular order. The first call starts the thread.
@@ -36,6 +42,22 @@ pub fn drop_store_later(value: impl Send + 'static) {
         quietly(|| drop(value));
         QUEUED_STORES.fetch_sub(1, Relaxed);
     });
+}
+
+/// Drops a value that the drop thread has no room for, and waits for that.
+///
+/// The wait bounds memory as dropping in place would. It ends if a destructor blocks, so values
+/// accumulate only while their callers would otherwise hang. [`drops_state`] counts them.
+pub fn drop_rejected(value: impl Send + 'static) {
+    if !REJECTS.can_assist() {
+        return quietly(|| drop(value));
+    }
+    let (done, is_done) = mpsc::sync_channel::<()>(0);
+    REJECTS.leave(move || quietly(|| drop((value, done))));
+    while let Some(time) = BLOCKED_AFTER.checked_sub(REJECTS.busy())
+        && is_done.recv_timeout(time) == Err(RecvTimeoutError::Timeout)
+        && !REJECTS.is_refused()
+    {}
 }
 
 /// Returns the number of stores that are queued or being dropped.
@@ -58,5 +80,6 @@ pub fn quietly(run: impl FnOnce()) {
 /// Returns the health of the drop thread.
 pub fn drops_state() -> DropsState {
     let (busy, refused) = (DROPS.busy(), DROPS.is_refused());
-    DropsState { panics: PANICS.load(Relaxed), busy, refused }
+    let stranded = if REJECTS.busy() >= BLOCKED_AFTER { REJECTS.waiting() + 1 } else { 0 };
+    DropsState { panics: PANICS.load(Relaxed), busy, refused, stranded }
 }

@@ -24,6 +24,8 @@ type Job = Box<dyn FnOnce() + Send>;
 
 /// The thread that runs the destructors of values.
 pub(super) static DROPS: ForeignThread = ForeignThread::new("weft-drops");
+/// The thread that runs the destructors of values that [`DROPS`] has no room for.
+pub(super) static REJECTS: ForeignThread = ForeignThread::new("weft-rejects");
 /// The thread that decodes values received from other peers.
 pub static DECODES: ForeignThread = ForeignThread::new("weft-decodes");
 /// The thread that emits `tracing` events.
@@ -68,6 +70,12 @@ impl ForeignThread {
         self.queue().push(Box::new(job));
         fence(SeqCst); // pairs with the fence in `work`
         self.wake();
+    }
+
+    /// Starts the thread if necessary. Returns `false` if it cannot be started, or is the caller.
+    pub(super) fn can_assist(&'static self) -> bool {
+        self.wake();
+        !self.is_refused() && thread::current().name() != Some(self.name)
     }
 
     /// Returns the number of queued jobs, excluding the running one.

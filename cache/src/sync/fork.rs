@@ -11,14 +11,14 @@ use std::cell::Cell;
 
 use super::drops::reset_queued_stores;
 use super::epoch::CollectorLocks;
-use super::executor::{DECODES, DROPS, ForkGuard, LOG};
+use super::executor::{DECODES, DROPS, ForkGuard, LOG, REJECTS};
 use super::process::count_fork;
 use super::{COLLECTOR, FENCES, FenceMode, MutexGuard, PoisonError, own_slot};
 
 /// The process-wide locks that are held across a fork.
 struct ForkLocks {
     collector: CollectorLocks,
-    threads: [ForkGuard; 3],
+    threads: [ForkGuard; 4],
     _fences: MutexGuard<'static, FenceMode>,
 }
 
@@ -31,7 +31,7 @@ pub extern "C" fn before_fork() {
     // A collection takes the `FENCES` lock while it holds the collector's, so use the same order.
     let collector = COLLECTOR.lock_all();
     let _fences = FENCES.lock().unwrap_or_else(PoisonError::into_inner);
-    let threads = [&DROPS, &DECODES, &LOG].map(|thread| thread.lock_for_fork());
+    let threads = [&DROPS, &REJECTS, &DECODES, &LOG].map(|thread| thread.lock_for_fork());
     // If the thread is exiting and its thread-local is gone, the locks are released again.
     let _ = FORK_LOCKS.try_with(|locks| locks.set(Some(ForkLocks { collector, threads, _fences })));
 }

@@ -27,7 +27,9 @@ pub use crossbeam::queue::SegQueue;
 use atomic::Ordering::{Relaxed, SeqCst};
 use epoch::{Collector, Slot};
 
-pub use drops::{drop_later, drop_store_later, drops_state, quietly, stores_leaving};
+pub use drops::{
+    drop_later, drop_rejected, drop_store_later, drops_state, quietly, stores_leaving,
+};
 pub use epoch::Guard;
 pub use executor::{DECODES, LOG, ask_again_for_threads, contain};
 pub use fork::{after_fork, before_fork, forked};

@@ -29,6 +29,14 @@ impl Horizon {
         })
     }
 
+    /// Returns the absent origins that the watermark excludes or waits for, with their absence.
+    pub(crate) fn absent(&self, now: Instant) -> impl Iterator<Item = (Origin, Duration)> {
+        let absent = self.tracked.iter().filter(move |(_, it)| {
+            !it.live && it.closed.is_none() && (it.counted || it.is_live_or_may_return(now))
+        });
+        absent.map(move |(&origin, proofs)| (origin, proofs.absence(now)))
+    }
+
     /// Returns `true` if the stream is listed and its origin is not a live member.
     pub(crate) fn is_departed(&self, origin: Origin) -> bool {
         self.tracked.get(&origin).is_some_and(|proofs| !proofs.live && proofs.is_listed)

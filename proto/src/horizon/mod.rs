@@ -18,6 +18,7 @@
 
 mod aggregators;
 mod departed;
+mod loss;
 mod proofs;
 mod queries;
 mod reply;
@@ -36,6 +37,7 @@ use crate::wire::section::{
 };
 
 use self::aggregators::{aggregators, part_of, parts_for, period_for, targets};
+use self::loss::Loss;
 use self::proofs::StreamProofs;
 use self::queries::{OpenQueries, OpenQuery};
 
@@ -155,6 +157,8 @@ pub struct Horizon {
     /// The cached aggregators of each part. Cleared when the membership changes.
     aggregators: Vec<[PeerId; 2]>,
     queries: OpenQueries,
+    /// The live members that have been queried.
+    losses: BTreeMap<PeerId, Loss>,
     new_members: BTreeSet<PeerId>,
     next_serial: u64,
     next_query_at: Instant,
@@ -192,6 +196,7 @@ impl Horizon {
             live: BTreeMap::new(),
             aggregators: Vec::new(),
             queries: OpenQueries::new(),
+            losses: BTreeMap::new(),
             new_members: BTreeSet::new(),
             next_serial: 1,
             next_query_at: Instant::ZERO,
@@ -232,6 +237,10 @@ impl Horizon {
     }
 
     // Members.
+
+    pub(crate) fn lossy(&self, now: Instant) -> impl Iterator<Item = PeerId> {
+        self.losses.iter().filter(move |(_, loss)| loss.is_sustained(now)).map(|(&peer, _)| peer)
+    }
 
     /// Declares that other peers exist, so that an empty member list does not prove freshness.
     pub const fn expect_others(&mut self) {
@@ -280,6 +289,7 @@ impl Horizon {
             self.mark_down(Origin { peer, boot }, now);
         }
         self.new_members.remove(&peer);
+        self.losses.remove(&peer);
         self.aggregators.clear();
     }
 
@@ -440,6 +450,7 @@ impl Horizon {
         let build_query = |(peer, wanted): (PeerId, u32)| {
             let nonce = self.queries.insert(OpenQuery {
                 peer,
+                number: self.losses.entry(peer).or_default().on_query(),
                 sent_at: now,
                 serial: self.next_serial - 1,
                 wanted,
@@ -503,6 +514,7 @@ impl Horizon {
     /// Applies the proofs in a complete response.
     fn accept(&mut self, from: Origin, query: OpenQuery, streams: &Streams, now: Instant) {
         let Some(reply) = query.reply else { return };
+        self.losses.entry(from.peer).and_modify(|loss| loss.on_reply(query.number, now));
         self.sync_streams(streams, now);
         let known = |(&origin, &(class, head)): (&Origin, &(Class, Seq))| {
             class == Class::Closed

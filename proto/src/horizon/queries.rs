@@ -14,6 +14,8 @@ use crate::wire::section::{Class, FreshnessReply, Listed, Listing};
 #[derive(Debug)]
 pub(super) struct OpenQuery {
     pub(super) peer: PeerId,
+    /// Its position among the queries to that peer.
+    pub(super) number: u64,
     pub(super) sent_at: Instant,
     /// The highest stream serial that was known when the query was sent.
     pub(super) serial: u64,

@@ -1,6 +1,8 @@
 //! Connects the node to the freshness watermark: routes requests and responses, reports membership
 //! and applied records, and preserves the ordering that freshness proofs depend on.
 
+use std::time::Duration;
+
 use super::{Node, PacketSource};
 use crate::error::DropReason;
 use crate::horizon::HorizonView;
@@ -103,6 +105,18 @@ impl Node {
     #[must_use]
     pub fn may_publish(&self, origin: Origin) -> bool {
         self.horizon.is_open(origin)
+    }
+
+    /// Returns the peers that the watermark excludes or waits for although they are not in the
+    /// member list, and for how long each has been absent.
+    pub fn absent_strangers(&self, now: Now) -> impl Iterator<Item = (PeerId, Duration)> {
+        let absent = self.horizon.absent(now.at).map(|(origin, absence)| (origin.peer, absence));
+        absent.filter(|&(peer, _)| peer != self.origin().peer && self.name_of(peer).is_none())
+    }
+
+    /// Returns the live members that keep leaving some freshness queries unanswered.
+    pub fn lossy_members(&self, now: Now) -> impl Iterator<Item = PeerId> {
+        self.horizon.lossy(now.at)
     }
 
     /// Adds a live member to the watermark.

@@ -53,6 +53,10 @@ fn names(peers: &[PeerName]) -> String {
 
 /// How long a rejected packet is reported in diagnostics.
 const REJECTION_REPORT_DURATION: Duration = Duration::from_secs(60);
+/// The pauses that end a series of rejected packets, depending on its rate. Peers of any release
+/// retry a seed at least every 19 seconds.
+const SERIES_PAUSES: std::ops::RangeInclusive<Duration> =
+    Duration::from_secs(3)..=Duration::from_secs(20);
 
 /// The keys of live peers, and the latest packets that could not be decrypted.
 #[derive(Debug, Default)]
@@ -78,15 +82,25 @@ pub(super) struct RejectedPacket {
     /// Whether it came from a seed. Seeds are expected to belong to this mesh, so their packets
     /// take precedence in diagnostics.
     pub(super) from_seed: bool,
+    /// The time by which another is expected, if it is one of a series.
+    next_by: Instant,
 }
 
 impl RejectedPacket {
+    pub(super) const fn new(at: Instant, from: SocketAddr, from_seed: bool) -> Self {
+        Self { at, from, key: None, from_seed, next_by: at }
+    }
+
     fn replace(self, last: &mut Option<Self>) {
         let takes_precedence = |last: &Self| {
             last.from_seed && !self.from_seed && self.at < last.at + REJECTION_REPORT_DURATION
         };
         if !last.as_ref().is_some_and(takes_precedence) {
-            *last = Some(self);
+            let interval = last.map(|last| self.at.saturating_since(last.at));
+            let interval = interval.filter(|interval| interval <= SERIES_PAUSES.end());
+            let pause =
+                interval.map(|it| (2 * it).clamp(*SERIES_PAUSES.start(), *SERIES_PAUSES.end()));
+            *last = Some(Self { next_by: self.at + pause.unwrap_or_default(), ..self });
         }
     }
 }
@@ -97,8 +111,8 @@ impl PeerKeys {
         self.differing.remove(&peer);
     }
 
-    pub(super) fn record_unknown_key(&mut self, packet: RejectedPacket) {
-        packet.replace(&mut self.unknown_key);
+    pub(super) fn record_unknown_key(&mut self, packet: RejectedPacket, key: Option<KeyId>) {
+        RejectedPacket { key, ..packet }.replace(&mut self.unknown_key);
     }
 
     pub(super) fn record_foreign_cluster(&mut self, packet: RejectedPacket) {
@@ -212,6 +226,16 @@ impl Node {
     pub fn other_version(&self, now: Now) -> Option<SocketAddr> {
         let RejectedPacket { at, from, .. } = self.peer_keys.other_version?;
         (now.at < at + REJECTION_REPORT_DURATION).then_some(from)
+    }
+
+    /// Returns whether the packets behind [`refused_key`](Self::refused_key),
+    /// [`foreign_cluster`](Self::foreign_cluster) and [`other_version`](Self::other_version) keep
+    /// arriving, in that order.
+    #[must_use]
+    pub fn rejections_continue(&self, now: Now) -> [bool; 3] {
+        let PeerKeys { unknown_key, foreign_cluster, other_version, .. } = self.peer_keys;
+        [unknown_key, foreign_cluster, other_version]
+            .map(|it| it.is_some_and(|it| now.at < it.next_by))
     }
 
     /// Adds a key to the keyring and announces it to all peers.

@@ -71,21 +71,11 @@ impl Node {
         // Several meshes may share a multicast group.
         if via == Via::Unicast && matches!(decoded, Err(DropReason::ForeignCluster)) {
             let from_seed = self.membership.is_seed(addr);
-            self.peer_keys.record_foreign_cluster(RejectedPacket {
-                at: now.at,
-                from: addr,
-                key: None,
-                from_seed,
-            });
+            self.peer_keys.record_foreign_cluster(RejectedPacket::new(now.at, addr, from_seed));
         }
         if matches!(decoded, Err(DropReason::FutureVersion | DropReason::PastVersion)) {
             let from_seed = self.membership.is_seed(addr);
-            self.peer_keys.record_other_version(RejectedPacket {
-                at: now.at,
-                from: addr,
-                key: None,
-                from_seed,
-            });
+            self.peer_keys.record_other_version(RejectedPacket::new(now.at, addr, from_seed));
         }
         let (header, ciphertext) = decoded?;
         if header.sender == self.config.sender {
@@ -98,12 +88,7 @@ impl Node {
         let mut decrypted = self.gate.open(now.at, addr, &header, header_bytes, ciphertext, body);
         if decrypted == Err(DropReason::UnknownKey) {
             let (key, from_seed) = (KeyId::new(header.key_id), self.membership.is_seed(addr));
-            self.peer_keys.record_unknown_key(RejectedPacket {
-                at: now.at,
-                from: addr,
-                key,
-                from_seed,
-            });
+            self.peer_keys.record_unknown_key(RejectedPacket::new(now.at, addr, from_seed), key);
         }
         if self.config.bugs().seal_off && decrypted == Err(DropReason::BadTag) {
             body.clear();

@@ -59,8 +59,10 @@ const _: () = assert!(
 /// The state of the send path.
 #[derive(Debug, Default)]
 pub(super) struct SendState {
-    /// The number of packets sent, which is the counter of the next one.
+    /// The number of packets sent.
     pub(super) packets: u64,
+    /// The packet counters that were left out. See [`Node::skip_counters`].
+    skipped: u64,
     /// When heads were last piggybacked.
     trailer_at: Instant,
     fragmenting: Option<Fragmenting>,
@@ -115,6 +117,15 @@ impl Node {
         }
     }
 
+    /// Continues the packet counter, which is the nonce, at a distance that `random` selects.
+    ///
+    /// Call this with fresh randomness whenever the process may have been restored from a memory
+    /// snapshot, so that two copies of it do not repeat nonces. The first skip has 2^51 possible
+    /// lengths, and all of them together leave half of the counters for packets.
+    pub const fn skip_counters(&mut self, random: u64) {
+        self.sending.skipped += random % ((u64::MAX / 2 - self.sending.skipped) / 4_096 + 1);
+    }
+
     /// Starts a packet that will be encrypted with `key`, or with the primary key if `None`.
     fn start_packet(&mut self, key: Option<KeyId>, buf: &mut Vec<u8>) -> Header {
         buf.clear();
@@ -126,7 +137,7 @@ impl Node {
             key_id,
             cluster: self.config.cluster.tag(),
             sender: self.config.sender,
-            counter: self.sending.packets,
+            counter: self.sending.packets + self.sending.skipped,
         };
         header.encode(buf);
         packet::encode_prelude(self.streams.own(), buf);

@@ -1,4 +1,4 @@
-//! Tests of a full drop backlog: the caller drops the rejected value, at the end of the call.
+//! Tests of a full drop backlog: the call ends by waiting until the rejected value is dropped.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicUsize;
@@ -97,7 +97,7 @@ fn full_backlog_drops_rejected_value_at_end_of_call() {
         let (count, drop_fixture) = (Arc::clone(&dropped), Arc::clone(&fixture));
         let value = Value(Some(Arc::new(move || {
             // The call catches a panic here, so the counter shows whether the assertions passed.
-            assert_eq!(thread::current().id(), caller);
+            assert_ne!(thread::current().id(), caller);
             assert_eq!(
                 (drop_fixture.queue().len(), drop_fixture.queue().in_use()),
                 (records, records)
@@ -114,5 +114,16 @@ fn full_backlog_drops_rejected_value_at_end_of_call() {
         assert_eq!(dropped.load(SeqCst), 1, "call {number}");
         fixture.published();
     }
+    // The caller holds the lock that these values need.
+    let (cache, dropped) =
+        (cache_with_full_backlog(&fixture, &gate), Arc::new(AtomicUsize::new(0)));
+    for _ in 0..3 {
+        let (gate, dropped) = (Arc::clone(&gate), Arc::clone(&dropped));
+        let value =
+            Value(Some(Arc::new(move || drop((gate.lock(), dropped.fetch_add(1, SeqCst))))));
+        assert_eq!(begin(&cache).insert(value), Written::Clogged);
+    }
+    assert!(fixture.registry.warnings().concat().contains("rejected values wait for a Drop"));
     drop(gate_guard);
+    weft_test_support::wait_until("all are dropped", TIMEOUT, || dropped.load(SeqCst) == 3);
 }

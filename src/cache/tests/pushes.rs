@@ -22,7 +22,7 @@ fn apply_push(names: &Names, payload: &[u8]) {
     let push = PushRecord::read(payload).unwrap();
     let shared = Arc::clone(&names.shared);
     let hash = shared.hash(push.key);
-    AnyCache::push(shared, hash, &push, false);
+    AnyCache::push(shared, hash, &push, None);
     let (done, is_done) = mpsc::sync_channel(1);
     DECODES.leave(move || done.send(()).unwrap());
     is_done.recv_timeout(TIMEOUT).unwrap();

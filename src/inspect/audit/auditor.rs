@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::exchange::{Answer, Exchange, RETRY_DELAY};
 use super::message::{
-    COPIES_MAX, COPY_BYTES, Failure, KEY_BYTES_MAX, Key, PAGE_KEYS, Reply, Request,
+    COPIES_MAX, COPY_BYTES, Failure, KEY_BYTES_MAX, Key, PAGE_KEYS, Reply, Request, Sample,
 };
 use super::options::AuditOptions;
 use super::plan::{names, plan};
@@ -316,9 +316,15 @@ impl Auditor {
         sent_at: Duration,
     ) {
         let audit = &mut self.report.namespaces[namespace];
+        let is_replicated = audit.replicated;
         for (index, key) in page.into_iter().enumerate() {
             let witness = |(peer, reply): &(usize, Reply)| {
-                Some(Witness::new(*peer, reply.generation, reply.copies[index]?, millis(sent_at)))
+                Some(Witness::new(
+                    *peer,
+                    reply.generation,
+                    copy(reply, index, is_replicated)?,
+                    millis(sent_at),
+                ))
             };
             let (id, suspect) =
                 ((namespace, key), Suspect(replies.iter().filter_map(witness).collect()));
@@ -381,7 +387,11 @@ impl Auditor {
                 } else {
                     reply.is_recovering.then_some(Doubt::Recovering)
                 };
-                suspect.observe((*peer, reply.generation), reply.copies[index], doubt);
+                suspect.observe(
+                    (*peer, reply.generation),
+                    copy(reply, index, self.report.namespaces[id.0].replicated),
+                    doubt,
+                );
             }
             if !suspect.differs() {
                 self.suspects.remove(id);
@@ -434,6 +444,11 @@ impl Auditor {
         }
         self.phase = Phase::Count(counts);
     }
+}
+
+/// Returns a peer's copy of a key. A cache may lack any key, but a replica's lack is compared.
+fn copy(reply: &Reply, index: usize, is_replicated: bool) -> Option<Sample> {
+    reply.copies[index].or_else(|| is_replicated.then(Sample::default))
 }
 
 fn region_doubt(replies: &[(usize, Reply)]) -> Option<String> {

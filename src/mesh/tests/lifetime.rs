@@ -93,6 +93,44 @@ async fn local_caches_and_abandoned_loads_do_not_keep_the_peer_running() {
     assert_eq!(local.get_many(["ann", "bob"]), [Some(1), Some(2)]);
 }
 
+#[tokio::test]
+async fn loader_with_a_weak_handle_does_not_keep_the_peer_running() {
+    let mesh = peer().start().await.unwrap();
+    let cell = Arc::new(OnceLock::<crate::WeakLoadingCache<u8>>::new());
+    let own = Arc::clone(&cell);
+    let loader = move |_: Load<u8>| {
+        let base = own.get().and_then(|weak| weak.upgrade()?.get("base"));
+        std::future::ready(base.ok_or("no base"))
+    };
+    let users = mesh.cache_builder("users").loader(loader).build().unwrap();
+    cell.set(users.downgrade()).unwrap();
+    assert!(users.reserve("base").fill(7));
+    assert_eq!(users.fetch("ann").await.unwrap(), 7);
+    let shared = Arc::clone(&mesh.inner.running.as_ref().unwrap().shared);
+    drop((mesh, users));
+    eventually("the peer leaves", || shared.stopped.load(Ordering::Acquire)).await;
+    assert!(cell.get().unwrap().upgrade().is_none());
+}
+
+#[tokio::test]
+async fn can_write_agrees_with_writing() {
+    let mesh = peer().start().await.unwrap();
+    let guard = |key: &[u8], _| if key == b"frozen" { Err("frozen".to_owned()) } else { Ok(()) };
+    let users = mesh.cache_builder::<u8>("users").write_guard(guard).build().unwrap();
+    let both = |key| [users.can_write(key), users.begin_write(key).try_now().is_ok()];
+    assert_eq!([both("ann"), both("frozen")], [[true; 2], [false; 2]]);
+    mesh.leave().await;
+    assert_eq!(both("ann"), [false; 2]);
+}
+
+#[tokio::test]
+async fn extension_reports_a_namespace_that_it_cannot_follow() {
+    let mesh = peer().start().await.unwrap();
+    let carts = mesh.replicated("carts", Raw).causal().open().await.unwrap();
+    let mut extension = mesh.extension("test", Waker::noop().clone()).unwrap();
+    assert!(extension.try_follow(&carts).unwrap_err().to_string().contains("last-writer-wins"));
+}
+
 async fn assert_nothing_is_served_after(stop: impl AsyncFnOnce(&Mesh)) {
     let mesh = peer().start().await.unwrap();
     let users = mesh.cache_builder::<u64>("users").stale_while_revalidate(true);

@@ -554,6 +554,12 @@ impl PublishQueue {
         self.writes_lane().counts().1
     }
 
+    /// Returns the error that every new write gets until another is finished, if there is one.
+    pub(crate) fn write_refusal(&self) -> Option<PublishError> {
+        let max = self.writes_max;
+        (self.writes() >= max).then_some(PublishError::TooManyWrites { max })
+    }
+
     /// Returns the capacity of the normal-priority lane.
     pub(crate) const fn capacity(&self) -> usize {
         self.writes_lane().capacity

@@ -16,7 +16,9 @@ use weft_proto::id::Label;
 use super::connection::{BARRIERS_MAX, Connection};
 use super::election::PathAdvertiser;
 use super::{Inner, Session};
+use crate::bugs::Bug;
 use crate::log;
+use crate::region::bypass::bypassed;
 use crate::region::channel::{Receiver, Sender, accept, dial};
 use crate::region::delayed::{DelayReceiver, DelaySender, delay_queue};
 use crate::region::export::{CATCH_UP_INTERVAL, Exporter};
@@ -406,6 +408,12 @@ impl Inner {
         let (start, replicas) = (self.runtime.now(), Arc::clone(&self.importer.replicas));
         let mut exporter = Exporter::new(replicas, destination.clone(), relayed, after.is_none());
         exporter.bugs = self.importer.bugs;
+        let after = after.map(|cursor| match self.mesh.view() {
+            Some(view) if !Bug::TrustsCursorTime.is(exporter.bugs) => {
+                cursor.dated_without_clocks(&view.status.name, view.status.boot)
+            }
+            _ => cursor,
+        });
         let filter = after.into_iter().fold(WatchFilter::all(), WatchFilter::after);
         let mut watch = self.mesh.watch(filter).await;
         // Values may predate the cursor, and an importer without a replica cannot know of them.
@@ -414,8 +422,15 @@ impl Inner {
             exporter.push_barrier(&mut watch, Frames::single(&Frame::ValuesMissing(replicated))?);
         }
         let mut live = self.mesh.watch_batches();
-        let mut next_catch_up = start;
+        let (mut next_catch_up, mut next_routes) = (start, start);
         while !connection.is_unsubscribed.load(Relaxed) {
+            if self.runtime.now() >= next_routes {
+                next_routes = self.runtime.now() + HEARTBEAT_INTERVAL;
+                let (shared, name) = (&self.importer.shared, destination.as_str());
+                let expected = self.keys.keys().chain(exporter.bypassed.iter().take(PATHS_MAX));
+                exporter.bypassed =
+                    bypassed((name, &shared.paths(name)), &shared.routes(&self.mesh), expected);
+            }
             for frames in connection.take_barriers() {
                 exporter.push_barrier(&mut watch, frames);
             }

@@ -10,6 +10,7 @@ mod broker_links;
 mod connection;
 mod election;
 mod links;
+mod memory;
 mod responder;
 #[cfg(feature = "planted")]
 pub(crate) mod simulated;
@@ -99,6 +100,7 @@ pub struct GatewayBuilder {
     listen: Option<SocketAddr>,
     broker: Option<DynBroker>,
     starts_during_outage: bool,
+    directory: Option<std::path::PathBuf>,
     keys: BTreeMap<String, Key>,
     dials: BTreeMap<String, Vec<String>>,
     source_lag: Duration,
@@ -188,6 +190,7 @@ struct Inner {
     /// The last connection error for each region that this gateway dials.
     dial_errors: Mutex<BTreeMap<String, String>>,
     broker: Option<Arc<BrokerLinks>>,
+    memory: Option<Arc<memory::Memory>>,
 }
 
 impl fmt::Debug for Inner {
@@ -303,6 +306,16 @@ impl GatewayBuilder {
         self
     }
 
+    /// Keeps the gateway's state in the file `gateway.state` in this directory. Give each gateway its own.
+    ///
+    /// A region whose gateways all restart then resumes its imports instead of flushing. Under the
+    /// [strict](crate::HorizonPolicy::Strict) policy, a restarted gateway also withholds the lag and
+    /// `applied` until the members that it knew have been met or [forgotten](Mesh::forget).
+    pub fn directory(mut self, directory: impl Into<std::path::PathBuf>) -> Self {
+        self.directory = Some(directory.into());
+        self
+    }
+
     /// Starts the gateway as background tasks on the current tokio runtime.
     ///
     /// This waits for the [`broker`](Self::broker), if there is one, but not for links to connect.
@@ -378,6 +391,7 @@ impl GatewayBuilder {
             next_session_id: AtomicU64::new(0),
             sessions_changed: Notify::new(),
             dial_errors: Mutex::default(),
+            memory: self.directory.as_deref().map(memory::Memory::new),
             broker,
         });
         let weak = Arc::downgrade(&inner);
@@ -385,6 +399,10 @@ impl GatewayBuilder {
             weak.upgrade().map_or_else(Vec::new, |inner| inner.status().metrics())
         });
         let mut tasks = TaskSet::new(&inner.runtime);
+        if let Some(memory) = inner.memory.clone() {
+            inner.recall(&memory).await;
+            tasks.spawn(Arc::clone(&inner).remember(memory));
+        }
         if let Some((listener, _)) = listener {
             tasks.spawn(Arc::clone(&inner).listen(listener));
         }
@@ -437,6 +455,7 @@ impl Gateway {
             listen: None,
             broker: None,
             starts_during_outage: false,
+            directory: None,
             keys: BTreeMap::new(),
             dials: BTreeMap::new(),
             source_lag: Duration::ZERO,

@@ -142,7 +142,10 @@ impl Inner {
         let silent = discovered.silent_seeds.iter();
         let silent = silent.map(|seed| seed.chars().take(SEED_CHARS_MAX).collect::<String>());
         if !covers_region(registry, self.min_members) || self.awaits_discovery() {
-            let laggards = silent.take(LISTED_PEERS_MAX).collect();
+            let laggards = silent
+                .chain(registry.unmet_members().keys().cloned())
+                .take(LISTED_PEERS_MAX)
+                .collect();
             return Some(Progress { laggards, ..Progress::at(Stage::Imported) });
         }
         self.mesh.refresh_older(MEMBERS_AGE_MAX).await;

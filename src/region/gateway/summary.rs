@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Inner;
-use crate::inspect::{Annotation, LinkSummary, Summary};
+use crate::inspect::{Annotation, LinkSummary, Summary, broker_role};
 use crate::view::{Finding, Severity};
 
 impl Inner {
@@ -22,9 +22,13 @@ impl Inner {
         summary.findings.extend(
             broker.and_then(|broker| broker.finding("link_broker_disconnected", Severity::Warning)),
         );
+        summary.roles.extend(broker.map(|broker| broker_role("link broker", broker)));
         let mut warn = |code, message: String, remedy: &str| {
             summary.findings.push(Finding::new(code, Severity::Warning, message, remedy));
         };
+        if let Some(error) = self.memory.as_ref().and_then(|memory| memory.error.load_full()) {
+            warn("gateway", error.to_string(), "check the disk and the directory's permissions");
+        }
         for name in &status.unlike {
             let message = format!("gateway {name} forwards different namespaces than this peer");
             warn("gateway", message, "give all gateways of a region the same `carry` setting");

@@ -80,6 +80,13 @@ impl Inner {
                  {WITHHELD}; restore the connection, or lower its minimum"
             ));
         }
+        let unmet = Vec::from_iter(registry.unmet_members().keys().take(8).cloned()).join(", ");
+        if !unmet.is_empty() {
+            return Some(format!(
+                "members from before this gateway's restart are missing ({unmet}), so {WITHHELD}; \
+                 restore the connection, or run `weft forget` here for each that is gone"
+            ));
+        }
         if !discovered.silent_seeds.is_empty() {
             let seeds = discovered.silent_seeds.join(", ");
             let effect = if is_covered {

@@ -321,7 +321,7 @@ fn audit_finds_corrupted_bytes_in_a_replica_under_writes() {
         let process = &sim.processes[peers[peer].0];
         let hash = process.station.peer.node.config().cluster.key_hasher().hash(key.as_bytes());
         AuditedReplica::all(&process.station.shared.replicas)
-            .for_each(|replica| replica.corrupt(hash));
+            .for_each(|replica| replica.corrupt(hash, key.as_bytes()));
     }
     sim.links_mut().loss = 0.05;
     let mut rng = Draw::new(1);
@@ -332,6 +332,25 @@ fn audit_finds_corrupted_bytes_in_a_replica_under_writes() {
     assert_eq!(check(&report, &corrupted, true), Ok(()));
     assert_eq!((report.namespaces[0].compared, report.undecided.len()), (KEYS.into(), 0));
     assert!(report.namespaces[0].replicated);
+}
+
+#[test]
+fn audit_finds_a_value_that_one_replica_lacks_while_others_come_and_go() {
+    let (mut sim, peers, replicas) = replicated_mesh(["a", "b", "c"]);
+    set(&mut sim, peers[0], &replicas[0], "lost", "0");
+    sim.run_for(SECOND);
+    let hash = sim.node(peers[1]).config().cluster.key_hasher().hash(b"lost");
+    AuditedReplica::all(&sim.processes[peers[1].0].station.shared.replicas)
+        .for_each(|it| it.corrupt(hash, b"misfiled"));
+    sim.links_mut().loss = 0.05;
+    let mut rng = Draw::new(1);
+    let report = audit(&mut sim, &peers, None, None, |sim, _| {
+        let (peer, key) = (rng.below(3), rng.below(5).to_string());
+        set(sim, peers[peer], &replicas[peer], &key, "1");
+        let deletion = replicas[peer].delete(rng.below(5).to_string()).into_future();
+        super::replicated::finish(sim, peers[peer], deletion).unwrap();
+    });
+    assert_eq!(check(&report, &[("lost".to_owned(), 1)].into(), true), Ok(()));
 }
 
 #[test]

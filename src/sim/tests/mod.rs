@@ -12,6 +12,9 @@ mod causal_losses;
 mod deadlines;
 mod departed_writers;
 mod failure_detectors;
+#[cfg(feature = "regions")]
+mod gateways;
+mod health;
 mod injected_bugs;
 mod key_trace;
 mod key_trace_routes;
@@ -27,6 +30,7 @@ mod scenarios;
 mod siblings;
 mod snapshots;
 mod tiers;
+mod waits;
 mod watch;
 
 use std::time::Duration;

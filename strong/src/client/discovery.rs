@@ -8,9 +8,9 @@ use crate::error::{Error, Outage};
 use crate::event::Output;
 use crate::group::{Group, Membership};
 use crate::limits::CALL_TIMEOUT;
-use crate::message::{Announcement, Link, Message, Seen, ToVoter};
+use crate::message::{Announcement, HALTED, Link, Message, Seen, ToVoter};
 use crate::request::{Holder, LockState, Reply};
-use crate::status::Role;
+use crate::status::{Fault, Role};
 
 /// A voter that has not answered a probe for this long counts as unreachable.
 const SILENT_AFTER: Duration = Duration::from_secs(1);
@@ -228,13 +228,32 @@ impl Discovery {
         if self.knows_no_voter(cx) {
             return Error::NotConfigured;
         }
-        let is_reachable = |name: &str, id: Option<u64>| {
-            cx.voters.iter().any(|(&link, voter)| {
-                let is_same =
-                    voter.member.name == name && id.is_none_or(|id| id == voter.member.id);
-                is_same && voter.role != Role::Stopped && !self.is_silent(link, cx.now)
-            })
-        };
+        let outage = self.outage(cx);
+        if may_apply { Error::Indeterminate(outage) } else { Error::Unavailable(outage) }
+    }
+
+    /// Returns what keeps this peer from a leader that serves, or else the missing voters.
+    pub(super) fn faults(&self, cx: &Context) -> Vec<Fault> {
+        if self.refusal.is_some() || self.knows_no_voter(cx) {
+            return Vec::from_iter(self.refusal.clone().map(Fault::Refusal));
+        }
+        let leader = self.leader(cx.now).and_then(|leader| cx.voters.get(&leader.link));
+        if leader.is_none_or(|leader| leader.reports(HALTED)) {
+            return vec![Fault::Outage(self.outage(cx))];
+        }
+        let voters = self.membership().voters.iter();
+        let missing = voters.filter(|it| !self.is_reachable(&it.name, Some(it.id), cx));
+        missing.map(|it| Fault::VoterMissing(it.name.clone())).collect()
+    }
+
+    fn is_reachable(&self, name: &str, id: Option<u64>, cx: &Context) -> bool {
+        cx.voters.iter().any(|(&link, voter)| {
+            let is_same = voter.member.name == name && id.is_none_or(|id| id == voter.member.id);
+            is_same && voter.role != Role::Stopped && !self.is_silent(link, cx.now)
+        })
+    }
+
+    fn outage(&self, cx: &Context) -> Outage {
         let mut expected: Vec<(&str, Option<u64>)> = match cx.voters.values().next() {
             Some(first) if self.group.is_none() => {
                 first.voters.iter().map(|name| (&**name, None)).collect()
@@ -242,7 +261,7 @@ impl Discovery {
             _ => self.membership().voters.iter().map(|it| (&*it.name, Some(it.id))).collect(),
         };
         let count = expected.len();
-        expected.retain(|&(name, id)| !is_reachable(name, id));
+        expected.retain(|&(name, id)| !self.is_reachable(name, id, cx));
         expected.sort_unstable();
         let remedy = |usual| cx.isolation.as_deref().map_or(usual, String::as_str);
         let problem_of = |link| cx.voters.get(&link)?.problem.as_deref();
@@ -266,8 +285,7 @@ impl Discovery {
             "the leader did not answer in time".to_owned()
         };
         let unreachable = expected.into_iter().map(|(name, _)| name.to_owned()).collect();
-        let outage = Outage { reason, unreachable };
-        if may_apply { Error::Indeterminate(outage) } else { Error::Unavailable(outage) }
+        Outage { reason, unreachable }
     }
 
     fn knows_no_voter(&self, cx: &Context) -> bool {

@@ -22,7 +22,7 @@ use crate::event::{Backup, CallId, Output};
 use crate::message::{Link, ToClient};
 use crate::request::{LockSpec, Request};
 use crate::state::Outcome;
-use crate::status::Metrics;
+use crate::status::{Fault, Metrics};
 
 pub(crate) struct Client {
     discovery: Discovery,
@@ -181,6 +181,10 @@ impl Client {
             problem: self.discovery.refusal.clone(),
             ..self.metrics.clone()
         }
+    }
+
+    pub(crate) fn faults(&self, cx: &Context) -> Vec<Fault> {
+        self.discovery.faults(cx)
     }
 
     fn deliver(&mut self, cx: &mut Context) {

@@ -6,7 +6,6 @@ use super::discovery::Discovery;
 use crate::context::Context;
 use crate::error::Error;
 use crate::group::Membership;
-use crate::limits::{LOCK_REQUESTS_MAX, SESSIONS_MAX, STATE_BYTES_MAX, TXN_BYTES_MAX};
 use crate::message::{Announcement, HALTED};
 use crate::status::{Role, Status, VoterStatus};
 
@@ -112,17 +111,9 @@ fn hazards(own: &[&Announcement], foreign: &[&Announcement], members: &Membershi
             "only one of the listed voters votes; run `weft strong add NAME` for the others, or \
              restart it with only itself in --voters",
         ),
-        (
-            usage.bytes > (STATE_BYTES_MAX - TXN_BYTES_MAX) as u64,
-            "the state is full; delete values",
-        ),
-        (usage.sessions >= SESSIONS_MAX as u64, "no further session can open; reuse sessions"),
-        (
-            usage.lock_requests >= LOCK_REQUESTS_MAX as u64,
-            "no further lock can be requested; release some",
-        ),
     ];
     hazards.extend(conditions.into_iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+    hazards.extend(usage.reached_limits().map(str::to_owned));
     hazards
 }
 

@@ -218,6 +218,17 @@ impl State {
         Ok(None)
     }
 
+    /// Completes the reply to a query that asks for [lifetimes](crate::lifetimes).
+    pub(crate) fn add_lifetimes(&self, query: &Query, reply: &mut Reply, now: Duration) {
+        if let (Query::Txn(txn), Reply::Txn(result)) = (query, reply)
+            && result.succeeded
+        {
+            crate::lifetimes::answer(&txn.then, &mut result.results, |key| {
+                Some(self.tracker.timers.get(&RowKey::Value(key.clone()))?.saturating_sub(now))
+            });
+        }
+    }
+
     /// Answers a query, unless it has to wait for a change of a lock.
     pub(crate) fn query(&self, query: &Query) -> Option<Result<Reply, Error>> {
         match query {

@@ -220,7 +220,7 @@ impl Voter {
         }
     }
 
-    fn usage(&self) -> Usage {
+    pub(crate) fn usage(&self) -> Usage {
         self.replica().map(|replica| replica.state().usage()).unwrap_or_default()
     }
 
@@ -318,7 +318,8 @@ impl Voter {
         let result = catch_unwind(AssertUnwindSafe(|| work(self, cx))).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().map(String::as_str);
             let text = text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("panic");
-            Err(format!("its log contradicts the group's ({text}); {}", forks::REMEDY))
+            cx.emit(Output::Info(format!("Raft has rejected its input: {text}")));
+            Err(format!("its log contradicts the group's; {}", forks::REMEDY))
         });
         if let Err(reason) = result {
             self.stop(reason, cx);

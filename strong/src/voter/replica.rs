@@ -47,6 +47,8 @@ pub(super) struct Replica {
     offered: Option<State>,
     /// The disk ticket of the last snapshot.
     install_ticket: u64,
+    /// Whether it has loaded stored state since it last began to lead.
+    has_restarted_ttls: bool,
     /// The disk ticket of the commit index that covers the current members.
     membership_ticket: u64,
     pub(super) snapshots_installed: u64,
@@ -77,6 +79,7 @@ impl Replica {
         Ok(Self {
             ageing: Ageing::new(timeline, group.id, cx.now),
             forks,
+            has_restarted_ttls: state.next_expiry().is_some() || !entries.is_empty(),
             succession: Succession::default(),
             verdict: Verdict::Serve,
             problem: None,
@@ -326,6 +329,7 @@ impl Replica {
             disk.next_mut().snapshot = Some(self.state.snapshot().chain(lineage).collect());
             (self.install_ticket, self.checkpoint.0) = (disk.ticket(), index);
             self.snapshots_installed += 1;
+            self.has_restarted_ttls = true;
             self.ageing.restart();
             cx.emit(Output::Info(format!("this voter is installing a snapshot at index {index}")));
         }
@@ -379,6 +383,11 @@ impl Replica {
         }
         if let Some(term) = term.filter(|_| self.leader.is_none()) {
             self.leader = Some(Leader::new((self.group.id, term), self.tuning.chunk_bytes, cx.now));
+            if std::mem::take(&mut self.has_restarted_ttls) {
+                let text = "any time to live from before this voter loaded its state counts from \
+                            then, and so ends late";
+                cx.emit(Output::Info(text.to_owned()));
+            }
             if cx.has_bug(Bug::ElectionRenewsLocks) {
                 self.state.restart_timers(cx.now);
             }

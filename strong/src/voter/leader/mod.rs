@@ -364,7 +364,10 @@ impl Leader {
         let applied = state.meta().index;
         match read {
             Read::Query(caller, query) => match state.query(&query) {
-                Some(result) => self.leases.reply(applied, caller, Outcome::Done(result)),
+                Some(mut result) => {
+                    result.iter_mut().for_each(|reply| state.add_lifetimes(&query, reply, cx.now));
+                    self.leases.reply(applied, caller, Outcome::Done(result));
+                }
                 None => self.parked.insert(caller, query),
             },
             Read::Backup(caller) => match self
